@@ -8,47 +8,44 @@ import type { ApplyOptions, Programs, RedirectVerb } from "./options/programs.ts
 import { TOKEN_MEMFD_NAME, withoutToken } from "./token-argument.ts";
 
 const PROGRAMS: Programs = {
-  agent: async (options) => (await import("../agent/main.ts")).runAgent(options),
-  server: async (options) => (await import("../registry/main.ts")).runServer(options),
-  checkServer: async (options) => (await import("../registry/main.ts")).loadServerConfig(options),
-  rotateSecret: async (options) => (await import("../registry/main.ts")).rotateSecret(options),
-  migrate: async (options) => (await import("../registry/main.ts")).migrateServer(options),
-  backups: async () => (await import("../registry/main.ts")).openBackups(),
-  ca: async (options) => (await import("../registry/main.ts")).openCa(options),
+  agent: async (options) => (await import("#agent/main.ts")).runAgent(options),
+  server: async (options) => (await import("#registry/main.ts")).runServer(options),
+  checkServer: async (options) => (await import("#registry/main.ts")).loadServerConfig(options),
+  rotateSecret: async (options) => (await import("#registry/main.ts")).rotateSecret(options),
+  migrate: async (options) => (await import("#registry/main.ts")).migrateServer(options),
+  backups: async () => (await import("#registry/main.ts")).openBackups(),
+  ca: async (options) => (await import("#registry/main.ts")).openCa(options),
   join: async (token, stateDir, choice) => {
-    const { joinHost } = await import("../agent/control/identity/join.ts");
+    const { joinHost } = await import("#agent/control/identity/join.ts");
     return joinHost(token, stateDir, { wallMs: () => Date.now(), log: await stderrLog() }, choice);
   },
   redirect,
   containers: async (report) =>
-    (await import("../agent/os/host/container-runtimes.ts")).reportContainers(report),
+    (await import("#agent/os/host/container-runtimes.ts")).reportContainers(report),
   testPlugins: async (documents, samples, pluginDir) => {
-    const { admitLocally } = await import("../registry/plugins/local-admission.ts");
-    const { startOnce } = await import("../agent/thread/plugins/sandbox-start.ts");
-    const { runSamples } = await import("../agent/thread/plugins/run-samples.ts");
+    const { admitLocally } = await import("#registry/plugins/local-admission.ts");
+    const { startOnce } = await import("#agent/thread/plugins/sandbox-start.ts");
+    const { runSamples } = await import("#agent/thread/plugins/run-samples.ts");
     const admitted = await admitLocally(documents, startOnce, pluginDir);
     return admitted.ok ? { ok: true, value: await runSamples(admitted.value, samples) } : admitted;
   },
   testPolicies: async (documents, trustDomain) =>
-    (await import("../registry/changes/review/policy-tests.ts")).testPolicies(
-      documents,
-      trustDomain,
-    ),
+    (await import("#registry/changes/review/policy-tests.ts")).testPolicies(documents, trustDomain),
   tryRedirect: dryRunRedirect,
   kernelGaps: async ({ mode, dns }) => {
     const [{ kernelGaps }, { hostRunner }, { kernelHasIpv6 }] = await Promise.all([
-      import("../agent/redirect/dry-run.ts"),
-      import("../agent/os/process/exec.ts"),
-      import("../agent/os/host/host-facts.ts"),
+      import("#agent/redirect/dry-run.ts"),
+      import("#agent/os/process/exec.ts"),
+      import("#agent/os/host/host-facts.ts"),
     ]);
     return kernelGaps({ backend: "nft", mode, dns, hasIpv6: kernelHasIpv6() }, hostRunner());
   },
   refuseHost: async ({ dns, redirect: how }) => {
     if (!dns || how === "none") return undefined;
     const [{ capturedOf }, { readHostResolvers }, { refuseResolvers }] = await Promise.all([
-      import("../agent/control/host/resolver-watcher.ts"),
-      import("../agent/os/host/host-resolvers.ts"),
-      import("../agent/redirect/plan/input.ts"),
+      import("#agent/control/host/resolver-watcher.ts"),
+      import("#agent/os/host/host-resolvers.ts"),
+      import("#agent/redirect/plan/input.ts"),
     ]);
     return refuseResolvers(capturedOf(readHostResolvers()));
   },
@@ -57,16 +54,16 @@ const PROGRAMS: Programs = {
 async function dryRunRedirect({ redirect: backend, mode, dns }: AgentOptions) {
   const [{ dryRunRedirect: tryRedirect }, { openEmptyNetwork }, { kernelHasIpv6 }] =
     await Promise.all([
-      import("../agent/redirect/dry-run.ts"),
-      import("../agent/redirect/empty-network.ts"),
-      import("../agent/os/host/host-facts.ts"),
+      import("#agent/redirect/dry-run.ts"),
+      import("#agent/redirect/empty-network.ts"),
+      import("#agent/os/host/host-facts.ts"),
     ]);
   const chosen = backend === "none" ? "auto" : backend;
   return tryRedirect({ backend: chosen, mode, dns, hasIpv6: kernelHasIpv6() }, openEmptyNetwork);
 }
 
 async function stderrLog() {
-  const { LineLog } = await import("../agent/base/log.ts");
+  const { LineLog } = await import("#agent/base/log.ts");
   const write = (line: string): void => void process.stderr.write(line);
   return new LineLog("warn", { write, wallMs: () => Date.now() });
 }
@@ -74,27 +71,27 @@ async function stderrLog() {
 async function redirect(verb: RedirectVerb, options: AgentOptions, how: ApplyOptions = {}) {
   const [agent, tool, { readStoredSnapshot }, facts, { hostRunner }, { MESH_PORT }, users, names] =
     await Promise.all([
-      import("../agent/control/state/options.ts"),
-      import("../agent/redirect/command.ts"),
-      import("../agent/control/config/stored-snapshot.ts"),
-      import("../agent/os/host/host-facts.ts"),
-      import("../agent/os/process/exec.ts"),
-      import("../agent/api/schema/constants.ts"),
-      import("../agent/os/host/host-users.ts"),
+      import("#agent/control/state/options.ts"),
+      import("#agent/redirect/command.ts"),
+      import("#agent/control/config/stored-snapshot.ts"),
+      import("#agent/os/host/host-facts.ts"),
+      import("#agent/os/process/exec.ts"),
+      import("#agent/api/schema/constants.ts"),
+      import("#agent/os/host/host-users.ts"),
       Promise.all([
-        import("../agent/control/host/resolver-watcher.ts"),
-        import("../agent/os/host/host-resolvers.ts"),
+        import("#agent/control/host/resolver-watcher.ts"),
+        import("#agent/os/host/host-resolvers.ts"),
       ]),
     ]);
   const [{ capturedOf }, { readHostResolvers }] = names;
   const { stateDir } = options;
   const stored = { build: agent.AGENT_BUILD, addresses: facts.hostAddresses() };
   const log = await stderrLog();
-  const { RedirectCommand } = await import("../agent/redirect/auto-revert.ts");
-  const { StateFiles } = await import("../agent/io/state-files.ts");
-  const { systemTimers } = await import("../agent/os/sys/clock.ts");
+  const { RedirectCommand } = await import("#agent/redirect/auto-revert.ts");
+  const { StateFiles } = await import("#agent/io/state-files.ts");
+  const { systemTimers } = await import("#agent/os/sys/clock.ts");
   const files = new StateFiles(stateDir, { timers: systemTimers(), log });
-  const { ContainerCgroups } = await import("../agent/os/host/container-cgroups.ts");
+  const { ContainerCgroups } = await import("#agent/os/host/container-cgroups.ts");
   return new RedirectCommand(
     {
       backend: options.redirect === "none" ? "auto" : options.redirect,
@@ -138,14 +135,14 @@ async function main(args: string[]): Promise<number> {
   const hidden = withoutToken(args);
   if (hidden !== undefined) {
     // Do this first: while the token is among the arguments, every user of the host can read it.
-    const { restartWith } = await import("../agent/os/process/restart.ts");
+    const { restartWith } = await import("#agent/os/process/restart.ts");
     restartWith(hidden.args, { name: TOKEN_MEMFD_NAME, text: hidden.token });
   }
   const [first, ...rest] = args;
   const isInfoOnly = ["--help", "-h", "--check-config"].some((arg) => rest.includes(arg));
   if (first === "agent" && !isInfoOnly) return startAgent(rest);
   if (first === "server" && !isInfoOnly)
-    (await import("../agent/os/process/runtime-options.ts")).useServerRuntimeOptions();
+    (await import("#agent/os/process/runtime-options.ts")).useServerRuntimeOptions();
   const { runCli } = await import("./run.ts");
   return runCli(args, processTerminal(), PROGRAMS);
 }
@@ -155,9 +152,9 @@ async function main(args: string[]): Promise<number> {
  * counts.
  */
 async function startAgent(options: readonly string[]): Promise<number> {
-  const { useRuntimeOptions } = await import("../agent/os/process/runtime-options.ts");
+  const { useRuntimeOptions } = await import("#agent/os/process/runtime-options.ts");
   useRuntimeOptions();
-  const { prepareThread } = await import("../agent/os/sys/thread.ts");
+  const { prepareThread } = await import("#agent/os/sys/thread.ts");
   prepareThread();
   const { parseAgentOptions } = await import("./options/agent-options.ts");
   await PROGRAMS.agent(parseAgentOptions(options));

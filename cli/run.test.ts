@@ -4,7 +4,7 @@ import { expect, test } from "bun:test";
 import { chmodSync, mkdtempSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { meshctl } from "../test/support/base/cli-terminal.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-cli-"));
 const env = { IRONMESH_CONFIG: join(directory, "contexts.json") };

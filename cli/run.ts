@@ -2,7 +2,7 @@
 // 0 for success, 1 for a failure or differences found, 2 for a usage error or a failed `diff`.
 
 import { Command, CommanderError } from "commander";
-import { stackOf } from "../agent/base/errors.ts";
+import { stackOf } from "#agent/base/errors.ts";
 import { CommandFailure, EXIT_FAILED, EXIT_USAGE } from "./base/failure.ts";
 import type { Terminal } from "./base/terminal.ts";
 import { COMMIT, VERSION } from "./base/version.ts";

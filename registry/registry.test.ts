@@ -12,27 +12,27 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { SUPPORTED_KINDS } from "../agent/api/kinds.ts";
-import type { ApplyResponse, MeshStatus } from "../agent/api/operator/operator-api.ts";
-import { hostIdentity, serverIdentity } from "../agent/api/schema/spiffe.ts";
-import { parseJoinToken } from "../agent/api/session/join-token.ts";
+import { SUPPORTED_KINDS } from "#agent/api/kinds.ts";
+import type { ApplyResponse, MeshStatus } from "#agent/api/operator/operator-api.ts";
+import { hostIdentity, serverIdentity } from "#agent/api/schema/spiffe.ts";
+import { parseJoinToken } from "#agent/api/session/join-token.ts";
 import {
   type CertificateResponse,
   CLONE_CLOSE_CODE,
   type JoinResponse,
   type SelfResponse,
-} from "../agent/api/session/session.ts";
-import { SILENT_LOG } from "../agent/base/log.ts";
-import { systemClock, systemTimers } from "../agent/os/sys/clock.ts";
-import { isSignedBy } from "../agent/pki/signature.ts";
-import { verifyChain } from "../agent/pki/verify-chain.ts";
-import { createCsr } from "../agent/pki/x509.ts";
-import { VirtualClock } from "../test/support/base/virtual-clock.ts";
+} from "#agent/api/session/session.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
+import { isSignedBy } from "#agent/pki/signature.ts";
+import { verifyChain } from "#agent/pki/verify-chain.ts";
+import { createCsr } from "#agent/pki/x509.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import {
   apiRequest,
   type Credentials,
   TestAgent,
-} from "../test/support/server/config-server-client.ts";
+} from "#test/support/server/config-server-client.ts";
 import { CSRS_PER_REQUEST_MAX } from "./http/routes/agents.ts";
 import { type Registry, startRegistry } from "./registry.ts";
 

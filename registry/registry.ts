@@ -4,24 +4,24 @@
 import { randomBytes } from "node:crypto";
 import { chmodSync, mkdirSync } from "node:fs";
 import { join } from "node:path";
-import { CA_HASH_FILE } from "../agent/api/operator/operator-api.ts";
-import { ROOT_NAMESPACE } from "../agent/api/schema/constants.ts";
-import { SERVER_MEMBER } from "../agent/api/session/gossip.ts";
-import type { MeshSettings } from "../agent/api/session/session.ts";
-import { type Clock, SeededRandom, type Timers } from "../agent/base/clock.ts";
-import type { Log } from "../agent/base/log.ts";
-import { isDemoAddress } from "../agent/base/net/demo-address.ts";
-import { postJson } from "../agent/control/client/server-client.ts";
-import { serverTls } from "../agent/control/client/server-tls.ts";
-import { GossipSession } from "../agent/control/gossip/gossip-session.ts";
-import { PoolList } from "../agent/control/gossip/member-list.ts";
-import { removeDrafts } from "../agent/io/atomic-file.ts";
-import type { ConsulAccess } from "../agent/io/consul/access.ts";
-import { StateFiles } from "../agent/io/state-files.ts";
-import { WATCHED_BY_OTHERS } from "../agent/membership/neighbours.ts";
-import { hostAddresses, listensIpv6 } from "../agent/os/host/host-facts.ts";
-import { continueInBatches } from "../agent/os/tcp/accept-in-batches.ts";
-import { clampMssOfPort } from "../agent/os/tcp/listening-socket.ts";
+import { CA_HASH_FILE } from "#agent/api/operator/operator-api.ts";
+import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
+import { SERVER_MEMBER } from "#agent/api/session/gossip.ts";
+import type { MeshSettings } from "#agent/api/session/session.ts";
+import { type Clock, SeededRandom, type Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { isDemoAddress } from "#agent/base/net/demo-address.ts";
+import { postJson } from "#agent/control/client/server-client.ts";
+import { serverTls } from "#agent/control/client/server-tls.ts";
+import { GossipSession } from "#agent/control/gossip/gossip-session.ts";
+import { PoolList } from "#agent/control/gossip/member-list.ts";
+import { removeDrafts } from "#agent/io/atomic-file.ts";
+import type { ConsulAccess } from "#agent/io/consul/access.ts";
+import { StateFiles } from "#agent/io/state-files.ts";
+import { WATCHED_BY_OTHERS } from "#agent/membership/neighbours.ts";
+import { hostAddresses, listensIpv6 } from "#agent/os/host/host-facts.ts";
+import { continueInBatches } from "#agent/os/tcp/accept-in-batches.ts";
+import { clampMssOfPort } from "#agent/os/tcp/listening-socket.ts";
 import { CertificateLog } from "./audit/certificate-log.ts";
 import { ExportSwitch } from "./audit/export-switch.ts";
 import { SignedLogs } from "./audit/signed-logs.ts";
@@ -586,7 +586,7 @@ const pluginAdmission =
   async (request: AdmissionRequest) => {
     const { PluginAdmission } = await import("./plugins/admission.ts");
     const { fetchModule } = await import("./plugins/fetch-module.ts");
-    const { startOnce } = await import("../agent/thread/plugins/sandbox-start.ts");
+    const { startOnce } = await import("#agent/thread/plugins/sandbox-start.ts");
     return new PluginAdmission(request, {
       library,
       start: startOnce,

@@ -1,7 +1,7 @@
 // Tests the YAML that Kubernetes takes beyond YAML 1.2. The expected values are those of
 // sigs.k8s.io/yaml 1.6.0.
 import { expect, test } from "bun:test";
-import { yamlText } from "../../cli/output/output.ts";
+import { yamlText } from "#cli/output/output.ts";
 import { parseKubernetesYaml, valueOfDocument } from "./kubernetes-yaml.ts";
 import { readResources } from "./read-yaml.ts";
 

@@ -2,7 +2,7 @@
 // schema, so import it lazily on the agent's startup path.
 
 import * as z from "zod";
-import { err, ok, type Problem, type Result } from "../base/result.ts";
+import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { withoutEmpty } from "./empty-fields.ts";
 import { type Envelope, envelopeOf } from "./envelope.ts";
 import type { EnvoyFilterSpec } from "./extensions/envoy-filter.ts";

@@ -1,5 +1,5 @@
 // Formats a validation problem as one line that starts with its location.
-import type { Problem } from "../base/result.ts";
+import type { Problem } from "#agent/base/result.ts";
 
 /** `mesh.yaml:12: error: document 2, VirtualService default/reviews: spec.http[0].mirrors is not supported yet` */
 export function problemText({ location, document, path, reason, severity }: Problem): string {

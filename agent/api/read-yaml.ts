@@ -2,8 +2,8 @@
 // document with its file and line.
 
 import { type Document, isMap, isNode, isScalar, isSeq, LineCounter, type Node } from "yaml";
-import { messageOf } from "../base/errors.ts";
-import type { Problem } from "../base/result.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Problem } from "#agent/base/result.ts";
 import { equivalentRateLimits } from "./extensions/envoy-rate-limits.ts";
 import { parseKubernetesYaml, valueOfDocument } from "./kubernetes-yaml.ts";
 import { checkResource, type FieldPath } from "./parse-resource.ts";

@@ -6,7 +6,7 @@ import {
   type AuditRecord,
   isAuditLog,
   type TreeState,
-} from "../api/operator/audit.ts";
+} from "#agent/api/operator/audit.ts";
 import { isTreeState, rootHash } from "./tree.ts";
 
 const ED25519 = 1;

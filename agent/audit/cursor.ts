@@ -8,7 +8,7 @@ import {
   auditJson,
   lossRecord,
   type TreeState,
-} from "../api/operator/audit.ts";
+} from "#agent/api/operator/audit.ts";
 import { openCheckpoint } from "./checkpoint.ts";
 import { rootHash, withLines } from "./tree.ts";
 

@@ -1,8 +1,8 @@
 // The Merkle tree of RFC 9162 2.1, with SHA-256. Hashes are base64. A log can drop its oldest
 // leaves, because the roots of their complete subtrees suffice for every later root and proof.
 import { createHash } from "node:crypto";
-import type { TreeState } from "../api/operator/audit.ts";
-import { assert } from "../base/assert.ts";
+import type { TreeState } from "#agent/api/operator/audit.ts";
+import { assert } from "#agent/base/assert.ts";
 
 export const EMPTY_TREE: TreeState = { size: 0, subtrees: [] };
 

@@ -1,6 +1,6 @@
 // Tests that the verifier checks exported copies of dropped records against a later checkpoint.
 import { expect, test } from "bun:test";
-import { AUDIT_RECORDS_RETAINED } from "../api/operator/audit.ts";
+import { AUDIT_RECORDS_RETAINED } from "#agent/api/operator/audit.ts";
 import type { Checkpoint } from "./checkpoint.ts";
 import { EMPTY_TREE, leafHash, withLines } from "./tree.ts";
 import { verifyLog } from "./verify.ts";

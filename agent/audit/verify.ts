@@ -6,8 +6,8 @@ import {
   type AuditLogName,
   parseAuditJson,
   type TreeState,
-} from "../api/operator/audit.ts";
-import { err, ok, type Result } from "../base/result.ts";
+} from "#agent/api/operator/audit.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import type { Checkpoint } from "./checkpoint.ts";
 import type { AuditSource } from "./cursor.ts";
 import { isTreeState, leafHash, type RetainedTree, rootHash, withLeaf } from "./tree.ts";

@@ -1,6 +1,6 @@
 // Tests the token bucket rate limiter with one bucket per key.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { KeyedRateLimiter } from "./keyed-rate-limiter.ts";
 
 test("a key gets its burst at once, then one token per interval, independently of other keys", () => {

@@ -1,11 +1,11 @@
 // Activates a compiled snapshot in this order: modules, keys, data threads, firewall rules. No rule then
 // points to a closed listener, and no listener lacks its key.
 
-import type { Log } from "../base/log.ts";
-import { FIRST_RULES_SLOT, type Slots } from "../base/slots.ts";
-import type { MemoryTrimmer } from "../os/sys/memory.ts";
-import { Waiters } from "../os/sys/waiters.ts";
-import type { Snapshot } from "../policy/snapshot.ts";
+import type { Log } from "#agent/base/log.ts";
+import { FIRST_RULES_SLOT, type Slots } from "#agent/base/slots.ts";
+import type { MemoryTrimmer } from "#agent/os/sys/memory.ts";
+import { Waiters } from "#agent/os/sys/waiters.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { Control } from "./control.ts";
 import type { HostComponents } from "./host/host-components.ts";
 import type { LazyPlugins } from "./plugins/lazy-plugins.ts";

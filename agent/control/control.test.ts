@@ -4,10 +4,10 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
-import { stateFilesIn } from "../../test/support/base/state-files.ts";
-import { SeededRandom } from "../base/clock.ts";
-import { SILENT_LOG } from "../base/log.ts";
-import { SharedSlots } from "../base/slots.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
+import { stateFilesIn } from "#test/support/base/state-files.ts";
 import { startControl } from "./control.ts";
 
 /**
@@ -23,7 +23,7 @@ async function loadedAtStart(file: string, seen = new Set<string>()): Promise<Se
     seen.add(path);
     for (const { kind, path: target } of transpiler.scanImports(await Bun.file(path).text())) {
       if (kind !== "import-statement") continue;
-      if (target.startsWith(".")) waiting.push(join(dirname(path), target));
+      if (/^[.#]/.test(target)) waiting.push(Bun.resolveSync(target, dirname(path)));
       else packages.add(target);
     }
   }

@@ -2,19 +2,19 @@
 // connects to the config server. agent.ts supplies kernel access and the callbacks to the data
 // threads. Nothing here makes traffic decisions.
 
-import { hostIdentity } from "../api/schema/spiffe.ts";
-import type { DecisionResponse } from "../api/session/decisions.ts";
-import { QUOTA_PATH } from "../api/session/session.ts";
-import type { Clock, Random, Timers } from "../base/clock.ts";
-import { Lazy } from "../base/lazy.ts";
-import type { Log } from "../base/log.ts";
-import type { Result } from "../base/result.ts";
-import type { Slots } from "../base/slots.ts";
-import type { StateFiles } from "../io/state-files.ts";
-import type { TableView } from "../observe/metrics/prometheus.ts";
-import { startCompilerThread } from "../os/sys/thread.ts";
-import type { TrustBundle } from "../pki/trust-bundle.ts";
-import type { Snapshot } from "../policy/snapshot.ts";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
+import type { DecisionResponse } from "#agent/api/session/decisions.ts";
+import { QUOTA_PATH } from "#agent/api/session/session.ts";
+import type { Clock, Random, Timers } from "#agent/base/clock.ts";
+import { Lazy } from "#agent/base/lazy.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { Result } from "#agent/base/result.ts";
+import type { Slots } from "#agent/base/slots.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import type { TableView } from "#agent/observe/metrics/prometheus.ts";
+import { startCompilerThread } from "#agent/os/sys/thread.ts";
+import type { TrustBundle } from "#agent/pki/trust-bundle.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { OwnAddresses } from "./client/own-addresses.ts";
 import { type ClientConfig, HttpsServerClient, type ServerClient } from "./client/server-client.ts";
 import { type ServerTlsOptions, serverTls } from "./client/server-tls.ts";
@@ -188,7 +188,11 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
   let capabilities: readonly string[] = []; // loaded below, before the session starts
   // Loaded lazily, to keep ASN.1 out of startup.
   const verifySigned: SessionDeps["verifySigned"] = async (signed) =>
-    (await import("../pki/server-signature.ts")).verifySigned(signed, trust, deps.clock.wallMs());
+    (await import("#agent/pki/server-signature.ts")).verifySigned(
+      signed,
+      trust,
+      deps.clock.wallMs(),
+    );
   const updateRoots = (server: string): Promise<void> =>
     import("./identity/root-recovery.ts")
       .then(({ recoverRoots }) =>
@@ -249,7 +253,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
   reporter.start();
   await applier.bootCompiled();
   // Only the hello needs them, and hashing all fields would delay the first request by 5 ms.
-  capabilities = (await import("../policy/fail-closed/enforced-fields.ts")).ANNOUNCED;
+  capabilities = (await import("#agent/policy/fail-closed/enforced-fields.ts")).ANNOUNCED;
   // Load the stored sources first, because the server does not resend units that the hello lists.
   applier
     .bootSources()

@@ -1,10 +1,10 @@
 // The list of the agent's subsystems, and the part of each in a snapshot, an upgrade and a stop.
 // A subsystem comes after those that it uses. A pause and a stop run through the list in reverse.
 
-import type { AgentWarning } from "../api/session/admin.ts";
-import type { StateFiles } from "../io/state-files.ts";
-import type { Notifier } from "../os/process/sd-notify.ts";
-import type { MemoryTrimmer } from "../os/sys/memory.ts";
+import type { AgentWarning } from "#agent/api/session/admin.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import type { Notifier } from "#agent/os/process/sd-notify.ts";
+import type { MemoryTrimmer } from "#agent/os/sys/memory.ts";
 import type { AgentAudit } from "./admin/agent-audit.ts";
 import type { AgentLogs } from "./admin/agent-logs.ts";
 import type { AdminListeners } from "./admin/listeners.ts";

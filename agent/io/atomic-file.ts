@@ -17,7 +17,7 @@ import {
 import type { FileHandle } from "node:fs/promises";
 import { mkdir, open, readdir, readFile, rename, rm, stat, writeFile } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
-import { codeOf } from "../base/errors.ts";
+import { codeOf } from "#agent/base/errors.ts";
 
 /** `mode` overrides 0600, regardless of the umask. */
 export async function writeDurably(path: string, text: string, mode?: number): Promise<void> {

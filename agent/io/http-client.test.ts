@@ -2,7 +2,7 @@ import { afterEach, expect, test } from "bun:test";
 import { once } from "node:events";
 import type { AddressInfo } from "node:net";
 import { createServer, type Server, type TLSSocket } from "node:tls";
-import { testServerPem } from "../../test/support/security/test-pki.ts";
+import { testServerPem } from "#test/support/security/test-pki.ts";
 import { type ClientTls, httpRequest, targetOf } from "./http-client.ts";
 
 const [pem, otherPem] = [await testServerPem(["localhost"]), await testServerPem(["localhost"])];

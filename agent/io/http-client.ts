@@ -2,7 +2,7 @@
 // during the handshake, so a rejected peer receives no byte of the request. It follows no redirect.
 import type { Agent, IncomingHttpHeaders, IncomingMessage, RequestOptions } from "node:http";
 import type { Duplex } from "node:stream";
-import { codeOf, messageOf } from "../base/errors.ts";
+import { codeOf, messageOf } from "#agent/base/errors.ts";
 
 /** Web application firewalls commonly deny requests without a User-Agent. */
 const USER_AGENT = "ironmesh";

@@ -3,8 +3,8 @@ import { afterAll, beforeEach, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, readFileSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { blockDirectory, stateFilesIn } from "../../test/support/base/state-files.ts";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
+import { blockDirectory, stateFilesIn } from "#test/support/base/state-files.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { STORE_RETRY_MS, type StateFiles } from "./state-files.ts";
 
 const root = mkdtempSync(join(tmpdir(), "ironmesh-state-files-"));

@@ -7,10 +7,10 @@
 import { existsSync, readFileSync } from "node:fs";
 import { rm } from "node:fs/promises";
 import { dirname, join } from "node:path";
-import type { Timer, Timers } from "../base/clock.ts";
-import { codeOf, messageOf } from "../base/errors.ts";
-import type { Log } from "../base/log.ts";
-import { Serial } from "../base/serial.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import { codeOf, messageOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
+import { Serial } from "#agent/base/serial.ts";
 import {
   createEmptyFiles,
   flushDirectory,

@@ -5,7 +5,7 @@
 // A heartbeat is the 16 random bytes that its receiver requested in an encrypted packet. An
 // attacker on the network can replay them. That delays the detection of a dead member until its
 // next round-robin ping.
-import type { Clock } from "../base/clock.ts";
+import type { Clock } from "#agent/base/clock.ts";
 
 export const TOKEN_BYTES = 16;
 export const HEARTBEAT_MS = 300;

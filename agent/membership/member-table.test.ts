@@ -1,6 +1,6 @@
 // Tests which members of a large pool a member tracks.
 import { expect, test } from "bun:test";
-import { SeededRandom } from "../base/clock.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
 import type { Member } from "./member.ts";
 import { MemberTable } from "./member-table.ts";
 import { Roster } from "./roster.ts";

@@ -3,7 +3,7 @@
 // Up to DENSE_POOL_MAX it has a record of every member. Beyond that it talks to a fixed number of
 // contacts, so its memory, its packets and the kernel's neighbour table do not grow with the pool
 // (ADR 85). It then keeps records only of contacts, senders and subjects of rumours.
-import type { Random } from "../base/clock.ts";
+import type { Random } from "#agent/base/clock.ts";
 import { Member } from "./member.ts";
 import { ringHash } from "./neighbour-order.ts";
 import { type MemberAddress, Roster } from "./roster.ts";

@@ -1,7 +1,7 @@
 // Each member monitors two neighbours by heartbeats: the members before and after it in a ring. The
 // ring is ordered by a hash of the names, so that hosts of one rack are not adjacent. If no
 // heartbeats arrive (a firewall drops them), pings are used instead.
-import type { Clock } from "../base/clock.ts";
+import type { Clock } from "#agent/base/clock.ts";
 import type { Message } from "./codec.ts";
 import { type HeartbeatPlan, TOKEN_BYTES } from "./heartbeats.ts";
 import type { Member } from "./member.ts";

@@ -1,7 +1,7 @@
 // Tests detection of clock skew against the gossip pool.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import { CLOCK_OFF_MS } from "../base/clock.ts";
+import { CLOCK_OFF_MS } from "#agent/base/clock.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { PoolClock } from "./pool-clock.ts";
 
 const MINUTE = 60_000;

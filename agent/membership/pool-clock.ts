@@ -3,7 +3,7 @@
 // This clock counts as wrong only if more than half of the pool, including this member, disagrees
 // with it. So neither one wrong clock, even a server's, nor a lying minority takes a host out of
 // service.
-import { CLOCK_OFF_MS, CLOCK_RIGHT_MS, type Clock } from "../base/clock.ts";
+import { CLOCK_OFF_MS, CLOCK_RIGHT_MS, type Clock } from "#agent/base/clock.ts";
 
 const READINGS_MAX = 32;
 /** Lifetime of a reading. In a calm pool, a member probes one other member every ten seconds. */

@@ -8,7 +8,7 @@
 // nothing about others. A probe is then repeated, and a verification does not count the stalled
 // time. A member that stalls repeatedly is starved. It sends fewer pings, because their cost would
 // starve it and its neighbours further.
-import type { Clock, Timer, Timers } from "../base/clock.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
 import type { Awareness } from "./awareness.ts";
 import { type Message, NONCE_BYTES } from "./codec.ts";
 import { FollowUps } from "./follow-ups.ts";

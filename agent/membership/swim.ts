@@ -13,7 +13,7 @@
 //
 // A large pool (member-table.ts) differs in three ways: news does not speed up probes, exchanges
 // carry only bad news, and suspicions may stay local to the accuser (follow-ups.ts).
-import type { Clock, Random, Timer, Timers } from "../base/clock.ts";
+import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
 import { Awareness } from "./awareness.ts";
 import { BroadcastQueue } from "./broadcast-queue.ts";
 import { type Claim, INCARNATION_MAX, overrides, type Status } from "./claim.ts";

@@ -1,6 +1,6 @@
 // Tests the verdict on a container's packet that conntrack no longer knows.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { ConntrackRestorer, type FlowOwnership } from "./container-conntrack.ts";
 import { Loop } from "./loop/loop.ts";
 

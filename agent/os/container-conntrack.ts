@@ -6,7 +6,7 @@
 //
 // A container may have several connections from one port, and the redirect changes the port of the
 // later ones. All threads are therefore queried for a packet's owner.
-import type { OriginalDestination } from "../base/net/net.ts";
+import type { OriginalDestination } from "#agent/base/net/net.ts";
 import { containerBridges } from "./host/container-bridges.ts";
 import type { Loop } from "./loop/loop.ts";
 import { localEnd } from "./loop/socket.ts";

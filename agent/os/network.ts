@@ -1,6 +1,6 @@
 // Implements the Network interface (agent/base/net/net.ts) on real sockets. Plain sockets use our
 // epoll loop. Mesh connections and TLS origination use the runtime's TLS.
-import { type Log, SILENT_LOG } from "../base/log.ts";
+import { type Log, SILENT_LOG } from "#agent/base/log.ts";
 import {
   type DialTarget,
   type Network,
@@ -9,8 +9,8 @@ import {
   type Stream,
   type StreamHandler,
   UNIX,
-} from "../base/net/net.ts";
-import { err, type Result } from "../base/result.ts";
+} from "#agent/base/net/net.ts";
+import { err, type Result } from "#agent/base/result.ts";
 import { type Loop, RECEIVE_AT, SCRATCH_AT, STAGE_AT, STAGE_BYTES } from "./loop/loop.ts";
 import { connectUnix } from "./loop/socket.ts";
 import { acceptQueueAt } from "./netlink/socket-owner.ts";

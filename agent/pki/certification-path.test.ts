@@ -3,12 +3,8 @@ import { afterAll, test as anyTest, expect } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import {
-  CHAIN_CASES,
-  type ChainCase,
-  createCas,
-} from "../../test/support/security/company-chains.ts";
-import { lacksOpenssl } from "../../test/support/security/openssl-ca.ts";
+import { CHAIN_CASES, type ChainCase, createCas } from "#test/support/security/company-chains.ts";
+import { lacksOpenssl } from "#test/support/security/openssl-ca.ts";
 import { verifyChain } from "./verify-chain.ts";
 import { createCsr, createIntermediate, issueCertificate, readCsr } from "./x509.ts";
 

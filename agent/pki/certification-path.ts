@@ -2,7 +2,7 @@
 // the certificates after the leaf may come in any order, and unused ones are ignored (RFC 8446
 // 4.4.2). A root that only the chain contains is not trusted.
 import type { X509Certificate } from "@peculiar/x509";
-import { err, ok, type Result } from "../base/result.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import { CHAIN_LENGTH_MAX } from "./chain-length.ts";
 import {
   checkNameConstraints,

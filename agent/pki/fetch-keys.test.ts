@@ -2,11 +2,7 @@
 import { afterEach, describe, expect, test } from "bun:test";
 import { createServer, type RequestListener, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
-import {
-  issuerKey,
-  type OidcIssuer,
-  startIssuer,
-} from "../../test/support/security/oidc-issuer.ts";
+import { issuerKey, type OidcIssuer, startIssuer } from "#test/support/security/oidc-issuer.ts";
 import { fetchKeys, type KeyServerAddress } from "./fetch-keys.ts";
 import { verifyToken } from "./token-signature.ts";
 

@@ -3,17 +3,17 @@
 // them.
 import { readFile } from "node:fs/promises";
 import type { IncomingMessage } from "node:http";
-import { isMapping } from "../api/schema/document.ts";
+import { isMapping } from "#agent/api/schema/document.ts";
 import {
   KEY_SET_CHARS_MAX,
   keysUrlProblem,
   type PublicKey,
   parseKeySet,
-} from "../api/security/jwks.ts";
-import { messageOf } from "../base/errors.ts";
-import { err, ok, type Result } from "../base/result.ts";
-import { HOST_CA_BUNDLES } from "../io/distribution.ts";
-import { openResponse, readBody, targetOf } from "../io/http-client.ts";
+} from "#agent/api/security/jwks.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { HOST_CA_BUNDLES } from "#agent/io/distribution.ts";
+import { openResponse, readBody, targetOf } from "#agent/io/http-client.ts";
 
 export interface KeyServerAddress {
   readonly address: string;

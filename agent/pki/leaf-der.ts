@@ -10,7 +10,7 @@ import {
   sign,
   verify,
 } from "node:crypto";
-import { ENDORSEMENT_HEAD, ENDORSEMENT_SIGNATURE_BYTES } from "../io/trust-anchor.ts";
+import { ENDORSEMENT_HEAD, ENDORSEMENT_SIGNATURE_BYTES } from "#agent/io/trust-anchor.ts";
 
 const hex = (text: string): Buffer => Buffer.from(text, "hex");
 

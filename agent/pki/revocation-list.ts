@@ -1,6 +1,6 @@
 // A set of signed revocations, as servers and agents hold it. Lists merge by union, and an entry
 // leaves only when it expires. An older or a restored list therefore undoes nothing.
-import { revocationIn, type Summary } from "../api/session/revocations.ts";
+import { revocationIn, type Summary } from "#agent/api/session/revocations.ts";
 import { isStatementSigned } from "./signed-statement.ts";
 
 const SIGNATURE_CHARS = 86;

@@ -6,9 +6,9 @@ import {
   ROOTS_PATH,
   type RootsResponse,
   type Successor,
-} from "../api/session/trust.ts";
-import { httpRequest, targetOf } from "../io/http-client.ts";
-import { sha256OfAnchor } from "../io/trust-anchor.ts";
+} from "#agent/api/session/trust.ts";
+import { httpRequest, targetOf } from "#agent/io/http-client.ts";
+import { sha256OfAnchor } from "#agent/io/trust-anchor.ts";
 
 const LIMITS = { timeoutMs: 5_000, bytesMax: 1_048_576 };
 

@@ -1,8 +1,8 @@
 // Verifies that the config server signed a payload.
 
-import { serverIdentity } from "../api/schema/spiffe.ts";
-import type { SignedManifest } from "../api/session/session.ts";
-import { err, ok, type Result } from "../base/result.ts";
+import { serverIdentity } from "#agent/api/schema/spiffe.ts";
+import type { SignedManifest } from "#agent/api/session/session.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import { isSignedBy } from "./signature.ts";
 import type { TrustRoots } from "./trust-bundle.ts";
 import { verifyChain } from "./verify-chain.ts";

@@ -1,7 +1,7 @@
 // Verifies token signatures (JWS) with the `jose` package. Loaded with the first token, so hosts
 // without RequestAuthentication never load it.
 import { type CryptoKey, compactVerify, importJWK, type JWK } from "jose";
-import type { PublicKey } from "../api/security/jwks.ts";
+import type { PublicKey } from "#agent/api/security/jwks.ts";
 
 /**
  * Caches imported keys, because an import costs as much as a verification. Keyed by algorithm,

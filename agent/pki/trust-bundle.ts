@@ -1,7 +1,7 @@
 // The trust bundle: the trust anchors of a trust domain. It is replaced as a whole, and
 // identified by a hash so that holders can check whether theirs is current.
-import { err, ok, type Result } from "../base/result.ts";
-import { claimedAnchors, rootOf, sha256OfAnchor } from "../io/trust-anchor.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { claimedAnchors, rootOf, sha256OfAnchor } from "#agent/io/trust-anchor.ts";
 import { PEM_BYTES_MAX, readPem } from "./pem.ts";
 import { sha256Hex } from "./sha256.ts";
 

@@ -2,7 +2,7 @@
 
 import { beforeAll, expect, test } from "bun:test";
 import type * as X509 from "@peculiar/x509";
-import { BACKDATE_MS } from "../base/clock.ts";
+import { BACKDATE_MS } from "#agent/base/clock.ts";
 import { readPem, sha256OfCertificate, writePem } from "./pem.ts";
 import { isSignedBy, openSigningKey, signText } from "./signature.ts";
 import { TrustBundle } from "./trust-bundle.ts";

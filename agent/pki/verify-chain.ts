@@ -3,8 +3,8 @@
 // (manifests, server responses) and the rules that TLS does not check. Chains are untrusted input,
 // so all work is bounded and nothing throws.
 import type * as X509 from "@peculiar/x509";
-import { err, ok, type Result } from "../base/result.ts";
-import { type IdentityRefusal, identityRefusal, rootOf } from "../io/trust-anchor.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { type IdentityRefusal, identityRefusal, rootOf } from "#agent/io/trust-anchor.ts";
 import { findPath, type Path, type PathRefusal } from "./certification-path.ts";
 import { CHAIN_LENGTH_MAX } from "./chain-length.ts";
 import { readPem } from "./pem.ts";

@@ -6,10 +6,10 @@ import { createPrivateKey, createPublicKey, type KeyObject, randomBytes } from "
 import { AsnConvert } from "@peculiar/asn1-schema";
 import { Name } from "@peculiar/asn1-x509";
 import type * as X509 from "@peculiar/x509";
-import { parseSpiffeId } from "../api/schema/spiffe.ts";
-import { BACKDATE_MS } from "../base/clock.ts";
-import { err, ok, type Result } from "../base/result.ts";
-import { isSystemIdentity } from "../io/trust-anchor.ts";
+import { parseSpiffeId } from "#agent/api/schema/spiffe.ts";
+import { BACKDATE_MS } from "#agent/base/clock.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { isSystemIdentity } from "#agent/io/trust-anchor.ts";
 import { type CaKeyType, readOwnCsr, uriExtension, writeLeaf } from "./leaf-der.ts";
 import { readPem, writePem } from "./pem.ts";
 import { x509 } from "./x509-package.ts";

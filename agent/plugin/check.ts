@@ -1,6 +1,6 @@
 // Validates a plug-in before it is stored, by starting it in the sandbox.
-import { type LogFields, SILENT_LOG } from "../base/log.ts";
-import type { LuaCode, WasmCode } from "../policy/plugins.ts";
+import { type LogFields, SILENT_LOG } from "#agent/base/log.ts";
+import type { LuaCode, WasmCode } from "#agent/policy/plugins.ts";
 import type { PluginDeps } from "./deps.ts";
 import { PLUGIN_LIMITS } from "./limits.ts";
 import type { PluginHost } from "./plugin.ts";

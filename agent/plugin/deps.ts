@@ -1,6 +1,6 @@
 // The services that plug-ins need from their thread.
-import type { Clock, Random, Timers } from "../base/clock.ts";
-import type { Log } from "../base/log.ts";
+import type { Clock, Random, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
 
 export interface PluginDeps {
   /** Must advance during a call, so it cannot be an event loop's cached time. */

@@ -1,7 +1,7 @@
 // The serialized header map of proxy-wasm, which the Lua interpreter uses too: a count, the lengths
 // of each name and value, then the strings, each with a zero byte. Numbers are 32-bit little-endian.
-import { asciiLowerCase } from "../base/bytes.ts";
-import type { HeaderField } from "../policy/routing.ts";
+import { asciiLowerCase } from "#agent/base/bytes.ts";
+import type { HeaderField } from "#agent/policy/routing.ts";
 import type { GuestMemory } from "./sandbox/guest-memory.ts";
 
 const PAIRS_MAX = 1_024;

@@ -1,8 +1,8 @@
 // The interface between a plug-in, Wasm or Lua, and the code that feeds it HTTP messages. It follows
 // Envoy's stream filters. Header names, values and properties are binary strings: one character is
 // one byte.
-import type { PluginConfig } from "../policy/plugins.ts";
-import type { HeaderField } from "../policy/routing.ts";
+import type { PluginConfig } from "#agent/policy/plugins.ts";
+import type { HeaderField } from "#agent/policy/routing.ts";
 
 /** The plug-ins of one thread, with their CPU and memory budgets. */
 export interface PluginRuntime {

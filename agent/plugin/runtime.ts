@@ -1,5 +1,5 @@
 // The plug-ins of one thread, and the budgets that they share.
-import type { LuaCode, PluginConfig, WasmCode } from "../policy/plugins.ts";
+import type { LuaCode, PluginConfig, WasmCode } from "#agent/policy/plugins.ts";
 import type { PluginDeps } from "./deps.ts";
 import type { BudgetLimits, PluginLimits } from "./limits.ts";
 import type { Plugin, PluginHost, PluginRuntime } from "./plugin.ts";

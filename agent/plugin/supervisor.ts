@@ -5,9 +5,9 @@
 //
 // In any state, an exhausted CPU budget rejects new streams until it has refilled. That causes no
 // backoff, so a suspension by load ends with the load.
-import { Backoff } from "../base/backoff.ts";
-import type { Timer } from "../base/clock.ts";
-import type { LuaCode, PluginConfig, WasmCode } from "../policy/plugins.ts";
+import { Backoff } from "#agent/base/backoff.ts";
+import type { Timer } from "#agent/base/clock.ts";
+import type { LuaCode, PluginConfig, WasmCode } from "#agent/policy/plugins.ts";
 import type { PluginDeps } from "./deps.ts";
 import { MIB, type PluginLimits } from "./limits.ts";
 import { LuaVm } from "./lua/lua-vm.ts";

@@ -1,6 +1,6 @@
 // The logs and metrics of one plug-in. A plug-in controls their content, so both are bounded.
-import { readText } from "../base/bytes.ts";
-import type { LogFields, LogLevel } from "../base/log.ts";
+import { readText } from "#agent/base/bytes.ts";
+import type { LogFields, LogLevel } from "#agent/base/log.ts";
 import type { PluginDeps } from "./deps.ts";
 import type { PluginFailure } from "./plugin.ts";
 import type { UsageObserver } from "./sandbox/budget.ts";

@@ -1,6 +1,6 @@
 // The subset of WASI preview 1 that language runtimes need: clocks, randomness, the configured
 // environment, and standard output as log lines. There are no files and no sockets.
-import { concat, toByteString } from "../base/bytes.ts";
+import { concat, toByteString } from "#agent/base/bytes.ts";
 import type { HostFunctions } from "./sandbox/sandbox.ts";
 import { Trap } from "./sandbox/trap.ts";
 import { LOG_LEVEL } from "./telemetry.ts";

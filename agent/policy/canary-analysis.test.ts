@@ -1,7 +1,7 @@
 // Tests the error rates of canary analysis by simulation with fixed seeds. The full tier uses more
 // seeds. docs/decisions/0062-rollouts.md has the figures.
 import { describe, expect, test } from "bun:test";
-import { stoppedAfter, type Version } from "../../test/support/policy/canary-traffic.ts";
+import { stoppedAfter, type Version } from "#test/support/policy/canary-traffic.ts";
 import {
   evaluateCanary,
   GROUP_SIZE,

@@ -5,7 +5,7 @@ import type {
   Http2Options,
   KeepaliveTimes,
   TlsOrigination,
-} from "../base/net/net.ts";
+} from "#agent/base/net/net.ts";
 import type { Labels } from "./match/labels.ts";
 
 /** Bytes sent to an endpoint on a new connection, before the client's data. */

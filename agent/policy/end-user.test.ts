@@ -1,5 +1,6 @@
 // Tests authorization by JWT claims and request principals.
 import { describe, expect, test } from "bun:test";
+import type { AuthorizationPolicySpec } from "#agent/api/security/security.ts";
 import {
   compiled,
   engineDecision,
@@ -7,8 +8,7 @@ import {
   OPAQUE,
   PAGE,
   request,
-} from "../../test/support/policy/policy-calls.ts";
-import type { AuthorizationPolicySpec } from "../api/security/security.ts";
+} from "#test/support/policy/policy-calls.ts";
 import type { Claims } from "./end-user.ts";
 import { isPrincipalOf } from "./end-user.ts";
 

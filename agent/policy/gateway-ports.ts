@@ -1,6 +1,6 @@
 // Snapshot types for the gateway ports that an agent serves (Istio's Gateway), and the selection of
 // a server by SNI.
-import type { TlsSettings } from "../base/net/tls-settings.ts";
+import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
 import type { GatewaySettings, InboundPort, LocalWorkload } from "./local-workload.ts";
 import { wildcardMatches } from "./match/hosts.ts";
 import type { HttpRoute, TcpRoute } from "./routing.ts";

@@ -1,7 +1,7 @@
 // The compiled form of a workload on this host: its processes, inbound ports and policies.
-import type { ReadinessProbe } from "../api/schema/probe.ts";
-import type { TlsSettings } from "../base/net/tls-settings.ts";
-import type { TaskLocations } from "../base/task-mark.ts";
+import type { ReadinessProbe } from "#agent/api/schema/probe.ts";
+import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
+import type { TaskLocations } from "#agent/base/task-mark.ts";
 import type { Authorization, OperationMatch } from "./authorization-rules.ts";
 import type { AppPool } from "./clusters.ts";
 import type { TokenRule } from "./jwt-rules.ts";

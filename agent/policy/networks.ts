@@ -1,7 +1,7 @@
 // Multi-network rules: which hosts reach each other only through a gateway, and which services the
 // gateway exposes.
-import { parseServerName } from "../api/session/mesh-wire.ts";
-import type { NetworkGateway } from "../api/session/session.ts";
+import { parseServerName } from "#agent/api/session/mesh-wire.ts";
+import type { NetworkGateway } from "#agent/api/session/session.ts";
 import { meshHost, wildcardMatches } from "./match/hosts.ts";
 
 /**

@@ -1,5 +1,5 @@
 // The view of a request and its client that policies and routing evaluate.
-import type { TlsParameters } from "../base/net/tls-settings.ts";
+import type { TlsParameters } from "#agent/base/net/tls-settings.ts";
 import type { EndUser } from "./end-user.ts";
 
 /** The request attributes that policies can read. The proxy decodes each one lazily. */

@@ -1,6 +1,6 @@
 // Layout of an agent's rollout counters, in slots that all its threads share. The data path writes
 // them, and the main thread reports them to the server.
-import type { Slots } from "../base/slots.ts";
+import type { Slots } from "#agent/base/slots.ts";
 import { GROUP_SIZE, type Group } from "./canary-analysis.ts";
 import type { Rollout } from "./routing.ts";
 

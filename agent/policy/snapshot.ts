@@ -5,9 +5,9 @@
 // Per-agent counters live in shared slots (base/slots.ts). The snapshot holds their indices, which
 // stay the same for a cluster or endpoint across snapshots (SlotAllocator).
 
-import type { FailClosedResource } from "../api/session/session.ts";
-import type { AuditSettings } from "../api/telemetry/audit-sinks.ts";
-import type { KeepaliveTimes } from "../base/net/net.ts";
+import type { FailClosedResource } from "#agent/api/session/session.ts";
+import type { AuditSettings } from "#agent/api/telemetry/audit-sinks.ts";
+import type { KeepaliveTimes } from "#agent/base/net/net.ts";
 import type { Cluster, Endpoint } from "./clusters.ts";
 import type { GatewayDatagrams, GatewayPort } from "./gateway-ports.ts";
 import type { LocalWorkload, OutboundPolicy, Protocol, SidecarScope } from "./local-workload.ts";

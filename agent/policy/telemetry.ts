@@ -1,5 +1,5 @@
 // Snapshot types for the Telemetry of one workload or host.
-import type { LogFormat } from "../api/telemetry/access-format.ts";
+import type { LogFormat } from "#agent/api/telemetry/access-format.ts";
 
 /** Each field is absent unless a resource configures it. */
 export interface Telemetry {

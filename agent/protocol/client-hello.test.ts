@@ -11,7 +11,7 @@ import {
   sni,
   text,
   u24,
-} from "../../test/support/network/client-hello-bytes.ts";
+} from "#test/support/network/client-hello-bytes.ts";
 import {
   type ClientHello,
   HELLO_BYTES_MAX,

@@ -1,7 +1,7 @@
 // Tests protocol detection from a connection's first bytes.
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { bytesOfLatin1 } from "../../test/support/http/naive-http1.ts";
+import { bytesOfLatin1 } from "#test/support/http/naive-http1.ts";
 import { type Detected, detect, isWorthDetecting } from "./detect.ts";
 
 const of = (text: string): Detected => {

@@ -1,7 +1,7 @@
 // Encodes the agent's own DNS address queries and parses the responses. Strict: an incomplete or
 // malformed response is an error. RFC 1035, 2308 (negative caching), 3596 (AAAA), 6891 (EDNS).
 import { type Answer, decode, encode, type Packet, RECURSION_DESIRED } from "dns-packet";
-import { err, ok, type Result } from "../base/result.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 
 export type AddressType = "A" | "AAAA";
 

@@ -13,7 +13,7 @@ import {
   type RecordType,
   TRUNCATED_RESPONSE,
 } from "dns-packet";
-import { err, ok, type Result } from "../base/result.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 
 export const DNS_PORT = 53;
 /** Queries are short. */

@@ -1,9 +1,9 @@
 // Serves gRPC calls with one request message, on a virtual connection of http2/server-connection.ts.
 // That connection presents each call as an HTTP/1.1 request, and delivers a head in one piece.
 // https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md
-import { bytesOf, concat } from "../base/bytes.ts";
-import { GRPC_STATUSES } from "../base/net/grpc-status.ts";
-import type { Stream, StreamHandler } from "../base/net/net.ts";
+import { bytesOf, concat } from "#agent/base/bytes.ts";
+import { GRPC_STATUSES } from "#agent/base/net/grpc-status.ts";
+import type { Stream, StreamHandler } from "#agent/base/net/net.ts";
 import { grpcMessage, isGrpc } from "./grpc.ts";
 import { BodyReader } from "./http1/body.ts";
 import { HEAD_LIMITS, RequestHead } from "./http1/head.ts";

@@ -1,7 +1,7 @@
 // Tests the base64 text encoding and the trailers of gRPC-Web.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { bytesOf, concat } from "../base/bytes.ts";
+import { bytesOf, concat } from "#agent/base/bytes.ts";
 import { Base64Decoder, textOf, trailersMessage } from "./grpc-web.ts";
 
 const read = (text: string) => {

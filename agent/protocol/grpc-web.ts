@@ -1,7 +1,7 @@
 // gRPC-Web encoding, which browsers use because they cannot read trailers. A call's trailers are
 // sent as its last message, and the content may be base64.
 // https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-WEB.md
-import { bytesOf, readLatin1 } from "../base/bytes.ts";
+import { bytesOf, readLatin1 } from "#agent/base/bytes.ts";
 import type { Head } from "./http1/head.ts";
 
 export type WebForm = "binary" | "text";

@@ -1,6 +1,6 @@
 // Tests gRPC content types, timeouts and statuses.
 import { expect, test } from "bun:test";
-import { bytesOf } from "../base/bytes.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
 import {
   grpcMessage,
   grpcStatusOfHttp,

@@ -1,7 +1,7 @@
 // gRPC's use of HTTP: content type, timeout, status and status message. See
 // https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md and http-grpc-status-mapping.md
 // beside it.
-import { bytesOf } from "../base/bytes.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
 import { LOWER } from "./http1/grammar.ts";
 import type { Head } from "./http1/head.ts";
 

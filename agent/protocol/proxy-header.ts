@@ -1,8 +1,8 @@
 // Parses and writes PROXY protocol headers, versions 1 and 2, in which a load balancer reports its
 // client's address (https://www.haproxy.org/download/3.2/doc/proxy-protocol.txt). Sans-io: call the
 // parser again with more bytes until it has a result.
-import { bytesOf } from "../base/bytes.ts";
-import { ipFamily, parseIpv4, parseIpv6 } from "../base/net/ip-text.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
+import { ipFamily, parseIpv4, parseIpv6 } from "#agent/base/net/ip-text.ts";
 
 export type ProxyHeader =
   | { readonly is: "need_more" }

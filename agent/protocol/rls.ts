@@ -1,6 +1,6 @@
 // Codec of Envoy's rate limit service (envoy/service/ratelimit/v3/rls.proto), and the x-ratelimit-*
 // headers that Envoy derives from its response (draft-ietf-httpapi-ratelimit-headers-03).
-import { err, ok, type Result } from "../base/result.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import { type Field, isEditable, isFieldValue } from "./ext-authz/check.ts";
 import { numberIn, readField } from "./ext-authz/check-response.ts";
 import { ProtobufReader } from "./protobuf/reader.ts";

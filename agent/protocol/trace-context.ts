@@ -2,9 +2,9 @@
 // form. W3C headers are handled without allocation. https://www.w3.org/TR/trace-context-2/ and
 // https://github.com/openzipkin/b3-propagation
 
-import { bytesOf, readLatin1 } from "../base/bytes.ts";
-import type { Random } from "../base/clock.ts";
-import { fourDigitsOf } from "../base/hex-digits.ts";
+import { bytesOf, readLatin1 } from "#agent/base/bytes.ts";
+import type { Random } from "#agent/base/clock.ts";
+import { fourDigitsOf } from "#agent/base/hex-digits.ts";
 import type { RequestHead } from "./http1/head.ts";
 import { B3_NAMES } from "./trace-headers.ts";
 

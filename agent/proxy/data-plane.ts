@@ -2,16 +2,16 @@
 // outbound or gateway path. Each connection starts with the snapshot that is current at that time.
 // Also implements draining.
 
-import { isVirtual } from "../base/net/ip-text.ts";
-import type { MeshPeer, OriginalDestination, Stream } from "../base/net/net.ts";
-import { CallRecorder } from "../observe/calls/call-recorder.ts";
-import { PolicyLog } from "../observe/logs/policy-log.ts";
-import type { Counter } from "../observe/metrics/series.ts";
-import { violatesStrictMtls } from "../policy/authz/authorize.ts";
-import type { Cluster } from "../policy/clusters.ts";
-import { isViaGateway } from "../policy/networks.ts";
-import type { ResolvedHost } from "../policy/resolved-hosts.ts";
-import type { Snapshot } from "../policy/snapshot.ts";
+import { isVirtual } from "#agent/base/net/ip-text.ts";
+import type { MeshPeer, OriginalDestination, Stream } from "#agent/base/net/net.ts";
+import { CallRecorder } from "#agent/observe/calls/call-recorder.ts";
+import { PolicyLog } from "#agent/observe/logs/policy-log.ts";
+import type { Counter } from "#agent/observe/metrics/series.ts";
+import { violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
+import type { Cluster } from "#agent/policy/clusters.ts";
+import { isViaGateway } from "#agent/policy/networks.ts";
+import type { ResolvedHost } from "#agent/policy/resolved-hosts.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { ConnectCheckServer } from "./connect-check/server.ts";
 import type { Share } from "./connection/caller-shares.ts";
 import { callerOfPeer, callerOfProgram, externalCaller } from "./connection/callers.ts";

@@ -1,8 +1,8 @@
 // The main thread's part of mesh-wide rate limits: assigns the entries of the token table to keys,
 // and serves the data threads' messages. Clients share the entries by DynamicQuota, so a client that
 // invents keys cannot displace the keys of others.
-import type { Timer } from "../base/clock.ts";
-import { DynamicQuota } from "../base/dynamic-quota.ts";
+import type { Timer } from "#agent/base/clock.ts";
+import { DynamicQuota } from "#agent/base/dynamic-quota.ts";
 import { LeaderLink, type LinkDeps } from "./leader-link.ts";
 import { hasLeases, Lease } from "./lease.ts";
 import {

@@ -1,7 +1,7 @@
 // An agent's connection to the config server that leads the quotas. It finds the leader, and sends
 // token requests in paced batches. It is separate from the config session, which may use another
 // server, and which an old process no longer has after an upgrade.
-import type { Clock, Random, Timer, Timers } from "../base/clock.ts";
+import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
 import {
   BATCH_REQUESTS_MAX,
   type BucketName,

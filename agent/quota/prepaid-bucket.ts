@@ -3,7 +3,7 @@
 //
 //   idle -> requesting -> idle
 //                      -> backoff (the server's bucket is empty, or it gave no grant) -> idle
-import type { Clock, Timer, Timers } from "../base/clock.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
 import type { Requester } from "./leader-link.ts";
 import type { Lease } from "./lease.ts";
 import {

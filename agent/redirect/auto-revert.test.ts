@@ -4,7 +4,7 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { Runner } from "../os/process/exec.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
 import { RedirectCommand, type RedirectCommandDeps } from "./auto-revert.ts";
 import { arm } from "./undo-arming.ts";
 import {

@@ -1,8 +1,8 @@
 // Tests the `meshctl redirect` command, without changing the host.
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
-import { hostRunner } from "../os/process/exec.ts";
-import type { Snapshot } from "../policy/snapshot.ts";
+import { hostRunner } from "#agent/os/process/exec.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { ownerOfDirectory, runRedirect } from "./command.ts";
 import type { HostOwners, RedirectSettings } from "./redirect-input.ts";
 

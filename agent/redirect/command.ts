@@ -2,11 +2,11 @@
 // good snapshot on disk, so it also works while the agent is down.
 
 import { statSync } from "node:fs";
-import { unmapped } from "../base/net/ip-text.ts";
-import { err, ok, type Result } from "../base/result.ts";
-import { ConntrackSocket } from "../os/netlink/conntrack-socket.ts";
-import type { Runner } from "../os/process/exec.ts";
-import type { Snapshot } from "../policy/snapshot.ts";
+import { unmapped } from "#agent/base/net/ip-text.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { ConntrackSocket } from "#agent/os/netlink/conntrack-socket.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { chooseBackend, describePlan } from "./backends/apply.ts";
 import { applyGuarded, guardedStatus, removeGuarded } from "./guard/apply.ts";
 import { listBypasses } from "./guard/bypasses.ts";

@@ -2,9 +2,9 @@
 // a FIN, conntrack forgets a silent connection within 30 to 120 s, and the redirect ends with it.
 // Keepalive would not do: the kernel sends no probe while it has unacknowledged data (ADR 136).
 import { readFileSync } from "node:fs";
-import type { Timer, Timers } from "../base/clock.ts";
-import { ConntrackSocket } from "../os/netlink/conntrack-socket.ts";
-import { HalfClosedSockets } from "../os/netlink/half-closed-sockets.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import { ConntrackSocket } from "#agent/os/netlink/conntrack-socket.ts";
+import { HalfClosedSockets } from "#agent/os/netlink/half-closed-sockets.ts";
 import type { GuardPlan } from "./plan/plan.ts";
 
 /** The shortest of the kernel's default timeouts after a FIN. */

@@ -1,7 +1,7 @@
 // Tests which netlink messages the DNS lease sends, and when. test/netns/dns.test.ts tests their
 // effect in the kernel.
 import { expect, test } from "bun:test";
-import { SILENT_LOG } from "../base/log.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
 import { DnsLease } from "./dns-lease.ts";
 
 const NEW_ELEMENTS = 0xa0c;

@@ -3,14 +3,22 @@
 // Capture therefore lasts while the process runs, and ends soon after a kill -9, a SIGSTOP or a
 // hang. Data threads must not renew it, because the kernel blocks them while another program changes
 // the firewall.
-import { SLACK_MS, type Timer, type Timers } from "../base/clock.ts";
-import type { Log } from "../base/log.ts";
-import { addressBytes } from "../os/loop/address.ts";
-import { CREATE, encode, half, message, text, transaction, word } from "../os/netlink/netfilter.ts";
-import type { NetfilterStandby } from "../os/netlink/netfilter-timer.ts";
-import { NLM_F_REQUEST } from "../os/netlink/socket.ts";
-import { errnoName } from "../os/sys/libc.ts";
-import type { Family } from "../os/sys/marks.ts";
+import { SLACK_MS, type Timer, type Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { addressBytes } from "#agent/os/loop/address.ts";
+import {
+  CREATE,
+  encode,
+  half,
+  message,
+  text,
+  transaction,
+  word,
+} from "#agent/os/netlink/netfilter.ts";
+import type { NetfilterStandby } from "#agent/os/netlink/netfilter-timer.ts";
+import { NLM_F_REQUEST } from "#agent/os/netlink/socket.ts";
+import { errnoName } from "#agent/os/sys/libc.ts";
+import type { Family } from "#agent/os/sys/marks.ts";
 import { setName } from "./backends/iptables.ts";
 import { NFT_TABLE, nftSet } from "./backends/nft.ts";
 import type { RedirectPlan } from "./plan/plan.ts";

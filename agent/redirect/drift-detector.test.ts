@@ -1,10 +1,10 @@
 // Tests detecting and repairing changes that other programs make to the redirect rules and the
 // guard.
 import { expect, test } from "bun:test";
-import { BACKENDS, planned } from "../../test/netns/support/redirect-plan.ts";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import type { Log } from "../base/log.ts";
-import type { NftObject } from "../os/netlink/nft-socket.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { NftObject } from "#agent/os/netlink/nft-socket.ts";
+import { BACKENDS, planned } from "#test/netns/support/redirect-plan.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { DriftDetector } from "./drift-detector.ts";
 import type { RedirectPlan } from "./plan/plan.ts";
 

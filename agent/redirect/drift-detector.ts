@@ -2,9 +2,9 @@
 // the guard's owner process died, and when the guard rejected a connection. It checks when the
 // kernel reports a change (agent/os/host/host-changes.ts), and once a second for changes that the
 // kernel does not report.
-import { SLACK_MS, type Timer, type Timers } from "../base/clock.ts";
-import type { Log } from "../base/log.ts";
-import type { NftObject, NftTable, TableState } from "../os/netlink/nft-socket.ts";
+import { SLACK_MS, type Timer, type Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { NftObject, NftTable, TableState } from "#agent/os/netlink/nft-socket.ts";
 import { FIREWALL_BACKENDS } from "./backends/apply.ts";
 import { setName } from "./backends/iptables.ts";
 import type { Growth } from "./guard/apply.ts";

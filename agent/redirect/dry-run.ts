@@ -1,10 +1,10 @@
 // Dry run of the redirect, to check a host's kernel and programs before it joins. A plan that uses
 // every feature is applied and compared in an empty network namespace.
 
-import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../api/schema/constants.ts";
-import { err, ok, type Result } from "../base/result.ts";
-import { hasOnlyCgroupV1 } from "../os/host/slice.ts";
-import type { Runner } from "../os/process/exec.ts";
+import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "#agent/api/schema/constants.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { hasOnlyCgroupV1 } from "#agent/os/host/slice.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
 import { applyRedirect, chooseBackend, redirectStatus } from "./backends/apply.ts";
 import type { EmptyNetwork } from "./empty-network.ts";
 import { findGaps, type Gap } from "./guard/capabilities.ts";

@@ -1,8 +1,8 @@
 // Creates a temporary, empty network namespace. Rules can be tested there with the real programs
 // and kernel, without touching the host's own rules.
 import { spawn } from "node:child_process";
-import { err, ok, type Result } from "../base/result.ts";
-import { hostRunner, type Runner } from "../os/process/exec.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { hostRunner, type Runner } from "#agent/os/process/exec.ts";
 
 export interface EmptyNetwork {
   readonly runner: Runner;

@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { isSkipped, needsProgram } from "../../test/support/base/skip.ts";
+import { isSkipped, needsProgram } from "#test/support/base/skip.ts";
 import { withRedirectLock } from "./lock.ts";
 
 const busy = (reason: string): never => {

@@ -3,8 +3,8 @@
 // redirect remove` deletes them. No process installs a new plan without the lock. Only a way back
 // (remove, undo) may overrule a process that hangs.
 import { dirname } from "node:path";
-import { errnoReader, mapArena } from "../os/sys/ffi.ts";
-import { EAGAIN, LOCK_EX, LOCK_NB, openLibc, SOCK_FLAGS } from "../os/sys/libc.ts";
+import { errnoReader, mapArena } from "#agent/os/sys/ffi.ts";
+import { EAGAIN, LOCK_EX, LOCK_NB, openLibc, SOCK_FLAGS } from "#agent/os/sys/libc.ts";
 import type { GuardOwnerConfig } from "./guard/owner-process.ts";
 
 const WAITS_MAX_MS = 10_000;

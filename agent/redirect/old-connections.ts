@@ -1,9 +1,9 @@
 // Handles plaintext connections that predate their port's declaration. They are reset if the port
 // is STRICT, and otherwise left to end by themselves.
-import type { Log } from "../base/log.ts";
-import type { Result } from "../base/result.ts";
-import type { InboundPort } from "../policy/local-workload.ts";
-import type { Snapshot } from "../policy/snapshot.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { Result } from "#agent/base/result.ts";
+import type { InboundPort } from "#agent/policy/local-workload.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { Bypass, GuardedPorts } from "./guard/bypasses.ts";
 
 export interface OldConnectionsDeps {

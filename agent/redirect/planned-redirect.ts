@@ -1,8 +1,8 @@
 // The redirect plan for a snapshot. Endpoints of packed services are listed only while a kernel
 // update needs them (ADR 84).
-import { err, ok, type Result } from "../base/result.ts";
-import { changedParts, wholeSnapshot } from "../policy/lookup/snapshot-parts.ts";
-import type { Snapshot } from "../policy/snapshot.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { changedParts, wholeSnapshot } from "#agent/policy/lookup/snapshot-parts.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { isSameButEndpoints } from "./guard/apply.ts";
 import type { RedirectInput } from "./plan/input.ts";
 import { planRedirect, type RedirectPlan } from "./plan/plan.ts";

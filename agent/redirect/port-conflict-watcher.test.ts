@@ -1,9 +1,9 @@
 // Tests watching for other programs that listen on a workload's port.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import { SILENT_LOG } from "../base/log.ts";
-import type { Listening } from "../os/host/listening.ts";
-import type { Snapshot } from "../policy/snapshot.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import type { Listening } from "#agent/os/host/listening.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { CHECK_EVERY_MS, PortConflictWatcher } from "./port-conflict-watcher.ts";
 
 const [SHOP, OTHER] = [1001, 1002];

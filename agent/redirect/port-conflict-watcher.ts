@@ -1,18 +1,18 @@
 // Checks every two seconds which programs listen on the ports that this host's workloads declare.
 // If another program has such a port on its own address, the redirect and the lookup tables exclude
 // that address.
-import { SLACK_MS, type Timer, type Timers } from "../base/clock.ts";
-import type { Log } from "../base/log.ts";
-import type { Result } from "../base/result.ts";
-import { everyAddress, uidOf } from "../os/host/host-facts.ts";
+import { SLACK_MS, type Timer, type Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { Result } from "#agent/base/result.ts";
+import { everyAddress, uidOf } from "#agent/os/host/host-facts.ts";
 import {
   isAnyBound,
   type Listening,
   ListeningSockets,
   listListening,
-} from "../os/host/listening.ts";
-import { hostRunner } from "../os/process/exec.ts";
-import type { Snapshot } from "../policy/snapshot.ts";
+} from "#agent/os/host/listening.ts";
+import { hostRunner } from "#agent/os/process/exec.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { listPortConflicts } from "./guard/exemptions.ts";
 import { type HostSockets, withPortConflicts } from "./port-conflicts.ts";
 

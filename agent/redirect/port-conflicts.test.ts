@@ -1,8 +1,8 @@
 // Tests deciding which addresses of a port belong to the app, and which to other programs.
 import { expect, test } from "bun:test";
-import type { Listening } from "../os/host/listening.ts";
-import type { ProcessSelector } from "../policy/local-workload.ts";
-import type { Snapshot } from "../policy/snapshot.ts";
+import type { Listening } from "#agent/os/host/listening.ts";
+import type { ProcessSelector } from "#agent/policy/local-workload.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { withPortConflicts } from "./port-conflicts.ts";
 
 const [SHOP, OTHER, ROOT] = [1001, 1002, 0];

@@ -1,11 +1,11 @@
 // Detects port conflicts. Two programs on a host may use the same port number, each on its own
 // address, but only one is the workload that declared the port. This file finds the addresses of
 // the others. An uncertain address counts as the workload's, so its policies still apply.
-import { formatListenAddress } from "../base/net/listen-address.ts";
-import type { Listening } from "../os/host/listening.ts";
-import { slicePath } from "../os/host/slice.ts";
-import type { InboundPort, LocalWorkload } from "../policy/local-workload.ts";
-import type { Snapshot } from "../policy/snapshot.ts";
+import { formatListenAddress } from "#agent/base/net/listen-address.ts";
+import type { Listening } from "#agent/os/host/listening.ts";
+import { slicePath } from "#agent/os/host/slice.ts";
+import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { HostOwners } from "./redirect-input.ts";
 
 export interface HostSockets {

@@ -2,14 +2,14 @@
 // and single set elements when only endpoints change.
 
 import { dirname } from "node:path";
-import type { Timer, Timers } from "../base/clock.ts";
-import type { Log } from "../base/log.ts";
-import { err, ok, type Result } from "../base/result.ts";
-import { Serial } from "../base/serial.ts";
-import type { StateFiles } from "../io/state-files.ts";
-import type { Runner } from "../os/process/exec.ts";
-import type { ReportedCalls } from "../os/tcp/original-destinations.ts";
-import type { Snapshot } from "../policy/snapshot.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { Serial } from "#agent/base/serial.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
+import type { ReportedCalls } from "#agent/os/tcp/original-destinations.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { chooseBackend } from "./backends/apply.ts";
 import { routeDevices } from "./backends/device-routes.ts";
 import { DriftDetector, type KernelRules } from "./drift-detector.ts";

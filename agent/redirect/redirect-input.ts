@@ -1,18 +1,18 @@
 // Builds the redirect's input from a snapshot: which processes belong to which workload on this
 // host, and which ports and endpoints are captured.
 
-import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../api/schema/constants.ts";
-import { isCgroupPath } from "../base/net/cgroup-path.ts";
-import { isLoopback } from "../base/net/ip-text.ts";
-import { parseListenAddress } from "../base/net/listen-address.ts";
-import type { Owner } from "../os/host/cgroup.ts";
-import type { ContainerBridge } from "../os/host/container-bridges.ts";
-import type { SliceState } from "../os/host/slice.ts";
-import { hasAuditOrDryRun, isOpen } from "../policy/authorization-rules.ts";
-import { addressesOf } from "../policy/clusters.ts";
-import type { LocalWorkload, ProcessSelector } from "../policy/local-workload.ts";
-import { cgroupsOf, containersOf } from "../policy/lookup/process-selectors.ts";
-import { passesThrough, type Snapshot } from "../policy/snapshot.ts";
+import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "#agent/api/schema/constants.ts";
+import { isCgroupPath } from "#agent/base/net/cgroup-path.ts";
+import { isLoopback } from "#agent/base/net/ip-text.ts";
+import { parseListenAddress } from "#agent/base/net/listen-address.ts";
+import type { Owner } from "#agent/os/host/cgroup.ts";
+import type { ContainerBridge } from "#agent/os/host/container-bridges.ts";
+import type { SliceState } from "#agent/os/host/slice.ts";
+import { hasAuditOrDryRun, isOpen } from "#agent/policy/authorization-rules.ts";
+import { addressesOf } from "#agent/policy/clusters.ts";
+import type { LocalWorkload, ProcessSelector } from "#agent/policy/local-workload.ts";
+import { cgroupsOf, containersOf } from "#agent/policy/lookup/process-selectors.ts";
+import { passesThrough, type Snapshot } from "#agent/policy/snapshot.ts";
 import type { GuardOwnerConfig } from "./guard/owner-process.ts";
 import {
   type AddressPort,

@@ -2,8 +2,8 @@
 // mesh name that was queried before its service existed, or while no agent was running, would stay
 // unresolvable for that long.
 import { existsSync } from "node:fs";
-import type { Runner } from "../os/process/exec.ts";
-import type { Snapshot } from "../policy/snapshot.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 
 const RESOLVED = "/run/systemd/resolve";
 

@@ -2,9 +2,9 @@
 // process has picked it up. On a systemd host, PID 1 starts the watchdog (ironmesh-undo.path), so
 // it survives the agent's unit and the operator's login session. Elsewhere it is a detached
 // process.
-import { err, ok, type Result } from "../base/result.ts";
-import { ownCommand } from "../io/own-command.ts";
-import type { Runner } from "../os/process/exec.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { ownCommand } from "#agent/io/own-command.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
 import {
   deleteRecord,
   isPending,

@@ -17,10 +17,10 @@ import {
   renameSync,
   rmSync,
 } from "node:fs";
-import { flushSync, writeAtomicSync } from "../io/atomic-file.ts";
-import type { StateFiles } from "../io/state-files.ts";
-import { mapArena } from "../os/sys/ffi.ts";
-import { CLOCK_MONOTONIC, openLibc } from "../os/sys/libc.ts";
+import { flushSync, writeAtomicSync } from "#agent/io/atomic-file.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import { mapArena } from "#agent/os/sys/ffi.ts";
+import { CLOCK_MONOTONIC, openLibc } from "#agent/os/sys/libc.ts";
 import type { RedirectInput } from "./plan/input.ts";
 
 /** The options that decide which rules a snapshot gets. */

@@ -4,8 +4,8 @@
 //
 // The baseline is measured again every minute at low concurrency, while other requests wait. All
 // threads share the limit and the times.
-import type { Clock } from "../base/clock.ts";
-import type { Slots } from "../base/slots.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { Slots } from "#agent/base/slots.ts";
 
 /** Slot offset in the workload's block (fair-shares.ts uses 0 and 1). */
 const LIMIT = 2;

@@ -5,10 +5,10 @@
 // It skips ejected endpoints and those on hosts that are down. It also skips endpoints that the
 // request has already tried, as long as others remain. If every host is down, all are used, because
 // a false "all down" would cause an outage (Envoy's panic mode, with a threshold just above 0).
-import { unreachable } from "../base/assert.ts";
-import type { Random } from "../base/clock.ts";
-import { HEALTH_GENERATION_SLOT, type Slots } from "../base/slots.ts";
-import type { Cluster, Endpoint, Warmup } from "../policy/clusters.ts";
+import { unreachable } from "#agent/base/assert.ts";
+import type { Random } from "#agent/base/clock.ts";
+import { HEALTH_GENERATION_SLOT, type Slots } from "#agent/base/slots.ts";
+import type { Cluster, Endpoint, Warmup } from "#agent/policy/clusters.ts";
 import { Rendezvous } from "./consistent-hash.ts";
 import { isDown } from "./host-health.ts";
 import { isEjected } from "./outlier.ts";

@@ -1,9 +1,9 @@
 // Tests fair sharing of an app's concurrency limit among callers, in virtual time. Two threads of
 // an agent share the slots.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import { SeededRandom } from "../base/clock.ts";
-import { SharedSlots } from "../base/slots.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { AdaptiveLimit } from "./adaptive-limit.ts";
 import { FairShares, type Share } from "./fair-shares.ts";
 

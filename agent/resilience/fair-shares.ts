@@ -6,8 +6,8 @@
 // Threads count in shared slots without locks: one block for the workload and one per bucket.
 // Clients are hashed to buckets, and two clients in one bucket split its share. Two threads can see
 // the same free capacity, so a limit can be exceeded by one request per additional thread.
-import type { Clock, Timer, Timers } from "../base/clock.ts";
-import type { Slots } from "../base/slots.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Slots } from "#agent/base/slots.ts";
 import type { AdaptiveLimit } from "./adaptive-limit.ts";
 
 /** Slot offsets in the block of a workload or a bucket. */

@@ -1,13 +1,13 @@
 // Tests that the load balancer avoids hosts that gossip marks down.
 import { expect, test } from "bun:test";
-import { SeededRandom } from "../base/clock.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
 import {
   HEALTH_GENERATION_SLOT,
   HOST_LEAVING,
   HOSTS_DOWN_SLOT,
   SharedSlots,
-} from "../base/slots.ts";
-import type { Endpoint } from "../policy/clusters.ts";
+} from "#agent/base/slots.ts";
+import type { Endpoint } from "#agent/policy/clusters.ts";
 import { Balancer } from "./balancer.ts";
 import { vouchFor } from "./host-health.ts";
 

@@ -12,8 +12,8 @@ import {
   HOST_VOUCHED,
   HOSTS_DOWN_SLOT,
   type Slots,
-} from "../base/slots.ts";
-import type { Endpoint } from "../policy/clusters.ts";
+} from "#agent/base/slots.ts";
+import type { Endpoint } from "#agent/policy/clusters.ts";
 
 export function isDown(slots: Slots, { slots: { hostHealth } }: Endpoint): boolean {
   if (hostHealth === undefined) return false;

@@ -20,7 +20,7 @@
 //
 // Two keys with the same tag and entries would share a bucket. The chance is about 2^-40 per pair,
 // and finding such a pair requires the seed.
-import { SharedSlots, type Slots } from "../base/slots.ts";
+import { SharedSlots, type Slots } from "#agent/base/slots.ts";
 import { msUntilFull, type Rate, takeToken } from "./token-bucket.ts";
 
 const ENTRY_SLOTS = 4;

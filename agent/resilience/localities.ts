@@ -2,9 +2,9 @@
 // by a weighted distribution.
 // https://istio.io/latest/docs/reference/config/networking/destination-rule/#LocalityLoadBalancerSetting
 
-import type { Cluster, LocalityPolicy } from "../policy/clusters.ts";
-import type { Labels } from "../policy/match/labels.ts";
-import { localityMatches, localityOf, withTopology } from "../policy/match/locality.ts";
+import type { Cluster, LocalityPolicy } from "#agent/policy/clusters.ts";
+import type { Labels } from "#agent/policy/match/labels.ts";
+import { localityMatches, localityOf, withTopology } from "#agent/policy/match/locality.ts";
 import { sharesByZone } from "./zones.ts";
 
 export interface Group {

@@ -1,8 +1,8 @@
 // Locality-aware load balancer: picks a locality first, and then one of its endpoints. If more than
 // two sevenths of a locality fail, its excess traffic spills to the next, as with Envoy's priority
 // levels (overprovisioning factor 1.4).
-import type { Slots } from "../base/slots.ts";
-import type { Endpoint } from "../policy/clusters.ts";
+import type { Slots } from "#agent/base/slots.ts";
+import type { Endpoint } from "#agent/policy/clusters.ts";
 import { Balancer, type BalancerConfig, type BalancerDeps, NONE } from "./balancer.ts";
 import { isDown } from "./host-health.ts";
 import type { Group } from "./localities.ts";

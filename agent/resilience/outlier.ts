@@ -1,8 +1,8 @@
 // Outlier detection (passive health checking), as in Envoy, with Istio's fields. An endpoint that
 // fails several times in a row is ejected, for longer each time. All counts are in slots, so the
 // threads of an agent share them.
-import type { Slots } from "../base/slots.ts";
-import type { Endpoint, OutlierPolicy } from "../policy/clusters.ts";
+import type { Slots } from "#agent/base/slots.ts";
+import type { Endpoint, OutlierPolicy } from "#agent/policy/clusters.ts";
 
 /** Envoy's max_ejection_time. A longer baseEjectionTime replaces it. */
 const EJECTION_MS_MAX = 300_000;

@@ -1,6 +1,6 @@
 // Tests the sliding window of recent requests that threads share.
 import { expect, test } from "bun:test";
-import { SharedSlots } from "../base/slots.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
 import { recentRequests, recordRequest } from "./recent-requests.ts";
 
 test("requests count for the length of the window, across all threads", () => {

@@ -1,8 +1,8 @@
 // A sliding-window count of recent requests across all threads. It uses three slots: the current
 // period, its count, and the previous period's count, which is weighted by its overlap with the
 // window. Threads that race at a period boundary may lose a few counts.
-import type { Slots } from "../base/slots.ts";
-import type { RecentSlots } from "../policy/clusters.ts";
+import type { Slots } from "#agent/base/slots.ts";
+import type { RecentSlots } from "#agent/policy/clusters.ts";
 
 export function recordRequest(slots: Slots, recent: RecentSlots, nowMs: number): void {
   rotate(slots, recent, nowMs);

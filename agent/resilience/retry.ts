@@ -1,9 +1,9 @@
 // Decides whether a failed attempt may be retried, by Istio's retryOn conditions with Envoy's
 // semantics (router_filter.html#x-envoy-retry-on, #x-envoy-retry-grpc-on). A gRPC status counts
 // only in a trailers-only response, before any message.
-import type { DialTarget } from "../base/net/net.ts";
-import type { ClusterLimits } from "../policy/clusters.ts";
-import type { RetryPolicy } from "../policy/routing.ts";
+import type { DialTarget } from "#agent/base/net/net.ts";
+import type { ClusterLimits } from "#agent/policy/clusters.ts";
+import type { RetryPolicy } from "#agent/policy/routing.ts";
 
 /**
  * Maximum further endpoints for a request or connection whose destination could not reach its app.

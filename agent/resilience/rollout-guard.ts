@@ -1,7 +1,7 @@
 // The agent's local circuit breaker for a rollout. It stops sending to a new version that performs
 // worse than the old one, before the server can notice. Threads share the counts, so they stop
 // together. Only a later step of the rollout lets requests through again.
-import type { Slots } from "../base/slots.ts";
+import type { Slots } from "#agent/base/slots.ts";
 import {
   evaluateCanary,
   FAILED,
@@ -9,9 +9,9 @@ import {
   latencyIndex,
   REFUSED,
   requestsOf,
-} from "../policy/canary-analysis.ts";
-import { COUNTER } from "../policy/rollout-counters.ts";
-import type { Rollout } from "../policy/routing.ts";
+} from "#agent/policy/canary-analysis.ts";
+import { COUNTER } from "#agent/policy/rollout-counters.ts";
+import type { Rollout } from "#agent/policy/routing.ts";
 
 /**
  * A version that never responds cannot be evaluated by its responses. Its pending requests are

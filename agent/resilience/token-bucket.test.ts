@@ -1,7 +1,7 @@
 // Tests the token bucket in shared memory.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { SharedSlots } from "../base/slots.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
 import { rateOf, returnToken, takeToken } from "./token-bucket.ts";
 
 const fresh = (): SharedSlots => new SharedSlots(new ArrayBuffer(8));

@@ -1,7 +1,7 @@
 // A lock-free token bucket shared by all threads of the agent. Two slots hold the amount in use and
 // the time of the last refill. A zeroed bucket is full, so it needs no setup, and a long unused one
 // holds no state.
-import type { Slots } from "../base/slots.ts";
+import type { Slots } from "#agent/base/slots.ts";
 
 /**
  * A rate in integer parts of a token, so that 32-bit arithmetic is exact. Every `stepMs` refills

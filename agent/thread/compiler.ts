@@ -1,8 +1,12 @@
 // Entry point of the thread that runs one full compile. agent/control/config/compiler-threads.ts
 // starts it.
-import { type CompileJob, compileParts, type Outcome } from "../control/config/version-compiler.ts";
-import { compile } from "../policy/compile/compile.ts";
-import { PortAllocator, SlotAllocator } from "../policy/compile/inputs/allocators.ts";
+import {
+  type CompileJob,
+  compileParts,
+  type Outcome,
+} from "#agent/control/config/version-compiler.ts";
+import { compile } from "#agent/policy/compile/compile.ts";
+import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
 
 declare const self: {
   onmessage: ((event: { data: CompileJob }) => void) | null;

@@ -1,13 +1,13 @@
 // Wires the connect check on the first data thread: tests whether a server is up while its client
 // waits in connect(). worker.ts loads this once it serves. Until then, all connections are
 // accepted.
-import { ConntrackRestorer, type ConntrackRestorerDeps } from "../os/container-conntrack.ts";
-import { uidOf } from "../os/host/host-facts.ts";
-import type { Loop } from "../os/loop/loop.ts";
-import { ConnectQueue } from "../os/netlink/nfqueue.ts";
-import { ConnectChecker } from "../proxy/connect-check/checker.ts";
-import { reportFailedConnect } from "../proxy/connect-check/failed-connect.ts";
-import type { DataPlane } from "../proxy/data-plane.ts";
+import { ConntrackRestorer, type ConntrackRestorerDeps } from "#agent/os/container-conntrack.ts";
+import { uidOf } from "#agent/os/host/host-facts.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import { ConnectQueue } from "#agent/os/netlink/nfqueue.ts";
+import { ConnectChecker } from "#agent/proxy/connect-check/checker.ts";
+import { reportFailedConnect } from "#agent/proxy/connect-check/failed-connect.ts";
+import type { DataPlane } from "#agent/proxy/data-plane.ts";
 
 export interface ThreadConnectCheck extends Pick<ConntrackRestorer, "onReply"> {
   close(): void;

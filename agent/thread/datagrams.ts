@@ -1,16 +1,16 @@
 // Wires a data thread's UDP proxying. lazy-datagrams.ts loads it on demand.
-import type { Log } from "../base/log.ts";
-import type { SessionRekey } from "../base/net/datagrams.ts";
-import type { Stream } from "../base/net/net.ts";
-import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
-import type { Loop } from "../os/loop/loop.ts";
-import type { NamedDescriptor } from "../os/process/sd-notify.ts";
-import type { ListenerStore } from "../os/tcp/listener-store.ts";
-import { AppDials } from "../os/tcp/transparent-dial.ts";
-import { OsDatagrams } from "../os/udp/datagram-network.ts";
-import type { GatewayDatagrams } from "../policy/gateway-ports.ts";
-import type { DataPlane } from "../proxy/data-plane.ts";
-import { UdpPlane } from "../proxy/udp/udp-plane.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { SessionRekey } from "#agent/base/net/datagrams.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import type { ThreadConfig } from "#agent/control/supervisor/thread-messages.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
+import type { ListenerStore } from "#agent/os/tcp/listener-store.ts";
+import { AppDials } from "#agent/os/tcp/transparent-dial.ts";
+import { OsDatagrams } from "#agent/os/udp/datagram-network.ts";
+import type { GatewayDatagrams } from "#agent/policy/gateway-ports.ts";
+import type { DataPlane } from "#agent/proxy/data-plane.ts";
+import { UdpPlane } from "#agent/proxy/udp/udp-plane.ts";
 import { UdpGateways } from "./gateway/udp-gateways.ts";
 
 export interface ThreadDatagrams {

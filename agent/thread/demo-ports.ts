@@ -1,9 +1,9 @@
 // Explicit listeners for the demo's rootless mode. Each port supplies the original destination and the workload that the redirect would.
-import type { DemoHostConfig, DemoPort } from "../base/net/demo-address.ts";
-import type { Stream } from "../base/net/net.ts";
-import type { Loop } from "../os/loop/loop.ts";
-import { listenOn, type TcpListener } from "../os/tcp/tcp-listener.ts";
-import type { DataPlane } from "../proxy/data-plane.ts";
+import type { DemoHostConfig, DemoPort } from "#agent/base/net/demo-address.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import { listenOn, type TcpListener } from "#agent/os/tcp/tcp-listener.ts";
+import type { DataPlane } from "#agent/proxy/data-plane.ts";
 
 export class DemoPorts {
   readonly #config: DemoHostConfig;

@@ -1,18 +1,18 @@
 // Wires a data thread's DNS proxy: the listeners for redirected queries, and the sockets that
 // forward to the resolvers.
-import type { CapturedDatagram } from "../base/net/datagrams.ts";
-import type { Network } from "../base/net/net.ts";
-import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
-import type { Loop } from "../os/loop/loop.ts";
-import type { NamedDescriptor } from "../os/process/sd-notify.ts";
-import type { ListenerStore } from "../os/tcp/listener-store.ts";
-import { TcpListener } from "../os/tcp/tcp-listener.ts";
-import { ForwardSocket } from "../os/udp/dns-sockets.ts";
-import { RawSockets } from "../os/udp/raw-sender.ts";
-import { openTransparent, UdpListener } from "../os/udp/udp-listener.ts";
-import type { Forwarders } from "../proxy/dns/forwarder.ts";
-import { DnsServer, type ResolveName } from "../proxy/dns/server.ts";
-import { DnsTcpServer, forwardOverTcp } from "../proxy/dns/tcp-server.ts";
+import type { CapturedDatagram } from "#agent/base/net/datagrams.ts";
+import type { Network } from "#agent/base/net/net.ts";
+import type { ThreadConfig } from "#agent/control/supervisor/thread-messages.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
+import type { ListenerStore } from "#agent/os/tcp/listener-store.ts";
+import { TcpListener } from "#agent/os/tcp/tcp-listener.ts";
+import { ForwardSocket } from "#agent/os/udp/dns-sockets.ts";
+import { RawSockets } from "#agent/os/udp/raw-sender.ts";
+import { openTransparent, UdpListener } from "#agent/os/udp/udp-listener.ts";
+import type { Forwarders } from "#agent/proxy/dns/forwarder.ts";
+import { DnsServer, type ResolveName } from "#agent/proxy/dns/server.ts";
+import { DnsTcpServer, forwardOverTcp } from "#agent/proxy/dns/tcp-server.ts";
 
 export const forwardersOf = (loop: Loop, network: Network): Forwarders => ({
   open: (resolver, transport, events) =>

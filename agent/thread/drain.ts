@@ -1,13 +1,13 @@
 // Drains a data thread for a stop or an upgrade: closes its listeners, lets open connections finish,
 // and reports to the main thread when none is left.
-import type { Lazy } from "../base/lazy.ts";
-import type { FromThread } from "../control/supervisor/thread-messages.ts";
-import type { Loop } from "../os/loop/loop.ts";
-import { threadResources } from "../os/sys/ffi.ts";
-import type { MeshTls } from "../os/tls/mesh-tls.ts";
-import type { MuxPool } from "../protocol/mesh/mux/pool.ts";
-import type { DataPlane } from "../proxy/data-plane.ts";
-import type { RelayMover } from "../proxy/handover/relay-mover.ts";
+import type { Lazy } from "#agent/base/lazy.ts";
+import type { FromThread } from "#agent/control/supervisor/thread-messages.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import { threadResources } from "#agent/os/sys/ffi.ts";
+import type { MeshTls } from "#agent/os/tls/mesh-tls.ts";
+import type { MuxPool } from "#agent/protocol/mesh/mux/pool.ts";
+import type { DataPlane } from "#agent/proxy/data-plane.ts";
+import type { RelayMover } from "#agent/proxy/handover/relay-mover.ts";
 import type { ThreadConnectCheck } from "./connect-check.ts";
 import type { DemoPorts } from "./demo-ports.ts";
 import type { ThreadDns } from "./dns.ts";

@@ -1,9 +1,9 @@
 // Sends heartbeats to gossip neighbours from the first data thread, without a full loop iteration.
 // Pool membership itself is on the main thread (agent/control/gossip/gossip-pool.ts).
-import type { HeartbeatEvent } from "../control/supervisor/thread-messages.ts";
-import { type HeartbeatPlan, Heartbeats } from "../membership/heartbeats.ts";
-import type { Loop, Upkeep } from "../os/loop/loop.ts";
-import { HeartbeatSockets } from "../os/udp/heartbeat-sockets.ts";
+import type { HeartbeatEvent } from "#agent/control/supervisor/thread-messages.ts";
+import { type HeartbeatPlan, Heartbeats } from "#agent/membership/heartbeats.ts";
+import type { Loop, Upkeep } from "#agent/os/loop/loop.ts";
+import { HeartbeatSockets } from "#agent/os/udp/heartbeat-sockets.ts";
 
 export class HeartbeatSender implements Upkeep {
   readonly #loop: Loop;

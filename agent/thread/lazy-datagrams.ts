@@ -1,17 +1,17 @@
 // Lazy wrapper: loads a data thread's UDP support (datagrams.ts) when a snapshot first has a UDP
 // port, or at the first datagram to an undeclared port. Until then only the listeners exist.
 
-import { Lazy } from "../base/lazy.ts";
-import type { SessionRekey } from "../base/net/datagrams.ts";
-import type { Stream } from "../base/net/net.ts";
-import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
-import type { Loop } from "../os/loop/loop.ts";
-import type { NamedDescriptor } from "../os/process/sd-notify.ts";
-import type { ListenerStore } from "../os/tcp/listener-store.ts";
-import type { WorkloadListener } from "../os/thread-listeners.ts";
-import { UdpListeners } from "../os/udp/udp-listeners.ts";
-import { passesThrough, type Snapshot } from "../policy/snapshot.ts";
-import type { DataPlane } from "../proxy/data-plane.ts";
+import { Lazy } from "#agent/base/lazy.ts";
+import type { SessionRekey } from "#agent/base/net/datagrams.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import type { ThreadConfig } from "#agent/control/supervisor/thread-messages.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
+import type { ListenerStore } from "#agent/os/tcp/listener-store.ts";
+import type { WorkloadListener } from "#agent/os/thread-listeners.ts";
+import { UdpListeners } from "#agent/os/udp/udp-listeners.ts";
+import { passesThrough, type Snapshot } from "#agent/policy/snapshot.ts";
+import type { DataPlane } from "#agent/proxy/data-plane.ts";
 import type { DatagramDeps, ThreadDatagrams } from "./datagrams.ts";
 
 export class LazyDatagrams {

@@ -1,7 +1,7 @@
 // Loads the HTTP filters that few meshes use, before the first snapshot that needs them.
-import type { Snapshot } from "../policy/snapshot.ts";
-import type { ProxyContext } from "../proxy/context/proxy-context.ts";
-import type { LazyFilter } from "../proxy/filters/factory.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import type { LazyFilter } from "#agent/proxy/filters/factory.ts";
 
 /** A filter, and a function that imports its code and installs it. */
 export type FilterLoader = readonly [filter: LazyFilter, install: () => Promise<void>];

@@ -1,12 +1,12 @@
 // Lazy wrapper: loads a data thread's OTLP exporter and tracer when a snapshot first configures
 // them. Until then they cost neither code nor timers.
 
-import { Lazy } from "../base/lazy.ts";
-import type { ToThread } from "../control/supervisor/thread-messages.ts";
-import type { OpenLogExport } from "../observe/logs/access-outputs.ts";
-import type { Loop } from "../os/loop/loop.ts";
-import type { Snapshot } from "../policy/snapshot.ts";
-import type { ProxyContext } from "../proxy/context/proxy-context.ts";
+import { Lazy } from "#agent/base/lazy.ts";
+import type { ToThread } from "#agent/control/supervisor/thread-messages.ts";
+import type { OpenLogExport } from "#agent/observe/logs/access-outputs.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 
 export class LazyTelemetry {
   readonly #loop: Loop;
@@ -14,7 +14,7 @@ export class LazyTelemetry {
   /** The thread's only exporter, for all signals. */
   readonly #exporter = new Lazy(async () => {
     const { OtlpExporter } = await this.#loop.waitFor(
-      import("../proxy/telemetry/otlp-exporter.ts"),
+      import("#agent/proxy/telemetry/otlp-exporter.ts"),
     );
     return new OtlpExporter(this.#plane);
   });
@@ -26,7 +26,9 @@ export class LazyTelemetry {
   }
 
   async logExports(): Promise<OpenLogExport> {
-    const { logExports } = await this.#loop.waitFor(import("../proxy/telemetry/log-records.ts"));
+    const { logExports } = await this.#loop.waitFor(
+      import("#agent/proxy/telemetry/log-records.ts"),
+    );
     return logExports(this.#plane, await this.#exporter.load());
   }
 
@@ -37,10 +39,10 @@ export class LazyTelemetry {
   }
 
   async #startTracer(): Promise<void> {
-    const { Tracer } = await this.#loop.waitFor(import("../proxy/telemetry/tracer.ts"));
-    const { SystemRandom } = await this.#loop.waitFor(import("../os/sys/system-random.ts"));
+    const { Tracer } = await this.#loop.waitFor(import("#agent/proxy/telemetry/tracer.ts"));
+    const { SystemRandom } = await this.#loop.waitFor(import("#agent/os/sys/system-random.ts"));
     const { ExternalTraceLimiter } = await this.#loop.waitFor(
-      import("../proxy/telemetry/external-traces.ts"),
+      import("#agent/proxy/telemetry/external-traces.ts"),
     );
     this.#plane.context.traceGate = new ExternalTraceLimiter(this.#plane.deps);
     this.#plane.context.tracer = new Tracer({

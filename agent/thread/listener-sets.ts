@@ -2,15 +2,15 @@
 // identified by that thread's index. An exiting thread passes its set to the first thread, and gets
 // it back when restarted. No listener closes while the agent runs, because the kernel would reset
 // the connections in its backlog.
-import type { Log } from "../base/log.ts";
-import { CannotListen } from "../os/loop/listen-error.ts";
-import type { Loop } from "../os/loop/loop.ts";
-import type { NamedDescriptor } from "../os/process/sd-notify.ts";
-import { ListenerStore } from "../os/tcp/listener-store.ts";
-import type { TcpStream } from "../os/tcp/tcp.ts";
-import type { ThreadListeners, WorkloadListener } from "../os/thread-listeners.ts";
-import type { MeshKeys } from "../os/tls/mesh-tls.ts";
-import type { Snapshot } from "../policy/snapshot.ts";
+import type { Log } from "#agent/base/log.ts";
+import { CannotListen } from "#agent/os/loop/listen-error.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
+import { ListenerStore } from "#agent/os/tcp/listener-store.ts";
+import type { TcpStream } from "#agent/os/tcp/tcp.ts";
+import type { ThreadListeners, WorkloadListener } from "#agent/os/thread-listeners.ts";
+import type { MeshKeys } from "#agent/os/tls/mesh-tls.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { LazyGateways } from "./gateway/lazy-gateways.ts";
 
 interface ListenerSet {

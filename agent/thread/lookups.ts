@@ -1,13 +1,13 @@
 // Wires the DNS resolution of endpoint host names. worker.ts loads it for the first name.
-import { SeededRandom } from "../base/clock.ts";
-import type { Network } from "../base/net/net.ts";
-import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
-import type { SeriesTable } from "../observe/metrics/series.ts";
-import { HostsFile } from "../os/host/hosts-file.ts";
-import type { Loop } from "../os/loop/loop.ts";
-import type { ResolutionEvent } from "../policy/resolved-hosts.ts";
-import { lookUp } from "../proxy/dns/lookup.ts";
-import { DnsRefresher } from "../proxy/dns/refresher.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import type { Network } from "#agent/base/net/net.ts";
+import type { ThreadConfig } from "#agent/control/supervisor/thread-messages.ts";
+import type { SeriesTable } from "#agent/observe/metrics/series.ts";
+import { HostsFile } from "#agent/os/host/hosts-file.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import type { ResolutionEvent } from "#agent/policy/resolved-hosts.ts";
+import { lookUp } from "#agent/proxy/dns/lookup.ts";
+import { DnsRefresher } from "#agent/proxy/dns/refresher.ts";
 import { forwardersOf, randomId } from "./dns.ts";
 
 export function startLookups(

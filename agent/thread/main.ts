@@ -1,7 +1,7 @@
 // Entry point of a data thread. It loads worker.ts only after the thread has started, because Bun
 // collects garbage once an entry point has loaded. With the data path on the heap, that takes 5 ms.
-import type { ToThread } from "../control/supervisor/thread-messages.ts";
-import { withLateJit } from "../os/sys/jit.ts";
+import type { ToThread } from "#agent/control/supervisor/thread-messages.ts";
+import { withLateJit } from "#agent/os/sys/jit.ts";
 
 declare const self: { onmessage: ((event: { data: ToThread }) => void) | null };
 

@@ -1,16 +1,16 @@
 // Dispatches the messages that a data thread receives from the main thread.
 
-import type { Lazy } from "../base/lazy.ts";
-import type { ThreadConfig, ToThread } from "../control/supervisor/thread-messages.ts";
-import type { DenialLog } from "../observe/logs/denial-log.ts";
-import type { SeriesTable } from "../observe/metrics/series.ts";
-import type { threadCalls } from "../os/thread-listeners.ts";
-import { useUnstoredFiles } from "../os/tls/credential-files.ts";
-import type { SnapshotPiece } from "../policy/lookup/snapshot-chunks.ts";
-import type { HboneDialer } from "../protocol/http2/pools/hbone-dialer.ts";
-import type { DnsRefresher } from "../proxy/dns/refresher.ts";
-import { jwtAuthenticators } from "../proxy/filters/jwt.ts";
-import type { ThreadTokens } from "../quota/thread-tokens.ts";
+import type { Lazy } from "#agent/base/lazy.ts";
+import type { ThreadConfig, ToThread } from "#agent/control/supervisor/thread-messages.ts";
+import type { DenialLog } from "#agent/observe/logs/denial-log.ts";
+import type { SeriesTable } from "#agent/observe/metrics/series.ts";
+import type { threadCalls } from "#agent/os/thread-listeners.ts";
+import { useUnstoredFiles } from "#agent/os/tls/credential-files.ts";
+import type { SnapshotPiece } from "#agent/policy/lookup/snapshot-chunks.ts";
+import type { HboneDialer } from "#agent/protocol/http2/pools/hbone-dialer.ts";
+import type { DnsRefresher } from "#agent/proxy/dns/refresher.ts";
+import { jwtAuthenticators } from "#agent/proxy/filters/jwt.ts";
+import type { ThreadTokens } from "#agent/quota/thread-tokens.ts";
 import type { Drain, DrainDeps } from "./drain.ts";
 import type { HeartbeatSender } from "./heartbeats.ts";
 import type { Rebalancer } from "./rebalance.ts";

@@ -6,12 +6,12 @@ import type {
   RebalanceFromThread,
   RebalanceToThread,
   ThreadTarget,
-} from "../control/supervisor/rebalance-messages.ts";
-import type { Loop } from "../os/loop/loop.ts";
-import { endsOf, originalDestination } from "../os/loop/socket.ts";
-import type { ThreadCalls } from "../os/thread-listeners.ts";
-import type { MuxPool } from "../protocol/mesh/mux/pool.ts";
-import type { DataPlane } from "../proxy/data-plane.ts";
+} from "#agent/control/supervisor/rebalance-messages.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import { endsOf, originalDestination } from "#agent/os/loop/socket.ts";
+import type { ThreadCalls } from "#agent/os/thread-listeners.ts";
+import type { MuxPool } from "#agent/protocol/mesh/mux/pool.ts";
+import type { DataPlane } from "#agent/proxy/data-plane.ts";
 import type { ListenerSets } from "./listener-sets.ts";
 
 /**

@@ -1,28 +1,28 @@
 // Connects a data thread's RelayMover to its sockets, the main thread and systemd, so that TCP
 // relays survive upgrades and restarts.
-import type { Log } from "../base/log.ts";
-import { IGNORE } from "../base/net/net.ts";
+import type { Log } from "#agent/base/log.ts";
+import { IGNORE } from "#agent/base/net/net.ts";
 import {
   type LinkHolder,
   type MovedRelay,
   type MovedSocket,
   mapSockets,
-} from "../base/net/relay-state.ts";
+} from "#agent/base/net/relay-state.ts";
 import type {
   HandoverFromThread,
   HandoverToThread,
-} from "../control/supervisor/handover-messages.ts";
-import type { SeriesTable } from "../observe/metrics/series.ts";
-import type { Loop } from "../os/loop/loop.ts";
-import { localEnd, originalDestination } from "../os/loop/socket.ts";
-import { FdPassing } from "../os/tcp/fd-passing.ts";
-import { notifierOf } from "../os/tcp/listener-store.ts";
-import { TcpStream } from "../os/tcp/tcp.ts";
-import type { ThreadCalls } from "../os/thread-listeners.ts";
-import type { MuxPool } from "../protocol/mesh/mux/pool.ts";
-import type { DataPlane } from "../proxy/data-plane.ts";
-import type { StoreRelays } from "../proxy/handover/relay-checkpoint.ts";
-import { RelayMover } from "../proxy/handover/relay-mover.ts";
+} from "#agent/control/supervisor/handover-messages.ts";
+import type { SeriesTable } from "#agent/observe/metrics/series.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import { localEnd, originalDestination } from "#agent/os/loop/socket.ts";
+import { FdPassing } from "#agent/os/tcp/fd-passing.ts";
+import { notifierOf } from "#agent/os/tcp/listener-store.ts";
+import { TcpStream } from "#agent/os/tcp/tcp.ts";
+import type { ThreadCalls } from "#agent/os/thread-listeners.ts";
+import type { MuxPool } from "#agent/protocol/mesh/mux/pool.ts";
+import type { DataPlane } from "#agent/proxy/data-plane.ts";
+import type { StoreRelays } from "#agent/proxy/handover/relay-checkpoint.ts";
+import { RelayMover } from "#agent/proxy/handover/relay-mover.ts";
 
 export interface RelayHandoverDeps {
   readonly loop: Loop;

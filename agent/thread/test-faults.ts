@@ -1,6 +1,6 @@
 // Faults that tests inject into a data thread, to exercise its supervisor.
-import type { ThreadFault } from "../control/supervisor/thread-messages.ts";
-import type { Loop } from "../os/loop/loop.ts";
+import type { ThreadFault } from "#agent/control/supervisor/thread-messages.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
 
 /** Injects the fault that a test requested. */
 export function injectFault(loop: Loop, fault: ThreadFault): void {

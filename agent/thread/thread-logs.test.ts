@@ -1,9 +1,9 @@
 // Tests rate limiting of a data thread's debug log.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import type { FromThread } from "../control/supervisor/thread-messages.ts";
-import { SeriesTable } from "../observe/metrics/series.ts";
-import type { Loop } from "../os/loop/loop.ts";
+import type { FromThread } from "#agent/control/supervisor/thread-messages.ts";
+import { SeriesTable } from "#agent/observe/metrics/series.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { ThreadLogs } from "./thread-logs.ts";
 
 test("after a burst of 100, a thread writes a debug message 20 times a second and counts the rest", () => {

@@ -1,18 +1,22 @@
 // A data thread's logs, which it sends to the main thread for writing. The code for formats,
 // taps and expressions is loaded on demand.
-import type { Tap } from "../api/session/taps.ts";
-import type { Clock } from "../base/clock.ts";
-import { KeyedRateLimiter } from "../base/keyed-rate-limiter.ts";
-import { Lazy } from "../base/lazy.ts";
-import type { Log, LogFields, LogLevel } from "../base/log.ts";
-import type { FromThread } from "../control/supervisor/thread-messages.ts";
-import { ACCESS_LOG_DEFAULTS, AccessLog, type AccessLogMode } from "../observe/logs/access-log.ts";
-import type { AccessOutputs, OpenLogExport } from "../observe/logs/access-outputs.ts";
-import { FlightRecorder } from "../observe/logs/flight-recorder.ts";
-import type { SeriesTable } from "../observe/metrics/series.ts";
-import type { Loop } from "../os/loop/loop.ts";
-import type { Snapshot } from "../policy/snapshot.ts";
-import type { AccessRule } from "../policy/telemetry.ts";
+import type { Tap } from "#agent/api/session/taps.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
+import { Lazy } from "#agent/base/lazy.ts";
+import type { Log, LogFields, LogLevel } from "#agent/base/log.ts";
+import type { FromThread } from "#agent/control/supervisor/thread-messages.ts";
+import {
+  ACCESS_LOG_DEFAULTS,
+  AccessLog,
+  type AccessLogMode,
+} from "#agent/observe/logs/access-log.ts";
+import type { AccessOutputs, OpenLogExport } from "#agent/observe/logs/access-outputs.ts";
+import { FlightRecorder } from "#agent/observe/logs/flight-recorder.ts";
+import type { SeriesTable } from "#agent/observe/metrics/series.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { AccessRule } from "#agent/policy/telemetry.ts";
 
 interface ThreadLogsDeps {
   readonly loop: Loop;
@@ -32,9 +36,9 @@ export class ThreadLogs {
   #loading: Promise<AccessOutputs> | undefined;
   readonly #expressions = new Lazy(async () => {
     const { loop, metrics } = this.#deps;
-    const { Evaluator } = await loop.waitFor(import("../observe/expressions/evaluator.ts"));
+    const { Evaluator } = await loop.waitFor(import("#agent/observe/expressions/evaluator.ts"));
     const { ExpressionTags } = await loop.waitFor(
-      import("../observe/expressions/expression-tags.ts"),
+      import("#agent/observe/expressions/expression-tags.ts"),
     );
     const evaluator = new Evaluator();
     return { evaluator, tags: new ExpressionTags(metrics, evaluator) };
@@ -107,7 +111,7 @@ export class ThreadLogs {
     }
     const { loop, send, fail } = this.#deps;
     this.#loading ??= loop
-      .waitFor(import("../observe/logs/access-outputs.ts"))
+      .waitFor(import("#agent/observe/logs/access-outputs.ts"))
       .then(({ AccessOutputs }) => {
         this.#outputs = new AccessOutputs({
           accessLog: this.access,

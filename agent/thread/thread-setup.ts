@@ -1,22 +1,22 @@
 // Allocates the memory that the data threads share, and builds each thread's startup configuration.
-import { MESH_PORT } from "../api/schema/constants.ts";
-import type { Random } from "../base/clock.ts";
-import { SharedSlots } from "../base/slots.ts";
-import type { HostDns } from "../control/host/resolver-watcher.ts";
-import { GIVEN_CHALLENGES, GIVEN_CREDENTIALS } from "../control/identity/gateway-secrets.ts";
+import { MESH_PORT } from "#agent/api/schema/constants.ts";
+import type { Random } from "#agent/base/clock.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
+import type { HostDns } from "#agent/control/host/resolver-watcher.ts";
+import { GIVEN_CHALLENGES, GIVEN_CREDENTIALS } from "#agent/control/identity/gateway-secrets.ts";
 import {
   type AgentOptions,
   CONTAINER_PORT,
   DNS_PORT,
   HOST_LISTENER_PORT,
   INBOUND_PORT,
-} from "../control/state/options.ts";
-import type { DataThreads } from "../control/supervisor/data-threads.ts";
-import type { ThreadConfig, ThreadNamesConfig } from "../control/supervisor/thread-messages.ts";
-import type { NamedDescriptor } from "../os/process/sd-notify.ts";
-import { endListeners, storedOfThread, threadOf } from "../os/tcp/listener-names.ts";
-import { SLOTS_PER_CALLER } from "../proxy/connection/caller-shares.ts";
-import { bucketMemory } from "../resilience/keyed-buckets.ts";
+} from "#agent/control/state/options.ts";
+import type { DataThreads } from "#agent/control/supervisor/data-threads.ts";
+import type { ThreadConfig, ThreadNamesConfig } from "#agent/control/supervisor/thread-messages.ts";
+import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
+import { endListeners, storedOfThread, threadOf } from "#agent/os/tcp/listener-names.ts";
+import { SLOTS_PER_CALLER } from "#agent/proxy/connection/caller-shares.ts";
+import { bucketMemory } from "#agent/resilience/keyed-buckets.ts";
 
 /**
  * Number of shared slots. Those below SLOT_FIRST are the agent's own; the compiler allocates the

@@ -1,55 +1,59 @@
 // Wires a data thread's event loop, arena, listeners and TLS contexts. Contains no
 // policy logic. messages.ts dispatches the messages from the main thread.
 
-import type { PublicKey } from "../api/security/jwks.ts";
+import type { PublicKey } from "#agent/api/security/jwks.ts";
 import {
   MESH_ALPN_DATAGRAMS,
   MESH_ALPN_HBONE,
   MESH_ALPN_STREAMS,
   MESH_ALPNS,
-} from "../api/session/mesh-wire.ts";
-import { SeededRandom } from "../base/clock.ts";
-import { stackOf } from "../base/errors.ts";
-import { Lazy } from "../base/lazy.ts";
-import type { Stream } from "../base/net/net.ts";
+} from "#agent/api/session/mesh-wire.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { stackOf } from "#agent/base/errors.ts";
+import { Lazy } from "#agent/base/lazy.ts";
+import type { Stream } from "#agent/base/net/net.ts";
 import {
   HTTP2_BUDGET_LIMITS,
   SharedWindowBudget,
   WINDOW_BUDGET_LIMITS,
-} from "../base/net/window-budget.ts";
-import { FIRST_RULES_SLOT, SharedSlots } from "../base/slots.ts";
-import type { FromThread, ThreadConfig, ToThread } from "../control/supervisor/thread-messages.ts";
-import { DenialLog, type DenialLogConfig } from "../observe/logs/denial-log.ts";
-import { SERIES_TABLE_DEFAULTS, SeriesTable } from "../observe/metrics/series.ts";
-import { HostChanges } from "../os/host/host-changes.ts";
-import { CannotListen } from "../os/loop/listen-error.ts";
-import { Loop } from "../os/loop/loop.ts";
-import { isLocalAddress } from "../os/netlink/route.ts";
-import { hasUnaccepted, ownerOf } from "../os/netlink/socket-owner.ts";
-import { OsNetwork } from "../os/network.ts";
-import { threadResources } from "../os/sys/ffi.ts";
-import { collectShortLived, collectWhenWorthIt, collectWhileBusy } from "../os/sys/memory.ts";
-import { ownThreadId } from "../os/sys/thread-time.ts";
-import { webSocketKeys } from "../os/sys/websocket-keys.ts";
-import { storedTcpListeners, storedToAdopt, threadOf } from "../os/tcp/listener-names.ts";
-import { ListenerStore } from "../os/tcp/listener-store.ts";
-import { AppDials } from "../os/tcp/transparent-dial.ts";
-import { type Acceptors, ThreadListeners, threadCalls } from "../os/thread-listeners.ts";
-import { readChallenge } from "../os/tls/challenge-files.ts";
-import { MeshTls } from "../os/tls/mesh-tls.ts";
-import { SnapshotAssembly, type SnapshotPiece } from "../policy/lookup/snapshot-chunks.ts";
-import type { Snapshot } from "../policy/snapshot.ts";
-import { AppConnections } from "../protocol/http2/pools/app-connections.ts";
-import { HboneDialer } from "../protocol/http2/pools/hbone-dialer.ts";
-import { sharedByThread } from "../protocol/http2/thread-state.ts";
-import { CrossNetworkDialer } from "../protocol/mesh/cross-network-dialer.ts";
-import { MuxPool } from "../protocol/mesh/mux/pool.ts";
-import { DATA_PLANE_DEFAULTS } from "../proxy/connection/config.ts";
-import { DataPlane } from "../proxy/data-plane.ts";
-import { namesOf } from "../proxy/dns/server.ts";
-import { plugins, quota, rls } from "../proxy/filters/chain.ts";
-import { STREAM_ALPNS } from "../proxy/upstream/mesh-alpn.ts";
-import { KeyedBuckets } from "../resilience/keyed-buckets.ts";
+} from "#agent/base/net/window-budget.ts";
+import { FIRST_RULES_SLOT, SharedSlots } from "#agent/base/slots.ts";
+import type {
+  FromThread,
+  ThreadConfig,
+  ToThread,
+} from "#agent/control/supervisor/thread-messages.ts";
+import { DenialLog, type DenialLogConfig } from "#agent/observe/logs/denial-log.ts";
+import { SERIES_TABLE_DEFAULTS, SeriesTable } from "#agent/observe/metrics/series.ts";
+import { HostChanges } from "#agent/os/host/host-changes.ts";
+import { CannotListen } from "#agent/os/loop/listen-error.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { isLocalAddress } from "#agent/os/netlink/route.ts";
+import { hasUnaccepted, ownerOf } from "#agent/os/netlink/socket-owner.ts";
+import { OsNetwork } from "#agent/os/network.ts";
+import { threadResources } from "#agent/os/sys/ffi.ts";
+import { collectShortLived, collectWhenWorthIt, collectWhileBusy } from "#agent/os/sys/memory.ts";
+import { ownThreadId } from "#agent/os/sys/thread-time.ts";
+import { webSocketKeys } from "#agent/os/sys/websocket-keys.ts";
+import { storedTcpListeners, storedToAdopt, threadOf } from "#agent/os/tcp/listener-names.ts";
+import { ListenerStore } from "#agent/os/tcp/listener-store.ts";
+import { AppDials } from "#agent/os/tcp/transparent-dial.ts";
+import { type Acceptors, ThreadListeners, threadCalls } from "#agent/os/thread-listeners.ts";
+import { readChallenge } from "#agent/os/tls/challenge-files.ts";
+import { MeshTls } from "#agent/os/tls/mesh-tls.ts";
+import { SnapshotAssembly, type SnapshotPiece } from "#agent/policy/lookup/snapshot-chunks.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { AppConnections } from "#agent/protocol/http2/pools/app-connections.ts";
+import { HboneDialer } from "#agent/protocol/http2/pools/hbone-dialer.ts";
+import { sharedByThread } from "#agent/protocol/http2/thread-state.ts";
+import { CrossNetworkDialer } from "#agent/protocol/mesh/cross-network-dialer.ts";
+import { MuxPool } from "#agent/protocol/mesh/mux/pool.ts";
+import { DATA_PLANE_DEFAULTS } from "#agent/proxy/connection/config.ts";
+import { DataPlane } from "#agent/proxy/data-plane.ts";
+import { namesOf } from "#agent/proxy/dns/server.ts";
+import { plugins, quota, rls } from "#agent/proxy/filters/chain.ts";
+import { STREAM_ALPNS } from "#agent/proxy/upstream/mesh-alpn.ts";
+import { KeyedBuckets } from "#agent/resilience/keyed-buckets.ts";
 import { DemoPorts } from "./demo-ports.ts";
 import { startDns } from "./dns.ts";
 import { Drain } from "./drain.ts";
@@ -345,7 +349,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
   const logExports = () => telemetry.logExports();
   const modules = new ThreadModules();
   const quotaTokens = new Lazy(async () => {
-    const { installQuota } = await import("../proxy/filters/quota/filter.ts");
+    const { installQuota } = await import("#agent/proxy/filters/quota/filter.ts");
     return installQuota(plane, (message) => send({ type: "quota", quota: message }));
   });
   const filterLoaders: readonly FilterLoader[] = [
@@ -355,7 +359,8 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     ],
     [
       rls,
-      async () => rls.install(plane, (await import("../proxy/filters/rls/filter.ts")).rlsFilter),
+      async () =>
+        rls.install(plane, (await import("#agent/proxy/filters/rls/filter.ts")).rlsFilter),
     ],
     [quota, async () => void (await quotaTokens.load())],
   ];
@@ -399,7 +404,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
 async function acceptHbone(plane: DataPlane, stream: Stream): Promise<void> {
   stream.pause();
   try {
-    const { serveHbone } = await import("../proxy/inbound/hbone.ts");
+    const { serveHbone } = await import("#agent/proxy/inbound/hbone.ts");
     if (!stream.isOpen) return;
     plane.acceptTunnels(stream, (peer) => serveHbone(plane, stream, peer));
     stream.resume();
@@ -411,7 +416,7 @@ async function acceptHbone(plane: DataPlane, stream: Stream): Promise<void> {
 
 /** Loads the JWT package at the first token. */
 async function verifySignature(token: string, algorithm: string, key: PublicKey): Promise<boolean> {
-  const { verifyToken } = await import("../pki/token-signature.ts");
+  const { verifyToken } = await import("#agent/pki/token-signature.ts");
   return verifyToken(token, algorithm, key);
 }
 

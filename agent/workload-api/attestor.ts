@@ -3,18 +3,18 @@
 // A client is denied whenever a lookup fails, so it never falls through to a broader selector.
 
 import { join } from "node:path";
-import type { Clock } from "../base/clock.ts";
-import { err, ok, type Result } from "../base/result.ts";
-import { cgroupMounts, classIdOf, type Owner } from "../os/host/cgroup.ts";
-import { NetworkNamespaces } from "../os/host/network-namespaces.ts";
-import { findCgroup, isInCgroup } from "../os/host/process-cgroup.ts";
-import { slicePath } from "../os/host/slice.ts";
-import type { UnixPeer } from "../os/unix/unix-peer.ts";
-import type { LocalWorkload } from "../policy/local-workload.ts";
-import { type ContainerNames, ContainerNetworks } from "../policy/lookup/container-networks.ts";
-import { addressBlocks } from "../policy/match/address-block.ts";
-import type { Snapshot } from "../policy/snapshot.ts";
-import { bridgesOf, type HostOwners, ownersInOrder } from "../redirect/redirect-input.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { cgroupMounts, classIdOf, type Owner } from "#agent/os/host/cgroup.ts";
+import { NetworkNamespaces } from "#agent/os/host/network-namespaces.ts";
+import { findCgroup, isInCgroup } from "#agent/os/host/process-cgroup.ts";
+import { slicePath } from "#agent/os/host/slice.ts";
+import type { UnixPeer } from "#agent/os/unix/unix-peer.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import { type ContainerNames, ContainerNetworks } from "#agent/policy/lookup/container-networks.ts";
+import { addressBlocks } from "#agent/policy/match/address-block.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { bridgesOf, type HostOwners, ownersInOrder } from "#agent/redirect/redirect-input.ts";
 
 export interface AttestorDeps {
   readonly clock: Clock;

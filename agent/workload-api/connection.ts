@@ -1,14 +1,14 @@
 // One client's connection to the Workload API. The client is attested anew for each call, and for
 // each refresh of its streams.
 
-import { bytesOf } from "../base/bytes.ts";
-import type { Result } from "../base/result.ts";
-import type { UnixStream } from "../os/unix/unix-stream.ts";
-import { GrpcCall, type GrpcFailure, type GrpcService } from "../protocol/grpc-server.ts";
-import type { RequestHead } from "../protocol/http1/head.ts";
-import { SETTING } from "../protocol/http2/frames/frame.ts";
-import { ServerConnection, type ServerEvents } from "../protocol/http2/server-connection.ts";
-import type { Http2Deps } from "../protocol/http2/thread-state.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
+import type { Result } from "#agent/base/result.ts";
+import type { UnixStream } from "#agent/os/unix/unix-stream.ts";
+import { GrpcCall, type GrpcFailure, type GrpcService } from "#agent/protocol/grpc-server.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import { SETTING } from "#agent/protocol/http2/frames/frame.ts";
+import { ServerConnection, type ServerEvents } from "#agent/protocol/http2/server-connection.ts";
+import type { Http2Deps } from "#agent/protocol/http2/thread-state.ts";
 import { METHODS, type Method, type MethodInput } from "./methods.ts";
 
 const CALLS_MAX = 32;

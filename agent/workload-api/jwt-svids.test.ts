@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import { err, ok } from "../base/result.ts";
+import { err, ok } from "#agent/base/result.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { JwtSvids } from "./jwt-svids.ts";
 
 const part = (value: object) => Buffer.from(JSON.stringify(value)).toString("base64url");

@@ -1,20 +1,20 @@
 // Fetches JWT-SVIDs and their public keys from the config server, caches both in memory, and
 // validates tokens. Without a server, a cached token serves until shortly before it expires.
-import { keysFor, type PublicKey } from "../api/security/jwks.ts";
+import { keysFor, type PublicKey } from "#agent/api/security/jwks.ts";
 import {
   JWT_SVID_LIFETIME_MS,
   type JwtSvidRequest,
   type JwtSvidResponse,
-} from "../api/security/svid.ts";
-import type { Clock } from "../base/clock.ts";
-import { type Budget, KeyedRateLimiter } from "../base/keyed-rate-limiter.ts";
-import { err, ok, type Result } from "../base/result.ts";
-import type { ServerClient } from "../control/client/server-client.ts";
-import { verifyToken } from "../pki/token-signature.ts";
-import type { Claims } from "../policy/end-user.ts";
-import { readToken } from "../policy/jwt/parse.ts";
-import { CLOCK_SKEW_MS } from "../policy/jwt/validate.ts";
-import type { GrpcFailure } from "../protocol/grpc-server.ts";
+} from "#agent/api/security/svid.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { ServerClient } from "#agent/control/client/server-client.ts";
+import { verifyToken } from "#agent/pki/token-signature.ts";
+import type { Claims } from "#agent/policy/end-user.ts";
+import { readToken } from "#agent/policy/jwt/parse.ts";
+import { CLOCK_SKEW_MS } from "#agent/policy/jwt/validate.ts";
+import type { GrpcFailure } from "#agent/protocol/grpc-server.ts";
 
 export interface JwtSvidsDeps {
   readonly clock: Clock;

@@ -1,9 +1,9 @@
 // Loads the Workload API and opens its socket when a snapshot first has a Workload that opts in.
-import { RetriedTask } from "../control/identity/retried-task.ts";
-import type { Subsystem } from "../control/state/subsystem.ts";
-import type { ThreadKeys } from "../control/supervisor/thread-messages.ts";
-import type { StateFiles } from "../io/state-files.ts";
-import type { Snapshot } from "../policy/snapshot.ts";
+import { RetriedTask } from "#agent/control/identity/retried-task.ts";
+import type { Subsystem } from "#agent/control/state/subsystem.ts";
+import type { ThreadKeys } from "#agent/control/supervisor/thread-messages.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { WorkloadApiDeps, WorkloadApiServer } from "./server.ts";
 
 /** Holds the host's certificate at its removal. A new join gives the host another one. */

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { fromBinary, toJson } from "@bufbuild/protobuf";
 import { StructSchema } from "@bufbuild/protobuf/wkt";
-import { ProtobufReader } from "../protocol/protobuf/reader.ts";
+import { ProtobufReader } from "#agent/protocol/protobuf/reader.ts";
 import { readJwtRequest, writeValidation } from "./messages.ts";
 
 // go-spiffe ignores this field, so the end-to-end test does not cover it.

@@ -1,9 +1,9 @@
 // The protobuf messages of the SPIFFE Workload API.
 // https://github.com/spiffe/spiffe/blob/main/standards/workloadapi.proto
-import { concat } from "../base/bytes.ts";
-import { type PemLabel, readPem } from "../pki/pem.ts";
-import { ProtobufReader } from "../protocol/protobuf/reader.ts";
-import { ProtobufWriter } from "../protocol/protobuf/writer.ts";
+import { concat } from "#agent/base/bytes.ts";
+import { type PemLabel, readPem } from "#agent/pki/pem.ts";
+import { ProtobufReader } from "#agent/protocol/protobuf/reader.ts";
+import { ProtobufWriter } from "#agent/protocol/protobuf/writer.ts";
 
 /** The key and the certificates are PEM, the leaf first. */
 export interface X509Svid {

@@ -1,9 +1,9 @@
 // The five methods of the SPIFFE Workload API, for a client whose workload is known.
 // https://github.com/spiffe/spiffe/blob/main/standards/SPIFFE_Workload_API.md
-import { AUDIENCES_RULE, areAudiences } from "../api/security/svid.ts";
-import { err, ok, type Result } from "../base/result.ts";
-import type { LocalWorkload } from "../policy/local-workload.ts";
-import type { GrpcFailure } from "../protocol/grpc-server.ts";
+import { AUDIENCES_RULE, areAudiences } from "#agent/api/security/svid.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import type { GrpcFailure } from "#agent/protocol/grpc-server.ts";
 import type { JwtSvids } from "./jwt-svids.ts";
 import {
   readJwtRequest,

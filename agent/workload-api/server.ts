@@ -1,23 +1,23 @@
 // Serves the SPIFFE Workload API on the main thread (ADR 126). Every local user can connect, so
 // each tenant has its own share of the connections and of the thread's time.
 
-import type { Timer, Timers } from "../base/clock.ts";
-import { stackOf } from "../base/errors.ts";
-import { FairSet } from "../base/fair-set.ts";
-import { type Budget, KeyedRateLimiter } from "../base/keyed-rate-limiter.ts";
-import type { Log } from "../base/log.ts";
-import { FIXED_WINDOWS } from "../base/net/window-budget.ts";
-import { ok, type Result } from "../base/result.ts";
-import type { HostRevocations } from "../control/state/host-revocations.ts";
-import type { ThreadKeys } from "../control/supervisor/thread-messages.ts";
-import { rootOf } from "../io/trust-anchor.ts";
-import { webSocketKeys } from "../os/sys/websocket-keys.ts";
-import { UnixListener } from "../os/unix/unix-listener.ts";
-import type { UnixStream } from "../os/unix/unix-stream.ts";
-import type { Snapshot } from "../policy/snapshot.ts";
-import type { GrpcFailure } from "../protocol/grpc-server.ts";
-import { HEAD_LIMITS } from "../protocol/http1/head.ts";
-import { type Http2Deps, sharedByThread } from "../protocol/http2/thread-state.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import { stackOf } from "#agent/base/errors.ts";
+import { FairSet } from "#agent/base/fair-set.ts";
+import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
+import type { Log } from "#agent/base/log.ts";
+import { FIXED_WINDOWS } from "#agent/base/net/window-budget.ts";
+import { ok, type Result } from "#agent/base/result.ts";
+import type { HostRevocations } from "#agent/control/state/host-revocations.ts";
+import type { ThreadKeys } from "#agent/control/supervisor/thread-messages.ts";
+import { rootOf } from "#agent/io/trust-anchor.ts";
+import { webSocketKeys } from "#agent/os/sys/websocket-keys.ts";
+import { UnixListener } from "#agent/os/unix/unix-listener.ts";
+import type { UnixStream } from "#agent/os/unix/unix-stream.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { GrpcFailure } from "#agent/protocol/grpc-server.ts";
+import { HEAD_LIMITS } from "#agent/protocol/http1/head.ts";
+import { type Http2Deps, sharedByThread } from "#agent/protocol/http2/thread-state.ts";
 import { Attestor, type AttestorDeps } from "./attestor.ts";
 import { ApiConnection } from "./connection.ts";
 import { JwtSvids, type JwtSvidsDeps } from "./jwt-svids.ts";

@@ -1,8 +1,8 @@
 // Tests how `meshctl adopt --apply` handles service accounts that other hosts already use.
 import { expect, test } from "bun:test";
-import { meshctl } from "../../test/support/base/cli-terminal.ts";
-import type { Terminal } from "../base/terminal.ts";
-import type { ServerClient } from "../client/server-client.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
+import type { ServerClient } from "#cli/client/server-client.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
 import { applySteps } from "./apply.ts";
 
 const yaml = `

@@ -1,23 +1,23 @@
 // Implements `meshctl adopt --apply`, `--confirm` and `--undo`. This process only starts steps and
 // prints their outcome. The hosts and the server commit or undo each step without it.
 
-import type { ProposedWorkload } from "../../agent/api/operator/proposal.ts";
+import type { ProposedWorkload } from "#agent/api/operator/proposal.ts";
 
-import { readResources } from "../../agent/api/read-yaml.ts";
-import { titleOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
+import { titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import {
   isPendingPhase,
   type StepRequest,
   type StepView,
   stepTitle,
-} from "../../agent/api/session/adoption.ts";
-import { separatedText } from "../../agent/policy/adopt/accounts.ts";
-import { SharedAccounts } from "../../agent/policy/adopt/shared-accounts.ts";
-import { CommandFailure, usage } from "../base/failure.ts";
-import type { Terminal } from "../base/terminal.ts";
-import type { ServerClient } from "../client/server-client.ts";
-import { printProblems, readValidFiles } from "../commands/resource-files.ts";
+} from "#agent/api/session/adoption.ts";
+import { separatedText } from "#agent/policy/adopt/accounts.ts";
+import { SharedAccounts } from "#agent/policy/adopt/shared-accounts.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
+import type { ServerClient } from "#cli/client/server-client.ts";
+import { printProblems, readValidFiles } from "#cli/commands/resource-files.ts";
 import { editedSince } from "./content.ts";
 import { planSteps, type Timing } from "./plan.ts";
 

@@ -1,9 +1,9 @@
 // Compares stored resources with those of a proposal, so that no step overwrites an operator's edit. Pure.
 
-import { withApplySet } from "../../agent/api/operator/apply-set.ts";
-import { readWorkload, refOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { StepRequest } from "../../agent/api/session/adoption.ts";
+import { withApplySet } from "#agent/api/operator/apply-set.ts";
+import { readWorkload, refOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { StepRequest } from "#agent/api/session/adoption.ts";
 import type { Service } from "./step-checks.ts";
 
 export const isWorkload = ({ kind }: ResourceDocument): boolean => kind === "Workload";

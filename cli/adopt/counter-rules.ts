@@ -2,7 +2,7 @@
 // verdict and change no packet. Each text is one line, because nft reads commands line by line. No
 // payload is stored: the rules compare a connection's first bytes with constants, and count the
 // port in the matching protocol's set.
-import { OPENINGS, type Opening } from "../../agent/api/operator/observation.ts";
+import { OPENINGS, type Opening } from "#agent/api/operator/observation.ts";
 
 /** Capacity of one set. Further clients are not recorded. */
 const SIZE = 65_535;

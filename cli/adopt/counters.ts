@@ -3,10 +3,10 @@
 // (`flags owner`, Linux 5.12, nft 1.0). This also counts millisecond connections, which polling
 // open sockets would miss.
 import { type ChildProcess, spawn } from "node:child_process";
-import { OPENINGS, type Opening } from "../../agent/api/operator/observation.ts";
-import { type ListedTable, parseListing } from "../../agent/base/format/nft-listing.ts";
-import { CommandFailure } from "../base/failure.ts";
-import { runProgram } from "../check/reading/program.ts";
+import { OPENINGS, type Opening } from "#agent/api/operator/observation.ts";
+import { type ListedTable, parseListing } from "#agent/base/format/nft-listing.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
+import { runProgram } from "#cli/check/reading/program.ts";
 import { publishedText, tableText } from "./counter-rules.ts";
 
 /** Includes the pid, so that concurrent observations do not collide. */

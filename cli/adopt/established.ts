@@ -1,7 +1,7 @@
 // Reads the connections that were established before counting began. Database pools and replication
 // keep theirs open for weeks, and must be allowed to reconnect.
 
-import { readSocketTable, type SocketRow } from "../../agent/io/socket-table.ts";
+import { readSocketTable, type SocketRow } from "#agent/io/socket-table.ts";
 import type { CallCounts } from "./counters.ts";
 
 /** `isServed` returns true if a program of this host listens on that port. */

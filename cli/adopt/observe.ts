@@ -1,15 +1,11 @@
 // Observes this host without changing anything: its listening programs (proc(5)) and their
 // connections (counters.ts).
 import { networkInterfaces } from "node:os";
-import {
-  LISTENERS_MAX,
-  type Listener,
-  type Observation,
-} from "../../agent/api/operator/observation.ts";
-import { type Process, readProcesses } from "../check/reading/processes.ts";
-import { type Listening, readListening } from "../check/reading/sockets.ts";
-import { readText } from "../host/text.ts";
-import { run } from "../service/system.ts";
+import { LISTENERS_MAX, type Listener, type Observation } from "#agent/api/operator/observation.ts";
+import { type Process, readProcesses } from "#cli/check/reading/processes.ts";
+import { type Listening, readListening } from "#cli/check/reading/sockets.ts";
+import { readText } from "#cli/host/text.ts";
+import { run } from "#cli/service/system.ts";
 import type { Containers } from "./containers.ts";
 import { EPHEMERAL_FIRST } from "./counter-rules.ts";
 import type { CallCounts, Counted, TrafficCounters } from "./counters.ts";

@@ -1,10 +1,10 @@
 // Tests how `meshctl adopt` splits a proposal into ordered, resumable steps.
 import { expect, test } from "bun:test";
-import { readResources } from "../../agent/api/read-yaml.ts";
-import { canonicalJson, refOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { type StepRequest, stepTitle } from "../../agent/api/session/adoption.ts";
-import { README_WALK } from "../../test/docs/readme.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
+import { canonicalJson, refOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { type StepRequest, stepTitle } from "#agent/api/session/adoption.ts";
+import { README_WALK } from "#test/docs/readme.ts";
 import { editedSince } from "./content.ts";
 import { planSteps } from "./plan.ts";
 

@@ -11,11 +11,11 @@ import {
   readWorkloadGroup,
   refOf,
   titleOf,
-} from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { StepChecks, StepRequest } from "../../agent/api/session/adoption.ts";
-import { hostLabel } from "../../agent/api/session/mesh-wire.ts";
-import { CommandFailure } from "../base/failure.ts";
+} from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { StepChecks, StepRequest } from "#agent/api/session/adoption.ts";
+import { hostLabel } from "#agent/api/session/mesh-wire.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
 import {
   hasSameContent,
   isClientWithin,

@@ -1,19 +1,19 @@
 // Derives the checks of one step of `meshctl adopt --apply`: which clients probe which port, and in
 // which protocol. Everything is read from the resources, so edits to a proposal take effect.
 
-import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
-import { readAuthorizationPolicy, readWorkload } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { isTlsPort, isUdpPort } from "../../agent/api/schema/port-protocol.ts";
-import type { AuthorizationPolicySpec } from "../../agent/api/security/security.ts";
+import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
+import { readAuthorizationPolicy, readWorkload } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { isTlsPort, isUdpPort } from "#agent/api/schema/port-protocol.ts";
+import type { AuthorizationPolicySpec } from "#agent/api/security/security.ts";
 import {
   PROBES_MAX,
   type ProbeKind,
   ROUTES_MAX,
   type StepChecks,
   type StepProbe,
-} from "../../agent/api/session/adoption.ts";
-import { isLoopback } from "../../agent/base/net/ip-text.ts";
+} from "#agent/api/session/adoption.ts";
+import { isLoopback } from "#agent/base/net/ip-text.ts";
 
 /** Each probing host costs the mesh two more configuration versions. */
 const OTHER_HOSTS_MAX = 3;

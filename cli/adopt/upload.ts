@@ -1,10 +1,10 @@
 // Uploads an observation to the config servers, authenticated by the host's certificate. The
 // dashboard and `meshctl adopt` read the proposal from there.
-import { OBSERVATION_PATH, type Observation } from "../../agent/api/operator/observation.ts";
-import type { ApiError } from "../../agent/api/session/session.ts";
-import { exchange } from "../client/exchange.ts";
-import { dialServer, parseServerUrl } from "../client/server-connection.ts";
-import { readHostFiles } from "../host/state.ts";
+import { OBSERVATION_PATH, type Observation } from "#agent/api/operator/observation.ts";
+import type { ApiError } from "#agent/api/session/session.ts";
+import { exchange } from "#cli/client/exchange.ts";
+import { dialServer, parseServerUrl } from "#cli/client/server-connection.ts";
+import { readHostFiles } from "#cli/host/state.ts";
 
 const RESPONSE_TIMEOUT_MS = 10_000;
 /** A port with this many clients is proposed as open, so further ones change nothing. */

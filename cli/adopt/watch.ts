@@ -1,14 +1,14 @@
 // Implements `meshctl adopt --observe`: wires the observation to the kernel, the container
 // runtimes, a file and the server.
 import { hostname } from "node:os";
-import { isHostName, type Observation } from "../../agent/api/operator/observation.ts";
-import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
-import { CommandFailure, usage } from "../base/failure.ts";
-import type { AdminClient } from "../client/admin-client.ts";
-import type { CommandContext } from "../client/command-context.ts";
-import { adminOf } from "../client/local-agent.ts";
-import { readHostFiles } from "../host/state.ts";
-import { isRoot } from "../service/system.ts";
+import { isHostName, type Observation } from "#agent/api/operator/observation.ts";
+import { writeAtomicSync } from "#agent/io/atomic-file.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
+import type { AdminClient } from "#cli/client/admin-client.ts";
+import type { CommandContext } from "#cli/client/command-context.ts";
+import { adminOf } from "#cli/client/local-agent.ts";
+import { readHostFiles } from "#cli/host/state.ts";
+import { isRoot } from "#cli/service/system.ts";
 import { Containers } from "./containers.ts";
 import { TrafficCounters } from "./counters.ts";
 import { observe } from "./observe.ts";

@@ -5,11 +5,11 @@ import {
   type HostUpgrade,
   TRAFFIC_WINDOW_SECONDS_MAX,
   type UpgradeOrder,
-} from "../../agent/api/session/upgrades.ts";
-import { CommandFailure } from "../base/failure.ts";
-import type { Terminal } from "../base/terminal.ts";
-import { Refusal, type ServerClient } from "../client/server-client.ts";
-import { clean, shortDuration } from "../output/output.ts";
+} from "#agent/api/session/upgrades.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
+import { Refusal, type ServerClient } from "#cli/client/server-client.ts";
+import { clean, shortDuration } from "#cli/output/output.ts";
 import { callsOfWave, findRegressions } from "./verdict.ts";
 import type { Candidate } from "./waves.ts";
 

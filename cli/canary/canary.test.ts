@@ -9,11 +9,11 @@ import {
   NOT_CONNECTED,
   type TrafficRow,
   type UpgradeOrder,
-} from "../../agent/api/session/upgrades.ts";
-import { meshctl } from "../../test/support/base/cli-terminal.ts";
-import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
-import { CommandFailure } from "../base/failure.ts";
-import { Refusal } from "../client/server-client.ts";
+} from "#agent/api/session/upgrades.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
+import { Refusal } from "#cli/client/server-client.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
+import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 import { type CanaryPlan, runCanary } from "./canary.ts";
 import type { CanaryDeps } from "./canary-wave.ts";
 import { allServers, severalServers } from "./several-servers.ts";

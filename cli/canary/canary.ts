@@ -4,9 +4,9 @@ import {
   type HostUpgrade,
   NOT_CONNECTED,
   TRAFFIC_WINDOW_SECONDS_MAX,
-} from "../../agent/api/session/upgrades.ts";
-import { CommandFailure, usage } from "../base/failure.ts";
-import { clean, shortDuration } from "../output/output.ts";
+} from "#agent/api/session/upgrades.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
+import { clean, shortDuration } from "#cli/output/output.ts";
 import { type CanaryDeps, type CanaryLimits, CanaryWave } from "./canary-wave.ts";
 import { type Candidate, planWaves, type WaveLimits } from "./waves.ts";
 

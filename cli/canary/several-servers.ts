@@ -5,9 +5,9 @@ import {
   type HostUpgrade,
   NOT_CONNECTED,
   type UpgradesRequest,
-} from "../../agent/api/session/upgrades.ts";
-import { CommandFailure } from "../base/failure.ts";
-import { Refusal, type ServerClient } from "../client/server-client.ts";
+} from "#agent/api/session/upgrades.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
+import { Refusal, type ServerClient } from "#cli/client/server-client.ts";
 import type { CanaryDeps } from "./canary-wave.ts";
 
 type Client = CanaryDeps["client"];

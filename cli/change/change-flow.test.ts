@@ -3,13 +3,8 @@ import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { symlinkSync } from "node:fs";
 import { join } from "node:path";
-import { policy } from "../../test/support/server/dashboard-mesh.ts";
-import {
-  admitting,
-  app,
-  input,
-  openRepository,
-} from "../../test/support/server/resource-repository.ts";
+import { policy } from "#test/support/server/dashboard-mesh.ts";
+import { admitting, app, input, openRepository } from "#test/support/server/resource-repository.ts";
 
 let repo: Awaited<ReturnType<typeof openRepository>>;
 beforeAll(async () => {

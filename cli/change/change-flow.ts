@@ -1,15 +1,15 @@
 // The flow that `apply`, `delete`, `undo` and `diff` share: dry-run the change on the server, print
 // its effects, prompt for confirmation, then commit. `diff` stops after the dry run.
-import type { ApplyResponse, OpenedWorkload } from "../../agent/api/operator/operator-api.ts";
-import { breaksLiveCalls } from "../../agent/api/operator/prediction.ts";
-import type { Problem } from "../../agent/base/result.ts";
-import { CommandFailure } from "../base/failure.ts";
-import type { Terminal } from "../base/terminal.ts";
-import { type ApplyOptions, Refusal, type ServerClient } from "../client/server-client.ts";
-import { DISCONNECTED_TEXT, waitForAgents } from "../client/wait-for-agents.ts";
-import { printProblems } from "../commands/resource-files.ts";
-import { clean, print, type Table } from "../output/output.ts";
-import { predictionLines } from "../output/prediction-text.ts";
+import type { ApplyResponse, OpenedWorkload } from "#agent/api/operator/operator-api.ts";
+import { breaksLiveCalls } from "#agent/api/operator/prediction.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
+import { type ApplyOptions, Refusal, type ServerClient } from "#cli/client/server-client.ts";
+import { DISCONNECTED_TEXT, waitForAgents } from "#cli/client/wait-for-agents.ts";
+import { printProblems } from "#cli/commands/resource-files.ts";
+import { clean, print, type Table } from "#cli/output/output.ts";
+import { predictionLines } from "#cli/output/prediction-text.ts";
 import type { ChangeOptions } from "./change-options.ts";
 import { followStages, inTurn, throwIfFailed } from "./staged-change.ts";
 

@@ -1,9 +1,9 @@
 // The options of the commands that change resources.
 import { type Command, Option } from "commander";
-import { parseDuration } from "../../agent/api/schema/duration.ts";
-import { isStageDuration, STAGE_RANGE } from "../../agent/api/staging/staged-change.ts";
-import { usage } from "../base/failure.ts";
-import type { OutputOptions, ServerOptions } from "../client/command-context.ts";
+import { parseDuration } from "#agent/api/schema/duration.ts";
+import { isStageDuration, STAGE_RANGE } from "#agent/api/staging/staged-change.ts";
+import { usage } from "#cli/base/failure.ts";
+import type { OutputOptions, ServerOptions } from "#cli/client/command-context.ts";
 
 export interface ChangeOptions extends OutputOptions, ServerOptions {
   readonly dryRun?: true;

@@ -1,16 +1,16 @@
 // Builds the change of `apply` and `diff` from files, with kubectl's options for an ApplySet.
 import type { Command } from "commander";
-import { APPLY_SET_NAME } from "../../agent/api/operator/apply-set.ts";
-import type { ApplySetRequest } from "../../agent/api/operator/operator-api.ts";
-import { CommandFailure, usage } from "../base/failure.ts";
+import { APPLY_SET_NAME } from "#agent/api/operator/apply-set.ts";
+import type { ApplySetRequest } from "#agent/api/operator/operator-api.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
 import {
   type CommandContext,
   clientOf,
   type FileOptions,
   type ServerOptions,
   withFiles,
-} from "../client/command-context.ts";
-import { readValidFiles } from "../commands/resource-files.ts";
+} from "#cli/client/command-context.ts";
+import { readValidFiles } from "#cli/commands/resource-files.ts";
 import type { Change } from "./change-flow.ts";
 
 export interface FileChangeOptions extends FileOptions, ServerOptions {

@@ -1,12 +1,7 @@
 // Tests PolicyTests offline, and on the write paths of a real server.
 import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
-import { policy } from "../../test/support/server/dashboard-mesh.ts";
-import {
-  admitting,
-  app,
-  input,
-  openRepository,
-} from "../../test/support/server/resource-repository.ts";
+import { policy } from "#test/support/server/dashboard-mesh.ts";
+import { admitting, app, input, openRepository } from "#test/support/server/resource-repository.ts";
 
 let repo: Awaited<ReturnType<typeof openRepository>>;
 beforeAll(async () => {

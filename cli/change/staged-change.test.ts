@@ -1,18 +1,7 @@
 // Tests `meshctl apply --staged` and `meshctl stage` with a real config server and a stub host.
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import {
-  from,
-  getting,
-  istio,
-  RECORDING_HELLO,
-  recordOf,
-} from "../../test/support/replay/records.ts";
-import {
-  admitting,
-  app,
-  input,
-  openRepository,
-} from "../../test/support/server/resource-repository.ts";
+import { from, getting, istio, RECORDING_HELLO, recordOf } from "#test/support/replay/records.ts";
+import { admitting, app, input, openRepository } from "#test/support/server/resource-repository.ts";
 
 let repo: Awaited<ReturnType<typeof openRepository>>;
 beforeAll(async () => {

@@ -1,9 +1,9 @@
 // Follows a staged change. The servers run it, so the command may end or lose its server at any time.
-import { hasEnded, type StagedView } from "../../agent/api/staging/staged-change.ts";
-import { CommandFailure } from "../base/failure.ts";
-import type { Terminal } from "../base/terminal.ts";
-import { Refusal, type ServerClient } from "../client/server-client.ts";
-import { clean } from "../output/output.ts";
+import { hasEnded, type StagedView } from "#agent/api/staging/staged-change.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
+import { Refusal, type ServerClient } from "#cli/client/server-client.ts";
+import { clean } from "#cli/output/output.ts";
 
 const EXIT_REVERTED = 3;
 const EXIT_HARM_SUSPECTED = 4;

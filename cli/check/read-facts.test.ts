@@ -4,9 +4,9 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { createServer, type Server, type Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { meshctl } from "../../test/support/base/cli-terminal.ts";
-import { isSkipped, NEEDS_PRIVILEGES } from "../../test/support/base/skip.ts";
-import type { Finding } from "../host/finding.ts";
+import type { Finding } from "#cli/host/finding.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
+import { isSkipped, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-facts-"));
 const path = `${directory}/admin.sock`;

@@ -2,21 +2,21 @@
 // as not checked, and delays nothing.
 import { existsSync } from "node:fs";
 import { join } from "node:path";
-import { parseJoinToken } from "../../agent/api/session/join-token.ts";
-import type { JoinToken } from "../../agent/api/session/session.ts";
-import { messageOf } from "../../agent/base/errors.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
-import type { Snapshot } from "../../agent/policy/snapshot.ts";
-import { CommandFailure, usage } from "../base/failure.ts";
-import { VERSION } from "../base/version.ts";
-import { AdminClient, StaleAdminSocket } from "../client/admin-client.ts";
-import type { CommandContext } from "../client/command-context.ts";
-import type { NotChecked } from "../host/finding.ts";
-import { AS_ROOT } from "../host/finding.ts";
-import { type HostFiles, readHostFiles } from "../host/state.ts";
-import { type AgentOptions, parseAgentOptions } from "../options/agent-options.ts";
-import type { RedirectOutcome } from "../options/programs.ts";
-import { isRoot, usesNssResolve } from "../service/system.ts";
+import { parseJoinToken } from "#agent/api/session/join-token.ts";
+import type { JoinToken } from "#agent/api/session/session.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
+import { VERSION } from "#cli/base/version.ts";
+import { AdminClient, StaleAdminSocket } from "#cli/client/admin-client.ts";
+import type { CommandContext } from "#cli/client/command-context.ts";
+import type { NotChecked } from "#cli/host/finding.ts";
+import { AS_ROOT } from "#cli/host/finding.ts";
+import { type HostFiles, readHostFiles } from "#cli/host/state.ts";
+import { type AgentOptions, parseAgentOptions } from "#cli/options/agent-options.ts";
+import type { RedirectOutcome } from "#cli/options/programs.ts";
+import { isRoot, usesNssResolve } from "#cli/service/system.ts";
 import type { AgentFacts, Facts, Probed } from "./facts.ts";
 import { readCallers } from "./reading/callers.ts";
 import { readFirewall } from "./reading/firewall.ts";
@@ -251,7 +251,7 @@ async function readServers(
       ? []
       : Promise.all(servers.map((url) => probeServer(url, rootsPem, own)));
   }
-  const { fetchRoot, parseServerUrl } = await import("../client/server-connection.ts");
+  const { fetchRoot, parseServerUrl } = await import("#cli/client/server-connection.ts");
   const { servers, caSha256 } = token;
   const prove = async (url: string): Promise<ServerFacts> => {
     try {

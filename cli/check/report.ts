@@ -1,8 +1,8 @@
 // Formats the findings of `meshctl check` as text: by group, each with its remedy, and a summary
 // line.
 
-import { countsOf, type Finding, GROUPS, type Level } from "../host/finding.ts";
-import { colours } from "../output/output.ts";
+import { countsOf, type Finding, GROUPS, type Level } from "#cli/host/finding.ts";
+import { colours } from "#cli/output/output.ts";
 
 const LEVEL_LABELS: Readonly<Record<Level, string>> = {
   ok: "ok",

@@ -6,11 +6,11 @@ import {
   type AgentCertificate,
   type AgentStatus,
   type DnsNameStatus,
-} from "../../agent/api/session/admin.ts";
-import type { DecisionResponse } from "../../agent/api/session/decisions.ts";
-import type { MembersResponse } from "../../agent/api/session/gossip.ts";
-import type { Snapshot } from "../../agent/policy/snapshot.ts";
-import { CommandFailure } from "../base/failure.ts";
+} from "#agent/api/session/admin.ts";
+import type { DecisionResponse } from "#agent/api/session/decisions.ts";
+import type { MembersResponse } from "#agent/api/session/gossip.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
 import { exchange } from "./exchange.ts";
 
 const RESPONSE_TIMEOUT_MS = 10_000;

@@ -1,10 +1,10 @@
 // The context that every command receives, and the options that many share.
 import { type Command, Option } from "commander";
-import { codeOf, messageOf } from "../../agent/base/errors.ts";
-import type { Terminal } from "../base/terminal.ts";
-import { alternatives } from "../help/help.ts";
-import type { Programs } from "../options/programs.ts";
-import { FORMATS, type Format, parseFormat } from "../output/output.ts";
+import { codeOf, messageOf } from "#agent/base/errors.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
+import { alternatives } from "#cli/help/help.ts";
+import type { Programs } from "#cli/options/programs.ts";
+import { FORMATS, type Format, parseFormat } from "#cli/output/output.ts";
 import {
   type Context,
   chooseContext,

@@ -1,7 +1,7 @@
 // Waits for the connected hosts to confirm a revocation, and reports the result.
-import type { Confirmations } from "../../agent/api/session/revocations.ts";
-import type { Terminal } from "../base/terminal.ts";
-import { clean } from "../output/output.ts";
+import type { Confirmations } from "#agent/api/session/revocations.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
+import { clean } from "#cli/output/output.ts";
 import type { ServerClient } from "./server-client.ts";
 
 const POLL_MS = 100;

@@ -4,12 +4,12 @@
 import { mkdirSync, readFileSync, statSync } from "node:fs";
 import { homedir } from "node:os";
 import { dirname, join } from "node:path";
-import { LOCAL_ACCESS_FILE } from "../../agent/api/operator/operator-api.ts";
-import { isUrlList } from "../../agent/api/session/server-list.ts";
-import { codeOf } from "../../agent/base/errors.ts";
-import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
-import { sha256OfAnchor, splitAnchors } from "../../agent/io/trust-anchor.ts";
-import { CommandFailure, usage } from "../base/failure.ts";
+import { LOCAL_ACCESS_FILE } from "#agent/api/operator/operator-api.ts";
+import { isUrlList } from "#agent/api/session/server-list.ts";
+import { codeOf } from "#agent/base/errors.ts";
+import { writeAtomicSync } from "#agent/io/atomic-file.ts";
+import { sha256OfAnchor, splitAnchors } from "#agent/io/trust-anchor.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
 
 export interface Context {
   /** https URL of the config server. */

@@ -2,9 +2,9 @@
 // the agent's Unix socket. Callers open the connection first, so that they can report an untrusted
 // or unreachable peer separately.
 import type { Duplex } from "node:stream";
-import { EXPIRES_FIELD } from "../../agent/api/operator/operator-api.ts";
-import { RESTORE_FIELD, SERVERS_FIELD } from "../../agent/api/operator/restore.ts";
-import { httpRequest } from "../../agent/io/http-client.ts";
+import { EXPIRES_FIELD } from "#agent/api/operator/operator-api.ts";
+import { RESTORE_FIELD, SERVERS_FIELD } from "#agent/api/operator/restore.ts";
+import { httpRequest } from "#agent/io/http-client.ts";
 
 export const RESPONSE_BYTES_MAX = 268_435_456;
 

@@ -1,6 +1,6 @@
 // Decides whether a command queries this host's agent or the config server.
 import { existsSync } from "node:fs";
-import { ADMIN_SOCKET } from "../../agent/api/session/admin.ts";
+import { ADMIN_SOCKET } from "#agent/api/session/admin.ts";
 import { AdminClient } from "./admin-client.ts";
 import type { CommandContext, ServerOptions } from "./command-context.ts";
 import { contextName } from "./contexts.ts";

@@ -4,17 +4,17 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { decodeJwt, generateKeyPair, type JWTPayload, SignJWT, UnsecuredJWT } from "jose";
-import type { FinishResponse, StartResponse } from "../../agent/api/operator/oidc.ts";
-import { meshctl } from "../../test/support/base/cli-terminal.ts";
+import type { FinishResponse, StartResponse } from "#agent/api/operator/oidc.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
 import {
   browse,
   CLIENT,
   type LoginIssuer,
   PUBLIC_CLIENT,
   startLoginIssuer,
-} from "../../test/support/security/login-issuer.ts";
-import { apiRequest } from "../../test/support/server/config-server-client.ts";
-import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
+} from "#test/support/security/login-issuer.ts";
+import { apiRequest } from "#test/support/server/config-server-client.ts";
+import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-oidc-"));
 const envOf = (name: string) => ({ IRONMESH_CONFIG: join(directory, `${name}.json`) });

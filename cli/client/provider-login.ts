@@ -1,9 +1,9 @@
 // The CLI's side of an OpenID Connect login. It opens no port and no browser, so it works over SSH.
 // The user can use a browser on any machine.
-import type { FinishResponse, StartResponse } from "../../agent/api/operator/oidc.ts";
-import { CommandFailure } from "../base/failure.ts";
-import type { Terminal } from "../base/terminal.ts";
-import { clean } from "../output/output.ts";
+import type { FinishResponse, StartResponse } from "#agent/api/operator/oidc.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
+import { clean } from "#cli/output/output.ts";
 import { Refusal, type ServerClient } from "./server-client.ts";
 
 type LoggedIn = Extract<FinishResponse, { readonly is: "done" }>;

@@ -6,13 +6,13 @@ import type {
   RolloutRequest,
   RolloutStatus,
   RolloutsResponse,
-} from "../../agent/api/ironmesh/rollout-status.ts";
+} from "#agent/api/ironmesh/rollout-status.ts";
 import type {
   AuditFilter,
   AuditLogName,
   AuditPage,
   AuditRecord,
-} from "../../agent/api/operator/audit.ts";
+} from "#agent/api/operator/audit.ts";
 import type {
   Binding,
   EndSessionsResponse,
@@ -23,7 +23,7 @@ import type {
   SessionsResponse,
   StartRequest,
   StartResponse,
-} from "../../agent/api/operator/oidc.ts";
+} from "#agent/api/operator/oidc.ts";
 import {
   type ApplyRequest,
   type ApplyResponse,
@@ -52,10 +52,10 @@ import {
   type TokenResponse,
   type TokensResponse,
   type ValidateResponse,
-} from "../../agent/api/operator/operator-api.ts";
-import type { PolicySuggestion } from "../../agent/api/operator/policy-suggestion.ts";
-import type { ProposalView } from "../../agent/api/operator/proposal.ts";
-import type { QuotasQuery, QuotasResponse } from "../../agent/api/operator/quotas.ts";
+} from "#agent/api/operator/operator-api.ts";
+import type { PolicySuggestion } from "#agent/api/operator/policy-suggestion.ts";
+import type { ProposalView } from "#agent/api/operator/proposal.ts";
+import type { QuotasQuery, QuotasResponse } from "#agent/api/operator/quotas.ts";
 import {
   BACKUP_BYTES_MAX,
   BACKUP_PATH,
@@ -63,52 +63,52 @@ import {
   RESTORE_PATH,
   RESTORE_PENDING,
   type RestoreReview,
-} from "../../agent/api/operator/restore.ts";
-import type { Role } from "../../agent/api/operator/roles.ts";
+} from "#agent/api/operator/restore.ts";
+import type { Role } from "#agent/api/operator/roles.ts";
 import {
   ROTATION_PATH,
   type RotationRequest,
   type RotationStatus,
-} from "../../agent/api/operator/rotation.ts";
-import { SERVERS_PATH, type ServersResponse } from "../../agent/api/operator/servers.ts";
-import { problemText } from "../../agent/api/problem-text.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+} from "#agent/api/operator/rotation.ts";
+import { SERVERS_PATH, type ServersResponse } from "#agent/api/operator/servers.ts";
+import { problemText } from "#agent/api/problem-text.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type {
   JwtRotationRequest,
   JwtRotationResponse,
   SPIFFE_PATHS,
-} from "../../agent/api/security/svid.ts";
-import type { StepRequest, StepsResponse, StepView } from "../../agent/api/session/adoption.ts";
-import type { BreakdownView } from "../../agent/api/session/breakdown.ts";
+} from "#agent/api/security/svid.ts";
+import type { StepRequest, StepsResponse, StepView } from "#agent/api/session/adoption.ts";
+import type { BreakdownView } from "#agent/api/session/breakdown.ts";
 import type {
   CredentialRequest,
   CredentialResponse,
   CredentialsResponse,
   OrderRequest,
-} from "../../agent/api/session/credentials.ts";
-import type { DecisionResponse } from "../../agent/api/session/decisions.ts";
-import type { GraphView } from "../../agent/api/session/edges.ts";
-import type { ExplainQuery, ExplainResponse } from "../../agent/api/session/explain.ts";
-import type { MembersResponse } from "../../agent/api/session/gossip.ts";
-import type { Confirmations, RevocationsResponse } from "../../agent/api/session/revocations.ts";
-import { isUrlList } from "../../agent/api/session/server-list.ts";
-import type { ApiError } from "../../agent/api/session/session.ts";
-import type { TappedCalls, TapRequest, TapResponse } from "../../agent/api/session/taps.ts";
+} from "#agent/api/session/credentials.ts";
+import type { DecisionResponse } from "#agent/api/session/decisions.ts";
+import type { GraphView } from "#agent/api/session/edges.ts";
+import type { ExplainQuery, ExplainResponse } from "#agent/api/session/explain.ts";
+import type { MembersResponse } from "#agent/api/session/gossip.ts";
+import type { Confirmations, RevocationsResponse } from "#agent/api/session/revocations.ts";
+import { isUrlList } from "#agent/api/session/server-list.ts";
+import type { ApiError } from "#agent/api/session/session.ts";
+import type { TappedCalls, TapRequest, TapResponse } from "#agent/api/session/taps.ts";
 import type {
   HostTraffic,
   HostTrafficRequest,
   UpgradesRequest,
   UpgradesResponse,
-} from "../../agent/api/session/upgrades.ts";
+} from "#agent/api/session/upgrades.ts";
 import {
   STAGES_PATH,
   type StagedChanges,
   type StagedView,
-} from "../../agent/api/staging/staged-change.ts";
-import { messageOf } from "../../agent/base/errors.ts";
-import type { Problem } from "../../agent/base/result.ts";
-import { httpRequest } from "../../agent/io/http-client.ts";
-import { CommandFailure } from "../base/failure.ts";
+} from "#agent/api/staging/staged-change.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { httpRequest } from "#agent/io/http-client.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
 import type { Context } from "./contexts.ts";
 import { exchange, type HttpResponse } from "./exchange.ts";
 import { dialServer, parseServerUrl } from "./server-connection.ts";

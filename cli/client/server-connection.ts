@@ -2,16 +2,16 @@
 // context's CA, and the SPIFFE ID must be the config server's, because every agent has a
 // certificate from the same CA. Trust starts with the trust anchor's SHA-256.
 import { connect, type DetailedPeerCertificate, type TLSSocket } from "node:tls";
-import { parseSpiffeId, SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
+import { parseSpiffeId, SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
 import {
   claimedAnchors,
   isEndorsed,
   sha256OfAnchor,
   splitAnchors,
-} from "../../agent/io/trust-anchor.ts";
-import { writePem } from "../../agent/pki/pem.ts";
-import { fetchSuccessor } from "../../agent/pki/root-succession.ts";
-import { CommandFailure, usage } from "../base/failure.ts";
+} from "#agent/io/trust-anchor.ts";
+import { writePem } from "#agent/pki/pem.ts";
+import { fetchSuccessor } from "#agent/pki/root-succession.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
 
 export const CONNECT_TIMEOUT_MS = 10_000;
 

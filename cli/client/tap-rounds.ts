@@ -1,15 +1,10 @@
 // Polls all config servers for the calls of one tap (agent/api/session/taps.ts), and reports which
 // hosts the output does not cover.
 import { randomUUID } from "node:crypto";
-import type {
-  HostCalls,
-  TappedCalls,
-  TapRequest,
-  TapResponse,
-} from "../../agent/api/session/taps.ts";
-import { messageOf } from "../../agent/base/errors.ts";
-import type { AccessRecord } from "../../agent/base/format/logged-call.ts";
-import { CommandFailure } from "../base/failure.ts";
+import type { HostCalls, TappedCalls, TapRequest, TapResponse } from "#agent/api/session/taps.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { AccessRecord } from "#agent/base/format/logged-call.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
 import type { Context } from "./contexts.ts";
 import { Refusal, ServerClient } from "./server-client.ts";
 

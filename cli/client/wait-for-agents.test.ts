@@ -1,6 +1,6 @@
 // Tests how `apply --wait` treats hosts without a session.
 import { expect, test } from "bun:test";
-import type { HostStatus, MeshStatus } from "../../agent/api/operator/operator-api.ts";
+import type { HostStatus, MeshStatus } from "#agent/api/operator/operator-api.ts";
 import { waitForAgents } from "./wait-for-agents.ts";
 
 /** Waits for version 2 of one host, whose status is a function of the virtual time. */

@@ -1,10 +1,10 @@
 // Implements `apply --wait`: polls until every connected agent runs the applied version and has
 // stored it. It fails if an agent rejects the version or cannot store it. While a config server does
 // not respond, a host without a known session may be connected to it, and counts as late.
-import type { HostStatus } from "../../agent/api/operator/operator-api.ts";
-import { CommandFailure } from "../base/failure.ts";
-import type { Terminal } from "../base/terminal.ts";
-import { clean } from "../output/output.ts";
+import type { HostStatus } from "#agent/api/operator/operator-api.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
+import { clean } from "#cli/output/output.ts";
 import type { ServerClient } from "./server-client.ts";
 
 const POLL_MS = 50;

@@ -1,9 +1,9 @@
 // Implements `meshctl completion`: generates the bash and zsh completion script from the command
 // tree.
-import { usage } from "../base/failure.ts";
-import type { AddCommand } from "../client/command-context.ts";
-import { allCommands, type CommandHelp, examples, helpOf } from "../help/help.ts";
-import { FORMATS } from "../output/output.ts";
+import { usage } from "#cli/base/failure.ts";
+import type { AddCommand } from "#cli/client/command-context.ts";
+import { allCommands, type CommandHelp, examples, helpOf } from "#cli/help/help.ts";
+import { FORMATS } from "#cli/output/output.ts";
 import { KIND_WORDS } from "./kinds.ts";
 
 export const addCompletion: AddCommand = (program, { terminal }) => {

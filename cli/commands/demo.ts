@@ -1,6 +1,6 @@
 // `meshctl demo`: starts a demo mesh on this machine (cli/demo/).
-import type { AddCommand } from "../client/command-context.ts";
-import { examples, withRawOptions } from "../help/help.ts";
+import type { AddCommand } from "#cli/client/command-context.ts";
+import { examples, withRawOptions } from "#cli/help/help.ts";
 
 /** The demo parses its own options, and is loaded only when it runs. */
 export const addDemo: AddCommand = (program, { setExitCode }) => {
@@ -11,7 +11,7 @@ export const addDemo: AddCommand = (program, { setExitCode }) => {
       "Runs a config server, five hosts and a bookstore app on this Linux machine, until Ctrl-C. Without root, the hosts are loopback addresses.",
     )
     .action(async (args: string[]) => {
-      const { demo } = await import("../demo/command.ts");
+      const { demo } = await import("#cli/demo/command.ts");
       setExitCode(await demo(args));
     });
   withRawOptions(command, [

@@ -2,9 +2,9 @@
 // policy would leave a workload unprotected.
 import { readdirSync, realpathSync, type Stats, statSync } from "node:fs";
 import { join } from "node:path";
-import { codeOf } from "../../agent/base/errors.ts";
-import type { Problem } from "../../agent/base/result.ts";
-import { CommandFailure } from "../base/failure.ts";
+import { codeOf } from "#agent/base/errors.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
 
 const RESOURCE_FILE = /\.(?:ya?ml|json)$/i;
 /** Git's own files, and prose. These are skipped without a warning. */

@@ -1,7 +1,7 @@
 // Parses and formats host labels and removal times on the command line.
-import { parseDuration } from "../../agent/api/schema/duration.ts";
-import { usage } from "../base/failure.ts";
-import { shortDuration } from "../output/output.ts";
+import { parseDuration } from "#agent/api/schema/duration.ts";
+import { usage } from "#cli/base/failure.ts";
+import { shortDuration } from "#cli/output/output.ts";
 
 export type Labels = { readonly [name: string]: string };
 

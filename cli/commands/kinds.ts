@@ -1,8 +1,8 @@
 // Parses resource kinds and targets on the command line: `vs`, `virtualservice` or
 // `VirtualServices`, optionally with a name.
-import { KIND_NAMES, KINDS, type Kind } from "../../agent/api/kinds.ts";
-import { suggest } from "../../agent/api/schema/suggest.ts";
-import { usage } from "../base/failure.ts";
+import { KIND_NAMES, KINDS, type Kind } from "#agent/api/kinds.ts";
+import { suggest } from "#agent/api/schema/suggest.ts";
+import { usage } from "#cli/base/failure.ts";
 
 /** All accepted spellings, including `PLURAL.GROUP` as in kubectl. */
 const spellingsOf = (kind: Kind): string[] => {

@@ -1,12 +1,12 @@
 // Reads the resources of `-f`: files, directories and `-` for standard input.
 import { readFileSync } from "node:fs";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { codeOf } from "../../agent/base/errors.ts";
-import type { Problem } from "../../agent/base/result.ts";
-import { CommandFailure, usage } from "../base/failure.ts";
-import type { Terminal } from "../base/terminal.ts";
-import type { FileOptions } from "../client/command-context.ts";
-import { colours } from "../output/output.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { codeOf } from "#agent/base/errors.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
+import type { FileOptions } from "#cli/client/command-context.ts";
+import { colours } from "#cli/output/output.ts";
 import { FileListing } from "./file-listing.ts";
 
 export interface FromFiles {
@@ -27,7 +27,7 @@ export async function readFiles(
     readResources,
     findDuplicates: findTwice,
     locateProblem,
-  } = await import("../../agent/api/read-yaml.ts");
+  } = await import("#agent/api/read-yaml.ts");
   const { files, warnings, skippedDirectories } = new FileListing(paths, recursive === true);
   const read = [];
   for (const file of files) {
@@ -70,7 +70,7 @@ export async function printProblems(
   terminal: Terminal,
 ): Promise<void> {
   if (problems.length === 0) return;
-  const { problemText } = await import("../../agent/api/problem-text.ts");
+  const { problemText } = await import("#agent/api/problem-text.ts");
   const { red, yellow } = await colours(terminal.isColour);
   for (const problem of problems)
     terminal.err((problem.severity === "error" ? red : yellow)(problemText(problem)));

@@ -1,7 +1,7 @@
 // The warning of every command that revokes group tokens as a side effect. Without it, the first sign is a failed scale-out.
-import type { RevokedGroupTokens } from "../../agent/api/operator/operator-api.ts";
-import type { Terminal } from "../base/terminal.ts";
-import { clean } from "../output/output.ts";
+import type { RevokedGroupTokens } from "#agent/api/operator/operator-api.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
+import { clean } from "#cli/output/output.ts";
 
 export function warnOfRevokedGroupTokens(terminal: Terminal, response: RevokedGroupTokens): void {
   for (const group of (response.groupsThatLostTokens ?? []).map(clean))

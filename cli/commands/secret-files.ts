@@ -1,11 +1,11 @@
 // Reads certificates from PEM files, or from Secrets and ConfigMaps as `kubectl get -o yaml` prints
 // them.
 import { readFileSync } from "node:fs";
-import { isMapping } from "../../agent/api/schema/document.ts";
-import type { CredentialRequest } from "../../agent/api/session/credentials.ts";
-import { codeOf } from "../../agent/base/errors.ts";
-import { CommandFailure, usage } from "../base/failure.ts";
-import type { Terminal } from "../base/terminal.ts";
+import { isMapping } from "#agent/api/schema/document.ts";
+import type { CredentialRequest } from "#agent/api/session/credentials.ts";
+import { codeOf } from "#agent/base/errors.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
 
 export interface NamedCredential extends CredentialRequest {
   readonly name: string;
@@ -35,7 +35,7 @@ const REVOKED = ["ca.crl", "crl"];
  * skipped.
  */
 export async function readSecrets(text: string, file: string): Promise<readonly NamedCredential[]> {
-  const { parseAllDocuments } = await import("../output/yaml-package.ts");
+  const { parseAllDocuments } = await import("#cli/output/yaml-package.ts");
   const parsed = parseAllDocuments(text);
   const documents = Array.isArray(parsed) ? parsed : [];
   const broken = documents.find(({ errors }) => errors.length > 0);

@@ -1,8 +1,8 @@
 // `meshctl version`: prints the version of this executable.
-import { COMMIT, VERSION } from "../base/version.ts";
-import { type AddCommand, type OutputOptions, withOutput } from "../client/command-context.ts";
-import { examples } from "../help/help.ts";
-import { print } from "../output/output.ts";
+import { COMMIT, VERSION } from "#cli/base/version.ts";
+import { type AddCommand, type OutputOptions, withOutput } from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import { print } from "#cli/output/output.ts";
 
 export const addVersion: AddCommand = (program, { terminal }) => {
   const command = program

@@ -1,6 +1,6 @@
 // Parses the options of `meshctl demo`. session.ts runs it.
 import { Command, Option } from "commander";
-import { ownCommand } from "../../agent/io/own-command.ts";
+import { ownCommand } from "#agent/io/own-command.ts";
 import { servePart } from "./parts/parts.ts";
 import { runSession, type SessionOptions } from "./session.ts";
 import { tour } from "./tour.ts";

@@ -1,7 +1,7 @@
 // Saves and restores the operator's CLI contexts around the demo. The demo's context is in the
 // operator's own file while it runs, so that printed commands can be pasted. Afterwards the
 // previous context is current again.
-import { type Contexts, contextsFile, readContexts, writeContexts } from "../client/contexts.ts";
+import { type Contexts, contextsFile, readContexts, writeContexts } from "#cli/client/contexts.ts";
 import { CONTEXT } from "./lab/operator.ts";
 
 /** Call before the demo logs in. Returns a function that restores the contexts. */

@@ -1,7 +1,7 @@
 // Runs the demo once on this machine: checks the prerequisites, and cleans up everything on any
 // exit.
 
-import { messageOf } from "../../agent/base/errors.ts";
+import { messageOf } from "#agent/base/errors.ts";
 import { rememberContexts } from "./context.ts";
 import { findConsul, NO_CONSUL } from "./lab/consul.ts";
 import { Demo, type MakeDemo } from "./lab/demo.ts";

@@ -1,9 +1,9 @@
 // Walks all commands, and holds their help to one style.
 import { expect, test } from "bun:test";
 import { Command } from "commander";
-import { meshctl } from "../../test/support/base/cli-terminal.ts";
-import { addDemoOptions } from "../demo/command.ts";
-import { meshctlHelp } from "../run.ts";
+import { addDemoOptions } from "#cli/demo/command.ts";
+import { meshctlHelp } from "#cli/run.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
 import { allCommands } from "./help.ts";
 
 const ROOT = meshctlHelp();

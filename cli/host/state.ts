@@ -3,9 +3,9 @@
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { readdirSync, statSync } from "node:fs";
 import { join } from "node:path";
-import { codeOf, messageOf } from "../../agent/base/errors.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
-import { readStateFile } from "../../agent/io/read-state-file.ts";
+import { codeOf, messageOf } from "#agent/base/errors.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { readStateFile } from "#agent/io/read-state-file.ts";
 import { AS_ROOT, type NotChecked } from "./finding.ts";
 
 export interface FileMode {

@@ -1,7 +1,7 @@
 // Translates Consul API gateways with their http-route and tcp-route entries. They become
 // VirtualServices, because Consul, unlike the Gateway API, matches prefixes by bytes and names no
 // ports. https://developer.hashicorp.com/consul/docs/reference/config-entry/api-gateway
-import { wildcardMatches } from "../../agent/policy/match/hosts.ts";
+import { wildcardMatches } from "#agent/policy/match/hosts.ts";
 import { type Route, servicesIn, type Target, timeoutOf, UNMATCHED } from "./chains.ts";
 import type { Fields } from "./consul/fields.ts";
 import { type Advice, NO_ACTION } from "./consul/losses.ts";

@@ -1,7 +1,7 @@
 // Flattens Consul's discovery chain: router, then splitters, then resolvers. A VirtualService does
 // not route a destination again, so each route holds the final targets.
 // https://developer.hashicorp.com/consul/docs/manage-traffic/discovery-chain
-import type { HttpMatchSpec } from "../../agent/api/networking/http-match.ts";
+import type { HttpMatchSpec } from "#agent/api/networking/http-match.ts";
 import type { Fields } from "./consul/fields.ts";
 import type { Advice } from "./consul/losses.ts";
 import { type Draft, durationText, filled, sorted } from "./draft.ts";

@@ -1,11 +1,11 @@
 // Compares an import with the config server's resources. Finds Workloads that the policies miss,
 // resources that applying would replace, and obsolete resources of an earlier import.
 
-import { readWorkload, refOf, titleOf } from "../../agent/api/resource.ts";
-import { ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { isSameProtocol } from "../../agent/api/schema/port-protocol.ts";
-import type { AuthorizationPolicySpec } from "../../agent/api/security/security.ts";
+import { readWorkload, refOf, titleOf } from "#agent/api/resource.ts";
+import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { isSameProtocol } from "#agent/api/schema/port-protocol.ts";
+import type { AuthorizationPolicySpec } from "#agent/api/security/security.ts";
 import type { Advice, Loss } from "./consul/losses.ts";
 import { ORIGIN_LABEL } from "./draft.ts";
 import { NAMESPACE_POLICY } from "./policies.ts";

@@ -1,7 +1,7 @@
 // Translates Consul's service-defaults, proxy-defaults and mesh entries: protocols, permissive
 // mTLS, Envoy extensions, rate limits and mesh-wide settings.
 // https://developer.hashicorp.com/consul/docs/reference/config-entry/service-defaults
-import { MESH_CONFIG_NAME, ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
+import { MESH_CONFIG_NAME, ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import type { Fields } from "./consul/fields.ts";
 import { type Advice, NO_ACTION } from "./consul/losses.ts";
 import { type Draft, filled } from "./draft.ts";

@@ -1,10 +1,10 @@
 // Accumulates the result of a Consul import: resources, losses, and the mapping of Consul's service
 // names to ours.
 
-import { type Kind, typeOf } from "../../agent/api/kinds.ts";
-import { checkResource } from "../../agent/api/parse-resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { CommandFailure } from "../base/failure.ts";
+import { type Kind, typeOf } from "#agent/api/kinds.ts";
+import { checkResource } from "#agent/api/parse-resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
 import { Entries } from "./consul/entries.ts";
 import type { ConsulInput } from "./consul/input.ts";
 import type { Advice, Loss } from "./consul/losses.ts";

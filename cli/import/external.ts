@@ -1,7 +1,7 @@
 // Translates services behind Consul's terminating gateways. They have no agent that could enforce a
 // policy, so the clients' agents route only permitted clients to them.
 // https://developer.hashicorp.com/consul/docs/reference/config-entry/terminating-gateway
-import { isAddress } from "../../agent/api/schema/schema-parts.ts";
+import { isAddress } from "#agent/api/schema/schema-parts.ts";
 import type { Fields } from "./consul/fields.ts";
 import { type Advice, NO_ACTION } from "./consul/losses.ts";
 import { type Draft, filled, sorted } from "./draft.ts";

@@ -1,7 +1,7 @@
 // Translates Consul's ingress gateways, and has the parts that API gateways share with them. Each
 // listener becomes a Gateway `consul-NAME.PORT`.
 // https://developer.hashicorp.com/consul/docs/reference/config-entry/ingress-gateway
-import { cipherSuite } from "../../agent/api/networking/gateway-tls.ts";
+import { cipherSuite } from "#agent/api/networking/gateway-tls.ts";
 import { type Route, servicesIn, type Target } from "./chains.ts";
 import type { Fields } from "./consul/fields.ts";
 import { PROTOCOLS } from "./defaults.ts";

@@ -1,7 +1,7 @@
 // Translates the L7 permissions of an intention. A condition that policies cannot express is
 // approximated to fail closed: an allow matches fewer requests, and a deny matches more. Consul's
 // semantics are those of agent/xds/rbac.go.
-import { conditionCapability, HEADER_CAPABILITY } from "../../agent/api/schema/policy-values.ts";
+import { conditionCapability, HEADER_CAPABILITY } from "#agent/api/schema/policy-values.ts";
 import type { Fields } from "./consul/fields.ts";
 import type { Verdict } from "./consul/input.ts";
 import type { Advice } from "./consul/losses.ts";

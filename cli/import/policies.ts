@@ -3,7 +3,7 @@
 //   consul.default        ALLOW for the namespace: intentions for `*` and the default verdict, for services added later.
 //   consul-SERVICE.deny   DENY: the calls that consul.default allows but the service's own intentions do not.
 //   consul-SERVICE.closed DENY of all calls: replaces a protection that cannot be imported.
-import type { AuthorizationRuleSpec } from "../../agent/api/security/security.ts";
+import type { AuthorizationRuleSpec } from "#agent/api/security/security.ts";
 import type { Verdict } from "./consul/input.ts";
 import type { Defaults } from "./defaults.ts";
 import { type Draft, filled, sorted } from "./draft.ts";

@@ -1,18 +1,18 @@
 // Reads config entries, intentions, the default verdict and the sidecars from a running Consul. A
 // partial list could lack a deny, so any failed or filtered response aborts the import.
 // https://developer.hashicorp.com/consul/api-docs/config
-import { isMapping } from "../../agent/api/schema/document.ts";
-import { messageOf } from "../../agent/base/errors.ts";
+import { isMapping } from "#agent/api/schema/document.ts";
+import { messageOf } from "#agent/base/errors.ts";
 import {
   CONSUL_VARIABLES,
   type ConsulAccess,
   consulAccessOf,
   type Environment,
-} from "../../agent/io/consul/access.ts";
-import { readConsulTls, readConsulToken } from "../../agent/io/consul/credentials.ts";
-import { responseFailure } from "../../agent/io/consul/failure.ts";
-import { ConsulHttp, type ConsulResponse } from "../../agent/io/consul/http.ts";
-import { CommandFailure, usage } from "../base/failure.ts";
+} from "#agent/io/consul/access.ts";
+import { readConsulTls, readConsulToken } from "#agent/io/consul/credentials.ts";
+import { responseFailure } from "#agent/io/consul/failure.ts";
+import { ConsulHttp, type ConsulResponse } from "#agent/io/consul/http.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
 import { KINDS } from "./consul/entries.ts";
 import { Fields } from "./consul/fields.ts";
 import {

@@ -1,8 +1,8 @@
 // Converts an ordered list of permissions to sets of requests that an AuthorizationPolicy can
 // express. In Consul the first matching permission wins. Our rules are unordered, so each rule
 // excludes the earlier permissions.
-import type { AuthorizationRuleSpec } from "../../agent/api/security/security.ts";
-import { matchesPattern } from "../../agent/policy/authz/patterns.ts";
+import type { AuthorizationRuleSpec } from "#agent/api/security/security.ts";
+import { matchesPattern } from "#agent/policy/authz/patterns.ts";
 import type { Verdict } from "./consul/input.ts";
 import { filled, sorted } from "./draft.ts";
 

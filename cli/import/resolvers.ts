@@ -1,7 +1,7 @@
 // Translates service-resolver entries, and the limits that clients set for their upstreams, into
 // parts of DestinationRules.
 // https://developer.hashicorp.com/consul/docs/reference/config-entry/service-resolver
-import { labels as labelsSchema } from "../../agent/api/schema/schema-parts.ts";
+import { labels as labelsSchema } from "#agent/api/schema/schema-parts.ts";
 import type { Fields } from "./consul/fields.ts";
 import type { Advice } from "./consul/losses.ts";
 import { durationText, filled } from "./draft.ts";

@@ -1,9 +1,9 @@
 // Translates the parts of one route: its match, header edits, timeout and retries. Consul's
 // semantics are those of agent/xds/routes.go.
 
-import type { HttpMatchSpec, StringMatchSpec } from "../../agent/api/networking/http-match.ts";
-import { headerName, headerOperations, retryOn } from "../../agent/api/schema/http-fields.ts";
-import { regexReason } from "../../agent/api/schema/regex.ts";
+import type { HttpMatchSpec, StringMatchSpec } from "#agent/api/networking/http-match.ts";
+import { headerName, headerOperations, retryOn } from "#agent/api/schema/http-fields.ts";
+import { regexReason } from "#agent/api/schema/regex.ts";
 import type { Fields } from "./consul/fields.ts";
 import { filled } from "./draft.ts";
 

@@ -5,7 +5,7 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import fc from "fast-check";
-import { meshctl } from "../../test/support/base/cli-terminal.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
 import {
   authorizerOf,
   CALLS,
@@ -13,8 +13,8 @@ import {
   importEntries,
   permissions,
   runImport,
-} from "../../test/support/policy/imported-mesh.ts";
-import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
+} from "#test/support/policy/imported-mesh.ts";
+import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 import { parseHcl } from "./consul/hcl.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full";

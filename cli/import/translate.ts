@@ -1,7 +1,7 @@
 // Translates Consul's config entries and intentions into our resources, and lists the losses (ADR
 // 78).
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { usage } from "../base/failure.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { usage } from "#cli/base/failure.ts";
 import { writeApiGateways } from "./api-gateways.ts";
 import { Chains } from "./chains.ts";
 import type { ConsulInput, Upstream } from "./consul/input.ts";

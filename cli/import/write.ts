@@ -1,7 +1,7 @@
 // Formats the output of `meshctl import consul`: the resources as YAML, and the settings that could
 // not be translated, each with its remedy.
-import { clean, cleanLines } from "../output/output.ts";
-import { stringify } from "../output/yaml-package.ts";
+import { clean, cleanLines } from "#cli/output/output.ts";
+import { stringify } from "#cli/output/yaml-package.ts";
 import type { Loss } from "./consul/losses.ts";
 import type { ExpectedService, Imported } from "./translate.ts";
 

@@ -4,14 +4,14 @@
 
 import { resolve } from "node:path";
 import { parseArgs } from "node:util";
-import { METRICS_PORT } from "../../agent/api/schema/constants.ts";
-import { SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
-import { WORKLOAD_API_SOCKET } from "../../agent/api/security/svid.ts";
-import { ADMIN_SOCKET, LOG_DIR } from "../../agent/api/session/admin.ts";
-import { messageOf } from "../../agent/base/errors.ts";
-import type { DemoHostConfig } from "../../agent/base/net/demo-address.ts";
-import { ipFamily } from "../../agent/base/net/ip-text.ts";
-import { usage } from "../base/failure.ts";
+import { METRICS_PORT } from "#agent/api/schema/constants.ts";
+import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
+import { WORKLOAD_API_SOCKET } from "#agent/api/security/svid.ts";
+import { ADMIN_SOCKET, LOG_DIR } from "#agent/api/session/admin.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { DemoHostConfig } from "#agent/base/net/demo-address.ts";
+import { ipFamily } from "#agent/base/net/ip-text.ts";
+import { usage } from "#cli/base/failure.ts";
 import { argsOfConfigFile } from "./config-file.ts";
 import { parseDemoHost } from "./demo-host.ts";
 

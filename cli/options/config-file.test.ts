@@ -3,7 +3,7 @@ import { afterAll, expect, test } from "bun:test";
 import { chmodSync, existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { meshctl } from "../../test/support/base/cli-terminal.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
 import { parseAgentOptions } from "./agent-options.ts";
 import type { ServerOptions } from "./programs.ts";
 

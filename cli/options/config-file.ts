@@ -6,7 +6,7 @@
 //   metrics 10.0.0.5:15020
 //   no-dns
 import { readFileSync, statSync } from "node:fs";
-import { usage } from "../base/failure.ts";
+import { usage } from "#cli/base/failure.ts";
 
 const FILE_BYTES_MAX = 65_536;
 const LINE = /^([a-z][a-z0-9-]*)(?:\s+(\S.*))?$/;

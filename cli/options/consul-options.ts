@@ -1,13 +1,13 @@
 // The options of `meshctl server` for Consul. Consul's environment variables give their defaults.
-import { messageOf } from "../../agent/base/errors.ts";
+import { messageOf } from "#agent/base/errors.ts";
 import {
   CONSUL_OPTIONS,
   type ConsulAccess,
   consulAccessOf,
   type Environment,
   type SettingNames,
-} from "../../agent/io/consul/access.ts";
-import { usage } from "../base/failure.ts";
+} from "#agent/io/consul/access.ts";
+import { usage } from "#cli/base/failure.ts";
 
 export interface ConsulOptions {
   readonly registry?: "embedded" | "consul";

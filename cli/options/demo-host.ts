@@ -1,10 +1,6 @@
 // Parses the hidden agent options of the demo's rootless mode. The checks keep a production agent out of that mode.
-import {
-  type DemoHostConfig,
-  type DemoPort,
-  isDemoAddress,
-} from "../../agent/base/net/demo-address.ts";
-import { usage } from "../base/failure.ts";
+import { type DemoHostConfig, type DemoPort, isDemoAddress } from "#agent/base/net/demo-address.ts";
+import { usage } from "#cli/base/failure.ts";
 
 type Values = Readonly<Record<string, readonly string[]>>;
 

@@ -1,12 +1,12 @@
 // The interface from the CLI to the agent, the server and the redirect. cli/main.ts wires them in,
 // and each is loaded only when it runs. The types are declared here, because cli/ may not import
 // the agent's or the registry's wiring.
-import type { PluginTestReport, Sample } from "../../agent/api/extensions/plugin-samples.ts";
-import type { BackupSummary } from "../../agent/api/operator/restore.ts";
-import type { NewCa } from "../../agent/api/operator/rotation.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { Problem, Result } from "../../agent/base/result.ts";
-import type { ConsulAccess } from "../../agent/io/consul/access.ts";
+import type { PluginTestReport, Sample } from "#agent/api/extensions/plugin-samples.ts";
+import type { BackupSummary } from "#agent/api/operator/restore.ts";
+import type { NewCa } from "#agent/api/operator/rotation.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { Problem, Result } from "#agent/base/result.ts";
+import type { ConsulAccess } from "#agent/io/consul/access.ts";
 import type { AgentOptions } from "./agent-options.ts";
 
 export interface ServerOptions {

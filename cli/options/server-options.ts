@@ -1,9 +1,9 @@
 // Parses the options of `meshctl server`, from the command line or an options file.
 import { Command, InvalidArgumentError, Option } from "commander";
-import { durationMs, parseDuration } from "../../agent/api/schema/duration.ts";
-import { messageOf } from "../../agent/base/errors.ts";
-import type { Environment } from "../../agent/io/consul/access.ts";
-import { CommandFailure, usage } from "../base/failure.ts";
+import { durationMs, parseDuration } from "#agent/api/schema/duration.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Environment } from "#agent/io/consul/access.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
 import { argsOfConfigFile } from "./config-file.ts";
 import { type ConsulOptions, consulOf, withConsulLines } from "./consul-options.ts";
 import type { Programs, ServerOptions } from "./programs.ts";
@@ -38,7 +38,7 @@ export async function serverOptionsOf(
 ): Promise<ServerOptions> {
   const options = mergeOptions(command, env);
   await programs.checkServer(options).catch(async (cause: Error & { readonly hint?: string }) => {
-    const { ConsulFailure } = await import("../../agent/io/consul/failure.ts");
+    const { ConsulFailure } = await import("#agent/io/consul/failure.ts");
     if (cause instanceof ConsulFailure || "syscall" in cause)
       throw new CommandFailure(cause.message, cause.hint);
     throw usage(cause.message, cause.hint);

@@ -1,8 +1,8 @@
 // Formats the output of `meshctl explain`: the verdict, the evaluation clause by clause, and the
 // suggested change.
 
-import { groupedResults } from "../../agent/api/operator/explain-parts.ts";
-import type { DecisionResponse } from "../../agent/api/session/decisions.ts";
+import { groupedResults } from "#agent/api/operator/explain-parts.ts";
+import type { DecisionResponse } from "#agent/api/session/decisions.ts";
 import type {
   CallView,
   ClauseMiss,
@@ -11,7 +11,7 @@ import type {
   Explanation,
   PolicyChange,
   RuleTrace,
-} from "../../agent/api/session/explain.ts";
+} from "#agent/api/session/explain.ts";
 import { clean, shortDuration, yamlText } from "./output.ts";
 
 type Paint = (text: string) => string;

@@ -1,9 +1,9 @@
 // Formats the status of a Gateway API resource for `get` and `describe`.
-import type { Condition, GatewayApiStatus } from "../../agent/api/gateway-api/status.ts";
-import type { ListResponse } from "../../agent/api/operator/operator-api.ts";
-import { refOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { ParentRefSpec } from "../../agent/api/schema/route-refs.ts";
+import type { Condition, GatewayApiStatus } from "#agent/api/gateway-api/status.ts";
+import type { ListResponse } from "#agent/api/operator/operator-api.ts";
+import { refOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { ParentRefSpec } from "#agent/api/schema/route-refs.ts";
 
 export const statusIn = (
   { statuses }: ListResponse,

@@ -1,5 +1,5 @@
 // Formats a host's status for `meshctl status` and `meshctl host describe`.
-import type { HostStatus, MeshStatus } from "../../agent/api/operator/operator-api.ts";
+import type { HostStatus, MeshStatus } from "#agent/api/operator/operator-api.ts";
 import { clockSkewText, shortDuration } from "./output.ts";
 
 export function hostWarnings(

@@ -1,11 +1,11 @@
 // Tests the CLI's output: tables, diffs, durations, and the removal of control characters.
 import { expect, test } from "bun:test";
-import type { MeshStatus } from "../../agent/api/operator/operator-api.ts";
-import { lineDiff } from "../../agent/base/format/line-diff.ts";
-import { CommandFailure } from "../base/failure.ts";
-import { processTerminal } from "../base/terminal.ts";
-import { waitForAgents } from "../client/wait-for-agents.ts";
-import { reportFailure } from "../run.ts";
+import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
+import { lineDiff } from "#agent/base/format/line-diff.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
+import { processTerminal } from "#cli/base/terminal.ts";
+import { waitForAgents } from "#cli/client/wait-for-agents.ts";
+import { reportFailure } from "#cli/run.ts";
 import { print, shortDuration, tableText } from "./output.ts";
 
 test("a table lines its columns up, without borders or trailing spaces", async () => {

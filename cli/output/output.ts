@@ -1,7 +1,7 @@
 // Prints command output as a table, JSON or YAML. The packages are loaded on first use.
-import { escapeJsonForTerminal } from "../../agent/base/log.ts";
-import { usage } from "../base/failure.ts";
-import type { Terminal } from "../base/terminal.ts";
+import { escapeJsonForTerminal } from "#agent/base/log.ts";
+import { usage } from "#cli/base/failure.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
 
 export const FORMATS = ["table", "json", "yaml"] as const;
 export type Format = (typeof FORMATS)[number];

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import type { PredictedEffect } from "../../agent/api/operator/prediction.ts";
+import type { PredictedEffect } from "#agent/api/operator/prediction.ts";
 import { predictionLines } from "./prediction-text.ts";
 
 const refused = (name: string, workload: string, port: number): PredictedEffect => ({

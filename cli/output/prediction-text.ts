@@ -1,7 +1,7 @@
 // Formats the predicted effect of a change, for `diff`, `apply`, `delete` and `undo`.
-import type { PredictedEffect, Prediction } from "../../agent/api/operator/prediction.ts";
-import { UNKNOWN } from "../../agent/api/session/edges.ts";
-import { unreachable } from "../../agent/base/assert.ts";
+import type { PredictedEffect, Prediction } from "#agent/api/operator/prediction.ts";
+import { UNKNOWN } from "#agent/api/session/edges.ts";
+import { unreachable } from "#agent/base/assert.ts";
 
 const EFFECTS_PRINTED_MAX = 40;
 

@@ -1,21 +1,21 @@
 // Formats a snapshot (agent/policy/snapshot.ts) as the tables of `meshctl config`.
-import type { DnsNameStatus } from "../../agent/api/session/admin.ts";
+import type { DnsNameStatus } from "#agent/api/session/admin.ts";
 import type {
   Authorization,
   AuthorizationRule,
   AuthorizationRules,
-} from "../../agent/policy/authorization-rules.ts";
-import type { GatewayHttp, GatewayTcp } from "../../agent/policy/gateway-ports.ts";
-import type { FilterConfig, LocalWorkload, RateLimit } from "../../agent/policy/local-workload.ts";
-import { rateText } from "../../agent/policy/lookup/rate-limits.ts";
+} from "#agent/policy/authorization-rules.ts";
+import type { GatewayHttp, GatewayTcp } from "#agent/policy/gateway-ports.ts";
+import type { FilterConfig, LocalWorkload, RateLimit } from "#agent/policy/local-workload.ts";
+import { rateText } from "#agent/policy/lookup/rate-limits.ts";
 import type {
   ClaimMatch,
   Destination,
   HttpMatch,
   HttpRoute,
   StringMatch,
-} from "../../agent/policy/routing.ts";
-import type { Snapshot } from "../../agent/policy/snapshot.ts";
+} from "#agent/policy/routing.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { shortDuration, type Table } from "./output.ts";
 
 export function servicesTable({ services }: Snapshot): Table {

@@ -1,7 +1,7 @@
 // Formats traffic figures as the tables of `meshctl edges`, `stat` and `top`.
 
 import { Option } from "commander";
-import type { BreakdownRow } from "../../agent/api/session/breakdown.ts";
+import type { BreakdownRow } from "#agent/api/session/breakdown.ts";
 import type {
   Dimension,
   EdgeView,
@@ -9,8 +9,8 @@ import type {
   GraphView,
   Health,
   NodeView,
-} from "../../agent/api/session/edges.ts";
-import { usage } from "../base/failure.ts";
+} from "#agent/api/session/edges.ts";
+import { usage } from "#cli/base/failure.ts";
 import type { Table } from "./output.ts";
 
 type Paint = (text: string) => string;

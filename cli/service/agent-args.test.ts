@@ -1,6 +1,6 @@
 // Runs the CLI in a mount namespace whose /etc holds only the agent's configuration file.
 import { expect, test } from "bun:test";
-import { isSkipped, NEEDS_PRIVILEGES } from "../../test/support/base/skip.ts";
+import { isSkipped, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
 
 const MAIN = new URL("../main.ts", import.meta.url).pathname;
 

@@ -1,7 +1,7 @@
 // Checks that the config server's systemd service can use the credentials for Consul.
 import { existsSync, realpathSync } from "node:fs";
-import { type ConsulAccess, socketPathOf } from "../../agent/io/consul/access.ts";
-import { CommandFailure, usage } from "../base/failure.ts";
+import { type ConsulAccess, socketPathOf } from "#agent/io/consul/access.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
 import { run } from "./system.ts";
 import { SERVER_UNIT, SERVER_USER } from "./unit-files.ts";
 

@@ -1,10 +1,10 @@
 // Deregisters a leaving host at its config server, authenticated by the host's certificate. On
 // failure, the result names the host so that an operator can remove it.
-import type { ApiError } from "../../agent/api/session/session.ts";
-import { CommandFailure } from "../base/failure.ts";
-import { exchange } from "../client/exchange.ts";
-import { dialServer, parseServerUrl } from "../client/server-connection.ts";
-import { readHostFiles } from "../host/state.ts";
+import type { ApiError } from "#agent/api/session/session.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
+import { exchange } from "#cli/client/exchange.ts";
+import { dialServer, parseServerUrl } from "#cli/client/server-connection.ts";
+import { readHostFiles } from "#cli/host/state.ts";
 
 export type DeregisterResult =
   /** This host never joined. */

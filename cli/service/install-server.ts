@@ -2,8 +2,8 @@
 // different parts.
 import { existsSync, readFileSync } from "node:fs";
 import { basename } from "node:path";
-import type { ConsulAccess } from "../../agent/io/consul/access.ts";
-import { CommandFailure } from "../base/failure.ts";
+import type { ConsulAccess } from "#agent/io/consul/access.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
 import { requireServiceAccess } from "./consul-files.ts";
 import { installExecutable, installFile, refuseSelfInstall, writeMissing } from "./install.ts";
 import { isRoot, isSystemdHost, run, runOrFail } from "./system.ts";

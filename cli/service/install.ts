@@ -2,11 +2,11 @@
 // and starts it. Every step is idempotent.
 import { chmodSync, existsSync, mkdirSync, realpathSync, statSync } from "node:fs";
 import { basename, dirname } from "node:path";
-import { copyAtomicSync, writeAtomicSync } from "../../agent/io/atomic-file.ts";
-import { installCommand } from "../../agent/io/distribution.ts";
-import { OWN_FILE, programForm } from "../../agent/io/own-command.ts";
-import { CommandFailure } from "../base/failure.ts";
-import { selinuxMode } from "../host/selinux.ts";
+import { copyAtomicSync, writeAtomicSync } from "#agent/io/atomic-file.ts";
+import { installCommand } from "#agent/io/distribution.ts";
+import { OWN_FILE, programForm } from "#agent/io/own-command.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
+import { selinuxMode } from "#cli/host/selinux.ts";
 import { isPackaged, isPackagedFile } from "./packaged.ts";
 import { isRoot, isSystemdHost, restartResolved, runOrFail, usesNssResolve } from "./system.ts";
 import {

@@ -1,12 +1,12 @@
 // Determines whether the config servers still consider this machine a member, and whether its agent
 // serves.
 import { join } from "node:path";
-import type { AgentStatus } from "../../agent/api/session/admin.ts";
-import { type MembershipResponse, REMOVED_FILE } from "../../agent/api/session/session.ts";
-import { readStateFile } from "../../agent/io/read-state-file.ts";
-import { exchange } from "../client/exchange.ts";
-import { dialServer, parseServerUrl } from "../client/server-connection.ts";
-import { type HostFiles, readHostFiles } from "../host/state.ts";
+import type { AgentStatus } from "#agent/api/session/admin.ts";
+import { type MembershipResponse, REMOVED_FILE } from "#agent/api/session/session.ts";
+import { readStateFile } from "#agent/io/read-state-file.ts";
+import { exchange } from "#cli/client/exchange.ts";
+import { dialServer, parseServerUrl } from "#cli/client/server-connection.ts";
+import { type HostFiles, readHostFiles } from "#cli/host/state.ts";
 
 export type Membership =
   | { readonly is: "never_joined" }

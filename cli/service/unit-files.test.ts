@@ -5,7 +5,7 @@ import { spawnSync } from "node:child_process";
 import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
-import { LOG_DIR } from "../../agent/api/session/admin.ts";
+import { LOG_DIR } from "#agent/api/session/admin.ts";
 import {
   AGENT_CONFIG,
   AGENT_CONFIG_TEXT,

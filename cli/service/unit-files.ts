@@ -4,35 +4,35 @@
 // the expected errors.
 
 // @ts-expect-error text, not module
-import agentUnit from "../../systemd/ironmesh-agent.service" with { type: "text" };
+import agentUnit from "#systemd/ironmesh-agent.service" with { type: "text" };
 // @ts-expect-error text, not module
-import agentSysctl from "../../systemd/ironmesh-agent.sysctl.conf" with { type: "text" };
+import agentSysctl from "#systemd/ironmesh-agent.sysctl.conf" with { type: "text" };
 // @ts-expect-error text, not module
-import agentSysusers from "../../systemd/ironmesh-agent.sysusers.conf" with { type: "text" };
+import agentSysusers from "#systemd/ironmesh-agent.sysusers.conf" with { type: "text" };
 // @ts-expect-error text, not module
-import agentTmpfiles from "../../systemd/ironmesh-agent.tmpfiles.conf" with { type: "text" };
+import agentTmpfiles from "#systemd/ironmesh-agent.tmpfiles.conf" with { type: "text" };
 // @ts-expect-error text, not module
-import containersUnit from "../../systemd/ironmesh-containers@.service" with { type: "text" };
+import containersUnit from "#systemd/ironmesh-containers@.service" with { type: "text" };
 // @ts-expect-error text, not module
-import containersSocket from "../../systemd/ironmesh-containers.socket" with { type: "text" };
+import containersSocket from "#systemd/ironmesh-containers.socket" with { type: "text" };
 // @ts-expect-error text, not module
-import joinUnit from "../../systemd/ironmesh-join.service" with { type: "text" };
+import joinUnit from "#systemd/ironmesh-join.service" with { type: "text" };
 // @ts-expect-error text, not module
-import joinTimer from "../../systemd/ironmesh-join.timer" with { type: "text" };
+import joinTimer from "#systemd/ironmesh-join.timer" with { type: "text" };
 // @ts-expect-error text, not module
-import redirectUnit from "../../systemd/ironmesh-redirect.service" with { type: "text" };
+import redirectUnit from "#systemd/ironmesh-redirect.service" with { type: "text" };
 // @ts-expect-error text, not module
-import resolvedOptions from "../../systemd/ironmesh-resolved.conf" with { type: "text" };
+import resolvedOptions from "#systemd/ironmesh-resolved.conf" with { type: "text" };
 // @ts-expect-error text, not module
-import serverUnit from "../../systemd/ironmesh-server.service" with { type: "text" };
+import serverUnit from "#systemd/ironmesh-server.service" with { type: "text" };
 // @ts-expect-error text, not module
-import serverSysusers from "../../systemd/ironmesh-server.sysusers.conf" with { type: "text" };
+import serverSysusers from "#systemd/ironmesh-server.sysusers.conf" with { type: "text" };
 // @ts-expect-error text, not module
-import serverTmpfiles from "../../systemd/ironmesh-server.tmpfiles.conf" with { type: "text" };
+import serverTmpfiles from "#systemd/ironmesh-server.tmpfiles.conf" with { type: "text" };
 // @ts-expect-error text, not module
-import undoPath from "../../systemd/ironmesh-undo.path" with { type: "text" };
+import undoPath from "#systemd/ironmesh-undo.path" with { type: "text" };
 // @ts-expect-error text, not module
-import undoUnit from "../../systemd/ironmesh-undo.service" with { type: "text" };
+import undoUnit from "#systemd/ironmesh-undo.service" with { type: "text" };
 
 export const EXECUTABLE = "/usr/local/bin/meshctl";
 export const AGENT_CONFIG = "/etc/ironmesh/agent.conf";

@@ -1,11 +1,11 @@
 import { expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { StateFiles } from "../../agent/io/state-files.ts";
-import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
-import { testCa, testLeaf } from "../../test/support/security/test-pki.ts";
-import { SqliteStore } from "../store/sqlite.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { StateFiles } from "#agent/io/state-files.ts";
+import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
+import { SqliteStore } from "#registry/store/sqlite.ts";
+import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
 import { CertificateLog, PENDING_MAX } from "./certificate-log.ts";
 
 test("certificates from a store outage are recorded after a restart, with the count of the surplus", async () => {

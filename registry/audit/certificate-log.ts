@@ -2,14 +2,14 @@
 // unavailable, so the records then wait in the state directory, or in memory if the disk is full.
 import { X509Certificate } from "node:crypto";
 import { setImmediate } from "node:timers/promises";
-import { AUDIT_RECORDS_RETAINED } from "../../agent/api/operator/audit.ts";
-import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
-import { messageOf } from "../../agent/base/errors.ts";
-import type { Log } from "../../agent/base/log.ts";
-import type { StateFiles } from "../../agent/io/state-files.ts";
-import type { Issued } from "../ca/issuer.ts";
-import type { AuditDraft } from "../store/audit/segments.ts";
-import type { Store } from "../store/store.ts";
+import { AUDIT_RECORDS_RETAINED } from "#agent/api/operator/audit.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import type { Issued } from "#registry/ca/issuer.ts";
+import type { AuditDraft } from "#registry/store/audit/segments.ts";
+import type { Store } from "#registry/store/store.ts";
 
 const PENDING_FILE = "audit-pending.json";
 const PENDING_BYTES_MAX = 64 << 20;

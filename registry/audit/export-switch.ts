@@ -1,8 +1,8 @@
 // Follows the audit sinks of the MeshConfig. A server without sinks loads no export code.
-import type { MeshConfigSpec } from "../../agent/api/ironmesh/mesh-config.ts";
-import type { Deliveries } from "../../agent/audit/export/deliveries.ts";
-import { Serial } from "../../agent/base/serial.ts";
-import type { MeshState } from "../store/store.ts";
+import type { MeshConfigSpec } from "#agent/api/ironmesh/mesh-config.ts";
+import type { Deliveries } from "#agent/audit/export/deliveries.ts";
+import { Serial } from "#agent/base/serial.ts";
+import type { MeshState } from "#registry/store/store.ts";
 import type { LogExportDeps } from "./log-export.ts";
 
 export class ExportSwitch {

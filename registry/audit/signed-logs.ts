@@ -6,15 +6,15 @@ import {
   type AuditLogName,
   type AuditPage,
   type AuditRecord,
-} from "../../agent/api/operator/audit.ts";
-import { signCheckpoint } from "../../agent/audit/checkpoint.ts";
-import type { AuditSource } from "../../agent/audit/cursor.ts";
-import type { Clock } from "../../agent/base/clock.ts";
-import { err, ok } from "../../agent/base/result.ts";
-import type { SecretCipher } from "../keys/secret-cipher.ts";
-import { readAuditPage } from "../store/audit/reader.ts";
-import { EMPTY_HEAD } from "../store/audit/segments.ts";
-import { type Store, StoreUnavailable } from "../store/store.ts";
+} from "#agent/api/operator/audit.ts";
+import { signCheckpoint } from "#agent/audit/checkpoint.ts";
+import type { AuditSource } from "#agent/audit/cursor.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { err, ok } from "#agent/base/result.ts";
+import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
+import { readAuditPage } from "#registry/store/audit/reader.ts";
+import { EMPTY_HEAD } from "#registry/store/audit/segments.ts";
+import { type Store, StoreUnavailable } from "#registry/store/store.ts";
 
 const KEY_SECRET = "audit/signing-key";
 

@@ -2,11 +2,11 @@
 // Gateway, Workload or ServiceEntry can give a stored route an effect that its writer was not
 // allowed. Pure.
 
-import { writerOf } from "../../agent/api/operator/roles.ts";
-import { refOf, titleOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { Problem } from "../../agent/base/result.ts";
-import type { EditCheck } from "../model/edits.ts";
+import { writerOf } from "#agent/api/operator/roles.ts";
+import { refOf, titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { Problem } from "#agent/base/result.ts";
+import type { EditCheck } from "#registry/model/edits.ts";
 import { NamespaceView, sharedBy } from "./namespace-view.ts";
 import { PROBLEMS_MAX, specViolations } from "./writer-rules.ts";
 

@@ -8,13 +8,13 @@ import {
   type FinishResponse,
   type ProviderRequest,
   type StartResponse,
-} from "../../agent/api/operator/oidc.ts";
-import type { Clock } from "../../agent/base/clock.ts";
-import { type Budget, KeyedRateLimiter } from "../../agent/base/keyed-rate-limiter.ts";
-import type { Log } from "../../agent/base/log.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
-import { makeSecret } from "../ca/secrets.ts";
-import type { SecretCipher } from "../keys/secret-cipher.ts";
+} from "#agent/api/operator/oidc.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { makeSecret } from "#registry/ca/secrets.ts";
+import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
 import type { CodeChecks, ProviderClient, VerifiedLogin } from "./provider-client.ts";
 import type { Provider, SessionStore } from "./session-store.ts";
 

@@ -1,7 +1,7 @@
 // Looks up which services a namespace owns and which hosts admins have shared with it. Pure; used
 // by writer-rules.ts.
 
-import { kindOf } from "../../agent/api/kinds.ts";
+import { kindOf } from "#agent/api/kinds.ts";
 import {
   readGateway,
   readKubernetesGateway,
@@ -9,21 +9,18 @@ import {
   readServiceEntry,
   readTaskWorkload,
   readWorkload,
-} from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import {
-  type GuardedProvider,
-  guardedProviders,
-} from "../../agent/api/telemetry/provider-headers.ts";
-import { readServerHost } from "../../agent/policy/compile/gateways/gateway-servers.ts";
+} from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { type GuardedProvider, guardedProviders } from "#agent/api/telemetry/provider-headers.ts";
+import { readServerHost } from "#agent/policy/compile/gateways/gateway-servers.ts";
 import {
   type NamespaceLabels,
   namespaceLabels,
   selectsNamespace,
-} from "../../agent/policy/compile/inputs/namespace-selector.ts";
-import { keyUrlsOf } from "../../agent/policy/compile/workloads/request-authentication.ts";
-import { isExportedTo } from "../../agent/policy/match/exported.ts";
-import { HostResolver, meshHost, wildcardMatches } from "../../agent/policy/match/hosts.ts";
+} from "#agent/policy/compile/inputs/namespace-selector.ts";
+import { keyUrlsOf } from "#agent/policy/compile/workloads/request-authentication.ts";
+import { isExportedTo } from "#agent/policy/match/exported.ts";
+import { HostResolver, meshHost, wildcardMatches } from "#agent/policy/match/hosts.ts";
 
 /** Fully qualified names. Later declarations cannot change which service they mean. */
 const FULL_NAME = /\.(?:mesh|svc\.cluster\.local)\.?$/i;

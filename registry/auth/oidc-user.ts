@@ -1,9 +1,9 @@
 // Derives a user from OpenID Connect claims, and the user's roles from role bindings. Pure.
 
-import { type Binding, isSubject } from "../../agent/api/operator/oidc.ts";
-import { normalizeRoles, type Role } from "../../agent/api/operator/roles.ts";
-import { isMapping, type Mapping } from "../../agent/api/schema/document.ts";
-import { hashOfSecret } from "../ca/secrets.ts";
+import { type Binding, isSubject } from "#agent/api/operator/oidc.ts";
+import { normalizeRoles, type Role } from "#agent/api/operator/roles.ts";
+import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
+import { hashOfSecret } from "#registry/ca/secrets.ts";
 
 /**
  * Limit on groups, because each session stores its subjects. Further groups are ignored, which can

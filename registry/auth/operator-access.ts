@@ -1,8 +1,8 @@
 // Computes changes to operators and join tokens: create, set roles, extend, revoke. Pure: the store
 // calls these functions inside its transaction.
-import type { RevokedGroupTokens } from "../../agent/api/operator/operator-api.ts";
-import { isAdmin, normalizeRoles, type Role } from "../../agent/api/operator/roles.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
+import type { RevokedGroupTokens } from "#agent/api/operator/operator-api.ts";
+import { isAdmin, normalizeRoles, type Role } from "#agent/api/operator/roles.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import {
   type Access,
   type AccessChange,
@@ -10,7 +10,7 @@ import {
   type OperatorRecord,
   TOKEN_ID_CHARS,
   type TokenRecord,
-} from "../store/store.ts";
+} from "#registry/store/store.ts";
 import { isExpired } from "./operator-token.ts";
 
 export const OPERATORS_MAX = 1_000;

@@ -8,10 +8,10 @@ import {
   tapperOf,
   writableNamespaces,
   writerOf,
-} from "../../agent/api/operator/roles.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
-import { areEqualHashes, hashOfSecret } from "../ca/secrets.ts";
-import type { OperatorRecord, Store } from "../store/store.ts";
+} from "#agent/api/operator/roles.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { areEqualHashes, hashOfSecret } from "#registry/ca/secrets.ts";
+import type { OperatorRecord, Store } from "#registry/store/store.ts";
 
 export type OperatorRefusal = "unknown" | "expired";
 

@@ -3,9 +3,9 @@
 // discovery and keys, so key rotation and withdrawal take effect at once. Methods reject if the
 // provider fails or denies; reasonOf() formats the error.
 import * as oidc from "openid-client";
-import type { ProviderRequest } from "../../agent/api/operator/oidc.ts";
-import { isMapping } from "../../agent/api/schema/document.ts";
-import { parseExternalJson } from "../../agent/base/format/external-json.ts";
+import type { ProviderRequest } from "#agent/api/operator/oidc.ts";
+import { isMapping } from "#agent/api/schema/document.ts";
+import { parseExternalJson } from "#agent/base/format/external-json.ts";
 import { claimAt, type OidcUser, userFromClaims } from "./oidc-user.ts";
 import { isSafeUrl, providerFetch } from "./provider-fetch.ts";
 

@@ -1,8 +1,8 @@
 // fetch() for the OpenID provider: HTTPS only (except on loopback), optional private CAs, and a
 // response size limit.
-import { messageOf } from "../../agent/base/errors.ts";
-import { openResponse, readBody, targetOf } from "../../agent/io/http-client.ts";
-import { readSystemCas } from "../../agent/pki/fetch-keys.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import { openResponse, readBody, targetOf } from "#agent/io/http-client.ts";
+import { readSystemCas } from "#agent/pki/fetch-keys.ts";
 import { normalizedBody } from "./provider-response.ts";
 
 const RESPONSE_BYTES_MAX = 1_048_576;

@@ -1,7 +1,7 @@
 // Normalizes an OpenID provider's JSON before openid-client validates it. The library rejects a
 // response for any malformed field, also one that a login never reads, such as `refresh_token`.
-import { isMapping, type Mapping } from "../../agent/api/schema/document.ts";
-import { parseExternalJson } from "../../agent/base/format/external-json.ts";
+import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
+import { parseExternalJson } from "#agent/base/format/external-json.ts";
 
 /**
  * Omits null members, empty strings at the top level, and the unused fields of a token response.

@@ -2,16 +2,16 @@
 // gateway, with that client's or gateway's identity. So a route used by other namespaces must start
 // and end at the writer's own services.
 
-import { isKindWith } from "../../agent/api/kinds.ts";
-import type { SpecOfKind } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import { isKindWith } from "#agent/api/kinds.ts";
+import type { SpecOfKind } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import {
   type BackendRefSpec,
   GATEWAY_API_GROUP,
   type ParentRefSpec,
-} from "../../agent/api/schema/route-refs.ts";
-import { qualifiedGateway } from "../../agent/policy/compile/routes/routes.ts";
-import { wildcardMatches } from "../../agent/policy/match/hosts.ts";
+} from "#agent/api/schema/route-refs.ts";
+import { qualifiedGateway } from "#agent/policy/compile/routes/routes.ts";
+import { wildcardMatches } from "#agent/policy/match/hosts.ts";
 import type { NamespaceView, ServerHost } from "./namespace-view.ts";
 
 /**

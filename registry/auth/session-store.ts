@@ -1,14 +1,14 @@
 // Stores the OpenID provider's settings, role bindings and user sessions as sealed secrets. So all
 // servers share them, and readers of Consul cannot see them.
 
-import type { Binding, ProviderRequest } from "../../agent/api/operator/oidc.ts";
-import type { Role } from "../../agent/api/operator/roles.ts";
-import type { Clock } from "../../agent/base/clock.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
-import { hashOfSecret, makeSecret } from "../ca/secrets.ts";
-import type { SecretCipher } from "../keys/secret-cipher.ts";
-import { AUDIT_PREFIX } from "../store/audit-classes.ts";
-import type { AccessChange, SealedSecret, Store } from "../store/store.ts";
+import type { Binding, ProviderRequest } from "#agent/api/operator/oidc.ts";
+import type { Role } from "#agent/api/operator/roles.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { hashOfSecret, makeSecret } from "#registry/ca/secrets.ts";
+import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
+import { AUDIT_PREFIX } from "#registry/store/audit-classes.ts";
+import type { AccessChange, SealedSecret, Store } from "#registry/store/store.ts";
 import { boundRoles, type OidcUser } from "./oidc-user.ts";
 
 const PREFIX = "login/";

@@ -1,7 +1,7 @@
 // Finds Telemetry fields that affect other namespaces and so require an admin. All workloads of a
 // host share one scrape, and one export per collector.
-import { literalOf } from "../../agent/api/telemetry/metric-tags.ts";
-import type { TelemetrySpec } from "../../agent/api/telemetry/telemetry.ts";
+import { literalOf } from "#agent/api/telemetry/metric-tags.ts";
+import type { TelemetrySpec } from "#agent/api/telemetry/telemetry.ts";
 import type { Violation } from "./route-rules.ts";
 
 /** The main thread applies each override to each series at each export. */

@@ -2,13 +2,13 @@
 // and ports on hosts, and its service names resolve everywhere. So only an admin creates or deletes
 // one, and a writer may change only the fields listed here.
 
-import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
-import { NETWORK } from "../../agent/api/networks.ts";
-import { APPLY_SET } from "../../agent/api/operator/apply-set.ts";
-import { canonicalJson, readWorkload } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { isUdpPort } from "../../agent/api/schema/port-protocol.ts";
-import { LOCATIONS_ANNOTATION, TASK_LABEL } from "../../agent/base/task-mark.ts";
+import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
+import { NETWORK } from "#agent/api/networks.ts";
+import { APPLY_SET } from "#agent/api/operator/apply-set.ts";
+import { canonicalJson, readWorkload } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { isUdpPort } from "#agent/api/schema/port-protocol.ts";
+import { LOCATIONS_ANNOTATION, TASK_LABEL } from "#agent/base/task-mark.ts";
 import type { Violation } from "./route-rules.ts";
 
 /** An allowlist, so that a field added in a later version requires an admin by default. */

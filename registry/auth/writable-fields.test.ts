@@ -2,9 +2,9 @@
 // field's author has reviewed it.
 import { expect, test } from "bun:test";
 import * as z from "zod";
-import { workloadSpec } from "../../agent/api/ironmesh/workload.ts";
-import { KIND_SCHEMAS } from "../../agent/api/kind-schemas.ts";
-import { isMapping } from "../../agent/api/schema/document.ts";
+import { workloadSpec } from "#agent/api/ironmesh/workload.ts";
+import { KIND_SCHEMAS } from "#agent/api/kind-schemas.ts";
+import { isMapping } from "#agent/api/schema/document.ts";
 import { WRITABLE_KINDS } from "./writer-rules.ts";
 
 /**

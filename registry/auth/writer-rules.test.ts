@@ -1,12 +1,12 @@
 // A writer of the namespace `shop` tries every kind, and the ways in which a resource could reach hosts or other namespaces.
 import { describe, expect, test } from "bun:test";
-import { KIND_NAMES, type Kind, typeOf } from "../../agent/api/kinds.ts";
-import { readResources } from "../../agent/api/read-yaml.ts";
-import { refOf, titleOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { compile } from "../../agent/policy/compile/compile.ts";
-import { PortAllocator, SlotAllocator } from "../../agent/policy/compile/inputs/allocators.ts";
-import { EmbeddedCatalog } from "../catalog/embedded.ts";
+import { KIND_NAMES, type Kind, typeOf } from "#agent/api/kinds.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
+import { refOf, titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { compile } from "#agent/policy/compile/compile.ts";
+import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
+import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
 import { escalationCheck } from "./escalation-check.ts";
 import { NAMESPACE_RESOURCES_MAX, writerCheck } from "./writer-rules.ts";
 

@@ -2,22 +2,22 @@
 // The `role` column of KINDS names the kinds that require an admin. Pure: Mesh runs the check on the
 // state that it is about to change. docs/operations/operators.md has the table.
 
-import { isKindWith, KIND_NAMES, type Kind, type KindWith, kindOf } from "../../agent/api/kinds.ts";
-import type { TrafficPolicySpec } from "../../agent/api/networking/destination-rule.ts";
+import { isKindWith, KIND_NAMES, type Kind, type KindWith, kindOf } from "#agent/api/kinds.ts";
+import type { TrafficPolicySpec } from "#agent/api/networking/destination-rule.ts";
 import {
   isAdmin,
   isRole,
   type Role,
   writableNamespaces,
   writerOf,
-} from "../../agent/api/operator/roles.ts";
-import { meshLimitCount, type SpecOfKind, titleOf } from "../../agent/api/resource.ts";
-import { MESH_LIMITS_MAX } from "../../agent/api/schema/constants.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { REGEX_SIZE_SUM_MAX, regexSizeIn } from "../../agent/api/schema/regex.ts";
-import type { Problem } from "../../agent/base/result.ts";
-import { keyUrlsOf } from "../../agent/policy/compile/workloads/request-authentication.ts";
-import type { Edit, EditCheck } from "../model/edits.ts";
+} from "#agent/api/operator/roles.ts";
+import { meshLimitCount, type SpecOfKind, titleOf } from "#agent/api/resource.ts";
+import { MESH_LIMITS_MAX } from "#agent/api/schema/constants.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { REGEX_SIZE_SUM_MAX, regexSizeIn } from "#agent/api/schema/regex.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { keyUrlsOf } from "#agent/policy/compile/workloads/request-authentication.ts";
+import type { Edit, EditCheck } from "#registry/model/edits.ts";
 import { NamespaceView } from "./namespace-view.ts";
 import {
   attachedRouteViolations,

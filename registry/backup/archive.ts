@@ -10,10 +10,10 @@ import { promisify } from "node:util";
 import { gunzipSync, gzip } from "node:zlib";
 import { packTar, unpackTar } from "modern-tar";
 import * as z from "zod";
-import { BACKUP_BYTES_MAX, type BackupSummary } from "../../agent/api/operator/restore.ts";
-import { MESH_SECRET_FILE } from "../keys/mesh-secret.ts";
-import { dumpStore, type StoreDump } from "../store/dump/store-dump.ts";
-import type { Store } from "../store/store.ts";
+import { BACKUP_BYTES_MAX, type BackupSummary } from "#agent/api/operator/restore.ts";
+import { MESH_SECRET_FILE } from "#registry/keys/mesh-secret.ts";
+import { dumpStore, type StoreDump } from "#registry/store/dump/store-dump.ts";
+import type { Store } from "#registry/store/store.ts";
 
 const FORMAT = 1;
 const STATE_DIRECTORIES = ["ca", "observations"];

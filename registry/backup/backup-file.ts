@@ -2,9 +2,9 @@
 // a public key. The format detects truncation and edits, but does not authenticate the author.
 import { readFileSync, statSync } from "node:fs";
 import { Decrypter, Encrypter, generateX25519Identity, identityToRecipient } from "age-encryption";
-import { BACKUP_BYTES_MAX, type BackupSummary } from "../../agent/api/operator/restore.ts";
-import { messageOf } from "../../agent/base/errors.ts";
-import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
+import { BACKUP_BYTES_MAX, type BackupSummary } from "#agent/api/operator/restore.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import { writeAtomicSync } from "#agent/io/atomic-file.ts";
 import { type Archive, readArchive } from "./archive.ts";
 
 /** Returns a public key, and the text of its identity file as age-keygen writes it. */

@@ -1,12 +1,12 @@
 // Collects the configurations that hosts run, after a restore. A receipt authenticates a list of
 // hashes, and these authenticate the units. So a host can withhold evidence, but cannot invent any.
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { EvidenceRequest, EvidenceResponse } from "../../agent/api/session/restore.ts";
-import type { UnitBody } from "../../agent/api/session/session.ts";
-import { sha256Hex } from "../../agent/pki/sha256.ts";
-import { digestOf } from "../../agent/pki/version-digest.ts";
-import { isBefore, type Receipt } from "../store/rollback.ts";
-import type { Position } from "../store/store.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { EvidenceRequest, EvidenceResponse } from "#agent/api/session/restore.ts";
+import type { UnitBody } from "#agent/api/session/session.ts";
+import { sha256Hex } from "#agent/pki/sha256.ts";
+import { digestOf } from "#agent/pki/version-digest.ts";
+import { isBefore, type Receipt } from "#registry/store/rollback.ts";
+import type { Position } from "#registry/store/store.ts";
 
 export interface HostEvidence {
   readonly receipt: Receipt;

@@ -1,9 +1,9 @@
 // Compares a restored store's hosts and grants with the hosts' evidence. Pure.
-import type { RestoreFinding } from "../../agent/api/operator/restore.ts";
-import { canonicalJson } from "../../agent/api/resource.ts";
-import type { HostChange } from "../changes/host-changes.ts";
-import { restoreRevocations } from "../changes/revocation-changes.ts";
-import type { HostRecord, MeshState } from "../store/store.ts";
+import type { RestoreFinding } from "#agent/api/operator/restore.ts";
+import { canonicalJson } from "#agent/api/resource.ts";
+import type { HostChange } from "#registry/changes/host-changes.ts";
+import { restoreRevocations } from "#registry/changes/revocation-changes.ts";
+import type { HostRecord, MeshState } from "#registry/store/store.ts";
 import type { Evidence } from "./evidence.ts";
 
 export interface HostPlan {

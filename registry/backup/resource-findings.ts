@@ -1,8 +1,8 @@
 // Compares the resources that hosts run with those that a restored server would send them. Pure.
-import type { RestoreFinding } from "../../agent/api/operator/restore.ts";
-import { canonicalJson, refOf, titleOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { Publication } from "../model/units.ts";
+import type { RestoreFinding } from "#agent/api/operator/restore.ts";
+import { canonicalJson, refOf, titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { Publication } from "#registry/model/units.ts";
 import { type Evidence, resourceIn } from "./evidence.ts";
 
 export function resourceFindings(evidence: Evidence, publication: Publication): RestoreFinding[] {

@@ -8,18 +8,18 @@ import type {
   PendingRestore,
   RestoreFinding,
   RestoreReview,
-} from "../../agent/api/operator/restore.ts";
-import type { Clock } from "../../agent/base/clock.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
-import { sha256Hex } from "../../agent/pki/sha256.ts";
-import type { Mesh } from "../changes/mesh.ts";
-import type { SharedRoots } from "../credentials/rotation/shared-roots.ts";
-import { LOCAL_OPERATOR } from "../http/require-operator.ts";
-import type { SecretCipher } from "../keys/secret-cipher.ts";
-import type { Announcer } from "../peers/announcer.ts";
-import type { Hub } from "../push/hub.ts";
-import { PENDING_RESTORE } from "../store/rollback.ts";
-import type { Store } from "../store/store.ts";
+} from "#agent/api/operator/restore.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { sha256Hex } from "#agent/pki/sha256.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import type { SharedRoots } from "#registry/credentials/rotation/shared-roots.ts";
+import { LOCAL_OPERATOR } from "#registry/http/require-operator.ts";
+import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
+import type { Announcer } from "#registry/peers/announcer.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import { PENDING_RESTORE } from "#registry/store/rollback.ts";
+import type { Store } from "#registry/store/store.ts";
 import { Evidence } from "./evidence.ts";
 import { planHosts } from "./host-findings.ts";
 import { resourceFindings } from "./resource-findings.ts";

@@ -2,16 +2,16 @@
 // has its new epoch, so an interrupted restore leaves no state with which a server starts.
 import { existsSync, mkdirSync, readdirSync, renameSync, rmSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { CA_HASH_FILE } from "../../agent/api/operator/operator-api.ts";
-import { flushSync, writeAtomicSync } from "../../agent/io/atomic-file.ts";
-import type { ConsulAccess } from "../../agent/io/consul/access.ts";
-import { openMeshKeys } from "../keys/mesh-secret.ts";
-import { SecretCipher } from "../keys/secret-cipher.ts";
-import type { ConsulStoreDeps } from "../store/consul-state.ts";
-import { importDump } from "../store/dump/sqlite-import.ts";
-import { copyToConsul } from "../store/migrate.ts";
-import { consulNote, embeddedFile, openSqlite } from "../store/open-embedded.ts";
-import { isBefore } from "../store/rollback.ts";
+import { CA_HASH_FILE } from "#agent/api/operator/operator-api.ts";
+import { flushSync, writeAtomicSync } from "#agent/io/atomic-file.ts";
+import type { ConsulAccess } from "#agent/io/consul/access.ts";
+import { openMeshKeys } from "#registry/keys/mesh-secret.ts";
+import { SecretCipher } from "#registry/keys/secret-cipher.ts";
+import type { ConsulStoreDeps } from "#registry/store/consul-state.ts";
+import { importDump } from "#registry/store/dump/sqlite-import.ts";
+import { copyToConsul } from "#registry/store/migrate.ts";
+import { consulNote, embeddedFile, openSqlite } from "#registry/store/open-embedded.ts";
+import { isBefore } from "#registry/store/rollback.ts";
 import type { Archive } from "./archive.ts";
 import { suspendAccess } from "./suspension.ts";
 

@@ -3,27 +3,27 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { BACKUP_PATH } from "../../agent/api/operator/restore.ts";
-import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
-import { parseJoinToken } from "../../agent/api/session/join-token.ts";
-import { RESTORE_CLOSE_CODE } from "../../agent/api/session/restore.ts";
-import type { JoinResponse } from "../../agent/api/session/session.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { serverTls } from "../../agent/control/client/server-tls.ts";
-import { sendEvidence } from "../../agent/control/session/restore-evidence.ts";
-import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
-import { RevocationList } from "../../agent/pki/revocation-list.ts";
-import { sha256Hex } from "../../agent/pki/sha256.ts";
-import { createCsr } from "../../agent/pki/x509.ts";
-import { meshctl } from "../../test/support/base/cli-terminal.ts";
-import { eventually } from "../../test/support/hosts/hosts.ts";
+import { BACKUP_PATH } from "#agent/api/operator/restore.ts";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
+import { parseJoinToken } from "#agent/api/session/join-token.ts";
+import { RESTORE_CLOSE_CODE } from "#agent/api/session/restore.ts";
+import type { JoinResponse } from "#agent/api/session/session.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { serverTls } from "#agent/control/client/server-tls.ts";
+import { sendEvidence } from "#agent/control/session/restore-evidence.ts";
+import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
+import { RevocationList } from "#agent/pki/revocation-list.ts";
+import { sha256Hex } from "#agent/pki/sha256.ts";
+import { createCsr } from "#agent/pki/x509.ts";
+import { type Registry, startRegistry } from "#registry/registry.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
 import {
   apiRequest,
   type Credentials,
   TestAgent,
-} from "../../test/support/server/config-server-client.ts";
-import { TestConsul } from "../../test/support/server/consul.ts";
-import { type Registry, startRegistry } from "../registry.ts";
+} from "#test/support/server/config-server-client.ts";
+import { TestConsul } from "#test/support/server/consul.ts";
 import { readBackup } from "./backup-file.ts";
 
 const trustDomain = "mesh.local";

@@ -1,14 +1,14 @@
 // Tests restores and moves that meet a root rotation, with the control side of real agents.
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { rmSync } from "node:fs";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
-import { fetchUnverifiedRoots } from "../../agent/pki/root-succession.ts";
-import { eventually } from "../../test/support/hosts/hosts.ts";
-import { RotatingMesh } from "../../test/support/server/rotating-mesh.ts";
-import { CaFiles } from "../ca/ca-files.ts";
-import { Issuer } from "../ca/issuer.ts";
-import { rotateMeshSecret } from "../maintenance/rotate-secret.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
+import { fetchUnverifiedRoots } from "#agent/pki/root-succession.ts";
+import { CaFiles } from "#registry/ca/ca-files.ts";
+import { Issuer } from "#registry/ca/issuer.ts";
+import { rotateMeshSecret } from "#registry/maintenance/rotate-secret.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
+import { RotatingMesh } from "#test/support/server/rotating-mesh.ts";
 
 let mesh: RotatingMesh;
 beforeEach(async () => {

@@ -2,19 +2,19 @@
 // requests while a restore is pending: the backup may have a host or a grant that was removed since.
 import { type Context, Hono } from "hono";
 import * as z from "zod";
-import { BACKUP_PATH, RESTORE_PATH, RESTORE_PENDING } from "../../agent/api/operator/restore.ts";
-import { hostIdentity, serverIdentity } from "../../agent/api/schema/spiffe.ts";
-import { RECEIPT_CHARS_MAX, UNITS_MAX } from "../../agent/api/session/deltas.ts";
-import { EVIDENCE_PATH, type EvidenceResponse } from "../../agent/api/session/restore.ts";
-import { LINES_PER_MESSAGE_MAX } from "../../agent/api/session/revocations.ts";
-import { ROOTS_PATH } from "../../agent/api/session/trust.ts";
-import { endsAtRoot } from "../../agent/pki/trust-bundle.ts";
-import type { Issuer } from "../ca/issuer.ts";
-import { areEqualHashes, hashOfSecret } from "../ca/secrets.ts";
-import { BODY_BYTES_MAX, bounded, readBody, refuse } from "../http/errors.ts";
-import type { Bindings, Peer } from "../http/peer.ts";
-import { bearerOf, LOCAL_OPERATOR } from "../http/require-operator.ts";
-import type { Receipts } from "../store/rollback.ts";
+import { BACKUP_PATH, RESTORE_PATH, RESTORE_PENDING } from "#agent/api/operator/restore.ts";
+import { hostIdentity, serverIdentity } from "#agent/api/schema/spiffe.ts";
+import { RECEIPT_CHARS_MAX, UNITS_MAX } from "#agent/api/session/deltas.ts";
+import { EVIDENCE_PATH, type EvidenceResponse } from "#agent/api/session/restore.ts";
+import { LINES_PER_MESSAGE_MAX } from "#agent/api/session/revocations.ts";
+import { ROOTS_PATH } from "#agent/api/session/trust.ts";
+import { endsAtRoot } from "#agent/pki/trust-bundle.ts";
+import type { Issuer } from "#registry/ca/issuer.ts";
+import { areEqualHashes, hashOfSecret } from "#registry/ca/secrets.ts";
+import { BODY_BYTES_MAX, bounded, readBody, refuse } from "#registry/http/errors.ts";
+import type { Bindings, Peer } from "#registry/http/peer.ts";
+import { bearerOf, LOCAL_OPERATOR } from "#registry/http/require-operator.ts";
+import type { Receipts } from "#registry/store/rollback.ts";
 import type { Evidence } from "./evidence.ts";
 import { RestoreReviewer, type ReviewDeps } from "./restore-review.ts";
 

@@ -1,12 +1,12 @@
 // Suspends the credentials of a restored store, because any of them may have been revoked since.
 // They move out of their tables into one secret, so no authentication code can overlook the suspension.
 
-import type { SuspendedCredential } from "../../agent/api/operator/restore.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
-import { isLoginSecret, NO_CHANGE, PROVIDER, type Provider } from "../auth/session-store.ts";
-import { JWT_KEYS_SECRET } from "../credentials/jwt-authority.ts";
-import type { SecretCipher } from "../keys/secret-cipher.ts";
-import { PENDING_RESTORE, SUSPENDED_ACCESS } from "../store/rollback.ts";
+import type { SuspendedCredential } from "#agent/api/operator/restore.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { isLoginSecret, NO_CHANGE, PROVIDER, type Provider } from "#registry/auth/session-store.ts";
+import { JWT_KEYS_SECRET } from "#registry/credentials/jwt-authority.ts";
+import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
+import { PENDING_RESTORE, SUSPENDED_ACCESS } from "#registry/store/rollback.ts";
 import {
   type Access,
   type AccessRows,
@@ -14,7 +14,7 @@ import {
   type OperatorRecord,
   TOKEN_ID_CHARS,
   type TokenRecord,
-} from "../store/store.ts";
+} from "#registry/store/store.ts";
 
 type Suspended = SuspendedCredential & {
   readonly operator?: OperatorRecord;

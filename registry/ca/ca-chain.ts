@@ -1,14 +1,14 @@
 // The chain from a server's intermediate to the mesh's root: its validity period, and the
 // certificates that it permits. Trial certificates decide that, so verifyChain() has the only rules.
 import { generateKeyPairSync, X509Certificate } from "node:crypto";
-import { serverIdentity } from "../../agent/api/schema/spiffe.ts";
-import { writeAnchor } from "../../agent/io/trust-anchor.ts";
-import { publicEndorsementKey } from "../../agent/pki/leaf-der.ts";
-import { NAME_CONSTRAINTS_OID } from "../../agent/pki/name-constraints.ts";
-import { createStatementKey } from "../../agent/pki/signed-statement.ts";
-import { type ChainRefusal, verifyChain } from "../../agent/pki/verify-chain.ts";
-import { type CaKeyPair, issueCertificate } from "../../agent/pki/x509.ts";
-import { x509 } from "../../agent/pki/x509-package.ts";
+import { serverIdentity } from "#agent/api/schema/spiffe.ts";
+import { writeAnchor } from "#agent/io/trust-anchor.ts";
+import { publicEndorsementKey } from "#agent/pki/leaf-der.ts";
+import { NAME_CONSTRAINTS_OID } from "#agent/pki/name-constraints.ts";
+import { createStatementKey } from "#agent/pki/signed-statement.ts";
+import { type ChainRefusal, verifyChain } from "#agent/pki/verify-chain.ts";
+import { type CaKeyPair, issueCertificate } from "#agent/pki/x509.ts";
+import { x509 } from "#agent/pki/x509-package.ts";
 
 export interface Intermediate extends CaKeyPair {
   /** PEM of the CAs between the intermediate and the root, its own issuer first. */

@@ -2,8 +2,8 @@
 // Issuer.renew(). Each method validates before it writes, and throws an error for the operator.
 import { existsSync, mkdirSync, realpathSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { flushSync } from "../../agent/io/atomic-file.ts";
-import { createCaCsr, createIntermediate, createRoot } from "../../agent/pki/x509.ts";
+import { flushSync } from "#agent/io/atomic-file.ts";
+import { createCaCsr, createIntermediate, createRoot } from "#agent/pki/x509.ts";
 import { CaChain, subjectOf } from "./ca-chain.ts";
 import { caWarningsOf, expiriesOf, isBuiltIn } from "./ca-expiry.ts";
 import { CaFiles, type Root } from "./ca-files.ts";

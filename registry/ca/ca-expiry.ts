@@ -1,8 +1,8 @@
 // When the CA's certificates need an operator, and the next action. `meshctl check`, `meshctl
 // status`, the dashboard and the metric ironmesh_server_ca_warnings show this.
 import { X509Certificate } from "node:crypto";
-import type { CaWarning } from "../../agent/api/session/session.ts";
-import { BACKDATE_MS } from "../../agent/base/clock.ts";
+import type { CaWarning } from "#agent/api/session/session.ts";
+import { BACKDATE_MS } from "#agent/base/clock.ts";
 import { type CaChain, type Intermediate, subjectOf } from "./ca-chain.ts";
 
 /** A new root may need a decision of the security team, so the warning comes early. */

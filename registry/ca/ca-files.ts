@@ -5,14 +5,14 @@
 import { createPrivateKey } from "node:crypto";
 import { existsSync, mkdirSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { CA_HASH_FILE } from "../../agent/api/operator/operator-api.ts";
-import { codeOf } from "../../agent/base/errors.ts";
-import { flushSync, writeAtomicSync } from "../../agent/io/atomic-file.ts";
-import { readStateFile } from "../../agent/io/read-state-file.ts";
-import type { StateFiles } from "../../agent/io/state-files.ts";
-import { sha256OfAnchor } from "../../agent/io/trust-anchor.ts";
-import { createStatementKey } from "../../agent/pki/signed-statement.ts";
-import { MESH_SECRET_FILE } from "../keys/mesh-secret.ts";
+import { CA_HASH_FILE } from "#agent/api/operator/operator-api.ts";
+import { codeOf } from "#agent/base/errors.ts";
+import { flushSync, writeAtomicSync } from "#agent/io/atomic-file.ts";
+import { readStateFile } from "#agent/io/read-state-file.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import { sha256OfAnchor } from "#agent/io/trust-anchor.ts";
+import { createStatementKey } from "#agent/pki/signed-statement.ts";
+import { MESH_SECRET_FILE } from "#registry/keys/mesh-secret.ts";
 import { anchorOf, type Intermediate } from "./ca-chain.ts";
 
 export interface Root {

@@ -3,11 +3,11 @@
 import { createPrivateKey, type KeyObject, X509Certificate } from "node:crypto";
 import { existsSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
-import { err, ok, type Result } from "../../agent/base/result.ts";
-import { sha256OfAnchor } from "../../agent/io/trust-anchor.ts";
-import { CHAIN_LENGTH_MAX } from "../../agent/pki/chain-length.ts";
-import { writePem } from "../../agent/pki/pem.ts";
-import { x509 } from "../../agent/pki/x509-package.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { sha256OfAnchor } from "#agent/io/trust-anchor.ts";
+import { CHAIN_LENGTH_MAX } from "#agent/pki/chain-length.ts";
+import { writePem } from "#agent/pki/pem.ts";
+import { x509 } from "#agent/pki/x509-package.ts";
 import { anchorOf, type Intermediate, subjectOf } from "./ca-chain.ts";
 import type { Ca } from "./ca-files.ts";
 import { isSignedBy, readChain, readKey } from "./check-credential.ts";

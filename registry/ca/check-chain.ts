@@ -2,12 +2,12 @@
 // the runtime's TLS library, whose rules differ, so trial certificates must pass both.
 import type { AddressInfo } from "node:net";
 import { connect, createServer } from "node:tls";
-import { serverIdentity } from "../../agent/api/schema/spiffe.ts";
-import { METRICS_SERVER_NAME } from "../../agent/api/session/session.ts";
-import { BACKDATE_MS } from "../../agent/base/clock.ts";
-import { messageOf } from "../../agent/base/errors.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
-import { unsupportedByDeno } from "../../agent/pki/deno-limits.ts";
+import { serverIdentity } from "#agent/api/schema/spiffe.ts";
+import { METRICS_SERVER_NAME } from "#agent/api/session/session.ts";
+import { BACKDATE_MS } from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { unsupportedByDeno } from "#agent/pki/deno-limits.ts";
 import type { AltNames, CaChain } from "./ca-chain.ts";
 
 const HANDSHAKE_TIMEOUT_MS = 10_000;

@@ -3,7 +3,7 @@ import "reflect-metadata";
 import { expect, test } from "bun:test";
 import { generateKeyPairSync } from "node:crypto";
 import * as x509 from "@peculiar/x509";
-import { testCa, testIntermediate, testLeaf } from "../../test/support/security/test-pki.ts";
+import { testCa, testIntermediate, testLeaf } from "#test/support/security/test-pki.ts";
 import { checkCredential } from "./check-credential.ts";
 
 const NOW = Date.now();

@@ -6,10 +6,10 @@ import {
   type CertificateView,
   type CredentialRequest,
   EXPIRES_SOON_MS,
-} from "../../agent/api/session/credentials.ts";
-import { inChainOrder } from "../../agent/base/net/chain-order.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
-import { x509 } from "../../agent/pki/x509-package.ts";
+} from "#agent/api/session/credentials.ts";
+import { inChainOrder } from "#agent/base/net/chain-order.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { x509 } from "#agent/pki/x509-package.ts";
 
 export interface CheckedCredential {
   readonly pair?: string;

@@ -5,10 +5,10 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { hostIdentity, serverIdentity } from "../../agent/api/schema/spiffe.ts";
-import { BACKDATE_MS } from "../../agent/base/clock.ts";
-import { readCertificate, verifyChain } from "../../agent/pki/verify-chain.ts";
-import { createCsr } from "../../agent/pki/x509.ts";
+import { hostIdentity, serverIdentity } from "#agent/api/schema/spiffe.ts";
+import { BACKDATE_MS } from "#agent/base/clock.ts";
+import { readCertificate, verifyChain } from "#agent/pki/verify-chain.ts";
+import { createCsr } from "#agent/pki/x509.ts";
 import { CaFiles } from "./ca-files.ts";
 import { INTERMEDIATE_LIFETIME_MS, Issuer, LEAF_LIFETIME_MS } from "./issuer.ts";
 

@@ -9,13 +9,13 @@ import {
   hostIdentity,
   parseSpiffeId,
   serverIdentity,
-} from "../../agent/api/schema/spiffe.ts";
-import { METRICS_SERVER_NAME, type SignedManifest } from "../../agent/api/session/session.ts";
-import { BACKDATE_MS } from "../../agent/base/clock.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
-import { Serial } from "../../agent/base/serial.ts";
-import { sha256OfAnchor } from "../../agent/io/trust-anchor.ts";
-import { openSigningKey, signText } from "../../agent/pki/signature.ts";
+} from "#agent/api/schema/spiffe.ts";
+import { METRICS_SERVER_NAME, type SignedManifest } from "#agent/api/session/session.ts";
+import { BACKDATE_MS } from "#agent/base/clock.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { Serial } from "#agent/base/serial.ts";
+import { sha256OfAnchor } from "#agent/io/trust-anchor.ts";
+import { openSigningKey, signText } from "#agent/pki/signature.ts";
 import {
   type CsrRefusal,
   createCsr,
@@ -23,7 +23,7 @@ import {
   createRoot,
   issueCertificate,
   readCsr,
-} from "../../agent/pki/x509.ts";
+} from "#agent/pki/x509.ts";
 import { type AltNames, CaChain, type Intermediate } from "./ca-chain.ts";
 import { type CaExpiry, expiriesOf, type VaultStatus } from "./ca-expiry.ts";
 import type { CaFiles, MeshCa, Root } from "./ca-files.ts";

@@ -1,6 +1,6 @@
 // Tests the creation of join tokens and the hashing of their secrets.
 import { expect, test } from "bun:test";
-import { parseJoinToken } from "../../agent/api/session/join-token.ts";
+import { parseJoinToken } from "#agent/api/session/join-token.ts";
 import { makeJoinToken, TOKEN_TTL_DEFAULT_MS, TOKEN_TTL_MAX_MS } from "./join-tokens.ts";
 import { areEqualHashes, hashOfSecret, makeSecret } from "./secrets.ts";
 

@@ -2,8 +2,8 @@
 // token text; the store gets a record without the secret.
 
 import { isIP } from "node:net";
-import type { TokenGroup } from "../../agent/api/operator/operator-api.ts";
-import { SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
+import type { TokenGroup } from "#agent/api/operator/operator-api.ts";
+import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
 import {
   isGrantableAccount,
   isHostName,
@@ -11,8 +11,8 @@ import {
   TOKEN_ACCOUNTS_MAX,
   TOKEN_ADDRESSES_MAX,
   writeJoinToken,
-} from "../../agent/api/session/join-token.ts";
-import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
+} from "#agent/api/session/join-token.ts";
+import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { hashOfSecret, makeSecret } from "./secrets.ts";
 
 export const TOKEN_TTL_DEFAULT_MS = 3_600_000;

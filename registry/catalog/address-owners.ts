@@ -2,9 +2,9 @@
 // dial the address itself, so this selects only the identity that they require there. A wrong
 // choice fails a handshake, and never leads to plaintext.
 
-import { addTo } from "../../agent/base/add-to.ts";
-import { formatListenAddress } from "../../agent/base/net/listen-address.ts";
-import type { Problem } from "../../agent/base/result.ts";
+import { addTo } from "#agent/base/add-to.ts";
+import { formatListenAddress } from "#agent/base/net/listen-address.ts";
+import type { Problem } from "#agent/base/result.ts";
 import { type CatalogHost, claimOf } from "./catalog.ts";
 
 /** A port that a Workload declares on a host. */

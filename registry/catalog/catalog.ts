@@ -2,14 +2,10 @@
 // resources and joined hosts declare them. Discovery sources (registry/sources) only add services
 // that no resource declares.
 
-import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type {
-  AddressClaim,
-  CatalogEndpoint,
-  CatalogService,
-} from "../../agent/api/session/session.ts";
-import type { Problem, Result } from "../../agent/base/result.ts";
+import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { AddressClaim, CatalogEndpoint, CatalogService } from "#agent/api/session/session.ts";
+import type { Problem, Result } from "#agent/base/result.ts";
 import type { Reservation } from "./virtual-addresses.ts";
 
 /** A joined host and its grant. */

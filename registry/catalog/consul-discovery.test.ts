@@ -1,15 +1,15 @@
 // Tests that service discovery from Consul keeps known services when Consul's responses are
 // incomplete.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
-import { SeededRandom } from "../../agent/base/clock.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { ConsulFailure } from "../../agent/io/consul/failure.ts";
-import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import { lacksConsul, TestConsul } from "../../test/support/server/consul.ts";
-import { ConsulCatalogApi, type Instance } from "../consul/catalog-api.ts";
-import { ConsulClient } from "../consul/client.ts";
+import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { ConsulFailure } from "#agent/io/consul/failure.ts";
+import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
+import { ConsulCatalogApi, type Instance } from "#registry/consul/catalog-api.ts";
+import { ConsulClient } from "#registry/consul/client.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { lacksConsul, TestConsul } from "#test/support/server/consul.ts";
 import { discoverServices, FORGET_AFTER_MS, mergeDiscovered } from "./consul-discovery.ts";
 import { DISCOVERED_INSTANCES_MAX, serviceOf } from "./consul-instances.ts";
 import { addDiscovered } from "./discovered.ts";

@@ -7,13 +7,13 @@
 // - An instance has a host-local address such as loopback. It is dropped, or a registration could
 //   make every host dial its own local services. A service with no other instance is not imported.
 
-import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
-import type { Log } from "../../agent/base/log.ts";
-import { Serial } from "../../agent/base/serial.ts";
-import { ConsulFailure } from "../../agent/io/consul/failure.ts";
-import type { ConsulCatalogApi } from "../consul/catalog-api.ts";
-import type { Blocking, Indexed } from "../consul/client.ts";
-import { type WatchDeps, watch } from "../consul/watch.ts";
+import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
+import type { Log } from "#agent/base/log.ts";
+import { Serial } from "#agent/base/serial.ts";
+import { ConsulFailure } from "#agent/io/consul/failure.ts";
+import type { ConsulCatalogApi } from "#registry/consul/catalog-api.ts";
+import type { Blocking, Indexed } from "#registry/consul/client.ts";
+import { type WatchDeps, watch } from "#registry/consul/watch.ts";
 import { isDialable, serviceOf, withOnly } from "./consul-instances.ts";
 
 /** A service that Consul no longer lists keeps its name and ports for this long. */

@@ -1,8 +1,8 @@
 // Turns a service's instances in Consul into endpoints. They lead where Consul's DNS leads, because
 // the mesh answers for `NAME.service.consul` in its place (decision record 147).
 import { isIPv4 } from "node:net";
-import type { DiscoveredEndpoint, DiscoveredService } from "../../agent/api/operator/discovered.ts";
-import type { Instance } from "../consul/catalog-api.ts";
+import type { DiscoveredEndpoint, DiscoveredService } from "#agent/api/operator/discovered.ts";
+import type { Instance } from "#registry/consul/catalog-api.ts";
 import { advertisableAddress, advertisableHostName } from "./addresses.ts";
 import { ANY_PORT, DISCOVERED_PORTS_MAX, portsOf } from "./discovered.ts";
 

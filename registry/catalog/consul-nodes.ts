@@ -1,14 +1,14 @@
 // Reconciles the mesh's nodes in Consul's catalog against a cache of what the publishing server
 // last read or wrote. Each write is an entry in Consul's Raft log, so only differences are written,
 // even after a restart or failover. An item that Consul rejects never blocks the others.
-import { canonicalJson } from "../../agent/api/resource.ts";
-import { ConsulFailure } from "../../agent/io/consul/failure.ts";
+import { canonicalJson } from "#agent/api/resource.ts";
+import { ConsulFailure } from "#agent/io/consul/failure.ts";
 import type {
   CheckRegistration,
   ConsulCatalogApi,
   NodeRegistration,
   ServiceRegistration,
-} from "../consul/catalog-api.ts";
+} from "#registry/consul/catalog-api.ts";
 import { MESH_META_KEY } from "./consul-discovery.ts";
 
 export const CHECK_ID = "ironmesh-agent";

@@ -1,14 +1,14 @@
 // Tests the load that publishing and discovery put on a real Consul, and how a lost server affects
 // its hosts' checks. Time is virtual.
 import { expect, spyOn } from "bun:test";
-import type { CatalogEndpoint, CatalogService } from "../../agent/api/session/session.ts";
-import { SeededRandom } from "../../agent/base/clock.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { fullTierTest } from "../../test/support/base/full-tier.ts";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import { TestConsul } from "../../test/support/server/consul.ts";
-import { ConsulCatalogApi } from "../consul/catalog-api.ts";
-import { ConsulClient } from "../consul/client.ts";
+import type { CatalogEndpoint, CatalogService } from "#agent/api/session/session.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { ConsulCatalogApi } from "#registry/consul/catalog-api.ts";
+import { ConsulClient } from "#registry/consul/client.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { TestConsul } from "#test/support/server/consul.ts";
 import { discoverServices } from "./consul-discovery.ts";
 import { CHECK_ID } from "./consul-nodes.ts";
 import { ConsulPublisher } from "./consul-publisher.ts";

@@ -5,14 +5,14 @@
 // Only the server that holds a lock writes. Every server lists its connected hosts under its Consul
 // session. The mesh never trusts the published data when reading it back.
 import { createHash } from "node:crypto";
-import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
-import type { CatalogEndpoint, CatalogService } from "../../agent/api/session/session.ts";
-import type { Timer } from "../../agent/base/clock.ts";
-import { messageOf } from "../../agent/base/errors.ts";
-import type { Log } from "../../agent/base/log.ts";
-import type { ConsulCatalogApi, ServiceRegistration } from "../consul/catalog-api.ts";
-import type { ConsulClient } from "../consul/client.ts";
-import type { WatchDeps } from "../consul/watch.ts";
+import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
+import type { CatalogEndpoint, CatalogService } from "#agent/api/session/session.ts";
+import type { Timer } from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { ConsulCatalogApi, ServiceRegistration } from "#registry/consul/catalog-api.ts";
+import type { ConsulClient } from "#registry/consul/client.ts";
+import type { WatchDeps } from "#registry/consul/watch.ts";
 import { MESH_META_KEY } from "./consul-discovery.ts";
 import { CHECK_ID, ConsulNodes, type DesiredNode } from "./consul-nodes.ts";
 

@@ -1,7 +1,7 @@
 // Starts publishing the mesh's services to Consul's catalog (consul-publisher.ts). The opposite
 // direction is a source: registry/sources/consul.ts.
-import { ConsulCatalogApi } from "../consul/catalog-api.ts";
-import type { ConsulClient } from "../consul/client.ts";
+import { ConsulCatalogApi } from "#registry/consul/catalog-api.ts";
+import type { ConsulClient } from "#registry/consul/client.ts";
 import { ConsulPublisher, type PublisherDeps } from "./consul-publisher.ts";
 
 export interface ConsulCatalogLink extends Pick<ConsulPublisher, "seenByOthers"> {

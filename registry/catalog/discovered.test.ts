@@ -1,8 +1,8 @@
 // Tests how the catalog merges services from Consul and other sources with declared Workloads.
 import { expect, test } from "bun:test";
-import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { dnsNames } from "../../agent/policy/match/hosts.ts";
+import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { dnsNames } from "#agent/policy/match/hosts.ts";
 import type { CatalogHost } from "./catalog.ts";
 import { EmbeddedCatalog } from "./embedded.ts";
 

@@ -10,10 +10,10 @@ import {
   type DiscoveredPort,
   type DiscoveredService,
   sourceOf,
-} from "../../agent/api/operator/discovered.ts";
-import { isUdpPort } from "../../agent/api/schema/port-protocol.ts";
-import type { CatalogEndpoint } from "../../agent/api/session/session.ts";
-import { formatListenAddress } from "../../agent/base/net/listen-address.ts";
+} from "#agent/api/operator/discovered.ts";
+import { isUdpPort } from "#agent/api/schema/port-protocol.ts";
+import type { CatalogEndpoint } from "#agent/api/session/session.ts";
+import { formatListenAddress } from "#agent/base/net/listen-address.ts";
 import type { CatalogHost } from "./catalog.ts";
 import { type Draft, type Gathered, serviceHostOf } from "./draft.ts";
 

@@ -1,7 +1,7 @@
 // Intermediate form of services, collected from resources and sources before virtual IPs are
 // allocated.
-import type { CatalogEndpoint } from "../../agent/api/session/session.ts";
-import type { Problem } from "../../agent/base/result.ts";
+import type { CatalogEndpoint } from "#agent/api/session/session.ts";
+import type { Problem } from "#agent/base/result.ts";
 
 export interface Draft {
   readonly host: string;

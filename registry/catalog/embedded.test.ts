@@ -1,7 +1,7 @@
 // Tests how the embedded catalog derives services, virtual addresses and endpoints from resources
 // and hosts.
 import { expect, test } from "bun:test";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { CatalogHost } from "./catalog.ts";
 import { EmbeddedCatalog } from "./embedded.ts";
 

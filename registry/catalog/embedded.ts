@@ -2,19 +2,19 @@
 // becomes an endpoint on a host only if the host's grant includes its service account. So neither a
 // host nor a Workload alone can put an address behind a service.
 
-import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
-import { NETWORK, networksOfHosts } from "../../agent/api/networks.ts";
-import { readServiceEntry, readWorkload, titleOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { isSameProtocol, isUdpPort } from "../../agent/api/schema/port-protocol.ts";
+import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
+import { NETWORK, networksOfHosts } from "#agent/api/networks.ts";
+import { readServiceEntry, readWorkload, titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { isSameProtocol, isUdpPort } from "#agent/api/schema/port-protocol.ts";
 import {
   type CatalogEndpoint,
   type CatalogService,
   UNIT_BYTES_MAX,
-} from "../../agent/api/session/session.ts";
-import { addTo } from "../../agent/base/add-to.ts";
-import { parseListenAddress } from "../../agent/base/net/listen-address.ts";
-import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
+} from "#agent/api/session/session.ts";
+import { addTo } from "#agent/base/add-to.ts";
+import { parseListenAddress } from "#agent/base/net/listen-address.ts";
+import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { type WorkloadPort, withAddressOwners } from "./address-owners.ts";
 import type { Catalog, CatalogHost, CatalogInput, CatalogView } from "./catalog.ts";
 import { addDiscovered } from "./discovered.ts";

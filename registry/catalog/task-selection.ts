@@ -1,7 +1,7 @@
 // Matches discovered tasks against a TaskWorkload's selector.
 
-import type { TaskWorkloadSpec } from "../../agent/api/ironmesh/task-workload.ts";
-import type { DiscoveredTask } from "../../agent/api/operator/discovered.ts";
+import type { TaskWorkloadSpec } from "#agent/api/ironmesh/task-workload.ts";
+import type { DiscoveredTask } from "#agent/api/operator/discovered.ts";
 
 type Selector = { readonly [name: string]: string | undefined };
 

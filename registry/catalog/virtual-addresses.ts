@@ -1,7 +1,7 @@
 // Allocates stable virtual IPs. Each service gets one index, which maps to an address in
 // 240.240.0.0/16 and one in 2001:2::/48. A removed service's index stays reserved for a day,
 // because clients and resolvers may have cached it. If the service returns, it gets the same index.
-import { err, ok, type Result } from "../../agent/base/result.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 
 export const REUSE_AFTER_MS = 86_400_000;
 /**

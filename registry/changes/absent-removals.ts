@@ -2,11 +2,11 @@
 // connected when the removal arrives. That happens if a host returns during the commit, or its
 // server was cut off from Consul. A host removed by an operator stays out; an absent one must
 // rejoin.
-import type { Log } from "../../agent/base/log.ts";
-import type { Publication } from "../model/units.ts";
-import type { Hub } from "../push/hub.ts";
-import { AUDIT_PREFIX } from "../store/audit-classes.ts";
-import type { Store } from "../store/store.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { Publication } from "#registry/model/units.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import { AUDIT_PREFIX } from "#registry/store/audit-classes.ts";
+import type { Store } from "#registry/store/store.ts";
 
 /** Bounds the audit read of a server that is far behind. */
 const VERSIONS_MAX = 1_000;

@@ -1,13 +1,13 @@
 // Decides whether an apply may fetch and run plug-in code. Readers and writers can send dry runs, which
 // must not make the server request a URL (SSRF), read a file or start a script.
-import { MODULE_DIGESTS } from "../../agent/api/extensions/module-source.ts";
-import { pluginCodesOf, withModuleDigests } from "../../agent/api/extensions/plugin-resources.ts";
-import { refOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { ok } from "../../agent/base/result.ts";
-import { storedAs } from "../model/edits.ts";
-import type { AdmissionRequest, Admitted } from "../plugins/admission.ts";
-import { keyOf, type Store } from "../store/store.ts";
+import { MODULE_DIGESTS } from "#agent/api/extensions/module-source.ts";
+import { pluginCodesOf, withModuleDigests } from "#agent/api/extensions/plugin-resources.ts";
+import { refOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { ok } from "#agent/base/result.ts";
+import { storedAs } from "#registry/model/edits.ts";
+import type { AdmissionRequest, Admitted } from "#registry/plugins/admission.ts";
+import { keyOf, type Store } from "#registry/store/store.ts";
 
 export interface PluginDeps {
   readonly store: Store;

@@ -1,25 +1,25 @@
 // Builds a candidate configuration from a stored state: derived Workloads, the catalog and the
 // config units. Each step caches its results for unchanged documents and hosts by object identity.
 
-import { refOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { MeshSettings } from "../../agent/api/session/session.ts";
-import type { Clock } from "../../agent/base/clock.ts";
-import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
-import { isSameJson } from "../../agent/base/same-json.ts";
-import type { Catalog } from "../catalog/catalog.ts";
-import { withGroupMembers } from "../model/group-members.ts";
-import type { HostCapabilities } from "../model/host-capabilities.ts";
-import { networkGateways } from "../model/network-gateways.ts";
-import { pendingOf } from "../model/pending/current.ts";
-import { Overlay } from "../model/pending/overlay.ts";
-import { withOverlay } from "../model/pending/pending-change.ts";
-import { withSelectedHosts } from "../model/selected-hosts.ts";
-import { withTaskMembers } from "../model/task-members.ts";
-import { NO_TASKS, type TaskReport } from "../model/task-report.ts";
-import { type Publication, UnitBuilder } from "../model/units.ts";
-import { withRows } from "../store/sorted-rows.ts";
-import type { Allocation, MeshState } from "../store/store.ts";
+import { refOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { MeshSettings } from "#agent/api/session/session.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
+import { isSameJson } from "#agent/base/same-json.ts";
+import type { Catalog } from "#registry/catalog/catalog.ts";
+import { withGroupMembers } from "#registry/model/group-members.ts";
+import type { HostCapabilities } from "#registry/model/host-capabilities.ts";
+import { networkGateways } from "#registry/model/network-gateways.ts";
+import { pendingOf } from "#registry/model/pending/current.ts";
+import { Overlay } from "#registry/model/pending/overlay.ts";
+import { withOverlay } from "#registry/model/pending/pending-change.ts";
+import { withSelectedHosts } from "#registry/model/selected-hosts.ts";
+import { withTaskMembers } from "#registry/model/task-members.ts";
+import { NO_TASKS, type TaskReport } from "#registry/model/task-report.ts";
+import { type Publication, UnitBuilder } from "#registry/model/units.ts";
+import { withRows } from "#registry/store/sorted-rows.ts";
+import type { Allocation, MeshState } from "#registry/store/store.ts";
 import type { Candidate } from "./compile-hosts.ts";
 import { needsPending } from "./pending/other-changes.ts";
 

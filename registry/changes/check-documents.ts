@@ -1,8 +1,8 @@
 // The first step of an apply: validates each document by itself, without the mesh's state.
-import { checkResource } from "../../agent/api/parse-resource.ts";
-import { refOf, titleOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { Problem } from "../../agent/base/result.ts";
+import { checkResource } from "#agent/api/parse-resource.ts";
+import { refOf, titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { Problem } from "#agent/base/result.ts";
 import { TOO_MUCH_WORK, type WorkLimit } from "./work-limit.ts";
 
 export const DOCUMENTS_PER_APPLY_MAX = 20_000;

@@ -1,21 +1,21 @@
 // Dry compile: the last check before a change is stored. Runs the agents' compiler on the
 // configuration that each host would receive if it supported every field.
 
-import { readWorkload } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { MeshSettings } from "../../agent/api/session/session.ts";
-import type { Problem } from "../../agent/base/result.ts";
-import { type Compiled, type CompileInput, compile } from "../../agent/policy/compile/compile.ts";
+import { readWorkload } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { MeshSettings } from "#agent/api/session/session.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { type Compiled, type CompileInput, compile } from "#agent/policy/compile/compile.ts";
 import {
   PortAllocator,
   SLOTS_PER_BLOCK,
   SlotAllocator,
-} from "../../agent/policy/compile/inputs/allocators.ts";
-import type { WorkMeter } from "../../agent/policy/compile/inputs/work-meter.ts";
-import type { CatalogView } from "../catalog/catalog.ts";
-import type { TaskReport } from "../model/task-report.ts";
-import type { Publication } from "../model/units.ts";
-import type { MeshState } from "../store/store.ts";
+} from "#agent/policy/compile/inputs/allocators.ts";
+import type { WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
+import type { CatalogView } from "#registry/catalog/catalog.ts";
+import type { TaskReport } from "#registry/model/task-report.ts";
+import type { Publication } from "#registry/model/units.ts";
+import type { MeshState } from "#registry/store/store.ts";
 import type { Slice } from "./dry-compile-slice.ts";
 import { isLocal, isLocalProblem, serviceScopeKeys } from "./host-classes.ts";
 

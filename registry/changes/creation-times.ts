@@ -1,7 +1,7 @@
 // Sets each resource's creationTimestamp. Of two conflicting rules the older wins, so a new rule
 // cannot take over from a running one.
-import { refOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import { refOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
 
 /**
  * Stored resources retain their timestamp, or their lack of one. A timestamp in an applied file is

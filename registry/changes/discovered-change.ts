@@ -1,9 +1,9 @@
 // Describes and applies a change to a source's discovered services and tasks, before it is stored.
 // Pure.
-import { serviceKey, taskKey } from "../../agent/api/operator/discovered.ts";
-import { AUDIT_PREFIX } from "../store/audit-classes.ts";
-import { withRows } from "../store/sorted-rows.ts";
-import type { DiscoveredChange, MeshState } from "../store/store.ts";
+import { serviceKey, taskKey } from "#agent/api/operator/discovered.ts";
+import { AUDIT_PREFIX } from "#registry/store/audit-classes.ts";
+import { withRows } from "#registry/store/sorted-rows.ts";
+import type { DiscoveredChange, MeshState } from "#registry/store/store.ts";
 
 /** Summary lines for the change. Empty: it changes nothing. */
 export function linesOfDiscovered(change: DiscoveredChange): string[] {

@@ -3,18 +3,18 @@
 // such a name is followed, so the slice errs on the large side. A change that can affect all
 // services has no slice.
 
-import { kindOf, kindsWith } from "../../agent/api/kinds.ts";
-import { canonicalJson, readWorkload, titleOf } from "../../agent/api/resource.ts";
+import { kindOf, kindsWith } from "#agent/api/kinds.ts";
+import { canonicalJson, readWorkload, titleOf } from "#agent/api/resource.ts";
 import {
   OUTBOUND_PORT_FIRST,
   OUTBOUND_PORT_LAST,
   ROOT_NAMESPACE,
-} from "../../agent/api/schema/constants.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { CatalogService } from "../../agent/api/session/session.ts";
-import { isSameJson } from "../../agent/base/same-json.ts";
-import { type Labels, labelsMatch } from "../../agent/policy/match/labels.ts";
-import type { Publication, ScopedUnit } from "../model/units.ts";
+} from "#agent/api/schema/constants.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { CatalogService } from "#agent/api/session/session.ts";
+import { isSameJson } from "#agent/base/same-json.ts";
+import { type Labels, labelsMatch } from "#agent/policy/match/labels.ts";
+import type { Publication, ScopedUnit } from "#registry/model/units.ts";
 import {
   hostsIn,
   isDelegate,

@@ -3,10 +3,10 @@
 // depends on the whole mesh. A full compile measures it, and each slice adds its growth to that
 // figure.
 
-import { meshLimitCount, titleOf } from "../../agent/api/resource.ts";
-import { MESH_LIMITS_MAX } from "../../agent/api/schema/constants.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { Problem } from "../../agent/base/result.ts";
+import { meshLimitCount, titleOf } from "#agent/api/resource.ts";
+import { MESH_LIMITS_MAX } from "#agent/api/schema/constants.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { Problem } from "#agent/base/result.ts";
 import {
   type Candidate,
   COMPILED_HOSTS_MAX,

@@ -2,10 +2,10 @@
 // transaction. A result of undefined means that the host does not exist; no audit line means no
 // change.
 
-import { generationOf } from "../ca/membership-serial.ts";
-import { AUDIT_INFIX, AUDIT_PREFIX } from "../store/audit-classes.ts";
-import { withNextGeneration } from "../store/revocation/ended-identities.ts";
-import type { HostRecord, HostSettings } from "../store/store.ts";
+import { generationOf } from "#registry/ca/membership-serial.ts";
+import { AUDIT_INFIX, AUDIT_PREFIX } from "#registry/store/audit-classes.ts";
+import { withNextGeneration } from "#registry/store/revocation/ended-identities.ts";
+import type { HostRecord, HostSettings } from "#registry/store/store.ts";
 
 export interface HostChange {
   readonly putHosts: readonly HostRecord[];

@@ -1,11 +1,11 @@
 // Groups hosts by service scope: hosts that see the same services and routes. One host can
 // represent its group when all services must be compiled. The scope depends only on a host's
 // gateways, and on those of its namespaces that have their own rules.
-import { titleOf } from "../../agent/api/resource.ts";
-import { ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { Problem } from "../../agent/base/result.ts";
-import type { Publication } from "../model/units.ts";
+import { titleOf } from "#agent/api/resource.ts";
+import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { Problem } from "#agent/base/result.ts";
+import type { Publication } from "#registry/model/units.ts";
 import { isGateway, isWide, POLICY_KINDS, ROUTING_KINDS } from "./dry-compile-slice.ts";
 import { hostsIn } from "./rule-references.ts";
 

@@ -1,8 +1,8 @@
 // Batches hosts' reports (readiness, addresses) into one config version, so that churn costs one
 // commit for many reports. A single report is committed at once. Each commit is followed by a pause
 // proportional to its duration.
-import type { Clock, Timers } from "../../agent/base/clock.ts";
-import type { HostRecord } from "../store/store.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
+import type { HostRecord } from "#registry/store/store.ts";
 import type { ComputeHosts, HostChange } from "./host-changes.ts";
 
 /** Reports take at most a quarter of the server's time, unless the pause reaches its bound. */

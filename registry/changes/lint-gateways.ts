@@ -1,23 +1,23 @@
 // Lints Gateways, the routes that reference them, and the hosts that serve them.
 
-import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
-import { kindOf } from "../../agent/api/kinds.ts";
+import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
+import { kindOf } from "#agent/api/kinds.ts";
 import {
   type GatewayServerSpec,
   type GatewaySpec,
   isHttpProtocol,
   isHttps,
   isTlsProtocol,
-} from "../../agent/api/networking/gateway.ts";
-import type { VirtualServiceSpec } from "../../agent/api/networking/virtual-service.ts";
-import { readKubernetesGateway, titleOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { suggest } from "../../agent/api/schema/suggest.ts";
-import type { Problem } from "../../agent/base/result.ts";
-import { readServerHost } from "../../agent/policy/compile/gateways/gateway-servers.ts";
-import { serves, withServers } from "../../agent/policy/compile/routes/listeners.ts";
-import { qualifiedGateway } from "../../agent/policy/compile/routes/routes.ts";
-import { meshHost, wildcardMatches } from "../../agent/policy/match/hosts.ts";
+} from "#agent/api/networking/gateway.ts";
+import type { VirtualServiceSpec } from "#agent/api/networking/virtual-service.ts";
+import { readKubernetesGateway, titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { suggest } from "#agent/api/schema/suggest.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { readServerHost } from "#agent/policy/compile/gateways/gateway-servers.ts";
+import { serves, withServers } from "#agent/policy/compile/routes/listeners.ts";
+import { qualifiedGateway } from "#agent/policy/compile/routes/routes.ts";
+import { meshHost, wildcardMatches } from "#agent/policy/match/hosts.ts";
 
 const MESH = "mesh";
 const qualifiedNameOf = ({ metadata }: ResourceDocument): string =>

@@ -1,25 +1,25 @@
 // Lints valid resources for probable mistakes. For example, a policy that selects no Workload has
 // no effect, usually because of a typo.
 
-import { readPatches } from "../../agent/api/extensions/envoy-patches.ts";
-import { pluginCodesOf } from "../../agent/api/extensions/plugin-resources.ts";
-import { timeoutOf } from "../../agent/api/ironmesh/rate-limit.ts";
-import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
-import { isKindWith, kindOf } from "../../agent/api/kinds.ts";
-import type { ServiceEntrySpec } from "../../agent/api/networking/service-entry.ts";
-import { readKubernetesGateway, readWorkload, specOf, titleOf } from "../../agent/api/resource.ts";
-import { ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { suggest } from "../../agent/api/schema/suggest.ts";
-import type { TargetRef } from "../../agent/api/schema/target-refs.ts";
-import type { AuthorizationPolicySpec } from "../../agent/api/security/security.ts";
-import type { Problem } from "../../agent/base/result.ts";
-import { compileRate } from "../../agent/policy/compile/workloads/rate-limits.ts";
-import { HostResolver } from "../../agent/policy/match/hosts.ts";
-import type { Labels } from "../../agent/policy/match/labels.ts";
-import { labelsMatch } from "../../agent/policy/match/labels.ts";
-import { hasLeases } from "../../agent/quota/lease.ts";
-import { accountOfGroup } from "../model/group-members.ts";
+import { readPatches } from "#agent/api/extensions/envoy-patches.ts";
+import { pluginCodesOf } from "#agent/api/extensions/plugin-resources.ts";
+import { timeoutOf } from "#agent/api/ironmesh/rate-limit.ts";
+import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
+import { isKindWith, kindOf } from "#agent/api/kinds.ts";
+import type { ServiceEntrySpec } from "#agent/api/networking/service-entry.ts";
+import { readKubernetesGateway, readWorkload, specOf, titleOf } from "#agent/api/resource.ts";
+import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { suggest } from "#agent/api/schema/suggest.ts";
+import type { TargetRef } from "#agent/api/schema/target-refs.ts";
+import type { AuthorizationPolicySpec } from "#agent/api/security/security.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { compileRate } from "#agent/policy/compile/workloads/rate-limits.ts";
+import { HostResolver } from "#agent/policy/match/hosts.ts";
+import type { Labels } from "#agent/policy/match/labels.ts";
+import { labelsMatch } from "#agent/policy/match/labels.ts";
+import { hasLeases } from "#agent/quota/lease.ts";
+import { accountOfGroup } from "#registry/model/group-members.ts";
 import type { Candidate } from "./compile-hosts.ts";
 import { lintGatewayBindings, lintListeners } from "./lint-gateways.ts";
 

@@ -3,14 +3,14 @@
 import { beforeEach, describe, expect, spyOn, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { parseAllDocuments } from "yaml";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { UnitBody } from "../../agent/api/session/session.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import { EmbeddedCatalog } from "../catalog/embedded.ts";
-import { Hub } from "../push/hub.ts";
-import { SqliteStore } from "../store/sqlite.ts";
-import { keyOf, StoreUnavailable } from "../store/store.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { UnitBody } from "#agent/api/session/session.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import { Hub } from "#registry/push/hub.ts";
+import { SqliteStore } from "#registry/store/sqlite.ts";
+import { keyOf, StoreUnavailable } from "#registry/store/store.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { Mesh } from "./mesh.ts";
 import { TOO_MUCH_WORK, WorkLimit } from "./work-limit.ts";
 

@@ -2,24 +2,24 @@
 // one at a time on each server, and commit by compare-and-set against other servers. So agents
 // receive only state that the store has acknowledged.
 
-import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
-import type { ApplyResponse } from "../../agent/api/operator/operator-api.ts";
-import type { Prediction } from "../../agent/api/operator/prediction.ts";
-import type { Role } from "../../agent/api/operator/roles.ts";
-import { readRollout, titleOf } from "../../agent/api/resource.ts";
-import type { MeshSettings } from "../../agent/api/session/session.ts";
-import { withoutProviderHeaders } from "../../agent/api/telemetry/provider-headers.ts";
-import type { Timers } from "../../agent/base/clock.ts";
-import type { Log } from "../../agent/base/log.ts";
-import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
-import { Serial } from "../../agent/base/serial.ts";
-import type { Catalog } from "../catalog/catalog.ts";
-import { type EditCheck, editsOf, refusedEdits } from "../model/edits.ts";
-import { isRollout, type RolloutUpdate } from "../model/rollout-steps.ts";
-import type { TaskReport } from "../model/task-report.ts";
-import type { Hub } from "../push/hub.ts";
-import type { MeshSessions } from "../push/mesh-sessions.ts";
-import { isBefore, PENDING_RESTORE } from "../store/rollback.ts";
+import { REGISTRY_SOURCE } from "#agent/api/operator/discovered.ts";
+import type { ApplyResponse } from "#agent/api/operator/operator-api.ts";
+import type { Prediction } from "#agent/api/operator/prediction.ts";
+import type { Role } from "#agent/api/operator/roles.ts";
+import { readRollout, titleOf } from "#agent/api/resource.ts";
+import type { MeshSettings } from "#agent/api/session/session.ts";
+import { withoutProviderHeaders } from "#agent/api/telemetry/provider-headers.ts";
+import type { Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
+import { Serial } from "#agent/base/serial.ts";
+import type { Catalog } from "#registry/catalog/catalog.ts";
+import { type EditCheck, editsOf, refusedEdits } from "#registry/model/edits.ts";
+import { isRollout, type RolloutUpdate } from "#registry/model/rollout-steps.ts";
+import type { TaskReport } from "#registry/model/task-report.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import type { MeshSessions } from "#registry/push/mesh-sessions.ts";
+import { isBefore, PENDING_RESTORE } from "#registry/store/rollback.ts";
 import type {
   Access,
   AccessChange,
@@ -28,7 +28,7 @@ import type {
   MeshState,
   Store,
   TokenUse,
-} from "../store/store.ts";
+} from "#registry/store/store.ts";
 import { removedForAbsence } from "./absent-removals.ts";
 import { admitPlugins, type PluginDeps } from "./admit-plugins.ts";
 import { Candidates } from "./candidates.ts";

@@ -1,14 +1,14 @@
 // Computes the changes that concern the revocation list. Pure: Mesh runs them inside its transaction.
-import { HOUR_MS, type Revocation } from "../../agent/api/session/revocations.ts";
-import { generationOf, membershipIdOf } from "../ca/membership-serial.ts";
-import { AUDIT_PREFIX } from "../store/audit-classes.ts";
+import { HOUR_MS, type Revocation } from "#agent/api/session/revocations.ts";
+import { generationOf, membershipIdOf } from "#registry/ca/membership-serial.ts";
+import { AUDIT_PREFIX } from "#registry/store/audit-classes.ts";
 import {
   type RevocationContext,
   revocationKey,
   revocationsOf,
   withNextGeneration,
-} from "../store/revocation/ended-identities.ts";
-import type { HostRecord, MeshState, RevocationChange } from "../store/store.ts";
+} from "#registry/store/revocation/ended-identities.ts";
+import type { HostRecord, MeshState, RevocationChange } from "#registry/store/store.ts";
 import type { HostChange } from "./host-changes.ts";
 
 type Change = HostChange & RevocationChange;

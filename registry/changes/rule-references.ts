@@ -1,6 +1,6 @@
 // Extracts the names by which a rule could refer to services and other rules. dry-compile-slice.ts
 // uses them to find what a change affects.
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
 
 /** The hosts of an Istio rule, as written. */
 export function hostsIn({ spec }: ResourceDocument): readonly string[] {

@@ -1,13 +1,13 @@
 // Records the resources before and after each change, for diffs and `meshctl undo` (ADR 92). They
 // are compressed, encrypted and stored with the audit record in the change's transaction.
 import { deflateRawSync, inflateRawSync } from "node:zlib";
-import type { LoggedRecord } from "../../agent/api/operator/audit.ts";
-import { canonicalJson, refOf, titleOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { Problem } from "../../agent/base/result.ts";
-import type { Edit } from "../model/edits.ts";
-import { secretsOf } from "../model/redact.ts";
-import type { MeshState, Store } from "../store/store.ts";
+import type { LoggedRecord } from "#agent/api/operator/audit.ts";
+import { canonicalJson, refOf, titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { Problem } from "#agent/base/result.ts";
+import type { Edit } from "#registry/model/edits.ts";
+import { secretsOf } from "#registry/model/redact.ts";
+import type { MeshState, Store } from "#registry/store/store.ts";
 
 /**
  * Size limits per version, as JSON and as stored. A larger change is not recorded and cannot be

@@ -1,10 +1,10 @@
 // Finds connected agents that cannot enforce a change (version skew). The operator can upgrade them
 // or force the change.
-import { titleOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { Problem } from "../../agent/base/result.ts";
-import type { Hub } from "../push/hub.ts";
-import { hostListText, type RemoteCapabilities } from "../push/mesh-sessions.ts";
+import { titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { Problem } from "#agent/base/result.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import { hostListText, type RemoteCapabilities } from "#registry/push/mesh-sessions.ts";
 
 const FAIL_CLOSED = "they deny more than the resource specifies until they are upgraded";
 const UNCHECKED =

@@ -1,14 +1,14 @@
 // Bounds the work that one request of a reader or writer can cause before it is stored (ADR 102).
 // An admin's request has no such limit. The units are those of WorkMeter.
 
-import { kindOf } from "../../agent/api/kinds.ts";
-import type { ServiceEntrySpec } from "../../agent/api/networking/service-entry.ts";
-import { readWorkload } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { regexSizeIn } from "../../agent/api/schema/regex.ts";
-import type { Problem } from "../../agent/base/result.ts";
-import { WorkExceeded, WorkMeter } from "../../agent/policy/compile/inputs/work-meter.ts";
-import { expressionSizeOf } from "../auth/telemetry-rules.ts";
+import { kindOf } from "#agent/api/kinds.ts";
+import type { ServiceEntrySpec } from "#agent/api/networking/service-entry.ts";
+import { readWorkload } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { regexSizeIn } from "#agent/api/schema/regex.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { WorkExceeded, WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
+import { expressionSizeOf } from "#registry/auth/telemetry-rules.ts";
 
 /** The work that a change may add to the dry compile of the stored mesh. */
 export const WORK_MAX = 200_000;

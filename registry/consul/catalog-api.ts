@@ -2,7 +2,7 @@
 // registers the mesh's own. Responses are validated on receipt. See
 // https://developer.hashicorp.com/consul/api-docs/catalog and /health.
 import * as z from "zod";
-import { unexpectedResponse } from "../../agent/io/consul/failure.ts";
+import { unexpectedResponse } from "#agent/io/consul/failure.ts";
 import type { Blocking, ConsulClient, ConsulRequest, Indexed } from "./client.ts";
 import type { Endpoint } from "./package.ts";
 

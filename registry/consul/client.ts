@@ -1,7 +1,7 @@
 // Client for Consul's KV store, sessions and transactions. Every request has a timeout, and every
 // method rejects with ConsulFailure. See https://developer.hashicorp.com/consul/api-docs
-import { isDenial, responseFailure, unexpectedResponse } from "../../agent/io/consul/failure.ts";
-import { type ConsulConfig, ConsulHttp } from "../../agent/io/consul/http.ts";
+import { isDenial, responseFailure, unexpectedResponse } from "#agent/io/consul/failure.ts";
+import { type ConsulConfig, ConsulHttp } from "#agent/io/consul/http.ts";
 import { type Endpoint, encodeRequest } from "./package.ts";
 
 /**

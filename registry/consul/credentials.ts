@@ -1,12 +1,8 @@
 // Reloads a config server's token and TLS files for Consul, so that their rotation needs no restart.
 import { statSync } from "node:fs";
-import type { ConsulAccess } from "../../agent/io/consul/access.ts";
-import {
-  type ConsulTls,
-  readConsulTls,
-  readConsulToken,
-} from "../../agent/io/consul/credentials.ts";
-import { ConsulFailure } from "../../agent/io/consul/failure.ts";
+import type { ConsulAccess } from "#agent/io/consul/access.ts";
+import { type ConsulTls, readConsulTls, readConsulToken } from "#agent/io/consul/credentials.ts";
+import { ConsulFailure } from "#agent/io/consul/failure.ts";
 
 export const RELOAD_INTERVAL_MS = 1_000;
 /**

@@ -1,8 +1,8 @@
 // Watches Consul with blocking queries. As its documentation requires, the index resets to 0 after
 // a failure and when it goes backwards. A query with an index beyond the server's would miss
 // changes for its whole wait. See https://developer.hashicorp.com/consul/api-docs/features/blocking
-import { Backoff } from "../../agent/base/backoff.ts";
-import type { Clock, Random, Timer, Timers } from "../../agent/base/clock.ts";
+import { Backoff } from "#agent/base/backoff.ts";
+import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
 import type { Blocking, Indexed } from "./client.ts";
 
 const RETRY_BASE_MS = 200;

@@ -1,9 +1,9 @@
 // Tests the automatic removal of hosts that stay disconnected, and its safeguards against mass
 // removal.
 import { expect, test } from "bun:test";
-import type { MemberReport } from "../../agent/api/session/gossip.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import type { HostRecord } from "../store/store.ts";
+import type { MemberReport } from "#agent/api/session/gossip.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import type { HostRecord } from "#registry/store/store.ts";
 import { ABSENCE_CHECK_MS, AbsentHosts, RECONNECT_GRACE_MS } from "./absent-hosts.ts";
 
 const MINUTE_MS = 60_000;

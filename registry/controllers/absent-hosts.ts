@@ -9,12 +9,12 @@
 //
 // A host that announced its shutdown by gossip is no sign of a partition. So an orderly scale-in of
 // any size is never deferred.
-import type { MemberReport } from "../../agent/api/session/gossip.ts";
-import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
-import type { Log } from "../../agent/base/log.ts";
-import { absenceReason } from "../changes/absent-removals.ts";
-import { type ComputeHosts, removeHostsWhere } from "../changes/host-changes.ts";
-import type { HostRecord } from "../store/store.ts";
+import type { MemberReport } from "#agent/api/session/gossip.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { absenceReason } from "#registry/changes/absent-removals.ts";
+import { type ComputeHosts, removeHostsWhere } from "#registry/changes/host-changes.ts";
+import type { HostRecord } from "#registry/store/store.ts";
 
 export const ABSENCE_CHECK_MS = 2_000;
 /**

@@ -1,11 +1,11 @@
 // Starts, advances and ends the steps of `meshctl adopt --apply`. pending-changes.ts enforces their
 // deadline.
 
-import { typeOf } from "../../agent/api/kinds.ts";
-import { applySetOf, withApplySet } from "../../agent/api/operator/apply-set.ts";
-import { sourceOf } from "../../agent/api/operator/discovered.ts";
-import { refOf, titleOf } from "../../agent/api/resource.ts";
-import { DEFAULT_NAMESPACE } from "../../agent/api/schema/constants.ts";
+import { typeOf } from "#agent/api/kinds.ts";
+import { applySetOf, withApplySet } from "#agent/api/operator/apply-set.ts";
+import { sourceOf } from "#agent/api/operator/discovered.ts";
+import { refOf, titleOf } from "#agent/api/resource.ts";
+import { DEFAULT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import {
   isPendingPhase,
   type StepReport,
@@ -13,15 +13,15 @@ import {
   type StepRequest,
   type StepView,
   stepTitle,
-} from "../../agent/api/session/adoption.ts";
-import type { Clock } from "../../agent/base/clock.ts";
-import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
-import { isSameJson } from "../../agent/base/same-json.ts";
-import { checkDocuments } from "../changes/check-documents.ts";
-import { withCreationTimes } from "../changes/creation-times.ts";
-import type { Mesh } from "../changes/mesh.ts";
-import { versionSkewProblems } from "../changes/version-skew.ts";
-import { storedAs } from "../model/edits.ts";
+} from "#agent/api/session/adoption.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
+import { isSameJson } from "#agent/base/same-json.ts";
+import { checkDocuments } from "#registry/changes/check-documents.ts";
+import { withCreationTimes } from "#registry/changes/creation-times.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import { versionSkewProblems } from "#registry/changes/version-skew.ts";
+import { storedAs } from "#registry/model/edits.ts";
 import {
   applyStepReport,
   callersOf,
@@ -34,12 +34,12 @@ import {
   undoStep,
   updateStep,
   viewOf,
-} from "../model/pending/adoption-steps.ts";
-import { NO_CHANGE, type StepChange } from "../model/pending/pending-change.ts";
-import { undeclaredServices } from "../model/undeclared-services.ts";
-import type { Hub } from "../push/hub.ts";
-import type { MeshSessions } from "../push/mesh-sessions.ts";
-import { keyOf, type MeshState, type StepRecord, type Store } from "../store/store.ts";
+} from "#registry/model/pending/adoption-steps.ts";
+import { NO_CHANGE, type StepChange } from "#registry/model/pending/pending-change.ts";
+import { undeclaredServices } from "#registry/model/undeclared-services.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import type { MeshSessions } from "#registry/push/mesh-sessions.ts";
+import { keyOf, type MeshState, type StepRecord, type Store } from "#registry/store/store.ts";
 import type { PendingChanges, StepRefusal } from "./pending-changes.ts";
 
 const KINDS = ["Workload", "AuthorizationPolicy", "PeerAuthentication"];

@@ -1,14 +1,14 @@
 // Connects the latest version of the mesh to Consul's catalog. The Consul code is loaded only if it
 // is needed.
-import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
-import { type Clock, SeededRandom, type Timers } from "../../agent/base/clock.ts";
-import type { Log } from "../../agent/base/log.ts";
-import type { ConsulAccess } from "../../agent/io/consul/access.ts";
-import type { ConsulCatalogLink } from "../catalog/consul.ts";
-import { EMPTY_MESH_INDEX } from "../model/mesh-index.ts";
-import type { Hub } from "../push/hub.ts";
-import { storedPart } from "../sources/part-change.ts";
-import type { Store } from "../store/store.ts";
+import { REGISTRY_SOURCE } from "#agent/api/operator/discovered.ts";
+import { type Clock, SeededRandom, type Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { ConsulAccess } from "#agent/io/consul/access.ts";
+import type { ConsulCatalogLink } from "#registry/catalog/consul.ts";
+import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import { storedPart } from "#registry/sources/part-change.ts";
+import type { Store } from "#registry/store/store.ts";
 
 interface CatalogSyncDeps {
   readonly clock: Clock;
@@ -23,9 +23,9 @@ export async function startCatalogSync(
   { store, hub }: { readonly store: Store; readonly hub: Hub },
 ): Promise<ConsulCatalogLink | undefined> {
   if (access === undefined) return undefined;
-  const { publishToConsul } = await import("../catalog/consul.ts");
-  const { openConsulClient } = await import("../store/open-consul.ts");
-  const { PREFIX_DEFAULT } = await import("../store/consul-state.ts");
+  const { publishToConsul } = await import("#registry/catalog/consul.ts");
+  const { openConsulClient } = await import("#registry/store/open-consul.ts");
+  const { PREFIX_DEFAULT } = await import("#registry/store/consul-state.ts");
   const consul = openConsulClient(access);
   const facts = () => hub.latest?.facts ?? EMPTY_MESH_INDEX;
   const link = publishToConsul(PREFIX_DEFAULT, {

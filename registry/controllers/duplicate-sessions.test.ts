@@ -1,8 +1,8 @@
 // Tests which of two machines keeps its session if they connect as one host to two servers.
 import { expect, test } from "bun:test";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import type { LiveSession } from "../push/mesh-sessions.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import type { LiveSession } from "#registry/push/mesh-sessions.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { DuplicateSessions } from "./duplicate-sessions.ts";
 
 const [STORED, NAT, OTHER] = ["10.0.0.1", "203.0.113.7", "10.0.0.2"];

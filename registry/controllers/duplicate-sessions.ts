@@ -1,10 +1,10 @@
 // Rejects a clone whose original is connected to another server (ADR 43). One server's clone
 // detector cannot see that. Both servers rank the two sessions in the same way, so exactly one ends.
-import type { Timer, Timers } from "../../agent/base/clock.ts";
-import { messageOf } from "../../agent/base/errors.ts";
-import type { Log } from "../../agent/base/log.ts";
-import type { Candidate } from "../push/clone-detector.ts";
-import type { LiveSession, MeshSessions } from "../push/mesh-sessions.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { Candidate } from "#registry/push/clone-detector.ts";
+import type { LiveSession, MeshSessions } from "#registry/push/mesh-sessions.ts";
 
 const DUPLICATES_EVERY_MS = 10_000;
 /** Limit on the hosts of one round. After a failover, a lost server's list names all its hosts. */

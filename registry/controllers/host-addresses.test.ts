@@ -1,8 +1,8 @@
 // Tests how the server updates a host's stored address from its sessions, with rate limits and
 // clone detection.
 import { beforeEach, expect, test } from "bun:test";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import {
   type ActiveSession,
   CHECK_EVERY_MS,

@@ -5,13 +5,13 @@
 //   stable --session from another address--> moving --host is gone from the old address--> moved
 //                                              \--moved too often (flapping): the old address stays until it settles
 //                                              \--another server has its session at the old address: it stays (duplicate-sessions.ts)
-import type { SeenAt } from "../../agent/api/operator/operator-api.ts";
-import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
-import { messageOf } from "../../agent/base/errors.ts";
-import { type Budget, KeyedRateLimiter } from "../../agent/base/keyed-rate-limiter.ts";
-import type { Log } from "../../agent/base/log.ts";
-import type { Candidate } from "../push/clone-detector.ts";
-import type { HostRecord } from "../store/store.ts";
+import type { SeenAt } from "#agent/api/operator/operator-api.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { Candidate } from "#registry/push/clone-detector.ts";
+import type { HostRecord } from "#registry/store/store.ts";
 
 /**
  * Rate limit on moves, because each is a config version that every agent receives. A failover or

@@ -1,7 +1,7 @@
 // Tests the batching of concurrent joins into shared commits.
 import { expect, test } from "bun:test";
-import { err } from "../../agent/base/result.ts";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
+import { err } from "#agent/base/result.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { JoinBatches } from "./join-batches.ts";
 
 const useOf = (host: string) => ({ secretSha256: "", host, atMs: 0, observedAddress: undefined });

@@ -1,9 +1,9 @@
 // Batches joins, so that a burst costs one commit and one config version for many hosts (ADR 85). A
 // single join is committed at once. Each join gets its own verdict.
 
-import type { Clock, Timers } from "../../agent/base/clock.ts";
-import { type Budget, KeyedRateLimiter } from "../../agent/base/keyed-rate-limiter.ts";
-import type { JoinVerdict, TokenUse } from "../store/store.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
+import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
+import type { JoinVerdict, TokenUse } from "#registry/store/store.ts";
 
 /**
  * The pause after a batch of several joins is this multiple of its duration, so that other changes

@@ -1,8 +1,8 @@
 // Checks that the author of a pending change still has its access. A change may reach the hosts minutes
 // after its request, so a stolen token could otherwise act after its revocation.
-import { isAdmin, type Role } from "../../agent/api/operator/roles.ts";
-import type { SessionStore } from "../auth/session-store.ts";
-import type { PendingRecord, Store } from "../store/store.ts";
+import { isAdmin, type Role } from "#agent/api/operator/roles.ts";
+import type { SessionStore } from "#registry/auth/session-store.ts";
+import type { PendingRecord, Store } from "#registry/store/store.ts";
 
 export interface AuthorDeps {
   readonly store: Pick<Store, "operators">;

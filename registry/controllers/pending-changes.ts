@@ -1,14 +1,18 @@
 // The server's part that steps of `meshctl adopt` and staged changes share: their transitions are
 // transactions, and their deadline is stored. So any server undoes an overdue one, even after a restart.
-import type { StepReportResponse } from "../../agent/api/session/adoption.ts";
-import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
-import type { Log } from "../../agent/base/log.ts";
-import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
-import type { Mesh } from "../changes/mesh.ts";
-import { pendingOf } from "../model/pending/current.ts";
-import { NO_CHANGE, type PendingChange, type StepChange } from "../model/pending/pending-change.ts";
-import type { Hub } from "../push/hub.ts";
-import type { MeshState, Store } from "../store/store.ts";
+import type { StepReportResponse } from "#agent/api/session/adoption.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import { pendingOf } from "#registry/model/pending/current.ts";
+import {
+  NO_CHANGE,
+  type PendingChange,
+  type StepChange,
+} from "#registry/model/pending/pending-change.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import type { MeshState, Store } from "#registry/store/store.ts";
 import { type AuthorDeps, isAuthorized } from "./pending-author.ts";
 import { PendingClock } from "./pending-clock.ts";
 

@@ -1,8 +1,8 @@
 // Tracks a pending change's remaining time on the monotonic clock. The stored deadline is
 // wall-clock time, which may jump or differ between servers. So it is fully trusted only for a change
 // that was already pending at startup.
-import type { Clock } from "../../agent/base/clock.ts";
-import type { PendingChange } from "../model/pending/pending-change.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { PendingChange } from "#registry/model/pending/pending-change.ts";
 
 /** A running server sees a new deadline within this time. */
 const SEES_WITHIN_MS = 1_000;

@@ -1,31 +1,31 @@
 // Signs the stored revocations for the hub, stores those that hosts hand back, and rotates the gossip
 // key after a removal (ADR 124). Every server runs it, and all writes are compare-and-set.
 import { createHmac } from "node:crypto";
-import { keysStatement } from "../../agent/api/session/gossip.ts";
+import { keysStatement } from "#agent/api/session/gossip.ts";
 import {
   HOUR_MS,
   LINES_PER_MESSAGE_MAX,
   type Revocation,
   statementOf,
-} from "../../agent/api/session/revocations.ts";
-import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
-import type { Log } from "../../agent/base/log.ts";
-import { err, ok } from "../../agent/base/result.ts";
-import { Serial } from "../../agent/base/serial.ts";
-import { RevocationList } from "../../agent/pki/revocation-list.ts";
+} from "#agent/api/session/revocations.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err, ok } from "#agent/base/result.ts";
+import { Serial } from "#agent/base/serial.ts";
+import { RevocationList } from "#agent/pki/revocation-list.ts";
 import {
   createStatementKey,
   openStatementKey,
   type StatementSigner,
-} from "../../agent/pki/signed-statement.ts";
-import type { Mesh } from "../changes/mesh.ts";
-import { restoreRevocations } from "../changes/revocation-changes.ts";
-import { type GossipKeys, type KeyCauses, nextGossipKeys } from "../keys/gossip-keys.ts";
-import type { SecretCipher } from "../keys/secret-cipher.ts";
-import type { Hub } from "../push/hub.ts";
-import { revocationKey } from "../store/revocation/ended-identities.ts";
-import { isBefore } from "../store/rollback.ts";
-import type { MeshState, Position } from "../store/store.ts";
+} from "#agent/pki/signed-statement.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import { restoreRevocations } from "#registry/changes/revocation-changes.ts";
+import { type GossipKeys, type KeyCauses, nextGossipKeys } from "#registry/keys/gossip-keys.ts";
+import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import { revocationKey } from "#registry/store/revocation/ended-identities.ts";
+import { isBefore } from "#registry/store/rollback.ts";
+import type { MeshState, Position } from "#registry/store/store.ts";
 
 /** Removing this secret replaces the key, all signatures and the gossip key. */
 export const REVOCATION_KEY_SECRET = "revocation/signing-key";

@@ -1,16 +1,16 @@
 // Tests how config servers that share one store advance Rollouts, based on the figures that hosts
 // report.
 import { beforeEach, describe, expect, test } from "bun:test";
-import type { RolloutFigures, RolloutStatus } from "../../agent/api/ironmesh/rollout-status.ts";
-import { readResources } from "../../agent/api/read-yaml.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { GROUP_SIZE, latencyIndex } from "../../agent/policy/canary-analysis.ts";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import { EmbeddedCatalog } from "../catalog/embedded.ts";
-import { Mesh } from "../changes/mesh.ts";
-import { applyRolloutAction } from "../model/rollout-steps.ts";
-import { Hub } from "../push/hub.ts";
-import { SqliteStore } from "../store/sqlite.ts";
+import type { RolloutFigures, RolloutStatus } from "#agent/api/ironmesh/rollout-status.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { GROUP_SIZE, latencyIndex } from "#agent/policy/canary-analysis.ts";
+import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import { Mesh } from "#registry/changes/mesh.ts";
+import { applyRolloutAction } from "#registry/model/rollout-steps.ts";
+import { Hub } from "#registry/push/hub.ts";
+import { SqliteStore } from "#registry/store/sqlite.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { RolloutController } from "./rollout-controller.ts";
 
 const NAME = "default/shop";

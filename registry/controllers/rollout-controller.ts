@@ -7,24 +7,19 @@ import type {
   RolloutStatus,
   RolloutView,
   VersionFigures,
-} from "../../agent/api/ironmesh/rollout-status.ts";
-import { readRollout } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
-import type { Log } from "../../agent/base/log.ts";
-import {
-  FAILED,
-  type Group,
-  latencyQuantile,
-  requestsOf,
-} from "../../agent/policy/canary-analysis.ts";
-import type { Mesh } from "../changes/mesh.ts";
-import { advance, waitsFor } from "../model/rollout-steps.ts";
-import { type RolloutCounts, RolloutSums, type ServerNote } from "../model/rollout-sums.ts";
-import type { Publication } from "../model/units.ts";
-import type { Hub } from "../push/hub.ts";
-import { serverNote } from "../push/rollout-message.ts";
-import type { Store } from "../store/store.ts";
+} from "#agent/api/ironmesh/rollout-status.ts";
+import { readRollout } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { FAILED, type Group, latencyQuantile, requestsOf } from "#agent/policy/canary-analysis.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import { advance, waitsFor } from "#registry/model/rollout-steps.ts";
+import { type RolloutCounts, RolloutSums, type ServerNote } from "#registry/model/rollout-sums.ts";
+import type { Publication } from "#registry/model/units.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import { serverNote } from "#registry/push/rollout-message.ts";
+import type { Store } from "#registry/store/store.ts";
 
 const CHECK_MS = 1_000;
 /** After startup, agents get this long to reconnect and report before a Rollout advances. */

@@ -3,7 +3,7 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { createServer, type Server } from "node:https";
 import type { AddressInfo } from "node:net";
-import { testCa, testLeaf } from "../../test/support/security/test-pki.ts";
+import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
 import { makeAccountKey, orderCertificate, termsOf } from "./acme-order.ts";
 
 interface StubResponse {

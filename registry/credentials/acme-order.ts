@@ -3,9 +3,9 @@
 import { Agent } from "node:https";
 import { rootCertificates } from "node:tls";
 import type { Authorization } from "acme-client";
-import { messageOf } from "../../agent/base/errors.ts";
-import { CHALLENGE_TOKEN } from "../../agent/base/net/acme-challenge.ts";
-import { Serial } from "../../agent/base/serial.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import { CHALLENGE_TOKEN } from "#agent/base/net/acme-challenge.ts";
+import { Serial } from "#agent/base/serial.ts";
 
 /** The ACME server to order from. */
 export interface AcmeServer {

@@ -1,15 +1,15 @@
 // Tests certificate orders and renewals over a real store, with a stub ACME server and a virtual
 // clock.
 import { beforeEach, expect, test } from "bun:test";
-import { SeededRandom } from "../../agent/base/clock.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { ok } from "../../agent/base/result.ts";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import { type TestCa, testCa, testLeaf } from "../../test/support/security/test-pki.ts";
-import { SecretCipher } from "../keys/secret-cipher.ts";
-import { challengeOf, orderOf, secretOf } from "../model/gateway-secrets.ts";
-import { SqliteStore } from "../store/sqlite.ts";
-import type { AccessChange } from "../store/store.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { ok } from "#agent/base/result.ts";
+import { SecretCipher } from "#registry/keys/secret-cipher.ts";
+import { challengeOf, orderOf, secretOf } from "#registry/model/gateway-secrets.ts";
+import { SqliteStore } from "#registry/store/sqlite.ts";
+import type { AccessChange } from "#registry/store/store.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { type TestCa, testCa, testLeaf } from "#test/support/security/test-pki.ts";
 import { AcmeFailure, type orderCertificate } from "./acme-order.ts";
 import { CertificateOrders } from "./certificate-orders.ts";
 import type { Order } from "./renewal.ts";

@@ -8,17 +8,22 @@
 // Servers that share a store order each certificate only once, because a server must claim the
 // order first.
 
-import type { HostStatus } from "../../agent/api/operator/operator-api.ts";
-import type { CertificateView } from "../../agent/api/session/credentials.ts";
-import type { Clock, Random, Timer, Timers } from "../../agent/base/clock.ts";
-import { BACKDATE_MS } from "../../agent/base/clock.ts";
-import { messageOf } from "../../agent/base/errors.ts";
-import type { Log } from "../../agent/base/log.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
-import { Serial } from "../../agent/base/serial.ts";
-import { checkCredential } from "../ca/check-credential.ts";
-import { challengeOf, credentialsByHost, orderOf, secretOf } from "../model/gateway-secrets.ts";
-import type { Access, AccessChange, MeshState, Store } from "../store/store.ts";
+import type { HostStatus } from "#agent/api/operator/operator-api.ts";
+import type { CertificateView } from "#agent/api/session/credentials.ts";
+import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
+import { BACKDATE_MS } from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { Serial } from "#agent/base/serial.ts";
+import { checkCredential } from "#registry/ca/check-credential.ts";
+import {
+  challengeOf,
+  credentialsByHost,
+  orderOf,
+  secretOf,
+} from "#registry/model/gateway-secrets.ts";
+import type { Access, AccessChange, MeshState, Store } from "#registry/store/store.ts";
 import {
   AcmeFailure,
   type Challenge,

@@ -10,18 +10,18 @@ import {
   randomUUID,
 } from "node:crypto";
 import { promisify } from "node:util";
-import type { PublicKey } from "../../agent/api/security/jwks.ts";
+import type { PublicKey } from "#agent/api/security/jwks.ts";
 import {
   JWT_SVID_ALGORITHM,
   JWT_SVID_LIFETIME_MS,
   type JwtRotationRequest,
   type JwtRotationResponse,
   type JwtSvidRequest,
-} from "../../agent/api/security/svid.ts";
-import type { Clock } from "../../agent/base/clock.ts";
-import { err, ok } from "../../agent/base/result.ts";
-import type { SecretCipher } from "../keys/secret-cipher.ts";
-import { type Store, StoreUnavailable } from "../store/store.ts";
+} from "#agent/api/security/svid.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { err, ok } from "#agent/base/result.ts";
+import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
+import { type Store, StoreUnavailable } from "#registry/store/store.ts";
 
 export const JWT_KEYS_SECRET = "spiffe/jwt-keys";
 /** Covers the last token's lifetime, and clocks that differ. */

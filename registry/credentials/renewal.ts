@@ -1,7 +1,7 @@
 // Decides when an ACME certificate is due for renewal, and for which hosts.
-import type { CertificateView } from "../../agent/api/session/credentials.ts";
-import { gatewayHostsOf } from "../model/gateway-secrets.ts";
-import type { MeshState } from "../store/store.ts";
+import type { CertificateView } from "#agent/api/session/credentials.ts";
+import { gatewayHostsOf } from "#registry/model/gateway-secrets.ts";
+import type { MeshState } from "#registry/store/store.ts";
 import type { AcmeServer } from "./acme-order.ts";
 
 /**

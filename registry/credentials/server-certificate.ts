@@ -1,10 +1,10 @@
 // The config server's own certificate: renews it, and signs agents' manifests with its key.
-import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
-import type { Log } from "../../agent/base/log.ts";
-import { Serial } from "../../agent/base/serial.ts";
-import { openSigningKey, signText } from "../../agent/pki/signature.ts";
-import type { Issuer, ServerCredentials } from "../ca/issuer.ts";
-import type { ManifestSigner } from "../push/batch-signer.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { Serial } from "#agent/base/serial.ts";
+import { openSigningKey, signText } from "#agent/pki/signature.ts";
+import type { Issuer, ServerCredentials } from "#registry/ca/issuer.ts";
+import type { ManifestSigner } from "#registry/push/batch-signer.ts";
 
 const DAY_MS = 86_400_000;
 /** Interval at which to check the CA's files, the certificate and its names. */

@@ -1,11 +1,11 @@
 // Encrypts, decrypts and summarizes the stored secrets for gateways: certificates and ACME orders.
 import { createHash, X509Certificate } from "node:crypto";
-import type { MeshStatus } from "../../agent/api/operator/operator-api.ts";
-import type { CredentialView } from "../../agent/api/session/credentials.ts";
-import { EXPIRES_SOON_MS } from "../../agent/api/session/credentials.ts";
-import type { SecretCipher } from "../keys/secret-cipher.ts";
-import { credentialsByHost, orderOf, secretOf } from "../model/gateway-secrets.ts";
-import type { MeshState, SealedSecret } from "../store/store.ts";
+import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
+import type { CredentialView } from "#agent/api/session/credentials.ts";
+import { EXPIRES_SOON_MS } from "#agent/api/session/credentials.ts";
+import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
+import { credentialsByHost, orderOf, secretOf } from "#registry/model/gateway-secrets.ts";
+import type { MeshState, SealedSecret } from "#registry/store/store.ts";
 import type { AcmeServer } from "./acme-order.ts";
 import { hostsDue, type Order } from "./renewal.ts";
 

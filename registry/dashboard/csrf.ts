@@ -3,7 +3,7 @@
 // request which opens or changes something comes from the dashboard.
 import { timingSafeEqual } from "node:crypto";
 import { createMiddleware } from "hono/factory";
-import type { Bindings } from "../http/peer.ts";
+import type { Bindings } from "#registry/http/peer.ts";
 
 export const COOKIE = "ironmesh-session";
 /**

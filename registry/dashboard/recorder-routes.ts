@@ -5,21 +5,21 @@ import { type Context, Hono } from "hono";
 import { getCookie } from "hono/cookie";
 import { createMiddleware } from "hono/factory";
 import * as z from "zod";
-import { mayTap, type Role, tapperOf } from "../../agent/api/operator/roles.ts";
+import { mayTap, type Role, tapperOf } from "#agent/api/operator/roles.ts";
 import {
   type RecordingPage,
   type RecordingsPage,
   type RefusalPage,
   type RefusalsPage,
   withoutParameters,
-} from "../../agent/api/session/recordings.ts";
-import type { Clock, Timers } from "../../agent/base/clock.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
-import type { Mesh } from "../changes/mesh.ts";
-import { namespaceOf, refusalPage, refusalRows } from "../diagnose/denial-view.ts";
-import type { DenialCollector, Refusal } from "../diagnose/denials.ts";
-import { compiledOn, decisionShareOf, findDecision } from "../diagnose/find-decision.ts";
-import { isOwnDecision } from "../diagnose/recall.ts";
+} from "#agent/api/session/recordings.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import { namespaceOf, refusalPage, refusalRows } from "#registry/diagnose/denial-view.ts";
+import type { DenialCollector, Refusal } from "#registry/diagnose/denials.ts";
+import { compiledOn, decisionShareOf, findDecision } from "#registry/diagnose/find-decision.ts";
+import { isOwnDecision } from "#registry/diagnose/recall.ts";
 import {
   meshRecording,
   meshRecordings,
@@ -29,15 +29,15 @@ import {
   refusalElsewhere,
   refusalQuery,
   roundShareOf,
-} from "../diagnose/recorder-share.ts";
-import type { Recordings } from "../diagnose/recordings.ts";
-import { auditReading } from "../http/call-audit.ts";
-import { refuse, tooSoon } from "../http/errors.ts";
-import type { Limits } from "../http/limits.ts";
-import type { Bindings } from "../http/peer.ts";
-import { topic } from "../http/peers.ts";
-import { AGENTS_WITHIN_MS, type OtherServers } from "../peers/other-servers.ts";
-import type { Hub } from "../push/hub.ts";
+} from "#registry/diagnose/recorder-share.ts";
+import type { Recordings } from "#registry/diagnose/recordings.ts";
+import { auditReading } from "#registry/http/call-audit.ts";
+import { refuse, tooSoon } from "#registry/http/errors.ts";
+import type { Limits } from "#registry/http/limits.ts";
+import type { Bindings } from "#registry/http/peer.ts";
+import { topic } from "#registry/http/peers.ts";
+import { AGENTS_WITHIN_MS, type OtherServers } from "#registry/peers/other-servers.ts";
+import type { Hub } from "#registry/push/hub.ts";
 import { COOKIE } from "./csrf.ts";
 import type { OperatorSessions } from "./sessions.ts";
 import { recordingPage, summaryOf } from "./views/recording-view.ts";

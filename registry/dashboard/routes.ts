@@ -5,31 +5,35 @@ import { type Context, Hono } from "hono";
 import { deleteCookie, getCookie, setCookie } from "hono/cookie";
 import { etag } from "hono/etag";
 import * as z from "zod";
-import type { ProposalPage } from "../../agent/api/operator/proposal.ts";
-import type { SeriesPage } from "../../agent/api/operator/series.ts";
-import { readWorkload } from "../../agent/api/resource.ts";
-import { DEFAULT_NAMESPACE, ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
-import type { ServiceView } from "../../agent/api/session/edges.ts";
-import { assert } from "../../agent/base/assert.ts";
-import type { Clock } from "../../agent/base/clock.ts";
-import type { Log } from "../../agent/base/log.ts";
-import { NEW_OPERATOR_TOKEN, OPERATOR_REFUSALS, operatorOf } from "../auth/operator-token.ts";
-import type { SessionStore } from "../auth/session-store.ts";
-import { bounded, readBody, refuse } from "../http/errors.ts";
-import type { Bindings } from "../http/peer.ts";
-import type { AdoptionDeps } from "../http/routes/adoption.ts";
-import { type ExplainDeps, explainEdge } from "../http/routes/explain.ts";
+import type { ProposalPage } from "#agent/api/operator/proposal.ts";
+import type { SeriesPage } from "#agent/api/operator/series.ts";
+import { readWorkload } from "#agent/api/resource.ts";
+import { DEFAULT_NAMESPACE, ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
+import type { ServiceView } from "#agent/api/session/edges.ts";
+import { assert } from "#agent/base/assert.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import {
+  NEW_OPERATOR_TOKEN,
+  OPERATOR_REFUSALS,
+  operatorOf,
+} from "#registry/auth/operator-token.ts";
+import type { SessionStore } from "#registry/auth/session-store.ts";
+import { bounded, readBody, refuse } from "#registry/http/errors.ts";
+import type { Bindings } from "#registry/http/peer.ts";
+import type { AdoptionDeps } from "#registry/http/routes/adoption.ts";
+import { type ExplainDeps, explainEdge } from "#registry/http/routes/explain.ts";
 import {
   finishBody,
   type LoginRoutesDeps,
   OIDC_BODY_BYTES_MAX,
   refuseLogin,
   withinLoginBudget,
-} from "../http/routes/login.ts";
-import { EMPTY_MESH_INDEX } from "../model/mesh-index.ts";
-import type { Store } from "../store/store.ts";
-import type { MeshTraffic } from "../traffic/mesh-traffic.ts";
-import type { TrafficSeries } from "../traffic/traffic-series.ts";
+} from "#registry/http/routes/login.ts";
+import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
+import type { Store } from "#registry/store/store.ts";
+import type { MeshTraffic } from "#registry/traffic/mesh-traffic.ts";
+import type { TrafficSeries } from "#registry/traffic/traffic-series.ts";
 import { ASSETS } from "./assets.ts";
 import { areEqualTexts, COOKIE, CSRF_FIELD, isSameOrigin, withSecurityHeaders } from "./csrf.ts";
 import {

@@ -4,13 +4,13 @@
 // (registry/auth/session-store.ts), so all servers share them.
 
 import { createHash } from "node:crypto";
-import type { Role } from "../../agent/api/operator/roles.ts";
-import type { Clock } from "../../agent/base/clock.ts";
-import { isExpired } from "../auth/operator-token.ts";
-import type { SessionStore } from "../auth/session-store.ts";
-import { hashOfSecret, makeSecret } from "../ca/secrets.ts";
-import { setQueryOwner } from "../peers/query-owner.ts";
-import type { OperatorRecord, Store } from "../store/store.ts";
+import type { Role } from "#agent/api/operator/roles.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { isExpired } from "#registry/auth/operator-token.ts";
+import type { SessionStore } from "#registry/auth/session-store.ts";
+import { hashOfSecret, makeSecret } from "#registry/ca/secrets.ts";
+import { setQueryOwner } from "#registry/peers/query-owner.ts";
+import type { OperatorRecord, Store } from "#registry/store/store.ts";
 
 export const SESSION_LIFETIME_MS = 12 * 3_600_000;
 /** Idle timeout. A request or an open dashboard resets it. */

@@ -2,11 +2,11 @@
 
 import { beforeAll, expect, test } from "bun:test";
 import { parse } from "yaml";
-import type { DecisionRecord } from "../../agent/api/session/decisions.ts";
-import { authorizeRequest } from "../../agent/policy/authz/authorize.ts";
-import { headerReader } from "../../agent/policy/request-view.ts";
-import { documentOf } from "../../test/support/server/pushed-mesh.ts";
-import { identityOf, RecordedMesh, refusalOf } from "../../test/support/server/recorded-mesh.ts";
+import type { DecisionRecord } from "#agent/api/session/decisions.ts";
+import { authorizeRequest } from "#agent/policy/authz/authorize.ts";
+import { headerReader } from "#agent/policy/request-view.ts";
+import { documentOf } from "#test/support/server/pushed-mesh.ts";
+import { identityOf, RecordedMesh, refusalOf } from "#test/support/server/recorded-mesh.ts";
 import { refusalPage, refusalRows } from "./denial-view.ts";
 import { DenialCollector, REFUSALS_PER_KIND_MAX } from "./denials.ts";
 import { compiledOn } from "./find-decision.ts";

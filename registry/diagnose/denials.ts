@@ -1,11 +1,11 @@
 // Collects recent denials from all hosts for the dashboard (ADR 93). Hosts are queried only while a
 // dashboard is polling, and all dashboards share one round of queries.
-import type { DecisionRecord } from "../../agent/api/session/decisions.ts";
-import { type HostGap, RECORDING_LINES_MAX } from "../../agent/api/session/recordings.ts";
-import type { Clock, Timers } from "../../agent/base/clock.ts";
-import { interleave } from "../../agent/base/interleave.ts";
-import { err, type Result } from "../../agent/base/result.ts";
-import type { Hub } from "../push/hub.ts";
+import type { DecisionRecord } from "#agent/api/session/decisions.ts";
+import { type HostGap, RECORDING_LINES_MAX } from "#agent/api/session/recordings.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
+import { interleave } from "#agent/base/interleave.ts";
+import { err, type Result } from "#agent/base/result.ts";
+import type { Hub } from "#registry/push/hub.ts";
 import { type RecallHub, recallRefusals } from "./recall.ts";
 
 const WITHIN_MS = 3_600_000;

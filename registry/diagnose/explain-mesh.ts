@@ -1,14 +1,14 @@
 // The mesh-wide directory for operators' `explain` queries. It resolves identities from resources
 // and grants, and compiles a workload's policies as its host's agent would.
 
-import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
-import type { MeshSettings } from "../../agent/api/session/session.ts";
-import { compileWorkloadsOf } from "../../agent/policy/compile/compile.ts";
-import { PortAllocator, SlotAllocator } from "../../agent/policy/compile/inputs/allocators.ts";
-import type { Directory } from "../../agent/policy/explain/directory.ts";
-import { SLOTS_MAX } from "../changes/compile-hosts.ts";
-import type { MeshIndex } from "../model/mesh-index.ts";
-import type { Publication } from "../model/units.ts";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
+import type { MeshSettings } from "#agent/api/session/session.ts";
+import { compileWorkloadsOf } from "#agent/policy/compile/compile.ts";
+import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
+import type { Directory } from "#agent/policy/explain/directory.ts";
+import { SLOTS_MAX } from "#registry/changes/compile-hosts.ts";
+import type { MeshIndex } from "#registry/model/mesh-index.ts";
+import type { Publication } from "#registry/model/units.ts";
 
 /** The directory for one config version. Each host is compiled on first use and then cached. */
 export function meshDirectory(publication: Publication, mesh: MeshSettings): Directory {

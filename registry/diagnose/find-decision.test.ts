@@ -6,19 +6,19 @@ import type {
   AuditResponse,
   MeshStatus,
   OperatorResponse,
-} from "../../agent/api/operator/operator-api.ts";
-import { type DecisionResponse, hostTag } from "../../agent/api/session/decisions.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { DenialLog } from "../../agent/observe/logs/denial-log.ts";
-import type { Authorization } from "../../agent/policy/authorization-rules.ts";
-import { explainDecision } from "../../agent/policy/explain/explain-decision.ts";
-import { headerReader } from "../../agent/policy/request-view.ts";
-import { eventually } from "../../test/support/hosts/hosts.ts";
-import { serverWorkload, snapshot } from "../../test/support/mesh/mesh-fixture.ts";
-import { apiRequest } from "../../test/support/server/config-server-client.ts";
-import { documentOf } from "../../test/support/server/pushed-mesh.ts";
-import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
-import type { Position } from "../store/store.ts";
+} from "#agent/api/operator/operator-api.ts";
+import { type DecisionResponse, hostTag } from "#agent/api/session/decisions.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { DenialLog } from "#agent/observe/logs/denial-log.ts";
+import type { Authorization } from "#agent/policy/authorization-rules.ts";
+import { explainDecision } from "#agent/policy/explain/explain-decision.ts";
+import { headerReader } from "#agent/policy/request-view.ts";
+import type { Position } from "#registry/store/store.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
+import { serverWorkload, snapshot } from "#test/support/mesh/mesh-fixture.ts";
+import { apiRequest } from "#test/support/server/config-server-client.ts";
+import { documentOf } from "#test/support/server/pushed-mesh.ts";
+import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 
 let mesh: ReportingMesh;
 const decision = (id: string) => mesh.request<DecisionResponse>("GET", `/v1/decisions/${id}`);

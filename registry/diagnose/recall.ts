@@ -2,18 +2,18 @@
 // validates each line. The lines are unverified claims of the host, so they are accepted only for
 // its own workloads.
 import * as z from "zod";
-import { type DecisionRecord, hostTag, tagOf } from "../../agent/api/session/decisions.ts";
+import { type DecisionRecord, hostTag, tagOf } from "#agent/api/session/decisions.ts";
 import {
   type FailedCall,
   RECORDED_CHARS_MAX,
   RECORDED_PATH_CHARS_MAX,
   type RecordingQuery,
-} from "../../agent/api/session/recordings.ts";
-import { ipFamily } from "../../agent/base/net/ip-text.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
-import { EMPTY_MESH_INDEX } from "../model/mesh-index.ts";
-import { decisionRecord } from "../push/decision-message.ts";
-import type { Hub } from "../push/hub.ts";
+} from "#agent/api/session/recordings.ts";
+import { ipFamily } from "#agent/base/net/ip-text.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
+import { decisionRecord } from "#registry/push/decision-message.ts";
+import type { Hub } from "#registry/push/hub.ts";
 
 export type RecallHub = Pick<Hub, "tap" | "latest">;
 

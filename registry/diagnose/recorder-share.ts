@@ -1,10 +1,10 @@
 // Merges the recordings and denials of all config servers (ADR 94). Other servers send them
 // unfiltered, and the reader's server applies the roles.
 import * as z from "zod";
-import { withoutParameters } from "../../agent/api/session/recordings.ts";
-import { fitting, type OtherServers } from "../peers/other-servers.ts";
-import { decisionRecord } from "../push/decision-message.ts";
-import { edgeFacts, hostName, SHARED_HOSTS_MAX } from "../traffic/traffic-share.ts";
+import { withoutParameters } from "#agent/api/session/recordings.ts";
+import { fitting, type OtherServers } from "#registry/peers/other-servers.ts";
+import { decisionRecord } from "#registry/push/decision-message.ts";
+import { edgeFacts, hostName, SHARED_HOSTS_MAX } from "#registry/traffic/traffic-share.ts";
 import { GAPS_MAX, mergedRound, REFUSALS_MAX, type Refusal, type Round } from "./denials.ts";
 import { failedCall, isOwnDecision, type RecallHub, sanitized } from "./recall.ts";
 import {

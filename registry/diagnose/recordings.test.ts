@@ -1,18 +1,18 @@
 // Tests the automatic recording of failed requests on failing edges of the graph.
 import { expect, test } from "bun:test";
-import type { Role } from "../../agent/api/operator/roles.ts";
-import { EDGES_FORMAT, type EdgeSample } from "../../agent/api/session/edges.ts";
-import type { FailedCall } from "../../agent/api/session/recordings.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
+import type { Role } from "#agent/api/operator/roles.ts";
+import { EDGES_FORMAT, type EdgeSample } from "#agent/api/session/edges.ts";
+import type { FailedCall } from "#agent/api/session/recordings.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { recordingPage } from "#registry/dashboard/views/recording-view.ts";
+import { EdgeHistory } from "#registry/traffic/edge-history.ts";
 import {
   identityOf,
   RecordedMesh,
   refusalOf,
   workloadOf,
-} from "../../test/support/server/recorded-mesh.ts";
-import { sample } from "../../test/support/server/reporting-mesh.ts";
-import { recordingPage } from "../dashboard/views/recording-view.ts";
-import { EdgeHistory } from "../traffic/edge-history.ts";
+} from "#test/support/server/recorded-mesh.ts";
+import { sample } from "#test/support/server/reporting-mesh.ts";
 import {
   ENDS_AFTER_MS,
   FIRST_CALLS,

@@ -7,14 +7,14 @@ import {
   EDGE_REPORT_INTERVAL_MS,
   type EdgeReport,
   UNKNOWN,
-} from "../../agent/api/session/edges.ts";
-import { edgeKeyOf, type FailedCall } from "../../agent/api/session/recordings.ts";
-import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
-import type { Log } from "../../agent/base/log.ts";
-import { EMPTY_MESH_INDEX } from "../model/mesh-index.ts";
-import { type RedEdge, redEdges } from "../traffic/edge-graph.ts";
-import type { EdgeHistory } from "../traffic/edge-history.ts";
-import type { EdgeFacts } from "../traffic/edge-record.ts";
+} from "#agent/api/session/edges.ts";
+import { edgeKeyOf, type FailedCall } from "#agent/api/session/recordings.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
+import { type RedEdge, redEdges } from "#registry/traffic/edge-graph.ts";
+import type { EdgeHistory } from "#registry/traffic/edge-history.ts";
+import type { EdgeFacts } from "#registry/traffic/edge-record.ts";
 import { type RecallHub, recallFailures } from "./recall.ts";
 
 export const RECORDINGS_MAX = 100;

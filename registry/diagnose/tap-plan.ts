@@ -1,20 +1,20 @@
 // Plans a tap for one config version: the hosts to query, the filter for each, and the
 // namespaces whose tap role it requires. Pure.
 
-import { accountOf } from "../../agent/api/schema/spiffe.ts";
-import { suggest } from "../../agent/api/schema/suggest.ts";
-import type { ExplainError } from "../../agent/api/session/explain.ts";
-import type { CatalogEndpoint } from "../../agent/api/session/session.ts";
-import type { Tap, TapFilter, TapRequest, TapSide } from "../../agent/api/session/taps.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
-import { taskWorkloadOf } from "../../agent/base/task-mark.ts";
+import { accountOf } from "#agent/api/schema/spiffe.ts";
+import { suggest } from "#agent/api/schema/suggest.ts";
+import type { ExplainError } from "#agent/api/session/explain.ts";
+import type { CatalogEndpoint } from "#agent/api/session/session.ts";
+import type { Tap, TapFilter, TapRequest, TapSide } from "#agent/api/session/taps.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { taskWorkloadOf } from "#agent/base/task-mark.ts";
 import {
   type Directory,
   findCaller,
   findTarget,
   type KnownWorkload,
-} from "../../agent/policy/explain/directory.ts";
-import type { MeshIndex } from "../model/mesh-index.ts";
+} from "#agent/policy/explain/directory.ts";
+import type { MeshIndex } from "#registry/model/mesh-index.ts";
 
 export interface TapPlan {
   /** The target's full name. */

@@ -1,6 +1,6 @@
 // Tests the queue that admits new connections a few at a time.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { ADMITTED_PER_ITERATION, Admission } from "./admission.ts";
 
 test("queued clients are admitted in order, a few per loop iteration, skipping those that disconnected", () => {

@@ -1,7 +1,7 @@
 // Admits new sessions a few per event loop iteration, so that pings and operator requests are
 // served in between. Otherwise a thousand arrivals would stall the server for seconds, and
 // connected agents would consider it dead.
-import type { Timers } from "../../agent/base/clock.ts";
+import type { Timers } from "#agent/base/clock.ts";
 
 export const ADMITTED_PER_ITERATION = 4;
 

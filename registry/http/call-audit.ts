@@ -2,10 +2,10 @@
 // with `meshctl explain ID` (ADR 93).
 
 import type { Context } from "hono";
-import type { Clock } from "../../agent/base/clock.ts";
-import { ok } from "../../agent/base/result.ts";
-import type { Mesh } from "../changes/mesh.ts";
-import { AUDIT_PREFIX } from "../store/audit-classes.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { ok } from "#agent/base/result.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import { AUDIT_PREFIX } from "#registry/store/audit-classes.ts";
 import { tooSoon } from "./errors.ts";
 import type { Limits } from "./limits.ts";
 

@@ -2,12 +2,12 @@
 // rejection. The store rechecks the name and the group's size in the transaction that adds the
 // host.
 import type { Context } from "hono";
-import { readWorkload } from "../../agent/api/resource.ts";
-import type { Log } from "../../agent/base/log.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
-import { addressBlocks } from "../../agent/policy/match/address-block.ts";
-import { isUsable } from "../auth/operator-access.ts";
-import type { AbsentHosts } from "../controllers/absent-hosts.ts";
+import { readWorkload } from "#agent/api/resource.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { addressBlocks } from "#agent/policy/match/address-block.ts";
+import { isUsable } from "#registry/auth/operator-access.ts";
+import type { AbsentHosts } from "#registry/controllers/absent-hosts.ts";
 import {
   type HostRecord,
   type Store,
@@ -15,7 +15,7 @@ import {
   type TokenRecord,
   type TokenRefusal,
   type TokenUse,
-} from "../store/store.ts";
+} from "#registry/store/store.ts";
 import { refuse } from "./errors.ts";
 import type { Limits } from "./limits.ts";
 

@@ -3,8 +3,8 @@ import type { Context } from "hono";
 import { bodyLimit } from "hono/body-limit";
 import type { ContentfulStatusCode } from "hono/utils/http-status";
 import type * as z from "zod";
-import type { ApiError } from "../../agent/api/session/session.ts";
-import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
+import type { ApiError } from "#agent/api/session/session.ts";
+import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 
 /**
  * Body limit for joins, certificates and tokens. An operator's apply uses OPERATOR_BODY_BYTES_MAX.

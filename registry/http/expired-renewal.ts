@@ -2,17 +2,13 @@
 // powered off (ADR 55). The certificate proves which host it was. The checks on whether it may be
 // that host again are stricter than for a valid certificate. A certificate that a wrong clock dated
 // in the future is treated alike (ADR 96).
-import { BACKDATE_MS, type Clock } from "../../agent/base/clock.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
-import {
-  type CertificateFacts,
-  readCertificate,
-  verifyChain,
-} from "../../agent/pki/verify-chain.ts";
-import type { Issuer } from "../ca/issuer.ts";
-import type { HostReturn } from "../changes/host-changes.ts";
-import type { Hub } from "../push/hub.ts";
-import { type HostRecord, memberSince, type Store } from "../store/store.ts";
+import { BACKDATE_MS, type Clock } from "#agent/base/clock.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { type CertificateFacts, readCertificate, verifyChain } from "#agent/pki/verify-chain.ts";
+import type { Issuer } from "#registry/ca/issuer.ts";
+import type { HostReturn } from "#registry/changes/host-changes.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import { type HostRecord, memberSince, type Store } from "#registry/store/store.ts";
 import { hostOf, issuedAt } from "./host-of.ts";
 import type { Peer } from "./peer.ts";
 

@@ -4,19 +4,19 @@
 
 import { existsSync, readFileSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { LOCAL_ACCESS_FILE, type LocalAccess } from "../../agent/api/operator/operator-api.ts";
-import { isAdmin } from "../../agent/api/operator/roles.ts";
-import type { Clock } from "../../agent/base/clock.ts";
-import { messageOf } from "../../agent/base/errors.ts";
-import type { Log } from "../../agent/base/log.ts";
-import { err, ok } from "../../agent/base/result.ts";
-import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
-import { type StateFiles, storageFaultOf } from "../../agent/io/state-files.ts";
-import { OPERATOR_TTL_DEFAULT_MS } from "../auth/operator-access.ts";
-import { isExpired } from "../auth/operator-token.ts";
-import { hashOfSecret, makeSecret } from "../ca/secrets.ts";
-import { PENDING_RESTORE } from "../store/rollback.ts";
-import { type OperatorRecord, type Store, StoreDiskFault } from "../store/store.ts";
+import { LOCAL_ACCESS_FILE, type LocalAccess } from "#agent/api/operator/operator-api.ts";
+import { isAdmin } from "#agent/api/operator/roles.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err, ok } from "#agent/base/result.ts";
+import { writeAtomicSync } from "#agent/io/atomic-file.ts";
+import { type StateFiles, storageFaultOf } from "#agent/io/state-files.ts";
+import { OPERATOR_TTL_DEFAULT_MS } from "#registry/auth/operator-access.ts";
+import { isExpired } from "#registry/auth/operator-token.ts";
+import { hashOfSecret, makeSecret } from "#registry/ca/secrets.ts";
+import { PENDING_RESTORE } from "#registry/store/rollback.ts";
+import { type OperatorRecord, type Store, StoreDiskFault } from "#registry/store/store.ts";
 import { LOCAL_OPERATOR } from "./require-operator.ts";
 
 const TOKEN_FILE = "operator-token";

@@ -1,10 +1,10 @@
 // Authenticates a host by its client certificate.
 
-import { parseSpiffeId, SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
-import { BACKDATE_MS } from "../../agent/base/clock.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
-import { membershipIdOf } from "../ca/membership-serial.ts";
-import type { HostRecord, Store } from "../store/store.ts";
+import { parseSpiffeId, SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
+import { BACKDATE_MS } from "#agent/base/clock.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { membershipIdOf } from "#registry/ca/membership-serial.ts";
+import type { HostRecord, Store } from "#registry/store/store.ts";
 import type { Peer } from "./peer.ts";
 
 /** Certificate times have a resolution of one second. */

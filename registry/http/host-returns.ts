@@ -1,11 +1,11 @@
 // Records the return of a host with an expired certificate. A full disk on the server does not keep
 // the host out: the return is logged at once, and recorded when the disk has space (ADR 95).
-import type { Timers } from "../../agent/base/clock.ts";
-import type { Log } from "../../agent/base/log.ts";
-import { STORE_RETRY_MS } from "../../agent/io/state-files.ts";
-import { type HostReturn, recordHostReturn } from "../changes/host-changes.ts";
-import type { Mesh } from "../changes/mesh.ts";
-import { StoreDiskFault } from "../store/store.ts";
+import type { Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { STORE_RETRY_MS } from "#agent/io/state-files.ts";
+import { type HostReturn, recordHostReturn } from "#registry/changes/host-changes.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import { StoreDiskFault } from "#registry/store/store.ts";
 
 export interface HostReturnsDeps {
   readonly mesh: Pick<Mesh, "changeHosts">;

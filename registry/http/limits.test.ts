@@ -1,8 +1,8 @@
 // Tests the config server's rate limits on connections, requests, sessions, joins and certificates.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import { hashOfSecret } from "../ca/secrets.ts";
-import { SqliteStore } from "../store/sqlite.ts";
+import { hashOfSecret } from "#registry/ca/secrets.ts";
+import { SqliteStore } from "#registry/store/sqlite.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { CERTIFICATES, CONNECTIONS, Limits, REFUSED_JOINS, REQUESTS, SESSIONS } from "./limits.ts";
 import { type AgentRoutesDeps, agentRoutes } from "./routes/agents.ts";
 

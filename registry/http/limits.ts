@@ -3,9 +3,9 @@
 // Loopback requests without a host certificate are unlimited, since a local user can stop the
 // server anyway.
 
-import type { Clock } from "../../agent/base/clock.ts";
-import { type Budget, KeyedRateLimiter } from "../../agent/base/keyed-rate-limiter.ts";
-import { networkOf } from "../../agent/base/net/ip-text.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
+import { networkOf } from "#agent/base/net/ip-text.ts";
 import type { Bindings } from "./peer.ts";
 
 /**

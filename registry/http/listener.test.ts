@@ -5,9 +5,9 @@ import { connect as connectTcp, type Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { connect, type TLSSocket } from "node:tls";
-import { continueInBatches } from "../../agent/os/tcp/accept-in-batches.ts";
-import { CaFiles } from "../ca/ca-files.ts";
-import { Issuer } from "../ca/issuer.ts";
+import { continueInBatches } from "#agent/os/tcp/accept-in-batches.ts";
+import { CaFiles } from "#registry/ca/ca-files.ts";
+import { Issuer } from "#registry/ca/issuer.ts";
 import { Listener, type TlsCredentials } from "./listener.ts";
 
 const TIMEOUT_MS = 100;

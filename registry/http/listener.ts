@@ -10,8 +10,8 @@ import type { AddressInfo, Socket } from "node:net";
 import type { Duplex } from "node:stream";
 import { createServer as createTlsServer, TLSSocket, type Server as TlsServer } from "node:tls";
 import { getRequestListener } from "@hono/node-server";
-import { FairSet } from "../../agent/base/fair-set.ts";
-import { networkOf } from "../../agent/base/net/ip-text.ts";
+import { FairSet } from "#agent/base/fair-set.ts";
+import { networkOf } from "#agent/base/net/ip-text.ts";
 import { type Bindings, peerOf, remoteAddressOf } from "./peer.ts";
 
 export const HANDSHAKE_TIMEOUT_MS = 10_000;

@@ -4,15 +4,15 @@
 // is a version for all agents. A host sends its observation to each server.
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { type Observation, parseObservation } from "../../agent/api/operator/observation.ts";
-import type { ProposalView } from "../../agent/api/operator/proposal.ts";
-import { DEFAULT_NAMESPACE } from "../../agent/api/schema/constants.ts";
-import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
-import { type ProposalOptions, propose } from "../../agent/policy/adopt/proposal.ts";
-import { SharedAccounts } from "../../agent/policy/adopt/shared-accounts.ts";
-import { writeProposal } from "../../agent/policy/adopt/write.ts";
-import { undeclaredServices } from "../model/undeclared-services.ts";
-import type { HostRecord, MeshState } from "../store/store.ts";
+import { type Observation, parseObservation } from "#agent/api/operator/observation.ts";
+import type { ProposalView } from "#agent/api/operator/proposal.ts";
+import { DEFAULT_NAMESPACE } from "#agent/api/schema/constants.ts";
+import { writeAtomicSync } from "#agent/io/atomic-file.ts";
+import { type ProposalOptions, propose } from "#agent/policy/adopt/proposal.ts";
+import { SharedAccounts } from "#agent/policy/adopt/shared-accounts.ts";
+import { writeProposal } from "#agent/policy/adopt/write.ts";
+import { undeclaredServices } from "#registry/model/undeclared-services.ts";
+import type { HostRecord, MeshState } from "#registry/store/store.ts";
 
 type Proposed = Omit<ProposalView, "yaml" | "warnings">;
 

@@ -1,12 +1,12 @@
 // The peer identity of a TLS connection, which the listener passes to the routes.
 import type { X509Certificate } from "node:crypto";
 import type { DetailedPeerCertificate, TLSSocket } from "node:tls";
-import { parseSpiffeId } from "../../agent/api/schema/spiffe.ts";
-import { identityRefusal } from "../../agent/io/trust-anchor.ts";
-import { CHAIN_LENGTH_MAX } from "../../agent/pki/chain-length.ts";
-import { writePem } from "../../agent/pki/pem.ts";
-import type { TrustRoots } from "../../agent/pki/trust-bundle.ts";
-import { type CertificateFacts, readCertificate } from "../../agent/pki/verify-chain.ts";
+import { parseSpiffeId } from "#agent/api/schema/spiffe.ts";
+import { identityRefusal } from "#agent/io/trust-anchor.ts";
+import { CHAIN_LENGTH_MAX } from "#agent/pki/chain-length.ts";
+import { writePem } from "#agent/pki/pem.ts";
+import type { TrustRoots } from "#agent/pki/trust-bundle.ts";
+import { type CertificateFacts, readCertificate } from "#agent/pki/verify-chain.ts";
 
 export type Peer =
   /** No client certificate: operators and joining hosts. */

@@ -2,7 +2,7 @@
 // all read-only.
 import { type Context, Hono } from "hono";
 import * as z from "zod";
-import { serverIdentity } from "../../agent/api/schema/spiffe.ts";
+import { serverIdentity } from "#agent/api/schema/spiffe.ts";
 import { bounded, readBody, refuse } from "./errors.ts";
 import type { Bindings } from "./peer.ts";
 

@@ -1,15 +1,15 @@
 // Tests how the server decides whether a report comes from a host or from a clone with its
 // certificate.
 import { beforeEach, expect, test } from "bun:test";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import { RETURN_MS } from "../controllers/host-addresses.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { RETURN_MS } from "#registry/controllers/host-addresses.ts";
 import {
   type Candidate,
   CloneDetector,
   type Holder,
   RESERVATION_MS,
-} from "../push/clone-detector.ts";
+} from "#registry/push/clone-detector.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { CLONE_APPEARS_MS, senderOfReport } from "./report-sender.ts";
 
 const BRIDGE = "172.17.0.1";

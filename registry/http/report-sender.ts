@@ -1,11 +1,11 @@
 // Decides whether a report with a host's certificate comes from that host or from a clone of its
 // machine (ADR 43). A clone can report before its session exposes it, from another of its
 // addresses, or to another server. So the sender must show a link to the host.
-import type { Clock, Timers } from "../../agent/base/clock.ts";
-import { ipFamily } from "../../agent/base/net/ip-text.ts";
-import { RETURN_MS } from "../controllers/host-addresses.ts";
-import type { Candidate, CloneDetector } from "../push/clone-detector.ts";
-import type { HostRecord } from "../store/store.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
+import { ipFamily } from "#agent/base/net/ip-text.ts";
+import { RETURN_MS } from "#registry/controllers/host-addresses.ts";
+import type { Candidate, CloneDetector } from "#registry/push/clone-detector.ts";
+import type { HostRecord } from "#registry/store/store.ts";
 
 /**
  * A clone of a machine's memory has the original's process id. It usually opens its session within

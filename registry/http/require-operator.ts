@@ -5,17 +5,25 @@ import type { Context } from "hono";
 import { createMiddleware } from "hono/factory";
 import { HTTPException } from "hono/http-exception";
 import type * as z from "zod";
-import { EXPIRES_FIELD, type LoginResponse } from "../../agent/api/operator/operator-api.ts";
-import type { Role } from "../../agent/api/operator/roles.ts";
-import type { Clock } from "../../agent/base/clock.ts";
-import type { Log } from "../../agent/base/log.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
-import { NEW_OPERATOR_TOKEN, OPERATOR_REFUSALS, operatorOf } from "../auth/operator-token.ts";
-import { type SessionRefusal, type SessionStore, sessionKeyOf } from "../auth/session-store.ts";
-import { areEqualHashes, hashOfSecret } from "../ca/secrets.ts";
-import { setQueryOwner } from "../peers/query-owner.ts";
-import { SUSPENDED_ACCESS } from "../store/rollback.ts";
-import type { Access, OperatorAccess, Store } from "../store/store.ts";
+import { EXPIRES_FIELD, type LoginResponse } from "#agent/api/operator/operator-api.ts";
+import type { Role } from "#agent/api/operator/roles.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import {
+  NEW_OPERATOR_TOKEN,
+  OPERATOR_REFUSALS,
+  operatorOf,
+} from "#registry/auth/operator-token.ts";
+import {
+  type SessionRefusal,
+  type SessionStore,
+  sessionKeyOf,
+} from "#registry/auth/session-store.ts";
+import { areEqualHashes, hashOfSecret } from "#registry/ca/secrets.ts";
+import { setQueryOwner } from "#registry/peers/query-owner.ts";
+import { SUSPENDED_ACCESS } from "#registry/store/rollback.ts";
+import type { Access, OperatorAccess, Store } from "#registry/store/store.ts";
 import { readBody, refuse, tooSoon } from "./errors.ts";
 import type { Limits } from "./limits.ts";
 import type { Bindings } from "./peer.ts";

@@ -7,7 +7,7 @@ import {
   type Role,
   tappableNamespaces,
   writableNamespaces,
-} from "../../agent/api/operator/roles.ts";
+} from "#agent/api/operator/roles.ts";
 
 /** `write`: a writer of any namespace. The route must then check each resource with writerCheck().
  *  `tap`: a tap role of any namespace. The route must then check the target with mayTap(). */

@@ -2,7 +2,7 @@
 import { expect, mock, test } from "bun:test";
 import { EventEmitter } from "node:events";
 import type { WebSocket } from "ws";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { keepAlive, PING_INTERVAL_MS } from "./sessions.ts";
 
 test("an agent that keeps sending gets no ping, and is dropped two intervals after its last frame", () => {

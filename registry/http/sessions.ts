@@ -3,23 +3,23 @@
 import type { IncomingMessage } from "node:http";
 import type { TLSSocket } from "node:tls";
 import { type WebSocket, WebSocketServer } from "ws";
-import { RESTORE_PENDING } from "../../agent/api/operator/restore.ts";
-import { RESTORE_CLOSE_CODE } from "../../agent/api/session/restore.ts";
+import { RESTORE_PENDING } from "#agent/api/operator/restore.ts";
+import { RESTORE_CLOSE_CODE } from "#agent/api/session/restore.ts";
 import {
   ADDRESSES_HEADER,
   ADDRESSES_MAX,
   type ApiError,
   PROCESS_HEADER,
   QUOTA_PATH,
-} from "../../agent/api/session/session.ts";
-import type { Clock, Timers } from "../../agent/base/clock.ts";
-import type { Log } from "../../agent/base/log.ts";
-import { ipFamily } from "../../agent/base/net/ip-text.ts";
-import { AGENT_MESSAGE_BYTES_MAX } from "../push/agent-messages.ts";
-import type { AgentPeer, AgentSession, SessionSocket } from "../push/agent-session.ts";
-import type { Hub } from "../push/hub.ts";
-import type { Quotas } from "../quota/quotas.ts";
-import { type HostRecord, type Store, StoreUnavailable } from "../store/store.ts";
+} from "#agent/api/session/session.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { ipFamily } from "#agent/base/net/ip-text.ts";
+import { AGENT_MESSAGE_BYTES_MAX } from "#registry/push/agent-messages.ts";
+import type { AgentPeer, AgentSession, SessionSocket } from "#registry/push/agent-session.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import type { Quotas } from "#registry/quota/quotas.ts";
+import { type HostRecord, type Store, StoreUnavailable } from "#registry/store/store.ts";
 import { Admission } from "./admission.ts";
 import { hostOf } from "./host-of.ts";
 import type { Limits } from "./limits.ts";

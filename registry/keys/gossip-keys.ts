@@ -3,7 +3,7 @@
 //
 //   [old] --install--> [old, new] --use--> [new, old] --remove--> [new]
 import { randomBytes } from "node:crypto";
-import type { KeysVersion } from "../../agent/api/session/gossip.ts";
+import type { KeysVersion } from "#agent/api/session/gossip.ts";
 
 /** A host without a server gets each step from another host within this time. */
 export const STEP_MS = 10_000;

@@ -3,8 +3,8 @@
 import { hkdfSync, randomBytes } from "node:crypto";
 import { existsSync, mkdirSync, readFileSync, renameSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { CA_HASH_FILE } from "../../agent/api/operator/operator-api.ts";
-import { flushSync, writeAtomicSync } from "../../agent/io/atomic-file.ts";
+import { CA_HASH_FILE } from "#agent/api/operator/operator-api.ts";
+import { flushSync, writeAtomicSync } from "#agent/io/atomic-file.ts";
 
 export const MESH_SECRET_FILE = "ca/mesh-secret";
 /** Exists only during a rotation. */

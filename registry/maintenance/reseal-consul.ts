@@ -1,8 +1,8 @@
 // Replaces the MACs of a mesh's values in Consul (store/seal.ts), for a new mesh secret.
-import type { ConsulClient } from "../consul/client.ts";
-import { forEachConcurrently } from "../store/consul-parts.ts";
-import { PREFIX_DEFAULT } from "../store/consul-state.ts";
-import type { Sealer } from "../store/seal.ts";
+import type { ConsulClient } from "#registry/consul/client.ts";
+import { forEachConcurrently } from "#registry/store/consul-parts.ts";
+import { PREFIX_DEFAULT } from "#registry/store/consul-state.ts";
+import type { Sealer } from "#registry/store/seal.ts";
 
 /** Throws if a server has announced itself. It would go on writing with the old key. */
 export async function requireNoServer(consul: ConsulClient, sealer: Sealer): Promise<void> {

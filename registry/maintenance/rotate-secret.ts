@@ -1,17 +1,17 @@
 // Replaces the mesh secret while all servers are stopped (ADR 122). The new secret is on disk before
 // its first use, and each step skips finished work. So a second run completes an interrupted one.
-import { messageOf } from "../../agent/base/errors.ts";
-import { ok } from "../../agent/base/result.ts";
-import type { ConsulAccess } from "../../agent/io/consul/access.ts";
-import { reencryptEdits } from "../changes/undo-log.ts";
-import { type MeshKeys, SecretRotation } from "../keys/mesh-secret.ts";
-import { SecretCipher } from "../keys/secret-cipher.ts";
-import type { ConsulStoreDeps } from "../store/consul-state.ts";
-import { openConsulClient, openConsulStore } from "../store/open-consul.ts";
-import { openEmbeddedStore } from "../store/open-embedded.ts";
-import { PENDING_RESTORE } from "../store/rollback.ts";
-import { Sealer } from "../store/seal.ts";
-import type { Store } from "../store/store.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import { ok } from "#agent/base/result.ts";
+import type { ConsulAccess } from "#agent/io/consul/access.ts";
+import { reencryptEdits } from "#registry/changes/undo-log.ts";
+import { type MeshKeys, SecretRotation } from "#registry/keys/mesh-secret.ts";
+import { SecretCipher } from "#registry/keys/secret-cipher.ts";
+import type { ConsulStoreDeps } from "#registry/store/consul-state.ts";
+import { openConsulClient, openConsulStore } from "#registry/store/open-consul.ts";
+import { openEmbeddedStore } from "#registry/store/open-embedded.ts";
+import { PENDING_RESTORE } from "#registry/store/rollback.ts";
+import { Sealer } from "#registry/store/seal.ts";
+import type { Store } from "#registry/store/store.ts";
 import { requireNoServer, resealConsul } from "./reseal-consul.ts";
 
 interface RotationConfig {

@@ -1,11 +1,11 @@
 // Tests the config server's Prometheus metrics and its HTTP service discovery of hosts.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
-import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
-import { type CertificateResponse, METRICS_SERVER_NAME } from "../../agent/api/session/session.ts";
-import { createCsr } from "../../agent/pki/x509.ts";
-import { addressBlocks } from "../../agent/policy/match/address-block.ts";
-import { ReportingMesh, TRUST_DOMAIN } from "../../test/support/server/reporting-mesh.ts";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
+import { type CertificateResponse, METRICS_SERVER_NAME } from "#agent/api/session/session.ts";
+import { createCsr } from "#agent/pki/x509.ts";
+import { addressBlocks } from "#agent/policy/match/address-block.ts";
+import { ReportingMesh, TRUST_DOMAIN } from "#test/support/server/reporting-mesh.ts";
 import { ServerMeter } from "./server-meter.ts";
 import { type TargetGroup, targetsOf } from "./targets.ts";
 

@@ -2,27 +2,27 @@
 // require an operator token with the role `read`.
 import { X509Certificate } from "node:crypto";
 import { Hono } from "hono";
-import { METRICS_PORT } from "../../agent/api/schema/constants.ts";
-import { ISTIO_METRICS_PATH } from "../../agent/api/session/admin.ts";
-import { processFamilies } from "../../agent/observe/metrics/process-metrics.ts";
+import { METRICS_PORT } from "#agent/api/schema/constants.ts";
+import { ISTIO_METRICS_PATH } from "#agent/api/session/admin.ts";
+import { processFamilies } from "#agent/observe/metrics/process-metrics.ts";
 import {
   type Family,
   familyOf,
   PROMETHEUS_TEXT,
   prometheusPieces,
-} from "../../agent/observe/metrics/prometheus.ts";
-import { addressBlocks, isBlock } from "../../agent/policy/match/address-block.ts";
-import { caWarningsOf } from "../ca/ca-expiry.ts";
-import type { Issuer } from "../ca/issuer.ts";
-import type { SecretCodec } from "../credentials/stored-secrets.ts";
-import { refuse } from "../http/errors.ts";
+} from "#agent/observe/metrics/prometheus.ts";
+import { addressBlocks, isBlock } from "#agent/policy/match/address-block.ts";
+import { caWarningsOf } from "#registry/ca/ca-expiry.ts";
+import type { Issuer } from "#registry/ca/issuer.ts";
+import type { SecretCodec } from "#registry/credentials/stored-secrets.ts";
+import { refuse } from "#registry/http/errors.ts";
 import {
   type OperatorAuthDeps,
   type OperatorEnv,
   onlyOperators,
-} from "../http/require-operator.ts";
-import { type OperatorRoutesDeps, taskReportOf } from "../http/routes/operators.ts";
-import type { Hub } from "../push/hub.ts";
+} from "#registry/http/require-operator.ts";
+import { type OperatorRoutesDeps, taskReportOf } from "#registry/http/routes/operators.ts";
+import type { Hub } from "#registry/push/hub.ts";
 import type { ServerMeter } from "./server-meter.ts";
 import { targetsOf } from "./targets.ts";
 

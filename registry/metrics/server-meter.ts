@@ -1,9 +1,9 @@
 // The config server's metrics. They use istiod's names where the meaning is the same, so Istio's
 // control plane dashboard works.
-import { type Family, sumFamilies } from "../../agent/observe/metrics/prometheus.ts";
-import { type SeriesAnnouncement, SeriesTable } from "../../agent/observe/metrics/series.ts";
-import type { IssueRefusal } from "../ca/issuer.ts";
-import type { PushMeter } from "../push/agent-session.ts";
+import { type Family, sumFamilies } from "#agent/observe/metrics/prometheus.ts";
+import { type SeriesAnnouncement, SeriesTable } from "#agent/observe/metrics/series.ts";
+import type { IssueRefusal } from "#registry/ca/issuer.ts";
+import type { PushMeter } from "#registry/push/agent-session.ts";
 
 /** The same histogram buckets as istiod. */
 const SECONDS = [0.01, 0.1, 0.5, 1, 3, 5, 10, 20, 30];

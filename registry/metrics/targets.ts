@@ -1,9 +1,9 @@
 // Prometheus HTTP service discovery (prometheus.io/docs/prometheus/latest/http_sd): one target for
 // each member host. The list comes only from the store. So all servers return the same list, a dead
 // host stays in it, and no host can name a third party.
-import { isIpv6Text } from "../../agent/base/net/ip-text.ts";
-import type { AddressBlocks } from "../../agent/policy/match/address-block.ts";
-import type { HostRecord } from "../store/store.ts";
+import { isIpv6Text } from "#agent/base/net/ip-text.ts";
+import type { AddressBlocks } from "#agent/policy/match/address-block.ts";
+import type { HostRecord } from "#registry/store/store.ts";
 
 export interface TargetGroup {
   readonly targets: readonly string[];

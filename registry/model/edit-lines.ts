@@ -1,11 +1,11 @@
 // Builds the audit lines for changed resources: which fields changed, with old and new values.
 // Values that often hold secrets are redacted.
-import { pinnedModules } from "../../agent/api/extensions/plugin-resources.ts";
-import type { FieldChange } from "../../agent/api/operator/audit.ts";
-import { canonicalJson, titleOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { isMapping, type Mapping } from "../../agent/api/schema/document.ts";
-import { auditLine } from "../store/audit-line.ts";
+import { pinnedModules } from "#agent/api/extensions/plugin-resources.ts";
+import type { FieldChange } from "#agent/api/operator/audit.ts";
+import { canonicalJson, titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
+import { auditLine } from "#registry/store/audit-line.ts";
 import type { Edit } from "./edits.ts";
 import { HIDDEN, isRegex, isSecret, withoutUrlSecrets } from "./redact.ts";
 

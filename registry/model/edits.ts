@@ -1,7 +1,7 @@
 // An edit is one resource before and after a change. Role checks run on edits.
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { Problem } from "../../agent/base/result.ts";
-import { keyOf, keyText, type MeshState, type ResourceKey } from "../store/store.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { keyOf, keyText, type MeshState, type ResourceKey } from "#registry/store/store.ts";
 
 export interface Edit {
   /** Undefined: the change creates the resource. */

@@ -1,6 +1,6 @@
 // Tests which hosts receive which certificates and keys of Gateways.
 import { expect, test } from "bun:test";
-import { readResources } from "../../agent/api/read-yaml.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
 import { credentialsByHost, gatewayHostsOf } from "./gateway-secrets.ts";
 
 const GATEWAY_WORKLOAD = (name: string, labels: string): string => `

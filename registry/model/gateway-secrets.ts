@@ -1,15 +1,15 @@
 // Computes which hosts need which secrets. A host needs one if it serves a Gateway, or uses a
 // DestinationRule, that references it. No other host ever receives it.
-import type { DestinationRuleSpec } from "../../agent/api/networking/destination-rule.ts";
-import type { GatewayServerSpec } from "../../agent/api/networking/gateway.ts";
-import { readWorkload } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { spiffeIdOf } from "../../agent/api/schema/spiffe.ts";
-import { caCredentialOf } from "../../agent/base/net/tls-settings.ts";
-import { isExportedTo } from "../../agent/policy/match/exported.ts";
-import type { Labels } from "../../agent/policy/match/labels.ts";
-import { labelsMatch } from "../../agent/policy/match/labels.ts";
-import type { MeshState, SealedSecret } from "../store/store.ts";
+import type { DestinationRuleSpec } from "#agent/api/networking/destination-rule.ts";
+import type { GatewayServerSpec } from "#agent/api/networking/gateway.ts";
+import { readWorkload } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { spiffeIdOf } from "#agent/api/schema/spiffe.ts";
+import { caCredentialOf } from "#agent/base/net/tls-settings.ts";
+import { isExportedTo } from "#agent/policy/match/exported.ts";
+import type { Labels } from "#agent/policy/match/labels.ts";
+import { labelsMatch } from "#agent/policy/match/labels.ts";
+import type { MeshState, SealedSecret } from "#registry/store/store.ts";
 import { normalizedGateways } from "./gateways.ts";
 import { withSelectedHosts } from "./selected-hosts.ts";
 

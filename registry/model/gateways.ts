@@ -1,21 +1,17 @@
 // Converts Istio and Gateway API Gateways to one form: their servers, and a predicate for the
 // Workloads that may serve them.
 
-import { type Kind, kindOf, kindsWith } from "../../agent/api/kinds.ts";
-import type { GatewayServerSpec } from "../../agent/api/networking/gateway.ts";
-import { ReferenceGrants } from "../../agent/policy/compile/inputs/reference-grants.ts";
-import { ProblemList } from "../../agent/policy/compile/inputs/rule.ts";
-import { sortSources } from "../../agent/policy/compile/inputs/sources.ts";
-import { serverOf } from "../../agent/policy/compile/routes/listener-tls.ts";
-import {
-  listenersOf,
-  servedGateways,
-  serves,
-} from "../../agent/policy/compile/routes/listeners.ts";
-import { gatewayClient } from "../../agent/policy/compile/services/backend-tls.ts";
-import type { Labels } from "../../agent/policy/match/labels.ts";
-import { labelsMatch } from "../../agent/policy/match/labels.ts";
-import type { MeshState } from "../store/store.ts";
+import { type Kind, kindOf, kindsWith } from "#agent/api/kinds.ts";
+import type { GatewayServerSpec } from "#agent/api/networking/gateway.ts";
+import { ReferenceGrants } from "#agent/policy/compile/inputs/reference-grants.ts";
+import { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
+import { sortSources } from "#agent/policy/compile/inputs/sources.ts";
+import { serverOf } from "#agent/policy/compile/routes/listener-tls.ts";
+import { listenersOf, servedGateways, serves } from "#agent/policy/compile/routes/listeners.ts";
+import { gatewayClient } from "#agent/policy/compile/services/backend-tls.ts";
+import type { Labels } from "#agent/policy/match/labels.ts";
+import { labelsMatch } from "#agent/policy/match/labels.ts";
+import type { MeshState } from "#registry/store/store.ts";
 
 const INPUT_KINDS: readonly string[] = [
   ...kindsWith("appliesTo", "gateways"),

@@ -1,9 +1,9 @@
 // Tests how a WorkloadGroup becomes a Workload on the hosts that hold its service account.
 import { expect, test } from "bun:test";
-import { readResources } from "../../agent/api/read-yaml.ts";
-import { readWorkload } from "../../agent/api/resource.ts";
-import { EmbeddedCatalog } from "../catalog/embedded.ts";
-import type { HostRecord, MeshState } from "../store/store.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
+import { readWorkload } from "#agent/api/resource.ts";
+import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import type { HostRecord, MeshState } from "#registry/store/store.ts";
 import { withGroupMembers } from "./group-members.ts";
 
 const GROUP = `

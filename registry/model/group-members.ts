@@ -1,12 +1,12 @@
 // Expands WorkloadGroups. Agents support only Workloads, so each group gets a derived Workload that
 // its member hosts run.
 
-import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
-import { kindOf, typeOf } from "../../agent/api/kinds.ts";
-import { readWorkload, readWorkloadGroup } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { topologyLabels } from "../../agent/policy/match/locality.ts";
-import type { HostRecord, MeshState } from "../store/store.ts";
+import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
+import { kindOf, typeOf } from "#agent/api/kinds.ts";
+import { readWorkload, readWorkloadGroup } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { topologyLabels } from "#agent/policy/match/locality.ts";
+import type { HostRecord, MeshState } from "#registry/store/store.ts";
 
 const DEFAULT_ACCOUNT = "default";
 

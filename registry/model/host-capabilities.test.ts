@@ -2,17 +2,17 @@
 // a fail-closed form.
 
 import { beforeEach, expect, test } from "bun:test";
-import { SUPPORTED_KINDS } from "../../agent/api/kinds.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { UnitBody } from "../../agent/api/session/session.ts";
-import { SESSION_PROTOCOL } from "../../agent/api/session/session.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { ANNOUNCED, ENFORCED } from "../../agent/policy/fail-closed/enforced-fields.ts";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import { EmbeddedCatalog } from "../catalog/embedded.ts";
-import { Mesh } from "../changes/mesh.ts";
-import { Hub } from "../push/hub.ts";
-import { SqliteStore } from "../store/sqlite.ts";
+import { SUPPORTED_KINDS } from "#agent/api/kinds.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { UnitBody } from "#agent/api/session/session.ts";
+import { SESSION_PROTOCOL } from "#agent/api/session/session.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { ANNOUNCED, ENFORCED } from "#agent/policy/fail-closed/enforced-fields.ts";
+import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import { Mesh } from "#registry/changes/mesh.ts";
+import { Hub } from "#registry/push/hub.ts";
+import { SqliteStore } from "#registry/store/sqlite.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 
 const METHODS = "AuthorizationPolicy.rules.to.operation.methods";
 

@@ -1,17 +1,13 @@
 // Tracks the capabilities that each host's agent last reported. A host receives either a document
 // itself, or its fail-closed form in the fields that the host supports (ADR 40). Each form is
 // computed once for all hosts with the same capabilities.
-import { canonicalJson, titleOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { ConfigUnit, FailClosedResource, UnitBody } from "../../agent/api/session/session.ts";
-import { sha256Hex } from "../../agent/pki/sha256.ts";
-import { failClosedForm } from "../../agent/policy/fail-closed/closed-form.ts";
-import { Capabilities, OWN_CAPABILITIES } from "../../agent/policy/fail-closed/document-reader.ts";
-import {
-  FIELD_SETS,
-  FIELDS,
-  OWN_FIELD_SET,
-} from "../../agent/policy/fail-closed/enforced-fields.ts";
+import { canonicalJson, titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { ConfigUnit, FailClosedResource, UnitBody } from "#agent/api/session/session.ts";
+import { sha256Hex } from "#agent/pki/sha256.ts";
+import { failClosedForm } from "#agent/policy/fail-closed/closed-form.ts";
+import { Capabilities, OWN_CAPABILITIES } from "#agent/policy/fail-closed/document-reader.ts";
+import { FIELD_SETS, FIELDS, OWN_FIELD_SET } from "#agent/policy/fail-closed/enforced-fields.ts";
 
 /** The replacement for a document that a host supports only in part. */
 export interface FailClosedUnit {

@@ -3,9 +3,9 @@
 // own. Hosts share segments, so each is compared, hashed and compressed once. A host then costs
 // only one step per segment.
 import { createHash, type Hash } from "node:crypto";
-import type { Piece } from "../../agent/api/session/deltas.ts";
-import type { ConfigUnit } from "../../agent/api/session/session.ts";
-import { chunkName, endsChunk, splitChunks, unitsInChunk } from "../../agent/pki/version-digest.ts";
+import type { Piece } from "#agent/api/session/deltas.ts";
+import type { ConfigUnit } from "#agent/api/session/session.ts";
+import { chunkName, endsChunk, splitChunks, unitsInChunk } from "#agent/pki/version-digest.ts";
 import { hashesOf, packsOf } from "./unit-packs.ts";
 
 /** A delta that builds a list from a base list. */

@@ -1,12 +1,12 @@
 // Name index of one config version. The server uses it to validate hosts' traffic reports and to
 // resolve names in the graph. It is built only from resources and grants, never from what a host
 // reports.
-import { readWorkload } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { hostIdentity, spiffeIdOf } from "../../agent/api/schema/spiffe.ts";
-import type { CatalogEndpoint, CatalogService } from "../../agent/api/session/session.ts";
-import type { CatalogView } from "../catalog/catalog.ts";
-import type { MeshState } from "../store/store.ts";
+import { readWorkload } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { hostIdentity, spiffeIdOf } from "#agent/api/schema/spiffe.ts";
+import type { CatalogEndpoint, CatalogService } from "#agent/api/session/session.ts";
+import type { CatalogView } from "#registry/catalog/catalog.ts";
+import type { MeshState } from "#registry/store/store.ts";
 
 export interface WorkloadFacts {
   readonly name: string;

@@ -1,11 +1,11 @@
 // Tests cross-network routing, from YAML resources to the snapshots of hosts in two networks.
 import { expect, test } from "bun:test";
-import { readResources } from "../../agent/api/read-yaml.ts";
-import { compile } from "../../agent/policy/compile/compile.ts";
-import { PortAllocator, SlotAllocator } from "../../agent/policy/compile/inputs/allocators.ts";
-import type { Snapshot } from "../../agent/policy/snapshot.ts";
-import { EmbeddedCatalog } from "../catalog/embedded.ts";
-import type { HostRecord } from "../store/store.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
+import { compile } from "#agent/policy/compile/compile.ts";
+import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import type { HostRecord } from "#registry/store/store.ts";
 import { HostNetworks, networkGateways } from "./network-gateways.ts";
 
 const HOSTS = (

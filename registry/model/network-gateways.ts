@@ -1,11 +1,11 @@
 // Computes the cross-network gateways that all agents receive: hosts with a Workload that an
 // AUTO_PASSTHROUGH server of a Gateway selects. Also decides whether two hosts reach each other
 // directly or through a gateway.
-import { networksOfHosts } from "../../agent/api/networks.ts";
-import { readWorkload } from "../../agent/api/resource.ts";
-import type { NetworkGateway } from "../../agent/api/session/session.ts";
-import { exposedBy, needsGateway } from "../../agent/policy/networks.ts";
-import type { MeshState } from "../store/store.ts";
+import { networksOfHosts } from "#agent/api/networks.ts";
+import { readWorkload } from "#agent/api/resource.ts";
+import type { NetworkGateway } from "#agent/api/session/session.ts";
+import { exposedBy, needsGateway } from "#agent/policy/networks.ts";
+import type { MeshState } from "#registry/store/store.ts";
 import { normalizedGateways } from "./gateways.ts";
 
 /** A host whose grant lacks the Workload's account is not a gateway. */

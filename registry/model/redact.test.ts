@@ -1,8 +1,8 @@
 // Tests the redaction of secrets in resources, for the audit and the dashboard.
 import { expect, test } from "bun:test";
 import * as z from "zod";
-import { KIND_SCHEMAS } from "../../agent/api/kind-schemas.ts";
-import { isMapping } from "../../agent/api/schema/document.ts";
+import { KIND_SCHEMAS } from "#agent/api/kind-schemas.ts";
+import { isMapping } from "#agent/api/schema/document.ts";
 import { editLines } from "./edit-lines.ts";
 import { isSecret, withoutSecrets, withoutUrlSecrets } from "./redact.ts";
 

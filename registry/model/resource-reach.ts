@@ -2,8 +2,8 @@
 // agents' compiler functions. It does not determine which of two resources for the same target
 // wins: `meshctl explain` and `meshctl config` do.
 
-import { isKind, isKindWith, KINDS, kindOf } from "../../agent/api/kinds.ts";
-import type { Reach, ResourceName } from "../../agent/api/operator/page-views.ts";
+import { isKind, isKindWith, KINDS, kindOf } from "#agent/api/kinds.ts";
+import type { Reach, ResourceName } from "#agent/api/operator/page-views.ts";
 import {
   readBackendTlsPolicy,
   readDestinationRule,
@@ -15,18 +15,18 @@ import {
   readVirtualService,
   targetingOf,
   titleOf,
-} from "../../agent/api/resource.ts";
-import { ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { ParentRefSpec } from "../../agent/api/schema/route-refs.ts";
-import { labelsText } from "../../agent/api/summary.ts";
-import { ProblemList } from "../../agent/policy/compile/inputs/rule.ts";
-import { type Sources, sortSources } from "../../agent/policy/compile/inputs/sources.ts";
-import { serves } from "../../agent/policy/compile/routes/listeners.ts";
-import { policyScopeOf } from "../../agent/policy/compile/workloads/policy-targets.ts";
-import { policyTargetOf } from "../../agent/policy/compile/workloads/workloads.ts";
-import { HostResolver, wildcardMatches } from "../../agent/policy/match/hosts.ts";
-import { type Labels, labelsMatch } from "../../agent/policy/match/labels.ts";
+} from "#agent/api/resource.ts";
+import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { ParentRefSpec } from "#agent/api/schema/route-refs.ts";
+import { labelsText } from "#agent/api/summary.ts";
+import { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
+import { type Sources, sortSources } from "#agent/policy/compile/inputs/sources.ts";
+import { serves } from "#agent/policy/compile/routes/listeners.ts";
+import { policyScopeOf } from "#agent/policy/compile/workloads/policy-targets.ts";
+import { policyTargetOf } from "#agent/policy/compile/workloads/workloads.ts";
+import { HostResolver, wildcardMatches } from "#agent/policy/match/hosts.ts";
+import { type Labels, labelsMatch } from "#agent/policy/match/labels.ts";
 import type { MeshIndex } from "./mesh-index.ts";
 
 type Workload = ReturnType<typeof policyTargetOf>;

@@ -1,12 +1,12 @@
 // The Rollout state machine. Pure: computes the next status from the spec, the current status, the
 // request counts and the time.
 
-import type { RolloutSpec } from "../../agent/api/ironmesh/rollout.ts";
-import type { RolloutAction, RolloutStatus } from "../../agent/api/ironmesh/rollout-status.ts";
-import { canonicalJson, readRollout, refOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { parseDuration } from "../../agent/api/schema/duration.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
+import type { RolloutSpec } from "#agent/api/ironmesh/rollout.ts";
+import type { RolloutAction, RolloutStatus } from "#agent/api/ironmesh/rollout-status.ts";
+import { canonicalJson, readRollout, refOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { parseDuration } from "#agent/api/schema/duration.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import {
   evaluateCanary,
   FAILED,
@@ -15,7 +15,7 @@ import {
   REFUSED,
   requestsOf,
   type Verdict,
-} from "../../agent/policy/canary-analysis.ts";
+} from "#agent/policy/canary-analysis.ts";
 import type { RolloutCounts } from "./rollout-sums.ts";
 
 const STEPS: readonly number[] = [1, 5, 25, 50];

@@ -1,9 +1,9 @@
 // Tests how a Workload's `hostSelector` resolves to hosts.
 import { expect, test } from "bun:test";
-import { checkResource } from "../../agent/api/parse-resource.ts";
-import { readWorkload } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { failClosedForm } from "../../agent/policy/fail-closed/closed-form.ts";
+import { checkResource } from "#agent/api/parse-resource.ts";
+import { readWorkload } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { failClosedForm } from "#agent/policy/fail-closed/closed-form.ts";
 import { clashesIn, selectionProblems, withSelectedHosts } from "./selected-hosts.ts";
 
 const WEB = { hostSelector: { matchLabels: { role: "web" } } };

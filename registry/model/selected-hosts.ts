@@ -1,11 +1,11 @@
 // Resolves a Workload's `hostSelector` into `hosts`, so that agents of every version receive a form
 // that they support. Pure.
-import { canonicalJson, readWorkload, titleOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { addTo } from "../../agent/base/add-to.ts";
-import type { Problem } from "../../agent/base/result.ts";
-import { labelsMatch } from "../../agent/policy/match/labels.ts";
-import type { HostRecord, MeshState } from "../store/store.ts";
+import { canonicalJson, readWorkload, titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { addTo } from "#agent/base/add-to.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { labelsMatch } from "#agent/policy/match/labels.ts";
+import type { HostRecord, MeshState } from "#registry/store/store.ts";
 
 type State = Pick<MeshState, "resources" | "hosts">;
 

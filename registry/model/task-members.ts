@@ -2,31 +2,26 @@
 // its host. A platform never grants an identity: an operator's TaskWorkload selects the task, and
 // an operator's grant gives the host the account.
 import { createHash } from "node:crypto";
-import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
-import { typeOf } from "../../agent/api/kinds.ts";
+import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
+import { typeOf } from "#agent/api/kinds.ts";
 import {
   type DiscoveredTask,
   type TaskProcesses,
   taskKey,
-} from "../../agent/api/operator/discovered.ts";
-import {
-  readServiceEntry,
-  readTaskWorkload,
-  readWorkload,
-  titleOf,
-} from "../../agent/api/resource.ts";
+} from "#agent/api/operator/discovered.ts";
+import { readServiceEntry, readTaskWorkload, readWorkload, titleOf } from "#agent/api/resource.ts";
 import {
   isAgentPort,
   OUTBOUND_PORT_FIRST,
   OUTBOUND_PORT_LAST,
-} from "../../agent/api/schema/constants.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { Problem } from "../../agent/base/result.ts";
-import { LOCATIONS_ANNOTATION, TASK_LABEL, taskName } from "../../agent/base/task-mark.ts";
-import { labelsMatch } from "../../agent/policy/match/labels.ts";
-import { fairShares } from "../catalog/fair-shares.ts";
-import { selectsTask } from "../catalog/task-selection.ts";
-import type { HostRecord, MeshState, StoredResource } from "../store/store.ts";
+} from "#agent/api/schema/constants.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { LOCATIONS_ANNOTATION, TASK_LABEL, taskName } from "#agent/base/task-mark.ts";
+import { labelsMatch } from "#agent/policy/match/labels.ts";
+import { fairShares } from "#registry/catalog/fair-shares.ts";
+import { selectsTask } from "#registry/catalog/task-selection.ts";
+import type { HostRecord, MeshState, StoredResource } from "#registry/store/store.ts";
 import { boundedProblems, NO_TASKS, type StartedTask, type TaskReport } from "./task-report.ts";
 
 const WORKLOADS_PER_HOST_MAX = OUTBOUND_PORT_LAST - OUTBOUND_PORT_FIRST + 1;

@@ -1,6 +1,6 @@
 // The unprotected tasks of a mesh, for `meshctl status`, the dashboard and the metric. See ADR 144.
-import type { HostStatus } from "../../agent/api/operator/operator-api.ts";
-import type { Problem } from "../../agent/base/result.ts";
+import type { HostStatus } from "#agent/api/operator/operator-api.ts";
+import type { Problem } from "#agent/base/result.ts";
 
 const PROBLEMS_PER_RULE_MAX = 10;
 

@@ -1,9 +1,9 @@
 // Lists services that are only discovered, not declared. A Workload that declared such a name would
 // take all its traffic, so `meshctl adopt` avoids these names.
-import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
-import { readWorkload } from "../../agent/api/resource.ts";
-import { DEFAULT_NAMESPACE } from "../../agent/api/schema/constants.ts";
-import type { MeshState } from "../store/store.ts";
+import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
+import { readWorkload } from "#agent/api/resource.ts";
+import { DEFAULT_NAMESPACE } from "#agent/api/schema/constants.ts";
+import type { MeshState } from "#registry/store/store.ts";
 
 export function undeclaredServices({
   resources,

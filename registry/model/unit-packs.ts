@@ -1,8 +1,8 @@
 // Batches and compresses config units for the wire. Each pack is compressed once and shared by all
 // hosts that need it.
 import { deflateRawSync } from "node:zlib";
-import { type ConfigUnit, UNIT_BYTES_MAX } from "../../agent/api/session/session.ts";
-import { digestOf } from "../../agent/pki/version-digest.ts";
+import { type ConfigUnit, UNIT_BYTES_MAX } from "#agent/api/session/session.ts";
+import { digestOf } from "#agent/pki/version-digest.ts";
 
 const BATCH_ITEMS_MAX = 256;
 

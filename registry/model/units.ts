@@ -2,10 +2,10 @@
 // their canonical JSON and scoped to the hosts that need them. Units are cached between versions,
 // so only changed ones are serialized and hashed.
 import { createHash } from "node:crypto";
-import { isKind, KINDS, kindOf } from "../../agent/api/kinds.ts";
-import { canonicalJson, readWorkload } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { AuthorizationPolicySpec } from "../../agent/api/security/security.ts";
+import { isKind, KINDS, kindOf } from "#agent/api/kinds.ts";
+import { canonicalJson, readWorkload } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { AuthorizationPolicySpec } from "#agent/api/security/security.ts";
 import type {
   CatalogEndpoint,
   CatalogService,
@@ -13,12 +13,12 @@ import type {
   FailClosedResource,
   MeshSettings,
   UnitBody,
-} from "../../agent/api/session/session.ts";
-import { addTo } from "../../agent/base/add-to.ts";
-import { isSameJson } from "../../agent/base/same-json.ts";
-import type { Capabilities } from "../../agent/policy/fail-closed/document-reader.ts";
-import type { CatalogView } from "../catalog/catalog.ts";
-import type { HostRecord, MeshState, Position } from "../store/store.ts";
+} from "#agent/api/session/session.ts";
+import { addTo } from "#agent/base/add-to.ts";
+import { isSameJson } from "#agent/base/same-json.ts";
+import type { Capabilities } from "#agent/policy/fail-closed/document-reader.ts";
+import type { CatalogView } from "#registry/catalog/catalog.ts";
+import type { HostRecord, MeshState, Position } from "#registry/store/store.ts";
 import {
   challengeOf,
   credentialsByHost,

@@ -4,12 +4,12 @@ import {
   ANNOUNCEMENT_PREFIX,
   type Announcement,
   type AnnouncementReply,
-} from "../../agent/api/session/restore.ts";
-import { isUrlList, SERVERS_MAX } from "../../agent/api/session/server-list.ts";
-import type { SignedManifest } from "../../agent/api/session/session.ts";
-import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
-import type { Log } from "../../agent/base/log.ts";
-import type { HostRecord } from "../store/store.ts";
+} from "#agent/api/session/restore.ts";
+import { isUrlList, SERVERS_MAX } from "#agent/api/session/server-list.ts";
+import type { SignedManifest } from "#agent/api/session/session.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { HostRecord } from "#registry/store/store.ts";
 
 const CHECK_MS = 2_000;
 const PAUSE_MS_MAX = 120_000;

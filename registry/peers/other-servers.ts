@@ -3,10 +3,10 @@
 // nothing is sent and no timer runs.
 
 import * as z from "zod";
-import type { ServerList } from "../../agent/api/session/server-list.ts";
-import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
-import { DynamicQuota } from "../../agent/base/dynamic-quota.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
+import type { ServerList } from "#agent/api/session/server-list.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import { DynamicQuota } from "#agent/base/dynamic-quota.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import { queryOwner } from "./query-owner.ts";
 
 /** A dead or hung server delays a reader by this much. */

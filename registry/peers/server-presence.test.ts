@@ -1,8 +1,8 @@
 // Tests how config servers discover each other, publish the server list and hand agents over.
 import { expect, test } from "bun:test";
-import { type ServerList, SPREAD_MS_MAX } from "../../agent/api/session/server-list.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
+import { type ServerList, SPREAD_MS_MAX } from "#agent/api/session/server-list.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { PRESENCE_POLL_MS, ServerPresence, serverListOf } from "./server-presence.ts";
 
 const [A, A2, B] = ["https://a", "https://a2", "https://b"];

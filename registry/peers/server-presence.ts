@@ -7,11 +7,11 @@ import {
   SERVERS_MAX,
   type ServerList,
   SPREAD_MS_MAX,
-} from "../../agent/api/session/server-list.ts";
-import type { Timer, Timers } from "../../agent/base/clock.ts";
-import { messageOf } from "../../agent/base/errors.ts";
-import type { Log } from "../../agent/base/log.ts";
-import { type Store, StoreUnavailable } from "../store/store.ts";
+} from "#agent/api/session/server-list.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
+import { type Store, StoreUnavailable } from "#registry/store/store.ts";
 
 export const PRESENCE_POLL_MS = 3_000;
 /**

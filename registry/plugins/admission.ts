@@ -6,16 +6,16 @@ import {
   type ModuleSource,
   parseModuleUrl,
   pinnedDigest,
-} from "../../agent/api/extensions/module-source.ts";
-import type { PluginCode } from "../../agent/api/extensions/plugin-code.ts";
-import { pluginCodesOf, withModuleDigests } from "../../agent/api/extensions/plugin-resources.ts";
-import { pathText } from "../../agent/api/parse-resource.ts";
-import { refOf, titleOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
-import { sha256Hex } from "../../agent/pki/sha256.ts";
-import { compileCode } from "../../agent/policy/compile/workloads/plugins.ts";
-import type { PluginConfig } from "../../agent/policy/plugins.ts";
+} from "#agent/api/extensions/module-source.ts";
+import type { PluginCode } from "#agent/api/extensions/plugin-code.ts";
+import { pluginCodesOf, withModuleDigests } from "#agent/api/extensions/plugin-resources.ts";
+import { pathText } from "#agent/api/parse-resource.ts";
+import { refOf, titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
+import { sha256Hex } from "#agent/pki/sha256.ts";
+import { compileCode } from "#agent/policy/compile/workloads/plugins.ts";
+import type { PluginConfig } from "#agent/policy/plugins.ts";
 import { type ModuleLibrary, STORED_BYTES_MAX } from "./module-library.ts";
 
 export interface AdmissionRequest {

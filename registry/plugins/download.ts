@@ -1,6 +1,6 @@
 // Downloads one URL within a size limit and a deadline. It follows redirects, which release pages
 // and OCI registries use for their content.
-import { type HttpResponse, httpRequest, targetOf } from "../../agent/io/http-client.ts";
+import { type HttpResponse, httpRequest, targetOf } from "#agent/io/http-client.ts";
 
 /** For one module with all its requests. It is shorter than the CLI's timeout for `apply`. */
 export const FETCH_TIMEOUT_MS = 25_000;

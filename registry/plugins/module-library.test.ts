@@ -1,11 +1,11 @@
 // Tests the bound of the module store, and the verification of its content.
 import { expect, test } from "bun:test";
-import { withModuleDigests } from "../../agent/api/extensions/plugin-resources.ts";
-import { typeOf } from "../../agent/api/kinds.ts";
-import { sha256Hex } from "../../agent/pki/sha256.ts";
-import { change } from "../../test/contract/store.contract.ts";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import { SqliteStore } from "../store/sqlite.ts";
+import { withModuleDigests } from "#agent/api/extensions/plugin-resources.ts";
+import { typeOf } from "#agent/api/kinds.ts";
+import { sha256Hex } from "#agent/pki/sha256.ts";
+import { SqliteStore } from "#registry/store/sqlite.ts";
+import { change } from "#test/contract/store.contract.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { ModuleLibrary, UNCOMMITTED_MS } from "./module-library.ts";
 
 test("a full store drops its oldest unused module, and never a pinned or a recent one", async () => {

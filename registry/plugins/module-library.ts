@@ -1,10 +1,10 @@
 // The config server's Wasm modules: verified reads for agents, and a bounded store. A module that
 // no resource pins stays for `meshctl undo` until a new module needs its space.
-import { pinnedModules } from "../../agent/api/extensions/plugin-resources.ts";
-import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
-import { Serial } from "../../agent/base/serial.ts";
-import { sha256Hex } from "../../agent/pki/sha256.ts";
-import { documentsInUse, type Store } from "../store/store.ts";
+import { pinnedModules } from "#agent/api/extensions/plugin-resources.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import { Serial } from "#agent/base/serial.ts";
+import { sha256Hex } from "#agent/pki/sha256.ts";
+import { documentsInUse, type Store } from "#registry/store/store.ts";
 
 /** Consul holds its whole store in memory. */
 export const STORED_BYTES_MAX = 256 * 1_048_576;

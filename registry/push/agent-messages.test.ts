@@ -1,7 +1,7 @@
 // Tests the validation of messages from agents.
 import { expect, test } from "bun:test";
-import { EDGES_FORMAT } from "../../agent/api/session/edges.ts";
-import { sample } from "../../test/support/server/reporting-mesh.ts";
+import { EDGES_FORMAT } from "#agent/api/session/edges.ts";
+import { sample } from "#test/support/server/reporting-mesh.ts";
 import { parseAgentMessage } from "./agent-messages.ts";
 
 const isRead = (message: object): boolean => parseAgentMessage(JSON.stringify(message)).ok;

@@ -2,11 +2,11 @@
 // no coercion.
 
 import * as z from "zod";
-import { RECEIPT_CHARS_MAX } from "../../agent/api/session/deltas.ts";
-import { isPoolTag } from "../../agent/api/session/gossip.ts";
-import { areLines, isSummary, type Summary } from "../../agent/api/session/revocations.ts";
-import { type AgentMessage, STORAGE_PROBLEM_CHARS_MAX } from "../../agent/api/session/session.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
+import { RECEIPT_CHARS_MAX } from "#agent/api/session/deltas.ts";
+import { isPoolTag } from "#agent/api/session/gossip.ts";
+import { areLines, isSummary, type Summary } from "#agent/api/session/revocations.ts";
+import { type AgentMessage, STORAGE_PROBLEM_CHARS_MAX } from "#agent/api/session/session.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import { decisionReply } from "./decision-message.ts";
 import { edgeReport } from "./edge-message.ts";
 import { reportReply, taskProblems } from "./report-message.ts";

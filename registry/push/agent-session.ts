@@ -10,35 +10,31 @@
 // counts as acknowledged. Each message is sent once the socket has accepted the previous one, so a
 // slow agent buffers at most one.
 
-import type { RolloutReport } from "../../agent/api/ironmesh/rollout-status.ts";
-import type { DecisionResponse } from "../../agent/api/session/decisions.ts";
-import type { EdgeReport } from "../../agent/api/session/edges.ts";
-import type { HostReport, TaskProblemsReport } from "../../agent/api/session/host-report.ts";
-import type { RecordingQuery } from "../../agent/api/session/recordings.ts";
-import type { RevocationsReply } from "../../agent/api/session/revocations.ts";
-import type { ServerList } from "../../agent/api/session/server-list.ts";
-import type {
-  AgentMessage,
-  ServerMessage,
-  StorageReport,
-} from "../../agent/api/session/session.ts";
+import type { RolloutReport } from "#agent/api/ironmesh/rollout-status.ts";
+import type { DecisionResponse } from "#agent/api/session/decisions.ts";
+import type { EdgeReport } from "#agent/api/session/edges.ts";
+import type { HostReport, TaskProblemsReport } from "#agent/api/session/host-report.ts";
+import type { RecordingQuery } from "#agent/api/session/recordings.ts";
+import type { RevocationsReply } from "#agent/api/session/revocations.ts";
+import type { ServerList } from "#agent/api/session/server-list.ts";
+import type { AgentMessage, ServerMessage, StorageReport } from "#agent/api/session/session.ts";
 import {
   CLONE_CLOSE_CODE,
   NOT_ENTITLED_CLOSE_CODE,
   SESSION_PROTOCOL,
-} from "../../agent/api/session/session.ts";
-import type { Tap, TapResult } from "../../agent/api/session/taps.ts";
-import type { TrustUpdate } from "../../agent/api/session/trust.ts";
-import type { UpgradeOrder, UpgradeReport } from "../../agent/api/session/upgrades.ts";
-import type { StageReport } from "../../agent/api/staging/stage-report.ts";
-import { CALLS_FEATURE } from "../../agent/api/telemetry/recorded-calls.ts";
-import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
-import { messageOf } from "../../agent/base/errors.ts";
-import type { Log } from "../../agent/base/log.ts";
-import type { Result } from "../../agent/base/result.ts";
-import type { Edit, HostView } from "../model/host-view.ts";
-import type { Publication } from "../model/units.ts";
-import type { HostRecord, Position, SealedSecret } from "../store/store.ts";
+} from "#agent/api/session/session.ts";
+import type { Tap, TapResult } from "#agent/api/session/taps.ts";
+import type { TrustUpdate } from "#agent/api/session/trust.ts";
+import type { UpgradeOrder, UpgradeReport } from "#agent/api/session/upgrades.ts";
+import type { StageReport } from "#agent/api/staging/stage-report.ts";
+import { CALLS_FEATURE } from "#agent/api/telemetry/recorded-calls.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { Result } from "#agent/base/result.ts";
+import type { Edit, HostView } from "#registry/model/host-view.ts";
+import type { Publication } from "#registry/model/units.ts";
+import type { HostRecord, Position, SealedSecret } from "#registry/store/store.ts";
 import { parseAgentMessage } from "./agent-messages.ts";
 import { CredentialOffer } from "./credential-offer.ts";
 import type { GossipPool, MemberFeed } from "./gossip-pool.ts";

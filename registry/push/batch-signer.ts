@@ -1,9 +1,9 @@
 // Signs all statements of one event loop iteration with one signature, over the root of their
 // Merkle tree.
-import type { SignedBatch } from "../../agent/api/session/deltas.ts";
-import type { SignedManifest } from "../../agent/api/session/session.ts";
-import type { Clock } from "../../agent/base/clock.ts";
-import { type MerkleTree, merkleTree } from "../../agent/pki/merkle-tree.ts";
+import type { SignedBatch } from "#agent/api/session/deltas.ts";
+import type { SignedManifest } from "#agent/api/session/session.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { type MerkleTree, merkleTree } from "#agent/pki/merkle-tree.ts";
 
 export interface ManifestSigner {
   sign(payload: string): Promise<SignedManifest>;

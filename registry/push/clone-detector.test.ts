@@ -1,7 +1,7 @@
 // Tests how the server decides between two machines that present the same host's certificate.
 import { beforeEach, expect, test } from "bun:test";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import {
   type Candidate,
   CloneDetector,

@@ -1,6 +1,6 @@
 // Tests which parts of a secret the server sends to a host.
 import { expect, test } from "bun:test";
-import type { NeededSecret } from "../model/gateway-secrets.ts";
+import type { NeededSecret } from "#registry/model/gateway-secrets.ts";
 import { CredentialOffer } from "./credential-offer.ts";
 
 const needed = (name: string, part: NeededSecret["part"]): NeededSecret => ({

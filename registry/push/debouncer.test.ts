@@ -1,6 +1,6 @@
 // Tests the debouncer.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { Debouncer } from "./debouncer.ts";
 
 test("a single request runs at once, and continuous requests run once after each pause", () => {

@@ -1,7 +1,7 @@
 // Coalesces requests for a piece of work. A single request runs at once. Each run sets a pause, and
 // all requests during it share the next run. The pause counts from the last run, not the last
 // request, so constant churn cannot postpone the work.
-import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
 
 export class Debouncer {
   readonly #run: () => number;

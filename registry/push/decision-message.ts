@@ -8,7 +8,7 @@ import {
   LISTED_POLICIES_MAX,
   LISTED_RULES_MAX,
   type PolicyChange,
-} from "../../agent/api/session/explain.ts";
+} from "#agent/api/session/explain.ts";
 
 const NOTES_MAX = 64;
 

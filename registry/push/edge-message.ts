@@ -8,7 +8,7 @@ import {
   EDGES_PER_REPORT_MAX,
   FAILURES_PER_EDGE_MAX,
   HISTOGRAM_BOUNDS,
-} from "../../agent/api/session/edges.ts";
+} from "#agent/api/session/edges.ts";
 
 /**
  * The longest period that a report may cover. A longer one, from an agent that was paused, is

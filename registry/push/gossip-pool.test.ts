@@ -1,12 +1,12 @@
 // Tests the gossip keys and member lists that the server sends to agents.
 
 import { beforeEach, expect, test } from "bun:test";
-import { NETWORK } from "../../agent/api/networks.ts";
-import type { ServerMessage } from "../../agent/api/session/session.ts";
-import { SESSION_PROTOCOL } from "../../agent/api/session/session.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import { HostNetworks } from "../model/network-gateways.ts";
+import { NETWORK } from "#agent/api/networks.ts";
+import type { ServerMessage } from "#agent/api/session/session.ts";
+import { SESSION_PROTOCOL } from "#agent/api/session/session.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { HostNetworks } from "#registry/model/network-gateways.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { COALESCE_MS, Hub } from "./hub.ts";
 
 const host = (name: string, address?: string) => ({

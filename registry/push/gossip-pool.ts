@@ -1,11 +1,11 @@
 // Distributes the gossip pool to agents: the keys, every joined host's address, and this server at
 // the address that the agent connected to. Changes are batched into rounds, and each round sends a
 // delta to every agent (ADR 85).
-import type { KeysProof, PoolAccess, PoolTags } from "../../agent/api/session/gossip.ts";
-import type { ServerMessage } from "../../agent/api/session/session.ts";
-import type { Timer, Timers } from "../../agent/base/clock.ts";
-import type { Log } from "../../agent/base/log.ts";
-import { HostNetworks } from "../model/network-gateways.ts";
+import type { KeysProof, PoolAccess, PoolTags } from "#agent/api/session/gossip.ts";
+import type { ServerMessage } from "#agent/api/session/session.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { HostNetworks } from "#registry/model/network-gateways.ts";
 import {
   type ListedHost,
   type MemberList,

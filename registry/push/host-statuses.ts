@@ -1,10 +1,10 @@
 // Builds each host's status from this server's sessions, and defines the part of it that servers
 // exchange (ADR 94).
 import * as z from "zod";
-import type { HostStatus, SeenAt } from "../../agent/api/operator/operator-api.ts";
-import { type MemberReport, wrongClockOf } from "../../agent/api/session/gossip.ts";
-import { STORAGE_PROBLEM_CHARS_MAX } from "../../agent/api/session/session.ts";
-import type { MeshState } from "../store/store.ts";
+import type { HostStatus, SeenAt } from "#agent/api/operator/operator-api.ts";
+import { type MemberReport, wrongClockOf } from "#agent/api/session/gossip.ts";
+import { STORAGE_PROBLEM_CHARS_MAX } from "#agent/api/session/session.ts";
+import type { MeshState } from "#registry/store/store.ts";
 import { NACK_REASON_CHARS_MAX, NACK_REASONS_MAX } from "./agent-messages.ts";
 import type { Hub } from "./hub.ts";
 import { taskProblems } from "./report-message.ts";

@@ -4,21 +4,17 @@
 import { beforeEach, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { inflateRawSync } from "node:zlib";
-import {
-  EDGES_FORMAT,
-  type EdgeReport,
-  FAILURES_PER_EDGE_MAX,
-} from "../../agent/api/session/edges.ts";
+import { EDGES_FORMAT, type EdgeReport, FAILURES_PER_EDGE_MAX } from "#agent/api/session/edges.ts";
 import {
   CLONE_CLOSE_CODE,
   SESSION_PROTOCOL,
   type ServerMessage,
-} from "../../agent/api/session/session.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { chunksOf } from "../../agent/pki/version-digest.ts";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import { sample } from "../../test/support/server/reporting-mesh.ts";
-import { Publication, sha256Hex } from "../model/units.ts";
+} from "#agent/api/session/session.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { chunksOf } from "#agent/pki/version-digest.ts";
+import { Publication, sha256Hex } from "#registry/model/units.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { sample } from "#test/support/server/reporting-mesh.ts";
 import { NACK_REASONS_MAX } from "./agent-messages.ts";
 import {
   ACK_TIMEOUT_MS,

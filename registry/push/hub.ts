@@ -2,30 +2,30 @@
 // pushed at once. Each push is followed by a pause that grows with its cost, and all changes during
 // the pause share the next push.
 
-import type { RolloutReport } from "../../agent/api/ironmesh/rollout-status.ts";
-import { RESTORE_PENDING } from "../../agent/api/operator/restore.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { EdgeReport } from "../../agent/api/session/edges.ts";
-import type { RecordingQuery } from "../../agent/api/session/recordings.ts";
-import { RESTORE_CLOSE_CODE } from "../../agent/api/session/restore.ts";
-import type { ServerList } from "../../agent/api/session/server-list.ts";
-import type { StorageReport } from "../../agent/api/session/session.ts";
-import { cloneReason } from "../../agent/api/session/session.ts";
-import type { Tap, TapResult } from "../../agent/api/session/taps.ts";
-import type { TrustUpdate } from "../../agent/api/session/trust.ts";
+import type { RolloutReport } from "#agent/api/ironmesh/rollout-status.ts";
+import { RESTORE_PENDING } from "#agent/api/operator/restore.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { EdgeReport } from "#agent/api/session/edges.ts";
+import type { RecordingQuery } from "#agent/api/session/recordings.ts";
+import { RESTORE_CLOSE_CODE } from "#agent/api/session/restore.ts";
+import type { ServerList } from "#agent/api/session/server-list.ts";
+import type { StorageReport } from "#agent/api/session/session.ts";
+import { cloneReason } from "#agent/api/session/session.ts";
+import type { Tap, TapResult } from "#agent/api/session/taps.ts";
+import type { TrustUpdate } from "#agent/api/session/trust.ts";
 import {
   NOT_CONNECTED,
   type UpgradeOrder,
   type UpgradeReport,
-} from "../../agent/api/session/upgrades.ts";
-import type { StageReport } from "../../agent/api/staging/stage-report.ts";
-import type { Clock, Timers } from "../../agent/base/clock.ts";
-import { type Budget, KeyedRateLimiter } from "../../agent/base/keyed-rate-limiter.ts";
-import type { Log } from "../../agent/base/log.ts";
-import { err, type Result } from "../../agent/base/result.ts";
-import { HostCapabilities } from "../model/host-capabilities.ts";
-import type { Publication } from "../model/units.ts";
-import type { HostRecord, Position, SealedSecret } from "../store/store.ts";
+} from "#agent/api/session/upgrades.ts";
+import type { StageReport } from "#agent/api/staging/stage-report.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
+import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err, type Result } from "#agent/base/result.ts";
+import { HostCapabilities } from "#registry/model/host-capabilities.ts";
+import type { Publication } from "#registry/model/units.ts";
+import type { HostRecord, Position, SealedSecret } from "#registry/store/store.ts";
 import {
   type AgentPeer,
   AgentSession,

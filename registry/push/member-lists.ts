@@ -1,8 +1,8 @@
 // Gossip member lists, tagged by a hash of their content, and the deltas between recent ones. All
 // sessions share these values.
 import { createHash } from "node:crypto";
-import { GOSSIP_MEMBERS_MAX, type MemberChange } from "../../agent/api/session/gossip.ts";
-import type { HostRecord } from "../store/store.ts";
+import { GOSSIP_MEMBERS_MAX, type MemberChange } from "#agent/api/session/gossip.ts";
+import type { HostRecord } from "#registry/store/store.ts";
 
 export type ListedHost = Pick<HostRecord, "name" | "addresses" | "memberSinceMs">;
 

@@ -1,6 +1,6 @@
 // Tests the tracking of the server's pending requests to an agent.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { PendingRequests } from "./pending-requests.ts";
 
 test("a late reply counts as solicited, and a repeated one does not", async () => {

@@ -1,8 +1,8 @@
 // Tracks the pending requests of one kind to one agent, and matches replies to them. A late or
 // unsolicited reply is dropped.
-import type { DecisionResponse } from "../../agent/api/session/decisions.ts";
-import type { Timer, Timers } from "../../agent/base/clock.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
+import type { DecisionResponse } from "#agent/api/session/decisions.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 
 /** The agent itself waits one second for its threads. */
 const REPLY_TIMEOUT_MS = 3_000;

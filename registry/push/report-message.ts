@@ -6,7 +6,7 @@ import {
   REPORT_PROBLEMS_MAX,
   REPORT_TEXT_CHARS_MAX,
   TASK_PROBLEMS_MAX,
-} from "../../agent/api/session/host-report.ts";
+} from "#agent/api/session/host-report.ts";
 
 /** The bound also keeps a time within the range of a Date. */
 const amount = z.number().min(0).max(1e15);

@@ -1,8 +1,8 @@
 // Schema of an agent's Rollout report. Every string, list and number is bounded, and unknown fields
 // are rejected.
 import * as z from "zod";
-import { ROLLOUTS_PER_REPORT_MAX } from "../../agent/api/ironmesh/rollout-status.ts";
-import { GROUP_SIZE } from "../../agent/policy/canary-analysis.ts";
+import { ROLLOUTS_PER_REPORT_MAX } from "#agent/api/ironmesh/rollout-status.ts";
+import { GROUP_SIZE } from "#agent/policy/canary-analysis.ts";
 
 /** Agents' counters have 32 bits. */
 const group = z

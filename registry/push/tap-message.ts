@@ -1,7 +1,7 @@
 // Schema of an agent's reply to a tap (agent/api/session/taps.ts), with size limits.
 import * as z from "zod";
-import { TAP_CHARS_MAX, TAP_RATE_MAX } from "../../agent/api/session/taps.ts";
-import { type AccessRecord, LINE_BYTES_MAX } from "../../agent/base/format/logged-call.ts";
+import { TAP_CHARS_MAX, TAP_RATE_MAX } from "#agent/api/session/taps.ts";
+import { type AccessRecord, LINE_BYTES_MAX } from "#agent/base/format/logged-call.ts";
 
 export const tapReply = z.strictObject({
   type: z.literal("tap"),

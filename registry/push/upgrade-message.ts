@@ -1,7 +1,7 @@
 // Schema of an agent's reply to an upgrade order. Unknown fields are dropped, because a canary
 // agent may be newer than the server.
 import * as z from "zod";
-import { isBuildName, UPGRADE_TEXT_CHARS_MAX } from "../../agent/api/session/upgrades.ts";
+import { isBuildName, UPGRADE_TEXT_CHARS_MAX } from "#agent/api/session/upgrades.ts";
 
 export const buildName = z.string().refine(isBuildName, "must be the name of a build");
 const text = z.string().max(UPGRADE_TEXT_CHARS_MAX);

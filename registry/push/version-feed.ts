@@ -1,10 +1,10 @@
 // Builds the delta that brings one agent to a config version. The base is the version that the
 // agent last acknowledged, or else the chunks in its hello. A rejected version is never a base.
-import type { ServerMessage } from "../../agent/api/session/session.ts";
-import { versionLeaf } from "../../agent/pki/version-digest.ts";
-import { type Edit, HostView } from "../model/host-view.ts";
-import { batches } from "../model/unit-packs.ts";
-import type { Position } from "../store/store.ts";
+import type { ServerMessage } from "#agent/api/session/session.ts";
+import { versionLeaf } from "#agent/pki/version-digest.ts";
+import { type Edit, HostView } from "#registry/model/host-view.ts";
+import { batches } from "#registry/model/unit-packs.ts";
+import type { Position } from "#registry/store/store.ts";
 import type { BatchSigner } from "./batch-signer.ts";
 
 /** Limit on the packs in one message. A slow agent pins one message in the server's memory. */

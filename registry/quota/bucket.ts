@@ -3,8 +3,8 @@
 // While the bucket is contended, its refill is credited to the hosts in equal parts, up to each
 // host's demand. A host can take its own credit, and the tokens that no other host has credit for.
 // Asking for more, or more often, therefore gains a host nothing.
-import { hasLeases } from "../../agent/quota/lease.ts";
-import { type Grant, TOKENS_MAX, type TokenRequest } from "../../agent/quota/messages.ts";
+import { hasLeases } from "#agent/quota/lease.ts";
+import { type Grant, TOKENS_MAX, type TokenRequest } from "#agent/quota/messages.ts";
 import type { Limit } from "./limit.ts";
 
 /** A host that sends no request for this long no longer counts. */

@@ -5,11 +5,11 @@
 //
 // A leader counts its lease from before a write, and a follower from after it has read that write.
 // Two leases therefore never overlap, and the servers' clocks need not agree.
-import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
-import { messageOf } from "../../agent/base/errors.ts";
-import type { Log } from "../../agent/base/log.ts";
-import type { QuotaStore } from "../store/quota/quota-store.ts";
-import { SERVER_SKEW_MAX_MS } from "../store/store.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { QuotaStore } from "#registry/store/quota/quota-store.ts";
+import { SERVER_SKEW_MAX_MS } from "#registry/store/store.ts";
 import { Ledger, type StoredLedger } from "./ledger.ts";
 
 const LEASE_MS = 2_000;

@@ -1,9 +1,9 @@
 // The leader's limits and buckets, and their stored form: a list of limits and a log of segments.
 // Each write appends one segment with the changed buckets, and deletes the segments that it replaces.
 
-import { MESH_LIMITS_MAX } from "../../agent/api/schema/constants.ts";
-import { DynamicQuota } from "../../agent/base/dynamic-quota.ts";
-import { OVERFLOW_KEY } from "../../agent/quota/messages.ts";
+import { MESH_LIMITS_MAX } from "#agent/api/schema/constants.ts";
+import { DynamicQuota } from "#agent/base/dynamic-quota.ts";
+import { OVERFLOW_KEY } from "#agent/quota/messages.ts";
 import { Bucket, EPSILON } from "./bucket.ts";
 import { Limit, type Rate, type StoredLimit, unstoredMax } from "./limit.ts";
 

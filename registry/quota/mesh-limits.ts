@@ -1,8 +1,8 @@
 // Reads the mesh-wide limits of one config version, and the hosts that may use each.
-import { specOf } from "../../agent/api/resource.ts";
-import { ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
-import { compileRate, selectsWorkload } from "../../agent/policy/compile/workloads/rate-limits.ts";
-import type { MeshIndex } from "../model/mesh-index.ts";
+import { specOf } from "#agent/api/resource.ts";
+import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
+import { compileRate, selectsWorkload } from "#agent/policy/compile/workloads/rate-limits.ts";
+import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import type { MeshLimit } from "./quota-server.ts";
 
 export interface DescribedLimit extends MeshLimit {

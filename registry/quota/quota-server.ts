@@ -1,7 +1,7 @@
 // Serves agents' token requests on the leader, and redirects agents on the other servers. Hosts are
 // not trusted: each can use only the limits of its own workloads, at a bounded rate. A grant leaves
 // only when the next leader would count it. See docs/design/quotas.md.
-import { KeyedRateLimiter } from "../../agent/base/keyed-rate-limiter.ts";
+import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import {
   BATCH_REQUESTS_MAX,
   isCount,
@@ -10,7 +10,7 @@ import {
   REQUEST_GAP_MS,
   type TokenRequest,
   type TokenResponse,
-} from "../../agent/quota/messages.ts";
+} from "#agent/quota/messages.ts";
 import type { Bucket } from "./bucket.ts";
 import { Leadership, type LeadershipDeps } from "./leadership.ts";
 import type { Ledger } from "./ledger.ts";

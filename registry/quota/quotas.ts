@@ -1,12 +1,12 @@
 // Runs the quota server while the mesh has a RateLimit with `scope: MESH`. Without one, its code is
 // not loaded, no timer runs, and the store is not used.
 import * as z from "zod";
-import type { QuotasResponse } from "../../agent/api/operator/quotas.ts";
-import { isRole, type Role } from "../../agent/api/operator/roles.ts";
-import { meshLimitCount } from "../../agent/api/resource.ts";
-import { stackOf } from "../../agent/base/errors.ts";
-import type { Publication } from "../model/units.ts";
-import type { OtherServers } from "../peers/other-servers.ts";
+import type { QuotasResponse } from "#agent/api/operator/quotas.ts";
+import { isRole, type Role } from "#agent/api/operator/roles.ts";
+import { meshLimitCount } from "#agent/api/resource.ts";
+import { stackOf } from "#agent/base/errors.ts";
+import type { Publication } from "#registry/model/units.ts";
+import type { OtherServers } from "#registry/peers/other-servers.ts";
 import type { LeadershipDeps } from "./leadership.ts";
 import { type DescribedLimit, meshLimitsOf } from "./mesh-limits.ts";
 import type { QuotaServer } from "./quota-server.ts";

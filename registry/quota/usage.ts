@@ -1,7 +1,7 @@
 // Lists the use of mesh-wide limits. Keys name end users and their addresses, so they need the tap
 // role of the limit's namespace, as single requests do.
-import type { QuotaRow, QuotasQuery, QuotasResponse } from "../../agent/api/operator/quotas.ts";
-import { mayTap, type Role } from "../../agent/api/operator/roles.ts";
+import type { QuotaRow, QuotasQuery, QuotasResponse } from "#agent/api/operator/quotas.ts";
+import { mayTap, type Role } from "#agent/api/operator/roles.ts";
 import type { Bucket } from "./bucket.ts";
 import type { Ledger } from "./ledger.ts";
 import type { DescribedLimit } from "./mesh-limits.ts";

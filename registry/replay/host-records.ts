@@ -1,8 +1,8 @@
 // Fetches hosts' call records from their agents, also through other config servers. Hosts are not
 // trusted, so each record is validated, and then reduced to the attributes that the operator may see.
 import * as z from "zod";
-import { mayTap, type Role } from "../../agent/api/operator/roles.ts";
-import { SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
+import { mayTap, type Role } from "#agent/api/operator/roles.ts";
+import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
 import {
   CALL_GROUPS_MAX,
   type CallGroup,
@@ -11,8 +11,8 @@ import {
   RECORDED_METHOD,
   RECORDED_NAME,
   RECORDED_REQUESTS_MAX,
-} from "../../agent/api/telemetry/recorded-calls.ts";
-import { fitting, type OtherServers } from "../peers/other-servers.ts";
+} from "#agent/api/telemetry/recorded-calls.ts";
+import { fitting, type OtherServers } from "#registry/peers/other-servers.ts";
 
 /** Their names fit into one query to another server. */
 export const HOSTS_PER_BATCH = 24;

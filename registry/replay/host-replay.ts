@@ -1,16 +1,12 @@
 // Replays recorded calls against one host's snapshot: finds the port, gateway server or service of
 // each call as the data path does, and evaluates its policies and routes.
-import type { RequestAttributes } from "../../agent/api/telemetry/recorded-calls.ts";
-import {
-  type GatewayHttp,
-  type GatewayPort,
-  tlsServerFor,
-} from "../../agent/policy/gateway-ports.ts";
-import { virtualHostsOf } from "../../agent/policy/lookup/gateway-hosts.ts";
-import { portOf, type ServiceAt } from "../../agent/policy/lookup/service-names.ts";
-import { Tables } from "../../agent/policy/lookup/tables.ts";
-import { bareHost } from "../../agent/policy/match/hosts.ts";
-import { hiddenKey, type ServicePort, type Snapshot } from "../../agent/policy/snapshot.ts";
+import type { RequestAttributes } from "#agent/api/telemetry/recorded-calls.ts";
+import { type GatewayHttp, type GatewayPort, tlsServerFor } from "#agent/policy/gateway-ports.ts";
+import { virtualHostsOf } from "#agent/policy/lookup/gateway-hosts.ts";
+import { portOf, type ServiceAt } from "#agent/policy/lookup/service-names.ts";
+import { Tables } from "#agent/policy/lookup/tables.ts";
+import { bareHost } from "#agent/policy/match/hosts.ts";
+import { hiddenKey, type ServicePort, type Snapshot } from "#agent/policy/snapshot.ts";
 import { type KnownConnection, KnownRequest } from "./known-call.ts";
 import { certain, dependsOn, type Outcome } from "./outcome.ts";
 import { afterExtAuthz, afterPlugins, type CalledPort, replayAccess } from "./replay-access.ts";

@@ -3,11 +3,11 @@
 import type {
   ConnectionAttributes,
   RequestAttributes,
-} from "../../agent/api/telemetry/recorded-calls.ts";
-import type { TokenRule } from "../../agent/policy/jwt-rules.ts";
-import { ID_SEGMENT, isIdSegment } from "../../agent/policy/match/path-template.ts";
-import type { RequestView } from "../../agent/policy/request-view.ts";
-import { nameBitOf } from "../../agent/protocol/http1/head.ts";
+} from "#agent/api/telemetry/recorded-calls.ts";
+import type { TokenRule } from "#agent/policy/jwt-rules.ts";
+import { ID_SEGMENT, isIdSegment } from "#agent/policy/match/path-template.ts";
+import type { RequestView } from "#agent/policy/request-view.ts";
+import { nameBitOf } from "#agent/protocol/http1/head.ts";
 
 /** A string means unknown, and names the missing attribute, such as `the path`. */
 export type Truth = boolean | string;

@@ -2,9 +2,9 @@
 import type {
   ConnectionAttributes,
   RequestAttributes,
-} from "../../agent/api/telemetry/recorded-calls.ts";
-import { principalOf } from "../../agent/policy/authz/identity-parts.ts";
-import { ID_SEGMENT } from "../../agent/policy/match/path-template.ts";
+} from "#agent/api/telemetry/recorded-calls.ts";
+import { principalOf } from "#agent/policy/authz/identity-parts.ts";
+import { ID_SEGMENT } from "#agent/policy/match/path-template.ts";
 import { KnownRequest } from "./known-call.ts";
 import { type CalledPort, inputOf } from "./replay-access.ts";
 import type { ReplayInput } from "./rule-truth.ts";

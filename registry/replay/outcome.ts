@@ -1,6 +1,6 @@
 // The outcome of a recorded call under one configuration, and the difference between two outcomes.
-import type { PredictedEffect } from "../../agent/api/operator/prediction.ts";
-import { isSameJson } from "../../agent/base/same-json.ts";
+import type { PredictedEffect } from "#agent/api/operator/prediction.ts";
+import { isSameJson } from "#agent/base/same-json.ts";
 
 export type Outcome =
   /** The shares add up to 1. */

@@ -1,15 +1,12 @@
 // Replays a recorded call through a port's PeerAuthentication and AuthorizationPolicies. The agent's
 // authorization runs on the best and the worst case of the unknown rules. The outcome is known if
 // both agree.
-import type { RequestAttributes } from "../../agent/api/telemetry/recorded-calls.ts";
-import type {
-  AuthorizationRule,
-  AuthorizationRules,
-} from "../../agent/policy/authorization-rules.ts";
-import { decide, needsServerName, violatesStrictMtls } from "../../agent/policy/authz/authorize.ts";
-import { type Action, reachedPort } from "../../agent/policy/authz/clauses.ts";
-import type { InboundPort, LocalWorkload } from "../../agent/policy/local-workload.ts";
-import { isInScope, type PolicyScope } from "../../agent/policy/policy-scope.ts";
+import type { RequestAttributes } from "#agent/api/telemetry/recorded-calls.ts";
+import type { AuthorizationRule, AuthorizationRules } from "#agent/policy/authorization-rules.ts";
+import { decide, needsServerName, violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
+import { type Action, reachedPort } from "#agent/policy/authz/clauses.ts";
+import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
+import { isInScope, type PolicyScope } from "#agent/policy/policy-scope.ts";
 import { type KnownConnection, KnownRequest, some, type Truth } from "./known-call.ts";
 import { certain, dependsOn, type Outcome } from "./outcome.ts";
 import { IDENTITY, type ReplayInput, rulesForClient, ruleTruth } from "./rule-truth.ts";

@@ -1,13 +1,13 @@
 // One pass over the call records of many hosts. It yields to the event loop, ends at a time limit,
 // and collects the gaps in its data.
-import type { Role } from "../../agent/api/operator/roles.ts";
-import type { CallGroup, RecordedCall } from "../../agent/api/telemetry/recorded-calls.ts";
-import { addTo } from "../../agent/base/add-to.ts";
-import type { Clock } from "../../agent/base/clock.ts";
-import { WorkExceeded, WorkMeter } from "../../agent/policy/compile/inputs/work-meter.ts";
-import { type Candidate, dryCompileHost } from "../changes/compile-hosts.ts";
-import { labelOf, referencedNames } from "../changes/rule-references.ts";
-import { WORK_MAX, type WorkLimit } from "../changes/work-limit.ts";
+import type { Role } from "#agent/api/operator/roles.ts";
+import type { CallGroup, RecordedCall } from "#agent/api/telemetry/recorded-calls.ts";
+import { addTo } from "#agent/base/add-to.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { WorkExceeded, WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
+import { type Candidate, dryCompileHost } from "#registry/changes/compile-hosts.ts";
+import { labelOf, referencedNames } from "#registry/changes/rule-references.ts";
+import { WORK_MAX, type WorkLimit } from "#registry/changes/work-limit.ts";
 import {
   fetchRecords,
   HOSTS_PER_BATCH,

@@ -1,14 +1,14 @@
 // Evaluates one AuthorizationPolicy rule for a recorded call. The agent's own matchers decide each
 // clause whose attribute is recorded, and the other clauses are unknown.
-import { unreachable } from "../../agent/base/assert.ts";
+import { unreachable } from "#agent/base/assert.ts";
 import type {
   AuthorizationRule,
   ConditionMatch,
   OperationMatch,
   Patterns,
   SourceMatch,
-} from "../../agent/policy/authorization-rules.ts";
-import type { AuthzInput } from "../../agent/policy/authz/attributes.ts";
+} from "#agent/policy/authorization-rules.ts";
+import type { AuthzInput } from "#agent/policy/authz/attributes.ts";
 import {
   type Action,
   AUTHORITY,
@@ -16,9 +16,9 @@ import {
   needsHttp,
   operationMiss,
   sourceMiss,
-} from "../../agent/policy/authz/clauses.ts";
-import { FORWARDED_FOR } from "../../agent/policy/authz/client-address.ts";
-import { matchesPath } from "../../agent/policy/authz/patterns.ts";
+} from "#agent/policy/authz/clauses.ts";
+import { FORWARDED_FOR } from "#agent/policy/authz/client-address.ts";
+import { matchesPath } from "#agent/policy/authz/patterns.ts";
 import {
   and,
   every,

@@ -1,13 +1,13 @@
 // Suggests the least ALLOW policies for the recorded calls, and finds the rules that no call used.
 // A call that the current policies deny never becomes part of a suggestion. ALLOW policies add up, so
 // a rule is suggested only if the current ones allow every call that it matches.
-import type { PolicySuggestion, UnusedRule } from "../../agent/api/operator/policy-suggestion.ts";
-import { ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { Authorization } from "../../agent/policy/authorization-rules.ts";
-import { labelsMatch } from "../../agent/policy/match/labels.ts";
-import type { Candidate } from "../changes/compile-hosts.ts";
-import type { WorkloadFacts } from "../model/mesh-index.ts";
+import type { PolicySuggestion, UnusedRule } from "#agent/api/operator/policy-suggestion.ts";
+import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { Authorization } from "#agent/policy/authorization-rules.ts";
+import { labelsMatch } from "#agent/policy/match/labels.ts";
+import type { Candidate } from "#registry/changes/compile-hosts.ts";
+import type { WorkloadFacts } from "#registry/model/mesh-index.ts";
 import { and, some, type Truth } from "./known-call.ts";
 import { allowedByRuleFor, LeastRules } from "./least-rules.ts";
 import { alwaysFails } from "./outcome.ts";

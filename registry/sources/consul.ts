@@ -1,11 +1,11 @@
 // Discovery source for Consul's catalog. catalog/consul-discovery.ts validates the data and handles
 // retries.
 
-import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
-import type { ConsulAccess, SettingNames } from "../../agent/io/consul/access.ts";
-import { discoverServices } from "../catalog/consul-discovery.ts";
-import { ConsulCatalogApi } from "../consul/catalog-api.ts";
-import { openConsulClient } from "../store/open-consul.ts";
+import { REGISTRY_SOURCE } from "#agent/api/operator/discovered.ts";
+import type { ConsulAccess, SettingNames } from "#agent/io/consul/access.ts";
+import { discoverServices } from "#registry/catalog/consul-discovery.ts";
+import { ConsulCatalogApi } from "#registry/consul/catalog-api.ts";
+import { openConsulClient } from "#registry/store/open-consul.ts";
 import type { Source, SourceDeps } from "./source.ts";
 
 type Config = ConsulAccess & { readonly name: string; readonly namespace?: string | undefined };

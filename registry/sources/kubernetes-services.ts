@@ -2,7 +2,7 @@
 // ports that clients use; its slices have the addresses and target ports, joined by port name. See
 // https://kubernetes.io/docs/concepts/services-networking/endpoint-slices/
 import * as z from "zod";
-import type { DiscoveredEndpoint, DiscoveredService } from "../../agent/api/operator/discovered.ts";
+import type { DiscoveredEndpoint, DiscoveredService } from "#agent/api/operator/discovered.ts";
 import type { Part } from "./source.ts";
 import { describePort, validLabels } from "./task-services.ts";
 

@@ -1,10 +1,10 @@
 // Schemas for the fields that we read from Nomad's HTTP API, and the conversion of one allocation
 // to a discovered task. Pure. See https://developer.hashicorp.com/nomad/api-docs/allocations
 import * as z from "zod";
-import type { TaskProcesses } from "../../agent/api/operator/discovered.ts";
-import { CGROUPS_MAX, isCgroupPath } from "../../agent/base/net/cgroup-path.ts";
-import { isContainerName } from "../../agent/base/net/containers-line.ts";
-import { advertisableAddress } from "../catalog/addresses.ts";
+import type { TaskProcesses } from "#agent/api/operator/discovered.ts";
+import { CGROUPS_MAX, isCgroupPath } from "#agent/base/net/cgroup-path.ts";
+import { isContainerName } from "#agent/base/net/containers-line.ts";
+import { advertisableAddress } from "#registry/catalog/addresses.ts";
 import type { Task } from "./source.ts";
 import {
   type FoundTask,

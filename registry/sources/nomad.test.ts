@@ -3,9 +3,9 @@ import { expect, test } from "bun:test";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
-import { SeededRandom } from "../../agent/base/clock.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { NomadSource } from "./nomad.ts";
 import type { Part } from "./source.ts";
 

@@ -3,7 +3,7 @@
 // explicitly, because `namespace=*` silently omits those that the token may not read, while a named
 // one returns 403.
 import * as z from "zod";
-import { durationMs } from "../../agent/api/schema/duration.ts";
+import { durationMs } from "#agent/api/schema/duration.ts";
 import {
   allocationDetail,
   allocationStubs,

@@ -1,6 +1,6 @@
 // Creates the discovery sources that the server's options describe.
-import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
-import type { ConsulAccess } from "../../agent/io/consul/access.ts";
+import { REGISTRY_SOURCE } from "#agent/api/operator/discovered.ts";
+import type { ConsulAccess } from "#agent/io/consul/access.ts";
 import { consulSource } from "./consul.ts";
 import { kubernetesSource } from "./kubernetes.ts";
 import { MesosSource } from "./mesos/mesos.ts";

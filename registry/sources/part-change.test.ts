@@ -1,8 +1,8 @@
 // Tests the quotas on the services, endpoints, tasks and virtual addresses of discovery sources.
 import { expect, test } from "bun:test";
-import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
-import { EmbeddedCatalog } from "../catalog/embedded.ts";
-import { REUSE_AFTER_MS, type Reservation } from "../catalog/virtual-addresses.ts";
+import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
+import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import { REUSE_AFTER_MS, type Reservation } from "#registry/catalog/virtual-addresses.ts";
 import {
   ALL_SERVICES_MAX,
   changeOfPart,

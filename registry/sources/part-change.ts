@@ -8,16 +8,16 @@ import {
   serviceKey,
   sourceOf,
   taskKey,
-} from "../../agent/api/operator/discovered.ts";
-import { canonicalJson, readTaskWorkload } from "../../agent/api/resource.ts";
-import { SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
-import { advertisableAddress, advertisableHostName } from "../catalog/addresses.ts";
-import { DISCOVERED_PORTS_MAX } from "../catalog/discovered.ts";
-import { serviceHostOf } from "../catalog/draft.ts";
-import { fairShares } from "../catalog/fair-shares.ts";
-import { selectsTask } from "../catalog/task-selection.ts";
-import { REUSE_AFTER_MS, VIRTUAL_ADDRESSES_MAX } from "../catalog/virtual-addresses.ts";
-import type { DiscoveredChange, MeshState } from "../store/store.ts";
+} from "#agent/api/operator/discovered.ts";
+import { canonicalJson, readTaskWorkload } from "#agent/api/resource.ts";
+import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
+import { advertisableAddress, advertisableHostName } from "#registry/catalog/addresses.ts";
+import { DISCOVERED_PORTS_MAX } from "#registry/catalog/discovered.ts";
+import { serviceHostOf } from "#registry/catalog/draft.ts";
+import { fairShares } from "#registry/catalog/fair-shares.ts";
+import { selectsTask } from "#registry/catalog/task-selection.ts";
+import { REUSE_AFTER_MS, VIRTUAL_ADDRESSES_MAX } from "#registry/catalog/virtual-addresses.ts";
+import type { DiscoveredChange, MeshState } from "#registry/store/store.ts";
 import type { Part } from "./source.ts";
 
 export const SERVICES_MAX = 2_000;

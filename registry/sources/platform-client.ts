@@ -3,15 +3,15 @@
 import { statSync } from "node:fs";
 import type { IncomingMessage } from "node:http";
 import type * as z from "zod";
-import type { Timer, Timers } from "../../agent/base/clock.ts";
-import { messageOf } from "../../agent/base/errors.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
 import {
   HttpError,
   type HttpRequest,
   openResponse,
   readBody,
   targetOf,
-} from "../../agent/io/http-client.ts";
+} from "#agent/io/http-client.ts";
 import { SourceFailure } from "./source.ts";
 import { readBounded } from "./yaml-file.ts";
 

@@ -1,12 +1,12 @@
 // Tests how the source runner writes a discovery source's services and tasks to the store, also
 // during outages.
 import { expect, test } from "bun:test";
-import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
-import { SeededRandom } from "../../agent/base/clock.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { err, ok } from "../../agent/base/result.ts";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import { SqliteStore } from "../store/sqlite.ts";
+import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { err, ok } from "#agent/base/result.ts";
+import { SqliteStore } from "#registry/store/sqlite.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { COMPARE_EVERY_MS, DISTRUST_EMPTY_MS, SourceRunner, UNSELECTED_GAP_MS } from "./runner.ts";
 import type { Part, Sink } from "./source.ts";
 

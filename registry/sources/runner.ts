@@ -7,15 +7,15 @@ import {
   type DiscoveredService,
   REGISTRY_SOURCE,
   serviceKey,
-} from "../../agent/api/operator/discovered.ts";
-import type { SourceStatus } from "../../agent/api/operator/operator-api.ts";
-import { readTaskWorkload } from "../../agent/api/resource.ts";
-import { Backoff } from "../../agent/base/backoff.ts";
-import type { Timer } from "../../agent/base/clock.ts";
-import { messageOf } from "../../agent/base/errors.ts";
-import type { Problem, Result } from "../../agent/base/result.ts";
-import { selectsTask } from "../catalog/task-selection.ts";
-import type { DiscoveredChange, MeshState } from "../store/store.ts";
+} from "#agent/api/operator/discovered.ts";
+import type { SourceStatus } from "#agent/api/operator/operator-api.ts";
+import { readTaskWorkload } from "#agent/api/resource.ts";
+import { Backoff } from "#agent/base/backoff.ts";
+import type { Timer } from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Problem, Result } from "#agent/base/result.ts";
+import { selectsTask } from "#registry/catalog/task-selection.ts";
+import type { DiscoveredChange, MeshState } from "#registry/store/store.ts";
 import { changeOfPart, type PartChange, storedPart } from "./part-change.ts";
 import { type Part, pause, type Source, type SourceDeps } from "./source.ts";
 

@@ -1,8 +1,8 @@
 // The interface of a discovery source, which connects the mesh to a platform. A source only reads
 // its platform; SourceRunner (runner.ts) stores its reports.
-import type { DiscoveredService, DiscoveredTask } from "../../agent/api/operator/discovered.ts";
-import type { Clock, Random, Timers } from "../../agent/base/clock.ts";
-import type { Log } from "../../agent/base/log.ts";
+import type { DiscoveredService, DiscoveredTask } from "#agent/api/operator/discovered.ts";
+import type { Clock, Random, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
 
 /** A task before the runner adds its source's name. */
 export type Task = Omit<DiscoveredTask, "source">;

@@ -2,7 +2,7 @@
 // rather than a resource, because it names credentials on the server's disk and addresses that the
 // server dials. docs/tasks/platforms.md describes the fields.
 import * as z from "zod";
-import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
+import { REGISTRY_SOURCE } from "#agent/api/operator/discovered.ts";
 import {
   across,
   dnsLabel,
@@ -11,9 +11,9 @@ import {
   list,
   nonEmpty,
   nonEmptyList,
-} from "../../agent/api/schema/schema-parts.ts";
-import { isCgroupPath } from "../../agent/base/net/cgroup-path.ts";
-import { isConsulUrl } from "../../agent/io/consul/access.ts";
+} from "#agent/api/schema/schema-parts.ts";
+import { isCgroupPath } from "#agent/base/net/cgroup-path.ts";
+import { isConsulUrl } from "#agent/io/consul/access.ts";
 import { parseYamlFile, readBounded } from "./yaml-file.ts";
 
 const SOURCES_MAX = 32;

@@ -1,9 +1,9 @@
 // Starts and stops all discovery sources of one server, and reports their state for `meshctl
 // status`.
-import { REGISTRY_SOURCE, sourceOf } from "../../agent/api/operator/discovered.ts";
-import type { SourceStatus } from "../../agent/api/operator/operator-api.ts";
-import type { ConsulAccess } from "../../agent/io/consul/access.ts";
-import type { MeshState } from "../store/store.ts";
+import { REGISTRY_SOURCE, sourceOf } from "#agent/api/operator/discovered.ts";
+import type { SourceStatus } from "#agent/api/operator/operator-api.ts";
+import type { ConsulAccess } from "#agent/io/consul/access.ts";
+import type { MeshState } from "#registry/store/store.ts";
 import { changeOfPart, storedPart } from "./part-change.ts";
 import { SourceRunner, type SourceRunnerDeps } from "./runner.ts";
 import type { SourcesFile } from "./sources-file.ts";

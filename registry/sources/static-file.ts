@@ -2,8 +2,8 @@
 // program writes. The file is polled, which also handles renames and swapped symlinks. A missing,
 // empty or invalid file changes nothing; `services: []` removes all services.
 import * as z from "zod";
-import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
-import { isUdpPort, portProtocolName } from "../../agent/api/schema/port-protocol.ts";
+import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
+import { isUdpPort, portProtocolName } from "#agent/api/schema/port-protocol.ts";
 import {
   across,
   dnsLabel,
@@ -13,7 +13,7 @@ import {
   list,
   nonEmptyList,
   port,
-} from "../../agent/api/schema/schema-parts.ts";
+} from "#agent/api/schema/schema-parts.ts";
 import { pause, type Source, type SourceDeps } from "./source.ts";
 import { parseYamlFile, readBounded } from "./yaml-file.ts";
 

@@ -4,7 +4,7 @@ import type {
   DiscoveredEndpoint,
   DiscoveredPort,
   DiscoveredService,
-} from "../../agent/api/operator/discovered.ts";
+} from "#agent/api/operator/discovered.ts";
 import type { Part, Task } from "./source.ts";
 
 /**

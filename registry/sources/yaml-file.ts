@@ -2,7 +2,7 @@
 import { readFileSync, statSync } from "node:fs";
 import { isNode, LineCounter, parseDocument } from "yaml";
 import type * as z from "zod";
-import { pathText } from "../../agent/api/parse-resource.ts";
+import { pathText } from "#agent/api/parse-resource.ts";
 import { SourceFailure } from "./source.ts";
 
 const FILE_BYTES_MAX = 4_194_304;

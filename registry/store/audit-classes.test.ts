@@ -1,6 +1,6 @@
 // Tests the retention class of each kind of audit record.
 import { expect, test } from "bun:test";
-import { LOCAL_OPERATOR } from "../http/require-operator.ts";
+import { LOCAL_OPERATOR } from "#registry/http/require-operator.ts";
 import { auditClassOf } from "./audit-classes.ts";
 
 test.each([

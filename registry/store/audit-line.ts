@@ -1,7 +1,7 @@
 // Encodes an audit record as one string: its summary, and on a second line its changed fields as
 // JSON. A change carries these strings to the store.
 import * as z from "zod";
-import type { AuditRecord, FieldChange } from "../../agent/api/operator/audit.ts";
+import type { AuditRecord, FieldChange } from "#agent/api/operator/audit.ts";
 
 /** The changed fields begin with this text. */
 const CHANGES_START = '\n[{"path":';

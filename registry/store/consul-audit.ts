@@ -3,8 +3,8 @@
 // written first as separate parts, which its key then references.
 //
 // The resources saved for undo have another prefix, so that reading a log does not load them.
-import { AUDIT_LOGS, type AuditLogName } from "../../agent/api/operator/audit.ts";
-import type { ConsulClient, KvOperation } from "../consul/client.ts";
+import { AUDIT_LOGS, type AuditLogName } from "#agent/api/operator/audit.ts";
+import type { ConsulClient, KvOperation } from "#registry/consul/client.ts";
 import { segmentsAt } from "./audit/reader.ts";
 import {
   type AuditAppend,

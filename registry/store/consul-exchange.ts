@@ -1,7 +1,7 @@
 // Exchanges messages between a mesh's running servers through Consul. Each server has one sealed
 // value, tied to a Consul session, so Consul deletes it soon after the server stops.
-import type { Clock } from "../../agent/base/clock.ts";
-import type { ConsulClient } from "../consul/client.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { ConsulClient } from "#registry/consul/client.ts";
 import type { Sealer } from "./seal.ts";
 
 /** Consul's minimum. It takes up to twice this to expire a session. */

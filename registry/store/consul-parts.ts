@@ -1,7 +1,7 @@
 // Stores pages and long audit records in Consul. Each part is written once, verified by hash on
 // read, and removed when it is no longer referenced.
-import type { ConsulClient } from "../consul/client.ts";
-import { TRANSACTION_OPERATIONS_MAX } from "../consul/client.ts";
+import type { ConsulClient } from "#registry/consul/client.ts";
+import { TRANSACTION_OPERATIONS_MAX } from "#registry/consul/client.ts";
 import {
   type Bucket,
   type Head,

@@ -3,12 +3,12 @@
 // as a Store. Consul is trusted for storage only: data without the servers' seal is rejected, and
 // so is an empty result.
 import { randomBytes } from "node:crypto";
-import type { Log } from "../../agent/base/log.ts";
-import { ok, type Result } from "../../agent/base/result.ts";
-import { Serial } from "../../agent/base/serial.ts";
-import { ConsulFailure } from "../../agent/io/consul/failure.ts";
-import type { ConsulClient, Entry } from "../consul/client.ts";
-import { type WatchDeps, watch } from "../consul/watch.ts";
+import type { Log } from "#agent/base/log.ts";
+import { ok, type Result } from "#agent/base/result.ts";
+import { Serial } from "#agent/base/serial.ts";
+import { ConsulFailure } from "#agent/io/consul/failure.ts";
+import type { ConsulClient, Entry } from "#registry/consul/client.ts";
+import { type WatchDeps, watch } from "#registry/consul/watch.ts";
 import {
   type AuditAppend,
   type AuditEntry,

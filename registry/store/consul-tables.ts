@@ -1,7 +1,7 @@
 // Converts the rows of all buckets to the tables of the Store interface, in the same order as the
 // embedded store.
-import type { DiscoveredService, DiscoveredTask } from "../../agent/api/operator/discovered.ts";
-import type { Revocation } from "../../agent/api/session/revocations.ts";
+import type { DiscoveredService, DiscoveredTask } from "#agent/api/operator/discovered.ts";
+import type { Revocation } from "#agent/api/session/revocations.ts";
 import type { Bucket } from "./consul-pages.ts";
 import type {
   Allocation,

@@ -1,15 +1,15 @@
 // Tests the store on a real Consul KV: concurrent servers, tampering, outages and the audit log.
 import { describe, expect } from "bun:test";
 import { randomBytes } from "node:crypto";
-import { SeededRandom } from "../../agent/base/clock.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { ConsulFailure } from "../../agent/io/consul/failure.ts";
-import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
-import { expectBoundOfKeptEdits, storeContract } from "../../test/contract/store.contract.ts";
-import { skipFileIf } from "../../test/support/base/skip-file.ts";
-import { lacksConsul, TestConsul } from "../../test/support/server/consul.ts";
-import { type StoreConsul, startStoreConsul } from "../../test/support/server/consul-cluster.ts";
-import { ConsulClient } from "../consul/client.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { ConsulFailure } from "#agent/io/consul/failure.ts";
+import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
+import { ConsulClient } from "#registry/consul/client.ts";
+import { expectBoundOfKeptEdits, storeContract } from "#test/contract/store.contract.ts";
+import { skipFileIf } from "#test/support/base/skip-file.ts";
+import { lacksConsul, TestConsul } from "#test/support/server/consul.ts";
+import { type StoreConsul, startStoreConsul } from "#test/support/server/consul-cluster.ts";
 import { readAuditPage } from "./audit/reader.ts";
 import { ConsulStore } from "./consul.ts";
 import { padded } from "./consul-pages.ts";

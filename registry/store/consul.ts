@@ -3,8 +3,8 @@
 // from a stale state fails instead of overwriting. While Consul is unavailable, reads return the
 // last known state and writes are rejected.
 
-import type { LoggedRecord } from "../../agent/api/operator/audit.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
+import type { LoggedRecord } from "#agent/api/operator/audit.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import { type AuditDetail, type AuditSearch, auditAfter, searchAudit } from "./audit/reader.ts";
 import type { AuditAppend, AuditSegments } from "./audit/segments.ts";
 import { ConsulExchange } from "./consul-exchange.ts";

@@ -1,7 +1,7 @@
 // Decides a batch of joins, for both stores. Each join sees the hosts and used tokens of the joins
 // before it. Pure.
 
-import type { Revocation } from "../../agent/api/session/revocations.ts";
+import type { Revocation } from "#agent/api/session/revocations.ts";
 import { revocationsOf } from "./revocation/ended-identities.ts";
 import {
   type HostRecord,

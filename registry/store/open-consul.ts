@@ -3,11 +3,11 @@
 import { existsSync, readFileSync } from "node:fs";
 import { basename } from "node:path";
 import * as z from "zod";
-import { SeededRandom } from "../../agent/base/clock.ts";
-import type { ConsulAccess, SettingNames } from "../../agent/io/consul/access.ts";
-import { StateFiles } from "../../agent/io/state-files.ts";
-import { ConsulClient } from "../consul/client.ts";
-import { reloadingCredentials } from "../consul/credentials.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import type { ConsulAccess, SettingNames } from "#agent/io/consul/access.ts";
+import { StateFiles } from "#agent/io/state-files.ts";
+import { ConsulClient } from "#registry/consul/client.ts";
+import { reloadingCredentials } from "#registry/consul/credentials.ts";
 import { ConsulStore } from "./consul.ts";
 import { type ConsulStoreDeps, type InitialState, PREFIX_DEFAULT } from "./consul-state.ts";
 import { consulNote, embeddedFile } from "./open-embedded.ts";

@@ -4,7 +4,7 @@ import { mkdtempSync, readFileSync, rmSync, statSync, truncateSync, writeFileSyn
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { DatabaseSync } from "node:sqlite";
-import { CA_HASH_FILE } from "../../agent/api/operator/operator-api.ts";
+import { CA_HASH_FILE } from "#agent/api/operator/operator-api.ts";
 import { embeddedFile, openEmbeddedStore } from "./open-embedded.ts";
 
 const root = mkdtempSync(join(tmpdir(), "ironmesh-embedded-"));

@@ -4,8 +4,8 @@
 
 import { existsSync, linkSync, rmSync, statSync } from "node:fs";
 import { join } from "node:path";
-import { CA_HASH_FILE } from "../../agent/api/operator/operator-api.ts";
-import { messageOf } from "../../agent/base/errors.ts";
+import { CA_HASH_FILE } from "#agent/api/operator/operator-api.ts";
+import { messageOf } from "#agent/base/errors.ts";
 import { SqliteStore } from "./sqlite.ts";
 import type { OnNewEpoch, Store } from "./store.ts";
 

@@ -7,8 +7,8 @@ import {
   type DiscoveredTask,
   serviceKey,
   taskKey,
-} from "../../agent/api/operator/discovered.ts";
-import type { Revocation } from "../../agent/api/session/revocations.ts";
+} from "#agent/api/operator/discovered.ts";
+import type { Revocation } from "#agent/api/session/revocations.ts";
 import { revocationKey } from "./revocation/ended-identities.ts";
 import { withRows } from "./sorted-rows.ts";
 import {

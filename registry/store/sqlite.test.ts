@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { expectBoundOfKeptEdits, storeContract } from "../../test/contract/store.contract.ts";
+import { expectBoundOfKeptEdits, storeContract } from "#test/contract/store.contract.ts";
 import { SqliteStore } from "./sqlite.ts";
 import { UNDO_CHANGES_MAX } from "./store.ts";
 

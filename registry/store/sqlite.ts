@@ -3,10 +3,10 @@
 // later. node:sqlite is available in both Bun and Deno.
 
 import { DatabaseSync, type SQLInputValue, type StatementSync } from "node:sqlite";
-import type { AuditLogName, LoggedRecord } from "../../agent/api/operator/audit.ts";
-import { serviceKey, taskKey } from "../../agent/api/operator/discovered.ts";
-import { assert } from "../../agent/base/assert.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
+import type { AuditLogName, LoggedRecord } from "#agent/api/operator/audit.ts";
+import { serviceKey, taskKey } from "#agent/api/operator/discovered.ts";
+import { assert } from "#agent/base/assert.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import { type AuditDetail, type AuditSearch, auditAfter, searchAudit } from "./audit/reader.ts";
 import {
   type AuditAppend,

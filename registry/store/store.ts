@@ -3,19 +3,19 @@
 // names the version that it was computed from. So servers that share a store never lose each
 // other's changes: on `conflict`, reread and recompute.
 
-import { groupOf } from "../../agent/api/kinds.ts";
-import type { LoggedRecord } from "../../agent/api/operator/audit.ts";
-import type { DiscoveredService, DiscoveredTask } from "../../agent/api/operator/discovered.ts";
-import type { TokenGroup } from "../../agent/api/operator/operator-api.ts";
-import type { PredictedEffect } from "../../agent/api/operator/prediction.ts";
-import type { Role } from "../../agent/api/operator/roles.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { StepChecks, StepContent, StepPhase } from "../../agent/api/session/adoption.ts";
-import { matchesPattern } from "../../agent/api/session/join-token.ts";
-import type { Revocation } from "../../agent/api/session/revocations.ts";
-import type { AddressClaim } from "../../agent/api/session/session.ts";
-import type { ChangeScope } from "../../agent/api/staging/stage-report.ts";
-import { err, ok, type Result } from "../../agent/base/result.ts";
+import { groupOf } from "#agent/api/kinds.ts";
+import type { LoggedRecord } from "#agent/api/operator/audit.ts";
+import type { DiscoveredService, DiscoveredTask } from "#agent/api/operator/discovered.ts";
+import type { TokenGroup } from "#agent/api/operator/operator-api.ts";
+import type { PredictedEffect } from "#agent/api/operator/prediction.ts";
+import type { Role } from "#agent/api/operator/roles.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { StepChecks, StepContent, StepPhase } from "#agent/api/session/adoption.ts";
+import { matchesPattern } from "#agent/api/session/join-token.ts";
+import type { Revocation } from "#agent/api/session/revocations.ts";
+import type { AddressClaim } from "#agent/api/session/session.ts";
+import type { ChangeScope } from "#agent/api/staging/stage-report.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import type { AuditDetail, AuditSearch } from "./audit/reader.ts";
 import type { AuditAppend, AuditSegments } from "./audit/segments.ts";
 import { AUDIT_INFIX, AUDIT_PREFIX } from "./audit-classes.ts";

@@ -1,17 +1,13 @@
 // Tests the server's half of `meshctl adopt`, with stub hosts that only send reports.
 // test/e2e/hosts/adopt-apply.test.ts has real agents.
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import type { GrantsResponse, ListResponse } from "../../agent/api/operator/operator-api.ts";
-import type { ProposalView } from "../../agent/api/operator/proposal.ts";
-import type {
-  StepReportResponse,
-  StepsResponse,
-  StepView,
-} from "../../agent/api/session/adoption.ts";
-import { fullTierTest } from "../../test/support/base/full-tier.ts";
-import { eventually } from "../../test/support/hosts/hosts.ts";
-import { apiRequest } from "../../test/support/server/config-server-client.ts";
-import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
+import type { GrantsResponse, ListResponse } from "#agent/api/operator/operator-api.ts";
+import type { ProposalView } from "#agent/api/operator/proposal.ts";
+import type { StepReportResponse, StepsResponse, StepView } from "#agent/api/session/adoption.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
+import { apiRequest } from "#test/support/server/config-server-client.ts";
+import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 
 let mesh: ReportingMesh;
 beforeAll(async () => {

@@ -5,20 +5,20 @@ import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { Agent } from "node:https";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { MeshStatus } from "../../agent/api/operator/operator-api.ts";
-import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
-import { parseJoinToken } from "../../agent/api/session/join-token.ts";
-import { ADDRESSES_HEADER, type JoinResponse } from "../../agent/api/session/session.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
-import { createCsr } from "../../agent/pki/x509.ts";
+import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
+import { parseJoinToken } from "#agent/api/session/join-token.ts";
+import { ADDRESSES_HEADER, type JoinResponse } from "#agent/api/session/session.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
+import { createCsr } from "#agent/pki/x509.ts";
+import * as peer from "#registry/http/peer.ts";
+import { type Registry, startRegistry } from "#registry/registry.ts";
 import {
   apiRequest,
   type Credentials,
   TestAgent,
-} from "../../test/support/server/config-server-client.ts";
-import * as peer from "../http/peer.ts";
-import { type Registry, startRegistry } from "../registry.ts";
+} from "#test/support/server/config-server-client.ts";
 
 const [HOME, OTHER] = ["10.0.0.1", "10.0.0.2"];
 let stateDir: string;

@@ -3,12 +3,12 @@ import { expect } from "bun:test";
 import { cpSync, mkdirSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { HostsResponse, TokensResponse } from "../../agent/api/operator/operator-api.ts";
-import { NOT_ENTITLED_CLOSE_CODE } from "../../agent/api/session/session.ts";
-import { skipFileIf } from "../../test/support/base/skip-file.ts";
-import { eventually } from "../../test/support/hosts/hosts.ts";
-import { lacksConsul, TestConsul } from "../../test/support/server/consul.ts";
-import { GroupServer } from "../../test/support/server/group-server.ts";
+import type { HostsResponse, TokensResponse } from "#agent/api/operator/operator-api.ts";
+import { NOT_ENTITLED_CLOSE_CODE } from "#agent/api/session/session.ts";
+import { skipFileIf } from "#test/support/base/skip-file.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
+import { lacksConsul, TestConsul } from "#test/support/server/consul.ts";
+import { GroupServer } from "#test/support/server/group-server.ts";
 
 const { afterAll, beforeAll, test } = skipFileIf(lacksConsul());
 const root = mkdtempSync(join(tmpdir(), "ironmesh-groups-consul-"));

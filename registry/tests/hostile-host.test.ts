@@ -5,16 +5,16 @@ import { type ChildProcess, spawn } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
-import { parseJoinToken } from "../../agent/api/session/join-token.ts";
-import type { JoinResponse } from "../../agent/api/session/session.ts";
-import { createCsr } from "../../agent/pki/x509.ts";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
+import { parseJoinToken } from "#agent/api/session/join-token.ts";
+import type { JoinResponse } from "#agent/api/session/session.ts";
+import { createCsr } from "#agent/pki/x509.ts";
 import {
   apiRequest,
   type Credentials,
   type ServerAddress,
   TestAgent,
-} from "../../test/support/server/config-server-client.ts";
+} from "#test/support/server/config-server-client.ts";
 
 const stateDir = mkdtempSync(join(tmpdir(), "ironmesh-hostile-"));
 let child: ChildProcess;

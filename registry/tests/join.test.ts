@@ -4,11 +4,11 @@ import { existsSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from "nod
 import { type AddressInfo, connect, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { TokensResponse } from "../../agent/api/operator/operator-api.ts";
-import { parseJoinToken, writeJoinToken } from "../../agent/api/session/join-token.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { joinHost } from "../../agent/control/identity/join.ts";
-import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
+import type { TokensResponse } from "#agent/api/operator/operator-api.ts";
+import { parseJoinToken, writeJoinToken } from "#agent/api/session/join-token.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { joinHost } from "#agent/control/identity/join.ts";
+import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-join-"));
 let mesh: ReportingMesh;

@@ -1,13 +1,13 @@
 // Tests the JWT-SVIDs that the config server signs, and the rotation of their key.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { decodeJwt, decodeProtectedHeader } from "jose";
-import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import {
   type JwtRotationResponse,
   type JwtSvidResponse,
   SPIFFE_PATHS,
-} from "../../agent/api/security/svid.ts";
-import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
+} from "#agent/api/security/svid.ts";
+import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 
 const WEB = "spiffe://mesh.test/ns/default/sa/web";
 let mesh: ReportingMesh;

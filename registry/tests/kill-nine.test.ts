@@ -6,10 +6,10 @@ import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { Agent } from "node:https";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { ApplyResponse, ListResponse } from "../../agent/api/operator/operator-api.ts";
-import { fullTierTest } from "../../test/support/base/full-tier.ts";
-import { apiRequest, type ServerAddress } from "../../test/support/server/config-server-client.ts";
-import { TestConsul } from "../../test/support/server/consul.ts";
+import type { ApplyResponse, ListResponse } from "#agent/api/operator/operator-api.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { apiRequest, type ServerAddress } from "#test/support/server/config-server-client.ts";
+import { TestConsul } from "#test/support/server/consul.ts";
 
 /** Each apply crosses real sockets and is synced to disk. Applies on Consul take longer. */
 const isFull = process.env["IRONMESH_TIER"] === "full";

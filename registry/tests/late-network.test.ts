@@ -4,12 +4,12 @@ import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { hostname, tmpdir } from "node:os";
 import { join } from "node:path";
 import { connect } from "node:tls";
-import { parseJoinToken } from "../../agent/api/session/join-token.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { systemClock } from "../../agent/os/sys/clock.ts";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import { apiRequest } from "../../test/support/server/config-server-client.ts";
-import { startRegistry } from "../registry.ts";
+import { parseJoinToken } from "#agent/api/session/join-token.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { systemClock } from "#agent/os/sys/clock.ts";
+import { startRegistry } from "#registry/registry.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { apiRequest } from "#test/support/server/config-server-client.ts";
 
 test("addresses that appear after the server's start are in tokens at once, and in its certificate within seconds", async () => {
   const stateDir = mkdtempSync(join(tmpdir(), "ironmesh-late-"));

@@ -2,17 +2,15 @@
 // in virtual time.
 import { beforeAll, beforeEach, expect, test } from "bun:test";
 import * as z from "zod";
-import type { Role } from "../../agent/api/operator/roles.ts";
-import { err, ok } from "../../agent/base/result.ts";
-import { LinkedServers } from "../../test/support/server/linked-servers.ts";
-import { identityOf, RecordedMesh, refusalOf } from "../../test/support/server/recorded-mesh.ts";
-import { type RecorderDeps, recorderTopics } from "../dashboard/recorder-routes.ts";
-import { AgentReports } from "../dashboard/views/agent-reports.ts";
-import { meshReports } from "../dashboard/views/host-share.ts";
-import { recordingPage } from "../dashboard/views/recording-view.ts";
-import { refusalRows } from "../diagnose/denial-view.ts";
-import { DenialCollector, type Refusal, summed } from "../diagnose/denials.ts";
-import { findDecision } from "../diagnose/find-decision.ts";
+import type { Role } from "#agent/api/operator/roles.ts";
+import { err, ok } from "#agent/base/result.ts";
+import { type RecorderDeps, recorderTopics } from "#registry/dashboard/recorder-routes.ts";
+import { AgentReports } from "#registry/dashboard/views/agent-reports.ts";
+import { meshReports } from "#registry/dashboard/views/host-share.ts";
+import { recordingPage } from "#registry/dashboard/views/recording-view.ts";
+import { refusalRows } from "#registry/diagnose/denial-view.ts";
+import { DenialCollector, type Refusal, summed } from "#registry/diagnose/denials.ts";
+import { findDecision } from "#registry/diagnose/find-decision.ts";
 import {
   meshRecording,
   meshRecordings,
@@ -21,11 +19,13 @@ import {
   recordingsQuery,
   refusalElsewhere,
   roundShareOf,
-} from "../diagnose/recorder-share.ts";
-import { ENDS_AFTER_MS, type Recording } from "../diagnose/recordings.ts";
-import { topic } from "../http/peers.ts";
-import { AGENTS_WITHIN_MS } from "../peers/other-servers.ts";
-import type { Hub } from "../push/hub.ts";
+} from "#registry/diagnose/recorder-share.ts";
+import { ENDS_AFTER_MS, type Recording } from "#registry/diagnose/recordings.ts";
+import { topic } from "#registry/http/peers.ts";
+import { AGENTS_WITHIN_MS } from "#registry/peers/other-servers.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import { LinkedServers } from "#test/support/server/linked-servers.ts";
+import { identityOf, RecordedMesh, refusalOf } from "#test/support/server/recorded-mesh.ts";
 
 let mesh: RecordedMesh;
 let link: LinkedServers;

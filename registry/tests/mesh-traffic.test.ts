@@ -2,23 +2,23 @@
 // routes in virtual time.
 
 import { beforeEach, expect, test } from "bun:test";
-import { hostIdentity, serverIdentity } from "../../agent/api/schema/spiffe.ts";
-import { EDGES_FORMAT, type EdgeSample } from "../../agent/api/session/edges.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { idOf, LinkedServers, urlOf, verified } from "../../test/support/server/linked-servers.ts";
-import { rowSample, sample, TRUST_DOMAIN } from "../../test/support/server/reporting-mesh.ts";
-import type { Peer } from "../http/peer.ts";
-import { minuteQuery, topic } from "../http/peers.ts";
-import { MeshIndex } from "../model/mesh-index.ts";
-import { QUERIES_MAX } from "../peers/other-servers.ts";
-import { runAsRequest, setQueryOwner } from "../peers/query-owner.ts";
-import { breakdownQuery, breakdownShareOf } from "../traffic/breakdown-view.ts";
-import { graphOf } from "../traffic/edge-graph.ts";
-import { EDGES_MAX, EDGES_PER_HOST_MAX, EdgeHistory } from "../traffic/edge-history.ts";
-import { FIELDS } from "../traffic/edge-record.ts";
-import { MeshTraffic } from "../traffic/mesh-traffic.ts";
-import { TrafficSeries } from "../traffic/traffic-series.ts";
-import { trafficShareOf, windowShape } from "../traffic/traffic-share.ts";
+import { hostIdentity, serverIdentity } from "#agent/api/schema/spiffe.ts";
+import { EDGES_FORMAT, type EdgeSample } from "#agent/api/session/edges.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import type { Peer } from "#registry/http/peer.ts";
+import { minuteQuery, topic } from "#registry/http/peers.ts";
+import { MeshIndex } from "#registry/model/mesh-index.ts";
+import { QUERIES_MAX } from "#registry/peers/other-servers.ts";
+import { runAsRequest, setQueryOwner } from "#registry/peers/query-owner.ts";
+import { breakdownQuery, breakdownShareOf } from "#registry/traffic/breakdown-view.ts";
+import { graphOf } from "#registry/traffic/edge-graph.ts";
+import { EDGES_MAX, EDGES_PER_HOST_MAX, EdgeHistory } from "#registry/traffic/edge-history.ts";
+import { FIELDS } from "#registry/traffic/edge-record.ts";
+import { MeshTraffic } from "#registry/traffic/mesh-traffic.ts";
+import { TrafficSeries } from "#registry/traffic/traffic-series.ts";
+import { trafficShareOf, windowShape } from "#registry/traffic/traffic-share.ts";
+import { idOf, LinkedServers, urlOf, verified } from "#test/support/server/linked-servers.ts";
+import { rowSample, sample, TRUST_DOMAIN } from "#test/support/server/reporting-mesh.ts";
 
 const workload = (name: string, hosts: readonly string[]) => ({
   revision: 1,

@@ -5,48 +5,44 @@ import { expect } from "bun:test";
 import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { RolloutsResponse, RolloutView } from "../../agent/api/ironmesh/rollout-status.ts";
-import { SUPPORTED_KINDS } from "../../agent/api/kinds.ts";
-import type { AuditPage } from "../../agent/api/operator/audit.ts";
-import type { FinishResponse, StartResponse } from "../../agent/api/operator/oidc.ts";
+import type { RolloutsResponse, RolloutView } from "#agent/api/ironmesh/rollout-status.ts";
+import { SUPPORTED_KINDS } from "#agent/api/kinds.ts";
+import type { AuditPage } from "#agent/api/operator/audit.ts";
+import type { FinishResponse, StartResponse } from "#agent/api/operator/oidc.ts";
 import type {
   ApplyResponse,
   AuditResponse,
   ListResponse,
   MeshStatus,
   OperatorResponse,
-} from "../../agent/api/operator/operator-api.ts";
-import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
-import { EDGES_FORMAT, type GraphView, UNKNOWN } from "../../agent/api/session/edges.ts";
-import { parseJoinToken } from "../../agent/api/session/join-token.ts";
-import type {
-  CertificateResponse,
-  JoinResponse,
-  Manifest,
-} from "../../agent/api/session/session.ts";
-import { openCheckpoint } from "../../agent/audit/checkpoint.ts";
-import { SeededRandom } from "../../agent/base/clock.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
-import { createCsr } from "../../agent/pki/x509.ts";
-import { GROUP_SIZE, latencyIndex } from "../../agent/policy/canary-analysis.ts";
-import { meshctl } from "../../test/support/base/cli-terminal.ts";
-import { skipFileIf } from "../../test/support/base/skip-file.ts";
-import { eventually } from "../../test/support/hosts/hosts.ts";
-import { browse, CLIENT, startLoginIssuer } from "../../test/support/security/login-issuer.ts";
+} from "#agent/api/operator/operator-api.ts";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
+import { EDGES_FORMAT, type GraphView, UNKNOWN } from "#agent/api/session/edges.ts";
+import { parseJoinToken } from "#agent/api/session/join-token.ts";
+import type { CertificateResponse, JoinResponse, Manifest } from "#agent/api/session/session.ts";
+import { openCheckpoint } from "#agent/audit/checkpoint.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
+import { createCsr } from "#agent/pki/x509.ts";
+import { GROUP_SIZE, latencyIndex } from "#agent/policy/canary-analysis.ts";
+import { publishToConsul } from "#registry/catalog/consul.ts";
+import { openCa } from "#registry/main.ts";
+import { type Registry, startRegistry } from "#registry/registry.ts";
+import { PREFIX_DEFAULT } from "#registry/store/consul-state.ts";
+import { openConsulClient } from "#registry/store/open-consul.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
+import { skipFileIf } from "#test/support/base/skip-file.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
+import { browse, CLIENT, startLoginIssuer } from "#test/support/security/login-issuer.ts";
 import {
   apiRequest,
   type Credentials,
   TestAgent,
-} from "../../test/support/server/config-server-client.ts";
-import { lacksConsul, TestConsul } from "../../test/support/server/consul.ts";
-import { type StoreConsul, startStoreConsul } from "../../test/support/server/consul-cluster.ts";
-import { sample } from "../../test/support/server/reporting-mesh.ts";
-import { publishToConsul } from "../catalog/consul.ts";
-import { openCa } from "../main.ts";
-import { type Registry, startRegistry } from "../registry.ts";
-import { PREFIX_DEFAULT } from "../store/consul-state.ts";
-import { openConsulClient } from "../store/open-consul.ts";
+} from "#test/support/server/config-server-client.ts";
+import { lacksConsul, TestConsul } from "#test/support/server/consul.ts";
+import { type StoreConsul, startStoreConsul } from "#test/support/server/consul-cluster.ts";
+import { sample } from "#test/support/server/reporting-mesh.ts";
 
 const { afterAll, beforeAll, test } = skipFileIf(lacksConsul());
 const TRUST_DOMAIN = "mesh.test";

@@ -13,16 +13,16 @@ import type {
   OperatorsResponse,
   RevokeResponse,
   TokensResponse,
-} from "../../agent/api/operator/operator-api.ts";
-import { parseJoinToken } from "../../agent/api/session/join-token.ts";
-import type { Clock } from "../../agent/base/clock.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { ok } from "../../agent/base/result.ts";
-import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
-import { apiRequest } from "../../test/support/server/config-server-client.ts";
-import { hashOfSecret } from "../ca/secrets.ts";
-import { type Registry, startRegistry } from "../registry.ts";
-import { SqliteStore } from "../store/sqlite.ts";
+} from "#agent/api/operator/operator-api.ts";
+import { parseJoinToken } from "#agent/api/session/join-token.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { ok } from "#agent/base/result.ts";
+import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
+import { hashOfSecret } from "#registry/ca/secrets.ts";
+import { type Registry, startRegistry } from "#registry/registry.ts";
+import { SqliteStore } from "#registry/store/sqlite.ts";
+import { apiRequest } from "#test/support/server/config-server-client.ts";
 
 const DAY_MS = 86_400_000;
 let stateDir: string;

@@ -12,19 +12,19 @@ import {
   MODULE_DIGESTS,
   MODULE_PATH,
   type ModulePart,
-} from "../../agent/api/extensions/module-source.ts";
-import { pinnedModules } from "../../agent/api/extensions/plugin-resources.ts";
-import { type Kind, typeOf } from "../../agent/api/kinds.ts";
-import type { ApplyResponse, ListResponse } from "../../agent/api/operator/operator-api.ts";
-import { sha256Hex } from "../../agent/pki/sha256.ts";
-import { fullTierTest } from "../../test/support/base/full-tier.ts";
-import { eventually } from "../../test/support/hosts/hosts.ts";
-import { headersModule, onHeaders, pluginModule } from "../../test/support/plugins/wat.ts";
-import { testServerPem } from "../../test/support/security/test-pki.ts";
-import { apiRequest, type Credentials } from "../../test/support/server/config-server-client.ts";
-import { TestConsul } from "../../test/support/server/consul.ts";
-import { GroupServer } from "../../test/support/server/group-server.ts";
-import { migrateServer } from "../main.ts";
+} from "#agent/api/extensions/module-source.ts";
+import { pinnedModules } from "#agent/api/extensions/plugin-resources.ts";
+import { type Kind, typeOf } from "#agent/api/kinds.ts";
+import type { ApplyResponse, ListResponse } from "#agent/api/operator/operator-api.ts";
+import { sha256Hex } from "#agent/pki/sha256.ts";
+import { migrateServer } from "#registry/main.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
+import { headersModule, onHeaders, pluginModule } from "#test/support/plugins/wat.ts";
+import { testServerPem } from "#test/support/security/test-pki.ts";
+import { apiRequest, type Credentials } from "#test/support/server/config-server-client.ts";
+import { TestConsul } from "#test/support/server/consul.ts";
+import { GroupServer } from "#test/support/server/group-server.ts";
 
 const root = mkdtempSync(join(tmpdir(), "ironmesh-modules-"));
 const [stateDir, pluginDir] = [join(root, "state"), join(root, "plugins")];

@@ -4,22 +4,22 @@ import { afterAll, expect, test } from "bun:test";
 import { cpSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { ApplyResponse, MeshStatus } from "../../agent/api/operator/operator-api.ts";
-import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
-import { parseJoinToken } from "../../agent/api/session/join-token.ts";
-import type { JoinResponse, Manifest } from "../../agent/api/session/session.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
-import { createCsr } from "../../agent/pki/x509.ts";
-import { meshctl } from "../../test/support/base/cli-terminal.ts";
-import { eventually } from "../../test/support/hosts/hosts.ts";
+import type { ApplyResponse, MeshStatus } from "#agent/api/operator/operator-api.ts";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
+import { parseJoinToken } from "#agent/api/session/join-token.ts";
+import type { JoinResponse, Manifest } from "#agent/api/session/session.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
+import { createCsr } from "#agent/pki/x509.ts";
+import { type Registry, type RegistryConfig, startRegistry } from "#registry/registry.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
 import {
   apiRequest,
   type Credentials,
   TestAgent,
-} from "../../test/support/server/config-server-client.ts";
-import { lacksConsul, TestConsul } from "../../test/support/server/consul.ts";
-import { type Registry, type RegistryConfig, startRegistry } from "../registry.ts";
+} from "#test/support/server/config-server-client.ts";
+import { lacksConsul, TestConsul } from "#test/support/server/consul.ts";
 
 const TRUST_DOMAIN = "mesh.test";
 const HOST = "vm-1";

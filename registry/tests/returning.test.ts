@@ -4,25 +4,25 @@ import { X509Certificate } from "node:crypto";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { MeshStatus } from "../../agent/api/operator/operator-api.ts";
-import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
-import type { CertificateResponse } from "../../agent/api/session/session.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { serverTls } from "../../agent/control/client/server-tls.ts";
-import { WebSocketTransport } from "../../agent/control/session/websocket-transport.ts";
-import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
-import { createCsr } from "../../agent/pki/x509.ts";
-import { eventually } from "../../test/support/hosts/hosts.ts";
+import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
+import type { CertificateResponse } from "#agent/api/session/session.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { serverTls } from "#agent/control/client/server-tls.ts";
+import { WebSocketTransport } from "#agent/control/session/websocket-transport.ts";
+import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
+import { createCsr } from "#agent/pki/x509.ts";
+import { CaFiles } from "#registry/ca/ca-files.ts";
+import { Issuer } from "#registry/ca/issuer.ts";
+import { HOSTS_FIRST_MS } from "#registry/http/expired-renewal.ts";
+import { type Registry, type RegistryConfig, startRegistry } from "#registry/registry.ts";
+import { SqliteStore } from "#registry/store/sqlite.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
 import {
   apiRequest,
   type Credentials,
   TestAgent,
-} from "../../test/support/server/config-server-client.ts";
-import { CaFiles } from "../ca/ca-files.ts";
-import { Issuer } from "../ca/issuer.ts";
-import { HOSTS_FIRST_MS } from "../http/expired-renewal.ts";
-import { type Registry, type RegistryConfig, startRegistry } from "../registry.ts";
-import { SqliteStore } from "../store/sqlite.ts";
+} from "#test/support/server/config-server-client.ts";
 
 const DAY_MS = 86_400_000;
 const TRUST_DOMAIN = "mesh.test";

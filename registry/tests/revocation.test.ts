@@ -4,25 +4,25 @@ import { X509Certificate } from "node:crypto";
 import { cpSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { GrantsResponse } from "../../agent/api/operator/operator-api.ts";
+import type { GrantsResponse } from "#agent/api/operator/operator-api.ts";
 import {
   type Confirmations,
   HOUR_MS,
   type RevocationsResponse,
-} from "../../agent/api/session/revocations.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { isRevoked } from "../../agent/base/net/revoked-serials.ts";
-import { HostRevocations } from "../../agent/control/state/host-revocations.ts";
-import { StateFiles } from "../../agent/io/state-files.ts";
-import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
-import { eventually } from "../../test/support/hosts/hosts.ts";
+} from "#agent/api/session/revocations.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { isRevoked } from "#agent/base/net/revoked-serials.ts";
+import { HostRevocations } from "#agent/control/state/host-revocations.ts";
+import { StateFiles } from "#agent/io/state-files.ts";
+import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
 import {
   apiRequest,
   type Credentials,
   TestAgent,
-} from "../../test/support/server/config-server-client.ts";
-import { lacksConsul, TestConsul } from "../../test/support/server/consul.ts";
-import { GroupServer } from "../../test/support/server/group-server.ts";
+} from "#test/support/server/config-server-client.ts";
+import { lacksConsul, TestConsul } from "#test/support/server/consul.ts";
+import { GroupServer } from "#test/support/server/group-server.ts";
 
 const root = mkdtempSync(join(tmpdir(), "ironmesh-revocation-"));
 afterAll(() => rmSync(root, { recursive: true }));

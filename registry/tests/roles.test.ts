@@ -5,11 +5,11 @@ import type {
   ListResponse,
   LoginResponse,
   OperatorResponse,
-} from "../../agent/api/operator/operator-api.ts";
-import { fullTierTest } from "../../test/support/base/full-tier.ts";
-import { apiRequest } from "../../test/support/server/config-server-client.ts";
-import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
-import { hashOfSecret } from "../ca/secrets.ts";
+} from "#agent/api/operator/operator-api.ts";
+import { hashOfSecret } from "#registry/ca/secrets.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { apiRequest } from "#test/support/server/config-server-client.ts";
+import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 
 /**
  * The role that each route needs. `host`: the route accepts a host's certificate or a join token,

@@ -3,20 +3,16 @@
 import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import type {
-  AuditResponse,
-  MeshStatus,
-  SourceStatus,
-} from "../../agent/api/operator/operator-api.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
-import { meshctl } from "../../test/support/base/cli-terminal.ts";
-import { eventually } from "../../test/support/hosts/hosts.ts";
-import { apiRequest } from "../../test/support/server/config-server-client.ts";
-import { TestConsul } from "../../test/support/server/consul.ts";
-import { MesosMaster } from "../../test/support/server/mesos-master.ts";
-import { readSources } from "../main.ts";
-import { type Registry, startRegistry } from "../registry.ts";
+import type { AuditResponse, MeshStatus, SourceStatus } from "#agent/api/operator/operator-api.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
+import { readSources } from "#registry/main.ts";
+import { type Registry, startRegistry } from "#registry/registry.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
+import { apiRequest } from "#test/support/server/config-server-client.ts";
+import { TestConsul } from "#test/support/server/consul.ts";
+import { MesosMaster } from "#test/support/server/mesos-master.ts";
 
 const directory = mkdtempSync(`${tmpdir()}/ironmesh-sources-`);
 const [follower, leader] = [new MesosMaster(), new MesosMaster()];

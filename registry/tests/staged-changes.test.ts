@@ -1,13 +1,13 @@
 // Tests the server's half of `meshctl apply --staged`, with stub hosts that only send reports.
 // test/e2e/lifecycle/staged.test.ts has real agents.
 import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
-import type { ApplyResponse, ListResponse } from "../../agent/api/operator/operator-api.ts";
-import type { StagedChanges, StagedView } from "../../agent/api/staging/staged-change.ts";
-import { eventually } from "../../test/support/hosts/hosts.ts";
-import { apiRequest } from "../../test/support/server/config-server-client.ts";
-import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
-import { app } from "../../test/support/server/resource-repository.ts";
-import { keyOf } from "../store/store.ts";
+import type { ApplyResponse, ListResponse } from "#agent/api/operator/operator-api.ts";
+import type { StagedChanges, StagedView } from "#agent/api/staging/staged-change.ts";
+import { keyOf } from "#registry/store/store.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
+import { apiRequest } from "#test/support/server/config-server-client.ts";
+import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
+import { app } from "#test/support/server/resource-repository.ts";
 
 let mesh: ReportingMesh;
 let writer = "";

@@ -5,7 +5,7 @@ import {
   type Figures,
   type Health,
   HISTOGRAM_BOUNDS,
-} from "../../agent/api/session/edges.ts";
+} from "#agent/api/session/edges.ts";
 import { FIELD } from "./edge-record.ts";
 
 /**

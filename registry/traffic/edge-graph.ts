@@ -14,9 +14,9 @@ import {
   type NodeView,
   UNKNOWN,
   WINDOW_SECONDS_MIN,
-} from "../../agent/api/session/edges.ts";
-import { PLAINTEXT } from "../../agent/policy/explain/directory.ts";
-import type { MeshIndex } from "../model/mesh-index.ts";
+} from "#agent/api/session/edges.ts";
+import { PLAINTEXT } from "#agent/policy/explain/directory.ts";
+import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import {
   figuresOf,
   healthOf,

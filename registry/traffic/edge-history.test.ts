@@ -2,19 +2,19 @@
 // retention, and the resulting figures.
 
 import { beforeEach, describe, expect, test } from "bun:test";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import {
   EDGES_FORMAT,
   type EdgeSample,
   type GraphView,
   UNKNOWN,
-} from "../../agent/api/session/edges.ts";
-import type { CatalogEndpoint } from "../../agent/api/session/session.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
-import { rowSample, sample } from "../../test/support/server/reporting-mesh.ts";
-import { MeshIndex } from "../model/mesh-index.ts";
+} from "#agent/api/session/edges.ts";
+import type { CatalogEndpoint } from "#agent/api/session/session.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { MeshIndex } from "#registry/model/mesh-index.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { rowSample, sample } from "#test/support/server/reporting-mesh.ts";
 import { ROWS_PER_HOST_MAX } from "./breakdown-history.ts";
 import { graphOf } from "./edge-graph.ts";
 import { EDGES_MAX, EDGES_PER_HOST_MAX, EdgeHistory } from "./edge-history.ts";

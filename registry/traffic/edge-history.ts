@@ -6,10 +6,10 @@ import {
   EDGE_REPORT_INTERVAL_MS,
   type EdgeReport,
   type EdgeSample,
-} from "../../agent/api/session/edges.ts";
-import type { Clock } from "../../agent/base/clock.ts";
-import type { Log } from "../../agent/base/log.ts";
-import type { MeshIndex } from "../model/mesh-index.ts";
+} from "#agent/api/session/edges.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import { BreakdownHistory } from "./breakdown-history.ts";
 import { type EdgeRefusal, normalized, refusalOf } from "./edge-admission.ts";
 import { EdgeRecord, MINUTE_MS, MINUTES } from "./edge-record.ts";

@@ -1,6 +1,6 @@
 // Tests the ring of time slots that holds one edge's counters.
 import { expect, test } from "bun:test";
-import { sample } from "../../test/support/server/reporting-mesh.ts";
+import { sample } from "#test/support/server/reporting-mesh.ts";
 import { EdgeRecord, FIELD, FIELDS, SLOT_MS } from "./edge-record.ts";
 
 test("a field that appears late keeps the earlier amounts, and a reused slot starts at zero", () => {

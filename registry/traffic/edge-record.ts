@@ -7,7 +7,7 @@ import {
   type FailedResponse,
   HISTOGRAM_BOUNDS,
   type TrafficCounts,
-} from "../../agent/api/session/edges.ts";
+} from "#agent/api/session/edges.ts";
 
 export const SLOT_MS = 5_000;
 const SLOTS = 64;

@@ -1,10 +1,6 @@
 // Sums the edge history by reporting host and service, so that a canary upgrade can compare some hosts with the others.
-import { EDGE_REPORT_INTERVAL_MS } from "../../agent/api/session/edges.ts";
-import type {
-  HostTraffic,
-  HostTrafficRequest,
-  TrafficRow,
-} from "../../agent/api/session/upgrades.ts";
+import { EDGE_REPORT_INTERVAL_MS } from "#agent/api/session/edges.ts";
+import type { HostTraffic, HostTrafficRequest, TrafficRow } from "#agent/api/session/upgrades.ts";
 import { type EdgeRecord, FIELD, FIELDS, windowBefore } from "./edge-record.ts";
 
 /** Returns at most one row for each record. Rows without calls and errors are left out. */

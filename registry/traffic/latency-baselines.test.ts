@@ -1,7 +1,7 @@
 // Tests when an edge counts as slow, and which slow edge is the deepest.
 import { expect, test } from "bun:test";
-import { type EdgeView, HISTOGRAM_BOUNDS } from "../../agent/api/session/edges.ts";
-import { SeededRandom } from "../../agent/base/clock.ts";
+import { type EdgeView, HISTOGRAM_BOUNDS } from "#agent/api/session/edges.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
 import { FIELD, FIELDS } from "./edge-record.ts";
 import { LatencyBaselines, SLOW_MINUTES_MAX } from "./latency-baselines.ts";
 import { slowViews } from "./slow-edges.ts";

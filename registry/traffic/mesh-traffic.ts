@@ -1,12 +1,12 @@
 // Merges the traffic of all config servers' agents (ADR 94). Servers exchange each host's own sums,
 // because the two ends of a request may report to different servers. An agent sends each increment
 // to only one server, so the sums of a host that moved add up.
-import type { BreakdownView } from "../../agent/api/session/breakdown.ts";
-import { EDGE_REPORT_INTERVAL_MS, type GraphNotes } from "../../agent/api/session/edges.ts";
-import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
-import type { Log } from "../../agent/base/log.ts";
-import type { MeshIndex } from "../model/mesh-index.ts";
-import { fitting, missingDataMessage, type OtherServers } from "../peers/other-servers.ts";
+import type { BreakdownView } from "#agent/api/session/breakdown.ts";
+import { EDGE_REPORT_INTERVAL_MS, type GraphNotes } from "#agent/api/session/edges.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { MeshIndex } from "#registry/model/mesh-index.ts";
+import { fitting, missingDataMessage, type OtherServers } from "#registry/peers/other-servers.ts";
 import { readBreakdown } from "./breakdown-view.ts";
 import { sumsByEdge, sumsByService } from "./edge-graph.ts";
 import type { EdgeHistory } from "./edge-history.ts";

@@ -2,8 +2,8 @@
 // this machine's byte order.
 import { existsSync, readFileSync } from "node:fs";
 import * as z from "zod";
-import type { Log } from "../../agent/base/log.ts";
-import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
+import type { Log } from "#agent/base/log.ts";
+import { writeAtomicSync } from "#agent/io/atomic-file.ts";
 import {
   PARTIAL_MAX,
   type SavedSeries,

@@ -1,6 +1,6 @@
 // Marks the slow edges of a graph, and follows each to the deepest slow edge that it leads to. Pure.
 // A slow dependency slows all of its clients, and only the deepest edge needs the operator's attention.
-import type { EdgeView } from "../../agent/api/session/edges.ts";
+import type { EdgeView } from "#agent/api/session/edges.ts";
 
 /** A deeper edge must account for this share of an edge's added latency. Buckets are coarse, so it is low. */
 const EXPLAINED_SHARE = 0.2;

@@ -8,7 +8,7 @@
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { gzipSync } from "node:zlib";
-import { SCRIPT_ROOT } from "../../agent/io/own-command.ts";
+import { SCRIPT_ROOT } from "#agent/io/own-command.ts";
 import { type ModuleIndex, serveModules, startMain, startWorker } from "./deno-loader.ts";
 
 /** Deno must not read a configuration or packages from the working directory. */

@@ -1,5 +1,5 @@
 // Generates one man page for each command of meshctl, from the command's help. See man(7).
-import { allCommands, type CommandHelp, type HelpEntry } from "../../cli/help/help.ts";
+import { allCommands, type CommandHelp, type HelpEntry } from "#cli/help/help.ts";
 
 /** Maps file names, such as `meshctl-host-list.1`, to their roff source. */
 export const manPages = (root: CommandHelp, version: string): Record<string, string> =>

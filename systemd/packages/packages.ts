@@ -14,15 +14,15 @@ import {
 } from "node:fs";
 import { dirname, join, resolve } from "node:path";
 import { gzipSync } from "node:zlib";
-import { resourceSchemaText } from "../../agent/api/json-schema.ts";
-import { completionScript } from "../../cli/commands/completion.ts";
-import { meshctlHelp } from "../../cli/run.ts";
+import { resourceSchemaText } from "#agent/api/json-schema.ts";
+import { completionScript } from "#cli/commands/completion.ts";
+import { meshctlHelp } from "#cli/run.ts";
 import {
   AGENT_CONFIG_TEXT,
   LAUNCHER,
   PACKAGED_FILES,
   SELINUX_MODULE,
-} from "../../cli/service/unit-files.ts";
+} from "#cli/service/unit-files.ts";
 import { manPages } from "./man-pages.ts";
 import { type Bundled, noticesText, sbomText } from "./sbom.ts";
 

@@ -1,7 +1,7 @@
 // Runs Ansible as a user does: the collection is built from a copy of ansible/, and installed from its archive.
 import { cpSync, mkdirSync, readdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { type Finished, run, runOrThrow } from "../../cli/demo/lab/shell.ts";
+import { type Finished, run, runOrThrow } from "#cli/demo/lab/shell.ts";
 
 /** `debian` is the distribution's package. `newest` is the release that .ci/ansible installs. */
 export const ANSIBLE_VERSIONS = ["debian", "newest"] as const;

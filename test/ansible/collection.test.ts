@@ -13,10 +13,10 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join, resolve } from "node:path";
-import { runOrThrow } from "../../cli/demo/lab/shell.ts";
-import { eventually } from "../support/hosts/hosts.ts";
-import { opensslCa } from "../support/security/openssl-ca.ts";
-import { app } from "../support/server/resource-repository.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
+import { opensslCa } from "#test/support/security/openssl-ca.ts";
+import { app } from "#test/support/server/resource-repository.ts";
 import { ANSIBLE_VERSIONS, Ansible, changesOf } from "./ansible.ts";
 
 setDefaultTimeout(900_000);

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { lstatSync, readdirSync, readFileSync } from "node:fs";
 import { parse } from "yaml";
-import { AGENT_FILES, SERVER_FILES } from "../../cli/service/unit-files.ts";
+import { AGENT_FILES, SERVER_FILES } from "#cli/service/unit-files.ts";
 
 const read = (path: string): string => readFileSync(path, "utf8");
 

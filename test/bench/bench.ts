@@ -9,7 +9,7 @@
 // A run of all cases against the baseline saves its results after each case, and writes docs/benchmarks.md.
 import { existsSync, writeFileSync } from "node:fs";
 import { parseArgs } from "node:util";
-import { messageOf } from "../../agent/base/errors.ts";
+import { messageOf } from "#agent/base/errors.ts";
 import { buildForDeno } from "./build.ts";
 import { CASES, SHORTENED, TARGET_CASES } from "./case-list.ts";
 import type { Pace } from "./cases/load-cases.ts";

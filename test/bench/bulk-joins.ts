@@ -4,15 +4,15 @@ import { once } from "node:events";
 import { Agent } from "node:https";
 import { setTimeout } from "node:timers/promises";
 import { connect } from "node:tls";
-import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
-import { parseJoinToken } from "../../agent/api/session/join-token.ts";
-import type { JoinResponse } from "../../agent/api/session/session.ts";
-import { createCsr } from "../../agent/pki/x509.ts";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
+import { parseJoinToken } from "#agent/api/session/join-token.ts";
+import type { JoinResponse } from "#agent/api/session/session.ts";
+import { createCsr } from "#agent/pki/x509.ts";
 import {
   apiRequest,
   type Credentials,
   type ServerAddress,
-} from "../support/server/config-server-client.ts";
+} from "#test/support/server/config-server-client.ts";
 
 export interface PreparedJoin {
   readonly host: string;

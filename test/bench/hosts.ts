@@ -4,8 +4,8 @@
 import { type ChildProcess, execFileSync, spawn } from "node:child_process";
 import { closeSync, mkdirSync, openSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { removeNamespace } from "../support/hosts/hosts.ts";
-import { type Impairment, impairLink } from "../support/hosts/impaired-link.ts";
+import { removeNamespace } from "#test/support/hosts/hosts.ts";
+import { type Impairment, impairLink } from "#test/support/hosts/impaired-link.ts";
 
 export const DIRECTORY = `${tmpdir()}/im-bench`;
 /**

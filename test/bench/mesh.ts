@@ -4,8 +4,8 @@
 import type { ChildProcess } from "node:child_process";
 import { chownSync, existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
-import { ADMIN_PATHS, type AgentStatus } from "../../agent/api/session/admin.ts";
-import type { Snapshot } from "../../agent/policy/snapshot.ts";
+import { ADMIN_PATHS, type AgentStatus } from "#agent/api/session/admin.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import {
   addressOf,
   answers,

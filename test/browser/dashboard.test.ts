@@ -2,8 +2,8 @@
 // over real sessions. Full tier, because Chromium is large (`.ci/setup full` installs it).
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import type { Page } from "playwright-core";
-import { ReportingMesh, sample } from "../support/server/reporting-mesh.ts";
-import { type Browser, openBrowser } from "../support/telemetry/browser.ts";
+import { ReportingMesh, sample } from "#test/support/server/reporting-mesh.ts";
+import { type Browser, openBrowser } from "#test/support/telemetry/browser.ts";
 
 const TIMEOUT_MS = 60_000;
 

@@ -4,9 +4,9 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { createHash, X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import type { Page } from "playwright-core";
-import { freePort } from "../support/base/free-port.ts";
-import { appAt, RealGateway } from "../support/gateway/real-gateway.ts";
-import { type Browser, launchBrowser } from "../support/telemetry/browser.ts";
+import { freePort } from "#test/support/base/free-port.ts";
+import { appAt, RealGateway } from "#test/support/gateway/real-gateway.ts";
+import { type Browser, launchBrowser } from "#test/support/telemetry/browser.ts";
 
 const COOKIE = "__Host-visitor=7";
 /** The browser's `window`. The tests are compiled without DOM types. */

@@ -2,14 +2,14 @@
 // Chromium. Host a is the gateway, b runs the app and oauth2-proxy, and c the issuer and the browser.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync, writeFileSync } from "node:fs";
-import { GATEWAY_WORKLOAD, gatewayMesh } from "../e2e/support/gateway-mesh.ts";
-import type { Mesh } from "../e2e/support/mesh.ts";
-import { UID } from "../e2e/support/ports.ts";
-import { timed } from "../e2e/support/timed.ts";
-import { writeCredential } from "../support/gateway/credential-files.ts";
-import { ADDRESS, canRun, eventually } from "../support/hosts/hosts.ts";
-import { testCa } from "../support/security/test-pki.ts";
-import { type Browser, CHROMIUM, launchBrowser } from "../support/telemetry/browser.ts";
+import { GATEWAY_WORKLOAD, gatewayMesh } from "#test/e2e/support/gateway-mesh.ts";
+import type { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { timed } from "#test/e2e/support/timed.ts";
+import { writeCredential } from "#test/support/gateway/credential-files.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import { testCa } from "#test/support/security/test-pki.ts";
+import { type Browser, CHROMIUM, launchBrowser } from "#test/support/telemetry/browser.ts";
 
 const can = await canRun("oauth2-proxy");
 const ISSUER = `http://${ADDRESS.c}:7010`;

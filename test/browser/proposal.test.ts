@@ -1,8 +1,8 @@
 // The proposal of `meshctl adopt` in a real browser. Full tier, as dashboard.test.ts. IRONMESH_SCREENSHOTS=DIRECTORY saves a picture.
 import { expect, test } from "bun:test";
-import type { ProposalView } from "../../agent/api/operator/proposal.ts";
-import { ReportingMesh } from "../support/server/reporting-mesh.ts";
-import { crowdedCells, openBrowser } from "../support/telemetry/browser.ts";
+import type { ProposalView } from "#agent/api/operator/proposal.ts";
+import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
+import { crowdedCells, openBrowser } from "#test/support/telemetry/browser.ts";
 
 const DAY = { from: "2026-12-23T14:00:00.000Z", until: "2026-12-24T14:00:00.000Z" };
 const listener = (user: string, program: string, port: number, more: object = {}) => ({

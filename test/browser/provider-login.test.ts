@@ -2,11 +2,11 @@
 // IRONMESH_SCREENSHOTS names a directory for pictures.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { Page } from "playwright-core";
-import type { FinishResponse, StartResponse } from "../../agent/api/operator/oidc.ts";
-import { browse, type LoginIssuer, startLoginIssuer } from "../support/security/login-issuer.ts";
-import { apiRequest } from "../support/server/config-server-client.ts";
-import { ReportingMesh } from "../support/server/reporting-mesh.ts";
-import { type Browser, openBrowser } from "../support/telemetry/browser.ts";
+import type { FinishResponse, StartResponse } from "#agent/api/operator/oidc.ts";
+import { browse, type LoginIssuer, startLoginIssuer } from "#test/support/security/login-issuer.ts";
+import { apiRequest } from "#test/support/server/config-server-client.ts";
+import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
+import { type Browser, openBrowser } from "#test/support/telemetry/browser.ts";
 
 const TIMEOUT_MS = 120_000;
 let mesh: ReportingMesh;

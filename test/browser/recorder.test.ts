@@ -3,11 +3,11 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { readFile } from "node:fs/promises";
-import { runOrThrow } from "../../cli/demo/lab/shell.ts";
-import { Mesh } from "../e2e/support/mesh.ts";
-import { UID } from "../e2e/support/ports.ts";
-import { ADDRESS, canRun, eventually } from "../support/hosts/hosts.ts";
-import { type Browser, CHROMIUM, launchBrowser } from "../support/telemetry/browser.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import { type Browser, CHROMIUM, launchBrowser } from "#test/support/telemetry/browser.ts";
 
 setDefaultTimeout(240_000);
 const can = await canRun("the flight recorder");

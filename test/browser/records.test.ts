@@ -8,12 +8,12 @@ import { join } from "node:path";
 import axe from "axe-core";
 import type { Page } from "playwright-core";
 import { WebSocket } from "ws";
-import { QUOTA_PATH } from "../../agent/api/session/session.ts";
-import type { TokenRequest, TokenResponse } from "../../agent/quota/messages.ts";
-import { meshctl } from "../support/base/cli-terminal.ts";
-import { addAbsentHosts, route, viewedMesh } from "../support/server/dashboard-mesh.ts";
-import { type ReportingMesh, sample } from "../support/server/reporting-mesh.ts";
-import { type Browser, crowdedCells, openBrowser } from "../support/telemetry/browser.ts";
+import { QUOTA_PATH } from "#agent/api/session/session.ts";
+import type { TokenRequest, TokenResponse } from "#agent/quota/messages.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
+import { addAbsentHosts, route, viewedMesh } from "#test/support/server/dashboard-mesh.ts";
+import { type ReportingMesh, sample } from "#test/support/server/reporting-mesh.ts";
+import { type Browser, crowdedCells, openBrowser } from "#test/support/telemetry/browser.ts";
 
 const SCREENSHOTS = process.env["IRONMESH_SCREENSHOTS"];
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-records-"));

@@ -1,8 +1,8 @@
 // Tests how the dashboard shows requests that a policy denies, in a real browser. Full tier, like
 // dashboard.test.ts.
 import { expect, test } from "bun:test";
-import { ReportingMesh, sample } from "../support/server/reporting-mesh.ts";
-import { openBrowser } from "../support/telemetry/browser.ts";
+import { ReportingMesh, sample } from "#test/support/server/reporting-mesh.ts";
+import { openBrowser } from "#test/support/telemetry/browser.ts";
 
 test("an edge with only denied requests shows no success rate and offers an explanation", async () => {
   const mesh = await ReportingMesh.start();

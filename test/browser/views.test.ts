@@ -6,10 +6,10 @@
 import { afterAll, beforeAll, describe, expect, spyOn, test } from "bun:test";
 import axe from "axe-core";
 import type { Page } from "playwright-core";
-import type { ListResponse } from "../../agent/api/operator/operator-api.ts";
-import { SqliteStore } from "../../registry/store/sqlite.ts";
-import { type Browser, crowdedCells, openBrowser } from "../support/telemetry/browser.ts";
-import { company, type Showcase, shop, slowCanary } from "../support/telemetry/showcase.ts";
+import type { ListResponse } from "#agent/api/operator/operator-api.ts";
+import { SqliteStore } from "#registry/store/sqlite.ts";
+import { type Browser, crowdedCells, openBrowser } from "#test/support/telemetry/browser.ts";
+import { company, type Showcase, shop, slowCanary } from "#test/support/telemetry/showcase.ts";
 
 const TIMEOUT_MS = 300_000;
 const DEAD = "https://127.0.0.1:1";

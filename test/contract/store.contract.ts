@@ -3,13 +3,13 @@
 
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { createHash, randomBytes } from "node:crypto";
-import { AUDIT_RECORDS_RETAINED } from "../../agent/api/operator/audit.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { withLeaf } from "../../agent/audit/tree.ts";
-import { downloadLog } from "../../agent/audit/verify.ts";
-import { err, ok } from "../../agent/base/result.ts";
-import { type AuditSearch, readAuditPage } from "../../registry/store/audit/reader.ts";
-import { auditLine } from "../../registry/store/audit-line.ts";
+import { AUDIT_RECORDS_RETAINED } from "#agent/api/operator/audit.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { withLeaf } from "#agent/audit/tree.ts";
+import { downloadLog } from "#agent/audit/verify.ts";
+import { err, ok } from "#agent/base/result.ts";
+import { type AuditSearch, readAuditPage } from "#registry/store/audit/reader.ts";
+import { auditLine } from "#registry/store/audit-line.ts";
 import {
   type AccessChange,
   type Commit,
@@ -20,7 +20,7 @@ import {
   type TokenRecord,
   type TokenUse,
   UNDO_CHANGES_MAX,
-} from "../../registry/store/store.ts";
+} from "#registry/store/store.ts";
 
 const document = (name: string, spec: unknown = {}): ResourceDocument => ({
   apiVersion: "networking.istio.io/v1",

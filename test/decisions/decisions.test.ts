@@ -2,9 +2,9 @@
 // README.md describes their format. The replay of each recorded call must agree, or be unknown.
 import { describe, expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
-import { DecisionHost, resourcesOf } from "../support/policy/decision-host.ts";
-import { DecisionTables } from "../support/policy/decision-table.ts";
-import { passesInReplay } from "../support/replay/last-call.ts";
+import { DecisionHost, resourcesOf } from "#test/support/policy/decision-host.ts";
+import { DecisionTables } from "#test/support/policy/decision-table.ts";
+import { passesInReplay } from "#test/support/replay/last-call.ts";
 
 const HERE = import.meta.dirname;
 

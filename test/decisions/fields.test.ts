@@ -2,11 +2,11 @@
 // outcome of at least one row.
 import { expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { conditionCapability, DRY_RUN } from "../../agent/api/schema/policy-values.ts";
-import { ENFORCED } from "../../agent/policy/fail-closed/enforced-fields.ts";
-import { DecisionHost, resourcesOf } from "../support/policy/decision-host.ts";
-import { type DecisionCase, DecisionTables } from "../support/policy/decision-table.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { conditionCapability, DRY_RUN } from "#agent/api/schema/policy-values.ts";
+import { ENFORCED } from "#agent/policy/fail-closed/enforced-fields.ts";
+import { DecisionHost, resourcesOf } from "#test/support/policy/decision-host.ts";
+import { type DecisionCase, DecisionTables } from "#test/support/policy/decision-table.ts";
 
 const COVERED =
   /^(AuthorizationPolicy|MeshConfig\.pathNormalization|Workload\.numTrustedProxies)\b/;

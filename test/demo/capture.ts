@@ -3,8 +3,8 @@
 // (pcap, Linux cooked headers, RFC 9293, RFC 8446).
 import type { ChildProcess } from "node:child_process";
 import { readFileSync } from "node:fs";
-import type { Lab } from "../../cli/demo/lab/lab.ts";
-import { ROUTER } from "../../cli/demo/parts/layout.ts";
+import type { Lab } from "#cli/demo/lab/lab.ts";
+import { ROUTER } from "#cli/demo/parts/layout.ts";
 
 /** One direction of one connection. */
 export interface Flow {

@@ -1,8 +1,8 @@
 // Installs the check's helper programs (parts/) in the demo's run directory, because the hosts' users may be unable to read the checkout.
 import { writeFileSync } from "node:fs";
-import { SCRIPT_ENVIRONMENT } from "../../cli/demo/lab/executable.ts";
-import { EXECUTABLE_IN_HOST } from "../../cli/demo/lab/lab.ts";
-import { APPS } from "../../cli/demo/lab/run-directory.ts";
+import { SCRIPT_ENVIRONMENT } from "#cli/demo/lab/executable.ts";
+import { EXECUTABLE_IN_HOST } from "#cli/demo/lab/lab.ts";
+import { APPS } from "#cli/demo/lab/run-directory.ts";
 import type { HelperName } from "./parts/main.ts";
 
 const BUNDLE = `${APPS}/check-helpers.js`;

@@ -1,8 +1,8 @@
 // `npm start -- --check`: starts the demo from dist/meshctl and runs its end-to-end check. The executable does not contain the check.
 import { resolve } from "node:path";
 import { Command, InvalidArgumentError, Option } from "commander";
-import { addDemoOptions, type DemoOptions } from "../../cli/demo/command.ts";
-import { runSession } from "../../cli/demo/session.ts";
+import { addDemoOptions, type DemoOptions } from "#cli/demo/command.ts";
+import { runSession } from "#cli/demo/session.ts";
 import { runChecks, STEP_NUMBERS } from "./checks/run-checks.ts";
 
 interface CheckArgs extends DemoOptions {

@@ -1,8 +1,8 @@
 // A client whose untrusted certificate names a mesh host, and that resumes the TLS session of its
 // rejected connection.
 import { connect } from "node:tls";
-import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
-import { testCa, testLeaf } from "../support/security/test-pki.ts";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
+import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
 
 /** Returns the server's responses to the first connection and to the resumed one. */
 export async function requestAsImpostor(server: URL): Promise<readonly [string, string]> {

@@ -5,8 +5,8 @@ import { spawnSync } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { copyDenoScript } from "../support/base/deno-script.ts";
-import { canRun } from "../support/hosts/hosts.ts";
+import { copyDenoScript } from "#test/support/base/deno-script.ts";
+import { canRun } from "#test/support/hosts/hosts.ts";
 import { deno } from "./deno.ts";
 
 /**

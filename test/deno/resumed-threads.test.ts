@@ -2,10 +2,10 @@
 // Only a full handshake can verify this chain, because it has name constraints.
 import { expect, test } from "bun:test";
 import { execFileSync } from "node:child_process";
-import { Mesh } from "../e2e/support/mesh.ts";
-import { UID } from "../e2e/support/ports.ts";
-import { ADDRESS, canRun, eventually } from "../support/hosts/hosts.ts";
-import { opensslCa } from "../support/security/openssl-ca.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import { opensslCa } from "#test/support/security/openssl-ca.ts";
 import { deno } from "./deno.ts";
 
 const RESUMPTIONS = 60;

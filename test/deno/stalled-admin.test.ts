@@ -6,8 +6,8 @@ import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { promisify } from "node:util";
-import { listenLocally } from "../../agent/os/tcp/listening-socket.ts";
-import { serveLocally } from "../../agent/os/tcp/local-http.ts";
+import { listenLocally } from "#agent/os/tcp/listening-socket.ts";
+import { serveLocally } from "#agent/os/tcp/local-http.ts";
 
 /** Longer than the timeout for a request. */
 const STALL_MS = 5_500;

@@ -1,7 +1,7 @@
 // For successor.test.ts: hands sockets to a copy of itself. Both print what they have.
 import { fstatSync, openSync } from "node:fs";
-import { findPredecessor, startSuccessor } from "../../agent/os/process/successor.ts";
-import { AF_UNIX, openLibc, SOCK_DGRAM, SOCK_FLAGS } from "../../agent/os/sys/libc.ts";
+import { findPredecessor, startSuccessor } from "#agent/os/process/successor.ts";
+import { AF_UNIX, openLibc, SOCK_DGRAM, SOCK_FLAGS } from "#agent/os/sys/libc.ts";
 
 const F_GETFL = 3;
 const O_NONBLOCK = 0x800;

@@ -6,7 +6,7 @@ import { spawn, spawnSync } from "node:child_process";
 import { chmodSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { opensslCa } from "../support/security/openssl-ca.ts";
+import { opensslCa } from "#test/support/security/openssl-ca.ts";
 import { deno, denoEnvironment } from "./deno.ts";
 import { requestAsImpostor } from "./impostor.ts";
 

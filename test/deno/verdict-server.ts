@@ -3,8 +3,8 @@
 import type { AddressInfo } from "node:net";
 import { createInterface } from "node:readline";
 import tls from "node:tls";
-import { MESH_ALPNS } from "../../agent/api/session/mesh-wire.ts";
-import { verdictOf } from "../../agent/os/tls/tls-verdict.ts";
+import { MESH_ALPNS } from "#agent/api/session/mesh-wire.ts";
+import { verdictOf } from "#agent/os/tls/tls-verdict.ts";
 
 for await (const line of createInterface(process.stdin)) {
   const [cert, key, ca = ""] = JSON.parse(line) as string[];

@@ -5,21 +5,21 @@ import { spawnSync } from "node:child_process";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { MESH_ALPN_STREAMS, MESH_ALPNS } from "../../agent/api/session/mesh-wire.ts";
-import { IGNORE } from "../../agent/base/net/net.ts";
-import { Loop } from "../../agent/os/loop/loop.ts";
-import { listenTcp, localEnd } from "../../agent/os/loop/socket.ts";
-import { type MeshKeys, MeshTls } from "../../agent/os/tls/mesh-tls.ts";
-import { unsupportedByDeno } from "../../agent/pki/deno-limits.ts";
-import { verifyChain } from "../../agent/pki/verify-chain.ts";
+import { MESH_ALPN_STREAMS, MESH_ALPNS } from "#agent/api/session/mesh-wire.ts";
+import { IGNORE } from "#agent/base/net/net.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { listenTcp, localEnd } from "#agent/os/loop/socket.ts";
+import { type MeshKeys, MeshTls } from "#agent/os/tls/mesh-tls.ts";
+import { unsupportedByDeno } from "#agent/pki/deno-limits.ts";
+import { verifyChain } from "#agent/pki/verify-chain.ts";
 import {
   type CaKeyPair,
   createCsr,
   createRoot,
   issueCertificate,
   readCsr,
-} from "../../agent/pki/x509.ts";
-import { CHAIN_CASES, createCas } from "../support/security/company-chains.ts";
+} from "#agent/pki/x509.ts";
+import { CHAIN_CASES, createCas } from "#test/support/security/company-chains.ts";
 
 type Keys = MeshKeys["identities"][number];
 const lifetimeMs = 3_600_000;

@@ -1,5 +1,5 @@
 // Seeded choices for the generators.
-import { SeededRandom } from "../../agent/base/clock.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
 
 export class Choices {
   readonly #random: SeededRandom;

@@ -1,7 +1,7 @@
 // Makes one call on an open connection.
 import { connect as connectHttp2, type OutgoingHttpHeaders } from "node:http2";
 import { connect, type Socket } from "node:net";
-import { helloFor } from "../support/network/client-hello-bytes.ts";
+import { helloFor } from "#test/support/network/client-hello-bytes.ts";
 import { bare, type Call, type ClientResult, type Field, type Message } from "./call.ts";
 import { readResult, requestText, withoutResponse } from "./http1-text.ts";
 

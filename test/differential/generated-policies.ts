@@ -1,6 +1,6 @@
 // Generates AuthorizationPolicies that combine two attributes, RequestAuthentications, and calls
 // for them. The calls are those of ordinary clients. test/decisions has the unusual spellings.
-import { tokenOf } from "../support/policy/decision-host.ts";
+import { tokenOf } from "#test/support/policy/decision-host.ts";
 import { bare, type Call, type Field, OK, type Scenario } from "./call.ts";
 import { Choices, pairOf } from "./choices.ts";
 import { CALLS_PER_SCENARIO } from "./generated-routes.ts";

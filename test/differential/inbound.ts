@@ -9,8 +9,8 @@ import {
   completed,
   DecisionHost,
   resourcesOf,
-} from "../support/policy/decision-host.ts";
-import { testCa, testLeaf } from "../support/security/test-pki.ts";
+} from "#test/support/policy/decision-host.ts";
+import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
 import { Apps } from "./apps.ts";
 import { bare, type Call, type Outcome, type Scenario } from "./call.ts";
 import { bytesOf, resultOf, send } from "./client.ts";

@@ -1,7 +1,7 @@
 // Recognizes the differences that docs/reference/differences-from-istio.md lists. The page's header
 // tables need no code. Each other row has a predicate here, under the text of its first cell.
 import { readFileSync } from "node:fs";
-import { readRows } from "../support/base/table-sections.ts";
+import { readRows } from "#test/support/base/table-sections.ts";
 import { type Message, valuesOf } from "./call.ts";
 import { type Comparison, type Difference, headerText } from "./compare.ts";
 

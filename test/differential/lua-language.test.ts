@@ -1,7 +1,7 @@
 // Evaluates the same Lua fragments in Envoy's LuaJIT and in our interpreter.
 import { expect, test } from "bun:test";
 import { text } from "node:stream/consumers";
-import { Exchange, Harness } from "../support/plugins/harness.ts";
+import { Exchange, Harness } from "#test/support/plugins/harness.ts";
 import { Envoy } from "./envoy.ts";
 import { typed } from "./istio/xds.ts";
 

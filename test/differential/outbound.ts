@@ -2,10 +2,10 @@
 // those of test/routes. Both proxies have real sockets, and apps of their own.
 import { readFileSync } from "node:fs";
 import type { Socket } from "node:net";
-import { Loop } from "../../agent/os/loop/loop.ts";
-import { installPlugins } from "../../agent/proxy/filters/plugins/filter.ts";
-import { type RealPlane, realPlane } from "../support/mesh/real-proxy.ts";
-import { sandboxRuntime } from "../support/plugins/sandbox-runtime.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { installPlugins } from "#agent/proxy/filters/plugins/filter.ts";
+import { type RealPlane, realPlane } from "#test/support/mesh/real-proxy.ts";
+import { sandboxRuntime } from "#test/support/plugins/sandbox-runtime.ts";
 import {
   APPS,
   compileRules,
@@ -13,7 +13,7 @@ import {
   rulesOf,
   vipOf,
   withCallers,
-} from "../support/policy/route-host.ts";
+} from "#test/support/policy/route-host.ts";
 import { ANY_VERSION_SOURCE, Apps } from "./apps.ts";
 import type { Call, Outcome, Scenario } from "./call.ts";
 import { dial, send } from "./client.ts";

@@ -1,9 +1,9 @@
 // The rows of test/routes and test/decisions, as scenarios.
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import { readRows, type TableRow } from "../support/base/table-sections.ts";
-import { portOf, requestCellOf } from "../support/policy/decision-host.ts";
-import { DecisionTables } from "../support/policy/decision-table.ts";
+import { readRows, type TableRow } from "#test/support/base/table-sections.ts";
+import { portOf, requestCellOf } from "#test/support/policy/decision-host.ts";
+import { DecisionTables } from "#test/support/policy/decision-table.ts";
 import { bare, type Call, messageOfCell, OK, type Scenario, valuesOf } from "./call.ts";
 
 function filesOf(folder: string): (readonly [name: string, text: string])[] {

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
-import { withCase } from "../bench/control/figures.ts";
-import { render } from "../bench/report/page.ts";
-import { readResults } from "../bench/report/results.ts";
-import { summaryOf } from "../bench/report/summary.ts";
+import { withCase } from "#test/bench/control/figures.ts";
+import { render } from "#test/bench/report/page.ts";
+import { readResults } from "#test/bench/report/results.ts";
+import { summaryOf } from "#test/bench/report/summary.ts";
 
 test("separate runs add up in the page, in its order, and a repeated case replaces its part", () => {
   const layout = { intro: "Intro.", titles: ["A", "B"] };

@@ -1,6 +1,6 @@
 // Generates docs/reference/meshctl.md from the help of the commands.
-import { allCommands, type CommandHelp, type HelpEntry } from "../../cli/help/help.ts";
-import { meshctlHelp } from "../../cli/run.ts";
+import { allCommands, type CommandHelp, type HelpEntry } from "#cli/help/help.ts";
+import { meshctlHelp } from "#cli/run.ts";
 
 const INTRODUCTION = `# meshctl
 

@@ -1,8 +1,8 @@
 // Tests that the files, identifiers, commands, messages, metrics and npm scripts in the docs exist.
 // It checks only names that it can distinguish from those of other programs.
 import { expect, test } from "bun:test";
-import { readResources } from "../../agent/api/read-yaml.ts";
-import { meshctl } from "../support/base/cli-terminal.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
 import { FILES, PAGES, textOf } from "./pages.ts";
 
 /** Names of other programs, and of files that only a build or an example has. */

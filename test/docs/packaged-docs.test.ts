@@ -5,10 +5,10 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { gunzipSync } from "node:zlib";
-import { installCommand } from "../../agent/io/distribution.ts";
-import { allCommands } from "../../cli/help/help.ts";
-import { meshctlHelp } from "../../cli/run.ts";
-import { documentation } from "../../systemd/packages/packages.ts";
+import { installCommand } from "#agent/io/distribution.ts";
+import { allCommands } from "#cli/help/help.ts";
+import { meshctlHelp } from "#cli/run.ts";
+import { documentation } from "#systemd/packages/packages.ts";
 import { FILES, textOf } from "./pages.ts";
 
 const INSTALLED = documentation("1.0");

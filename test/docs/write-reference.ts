@@ -1,5 +1,5 @@
 // `npm run docs`: writes the generated pages of docs/reference/. A test fails when one is stale.
-import { resourceDocs } from "../../agent/api/resource-docs.ts";
+import { resourceDocs } from "#agent/api/resource-docs.ts";
 import { commandDocs } from "./command-docs.ts";
 
 await Bun.write(new URL("../../docs/reference/resources.md", import.meta.url), resourceDocs());

@@ -1,10 +1,10 @@
 // Tests that `meshctl validate` accepts real-world Istio documents, unless Istio or Kubernetes
 // rejects them too. Agents must be able to compile every accepted document.
 import { expect, test } from "bun:test";
-import type { Problem } from "../../agent/base/result.ts";
-import { meshctl } from "../support/base/cli-terminal.ts";
-import { compileDocuments } from "../support/mesh/document-mesh.ts";
-import { USER_DOCUMENTS } from "../support/policy/user-documents.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
+import { compileDocuments } from "#test/support/mesh/document-mesh.ts";
+import { USER_DOCUMENTS } from "#test/support/policy/user-documents.ts";
 
 const UNKNOWN_FIELD = "Kubernetes has no such field: kubectl refuses it";
 

@@ -1,10 +1,10 @@
 // The output of `kubectl get -o yaml` means the same as the file that was applied.
 import { expect, test } from "bun:test";
 import { parse, stringify } from "yaml";
-import { KIND_NAMES, typeOf } from "../../agent/api/kinds.ts";
-import { readResources } from "../../agent/api/read-yaml.ts";
-import { sampleSize } from "../support/base/full-tier.ts";
-import { USER_DOCUMENTS } from "../support/policy/user-documents.ts";
+import { KIND_NAMES, typeOf } from "#agent/api/kinds.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
+import { sampleSize } from "#test/support/base/full-tier.ts";
+import { USER_DOCUMENTS } from "#test/support/policy/user-documents.ts";
 
 /** One document of each kind, including kinds that the user documents lack. */
 const KINDS = KIND_NAMES.map((kind) =>

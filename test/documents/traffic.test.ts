@@ -1,10 +1,10 @@
 // Tests that a real-world document of each kind affects real requests: removing the document must
 // change the result.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../support/base/text-stream.ts";
-import { gateway, HTTP } from "../support/gateway/gateway-api-yaml.ts";
-import { GatewayMesh } from "../support/gateway/gateway-mesh.ts";
-import { userDocument } from "../support/policy/user-documents.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { gateway, HTTP } from "#test/support/gateway/gateway-api-yaml.ts";
+import { GatewayMesh } from "#test/support/gateway/gateway-mesh.ts";
+import { userDocument } from "#test/support/policy/user-documents.ts";
 
 interface Program {
   readonly name: string;

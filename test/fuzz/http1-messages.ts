@@ -1,6 +1,6 @@
 // Generates HTTP/1.1 messages for fuzzing. They are built from pieces that affect framing, routing
 // and hop-by-hop handling, are mostly valid, and are then mutated.
-import { SeededRandom } from "../../agent/base/clock.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
 
 export class Generator {
   readonly #random: SeededRandom;

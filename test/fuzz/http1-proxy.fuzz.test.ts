@@ -4,7 +4,7 @@
 // the full tier). A failure prints its case; add it to corpus/http1-proxy.json as a regression
 // test.
 import { expect, test } from "bun:test";
-import { messageOf } from "../../agent/base/errors.ts";
+import { messageOf } from "#agent/base/errors.ts";
 import corpus from "./corpus/http1-proxy.json" with { type: "json" };
 import { appResponse, Generator, requests } from "./http1-messages.ts";
 import { llhttpMismatches, type Sample } from "./llhttp.ts";

@@ -5,14 +5,14 @@
 // corpus/http1-codec.json as a regression test.
 // Run: bun test test/fuzz
 import { expect, test } from "bun:test";
-import { toByteString } from "../../agent/base/bytes.ts";
-import { BodyReader } from "../../agent/protocol/http1/body.ts";
-import { editInPlace, editInto } from "../../agent/protocol/http1/edit.ts";
-import { HEAD_LIMITS, RequestHead, ResponseHead } from "../../agent/protocol/http1/head.ts";
-import { normalizeTarget } from "../../agent/protocol/http1/normalize.ts";
-import { NEED_MORE } from "../../agent/protocol/http1/parse-error.ts";
-import { readRequestHead } from "../../agent/protocol/http1/read-request.ts";
-import { readResponseHead } from "../../agent/protocol/http1/read-response.ts";
+import { toByteString } from "#agent/base/bytes.ts";
+import { BodyReader } from "#agent/protocol/http1/body.ts";
+import { editInPlace, editInto } from "#agent/protocol/http1/edit.ts";
+import { HEAD_LIMITS, RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
+import { normalizeTarget } from "#agent/protocol/http1/normalize.ts";
+import { NEED_MORE } from "#agent/protocol/http1/parse-error.ts";
+import { readRequestHead } from "#agent/protocol/http1/read-request.ts";
+import { readResponseHead } from "#agent/protocol/http1/read-response.ts";
 import {
   bytesOfLatin1,
   dechunkNaively,
@@ -20,7 +20,7 @@ import {
   type NaiveMessage,
   readNaively,
   valuesOf,
-} from "../support/http/naive-http1.ts";
+} from "#test/support/http/naive-http1.ts";
 import corpus from "./corpus/http1-codec.json" with { type: "json" };
 import { Generator, requests, responses } from "./http1-messages.ts";
 

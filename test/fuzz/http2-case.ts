@@ -1,11 +1,11 @@
 // Runs one HTTP/2 fuzz case. The agent and nghttp2 read the same side of a connection, and the
 // agent's HTTP/1.1 output is compared with nghttp2's messages.
 
-import type { TextEnd } from "../support/base/text-stream.ts";
-import { Http2End } from "../support/http/http2-end.ts";
-import { ClientHop, ServerHop } from "../support/http/http2-hop.ts";
-import { type NaiveParsed, takeMessage } from "../support/http/naive-exchange.ts";
-import { bytesOfLatin1, latin1 } from "../support/http/naive-http1.ts";
+import type { TextEnd } from "#test/support/base/text-stream.ts";
+import { Http2End } from "#test/support/http/http2-end.ts";
+import { ClientHop, ServerHop } from "#test/support/http/http2-hop.ts";
+import { type NaiveParsed, takeMessage } from "#test/support/http/naive-exchange.ts";
+import { bytesOfLatin1, latin1 } from "#test/support/http/naive-http1.ts";
 import { Generator } from "./http1-messages.ts";
 import { FrameWriter, mutate, request, response, write } from "./http2-frames.ts";
 import { type FoundMessage, type FrameSample, readByNghttp2 } from "./nghttp2.ts";

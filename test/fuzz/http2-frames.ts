@@ -1,11 +1,11 @@
 // Generates HTTP/2 connections for fuzzing. They use every legal form of frames and header blocks,
 // are mostly valid, and are then mutated.
-import { concat } from "../../agent/base/bytes.ts";
-import { FLAG, FRAME, PREFACE, writeWord } from "../../agent/protocol/http2/frames/frame.ts";
-import { codeLengths } from "../../agent/protocol/http2/hpack/huffman.ts";
-import { STATIC_TABLE } from "../../agent/protocol/http2/hpack/static-table.ts";
-import { type Fields, frameOf } from "../support/http/http2-end.ts";
-import { bytesOfLatin1, latin1 } from "../support/http/naive-http1.ts";
+import { concat } from "#agent/base/bytes.ts";
+import { FLAG, FRAME, PREFACE, writeWord } from "#agent/protocol/http2/frames/frame.ts";
+import { codeLengths } from "#agent/protocol/http2/hpack/huffman.ts";
+import { STATIC_TABLE } from "#agent/protocol/http2/hpack/static-table.ts";
+import { type Fields, frameOf } from "#test/support/http/http2-end.ts";
+import { bytesOfLatin1, latin1 } from "#test/support/http/naive-http1.ts";
 import type { Generator } from "./http1-messages.ts";
 
 /**

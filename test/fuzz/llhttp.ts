@@ -1,6 +1,6 @@
 // Checks forwarded messages with Node's parser, llhttp. It is independent of our codec, and many
 // apps and clients use it.
-import { takeMessage } from "../support/http/naive-exchange.ts";
+import { takeMessage } from "#test/support/http/naive-exchange.ts";
 
 /** One message as the agent forwarded it, in Latin-1. */
 export interface Sample {

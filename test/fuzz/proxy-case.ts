@@ -2,15 +2,15 @@
 // data plane, and the output at both ends is checked. The reference parser is naive-exchange.ts,
 // which shares no code with the codec.
 
-import type { TextEnd } from "../support/base/text-stream.ts";
+import type { TextEnd } from "#test/support/base/text-stream.ts";
 import {
   endToEnd,
   type NaiveParsed,
   normalizedTarget,
   requestsTunnel,
   takeMessage,
-} from "../support/http/naive-exchange.ts";
-import { Hop, type HopOptions } from "../support/http/one-hop.ts";
+} from "#test/support/http/naive-exchange.ts";
+import { Hop, type HopOptions } from "#test/support/http/one-hop.ts";
 import type { Sample } from "./llhttp.ts";
 
 export interface ProxyCase {

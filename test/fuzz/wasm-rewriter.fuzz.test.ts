@@ -1,14 +1,14 @@
 // Fuzzes the rewriter of plug-in modules against the engine. Runs for half of FUZZ_SECONDS (default 2).
 // A failure prints its seed; pass it as FUZZ_SEED.
 import { expect, test } from "bun:test";
-import { SeededRandom } from "../../agent/base/clock.ts";
-import { PLUGIN_LIMITS } from "../../agent/plugin/limits.ts";
-import { Reader, UnsupportedModule } from "../../agent/plugin/sandbox/binary.ts";
-import { Account, Budget } from "../../agent/plugin/sandbox/budget.ts";
-import { instrument } from "../../agent/plugin/sandbox/instrument.ts";
-import { EMPTY_BLOCK, OP, skipImmediates } from "../../agent/plugin/sandbox/opcodes.ts";
-import { type GuestFunction, Sandbox } from "../../agent/plugin/sandbox/sandbox.ts";
-import { assemble } from "../support/plugins/wat.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { PLUGIN_LIMITS } from "#agent/plugin/limits.ts";
+import { Reader, UnsupportedModule } from "#agent/plugin/sandbox/binary.ts";
+import { Account, Budget } from "#agent/plugin/sandbox/budget.ts";
+import { instrument } from "#agent/plugin/sandbox/instrument.ts";
+import { EMPTY_BLOCK, OP, skipImmediates } from "#agent/plugin/sandbox/opcodes.ts";
+import { type GuestFunction, Sandbox } from "#agent/plugin/sandbox/sandbox.ts";
+import { assemble } from "#test/support/plugins/wat.ts";
 
 const SECONDS = Number(process.env["FUZZ_SECONDS"] ?? 2) / 2;
 const START = Number(process.env["FUZZ_SEED"] ?? Date.now() % 2 ** 31);

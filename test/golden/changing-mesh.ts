@@ -1,14 +1,14 @@
 // Generates a seeded mesh that changes a little at each step. Its names collide on purpose, and its
 // rules route from one service to others.
-import { canonicalJson } from "../../agent/api/resource.ts";
+import { canonicalJson } from "#agent/api/resource.ts";
 import type {
   CatalogEndpoint,
   CatalogService,
   ConfigUnit,
   UnitBody,
-} from "../../agent/api/session/session.ts";
-import { SeededRandom } from "../../agent/base/clock.ts";
-import { sha256Hex } from "../../agent/pki/sha256.ts";
+} from "#agent/api/session/session.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { sha256Hex } from "#agent/pki/sha256.ts";
 
 export const HOST = "vm-0";
 export const NAMES = [..."abcdefghijklmn"];

@@ -4,12 +4,12 @@
 // format it with `biome check --write test/golden`.
 import { describe, expect, test } from "bun:test";
 import { readdirSync } from "node:fs";
-import { readResources } from "../../agent/api/read-yaml.ts";
-import { readWorkload } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { compile } from "../../agent/policy/compile/compile.ts";
-import { PortAllocator, SlotAllocator } from "../../agent/policy/compile/inputs/allocators.ts";
-import { EmbeddedCatalog } from "../../registry/catalog/embedded.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
+import { readWorkload } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { compile } from "#agent/policy/compile/compile.ts";
+import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
+import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
 
 const cases = readdirSync(import.meta.dir, { withFileTypes: true })
   .filter((entry) => entry.isDirectory())

@@ -4,33 +4,33 @@
 import { afterAll, expect, test } from "bun:test";
 import { cpSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import type { ConfigUnit } from "../../agent/api/session/session.ts";
-import { SeededRandom } from "../../agent/base/clock.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { ConfigApplier, isAbandoned } from "../../agent/control/config/applier.ts";
-import { CompilerThreads } from "../../agent/control/config/compiler-threads.ts";
-import { readClosedSnapshot } from "../../agent/control/config/guarded-ports.ts";
+import type { ConfigUnit } from "#agent/api/session/session.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { ConfigApplier, isAbandoned } from "#agent/control/config/applier.ts";
+import { CompilerThreads } from "#agent/control/config/compiler-threads.ts";
+import { readClosedSnapshot } from "#agent/control/config/guarded-ports.ts";
 import {
   DiskSnapshotStore,
   type SnapshotStore,
   type Sources,
-} from "../../agent/control/config/snapshot-store.ts";
-import { startCompilerThread } from "../../agent/os/sys/thread.ts";
-import { compile } from "../../agent/policy/compile/compile.ts";
-import { changedParts, wholeSnapshot } from "../../agent/policy/lookup/snapshot-parts.ts";
-import { Tables } from "../../agent/policy/lookup/tables.ts";
+} from "#agent/control/config/snapshot-store.ts";
+import { startCompilerThread } from "#agent/os/sys/thread.ts";
+import { compile } from "#agent/policy/compile/compile.ts";
+import { changedParts, wholeSnapshot } from "#agent/policy/lookup/snapshot-parts.ts";
+import { Tables } from "#agent/policy/lookup/tables.ts";
 import {
   hiddenKey,
   passesThrough,
   type Snapshot,
   type SnapshotParts,
-} from "../../agent/policy/snapshot.ts";
-import { TextPacker, unpack } from "../../agent/policy/text-packer.ts";
-import { namesOf } from "../../agent/proxy/dns/server.ts";
-import { endpointPairsOf } from "../../agent/redirect/redirect-input.ts";
-import { fullTierTest } from "../support/base/full-tier.ts";
-import { stateFilesIn } from "../support/base/state-files.ts";
-import { pendingUnits } from "../support/server/pending-units.ts";
+} from "#agent/policy/snapshot.ts";
+import { TextPacker, unpack } from "#agent/policy/text-packer.ts";
+import { namesOf } from "#agent/proxy/dns/server.ts";
+import { endpointPairsOf } from "#agent/redirect/redirect-input.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { stateFilesIn } from "#test/support/base/state-files.ts";
+import { pendingUnits } from "#test/support/server/pending-units.ts";
 import { ADDRESSES, ChangingMesh, HOST, NAMES, PORTS } from "./changing-mesh.ts";
 import { DENY_ALL, REFERRING, unitOf } from "./referring-units.ts";
 

@@ -1,14 +1,14 @@
 // Tests splitting a snapshot into pieces and reassembling it.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { compile } from "../../agent/policy/compile/compile.ts";
+import { compile } from "#agent/policy/compile/compile.ts";
 import {
   PIECE_ITEMS_MAX,
   SnapshotAssembly,
   type SnapshotPiece,
   splitSnapshot,
-} from "../../agent/policy/lookup/snapshot-chunks.ts";
-import type { Snapshot } from "../../agent/policy/snapshot.ts";
+} from "#agent/policy/lookup/snapshot-chunks.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { anyInput } from "./random-sources.ts";
 
 const assemble = (assembly: SnapshotAssembly, pieces: Iterable<SnapshotPiece>) =>

@@ -1,11 +1,11 @@
 // Generates random compiler inputs. They are mostly well formed, but contradictory and with
 // dangling references. Some are invalid, as from a newer or broken server.
 import fc from "fast-check";
-import { SUPPORTED_KINDS } from "../../agent/api/kinds.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import type { CatalogEndpoint, CatalogService } from "../../agent/api/session/session.ts";
-import type { CompileInput } from "../../agent/policy/compile/compile.ts";
-import { PortAllocator, SlotAllocator } from "../../agent/policy/compile/inputs/allocators.ts";
+import { SUPPORTED_KINDS } from "#agent/api/kinds.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { CatalogEndpoint, CatalogService } from "#agent/api/session/session.ts";
+import type { CompileInput } from "#agent/policy/compile/compile.ts";
+import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
 
 const HOSTS = [
   "reviews",

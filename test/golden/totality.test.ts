@@ -2,14 +2,14 @@
 // lookup succeeds.
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { authorizeConnection, authorizeRequest } from "../../agent/policy/authz/authorize.ts";
-import { compile } from "../../agent/policy/compile/compile.ts";
-import { PortAllocator, SlotAllocator } from "../../agent/policy/compile/inputs/allocators.ts";
-import { pickDestination, routeHttp, routeTcp } from "../../agent/policy/lookup/match-route.ts";
-import { Tables } from "../../agent/policy/lookup/tables.ts";
-import type { RequestView } from "../../agent/policy/request-view.ts";
-import type { PortView, ServicePort, Snapshot } from "../../agent/policy/snapshot.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { authorizeConnection, authorizeRequest } from "#agent/policy/authz/authorize.ts";
+import { compile } from "#agent/policy/compile/compile.ts";
+import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
+import { pickDestination, routeHttp, routeTcp } from "#agent/policy/lookup/match-route.ts";
+import { Tables } from "#agent/policy/lookup/tables.ts";
+import type { RequestView } from "#agent/policy/request-view.ts";
+import type { PortView, ServicePort, Snapshot } from "#agent/policy/snapshot.ts";
 import { anyInput } from "./random-sources.ts";
 
 /** Checks that every index is valid or explicitly absent. */

@@ -1,7 +1,7 @@
 // Pins the number of base chains, because every packet of the host pays for each one (ADR 120).
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { applyGuarded } from "../../agent/redirect/guard/apply.ts";
-import { GUARD_TABLE, guardCommands } from "../../agent/redirect/guard/ruleset.ts";
+import { applyGuarded } from "#agent/redirect/guard/apply.ts";
+import { GUARD_TABLE, guardCommands } from "#agent/redirect/guard/ruleset.ts";
 import { AGENT_UID, canRun, HOST, Lab } from "./support/lab.ts";
 import { APP_PORT, BACKENDS, planned, REVIEWS_UID, VIP4, VIP6 } from "./support/redirect-plan.ts";
 

@@ -1,7 +1,7 @@
 // Tests that no process can take over another's identity through a stale conntrack entry. Conntrack
 // keeps a connection's redirect for some seconds after it has ended.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { applyGuarded } from "../../agent/redirect/guard/apply.ts";
+import { applyGuarded } from "#agent/redirect/guard/apply.ts";
 import { type Actor, AGENT_UID, canRun, eventually, Lab, PEER } from "./support/lab.ts";
 import {
   BACKENDS_TRIED,

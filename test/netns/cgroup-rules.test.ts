@@ -2,8 +2,8 @@
 // whose cgroup is gone, nft searches all of /sys/fs/cgroup.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { existsSync, mkdirSync, rmdirSync, statSync } from "node:fs";
-import { cgroupRoot } from "../../agent/os/host/slice.ts";
-import { hostRunner } from "../../agent/os/process/exec.ts";
+import { cgroupRoot } from "#agent/os/host/slice.ts";
+import { hostRunner } from "#agent/os/process/exec.ts";
 import type { Job, Outcome } from "./support/cgroup-rules-job.ts";
 import { canRun, Lab, PEER } from "./support/lab.ts";
 import { BACKENDS, inputFor, planned } from "./support/redirect-plan.ts";

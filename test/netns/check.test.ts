@@ -3,8 +3,8 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { chmodSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
-import { applyRedirect, removeRedirect } from "../../agent/redirect/backends/apply.ts";
-import type { Finding } from "../../cli/host/finding.ts";
+import { applyRedirect, removeRedirect } from "#agent/redirect/backends/apply.ts";
+import type { Finding } from "#cli/host/finding.ts";
 import { canRun, HOST, Lab } from "./support/lab.ts";
 import { BACKENDS, planned, UNMANAGED_UID } from "./support/redirect-plan.ts";
 

@@ -1,10 +1,10 @@
 // Tests the redirect for containers with their own network, routed by the host. Their mesh traffic
 // reaches the agent, and all other traffic passes untouched.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { applyRedirect } from "../../agent/redirect/backends/apply.ts";
-import { applyGuarded, removeGuarded } from "../../agent/redirect/guard/apply.ts";
-import { applyGuard } from "../../agent/redirect/guard/guard.ts";
-import { NO_OLDER } from "../../agent/redirect/guard/ruleset.ts";
+import { applyRedirect } from "#agent/redirect/backends/apply.ts";
+import { applyGuarded, removeGuarded } from "#agent/redirect/guard/apply.ts";
+import { applyGuard } from "#agent/redirect/guard/guard.ts";
+import { NO_OLDER } from "#agent/redirect/guard/ruleset.ts";
 import {
   type Actor,
   AGENT_UID,

@@ -1,17 +1,13 @@
 // Tests the UDP redirect on a real kernel: which listener each datagram reaches, which traffic is
 // left alone, and that removal leaves nothing behind.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { hostRunner } from "../../agent/os/process/exec.ts";
-import { DNS_MARK, RESERVED_CALLER, UDP_MARK } from "../../agent/os/sys/marks.ts";
-import {
-  applyRedirect,
-  redirectStatus,
-  updateEndpoints,
-} from "../../agent/redirect/backends/apply.ts";
-import { removeGuarded } from "../../agent/redirect/guard/apply.ts";
-import { applyGuard } from "../../agent/redirect/guard/guard.ts";
-import { NO_OLDER } from "../../agent/redirect/guard/ruleset.ts";
-import type { AddressPort } from "../../agent/redirect/plan/input.ts";
+import { hostRunner } from "#agent/os/process/exec.ts";
+import { DNS_MARK, RESERVED_CALLER, UDP_MARK } from "#agent/os/sys/marks.ts";
+import { applyRedirect, redirectStatus, updateEndpoints } from "#agent/redirect/backends/apply.ts";
+import { removeGuarded } from "#agent/redirect/guard/apply.ts";
+import { applyGuard } from "#agent/redirect/guard/guard.ts";
+import { NO_OLDER } from "#agent/redirect/guard/ruleset.ts";
+import type { AddressPort } from "#agent/redirect/plan/input.ts";
 import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   BACKENDS,

@@ -1,6 +1,6 @@
 // Tests `--default-deny-ports`: a port in the range is closed until a workload declares it.
 import { describe, expect, test } from "bun:test";
-import { applyGuarded, guardedStatus } from "../../agent/redirect/guard/apply.ts";
+import { applyGuarded, guardedStatus } from "#agent/redirect/guard/apply.ts";
 import { type Actor, AGENT_UID, canRun, HOST, Lab, PEER, withoutNft } from "./support/lab.ts";
 import { BACKENDS, planned, REVIEWS_UID, UNMANAGED_UID, VIP4 } from "./support/redirect-plan.ts";
 

@@ -1,11 +1,11 @@
 // Tests DNS capture on a real kernel. Mesh names and ordinary names go through the agent, and
 // ordinary names still resolve when it dies.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { applyRedirect, redirectStatus } from "../../agent/redirect/backends/apply.ts";
-import { removeGuarded } from "../../agent/redirect/guard/apply.ts";
-import { applyGuard } from "../../agent/redirect/guard/guard.ts";
-import { NO_OLDER } from "../../agent/redirect/guard/ruleset.ts";
-import { fullTierTest } from "../support/base/full-tier.ts";
+import { applyRedirect, redirectStatus } from "#agent/redirect/backends/apply.ts";
+import { removeGuarded } from "#agent/redirect/guard/apply.ts";
+import { applyGuard } from "#agent/redirect/guard/guard.ts";
+import { NO_OLDER } from "#agent/redirect/guard/ruleset.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
 import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   BACKENDS_TRIED,

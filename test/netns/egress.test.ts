@@ -1,8 +1,8 @@
 // Tests that no plaintext to a mesh endpoint leaves the host, whatever happens to conntrack and the
 // routing rules, and that connections which are older than a declaration continue (ADR 97).
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import type { AddressPort } from "../../agent/redirect/plan/input.ts";
-import type { RedirectPlan } from "../../agent/redirect/plan/plan.ts";
+import type { AddressPort } from "#agent/redirect/plan/input.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   APP_PORT,

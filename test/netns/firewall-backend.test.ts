@@ -1,11 +1,11 @@
 // The contract of FirewallBackend, for each backend on a real kernel.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { ok } from "../../agent/base/result.ts";
-import { hostRunner } from "../../agent/os/process/exec.ts";
-import { FIREWALL_BACKENDS } from "../../agent/redirect/backends/apply.ts";
-import type { AddressPort } from "../../agent/redirect/plan/input.ts";
-import { withoutHolds } from "../../agent/redirect/plan/nfqueue.ts";
-import type { RedirectPlan } from "../../agent/redirect/plan/plan.ts";
+import { ok } from "#agent/base/result.ts";
+import { hostRunner } from "#agent/os/process/exec.ts";
+import { FIREWALL_BACKENDS } from "#agent/redirect/backends/apply.ts";
+import type { AddressPort } from "#agent/redirect/plan/input.ts";
+import { withoutHolds } from "#agent/redirect/plan/nfqueue.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { canRun, Lab, PEER } from "./support/lab.ts";
 import { BACKENDS_TRIED, type Backend, planned } from "./support/redirect-plan.ts";
 

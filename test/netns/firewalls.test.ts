@@ -1,8 +1,8 @@
 // Tests the redirect together with typical host firewalls, whose rules name the services' ports and
 // not the agent's.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { applyGuarded, guardedStatus } from "../../agent/redirect/guard/apply.ts";
-import { restrictToSupported } from "../../agent/redirect/guard/guard.ts";
+import { applyGuarded, guardedStatus } from "#agent/redirect/guard/apply.ts";
+import { restrictToSupported } from "#agent/redirect/guard/guard.ts";
 import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   APP_PORT,

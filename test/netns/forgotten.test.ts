@@ -1,7 +1,7 @@
 // Tests restoring flushed conntrack entries when several connections share a source port.
 import { expect } from "bun:test";
-import { applyRedirect } from "../../agent/redirect/backends/apply.ts";
-import { skipFileIf } from "../support/base/skip-file.ts";
+import { applyRedirect } from "#agent/redirect/backends/apply.ts";
+import { skipFileIf } from "#test/support/base/skip-file.ts";
 import { type Actor, AGENT_UID, canRun, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   BACKENDS_TRIED,

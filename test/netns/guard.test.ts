@@ -2,8 +2,8 @@
 // plaintext.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { rmSync } from "node:fs";
-import { applyGuarded, guardedStatus, removeGuarded } from "../../agent/redirect/guard/apply.ts";
-import { listPortConflicts } from "../../agent/redirect/guard/exemptions.ts";
+import { applyGuarded, guardedStatus, removeGuarded } from "#agent/redirect/guard/apply.ts";
+import { listPortConflicts } from "#agent/redirect/guard/exemptions.ts";
 import {
   type Actor,
   AGENT_UID,

@@ -1,8 +1,8 @@
 // Tests the redirect on hosts with their own policy routing and marks, such as several uplinks or
 // VPNs. Their rules may be added after the redirect's, at any time.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { DNS_TABLE, RESERVED_CALLER, ROUTE_PROTOCOL } from "../../agent/os/sys/marks.ts";
-import { applyRedirect, redirectStatus } from "../../agent/redirect/backends/apply.ts";
+import { DNS_TABLE, RESERVED_CALLER, ROUTE_PROTOCOL } from "#agent/os/sys/marks.ts";
+import { applyRedirect, redirectStatus } from "#agent/redirect/backends/apply.ts";
 import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   APP_PORT,

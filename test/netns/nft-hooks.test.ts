@@ -1,7 +1,7 @@
 // Tests drift detection for tables that hold every planned rule but see no packets, because they
 // are dormant or their base chains changed.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { applyGuarded, guardedStatus } from "../../agent/redirect/guard/apply.ts";
+import { applyGuarded, guardedStatus } from "#agent/redirect/guard/apply.ts";
 import { type Actor, AGENT_UID, canRun, HOST, Lab } from "./support/lab.ts";
 import { APP_PORT, BACKENDS, planned, REVIEWS_UID } from "./support/redirect-plan.ts";
 

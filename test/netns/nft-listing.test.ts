@@ -1,7 +1,7 @@
 // Tests the parser of nft's listings against the real nft.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { type ListedTable, parseListing } from "../../agent/base/format/nft-listing.ts";
-import { readTable } from "../../agent/redirect/backends/nft-kernel.ts";
+import { type ListedTable, parseListing } from "#agent/base/format/nft-listing.ts";
+import { readTable } from "#agent/redirect/backends/nft-kernel.ts";
 import { canRun, eventually, Lab } from "./support/lab.ts";
 
 const PORTS = Array.from({ length: 40 }, (_, nth) => `${nth + 1}`);

@@ -1,7 +1,7 @@
 // Tests a local address that is redirected for one workload only (Sidecar with captureMode NONE).
 // For other programs the address behaves as before.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { applyGuarded } from "../../agent/redirect/guard/apply.ts";
+import { applyGuarded } from "#agent/redirect/guard/apply.ts";
 import { type Actor, AGENT_UID, canRun, eventually, Lab } from "./support/lab.ts";
 import {
   BACKENDS_TRIED,

@@ -5,16 +5,16 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { existsSync, mkdirSync, rmdirSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { err } from "../../agent/base/result.ts";
-import { cgroupRoot, readSlice } from "../../agent/os/host/slice.ts";
-import type { LocalWorkload, ProcessSelector } from "../../agent/policy/local-workload.ts";
-import type { Snapshot } from "../../agent/policy/snapshot.ts";
-import { removeGuarded } from "../../agent/redirect/guard/apply.ts";
-import { withRedirectLock } from "../../agent/redirect/lock.ts";
-import { RedirectReconciler } from "../../agent/redirect/reconciler.ts";
-import { stateFilesIn } from "../support/base/state-files.ts";
-import { VirtualClock } from "../support/base/virtual-clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { err } from "#agent/base/result.ts";
+import { cgroupRoot, readSlice } from "#agent/os/host/slice.ts";
+import type { LocalWorkload, ProcessSelector } from "#agent/policy/local-workload.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { removeGuarded } from "#agent/redirect/guard/apply.ts";
+import { withRedirectLock } from "#agent/redirect/lock.ts";
+import { RedirectReconciler } from "#agent/redirect/reconciler.ts";
+import { stateFilesIn } from "#test/support/base/state-files.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab } from "./support/lab.ts";
 import { APP_PORT, REVIEWS_UID, UNMANAGED_UID, VIP4 } from "./support/redirect-plan.ts";
 

@@ -1,14 +1,14 @@
 // Tests the privileges needed to change the redirect. The agent's user can do it with its
 // capabilities, and no user can without them. Each error names the missing requirement.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { installCommand } from "../../agent/io/distribution.ts";
-import { hostRunner, type Runner } from "../../agent/os/process/exec.ts";
+import { installCommand } from "#agent/io/distribution.ts";
+import { hostRunner, type Runner } from "#agent/os/process/exec.ts";
 import {
   applyRedirect,
   chooseBackend,
   removeRedirect,
   updateEndpoints,
-} from "../../agent/redirect/backends/apply.ts";
+} from "#agent/redirect/backends/apply.ts";
 import { AGENT_UID, canRun, Lab, PEER } from "./support/lab.ts";
 import { BACKENDS, planned } from "./support/redirect-plan.ts";
 

@@ -1,15 +1,15 @@
 // Tests the TCP redirect on a real kernel: which listener each connection reaches, and that removal
 // leaves nothing behind.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { hostRunner, type Runner } from "../../agent/os/process/exec.ts";
+import { hostRunner, type Runner } from "#agent/os/process/exec.ts";
 import {
   applyRedirect,
   redirectStatus,
   removeRedirect,
   updateEndpoints,
-} from "../../agent/redirect/backends/apply.ts";
-import { applyGuarded, guardedStatus, removeGuarded } from "../../agent/redirect/guard/apply.ts";
-import { isFullTier } from "../support/base/full-tier.ts";
+} from "#agent/redirect/backends/apply.ts";
+import { applyGuarded, guardedStatus, removeGuarded } from "#agent/redirect/guard/apply.ts";
+import { isFullTier } from "#test/support/base/full-tier.ts";
 import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   APP_PORT,

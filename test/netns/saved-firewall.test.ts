@@ -4,8 +4,8 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { applyGuarded } from "../../agent/redirect/guard/apply.ts";
-import { findSavedRules, removeSavedRulesCommand } from "../../cli/check/reading/saved-firewall.ts";
+import { applyGuarded } from "#agent/redirect/guard/apply.ts";
+import { findSavedRules, removeSavedRulesCommand } from "#cli/check/reading/saved-firewall.ts";
 import { canRun, HOST, Lab, PEER } from "./support/lab.ts";
 import { APP_PORT, BACKENDS, planned, REVIEWS_UID } from "./support/redirect-plan.ts";
 

@@ -1,9 +1,9 @@
 // Tests, with the real kernel and nft, how tasks are located by cgroup and network namespace on
 // hosts that cannot identify all of them.
 import { expect } from "bun:test";
-import { hostRunner } from "../../agent/os/process/exec.ts";
-import { restrictToSupported } from "../../agent/redirect/guard/guard.ts";
-import { fullTierTest } from "../support/base/full-tier.ts";
+import { hostRunner } from "#agent/os/process/exec.ts";
+import { restrictToSupported } from "#agent/redirect/guard/guard.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
 import { canRun } from "./support/lab.ts";
 import { BACKENDS, inputFor } from "./support/redirect-plan.ts";
 

@@ -1,11 +1,11 @@
 // Mutation test of DestinationRule traffic policies: removing any field from a policy must change a
 // request or a response.
 import { expect, test } from "bun:test";
-import { destinationRuleSpec } from "../../agent/api/networking/destination-rule.ts";
-import { fieldsOf, without } from "../support/base/schema-fields.ts";
-import { TextEnd } from "../support/base/text-stream.ts";
-import { ok } from "../support/http/http-conversation.ts";
-import type { DocumentMesh } from "../support/mesh/document-mesh.ts";
+import { destinationRuleSpec } from "#agent/api/networking/destination-rule.ts";
+import { fieldsOf, without } from "#test/support/base/schema-fields.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { ok } from "#test/support/http/http-conversation.ts";
+import type { DocumentMesh } from "#test/support/mesh/document-mesh.ts";
 import {
   ADDRESSES,
   connectionsFor,
@@ -13,7 +13,7 @@ import {
   lifeOf,
   meshWith,
   serve,
-} from "../support/mesh/external-service.ts";
+} from "#test/support/mesh/external-service.ts";
 
 /** Fields that other test files cover, because they need those files' fixtures. */
 const ELSEWHERE = [

@@ -2,12 +2,12 @@
 // least one row.
 import { expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
-import { virtualServiceSpec } from "../../agent/api/networking/virtual-service.ts";
-import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { fieldsOf, without } from "../support/base/schema-fields.ts";
-import { readRows, type TableRow } from "../support/base/table-sections.ts";
-import { wrongIn } from "../support/policy/route-expectation.ts";
-import { RouteHost, rulesOf } from "../support/policy/route-host.ts";
+import { virtualServiceSpec } from "#agent/api/networking/virtual-service.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { fieldsOf, without } from "#test/support/base/schema-fields.ts";
+import { readRows, type TableRow } from "#test/support/base/table-sections.ts";
+import { wrongIn } from "#test/support/policy/route-expectation.ts";
+import { RouteHost, rulesOf } from "#test/support/policy/route-host.ts";
 
 /** Fields that only name a route in logs and metrics, or that Istio ignores too. */
 const WITHOUT_EFFECT = [

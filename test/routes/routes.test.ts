@@ -2,9 +2,9 @@
 // describes their format.
 import { describe, expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
-import { readRows } from "../support/base/table-sections.ts";
-import { wrongIn } from "../support/policy/route-expectation.ts";
-import { RouteHost, rulesOf } from "../support/policy/route-host.ts";
+import { readRows } from "#test/support/base/table-sections.ts";
+import { wrongIn } from "#test/support/policy/route-expectation.ts";
+import { RouteHost, rulesOf } from "#test/support/policy/route-host.ts";
 
 const HERE = import.meta.dirname;
 

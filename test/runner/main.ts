@@ -2,7 +2,7 @@
 // The last line of the output is `N passed, N failed`.
 import { spawnSync } from "node:child_process";
 import { release } from "node:os";
-import { addSystemPaths } from "../../cli/demo/parts/system-programs.ts";
+import { addSystemPaths } from "#cli/demo/parts/system-programs.ts";
 import { Runner } from "./runner.ts";
 import { BUILD, TIERS } from "./tiers.ts";
 

@@ -1,13 +1,13 @@
 // Tests one real gossip member among scripted ones, on paths that a fixed member list never takes:
 // moves, removals and changes of the pool's size.
 import { expect, test } from "bun:test";
-import { SeededRandom, type Timer } from "../../agent/base/clock.ts";
-import { type Claim, STATUSES } from "../../agent/membership/claim.ts";
-import { decodePacket, encodePacket, type GossipPacket } from "../../agent/membership/codec.ts";
-import { Keyring } from "../../agent/membership/keyring.ts";
-import { type MemberAddress, Roster } from "../../agent/membership/roster.ts";
-import { Swim } from "../../agent/membership/swim.ts";
-import { VirtualClock } from "../support/base/virtual-clock.ts";
+import { SeededRandom, type Timer } from "#agent/base/clock.ts";
+import { type Claim, STATUSES } from "#agent/membership/claim.ts";
+import { decodePacket, encodePacket, type GossipPacket } from "#agent/membership/codec.ts";
+import { Keyring } from "#agent/membership/keyring.ts";
+import { type MemberAddress, Roster } from "#agent/membership/roster.ts";
+import { Swim } from "#agent/membership/swim.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 
 const SELF = "self";
 const listOf = (others: number, address = "10.0.0.1"): MemberAddress[] =>

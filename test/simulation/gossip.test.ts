@@ -2,8 +2,8 @@
 // GOSSIP_LARGE_SEEDS select other runs. All 100 large runs take an hour on one core;
 // docs/development/test-status.md records when they last ran.
 import { expect, test } from "bun:test";
-import { encodePacket } from "../../agent/membership/codec.ts";
-import { fullTierTest } from "../support/base/full-tier.ts";
+import { encodePacket } from "#agent/membership/codec.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
 import { type PoolConfig, type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full";

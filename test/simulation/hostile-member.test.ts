@@ -1,9 +1,9 @@
 // Tests gossip against a hostile member. It has the keys, so it can forge messages from any member
 // and read the messages sent to it.
 import { expect, test } from "bun:test";
-import type { Claim } from "../../agent/membership/claim.ts";
-import { decodePacket, encodePacket, type Message } from "../../agent/membership/codec.ts";
-import { fullTierTest } from "../support/base/full-tier.ts";
+import type { Claim } from "#agent/membership/claim.ts";
+import { decodePacket, encodePacket, type Message } from "#agent/membership/codec.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
 import { type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";
 
 type Nodes = [SimulatedNode, SimulatedNode, SimulatedNode, ...SimulatedNode[]];

@@ -2,7 +2,7 @@
 // member runs the agents' real code. Only encryption is skipped, and its overhead is still counted
 // in bytes.
 import { expect, test } from "bun:test";
-import { encodePacket } from "../../agent/membership/codec.ts";
+import { encodePacket } from "#agent/membership/codec.ts";
 import { type PoolConfig, type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full";

@@ -1,10 +1,10 @@
 // Tests the quota protocol with the product's hosts and servers on a simulated network.
 // `npm run bench:quota` runs more and longer cases.
 import { expect, test } from "bun:test";
-import { OVERFLOW_KEY, type Verdict } from "../../agent/quota/messages.ts";
-import { SHAPES } from "../support/quota/load.ts";
-import { GREEDY, simulate } from "../support/quota/scenarios.ts";
-import { type SimulatedHost, SimulatedQuotas } from "../support/quota/simulated-quotas.ts";
+import { OVERFLOW_KEY, type Verdict } from "#agent/quota/messages.ts";
+import { SHAPES } from "#test/support/quota/load.ts";
+import { GREEDY, simulate } from "#test/support/quota/scenarios.ts";
+import { type SimulatedHost, SimulatedQuotas } from "#test/support/quota/simulated-quotas.ts";
 
 const monthly = (burst: number) => ({ burst, tokensPerMs: burst / (30 * 86_400_000) });
 

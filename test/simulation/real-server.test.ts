@@ -9,36 +9,36 @@ import { createServer, type Server } from "node:net";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { createServer as createTlsServer } from "node:tls";
-import type { MeshStatus } from "../../agent/api/operator/operator-api.ts";
-import { hostIdentity, serverIdentity, spiffeIdOf } from "../../agent/api/schema/spiffe.ts";
-import { parseJoinToken, writeJoinToken } from "../../agent/api/session/join-token.ts";
-import type { JoinToken } from "../../agent/api/session/session.ts";
-import { SeededRandom } from "../../agent/base/clock.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { SharedSlots } from "../../agent/base/slots.ts";
-import { serverTls } from "../../agent/control/client/server-tls.ts";
-import { type Control, startControl } from "../../agent/control/control.ts";
-import { DiskIdentityFiles, writeIdentity } from "../../agent/control/identity/identity-files.ts";
-import { joinHost } from "../../agent/control/identity/join.ts";
-import { WebSocketTransport } from "../../agent/control/session/websocket-transport.ts";
-import { readHostState } from "../../agent/control/state/host-state.ts";
-import type { StateFiles } from "../../agent/io/state-files.ts";
-import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
+import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
+import { hostIdentity, serverIdentity, spiffeIdOf } from "#agent/api/schema/spiffe.ts";
+import { parseJoinToken, writeJoinToken } from "#agent/api/session/join-token.ts";
+import type { JoinToken } from "#agent/api/session/session.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
+import { serverTls } from "#agent/control/client/server-tls.ts";
+import { type Control, startControl } from "#agent/control/control.ts";
+import { DiskIdentityFiles, writeIdentity } from "#agent/control/identity/identity-files.ts";
+import { joinHost } from "#agent/control/identity/join.ts";
+import { WebSocketTransport } from "#agent/control/session/websocket-transport.ts";
+import { readHostState } from "#agent/control/state/host-state.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import {
   createCsr,
   createIntermediate,
   createRoot,
   issueCertificate,
   readCsr,
-} from "../../agent/pki/x509.ts";
-import type { Snapshot } from "../../agent/policy/snapshot.ts";
-import { processTerminal } from "../../cli/base/terminal.ts";
-import { waitForAgents } from "../../cli/client/wait-for-agents.ts";
-import { CaFiles } from "../../registry/ca/ca-files.ts";
-import { type Registry, startRegistry } from "../../registry/registry.ts";
-import { blockDirectory, stateFilesIn } from "../support/base/state-files.ts";
-import { eventually } from "../support/hosts/hosts.ts";
-import { apiRequest } from "../support/server/config-server-client.ts";
+} from "#agent/pki/x509.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { processTerminal } from "#cli/base/terminal.ts";
+import { waitForAgents } from "#cli/client/wait-for-agents.ts";
+import { CaFiles } from "#registry/ca/ca-files.ts";
+import { type Registry, startRegistry } from "#registry/registry.ts";
+import { blockDirectory, stateFilesIn } from "#test/support/base/state-files.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
+import { apiRequest } from "#test/support/server/config-server-client.ts";
 
 const TRUST_DOMAIN = "mesh.test";
 const clock = systemClock();
@@ -361,7 +361,7 @@ test("a server that presents the pinned root without being signed by it never re
 });
 
 test("a workload cannot pose as the config server: neither the join nor the session sends it a byte", async () => {
-  const { sha256OfCertificate } = await import("../../agent/pki/pem.ts");
+  const { sha256OfCertificate } = await import("#agent/pki/pem.ts");
   const theirs = await leafOf(reviews);
   const server = await impostor(theirs.chain, theirs.keyPem);
   const caSha256 = sha256OfCertificate(theirs.ca.certificatePem) ?? "";

@@ -2,10 +2,10 @@
 // moments, while programs send, stall and close at random. The network splits writes and reads at
 // random offsets. `IRONMESH_SEEDS=5000` runs more seeds, starting at `IRONMESH_FIRST_SEED`.
 import { expect, test } from "bun:test";
-import type { Random } from "../../agent/base/clock.ts";
-import type { TextEnd } from "../support/base/text-stream.ts";
-import type { MovingHost } from "../support/mesh/moving-host.ts";
-import { type Kind, MovingMesh } from "../support/mesh/moving-mesh.ts";
+import type { Random } from "#agent/base/clock.ts";
+import type { TextEnd } from "#test/support/base/text-stream.ts";
+import type { MovingHost } from "#test/support/mesh/moving-host.ts";
+import { type Kind, MovingMesh } from "#test/support/mesh/moving-mesh.ts";
 
 const SEEDS = Number(process.env["IRONMESH_SEEDS"] ?? 12);
 const FIRST = Number(process.env["IRONMESH_FIRST_SEED"] ?? 1);

@@ -1,12 +1,12 @@
 // Tests members that are listed but do not respond: their cost to the other members, and how soon
 // their return is detected.
 import { expect, spyOn, test } from "bun:test";
-import { SeededRandom } from "../../agent/base/clock.ts";
-import { FollowUps } from "../../agent/membership/follow-ups.ts";
-import type { Member } from "../../agent/membership/member.ts";
-import { MemberTable } from "../../agent/membership/member-table.ts";
-import { Roster } from "../../agent/membership/roster.ts";
-import { VirtualClock } from "../support/base/virtual-clock.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { FollowUps } from "#agent/membership/follow-ups.ts";
+import type { Member } from "#agent/membership/member.ts";
+import { MemberTable } from "#agent/membership/member-table.ts";
+import { Roster } from "#agent/membership/roster.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";
 
 const poolOf = (members: number): SimulatedPool =>

@@ -1,25 +1,25 @@
 // Simulates one config server and its agents with their real code, but fake sockets, disks,
 // signatures and time. The server's store and each agent's disk survive restarts. All randomness
 // comes from the seed.
-import { SUPPORTED_KINDS } from "../../agent/api/kinds.ts";
-import type { Manifest, SignedManifest } from "../../agent/api/session/session.ts";
-import { SeededRandom } from "../../agent/base/clock.ts";
-import { SILENT_LOG } from "../../agent/base/log.ts";
-import { err, ok } from "../../agent/base/result.ts";
-import { ConfigApplier, isLower, type Position } from "../../agent/control/config/applier.ts";
+import { SUPPORTED_KINDS } from "#agent/api/kinds.ts";
+import type { Manifest, SignedManifest } from "#agent/api/session/session.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { err, ok } from "#agent/base/result.ts";
+import { ConfigApplier, isLower, type Position } from "#agent/control/config/applier.ts";
 import type {
   CompiledSources,
   SnapshotStore,
   Sources,
-} from "../../agent/control/config/snapshot-store.ts";
-import { ServerSession } from "../../agent/control/session/server-session.ts";
-import { compile } from "../../agent/policy/compile/compile.ts";
-import type { Snapshot } from "../../agent/policy/snapshot.ts";
-import { EmbeddedCatalog } from "../../registry/catalog/embedded.ts";
-import { Mesh } from "../../registry/changes/mesh.ts";
-import { Hub } from "../../registry/push/hub.ts";
-import { SqliteStore } from "../../registry/store/sqlite.ts";
-import { VirtualClock } from "../support/base/virtual-clock.ts";
+} from "#agent/control/config/snapshot-store.ts";
+import { ServerSession } from "#agent/control/session/server-session.ts";
+import { compile } from "#agent/policy/compile/compile.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import { Mesh } from "#registry/changes/mesh.ts";
+import { Hub } from "#registry/push/hub.ts";
+import { SqliteStore } from "#registry/store/sqlite.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { SimulatedNetwork } from "./simulated-network.ts";
 
 const TRUST_DOMAIN = "mesh.test";

@@ -1,14 +1,14 @@
 // Simulates the connections between agents and the config server, in memory and in virtual time.
 // They are ordered like TCP, but can be delayed, cut or silently dead, and sometimes duplicate a
 // message.
-import type { Random } from "../../agent/base/clock.ts";
+import type { Random } from "#agent/base/clock.ts";
 import type {
   Connection,
   ConnectionEvents,
   Transport,
-} from "../../agent/control/session/server-session.ts";
-import type { AgentSession, SessionSocket } from "../../registry/push/agent-session.ts";
-import type { VirtualClock } from "../support/base/virtual-clock.ts";
+} from "#agent/control/session/server-session.ts";
+import type { AgentSession, SessionSocket } from "#registry/push/agent-session.ts";
+import type { VirtualClock } from "#test/support/base/virtual-clock.ts";
 
 export interface LinkConfig {
   readonly delayMaxMs: number;

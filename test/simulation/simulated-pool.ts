@@ -1,14 +1,14 @@
 // Simulates a gossip pool in virtual time. Every member runs the agents' real state machine,
 // including encryption. The network loses and delays packets, and can be cut in one direction.
-import { type Random, SeededRandom } from "../../agent/base/clock.ts";
-import type { GossipNet } from "../../agent/membership/gossip-net.ts";
-import { HEARTBEAT_MS, type HeartbeatPlan, Heartbeats } from "../../agent/membership/heartbeats.ts";
-import { KEY_BYTES, Keyring, SEAL_BYTES } from "../../agent/membership/keyring.ts";
-import type { MemberView } from "../../agent/membership/member.ts";
-import { type HeartbeatEndpoint, WATCHED_BY_OTHERS } from "../../agent/membership/neighbours.ts";
-import { type MemberAddress, Roster } from "../../agent/membership/roster.ts";
-import { Swim } from "../../agent/membership/swim.ts";
-import { VirtualClock } from "../support/base/virtual-clock.ts";
+import { type Random, SeededRandom } from "#agent/base/clock.ts";
+import type { GossipNet } from "#agent/membership/gossip-net.ts";
+import { HEARTBEAT_MS, type HeartbeatPlan, Heartbeats } from "#agent/membership/heartbeats.ts";
+import { KEY_BYTES, Keyring, SEAL_BYTES } from "#agent/membership/keyring.ts";
+import type { MemberView } from "#agent/membership/member.ts";
+import { type HeartbeatEndpoint, WATCHED_BY_OTHERS } from "#agent/membership/neighbours.ts";
+import { type MemberAddress, Roster } from "#agent/membership/roster.ts";
+import { Swim } from "#agent/membership/swim.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 
 /** How long agents wait for a reply over a stream. */
 const STREAM_MS = 3_000;

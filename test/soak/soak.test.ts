@@ -3,9 +3,9 @@
 // and the descriptors must be released at the end. Runs in the full tier, or whenever
 // IRONMESH_SOAK_SECONDS sets a duration. `npm run test:large` runs it for half an hour.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
-import { type Member, Mesh } from "../e2e/support/mesh.ts";
-import { UID } from "../e2e/support/ports.ts";
-import { canRun, eventually } from "../support/hosts/hosts.ts";
+import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 import type { SoakOutcome } from "./soak-load.ts";
 
 const secondsFromEnv = process.env["IRONMESH_SOAK_SECONDS"];

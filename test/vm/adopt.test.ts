@@ -2,8 +2,8 @@
 // graph of mTLS edges: join, adopt --observe, adopt --apply, edges. In between, steps are
 // sabotaged, and the dead-man's switch is tested with its systemd units and a real reboot.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import type { GraphView } from "../../agent/api/session/edges.ts";
-import { ADDRESS, eventually } from "../support/hosts/hosts.ts";
+import type { GraphView } from "#agent/api/session/edges.ts";
+import { ADDRESS, eventually } from "#test/support/hosts/hosts.ts";
 import { Company, type Outcome } from "./probes/company.ts";
 import { imageOf } from "./probes/profile.ts";
 import { programs } from "./probes/programs.ts";

@@ -3,11 +3,11 @@
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { copyFileSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
-import { ANSIBLE_VERSIONS, Ansible, changesOf, sshVariables } from "../ansible/ansible.ts";
-import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
-import { consulCertificate } from "../support/security/consul-certificates.ts";
-import { opensslCa } from "../support/security/openssl-ca.ts";
-import { consulExecutable } from "../support/server/consul.ts";
+import { ANSIBLE_VERSIONS, Ansible, changesOf, sshVariables } from "#test/ansible/ansible.ts";
+import { ADDRESS, eventually, Hosts } from "#test/support/hosts/hosts.ts";
+import { consulCertificate } from "#test/support/security/consul-certificates.ts";
+import { opensslCa } from "#test/support/security/openssl-ca.ts";
+import { consulExecutable } from "#test/support/server/consul.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { enableSsh } from "./support/ssh.ts";
 

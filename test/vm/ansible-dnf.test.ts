@@ -2,9 +2,9 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readdirSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
-import { createKey } from "../../registry/backup/backup-file.ts";
-import { Ansible, changesOf, sshVariables } from "../ansible/ansible.ts";
-import { ADDRESS, Hosts } from "../support/hosts/hosts.ts";
+import { createKey } from "#registry/backup/backup-file.ts";
+import { Ansible, changesOf, sshVariables } from "#test/ansible/ansible.ts";
+import { ADDRESS, Hosts } from "#test/support/hosts/hosts.ts";
 import { makeDnfHost, WITH_DNF } from "./support/dnf-host.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { enableSsh } from "./support/ssh.ts";

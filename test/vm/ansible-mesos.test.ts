@@ -3,11 +3,11 @@
 import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
 import { mkdirSync, symlinkSync, writeFileSync } from "node:fs";
 import { dirname, resolve } from "node:path";
-import { Ansible, sshVariables } from "../ansible/ansible.ts";
-import { Marathon } from "../e2e/support/marathon.ts";
-import { fromGuide, MESOS_SECRET, Mesos } from "../e2e/support/mesos.ts";
-import { untilText } from "../e2e/support/platforms.ts";
-import { ADDRESS, Hosts } from "../support/hosts/hosts.ts";
+import { Ansible, sshVariables } from "#test/ansible/ansible.ts";
+import { Marathon } from "#test/e2e/support/marathon.ts";
+import { fromGuide, MESOS_SECRET, Mesos } from "#test/e2e/support/mesos.ts";
+import { untilText } from "#test/e2e/support/platforms.ts";
+import { ADDRESS, Hosts } from "#test/support/hosts/hosts.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { enableSsh } from "./support/ssh.ts";
 

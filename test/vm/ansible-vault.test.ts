@@ -2,10 +2,10 @@
 import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { resolve } from "node:path";
-import { ANSIBLE_VERSIONS, Ansible, sshVariables } from "../ansible/ansible.ts";
-import { ADDRESS, Hosts } from "../support/hosts/hosts.ts";
-import { TestVault } from "../support/security/vault.ts";
-import { mountPki, newRoot, runPage } from "../support/security/vault-pki.ts";
+import { ANSIBLE_VERSIONS, Ansible, sshVariables } from "#test/ansible/ansible.ts";
+import { ADDRESS, Hosts } from "#test/support/hosts/hosts.ts";
+import { TestVault } from "#test/support/security/vault.ts";
+import { mountPki, newRoot, runPage } from "#test/support/security/vault-pki.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { enableSsh } from "./support/ssh.ts";
 

@@ -3,11 +3,11 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { chmodSync, mkdirSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
-import type { LoginResponse } from "../../agent/api/operator/operator-api.ts";
-import { createKey } from "../../registry/backup/backup-file.ts";
-import { Ansible, changesOf, type Play, sshVariables } from "../ansible/ansible.ts";
-import { DENO_SCRIPT, requireDeno } from "../support/base/deno-script.ts";
-import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
+import type { LoginResponse } from "#agent/api/operator/operator-api.ts";
+import { createKey } from "#registry/backup/backup-file.ts";
+import { Ansible, changesOf, type Play, sshVariables } from "#test/ansible/ansible.ts";
+import { DENO_SCRIPT, requireDeno } from "#test/support/base/deno-script.ts";
+import { ADDRESS, eventually, Hosts } from "#test/support/hosts/hosts.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { enableSsh } from "./support/ssh.ts";
 

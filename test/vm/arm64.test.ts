@@ -4,8 +4,8 @@ import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { run } from "../../cli/demo/lab/shell.ts";
-import { expectSmokeTestPassed, SMOKE_TEST } from "../support/hosts/smoke-test.ts";
+import { run } from "#cli/demo/lab/shell.ts";
+import { expectSmokeTestPassed, SMOKE_TEST } from "#test/support/hosts/smoke-test.ts";
 import { arm64Image } from "./support/arm64-image.ts";
 import { canBoot } from "./support/machine.ts";
 

@@ -3,7 +3,7 @@
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { execFileSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
-import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
+import { ADDRESS, eventually, Hosts } from "#test/support/hosts/hosts.ts";
 import { callsOf } from "./support/calls.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import {

@@ -5,8 +5,8 @@ import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { runOrThrow } from "../../cli/demo/lab/shell.ts";
-import { digest } from "../../systemd/packages/packages.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
+import { digest } from "#systemd/packages/packages.ts";
 import { CHECKOUT_TIMEOUT_MS, runInCheckout } from "./support/checkout.ts";
 import { canBoot } from "./support/machine.ts";
 

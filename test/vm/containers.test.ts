@@ -2,7 +2,7 @@
 // outbound and inbound traffic. Machine b runs the containers and a service that returns each
 // client's identity. Machine c runs the config server and the remote services.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
+import { ADDRESS, eventually, Hosts } from "#test/support/hosts/hosts.ts";
 import type { ImageRecipe } from "./support/base-image.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { installServer, joinToken, RUNTIME, shareRuntime } from "./support/mesh.ts";

@@ -4,7 +4,7 @@
 // services, and a the clients.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readFileSync } from "node:fs";
-import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
+import { ADDRESS, eventually, Hosts } from "#test/support/hosts/hosts.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { installServer, joinToken, RUNTIME, shareRuntime } from "./support/mesh.ts";
 

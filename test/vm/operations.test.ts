@@ -1,11 +1,11 @@
 // Follows the pages of docs/operations that no other booted test runs, in order, on one mesh.
 // Machine c has the config server, Consul and Vault. Host b later runs the second server.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
-import { runOrThrow } from "../../cli/demo/lab/shell.ts";
-import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
-import { TestVault } from "../support/security/vault.ts";
-import { mountPki, newRoot, runPage } from "../support/security/vault-pki.ts";
-import { consulExecutable } from "../support/server/consul.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
+import { ADDRESS, eventually, Hosts } from "#test/support/hosts/hosts.ts";
+import { TestVault } from "#test/support/security/vault.ts";
+import { mountPki, newRoot, runPage } from "#test/support/security/vault-pki.ts";
+import { consulExecutable } from "#test/support/server/consul.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { joinToken, REVIEWS_AND_CALLER, shareRuntime } from "./support/mesh.ts";
 import { codeOf, runCode, runScript } from "./support/pages.ts";

@@ -1,8 +1,8 @@
 // Runs the commands of docs/operations/ca.md on machines with the server's unit and user.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readFileSync, renameSync } from "node:fs";
-import { eventually, Hosts } from "../support/hosts/hosts.ts";
-import { opensslCa } from "../support/security/openssl-ca.ts";
+import { eventually, Hosts } from "#test/support/hosts/hosts.ts";
+import { opensslCa } from "#test/support/security/openssl-ca.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { installServer, joinToken, shareRuntime } from "./support/mesh.ts";
 

@@ -3,9 +3,9 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { runOrThrow } from "../../cli/demo/lab/shell.ts";
-import { documentation } from "../../systemd/packages/packages.ts";
-import { isSkipped, needsProgram } from "../support/base/skip.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
+import { documentation } from "#systemd/packages/packages.ts";
+import { isSkipped, needsProgram } from "#test/support/base/skip.ts";
 import { testPackages } from "./support/test-packages.ts";
 
 const MISSING = needsProgram("dpkg-deb") ?? needsProgram("rpmbuild") ?? needsProgram("groff");

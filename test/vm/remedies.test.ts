@@ -1,8 +1,8 @@
 // Tests the remedies that `meshctl check` prints. Each fault is injected on a machine, only the
 // printed commands are run, and check must then find no problem.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import type { Finding } from "../../cli/host/finding.ts";
-import { eventually, Hosts } from "../support/hosts/hosts.ts";
+import type { Finding } from "#cli/host/finding.ts";
+import { eventually, Hosts } from "#test/support/hosts/hosts.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { installServer, joinToken, shareRuntime } from "./support/mesh.ts";
 import { FAULTS, type Fault } from "./support/remedies.ts";

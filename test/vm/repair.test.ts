@@ -3,7 +3,7 @@
 // needs DNS, routes and rules. test/e2e/hosts/repair.test.ts covers more kinds of changes, without
 // the real programs.
 import { afterAll, beforeAll, setDefaultTimeout, test } from "bun:test";
-import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
+import { ADDRESS, eventually, Hosts } from "#test/support/hosts/hosts.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import {
   installServer,

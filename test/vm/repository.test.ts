@@ -13,8 +13,8 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { type Finished, run } from "../../cli/demo/lab/shell.ts";
-import { ARCHITECTURES } from "../../systemd/packages/packages.ts";
+import { type Finished, run } from "#cli/demo/lab/shell.ts";
+import { ARCHITECTURES } from "#systemd/packages/packages.ts";
 import { canBoot } from "./support/machine.ts";
 import { testPackages } from "./support/test-packages.ts";
 

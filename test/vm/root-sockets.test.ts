@@ -2,8 +2,8 @@
 // `error_log syslog:`. `meshctl check` reports it, and following the advice gives it its Workload's
 // identity.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import type { Finding } from "../../cli/host/finding.ts";
-import { eventually, Hosts } from "../support/hosts/hosts.ts";
+import type { Finding } from "#cli/host/finding.ts";
+import { eventually, Hosts } from "#test/support/hosts/hosts.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { installServer, joinToken, operator } from "./support/mesh.ts";
 

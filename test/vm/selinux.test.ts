@@ -4,7 +4,7 @@ import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { runOrThrow } from "../../cli/demo/lab/shell.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
 import { cached } from "./support/cached.ts";
 import { canBoot } from "./support/machine.ts";
 import { NO_DISK_TIMEOUT } from "./support/qemu.ts";

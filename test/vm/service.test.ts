@@ -2,9 +2,9 @@
 // hangs, reboots, power cuts and removal. Machine c runs the config server, a an app, and b its
 // clients. The services on b and c run under Deno.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import type { Finding } from "../../cli/host/finding.ts";
-import { DENO_SCRIPT } from "../support/base/deno-script.ts";
-import { eventually, Hosts } from "../support/hosts/hosts.ts";
+import type { Finding } from "#cli/host/finding.ts";
+import { DENO_SCRIPT } from "#test/support/base/deno-script.ts";
+import { eventually, Hosts } from "#test/support/hosts/hosts.ts";
 import { type Calls, callsOf } from "./support/calls.ts";
 import { filesOf } from "./support/files.ts";
 import { canBoot, Machine } from "./support/machine.ts";

@@ -3,7 +3,7 @@
 // (probes/sessions.py), and c the config server. RabbitMQ is a cluster of a and b.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readFileSync } from "node:fs";
-import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
+import { ADDRESS, eventually, Hosts } from "#test/support/hosts/hosts.ts";
 import type { ImageRecipe } from "./support/base-image.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { installServer, joinToken, operator, RUNTIME, shareRuntime } from "./support/mesh.ts";

@@ -1,7 +1,7 @@
 // Tests the Workload API under the hardened unit, with systemd's cgroups and a mounted directory.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { execFileSync } from "node:child_process";
-import { eventually, Hosts } from "../support/hosts/hosts.ts";
+import { eventually, Hosts } from "#test/support/hosts/hosts.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { installServer, joinToken, shareRuntime } from "./support/mesh.ts";
 

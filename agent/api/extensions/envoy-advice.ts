@@ -1,5 +1,5 @@
 // The error for an EnvoyFilter patch that is no plug-in. It names the patch and the equivalent feature.
-import { isMapping } from "../schema/document.ts";
+import { isMapping } from "#agent/api/schema/document.ts";
 import { ProtoMessage } from "./proto-json.ts";
 
 const HEADERS = "for headers write `headers` in a VirtualService";

@@ -1,7 +1,7 @@
 // Tests which EnvoyFilters are accepted, and the advice for all others.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { readResources } from "../read-yaml.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
 import { readPatches } from "./envoy-patches.ts";
 import { equivalentRateLimits } from "./envoy-rate-limits.ts";
 import { pluginCodesOf } from "./plugin-resources.ts";

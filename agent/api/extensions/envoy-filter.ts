@@ -1,8 +1,8 @@
 // Schema of Istio's EnvoyFilter. The mesh runs no Envoy, so only plug-ins are accepted
 // (envoy-patches.ts). The error for any other patch names the equivalent feature.
 import * as z from "zod";
-import { across, fields, labels, nonEmptyList } from "../schema/schema-parts.ts";
-import { checkSelectorOrTargets, targetRefs } from "../schema/target-refs.ts";
+import { across, fields, labels, nonEmptyList } from "#agent/api/schema/schema-parts.ts";
+import { checkSelectorOrTargets, targetRefs } from "#agent/api/schema/target-refs.ts";
 import { rejectionOf } from "./envoy-advice.ts";
 import { readPatches } from "./envoy-patches.ts";
 import { priority } from "./traffic-extension.ts";

@@ -1,7 +1,7 @@
 // Reads the configuration of Envoy's Lua and Wasm HTTP filters.
 // https://www.envoyproxy.io/docs/envoy/latest/api-v3/extensions/filters/http/lua/v3/lua.proto
 // https://www.envoyproxy.io/docs/envoy/latest/api-v3/extensions/wasm/v3/wasm.proto
-import { isMapping } from "../schema/document.ts";
+import { isMapping } from "#agent/api/schema/document.ts";
 import { parseModuleUrl, SHA256 } from "./module-source.ts";
 import { type PluginCode, SCRIPT_CHARS_MAX } from "./plugin-code.ts";
 import type { ProtoMessage } from "./proto-json.ts";

@@ -2,9 +2,9 @@
 // limit. A comment names each setting that has no equivalent, so that none is lost silently.
 // https://istio.io/latest/docs/tasks/policy-enforcement/rate-limit/
 import { stringify } from "yaml";
-import { typeOf } from "../kinds.ts";
-import { canonicalJson } from "../resource.ts";
-import { ROOT_NAMESPACE } from "../schema/constants.ts";
+import { typeOf } from "#agent/api/kinds.ts";
+import { canonicalJson } from "#agent/api/resource.ts";
+import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import {
   type Descriptor,
   type Operation,

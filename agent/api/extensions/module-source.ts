@@ -1,5 +1,5 @@
 // The location of a Wasm module, and the SHA-256 to which a resource pins it.
-import { err, ok, type Result } from "../../base/result.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 
 export const SHA256 = /^[a-f0-9]{64}$/;
 

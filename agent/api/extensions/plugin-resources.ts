@@ -1,7 +1,7 @@
 // Reads the plug-ins of a valid TrafficExtension, WasmPlugin or EnvoyFilter. It loads no schema.
 
-import { canonicalJson, specOf } from "../resource.ts";
-import type { ResourceDocument } from "../schema/document.ts";
+import { canonicalJson, specOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { readPatches } from "./envoy-patches.ts";
 import { MODULE_DIGESTS, pinnedDigests } from "./module-source.ts";
 import type { PluginCode, SpecPath } from "./plugin-code.ts";

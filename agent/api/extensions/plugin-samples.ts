@@ -1,6 +1,6 @@
 // The input and the output of `meshctl plugin test`.
 import * as z from "zod";
-import { fields, nonEmptyList } from "../schema/schema-parts.ts";
+import { fields, nonEmptyList } from "#agent/api/schema/schema-parts.ts";
 
 const scalar = z.union([z.string(), z.number(), z.boolean()]);
 /** A list stands for several header lines. */

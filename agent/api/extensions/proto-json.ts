@@ -1,7 +1,7 @@
 // Reads a message in protobuf's JSON form, in which a field has a snake-case and a camel-case name.
 // It records the fields that were read, so that no other field is ignored silently.
 // https://protobuf.dev/programming-guides/json/
-import { isMapping, type Mapping } from "../schema/document.ts";
+import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
 import type { SpecPath } from "./plugin-code.ts";
 
 export interface PatchFinding {

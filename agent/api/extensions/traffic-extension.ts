@@ -1,9 +1,16 @@
 // Schemas of Istio's TrafficExtension and of its predecessor WasmPlugin.
 // https://istio.io/latest/docs/reference/config/proxy_extensions/wasm-plugin/
 import * as z from "zod";
-import { across, fields, list, nonEmpty, port, type Report } from "../schema/schema-parts.ts";
-import { checkSelectorOrTargets, targetRefs } from "../schema/target-refs.ts";
-import { selector } from "../security/security.ts";
+import {
+  across,
+  fields,
+  list,
+  nonEmpty,
+  port,
+  type Report,
+} from "#agent/api/schema/schema-parts.ts";
+import { checkSelectorOrTargets, targetRefs } from "#agent/api/schema/target-refs.ts";
+import { selector } from "#agent/api/security/security.ts";
 import { parseModuleUrl, SHA256 } from "./module-source.ts";
 import { FAIL_STRATEGIES, SCRIPT_CHARS_MAX } from "./plugin-code.ts";
 

@@ -2,7 +2,7 @@
 // Gateway to a service.
 // https://gateway-api.sigs.k8s.io/reference/spec/#backendtlspolicy
 import * as z from "zod";
-import { hostname, resourceName } from "../schema/route-refs.ts";
+import { hostname, resourceName } from "#agent/api/schema/route-refs.ts";
 import {
   across,
   fields,
@@ -10,7 +10,7 @@ import {
   list,
   nonEmptyList,
   type Report,
-} from "../schema/schema-parts.ts";
+} from "#agent/api/schema/schema-parts.ts";
 import { caCertificateRef } from "./listener-tls.ts";
 
 const targetRef = fields({

@@ -2,8 +2,14 @@
 // connections and datagrams.
 // https://gateway-api.sigs.k8s.io/reference/spec/#tcproute
 import type * as z from "zod";
-import { backend, hostname, parentRefs, resourceName, weight } from "../schema/route-refs.ts";
-import { across, fields, isAddress, list, nonEmptyList } from "../schema/schema-parts.ts";
+import {
+  backend,
+  hostname,
+  parentRefs,
+  resourceName,
+  weight,
+} from "#agent/api/schema/route-refs.ts";
+import { across, fields, isAddress, list, nonEmptyList } from "#agent/api/schema/schema-parts.ts";
 
 const rulesFor = (what: "connections" | "datagrams") =>
   list(

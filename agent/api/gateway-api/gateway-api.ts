@@ -2,9 +2,9 @@
 // ingress ports in the Kubernetes Gateway API.
 // https://gateway-api.sigs.k8s.io/reference/spec/
 import * as z from "zod";
-import { gatewayPort } from "../schema/gateway-port.ts";
-import { TERMINATE_MODE } from "../schema/policy-values.ts";
-import { groupName, hostname, kindName, resourceName } from "../schema/route-refs.ts";
+import { gatewayPort } from "#agent/api/schema/gateway-port.ts";
+import { TERMINATE_MODE } from "#agent/api/schema/policy-values.ts";
+import { groupName, hostname, kindName, resourceName } from "#agent/api/schema/route-refs.ts";
 import {
   across,
   fields,
@@ -13,7 +13,7 @@ import {
   nonEmpty,
   nonEmptyList,
   type Report,
-} from "../schema/schema-parts.ts";
+} from "#agent/api/schema/schema-parts.ts";
 import { backendTls, gatewayTls, listenerTls } from "./listener-tls.ts";
 
 const requirement = fields({

@@ -2,9 +2,15 @@
 // https://gateway-api.sigs.k8s.io/reference/spec/#grpcroute
 
 import * as z from "zod";
-import { regexReason } from "../schema/regex.ts";
-import { backend, hostname, parentRefs, resourceName, weight } from "../schema/route-refs.ts";
-import { across, fields, list } from "../schema/schema-parts.ts";
+import { regexReason } from "#agent/api/schema/regex.ts";
+import {
+  backend,
+  hostname,
+  parentRefs,
+  resourceName,
+  weight,
+} from "#agent/api/schema/route-refs.ts";
+import { across, fields, list } from "#agent/api/schema/schema-parts.ts";
 import { headersMatched } from "./http-route.ts";
 import { backendFilters, grpcFilters } from "./route-filters.ts";
 

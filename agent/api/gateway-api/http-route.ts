@@ -3,10 +3,16 @@
 // https://gateway-api.sigs.k8s.io/reference/spec/#httproute
 
 import * as z from "zod";
-import { parseDuration } from "../schema/duration.ts";
-import { headerName } from "../schema/http-fields.ts";
-import { regexReason } from "../schema/regex.ts";
-import { backend, hostname, parentRefs, resourceName, weight } from "../schema/route-refs.ts";
+import { parseDuration } from "#agent/api/schema/duration.ts";
+import { headerName } from "#agent/api/schema/http-fields.ts";
+import { regexReason } from "#agent/api/schema/regex.ts";
+import {
+  backend,
+  hostname,
+  parentRefs,
+  resourceName,
+  weight,
+} from "#agent/api/schema/route-refs.ts";
 import {
   across,
   asciiReason,
@@ -17,7 +23,7 @@ import {
   list,
   nonEmpty,
   type Report,
-} from "../schema/schema-parts.ts";
+} from "#agent/api/schema/schema-parts.ts";
 import { backendFilters, type FilterSpec, filters } from "./route-filters.ts";
 
 const TYPES = ["Exact", "RegularExpression"] as const;

@@ -2,15 +2,15 @@
 // towards backends.
 // https://gateway-api.sigs.k8s.io/reference/spec/#gatewaytlsconfig
 import * as z from "zod";
-import { cipherSuite } from "../networking/gateway-tls.ts";
+import { cipherSuite } from "#agent/api/networking/gateway-tls.ts";
 import {
   CIPHER_SUITES,
   suitesIn,
   TERMINATE_MODE,
   TERMINATE_MODES,
-} from "../schema/policy-values.ts";
-import { resourceName } from "../schema/route-refs.ts";
-import { across, fields, list, nonEmptyList, port } from "../schema/schema-parts.ts";
+} from "#agent/api/schema/policy-values.ts";
+import { resourceName } from "#agent/api/schema/route-refs.ts";
+import { across, fields, list, nonEmptyList, port } from "#agent/api/schema/schema-parts.ts";
 
 const group = z.literal("").optional().describe("Empty, for the Kubernetes core group.");
 const namespace = resourceName

@@ -1,7 +1,7 @@
 // Schema of Kubernetes' Namespace, whose labels the selectors of Gateway API Gateways match.
 // https://kubernetes.io/docs/reference/kubernetes-api/cluster-resources/namespace-v1/
 import * as z from "zod";
-import { fields, list } from "../schema/schema-parts.ts";
+import { fields, list } from "#agent/api/schema/schema-parts.ts";
 
 export const namespaceSchema = {
   spec: fields({

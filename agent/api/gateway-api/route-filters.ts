@@ -2,14 +2,14 @@
 // CORS.
 // https://gateway-api.sigs.k8s.io/reference/spec/#httproutefilter
 import * as z from "zod";
-import { plainHeaderValue } from "../schema/header-text.ts";
+import { plainHeaderValue } from "#agent/api/schema/header-text.ts";
 import {
   bytesOfEdits,
   EDITS_BYTES_MAX,
   editableHeader,
   headerName,
-} from "../schema/http-fields.ts";
-import { backend, hostname } from "../schema/route-refs.ts";
+} from "#agent/api/schema/http-fields.ts";
+import { backend, hostname } from "#agent/api/schema/route-refs.ts";
 import {
   across,
   atLeast,
@@ -19,7 +19,7 @@ import {
   port,
   type Report,
   wholePercent,
-} from "../schema/schema-parts.ts";
+} from "#agent/api/schema/schema-parts.ts";
 
 const headerField = fields(
   {

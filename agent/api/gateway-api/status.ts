@@ -1,7 +1,7 @@
 // The `status` of Gateway API resources, with the specification's condition types and reasons. The
 // server derives it for each read, so it has no `observedGeneration` or `lastTransitionTime`.
 // https://gateway-api.sigs.k8s.io/geps/gep-1364/
-import type { ParentRefSpec } from "../schema/route-refs.ts";
+import type { ParentRefSpec } from "#agent/api/schema/route-refs.ts";
 
 /** Why a listener, a parent reference or a backend reference has no effect. */
 export type RejectionReason =

@@ -2,8 +2,14 @@
 // queues the excess fairly. Istio has no such kind. Its users configure Envoy's adaptive
 // concurrency filter in an EnvoyFilter, which rejects the latest arrivals.
 import type * as z from "zod";
-import { atLeast, duration, fields, nonEmpty, nonEmptyList } from "../schema/schema-parts.ts";
-import { selector } from "../security/security.ts";
+import {
+  atLeast,
+  duration,
+  fields,
+  nonEmpty,
+  nonEmptyList,
+} from "#agent/api/schema/schema-parts.ts";
+import { selector } from "#agent/api/security/security.ts";
 
 /** The limiter uses 32-bit arithmetic. */
 const REQUESTS_MAX = 1_000_000;

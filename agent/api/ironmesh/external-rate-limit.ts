@@ -2,9 +2,15 @@
 // `external` in a RateLimit.
 // https://www.envoyproxy.io/docs/envoy/latest/configuration/http/http_filters/rate_limit_filter
 import * as z from "zod";
-import { across, duration, fields, nonEmpty, nonEmptyList } from "../schema/schema-parts.ts";
-import { operation } from "../security/security.ts";
-import { providerService } from "../telemetry/provider-service.ts";
+import {
+  across,
+  duration,
+  fields,
+  nonEmpty,
+  nonEmptyList,
+} from "#agent/api/schema/schema-parts.ts";
+import { operation } from "#agent/api/security/security.ts";
+import { providerService } from "#agent/api/telemetry/provider-service.ts";
 
 const HEADER = /^(?:[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,128}|:(?:path|method|authority|scheme))$/;
 const CLAIM = /^(?:[^[\]\s]{1,128}|(?:\[[^[\]\s]{1,128}\]){1,8})$/;

@@ -3,16 +3,23 @@
 // https://istio.io/latest/docs/reference/config/istio.mesh.v1alpha1/
 
 import * as z from "zod";
-import { tcpKeepalive } from "../networking/destination-rule.ts";
-import { parseDuration } from "../schema/duration.ts";
-import { headerFormat } from "../schema/header-text.ts";
-import { across, duration, fields, list, nonEmpty, nonEmptyList } from "../schema/schema-parts.ts";
-import { isStageDuration, STAGE_RANGE } from "../staging/staged-change.ts";
-import { auditSettings } from "../telemetry/audit-sinks.ts";
-import { logProviders, meshFormat, meshLogFields } from "../telemetry/log-providers.ts";
-import { openTelemetryProvider } from "../telemetry/otlp-provider.ts";
-import { HIDDEN_REASON, HIDDEN_VALUE } from "../telemetry/provider-headers.ts";
-import { providerService } from "../telemetry/provider-service.ts";
+import { tcpKeepalive } from "#agent/api/networking/destination-rule.ts";
+import { parseDuration } from "#agent/api/schema/duration.ts";
+import { headerFormat } from "#agent/api/schema/header-text.ts";
+import {
+  across,
+  duration,
+  fields,
+  list,
+  nonEmpty,
+  nonEmptyList,
+} from "#agent/api/schema/schema-parts.ts";
+import { isStageDuration, STAGE_RANGE } from "#agent/api/staging/staged-change.ts";
+import { auditSettings } from "#agent/api/telemetry/audit-sinks.ts";
+import { logProviders, meshFormat, meshLogFields } from "#agent/api/telemetry/log-providers.ts";
+import { openTelemetryProvider } from "#agent/api/telemetry/otlp-provider.ts";
+import { HIDDEN_REASON, HIDDEN_VALUE } from "#agent/api/telemetry/provider-headers.ts";
+import { providerService } from "#agent/api/telemetry/provider-service.ts";
 import { rateLimitProvider } from "./external-rate-limit.ts";
 
 /** Case-insensitive header name patterns, in AuthorizationPolicy's pattern syntax. */

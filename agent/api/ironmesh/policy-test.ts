@@ -1,7 +1,13 @@
 // Schema of ironmesh.dev/v1 PolicyTest: requests that the policies must allow or deny (ADR 132).
 // Istio has no such kind. It follows the `tests` of Tailscale's policy file.
 import * as z from "zod";
-import { destinationHost, fields, nonEmpty, nonEmptyList, port } from "../schema/schema-parts.ts";
+import {
+  destinationHost,
+  fields,
+  nonEmpty,
+  nonEmptyList,
+  port,
+} from "#agent/api/schema/schema-parts.ts";
 
 const CASES_MAX = 256;
 const text = nonEmpty.max(256);

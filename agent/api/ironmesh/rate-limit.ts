@@ -3,7 +3,7 @@
 // EnvoyFilter. Fields follow AuthorizationPolicy where the meaning is the same.
 
 import * as z from "zod";
-import { parseDuration, parsePeriod } from "../schema/duration.ts";
+import { parseDuration, parsePeriod } from "#agent/api/schema/duration.ts";
 import {
   across,
   atLeast,
@@ -12,8 +12,8 @@ import {
   fields,
   nonEmptyList,
   period,
-} from "../schema/schema-parts.ts";
-import { operation, selector } from "../security/security.ts";
+} from "#agent/api/schema/schema-parts.ts";
+import { operation, selector } from "#agent/api/security/security.ts";
 import { claimName, externalRateLimit } from "./external-rate-limit.ts";
 
 /** Maximum bucket size in tokens, because buckets use 32-bit arithmetic. */

@@ -13,7 +13,7 @@ import {
   type Report,
   subsetName,
   wholePercent,
-} from "../schema/schema-parts.ts";
+} from "#agent/api/schema/schema-parts.ts";
 
 const STEPS_MAX = 100;
 /** A cookie name is an HTTP token (RFC 6265 4.1.1). */

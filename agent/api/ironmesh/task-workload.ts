@@ -3,8 +3,15 @@
 // docs/tasks/platforms.md.
 
 import type * as z from "zod";
-import { portProtocolName } from "../schema/port-protocol.ts";
-import { across, dnsLabel, fields, labels, list, nonEmpty } from "../schema/schema-parts.ts";
+import { portProtocolName } from "#agent/api/schema/port-protocol.ts";
+import {
+  across,
+  dnsLabel,
+  fields,
+  labels,
+  list,
+  nonEmpty,
+} from "#agent/api/schema/schema-parts.ts";
 import { workloadApi } from "./workload.ts";
 import { servicePortNumber, servicesWith } from "./workload-services.ts";
 

@@ -1,8 +1,8 @@
 // Schema of the `services` field of Workload and TaskWorkload. The two differ only in how they name
 // the app's port.
 import type * as z from "zod";
-import { isUdpPort } from "../schema/port-protocol.ts";
-import { across, dnsLabel, fields, list, port } from "../schema/schema-parts.ts";
+import { isUdpPort } from "#agent/api/schema/port-protocol.ts";
+import { across, dnsLabel, fields, list, port } from "#agent/api/schema/schema-parts.ts";
 
 interface ServicePort {
   readonly port: number;

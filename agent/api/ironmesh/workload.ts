@@ -1,9 +1,8 @@
 // Schema of ironmesh.dev Workload, which gives local processes an identity and declares the
 // services that they back. Istio has no such kind.
 import * as z from "zod";
-import { CGROUPS_MAX, isCgroupPath } from "../../base/net/cgroup-path.ts";
-import { isUdpPort, portProtocolName } from "../schema/port-protocol.ts";
-import { readinessProbe } from "../schema/probe.ts";
+import { isUdpPort, portProtocolName } from "#agent/api/schema/port-protocol.ts";
+import { readinessProbe } from "#agent/api/schema/probe.ts";
 import {
   across,
   atLeast,
@@ -15,7 +14,8 @@ import {
   list,
   nonEmpty,
   port,
-} from "../schema/schema-parts.ts";
+} from "#agent/api/schema/schema-parts.ts";
+import { CGROUPS_MAX, isCgroupPath } from "#agent/base/net/cgroup-path.ts";
 import { servicePortNumber, servicesWith } from "./workload-services.ts";
 
 const id = (what: string) =>

@@ -1,8 +1,14 @@
 // Schema of Istio's ClientTLSSettings: how a client's agent secures connections to endpoints.
 // https://istio.io/latest/docs/reference/config/networking/destination-rule/#ClientTLSSettings
 import * as z from "zod";
-import { across, fields, nonEmpty, nonEmptyList, type Report } from "../schema/schema-parts.ts";
-import { CREDENTIAL_NAME } from "../session/credentials.ts";
+import {
+  across,
+  fields,
+  nonEmpty,
+  nonEmptyList,
+  type Report,
+} from "#agent/api/schema/schema-parts.ts";
+import { CREDENTIAL_NAME } from "#agent/api/session/credentials.ts";
 
 const path = z
   .string()

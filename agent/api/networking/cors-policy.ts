@@ -2,9 +2,9 @@
 // (CORS).
 // https://istio.io/latest/docs/reference/config/networking/virtual-service/#CorsPolicy
 import * as z from "zod";
-import { parseDuration } from "../schema/duration.ts";
-import { headerName } from "../schema/http-fields.ts";
-import { across, duration, fields, list } from "../schema/schema-parts.ts";
+import { parseDuration } from "#agent/api/schema/duration.ts";
+import { headerName } from "#agent/api/schema/http-fields.ts";
+import { across, duration, fields, list } from "#agent/api/schema/schema-parts.ts";
 import { singleStringMatch } from "./http-match.ts";
 
 const METHODS = [

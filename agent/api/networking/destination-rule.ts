@@ -17,7 +17,7 @@ import {
   subsetName,
   wholePercent,
   wildcardHost,
-} from "../schema/schema-parts.ts";
+} from "#agent/api/schema/schema-parts.ts";
 import { clientTls } from "./client-tls.ts";
 import { loadBalancer } from "./load-balancer.ts";
 

@@ -1,8 +1,14 @@
 // Schema of Istio's ServerTLSSettings: TLS between a Gateway's server and its clients.
 // https://istio.io/latest/docs/reference/config/networking/gateway/#ServerTLSSettings
 import * as z from "zod";
-import { across, fields, nonEmpty, nonEmptyList, type Report } from "../schema/schema-parts.ts";
-import { CREDENTIAL_NAME } from "../session/credentials.ts";
+import {
+  across,
+  fields,
+  nonEmpty,
+  nonEmptyList,
+  type Report,
+} from "#agent/api/schema/schema-parts.ts";
+import { CREDENTIAL_NAME } from "#agent/api/session/credentials.ts";
 
 const file = nonEmpty.check(
   across((path, report) => {

@@ -2,7 +2,7 @@
 // external clients.
 // https://istio.io/latest/docs/reference/config/networking/gateway/
 import * as z from "zod";
-import { gatewayPort } from "../schema/gateway-port.ts";
+import { gatewayPort } from "#agent/api/schema/gateway-port.ts";
 import {
   across,
   cidr,
@@ -16,7 +16,7 @@ import {
   nonEmptyList,
   port,
   type Report,
-} from "../schema/schema-parts.ts";
+} from "#agent/api/schema/schema-parts.ts";
 import { gatewayTls } from "./gateway-tls.ts";
 
 /** Client protocols. Istio compares them case-insensitively. */

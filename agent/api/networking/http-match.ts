@@ -1,9 +1,9 @@
 // Schema of the match conditions of a VirtualService's HTTP route.
 
 import * as z from "zod";
-import { headerOrClaimName } from "../schema/http-fields.ts";
-import { MATCH_ANY } from "../schema/policy-values.ts";
-import { regexReason } from "../schema/regex.ts";
+import { headerOrClaimName } from "#agent/api/schema/http-fields.ts";
+import { MATCH_ANY } from "#agent/api/schema/policy-values.ts";
+import { regexReason } from "#agent/api/schema/regex.ts";
 import {
   across,
   asciiReason,
@@ -12,7 +12,7 @@ import {
   list,
   nonEmpty,
   port,
-} from "../schema/schema-parts.ts";
+} from "#agent/api/schema/schema-parts.ts";
 
 const regexOrAnything = z.string().check(
   across((pattern, report) => {

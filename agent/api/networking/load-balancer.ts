@@ -13,7 +13,7 @@ import {
   nonEmpty,
   nonEmptyList,
   percentValue,
-} from "../schema/schema-parts.ts";
+} from "#agent/api/schema/schema-parts.ts";
 
 const FIELD_NAME = /^[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,128}$/;
 /** Characters that cannot end a Set-Cookie attribute or line (RFC 6265 4.1.1). */

@@ -2,8 +2,8 @@
 // traffic.
 // https://istio.io/latest/docs/reference/config/networking/proxy-config/
 import * as z from "zod";
-import { atLeast, fields } from "../schema/schema-parts.ts";
-import { selector } from "../security/security.ts";
+import { atLeast, fields } from "#agent/api/schema/schema-parts.ts";
+import { selector } from "#agent/api/security/security.ts";
 
 export const proxyConfigSpec = fields({
   selector,

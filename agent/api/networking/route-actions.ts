@@ -1,8 +1,7 @@
 // Schemas of the actions of a VirtualService's HTTP route: redirects, direct responses, rewrites,
 // retries and fault injection.
 import * as z from "zod";
-import { GRPC_STATUSES } from "../../base/net/grpc-status.ts";
-import { authorityText, retryOn } from "../schema/http-fields.ts";
+import { authorityText, retryOn } from "#agent/api/schema/http-fields.ts";
 import {
   across,
   atLeast,
@@ -12,7 +11,8 @@ import {
   port,
   regex,
   wholePercent,
-} from "../schema/schema-parts.ts";
+} from "#agent/api/schema/schema-parts.ts";
+import { GRPC_STATUSES } from "#agent/base/net/grpc-status.ts";
 
 export const percentage = fields({
   value: percentValue.optional().describe("0 to 100, fractions allowed. Default 0."),

@@ -1,7 +1,7 @@
 // Warns about VirtualService settings that are valid but probably unintended.
-import type { HeaderOperationsSpec } from "../schema/http-fields.ts";
-import { RETRY_NEVER } from "../schema/policy-values.ts";
-import { isAddress } from "../schema/schema-parts.ts";
+import type { HeaderOperationsSpec } from "#agent/api/schema/http-fields.ts";
+import { RETRY_NEVER } from "#agent/api/schema/policy-values.ts";
+import { isAddress } from "#agent/api/schema/schema-parts.ts";
 import type { HttpMatchSpec } from "./http-match.ts";
 import type { HttpRouteSpec, VirtualServiceSpec } from "./virtual-service.ts";
 

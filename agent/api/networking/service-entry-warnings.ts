@@ -1,5 +1,5 @@
 // Warnings about fields of a ServiceEntry that Istio accepts and does not use.
-import { isUdpPort } from "../schema/port-protocol.ts";
+import { isUdpPort } from "#agent/api/schema/port-protocol.ts";
 import type { ServiceEntrySpec } from "./service-entry.ts";
 
 type Warning = readonly [path: readonly (string | number)[], reason: string];

@@ -2,8 +2,13 @@
 // machines that are not Workloads of the mesh.
 // https://istio.io/latest/docs/reference/config/networking/service-entry/
 import * as z from "zod";
-import { isOneAddress, isUnixSocket } from "../schema/policy-values.ts";
-import { isHttpPort, isTlsPort, isUdpPort, portProtocolName } from "../schema/port-protocol.ts";
+import { isOneAddress, isUnixSocket } from "#agent/api/schema/policy-values.ts";
+import {
+  isHttpPort,
+  isTlsPort,
+  isUdpPort,
+  portProtocolName,
+} from "#agent/api/schema/port-protocol.ts";
 import {
   across,
   atLeast,
@@ -22,7 +27,7 @@ import {
   portName,
   type Report,
   wildcardHost,
-} from "../schema/schema-parts.ts";
+} from "#agent/api/schema/schema-parts.ts";
 
 const endpointAddress = z.string().refine((v) => isAddress(v) || isDomain(v) || isUnixSocket(v), {
   error: "must be an IP address, a host name or unix:///PATH",

@@ -2,8 +2,8 @@
 // the policy for their other outbound traffic.
 // https://istio.io/latest/docs/reference/config/networking/sidecar/
 import * as z from "zod";
-import { isUnixSocket } from "../schema/policy-values.ts";
-import { portProtocolName } from "../schema/port-protocol.ts";
+import { isUnixSocket } from "#agent/api/schema/policy-values.ts";
+import { portProtocolName } from "#agent/api/schema/port-protocol.ts";
 import {
   across,
   fields,
@@ -14,7 +14,7 @@ import {
   nonEmpty,
   port,
   type Report,
-} from "../schema/schema-parts.ts";
+} from "#agent/api/schema/schema-parts.ts";
 import { connectionPool } from "./destination-rule.ts";
 import { gatewayTls } from "./gateway-tls.ts";
 

@@ -1,7 +1,7 @@
 // Schema of networking.istio.io VirtualService, which matches and routes the requests for a host.
 // https://istio.io/latest/docs/reference/config/networking/virtual-service/
 import * as z from "zod";
-import { headerOperations } from "../schema/http-fields.ts";
+import { headerOperations } from "#agent/api/schema/http-fields.ts";
 import {
   across,
   atLeast,
@@ -20,7 +20,7 @@ import {
   subsetName,
   wholePercent,
   wildcardHost,
-} from "../schema/schema-parts.ts";
+} from "#agent/api/schema/schema-parts.ts";
 import { corsPolicy } from "./cors-policy.ts";
 import { gateways, httpMatch } from "./http-match.ts";
 import { directResponse, fault, percentage, redirect, retries, rewrite } from "./route-actions.ts";

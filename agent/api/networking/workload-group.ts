@@ -2,8 +2,8 @@
 // app.
 // https://istio.io/latest/docs/reference/config/networking/workload-group/
 import * as z from "zod";
-import { readinessProbe } from "../schema/probe.ts";
-import { dnsLabel, fields, labels } from "../schema/schema-parts.ts";
+import { readinessProbe } from "#agent/api/schema/probe.ts";
+import { dnsLabel, fields, labels } from "#agent/api/schema/schema-parts.ts";
 import { workloadEntryFields } from "./service-entry.ts";
 
 export const workloadGroupSpec = fields({

@@ -1,6 +1,6 @@
 // Membership of an ApplySet: the resources that one `meshctl apply --applyset NAME` manages.
 // kubectl uses a label. This is an annotation, because a Workload's labels select policies and subsets.
-import type { ResourceDocument } from "../schema/document.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
 
 /** Only the server sets this annotation. */
 export const APPLY_SET = "ironmesh.dev/applyset";

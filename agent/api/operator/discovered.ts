@@ -1,7 +1,7 @@
 // Types for the services and tasks that discovery sources (Consul, Mesos, Nomad, Kubernetes, files)
 // report. Each source owns its part of the server's store. The data is persisted, so traffic does
 // not change while a source is unavailable. See docs/tasks/platforms.md.
-import type { TaskLocations } from "../../base/task-mark.ts";
+import type { TaskLocations } from "#agent/base/task-mark.ts";
 
 type Labels = { readonly [name: string]: string };
 

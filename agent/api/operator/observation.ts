@@ -1,8 +1,8 @@
 // Schema of the listeners and traffic that `meshctl adopt --observe` recorded on one host. It is
 // saved to a file and sent to the server.
 import * as z from "zod";
-import { err, ok, type Result } from "../../base/result.ts";
-import { isAddress } from "../schema/schema-parts.ts";
+import { isAddress } from "#agent/api/schema/schema-parts.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 
 /** PUT, over the host's own mTLS. */
 export const OBSERVATION_PATH = "/v1/observation";

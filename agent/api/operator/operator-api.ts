@@ -2,12 +2,12 @@
 // `Authorization: Bearer OPERATOR_TOKEN`. Every response other than 2xx carries an ApiError
 // (agent/api/session/session.ts).
 
-import type { Problem } from "../../base/result.ts";
-import type { GatewayApiStatus } from "../gateway-api/status.ts";
-import type { ResourceDocument } from "../schema/document.ts";
-import type { TaskProblemsReport } from "../session/host-report.ts";
-import type { CaWarning, FailClosedResource } from "../session/session.ts";
-import type { StagedView } from "../staging/staged-change.ts";
+import type { GatewayApiStatus } from "#agent/api/gateway-api/status.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { TaskProblemsReport } from "#agent/api/session/host-report.ts";
+import type { CaWarning, FailClosedResource } from "#agent/api/session/session.ts";
+import type { StagedView } from "#agent/api/staging/staged-change.ts";
+import type { Problem } from "#agent/base/result.ts";
 import type { LoggedRecord } from "./audit.ts";
 import type { Prediction } from "./prediction.ts";
 import type { Role } from "./roles.ts";

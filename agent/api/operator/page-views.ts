@@ -1,8 +1,8 @@
 // Response types of the dashboard's routes below /dashboard/views/. Times use the server's wall
 // clock, whose current value is `nowMs`.
 
-import type { Explanation, PolicyChange } from "../session/explain.ts";
-import type { HostReport } from "../session/host-report.ts";
+import type { Explanation, PolicyChange } from "#agent/api/session/explain.ts";
+import type { HostReport } from "#agent/api/session/host-report.ts";
 import type { FieldChange } from "./audit.ts";
 
 /** `kind` is the result of kindOf(), so the two kinds of Gateway differ. */

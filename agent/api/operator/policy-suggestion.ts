@@ -1,5 +1,5 @@
 // The response of GET /v1/policy/suggestion?namespace=&workload=, for `meshctl policy suggest`.
-import type { ResourceDocument } from "../schema/document.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
 
 export interface PolicySuggestion {
   /** One ALLOW policy for each workload with allowed calls. */

@@ -1,6 +1,6 @@
 // Types for the resources that `meshctl adopt` proposes from observations, with the evidence. The
 // CLI prints them as YAML, and the dashboard displays them.
-import type { StepView } from "../session/adoption.ts";
+import type { StepView } from "#agent/api/session/adoption.ts";
 
 /** One observed client of a port, seen `count` times. */
 export interface Caller {

@@ -1,5 +1,5 @@
 // The API of `meshctl server backup`, `review` and `confirm`. It accepts only local access.
-import type { ResourceDocument } from "../schema/document.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
 
 export const BACKUP_PATH = "/v1/server/backup";
 export const RESTORE_PATH = "/v1/server/restore";

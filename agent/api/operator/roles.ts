@@ -1,8 +1,8 @@
 // Validates and checks operator roles: read, write:NAMESPACE, tap:NAMESPACE and admin. Every role
 // reads the mesh's configuration, but only tap and admin see individual requests.
 // docs/operations/operators.md lists the changes that each role may make.
-import { ROOT_NAMESPACE } from "../schema/constants.ts";
-import { SYSTEM_NAMESPACE } from "../schema/spiffe.ts";
+import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
+import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
 
 export type Role = "read" | `write:${string}` | `tap:${string}` | "admin";
 

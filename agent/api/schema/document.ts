@@ -1,5 +1,5 @@
 // The generic shape of a resource, before the schema of its kind is applied.
-import type { RolloutStatus } from "../ironmesh/rollout-status.ts";
+import type { RolloutStatus } from "#agent/api/ironmesh/rollout-status.ts";
 
 /** A resource as stored: validated, but otherwise as written, with no defaults filled in. */
 export interface ResourceDocument {

@@ -1,6 +1,6 @@
 // Parses durations in protobuf JSON form ("1.5s") and in Go form ("250ms", "1h30m") to
 // milliseconds.
-import { err, ok, type Result } from "../../base/result.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 
 const UNIT_MS: Readonly<Record<string, number>> = {
   ns: 1e-6,

@@ -1,7 +1,7 @@
 // Schemas of the HTTP values in routing rules: header names, header values, header edits and retry
 // conditions.
 import * as z from "zod";
-import { bytesOf } from "../../base/bytes.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
 import { headerFormat, type headerText } from "./header-text.ts";
 import { isHostHeader, RETRY_NEVER, routeClaimOf } from "./policy-values.ts";
 import { across, fields, list } from "./schema-parts.ts";

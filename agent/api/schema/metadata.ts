@@ -1,7 +1,8 @@
 // Validates a resource's metadata. Names must fit DNS and the mesh protocol, labels must be usable
 // in selectors, and unknown fields are rejected.
-import type { Problem } from "../../base/result.ts";
-import { KINDS, type Kind, namespaceFor } from "../kinds.ts";
+
+import { KINDS, type Kind, namespaceFor } from "#agent/api/kinds.ts";
+import type { Problem } from "#agent/base/result.ts";
 import { DEFAULT_NAMESPACE, MESH_CONFIG_NAME, ROOT_NAMESPACE } from "./constants.ts";
 import type { ResourceDocument } from "./document.ts";
 import { isMapping, type Mapping } from "./document.ts";

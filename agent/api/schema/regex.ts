@@ -2,8 +2,8 @@
 // as Envoy does (ADR 102). A regex matches bytes (ADR 101). The schemas share this file with agents,
 // which load no schema.
 import { RE2Set } from "re2js";
-import { toByteString } from "../../base/bytes.ts";
-import { messageOf } from "../../base/errors.ts";
+import { toByteString } from "#agent/base/bytes.ts";
+import { messageOf } from "#agent/base/errors.ts";
 
 const REGEX_LENGTH_MAX = 1_024;
 /** In instructions, as programSizeOf() counts them. */

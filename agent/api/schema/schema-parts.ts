@@ -3,7 +3,7 @@
 // ...") that follow the field's path.
 
 import * as z from "zod";
-import { isAscii } from "../../base/bytes.ts";
+import { isAscii } from "#agent/base/bytes.ts";
 import { parseDuration, parsePeriod } from "./duration.ts";
 import { regexReason } from "./regex.ts";
 import { suggest } from "./suggest.ts";

@@ -1,5 +1,5 @@
 // Formats and parses SPIFFE IDs (SPIFFE-ID.md 2), the mesh's only form of identity.
-import { err, ok, type Result } from "../../base/result.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 
 /** `spiffe://TRUST_DOMAIN/ns/NAMESPACE/sa/SERVICE_ACCOUNT` */
 export interface MeshIdentity {

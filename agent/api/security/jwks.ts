@@ -1,8 +1,8 @@
 // Parses and validates JSON Web Key Sets (RFC 7517), and selects the keys that may verify a JWT. No
 // schema is loaded here.
 
-import { parseExternalJson } from "../../base/format/external-json.ts";
-import { isMapping } from "../schema/document.ts";
+import { isMapping } from "#agent/api/schema/document.ts";
+import { parseExternalJson } from "#agent/base/format/external-json.ts";
 
 /**
  * The accepted signature algorithms, each with its key type and curve (RFC 7518 3.1, RFC 8037).

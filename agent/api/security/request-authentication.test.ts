@@ -1,6 +1,6 @@
 // Tests validation of JWT rules and of claim conditions.
 import { expect, test } from "bun:test";
-import { checkResource } from "../parse-resource.ts";
+import { checkResource } from "#agent/api/parse-resource.ts";
 
 const RSA = { kty: "RSA", kid: "a", n: "AQAB", e: "AQAB" };
 const keySet = (...keys: object[]): string => JSON.stringify({ keys });

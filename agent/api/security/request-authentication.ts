@@ -2,7 +2,7 @@
 // carry their tokens.
 // https://istio.io/latest/docs/reference/config/security/request_authentication/
 import * as z from "zod";
-import { headerName } from "../schema/http-fields.ts";
+import { headerName } from "#agent/api/schema/http-fields.ts";
 import {
   across,
   duration,
@@ -11,8 +11,8 @@ import {
   nonEmpty,
   nonEmptyList,
   type Report,
-} from "../schema/schema-parts.ts";
-import { checkSelectorOrTargets, targetRefs } from "../schema/target-refs.ts";
+} from "#agent/api/schema/schema-parts.ts";
+import { checkSelectorOrTargets, targetRefs } from "#agent/api/schema/target-refs.ts";
 import { keySetProblem, keysUrlProblem } from "./jwks.ts";
 import { selector } from "./security.ts";
 

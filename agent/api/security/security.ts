@@ -11,7 +11,7 @@ import {
   isAccountText,
   isPathTemplate,
   isPortText,
-} from "../schema/policy-values.ts";
+} from "#agent/api/schema/policy-values.ts";
 import {
   across,
   asciiReason,
@@ -21,8 +21,8 @@ import {
   nonEmpty,
   nonEmptyList,
   type Report,
-} from "../schema/schema-parts.ts";
-import { checkSelectorOrTargets, targetRefs } from "../schema/target-refs.ts";
+} from "#agent/api/schema/schema-parts.ts";
+import { checkSelectorOrTargets, targetRefs } from "#agent/api/schema/target-refs.ts";
 
 export const selector = fields({
   matchLabels: labels.optional().describe("The workload must have all of these labels."),

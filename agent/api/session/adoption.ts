@@ -3,7 +3,7 @@
 //
 //   preparing --host armed auto-revert--> applying --host runs the step--> watching --host disarmed--> confirmed
 //        +----------------------------------+------------------------------------+--failure, deadline, operator--> undone
-import type { WorkloadSpec } from "../ironmesh/workload.ts";
+import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
 
 export const STEP_WITHIN_MIN_MS = 10_000;
 export const STEP_WITHIN_MAX_MS = 3_600_000;

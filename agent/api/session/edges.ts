@@ -2,7 +2,7 @@
 // server returns to operators and the dashboard. The file has only types and limits, so a data
 // thread can import the histogram bounds without loading more.
 
-import type { RolloutView } from "../ironmesh/rollout-status.ts";
+import type { RolloutView } from "#agent/api/ironmesh/rollout-status.ts";
 
 /**
  * Envoy's default histogram buckets (upper bounds). Istio's metrics use them for milliseconds and

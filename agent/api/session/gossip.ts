@@ -1,8 +1,8 @@
 // Messages that give a gossip member its keys and the member list, and the types of the members
 // API. Member names and addresses come only from the config server.
 
-import { CLOCK_RIGHT_MS } from "../../base/clock.ts";
-import { GOSSIP_PORT } from "../schema/constants.ts";
+import { GOSSIP_PORT } from "#agent/api/schema/constants.ts";
+import { CLOCK_RIGHT_MS } from "#agent/base/clock.ts";
 
 /** Config servers use a different port, because a server may share a host with an agent. */
 export const SERVER_GOSSIP_PORT = 15947;

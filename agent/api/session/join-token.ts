@@ -1,8 +1,9 @@
 // Encodes and parses join tokens: `im1.` + base64url (RFC 4648 5, no padding) of the JSON of a
 // JoinToken. The token is the root of trust, so it is fully validated before use. Errors never
 // include the secret.
-import { err, ok, type Result } from "../../base/result.ts";
-import { SYSTEM_NAMESPACE } from "../schema/spiffe.ts";
+
+import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import { isHttpsUrl, SERVERS_MAX } from "./server-list.ts";
 import type { JoinToken } from "./session.ts";
 

@@ -1,5 +1,5 @@
 // The list of config servers that a server sends to its agents, for failover (ADR 86).
-import { err, ok, type Result } from "../../base/result.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 
 /** Maximum number of servers in a list, and of URLs per server. */
 export const SERVERS_MAX = 16;

@@ -2,10 +2,10 @@
 // joining and certificate renewal. The server sends source resources and each agent compiles them,
 // so their builds can differ. This file sets all size limits.
 
-import type { RolloutReport } from "../ironmesh/rollout-status.ts";
-import type { ResourceDocument } from "../schema/document.ts";
-import type { PendingUnit, StageReport } from "../staging/stage-report.ts";
-import type { CallsReply } from "../telemetry/recorded-calls.ts";
+import type { RolloutReport } from "#agent/api/ironmesh/rollout-status.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { PendingUnit, StageReport } from "#agent/api/staging/stage-report.ts";
+import type { CallsReply } from "#agent/api/telemetry/recorded-calls.ts";
 import type { AcmeChallenge, HostCredential } from "./credentials.ts";
 import type { DecisionResponse } from "./decisions.ts";
 import type { DeltaMessage, PacksMessage } from "./deltas.ts";
@@ -427,7 +427,7 @@ export interface ApiError {
     readonly message: string;
     /** The suggested next action. */
     readonly hint?: string;
-    readonly problems?: readonly import("../../base/result.ts").Problem[];
+    readonly problems?: readonly import("#agent/base/result.ts").Problem[];
   };
 }
 

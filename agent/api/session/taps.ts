@@ -1,7 +1,7 @@
 // Types for live traffic taps: `meshctl tap` and `meshctl logs` (ADR 90). The CLI starts a tap at
 // one server, and then polls every server with its ticket. Each server queries the agents connected
 // to it. Only agents keep state, and only for TAP_LEASE_MS after the last poll.
-import type { AccessRecord } from "../../base/format/logged-call.ts";
+import type { AccessRecord } from "#agent/base/format/logged-call.ts";
 
 /** An agent drops a tap that is not polled for this long. */
 export const TAP_LEASE_MS = 15_000;

@@ -1,5 +1,5 @@
 // The messages that move hosts, join tokens and logins to a new root (ADR 125).
-import { err, ok, type Result } from "../../base/result.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 
 /** POST, without authentication. The response is a RootsResponse. */
 export const ROOTS_PATH = "/v1/roots";

@@ -1,6 +1,6 @@
 // The messages between servers and agents during a staged change: the config unit that names the
 // affected traffic, and the agents' counts of that traffic.
-import type { PendingStep } from "../session/adoption.ts";
+import type { PendingStep } from "#agent/api/session/adoption.ts";
 import type { Stage } from "./staged-change.ts";
 
 export const SAMPLE_INTERVAL_MS = 500;

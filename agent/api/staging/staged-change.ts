@@ -3,7 +3,7 @@
 //
 //   baseline --> canary --> all --> committed
 //       +----------+---------+--harm, deadline, operator--> reverted
-import type { StepPhase } from "../session/adoption.ts";
+import type { StepPhase } from "#agent/api/session/adoption.ts";
 
 export const STAGE_DEFAULT_MS = 4_000;
 export const STAGE_MIN_MS = 2_000;

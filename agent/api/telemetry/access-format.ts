@@ -2,7 +2,7 @@
 // it imports no schema.
 // https://www.envoyproxy.io/docs/envoy/latest/configuration/observability/access_log/usage#command-operators
 
-import { addressIn, type Operator, partsOf, portIn } from "../../base/format/field-format.ts";
+import { addressIn, type Operator, partsOf, portIn } from "#agent/base/format/field-format.ts";
 import {
   boundedLine,
   calledIdentityOf,
@@ -11,12 +11,12 @@ import {
   ownWorkloadOf,
   truncate,
   withoutQuery,
-} from "../../base/format/logged-call.ts";
-import { PHASES, phaseField } from "../../base/format/phases.ts";
-import { formatTime, unknownTimeSpecifier } from "../../base/format/time-format.ts";
-import { escapeJsonForTerminal } from "../../base/log.ts";
-import { GRPC_STATUSES } from "../../base/net/grpc-status.ts";
-import { err, ok, type Result } from "../../base/result.ts";
+} from "#agent/base/format/logged-call.ts";
+import { PHASES, phaseField } from "#agent/base/format/phases.ts";
+import { formatTime, unknownTimeSpecifier } from "#agent/base/format/time-format.ts";
+import { escapeJsonForTerminal } from "#agent/base/log.ts";
+import { GRPC_STATUSES } from "#agent/base/net/grpc-status.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import { headerReader } from "./call-attributes.ts";
 
 /** Istio's default: https://istio.io/latest/docs/tasks/observability/logs/access-log/#default-access-log-format */

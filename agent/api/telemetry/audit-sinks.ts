@@ -1,7 +1,7 @@
 // Schema of `audit` in the MeshConfig: the sinks that receive audit records. A sink is an address
 // and not a mesh service, so that no routing resource can divert or drop the records.
 import * as z from "zod";
-import { across, fields, nonEmptyList } from "../schema/schema-parts.ts";
+import { across, fields, nonEmptyList } from "#agent/api/schema/schema-parts.ts";
 import { fileRotation, syslogFacility } from "./log-providers.ts";
 import { exportHeaders } from "./otlp-provider.ts";
 

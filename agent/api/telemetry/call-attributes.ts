@@ -1,15 +1,15 @@
 // Defines the attributes of a call that expressions read, and the headers that telemetry may read.
 // Data threads load this file, so it imports no schema. Attribute names are Envoy's:
 // https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/advanced/attributes
-import { portIn } from "../../base/format/field-format.ts";
+import { portIn } from "#agent/base/format/field-format.ts";
 import {
   calledIdentityOf,
   directionOf,
   type LoggedCall,
   ownWorkloadOf,
   withoutQuery,
-} from "../../base/format/logged-call.ts";
-import { err, ok, type Result } from "../../base/result.ts";
+} from "#agent/base/format/logged-call.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 
 /** Undefined if the call does not have the attribute. A duration is in milliseconds. */
 export type AttributeValue = boolean | number | string | undefined;

@@ -2,10 +2,10 @@
 // has a parser and an evaluator, but no checker. An agent loads this file only if it has an
 // expression. https://github.com/google/cel-spec/blob/master/doc/langdef.md
 import { type CelEnv, celEnv, parse } from "@bufbuild/cel";
-import { messageOf } from "../../base/errors.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import { parseDuration } from "../schema/duration.ts";
-import { regexReason } from "../schema/regex.ts";
+import { parseDuration } from "#agent/api/schema/duration.ts";
+import { regexReason } from "#agent/api/schema/regex.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import { ATTRIBUTE_NAMES, type Attribute, attributeAt, isHeaderMap } from "./call-attributes.ts";
 
 type Expr = NonNullable<ReturnType<typeof parse>["expr"]>;

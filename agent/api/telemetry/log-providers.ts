@@ -2,9 +2,9 @@
 // providers that a Telemetry can name.
 // https://istio.io/latest/docs/reference/config/istio.mesh.v1alpha1/#MeshConfig-ExtensionProvider-EnvoyFileAccessLogProvider
 import * as z from "zod";
-import { err, ok, type Result } from "../../base/result.ts";
-import { across, fields, type Report } from "../schema/schema-parts.ts";
-import { LOG_DIR } from "../session/admin.ts";
+import { across, fields, type Report } from "#agent/api/schema/schema-parts.ts";
+import { LOG_DIR } from "#agent/api/session/admin.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import {
   compileFormat,
   ISTIO_TEXT_FORMAT,

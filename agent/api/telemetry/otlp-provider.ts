@@ -1,7 +1,7 @@
 // Schema of `extensionProviders[].opentelemetry` in the MeshConfig: a collector that receives OTLP.
 // https://istio.io/latest/docs/reference/config/istio.mesh.v1alpha1/#MeshConfig-ExtensionProvider-OpenTelemetryTracingProvider
 import * as z from "zod";
-import { across, duration, fields, list, nonEmptyList } from "../schema/schema-parts.ts";
+import { across, duration, fields, list, nonEmptyList } from "#agent/api/schema/schema-parts.ts";
 import { HIDDEN_REASON, HIDDEN_VALUE } from "./provider-headers.ts";
 import { providerService } from "./provider-service.ts";
 

@@ -1,6 +1,6 @@
 // Redacts the headers that agents send to providers, because they often hold an API key. Only
 // admins may read their values.
-import { isMapping, type ResourceDocument } from "../schema/document.ts";
+import { isMapping, type ResourceDocument } from "#agent/api/schema/document.ts";
 
 /**
  * Placeholder for a redacted value. The schemas reject it, so that applying a redacted copy cannot

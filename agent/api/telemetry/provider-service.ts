@@ -1,7 +1,7 @@
 // Schema of `service` and `port` in an `extensionProviders` entry.
 import * as z from "zod";
-import { isPortText } from "../schema/policy-values.ts";
-import { across, port, wildcardHost } from "../schema/schema-parts.ts";
+import { isPortText } from "#agent/api/schema/policy-values.ts";
+import { across, port, wildcardHost } from "#agent/api/schema/schema-parts.ts";
 
 /** `owner` is the provider's name in the field descriptions, such as "collector". */
 export const providerService = (owner: string) => ({

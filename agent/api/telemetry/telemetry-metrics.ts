@@ -1,8 +1,8 @@
 // Schema of `metrics` in a Telemetry.
 // https://istio.io/latest/docs/reference/config/telemetry/#Metrics
 import * as z from "zod";
-import { parseDuration } from "../schema/duration.ts";
-import { across, duration, fields, list, type Report } from "../schema/schema-parts.ts";
+import { parseDuration } from "#agent/api/schema/duration.ts";
+import { across, duration, fields, list, type Report } from "#agent/api/schema/schema-parts.ts";
 import { parseExpression } from "./expression.ts";
 import { ISTIO_METRICS, literalOf } from "./metric-tags.ts";
 

@@ -3,8 +3,15 @@
 // https://istio.io/latest/docs/reference/config/telemetry/
 
 import * as z from "zod";
-import { across, fields, labels, list, nonEmpty, percentValue } from "../schema/schema-parts.ts";
-import { checkSelectorOrTargets, targetRefs } from "../schema/target-refs.ts";
+import {
+  across,
+  fields,
+  labels,
+  list,
+  nonEmpty,
+  percentValue,
+} from "#agent/api/schema/schema-parts.ts";
+import { checkSelectorOrTargets, targetRefs } from "#agent/api/schema/target-refs.ts";
 import { parseExpression } from "./expression.ts";
 import { headerName } from "./otlp-provider.ts";
 import { checkTagExpressions, metricsEntry } from "./telemetry-metrics.ts";

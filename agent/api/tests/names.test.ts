@@ -1,7 +1,7 @@
 // Tests mesh server names (SNI), host labels and SPIFFE IDs.
 import { expect, test } from "bun:test";
-import { hostIdentity, parseSpiffeId, spiffeIdOf } from "../schema/spiffe.ts";
-import { hostLabel, parseServerName, writeServerName } from "../session/mesh-wire.ts";
+import { hostIdentity, parseSpiffeId, spiffeIdOf } from "#agent/api/schema/spiffe.ts";
+import { hostLabel, parseServerName, writeServerName } from "#agent/api/session/mesh-wire.ts";
 
 test("a server name round-trips port, service, workload and namespace", () => {
   const target = { port: 9080, service: "reviews", workload: "reviews-v1", namespace: "default" };

@@ -1,6 +1,6 @@
 // Tests validation of Gateway API routes and of Gateway listeners.
 import { expect, test } from "bun:test";
-import { readResources } from "../read-yaml.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
 
 function problemsIn(
   kind: string,

@@ -6,12 +6,12 @@
 // Records reach the disk once a second. The file of a dead process therefore proves a possible loss.
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
-import type { AuditSettings } from "../../api/telemetry/audit-sinks.ts";
-import type { Timer } from "../../base/clock.ts";
-import { codeOf, messageOf } from "../../base/errors.ts";
-import { Serial } from "../../base/serial.ts";
-import { createEmptyFiles, namesIn, removeDrafts, removeFiles } from "../../io/atomic-file.ts";
-import { collectGarbage } from "../../os/sys/memory.ts";
+import type { AuditSettings } from "#agent/api/telemetry/audit-sinks.ts";
+import type { Timer } from "#agent/base/clock.ts";
+import { codeOf, messageOf } from "#agent/base/errors.ts";
+import { Serial } from "#agent/base/serial.ts";
+import { createEmptyFiles, namesIn, removeDrafts, removeFiles } from "#agent/io/atomic-file.ts";
+import { collectGarbage } from "#agent/os/sys/memory.ts";
 import { Deliveries, type DeliveriesDeps } from "./deliveries.ts";
 import { DiskBuffer } from "./disk-buffer.ts";
 import type { SinkConfig } from "./sinks.ts";

@@ -1,9 +1,9 @@
 // Runs one delivery loop for each audit sink, in agents and servers. A failing sink is retried
 // without end, and delays no other sink.
-import type { AuditSinkSpec } from "../../api/telemetry/audit-sinks.ts";
-import type { Clock, Timer, Timers } from "../../base/clock.ts";
-import { codeOf, messageOf } from "../../base/errors.ts";
-import type { Log } from "../../base/log.ts";
+import type { AuditSinkSpec } from "#agent/api/telemetry/audit-sinks.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import { codeOf, messageOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
 import { type Send, type SinkConfig, type SinkDeps, senderOf } from "./sinks.ts";
 
 /** A batch ends once it passes this size. */

@@ -2,8 +2,8 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, rmSync, truncateSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { AuditRecord } from "../../api/operator/audit.ts";
-import { systemClock } from "../../os/sys/clock.ts";
+import type { AuditRecord } from "#agent/api/operator/audit.ts";
+import { systemClock } from "#agent/os/sys/clock.ts";
 import { DiskBuffer } from "./disk-buffer.ts";
 
 const root = mkdtempSync(join(tmpdir(), "ironmesh-audit-buffer-"));

@@ -4,10 +4,10 @@
 // in memory under the same rule.
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
-import { auditJson, lossRecord, parseAuditJson } from "../../api/operator/audit.ts";
-import type { Clock } from "../../base/clock.ts";
-import { Serial } from "../../base/serial.ts";
-import { namesIn, readIfExists, removeFiles, writeDurably } from "../../io/atomic-file.ts";
+import { auditJson, lossRecord, parseAuditJson } from "#agent/api/operator/audit.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { Serial } from "#agent/base/serial.ts";
+import { namesIn, readIfExists, removeFiles, writeDurably } from "#agent/io/atomic-file.ts";
 import { BATCH_CHARS } from "./deliveries.ts";
 import type { Send } from "./sinks.ts";
 

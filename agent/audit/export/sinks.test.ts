@@ -7,8 +7,8 @@ import { createServer as createHttpServer } from "node:http";
 import { type AddressInfo, connect, createServer, type Server } from "node:net";
 import { tmpdir } from "node:os";
 import { createServer as createTlsServer, type TLSSocket } from "node:tls";
-import { testServerPem } from "../../../test/support/security/test-pki.ts";
-import type { AuditSinkSpec } from "../../api/telemetry/audit-sinks.ts";
+import type { AuditSinkSpec } from "#agent/api/telemetry/audit-sinks.ts";
+import { testServerPem } from "#test/support/security/test-pki.ts";
 import { senderOf } from "./sinks.ts";
 
 const deps = { credentials: () => undefined, signal: new AbortController().signal };

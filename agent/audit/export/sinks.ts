@@ -2,15 +2,15 @@
 // https://opentelemetry.io/docs/specs/otlp/#otlphttp
 import { mkdir } from "node:fs/promises";
 import { join } from "node:path";
-import { parseAuditJson } from "../../api/operator/audit.ts";
-import type { AuditSinkSpec } from "../../api/telemetry/audit-sinks.ts";
-import { facilityNumber, rotationOf } from "../../api/telemetry/log-defaults.ts";
-import { assert } from "../../base/assert.ts";
-import { type ClientTls, httpRequest, targetOf } from "../../io/http-client.ts";
-import { logFile } from "../../os/files/log-file.ts";
-import { sendOverTls } from "../../os/files/syslog-tls.ts";
-import { rejectedIn } from "../../protocol/otlp/export-call.ts";
-import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
+import { parseAuditJson } from "#agent/api/operator/audit.ts";
+import type { AuditSinkSpec } from "#agent/api/telemetry/audit-sinks.ts";
+import { facilityNumber, rotationOf } from "#agent/api/telemetry/log-defaults.ts";
+import { assert } from "#agent/base/assert.ts";
+import { type ClientTls, httpRequest, targetOf } from "#agent/io/http-client.ts";
+import { logFile } from "#agent/os/files/log-file.ts";
+import { sendOverTls } from "#agent/os/files/syslog-tls.ts";
+import { rejectedIn } from "#agent/protocol/otlp/export-call.ts";
+import { OtlpWriter } from "#agent/protocol/otlp/otlp-writer.ts";
 
 /**
  * Resolves once the sink has the lines, with the number that it rejected for good. If it rejects,

@@ -1,7 +1,7 @@
 // The record of a finished request, connection or flow, for the access log and `meshctl tap`. Also
 // formats it as a line of bounded length.
-import { escapeJsonForTerminal } from "../log.ts";
-import type { TlsParameters } from "../net/tls-settings.ts";
+import { escapeJsonForTerminal } from "#agent/base/log.ts";
+import type { TlsParameters } from "#agent/base/net/tls-settings.ts";
 
 /** Uses the field names of Istio's JSON access log. */
 export interface AccessRecord {

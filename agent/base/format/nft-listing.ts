@@ -1,7 +1,7 @@
 // Parses the text output of `nft list table` and `nft list ruleset`. Do not use JSON output for
 // these commands. nft 1.0.6 (Debian 12) prints garbage for a table with exactly one flag, such as
 // `owner`. Sometimes it then truncates the listing and still reports success.
-import { err, ok, type Result } from "../result.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 
 /** The type, hook, priority and policy of a base chain. */
 export interface ChainBase {

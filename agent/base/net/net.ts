@@ -1,7 +1,7 @@
 // Stream interfaces between the data path and the kernel. Streams have no buffers, and events
 // allocate nothing. agent/os implements them on epoll and the runtime's TLS.
 // test/support/network/memory-network.ts implements them in memory, on virtual time.
-import type { PhaseDurations } from "../format/phases.ts";
+import type { PhaseDurations } from "#agent/base/format/phases.ts";
 import type { PeerExpiry } from "./peer-expiry.ts";
 import type { TlsFacts, TlsParameters } from "./tls-settings.ts";
 

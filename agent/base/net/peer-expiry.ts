@@ -1,7 +1,7 @@
 // The end of a TLS peer's certificate chain. The rule: no request, stream or flow begins on a
 // connection after that time, and both ends replace the connection shortly before (ADR 100). Work
 // that has begun continues. The wall clock is read at each use, so a corrected clock takes effect.
-import type { Clock } from "../clock.ts";
+import type { Clock } from "#agent/base/clock.ts";
 
 /** Connections are replaced this early, or after three quarters of their time if that is later. */
 const MARGIN_MS = 60_000;

@@ -1,7 +1,7 @@
 // Tests the limits of the window budget, on one thread and on several.
 import { expect, test } from "bun:test";
-import { TestWindowBudget } from "../../../test/support/base/window-budget.ts";
-import { releaseThreadSlots, SharedSlots } from "../slots.ts";
+import { releaseThreadSlots, SharedSlots } from "#agent/base/slots.ts";
+import { TestWindowBudget } from "#test/support/base/window-budget.ts";
 import { SharedWindowBudget } from "./window-budget.ts";
 
 test("the window budget limits each peer, and leaves room for the next", () => {

@@ -7,7 +7,7 @@
 //
 // A peer may hold as much as remains free, as in ../dynamic-quota.ts, so a new peer finds room.
 // The counters are held slots, so the supervisor releases the share of a dead thread.
-import type { Slots } from "../slots.ts";
+import type { Slots } from "#agent/base/slots.ts";
 
 /** `peer` is an identity or an address. All amounts are whole bytes, and may be 0. */
 export interface WindowBudget {

@@ -1,10 +1,10 @@
 // Receives the data threads' audit records on the main thread, and gives each one its id. They go
 // to the MeshConfig's sinks, or else to standard output. An agent without sinks loads no export code.
-import type { AgentWarning } from "../../api/session/admin.ts";
-import type { CallExport, CallExportDeps } from "../../audit/export/call-export.ts";
-import { Serial } from "../../base/serial.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
-import type { Subsystem } from "../state/subsystem.ts";
+import type { AgentWarning } from "#agent/api/session/admin.ts";
+import type { CallExport, CallExportDeps } from "#agent/audit/export/call-export.ts";
+import { Serial } from "#agent/base/serial.ts";
+import type { Subsystem } from "#agent/control/state/subsystem.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 
 /** A frozen disk must not keep the process alive. The next process records the loss. */
 const CLOSE_WITHIN_MS = 3_000;
@@ -88,7 +88,7 @@ export class AgentAudit implements Subsystem {
     const settings = this.#settings;
     this.#serial.enqueue(async () => {
       if (settings !== undefined && this.#export === undefined) {
-        const { CallExport } = await import("../../audit/export/call-export.ts");
+        const { CallExport } = await import("#agent/audit/export/call-export.ts");
         this.#export = new CallExport(
           { ...this.#config, source: this.#source },
           { ...this.#deps, credentials: () => this.credentials },

@@ -15,18 +15,18 @@ import {
   writeFileSync,
 } from "node:fs";
 import { tmpdir } from "node:os";
-import { parseAgentOptions } from "../../../cli/options/agent-options.ts";
-import { freePort } from "../../../test/support/base/free-port.ts";
-import { fullTierTest } from "../../../test/support/base/full-tier.ts";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import { eventually } from "../../../test/support/hosts/hosts.ts";
-import { compileDocuments } from "../../../test/support/mesh/document-mesh.ts";
-import { LineQueue } from "../../observe/logs/line-queue.ts";
-import { renderPrometheus } from "../../observe/metrics/prometheus.ts";
-import { logFile } from "../../os/files/log-file.ts";
-import * as streams from "../../os/files/standard-stream.ts";
-import { syslogWriter } from "../../os/files/syslog.ts";
-import { systemClock, systemTimers } from "../../os/sys/clock.ts";
+import { LineQueue } from "#agent/observe/logs/line-queue.ts";
+import { renderPrometheus } from "#agent/observe/metrics/prometheus.ts";
+import { logFile } from "#agent/os/files/log-file.ts";
+import * as streams from "#agent/os/files/standard-stream.ts";
+import { syslogWriter } from "#agent/os/files/syslog.ts";
+import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
+import { parseAgentOptions } from "#cli/options/agent-options.ts";
+import { freePort } from "#test/support/base/free-port.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
+import { compileDocuments } from "#test/support/mesh/document-mesh.ts";
 import { AgentLogs } from "./agent-logs.ts";
 import { type AdminSource, handleAdminRequest } from "./routes.ts";
 

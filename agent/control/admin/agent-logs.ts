@@ -1,15 +1,15 @@
 // Writes the agent's own log and the data threads' access logs from the main thread. No write
 // blocks that thread.
 
-import type { AgentWarning } from "../../api/session/admin.ts";
-import type { Clock, Timer, Timers } from "../../base/clock.ts";
-import { KeyedRateLimiter } from "../../base/keyed-rate-limiter.ts";
-import { LineLog, type LineWriter, type LogFields, type LogLevel } from "../../base/log.ts";
-import { LineQueue } from "../../observe/logs/line-queue.ts";
-import type { TableView } from "../../observe/metrics/prometheus.ts";
-import { GrownTable } from "../../observe/metrics/series-growth.ts";
-import { standardStream } from "../../os/files/standard-stream.ts";
-import type { LogDestination } from "../../policy/telemetry.ts";
+import type { AgentWarning } from "#agent/api/session/admin.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
+import { LineLog, type LineWriter, type LogFields, type LogLevel } from "#agent/base/log.ts";
+import { LineQueue } from "#agent/observe/logs/line-queue.ts";
+import type { TableView } from "#agent/observe/metrics/prometheus.ts";
+import { GrownTable } from "#agent/observe/metrics/series-growth.ts";
+import { standardStream } from "#agent/os/files/standard-stream.ts";
+import type { LogDestination } from "#agent/policy/telemetry.ts";
 
 export interface AgentLogsConfig {
   readonly logLevel: LogLevel;
@@ -159,8 +159,8 @@ function writerOf(to: LogDestination, name: string): LineWriter {
   const load = async (): Promise<void> => {
     writer =
       to.is === "file"
-        ? (await import("../../os/files/log-file.ts")).logFile({ ...to, path: name })
-        : (await import("../../os/files/syslog.ts")).syslogWriter(to.address, to.facility);
+        ? (await import("#agent/os/files/log-file.ts")).logFile({ ...to, path: name })
+        : (await import("#agent/os/files/syslog.ts")).syslogWriter(to.address, to.facility);
     await writer.open?.();
   };
   return {

@@ -1,6 +1,6 @@
 // Tests the conditions of the agent's readiness.
 import { expect, test } from "bun:test";
-import { snapshot, workload } from "../../../test/support/mesh/mesh-fixture.ts";
+import { snapshot, workload } from "#test/support/mesh/mesh-fixture.ts";
 import { notReadyReason, type ReadinessFacts } from "./agent-readiness.ts";
 
 const [app, edge] = [workload("app"), workload("edge", { selector: { is: "agent" } })];

@@ -1,6 +1,6 @@
 // The agent's readiness, for `/healthz/ready` and its metric. A load balancer sends traffic only to
 // a ready host, so readiness fails before the host stops serving, and while it cannot serve.
-import type { Snapshot } from "../../policy/snapshot.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 
 export interface ReadinessFacts {
   readonly isStopping: boolean;

@@ -1,10 +1,10 @@
 // Tests explaining a recorded denial, and finding it across the data threads.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import { serverWorkload, snapshot } from "../../../test/support/mesh/mesh-fixture.ts";
-import { SILENT_LOG } from "../../base/log.ts";
-import { type Decision, DenialLog } from "../../observe/logs/denial-log.ts";
-import { DecisionSearch } from "../supervisor/decision-search.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { DecisionSearch } from "#agent/control/supervisor/decision-search.ts";
+import { type Decision, DenialLog } from "#agent/observe/logs/denial-log.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { serverWorkload, snapshot } from "#test/support/mesh/mesh-fixture.ts";
 import { ExplainHandler } from "./explain.ts";
 
 const denyAll = {

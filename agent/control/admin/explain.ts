@@ -1,9 +1,9 @@
 // Handles `meshctl explain` for this host's decisions, on the admin socket and for the config
 // server. The explaining code is loaded on first use.
-import { type DecisionResponse, tagOf } from "../../api/session/decisions.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import type { Recorded } from "../../policy/explain/explain-decision.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+import { type DecisionResponse, tagOf } from "#agent/api/session/decisions.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { Recorded } from "#agent/policy/explain/explain-decision.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 
 export interface ExplainHandlerDeps {
   /** Looks the decision up in the data threads. Undefined if none has it. */
@@ -30,7 +30,7 @@ export class ExplainHandler {
     const recorded = await this.#deps.find(id);
     const snapshot = this.#deps.snapshot();
     if (recorded === undefined || snapshot === undefined) return err(UNKNOWN_DECISION);
-    const { explainDecision } = await import("../../policy/explain/explain-decision.ts");
+    const { explainDecision } = await import("#agent/policy/explain/explain-decision.ts");
     return ok(explainDecision(recorded, snapshot));
   }
 }

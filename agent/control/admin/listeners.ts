@@ -1,17 +1,17 @@
 // The listeners for the metrics port and the admin socket. They are opened at startup, or inherited
 // from the predecessor in an upgrade.
 import { rmSync } from "node:fs";
-import type { Timer, Timers } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import { err } from "../../base/result.ts";
-import { readSocketTable } from "../../io/socket-table.ts";
-import { setGroupOfFile } from "../../os/files/file-group.ts";
-import { gidOf } from "../../os/host/host-facts.ts";
-import { CannotListen } from "../../os/loop/listen-error.ts";
-import type { NamedDescriptor } from "../../os/process/sd-notify.ts";
-import { closeListener, listenLocally, listenOn } from "../../os/tcp/listening-socket.ts";
-import type { LocalHandler, LocalServer } from "../../os/tcp/local-http.ts";
-import type { BuildSwitch } from "../upgrade/build-switch.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err } from "#agent/base/result.ts";
+import type { BuildSwitch } from "#agent/control/upgrade/build-switch.ts";
+import { readSocketTable } from "#agent/io/socket-table.ts";
+import { setGroupOfFile } from "#agent/os/files/file-group.ts";
+import { gidOf } from "#agent/os/host/host-facts.ts";
+import { CannotListen } from "#agent/os/loop/listen-error.ts";
+import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
+import { closeListener, listenLocally, listenOn } from "#agent/os/tcp/listening-socket.ts";
+import type { LocalHandler, LocalServer } from "#agent/os/tcp/local-http.ts";
 import type { ExplainHandler } from "./explain.ts";
 import type { MetricsExport } from "./metrics-export.ts";
 import {
@@ -137,7 +137,7 @@ export class AdminListeners {
           : decisionResponse(await this.#explainHandler.explain(decision));
       },
     };
-    const { serveLocally } = await import("../../os/tcp/local-http.ts");
+    const { serveLocally } = await import("#agent/os/tcp/local-http.ts");
     for (const [name, fd] of [...this.#listening]) {
       const makeListener = name === "metrics" ? tls?.makeListener : undefined;
       this.#servers.set(name, serveLocally(fd, handlers[name], makeListener));

@@ -1,33 +1,30 @@
 // Tests metric scrapes and exports: overflow, Telemetry overrides, collectors and idle series.
 
 import { expect, test } from "bun:test";
-import { stateFilesIn } from "../../../test/support/base/state-files.ts";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import { compileDocuments } from "../../../test/support/mesh/document-mesh.ts";
-import {
-  providerDocuments,
-  telemetryDocument,
-} from "../../../test/support/telemetry/traced-mesh.ts";
-import { readResources } from "../../api/read-yaml.ts";
-import type { AgentStatus } from "../../api/session/admin.ts";
-import { SeededRandom } from "../../base/clock.ts";
-import { recordedCall } from "../../base/format/logged-call.ts";
-import { SILENT_LOG } from "../../base/log.ts";
-import { Evaluator } from "../../observe/expressions/evaluator.ts";
-import { ExpressionTags } from "../../observe/expressions/expression-tags.ts";
-import { EdgeSummary } from "../../observe/metrics/edges.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
+import type { AgentStatus } from "#agent/api/session/admin.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { recordedCall } from "#agent/base/format/logged-call.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { Evaluator } from "#agent/observe/expressions/evaluator.ts";
+import { ExpressionTags } from "#agent/observe/expressions/expression-tags.ts";
+import { EdgeSummary } from "#agent/observe/metrics/edges.ts";
 import {
   RequestFamily,
   type Traffic,
   UNKNOWN_PARTY,
-} from "../../observe/metrics/request-metrics.ts";
+} from "#agent/observe/metrics/request-metrics.ts";
 import {
   type DroppedSeries,
   NAMESPACE_TAGGED_SERIES_MAX,
   type SeriesAnnouncement,
   SeriesTable,
-} from "../../observe/metrics/series.ts";
-import { metricItems } from "../../protocol/otlp/metric-items.ts";
+} from "#agent/observe/metrics/series.ts";
+import { metricItems } from "#agent/protocol/otlp/metric-items.ts";
+import { stateFilesIn } from "#test/support/base/state-files.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { compileDocuments } from "#test/support/mesh/document-mesh.ts";
+import { providerDocuments, telemetryDocument } from "#test/support/telemetry/traced-mesh.ts";
 import { MetricsExport, SWEEP_EVERY_MS } from "./metrics-export.ts";
 
 const STATUS = {
@@ -119,7 +116,7 @@ function agent(cells = 8_192) {
       labels: {},
       buckets: undefined,
     });
-    await import("../../observe/metrics/idle-series.ts");
+    await import("#agent/observe/metrics/idle-series.ts");
     await pass(2_000);
     meanwhile();
     clock.pass(SWEEP_EVERY_MS - 2_000);

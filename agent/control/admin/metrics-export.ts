@@ -1,27 +1,31 @@
 // Exports an agent's metrics by Prometheus scrape and OTLP push. Each path loads its code on first
 // use, so unused ones cost nothing.
-import type { AgentStatus, AgentWarning } from "../../api/session/admin.ts";
-import type { Clock, Random, Timer, Timers } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import { Serial } from "../../base/serial.ts";
-import type { StateFiles } from "../../io/state-files.ts";
-import type { AgentFacts } from "../../observe/metrics/agent-metrics.ts";
-import type { IdleSeries } from "../../observe/metrics/idle-series.ts";
-import { MetricRules } from "../../observe/metrics/metric-rules.ts";
-import { type Family, prometheusPieces, type TableView } from "../../observe/metrics/prometheus.ts";
+import type { AgentStatus, AgentWarning } from "#agent/api/session/admin.ts";
+import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { Serial } from "#agent/base/serial.ts";
+import type { Control } from "#agent/control/control.ts";
+import type { OutputCerts } from "#agent/control/identity/output-certs.ts";
+import type { HostRevocations } from "#agent/control/state/host-revocations.ts";
+import type { AgentOptions } from "#agent/control/state/options.ts";
+import type { ThreadKeys } from "#agent/control/supervisor/thread-messages.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import type { AgentFacts } from "#agent/observe/metrics/agent-metrics.ts";
+import type { IdleSeries } from "#agent/observe/metrics/idle-series.ts";
+import { MetricRules } from "#agent/observe/metrics/metric-rules.ts";
+import {
+  type Family,
+  prometheusPieces,
+  type TableView,
+} from "#agent/observe/metrics/prometheus.ts";
 import {
   isBreakdown,
   isOverflow,
   isTagged,
   SERIES_TABLE_DEFAULTS,
   type SeriesAnnouncement,
-} from "../../observe/metrics/series.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
-import type { Control } from "../control.ts";
-import type { OutputCerts } from "../identity/output-certs.ts";
-import type { HostRevocations } from "../state/host-revocations.ts";
-import type { AgentOptions } from "../state/options.ts";
-import type { ThreadKeys } from "../supervisor/thread-messages.ts";
+} from "#agent/observe/metrics/series.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { MetricItem, MetricsPusher, MetricsPusherDeps } from "./metrics-pusher.ts";
 import type { MetricsTls } from "./metrics-tls.ts";
 
@@ -83,7 +87,7 @@ export class MetricsExport {
 
   /** Yields Prometheus text. The values are read when the first chunk is requested. */
   async *scrape(wantsSeconds: boolean): AsyncGenerator<string> {
-    const { inSeconds } = await import("../../observe/metrics/agent-metrics.ts");
+    const { inSeconds } = await import("#agent/observe/metrics/agent-metrics.ts");
     const families = await this.#sharedSum();
     yield* prometheusPieces(wantsSeconds ? families.map(inSeconds) : families);
   }
@@ -103,7 +107,7 @@ export class MetricsExport {
   /** `collector` is a collector's name, or undefined for a Prometheus scrape. */
   async #families(collector: string | undefined): Promise<Family[]> {
     const { stateFamilies, threadFamilies } = await import(
-      "../../observe/metrics/agent-metrics.ts"
+      "#agent/observe/metrics/agent-metrics.ts"
     );
     const facts = this.#facts();
     this.#sumsRunning++;
@@ -122,7 +126,7 @@ export class MetricsExport {
     if (this.#pusher === undefined && this.#rules.targets.length > 0) {
       const { MetricsPusher } = await import("./metrics-pusher.ts");
       const { PROCESS_START_MS: startMs } = await import(
-        "../../observe/metrics/process-metrics.ts"
+        "#agent/observe/metrics/process-metrics.ts"
       );
       const deps = this.#deps;
       const items = async (collector: string) =>
@@ -161,7 +165,7 @@ export class MetricsExport {
   async #applyKeys(): Promise<void> {
     const wanted = this.#config.outputCerts;
     if (wanted !== undefined) {
-      const { OutputCerts } = await import("../identity/output-certs.ts");
+      const { OutputCerts } = await import("#agent/control/identity/output-certs.ts");
       this.#outputCerts ??= new OutputCerts(wanted, this.#deps);
     }
     if (this.#keys === undefined || this.#isStopped) return;
@@ -180,7 +184,7 @@ export class MetricsExport {
   }
 
   async #freeIdleSeries(): Promise<void> {
-    const { IdleSeries } = await import("../../observe/metrics/idle-series.ts");
+    const { IdleSeries } = await import("#agent/observe/metrics/idle-series.ts");
     const deps = this.#deps;
     this.#idle ??= new IdleSeries({
       // An old process reports deltas by cell index, so its series must not be freed.

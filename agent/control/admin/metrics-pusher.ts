@@ -1,9 +1,9 @@
 // Schedules OTLP metric exports. The main thread encodes them, and the first data thread sends them
 // (OtlpExporter).
-import type { Random, Timer, Timers } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import type { MetricsTarget } from "../../observe/metrics/metric-rules.ts";
-import type { Collector } from "../../policy/telemetry.ts";
+import type { Random, Timer, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { MetricsTarget } from "#agent/observe/metrics/metric-rules.ts";
+import type { Collector } from "#agent/policy/telemetry.ts";
 
 /** One encoded Metric, and the number of its data points. */
 export type MetricItem = readonly [item: Uint8Array, points: number];

@@ -4,27 +4,27 @@
 import { constants, X509Certificate } from "node:crypto";
 import type { Socket } from "node:net";
 import { createSecureContext, createServer, type Server, TLSSocket } from "node:tls";
-import { accountOf } from "../../api/schema/spiffe.ts";
-import { ADMIN_PATHS, type AgentWarning } from "../../api/session/admin.ts";
+import { accountOf } from "#agent/api/schema/spiffe.ts";
+import { ADMIN_PATHS, type AgentWarning } from "#agent/api/session/admin.ts";
 import {
   type CertificateRequest,
   type CertificateResponse,
   METRICS_SERVER_NAME,
-} from "../../api/session/session.ts";
-import type { Clock, Timers } from "../../base/clock.ts";
-import { FairSet } from "../../base/fair-set.ts";
-import type { Log } from "../../base/log.ts";
-import { networkOf } from "../../base/net/ip-text.ts";
-import { isRevoked } from "../../base/net/revoked-serials.ts";
-import type { StateFiles } from "../../io/state-files.ts";
-import type { MakeListener } from "../../os/tcp/local-http.ts";
-import { peerIdentity } from "../../os/tls/mesh-certificate.ts";
-import type { ServerClient } from "../client/server-client.ts";
-import type { OwnCertificate } from "../client/server-tls.ts";
-import { PkiCertificateMaker } from "../identity/csr.ts";
-import { RetriedTask } from "../identity/retried-task.ts";
-import type { HostRevocations } from "../state/host-revocations.ts";
-import type { ThreadKeys } from "../supervisor/thread-messages.ts";
+} from "#agent/api/session/session.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
+import { FairSet } from "#agent/base/fair-set.ts";
+import type { Log } from "#agent/base/log.ts";
+import { networkOf } from "#agent/base/net/ip-text.ts";
+import { isRevoked } from "#agent/base/net/revoked-serials.ts";
+import type { ServerClient } from "#agent/control/client/server-client.ts";
+import type { OwnCertificate } from "#agent/control/client/server-tls.ts";
+import { PkiCertificateMaker } from "#agent/control/identity/csr.ts";
+import { RetriedTask } from "#agent/control/identity/retried-task.ts";
+import type { HostRevocations } from "#agent/control/state/host-revocations.ts";
+import type { ThreadKeys } from "#agent/control/supervisor/thread-messages.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import type { MakeListener } from "#agent/os/tcp/local-http.ts";
+import { peerIdentity } from "#agent/os/tls/mesh-certificate.ts";
 import type { AdminResponse } from "./routes.ts";
 
 const FILE = "metrics-certificate.json";

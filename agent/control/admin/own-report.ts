@@ -1,12 +1,12 @@
 // Builds this agent's HostReport. Loaded when a server first requests one.
 import { availableParallelism, loadavg } from "node:os";
-import type { AgentCertificate, AgentStatus } from "../../api/session/admin.ts";
+import type { AgentCertificate, AgentStatus } from "#agent/api/session/admin.ts";
 import {
   type HostReport,
   REPORT_CERTIFICATES_MAX,
   REPORT_PROBLEMS_MAX,
   REPORT_TEXT_CHARS_MAX,
-} from "../../api/session/host-report.ts";
+} from "#agent/api/session/host-report.ts";
 
 /** Truncates lists and texts to the limits that the server enforces. */
 export function ownReport(

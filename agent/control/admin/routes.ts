@@ -1,15 +1,15 @@
 // HTTP routes of the admin socket (for operators on the host) and the metrics port (for Prometheus
 // and health checks). The main thread, which carries no traffic, serves both.
 
-import type { AgentCertificate, AgentStatus, DnsNameStatus } from "../../api/session/admin.ts";
-import { ADMIN_PATHS, ISTIO_METRICS_PATH } from "../../api/session/admin.ts";
-import type { DecisionResponse } from "../../api/session/decisions.ts";
-import type { MembersResponse } from "../../api/session/gossip.ts";
-import { isUrlList } from "../../api/session/server-list.ts";
-import { isLogLevel, type LogLevel } from "../../base/log.ts";
-import type { AccessLogMode } from "../../observe/logs/access-log.ts";
-import { PROMETHEUS_TEXT } from "../../observe/metrics/prometheus.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+import type { AgentCertificate, AgentStatus, DnsNameStatus } from "#agent/api/session/admin.ts";
+import { ADMIN_PATHS, ISTIO_METRICS_PATH } from "#agent/api/session/admin.ts";
+import type { DecisionResponse } from "#agent/api/session/decisions.ts";
+import type { MembersResponse } from "#agent/api/session/gossip.ts";
+import { isUrlList } from "#agent/api/session/server-list.ts";
+import { isLogLevel, type LogLevel } from "#agent/base/log.ts";
+import type { AccessLogMode } from "#agent/observe/logs/access-log.ts";
+import { PROMETHEUS_TEXT } from "#agent/observe/metrics/prometheus.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 
 export interface AdminSource {
   status(): AgentStatus;

@@ -1,6 +1,6 @@
 // Tests sd_notify messages: readiness, status and the watchdog.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { SystemdStatus } from "./systemd-status.ts";
 
 function start(watchdogMs: number | undefined) {

@@ -1,7 +1,7 @@
 // Reports readiness, status and watchdog keep-alives to systemd (sd_notify(3)). The main thread
 // feeds the watchdog only if every data thread's loop has run since the last time. An agent that
 // cannot carry traffic therefore counts as dead.
-import type { Timer, Timers } from "../../base/clock.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
 
 export interface SystemdStatusDeps {
   /** Sends one message to systemd. See agent/os/process/sd-notify.ts. */

@@ -1,8 +1,8 @@
 // Tests that operators share the limited number of taps fairly.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import { TAPS_MAX } from "../../api/session/taps.ts";
-import { SILENT_LOG } from "../../base/log.ts";
+import { TAPS_MAX } from "#agent/api/session/taps.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { TapHandler } from "./tap.ts";
 
 test("an operator that holds all taps yields to others, down to an equal share", async () => {

@@ -1,7 +1,7 @@
 // Handles the server's requests for `meshctl tap`, `meshctl logs` and the flight recorder by
 // querying all data threads. The agent enforces its own limits, regardless of the request.
 
-import { RECORDING_LINES_MAX, type RecordingQuery } from "../../api/session/recordings.ts";
+import { RECORDING_LINES_MAX, type RecordingQuery } from "#agent/api/session/recordings.ts";
 import {
   TAIL_MAX,
   TAP_CHARS_MAX,
@@ -12,13 +12,13 @@ import {
   type Tap,
   type TapFilter,
   type TapResult,
-} from "../../api/session/taps.ts";
-import type { Clock, Timers } from "../../base/clock.ts";
-import { interleave } from "../../base/interleave.ts";
-import type { Log } from "../../base/log.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import { type ThreadCalls, tapRateLimiter } from "../../observe/logs/taps.ts";
-import type { ThreadHandle } from "../supervisor/thread-messages.ts";
+} from "#agent/api/session/taps.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
+import { interleave } from "#agent/base/interleave.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { ThreadHandle } from "#agent/control/supervisor/thread-messages.ts";
+import { type ThreadCalls, tapRateLimiter } from "#agent/observe/logs/taps.ts";
 
 export interface TapHandlerDeps {
   threads(): readonly Pick<ThreadHandle, "send">[];

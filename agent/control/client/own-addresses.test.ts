@@ -1,12 +1,12 @@
 // Tests how the agent reports its host's addresses to the server.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import { serverWorkload, snapshot } from "../../../test/support/mesh/mesh-fixture.ts";
-import { ADDRESSES_MAX } from "../../api/session/session.ts";
-import { SILENT_LOG } from "../../base/log.ts";
-import { err, ok } from "../../base/result.ts";
-import type { Endpoint } from "../../policy/clusters.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+import { ADDRESSES_MAX } from "#agent/api/session/session.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { err, ok } from "#agent/base/result.ts";
+import type { Endpoint } from "#agent/policy/clusters.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { serverWorkload, snapshot } from "#test/support/mesh/mesh-fixture.ts";
 import { OwnAddresses, POLL_INTERVAL_MS } from "./own-addresses.ts";
 
 const [PRIMARY, BRIDGE, FLOATING] = ["10.0.0.1", "172.17.0.1", "10.0.0.100"];

@@ -5,12 +5,12 @@ import {
   ADDRESSES_MAX,
   type AddressesRequest,
   PORT_CONFLICTS_MAX,
-} from "../../api/session/session.ts";
-import type { Timer, Timers } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import { parseListenAddress } from "../../base/net/listen-address.ts";
-import { contestedAddresses } from "../../policy/lookup/contested-addresses.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+} from "#agent/api/session/session.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { parseListenAddress } from "#agent/base/net/listen-address.ts";
+import { contestedAddresses } from "#agent/policy/lookup/contested-addresses.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { ServerClient } from "./server-client.ts";
 
 export const POLL_INTERVAL_MS = 5_000;

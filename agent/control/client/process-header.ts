@@ -1,5 +1,5 @@
 // Identifies this agent process to the config server. See PROCESS_HEADER.
-import { PROCESS_HEADER } from "../../api/session/session.ts";
+import { PROCESS_HEADER } from "#agent/api/session/session.ts";
 
 let id: string | undefined;
 

@@ -2,8 +2,8 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { AddressInfo } from "node:net";
 import { createServer, type Server, type TLSSocket } from "node:tls";
-import { testServerPem } from "../../../test/support/security/test-pki.ts";
-import { apiRequest } from "../../../test/support/server/config-server-client.ts";
+import { testServerPem } from "#test/support/security/test-pki.ts";
+import { apiRequest } from "#test/support/server/config-server-client.ts";
 import { postJson } from "./server-client.ts";
 
 const HEAD = "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: 9\r\n\r\n";

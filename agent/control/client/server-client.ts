@@ -1,9 +1,9 @@
 // HTTPS client for one-off requests to the config server. Requests have a timeout and a size limit,
 // and failures are returned as values.
-import type { ApiError } from "../../api/session/session.ts";
-import { messageOf } from "../../base/errors.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import { HttpError, httpRequest, targetOf } from "../../io/http-client.ts";
+import type { ApiError } from "#agent/api/session/session.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { HttpError, httpRequest, targetOf } from "#agent/io/http-client.ts";
 import { processHeader } from "./process-header.ts";
 import type { ServerTlsOptions } from "./server-tls.ts";
 

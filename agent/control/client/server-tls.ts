@@ -2,9 +2,9 @@
 // server's SPIFFE ID instead of its host name. A reassigned address therefore cannot impersonate
 // the server. The check runs inside the handshake, so a rejected server receives neither our data
 // nor our certificate.
-import { serverIdentity } from "../../api/schema/spiffe.ts";
-import { isEndorsed } from "../../io/trust-anchor.ts";
-import type { TrustRoots } from "../../pki/trust-bundle.ts";
+import { serverIdentity } from "#agent/api/schema/spiffe.ts";
+import { isEndorsed } from "#agent/io/trust-anchor.ts";
+import type { TrustRoots } from "#agent/pki/trust-bundle.ts";
 
 /** In PEM. Without a certificate, a host can only join. */
 export interface OwnCertificate {

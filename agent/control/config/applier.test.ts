@@ -1,12 +1,12 @@
 // Tests how the agent validates, compiles, applies and stores config versions.
 import { beforeEach, expect, test } from "bun:test";
-import { pendingUnits } from "../../../test/support/server/pending-units.ts";
-import type { ConfigUnit, Manifest, SignedManifest, UnitBody } from "../../api/session/session.ts";
-import { SILENT_LOG } from "../../base/log.ts";
-import type { Problem } from "../../base/result.ts";
-import { sha256Hex } from "../../pki/sha256.ts";
-import { compile } from "../../policy/compile/compile.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+import type { ConfigUnit, Manifest, SignedManifest, UnitBody } from "#agent/api/session/session.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { sha256Hex } from "#agent/pki/sha256.ts";
+import { compile } from "#agent/policy/compile/compile.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { pendingUnits } from "#test/support/server/pending-units.ts";
 import { ConfigApplier } from "./applier.ts";
 import type { CompiledSources, SnapshotStore, Sources } from "./snapshot-store.ts";
 

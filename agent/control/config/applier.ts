@@ -11,14 +11,14 @@ import {
   type Manifest,
   type SignedManifest,
   STEP_PREFIX,
-} from "../../api/session/session.ts";
-import type { PendingUnit } from "../../api/staging/stage-report.ts";
-import type { Log } from "../../base/log.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import { Serial } from "../../base/serial.ts";
-import type { Compiled, CompileInput } from "../../policy/compile/compile.ts";
-import { PortAllocator, SlotAllocator } from "../../policy/compile/inputs/allocators.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+} from "#agent/api/session/session.ts";
+import type { PendingUnit } from "#agent/api/staging/stage-report.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { Serial } from "#agent/base/serial.ts";
+import type { Compiled, CompileInput } from "#agent/policy/compile/compile.ts";
+import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import {
   type CompiledSources,
   hashOfManifest,
@@ -86,7 +86,7 @@ export interface StepGate {
 
 /** Compiles with a lazily loaded compiler, which keeps it and its dependencies out of startup. */
 export async function loadCompiler(input: CompileInput): Promise<Compiled> {
-  return (await import("../../policy/compile/compile.ts")).compile(input);
+  return (await import("#agent/policy/compile/compile.ts")).compile(input);
 }
 
 type FindUnit = (hash: string) => ConfigUnit | undefined;

@@ -1,8 +1,8 @@
 // Runs each full compile of a large version in a short-lived worker thread (ADR 87). The main
 // thread stays responsive, and the compile's garbage does not share pages with long-lived objects.
-import type { Log } from "../../base/log.ts";
-import { err } from "../../base/result.ts";
-import type { ThreadPort } from "../../os/sys/thread.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err } from "#agent/base/result.ts";
+import type { ThreadPort } from "#agent/os/sys/thread.ts";
 import {
   ABANDONED,
   type CompileJob,

@@ -5,15 +5,15 @@
 //
 // Rule: names are added before a version is stored, and removed after it. After a crash, the files
 // then cover whichever version is on disk.
-import { MESH_PORT, OUTBOUND_PORT_FIRST } from "../../api/schema/constants.ts";
-import { ipFamily } from "../../base/net/ip-text.ts";
-import type { StateFiles } from "../../io/state-files.ts";
-import type { Endpoint } from "../../policy/clusters.ts";
-import type { InboundPort } from "../../policy/local-workload.ts";
-import { changedParts, wholeSnapshot } from "../../policy/lookup/snapshot-parts.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
-import { ENDPOINTS_MAX } from "../../redirect/plan/input.ts";
-import { endpointPairsOf } from "../../redirect/redirect-input.ts";
+import { MESH_PORT, OUTBOUND_PORT_FIRST } from "#agent/api/schema/constants.ts";
+import { ipFamily } from "#agent/base/net/ip-text.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import type { Endpoint } from "#agent/policy/clusters.ts";
+import type { InboundPort } from "#agent/policy/local-workload.ts";
+import { changedParts, wholeSnapshot } from "#agent/policy/lookup/snapshot-parts.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { ENDPOINTS_MAX } from "#agent/redirect/plan/input.ts";
+import { endpointPairsOf } from "#agent/redirect/redirect-input.ts";
 
 export const GUARDED_PORTS = "guarded-ports";
 const NAME = /^(tcp|udp)-([1-9][0-9]{0,4})(?:(-published)|@([0-9a-fA-F.:]+))?$/;

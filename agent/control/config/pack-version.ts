@@ -1,15 +1,15 @@
 // Packs (compresses) the compiled services that the core does not need into parts. These replace
 // the parts that were unpacked for this compile (ADR 84).
-import { networksOfHosts } from "../../api/networks.ts";
-import type { ResourceDocument } from "../../api/schema/document.ts";
-import type { ConfigUnit, UnitBody } from "../../api/session/session.ts";
-import type { SlotDraft } from "../../policy/compile/inputs/allocators.ts";
-import { splitServices, staysInCore } from "../../policy/compile/split-services.ts";
-import { type ReachContext, reachOf } from "../../policy/compile/unit-reach.ts";
-import { keysOf, labelOf, type Part } from "../../policy/lookup/snapshot-parts.ts";
-import type { Labels } from "../../policy/match/labels.ts";
-import { hashOfText, readRow, withRows } from "../../policy/packed-table.ts";
-import type { Snapshot, SnapshotParts } from "../../policy/snapshot.ts";
+import { networksOfHosts } from "#agent/api/networks.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { ConfigUnit, UnitBody } from "#agent/api/session/session.ts";
+import type { SlotDraft } from "#agent/policy/compile/inputs/allocators.ts";
+import { splitServices, staysInCore } from "#agent/policy/compile/split-services.ts";
+import { type ReachContext, reachOf } from "#agent/policy/compile/unit-reach.ts";
+import { keysOf, labelOf, type Part } from "#agent/policy/lookup/snapshot-parts.ts";
+import type { Labels } from "#agent/policy/match/labels.ts";
+import { hashOfText, readRow, withRows } from "#agent/policy/packed-table.ts";
+import type { Snapshot, SnapshotParts } from "#agent/policy/snapshot.ts";
 import { type OpenedSources, type PackedSources, sourceRow, type UnitCache } from "./unit-cache.ts";
 
 export interface PackInput {

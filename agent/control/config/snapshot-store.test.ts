@@ -4,11 +4,11 @@ import { afterAll, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { stateFilesIn } from "../../../test/support/base/state-files.ts";
-import type { LogFields } from "../../base/log.ts";
-import { SILENT_LOG } from "../../base/log.ts";
-import { writeDurably } from "../../io/atomic-file.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+import type { LogFields } from "#agent/base/log.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { writeDurably } from "#agent/io/atomic-file.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { stateFilesIn } from "#test/support/base/state-files.ts";
 import { type CompiledSources, DiskSnapshotStore, type Sources } from "./snapshot-store.ts";
 
 const root = mkdtempSync(join(tmpdir(), "ironmesh-store-"));

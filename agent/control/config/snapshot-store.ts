@@ -12,19 +12,19 @@
 
 import { statSync } from "node:fs";
 import { join } from "node:path";
-import type { ConfigUnit, Manifest, SignedManifest } from "../../api/session/session.ts";
-import { messageOf } from "../../base/errors.ts";
-import type { Log } from "../../base/log.ts";
+import type { ConfigUnit, Manifest, SignedManifest } from "#agent/api/session/session.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
 import {
   appendDurably,
   createEmptyFiles,
   removeDrafts,
   removeFiles,
-} from "../../io/atomic-file.ts";
-import type { StateFiles } from "../../io/state-files.ts";
-import { sha256Hex } from "../../pki/sha256.ts";
-import { type PackedTable, sharedCopy } from "../../policy/packed-table.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+} from "#agent/io/atomic-file.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import { sha256Hex } from "#agent/pki/sha256.ts";
+import { type PackedTable, sharedCopy } from "#agent/policy/packed-table.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { GUARDED_PORTS, type GuardedPortsChange, guardedPortsOf } from "./guarded-ports.ts";
 import type { PackedSources } from "./unit-cache.ts";
 import { type ListPiece, listOf } from "./unit-list.ts";

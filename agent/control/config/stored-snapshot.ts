@@ -3,12 +3,12 @@
 // and rebooted host would have no rules, and open ports, until its agent serves. Never writes,
 // because the files belong to the agent.
 
-import type { Log } from "../../base/log.ts";
-import { err, ok } from "../../base/result.ts";
-import type { StateFiles } from "../../io/state-files.ts";
-import { wholeSnapshot } from "../../policy/lookup/snapshot-parts.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
-import { readHostState } from "../state/host-state.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err, ok } from "#agent/base/result.ts";
+import { readHostState } from "#agent/control/state/host-state.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import { wholeSnapshot } from "#agent/policy/lookup/snapshot-parts.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { ConfigApplier, loadCompiler } from "./applier.ts";
 import { readClosedSnapshot } from "./guarded-ports.ts";
 import { DiskSnapshotStore } from "./snapshot-store.ts";

@@ -1,15 +1,15 @@
 // The in-memory cache of a version's config units. Core units are stored as received; all others
 // are packed (compressed) in parts (ADR 84).
-import type { ConfigUnit, UnitBody } from "../../api/session/session.ts";
-import { sha256Hex } from "../../pki/sha256.ts";
-import { reachOf } from "../../policy/compile/unit-reach.ts";
+import type { ConfigUnit, UnitBody } from "#agent/api/session/session.ts";
+import { sha256Hex } from "#agent/pki/sha256.ts";
+import { reachOf } from "#agent/policy/compile/unit-reach.ts";
 import {
   idsAt,
   idsOf,
   type PackedTable,
   readRow,
   type TableRow,
-} from "../../policy/packed-table.ts";
+} from "#agent/policy/packed-table.ts";
 
 export interface UnitCache {
   /** Keyed by hash. Recompiled at every change. */

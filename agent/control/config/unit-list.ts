@@ -1,6 +1,6 @@
 // Computes and applies the delta between the unit lists of two versions, and stores long manifests
 // compactly.
-import type { Manifest, SignedManifest } from "../../api/session/session.ts";
+import type { Manifest, SignedManifest } from "#agent/api/session/session.ts";
 
 /** A range copied from the older list, or a new hash. */
 export type ListPiece = readonly [from: number, count: number] | string;

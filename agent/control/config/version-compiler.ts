@@ -2,7 +2,7 @@
 // the core and the affected parts (ADR 84). If that fails or cannot be packed, a full compile
 // follows, so rejection reasons are the same in both modes.
 
-import type { ResourceDocument } from "../../api/schema/document.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type {
   CatalogEndpoint,
   CatalogService,
@@ -10,16 +10,16 @@ import type {
   Manifest,
   MeshSettings,
   UnitBody,
-} from "../../api/session/session.ts";
-import { err, ok, type Problem, type Result } from "../../base/result.ts";
-import type { Compiled, CompileInput } from "../../policy/compile/compile.ts";
+} from "#agent/api/session/session.ts";
+import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
+import type { Compiled, CompileInput } from "#agent/policy/compile/compile.ts";
 import type {
   AllocatorChange,
   AllocatorState,
   PortAllocator,
   SlotAllocator,
-} from "../../policy/compile/inputs/allocators.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+} from "#agent/policy/compile/inputs/allocators.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { affectedParts, openSources, type UnitCache, unitsOf } from "./unit-cache.ts";
 
 /** A mesh with fewer services is fully compiled at every change, and never packed. */

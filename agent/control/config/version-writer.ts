@@ -2,10 +2,10 @@
 // writes. A change to a few parts is appended as a delta. The full files are rewritten when deltas
 // pile up, and before the agent exits.
 
-import type { ConfigUnit } from "../../api/session/session.ts";
-import { messageOf } from "../../base/errors.ts";
-import type { Log } from "../../base/log.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+import type { ConfigUnit } from "#agent/api/session/session.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { guardedPortsChange } from "./guarded-ports.ts";
 import { hashOfManifest, type SnapshotStore, type StoredChange } from "./snapshot-store.ts";
 import { cachedUnit, openSources, type SlotEntry, type UnitCache, unitsOf } from "./unit-cache.ts";

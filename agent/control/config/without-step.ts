@@ -6,8 +6,8 @@ import {
   FALLBACK_PREFIX,
   STEP_PREFIX,
   type UnitBody,
-} from "../../api/session/session.ts";
-import { sha256Hex } from "../../pki/sha256.ts";
+} from "#agent/api/session/session.ts";
+import { sha256Hex } from "#agent/pki/sha256.ts";
 
 /** `settled` holds the last units without the change. Returns undefined if they are still current. */
 export function withoutStep(

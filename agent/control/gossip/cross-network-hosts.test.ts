@@ -1,6 +1,6 @@
 // Tests the backoff for unreachable hosts of other networks.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { CrossNetworkHosts, PAUSE_MS, PAUSE_MS_MAX } from "./cross-network-hosts.ts";
 
 test("a lost host is ejected with exponential backoff, which resets after it stays healthy", () => {

@@ -1,7 +1,7 @@
 // Passive health tracking for hosts in other networks, which this network's gossip pool does not
 // cover. A host that no gateway can reach is ejected for a while and then retried, with exponential
 // backoff.
-import type { Clock, Timer, Timers } from "../../base/clock.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
 
 export const PAUSE_MS = 5_000;
 export const PAUSE_MS_MAX = 60_000;

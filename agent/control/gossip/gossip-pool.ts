@@ -1,17 +1,17 @@
 // This host's membership in the gossip pool. Publishes the health of other hosts to the data
 // threads.
 
-import { GOSSIP_PORT } from "../../api/schema/constants.ts";
-import { type MembersResponse, SERVER_MEMBER } from "../../api/session/gossip.ts";
-import type { Clock, Random, Timers } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import type { Slots } from "../../base/slots.ts";
-import type { StateFiles } from "../../io/state-files.ts";
-import type { HeartbeatPlan } from "../../membership/heartbeats.ts";
-import type { HeartbeatEndpoint } from "../../membership/neighbours.ts";
-import type { HeartbeatPorts } from "../../os/udp/heartbeat-sockets.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
-import type { HeartbeatEvent } from "../supervisor/thread-messages.ts";
+import { GOSSIP_PORT } from "#agent/api/schema/constants.ts";
+import { type MembersResponse, SERVER_MEMBER } from "#agent/api/session/gossip.ts";
+import type { Clock, Random, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { Slots } from "#agent/base/slots.ts";
+import type { HeartbeatEvent } from "#agent/control/supervisor/thread-messages.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import type { HeartbeatPlan } from "#agent/membership/heartbeats.ts";
+import type { HeartbeatEndpoint } from "#agent/membership/neighbours.ts";
+import type { HeartbeatPorts } from "#agent/os/udp/heartbeat-sockets.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { CrossNetworkHosts } from "./cross-network-hosts.ts";
 import type { GossipDeps, GossipSession } from "./gossip-session.ts";
 import { type HostHealth, HostHealthTable } from "./host-health.ts";

@@ -6,15 +6,15 @@ import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node
 import { connect } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { freePort } from "../../../test/support/base/free-port.ts";
-import { stateFilesIn } from "../../../test/support/base/state-files.ts";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import type { GossipPeer } from "../../api/session/gossip.ts";
-import { SeededRandom, type Timers } from "../../base/clock.ts";
-import { SILENT_LOG } from "../../base/log.ts";
-import type { StateFiles } from "../../io/state-files.ts";
-import { Roster } from "../../membership/roster.ts";
-import { systemClock, systemTimers } from "../../os/sys/clock.ts";
+import type { GossipPeer } from "#agent/api/session/gossip.ts";
+import { SeededRandom, type Timers } from "#agent/base/clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import { Roster } from "#agent/membership/roster.ts";
+import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
+import { freePort } from "#test/support/base/free-port.ts";
+import { stateFilesIn } from "#test/support/base/state-files.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { GossipSession } from "./gossip-session.ts";
 import { PoolList } from "./member-list.ts";
 

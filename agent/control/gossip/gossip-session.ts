@@ -1,21 +1,21 @@
 // A member of the gossip pool, in agents and config servers alike. It connects SWIM (membership/) to sockets (os/), and reports
 // which hosts are down.
 
-import { GOSSIP_PORT } from "../../api/schema/constants.ts";
-import type { AgentWarning } from "../../api/session/admin.ts";
-import { type MemberReport, SERVER_MEMBER } from "../../api/session/gossip.ts";
-import { ANNOUNCEMENT_PREFIX } from "../../api/session/restore.ts";
-import type { Clock, Random, Timer, Timers } from "../../base/clock.ts";
-import { messageOf } from "../../base/errors.ts";
-import type { Log } from "../../base/log.ts";
-import { STREAM_BYTES_MAX } from "../../membership/codec.ts";
-import type { GossipNet } from "../../membership/gossip-net.ts";
-import { Keyring } from "../../membership/keyring.ts";
-import type { MemberView } from "../../membership/member.ts";
-import type { HeartbeatEndpoint } from "../../membership/neighbours.ts";
-import { Swim } from "../../membership/swim.ts";
-import { GossipSocket } from "../../os/udp/gossip-socket.ts";
-import type { HeartbeatEvent } from "../supervisor/thread-messages.ts";
+import { GOSSIP_PORT } from "#agent/api/schema/constants.ts";
+import type { AgentWarning } from "#agent/api/session/admin.ts";
+import { type MemberReport, SERVER_MEMBER } from "#agent/api/session/gossip.ts";
+import { ANNOUNCEMENT_PREFIX } from "#agent/api/session/restore.ts";
+import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { HeartbeatEvent } from "#agent/control/supervisor/thread-messages.ts";
+import { STREAM_BYTES_MAX } from "#agent/membership/codec.ts";
+import type { GossipNet } from "#agent/membership/gossip-net.ts";
+import { Keyring } from "#agent/membership/keyring.ts";
+import type { MemberView } from "#agent/membership/member.ts";
+import type { HeartbeatEndpoint } from "#agent/membership/neighbours.ts";
+import { Swim } from "#agent/membership/swim.ts";
+import { GossipSocket } from "#agent/os/udp/gossip-socket.ts";
 import type { HostHealth } from "./host-health.ts";
 import type { Pool } from "./member-list.ts";
 import { RevocationSync, type SyncDeps } from "./revocation-sync.ts";

@@ -1,6 +1,6 @@
 // Tests parsing of the gossip keys and members that the server sends.
 import { expect, test } from "bun:test";
-import { GOSSIP_KEYS_MAX } from "../../api/session/gossip.ts";
+import { GOSSIP_KEYS_MAX } from "#agent/api/session/gossip.ts";
 import { parseGossipView } from "./gossip-view.ts";
 
 const key = Buffer.alloc(32, 7).toString("base64");

@@ -10,10 +10,10 @@ import {
   type MemberChange,
   type PoolAccess,
   peerOfEntry,
-} from "../../api/session/gossip.ts";
-import { isCount, isSigner } from "../../api/session/revocations.ts";
-import { ipFamily } from "../../base/net/ip-text.ts";
-import { err, ok, type Result } from "../../base/result.ts";
+} from "#agent/api/session/gossip.ts";
+import { isCount, isSigner } from "#agent/api/session/revocations.ts";
+import { ipFamily } from "#agent/base/net/ip-text.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 
 const KEY = /^[A-Za-z0-9+/]{43}=$/;
 const NAME_CHARS_MAX = 128;

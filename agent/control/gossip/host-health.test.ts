@@ -1,13 +1,13 @@
 // Tests the shared table of host health that data threads read.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import {
   HEALTH_GENERATION_SLOT,
   HOST_LEAVING,
   HOSTS_DOWN_SLOT,
   SharedSlots,
-} from "../../base/slots.ts";
-import type { Endpoint } from "../../policy/clusters.ts";
+} from "#agent/base/slots.ts";
+import type { Endpoint } from "#agent/policy/clusters.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { HostHealthTable, VOUCHED_MS } from "./host-health.ts";
 
 const endpoint = (host: string | undefined, hostHealth: number): Endpoint =>

@@ -1,6 +1,6 @@
 // Publishes host health from gossip to the load balancers of the data threads, in one shared-memory
 // slot per host (base/slots.ts). It also fills in the slots that a new snapshot assigns.
-import type { Timer, Timers } from "../../base/clock.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
 import {
   HEALTH_GENERATION_SLOT,
   HOST_DOWN,
@@ -9,8 +9,8 @@ import {
   HOST_VOUCHED,
   HOSTS_DOWN_SLOT,
   type Slots,
-} from "../../base/slots.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+} from "#agent/base/slots.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 
 /**
  * How long a successful local connection overrides gossip's verdict. Each new success restarts the

@@ -12,12 +12,12 @@ import {
   peerOfEntry,
   SERVER_GOSSIP_PORT,
   SERVER_MEMBER,
-} from "../../api/session/gossip.ts";
-import type { Timer, Timers } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import type { StateFiles } from "../../io/state-files.ts";
-import { Roster } from "../../membership/roster.ts";
+} from "#agent/api/session/gossip.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import { Roster } from "#agent/membership/roster.ts";
 import { isKeysProof, parseGossipView } from "./gossip-view.ts";
 
 export interface Pool {

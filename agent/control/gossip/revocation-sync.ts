@@ -7,12 +7,12 @@
 //   TCP  0x04 NAME COOKIE \n REQUEST                           transfer
 //
 // The cookie proves that address, so only members can cause a certificate check.
-import { areKeysNewer, SERVER_MEMBER } from "../../api/session/gossip.ts";
-import { type Random, SLACK_MS, type Timer, type Timers } from "../../base/clock.ts";
-import { type Budget, KeyedRateLimiter } from "../../base/keyed-rate-limiter.ts";
-import type { Log } from "../../base/log.ts";
-import type { GossipNet } from "../../membership/gossip-net.ts";
-import type { MemberAddress } from "../../membership/roster.ts";
+import { areKeysNewer, SERVER_MEMBER } from "#agent/api/session/gossip.ts";
+import { type Random, SLACK_MS, type Timer, type Timers } from "#agent/base/clock.ts";
+import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { GossipNet } from "#agent/membership/gossip-net.ts";
+import type { MemberAddress } from "#agent/membership/roster.ts";
 import type { TransferDeps } from "./revocation-transfer.ts";
 
 const [QUERY, REPLY, TRANSFER] = [2, 3, 4];

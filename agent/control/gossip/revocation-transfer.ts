@@ -5,21 +5,21 @@
 // needs no trust, because a server has signed everything that it sends.
 import { createECDH, createHash } from "node:crypto";
 import nacl from "tweetnacl";
-import { hostIdentity } from "../../api/schema/spiffe.ts";
-import { areKeysNewer, keysStatement } from "../../api/session/gossip.ts";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
+import { areKeysNewer, keysStatement } from "#agent/api/session/gossip.ts";
 import {
   areLines,
   isCount,
   isSummary,
   LINES_PER_MESSAGE_MAX,
-} from "../../api/session/revocations.ts";
-import type { Clock } from "../../base/clock.ts";
-import { isSignedBy, openSigningKey, signText } from "../../pki/signature.ts";
-import { isStatementSigned } from "../../pki/signed-statement.ts";
-import type { TrustRoots } from "../../pki/trust-bundle.ts";
-import { verifyChain } from "../../pki/verify-chain.ts";
-import type { OwnCertificate } from "../client/server-tls.ts";
-import type { HostRevocations } from "../state/host-revocations.ts";
+} from "#agent/api/session/revocations.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { OwnCertificate } from "#agent/control/client/server-tls.ts";
+import type { HostRevocations } from "#agent/control/state/host-revocations.ts";
+import { isSignedBy, openSigningKey, signText } from "#agent/pki/signature.ts";
+import { isStatementSigned } from "#agent/pki/signed-statement.ts";
+import type { TrustRoots } from "#agent/pki/trust-bundle.ts";
+import { verifyChain } from "#agent/pki/verify-chain.ts";
 import { areKeys, isKeysProof } from "./gossip-view.ts";
 import type { PoolList } from "./member-list.ts";
 

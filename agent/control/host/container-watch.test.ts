@@ -1,10 +1,10 @@
 // Tests watching container names and addresses from the container runtimes.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import type { ContainerEvents } from "../../os/host/container-names.ts";
-import type { ProcessSelector } from "../../policy/local-workload.ts";
-import type { ContainerNames } from "../../policy/lookup/container-networks.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+import type { ContainerEvents } from "#agent/os/host/container-names.ts";
+import type { ProcessSelector } from "#agent/policy/local-workload.ts";
+import type { ContainerNames } from "#agent/policy/lookup/container-networks.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { ContainerWatch } from "./container-watch.ts";
 
 const workloads = (...selectors: readonly ProcessSelector[]): Pick<Snapshot, "workloads"> => ({

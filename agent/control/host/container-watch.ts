@@ -1,14 +1,14 @@
 // Tracks this host's running containers and their addresses, as long as a Workload names a
 // container. Only root may query Docker and podman, so a root helper does that
 // (agent/os/host/container-runtimes.ts) and reports nothing else to the agent.
-import type { AgentWarning } from "../../api/session/admin.ts";
-import type { Timer, Timers } from "../../base/clock.ts";
-import type { ContainersLine } from "../../base/net/containers-line.ts";
-import type { ContainerCgroups } from "../../os/host/container-cgroups.ts";
-import type { ContainerEvents } from "../../os/host/container-names.ts";
-import type { ContainerNames } from "../../policy/lookup/container-networks.ts";
-import { containersOf } from "../../policy/lookup/process-selectors.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+import type { AgentWarning } from "#agent/api/session/admin.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { ContainersLine } from "#agent/base/net/containers-line.ts";
+import type { ContainerCgroups } from "#agent/os/host/container-cgroups.ts";
+import type { ContainerEvents } from "#agent/os/host/container-names.ts";
+import type { ContainerNames } from "#agent/policy/lookup/container-networks.ts";
+import { containersOf } from "#agent/policy/lookup/process-selectors.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 
 const RECONNECT_MS = 1_000;
 /** The state before the helper's first report. Calls wait for that report. */

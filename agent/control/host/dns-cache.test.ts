@@ -1,12 +1,12 @@
 // Tests the cache of resolved endpoint host names.
 import { expect, test } from "bun:test";
-import { endpoint, service } from "../../../test/support/mesh/mesh-fixture.ts";
-import { SILENT_LOG } from "../../base/log.ts";
-import { SharedSlots } from "../../base/slots.ts";
-import { ADDRESSES_PER_NAME_MAX, type NameLookup } from "../../policy/clusters.ts";
-import { keysOf } from "../../policy/lookup/snapshot-parts.ts";
-import { withRows } from "../../policy/packed-table.ts";
-import type { ResolvedHost } from "../../policy/resolved-hosts.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
+import { ADDRESSES_PER_NAME_MAX, type NameLookup } from "#agent/policy/clusters.ts";
+import { keysOf } from "#agent/policy/lookup/snapshot-parts.ts";
+import { withRows } from "#agent/policy/packed-table.ts";
+import type { ResolvedHost } from "#agent/policy/resolved-hosts.ts";
+import { endpoint, service } from "#test/support/mesh/mesh-fixture.ts";
 import { DnsCache, STALE_MS_MAX, WILDCARD_NAMES_MAX } from "./dns-cache.ts";
 
 const NAME = "db.example";

@@ -1,15 +1,15 @@
 // Caches the DNS results for endpoints that have host names: the last good addresses, the counter
 // slots of each address, and any lookup failure. Data threads report which names they use, one
 // thread resolves them (proxy/name-watch.ts), and all threads receive the results.
-import type { DnsNameStatus } from "../../api/session/admin.ts";
-import type { Log } from "../../base/log.ts";
-import type { Slots } from "../../base/slots.ts";
-import { ADDRESSES_PER_NAME_MAX, type Endpoint, slotsFrom } from "../../policy/clusters.ts";
-import { labelOf, PART_KEYS, type Part } from "../../policy/lookup/snapshot-parts.ts";
-import { isNameBelow } from "../../policy/match/hosts.ts";
-import { idsAt, idsOf, type PackedTable, readRow } from "../../policy/packed-table.ts";
-import type { ResolutionEvent, ResolvedHost } from "../../policy/resolved-hosts.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+import type { DnsNameStatus } from "#agent/api/session/admin.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { Slots } from "#agent/base/slots.ts";
+import { ADDRESSES_PER_NAME_MAX, type Endpoint, slotsFrom } from "#agent/policy/clusters.ts";
+import { labelOf, PART_KEYS, type Part } from "#agent/policy/lookup/snapshot-parts.ts";
+import { isNameBelow } from "#agent/policy/match/hosts.ts";
+import { idsAt, idsOf, type PackedTable, readRow } from "#agent/policy/packed-table.ts";
+import type { ResolutionEvent, ResolvedHost } from "#agent/policy/resolved-hosts.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 
 /**
  * How long stale addresses are served while lookups fail. RFC 8767 section 5 recommends one to

@@ -1,21 +1,21 @@
 // Wires the components that watch and configure the host: resolvers, the redirect, port conflicts,
 // containers, task networks and readiness probes.
 
-import type { Clock, Random, Timers } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import type { StateFiles } from "../../io/state-files.ts";
-import { ContainerCgroups } from "../../os/host/container-cgroups.ts";
-import { watchContainers } from "../../os/host/container-names.ts";
-import { hostAddresses } from "../../os/host/host-facts.ts";
-import { readHostResolvers } from "../../os/host/host-resolvers.ts";
-import { ownersOfHost } from "../../os/host/host-users.ts";
-import { NetworkNamespaces } from "../../os/host/network-namespaces.ts";
-import { hostRunner } from "../../os/process/exec.ts";
-import type { AppliedSelectors } from "../../policy/lookup/applied-selectors.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
-import { PortConflictWatcher, thisHost } from "../../redirect/port-conflict-watcher.ts";
-import type { HostOwners } from "../../redirect/redirect-input.ts";
-import type { AgentOptions } from "../state/options.ts";
+import type { Clock, Random, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { AgentOptions } from "#agent/control/state/options.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import { ContainerCgroups } from "#agent/os/host/container-cgroups.ts";
+import { watchContainers } from "#agent/os/host/container-names.ts";
+import { hostAddresses } from "#agent/os/host/host-facts.ts";
+import { readHostResolvers } from "#agent/os/host/host-resolvers.ts";
+import { ownersOfHost } from "#agent/os/host/host-users.ts";
+import { NetworkNamespaces } from "#agent/os/host/network-namespaces.ts";
+import { hostRunner } from "#agent/os/process/exec.ts";
+import type { AppliedSelectors } from "#agent/policy/lookup/applied-selectors.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { PortConflictWatcher, thisHost } from "#agent/redirect/port-conflict-watcher.ts";
+import type { HostOwners } from "#agent/redirect/redirect-input.ts";
 import { ContainerWatch } from "./container-watch.ts";
 import { HostRedirect } from "./host-redirect.ts";
 import { LazyProbes, type ProbesDeps } from "./lazy-probes.ts";

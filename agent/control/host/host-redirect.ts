@@ -1,21 +1,10 @@
 // Manages the host's redirect in the agent: applies the rules of each version, and renews the lease
 // that captures DNS only while the agent is alive.
 
-import { MESH_PORT } from "../../api/schema/constants.ts";
-import type { AgentStatus, AgentWarning } from "../../api/session/admin.ts";
-import type { Timer, Timers } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import { hostAddresses } from "../../os/host/host-facts.ts";
-import { ConntrackSocket } from "../../os/netlink/conntrack-socket.ts";
-import { KernelRules } from "../../os/netlink/kernel-rules.ts";
-import { NetfilterStandby } from "../../os/netlink/netfilter-timer.ts";
-import { hostRunner, loggedRunner } from "../../os/process/exec.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
-import { ConntrackRefresh } from "../../redirect/conntrack-refresh.ts";
-import { DnsLease } from "../../redirect/dns-lease.ts";
-import { RedirectReconciler, type RedirectReconcilerDeps } from "../../redirect/reconciler.ts";
-import { type RedirectSettings, WITHHELD } from "../../redirect/redirect-input.ts";
-import { ResolvedCache } from "../../redirect/resolved-cache.ts";
+import { MESH_PORT } from "#agent/api/schema/constants.ts";
+import type { AgentStatus, AgentWarning } from "#agent/api/session/admin.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
 import {
   type AgentOptions,
   CONTAINER_PORT,
@@ -23,7 +12,18 @@ import {
   guardPipe,
   HOST_LISTENER_PORT,
   INBOUND_PORT,
-} from "../state/options.ts";
+} from "#agent/control/state/options.ts";
+import { hostAddresses } from "#agent/os/host/host-facts.ts";
+import { ConntrackSocket } from "#agent/os/netlink/conntrack-socket.ts";
+import { KernelRules } from "#agent/os/netlink/kernel-rules.ts";
+import { NetfilterStandby } from "#agent/os/netlink/netfilter-timer.ts";
+import { hostRunner, loggedRunner } from "#agent/os/process/exec.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { ConntrackRefresh } from "#agent/redirect/conntrack-refresh.ts";
+import { DnsLease } from "#agent/redirect/dns-lease.ts";
+import { RedirectReconciler, type RedirectReconcilerDeps } from "#agent/redirect/reconciler.ts";
+import { type RedirectSettings, WITHHELD } from "#agent/redirect/redirect-input.ts";
+import { ResolvedCache } from "#agent/redirect/resolved-cache.ts";
 
 export interface HostRedirectFacts {
   readonly hasIpv6: boolean;

@@ -1,11 +1,11 @@
 // Lazy wrapper: loads readiness.ts and run-probe.ts when a local workload first has a readiness
 // probe.
-import type { AgentWarning } from "../../api/session/admin.ts";
-import { ADDRESSES_MAX, type ReadinessRequest } from "../../api/session/session.ts";
-import type { Timers } from "../../base/clock.ts";
-import { Lazy } from "../../base/lazy.ts";
-import type { Log } from "../../base/log.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+import type { AgentWarning } from "#agent/api/session/admin.ts";
+import { ADDRESSES_MAX, type ReadinessRequest } from "#agent/api/session/session.ts";
+import type { Timers } from "#agent/base/clock.ts";
+import { Lazy } from "#agent/base/lazy.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { Readiness, ReadinessDeps } from "./readiness.ts";
 
 export interface ProbesDeps {

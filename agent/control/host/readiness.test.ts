@@ -1,11 +1,11 @@
 // Tests the scheduling of readiness probes and their reports to the server.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import type { ReadinessProbe } from "../../api/schema/probe.ts";
-import type { ReadinessRequest } from "../../api/session/session.ts";
-import { SILENT_LOG } from "../../base/log.ts";
-import { err, ok } from "../../base/result.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+import type { ReadinessProbe } from "#agent/api/schema/probe.ts";
+import type { ReadinessRequest } from "#agent/api/session/session.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { err, ok } from "#agent/base/result.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { REPEAT_MS, RETRY_MS, Readiness } from "./readiness.ts";
 
 function appWith(probe: ReadinessProbe) {

@@ -1,14 +1,14 @@
 // Runs the readiness probes of this host's workloads, and reports changes to the config server.
 // Clients then skip endpoints that are not ready.
 
-import type { ReadinessProbe } from "../../api/schema/probe.ts";
-import type { AgentWarning } from "../../api/session/admin.ts";
-import type { ReadinessRequest } from "../../api/session/session.ts";
-import type { Timer, Timers } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import type { Result } from "../../base/result.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
-import type { RequestFailure } from "../client/server-client.ts";
+import type { ReadinessProbe } from "#agent/api/schema/probe.ts";
+import type { AgentWarning } from "#agent/api/session/admin.ts";
+import type { ReadinessRequest } from "#agent/api/session/session.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { Result } from "#agent/base/result.ts";
+import type { RequestFailure } from "#agent/control/client/server-client.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { RunProbe } from "./run-probe.ts";
 
 export const RETRY_MS = 5_000;

@@ -1,7 +1,7 @@
 // Tests which resolvers are captured when the host's DNS settings change.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import type { Log } from "../../base/log.ts";
+import type { Log } from "#agent/base/log.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { type HostDns, ResolverWatcher } from "./resolver-watcher.ts";
 
 function world() {

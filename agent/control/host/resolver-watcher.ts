@@ -1,11 +1,11 @@
 // Watches the host's DNS resolvers and addresses. They determine which queries the agent captures,
 // where it forwards them, and whether it can use IPv6. DHCP clients and VPNs can rewrite
 // /etc/resolv.conf at any time.
-import type { Timers } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import { hasIpv6 } from "../../os/host/host-facts.ts";
-import type { HostResolvers } from "../../os/host/host-resolvers.ts";
-import { RESOLVERS_MAX, refuseResolvers } from "../../redirect/plan/input.ts";
+import type { Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { hasIpv6 } from "#agent/os/host/host-facts.ts";
+import type { HostResolvers } from "#agent/os/host/host-resolvers.ts";
+import { RESOLVERS_MAX, refuseResolvers } from "#agent/redirect/plan/input.ts";
 
 export interface HostDns {
   /** The resolvers that the agent itself queries. */

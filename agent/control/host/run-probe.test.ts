@@ -3,8 +3,8 @@ import { afterAll, expect, test } from "bun:test";
 import { createServer as createHttp } from "node:http";
 import { createServer as createHttp2, type ServerHttp2Stream } from "node:http2";
 import { type AddressInfo, createServer, type Server } from "node:net";
-import { isSkipped, needsProgram } from "../../../test/support/base/skip.ts";
-import type { ReadinessProbe } from "../../api/schema/probe.ts";
+import type { ReadinessProbe } from "#agent/api/schema/probe.ts";
+import { isSkipped, needsProgram } from "#test/support/base/skip.ts";
 import { runProbe } from "./run-probe.ts";
 
 const servers: { close(): unknown }[] = [];

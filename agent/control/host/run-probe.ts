@@ -1,6 +1,6 @@
 // Runs one readiness probe: httpGet, tcpSocket, grpc or exec. Few hosts have probes, so agents load
 // this file on demand.
-import type { ReadinessProbe } from "../../api/schema/probe.ts";
+import type { ReadinessProbe } from "#agent/api/schema/probe.ts";
 
 /** Resolves to undefined if the app is ready, otherwise to a short reason. */
 export type RunProbe = (probe: ReadinessProbe, timeoutMs: number) => Promise<string | undefined>;

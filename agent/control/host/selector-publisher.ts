@@ -1,12 +1,12 @@
 // Resolves the workloads' process selectors for the data threads, and publishes each change.
 import { join } from "node:path";
-import { cgroupMounts, type Owner } from "../../os/host/cgroup.ts";
-import { cgroupIdsBelow } from "../../os/host/process-cgroup.ts";
-import { slicePath } from "../../os/host/slice.ts";
-import type { LocalWorkload } from "../../policy/local-workload.ts";
-import type { AppliedSelectors, OwnerRule } from "../../policy/lookup/applied-selectors.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
-import { type HostOwners, ownersInOrder, usersOf } from "../../redirect/redirect-input.ts";
+import { cgroupMounts, type Owner } from "#agent/os/host/cgroup.ts";
+import { cgroupIdsBelow } from "#agent/os/host/process-cgroup.ts";
+import { slicePath } from "#agent/os/host/slice.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import type { AppliedSelectors, OwnerRule } from "#agent/policy/lookup/applied-selectors.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { type HostOwners, ownersInOrder, usersOf } from "#agent/redirect/redirect-input.ts";
 
 interface SelectorPublisherDeps {
   readonly owners: HostOwners;

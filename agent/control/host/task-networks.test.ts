@@ -1,9 +1,9 @@
 // Tests mapping task network addresses to workloads. The kernel side is tested in
 // test/e2e/platforms/mesos.test.ts and test/e2e/platforms/nomad-networks.test.ts.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import type { OwnNetwork } from "../../os/host/network-namespaces.ts";
-import type { ContainerNames } from "../../policy/lookup/container-networks.ts";
+import type { OwnNetwork } from "#agent/os/host/network-namespaces.ts";
+import type { ContainerNames } from "#agent/policy/lookup/container-networks.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { POLLS_FOR_NETWORK_MAX, POLLS_FOR_TASK_MAX, TaskNetworks } from "./task-networks.ts";
 
 /** One task for each entry of `kernel`, which the test changes later. */

@@ -2,12 +2,12 @@
 // names from Docker and podman. No runtime reports an address that CNI assigned, so these are read
 // from the kernel (agent/os/host/network-namespaces.ts). An address is removed when its veth
 // disappears, regardless of the server's configuration.
-import type { Timer, Timers } from "../../base/clock.ts";
-import type { NetworkOwner, OwnNetwork } from "../../os/host/network-namespaces.ts";
-import type { LocalWorkload } from "../../policy/local-workload.ts";
-import type { ContainerNames } from "../../policy/lookup/container-networks.ts";
-import { cgroupsOf, containersOf, mayHaveNetwork } from "../../policy/lookup/process-selectors.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { NetworkOwner, OwnNetwork } from "#agent/os/host/network-namespaces.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import type { ContainerNames } from "#agent/policy/lookup/container-networks.ts";
+import { cgroupsOf, containersOf, mayHaveNetwork } from "#agent/policy/lookup/process-selectors.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 
 /** Shorter than the time for which a call from an unknown address waits (agent/proxy/context/container-callers.ts). */
 const POLL_INTERVAL_MS = 1_000;

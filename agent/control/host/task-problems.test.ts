@@ -1,6 +1,6 @@
 // Tests when an agent reports the problems of its tasks.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { TaskProblems } from "./task-problems.ts";
 
 test("only a task's lasting problem is reported, then repeated, and withdrawn with the task", () => {

@@ -1,8 +1,8 @@
 // Tells the config server about tasks whose processes or ports the redirect cannot match. Only the
 // task's own host can see that. See ADR 144.
-import { REPORT_TEXT_CHARS_MAX, type TaskProblemsReport } from "../../api/session/host-report.ts";
-import type { Timer, Timers } from "../../base/clock.ts";
-import type { LocalWorkload } from "../../policy/local-workload.ts";
+import { REPORT_TEXT_CHARS_MAX, type TaskProblemsReport } from "#agent/api/session/host-report.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 
 const POLL_INTERVAL_MS = 1_000;
 /** A problem counts after this many polls, because every task lacks its cgroup briefly at its start and end. */

@@ -1,13 +1,13 @@
 // Tests requesting, storing and renewing workload certificates.
 import { beforeEach, expect, test } from "bun:test";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import type { CertificateRequest } from "../../api/session/session.ts";
-import { BACKDATE_MS, SeededRandom } from "../../base/clock.ts";
-import { SILENT_LOG } from "../../base/log.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import { TrustBundle } from "../../pki/trust-bundle.ts";
-import { createRoot } from "../../pki/x509.ts";
-import type { RequestFailure } from "../client/server-client.ts";
+import type { CertificateRequest } from "#agent/api/session/session.ts";
+import { BACKDATE_MS, SeededRandom } from "#agent/base/clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { RequestFailure } from "#agent/control/client/server-client.ts";
+import { TrustBundle } from "#agent/pki/trust-bundle.ts";
+import { createRoot } from "#agent/pki/x509.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import {
   CertificateRenewer,
   POLL_INTERVAL_MS,

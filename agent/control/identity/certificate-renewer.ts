@@ -12,16 +12,22 @@
 // certificates with the clock, and retries use monotonic time. The previous certificate is kept,
 // and is used while only it is valid.
 
-import { hostIdentity } from "../../api/schema/spiffe.ts";
-import type { CertificateRequest, CertificateResponse } from "../../api/session/session.ts";
-import { parseTrustUpdate, type Successor, type TrustUpdate } from "../../api/session/trust.ts";
-import { Backoff } from "../../base/backoff.ts";
-import { BACKDATE_MS, type Clock, type Random, type Timer, type Timers } from "../../base/clock.ts";
-import { messageOf } from "../../base/errors.ts";
-import type { Log } from "../../base/log.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import { endsAtRoot, type TrustBundle } from "../../pki/trust-bundle.ts";
-import type { RequestFailure, ServerClient } from "../client/server-client.ts";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
+import type { CertificateRequest, CertificateResponse } from "#agent/api/session/session.ts";
+import { parseTrustUpdate, type Successor, type TrustUpdate } from "#agent/api/session/trust.ts";
+import { Backoff } from "#agent/base/backoff.ts";
+import {
+  BACKDATE_MS,
+  type Clock,
+  type Random,
+  type Timer,
+  type Timers,
+} from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { RequestFailure, ServerClient } from "#agent/control/client/server-client.ts";
+import { endsAtRoot, type TrustBundle } from "#agent/pki/trust-bundle.ts";
 import type { IdentityFiles, IssuedIdentity, StoredIdentity } from "./identity-files.ts";
 
 export type Validity = Pick<IssuedIdentity, "notBeforeMs" | "notAfterMs">;

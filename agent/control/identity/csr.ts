@@ -1,6 +1,6 @@
 // Creates CSRs and verifies issued certificates. The pki modules are loaded at the first
 // certificate request, not at startup.
-import { err, ok, type Result } from "../../base/result.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import type { CertificateMaker, Validity } from "./certificate-renewer.ts";
 
 export class PkiCertificateMaker implements CertificateMaker {
@@ -13,7 +13,7 @@ export class PkiCertificateMaker implements CertificateMaker {
   }
 
   async createCsr(identity: string): Promise<{ csrPem: string; keyPem: string }> {
-    return (await import("../../pki/x509.ts")).createCsr(identity);
+    return (await import("#agent/pki/x509.ts")).createCsr(identity);
   }
 
   async check(
@@ -22,7 +22,7 @@ export class PkiCertificateMaker implements CertificateMaker {
     roots: readonly string[],
   ): Promise<Result<Validity, string>> {
     const { createPrivateKey, X509Certificate } = await import("node:crypto");
-    const { verifyChain, readCertificate } = await import("../../pki/verify-chain.ts");
+    const { verifyChain, readCertificate } = await import("#agent/pki/verify-chain.ts");
     const trust = { trustDomain: this.#trustDomain, roots };
     const chain = await verifyChain(certificates, trust, this.#wallMs());
     if (!chain.ok) return err(chain.error);

@@ -4,13 +4,13 @@ import { afterAll, beforeEach, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { blockDirectory, stateFilesIn } from "../../../test/support/base/state-files.ts";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import { SILENT_LOG } from "../../base/log.ts";
-import type { StateFiles } from "../../io/state-files.ts";
-import { readChallenge } from "../../os/tls/challenge-files.ts";
-import { readCredentialFile, useUnstoredFiles } from "../../os/tls/credential-files.ts";
-import { parseServerMessage } from "../session/server-messages.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { parseServerMessage } from "#agent/control/session/server-messages.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import { readChallenge } from "#agent/os/tls/challenge-files.ts";
+import { readCredentialFile, useUnstoredFiles } from "#agent/os/tls/credential-files.ts";
+import { blockDirectory, stateFilesIn } from "#test/support/base/state-files.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import {
   GatewaySecrets,
   GIVEN_CHALLENGES,

@@ -1,20 +1,20 @@
 // Stores the gateway certificates and ACME challenge responses that the config server sends. Data
 // threads read them from the state directory (agent/os/tls/credential-files.ts), even while the
 // server is unavailable.
-import { isMapping } from "../../api/schema/document.ts";
+import { isMapping } from "#agent/api/schema/document.ts";
 import {
   type AcmeChallenge,
   CREDENTIAL_NAME,
   CREDENTIAL_PART_CHARS_MAX,
   CREDENTIALS_MAX,
   type HostCredential,
-} from "../../api/session/credentials.ts";
-import type { ServerMessage } from "../../api/session/session.ts";
-import type { Timer, Timers } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import { CHALLENGE_TOKEN } from "../../base/net/acme-challenge.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import type { FileContent, StateFiles } from "../../io/state-files.ts";
+} from "#agent/api/session/credentials.ts";
+import type { ServerMessage } from "#agent/api/session/session.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { CHALLENGE_TOKEN } from "#agent/base/net/acme-challenge.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { FileContent, StateFiles } from "#agent/io/state-files.ts";
 
 export type CredentialsMessage = Extract<ServerMessage, { type: "credentials" }>;
 

@@ -1,6 +1,6 @@
 // Tests the host names generated from a join token's name pattern.
 import { expect, test } from "bun:test";
-import { isNamePattern, matchesPattern } from "../../api/session/join-token.ts";
+import { isNamePattern, matchesPattern } from "#agent/api/session/join-token.ts";
 import { namesFor } from "./group-names.ts";
 
 const names = (pattern: string, hostname: string, known: (string | undefined)[] = []) =>

@@ -1,7 +1,7 @@
 // Generates the names that a host proposes when it joins with a group token, best first. Cloned
 // machines share hostnames, and clouds use upper case and long domain names, so the hostname is
 // only a starting point.
-import { matchesPattern } from "../../api/session/join-token.ts";
+import { matchesPattern } from "#agent/api/session/join-token.ts";
 
 /** One is nearly always enough. */
 const RANDOM_NAMES = 3;

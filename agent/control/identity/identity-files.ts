@@ -2,10 +2,10 @@
 // key and certificate always match. A corrupt file is logged and skipped, and its certificate is
 // requested again.
 import { join } from "node:path";
-import { parseSpiffeId } from "../../api/schema/spiffe.ts";
-import type { Log } from "../../base/log.ts";
-import { readIfExists, removeDrafts, writeDurably } from "../../io/atomic-file.ts";
-import type { StateFiles } from "../../io/state-files.ts";
+import { parseSpiffeId } from "#agent/api/schema/spiffe.ts";
+import type { Log } from "#agent/base/log.ts";
+import { readIfExists, removeDrafts, writeDurably } from "#agent/io/atomic-file.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
 
 export interface IssuedIdentity {
   readonly identity: string;

@@ -1,8 +1,8 @@
 // Persists a join request until its response is stored. The server accepts a repeat of the same
 // request, so a lost response does not waste the token.
 import { join } from "node:path";
-import { readIfExists, removeDurably, writeDurably } from "../../io/atomic-file.ts";
-import { sha256Hex } from "../../pki/sha256.ts";
+import { readIfExists, removeDurably, writeDurably } from "#agent/io/atomic-file.ts";
+import { sha256Hex } from "#agent/pki/sha256.ts";
 
 interface Attempt {
   readonly csrPem: string;

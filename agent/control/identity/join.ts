@@ -8,21 +8,26 @@ import { hostname } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { ConnectionOptions, DetailedPeerCertificate } from "node:tls";
-import { hostIdentity, parseSpiffeId } from "../../api/schema/spiffe.ts";
-import { isNamePattern, matchesPattern, parseJoinToken } from "../../api/session/join-token.ts";
-import type { JoinRequest, JoinResponse, JoinToken } from "../../api/session/session.ts";
-import { Backoff } from "../../base/backoff.ts";
-import { SeededRandom } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import { removeDurably, writeDurably } from "../../io/atomic-file.ts";
-import { claimedAnchors, sha256OfAnchor } from "../../io/trust-anchor.ts";
-import { isBun } from "../../os/sys/runtime.ts";
-import { writePem } from "../../pki/pem.ts";
-import { fetchSuccessor } from "../../pki/root-succession.ts";
-import { postJson, type RequestFailure } from "../client/server-client.ts";
-import { serverTls, uriIn } from "../client/server-tls.ts";
-import { type HostState, readHostState, writeHostState, writeTrust } from "../state/host-state.ts";
+import { hostIdentity, parseSpiffeId } from "#agent/api/schema/spiffe.ts";
+import { isNamePattern, matchesPattern, parseJoinToken } from "#agent/api/session/join-token.ts";
+import type { JoinRequest, JoinResponse, JoinToken } from "#agent/api/session/session.ts";
+import { Backoff } from "#agent/base/backoff.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { postJson, type RequestFailure } from "#agent/control/client/server-client.ts";
+import { serverTls, uriIn } from "#agent/control/client/server-tls.ts";
+import {
+  type HostState,
+  readHostState,
+  writeHostState,
+  writeTrust,
+} from "#agent/control/state/host-state.ts";
+import { removeDurably, writeDurably } from "#agent/io/atomic-file.ts";
+import { claimedAnchors, sha256OfAnchor } from "#agent/io/trust-anchor.ts";
+import { isBun } from "#agent/os/sys/runtime.ts";
+import { writePem } from "#agent/pki/pem.ts";
+import { fetchSuccessor } from "#agent/pki/root-succession.ts";
 import { PkiCertificateMaker } from "./csr.ts";
 import { namesFor } from "./group-names.ts";
 import { JOIN_KEY_FILE, writeIdentity } from "./identity-files.ts";
@@ -349,7 +354,7 @@ async function findAnchor(
 /** Names a feature of the CA that Deno rejects, because its TLS error does not. */
 async function checkRuntime({ chain }: PeerChain): Promise<JoinRefusal | undefined> {
   if (isBun) return undefined;
-  const feature = (await import("../../pki/deno-limits.ts")).unsupportedByDeno(chain);
+  const feature = (await import("#agent/pki/deno-limits.ts")).unsupportedByDeno(chain);
   if (feature === undefined) return undefined;
   const message = `the mesh's CA has ${feature}, which Deno does not support. The token was not used`;
   return { code: "unsupported_ca", message, hint: "run this agent on Bun" };

@@ -1,11 +1,11 @@
 // Fetches a JWT issuer's keys (JWKS): directly, or through the config server if this host cannot
 // reach the issuer.
-import { type PublicKey, parseKeySet } from "../../api/security/jwks.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import { fetchKeys, type KeyServerAddress } from "../../pki/fetch-keys.ts";
-import { labelOf, snapshotWith } from "../../policy/lookup/snapshot-parts.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
-import type { ServerClient } from "../client/server-client.ts";
+import { type PublicKey, parseKeySet } from "#agent/api/security/jwks.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { ServerClient } from "#agent/control/client/server-client.ts";
+import { fetchKeys, type KeyServerAddress } from "#agent/pki/fetch-keys.ts";
+import { labelOf, snapshotWith } from "#agent/policy/lookup/snapshot-parts.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 
 interface FetchDeps {
   readonly snapshot: Snapshot | undefined;

@@ -1,12 +1,12 @@
 // Tests fetching, storing and refreshing the JWKS of token issuers.
 import { beforeEach, describe, expect, test } from "bun:test";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import { workload } from "../../../test/support/mesh/mesh-fixture.ts";
-import type { PublicKey } from "../../api/security/jwks.ts";
-import { SeededRandom } from "../../base/clock.ts";
-import { SILENT_LOG } from "../../base/log.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import type { TokenRule } from "../../policy/jwt-rules.ts";
+import type { PublicKey } from "#agent/api/security/jwks.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { TokenRule } from "#agent/policy/jwt-rules.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { workload } from "#test/support/mesh/mesh-fixture.ts";
 import { JwksRefresher, REFRESH_MS } from "./jwks-refresher.ts";
 
 const URL = "https://id.example.com/keys";

@@ -2,14 +2,14 @@
 // minutes. The last good set stays in use while an issuer is unavailable, even across a restart. If
 // the host cannot reach an issuer, the config server fetches for it.
 
-import type { PublicKey } from "../../api/security/jwks.ts";
-import type { AgentWarning } from "../../api/session/admin.ts";
-import type { Clock, Random, Timer, Timers } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import type { Result } from "../../base/result.ts";
-import type { JwksUpdate } from "../../policy/jwt/jwks-cache.ts";
-import type { LocalWorkload } from "../../policy/local-workload.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+import type { PublicKey } from "#agent/api/security/jwks.ts";
+import type { AgentWarning } from "#agent/api/session/admin.ts";
+import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { Result } from "#agent/base/result.ts";
+import type { JwksUpdate } from "#agent/policy/jwt/jwks-cache.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 
 /** Upper limit on how long a revoked key stays in use. */
 export const REFRESH_MS = 300_000;

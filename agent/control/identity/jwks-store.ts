@@ -1,8 +1,8 @@
 // Persists the keys of JWT issuers, so that a restarted agent can verify tokens while their issuer
 // is unavailable.
-import { isMapping } from "../../api/schema/document.ts";
-import { parseKeySet } from "../../api/security/jwks.ts";
-import type { StateFiles } from "../../io/state-files.ts";
+import { isMapping } from "#agent/api/schema/document.ts";
+import { parseKeySet } from "#agent/api/security/jwks.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
 import type { KeyStore } from "./jwks-refresher.ts";
 
 const FILE = "issuer-keys.json";

@@ -2,13 +2,13 @@
 // that does its own mTLS. Istio calls this OUTPUT_CERTS.
 import { stat } from "node:fs/promises";
 import { join } from "node:path";
-import { accountOf } from "../../api/schema/spiffe.ts";
-import type { AgentWarning } from "../../api/session/admin.ts";
-import type { Timers } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import { writeDurably } from "../../io/atomic-file.ts";
-import { rootOf } from "../../io/trust-anchor.ts";
-import type { ThreadKeys } from "../supervisor/thread-messages.ts";
+import { accountOf } from "#agent/api/schema/spiffe.ts";
+import type { AgentWarning } from "#agent/api/session/admin.ts";
+import type { Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { ThreadKeys } from "#agent/control/supervisor/thread-messages.ts";
+import { writeDurably } from "#agent/io/atomic-file.ts";
+import { rootOf } from "#agent/io/trust-anchor.ts";
 import { RetriedTask } from "./retried-task.ts";
 
 interface Wanted {

@@ -1,10 +1,10 @@
 // A background task that runs on request, one run at a time, and retries after a failure. The last
 // failure appears in `meshctl check`.
-import type { AgentWarning } from "../../api/session/admin.ts";
-import type { Timer, Timers } from "../../base/clock.ts";
-import { messageOf } from "../../base/errors.ts";
-import type { Log } from "../../base/log.ts";
-import { Serial } from "../../base/serial.ts";
+import type { AgentWarning } from "#agent/api/session/admin.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
+import { Serial } from "#agent/base/serial.ts";
 
 const RETRY_MS = 30_000;
 

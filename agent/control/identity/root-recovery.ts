@@ -1,16 +1,16 @@
 // Brings back a host that missed a root rotation, and so cannot open a session (ADR 125). The host
 // finds the current root by the signed succession, and proves its identity with its join key.
-import { joinKeyText, parseRootsResponse, ROOTS_PATH } from "../../api/session/trust.ts";
-import type { Clock } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import type { StateFiles } from "../../io/state-files.ts";
-import { sha256OfAnchor } from "../../io/trust-anchor.ts";
-import { PEM_BYTES_MAX, sha256OfCertificate } from "../../pki/pem.ts";
-import { fetchUnverifiedRoots, findSuccessor } from "../../pki/root-succession.ts";
-import { openSigningKey, signText } from "../../pki/signature.ts";
-import type { TrustBundle } from "../../pki/trust-bundle.ts";
-import { postJson } from "../client/server-client.ts";
-import { serverTls } from "../client/server-tls.ts";
+import { joinKeyText, parseRootsResponse, ROOTS_PATH } from "#agent/api/session/trust.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { postJson } from "#agent/control/client/server-client.ts";
+import { serverTls } from "#agent/control/client/server-tls.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import { sha256OfAnchor } from "#agent/io/trust-anchor.ts";
+import { PEM_BYTES_MAX, sha256OfCertificate } from "#agent/pki/pem.ts";
+import { fetchUnverifiedRoots, findSuccessor } from "#agent/pki/root-succession.ts";
+import { openSigningKey, signText } from "#agent/pki/signature.ts";
+import type { TrustBundle } from "#agent/pki/trust-bundle.ts";
 import type { CertificateRenewer } from "./certificate-renewer.ts";
 import { JOIN_KEY_FILE } from "./identity-files.ts";
 

@@ -1,9 +1,9 @@
 // Finds the addresses at which to probe a step's app. The app may listen on any address of its
 // host, and another program may use the same port on another address. The addresses are therefore
 // chosen by the redirect's own rule (agent/redirect/port-conflicts.ts).
-import type { PendingStep } from "../../api/session/adoption.ts";
-import { selectorOf } from "../../policy/compile/workloads/workloads.ts";
-import { addressesOfApp, type HostSockets } from "../../redirect/port-conflicts.ts";
+import type { PendingStep } from "#agent/api/session/adoption.ts";
+import { selectorOf } from "#agent/policy/compile/workloads/workloads.ts";
+import { addressesOfApp, type HostSockets } from "#agent/redirect/port-conflicts.ts";
 
 const LOOPBACK = "127.0.0.1";
 const ADDRESSES_MAX = 8;

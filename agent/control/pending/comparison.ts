@@ -1,13 +1,13 @@
 // Before/after comparison for a step of `meshctl adopt`: records the result of each check before
 // the step, and compares it afterwards.
 
-import { hostIdentity, spiffeIdOf } from "../../api/schema/spiffe.ts";
-import type { PendingStep, StepPort } from "../../api/session/adoption.ts";
-import { writeServerName } from "../../api/session/mesh-wire.ts";
-import { isLoopback } from "../../base/net/ip-text.ts";
-import type { Runner } from "../../os/process/exec.ts";
-import type { TrustRoots } from "../../pki/trust-bundle.ts";
-import type { IssuedIdentity } from "../identity/identity-files.ts";
+import { hostIdentity, spiffeIdOf } from "#agent/api/schema/spiffe.ts";
+import type { PendingStep, StepPort } from "#agent/api/session/adoption.ts";
+import { writeServerName } from "#agent/api/session/mesh-wire.ts";
+import { isLoopback } from "#agent/base/net/ip-text.ts";
+import type { IssuedIdentity } from "#agent/control/identity/identity-files.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
+import type { TrustRoots } from "#agent/pki/trust-bundle.ts";
 import { isResponse, probePort } from "./port-probe.ts";
 
 export interface Check {

@@ -5,10 +5,10 @@ import { connect as connectHttp2 } from "node:http2";
 import { connect as connectTcp } from "node:net";
 import type { Duplex } from "node:stream";
 import { connect as connectTls } from "node:tls";
-import { MESH_PORT } from "../../api/schema/constants.ts";
-import type { ProbeKind } from "../../api/session/adoption.ts";
-import { MESH_ALPN_HBONE } from "../../api/session/mesh-wire.ts";
-import { type OwnCertificate, uriIn } from "../client/server-tls.ts";
+import { MESH_PORT } from "#agent/api/schema/constants.ts";
+import type { ProbeKind } from "#agent/api/session/adoption.ts";
+import { MESH_ALPN_HBONE } from "#agent/api/session/mesh-wire.ts";
+import { type OwnCertificate, uriIn } from "#agent/control/client/server-tls.ts";
 
 const CONNECT_MS = 4_000;
 const RESPONSE_TIMEOUT_MS = 5_000;

@@ -1,7 +1,7 @@
 // This agent's checks of a staged change: it samples its traffic, and reports the totals.
-import { type PendingStage, SAMPLE_INTERVAL_MS } from "../../api/staging/stage-report.ts";
-import type { Stage } from "../../api/staging/staged-change.ts";
-import { SeriesGrowth } from "../../observe/metrics/series-growth.ts";
+import { type PendingStage, SAMPLE_INTERVAL_MS } from "#agent/api/staging/stage-report.ts";
+import type { Stage } from "#agent/api/staging/staged-change.ts";
+import { SeriesGrowth } from "#agent/observe/metrics/series-growth.ts";
 import { StageTraffic } from "./stage-traffic.ts";
 import type { StepDeps, StepRun } from "./step-run.ts";
 

@@ -1,6 +1,6 @@
 // Counts the traffic that a staged change can affect, for each stage, from the agent's metrics. The
 // servers compare the counts (registry/controllers/staging/harm.ts).
-import { GRPC_AS_HTTP, HISTOGRAM_BOUNDS, UNKNOWN } from "../../api/session/edges.ts";
+import { GRPC_AS_HTTP, HISTOGRAM_BOUNDS, UNKNOWN } from "#agent/api/session/edges.ts";
 import {
   type ChangeScope,
   type EdgeName,
@@ -11,10 +11,10 @@ import {
   STAGE_EDGES_MAX,
   type StageCounts,
   type StageEdge,
-} from "../../api/staging/stage-report.ts";
-import type { Stage } from "../../api/staging/staged-change.ts";
-import { isOverflow, isTagged, type SeriesLabels } from "../../observe/metrics/series.ts";
-import type { GrownSeries } from "../../observe/metrics/series-growth.ts";
+} from "#agent/api/staging/stage-report.ts";
+import type { Stage } from "#agent/api/staging/staged-change.ts";
+import { isOverflow, isTagged, type SeriesLabels } from "#agent/observe/metrics/series.ts";
+import type { GrownSeries } from "#agent/observe/metrics/series-growth.ts";
 
 /** A request is slow from this multiple of the baseline's 90th percentile, and from SLOW_MIN_MS. */
 const SLOW_FACTOR = 2.5;

@@ -1,6 +1,6 @@
 // Shared parts of a pending change: the host's dependencies, and the state of one running
 // step with its reports to the server.
-import type { AgentStatus } from "../../api/session/admin.ts";
+import type { AgentStatus } from "#agent/api/session/admin.ts";
 import {
   NOTE_CHARS_MAX,
   NOTES_MAX,
@@ -8,15 +8,15 @@ import {
   STEP_REPORT_PATH,
   type StepReport,
   type StepReportResponse,
-} from "../../api/session/adoption.ts";
-import type { PendingUnit, StageReport } from "../../api/staging/stage-report.ts";
-import type { Clock, Timers } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import type { TableView } from "../../observe/metrics/prometheus.ts";
-import type { TrustRoots } from "../../pki/trust-bundle.ts";
-import type { RedirectSettings } from "../../redirect/redirect-input.ts";
-import type { ServerClient } from "../client/server-client.ts";
-import type { IssuedIdentity } from "../identity/identity-files.ts";
+} from "#agent/api/session/adoption.ts";
+import type { PendingUnit, StageReport } from "#agent/api/staging/stage-report.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { ServerClient } from "#agent/control/client/server-client.ts";
+import type { IssuedIdentity } from "#agent/control/identity/identity-files.ts";
+import type { TableView } from "#agent/observe/metrics/prometheus.ts";
+import type { TrustRoots } from "#agent/pki/trust-bundle.ts";
+import type { RedirectSettings } from "#agent/redirect/redirect-input.ts";
 
 export interface RedirectView {
   readonly settings: RedirectSettings;

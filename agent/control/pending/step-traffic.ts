@@ -1,10 +1,10 @@
 // Evaluates a step of `meshctl adopt` against real traffic, using the agent's counters. This covers
 // clients without an agent, which no probe can simulate.
-import type { PendingStep } from "../../api/session/adoption.ts";
-import { type EdgeSample, UNKNOWN } from "../../api/session/edges.ts";
-import { EdgeSummary } from "../../observe/metrics/edges.ts";
-import type { TableView } from "../../observe/metrics/prometheus.ts";
-import type { SeriesAnnouncement } from "../../observe/metrics/series.ts";
+import type { PendingStep } from "#agent/api/session/adoption.ts";
+import { type EdgeSample, UNKNOWN } from "#agent/api/session/edges.ts";
+import { EdgeSummary } from "#agent/observe/metrics/edges.ts";
+import type { TableView } from "#agent/observe/metrics/prometheus.ts";
+import type { SeriesAnnouncement } from "#agent/observe/metrics/series.ts";
 
 /**
  * A step is undone if one client has at least this many failures, and they are most of its calls.

@@ -3,14 +3,14 @@
 //
 // The host disarms before it reports `confirmed`, and the server commits a step only on that
 // report. The server therefore never commits a step that the host has undone.
-import { undoAfterMs } from "../../api/session/adoption.ts";
-import { err } from "../../base/result.ts";
-import { uidOf } from "../../os/host/host-facts.ts";
-import { listListening } from "../../os/host/listening.ts";
-import { hostRunner } from "../../os/process/exec.ts";
-import { withRedirectLock } from "../../redirect/lock.ts";
-import { guardOwnerConfigOf } from "../../redirect/redirect-input.ts";
-import { arm } from "../../redirect/undo-arming.ts";
+import { undoAfterMs } from "#agent/api/session/adoption.ts";
+import { err } from "#agent/base/result.ts";
+import { uidOf } from "#agent/os/host/host-facts.ts";
+import { listListening } from "#agent/os/host/listening.ts";
+import { hostRunner } from "#agent/os/process/exec.ts";
+import { withRedirectLock } from "#agent/redirect/lock.ts";
+import { guardOwnerConfigOf } from "#agent/redirect/redirect-input.ts";
+import { arm } from "#agent/redirect/undo-arming.ts";
 import {
   isPending,
   leftMs,
@@ -19,7 +19,7 @@ import {
   ruleOptionsOf,
   transition,
   type UndoRecord,
-} from "../../redirect/undo-records.ts";
+} from "#agent/redirect/undo-records.ts";
 import { appAddressesOf } from "./app-addresses.ts";
 import { appCheck, type Check, Comparison, callerChecks, routeCheck } from "./comparison.ts";
 import { type RedirectView, report, type StepDeps, StepOver, type StepRun } from "./step-run.ts";

@@ -1,9 +1,9 @@
 // Tests how a host reverts overdue adoption steps, and which address it probes.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import type { PendingStep } from "../../api/session/adoption.ts";
-import { err, ok } from "../../base/result.ts";
-import type { Listening } from "../../os/host/listening.ts";
+import type { PendingStep } from "#agent/api/session/adoption.ts";
+import { err, ok } from "#agent/base/result.ts";
+import type { Listening } from "#agent/os/host/listening.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { appAddressesOf } from "./app-addresses.ts";
 import type { StepDeps } from "./step-run.ts";
 import { Steps } from "./steps.ts";

@@ -1,8 +1,8 @@
 // Runs this agent's part in a pending change: a step of `meshctl adopt --apply`, or a staged change.
 // Loaded when the first one arrives. No host persists one, so a restart or reboot starts without it.
-import { undoAfterMs } from "../../api/session/adoption.ts";
-import type { PendingStage, PendingUnit } from "../../api/staging/stage-report.ts";
-import type { Timer } from "../../base/clock.ts";
+import { undoAfterMs } from "#agent/api/session/adoption.ts";
+import type { PendingStage, PendingUnit } from "#agent/api/staging/stage-report.ts";
+import type { Timer } from "#agent/base/clock.ts";
 import { Comparison, callerChecks } from "./comparison.ts";
 import { reportStages } from "./stage-reporter.ts";
 import { report, type StepDeps, StepOver, StepRun } from "./step-run.ts";

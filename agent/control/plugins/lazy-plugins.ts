@@ -1,10 +1,10 @@
 // Loads the main thread's code for plug-ins when a snapshot first has one.
-import type { Clock, Random, Timers } from "../../base/clock.ts";
-import { Lazy } from "../../base/lazy.ts";
-import type { Log } from "../../base/log.ts";
-import type { StateFiles } from "../../io/state-files.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
-import type { ServerClient } from "../client/server-client.ts";
+import type { Clock, Random, Timers } from "#agent/base/clock.ts";
+import { Lazy } from "#agent/base/lazy.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { ServerClient } from "#agent/control/client/server-client.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { PluginModules } from "./plugin-modules.ts";
 
 interface PluginsDeps {

@@ -5,18 +5,18 @@ import {
   MODULE_PATH,
   type ModulePart,
   SHA256,
-} from "../../api/extensions/module-source.ts";
-import type { Timers } from "../../base/clock.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import type { StateFiles } from "../../io/state-files.ts";
-import { sha256Hex } from "../../pki/sha256.ts";
+} from "#agent/api/extensions/module-source.ts";
+import type { Timers } from "#agent/base/clock.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { ServerClient } from "#agent/control/client/server-client.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import { sha256Hex } from "#agent/pki/sha256.ts";
 import {
   MODULE_BYTES_MAX,
   type PreparedModule,
   prepareModule,
-} from "../../plugin/sandbox/module.ts";
-import { LUA_MODULE } from "../../policy/plugins.ts";
-import type { ServerClient } from "../client/server-client.ts";
+} from "#agent/plugin/sandbox/module.ts";
+import { LUA_MODULE } from "#agent/policy/plugins.ts";
 
 /** Each file is named after its module's SHA-256. It holds base64, because state files are text. */
 const DIRECTORY = "plugin-modules";
@@ -41,7 +41,7 @@ export class ModuleLoader {
   async load(key: string): Promise<Result<PreparedModule, string>> {
     const { files, timers } = this.#deps;
     if (key === LUA_MODULE)
-      return ok(await (await import("../../plugin/lua/interpreter.ts")).prepareLua(timers));
+      return ok(await (await import("#agent/plugin/lua/interpreter.ts")).prepareLua(timers));
     if (!SHA256.test(key)) return err("its resource pins no module");
     const path = `${DIRECTORY}/${key}`;
     const text = await files.read(path, 2 * MODULE_BYTES_MAX).catch(() => undefined);

@@ -4,16 +4,19 @@
 //   loading --> ready        A snapshot waits for its new modules, but only once and only briefly.
 //    ^  |                    Afterwards a changed plug-in runs its previous code, and a new one
 //    retry                   follows its failStrategy, until the module is ready.
-import type { AgentWarning } from "../../api/session/admin.ts";
-import { Backoff } from "../../base/backoff.ts";
-import type { Clock, Random, Timer, Timers } from "../../base/clock.ts";
-import { messageOf } from "../../base/errors.ts";
-import type { Log } from "../../base/log.ts";
-import { err } from "../../base/result.ts";
-import type { PreparedModule } from "../../plugin/sandbox/module.ts";
-import { moduleKey, type PluginConfig } from "../../policy/plugins.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
-import type { PluginUnavailable, ThreadSnapshot } from "../supervisor/thread-messages.ts";
+import type { AgentWarning } from "#agent/api/session/admin.ts";
+import { Backoff } from "#agent/base/backoff.ts";
+import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err } from "#agent/base/result.ts";
+import type {
+  PluginUnavailable,
+  ThreadSnapshot,
+} from "#agent/control/supervisor/thread-messages.ts";
+import type { PreparedModule } from "#agent/plugin/sandbox/module.ts";
+import { moduleKey, type PluginConfig } from "#agent/policy/plugins.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { ModuleLoader } from "./module-loader.ts";
 
 export const MODULE_WAIT_MS = 10_000;

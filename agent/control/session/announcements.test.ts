@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
-import { SeededRandom } from "../../base/clock.ts";
-import { SILENT_LOG } from "../../base/log.ts";
-import { err, ok } from "../../base/result.ts";
-import { type ChoiceConfig, ServerChoice } from "../state/server-choice.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { err, ok } from "#agent/base/result.ts";
+import { type ChoiceConfig, ServerChoice } from "#agent/control/state/server-choice.ts";
 import { Announcements } from "./announcements.ts";
 import type { SessionStatus } from "./server-session.ts";
 

@@ -1,14 +1,14 @@
 // Receives a config server's announcement of its address. Any peer can send one, so the agent
 // verifies few of them, and only while it has no session.
-import type { Announcement, AnnouncementReply } from "../../api/session/restore.ts";
-import { isUrlList } from "../../api/session/server-list.ts";
-import type { SignedManifest } from "../../api/session/session.ts";
-import { BACKDATE_MS, type Clock } from "../../base/clock.ts";
-import { type Budget, KeyedRateLimiter } from "../../base/keyed-rate-limiter.ts";
-import type { Log } from "../../base/log.ts";
-import { networkOf } from "../../base/net/ip-text.ts";
-import { sha256OfAnchor } from "../../io/trust-anchor.ts";
-import type { TrustRoots } from "../../pki/trust-bundle.ts";
+import type { Announcement, AnnouncementReply } from "#agent/api/session/restore.ts";
+import { isUrlList } from "#agent/api/session/server-list.ts";
+import type { SignedManifest } from "#agent/api/session/session.ts";
+import { BACKDATE_MS, type Clock } from "#agent/base/clock.ts";
+import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
+import type { Log } from "#agent/base/log.ts";
+import { networkOf } from "#agent/base/net/ip-text.ts";
+import { sha256OfAnchor } from "#agent/io/trust-anchor.ts";
+import type { TrustRoots } from "#agent/pki/trust-bundle.ts";
 import type { VerifySigned } from "./delta-reader.ts";
 import type { ServerSession } from "./server-session.ts";
 

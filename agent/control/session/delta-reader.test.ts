@@ -1,12 +1,12 @@
 // Tests reading and verifying delta config updates.
 import { expect, test } from "bun:test";
 import { deflateRawSync } from "node:zlib";
-import { type DeltaMessage, UNITS_MAX } from "../../api/session/deltas.ts";
-import { MESSAGE_BYTES_MAX } from "../../api/session/session.ts";
-import { err, ok } from "../../base/result.ts";
-import { merkleTree } from "../../pki/merkle-tree.ts";
-import { sha256Hex } from "../../pki/sha256.ts";
-import { chunksOf, digestOf, versionLeaf } from "../../pki/version-digest.ts";
+import { type DeltaMessage, UNITS_MAX } from "#agent/api/session/deltas.ts";
+import { MESSAGE_BYTES_MAX } from "#agent/api/session/session.ts";
+import { err, ok } from "#agent/base/result.ts";
+import { merkleTree } from "#agent/pki/merkle-tree.ts";
+import { sha256Hex } from "#agent/pki/sha256.ts";
+import { chunksOf, digestOf, versionLeaf } from "#agent/pki/version-digest.ts";
 import { DeltaReader, parseDeltaMessage, unpack } from "./delta-reader.ts";
 
 const packOf = (...bodies: string[]): string =>

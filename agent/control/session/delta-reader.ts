@@ -9,19 +9,19 @@ import {
   RECEIPT_CHARS_MAX,
   type SignedBatch,
   UNITS_MAX,
-} from "../../api/session/deltas.ts";
+} from "#agent/api/session/deltas.ts";
 import {
   type ConfigUnit,
   type Manifest,
   MESSAGE_BYTES_MAX,
   type SignedManifest,
   UNIT_BYTES_MAX,
-} from "../../api/session/session.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import { CHAIN_LENGTH_MAX } from "../../pki/chain-length.ts";
-import { rootOf } from "../../pki/merkle-tree.ts";
-import { sha256Hex } from "../../pki/sha256.ts";
-import { chunksOf, digestOf, versionLeaf } from "../../pki/version-digest.ts";
+} from "#agent/api/session/session.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { CHAIN_LENGTH_MAX } from "#agent/pki/chain-length.ts";
+import { rootOf } from "#agent/pki/merkle-tree.ts";
+import { sha256Hex } from "#agent/pki/sha256.ts";
+import { chunksOf, digestOf, versionLeaf } from "#agent/pki/version-digest.ts";
 
 /** Size limit for units that arrive before their delta. */
 const ARRIVED_BYTES_MAX = 256 * 1_048_576;

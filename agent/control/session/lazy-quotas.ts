@@ -1,13 +1,13 @@
 // The subsystem for mesh-wide rate limits. It loads their code for the first snapshot that has one.
 // It keeps running in an old process and during the drain, because both still serve requests.
-import type { AgentWarning } from "../../api/session/admin.ts";
-import { stackOf } from "../../base/errors.ts";
-import { Lazy } from "../../base/lazy.ts";
-import type { Log } from "../../base/log.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
-import type { QuotaFromThread } from "../../quota/messages.ts";
-import type { Subsystem } from "../state/subsystem.ts";
-import type { ThreadHandle } from "../supervisor/thread-messages.ts";
+import type { AgentWarning } from "#agent/api/session/admin.ts";
+import { stackOf } from "#agent/base/errors.ts";
+import { Lazy } from "#agent/base/lazy.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { Subsystem } from "#agent/control/state/subsystem.ts";
+import type { ThreadHandle } from "#agent/control/supervisor/thread-messages.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { QuotaFromThread } from "#agent/quota/messages.ts";
 import type { QuotaAccess, QuotaClient, QuotaClientDeps } from "./quota-client.ts";
 
 export class LazyQuotas implements Subsystem {

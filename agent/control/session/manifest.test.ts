@@ -1,22 +1,22 @@
 // Tests verification of signed manifests and of the server's identity.
 import { beforeAll, expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
-import { hostIdentity, serverIdentity } from "../../api/schema/spiffe.ts";
-import type { SignedManifest } from "../../api/session/session.ts";
-import { writeAnchor } from "../../io/trust-anchor.ts";
-import { publicEndorsementKey } from "../../pki/leaf-der.ts";
-import { verifySigned } from "../../pki/server-signature.ts";
-import { openSigningKey, signText } from "../../pki/signature.ts";
-import { createStatementKey } from "../../pki/signed-statement.ts";
-import type { CaKeyPair } from "../../pki/x509.ts";
+import { hostIdentity, serverIdentity } from "#agent/api/schema/spiffe.ts";
+import type { SignedManifest } from "#agent/api/session/session.ts";
+import { serverTls, uriIn } from "#agent/control/client/server-tls.ts";
+import { writeAnchor } from "#agent/io/trust-anchor.ts";
+import { publicEndorsementKey } from "#agent/pki/leaf-der.ts";
+import { verifySigned } from "#agent/pki/server-signature.ts";
+import { openSigningKey, signText } from "#agent/pki/signature.ts";
+import { createStatementKey } from "#agent/pki/signed-statement.ts";
+import type { CaKeyPair } from "#agent/pki/x509.ts";
 import {
   createCsr,
   createIntermediate,
   createRoot,
   issueCertificate,
   readCsr,
-} from "../../pki/x509.ts";
-import { serverTls, uriIn } from "../client/server-tls.ts";
+} from "#agent/pki/x509.ts";
 
 const NOW = 1_800_000_000_000;
 const HOUR = 3_600_000;

@@ -1,12 +1,12 @@
 // Connects a host's prepaid tokens (agent/quota/) to its snapshots, data threads and config servers.
-import type { AgentWarning } from "../../api/session/admin.ts";
-import type { Clock, Random, Timers } from "../../base/clock.ts";
-import { sha256Hex } from "../../pki/sha256.ts";
-import type { RateLimit } from "../../policy/local-workload.ts";
-import { KEY_PARTS } from "../../policy/lookup/rate-limits.ts";
-import { HostTokens } from "../../quota/host-tokens.ts";
-import { KEY_CHARS_MAX, type QuotaFromThread } from "../../quota/messages.ts";
-import type { ThreadHandle } from "../supervisor/thread-messages.ts";
+import type { AgentWarning } from "#agent/api/session/admin.ts";
+import type { Clock, Random, Timers } from "#agent/base/clock.ts";
+import type { ThreadHandle } from "#agent/control/supervisor/thread-messages.ts";
+import { sha256Hex } from "#agent/pki/sha256.ts";
+import type { RateLimit } from "#agent/policy/local-workload.ts";
+import { KEY_PARTS } from "#agent/policy/lookup/rate-limits.ts";
+import { HostTokens } from "#agent/quota/host-tokens.ts";
+import { KEY_CHARS_MAX, type QuotaFromThread } from "#agent/quota/messages.ts";
 import type { Transport } from "./server-session.ts";
 
 /** Longer than a change of the leader. */

@@ -4,12 +4,12 @@ import {
   EVIDENCE_PATH,
   type EvidenceRequest,
   type EvidenceResponse,
-} from "../../api/session/restore.ts";
-import { LINES_PER_MESSAGE_MAX } from "../../api/session/revocations.ts";
-import type { RevocationList } from "../../pki/revocation-list.ts";
-import { postJson } from "../client/server-client.ts";
-import type { ServerTlsOptions } from "../client/server-tls.ts";
-import type { ConfigApplier } from "../config/applier.ts";
+} from "#agent/api/session/restore.ts";
+import { LINES_PER_MESSAGE_MAX } from "#agent/api/session/revocations.ts";
+import { postJson } from "#agent/control/client/server-client.ts";
+import type { ServerTlsOptions } from "#agent/control/client/server-tls.ts";
+import type { ConfigApplier } from "#agent/control/config/applier.ts";
+import type { RevocationList } from "#agent/pki/revocation-list.ts";
 
 /** A larger configuration continues after the next attempt to connect. */
 const REQUESTS_MAX = 64;

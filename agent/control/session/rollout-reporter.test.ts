@@ -1,11 +1,11 @@
 // Tests when an agent reports rollout counters to the server.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import type { RolloutReport } from "../../api/ironmesh/rollout-status.ts";
-import { SharedSlots } from "../../base/slots.ts";
-import { latencyIndex } from "../../policy/canary-analysis.ts";
-import { COUNTER, ROLLOUT_COUNTERS } from "../../policy/rollout-counters.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+import type { RolloutReport } from "#agent/api/ironmesh/rollout-status.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
+import { latencyIndex } from "#agent/policy/canary-analysis.ts";
+import { COUNTER, ROLLOUT_COUNTERS } from "#agent/policy/rollout-counters.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { RolloutReporter } from "./rollout-reporter.ts";
 
 test("changed counters are reported once a second, a stop at once, and all again after a server outage", () => {

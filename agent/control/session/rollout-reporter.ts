@@ -1,10 +1,10 @@
 // Reports this host's rollout counters to the config server: soon after a change, and periodically
 // because the server may have been replaced.
-import { ROLLOUTS_PER_REPORT_MAX, type RolloutReport } from "../../api/ironmesh/rollout-status.ts";
-import type { Timer, Timers } from "../../base/clock.ts";
-import type { Slots } from "../../base/slots.ts";
-import { countsOf } from "../../policy/rollout-counters.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+import { ROLLOUTS_PER_REPORT_MAX, type RolloutReport } from "#agent/api/ironmesh/rollout-status.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { Slots } from "#agent/base/slots.ts";
+import { countsOf } from "#agent/policy/rollout-counters.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 
 const POLL_INTERVAL_MS = 250;
 /**

@@ -1,18 +1,18 @@
 // Parses and validates the config server's session messages: size limits and known shapes.
 
-import { isRevocationsMessage } from "../../api/session/revocations.ts";
-import { parseServerList } from "../../api/session/server-list.ts";
-import { MESSAGE_BYTES_MAX, type ServerMessage } from "../../api/session/session.ts";
-import { parseTrustUpdate } from "../../api/session/trust.ts";
+import { isRevocationsMessage } from "#agent/api/session/revocations.ts";
+import { parseServerList } from "#agent/api/session/server-list.ts";
+import { MESSAGE_BYTES_MAX, type ServerMessage } from "#agent/api/session/session.ts";
+import { parseTrustUpdate } from "#agent/api/session/trust.ts";
 import {
   CANARY_SECONDS_MAX,
   CANARY_SECONDS_MIN,
   isBuildName,
   type UpgradeOrder,
-} from "../../api/session/upgrades.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import { parseMemberChange } from "../gossip/gossip-view.ts";
-import { parseCredentials } from "../identity/gateway-secrets.ts";
+} from "#agent/api/session/upgrades.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { parseMemberChange } from "#agent/control/gossip/gossip-view.ts";
+import { parseCredentials } from "#agent/control/identity/gateway-secrets.ts";
 import { parseDeltaMessage } from "./delta-reader.ts";
 
 export function parseServerMessage(text: string): Result<ServerMessage, string> {

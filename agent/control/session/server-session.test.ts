@@ -2,7 +2,6 @@
 import { beforeEach, expect, spyOn, test } from "bun:test";
 import { createHash } from "node:crypto";
 import { deflateRawSync } from "node:zlib";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import {
   type AgentMessage,
   CLONE_CLOSE_CODE,
@@ -10,15 +9,20 @@ import {
   cloneReason,
   MESSAGE_BYTES_MAX,
   SESSION_PROTOCOL,
-} from "../../api/session/session.ts";
-import { SeededRandom } from "../../base/clock.ts";
-import { SILENT_LOG } from "../../base/log.ts";
-import { err, ok } from "../../base/result.ts";
-import { merkleTree } from "../../pki/merkle-tree.ts";
-import { chunksOf, digestOf, versionLeaf } from "../../pki/version-digest.ts";
-import { compile } from "../../policy/compile/compile.ts";
-import { ConfigApplier } from "../config/applier.ts";
-import { CONNECT_TIMEOUT_MS, RECONNECT_BASE_MS, RECONNECT_MAX_MS } from "../state/server-choice.ts";
+} from "#agent/api/session/session.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { err, ok } from "#agent/base/result.ts";
+import { ConfigApplier } from "#agent/control/config/applier.ts";
+import {
+  CONNECT_TIMEOUT_MS,
+  RECONNECT_BASE_MS,
+  RECONNECT_MAX_MS,
+} from "#agent/control/state/server-choice.ts";
+import { merkleTree } from "#agent/pki/merkle-tree.ts";
+import { chunksOf, digestOf, versionLeaf } from "#agent/pki/version-digest.ts";
+import { compile } from "#agent/policy/compile/compile.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { parseServerMessage } from "./server-messages.ts";
 import { type ConnectionEvents, ServerSession } from "./server-session.ts";
 

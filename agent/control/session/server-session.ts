@@ -8,14 +8,14 @@
 // go to the ConfigApplier in order: a delta is verified and compiled before the next message is
 // handled.
 
-import type { RolloutReport } from "../../api/ironmesh/rollout-status.ts";
-import type { AgentWarning } from "../../api/session/admin.ts";
-import type { DecisionResponse } from "../../api/session/decisions.ts";
-import type { DeltaMessage } from "../../api/session/deltas.ts";
-import type { EdgeReport } from "../../api/session/edges.ts";
-import type { MemberChange } from "../../api/session/gossip.ts";
-import type { HostReport, TaskProblemsReport } from "../../api/session/host-report.ts";
-import { RESTORE_CLOSE_CODE } from "../../api/session/restore.ts";
+import type { RolloutReport } from "#agent/api/ironmesh/rollout-status.ts";
+import type { AgentWarning } from "#agent/api/session/admin.ts";
+import type { DecisionResponse } from "#agent/api/session/decisions.ts";
+import type { DeltaMessage } from "#agent/api/session/deltas.ts";
+import type { EdgeReport } from "#agent/api/session/edges.ts";
+import type { MemberChange } from "#agent/api/session/gossip.ts";
+import type { HostReport, TaskProblemsReport } from "#agent/api/session/host-report.ts";
+import { RESTORE_CLOSE_CODE } from "#agent/api/session/restore.ts";
 import {
   type AgentMessage,
   CLONE_CLOSE_CODE,
@@ -24,22 +24,22 @@ import {
   SESSION_PROTOCOL,
   type ServerMessage,
   type StorageReport,
-} from "../../api/session/session.ts";
-import type { TapResult } from "../../api/session/taps.ts";
-import type { TrustUpdate } from "../../api/session/trust.ts";
-import type { UpgradeOrder, UpgradeReport } from "../../api/session/upgrades.ts";
-import type { StageReport } from "../../api/staging/stage-report.ts";
-import { CALLS_FEATURE, type CallRecord } from "../../api/telemetry/recorded-calls.ts";
-import { type Clock, type Random, SLACK_MS, type Timer, type Timers } from "../../base/clock.ts";
-import { messageOf } from "../../base/errors.ts";
-import type { Log } from "../../base/log.ts";
-import type { Result } from "../../base/result.ts";
-import { Serial } from "../../base/serial.ts";
-import { type ConfigApplier, isAbandoned, reasonsOf } from "../config/applier.ts";
-import type { PoolList } from "../gossip/member-list.ts";
-import type { GatewaySecrets } from "../identity/gateway-secrets.ts";
-import type { HostRevocations } from "../state/host-revocations.ts";
-import { RECONNECT_MAX_MS, ServerChoice } from "../state/server-choice.ts";
+} from "#agent/api/session/session.ts";
+import type { TapResult } from "#agent/api/session/taps.ts";
+import type { TrustUpdate } from "#agent/api/session/trust.ts";
+import type { UpgradeOrder, UpgradeReport } from "#agent/api/session/upgrades.ts";
+import type { StageReport } from "#agent/api/staging/stage-report.ts";
+import { CALLS_FEATURE, type CallRecord } from "#agent/api/telemetry/recorded-calls.ts";
+import { type Clock, type Random, SLACK_MS, type Timer, type Timers } from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { Result } from "#agent/base/result.ts";
+import { Serial } from "#agent/base/serial.ts";
+import { type ConfigApplier, isAbandoned, reasonsOf } from "#agent/control/config/applier.ts";
+import type { PoolList } from "#agent/control/gossip/member-list.ts";
+import type { GatewaySecrets } from "#agent/control/identity/gateway-secrets.ts";
+import type { HostRevocations } from "#agent/control/state/host-revocations.ts";
+import { RECONNECT_MAX_MS, ServerChoice } from "#agent/control/state/server-choice.ts";
 import { type ArrivedVersion, DeltaReader, type VerifySigned } from "./delta-reader.ts";
 import { parseServerMessage } from "./server-messages.ts";
 

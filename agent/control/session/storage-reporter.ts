@@ -1,12 +1,12 @@
 // Tracks which part of the agent's state is on disk, for the config server (ADR 95).
-import { STORAGE_PROBLEM_CHARS_MAX, type StorageReport } from "../../api/session/session.ts";
-import type { StateFiles } from "../../io/state-files.ts";
+import { STORAGE_PROBLEM_CHARS_MAX, type StorageReport } from "#agent/api/session/session.ts";
 import {
   IDENTITIES_DIRECTORY,
   identityPath,
   readStoredExpiry,
-} from "../identity/identity-files.ts";
-import { TRUST_FILE } from "../state/host-state.ts";
+} from "#agent/control/identity/identity-files.ts";
+import { TRUST_FILE } from "#agent/control/state/host-state.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
 
 export interface StorageReporterDeps {
   readonly files: StateFiles;

@@ -1,9 +1,9 @@
 // The session's transport: one WebSocket (RFC 6455) over mTLS. Uses npm `ws`, for which the runtime
 // substitutes its own implementation.
 import type { ClientOptions, WebSocket } from "ws";
-import { ADDRESSES_HEADER, ADDRESSES_MAX, MESSAGE_BYTES_MAX } from "../../api/session/session.ts";
-import { processHeader } from "../client/process-header.ts";
-import type { ServerTlsOptions } from "../client/server-tls.ts";
+import { ADDRESSES_HEADER, ADDRESSES_MAX, MESSAGE_BYTES_MAX } from "#agent/api/session/session.ts";
+import { processHeader } from "#agent/control/client/process-header.ts";
+import type { ServerTlsOptions } from "#agent/control/client/server-tls.ts";
 import type { Connection, ConnectionEvents, Transport } from "./server-session.ts";
 
 export const SESSION_PATH = "/v1/session";

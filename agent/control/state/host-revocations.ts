@@ -8,12 +8,12 @@ import {
   type RevocationsMessage,
   type RevocationsReply,
   type Summary,
-} from "../../api/session/revocations.ts";
-import type { Clock } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import { isRevoked } from "../../base/net/revoked-serials.ts";
-import type { StateFiles } from "../../io/state-files.ts";
-import { RevocationList } from "../../pki/revocation-list.ts";
+} from "#agent/api/session/revocations.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { isRevoked } from "#agent/base/net/revoked-serials.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import { RevocationList } from "#agent/pki/revocation-list.ts";
 
 const DIRECTORY = "revocations";
 const SIGNER_FILE = `${DIRECTORY}/signer`;

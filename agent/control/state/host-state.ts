@@ -2,11 +2,11 @@
 // (trusted roots). Keys are stored next to them in identities/; see
 // agent/control/identity/identity-files.ts.
 import { join } from "node:path";
-import { isUrlList } from "../../api/session/server-list.ts";
-import { REMOVED_FILE } from "../../api/session/session.ts";
-import { readIfExists, writeDurably } from "../../io/atomic-file.ts";
-import type { StateFiles } from "../../io/state-files.ts";
-import { TrustBundle, type TrustRoots } from "../../pki/trust-bundle.ts";
+import { isUrlList } from "#agent/api/session/server-list.ts";
+import { REMOVED_FILE } from "#agent/api/session/session.ts";
+import { readIfExists, writeDurably } from "#agent/io/atomic-file.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import { TrustBundle, type TrustRoots } from "#agent/pki/trust-bundle.ts";
 import { type ChoiceDeps, LEARNED_MAX, ServerChoice } from "./server-choice.ts";
 
 export interface HostState {

@@ -1,8 +1,8 @@
 // The agent's command-line options, and its fixed ports and build identifiers.
 
-import type { LogLevel } from "../../base/log.ts";
-import type { DemoHostConfig } from "../../base/net/demo-address.ts";
-import type { AccessLogMode } from "../../observe/logs/access-log.ts";
+import type { LogLevel } from "#agent/base/log.ts";
+import type { DemoHostConfig } from "#agent/base/net/demo-address.ts";
+import type { AccessLogMode } from "#agent/observe/logs/access-log.ts";
 
 /** See the fields of the same names in proxy/config.ts. */
 export interface HttpOptions {

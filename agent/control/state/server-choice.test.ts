@@ -3,11 +3,11 @@
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { stateFilesIn } from "../../../test/support/base/state-files.ts";
-import { SPREAD_MS_MAX } from "../../api/session/server-list.ts";
-import { SeededRandom } from "../../base/clock.ts";
-import { readIfExists } from "../../io/atomic-file.ts";
-import { parseServerMessage } from "../session/server-messages.ts";
+import { SPREAD_MS_MAX } from "#agent/api/session/server-list.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { parseServerMessage } from "#agent/control/session/server-messages.ts";
+import { readIfExists } from "#agent/io/atomic-file.ts";
+import { stateFilesIn } from "#test/support/base/state-files.ts";
 import { openServerChoice } from "./host-state.ts";
 import {
   CONNECT_TIMEOUT_MS,

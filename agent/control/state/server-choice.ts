@@ -2,10 +2,10 @@
 // queue. The first is in use, and moves to the end when it fails. Backoff starts only after a whole
 // round has failed. Each host orders the servers by rendezvous hashing, so the hosts of a lost
 // server spread over all others.
-import { interleaved, SERVERS_MAX, type ServerList } from "../../api/session/server-list.ts";
-import { Backoff } from "../../base/backoff.ts";
-import type { Random } from "../../base/clock.ts";
-import { sha256Hex } from "../../pki/sha256.ts";
+import { interleaved, SERVERS_MAX, type ServerList } from "#agent/api/session/server-list.ts";
+import { Backoff } from "#agent/base/backoff.ts";
+import type { Random } from "#agent/base/clock.ts";
+import { sha256Hex } from "#agent/pki/sha256.ts";
 
 export const RECONNECT_BASE_MS = 100;
 export const RECONNECT_MAX_MS = 10_000;

@@ -1,7 +1,7 @@
 // The lifecycle of the components on the agent's main thread. agent/control/subsystems.ts has the
 // list of them.
-import type { AgentWarning } from "../../api/session/admin.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+import type { AgentWarning } from "#agent/api/session/admin.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 
 /** One component's part in each phase. Every hook is optional. */
 export interface Subsystem {

@@ -1,6 +1,6 @@
 // Tests autoscaling of data threads, and the handover of listeners and connections between them.
 import { expect, test } from "bun:test";
-import { SILENT_LOG } from "../../base/log.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
 import { type ScaledThread, ThreadAutoscaler } from "./autoscaler.ts";
 import type { RebalanceFromThread, RebalanceToThread } from "./rebalance-messages.ts";
 import { ThreadDemand } from "./thread-demand.ts";

@@ -4,9 +4,9 @@
 //
 //   loads --serves the newest version, gave_listeners--> serves --quiet, gave_listeners--> leaves --drained--> ended
 //                                                          ^-------- busy again, stays ------/
-import type { Clock } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import type { NamedDescriptor } from "../../os/process/sd-notify.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
 import type { RebalanceFromThread, RebalanceToThread, ThreadTarget } from "./rebalance-messages.ts";
 import { ThreadDemand, type ThreadDemandConfig } from "./thread-demand.ts";
 

@@ -1,8 +1,8 @@
 // Logs the path MTU black holes that data threads find, and reports them to `meshctl check`.
-import type { AgentWarning } from "../../api/session/admin.ts";
-import type { Timers } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import { BLACK_HOLE_MS, SMALL_MSS } from "../../base/net/small-mss.ts";
+import type { AgentWarning } from "#agent/api/session/admin.ts";
+import type { Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { BLACK_HOLE_MS, SMALL_MSS } from "#agent/base/net/small-mss.ts";
 
 const LISTED_MAX = 5;
 

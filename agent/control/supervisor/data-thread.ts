@@ -1,18 +1,18 @@
 // The main thread's record of one data thread, and the dependencies of data-threads.ts.
 
-import type { Clock, Timers } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import type { ThreadCalls } from "../../observe/logs/taps.ts";
-import type { TableView } from "../../observe/metrics/prometheus.ts";
-import type { SeriesAnnouncement } from "../../observe/metrics/series.ts";
-import type { LeftBehind } from "../../os/loop/leaked-fds.ts";
-import type { NamedDescriptor } from "../../os/process/sd-notify.ts";
-import type { RedirectedCall } from "../../os/tcp/original-destinations.ts";
-import type { JwksUpdate } from "../../policy/jwt/jwks-cache.ts";
-import type { ResolutionEvent, ResolvedHost } from "../../policy/resolved-hosts.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
-import type { LogDestination } from "../../policy/telemetry.ts";
-import type { QuotaFromThread } from "../../quota/messages.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { ThreadCalls } from "#agent/observe/logs/taps.ts";
+import type { TableView } from "#agent/observe/metrics/prometheus.ts";
+import type { SeriesAnnouncement } from "#agent/observe/metrics/series.ts";
+import type { LeftBehind } from "#agent/os/loop/leaked-fds.ts";
+import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
+import type { RedirectedCall } from "#agent/os/tcp/original-destinations.ts";
+import type { JwksUpdate } from "#agent/policy/jwt/jwks-cache.ts";
+import type { ResolutionEvent, ResolvedHost } from "#agent/policy/resolved-hosts.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { LogDestination } from "#agent/policy/telemetry.ts";
+import type { QuotaFromThread } from "#agent/quota/messages.ts";
 import type { ScaledThread } from "./autoscaler.ts";
 import type { HandoverFromThread } from "./handover-messages.ts";
 import { SnapshotFeed } from "./snapshot-feed.ts";

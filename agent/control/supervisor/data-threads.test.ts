@@ -1,14 +1,14 @@
 // Tests supervision of data threads: snapshot delivery, replacement, stall detection and draining.
 import { expect, spyOn, test } from "bun:test";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import { SILENT_LOG } from "../../base/log.ts";
-import { SharedSlots } from "../../base/slots.ts";
-import { renderPrometheus } from "../../observe/metrics/prometheus.ts";
-import { type SeriesAnnouncement, SeriesTable } from "../../observe/metrics/series.ts";
-import * as threadTime from "../../os/sys/thread-time.ts";
-import type { Endpoint } from "../../policy/clusters.ts";
-import { PIECE_ITEMS_MAX, SnapshotAssembly } from "../../policy/lookup/snapshot-chunks.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
+import { renderPrometheus } from "#agent/observe/metrics/prometheus.ts";
+import { type SeriesAnnouncement, SeriesTable } from "#agent/observe/metrics/series.ts";
+import * as threadTime from "#agent/os/sys/thread-time.ts";
+import type { Endpoint } from "#agent/policy/clusters.ts";
+import { PIECE_ITEMS_MAX, SnapshotAssembly } from "#agent/policy/lookup/snapshot-chunks.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { DEATHS_WINDOW_MS } from "./crash-loop.ts";
 import type { Autoscaling, DataThreadsDeps } from "./data-thread.ts";
 import { DataThreads } from "./data-threads.ts";

@@ -2,25 +2,25 @@
 // collects their series and log lines, and replaces dead ones. The other side is
 // agent/thread/worker.ts.
 
-import type { CallRecord } from "../../api/telemetry/recorded-calls.ts";
-import { SLACK_MS, type Timer } from "../../base/clock.ts";
-import type { LinkHolder } from "../../base/net/relay-state.ts";
-import { releaseThreadSlots } from "../../base/slots.ts";
-import type { FileContent } from "../../io/state-files.ts";
-import type { HeartbeatPlan } from "../../membership/heartbeats.ts";
-import type { AccessLogMode } from "../../observe/logs/access-log.ts";
-import type { Decision } from "../../observe/logs/denial-log.ts";
-import type { TableView } from "../../observe/metrics/prometheus.ts";
-import { RetiredTables } from "../../observe/metrics/retired-tables.ts";
-import type { NamedDescriptor } from "../../os/process/sd-notify.ts";
-import { threadActivity, threadTimeMs } from "../../os/sys/thread-time.ts";
-import { threadOf } from "../../os/tcp/listener-names.ts";
-import type { RedirectedCall, ReportedCalls } from "../../os/tcp/original-destinations.ts";
-import type { JwksUpdate } from "../../policy/jwt/jwks-cache.ts";
-import type { AppliedSelectors } from "../../policy/lookup/applied-selectors.ts";
-import type { ContainerNames } from "../../policy/lookup/container-networks.ts";
-import type { ResolvedHost } from "../../policy/resolved-hosts.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+import type { CallRecord } from "#agent/api/telemetry/recorded-calls.ts";
+import { SLACK_MS, type Timer } from "#agent/base/clock.ts";
+import type { LinkHolder } from "#agent/base/net/relay-state.ts";
+import { releaseThreadSlots } from "#agent/base/slots.ts";
+import type { FileContent } from "#agent/io/state-files.ts";
+import type { HeartbeatPlan } from "#agent/membership/heartbeats.ts";
+import type { AccessLogMode } from "#agent/observe/logs/access-log.ts";
+import type { Decision } from "#agent/observe/logs/denial-log.ts";
+import type { TableView } from "#agent/observe/metrics/prometheus.ts";
+import { RetiredTables } from "#agent/observe/metrics/retired-tables.ts";
+import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
+import { threadActivity, threadTimeMs } from "#agent/os/sys/thread-time.ts";
+import { threadOf } from "#agent/os/tcp/listener-names.ts";
+import type { RedirectedCall, ReportedCalls } from "#agent/os/tcp/original-destinations.ts";
+import type { JwksUpdate } from "#agent/policy/jwt/jwks-cache.ts";
+import type { AppliedSelectors } from "#agent/policy/lookup/applied-selectors.ts";
+import type { ContainerNames } from "#agent/policy/lookup/container-networks.ts";
+import type { ResolvedHost } from "#agent/policy/resolved-hosts.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { ThreadAutoscaler } from "./autoscaler.ts";
 import { BlackHoleReport } from "./black-hole-report.ts";
 import { CrashLoopDetector, tooManyDeaths } from "./crash-loop.ts";

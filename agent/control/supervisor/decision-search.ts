@@ -1,6 +1,6 @@
 // Looks up a decision in all data threads, because its id does not identify the thread.
-import type { Timers } from "../../base/clock.ts";
-import type { Decision } from "../../observe/logs/denial-log.ts";
+import type { Timers } from "#agent/base/clock.ts";
+import type { Decision } from "#agent/observe/logs/denial-log.ts";
 
 /** A thread that does not reply within this time is assumed to be dying. */
 const REPLY_TIMEOUT_MS = 1_000;

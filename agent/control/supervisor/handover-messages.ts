@@ -1,6 +1,6 @@
 // Messages between the main thread and a data thread for handing relays over to another process
 // (agent/control/upgrade/relay-moves.ts, agent/thread/relay-handover.ts).
-import type { LinkClaim, LinkHolder, MovedRelay } from "../../base/net/relay-state.ts";
+import type { LinkClaim, LinkHolder, MovedRelay } from "#agent/base/net/relay-state.ts";
 
 export type HandoverToThread =
   /** See RelayMover.moveOut(). */

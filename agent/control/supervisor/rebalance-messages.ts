@@ -1,6 +1,6 @@
 // Messages between the main thread and a data thread for autoscaling and rebalancing connections
 // (autoscaler.ts, agent/thread/rebalance.ts).
-import type { NamedDescriptor } from "../../os/process/sd-notify.ts";
+import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
 
 /**
  * The target of a transfer between threads. Its epoll instance holds the sockets that are in

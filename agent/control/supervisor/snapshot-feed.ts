@@ -2,8 +2,8 @@
 // the next chunk is sent only after the previous one is acknowledged. The thread serves traffic in
 // between.
 
-import { type SnapshotPiece, splitSnapshot } from "../../policy/lookup/snapshot-chunks.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+import { type SnapshotPiece, splitSnapshot } from "#agent/policy/lookup/snapshot-chunks.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 
 export class SnapshotFeed {
   readonly #send: (piece: SnapshotPiece) => void;

@@ -1,7 +1,7 @@
 // Detects a stalled data thread from the progress counter that it writes to shared memory, after
 // each loop iteration and each step of one. A thread that waits for a core has not stalled.
 // Replacing it would cut its connections, and take more CPU from a busy host.
-import type { ThreadActivity } from "../../os/sys/thread-time.ts";
+import type { ThreadActivity } from "#agent/os/sys/thread-time.ts";
 
 /**
  * The main thread's poll interval, doubled while no thread is busy. Stalls are measured in polls

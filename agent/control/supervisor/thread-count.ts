@@ -1,6 +1,6 @@
 // Persists the number of data threads that the last version configured. It has its own file,
 // because threads start before the agent reads any version.
-import type { StateFiles } from "../../io/state-files.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
 
 const FILE = "threads";
 const BYTES_MAX = 16;

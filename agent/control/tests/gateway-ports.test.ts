@@ -6,9 +6,14 @@ import {
   METRICS_PORT,
   OUTBOUND_PORT_FIRST,
   OUTBOUND_PORT_LAST,
-} from "../../api/schema/constants.ts";
-import { gatewayPort } from "../../api/schema/gateway-port.ts";
-import { CONTAINER_PORT, DNS_PORT, HOST_LISTENER_PORT, INBOUND_PORT } from "../state/options.ts";
+} from "#agent/api/schema/constants.ts";
+import { gatewayPort } from "#agent/api/schema/gateway-port.ts";
+import {
+  CONTAINER_PORT,
+  DNS_PORT,
+  HOST_LISTENER_PORT,
+  INBOUND_PORT,
+} from "#agent/control/state/options.ts";
 
 test("no gateway shares a port with the agent that serves it", () => {
   const own = [HOST_LISTENER_PORT, INBOUND_PORT, CONTAINER_PORT, DNS_PORT, MESH_PORT];

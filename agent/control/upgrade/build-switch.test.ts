@@ -4,12 +4,12 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { agentFacts } from "../../../test/support/base/check-facts.ts";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import { SILENT_LOG } from "../../base/log.ts";
-import { err, ok } from "../../base/result.ts";
-import { findBuilds } from "../../os/process/builds.ts";
-import { parseServerMessage } from "../session/server-messages.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { err, ok } from "#agent/base/result.ts";
+import { parseServerMessage } from "#agent/control/session/server-messages.ts";
+import { findBuilds } from "#agent/os/process/builds.ts";
+import { agentFacts } from "#test/support/base/check-facts.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import {
   BuildSwitch,
   healthProblemOf,

@@ -11,18 +11,18 @@
 // If the pinned build fails to start, the canary continues to serve, because killing it could leave
 // the host without an agent. A build pinned without a canary is unproven at first. An unproven
 // build never becomes the previous build, so bad builds cannot evict a good one.
-import type { AgentStatus } from "../../api/session/admin.ts";
+import type { AgentStatus } from "#agent/api/session/admin.ts";
 import {
   type HostBuilds,
   UPGRADE_TEXT_CHARS_MAX,
   type UpgradeOrder,
   type UpgradeReport,
-} from "../../api/session/upgrades.ts";
-import type { Clock, Timer, Timers } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import type { Builds } from "../../os/process/builds.ts";
-import type { SuccessorTarget } from "../../os/process/successor.ts";
+} from "#agent/api/session/upgrades.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { Builds } from "#agent/os/process/builds.ts";
+import type { SuccessorTarget } from "#agent/os/process/successor.ts";
 
 export interface BuildSwitchDeps {
   /** Undefined if this executable was not installed from a package. */

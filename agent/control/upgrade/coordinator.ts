@@ -1,26 +1,26 @@
 // Coordinates both sides of an in-place upgrade. A process takes over from its predecessor, serves
 // as the host's agent, and later hands over to its successor. upgrade.ts has the handover's states.
 
-import type { AgentStatus } from "../../api/session/admin.ts";
-import { err } from "../../base/result.ts";
-import type { SharedSlots } from "../../base/slots.ts";
-import { OWN_FILE } from "../../io/own-command.ts";
-import type { StateFiles } from "../../io/state-files.ts";
-import { findBuilds, signalProcess } from "../../os/process/builds.ts";
+import type { AgentStatus } from "#agent/api/session/admin.ts";
+import { err } from "#agent/base/result.ts";
+import type { SharedSlots } from "#agent/base/slots.ts";
+import type { GossipPool } from "#agent/control/gossip/gossip-pool.ts";
+import { AGENT_VERSION, type AgentOptions } from "#agent/control/state/options.ts";
+import type { Subsystems } from "#agent/control/state/subsystem.ts";
+import { OWN_FILE } from "#agent/io/own-command.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
+import { findBuilds, signalProcess } from "#agent/os/process/builds.ts";
 import {
   managerEnv,
   type NamedDescriptor,
   type ServiceManager,
-} from "../../os/process/sd-notify.ts";
+} from "#agent/os/process/sd-notify.ts";
 import {
   type Predecessor,
   type SuccessorTarget,
   startSuccessor,
-} from "../../os/process/successor.ts";
-import { offerToOomKiller } from "../../os/sys/memory.ts";
-import type { GossipPool } from "../gossip/gossip-pool.ts";
-import { AGENT_VERSION, type AgentOptions } from "../state/options.ts";
-import type { Subsystems } from "../state/subsystem.ts";
+} from "#agent/os/process/successor.ts";
+import { offerToOomKiller } from "#agent/os/sys/memory.ts";
 import { BuildSwitch, healthProblemOf } from "./build-switch.ts";
 import { type Generations, type GenerationsDeps, makeGenerations } from "./generations.ts";
 import { holdsRelays, RelayMoves } from "./relay-moves.ts";

@@ -1,14 +1,14 @@
 // Wires both sides of the old-process protocol (ADR 80). An agent first supervises older processes.
 // After its own upgrade, it takes its configuration from its successor.
-import type { Clock, Timers } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import { err, ok } from "../../base/result.ts";
-import { connectForLines, listenForLines, socketsIn } from "../../os/files/line-socket.ts";
-import { signalProcess } from "../../os/process/builds.ts";
-import { reasonsOf } from "../config/applier.ts";
-import type { Control } from "../control.ts";
-import type { AgentOptions } from "../state/options.ts";
-import type { DataThreads } from "../supervisor/data-threads.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err, ok } from "#agent/base/result.ts";
+import { reasonsOf } from "#agent/control/config/applier.ts";
+import type { Control } from "#agent/control/control.ts";
+import type { AgentOptions } from "#agent/control/state/options.ts";
+import type { DataThreads } from "#agent/control/supervisor/data-threads.ts";
+import { connectForLines, listenForLines, socketsIn } from "#agent/os/files/line-socket.ts";
+import { signalProcess } from "#agent/os/process/builds.ts";
 import { LimitCounters, type LimitCountersDeps } from "./limit-usage.ts";
 import { pidOfSocket, socketDirectory, socketPath } from "./old-process-messages.ts";
 import { OldProcesses } from "./old-processes.ts";

@@ -1,11 +1,11 @@
 // Reads an old process's usage of the host's connection and request limits, and adds it to the
 // serving agent's counters (ADR 80). Each process numbers its own slots, so limits are identified
 // by their SlotAllocator keys.
-import type { Slots } from "../../base/slots.ts";
-import { OPEN_CONNECTIONS_SLOT } from "../../base/slots.ts";
-import type { ClusterSlots } from "../../policy/clusters.ts";
-import { wholeSnapshot } from "../../policy/lookup/snapshot-parts.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+import type { Slots } from "#agent/base/slots.ts";
+import { OPEN_CONNECTIONS_SLOT } from "#agent/base/slots.ts";
+import type { ClusterSlots } from "#agent/policy/clusters.ts";
+import { wholeSnapshot } from "#agent/policy/lookup/snapshot-parts.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 
 export interface LimitUsage {
   /** Counted against `--connections-max`. */

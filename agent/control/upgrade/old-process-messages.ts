@@ -1,11 +1,11 @@
 // Messages between the serving agent and an old process (ADR 80). The two are different builds,
 // perhaps years apart. Readers therefore ignore unknown messages and fields, and any other change
 // needs a new FORMAT.
-import type { ConfigUnit, SignedManifest } from "../../api/session/session.ts";
-import type { AccessLogMode } from "../../observe/logs/access-log.ts";
-import type { GrownSeries } from "../../observe/metrics/series-growth.ts";
-import type { ReportedCalls } from "../../os/tcp/original-destinations.ts";
-import type { ThreadKeys } from "../supervisor/thread-messages.ts";
+import type { ConfigUnit, SignedManifest } from "#agent/api/session/session.ts";
+import type { ThreadKeys } from "#agent/control/supervisor/thread-messages.ts";
+import type { AccessLogMode } from "#agent/observe/logs/access-log.ts";
+import type { GrownSeries } from "#agent/observe/metrics/series-growth.ts";
+import type { ReportedCalls } from "#agent/os/tcp/original-destinations.ts";
 import type { LimitUsage } from "./limit-usage.ts";
 
 const FORMAT = 1;

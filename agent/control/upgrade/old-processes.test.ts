@@ -1,14 +1,14 @@
 // Tests the serving agent and an old process, connected by an in-memory channel.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import { SILENT_LOG } from "../../base/log.ts";
-import { err, ok } from "../../base/result.ts";
-import { SharedSlots } from "../../base/slots.ts";
-import { renderPrometheus } from "../../observe/metrics/prometheus.ts";
-import { type SeriesAnnouncement, SeriesTable } from "../../observe/metrics/series.ts";
-import type { LineChannel, LineEvents } from "../../os/files/line-socket.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
-import type { Sources } from "../config/snapshot-store.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { err, ok } from "#agent/base/result.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
+import type { Sources } from "#agent/control/config/snapshot-store.ts";
+import { renderPrometheus } from "#agent/observe/metrics/prometheus.ts";
+import { type SeriesAnnouncement, SeriesTable } from "#agent/observe/metrics/series.ts";
+import type { LineChannel, LineEvents } from "#agent/os/files/line-socket.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { LimitCounters } from "./limit-usage.ts";
 import type { FromOldProcess, ToOldProcess } from "./old-process-messages.ts";
 import {

@@ -2,16 +2,16 @@
 // agent sends them its keys and configuration, and counts their connections and metrics as its own.
 // It kills one that stops responding, and stops the oldest if there are too many. The other side is
 // replaced-process.ts.
-import type { OldProcessStatus } from "../../api/session/admin.ts";
-import { SLACK_MS, type Timer, type Timers } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import type { AccessLogMode } from "../../observe/logs/access-log.ts";
-import type { TableView } from "../../observe/metrics/prometheus.ts";
-import { GrownTable } from "../../observe/metrics/series-growth.ts";
-import type { LineChannel, LineEvents } from "../../os/files/line-socket.ts";
-import type { ReportedCalls } from "../../os/tcp/original-destinations.ts";
-import type { Sources } from "../config/snapshot-store.ts";
-import type { ThreadKeys } from "../supervisor/thread-messages.ts";
+import type { OldProcessStatus } from "#agent/api/session/admin.ts";
+import { SLACK_MS, type Timer, type Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { Sources } from "#agent/control/config/snapshot-store.ts";
+import type { ThreadKeys } from "#agent/control/supervisor/thread-messages.ts";
+import type { AccessLogMode } from "#agent/observe/logs/access-log.ts";
+import type { TableView } from "#agent/observe/metrics/prometheus.ts";
+import { GrownTable } from "#agent/observe/metrics/series-growth.ts";
+import type { LineChannel, LineEvents } from "#agent/os/files/line-socket.ts";
+import type { ReportedCalls } from "#agent/os/tcp/original-destinations.ts";
 import type { LimitCounters } from "./limit-usage.ts";
 import {
   type FromOldProcess,

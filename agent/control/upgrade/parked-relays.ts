@@ -3,8 +3,8 @@
 // once. An exiting process passes all of them to the next.
 //
 //   holding --serve()--> serving --hold()--> holding --passOn()--> passing on
-import type { Timer, Timers } from "../../base/clock.ts";
-import { FairSet } from "../../base/fair-set.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import { FairSet } from "#agent/base/fair-set.ts";
 import {
   bytesIn,
   claimKey,
@@ -14,8 +14,8 @@ import {
   type MovedRelay,
   WAITS_MAX,
   waitMsOf,
-} from "../../base/net/relay-state.ts";
-import type { Slots } from "../../base/slots.ts";
+} from "#agent/base/net/relay-state.ts";
+import type { Slots } from "#agent/base/slots.ts";
 
 export interface ParkedRelaysDeps {
   readonly timers: Timers;

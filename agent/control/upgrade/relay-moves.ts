@@ -1,18 +1,21 @@
 // Hands relays over between processes, on the main thread (ADR 73). In an upgrade they pass through
 // a mailbox socket that the successor inherits. In a restart they wait in systemd's file descriptor
 // store.
-import { type Clock, SLACK_MS, type Timer, type Timers } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
+import { type Clock, SLACK_MS, type Timer, type Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
 import {
   type LinkClaim,
   type LinkHolder,
   type MovedRelay,
   withoutBytes,
-} from "../../base/net/relay-state.ts";
-import type { Slots } from "../../base/slots.ts";
-import type { NamedDescriptor, Notifier } from "../../os/process/sd-notify.ts";
-import { FdPassing, RELAY_BATCH_FORMAT, STORED_RELAYS_NAME } from "../../os/tcp/fd-passing.ts";
-import type { HandoverFromThread, HandoverToThread } from "../supervisor/handover-messages.ts";
+} from "#agent/base/net/relay-state.ts";
+import type { Slots } from "#agent/base/slots.ts";
+import type {
+  HandoverFromThread,
+  HandoverToThread,
+} from "#agent/control/supervisor/handover-messages.ts";
+import type { NamedDescriptor, Notifier } from "#agent/os/process/sd-notify.ts";
+import { FdPassing, RELAY_BATCH_FORMAT, STORED_RELAYS_NAME } from "#agent/os/tcp/fd-passing.ts";
 import { ParkedRelays } from "./parked-relays.ts";
 
 export interface HandoverThread {

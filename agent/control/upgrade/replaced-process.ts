@@ -4,17 +4,17 @@
 //
 //   unattended --an agent connects--> following --that agent is replaced--> unattended --15 minutes--> cuts its connections
 //                                         \--that agent dies, or a version does not compile--> cuts its connections
-import type { ConfigUnit } from "../../api/session/session.ts";
-import { type Clock, SLACK_MS, type Timer, type Timers } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import type { Result } from "../../base/result.ts";
-import type { AccessLogMode } from "../../observe/logs/access-log.ts";
-import type { TableView } from "../../observe/metrics/prometheus.ts";
-import { SeriesGrowth } from "../../observe/metrics/series-growth.ts";
-import type { LineChannel, LineEvents } from "../../os/files/line-socket.ts";
-import type { ReportedCalls } from "../../os/tcp/original-destinations.ts";
-import type { Sources } from "../config/snapshot-store.ts";
-import type { ThreadKeys } from "../supervisor/thread-messages.ts";
+import type { ConfigUnit } from "#agent/api/session/session.ts";
+import { type Clock, SLACK_MS, type Timer, type Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { Result } from "#agent/base/result.ts";
+import type { Sources } from "#agent/control/config/snapshot-store.ts";
+import type { ThreadKeys } from "#agent/control/supervisor/thread-messages.ts";
+import type { AccessLogMode } from "#agent/observe/logs/access-log.ts";
+import type { TableView } from "#agent/observe/metrics/prometheus.ts";
+import { SeriesGrowth } from "#agent/observe/metrics/series-growth.ts";
+import type { LineChannel, LineEvents } from "#agent/os/files/line-socket.ts";
+import type { ReportedCalls } from "#agent/os/tcp/original-destinations.ts";
 import type { LimitCounters } from "./limit-usage.ts";
 import { type FromOldProcess, REPORT_EVERY_MS, type ToOldProcess } from "./old-process-messages.ts";
 

@@ -1,7 +1,7 @@
 // Tests the order of steps in an in-place upgrade.
 import { expect, test } from "bun:test";
-import { SILENT_LOG } from "../../base/log.ts";
-import { err, ok, type Result } from "../../base/result.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import { Upgrade } from "./upgrade.ts";
 
 const SOCKETS = [{ name: "tcp 127.0.0.1 15001", fd: 7 }];

@@ -4,11 +4,11 @@
 //   serving --run()--> paused: no session, nothing written to disk --the new one serves--> handed over: drains, then ends
 //                          \--it does not--> serving, as before
 
-import { messageOf } from "../../base/errors.ts";
-import type { Log } from "../../base/log.ts";
-import { err, type Result } from "../../base/result.ts";
-import type { NamedDescriptor } from "../../os/process/sd-notify.ts";
-import type { SuccessorTarget } from "../../os/process/successor.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err, type Result } from "#agent/base/result.ts";
+import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
+import type { SuccessorTarget } from "#agent/os/process/successor.ts";
 
 export interface UpgradeConfig {
   /** The agent's command-line arguments. */

@@ -2,8 +2,8 @@
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
-import { codeOf } from "../../base/errors.ts";
-import type { ClientTls } from "../http-client.ts";
+import { codeOf } from "#agent/base/errors.ts";
+import type { ClientTls } from "#agent/io/http-client.ts";
 import type { ConsulAccess } from "./access.ts";
 import { ConsulFailure } from "./failure.ts";
 

@@ -1,8 +1,8 @@
 // Names the cause of a failed request to Consul, and the operator's next action. The TLS codes are
 // those of Bun and Deno, and the texts those of Consul 1.7 to 1.14.
 import { X509Certificate } from "node:crypto";
-import { codeOf, messageOf } from "../../base/errors.ts";
-import { HttpError } from "../http-client.ts";
+import { codeOf, messageOf } from "#agent/base/errors.ts";
+import { HttpError } from "#agent/io/http-client.ts";
 import type { SettingNames } from "./access.ts";
 
 /**

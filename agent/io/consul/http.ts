@@ -11,7 +11,7 @@ import {
   type HttpResponse,
   httpRequest,
   targetOf,
-} from "../http-client.ts";
+} from "#agent/io/http-client.ts";
 import { CONSUL_OPTIONS, type ConsulAccess, type SettingNames, socketPathOf } from "./access.ts";
 import type { ConsulTls } from "./credentials.ts";
 import { type Attempt, connectionFailure } from "./failure.ts";

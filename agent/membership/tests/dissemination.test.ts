@@ -1,9 +1,9 @@
 // Tests SWIM dissemination: claim precedence, retransmission and suspicion timeouts.
 import { expect, test } from "bun:test";
-import { BroadcastQueue } from "../broadcast-queue.ts";
-import { type Claim, overrides, type Status } from "../claim.ts";
-import { claimBytes } from "../codec.ts";
-import { Suspicion } from "../suspicion.ts";
+import { BroadcastQueue } from "#agent/membership/broadcast-queue.ts";
+import { type Claim, overrides, type Status } from "#agent/membership/claim.ts";
+import { claimBytes } from "#agent/membership/codec.ts";
+import { Suspicion } from "#agent/membership/suspicion.ts";
 
 const claim = (name: string, status: Status, incarnation = 0): Claim => ({
   name,

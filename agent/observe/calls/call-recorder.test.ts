@@ -1,11 +1,11 @@
 // Tests the record of distinct calls: its templates, its limits, and the merge of several threads.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import { from, headOf } from "../../../test/support/replay/records.ts";
-import { CALL_RETENTION_MS, RECORDED_REQUESTS_MAX } from "../../api/telemetry/recorded-calls.ts";
-import { ThreadRecords } from "../../control/supervisor/thread-records.ts";
-import { pathTemplate } from "../../policy/match/path-template.ts";
+import { CALL_RETENTION_MS, RECORDED_REQUESTS_MAX } from "#agent/api/telemetry/recorded-calls.ts";
+import { ThreadRecords } from "#agent/control/supervisor/thread-records.ts";
+import { pathTemplate } from "#agent/policy/match/path-template.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { from, headOf } from "#test/support/replay/records.ts";
 import { CallRecorder } from "./call-recorder.ts";
 import { mergeRecords } from "./merge-records.ts";
 import { requestHash } from "./request-attributes.ts";

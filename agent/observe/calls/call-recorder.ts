@@ -11,10 +11,10 @@ import {
   RECORDED_REQUESTS_MAX,
   type RecordedCall,
   type RequestAttributes,
-} from "../../api/telemetry/recorded-calls.ts";
-import type { Clock } from "../../base/clock.ts";
-import { DynamicQuota } from "../../base/dynamic-quota.ts";
-import { namespaceOf } from "../../policy/authz/identity-parts.ts";
+} from "#agent/api/telemetry/recorded-calls.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { DynamicQuota } from "#agent/base/dynamic-quota.ts";
+import { namespaceOf } from "#agent/policy/authz/identity-parts.ts";
 import { type RecordedHead, requestAttributes, requestHash } from "./request-attributes.ts";
 
 /** Pairs of addresses for one client and port. Further connections share a group without addresses. */

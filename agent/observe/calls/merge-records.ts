@@ -6,8 +6,8 @@ import {
   type CallRecord,
   RECORDED_REQUESTS_MAX,
   type RecordedCall,
-} from "../../api/telemetry/recorded-calls.ts";
-import { interleave } from "../../base/interleave.ts";
+} from "#agent/api/telemetry/recorded-calls.ts";
+import { interleave } from "#agent/base/interleave.ts";
 
 /** With the counts, these stay below the server's limit of 2 MiB for a message. */
 const GROUP_CHARS_MAX = 400_000;

@@ -3,13 +3,13 @@ import {
   RECORDED_METHOD,
   RECORDED_NAME,
   type RequestAttributes,
-} from "../../api/telemetry/recorded-calls.ts";
+} from "#agent/api/telemetry/recorded-calls.ts";
 import {
   mixed,
   pathTemplate,
   TEMPLATED_BYTES_MAX,
   templateHash,
-} from "../../policy/match/path-template.ts";
+} from "#agent/policy/match/path-template.ts";
 
 /** See RequestHead. */
 export interface RecordedHead {

@@ -12,16 +12,16 @@ import {
   isCelUint,
   plan,
 } from "@bufbuild/cel";
-import type { Attribute, AttributeValue } from "../../api/telemetry/call-attributes.ts";
+import type { Attribute, AttributeValue } from "#agent/api/telemetry/call-attributes.ts";
 import {
   type Expression,
   type ExpressionUse,
   parseExpression,
-} from "../../api/telemetry/expression.ts";
-import type { LoggedCall } from "../../base/format/logged-call.ts";
-import { ok, type Result } from "../../base/result.ts";
-import { CHARS_PER_STEP, stepsToRead } from "../../policy/match/matching-steps.ts";
-import { RegexBudget, RegexProgram } from "../../policy/match/regex-program.ts";
+} from "#agent/api/telemetry/expression.ts";
+import type { LoggedCall } from "#agent/base/format/logged-call.ts";
+import { ok, type Result } from "#agent/base/result.ts";
+import { CHARS_PER_STEP, stepsToRead } from "#agent/policy/match/matching-steps.ts";
+import { RegexBudget, RegexProgram } from "#agent/policy/match/regex-program.ts";
 
 /** For all filters of one call, and again for its tags. See matching-steps.ts for the unit. */
 const STEPS_PER_CALL = 20_000;

@@ -1,11 +1,16 @@
 // Tests expression tags on the traffic of two data planes. metrics-export.test.ts tests their export.
 import { expect, test } from "bun:test";
-import { bytesOfLatin1 } from "../../../test/support/http/naive-http1.ts";
-import { OK, respondEach } from "../../../test/support/http/one-hop.ts";
-import { DocumentMesh } from "../../../test/support/mesh/document-mesh.ts";
-import { serve } from "../../../test/support/mesh/external-service.ts";
-import { tagWith } from "../../../test/support/telemetry/expression-tags.ts";
-import { isTagged, type SeriesAnnouncement, SeriesTable, TAGS_LABEL } from "../metrics/series.ts";
+import {
+  isTagged,
+  type SeriesAnnouncement,
+  SeriesTable,
+  TAGS_LABEL,
+} from "#agent/observe/metrics/series.ts";
+import { bytesOfLatin1 } from "#test/support/http/naive-http1.ts";
+import { OK, respondEach } from "#test/support/http/one-hop.ts";
+import { DocumentMesh } from "#test/support/mesh/document-mesh.ts";
+import { serve } from "#test/support/mesh/external-service.ts";
+import { tagWith } from "#test/support/telemetry/expression-tags.ts";
 
 const tagged = (value: string) => ({ [TAGS_LABEL]: JSON.stringify([["tag", value]]) });
 const REQUEST = bytesOfLatin1("GET / HTTP/1.1\r\nhost: server\r\nx-a: b\r\n\r\n");

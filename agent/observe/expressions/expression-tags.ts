@@ -1,11 +1,9 @@
 // Counts traffic under the metric tags whose values are expressions (ADR 114). These tagged series
 // exist beside the standard ones, which the graph reads. An export shows one or the other
 // (metric-rules.ts), and the table limits their number (series.ts).
-import { ISTIO_METRICS } from "../../api/telemetry/metric-tags.ts";
-import { type LoggedCall, ownWorkloadOf, truncate } from "../../base/format/logged-call.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
-import type { MetricsProvider } from "../../policy/telemetry.ts";
-import { expressionTagsOf, MetricRules } from "../metrics/metric-rules.ts";
+import { ISTIO_METRICS } from "#agent/api/telemetry/metric-tags.ts";
+import { type LoggedCall, ownWorkloadOf, truncate } from "#agent/base/format/logged-call.ts";
+import { expressionTagsOf, MetricRules } from "#agent/observe/metrics/metric-rules.ts";
 import {
   type CallTags,
   type ConnectionCounters,
@@ -13,8 +11,10 @@ import {
   type FamilyTable,
   RequestFamily,
   type Traffic,
-} from "../metrics/request-metrics.ts";
-import { PROVIDER_LABEL, type SeriesTable, TAGS_LABEL } from "../metrics/series.ts";
+} from "#agent/observe/metrics/request-metrics.ts";
+import { PROVIDER_LABEL, type SeriesTable, TAGS_LABEL } from "#agent/observe/metrics/series.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { MetricsProvider } from "#agent/policy/telemetry.ts";
 import type { Evaluate, Evaluator } from "./evaluator.ts";
 
 const VALUE_CHARS_MAX = 128;

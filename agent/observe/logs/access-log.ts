@@ -6,8 +6,8 @@ import {
   callLine,
   jsonLine,
   type LoggedCall,
-} from "../../base/format/logged-call.ts";
-import type { CallTags } from "../metrics/request-metrics.ts";
+} from "#agent/base/format/logged-call.ts";
+import type { CallTags } from "#agent/observe/metrics/request-metrics.ts";
 
 export type AccessLogMode = "off" | "on" | "errors";
 

@@ -1,23 +1,19 @@
 // Tests access logs and taps from MeshConfig and Telemetry resources to written lines, through the
 // compiler and two real data planes.
 import { expect, test } from "bun:test";
-import { bytesOfLatin1 } from "../../../test/support/http/naive-http1.ts";
-import { OK, respondEach } from "../../../test/support/http/one-hop.ts";
-import { compileDocuments, DocumentMesh } from "../../../test/support/mesh/document-mesh.ts";
-import { serve } from "../../../test/support/mesh/external-service.ts";
-import { WITHOUT_TELEMETRY_FIELDS } from "../../../test/support/policy/older-capabilities.ts";
-import { keySetOf, Signer } from "../../../test/support/security/tokens.ts";
-import {
-  sampling,
-  TracedMesh,
-  telemetryDocument,
-} from "../../../test/support/telemetry/traced-mesh.ts";
-import { readResources } from "../../api/read-yaml.ts";
-import { TAP_LEASE_MS, type Tap } from "../../api/session/taps.ts";
-import { LINE_BYTES_MAX } from "../../base/format/logged-call.ts";
-import { failClosedForm } from "../../policy/fail-closed/closed-form.ts";
-import { Capabilities } from "../../policy/fail-closed/document-reader.ts";
-import { Evaluator } from "../expressions/evaluator.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
+import { TAP_LEASE_MS, type Tap } from "#agent/api/session/taps.ts";
+import { LINE_BYTES_MAX } from "#agent/base/format/logged-call.ts";
+import { Evaluator } from "#agent/observe/expressions/evaluator.ts";
+import { failClosedForm } from "#agent/policy/fail-closed/closed-form.ts";
+import { Capabilities } from "#agent/policy/fail-closed/document-reader.ts";
+import { bytesOfLatin1 } from "#test/support/http/naive-http1.ts";
+import { OK, respondEach } from "#test/support/http/one-hop.ts";
+import { compileDocuments, DocumentMesh } from "#test/support/mesh/document-mesh.ts";
+import { serve } from "#test/support/mesh/external-service.ts";
+import { WITHOUT_TELEMETRY_FIELDS } from "#test/support/policy/older-capabilities.ts";
+import { keySetOf, Signer } from "#test/support/security/tokens.ts";
+import { sampling, TracedMesh, telemetryDocument } from "#test/support/telemetry/traced-mesh.ts";
 import { AccessOutputs } from "./access-outputs.ts";
 
 const meshConfig = (spec: object): string => `

@@ -1,20 +1,20 @@
 // Writes the access logs that resources configure, on a data thread. Filters and formats each call
 // for each output, and feeds the taps.
 
-import type { Tap } from "../../api/session/taps.ts";
-import { compileFormat, type RenderLine } from "../../api/telemetry/access-format.ts";
-import type { Clock, Timers } from "../../base/clock.ts";
+import type { Tap } from "#agent/api/session/taps.ts";
+import { compileFormat, type RenderLine } from "#agent/api/telemetry/access-format.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
 import {
   callLine,
   directionOf,
   type LoggedCall,
   ownWorkloadOf,
-} from "../../base/format/logged-call.ts";
-import type { Result } from "../../base/result.ts";
-import { taskWorkloadOf } from "../../base/task-mark.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
-import type { AccessRule, LogCollector, LogDestination } from "../../policy/telemetry.ts";
-import type { Evaluator } from "../expressions/evaluator.ts";
+} from "#agent/base/format/logged-call.ts";
+import type { Result } from "#agent/base/result.ts";
+import { taskWorkloadOf } from "#agent/base/task-mark.ts";
+import type { Evaluator } from "#agent/observe/expressions/evaluator.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { AccessRule, LogCollector, LogDestination } from "#agent/policy/telemetry.ts";
 import { ACCESS_LOG_DEFAULTS, type AccessLog, type CallListener, LineBatch } from "./access-log.ts";
 import { Taps, type ThreadCalls } from "./taps.ts";
 

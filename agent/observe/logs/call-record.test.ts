@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import type { AuthzInput } from "../../policy/authz/attributes.ts";
-import { headerReader } from "../../policy/request-view.ts";
+import type { AuthzInput } from "#agent/policy/authz/attributes.ts";
+import { headerReader } from "#agent/policy/request-view.ts";
 import { callRecord } from "./call-record.ts";
 
 function recordOf(policies: readonly string[], path: string, value = "a") {

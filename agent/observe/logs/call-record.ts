@@ -1,7 +1,7 @@
 // Formats the audit record of a call that AUDIT policies match. It has no query, body or token, and
 // each value from the client is bounded, so that the line fits into a syslog message of 8 KiB.
-import { asciiJson, auditJson } from "../../api/operator/audit.ts";
-import type { AuthzInput } from "../../policy/authz/attributes.ts";
+import { asciiJson, auditJson } from "#agent/api/operator/audit.ts";
+import type { AuthzInput } from "#agent/policy/authz/attributes.ts";
 
 const POLICIES_MAX = 8;
 const PATH_CHARS_MAX = 2_048;

@@ -1,11 +1,11 @@
 // Tests the bounded log of denied requests that `explain` reads.
 
 import { describe, expect, test } from "bun:test";
-import { serverWorkload } from "../../../test/support/mesh/mesh-fixture.ts";
-import { hostTag, tagOf } from "../../api/session/decisions.ts";
-import { type LogFields, SILENT_LOG } from "../../base/log.ts";
-import type { RequestView } from "../../policy/request-view.ts";
-import { headerReader } from "../../policy/request-view.ts";
+import { hostTag, tagOf } from "#agent/api/session/decisions.ts";
+import { type LogFields, SILENT_LOG } from "#agent/base/log.ts";
+import type { RequestView } from "#agent/policy/request-view.ts";
+import { headerReader } from "#agent/policy/request-view.ts";
+import { serverWorkload } from "#test/support/mesh/mesh-fixture.ts";
 import { type Denial, DenialLog } from "./denial-log.ts";
 
 const when = (...names: string[]) =>

@@ -9,16 +9,16 @@ import {
   type DecisionCause,
   type DecisionRecord,
   hostTag,
-} from "../../api/session/decisions.ts";
-import { bytesOf, readText } from "../../base/bytes.ts";
-import { interleave } from "../../base/interleave.ts";
-import type { Log } from "../../base/log.ts";
-import { networkOf } from "../../base/net/ip-text.ts";
-import type { AuthorizationRule } from "../../policy/authorization-rules.ts";
-import { FORWARDED_FOR } from "../../policy/authz/client-address.ts";
-import { claimsToRecord } from "../../policy/authz/recorded-claims.ts";
-import type { LocalWorkload } from "../../policy/local-workload.ts";
-import type { Caller, RequestView } from "../../policy/request-view.ts";
+} from "#agent/api/session/decisions.ts";
+import { bytesOf, readText } from "#agent/base/bytes.ts";
+import { interleave } from "#agent/base/interleave.ts";
+import type { Log } from "#agent/base/log.ts";
+import { networkOf } from "#agent/base/net/ip-text.ts";
+import type { AuthorizationRule } from "#agent/policy/authorization-rules.ts";
+import { FORWARDED_FOR } from "#agent/policy/authz/client-address.ts";
+import { claimsToRecord } from "#agent/policy/authz/recorded-claims.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import type { Caller, RequestView } from "#agent/policy/request-view.ts";
 
 /** Number of partitions for clients with an identity, and for all others. */
 const AUTHENTICATED_PARTITIONS = 48;

@@ -1,11 +1,11 @@
 // Tests the flight recorder of failed and denied requests.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import { Hop, OK, respondEach } from "../../../test/support/http/one-hop.ts";
-import { CLIENT_ID, type Host, serverWorkload } from "../../../test/support/mesh/mesh-fixture.ts";
-import { edgeKeyOf, type FailedCall, type RecordingQuery } from "../../api/session/recordings.ts";
-import { recordedCall } from "../../base/format/logged-call.ts";
-import { UNKNOWN_PARTY } from "../metrics/request-metrics.ts";
+import { edgeKeyOf, type FailedCall, type RecordingQuery } from "#agent/api/session/recordings.ts";
+import { recordedCall } from "#agent/base/format/logged-call.ts";
+import { UNKNOWN_PARTY } from "#agent/observe/metrics/request-metrics.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { Hop, OK, respondEach } from "#test/support/http/one-hop.ts";
+import { CLIENT_ID, type Host, serverWorkload } from "#test/support/mesh/mesh-fixture.ts";
 import { CALLS_PER_RING, FlightRecorder, RINGS_MAX, SAMPLE_EVERY_MS } from "./flight-recorder.ts";
 
 const RECALL: RecordingQuery = { kind: "failures", edge: "", withinMs: 60_000, linesMax: 100 };

@@ -1,7 +1,7 @@
 // The flight recorder of a data thread (ADR 93): ring buffers of the last failed and the last
 // rejected calls of each edge. Successful calls never reach it, and it has no timer.
-import type { DecisionRecord } from "../../api/session/decisions.ts";
-import { DENIAL_STATUSES, GRPC_AS_HTTP } from "../../api/session/edges.ts";
+import type { DecisionRecord } from "#agent/api/session/decisions.ts";
+import { DENIAL_STATUSES, GRPC_AS_HTTP } from "#agent/api/session/edges.ts";
 import {
   edgeKeyOf,
   type FailedCall,
@@ -9,10 +9,10 @@ import {
   RECORDED_PATH_CHARS_MAX,
   type RecordingQuery,
   withoutParameters,
-} from "../../api/session/recordings.ts";
-import type { Clock } from "../../base/clock.ts";
-import { LINE_BYTES_MAX, type LoggedCall, truncate } from "../../base/format/logged-call.ts";
-import { interleave } from "../../base/interleave.ts";
+} from "#agent/api/session/recordings.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { LINE_BYTES_MAX, type LoggedCall, truncate } from "#agent/base/format/logged-call.ts";
+import { interleave } from "#agent/base/interleave.ts";
 import type { DenialLog } from "./denial-log.ts";
 
 /**

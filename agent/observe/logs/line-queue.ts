@@ -1,8 +1,8 @@
 // A bounded queue of log lines for one destination, with one write in flight. A slow destination
 // loses lines and has no other effect.
-import type { Timer, Timers } from "../../base/clock.ts";
-import { messageOf } from "../../base/errors.ts";
-import type { LineWriter } from "../../base/log.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { LineWriter } from "#agent/base/log.ts";
 
 export interface LineQueueConfig {
   /** Queue capacity. Further lines are dropped. */

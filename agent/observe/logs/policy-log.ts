@@ -1,15 +1,15 @@
 // Counts and logs matches of AUDIT and dry-run policies, which never deny. An operator configured
 // these policies for their output, so the lines are written in every access log mode.
 
-import type { Clock } from "../../base/clock.ts";
-import type { AccessRecord } from "../../base/format/logged-call.ts";
-import type { Authorization } from "../../policy/authorization-rules.ts";
-import { hasAuditOrDryRun } from "../../policy/authorization-rules.ts";
-import type { AuthzInput } from "../../policy/authz/attributes.ts";
-import { auditsOf, dryRunVerdict, isAllowed } from "../../policy/authz/authorize.ts";
-import type { LocalWorkload } from "../../policy/local-workload.ts";
-import type { RequestView } from "../../policy/request-view.ts";
-import type { SeriesTable } from "../metrics/series.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { AccessRecord } from "#agent/base/format/logged-call.ts";
+import type { SeriesTable } from "#agent/observe/metrics/series.ts";
+import type { Authorization } from "#agent/policy/authorization-rules.ts";
+import { hasAuditOrDryRun } from "#agent/policy/authorization-rules.ts";
+import type { AuthzInput } from "#agent/policy/authz/attributes.ts";
+import { auditsOf, dryRunVerdict, isAllowed } from "#agent/policy/authz/authorize.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import type { RequestView } from "#agent/policy/request-view.ts";
 import type { AccessLog } from "./access-log.ts";
 import { callRecord } from "./call-record.ts";
 

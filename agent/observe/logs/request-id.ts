@@ -2,9 +2,9 @@
 // of a template are overwritten in place, without allocation. Traces are started in
 // proxy/telemetry/tracer.ts, and only where a Telemetry enables them.
 
-import { bytesOf } from "../../base/bytes.ts";
-import type { Random } from "../../base/clock.ts";
-import { fourDigitsOf } from "../../base/hex-digits.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
+import type { Random } from "#agent/base/clock.ts";
+import { fourDigitsOf } from "#agent/base/hex-digits.ts";
 
 const REQUEST_ID = "x-request-id: 00000000-0000-4000-8000-000000000000\r\n";
 const ID_AT = "x-request-id: ".length;

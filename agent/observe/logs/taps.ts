@@ -1,9 +1,9 @@
 // Serves `meshctl tap` and `meshctl logs` on a data thread: buffers the calls that match each tap
 // until the main thread reads them.
 
-import { TAIL_MAX, TAP_CHARS_MAX, TAP_LEASE_MS, type Tap } from "../../api/session/taps.ts";
-import type { Clock, Timer, Timers } from "../../base/clock.ts";
-import { portIn } from "../../base/format/field-format.ts";
+import { TAIL_MAX, TAP_CHARS_MAX, TAP_LEASE_MS, type Tap } from "#agent/api/session/taps.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import { portIn } from "#agent/base/format/field-format.ts";
 import {
   calledIdentityOf,
   directionOf,
@@ -12,9 +12,9 @@ import {
   ownWorkloadOf,
   recordedCall,
   withoutQuery,
-} from "../../base/format/logged-call.ts";
-import { PHASES, phaseField } from "../../base/format/phases.ts";
-import { KeyedRateLimiter } from "../../base/keyed-rate-limiter.ts";
+} from "#agent/base/format/logged-call.ts";
+import { PHASES, phaseField } from "#agent/base/format/phases.ts";
+import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 
 export interface ThreadCalls {
   /** JSON of calls from before the tap began. Only the first read returns them. */

@@ -1,6 +1,6 @@
 // Builds the metrics that an agent exports: the series of its data threads, and gauges of its state
 // at export time.
-import type { AgentCertificate, AgentStatus } from "../../api/session/admin.ts";
+import type { AgentCertificate, AgentStatus } from "#agent/api/session/admin.ts";
 import { helpOf } from "./metric-help.ts";
 import { processFamilies } from "./process-metrics.ts";
 import { type Family, FamilySums, familyOf, type Relabel, type TableView } from "./prometheus.ts";

@@ -1,13 +1,13 @@
 // Counts outbound traffic by endpoint and by route, for `meshctl stat` and the dashboard (ADR 133).
 // Istio's metrics have neither label. These series reach the config server in edge reports, and no
 // metrics export has them.
-import { LOCAL_REPLY } from "../../api/session/breakdown.ts";
+import { LOCAL_REPLY } from "#agent/api/session/breakdown.ts";
 import {
   DENIAL_STATUSES,
   type Dimension,
   GRPC_AS_HTTP,
   HISTOGRAM_BOUNDS,
-} from "../../api/session/edges.ts";
+} from "#agent/api/session/edges.ts";
 import {
   BREAKDOWN_SERIES,
   type Counter,

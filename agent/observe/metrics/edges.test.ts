@@ -4,7 +4,7 @@ import {
   EDGES_PER_REPORT_MAX,
   FAILURES_PER_EDGE_MAX,
   HISTOGRAM_BOUNDS,
-} from "../../api/session/edges.ts";
+} from "#agent/api/session/edges.ts";
 import { EdgeSummary } from "./edges.ts";
 import { ConnectionFamily, type Party, RequestFamily, type Traffic } from "./request-metrics.ts";
 import { type SeriesAnnouncement, SeriesTable } from "./series.ts";

@@ -1,7 +1,7 @@
 // Derives the edges of the service graph from the existing counters. The main thread reads the
 // tables of all threads and reports their growth since the last read, per edge. This adds no work
 // to the data path. The number of edges is bounded by the number of series.
-import { OTHER } from "../../api/session/breakdown.ts";
+import { OTHER } from "#agent/api/session/breakdown.ts";
 import {
   BREAKDOWN_NAME_CHARS_MAX,
   type BreakdownSample,
@@ -10,7 +10,7 @@ import {
   type EdgeSample,
   GRPC_AS_HTTP,
   UNKNOWN,
-} from "../../api/session/edges.ts";
+} from "#agent/api/session/edges.ts";
 import { NORMAL_END_FLAGS } from "./breakdown.ts";
 import type { TableView } from "./prometheus.ts";
 import {

@@ -1,10 +1,10 @@
 // Applies the `metrics` overrides of Telemetry resources at export time. The tables stay unchanged,
 // because the graph and `meshctl adopt` read them.
-import { accountOf, SYSTEM_NAMESPACE } from "../../api/schema/spiffe.ts";
-import { ISTIO_METRICS } from "../../api/telemetry/metric-tags.ts";
-import { taskWorkloadOf } from "../../base/task-mark.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
-import type { MetricsOverride, MetricsProvider } from "../../policy/telemetry.ts";
+import { accountOf, SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
+import { ISTIO_METRICS } from "#agent/api/telemetry/metric-tags.ts";
+import { taskWorkloadOf } from "#agent/base/task-mark.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { MetricsOverride, MetricsProvider } from "#agent/policy/telemetry.ts";
 import type { Relabel } from "./prometheus.ts";
 import {
   PROVIDER_LABEL,

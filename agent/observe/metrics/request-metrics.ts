@@ -3,8 +3,8 @@
 // request ends (source and destination). Each outcome has a set of series, and a repeated outcome
 // is found without building a string.
 
-import { HISTOGRAM_BOUNDS as BUCKETS } from "../../api/session/edges.ts";
-import type { LoggedCall } from "../../base/format/logged-call.ts";
+import { HISTOGRAM_BOUNDS as BUCKETS } from "#agent/api/session/edges.ts";
+import type { LoggedCall } from "#agent/base/format/logged-call.ts";
 import { type Breakdown, NORMAL_END_FLAGS } from "./breakdown.ts";
 import type { SeriesLabels } from "./series.ts";
 

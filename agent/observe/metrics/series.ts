@@ -2,7 +2,7 @@
 // memory, and the main thread sums all tables (prometheus.ts). A series is registered once, off the
 // hot path; after that, counting is one addition at an index. Names and labels reach the reader
 // through `announce`, not through the memory.
-import { assert } from "../../base/assert.ts";
+import { assert } from "#agent/base/assert.ts";
 
 export type SeriesType = "counter" | "gauge" | "histogram";
 export type SeriesLabels = { readonly [name: string]: string };

@@ -5,7 +5,7 @@ import {
   type FailedResponse,
   HISTOGRAM_BOUNDS,
   type TrafficCounts,
-} from "../../api/session/edges.ts";
+} from "#agent/api/session/edges.ts";
 import { outcomeOf } from "./breakdown.ts";
 
 /** One TrafficCounters for each distinct value of `Facts`, such as an edge. */

@@ -1,11 +1,11 @@
 // Tests metric rendering, access log batching, log escaping and request ids.
 import { describe, expect, test } from "bun:test";
-import { SeededRandom } from "../../base/clock.ts";
-import { LineLog } from "../../base/log.ts";
-import { AccessLog } from "../logs/access-log.ts";
-import { RequestIds } from "../logs/request-id.ts";
-import { renderPrometheus } from "../metrics/prometheus.ts";
-import { type SeriesAnnouncement, SeriesTable } from "../metrics/series.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { LineLog } from "#agent/base/log.ts";
+import { AccessLog } from "#agent/observe/logs/access-log.ts";
+import { RequestIds } from "#agent/observe/logs/request-id.ts";
+import { renderPrometheus } from "#agent/observe/metrics/prometheus.ts";
+import { type SeriesAnnouncement, SeriesTable } from "#agent/observe/metrics/series.ts";
 
 function table(cells = 2048) {
   const series: SeriesAnnouncement[] = [];

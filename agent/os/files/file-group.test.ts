@@ -4,7 +4,7 @@ import { spawnSync } from "node:child_process";
 import { chmodSync, chownSync, mkdtempSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { isSkipped, NEEDS_ROOT } from "../../../test/support/base/skip.ts";
+import { isSkipped, NEEDS_ROOT } from "#test/support/base/skip.ts";
 import { setGroupOfFile } from "./file-group.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-group-"));

@@ -1,9 +1,9 @@
 // Grants a group access to a file with a POSIX ACL (acl(5)). Unlike chown(2), this does not require
 // the owner to be root or a group member. The `sudo` group can thus use the admin socket without
 // the agent's user joining it.
-import { err, ok, type Result } from "../../base/result.ts";
-import { errnoReader, mapArena, openLibrary } from "../sys/ffi.ts";
-import { errnoName } from "../sys/libc.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { errnoReader, mapArena, openLibrary } from "#agent/os/sys/ffi.ts";
+import { errnoName } from "#agent/os/sys/libc.ts";
 
 /** linux/posix_acl_xattr.h: version, then entries of tag, permissions and id. */
 const VERSION = 2;

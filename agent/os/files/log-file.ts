@@ -2,8 +2,8 @@
 // agent processes need no signal.
 import { constants } from "node:fs";
 import { type FileHandle, open, rename } from "node:fs/promises";
-import type { LineWriter } from "../../base/log.ts";
-import { Serial } from "../../base/serial.ts";
+import type { LineWriter } from "#agent/base/log.ts";
+import { Serial } from "#agent/base/serial.ts";
 
 export interface LogFileConfig {
   readonly path: string;

@@ -3,8 +3,8 @@
 // processes that share the descriptor. So each write follows a poll(2) and fits the space that
 // POLLOUT guarantees.
 import { writeSync } from "node:fs";
-import type { LineWriter } from "../../base/log.ts";
-import { mapArena, openLibrary } from "../sys/ffi.ts";
+import type { LineWriter } from "#agent/base/log.ts";
+import { mapArena, openLibrary } from "#agent/os/sys/ffi.ts";
 
 /** Pipe writes up to this size are atomic, so lines of an old and a new process do not mix. */
 const PIPE_BUF = 4_096;

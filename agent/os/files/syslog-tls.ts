@@ -8,7 +8,7 @@
 import { connect as connectTcp, isIP, type Socket } from "node:net";
 import { Duplex } from "node:stream";
 import { connect, type TLSSocket } from "node:tls";
-import type { ClientTls } from "../../io/http-client.ts";
+import type { ClientTls } from "#agent/io/http-client.ts";
 import { octetCounted, serverOf, syslogHeader } from "./syslog.ts";
 
 /** Time for a server to reject the client's certificate, and to write the messages out. */

@@ -5,10 +5,17 @@ import { lookup } from "node:dns/promises";
 import { once } from "node:events";
 import { connect, type Socket } from "node:net";
 import { hostname } from "node:os";
-import { formatTime } from "../../base/format/time-format.ts";
-import type { LineWriter } from "../../base/log.ts";
-import { type Arena, errnoReader, mapArena } from "../sys/ffi.ts";
-import { AF_UNIX, EAGAIN, errnoName, openLibc, SOCK_DGRAM, SOCK_FLAGS } from "../sys/libc.ts";
+import { formatTime } from "#agent/base/format/time-format.ts";
+import type { LineWriter } from "#agent/base/log.ts";
+import { type Arena, errnoReader, mapArena } from "#agent/os/sys/ffi.ts";
+import {
+  AF_UNIX,
+  EAGAIN,
+  errnoName,
+  openLibc,
+  SOCK_DGRAM,
+  SOCK_FLAGS,
+} from "#agent/os/sys/libc.ts";
 
 const INFORMATIONAL = 6;
 const APP_NAME = "ironmesh";

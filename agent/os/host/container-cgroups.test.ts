@@ -3,7 +3,7 @@
 import { afterAll, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { stateFilesIn } from "../../../test/support/base/state-files.ts";
+import { stateFilesIn } from "#test/support/base/state-files.ts";
 import { ContainerCgroups } from "./container-cgroups.ts";
 
 const directory = mkdtempSync(`${tmpdir()}/ironmesh-container-cgroups-`);

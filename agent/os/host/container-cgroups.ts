@@ -2,8 +2,8 @@
 // containers`. Each path contains its container's id, so it stays valid while the cgroup exists.
 // The file lets the next agent and `meshctl redirect` plan the same rules.
 import { existsSync } from "node:fs";
-import { isCgroupPath } from "../../base/net/cgroup-path.ts";
-import type { StateFiles } from "../../io/state-files.ts";
+import { isCgroupPath } from "#agent/base/net/cgroup-path.ts";
+import type { StateFiles } from "#agent/io/state-files.ts";
 import { type CgroupMounts, cgroupMounts } from "./cgroup.ts";
 
 const FILE = "container-cgroups.json";

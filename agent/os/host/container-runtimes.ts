@@ -4,11 +4,11 @@
 // with its connection and needs no further parsing.
 import { existsSync, readFileSync } from "node:fs";
 import { connect, type Socket } from "node:net";
-import { parseExternalJson } from "../../base/format/external-json.ts";
-import { isCgroupPath } from "../../base/net/cgroup-path.ts";
-import { type ContainersLine, isContainerName } from "../../base/net/containers-line.ts";
-import { ipFamily } from "../../base/net/ip-text.ts";
-import { readLines } from "../files/lines.ts";
+import { parseExternalJson } from "#agent/base/format/external-json.ts";
+import { isCgroupPath } from "#agent/base/net/cgroup-path.ts";
+import { type ContainersLine, isContainerName } from "#agent/base/net/containers-line.ts";
+import { ipFamily } from "#agent/base/net/ip-text.ts";
+import { readLines } from "#agent/os/files/lines.ts";
 
 interface RuntimeEndpoint {
   readonly name: string;

@@ -1,6 +1,6 @@
 // Enables the sysctls that let apps see their clients' addresses. The kernel must give an app's
 // replies the fwmark of the request, or they would leave the host.
-import type { Runner } from "../process/exec.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
 
 export const CALLER_SYSCTLS = [
   "net.ipv4.tcp_fwmark_accept",

@@ -4,11 +4,16 @@
 // inotify(7)), so an idle host costs nothing.
 import { realpathSync } from "node:fs";
 import { dirname } from "node:path";
-import { ARGUMENTS_AT, type Loop, SCRATCH_AT, type Watcher } from "../loop/loop.ts";
-import { setOption } from "../loop/socket.ts";
-import { AF_NETLINK, NETLINK_NETFILTER, NETLINK_ROUTE, openNetlink } from "../netlink/socket.ts";
-import { ENOBUFS, SO_RCVBUF, SOCK_FLAGS, SOL_SOCKET } from "../sys/libc.ts";
-import { ROUTE_PROTOCOL } from "../sys/marks.ts";
+import { ARGUMENTS_AT, type Loop, SCRATCH_AT, type Watcher } from "#agent/os/loop/loop.ts";
+import { setOption } from "#agent/os/loop/socket.ts";
+import {
+  AF_NETLINK,
+  NETLINK_NETFILTER,
+  NETLINK_ROUTE,
+  openNetlink,
+} from "#agent/os/netlink/socket.ts";
+import { ENOBUFS, SO_RCVBUF, SOCK_FLAGS, SOL_SOCKET } from "#agent/os/sys/libc.ts";
+import { ROUTE_PROTOCOL } from "#agent/os/sys/marks.ts";
 import { DYNAMIC_USERS } from "./host-users.ts";
 
 /** Debounce delay, because programs make several changes in a row. */

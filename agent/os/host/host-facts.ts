@@ -1,7 +1,7 @@
 // Read-only facts about this host: addresses, IPv6 support, users and groups.
 import { existsSync, readFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
-import { isLoopback } from "../../base/net/ip-text.ts";
+import { isLoopback } from "#agent/base/net/ip-text.ts";
 
 /**
  * Addresses of this host that other hosts may dial. Excludes the loopback and link-local ranges.

@@ -3,7 +3,7 @@
 // (nss-resolve(8)), and it queries its own servers (systemd-resolved.service(8)).
 import { readFileSync } from "node:fs";
 import { hostname } from "node:os";
-import { ipFamily } from "../../base/net/ip-text.ts";
+import { ipFamily } from "#agent/base/net/ip-text.ts";
 
 export interface HostResolvers {
   /** From resolv.conf; at most three, as in glibc (MAXNS). */

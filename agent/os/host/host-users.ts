@@ -2,7 +2,7 @@
 // DynamicUser). NSS lookups run in a getent(1) process, so an unresponsive directory server blocks
 // nothing here.
 import { readlinkSync } from "node:fs";
-import type { Runner } from "../process/exec.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
 import { type CgroupMounts, cgroupMounts, readCgroup } from "./cgroup.ts";
 import { containerBridges } from "./container-bridges.ts";
 import type { ContainerCgroups } from "./container-cgroups.ts";

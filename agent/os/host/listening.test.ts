@@ -4,8 +4,8 @@ import { afterAll, expect, test } from "bun:test";
 import { createSocket } from "node:dgram";
 import { once } from "node:events";
 import { createServer } from "node:net";
-import { isSkipped, needsProgram } from "../../../test/support/base/skip.ts";
-import { hostRunner } from "../process/exec.ts";
+import { hostRunner } from "#agent/os/process/exec.ts";
+import { isSkipped, needsProgram } from "#test/support/base/skip.ts";
 import { isAnyBound, ListeningSockets, listListening } from "./listening.ts";
 
 const [one, all, datagrams] = [createServer(), createServer(), createSocket("udp6")];

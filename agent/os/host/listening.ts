@@ -1,8 +1,8 @@
 // Lists this host's listening TCP and UDP sockets. A cheap sock_diag poll detects changes, and
 // ss(8) then provides the details.
 
-import { unmapped } from "../../base/net/ip-text.ts";
-import { err, ok, type Result } from "../../base/result.ts";
+import { unmapped } from "#agent/base/net/ip-text.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import {
   NETLINK_SOCK_DIAG,
   NetlinkSocket,
@@ -10,10 +10,10 @@ import {
   NLM_F_REQUEST,
   NLMSG_HEADER_BYTES,
   writeHeader,
-} from "../netlink/socket.ts";
-import type { Runner } from "../process/exec.ts";
-import { describeFailure } from "../process/exec-error.ts";
-import { AF_INET, AF_INET6 } from "../sys/libc.ts";
+} from "#agent/os/netlink/socket.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
+import { describeFailure } from "#agent/os/process/exec-error.ts";
+import { AF_INET, AF_INET6 } from "#agent/os/sys/libc.ts";
 
 export interface Listening {
   readonly isUdp: boolean;

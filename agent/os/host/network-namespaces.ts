@@ -6,9 +6,9 @@
 import { closeSync, existsSync, openSync, readdirSync, readFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 import { join } from "node:path";
-import { readIpv4, readIpv6 } from "../loop/address.ts";
-import { Rtnetlink } from "../netlink/rtnetlink.ts";
-import { AF_INET } from "../sys/libc.ts";
+import { readIpv4, readIpv6 } from "#agent/os/loop/address.ts";
+import { Rtnetlink } from "#agent/os/netlink/rtnetlink.ts";
+import { AF_INET } from "#agent/os/sys/libc.ts";
 import { type CgroupMounts, cgroupMounts } from "./cgroup.ts";
 import { containerBridges } from "./container-bridges.ts";
 

@@ -1,7 +1,7 @@
 // Reads and writes struct sockaddr_in and sockaddr_in6 in an arena, and formats addresses as text
 // (RFC 5952).
-import { parseIpv4, parseIpv6 } from "../../base/net/ip-text.ts";
-import { AF_INET, AF_INET6 } from "../sys/libc.ts";
+import { parseIpv4, parseIpv6 } from "#agent/base/net/ip-text.ts";
+import { AF_INET, AF_INET6 } from "#agent/os/sys/libc.ts";
 
 /** Size of the largest sockaddr in use. */
 export const SOCKADDR_BYTES = 28;

@@ -8,11 +8,11 @@
 // Sends are copied into the arena. They are flushed at the end of the iteration, before any close,
 // or when their buffer is full.
 
-import { assert } from "../../base/assert.ts";
-import { copyBytes } from "../../base/copy-bytes.ts";
-import { EDIT_HEADROOM } from "../../base/net/net.ts";
-import type { Arena } from "../sys/ffi.ts";
-import { type Libc, MSG_NOSIGNAL } from "../sys/libc.ts";
+import { assert } from "#agent/base/assert.ts";
+import { copyBytes } from "#agent/base/copy-bytes.ts";
+import { EDIT_HEADROOM } from "#agent/base/net/net.ts";
+import type { Arena } from "#agent/os/sys/ffi.ts";
+import { type Libc, MSG_NOSIGNAL } from "#agent/os/sys/libc.ts";
 import { clearArray } from "./clear-array.ts";
 import { NOT_RUN, Ring } from "./uring.ts";
 

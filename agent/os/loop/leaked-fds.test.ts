@@ -2,11 +2,11 @@
 import { expect, test } from "bun:test";
 import { existsSync, readFileSync, readlinkSync } from "node:fs";
 import { connect } from "node:net";
-import { freePort } from "../../../test/support/base/free-port.ts";
-import { snapshot, workload } from "../../../test/support/mesh/mesh-fixture.ts";
-import type { FromThread, ToThread } from "../../control/supervisor/thread-messages.ts";
-import { splitSnapshot } from "../../policy/lookup/snapshot-chunks.ts";
-import { startThread } from "../sys/thread.ts";
+import type { FromThread, ToThread } from "#agent/control/supervisor/thread-messages.ts";
+import { startThread } from "#agent/os/sys/thread.ts";
+import { splitSnapshot } from "#agent/policy/lookup/snapshot-chunks.ts";
+import { freePort } from "#test/support/base/free-port.ts";
+import { snapshot, workload } from "#test/support/mesh/mesh-fixture.ts";
 import { closeLeftBehind, type LeftBehind } from "./leaked-fds.ts";
 
 const listens = (port: number): boolean =>

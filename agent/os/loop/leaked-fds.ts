@@ -3,7 +3,12 @@
 // connections (SO_REUSEPORT), and those clients would hang. The thread's epoll set holds exactly
 // these descriptors, plus the runtime's own epoll fd.
 import { readFileSync, readlinkSync } from "node:fs";
-import { type Arena, mapArena, releaseThreadResources, type ThreadResources } from "../sys/ffi.ts";
+import {
+  type Arena,
+  mapArena,
+  releaseThreadResources,
+  type ThreadResources,
+} from "#agent/os/sys/ffi.ts";
 import {
   AF_UNIX,
   type Libc,
@@ -14,7 +19,7 @@ import {
   SOCK_DGRAM,
   SOCK_FLAGS,
   SOL_SOCKET,
-} from "../sys/libc.ts";
+} from "#agent/os/sys/libc.ts";
 
 /** The descriptors of a thread's event loop. */
 export interface LoopDescriptors {

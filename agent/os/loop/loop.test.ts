@@ -1,7 +1,7 @@
 // Tests the event loop: its clock, poll delays, error handling and periodic upkeep.
 import { expect, test } from "bun:test";
 import { closeSync, openSync } from "node:fs";
-import { AF_UNIX, EPOLLOUT, SOCK_STREAM } from "../sys/libc.ts";
+import { AF_UNIX, EPOLLOUT, SOCK_STREAM } from "#agent/os/sys/libc.ts";
 import { Loop, TASKS_PER_ITERATION_MAX } from "./loop.ts";
 import { moreLibc } from "./shared-socket.ts";
 

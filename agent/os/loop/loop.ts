@@ -4,11 +4,11 @@
 // for both. When the runtime has work we return to it, and setImmediate resumes us after one
 // iteration of its loop.
 
-import type { Clock } from "../../base/clock.ts";
-import type { KeepaliveTimes } from "../../base/net/net.ts";
-import { FIXED_WINDOWS } from "../../base/net/window-budget.ts";
-import { TimerWheel } from "../../base/timer-wheel.ts";
-import { type Arena, errnoReader, mapArena } from "../sys/ffi.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { KeepaliveTimes } from "#agent/base/net/net.ts";
+import { FIXED_WINDOWS } from "#agent/base/net/window-budget.ts";
+import { TimerWheel } from "#agent/base/timer-wheel.ts";
+import { type Arena, errnoReader, mapArena } from "#agent/os/sys/ffi.ts";
 import {
   CLOCK_MONOTONIC,
   CLOCK_REALTIME,
@@ -22,8 +22,8 @@ import {
   type Libc,
   openLibc,
   PR_SET_TIMERSLACK,
-} from "../sys/libc.ts";
-import { PROMISE_POLL_MS, RUNTIME_ITERATIONS } from "../sys/runtime.ts";
+} from "#agent/os/sys/libc.ts";
+import { PROMISE_POLL_MS, RUNTIME_ITERATIONS } from "#agent/os/sys/runtime.ts";
 import { clearArray } from "./clear-array.ts";
 import { BATCH_BYTES, IoBatch, RECEIVES_MAX, type Receiver } from "./io-batch.ts";
 import type { LoopDescriptors } from "./leaked-fds.ts";

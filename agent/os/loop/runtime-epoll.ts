@@ -1,7 +1,7 @@
 // Finds the runtime's epoll fd, which loop.ts registers in its own epoll set. Neither runtime exposes it.
 import { readdirSync, readFileSync, readlinkSync } from "node:fs";
-import { readSocketTable } from "../../io/socket-table.ts";
-import { isBun } from "../sys/runtime.ts";
+import { readSocketTable } from "#agent/io/socket-table.ts";
+import { isBun } from "#agent/os/sys/runtime.ts";
 
 /** A listening socket in the runtime's epoll set. */
 interface Probe {

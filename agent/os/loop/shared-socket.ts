@@ -1,9 +1,16 @@
 // Ends and inspects connected sockets of which another process may hold a copy. close() then sends
 // nothing, so these functions end the connection explicitly.
-import type { BytesAtReset } from "../../base/net/net.ts";
-import type { SocketCounters } from "../../base/net/relay-state.ts";
-import { type Arena, openLibrary } from "../sys/ffi.ts";
-import { openLibc, SHUT_RDWR, SO_LINGER, SOL_SOCKET, SOL_TCP, TCP_INFO } from "../sys/libc.ts";
+import type { BytesAtReset } from "#agent/base/net/net.ts";
+import type { SocketCounters } from "#agent/base/net/relay-state.ts";
+import { type Arena, openLibrary } from "#agent/os/sys/ffi.ts";
+import {
+  openLibc,
+  SHUT_RDWR,
+  SO_LINGER,
+  SOL_SOCKET,
+  SOL_TCP,
+  TCP_INFO,
+} from "#agent/os/sys/libc.ts";
 
 /** 2 KiB of an arena for the arguments of a system call. */
 export interface Scratch {

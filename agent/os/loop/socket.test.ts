@@ -1,6 +1,6 @@
 // Tests the TCP keepalive options of outgoing sockets.
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import type { KeepaliveTimes } from "../../base/net/net.ts";
+import type { KeepaliveTimes } from "#agent/base/net/net.ts";
 import {
   SO_KEEPALIVE,
   SOL_SOCKET,
@@ -8,7 +8,7 @@ import {
   TCP_KEEPCNT,
   TCP_KEEPIDLE,
   TCP_KEEPINTVL,
-} from "../sys/libc.ts";
+} from "#agent/os/sys/libc.ts";
 import { ARGUMENTS_AT, Loop } from "./loop.ts";
 import { connectTcp, listenTcp, localEnd } from "./socket.ts";
 

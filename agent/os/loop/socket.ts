@@ -1,14 +1,14 @@
 // Thin libc wrappers that open, configure and query sockets, using the loop's arena. Failures are
 // errno names. Streams are in agent/os/tcp/tcp.ts.
 
-import { isLoopback } from "../../base/net/ip-text.ts";
+import { isLoopback } from "#agent/base/net/ip-text.ts";
 import {
   KEEPALIVE_DEFAULTS,
   type KeepaliveTimes,
   type OriginalDestination,
   type PlainTarget,
-} from "../../base/net/net.ts";
-import { err, ok, type Result } from "../../base/result.ts";
+} from "#agent/base/net/net.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import {
   AF_INET,
   AF_INET6,
@@ -43,9 +43,9 @@ import {
   TCP_NOTSENT_LOWAT,
   TCP_QUICKACK,
   TCP_USER_TIMEOUT,
-} from "../sys/libc.ts";
-import { APP_MARK, PROBE_BIT } from "../sys/marks.ts";
-import { isReservedFd, unlessReserved } from "../sys/reserved-fds.ts";
+} from "#agent/os/sys/libc.ts";
+import { APP_MARK, PROBE_BIT } from "#agent/os/sys/marks.ts";
+import { isReservedFd, unlessReserved } from "#agent/os/sys/reserved-fds.ts";
 import { readAddress, readPort, SOCKADDR_BYTES, writeSockaddr } from "./address.ts";
 import { ARGUMENTS_AT, type Loop } from "./loop.ts";
 

@@ -1,8 +1,8 @@
 // Tests switching a thread between SCHED_OTHER and SCHED_BATCH.
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
-import { mapArena } from "../sys/ffi.ts";
-import { openLibc, SCHED_BATCH, SCHED_OTHER } from "../sys/libc.ts";
+import { mapArena } from "#agent/os/sys/ffi.ts";
+import { openLibc, SCHED_BATCH, SCHED_OTHER } from "#agent/os/sys/libc.ts";
 import { threadScheduling } from "./thread-scheduling.ts";
 
 /** Reads the scheduling policy: field 41 of stat in proc(5), counted from after the name. */

@@ -1,6 +1,6 @@
 // Sets the calling thread's scheduling class and reads its run-queue wait time.
 import { readFileSync } from "node:fs";
-import { type Libc, SCHED_BATCH, SCHED_OTHER } from "../sys/libc.ts";
+import { type Libc, SCHED_BATCH, SCHED_OTHER } from "#agent/os/sys/libc.ts";
 import type { ThreadScheduling, Waits } from "./wakeup-coalescing.ts";
 
 /** Any thread may choose between these two classes for itself. `parameters` is the address of four zero bytes: struct sched_param. */

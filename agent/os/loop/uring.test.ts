@@ -1,8 +1,8 @@
 // Tests batched sends and receives through io_uring.
 import { expect, test } from "bun:test";
-import { isSkipped } from "../../../test/support/base/skip.ts";
-import { mapArena, openLibrary } from "../sys/ffi.ts";
-import { EAGAIN, MSG_NOSIGNAL } from "../sys/libc.ts";
+import { mapArena, openLibrary } from "#agent/os/sys/ffi.ts";
+import { EAGAIN, MSG_NOSIGNAL } from "#agent/os/sys/libc.ts";
+import { isSkipped } from "#test/support/base/skip.ts";
 import { NOT_RUN, RING_ENTRIES, Ring } from "./uring.ts";
 
 const { socketpair } = openLibrary("libc.so.6", { socketpair: "i32 i32 i32 i32 at" });

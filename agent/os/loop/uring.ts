@@ -2,10 +2,10 @@
 // Every entry is non-blocking (MSG_DONTWAIT), so the kernel completes it inside submit(). Nothing
 // is ever in flight, and no buffer outlives the call. Readiness still comes from epoll. If io_uring
 // is unavailable or disabled, there is no ring and calls are made one by one.
-import { assert } from "../../base/assert.ts";
-import { mapShared, openLibrary } from "../sys/ffi.ts";
-import { MSG_DONTWAIT } from "../sys/libc.ts";
-import { SYSCALLS } from "../sys/syscalls.ts";
+import { assert } from "#agent/base/assert.ts";
+import { mapShared, openLibrary } from "#agent/os/sys/ffi.ts";
+import { MSG_DONTWAIT } from "#agent/os/sys/libc.ts";
+import { SYSCALLS } from "#agent/os/sys/syscalls.ts";
 
 /** Maximum entries per submit(). */
 export const RING_ENTRIES = 128;

@@ -1,7 +1,7 @@
 // Replaces the timeout of epoll_wait on a busy thread. The kernel starts and cancels a timer for
 // each sleep with a timeout. One timerfd (timerfd_create(2)) serves hundreds of sleeps (ADR 121).
-import { ownedByThread } from "../sys/ffi.ts";
-import { CLOCK_MONOTONIC, type Libc, SOCK_FLAGS } from "../sys/libc.ts";
+import { ownedByThread } from "#agent/os/sys/ffi.ts";
+import { CLOCK_MONOTONIC, type Libc, SOCK_FLAGS } from "#agent/os/sys/libc.ts";
 import type { Scratch } from "./shared-socket.ts";
 
 /** A thread is busy after this many sleeps within one period. An idle thread never sets the timer. */

@@ -7,9 +7,9 @@
 //   refresh          postpones the expiry of an entry
 //   delete           removes a finished connection, so that its port can be reused
 //   deleteUnreplied  removes connections without a reply, so that their next packet is evaluated as a first one
-import { Serial } from "../../base/serial.ts";
-import { addressBytes, readAddress, SOCKADDR_BYTES } from "../loop/address.ts";
-import { AF_INET, AF_INET6 } from "../sys/libc.ts";
+import { Serial } from "#agent/base/serial.ts";
+import { addressBytes, readAddress, SOCKADDR_BYTES } from "#agent/os/loop/address.ts";
+import { AF_INET, AF_INET6 } from "#agent/os/sys/libc.ts";
 import {
   type Attribute,
   attributesIn,

@@ -1,5 +1,5 @@
 // Lists this host's TCP sockets that have ended one direction or both, but are not done (sock_diag(7)).
-import { AF_INET, AF_INET6 } from "../sys/libc.ts";
+import { AF_INET, AF_INET6 } from "#agent/os/sys/libc.ts";
 import { type End, readEnd } from "./conntrack-socket.ts";
 import {
   NETLINK_SOCK_DIAG,

@@ -1,7 +1,7 @@
 // Parses the source and destination of a TCP packet (RFC 791, 8200, 9293).
-import type { OriginalDestination } from "../../base/net/net.ts";
-import { readAddress, SOCKADDR_BYTES } from "../loop/address.ts";
-import { AF_INET, AF_INET6 } from "../sys/libc.ts";
+import type { OriginalDestination } from "#agent/base/net/net.ts";
+import { readAddress, SOCKADDR_BYTES } from "#agent/os/loop/address.ts";
+import { AF_INET, AF_INET6 } from "#agent/os/sys/libc.ts";
 
 const TCP = 6;
 const IPV6_BYTES = 40;

@@ -1,7 +1,7 @@
 // Counts the rules in a legacy iptables table (linux/netfilter_ipv4/ip_tables.h), because the
 // kernel sends no change events for these tables. Only root can read them.
 import { readFileSync } from "node:fs";
-import { type Arena, mapArena } from "../sys/ffi.ts";
+import { type Arena, mapArena } from "#agent/os/sys/ffi.ts";
 import {
   AF_INET,
   AF_INET6,
@@ -11,7 +11,7 @@ import {
   SOCK_FLAGS,
   SOL_IP,
   SOL_IPV6,
-} from "../sys/libc.ts";
+} from "#agent/os/sys/libc.ts";
 
 /** IPT_SO_GET_INFO and IP6T_SO_GET_INFO */
 const GET_INFO = 64;

@@ -1,6 +1,6 @@
 // Tests sending netfilter transactions from a helper thread.
 import { expect, test } from "bun:test";
-import { isSkipped, NEEDS_PRIVILEGES } from "../../../test/support/base/skip.ts";
+import { isSkipped, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
 import { encode, message, text, transaction } from "./netfilter.ts";
 import { AsyncNetfilterSocket } from "./netfilter-async.ts";
 import { NLM_F_REQUEST } from "./socket.ts";

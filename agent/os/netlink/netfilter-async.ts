@@ -1,8 +1,8 @@
 // A non-blocking NetfilterSocket for the main thread. The kernel serializes table changes, and a
 // program that loads a large set blocks the others for seconds. A libc thread therefore makes the
 // write (aio(7)), and the caller waits only briefly.
-import { type Arena, mapArena, openLibrary } from "../sys/ffi.ts";
-import { EAGAIN, EINPROGRESS, MSG_DONTWAIT, openLibc } from "../sys/libc.ts";
+import { type Arena, mapArena, openLibrary } from "#agent/os/sys/ffi.ts";
+import { EAGAIN, EINPROGRESS, MSG_DONTWAIT, openLibc } from "#agent/os/sys/libc.ts";
 import { firstError, MEMORY_BYTES } from "./netfilter.ts";
 import { NETLINK_NETFILTER, openNetlink } from "./socket.ts";
 

@@ -5,8 +5,8 @@
 // A thread that hangs must not be covered for ever. A second timer therefore sets the length of the
 // write to zero. A timer's function gets one argument, and pthread_mutexattr_init(3) is such a
 // function that clears a word. If it runs late, the next arm() restores the length.
-import { mapArena, openLibrary } from "../sys/ffi.ts";
-import { openLibc } from "../sys/libc.ts";
+import { mapArena, openLibrary } from "#agent/os/sys/ffi.ts";
+import { openLibc } from "#agent/os/sys/libc.ts";
 import { MEMORY_BYTES } from "./netfilter.ts";
 import { describeWrite, LENGTH_AT, openRealTime } from "./netfilter-async.ts";
 import { NETLINK_NETFILTER, openNetlink } from "./socket.ts";

@@ -5,9 +5,15 @@ import type {
   ConnectResult,
   OnConnectResult,
   PendingConnect,
-} from "../../base/net/pending-connect.ts";
-import { ARGUMENTS_AT, type Loop, RECEIVE_AT, RECEIVE_BYTES, type Watcher } from "../loop/loop.ts";
-import { setOption } from "../loop/socket.ts";
+} from "#agent/base/net/pending-connect.ts";
+import {
+  ARGUMENTS_AT,
+  type Loop,
+  RECEIVE_AT,
+  RECEIVE_BYTES,
+  type Watcher,
+} from "#agent/os/loop/loop.ts";
+import { setOption } from "#agent/os/loop/socket.ts";
 import {
   EPERM,
   errnoName,
@@ -15,8 +21,8 @@ import {
   MSG_DONTWAIT,
   SO_RCVBUFFORCE,
   SOL_SOCKET,
-} from "../sys/libc.ts";
-import { HOLD_QUEUE, REFUSED_MARK, UNREACHABLE_MARK } from "../sys/marks.ts";
+} from "#agent/os/sys/libc.ts";
+import { HOLD_QUEUE, REFUSED_MARK, UNREACHABLE_MARK } from "#agent/os/sys/marks.ts";
 import { type PacketEnds, readIpPacket } from "./ip-packet.ts";
 import { HEADER_BYTES } from "./netfilter.ts";
 import {

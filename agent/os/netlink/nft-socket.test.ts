@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import { resolve } from "node:path";
-import { isSkipped, NEEDS_PRIVILEGES } from "../../../test/support/base/skip.ts";
+import { isSkipped, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
 
 const privilegedTest = test.skipIf(isSkipped("nftables over netlink", NEEDS_PRIVILEGES));
 

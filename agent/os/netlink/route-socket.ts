@@ -1,8 +1,8 @@
 // Counts the agent's routes and routing rules in the kernel, and detects other programs' rules that
 // precede them.
 
-import { AF_INET, AF_INET6 } from "../sys/libc.ts";
-import { DNS_TABLE, ROUTE_PROTOCOL } from "../sys/marks.ts";
+import { AF_INET, AF_INET6 } from "#agent/os/sys/libc.ts";
+import { DNS_TABLE, ROUTE_PROTOCOL } from "#agent/os/sys/marks.ts";
 import { Rtnetlink } from "./rtnetlink.ts";
 
 const RTM_GETROUTE = 26;

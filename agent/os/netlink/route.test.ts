@@ -1,7 +1,7 @@
 // Tests the route lookup that decides whether an address is local.
 import { expect, test } from "bun:test";
 import { networkInterfaces } from "node:os";
-import { Loop } from "../loop/loop.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
 import { isLocalAddress } from "./route.ts";
 
 const loop = new Loop();

@@ -1,9 +1,9 @@
 // Checks whether the kernel routes an address to this host itself (rtnetlink(7), RTM_GETROUTE).
 // This covers secondary addresses of lo, manually added local ranges and addresses added a moment
 // ago.
-import { writeSockaddr } from "../loop/address.ts";
-import { ARGUMENTS_AT, type Loop } from "../loop/loop.ts";
-import { AF_INET, AF_INET6 } from "../sys/libc.ts";
+import { writeSockaddr } from "#agent/os/loop/address.ts";
+import { ARGUMENTS_AT, type Loop } from "#agent/os/loop/loop.ts";
+import { AF_INET, AF_INET6 } from "#agent/os/sys/libc.ts";
 import {
   NETLINK_ROUTE,
   NLM_F_REQUEST,

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { spawn } from "node:child_process";
 import { connect, createServer, type Socket } from "node:net";
-import { Loop } from "../loop/loop.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
 import { ownerOf } from "./socket-owner.ts";
 
 const isRoot = process.getuid?.() === 0;

@@ -1,10 +1,10 @@
 // Looks up the owner and bound address of a local socket (sock_diag(7)). Never grant an identity
 // by the owner: a client that has already closed its socket has no owner.
 // Identity comes from the listener that the redirect chose.
-import type { OriginalDestination, SocketOwner } from "../../base/net/net.ts";
-import { writeSockaddr } from "../loop/address.ts";
-import { ARGUMENTS_AT, type Loop } from "../loop/loop.ts";
-import { AF_INET, AF_INET6 } from "../sys/libc.ts";
+import type { OriginalDestination, SocketOwner } from "#agent/base/net/net.ts";
+import { writeSockaddr } from "#agent/os/loop/address.ts";
+import { ARGUMENTS_AT, type Loop } from "#agent/os/loop/loop.ts";
+import { AF_INET, AF_INET6 } from "#agent/os/sys/libc.ts";
 import {
   NETLINK_SOCK_DIAG,
   NLM_F_REQUEST,

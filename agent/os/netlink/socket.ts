@@ -1,8 +1,8 @@
 // Opens netlink sockets, and frames their messages and attributes (netlink(7)). Netlink's own fields
 // are in host byte order, which is little-endian on all supported architectures. The kernel handles
 // a request within send(2), so its response is ready when that call returns.
-import { type Arena, mapArena, notOwned, ownedByThread } from "../sys/ffi.ts";
-import { type Libc, MSG_DONTWAIT, openLibc, SOCK_FLAGS, SOCK_RAW } from "../sys/libc.ts";
+import { type Arena, mapArena, notOwned, ownedByThread } from "#agent/os/sys/ffi.ts";
+import { type Libc, MSG_DONTWAIT, openLibc, SOCK_FLAGS, SOCK_RAW } from "#agent/os/sys/libc.ts";
 
 export const AF_NETLINK = 16;
 export const NETLINK_ROUTE = 0;

@@ -11,7 +11,7 @@
 // systemd/packages/on-host.sh deletes builds without a link.
 import { existsSync, lstatSync, readlinkSync, rmSync } from "node:fs";
 import { basename, dirname } from "node:path";
-import { flushSync, symlinkAtomicSync } from "../../io/atomic-file.ts";
+import { flushSync, symlinkAtomicSync } from "#agent/io/atomic-file.ts";
 
 export type BuildLink = "pinned" | "previous" | "canary" | "unproven";
 

@@ -1,7 +1,7 @@
 // Lets root access a service's state directory as its owner. The service can then read new files,
 // and a symlink that it planted gains no privilege.
 import { lstatSync, statSync } from "node:fs";
-import { openLibrary } from "../sys/ffi.ts";
+import { openLibrary } from "#agent/os/sys/ffi.ts";
 
 /**
  * Sets the effective ids of the whole process to those of the directory's owner, and returns the

@@ -1,7 +1,7 @@
 // Turns a failed firewall command into a one-sentence message for the operator, with the next step.
 
-import { err, type Result } from "../../base/result.ts";
-import { installCommand } from "../../io/distribution.ts";
+import { err, type Result } from "#agent/base/result.ts";
+import { installCommand } from "#agent/io/distribution.ts";
 import type { ExecResult } from "./exec.ts";
 
 const PACKAGE: { readonly [program: string]: string } = {

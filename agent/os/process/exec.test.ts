@@ -1,6 +1,6 @@
 // Tests running external programs, and their debug log.
 import { expect, test } from "bun:test";
-import { SILENT_LOG } from "../../base/log.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
 import { hostRunner, loggedRunner } from "./exec.ts";
 
 test("a program can open /dev/stdin by name, as old nft does", async () => {

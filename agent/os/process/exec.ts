@@ -1,9 +1,9 @@
 // Runs the host's firewall programs. Tests prefix the commands with `ip netns exec NAME`. The only
 // other difference is that they cannot use netlink.
-import type { Log } from "../../base/log.ts";
-import { readCgroupTable, type TableOutline } from "../netlink/nft-outline.ts";
-import type { NftTable } from "../netlink/nft-socket.ts";
-import { deleteEmptyTable, isDormant } from "../netlink/nft-tables.ts";
+import type { Log } from "#agent/base/log.ts";
+import { readCgroupTable, type TableOutline } from "#agent/os/netlink/nft-outline.ts";
+import type { NftTable } from "#agent/os/netlink/nft-socket.ts";
+import { deleteEmptyTable, isDormant } from "#agent/os/netlink/nft-tables.ts";
 
 export interface ExecResult {
   /** Exit code; 127 if the program does not exist. */

@@ -1,8 +1,8 @@
 // Anonymous files (memfd_create(2)), which pass bytes to another process without a disk. All access
 // goes through libc, because Deno's node:fs rejects descriptors that it did not open.
-import { openLibrary } from "../sys/ffi.ts";
-import { openLibc } from "../sys/libc.ts";
-import { createMemfd } from "../sys/syscalls.ts";
+import { openLibrary } from "#agent/os/sys/ffi.ts";
+import { openLibc } from "#agent/os/sys/libc.ts";
+import { createMemfd } from "#agent/os/sys/syscalls.ts";
 
 const SEEK_END = 2;
 

@@ -1,9 +1,9 @@
 // Re-executes this process. execve(2) keeps the pid, parent, terminal, inherited descriptors and
 // environment, and /proc/PID/cmdline then shows the new arguments.
 // Files are read through libc, because loading node:fs would add 3 ms to every start of an agent.
-import { mapArena, openLibrary } from "../sys/ffi.ts";
-import { F_SETFD } from "../sys/libc.ts";
-import { createMemfd } from "../sys/syscalls.ts";
+import { mapArena, openLibrary } from "#agent/os/sys/ffi.ts";
+import { F_SETFD } from "#agent/os/sys/libc.ts";
+import { createMemfd } from "#agent/os/sys/syscalls.ts";
 
 const STDIN = 0;
 const ARGUMENTS = "/proc/self/cmdline";

@@ -3,8 +3,8 @@
 // and by its predecessor. Also, a runtime exits on an unknown option, and only the executable knows
 // its runtime.
 
-import { useLateJit } from "../sys/jit.ts";
-import { isBun } from "../sys/runtime.ts";
+import { useLateJit } from "#agent/os/sys/jit.ts";
+import { isBun } from "#agent/os/sys/runtime.ts";
 import { restartWithVariables } from "./restart.ts";
 
 export const RUNTIME_OPTIONS: Readonly<Record<string, string>> = {

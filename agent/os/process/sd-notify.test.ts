@@ -4,8 +4,8 @@ import { mkdtempSync, readFileSync, readlinkSync, rmSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { mapArena, openLibrary } from "../sys/ffi.ts";
-import { AF_UNIX, openLibc, SOCK_DGRAM } from "../sys/libc.ts";
+import { mapArena, openLibrary } from "#agent/os/sys/ffi.ts";
+import { AF_UNIX, openLibc, SOCK_DGRAM } from "#agent/os/sys/libc.ts";
 import { Notifier, openServiceManager } from "./sd-notify.ts";
 
 /**

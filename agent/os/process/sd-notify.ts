@@ -2,8 +2,8 @@
 // (FDSTORE=1), and descriptors passed back at the next start (sd_listen_fds(3)). Without a service
 // manager these are absent, and nothing else changes. Any thread may notify, because the manager
 // identifies the sender by process.
-import type { Arena } from "../sys/ffi.ts";
-import { mapArena } from "../sys/ffi.ts";
+import type { Arena } from "#agent/os/sys/ffi.ts";
+import { mapArena } from "#agent/os/sys/ffi.ts";
 import {
   AF_UNIX,
   F_SETFD,
@@ -16,7 +16,7 @@ import {
   SOCK_CLOEXEC,
   SOCK_DGRAM,
   SOL_SOCKET,
-} from "../sys/libc.ts";
+} from "#agent/os/sys/libc.ts";
 
 type Environment = { [name: string]: string | undefined };
 

@@ -8,11 +8,11 @@
 //   parent --spawn, sockets--> child: loads, adopts, serves --"serving"--> parent: stops accepting, drains, exits
 //                                 \--exits, or times out--> parent kills the child and continues
 import type { ChildProcess } from "node:child_process";
-import { err, ok, type Result } from "../../base/result.ts";
-import { ownCommand } from "../../io/own-command.ts";
-import type { FileGroup } from "../../io/state-files.ts";
-import { F_SETFD, FD_CLOEXEC, openLibc } from "../sys/libc.ts";
-import { FDS_MAX, FdPassing } from "../tcp/fd-passing.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { ownCommand } from "#agent/io/own-command.ts";
+import type { FileGroup } from "#agent/io/state-files.ts";
+import { F_SETFD, FD_CLOEXEC, openLibc } from "#agent/os/sys/libc.ts";
+import { FDS_MAX, FdPassing } from "#agent/os/tcp/fd-passing.ts";
 import { readMemoryFile } from "./memory-file.ts";
 import type { NamedDescriptor } from "./sd-notify.ts";
 

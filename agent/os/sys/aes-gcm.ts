@@ -1,6 +1,6 @@
 // AES-128-GCM (NIST SP 800-38D), using the runtime's crypto module.
 import { createCipheriv, createDecipheriv } from "node:crypto";
-import { type Aead, TAG_BYTES } from "../../base/net/datagrams.ts";
+import { type Aead, TAG_BYTES } from "#agent/base/net/datagrams.ts";
 
 const ALGORITHM = "aes-128-gcm";
 const OPTIONS = { authTagLength: TAG_BYTES } as const;

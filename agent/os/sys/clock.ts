@@ -1,5 +1,5 @@
 // The real clock and timers, for the control plane. The data path takes its time from the loop.
-import type { Clock, Timers } from "../../base/clock.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
 
 export const systemClock = (): Clock => ({
   nowMs: () => performance.now(),

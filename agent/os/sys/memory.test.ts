@@ -1,6 +1,6 @@
 // Tests when garbage is collected and memory is returned to the kernel.
 import { describe, expect, test } from "bun:test";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import {
   collectGarbage,
   collectShortLived,

@@ -1,7 +1,7 @@
 // Decides when to release memory, by collecting garbage and dropping clean pages of the executable
 // (file-pages.ts). Nothing here changes the process's results.
 import { writeFileSync } from "node:fs";
-import type { Timer, Timers } from "../../base/clock.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
 import { isBun } from "./runtime.ts";
 
 /** Collects this thread's heap now. */

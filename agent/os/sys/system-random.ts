@@ -1,6 +1,6 @@
 // Random numbers from the operating system, fetched in blocks. A 32-bit seed would repeat among the
 // threads of a large mesh.
-import type { Random } from "../../base/clock.ts";
+import type { Random } from "#agent/base/clock.ts";
 
 export class SystemRandom implements Random {
   readonly #block = new Int32Array(2048);

@@ -2,8 +2,8 @@
 import { expect, test } from "bun:test";
 import { execFileSync } from "node:child_process";
 import { createServer } from "node:net";
-import { freePort } from "../../../test/support/base/free-port.ts";
-import { isBun } from "../sys/runtime.ts";
+import { isBun } from "#agent/os/sys/runtime.ts";
+import { freePort } from "#test/support/base/free-port.ts";
 import { acceptInBatches, BATCH_MAX } from "./accept-in-batches.ts";
 import { listenOn } from "./listening-socket.ts";
 

@@ -1,8 +1,8 @@
 // Bounds the time that the main thread spends on accepting connections.
 // After a full batch, the runtime's copy of the socket closes briefly. Clients wait in the backlog.
 import type { Server } from "node:net";
-import { openLibc } from "../sys/libc.ts";
-import { isBun } from "../sys/runtime.ts";
+import { openLibc } from "#agent/os/sys/libc.ts";
+import { isBun } from "#agent/os/sys/runtime.ts";
 import { closeListener } from "./listening-socket.ts";
 
 const F_DUPFD_CLOEXEC = 1030;

@@ -6,12 +6,12 @@ import {
   type MovedSide,
   NO_BYTES,
   socketsOf,
-} from "../../base/net/relay-state.ts";
-import { writeSockaddr } from "../loop/address.ts";
-import { endShared, readCounters, setResetByDefault } from "../loop/shared-socket.ts";
-import { hasStopJob } from "../process/unit-job.ts";
-import { mapArena } from "../sys/ffi.ts";
-import { AF_INET, openLibc, SOCK_CLOEXEC, SOCK_STREAM } from "../sys/libc.ts";
+} from "#agent/base/net/relay-state.ts";
+import { writeSockaddr } from "#agent/os/loop/address.ts";
+import { endShared, readCounters, setResetByDefault } from "#agent/os/loop/shared-socket.ts";
+import { hasStopJob } from "#agent/os/process/unit-job.ts";
+import { mapArena } from "#agent/os/sys/ffi.ts";
+import { AF_INET, openLibc, SOCK_CLOEXEC, SOCK_STREAM } from "#agent/os/sys/libc.ts";
 import { FdPassing } from "./fd-passing.ts";
 
 const libc = openLibc();

@@ -10,11 +10,15 @@ import {
   mapSockets,
   NO_BYTES,
   socketsOf,
-} from "../../base/net/relay-state.ts";
-import { moreLibc, readCounters, resetShared, type Scratch } from "../loop/shared-socket.ts";
-import { createMemoryFile, memoryFileBytes, readMemoryFile } from "../process/memory-file.ts";
-import type { Notifier } from "../process/sd-notify.ts";
-import { errnoReader, mapArena } from "../sys/ffi.ts";
+} from "#agent/base/net/relay-state.ts";
+import { moreLibc, readCounters, resetShared, type Scratch } from "#agent/os/loop/shared-socket.ts";
+import {
+  createMemoryFile,
+  memoryFileBytes,
+  readMemoryFile,
+} from "#agent/os/process/memory-file.ts";
+import type { Notifier } from "#agent/os/process/sd-notify.ts";
+import { errnoReader, mapArena } from "#agent/os/sys/ffi.ts";
 import {
   AF_UNIX,
   EAGAIN,
@@ -28,7 +32,7 @@ import {
   SOCK_DGRAM,
   SOCK_FLAGS,
   SOL_SOCKET,
-} from "../sys/libc.ts";
+} from "#agent/os/sys/libc.ts";
 import { endListener } from "./listening-socket.ts";
 
 /** Name of a batch in the service manager's descriptor store. */

@@ -1,8 +1,8 @@
 // Assigns stored listener sockets to data threads by their names. This is the main thread's side;
 // listener-store.ts has the data threads' side.
 
-import type { NamedDescriptor } from "../process/sd-notify.ts";
-import { openLibc } from "../sys/libc.ts";
+import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
+import { openLibc } from "#agent/os/sys/libc.ts";
 import { endListener } from "./listening-socket.ts";
 
 /**

@@ -3,14 +3,14 @@ import { afterAll, describe, expect, test } from "bun:test";
 import { createSocket } from "node:dgram";
 import { readFileSync } from "node:fs";
 import { connect } from "node:net";
-import { isSkipped, NEEDS_ROOT } from "../../../test/support/base/skip.ts";
-import { closeLeftBehind } from "../loop/leaked-fds.ts";
-import { Loop } from "../loop/loop.ts";
-import { localEnd } from "../loop/socket.ts";
-import { mapArena } from "../sys/ffi.ts";
-import { openLibc } from "../sys/libc.ts";
-import { openTransparent, UdpListener } from "../udp/udp-listener.ts";
-import { UdpListeners } from "../udp/udp-listeners.ts";
+import { closeLeftBehind } from "#agent/os/loop/leaked-fds.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { localEnd } from "#agent/os/loop/socket.ts";
+import { mapArena } from "#agent/os/sys/ffi.ts";
+import { openLibc } from "#agent/os/sys/libc.ts";
+import { openTransparent, UdpListener } from "#agent/os/udp/udp-listener.ts";
+import { UdpListeners } from "#agent/os/udp/udp-listeners.ts";
+import { isSkipped, NEEDS_ROOT } from "#test/support/base/skip.ts";
 import {
   endListeners,
   storedOfThread,

@@ -8,11 +8,11 @@
 // A stored socket that no process accepts from would keep its share of the port's connections
 // (SO_REUSEPORT), and they would hang. A socket that is given up permanently is therefore shut
 // down. The manager notices that and drops its copy.
-import type { Result } from "../../base/result.ts";
-import { CannotListen } from "../loop/listen-error.ts";
-import { ARGUMENTS_AT, type Loop } from "../loop/loop.ts";
-import { listenTcp, localEnd } from "../loop/socket.ts";
-import { type NamedDescriptor, Notifier } from "../process/sd-notify.ts";
+import type { Result } from "#agent/base/result.ts";
+import { CannotListen } from "#agent/os/loop/listen-error.ts";
+import { ARGUMENTS_AT, type Loop } from "#agent/os/loop/loop.ts";
+import { listenTcp, localEnd } from "#agent/os/loop/socket.ts";
+import { type NamedDescriptor, Notifier } from "#agent/os/process/sd-notify.ts";
 import { DATAGRAMS, storedName, threadOf } from "./listener-names.ts";
 import { endListener } from "./listening-socket.ts";
 

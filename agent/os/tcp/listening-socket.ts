@@ -3,11 +3,11 @@
 // it.
 import { chmodSync, mkdirSync, readdirSync, rmSync } from "node:fs";
 import { dirname } from "node:path";
-import { SMALL_MSS } from "../../base/net/small-mss.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import { readPort, SOCKADDR_BYTES, writeSockaddr } from "../loop/address.ts";
-import { CannotListen } from "../loop/listen-error.ts";
-import { type Arena, errnoReader, mapArena } from "../sys/ffi.ts";
+import { SMALL_MSS } from "#agent/base/net/small-mss.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { readPort, SOCKADDR_BYTES, writeSockaddr } from "#agent/os/loop/address.ts";
+import { CannotListen } from "#agent/os/loop/listen-error.ts";
+import { type Arena, errnoReader, mapArena } from "#agent/os/sys/ffi.ts";
 import {
   AF_INET,
   AF_INET6,
@@ -23,7 +23,7 @@ import {
   SOL_SOCKET,
   SOL_TCP,
   TCP_MAXSEG,
-} from "../sys/libc.ts";
+} from "#agent/os/sys/libc.ts";
 
 const AF_UNIX = 1;
 /** Size of sun_path, including the terminating zero (unix(7)). */

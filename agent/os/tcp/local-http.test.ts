@@ -4,8 +4,8 @@ import { existsSync, mkdtempSync, rmSync, statSync } from "node:fs";
 import { connect, type Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { freePort } from "../../../test/support/base/free-port.ts";
-import { CannotListen } from "../loop/listen-error.ts";
+import { CannotListen } from "#agent/os/loop/listen-error.ts";
+import { freePort } from "#test/support/base/free-port.ts";
 import { listenLocally, listenOn } from "./listening-socket.ts";
 import { type LocalServer, serveLocally } from "./local-http.ts";
 
@@ -61,7 +61,7 @@ test("a closing server ends idle connections, serves pending and first requests,
   const response = busy.request();
   await requested.promise;
   // Duplicates the descriptor, as another process would have its own for the same socket.
-  const { openLibrary } = await import("../sys/ffi.ts");
+  const { openLibrary } = await import("#agent/os/sys/ffi.ts");
   const second = serveLocally(
     openLibrary("libc.so.6", { dup: "i32 i32" }).dup(first.fd),
     respondWith("new"),

@@ -4,8 +4,8 @@
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import { createServer as createListener, type Server, type Socket } from "node:net";
 import { pipeline } from "node:stream/promises";
-import { FairSet } from "../../base/fair-set.ts";
-import { networkOf } from "../../base/net/ip-text.ts";
+import { FairSet } from "#agent/base/fair-set.ts";
+import { networkOf } from "#agent/base/net/ip-text.ts";
 import { acceptInBatches } from "./accept-in-batches.ts";
 
 export interface LocalResponse {

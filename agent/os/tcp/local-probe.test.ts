@@ -2,9 +2,9 @@
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { Loop } from "../loop/loop.ts";
-import { accept, connectTcp, listenTcp, localEnd } from "../loop/socket.ts";
-import { acceptQueueAt } from "../netlink/socket-owner.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { accept, connectTcp, listenTcp, localEnd } from "#agent/os/loop/socket.ts";
+import { acceptQueueAt } from "#agent/os/netlink/socket-owner.ts";
 import { listenLocally } from "./listening-socket.ts";
 import { probeUnix } from "./local-probe.ts";
 

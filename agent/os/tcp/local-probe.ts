@@ -1,8 +1,8 @@
 // Finds out whether an app on this host listens, without a connection that the app could accept.
-import type { Loop } from "../loop/loop.ts";
-import { moreLibc, resetShared } from "../loop/shared-socket.ts";
-import { connectUnix, endsOf } from "../loop/socket.ts";
-import { AF_UNIX, errnoName, SOCK_FLAGS, SOCK_STREAM } from "../sys/libc.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import { moreLibc, resetShared } from "#agent/os/loop/shared-socket.ts";
+import { connectUnix, endsOf } from "#agent/os/loop/socket.ts";
+import { AF_UNIX, errnoName, SOCK_FLAGS, SOCK_STREAM } from "#agent/os/sys/libc.ts";
 
 /**
  * Returns the errno name that a connect() would get, or undefined if the app listens. Linux checks

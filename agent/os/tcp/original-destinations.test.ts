@@ -1,9 +1,9 @@
 // Tests tracking the original destinations of redirected connections, and their resets.
 import { expect, test } from "bun:test";
 import { connect } from "node:net";
-import { IGNORE } from "../../base/net/net.ts";
-import { Loop } from "../loop/loop.ts";
-import { localEnd } from "../loop/socket.ts";
+import { IGNORE } from "#agent/base/net/net.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { localEnd } from "#agent/os/loop/socket.ts";
 import { RedirectedCalls } from "./original-destinations.ts";
 import type { TcpStream } from "./tcp.ts";
 import { listenOn } from "./tcp-listener.ts";

@@ -5,11 +5,11 @@
 // connection with the same port and destination goes to the previous listener. If another user has
 // the port by then, the guard rejects it (planCallers). So the agent deletes the entry of each
 // connection that it resets.
-import type { OriginalDestination } from "../../base/net/net.ts";
-import type { Loop } from "../loop/loop.ts";
-import { resetShared } from "../loop/shared-socket.ts";
-import { endsOf } from "../loop/socket.ts";
-import { ConntrackSocket, type End } from "../netlink/conntrack-socket.ts";
+import type { OriginalDestination } from "#agent/base/net/net.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import { resetShared } from "#agent/os/loop/shared-socket.ts";
+import { endsOf } from "#agent/os/loop/socket.ts";
+import { ConntrackSocket, type End } from "#agent/os/netlink/conntrack-socket.ts";
 
 export interface RedirectedCall {
   /**

@@ -5,10 +5,10 @@
 //
 // A busy peer is never suspected, because its kernel acknowledges every segment. After random loss
 // or an outage the first connection recovers too, and nothing is reported or remembered.
-import { BLACK_HOLE_MS, SMALL_MSS } from "../../base/net/small-mss.ts";
-import { ARGUMENTS_AT, type Loop } from "../loop/loop.ts";
-import { unreadBytes } from "../loop/shared-socket.ts";
-import { SOL_SOCKET, SOL_TCP, TCP_INFO } from "../sys/libc.ts";
+import { BLACK_HOLE_MS, SMALL_MSS } from "#agent/base/net/small-mss.ts";
+import { ARGUMENTS_AT, type Loop } from "#agent/os/loop/loop.ts";
+import { unreadBytes } from "#agent/os/loop/shared-socket.ts";
+import { SOL_SOCKET, SOL_TCP, TCP_INFO } from "#agent/os/sys/libc.ts";
 
 const POLL_MS = 250;
 /** Covers two retransmissions on a fast path. Four round trips are added. */

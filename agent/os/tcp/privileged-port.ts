@@ -1,9 +1,9 @@
 // Dials from a port below 1024, for a client that used one. NFS and rsh take such a port as proof
 // of root on the client's host (ADR 136).
-import { type PlainTarget, PRIVILEGED_PORT_MAX } from "../../base/net/net.ts";
-import { err, type Result } from "../../base/result.ts";
-import type { Loop } from "../loop/loop.ts";
-import { connectTcp, type DialFrom, type DialOptions } from "../loop/socket.ts";
+import { type PlainTarget, PRIVILEGED_PORT_MAX } from "#agent/base/net/net.ts";
+import { err, type Result } from "#agent/base/result.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import { connectTcp, type DialFrom, type DialOptions } from "#agent/os/loop/socket.ts";
 
 /** The range of Linux's NFS client (sunrpc.min_resvport), which avoids most servers' ports. */
 const PORT_MIN = 665;

@@ -1,8 +1,8 @@
 // Reserves the agent's ports while it is down or does not use them yet, by binding without
 // listening. Another user's bind fails with EADDRINUSE. The agent's own listeners can share the
 // ports, because SO_REUSEPORT requires only the same uid.
-import { writeSockaddr } from "../loop/address.ts";
-import { type Arena, mapArena } from "../sys/ffi.ts";
+import { writeSockaddr } from "#agent/os/loop/address.ts";
+import { type Arena, mapArena } from "#agent/os/sys/ffi.ts";
 import {
   AF_INET,
   AF_INET6,
@@ -15,7 +15,7 @@ import {
   SOCK_STREAM,
   SOL_IPV6,
   SOL_SOCKET,
-} from "../sys/libc.ts";
+} from "#agent/os/sys/libc.ts";
 
 export interface ReservedPorts {
   /** The user that may listen on the ports. */

@@ -1,10 +1,10 @@
 // Chooses the source address of a connection. A program may have bound another address than the kernel would choose, and the server
 // must see that address.
-import { isIpv6Text, isLoopback } from "../../base/net/ip-text.ts";
-import type { PlainTarget } from "../../base/net/net.ts";
-import type { Loop } from "../loop/loop.ts";
-import { type DialFrom, sourceTo } from "../loop/socket.ts";
-import { isLocalAddress } from "../netlink/route.ts";
+import { isIpv6Text, isLoopback } from "#agent/base/net/ip-text.ts";
+import type { PlainTarget } from "#agent/base/net/net.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import { type DialFrom, sourceTo } from "#agent/os/loop/socket.ts";
+import { isLocalAddress } from "#agent/os/netlink/route.ts";
 
 /** Cache lifetime. For this long, a new stream may still join a session from a lost address. */
 const KNOWN_FOR_MS = 100;

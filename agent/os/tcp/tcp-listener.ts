@@ -1,9 +1,9 @@
 // TCP listeners on our epoll loop. They accept connections and read each one's original
 // destination.
-import { isLoopback } from "../../base/net/ip-text.ts";
-import { IGNORE, type OriginalDestination } from "../../base/net/net.ts";
-import { CannotListen } from "../loop/listen-error.ts";
-import type { Loop, Watcher } from "../loop/loop.ts";
+import { isLoopback } from "#agent/base/net/ip-text.ts";
+import { IGNORE, type OriginalDestination } from "#agent/base/net/net.ts";
+import { CannotListen } from "#agent/os/loop/listen-error.ts";
+import type { Loop, Watcher } from "#agent/os/loop/loop.ts";
 import {
   accept,
   acceptedAddress,
@@ -16,8 +16,8 @@ import {
   setProbes,
   setTransparent,
   setUrgentInline,
-} from "../loop/socket.ts";
-import { errnoName } from "../sys/libc.ts";
+} from "#agent/os/loop/socket.ts";
+import { errnoName } from "#agent/os/sys/libc.ts";
 import { endListener } from "./listening-socket.ts";
 import { TcpStream } from "./tcp.ts";
 

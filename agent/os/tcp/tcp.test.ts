@@ -2,9 +2,9 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { connect, createConnection, createServer, type Socket } from "node:net";
-import type { CloseReason, Stream, StreamHandler } from "../../base/net/net.ts";
-import { Loop, RECEIVE_AT } from "../loop/loop.ts";
-import { connectTcp, localEnd } from "../loop/socket.ts";
+import type { CloseReason, Stream, StreamHandler } from "#agent/base/net/net.ts";
+import { Loop, RECEIVE_AT } from "#agent/os/loop/loop.ts";
+import { connectTcp, localEnd } from "#agent/os/loop/socket.ts";
 import { TcpStream } from "./tcp.ts";
 import { listenOn } from "./tcp-listener.ts";
 

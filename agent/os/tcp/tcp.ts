@@ -11,17 +11,28 @@
 // A peer that responds early and resets leaves its response in our receive queue. Errors are
 // therefore reported only after all received data has been read.
 
-import type { BytesAtReset, CloseReason, StreamHandler } from "../../base/net/net.ts";
-import { EDIT_HEADROOM } from "../../base/net/net.ts";
+import type { BytesAtReset, CloseReason, StreamHandler } from "#agent/base/net/net.ts";
+import { EDIT_HEADROOM } from "#agent/base/net/net.ts";
 import {
   type MovableStream,
   type MovedEnd,
   type MovedSocket,
   NO_BYTES,
-} from "../../base/net/relay-state.ts";
-import { BUFFER_BYTES_MIN } from "../../base/net/window-budget.ts";
-import { BATCHED_BYTES_MAX, type Receiver, type Sender, SLOT_BYTES } from "../loop/io-batch.ts";
-import { type Loop, RECEIVE_AT, SCRATCH_AT, SCRATCH_BYTES, type Watcher } from "../loop/loop.ts";
+} from "#agent/base/net/relay-state.ts";
+import { BUFFER_BYTES_MIN } from "#agent/base/net/window-budget.ts";
+import {
+  BATCHED_BYTES_MAX,
+  type Receiver,
+  type Sender,
+  SLOT_BYTES,
+} from "#agent/os/loop/io-batch.ts";
+import {
+  type Loop,
+  RECEIVE_AT,
+  SCRATCH_AT,
+  SCRATCH_BYTES,
+  type Watcher,
+} from "#agent/os/loop/loop.ts";
 import {
   bytesAtClose,
   endShared,
@@ -30,15 +41,15 @@ import {
   setResetByDefault,
   unackedBytes,
   unreadBytes,
-} from "../loop/shared-socket.ts";
+} from "#agent/os/loop/shared-socket.ts";
 import {
   liftSendLimit,
   localEndText,
   setOption,
   setResetOnClose,
   takeError,
-} from "../loop/socket.ts";
-import { NOT_RUN } from "../loop/uring.ts";
+} from "#agent/os/loop/socket.ts";
+import { NOT_RUN } from "#agent/os/loop/uring.ts";
 import {
   EAGAIN,
   EPOLLERR,
@@ -53,7 +64,7 @@ import {
   SHUT_WR,
   SOL_TCP,
   TCP_NOTSENT_LOWAT,
-} from "../sys/libc.ts";
+} from "#agent/os/sys/libc.ts";
 import { nextInput } from "./urgent-data.ts";
 
 /**

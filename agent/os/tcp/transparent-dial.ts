@@ -2,12 +2,12 @@
 // That address usually belongs to another host (ip(7), IP_TRANSPARENT; ADR 46).
 import { readFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
-import { isIpv6Text, isLinkLocal, isLoopback } from "../../base/net/ip-text.ts";
-import { CALLER_SYSCTLS, pathOf } from "../host/fwmark-accept.ts";
-import type { Loop } from "../loop/loop.ts";
-import type { DialFrom } from "../loop/socket.ts";
-import { isLocalAddress } from "../netlink/route.ts";
-import { APP_MARK, type Family, RESERVED_CALLER } from "../sys/marks.ts";
+import { isIpv6Text, isLinkLocal, isLoopback } from "#agent/base/net/ip-text.ts";
+import { CALLER_SYSCTLS, pathOf } from "#agent/os/host/fwmark-accept.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import type { DialFrom } from "#agent/os/loop/socket.ts";
+import { isLocalAddress } from "#agent/os/netlink/route.ts";
+import { APP_MARK, type Family, RESERVED_CALLER } from "#agent/os/sys/marks.ts";
 
 /** Cache lifetime of the host's settings. They are read again at the next dial. */
 const KNOWN_FOR_MS = 1_000;

@@ -1,8 +1,8 @@
 // Finds the urgent byte in a socket's receive queue (tcp(7), RFC 6093). Our sockets have
 // SO_OOBINLINE, because the kernel otherwise discards an unread urgent byte when the next arrives.
 // recv() stops before that byte, but passes it unnoticed if it begins there.
-import { moreLibc, readIoctl, type Scratch } from "../loop/shared-socket.ts";
-import { EPOLLIN, EPOLLPRI } from "../sys/libc.ts";
+import { moreLibc, readIoctl, type Scratch } from "#agent/os/loop/shared-socket.ts";
+import { EPOLLIN, EPOLLPRI } from "#agent/os/sys/libc.ts";
 
 const SIOCATMARK = 0x8905;
 

@@ -2,8 +2,8 @@
 // runtime runs five handshake steps per loop iteration and defers the rest in LIFO order. Under
 // overload the earliest clients would wait for seconds. So the runtime gets only as many as it can
 // handle at once (ADR 39, ADR 44).
-import type { Loop } from "../loop/loop.ts";
-import { HANDSHAKE_STEPS } from "../sys/runtime.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import { HANDSHAKE_STEPS } from "#agent/os/sys/runtime.ts";
 
 /**
  * An agent that waited longer has given up, or will before the handshake ends. The capacity goes to

@@ -1,6 +1,6 @@
 // Selects the certificates that match a client's SNI. An RSA and an ECDSA certificate for the same
 // name are both selected, and the handshake chooses between them.
-import { inChainOrder } from "../../base/net/chain-order.ts";
+import { inChainOrder } from "#agent/base/net/chain-order.ts";
 import { readCredentialFile } from "./credential-files.ts";
 import { namesIn } from "./mesh-certificate.ts";
 

@@ -1,7 +1,7 @@
 // Finds the earliest end among the certificates of a verified TLS peer. The runtime checks dates
 // only in a full handshake, and neither on resumption nor later.
-import type { Clock } from "../../base/clock.ts";
-import { PeerExpiry } from "../../base/net/peer-expiry.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { PeerExpiry } from "#agent/base/net/peer-expiry.ts";
 import { chainOf } from "./client-certificate.ts";
 import type { PeerCertificate, RawSocket } from "./tls-stream.ts";
 

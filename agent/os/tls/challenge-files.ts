@@ -1,7 +1,7 @@
 // Reads ACME HTTP-01 challenge responses, which the agent's main thread stores in one directory,
 // one file per token.
 
-import { CHALLENGE_TOKEN } from "../../base/net/acme-challenge.ts";
+import { CHALLENGE_TOKEN } from "#agent/base/net/acme-challenge.ts";
 import { readCredentialFile } from "./credential-files.ts";
 
 /** Returns undefined if the config server issued no such token. */

@@ -4,7 +4,7 @@ import { expect, test } from "bun:test";
 import { execFileSync } from "node:child_process";
 import { X509Certificate } from "node:crypto";
 import * as x509 from "@peculiar/x509";
-import { lacksOpenssl } from "../../../test/support/security/openssl-ca.ts";
+import { lacksOpenssl } from "#test/support/security/openssl-ca.ts";
 import { describeCertificate } from "./client-certificate.ts";
 
 const ALGORITHM = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" } as const;

@@ -1,7 +1,7 @@
 // Reads a TLS client's certificate and chain. Formats the certificate as one x-forwarded-client-cert
 // element, as Envoy does for Istio's gateways (SANITIZE_SET with cert, subject, uri and dns).
 import type { X509Certificate } from "node:crypto";
-import type { CertificateFacts } from "../../base/net/tls-settings.ts";
+import type { CertificateFacts } from "#agent/base/net/tls-settings.ts";
 import { alternativeNames, distinguishedName } from "./trust/certificate-names.ts";
 import { fieldsOf } from "./trust/der.ts";
 

@@ -1,7 +1,7 @@
 // Reads certificate files and ACME responses in a data thread. Content that the main thread has not
 // stored yet takes precedence over the disk, so a full disk does not delay a renewal (ADR 95).
 import { readFileSync, statSync } from "node:fs";
-import type { FileContent } from "../../io/state-files.ts";
+import type { FileContent } from "#agent/io/state-files.ts";
 
 /** By absolute path. An undefined value marks a removed file. */
 let unstored: ReadonlyMap<string, string | undefined> = new Map();

@@ -5,7 +5,7 @@
 //
 // The window grows while handshakes are fast, because a distant host needs many in parallel. It
 // halves when they are slow, which means that the host is overloaded.
-import type { Clock } from "../../base/clock.ts";
+import type { Clock } from "#agent/base/clock.ts";
 
 export const WINDOW_MIN = 4;
 const WINDOW_MAX = 1_024;

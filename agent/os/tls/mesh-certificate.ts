@@ -1,8 +1,8 @@
 // Extracts a peer's identity and verification result from the runtime's description of its
 // certificate.
-import type { MeshRefusal } from "../../base/net/net.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import { identityRefusal } from "../../io/trust-anchor.ts";
+import type { MeshRefusal } from "#agent/base/net/net.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { identityRefusal } from "#agent/io/trust-anchor.ts";
 
 /** Ignored, because SPIFFE certificates have no host names. */
 const ALTNAME = "ERR_TLS_CERT_ALTNAME_INVALID";

@@ -5,31 +5,31 @@ import { X509Certificate } from "node:crypto";
 import { once } from "node:events";
 import { type AddressInfo, createServer } from "node:net";
 import tls from "node:tls";
-import { issueBy } from "../../../test/support/security/other-issuer.ts";
-import {
-  type TestCa,
-  type TestLeaf,
-  testCa,
-  testIntermediate,
-  testLeaf,
-} from "../../../test/support/security/test-pki.ts";
-import { hostIdentity } from "../../api/schema/spiffe.ts";
-import { MESH_ALPN_STREAMS, MESH_ALPNS } from "../../api/session/mesh-wire.ts";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
+import { MESH_ALPN_STREAMS, MESH_ALPNS } from "#agent/api/session/mesh-wire.ts";
 import type {
   CloseReason,
   MeshRefusal,
   MeshTarget,
   Stream,
   StreamHandler,
-} from "../../base/net/net.ts";
-import { rootOf, writeAnchor } from "../../io/trust-anchor.ts";
-import { publicEndorsementKey } from "../../pki/leaf-der.ts";
-import { createStatementKey } from "../../pki/signed-statement.ts";
-import { createIntermediate, createRoot } from "../../pki/x509.ts";
-import { isRejectedByAgent } from "../../resilience/retry.ts";
-import { Loop } from "../loop/loop.ts";
-import { listenTcp, localEnd } from "../loop/socket.ts";
-import { isBun } from "../sys/runtime.ts";
+} from "#agent/base/net/net.ts";
+import { rootOf, writeAnchor } from "#agent/io/trust-anchor.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { listenTcp, localEnd } from "#agent/os/loop/socket.ts";
+import { isBun } from "#agent/os/sys/runtime.ts";
+import { publicEndorsementKey } from "#agent/pki/leaf-der.ts";
+import { createStatementKey } from "#agent/pki/signed-statement.ts";
+import { createIntermediate, createRoot } from "#agent/pki/x509.ts";
+import { isRejectedByAgent } from "#agent/resilience/retry.ts";
+import { issueBy } from "#test/support/security/other-issuer.ts";
+import {
+  type TestCa,
+  type TestLeaf,
+  testCa,
+  testIntermediate,
+  testLeaf,
+} from "#test/support/security/test-pki.ts";
 import { WINDOW_MIN } from "./dial-queue.ts";
 import { type MeshKeys, MeshTls } from "./mesh-tls.ts";
 

@@ -5,8 +5,8 @@
 // error, or none, is accepted, and the URI SAN then decides (BUN.md, "SPIFFE peers").
 
 import tls from "node:tls";
-import { FairSet } from "../../base/fair-set.ts";
-import { networkOf } from "../../base/net/ip-text.ts";
+import { FairSet } from "#agent/base/fair-set.ts";
+import { networkOf } from "#agent/base/net/ip-text.ts";
 import {
   IGNORE,
   type MeshPeer,
@@ -14,13 +14,13 @@ import {
   type MeshTarget,
   type Stream,
   type StreamHandler,
-} from "../../base/net/net.ts";
-import { isRevoked } from "../../base/net/revoked-serials.ts";
-import type { Loop } from "../loop/loop.ts";
-import { isReservedFd } from "../sys/reserved-fds.ts";
-import { BlackHoles } from "../tcp/path-mtu.ts";
-import { connectFrom } from "../tcp/privileged-port.ts";
-import { OwnSources } from "../tcp/source-address.ts";
+} from "#agent/base/net/net.ts";
+import { isRevoked } from "#agent/base/net/revoked-serials.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import { isReservedFd } from "#agent/os/sys/reserved-fds.ts";
+import { BlackHoles } from "#agent/os/tcp/path-mtu.ts";
+import { connectFrom } from "#agent/os/tcp/privileged-port.ts";
+import { OwnSources } from "#agent/os/tcp/source-address.ts";
 import { type HandshakeQueue, type HandshakeWaiter, handshakeQueueOf } from "./accept-queue.ts";
 import { ChainExpiries } from "./chain-expiry.ts";
 import { DialQueue } from "./dial-queue.ts";

@@ -2,8 +2,8 @@
 // configures it. Trusts the host's CAs or a CA file, and presents a client certificate if the server
 // wants one. Sends no data before the server's certificate is verified, by its SANs only (RFC 9525).
 
-import type { Log } from "../../base/log.ts";
-import { ipFamily } from "../../base/net/ip-text.ts";
+import type { Log } from "#agent/base/log.ts";
+import { ipFamily } from "#agent/base/net/ip-text.ts";
 import {
   type CloseReason,
   IGNORE,
@@ -13,13 +13,13 @@ import {
   type Stream,
   type StreamHandler,
   type TlsOrigination,
-} from "../../base/net/net.ts";
-import { type Loop, SCRATCH_AT } from "../loop/loop.ts";
-import { connectTcp, type DialFrom, setProbes } from "../loop/socket.ts";
-import { MSG_NOSIGNAL } from "../sys/libc.ts";
-import { isReservedFd } from "../sys/reserved-fds.ts";
-import type { OwnSources } from "../tcp/source-address.ts";
-import { TcpStream } from "../tcp/tcp.ts";
+} from "#agent/base/net/net.ts";
+import { type Loop, SCRATCH_AT } from "#agent/os/loop/loop.ts";
+import { connectTcp, type DialFrom, setProbes } from "#agent/os/loop/socket.ts";
+import { MSG_NOSIGNAL } from "#agent/os/sys/libc.ts";
+import { isReservedFd } from "#agent/os/sys/reserved-fds.ts";
+import type { OwnSources } from "#agent/os/tcp/source-address.ts";
+import { TcpStream } from "#agent/os/tcp/tcp.ts";
 import { type HandshakeQueue, handshakeQueueOf } from "./accept-queue.ts";
 import { ChainExpiries } from "./chain-expiry.ts";
 import { chainRefusal, namesIn } from "./mesh-certificate.ts";

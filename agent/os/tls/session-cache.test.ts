@@ -1,11 +1,6 @@
 // Tests the TLS session cache, and how the runtime verifies resumed sessions.
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import {
-  type TestCa,
-  type TestLeaf,
-  testCa,
-  testLeaf,
-} from "../../../test/support/security/test-pki.ts";
+import { type TestCa, type TestLeaf, testCa, testLeaf } from "#test/support/security/test-pki.ts";
 import { MeshSessions } from "./session-cache.ts";
 
 test("the least recently stored session is evicted for a new one", () => {

@@ -1,7 +1,7 @@
 // Tests which states of a TCP connection count as a silent peer.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import type { Loop } from "../loop/loop.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { SilenceWatch } from "./silence-watch.ts";
 
 /** Returns the times of the reports in a minute without any acknowledgement. */

@@ -3,9 +3,9 @@
 //
 // The kernel's own times decide, so a late poll on a starved machine reports nothing. A peer that
 // only stops reading still replies to zero-window probes, and is not silent.
-import type { Timer } from "../../base/clock.ts";
-import { ARGUMENTS_AT, type Loop } from "../loop/loop.ts";
-import { SOL_TCP, TCP_INFO } from "../sys/libc.ts";
+import type { Timer } from "#agent/base/clock.ts";
+import { ARGUMENTS_AT, type Loop } from "#agent/os/loop/loop.ts";
+import { SOL_TCP, TCP_INFO } from "#agent/os/sys/libc.ts";
 
 /** A peer is silent if it acknowledges no data for this long. */
 const BUSY_SILENCE_MS = 2_000;

@@ -1,8 +1,8 @@
 // Adapts a Stream to a Node Duplex, for the runtime's TLS to run over. Received bytes are copied.
 // Written bytes are buffered until the stream has accepted them all.
 import { Duplex } from "node:stream";
-import type { CloseReason, Stream, StreamHandler } from "../../base/net/net.ts";
-import type { Loop } from "../loop/loop.ts";
+import type { CloseReason, Stream, StreamHandler } from "#agent/base/net/net.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
 
 /** The stream is paused when more than this is received but unread. */
 const UNREAD_BYTES_MAX = 65_536;

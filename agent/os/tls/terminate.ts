@@ -2,15 +2,15 @@
 // each server requires. The ClientHello is read from our own socket first, because the runtime's
 // listener requests a certificate from all clients of a port or from none.
 import type { X509Certificate } from "node:crypto";
-import { FairSet } from "../../base/fair-set.ts";
-import type { Log } from "../../base/log.ts";
-import { networkOf } from "../../base/net/ip-text.ts";
-import { IGNORE, type MeshRefusal, type Stream } from "../../base/net/net.ts";
-import type { ClientCertSettings, TlsSettings } from "../../base/net/tls-settings.ts";
-import type { Loop } from "../loop/loop.ts";
-import { setOption } from "../loop/socket.ts";
-import { SOL_TCP, TCP_QUICKACK } from "../sys/libc.ts";
-import type { TcpStream } from "../tcp/tcp.ts";
+import { FairSet } from "#agent/base/fair-set.ts";
+import type { Log } from "#agent/base/log.ts";
+import { networkOf } from "#agent/base/net/ip-text.ts";
+import { IGNORE, type MeshRefusal, type Stream } from "#agent/base/net/net.ts";
+import type { ClientCertSettings, TlsSettings } from "#agent/base/net/tls-settings.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import { setOption } from "#agent/os/loop/socket.ts";
+import { SOL_TCP, TCP_QUICKACK } from "#agent/os/sys/libc.ts";
+import type { TcpStream } from "#agent/os/tcp/tcp.ts";
 import { handshakeQueueOf } from "./accept-queue.ts";
 import { ChainExpiries } from "./chain-expiry.ts";
 import { describeCertificate } from "./client-certificate.ts";

@@ -4,10 +4,10 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync, utimesSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { testCa, testLeaf } from "../../../test/support/security/test-pki.ts";
-import { SILENT_LOG } from "../../base/log.ts";
-import type { TlsSettings } from "../../base/net/tls-settings.ts";
-import type { Loop } from "../loop/loop.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
 import { TlsFiles } from "./tls-files.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-tls-files-"));

@@ -2,12 +2,12 @@
 // replaced file takes effect for the next connection. TrustWatcher applies CA and CRL files to the
 // open ones.
 import tls from "node:tls";
-import { messageOf } from "../../base/errors.ts";
-import type { Log } from "../../base/log.ts";
-import type { TlsOrigination } from "../../base/net/net.ts";
-import { type Credential, caCredentialOf, type TlsSettings } from "../../base/net/tls-settings.ts";
-import { HOST_CA_BUNDLES } from "../../io/distribution.ts";
-import type { Loop } from "../loop/loop.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { TlsOrigination } from "#agent/base/net/net.ts";
+import { type Credential, caCredentialOf, type TlsSettings } from "#agent/base/net/tls-settings.ts";
+import { HOST_CA_BUNDLES } from "#agent/io/distribution.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
 import { CertificateChoice, orderedChain } from "./certificate-choice.ts";
 import { readCredentialFile, versionOf } from "./credential-files.ts";
 import { contextFlaw } from "./tls-runtime.ts";

@@ -7,13 +7,13 @@
 // it lasts.
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import tls, { type TLSSocket } from "node:tls";
-import { networkOf } from "../../base/net/ip-text.ts";
-import { IGNORE, type Stream } from "../../base/net/net.ts";
-import { ok } from "../../base/result.ts";
-import type { Loop } from "../loop/loop.ts";
-import { connectTcp } from "../loop/socket.ts";
-import { TcpStream } from "../tcp/tcp.ts";
-import { TcpListener } from "../tcp/tcp-listener.ts";
+import { networkOf } from "#agent/base/net/ip-text.ts";
+import { IGNORE, type Stream } from "#agent/base/net/net.ts";
+import { ok } from "#agent/base/result.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import { connectTcp } from "#agent/os/loop/socket.ts";
+import { TcpStream } from "#agent/os/tcp/tcp.ts";
+import { TcpListener } from "#agent/os/tcp/tcp-listener.ts";
 import { HandshakeQueue } from "./accept-queue.ts";
 import { StreamDuplex } from "./stream-duplex.ts";
 import type { PeerCertificate, RawSocket, TlsStream } from "./tls-stream.ts";

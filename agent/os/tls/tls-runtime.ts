@@ -1,7 +1,7 @@
 // The TLS interface that mesh-tls.ts uses, which is Bun's native API. Selects Bun itself or the
 // implementation for other runtimes.
-import type { Loop } from "../loop/loop.ts";
-import { isBun } from "../sys/runtime.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import { isBun } from "#agent/os/sys/runtime.ts";
 import type { AcceptOptions, ContextParts, TlsRuntime } from "./types.ts";
 
 /** On other runtimes, TLS runs over our own sockets, because theirs have no descriptors. */

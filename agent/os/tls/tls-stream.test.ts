@@ -1,8 +1,8 @@
 // Tests a TLS stream with an order of events that real sockets produce only at times.
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { TestWindowBudget } from "../../../test/support/base/window-budget.ts";
-import { type CloseReason, IGNORE } from "../../base/net/net.ts";
-import { Loop } from "../loop/loop.ts";
+import { type CloseReason, IGNORE } from "#agent/base/net/net.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { TestWindowBudget } from "#test/support/base/window-budget.ts";
 import { TlsStream } from "./tls-stream.ts";
 
 const loop = new Loop();

@@ -11,18 +11,18 @@ import type {
   MeshTarget,
   Stream,
   StreamHandler,
-} from "../../base/net/net.ts";
-import { EDIT_HEADROOM, IGNORE } from "../../base/net/net.ts";
-import type { PeerExpiry } from "../../base/net/peer-expiry.ts";
-import type { TlsFacts, TlsParameters } from "../../base/net/tls-settings.ts";
-import { userTimeoutMsOf } from "../../base/net/user-timeout.ts";
-import { BUFFER_BYTES_MIN } from "../../base/net/window-budget.ts";
-import { type Loop, RECEIVE_AT, RECEIVE_BYTES } from "../loop/loop.ts";
-import { unackedBytes } from "../loop/shared-socket.ts";
-import { localEnd, localEndText, setLiveness, setOption } from "../loop/socket.ts";
-import { SOL_TCP, TCP_NOTSENT_LOWAT } from "../sys/libc.ts";
-import { releaseChunk } from "../sys/memory.ts";
-import { TcpStream } from "../tcp/tcp.ts";
+} from "#agent/base/net/net.ts";
+import { EDIT_HEADROOM, IGNORE } from "#agent/base/net/net.ts";
+import type { PeerExpiry } from "#agent/base/net/peer-expiry.ts";
+import type { TlsFacts, TlsParameters } from "#agent/base/net/tls-settings.ts";
+import { userTimeoutMsOf } from "#agent/base/net/user-timeout.ts";
+import { BUFFER_BYTES_MIN } from "#agent/base/net/window-budget.ts";
+import { type Loop, RECEIVE_AT, RECEIVE_BYTES } from "#agent/os/loop/loop.ts";
+import { unackedBytes } from "#agent/os/loop/shared-socket.ts";
+import { localEnd, localEndText, setLiveness, setOption } from "#agent/os/loop/socket.ts";
+import { SOL_TCP, TCP_NOTSENT_LOWAT } from "#agent/os/sys/libc.ts";
+import { releaseChunk } from "#agent/os/sys/memory.ts";
+import { TcpStream } from "#agent/os/tcp/tcp.ts";
 import { type ChainCertificate, certificateFacts, chainOf } from "./client-certificate.ts";
 import { SilenceWatch } from "./silence-watch.ts";
 

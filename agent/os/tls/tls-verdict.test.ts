@@ -5,9 +5,9 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { TLSSocket } from "node:tls";
-import { createCas } from "../../../test/support/security/company-chains.ts";
-import { lacksOpenssl } from "../../../test/support/security/openssl-ca.ts";
-import { testCa, testLeaf } from "../../../test/support/security/test-pki.ts";
+import { createCas } from "#test/support/security/company-chains.ts";
+import { lacksOpenssl } from "#test/support/security/openssl-ca.ts";
+import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
 import { chainsToRoot, verdictOf } from "./tls-verdict.ts";
 
 const A = "spiffe://test.mesh/ns/default/sa/a";

@@ -1,8 +1,8 @@
 // Reads and writes the ancillary data of UDP sockets (cmsg(3)), and the socket options for IpFields.
-import { type IpFields, tosOf, ttlOf } from "../../base/net/datagrams.ts";
-import type { Loop } from "../loop/loop.ts";
-import { setOption } from "../loop/socket.ts";
-import { SOL_IP, SOL_IPV6 } from "../sys/libc.ts";
+import { type IpFields, tosOf, ttlOf } from "#agent/base/net/datagrams.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import { setOption } from "#agent/os/loop/socket.ts";
+import { SOL_IP, SOL_IPV6 } from "#agent/os/sys/libc.ts";
 
 /** Option numbers of ip(7) and ipv6(7). `tos` and `ttl` are also the types of control messages. */
 const IPV4 = { level: SOL_IP, tos: 1, ttl: 2, setTtl: 2, receiveTos: 13, receiveTtl: 12 };

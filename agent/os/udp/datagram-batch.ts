@@ -1,7 +1,7 @@
 // Batches outgoing datagrams until the end of the loop iteration. Equal-sized datagrams of one
 // socket are sent with one system call and cross the kernel as one packet (UDP_SEGMENT, udp(7)).
 // That saves most of their cost. They are split again at the receiver or the network card.
-import { DATAGRAMS_AT, DATAGRAMS_BYTES, type Loop } from "../loop/loop.ts";
+import { DATAGRAMS_AT, DATAGRAMS_BYTES, type Loop } from "#agent/os/loop/loop.ts";
 
 const POISON = 0xdb;
 const isPoisoned = process.env["IRONMESH_POISON"] === "1";

@@ -1,7 +1,7 @@
 // Implements DatagramCrypto (agent/base/net/datagrams.ts) with the runtime's crypto module.
 import { hkdfSync } from "node:crypto";
-import type { DatagramCrypto } from "../../base/net/datagrams.ts";
-import { AesGcm } from "../sys/aes-gcm.ts";
+import type { DatagramCrypto } from "#agent/base/net/datagrams.ts";
+import { AesGcm } from "#agent/os/sys/aes-gcm.ts";
 
 export const DATAGRAM_CRYPTO: DatagramCrypto = {
   randomBytes: (length) => crypto.getRandomValues(new Uint8Array(length)),

@@ -5,11 +5,11 @@ import type {
   DatagramNetwork,
   DatagramSocket,
   ReplySender,
-} from "../../base/net/datagrams.ts";
-import type { OriginalDestination, Scratch, Stream } from "../../base/net/net.ts";
-import { type Loop, SCRATCH_AT, SCRATCH_BYTES } from "../loop/loop.ts";
-import type { AppDials } from "../tcp/transparent-dial.ts";
-import { TlsStream } from "../tls/tls-stream.ts";
+} from "#agent/base/net/datagrams.ts";
+import type { OriginalDestination, Scratch, Stream } from "#agent/base/net/net.ts";
+import { type Loop, SCRATCH_AT, SCRATCH_BYTES } from "#agent/os/loop/loop.ts";
+import type { AppDials } from "#agent/os/tcp/transparent-dial.ts";
+import { TlsStream } from "#agent/os/tls/tls-stream.ts";
 import { DatagramBatch } from "./datagram-batch.ts";
 import { DATAGRAM_CRYPTO } from "./datagram-crypto.ts";
 import { RawSockets } from "./raw-sender.ts";

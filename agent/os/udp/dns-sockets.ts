@@ -1,6 +1,6 @@
 // UDP sockets on which the agent queries DNS resolvers, for local programs and for itself.
 
-import { writeSockaddr } from "../loop/address.ts";
+import { writeSockaddr } from "#agent/os/loop/address.ts";
 import {
   ARGUMENTS_AT,
   type Loop,
@@ -8,9 +8,9 @@ import {
   RECEIVE_BYTES,
   SCRATCH_AT,
   type Watcher,
-} from "../loop/loop.ts";
-import { AF_INET, AF_INET6, EAGAIN, SOCK_DGRAM, SOCK_FLAGS } from "../sys/libc.ts";
-import { unlessReserved } from "../sys/reserved-fds.ts";
+} from "#agent/os/loop/loop.ts";
+import { AF_INET, AF_INET6, EAGAIN, SOCK_DGRAM, SOCK_FLAGS } from "#agent/os/sys/libc.ts";
+import { unlessReserved } from "#agent/os/sys/reserved-fds.ts";
 
 const DNS_PORT = 53;
 const PEER_AT = ARGUMENTS_AT + 256;

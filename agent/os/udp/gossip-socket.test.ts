@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { createSocket } from "node:dgram";
 import { connect } from "node:net";
-import { freePort } from "../../../test/support/base/free-port.ts";
+import { freePort } from "#test/support/base/free-port.ts";
 import { GossipSocket } from "./gossip-socket.ts";
 
 test("idle streams from one address do not block another member's request", async () => {

@@ -2,12 +2,12 @@
 // response. Stream messages have a 4-byte big-endian length prefix. This file only limits size,
 // rate and time; membership/ interprets the bytes.
 import { connect, createServer, type Socket } from "node:net";
-import { FairSet } from "../../base/fair-set.ts";
-import { type Budget, KeyedRateLimiter } from "../../base/keyed-rate-limiter.ts";
-import { networkOf } from "../../base/net/ip-text.ts";
-import { CannotListen } from "../loop/listen-error.ts";
-import { acceptInBatches } from "../tcp/accept-in-batches.ts";
-import { clampMss, listenOn } from "../tcp/listening-socket.ts";
+import { FairSet } from "#agent/base/fair-set.ts";
+import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
+import { networkOf } from "#agent/base/net/ip-text.ts";
+import { CannotListen } from "#agent/os/loop/listen-error.ts";
+import { acceptInBatches } from "#agent/os/tcp/accept-in-batches.ts";
+import { clampMss, listenOn } from "#agent/os/tcp/listening-socket.ts";
 import { type MainDatagrams, openMainDatagrams } from "./main-datagrams.ts";
 
 export interface GossipSocketEvents {

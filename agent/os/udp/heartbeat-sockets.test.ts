@@ -3,9 +3,9 @@ import { afterEach, expect, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import { createSocket } from "node:dgram";
 import { resolve } from "node:path";
-import { isSkipped, NEEDS_PRIVILEGES } from "../../../test/support/base/skip.ts";
-import { closeLeftBehind } from "../loop/leaked-fds.ts";
-import { Loop } from "../loop/loop.ts";
+import { closeLeftBehind } from "#agent/os/loop/leaked-fds.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { isSkipped, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
 import { HeartbeatSockets } from "./heartbeat-sockets.ts";
 
 const open: HeartbeatSockets[] = [];

@@ -1,15 +1,15 @@
 // UDP sockets for heartbeats (membership/heartbeats.ts). The loop does not watch them, so incoming
 // heartbeats wait in the kernel and cause no wake-up. Both ends send, so a stateful firewall
 // passes each heartbeat as a reply to the other's.
-import { SOCKADDR_BYTES, writeSockaddr } from "../loop/address.ts";
+import { SOCKADDR_BYTES, writeSockaddr } from "#agent/os/loop/address.ts";
 import {
   ARGUMENTS_AT,
   HEARTBEATS_AT,
   HEARTBEATS_BYTES,
   type Loop,
   RECEIVE_AT,
-} from "../loop/loop.ts";
-import { localEnd, setOption } from "../loop/socket.ts";
+} from "#agent/os/loop/loop.ts";
+import { localEnd, setOption } from "#agent/os/loop/socket.ts";
 import {
   AF_INET,
   AF_INET6,
@@ -20,7 +20,7 @@ import {
   SOCK_FLAGS,
   SOL_IPV6,
   SOL_SOCKET,
-} from "../sys/libc.ts";
+} from "#agent/os/sys/libc.ts";
 
 /**
  * The ports to try, in order. They lie outside the ephemeral range, where an app may want a port

@@ -1,6 +1,6 @@
 // A UDP socket on the main thread. Bun's native socket costs half as much per datagram as its
 // node:dgram; Deno has only node:dgram.
-import { isBun } from "../sys/runtime.ts";
+import { isBun } from "#agent/os/sys/runtime.ts";
 
 export interface MainDatagrams {
   /** Throws the kernel's error: no route, or an ICMP error for an earlier datagram. */

@@ -1,9 +1,9 @@
 // Sends UDP replies from the socket that received the request, with an explicit source address
 // (ip(7) IP_PKTINFO, ipv6(7) IPV6_PKTINFO). The socket listens on all addresses, but a client
 // accepts replies only from the one that it sent to.
-import type { IpFields, ReplySender } from "../../base/net/datagrams.ts";
-import { ARGUMENTS_AT, type Loop, SCRATCH_AT, SCRATCH_BYTES } from "../loop/loop.ts";
-import { AF_INET6, SOL_IP, SOL_IPV6 } from "../sys/libc.ts";
+import type { IpFields, ReplySender } from "#agent/base/net/datagrams.ts";
+import { ARGUMENTS_AT, type Loop, SCRATCH_AT, SCRATCH_BYTES } from "#agent/os/loop/loop.ts";
+import { AF_INET6, SOL_IP, SOL_IPV6 } from "#agent/os/sys/libc.ts";
 import { writeIpFields } from "./control-messages.ts";
 
 const IP_PKTINFO = 8;

@@ -2,11 +2,11 @@
 // ipv6(7), IPV6_HDRINCL). The source may be a virtual IP, another host's address, or the app's own
 // address and port, which no UDP socket of ours could bind. Needs CAP_NET_RAW. These packets never
 // leave the host, because their destination is a local program's source address.
-import { type IpFields, type ReplySender, tosOf, ttlOf } from "../../base/net/datagrams.ts";
-import type { OriginalDestination } from "../../base/net/net.ts";
-import { writeSockaddr } from "../loop/address.ts";
-import { type Loop, SCRATCH_AT, SCRATCH_BYTES } from "../loop/loop.ts";
-import { setOption } from "../loop/socket.ts";
+import { type IpFields, type ReplySender, tosOf, ttlOf } from "#agent/base/net/datagrams.ts";
+import type { OriginalDestination } from "#agent/base/net/net.ts";
+import { writeSockaddr } from "#agent/os/loop/address.ts";
+import { type Loop, SCRATCH_AT, SCRATCH_BYTES } from "#agent/os/loop/loop.ts";
+import { setOption } from "#agent/os/loop/socket.ts";
 import {
   AF_INET,
   AF_INET6,
@@ -15,8 +15,8 @@ import {
   SOCK_RAW,
   SOL_IPV6,
   SOL_SOCKET,
-} from "../sys/libc.ts";
-import { REPLY_MARK } from "../sys/marks.ts";
+} from "#agent/os/sys/libc.ts";
+import { REPLY_MARK } from "#agent/os/sys/marks.ts";
 import { setSendBuffer } from "./udp-socket.ts";
 
 const IPPROTO_RAW = 255;

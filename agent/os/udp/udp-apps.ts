@@ -2,14 +2,14 @@
 // (agent/os/tcp/transparent-dial.ts). The app replies to the client's address. Where the agent must
 // see those replies, the redirect routes them back to this host (`clients` in
 // agent/redirect/plan/udp.ts).
-import type { AppCall, DatagramEvents, DatagramSocket } from "../../base/net/datagrams.ts";
-import { isLoopback } from "../../base/net/ip-text.ts";
-import type { OriginalDestination } from "../../base/net/net.ts";
-import type { Loop } from "../loop/loop.ts";
-import { sourceTo } from "../loop/socket.ts";
-import { listensEverywhere } from "../netlink/socket-owner.ts";
-import { NEIGHBOUR_MARK, PUBLISHED_MARK } from "../sys/marks.ts";
-import type { AppDials } from "../tcp/transparent-dial.ts";
+import type { AppCall, DatagramEvents, DatagramSocket } from "#agent/base/net/datagrams.ts";
+import { isLoopback } from "#agent/base/net/ip-text.ts";
+import type { OriginalDestination } from "#agent/base/net/net.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import { sourceTo } from "#agent/os/loop/socket.ts";
+import { listensEverywhere } from "#agent/os/netlink/socket-owner.ts";
+import { NEIGHBOUR_MARK, PUBLISHED_MARK } from "#agent/os/sys/marks.ts";
+import type { AppDials } from "#agent/os/tcp/transparent-dial.ts";
 import type { DatagramBatch } from "./datagram-batch.ts";
 import { type UdpPath, UdpSocket } from "./udp-socket.ts";
 

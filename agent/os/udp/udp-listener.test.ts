@@ -2,8 +2,8 @@
 import { expect, test } from "bun:test";
 import { createSocket } from "node:dgram";
 import { readFileSync } from "node:fs";
-import { freePort } from "../../../test/support/base/free-port.ts";
-import { Loop } from "../loop/loop.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { freePort } from "#test/support/base/free-port.ts";
 import { openUdp, UdpListener } from "./udp-listener.ts";
 
 const F_DUPFD = 0;

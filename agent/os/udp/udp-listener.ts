@@ -7,12 +7,18 @@
 // Only the holder of the socket's record lock (lockf(3)) therefore reads. The lock belongs to a
 // process, and ends when that stops reading or dies. It also ends when the process closes any copy
 // of the descriptor, as the runtime does when it starts the successor. So the reader renews it.
-import type { DirectDatagram, IpFields, ReplySender } from "../../base/net/datagrams.ts";
-import type { OriginalDestination } from "../../base/net/net.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import { readAddress, readPort, SOCKADDR_BYTES, writeSockaddr } from "../loop/address.ts";
-import { ARGUMENTS_AT, type Loop, RECEIVE_AT, RECEIVE_BYTES, type Watcher } from "../loop/loop.ts";
-import { setOption, setTransparent } from "../loop/socket.ts";
+import type { DirectDatagram, IpFields, ReplySender } from "#agent/base/net/datagrams.ts";
+import type { OriginalDestination } from "#agent/base/net/net.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { readAddress, readPort, SOCKADDR_BYTES, writeSockaddr } from "#agent/os/loop/address.ts";
+import {
+  ARGUMENTS_AT,
+  type Loop,
+  RECEIVE_AT,
+  RECEIVE_BYTES,
+  type Watcher,
+} from "#agent/os/loop/loop.ts";
+import { setOption, setTransparent } from "#agent/os/loop/socket.ts";
 import {
   AF_INET,
   AF_INET6,
@@ -25,8 +31,8 @@ import {
   SOL_IP,
   SOL_IPV6,
   SOL_SOCKET,
-} from "../sys/libc.ts";
-import { endListener } from "../tcp/listening-socket.ts";
+} from "#agent/os/sys/libc.ts";
+import { endListener } from "#agent/os/tcp/listening-socket.ts";
 import {
   CONTROL_BYTES,
   ControlMessages,

@@ -2,11 +2,11 @@
 // while the redirect captures datagrams, so other agents need no transparent sockets. Like
 // the TCP listeners they survive a restart (agent/os/tcp/listener-store.ts). Meanwhile datagrams
 // queue in them, up to WAITING_BYTES_MAX.
-import { type CapturedDatagram, copyOf } from "../../base/net/datagrams.ts";
-import type { Loop } from "../loop/loop.ts";
-import type { NamedDescriptor } from "../process/sd-notify.ts";
-import type { ListenerStore } from "../tcp/listener-store.ts";
-import type { ListenerPorts, WorkloadListener } from "../thread-listeners.ts";
+import { type CapturedDatagram, copyOf } from "#agent/base/net/datagrams.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
+import type { ListenerStore } from "#agent/os/tcp/listener-store.ts";
+import type { ListenerPorts, WorkloadListener } from "#agent/os/thread-listeners.ts";
 import { openTransparent, UdpListener } from "./udp-listener.ts";
 
 export interface UdpAcceptors {

@@ -1,10 +1,10 @@
 // Tests batched UDP sends and receives (GSO and GRO), and their errors.
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import type { DatagramSocket } from "../../base/net/datagrams.ts";
-import { writeSockaddr } from "../loop/address.ts";
-import { ARGUMENTS_AT, Loop, RECEIVE_AT, RECEIVE_BYTES } from "../loop/loop.ts";
-import { localEnd, setOption } from "../loop/socket.ts";
-import { AF_INET, SOCK_DGRAM, SOCK_FLAGS } from "../sys/libc.ts";
+import type { DatagramSocket } from "#agent/base/net/datagrams.ts";
+import { writeSockaddr } from "#agent/os/loop/address.ts";
+import { ARGUMENTS_AT, Loop, RECEIVE_AT, RECEIVE_BYTES } from "#agent/os/loop/loop.ts";
+import { localEnd, setOption } from "#agent/os/loop/socket.ts";
+import { AF_INET, SOCK_DGRAM, SOCK_FLAGS } from "#agent/os/sys/libc.ts";
 import { DatagramBatch } from "./datagram-batch.ts";
 import { UdpSocket } from "./udp-socket.ts";
 

@@ -1,8 +1,8 @@
 // A connected UDP socket on our epoll loop, with segmentation offload for sends (UDP_SEGMENT) and
 // receives (UDP_GRO).
 
-import type { DatagramEvents, DatagramSocket, IpFields } from "../../base/net/datagrams.ts";
-import { writeSockaddr } from "../loop/address.ts";
+import type { DatagramEvents, DatagramSocket, IpFields } from "#agent/base/net/datagrams.ts";
+import { writeSockaddr } from "#agent/os/loop/address.ts";
 import {
   ARGUMENTS_AT,
   type Loop,
@@ -11,8 +11,8 @@ import {
   SCRATCH_AT,
   SCRATCH_BYTES,
   type Watcher,
-} from "../loop/loop.ts";
-import { localEnd, setOption, setTransparent } from "../loop/socket.ts";
+} from "#agent/os/loop/loop.ts";
+import { localEnd, setOption, setTransparent } from "#agent/os/loop/socket.ts";
 import {
   AF_INET,
   AF_INET6,
@@ -24,8 +24,8 @@ import {
   SOCK_DGRAM,
   SOCK_FLAGS,
   SOL_SOCKET,
-} from "../sys/libc.ts";
-import { unlessReserved } from "../sys/reserved-fds.ts";
+} from "#agent/os/sys/libc.ts";
+import { unlessReserved } from "#agent/os/sys/reserved-fds.ts";
 import {
   CONTROL_BYTES,
   ControlMessages,

@@ -1,8 +1,8 @@
 // A Unix socket on the main thread that every user may connect to.
 import { chmodSync, renameSync } from "node:fs";
 import { createServer, type Socket } from "node:net";
-import { acceptInBatches } from "../tcp/accept-in-batches.ts";
-import { closeListener, listenLocally } from "../tcp/listening-socket.ts";
+import { acceptInBatches } from "#agent/os/tcp/accept-in-batches.ts";
+import { closeListener, listenLocally } from "#agent/os/tcp/listening-socket.ts";
 import { UnixPeer } from "./unix-peer.ts";
 import { UnixStream } from "./unix-stream.ts";
 

@@ -4,10 +4,10 @@
 // SO_PEERCRED names a pid that may have exited and been reused before the accept. So a pidfd first
 // pins the pid's current process. The pid is proven when that process then writes to the socket.
 import { readlinkSync } from "node:fs";
-import { err, ok, type Result } from "../../base/result.ts";
-import { errnoReader, mapArena, openLibrary } from "../sys/ffi.ts";
-import { EAGAIN, errnoName, MSG_DONTWAIT, openLibc, SOL_SOCKET } from "../sys/libc.ts";
-import { SYSCALLS } from "../sys/syscalls.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { errnoReader, mapArena, openLibrary } from "#agent/os/sys/ffi.ts";
+import { EAGAIN, errnoName, MSG_DONTWAIT, openLibc, SOL_SOCKET } from "#agent/os/sys/libc.ts";
+import { SYSCALLS } from "#agent/os/sys/syscalls.ts";
 
 const SO_PASSCRED = 16;
 const SO_PEERCRED = 17;

@@ -1,6 +1,6 @@
 // An accepted Unix connection on the main thread, as a Stream.
 import type { Socket } from "node:net";
-import type { Stream, StreamHandler } from "../../base/net/net.ts";
+import type { Stream, StreamHandler } from "#agent/base/net/net.ts";
 import type { UnixPeer } from "./unix-peer.ts";
 
 /** The first poll for the proof of the pid follows after 1 ms. The delay doubles up to this. */

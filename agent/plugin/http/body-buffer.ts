@@ -1,5 +1,5 @@
 // Body bytes on their way through the plug-ins. They are copied only if a plug-in holds them.
-import { copyBytes } from "../../base/copy-bytes.ts";
+import { copyBytes } from "#agent/base/copy-bytes.ts";
 
 export class BodyBuffer {
   /** The content is bytes[start..end). */

@@ -1,10 +1,10 @@
 // The headers or trailers of one message, as plug-ins see them. Every change is validated here, so a
 // plug-in can neither break the message's framing nor forge an identity.
-import { bytesOf } from "../../base/bytes.ts";
-import type { HeaderField } from "../../policy/routing.ts";
-import { mayBeTrailer } from "../../protocol/http1/body.ts";
-import { HEAD_LIMITS } from "../../protocol/http1/head.ts";
-import type { HeaderMap } from "../plugin.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
+import type { HeaderMap } from "#agent/plugin/plugin.ts";
+import type { HeaderField } from "#agent/policy/routing.ts";
+import { mayBeTrailer } from "#agent/protocol/http1/body.ts";
+import { HEAD_LIMITS } from "#agent/protocol/http1/head.ts";
 
 export interface Field {
   /** In lower case. */

@@ -3,8 +3,9 @@
 //
 //   request:  input -> stage 0 -> stage 1 -> ... -> output
 //   response: output <- stage 0 <- stage 1 <- ... <- input
-import type { PluginConfig } from "../../policy/plugins.ts";
-import type { Direction, PluginFailure, PropertyValue } from "../plugin.ts";
+
+import type { Direction, PluginFailure, PropertyValue } from "#agent/plugin/plugin.ts";
+import type { PluginConfig } from "#agent/policy/plugins.ts";
 import { type BodyBuffer, joinBodies } from "./body-buffer.ts";
 import type { MessageHeaders } from "./message-headers.ts";
 import {

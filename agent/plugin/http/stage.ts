@@ -1,6 +1,6 @@
 // One plug-in's part in one request. A stage delivers the head, the body and the trailers of each
 // direction to the plug-in, and holds them until the plug-in continues.
-import type { PluginConfig } from "../../policy/plugins.ts";
+
 import type {
   Direction,
   HeaderMap,
@@ -11,7 +11,8 @@ import type {
   PropertyValue,
   StreamAction,
   StreamHost,
-} from "../plugin.ts";
+} from "#agent/plugin/plugin.ts";
+import type { PluginConfig } from "#agent/policy/plugins.ts";
 import { BodyBuffer, joinBodies } from "./body-buffer.ts";
 import { type MessageHeaders, readOnly } from "./message-headers.ts";
 

@@ -1,8 +1,8 @@
 // The embedded Lua interpreter. interpreter/build.sh generates it.
-import { assert } from "../../base/assert.ts";
-import type { Timers } from "../../base/clock.ts";
-import { fromBinaryString } from "../sandbox/guest-memory.ts";
-import { type PreparedModule, prepareModule } from "../sandbox/module.ts";
+import { assert } from "#agent/base/assert.ts";
+import type { Timers } from "#agent/base/clock.ts";
+import { fromBinaryString } from "#agent/plugin/sandbox/guest-memory.ts";
+import { type PreparedModule, prepareModule } from "#agent/plugin/sandbox/module.ts";
 import interpreter from "./interpreter/interpreter.json" with { type: "json" };
 
 let prepared: Promise<PreparedModule> | undefined;

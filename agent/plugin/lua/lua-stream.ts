@@ -5,8 +5,14 @@
 //                    running <--> body | chunk | trailers | call   (suspended until that arrives)
 //
 // The headers stay held while a handler awaits `body` or `call`, and pass on in the other states.
-import type { Direction, HttpMessage, PluginStream, StreamAction, StreamHost } from "../plugin.ts";
-import { type Vm, VmStream } from "../vm.ts";
+import type {
+  Direction,
+  HttpMessage,
+  PluginStream,
+  StreamAction,
+  StreamHost,
+} from "#agent/plugin/plugin.ts";
+import { type Vm, VmStream } from "#agent/plugin/vm.ts";
 
 export type Awaited = "body" | "chunk" | "trailers" | "call" | "responded";
 

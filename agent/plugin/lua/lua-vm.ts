@@ -1,12 +1,12 @@
 // Hosts the Lua interpreter of interpreter/main.c, with one script.
-import { bytesOf, readText } from "../../base/bytes.ts";
-import type { LuaCode } from "../../policy/plugins.ts";
-import type { StreamHost } from "../plugin.ts";
-import type { PreparedModule } from "../sandbox/module.ts";
-import type { GuestFunction, HostFunctions } from "../sandbox/sandbox.ts";
-import { OUT_OF_MEMORY, Trap } from "../sandbox/trap.ts";
-import { Vm, type VmDeps } from "../vm.ts";
-import { wasiCalls } from "../wasi.ts";
+import { bytesOf, readText } from "#agent/base/bytes.ts";
+import type { StreamHost } from "#agent/plugin/plugin.ts";
+import type { PreparedModule } from "#agent/plugin/sandbox/module.ts";
+import type { GuestFunction, HostFunctions } from "#agent/plugin/sandbox/sandbox.ts";
+import { OUT_OF_MEMORY, Trap } from "#agent/plugin/sandbox/trap.ts";
+import { Vm, type VmDeps } from "#agent/plugin/vm.ts";
+import { wasiCalls } from "#agent/plugin/wasi.ts";
+import type { LuaCode } from "#agent/policy/plugins.ts";
 import { type Handler, type Interpreter, LuaStream } from "./lua-stream.ts";
 import {
   GLOBAL_OPERATIONS,

@@ -1,7 +1,7 @@
 // The CPU and memory budgets of plug-ins, workloads and namespaces. CPU budgets are token buckets that
 // can go into debt, because a callback's cost is known only afterwards.
-import type { Clock } from "../../base/clock.ts";
-import type { BudgetLimits } from "../limits.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { BudgetLimits } from "#agent/plugin/limits.ts";
 
 export class Budget {
   readonly limits: BudgetLimits;

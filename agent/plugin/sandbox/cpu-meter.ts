@@ -1,6 +1,6 @@
 // Measures a callback's CPU time and enforces its deadline. Short callbacks read only the monotonic
 // clock. Long ones switch to the thread's CPU clock, which excludes waits for a core.
-import type { PluginDeps } from "../deps.ts";
+import type { PluginDeps } from "#agent/plugin/deps.ts";
 import { Trap } from "./trap.ts";
 
 /** The fuel between two checks of the clock: a few microseconds of ordinary code. */

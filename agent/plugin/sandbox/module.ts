@@ -1,7 +1,7 @@
 // Turns a module's bytes into code that the sandbox can run, without stalling the calling thread.
-import type { Timers } from "../../base/clock.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import { MIB } from "../limits.ts";
+import type { Timers } from "#agent/base/clock.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { MIB } from "#agent/plugin/limits.ts";
 import { UnsupportedModule } from "./binary.ts";
 import { instrument } from "./instrument.ts";
 

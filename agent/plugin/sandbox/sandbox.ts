@@ -1,10 +1,10 @@
 // One instance of an instrumented module. All of its code runs within start() or run(), which
 // enforce the deadline and charge the account. After a failure it never runs again.
-import { assert } from "../../base/assert.ts";
-import { messageOf } from "../../base/errors.ts";
-import type { PluginDeps } from "../deps.ts";
-import type { PluginLimits } from "../limits.ts";
-import type { PluginFailure } from "../plugin.ts";
+import { assert } from "#agent/base/assert.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { PluginDeps } from "#agent/plugin/deps.ts";
+import type { PluginLimits } from "#agent/plugin/limits.ts";
+import type { PluginFailure } from "#agent/plugin/plugin.ts";
 import { HOST_FUNCTIONS } from "./appended.ts";
 import { encodeName, I32_TO_I32, KIND, PREAMBLE, SECTION, sized } from "./binary.ts";
 import type { Account } from "./budget.ts";

@@ -1,5 +1,5 @@
 // The exception with which the host ends a plug-in's instance. Instrumented code cannot catch it.
-import type { PluginFailure } from "../plugin.ts";
+import type { PluginFailure } from "#agent/plugin/plugin.ts";
 
 export class Trap extends Error {
   readonly reason: PluginFailure["reason"];

@@ -1,16 +1,16 @@
 // Deadlines, budgets and restarts, in virtual time.
 import { expect, test } from "bun:test";
-import { Exchange, Harness } from "../../../test/support/plugins/harness.ts";
+import { MIB, PLUGIN_LIMITS } from "#agent/plugin/limits.ts";
+import type { Plugin } from "#agent/plugin/plugin.ts";
+import { CpuMeter } from "#agent/plugin/sandbox/cpu-meter.ts";
+import { Exchange, Harness } from "#test/support/plugins/harness.ts";
 import {
   call,
   headersModule,
   hostCall,
   onHeaders,
   pluginModule,
-} from "../../../test/support/plugins/wat.ts";
-import { MIB, PLUGIN_LIMITS } from "../limits.ts";
-import type { Plugin } from "../plugin.ts";
-import { CpuMeter } from "../sandbox/cpu-meter.ts";
+} from "#test/support/plugins/wat.ts";
 
 const virtual = (limits = PLUGIN_LIMITS) => new Harness(limits, "virtual");
 const BURNER = `${hostCall("get_property", 4)} (data (i32.const 16) "burn")`;

@@ -1,16 +1,10 @@
 // Hostile modules and scripts against the sandbox, with the real clocks.
 import { expect, test } from "bun:test";
-import { Exchange, Harness, NO_CPU_LIMITS } from "../../../test/support/plugins/harness.ts";
-import {
-  assemble,
-  call,
-  hostCall,
-  onHeaders,
-  pluginModule,
-} from "../../../test/support/plugins/wat.ts";
-import { systemTimers } from "../../os/sys/clock.ts";
-import { MIB, PLUGIN_LIMITS } from "../limits.ts";
-import { prepareModule } from "../sandbox/module.ts";
+import { systemTimers } from "#agent/os/sys/clock.ts";
+import { MIB, PLUGIN_LIMITS } from "#agent/plugin/limits.ts";
+import { prepareModule } from "#agent/plugin/sandbox/module.ts";
+import { Exchange, Harness, NO_CPU_LIMITS } from "#test/support/plugins/harness.ts";
+import { assemble, call, hostCall, onHeaders, pluginModule } from "#test/support/plugins/wat.ts";
 
 const forever = (code: string): string => `(loop ${code} (br 0))`;
 const repeat = (name: string, ...args: (number | string)[]): string =>

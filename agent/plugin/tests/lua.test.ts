@@ -2,12 +2,12 @@
 import { expect, test } from "bun:test";
 import { createHash } from "node:crypto";
 import { readFileSync } from "node:fs";
-import { Exchange, Harness } from "../../../test/support/plugins/harness.ts";
-import { bytesOf } from "../../base/bytes.ts";
-import { systemTimers } from "../../os/sys/clock.ts";
-import { checkPlugin } from "../check.ts";
-import interpreter from "../lua/interpreter/interpreter.json" with { type: "json" };
-import { prepareLua } from "../lua/interpreter.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
+import { systemTimers } from "#agent/os/sys/clock.ts";
+import { checkPlugin } from "#agent/plugin/check.ts";
+import interpreter from "#agent/plugin/lua/interpreter/interpreter.json" with { type: "json" };
+import { prepareLua } from "#agent/plugin/lua/interpreter.ts";
+import { Exchange, Harness } from "#test/support/plugins/harness.ts";
 
 async function start(code: string, headers = {}, isEnd = true) {
   const harness = new Harness();

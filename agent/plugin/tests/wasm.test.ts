@@ -1,6 +1,7 @@
 // The proxy-wasm ABI, with modules in text form. test/e2e/programs/rust-plugins.test.ts uses the SDK.
 import { expect, test } from "bun:test";
-import { Exchange, Harness, prepared, WASM_CODE } from "../../../test/support/plugins/harness.ts";
+import { checkPlugin } from "#agent/plugin/check.ts";
+import { Exchange, Harness, prepared, WASM_CODE } from "#test/support/plugins/harness.ts";
 import {
   assemble,
   call,
@@ -8,8 +9,7 @@ import {
   hostCall,
   onHeaders,
   pluginModule,
-} from "../../../test/support/plugins/wat.ts";
-import { checkPlugin } from "../check.ts";
+} from "#test/support/plugins/wat.ts";
 
 /** Traps unless the expression has this value. */
 const expecting = (value: number, expression: string): string =>

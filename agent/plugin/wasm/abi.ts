@@ -1,8 +1,9 @@
 // Constants of the proxy-wasm ABI 0.2.1, and the state of a VM that its host calls use.
-import type { WasmCode } from "../../policy/plugins.ts";
-import type { Direction, HttpMessage } from "../plugin.ts";
-import type { GuestFunction } from "../sandbox/sandbox.ts";
-import type { Vm, VmStream } from "../vm.ts";
+
+import type { Direction, HttpMessage } from "#agent/plugin/plugin.ts";
+import type { GuestFunction } from "#agent/plugin/sandbox/sandbox.ts";
+import type { Vm, VmStream } from "#agent/plugin/vm.ts";
+import type { WasmCode } from "#agent/policy/plugins.ts";
 
 export const STATUS = {
   ok: 0,

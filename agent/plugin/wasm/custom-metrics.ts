@@ -1,9 +1,9 @@
 // The metrics that a module defines. The module's name for one is only a label, so that it cannot
 // write the agent's series. Definitions outlive a VM, so that restarts cannot add more series.
-import type { PluginMetrics } from "../deps.ts";
-import type { GuestMemory } from "../sandbox/guest-memory.ts";
-import type { HostFunctions } from "../sandbox/sandbox.ts";
-import { requireStack } from "../sandbox/trap.ts";
+import type { PluginMetrics } from "#agent/plugin/deps.ts";
+import type { GuestMemory } from "#agent/plugin/sandbox/guest-memory.ts";
+import type { HostFunctions } from "#agent/plugin/sandbox/sandbox.ts";
+import { requireStack } from "#agent/plugin/sandbox/trap.ts";
 import { STATUS } from "./abi.ts";
 
 const [COUNTER, GAUGE, HISTOGRAM] = [0, 1, 2];

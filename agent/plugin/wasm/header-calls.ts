@@ -1,9 +1,10 @@
 // Host calls for header maps. A change that the proxy rejects is logged but returns OK, because the
 // SDKs panic on any other status, and a client's input could then end the instance.
-import type { HeaderField } from "../../policy/routing.ts";
-import { readName, readPairs, writePairs } from "../header-pairs.ts";
-import type { HeaderMap } from "../plugin.ts";
-import type { HostFunctions } from "../sandbox/sandbox.ts";
+
+import { readName, readPairs, writePairs } from "#agent/plugin/header-pairs.ts";
+import type { HeaderMap } from "#agent/plugin/plugin.ts";
+import type { HostFunctions } from "#agent/plugin/sandbox/sandbox.ts";
+import type { HeaderField } from "#agent/policy/routing.ts";
 import { type AbiState, MAP, STATUS } from "./abi.ts";
 
 const CHANGE_FUEL = 500;

@@ -1,8 +1,8 @@
 // Host calls for Envoy's attributes and filter state. Zero bytes separate the segments of a path.
-import { asciiLowerCase, toByteString } from "../../base/bytes.ts";
-import { writePairs } from "../header-pairs.ts";
-import type { PropertyValue } from "../plugin.ts";
-import type { HostFunctions } from "../sandbox/sandbox.ts";
+import { asciiLowerCase, toByteString } from "#agent/base/bytes.ts";
+import { writePairs } from "#agent/plugin/header-pairs.ts";
+import type { PropertyValue } from "#agent/plugin/plugin.ts";
+import type { HostFunctions } from "#agent/plugin/sandbox/sandbox.ts";
 import { type AbiState, STATUS } from "./abi.ts";
 
 const PATH_BYTES_MAX = 1_024;

@@ -1,10 +1,10 @@
 // Host calls that need no stream: logs, time, ticks and HTTP calls.
-import { readPairs } from "../header-pairs.ts";
-import type { HttpMessage } from "../plugin.ts";
-import type { HostFunctions } from "../sandbox/sandbox.ts";
-import { LOG_LEVEL } from "../telemetry.ts";
-import { ROOT_ID } from "../vm.ts";
-import { nanosecondsOf } from "../wasi.ts";
+import { readPairs } from "#agent/plugin/header-pairs.ts";
+import type { HttpMessage } from "#agent/plugin/plugin.ts";
+import type { HostFunctions } from "#agent/plugin/sandbox/sandbox.ts";
+import { LOG_LEVEL } from "#agent/plugin/telemetry.ts";
+import { ROOT_ID } from "#agent/plugin/vm.ts";
+import { nanosecondsOf } from "#agent/plugin/wasi.ts";
 import { type AbiState, STATUS } from "./abi.ts";
 
 const TIMER_FUEL = 5_000;

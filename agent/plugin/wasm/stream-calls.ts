@@ -1,9 +1,9 @@
 // Host calls for buffers, and for continuing, ending and replying to a stream.
-import { bytesOf, concat } from "../../base/bytes.ts";
-import { readPairs } from "../header-pairs.ts";
-import type { HostFunctions } from "../sandbox/sandbox.ts";
-import { requireStack } from "../sandbox/trap.ts";
-import { ROOT_ID } from "../vm.ts";
+import { bytesOf, concat } from "#agent/base/bytes.ts";
+import { readPairs } from "#agent/plugin/header-pairs.ts";
+import type { HostFunctions } from "#agent/plugin/sandbox/sandbox.ts";
+import { requireStack } from "#agent/plugin/sandbox/trap.ts";
+import { ROOT_ID } from "#agent/plugin/vm.ts";
 import { type AbiState, BUFFER, directionOf, STATUS } from "./abi.ts";
 
 export function bufferCalls(vm: AbiState): HostFunctions {

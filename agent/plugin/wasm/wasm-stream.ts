@@ -3,10 +3,10 @@
 //   open --event--> running --Continue--> open, or done after the last event
 //                           --Pause--> paused --proxy_continue_stream--> open or done
 //                           --proxy_continue_stream--> continuing, which overrides Pause
-import type { Direction, StreamAction, StreamHost } from "../plugin.ts";
-import { NO_BYTES } from "../sandbox/guest-memory.ts";
-import type { GuestFunction } from "../sandbox/sandbox.ts";
-import { ROOT_ID, VmStream } from "../vm.ts";
+import type { Direction, StreamAction, StreamHost } from "#agent/plugin/plugin.ts";
+import { NO_BYTES } from "#agent/plugin/sandbox/guest-memory.ts";
+import type { GuestFunction } from "#agent/plugin/sandbox/sandbox.ts";
+import { ROOT_ID, VmStream } from "#agent/plugin/vm.ts";
 import type { AbiState, HttpContext } from "./abi.ts";
 
 const CONTINUE = 0;

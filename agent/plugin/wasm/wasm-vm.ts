@@ -1,13 +1,13 @@
 // Runs a proxy-wasm module: linking, start-up, and the root context's ticks and queue events.
-import { bytesOf } from "../../base/bytes.ts";
-import type { Timer } from "../../base/clock.ts";
-import type { WasmCode } from "../../policy/plugins.ts";
-import type { HttpMessage, StreamHost } from "../plugin.ts";
-import type { PreparedModule } from "../sandbox/module.ts";
-import type { HostFunctions } from "../sandbox/sandbox.ts";
-import { requireStack, Trap } from "../sandbox/trap.ts";
-import { ROOT_ID, Vm, type VmDeps } from "../vm.ts";
-import { ERRNO, wasiCalls } from "../wasi.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
+import type { Timer } from "#agent/base/clock.ts";
+import type { HttpMessage, StreamHost } from "#agent/plugin/plugin.ts";
+import type { PreparedModule } from "#agent/plugin/sandbox/module.ts";
+import type { HostFunctions } from "#agent/plugin/sandbox/sandbox.ts";
+import { requireStack, Trap } from "#agent/plugin/sandbox/trap.ts";
+import { ROOT_ID, Vm, type VmDeps } from "#agent/plugin/vm.ts";
+import { ERRNO, wasiCalls } from "#agent/plugin/wasi.ts";
+import type { WasmCode } from "#agent/policy/plugins.ts";
 import { type AbiState, callbacksOf, type HttpContext, STATUS } from "./abi.ts";
 import type { CustomMetrics } from "./custom-metrics.ts";
 import { headerCalls } from "./header-calls.ts";

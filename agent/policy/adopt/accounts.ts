@@ -1,7 +1,7 @@
 // Chooses the service account of each observed user or container. A name such as `www-data` is no
 // identity: on two hosts it gets two accounts, unless the operator has joined them. Pure.
-import type { SeparatedName } from "../../api/operator/proposal.ts";
-import { DEFAULT_NAMESPACE } from "../../api/schema/constants.ts";
+import type { SeparatedName } from "#agent/api/operator/proposal.ts";
+import { DEFAULT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import { labelOf, type Owner, ownerNameOf } from "./callers.ts";
 import type { Grants } from "./shared-accounts.ts";
 

@@ -1,8 +1,8 @@
 // Identifies the clients of an observed port: as a user or container if their host was also
 // observed, otherwise by address.
 import ipaddr from "ipaddr.js";
-import type { Observation } from "../../api/operator/observation.ts";
-import type { Caller, ProposedWorkload } from "../../api/operator/proposal.ts";
+import type { Observation } from "#agent/api/operator/observation.ts";
+import type { Caller, ProposedWorkload } from "#agent/api/operator/proposal.ts";
 
 export interface Owner {
   readonly uid: number;

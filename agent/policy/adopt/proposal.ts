@@ -1,13 +1,13 @@
 // Turns host observations into a proposal: the workloads that run there, and the least access that
 // their clients need. Pure.
-import type { Listener, Observation } from "../../api/operator/observation.ts";
+import type { Listener, Observation } from "#agent/api/operator/observation.ts";
 import type {
   Caller,
   Excluded,
   Proposal,
   ProposedPort,
   ProposedWorkload,
-} from "../../api/operator/proposal.ts";
+} from "#agent/api/operator/proposal.ts";
 import { type AccountOptions, Accounts, freeName } from "./accounts.ts";
 import {
   Callers,

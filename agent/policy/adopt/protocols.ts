@@ -1,7 +1,7 @@
 // Infers a port's protocol from the first bytes of its connections. One non-HTTP connection makes
 // the port opaque, because the agent would reject it on an HTTP port.
-import { OPENINGS, type Opening } from "../../api/operator/observation.ts";
-import type { ProposedPort } from "../../api/operator/proposal.ts";
+import { OPENINGS, type Opening } from "#agent/api/operator/observation.ts";
+import type { ProposedPort } from "#agent/api/operator/proposal.ts";
 
 export type Openings = { readonly [opening in Opening]?: number };
 

@@ -1,8 +1,8 @@
 // Warns when a proposal would grant a host an account that the mesh already uses. The host would
 // gain the permissions and traffic of others. A host controls the user names in its observation,
 // and therefore the accounts proposed for it. Pure.
-import { readAuthorizationPolicy, titleOf } from "../../api/resource.ts";
-import type { ResourceDocument } from "../../api/schema/document.ts";
+import { readAuthorizationPolicy, titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
 
 const USERS_LISTED_MAX = 4;
 

@@ -4,7 +4,7 @@ import type {
   Proposal,
   ProposedPort,
   ProposedWorkload,
-} from "../../api/operator/proposal.ts";
+} from "#agent/api/operator/proposal.ts";
 import { separatedText } from "./accounts.ts";
 
 /** Quotes a YAML scalar unless it is a plain word. */

@@ -1,5 +1,5 @@
 // The attributes of a connection or request that authorization rules are matched against.
-import type { Caller, RequestView } from "../request-view.ts";
+import type { Caller, RequestView } from "#agent/policy/request-view.ts";
 
 /** The destination of a call: the app's port, and the local address that the client dialled. */
 export interface ReachedPort {

@@ -1,10 +1,10 @@
 // Tests evaluation of compiled AuthorizationPolicies for requests and connections.
 
 import { describe, expect, test } from "bun:test";
-import type { Authorization, AuthorizationRule } from "../authorization-rules.ts";
-import { isOpen } from "../authorization-rules.ts";
-import type { Caller, RequestView } from "../request-view.ts";
-import { headerReader } from "../request-view.ts";
+import type { Authorization, AuthorizationRule } from "#agent/policy/authorization-rules.ts";
+import { isOpen } from "#agent/policy/authorization-rules.ts";
+import type { Caller, RequestView } from "#agent/policy/request-view.ts";
+import { headerReader } from "#agent/policy/request-view.ts";
 import { authorizeConnection, authorizeRequest } from "./authorize.ts";
 import { matchesPattern } from "./patterns.ts";
 

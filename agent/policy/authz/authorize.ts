@@ -9,10 +9,10 @@ import {
   type ExtAuthzRules,
   isOpen,
   type OperationMatch,
-} from "../authorization-rules.ts";
-import type { InboundPort } from "../local-workload.ts";
-import { isInScope } from "../policy-scope.ts";
-import type { Caller, RequestView } from "../request-view.ts";
+} from "#agent/policy/authorization-rules.ts";
+import type { InboundPort } from "#agent/policy/local-workload.ts";
+import { isInScope } from "#agent/policy/policy-scope.ts";
+import type { Caller, RequestView } from "#agent/policy/request-view.ts";
 import type { AuthzInput, ReachedPort } from "./attributes.ts";
 import { type Action, isAnyOperation, ruleMiss } from "./clauses.ts";
 

@@ -2,20 +2,26 @@
 // Enforcement (authorize.ts) and explanations (explain.ts) share this code, so they always agree.
 // Results need no allocation.
 // https://istio.io/latest/docs/reference/config/security/authorization-policy/
-import { unreachable } from "../../base/assert.ts";
+import { unreachable } from "#agent/base/assert.ts";
 import type {
   AuthorizationRule,
   ConditionMatch,
   OperationMatch,
   Patterns,
   SourceMatch,
-} from "../authorization-rules.ts";
-import { claimAt, claimMatches, type EndUser, isAnyPrincipal, principalText } from "../end-user.ts";
-import type { InboundPort } from "../local-workload.ts";
-import { type AddressBlocks, addressBlocks } from "../match/address-block.ts";
-import { comparedHost } from "../match/hosts.ts";
-import { matchingSteps, stepsToRead } from "../match/matching-steps.ts";
-import { type Caller, type RequestView, repeatedValues } from "../request-view.ts";
+} from "#agent/policy/authorization-rules.ts";
+import {
+  claimAt,
+  claimMatches,
+  type EndUser,
+  isAnyPrincipal,
+  principalText,
+} from "#agent/policy/end-user.ts";
+import type { InboundPort } from "#agent/policy/local-workload.ts";
+import { type AddressBlocks, addressBlocks } from "#agent/policy/match/address-block.ts";
+import { comparedHost } from "#agent/policy/match/hosts.ts";
+import { matchingSteps, stepsToRead } from "#agent/policy/match/matching-steps.ts";
+import { type Caller, type RequestView, repeatedValues } from "#agent/policy/request-view.ts";
 import type { AuthzInput, ReachedPort } from "./attributes.ts";
 import { clientAddress } from "./client-address.ts";
 import { accountOf, namespaceOf, principalOf, trustDomainOf } from "./identity-parts.ts";

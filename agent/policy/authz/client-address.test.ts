@@ -1,6 +1,6 @@
 // Tests deriving the client address from x-forwarded-for and trusted proxies.
 import { expect, test } from "bun:test";
-import { request } from "../../../test/support/policy/policy-calls.ts";
+import { request } from "#test/support/policy/policy-calls.ts";
 import { clientAddress } from "./client-address.ts";
 
 const behind = (trustedProxies: number | undefined, forwarded?: string) =>

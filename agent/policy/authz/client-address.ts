@@ -2,8 +2,8 @@
 // x-forwarded-for, so only the entries of the workload's trusted proxies count. Each proxy appends
 // its client's address, so with N trusted proxies the Nth entry from the end is used (Envoy:
 // xff_num_trusted_hops).
-import { canonicalAddress } from "../match/address-block.ts";
-import { matchingSteps, stepsToRead } from "../match/matching-steps.ts";
+import { canonicalAddress } from "#agent/policy/match/address-block.ts";
+import { matchingSteps, stepsToRead } from "#agent/policy/match/matching-steps.ts";
 import type { AuthzInput } from "./attributes.ts";
 
 export const FORWARDED_FOR = "x-forwarded-for";

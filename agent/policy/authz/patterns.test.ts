@@ -1,6 +1,6 @@
 // Tests path templates with {*} and {**}.
 import { expect, test } from "bun:test";
-import { isPathTemplate } from "../../api/schema/policy-values.ts";
+import { isPathTemplate } from "#agent/api/schema/policy-values.ts";
 import { matchesPath } from "./patterns.ts";
 
 const matched = (template: string, ...paths: string[]): string[] => {

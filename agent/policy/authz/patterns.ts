@@ -1,6 +1,6 @@
 // Pattern matchers for AuthorizationPolicy. As in Istio, the pattern syntax depends on the field.
 
-import { percentEncoded } from "../../base/bytes.ts";
+import { percentEncoded } from "#agent/base/bytes.ts";
 
 export type Matcher = (pattern: string, value: string) => boolean;
 

@@ -1,6 +1,6 @@
 // Tests which JWT claims are recorded with a decision.
 import { expect, test } from "bun:test";
-import { compiled } from "../../../test/support/policy/policy-calls.ts";
+import { compiled } from "#test/support/policy/policy-calls.ts";
 import { claimsToRecord, userIn } from "./recorded-claims.ts";
 
 const claims = {

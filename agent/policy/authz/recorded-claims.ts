@@ -1,8 +1,8 @@
 // Stores an end user's claims among the recorded headers of a request, and restores them for
 // explanations. Only claims that policies read are stored, under their condition keys.
-import { claimPathOf } from "../../api/schema/policy-values.ts";
-import type { Authorization, AuthorizationRule } from "../authorization-rules.ts";
-import { type Claims, claimAt, type EndUser, parseClaims } from "../end-user.ts";
+import { claimPathOf } from "#agent/api/schema/policy-values.ts";
+import type { Authorization, AuthorizationRule } from "#agent/policy/authorization-rules.ts";
+import { type Claims, claimAt, type EndUser, parseClaims } from "#agent/policy/end-user.ts";
 
 export type RecordedField = readonly [name: string, value: string];
 

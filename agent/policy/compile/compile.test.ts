@@ -1,6 +1,6 @@
 // Tests compiling resources into a snapshot, and the resulting warnings.
 import { describe, expect, test } from "bun:test";
-import type { ResourceDocument } from "../../api/schema/document.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { type CompileInput, compile } from "./compile.ts";
 import { PortAllocator, SlotAllocator } from "./inputs/allocators.ts";
 

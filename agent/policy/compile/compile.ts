@@ -3,17 +3,17 @@
 // snapshot, with errors and warnings in `problems`. A snapshot with an error must not be run, and
 // the affected parts fail closed anyway.
 
-import { NETWORK, networksOfHosts } from "../../api/networks.ts";
-import type { ResourceDocument } from "../../api/schema/document.ts";
-import { hostIdentity, SYSTEM_NAMESPACE } from "../../api/schema/spiffe.ts";
-import type { CatalogEndpoint, CatalogService, MeshSettings } from "../../api/session/session.ts";
-import type { Problem } from "../../base/result.ts";
-import { hasNoProcess, type LocalWorkload } from "../local-workload.ts";
-import { canonicalAddress } from "../match/address-block.ts";
-import { namespaceOf } from "../match/exported.ts";
-import { dnsNames, HostResolver, meshHost } from "../match/hosts.ts";
-import { isPublicTopLevel } from "../match/public-top-level.ts";
-import type { PortView, Service, ServicePort, Snapshot } from "../snapshot.ts";
+import { NETWORK, networksOfHosts } from "#agent/api/networks.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { hostIdentity, SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
+import type { CatalogEndpoint, CatalogService, MeshSettings } from "#agent/api/session/session.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { hasNoProcess, type LocalWorkload } from "#agent/policy/local-workload.ts";
+import { canonicalAddress } from "#agent/policy/match/address-block.ts";
+import { namespaceOf } from "#agent/policy/match/exported.ts";
+import { dnsNames, HostResolver, meshHost } from "#agent/policy/match/hosts.ts";
+import { isPublicTopLevel } from "#agent/policy/match/public-top-level.ts";
+import type { PortView, Service, ServicePort, Snapshot } from "#agent/policy/snapshot.ts";
 import { compileGateways } from "./gateways/gateways.ts";
 import { compileUdpGateways } from "./gateways/udp-gateways.ts";
 import type { PortDraft, SlotDraft } from "./inputs/allocators.ts";

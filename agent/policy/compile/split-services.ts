@@ -1,9 +1,9 @@
 // Splits a compiled snapshot into a core and parts. Each part is a group of services with its
 // clusters and endpoints.
-import { allEndpointsOf, type Cluster, type Endpoint } from "../clusters.ts";
-import type { SidecarScope } from "../local-workload.ts";
-import { type Part, type Renumbering, renumbered } from "../lookup/snapshot-parts.ts";
-import { hiddenKey, type Service, type Snapshot } from "../snapshot.ts";
+import { allEndpointsOf, type Cluster, type Endpoint } from "#agent/policy/clusters.ts";
+import type { SidecarScope } from "#agent/policy/local-workload.ts";
+import { type Part, type Renumbering, renumbered } from "#agent/policy/lookup/snapshot-parts.ts";
+import { hiddenKey, type Service, type Snapshot } from "#agent/policy/snapshot.ts";
 
 export interface Split {
   readonly core: Snapshot;

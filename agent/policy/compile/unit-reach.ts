@@ -3,12 +3,12 @@
 // the same way whether or not other labels are compiled. A result may be too wide but never too
 // narrow. test/golden/parts.test.ts compares with full compiles.
 
-import { isKindWith, type KindWith, kindOf } from "../../api/kinds.ts";
-import type { ResourceDocument } from "../../api/schema/document.ts";
-import type { UnitBody } from "../../api/session/session.ts";
-import { ipFamily } from "../../base/net/ip-text.ts";
-import { labelOf } from "../lookup/snapshot-parts.ts";
-import { type Labels, labelsMatch } from "../match/labels.ts";
+import { isKindWith, type KindWith, kindOf } from "#agent/api/kinds.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { UnitBody } from "#agent/api/session/session.ts";
+import { ipFamily } from "#agent/base/net/ip-text.ts";
+import { labelOf } from "#agent/policy/lookup/snapshot-parts.ts";
+import { type Labels, labelsMatch } from "#agent/policy/match/labels.ts";
 
 export interface Reach {
   /**

@@ -1,13 +1,13 @@
 // Resolves the names in an explain query (workload, service, host or SPIFFE ID) to clients and
 // targets.
 
-import { parseSpiffeId, spiffeIdOf } from "../../api/schema/spiffe.ts";
-import { suggest } from "../../api/schema/suggest.ts";
-import type { ExplainError } from "../../api/session/explain.ts";
-import type { GatewayAddress } from "../../base/net/net.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import { principalOf } from "../authz/identity-parts.ts";
-import type { LocalWorkload } from "../local-workload.ts";
+import { parseSpiffeId, spiffeIdOf } from "#agent/api/schema/spiffe.ts";
+import { suggest } from "#agent/api/schema/suggest.ts";
+import type { ExplainError } from "#agent/api/session/explain.ts";
+import type { GatewayAddress } from "#agent/base/net/net.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { principalOf } from "#agent/policy/authz/identity-parts.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 
 export interface KnownWorkload {
   readonly name: string;

@@ -1,8 +1,8 @@
 // Tests explaining a recorded denial.
 import { expect, test } from "bun:test";
-import { serverWorkload, snapshot } from "../../../test/support/mesh/mesh-fixture.ts";
-import { DECISION_RESPONSE_CHARS_MAX, type DecisionRecord } from "../../api/session/decisions.ts";
-import type { AuthorizationRule } from "../authorization-rules.ts";
+import { DECISION_RESPONSE_CHARS_MAX, type DecisionRecord } from "#agent/api/session/decisions.ts";
+import type { AuthorizationRule } from "#agent/policy/authorization-rules.ts";
+import { serverWorkload, snapshot } from "#test/support/mesh/mesh-fixture.ts";
 import { explainDecision } from "./explain-decision.ts";
 
 const record = (changes: Partial<DecisionRecord> = {}): DecisionRecord => ({

@@ -4,16 +4,16 @@ import {
   DECISION_RESPONSE_CHARS_MAX,
   type DecisionRecord,
   type DecisionResponse,
-} from "../../api/session/decisions.ts";
-import type { Explanation } from "../../api/session/explain.ts";
-import { reachedPort } from "../authz/clauses.ts";
-import { userIn } from "../authz/recorded-claims.ts";
-import { portOf } from "../gateway-ports.ts";
-import type { InboundPort, LocalWorkload } from "../local-workload.ts";
-import { rateText } from "../lookup/rate-limits.ts";
-import type { RequestView } from "../request-view.ts";
-import { headerReader } from "../request-view.ts";
-import type { Snapshot } from "../snapshot.ts";
+} from "#agent/api/session/decisions.ts";
+import type { Explanation } from "#agent/api/session/explain.ts";
+import { reachedPort } from "#agent/policy/authz/clauses.ts";
+import { userIn } from "#agent/policy/authz/recorded-claims.ts";
+import { portOf } from "#agent/policy/gateway-ports.ts";
+import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
+import { rateText } from "#agent/policy/lookup/rate-limits.ts";
+import type { RequestView } from "#agent/policy/request-view.ts";
+import { headerReader } from "#agent/policy/request-view.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { denialMessage } from "./denial-messages.ts";
 import { explain, limitPath } from "./explain.ts";
 import type { ExplainInput } from "./explain-input.ts";

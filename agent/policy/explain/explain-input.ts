@@ -7,12 +7,12 @@ import type {
   ConditionMatch,
   OperationMatch,
   SourceMatch,
-} from "../authorization-rules.ts";
-import type { AuthzInput } from "../authz/attributes.ts";
-import { type Action, AUTHORITY, type RulePart, ruleMiss } from "../authz/clauses.ts";
-import { FORWARDED_FOR } from "../authz/client-address.ts";
-import { claimName } from "../authz/recorded-claims.ts";
-import type { LocalWorkload } from "../local-workload.ts";
+} from "#agent/policy/authorization-rules.ts";
+import type { AuthzInput } from "#agent/policy/authz/attributes.ts";
+import { type Action, AUTHORITY, type RulePart, ruleMiss } from "#agent/policy/authz/clauses.ts";
+import { FORWARDED_FOR } from "#agent/policy/authz/client-address.ts";
+import { claimName } from "#agent/policy/authz/recorded-claims.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 
 /** The called workload, as compiled. */
 export type CalledWorkload = Pick<

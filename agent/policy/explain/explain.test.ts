@@ -1,5 +1,7 @@
 // Tests explanations of authorization results, and the policy edits that they suggest.
 import { describe, expect, test } from "bun:test";
+import { checkResource } from "#agent/api/parse-resource.ts";
+import type { AuthorizationPolicySpec } from "#agent/api/security/security.ts";
 import {
   CURL,
   explainQuery,
@@ -11,9 +13,7 @@ import {
   request,
   STRICT,
   workloadWith,
-} from "../../../test/support/policy/policy-calls.ts";
-import { checkResource } from "../../api/parse-resource.ts";
-import type { AuthorizationPolicySpec } from "../../api/security/security.ts";
+} from "#test/support/policy/policy-calls.ts";
 import { explain } from "./explain.ts";
 
 const ONLY_PAGE: Policies = {

@@ -7,13 +7,13 @@ import {
   type Explanation,
   LISTED_POLICIES_MAX,
   LISTED_RULES_MAX,
-} from "../../api/session/explain.ts";
-import type { Authorization, AuthorizationRules } from "../authorization-rules.ts";
-import { authorizationFor } from "../authz/authorize.ts";
-import { type Action, barePath, operationMiss } from "../authz/clauses.ts";
-import type { ExtAuthzProvider } from "../ext-authz-provider.ts";
-import type { InboundPort, RateLimit } from "../local-workload.ts";
-import { rateText } from "../lookup/rate-limits.ts";
+} from "#agent/api/session/explain.ts";
+import type { Authorization, AuthorizationRules } from "#agent/policy/authorization-rules.ts";
+import { authorizationFor } from "#agent/policy/authz/authorize.ts";
+import { type Action, barePath, operationMiss } from "#agent/policy/authz/clauses.ts";
+import type { ExtAuthzProvider } from "#agent/policy/ext-authz-provider.ts";
+import type { InboundPort, RateLimit } from "#agent/policy/local-workload.ts";
+import { rateText } from "#agent/policy/lookup/rate-limits.ts";
 import {
   type CalledWorkload,
   type ExplainInput,

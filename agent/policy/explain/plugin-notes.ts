@@ -1,7 +1,7 @@
 // Lists the plug-ins that a call would pass. Their code decides, so `explain` cannot predict the result.
-import type { LocalWorkload } from "../local-workload.ts";
-import { matchesListener, type PluginMatch } from "../plugins.ts";
-import { isInScope } from "../policy-scope.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import { matchesListener, type PluginMatch } from "#agent/policy/plugins.ts";
+import { isInScope } from "#agent/policy/policy-scope.ts";
 
 const POSITIONS = {
   authn: "before authentication",

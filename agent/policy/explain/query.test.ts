@@ -1,7 +1,7 @@
 // Tests that `explain` rejects a request that the data path would see in another form.
 import { expect, test } from "bun:test";
-import { hostOf } from "../../../test/support/policy/guarded-host.ts";
-import type { ExplainQuery } from "../../api/session/explain.ts";
+import type { ExplainQuery } from "#agent/api/session/explain.ts";
+import { hostOf } from "#test/support/policy/guarded-host.ts";
 import { explainQuery } from "./query.ts";
 import { snapshotDirectory } from "./snapshot-directory.ts";
 

@@ -1,22 +1,22 @@
 // Evaluates `meshctl explain --from A --to B`. Resolves the names to identities and ports, and
 // explains the call for each workload that it may reach.
 
-import { claimPathOf, isHostHeader } from "../../api/schema/policy-values.ts";
+import { claimPathOf, isHostHeader } from "#agent/api/schema/policy-values.ts";
 import type {
   ExplainError,
   ExplainQuery,
   ExplainResponse,
   ExplainResult,
-} from "../../api/session/explain.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import { barePath, reachedPort } from "../authz/clauses.ts";
-import { userIn } from "../authz/recorded-claims.ts";
-import { portOf } from "../gateway-ports.ts";
-import type { InboundPort } from "../local-workload.ts";
-import { canonicalAddress } from "../match/address-block.ts";
-import { isMeshHost } from "../match/hosts.ts";
-import type { Caller, RequestView } from "../request-view.ts";
-import { headerReader } from "../request-view.ts";
+} from "#agent/api/session/explain.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { barePath, reachedPort } from "#agent/policy/authz/clauses.ts";
+import { userIn } from "#agent/policy/authz/recorded-claims.ts";
+import { portOf } from "#agent/policy/gateway-ports.ts";
+import type { InboundPort } from "#agent/policy/local-workload.ts";
+import { canonicalAddress } from "#agent/policy/match/address-block.ts";
+import { isMeshHost } from "#agent/policy/match/hosts.ts";
+import type { Caller, RequestView } from "#agent/policy/request-view.ts";
+import { headerReader } from "#agent/policy/request-view.ts";
 import type { KnownCaller } from "./directory.ts";
 import {
   type CompiledWorkload,

@@ -6,14 +6,14 @@ import {
   LISTED_ALTERNATIVES_MAX,
   LISTED_PATTERNS_MAX,
   type RuleTrace,
-} from "../../api/session/explain.ts";
-import { unreachable } from "../../base/assert.ts";
+} from "#agent/api/session/explain.ts";
+import { unreachable } from "#agent/base/assert.ts";
 import type {
   AuthorizationRule,
   ConditionMatch,
   OperationMatch,
   SourceMatch,
-} from "../authorization-rules.ts";
+} from "#agent/policy/authorization-rules.ts";
 import {
   type Action,
   barePath,
@@ -23,7 +23,7 @@ import {
   type RulePart,
   type SourceClause,
   sourceMiss,
-} from "../authz/clauses.ts";
+} from "#agent/policy/authz/clauses.ts";
 import {
   type ExplainInput,
   isUnrecorded,

@@ -1,7 +1,7 @@
 // Builds an explain Directory from one agent's snapshot. It has the host's own workloads with their
 // policies, and the endpoints of other hosts.
-import { hostIdentity } from "../../api/schema/spiffe.ts";
-import type { Snapshot } from "../snapshot.ts";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { Directory, KnownWorkload } from "./directory.ts";
 
 export function snapshotDirectory(snapshot: Snapshot): Directory {

@@ -2,15 +2,15 @@
 // the call literally, and never a value that would act as a pattern (`*`). A property test applies
 // the edits and evaluates the call again.
 
-import { SYSTEM_NAMESPACE } from "../../api/schema/spiffe.ts";
-import { CHANGES_MAX, type PolicyChange } from "../../api/session/explain.ts";
-import { ipFamily } from "../../base/net/ip-text.ts";
+import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
+import { CHANGES_MAX, type PolicyChange } from "#agent/api/session/explain.ts";
+import { ipFamily } from "#agent/base/net/ip-text.ts";
 import type {
   AuthorizationRule,
   AuthorizationRules,
   ConditionMatch,
   OperationMatch,
-} from "../authorization-rules.ts";
+} from "#agent/policy/authorization-rules.ts";
 import {
   barePath,
   conditionMiss,
@@ -18,10 +18,10 @@ import {
   operationMiss,
   ruleMiss,
   sourceMiss,
-} from "../authz/clauses.ts";
-import { namespaceOf, principalOf } from "../authz/identity-parts.ts";
-import type { InboundPort } from "../local-workload.ts";
-import type { Caller } from "../request-view.ts";
+} from "#agent/policy/authz/clauses.ts";
+import { namespaceOf, principalOf } from "#agent/policy/authz/identity-parts.ts";
+import type { InboundPort } from "#agent/policy/local-workload.ts";
+import type { Caller } from "#agent/policy/request-view.ts";
 import {
   type CalledWorkload,
   type ExplainInput,

@@ -1,7 +1,7 @@
 // The fail-closed form of an AuthorizationPolicy: it denies at least as much, using only supported
 // fields. A DENY rule loses its unknown parts and so matches more. An ALLOW rule with any unknown
 // part is dropped, and its policy still denies all other clients.
-import { isMapping, type Mapping } from "../../api/schema/document.ts";
+import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
 import type { DocumentReader, FieldPath } from "./document-reader.ts";
 import { conditionForm } from "./value-forms.ts";
 

@@ -1,9 +1,9 @@
 // Tests the fail-closed forms of resources with fields that an agent does not support.
 import { describe, expect, test } from "bun:test";
-import { hostOf } from "../../../test/support/policy/guarded-host.ts";
-import { parseResource } from "../../api/parse-resource.ts";
-import type { ResourceDocument } from "../../api/schema/document.ts";
-import { isMapping, type Mapping } from "../../api/schema/document.ts";
+import { parseResource } from "#agent/api/parse-resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
+import { hostOf } from "#test/support/policy/guarded-host.ts";
 import { failClosedForm } from "./closed-form.ts";
 import { Capabilities } from "./document-reader.ts";
 import { ENFORCED } from "./enforced-fields.ts";

@@ -3,10 +3,10 @@
 // own capabilities before compiling. Servers apply it per host, with the capabilities that the host
 // announced. ADR 40 has the reasons and the rules for new fields.
 
-import { groupOf, isKind, isKindWith, KINDS, type KindWith, kindOf } from "../../api/kinds.ts";
-import { targetingOf, titleOf } from "../../api/resource.ts";
-import type { ResourceDocument } from "../../api/schema/document.ts";
-import { isMapping } from "../../api/schema/document.ts";
+import { groupOf, isKind, isKindWith, KINDS, type KindWith, kindOf } from "#agent/api/kinds.ts";
+import { targetingOf, titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { isMapping } from "#agent/api/schema/document.ts";
 import { closedAuthorization, denyAll } from "./closed-authorization.ts";
 import { closedPlugin } from "./closed-plugins.ts";
 import {

@@ -1,9 +1,9 @@
 // The fail-closed form of a TrafficExtension, WasmPlugin or EnvoyFilter. A plug-in may restrict
 // outgoing requests too, which no AuthorizationPolicy can deny. So another plug-in takes its place.
-import { readPatches } from "../../api/extensions/envoy-patches.ts";
-import { typeOf } from "../../api/kinds.ts";
-import { targetingOf } from "../../api/resource.ts";
-import type { ResourceDocument } from "../../api/schema/document.ts";
+import { readPatches } from "#agent/api/extensions/envoy-patches.ts";
+import { typeOf } from "#agent/api/kinds.ts";
+import { targetingOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { denyAll } from "./closed-authorization.ts";
 import { DocumentReader, FieldPath, OWN_CAPABILITIES } from "./document-reader.ts";
 

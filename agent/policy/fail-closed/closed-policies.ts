@@ -1,7 +1,7 @@
 // Fail-closed forms of PeerAuthentication, RateLimit, ConcurrencyLimit, MeshConfig and a Workload's
 // process selector.
-import { isMapping, type Mapping } from "../../api/schema/document.ts";
-import { isPortText } from "../../api/schema/policy-values.ts";
+import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
+import { isPortText } from "#agent/api/schema/policy-values.ts";
 import { readAlternatives, readSelector } from "./closed-authorization.ts";
 import type { DocumentReader, FieldPath } from "./document-reader.ts";
 import { REPORTING_FIELDS } from "./enforced-fields.ts";

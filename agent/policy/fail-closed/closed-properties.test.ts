@@ -3,7 +3,8 @@
 // the field and the simulated agent lacks it.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { propertyRuns, sampleSize } from "../../../test/support/base/full-tier.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { propertyRuns, sampleSize } from "#test/support/base/full-tier.ts";
 import {
   admitted,
   documentsOf,
@@ -11,8 +12,7 @@ import {
   inPlaintext,
   limitsOf,
   routed,
-} from "../../../test/support/policy/guarded-host.ts";
-import type { ResourceDocument } from "../../api/schema/document.ts";
+} from "#test/support/policy/guarded-host.ts";
 import { failClosedForm } from "./closed-form.ts";
 import { Capabilities } from "./document-reader.ts";
 import { ENFORCED } from "./enforced-fields.ts";

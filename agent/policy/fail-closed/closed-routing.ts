@@ -2,7 +2,7 @@
 // policies provide. Still, an unknown part must not send a request to a new destination, or in
 // plaintext.
 
-import { isMapping, type Mapping } from "../../api/schema/document.ts";
+import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
 import type { DocumentReader, FieldPath } from "./document-reader.ts";
 
 /**

@@ -1,6 +1,6 @@
 // Fail-closed forms of ServiceEntry and Sidecar. Dropping either would open traffic: a service that
 // is not declared bypasses its rules, and a port that is not declared is not guarded.
-import { isMapping, type Mapping, type ResourceDocument } from "../../api/schema/document.ts";
+import { isMapping, type Mapping, type ResourceDocument } from "#agent/api/schema/document.ts";
 import type { DocumentReader, FieldPath } from "./document-reader.ts";
 
 /**

@@ -1,6 +1,6 @@
 // The fail-closed form of a RequestAuthentication. An unknown part may reject more requests or add
 // a token location. Only denying all requests is certain to be as strict.
-import type { Mapping } from "../../api/schema/document.ts";
+import type { Mapping } from "#agent/api/schema/document.ts";
 import { denyAll } from "./closed-authorization.ts";
 import { DocumentReader, type FieldPath } from "./document-reader.ts";
 

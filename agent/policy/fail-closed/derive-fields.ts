@@ -1,13 +1,13 @@
 // Derives the fields that this build enforces, and the form of each value, from the resource
 // schemas. `npm run generate` writes the result to schema-fields.ts. Agents load only that file,
 // because this one loads zod.
-import { KIND_SCHEMAS, type KindSchema } from "../../api/kind-schemas.ts";
-import { kindsWith } from "../../api/kinds.ts";
+import { KIND_SCHEMAS, type KindSchema } from "#agent/api/kind-schemas.ts";
+import { kindsWith } from "#agent/api/kinds.ts";
 import {
   AUTHORITY_KEY,
   CLAIM_CAPABILITY,
   HEADER_CAPABILITY,
-} from "../../api/schema/policy-values.ts";
+} from "#agent/api/schema/policy-values.ts";
 import type { FieldForm, FormName } from "./value-forms.ts";
 
 type Schema = KindSchema["spec"];

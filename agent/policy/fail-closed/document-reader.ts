@@ -1,8 +1,8 @@
 // Reads a document against one agent's capabilities, and records every part that the agent cannot
 // enforce. In the usual case that everything is supported, nothing is copied and no path string is
 // built.
-import { isMapping, type Mapping } from "../../api/schema/document.ts";
-import { conditionCapability } from "../../api/schema/policy-values.ts";
+import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
+import { conditionCapability } from "#agent/api/schema/policy-values.ts";
 import { ENFORCED, FIELD_SETS, FIELDS } from "./enforced-fields.ts";
 import { FORMS, type Form } from "./value-forms.ts";
 

@@ -1,8 +1,8 @@
 // Tests that the list of enforced fields matches the schemas and the announced capabilities.
 import { expect, test } from "bun:test";
 import * as z from "zod";
-import { KIND_SCHEMAS } from "../../api/kind-schemas.ts";
-import { isKind, kindsWith, SUPPORTED_KINDS, typeOf } from "../../api/kinds.ts";
+import { KIND_SCHEMAS } from "#agent/api/kind-schemas.ts";
+import { isKind, kindsWith, SUPPORTED_KINDS, typeOf } from "#agent/api/kinds.ts";
 import { failClosedForm } from "./closed-form.ts";
 import { deriveFields } from "./derive-fields.ts";
 import { Capabilities } from "./document-reader.ts";

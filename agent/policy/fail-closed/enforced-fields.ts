@@ -4,8 +4,8 @@
 //
 // A new field may only narrow its sibling fields, because an older agent drops it from a DENY rule.
 // A widening change must be a new value or form of an existing field (ADR 40).
-import { SUPPORTED_KINDS } from "../../api/kinds.ts";
-import { hashOfText } from "../packed-table.ts";
+import { SUPPORTED_KINDS } from "#agent/api/kinds.ts";
+import { hashOfText } from "#agent/policy/packed-table.ts";
 import { SCHEMA_FIELDS } from "./schema-fields.ts";
 import type { FieldForm } from "./value-forms.ts";
 

@@ -1,8 +1,8 @@
 // Validators for the forms of field values that this build supports. A value of another form is
 // treated like an unknown field.
 
-import { isMapping, type Mapping } from "../../api/schema/document.ts";
-import { parseDuration, parsePeriod } from "../../api/schema/duration.ts";
+import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
+import { parseDuration, parsePeriod } from "#agent/api/schema/duration.ts";
 import {
   CIPHER_SUITES,
   hasBraces,
@@ -11,8 +11,8 @@ import {
   isPortText,
   TERMINATE_MODE,
   TERMINATE_MODES,
-} from "../../api/schema/policy-values.ts";
-import { isBlock } from "../match/address-block.ts";
+} from "#agent/api/schema/policy-values.ts";
+import { isBlock } from "#agent/policy/match/address-block.ts";
 
 export type Form = (value: unknown) => boolean;
 

@@ -2,11 +2,11 @@
 // headers.
 import { beforeAll, beforeEach, describe, expect, test } from "bun:test";
 import { exportJWK, generateKeyPair, type JWK, SignJWT } from "jose";
-import type { RequestAuthenticationSpec } from "../../api/security/request-authentication.ts";
-import { verifyToken } from "../../pki/token-signature.ts";
-import { HEAD_LIMITS, RequestHead } from "../../protocol/http1/head.ts";
-import { readRequestHead } from "../../protocol/http1/read-request.ts";
-import { compileTokenRules } from "../compile/workloads/request-authentication.ts";
+import type { RequestAuthenticationSpec } from "#agent/api/security/request-authentication.ts";
+import { verifyToken } from "#agent/pki/token-signature.ts";
+import { compileTokenRules } from "#agent/policy/compile/workloads/request-authentication.ts";
+import { HEAD_LIMITS, RequestHead } from "#agent/protocol/http1/head.ts";
+import { readRequestHead } from "#agent/protocol/http1/read-request.ts";
 import { Authenticator } from "./authenticate.ts";
 import { JwksCache } from "./jwks-cache.ts";
 import { JwtVerifier } from "./verifier.ts";

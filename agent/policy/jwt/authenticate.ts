@@ -3,8 +3,8 @@
 // that location's rules. Among several valid tokens, the first by rule order identifies the end
 // user.
 // https://istio.io/latest/docs/reference/config/security/request_authentication/
-import { bytesOf, readLatin1 } from "../../base/bytes.ts";
-import type { TokenLocation, TokenRule } from "../jwt-rules.ts";
+import { bytesOf, readLatin1 } from "#agent/base/bytes.ts";
+import type { TokenLocation, TokenRule } from "#agent/policy/jwt-rules.ts";
 import { cookiesNamed, type FoundParam, paramsNamed, type TokenHead } from "./token-locations.ts";
 import type { RefusedToken, TokenResult, VerifiedToken } from "./validate.ts";
 import { isCurrent, type JwtVerifier, type Verification } from "./verifier.ts";

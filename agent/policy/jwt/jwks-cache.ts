@@ -1,7 +1,7 @@
 // A data thread's cache of issuer keys (JWKS). The main thread fetches them
 // (agent/control/identity/jwks-refresher.ts) and sends them to all threads.
-import { type PublicKey, parseKeySet } from "../../api/security/jwks.ts";
-import type { KeySource } from "../jwt-rules.ts";
+import { type PublicKey, parseKeySet } from "#agent/api/security/jwks.ts";
+import type { KeySource } from "#agent/policy/jwt-rules.ts";
 
 /** The keys of one URL. Sent to all threads after each refresh request and each change. */
 export interface JwksUpdate {

@@ -1,8 +1,8 @@
 // Parses a JWT (RFC 7519, JWS compact form) into its header and claims, without verifying it. See
 // validate.ts. Error texts are Envoy's, because users search for them.
-import { isMapping, type Mapping } from "../../api/schema/document.ts";
-import { isTokenAlgorithm } from "../../api/security/jwks.ts";
-import { type Claims, mayHaveInexactNumber, parseClaims } from "../end-user.ts";
+import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
+import { isTokenAlgorithm } from "#agent/api/security/jwks.ts";
+import { type Claims, mayHaveInexactNumber, parseClaims } from "#agent/policy/end-user.ts";
 
 export interface ParsedToken {
   readonly text: string;

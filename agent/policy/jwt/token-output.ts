@@ -1,9 +1,9 @@
 // Builds the headers that pass a verified token to the app (outputPayloadToHeader,
 // outputClaimToHeaders), in Envoy's format.
-import { isMapping } from "../../api/schema/document.ts";
-import { bytesOf } from "../../base/bytes.ts";
-import { isNumberClaim } from "../end-user.ts";
-import type { TokenRule } from "../jwt-rules.ts";
+import { isMapping } from "#agent/api/schema/document.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
+import { isNumberClaim } from "#agent/policy/end-user.ts";
+import type { TokenRule } from "#agent/policy/jwt-rules.ts";
 import type { ParsedToken } from "./parse.ts";
 
 type OutputField = readonly [lowerCaseName: string, value: string];

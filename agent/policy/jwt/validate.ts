@@ -1,8 +1,8 @@
 // Validates a JWT against the rules for its location. Issuer, time and audience are checked first
 // and synchronously. Only a token that passes them costs a signature verification.
-import { keysFor, type PublicKey } from "../../api/security/jwks.ts";
-import type { EndUser } from "../end-user.ts";
-import { bareAudience, type TokenRule } from "../jwt-rules.ts";
+import { keysFor, type PublicKey } from "#agent/api/security/jwks.ts";
+import type { EndUser } from "#agent/policy/end-user.ts";
+import { bareAudience, type TokenRule } from "#agent/policy/jwt-rules.ts";
 import type { IssuerKeys, JwksCache } from "./jwks-cache.ts";
 import { exactClaims, type ParsedToken, readToken } from "./parse.ts";
 import { fieldBytes, OUTPUT_BYTES_MAX, outputOf } from "./token-output.ts";

@@ -1,7 +1,7 @@
 // One thread's JWT verifier, which caches results and tracks verifications in flight. A token is
 // verified once, however many requests carry it.
-import { DynamicQuota } from "../../base/dynamic-quota.ts";
-import type { TokenRule } from "../jwt-rules.ts";
+import { DynamicQuota } from "#agent/base/dynamic-quota.ts";
+import type { TokenRule } from "#agent/policy/jwt-rules.ts";
 import { type CacheKey, TokenCache } from "./token-cache.ts";
 import {
   type Progress,

@@ -1,6 +1,6 @@
 // The process selectors as the redirect applies them. The main thread sends them to the data threads,
 // which find the open connections that a change concerns (ADR 100).
-import type { SocketOwner } from "../../base/net/net.ts";
+import type { SocketOwner } from "#agent/base/net/net.ts";
 
 export interface AppliedSelectors {
   /** The first match decides. */

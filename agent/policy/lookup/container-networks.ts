@@ -1,8 +1,8 @@
 // Maps a container to its workload: by name first, then by the narrowest network that contains its
 // address.
 
-import type { LocalWorkload } from "../local-workload.ts";
-import { type AddressBlocks, addressBlocks } from "../match/address-block.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import { type AddressBlocks, addressBlocks } from "#agent/policy/match/address-block.ts";
 import { containersOf, mayHaveNetwork } from "./process-selectors.ts";
 
 /** The containers that this host's runtimes report. */

@@ -1,6 +1,6 @@
 // Finds the floating addresses that this host has, while clients expect a replica there (ADR 137).
-import { allEndpointsOf } from "../clusters.ts";
-import type { Snapshot } from "../snapshot.ts";
+import { allEndpointsOf } from "#agent/policy/clusters.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { OpenedSnapshot, PART_KEYS } from "./snapshot-parts.ts";
 
 /**

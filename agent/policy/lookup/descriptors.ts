@@ -1,10 +1,10 @@
 // The compiled `external` part of a RateLimit, and the descriptors that it derives from a request.
-import { unreachable } from "../../base/assert.ts";
-import type { OperationMatch } from "../authorization-rules.ts";
-import type { AuthzInput } from "../authz/attributes.ts";
-import { matchesOperations } from "../authz/authorize.ts";
-import { clientAddress } from "../authz/client-address.ts";
-import type { RequestView } from "../request-view.ts";
+import { unreachable } from "#agent/base/assert.ts";
+import type { OperationMatch } from "#agent/policy/authorization-rules.ts";
+import type { AuthzInput } from "#agent/policy/authz/attributes.ts";
+import { matchesOperations } from "#agent/policy/authz/authorize.ts";
+import { clientAddress } from "#agent/policy/authz/client-address.ts";
+import type { RequestView } from "#agent/policy/request-view.ts";
 import { claimText } from "./rate-limits.ts";
 
 /** Keeps a check below gRPC's limit of 4 MiB. A client must not be able to make its check fail. */

@@ -1,6 +1,6 @@
 // Looks up the virtual host of a request on a gateway port.
-import type { GatewayHttp, VirtualHost } from "../gateway-ports.ts";
-import { bareHost } from "../match/hosts.ts";
+import type { GatewayHttp, VirtualHost } from "#agent/policy/gateway-ports.ts";
+import { bareHost } from "#agent/policy/match/hosts.ts";
 import { HostTable } from "./host-table.ts";
 import { RouteIndex } from "./route-index.ts";
 

@@ -1,6 +1,6 @@
 // Tests host name lookup with wildcards.
 import { expect, test } from "bun:test";
-import { wildcardMatches } from "../match/hosts.ts";
+import { wildcardMatches } from "#agent/policy/match/hosts.ts";
 import { HostTable } from "./host-table.ts";
 
 const tableOf = (...hosts: readonly string[]): HostTable<string> => {

@@ -2,11 +2,11 @@
 
 import { describe, expect, spyOn, test } from "bun:test";
 import fc from "fast-check";
-import { NO_HEADERS } from "../default-route.ts";
-import type { RequestView } from "../request-view.ts";
-import { headerReader } from "../request-view.ts";
-import type { HttpMatch, HttpRoute, StringMatch } from "../routing.ts";
-import type { ServicePort, Snapshot } from "../snapshot.ts";
+import { NO_HEADERS } from "#agent/policy/default-route.ts";
+import type { RequestView } from "#agent/policy/request-view.ts";
+import { headerReader } from "#agent/policy/request-view.ts";
+import type { HttpMatch, HttpRoute, StringMatch } from "#agent/policy/routing.ts";
+import type { ServicePort, Snapshot } from "#agent/policy/snapshot.ts";
 import { pickDestination, routeHttp, routeIn, routeTcp } from "./match-route.ts";
 import { Tables } from "./tables.ts";
 

@@ -2,14 +2,14 @@
 // match wins.
 // https://istio.io/latest/docs/reference/config/networking/virtual-service/#HTTPMatchRequest
 
-import { unreachable } from "../../base/assert.ts";
-import { claimAt, claimMatches } from "../end-user.ts";
-import { type AddressBlocks, addressBlocks } from "../match/address-block.ts";
-import { wildcardMatches } from "../match/hosts.ts";
-import { CHARS_PER_STEP, matchingSteps, stepsToRead } from "../match/matching-steps.ts";
-import { RegexCache } from "../match/regex-cache.ts";
-import { RegexBudget, RegexProgram } from "../match/regex-program.ts";
-import { type RequestView, repeatedValues } from "../request-view.ts";
+import { unreachable } from "#agent/base/assert.ts";
+import { claimAt, claimMatches } from "#agent/policy/end-user.ts";
+import { type AddressBlocks, addressBlocks } from "#agent/policy/match/address-block.ts";
+import { wildcardMatches } from "#agent/policy/match/hosts.ts";
+import { CHARS_PER_STEP, matchingSteps, stepsToRead } from "#agent/policy/match/matching-steps.ts";
+import { RegexCache } from "#agent/policy/match/regex-cache.ts";
+import { RegexBudget, RegexProgram } from "#agent/policy/match/regex-program.ts";
+import { type RequestView, repeatedValues } from "#agent/policy/request-view.ts";
 import type {
   ClaimMatch,
   Destination,
@@ -19,8 +19,8 @@ import type {
   StringMatch,
   TcpMatch,
   TcpRoute,
-} from "../routing.ts";
-import type { ServicePort } from "../snapshot.ts";
+} from "#agent/policy/routing.ts";
+import type { ServicePort } from "#agent/policy/snapshot.ts";
 import type { Tables } from "./tables.ts";
 
 /**

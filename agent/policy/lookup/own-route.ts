@@ -2,11 +2,11 @@
 // other client. The redirect exempts the agent's connections, so a plaintext dial would bypass all
 // policies.
 
-import { MESH_PORT } from "../../api/schema/constants.ts";
-import { writeServerName } from "../../api/session/mesh-wire.ts";
-import type { MeshRoute } from "../clusters.ts";
-import { wireName } from "../match/hosts.ts";
-import type { Snapshot } from "../snapshot.ts";
+import { MESH_PORT } from "#agent/api/schema/constants.ts";
+import { writeServerName } from "#agent/api/session/mesh-wire.ts";
+import type { MeshRoute } from "#agent/policy/clusters.ts";
+import { wireName } from "#agent/policy/match/hosts.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { InboundAt } from "./tables.ts";
 
 /** Returns undefined if no service uses the port, because there is then no server name to send. */

@@ -1,13 +1,13 @@
 // Evaluates compiled RateLimits of both scopes: the bucket that a request uses, and a limit's
 // description.
-import { networkOf } from "../../base/net/ip-text.ts";
-import type { OperationMatch } from "../authorization-rules.ts";
-import type { AuthzInput } from "../authz/attributes.ts";
-import { clientAddress } from "../authz/client-address.ts";
-import { claimAt, type EndUser, isNumberClaim } from "../end-user.ts";
-import type { RateLimit } from "../local-workload.ts";
-import { wildcardMatches } from "../match/hosts.ts";
-import { type RequestView, repeatedValues } from "../request-view.ts";
+import { networkOf } from "#agent/base/net/ip-text.ts";
+import type { OperationMatch } from "#agent/policy/authorization-rules.ts";
+import type { AuthzInput } from "#agent/policy/authz/attributes.ts";
+import { clientAddress } from "#agent/policy/authz/client-address.ts";
+import { claimAt, type EndUser, isNumberClaim } from "#agent/policy/end-user.ts";
+import type { RateLimit } from "#agent/policy/local-workload.ts";
+import { wildcardMatches } from "#agent/policy/match/hosts.ts";
+import { type RequestView, repeatedValues } from "#agent/policy/request-view.ts";
 
 /** Only this much of a value distinguishes clients, because hashing time grows with length. */
 const VALUE_CHARS_MAX = 256;

@@ -1,8 +1,8 @@
 // Tests regex path rewrites.
 import { expect, spyOn, test } from "bun:test";
 import { Matcher, RE2JS } from "re2js";
-import { matchingSteps } from "../match/matching-steps.ts";
-import { RegexBudget, RegexProgram } from "../match/regex-program.ts";
+import { matchingSteps } from "#agent/policy/match/matching-steps.ts";
+import { RegexBudget, RegexProgram } from "#agent/policy/match/regex-program.ts";
 import { rewritePath } from "./rewrite-path.ts";
 
 test("capture groups are substituted into the rewrite (Envoy's examples)", () => {

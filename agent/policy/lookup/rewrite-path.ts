@@ -2,11 +2,11 @@
 // `\1` is a capture group, as in Envoy's regex_rewrite with RE2.
 
 import { type Matcher, RE2JS } from "re2js";
-import { regexReason, regexSourceOf } from "../../api/schema/regex.ts";
-import { matchingSteps } from "../match/matching-steps.ts";
-import { RegexCache } from "../match/regex-cache.ts";
-import { RegexBudget } from "../match/regex-program.ts";
-import type { Rewrite } from "../routing.ts";
+import { regexReason, regexSourceOf } from "#agent/api/schema/regex.ts";
+import { matchingSteps } from "#agent/policy/match/matching-steps.ts";
+import { RegexCache } from "#agent/policy/match/regex-cache.ts";
+import { RegexBudget } from "#agent/policy/match/regex-program.ts";
+import type { Rewrite } from "#agent/policy/routing.ts";
 
 type UriRegex = NonNullable<Rewrite["uriRegex"]>;
 

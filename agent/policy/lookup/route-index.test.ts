@@ -2,10 +2,10 @@
 
 import { expect, spyOn, test } from "bun:test";
 import fc from "fast-check";
-import { NO_HEADERS } from "../default-route.ts";
-import type { RequestView } from "../request-view.ts";
-import { headerReader } from "../request-view.ts";
-import type { HttpMatch, HttpRoute } from "../routing.ts";
+import { NO_HEADERS } from "#agent/policy/default-route.ts";
+import type { RequestView } from "#agent/policy/request-view.ts";
+import { headerReader } from "#agent/policy/request-view.ts";
+import type { HttpMatch, HttpRoute } from "#agent/policy/routing.ts";
 import { routeIn } from "./match-route.ts";
 import { RouteIndex } from "./route-index.ts";
 

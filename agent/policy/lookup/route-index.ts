@@ -1,9 +1,9 @@
 // Speeds up route matching in long route lists. The candidate routes are computed once per first
 // path segment, such as `/api` for `/api/orders` and `/api/users`.
 
-import { matchingSteps } from "../match/matching-steps.ts";
-import type { RequestView } from "../request-view.ts";
-import type { HttpRoute } from "../routing.ts";
+import { matchingSteps } from "#agent/policy/match/matching-steps.ts";
+import type { RequestView } from "#agent/policy/request-view.ts";
+import type { HttpRoute } from "#agent/policy/routing.ts";
 import { routeIn } from "./match-route.ts";
 
 /** Shorter lists are scanned linearly. */

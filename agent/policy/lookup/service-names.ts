@@ -1,6 +1,6 @@
 // Finds a service by Host, SNI or DNS name, or by an address that no service or endpoint owns.
-import { type AddressBlocks, addressBlocks } from "../match/address-block.ts";
-import type { Service, ServicePort, Snapshot } from "../snapshot.ts";
+import { type AddressBlocks, addressBlocks } from "#agent/policy/match/address-block.ts";
+import type { Service, ServicePort, Snapshot } from "#agent/policy/snapshot.ts";
 import { HostTable } from "./host-table.ts";
 
 /** A service and one of its ports. */

@@ -1,8 +1,8 @@
 // Splits a snapshot into pieces for sending to a worker thread, and reassembles them. A structured
 // clone of a whole snapshot blocks the receiver for 100 ms or more with 5,000 services. A piece
 // takes a millisecond or two, and traffic flows between pieces.
-import type { Cluster, Endpoint } from "../clusters.ts";
-import type { Service, Snapshot } from "../snapshot.ts";
+import type { Cluster, Endpoint } from "#agent/policy/clusters.ts";
+import type { Service, Snapshot } from "#agent/policy/snapshot.ts";
 
 /** Sent in order over an ordered channel. The first has the head; a small snapshot is one piece. */
 export interface SnapshotPiece {

@@ -1,10 +1,10 @@
 // Tests the lookup tables that a snapshot provides for outbound and inbound traffic.
 import { describe, expect, test } from "bun:test";
-import { MESH_PORT } from "../../api/schema/constants.ts";
-import type { ResourceDocument } from "../../api/schema/document.ts";
-import type { CatalogEndpoint } from "../../api/session/session.ts";
-import { type CompileInput, compile } from "../compile/compile.ts";
-import { PortAllocator, SlotAllocator } from "../compile/inputs/allocators.ts";
+import { MESH_PORT } from "#agent/api/schema/constants.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { CatalogEndpoint } from "#agent/api/session/session.ts";
+import { type CompileInput, compile } from "#agent/policy/compile/compile.ts";
+import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
 import { Tables } from "./tables.ts";
 
 const document = (kind: string, name: string, spec: unknown): ResourceDocument => ({

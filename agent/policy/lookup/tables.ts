@@ -2,18 +2,18 @@
 // Every thread rebuilds it at every swap, so only the per-connection indexes are built eagerly. The
 // rest are built on first use.
 
-import { SYSTEM_NAMESPACE } from "../../api/schema/spiffe.ts";
-import { hostLabel, parseServerName } from "../../api/session/mesh-wire.ts";
-import { isLoopback, isVirtual } from "../../base/net/ip-text.ts";
-import { formatListenAddress } from "../../base/net/listen-address.ts";
-import { addressesOf, allEndpointsOf, type Endpoint } from "../clusters.ts";
-import { defaultHttpRoute, defaultTcpRoute } from "../default-route.ts";
-import type { InboundPort } from "../local-workload.ts";
-import { wireName } from "../match/hosts.ts";
-import type { Labels } from "../match/labels.ts";
-import { labelsMatch } from "../match/labels.ts";
-import type { HttpRoute, TcpRoute } from "../routing.ts";
-import type { PortView, Service, ServicePort, Snapshot } from "../snapshot.ts";
+import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
+import { hostLabel, parseServerName } from "#agent/api/session/mesh-wire.ts";
+import { isLoopback, isVirtual } from "#agent/base/net/ip-text.ts";
+import { formatListenAddress } from "#agent/base/net/listen-address.ts";
+import { addressesOf, allEndpointsOf, type Endpoint } from "#agent/policy/clusters.ts";
+import { defaultHttpRoute, defaultTcpRoute } from "#agent/policy/default-route.ts";
+import type { InboundPort } from "#agent/policy/local-workload.ts";
+import { wireName } from "#agent/policy/match/hosts.ts";
+import type { Labels } from "#agent/policy/match/labels.ts";
+import { labelsMatch } from "#agent/policy/match/labels.ts";
+import type { HttpRoute, TcpRoute } from "#agent/policy/routing.ts";
+import type { PortView, Service, ServicePort, Snapshot } from "#agent/policy/snapshot.ts";
 import { ContainerNetworks } from "./container-networks.ts";
 import { portOf, type ServiceAt, ServiceNames } from "./service-names.ts";
 import { labelOf, OpenedSnapshot, PART_KEYS } from "./snapshot-parts.ts";

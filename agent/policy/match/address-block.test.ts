@@ -1,6 +1,6 @@
 // Tests address classification and CIDR matching.
 import { expect, test } from "bun:test";
-import { isLoopback, isVirtual } from "../../base/net/ip-text.ts";
+import { isLoopback, isVirtual } from "#agent/base/net/ip-text.ts";
 import { addressBlocks, canonicalAddress } from "./address-block.ts";
 
 test("virtual IPs are distinguished from all other addresses", () => {

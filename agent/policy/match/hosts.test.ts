@@ -1,6 +1,6 @@
 // Tests resolving host names in rules, DNS names of services, and port protocols.
 import { describe, expect, test } from "bun:test";
-import { portProtocol } from "../compile/inputs/port-protocol.ts";
+import { portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
 import { canonicalAddress } from "./address-block.ts";
 import { dnsNames, HostResolver, wildcardMatches, wireName } from "./hosts.ts";
 

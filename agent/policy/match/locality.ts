@@ -1,6 +1,6 @@
 // Reads a workload's locality (region, zone and subzone) from its labels, and matches locality
 // patterns.
-import { NETWORK } from "../../api/networks.ts";
+import { NETWORK } from "#agent/api/networks.ts";
 import type { Labels } from "./labels.ts";
 
 const [REGION, ZONE, SUBZONE] = [

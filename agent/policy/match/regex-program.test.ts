@@ -2,8 +2,8 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { RE2JS } from "re2js";
-import { programSizeOf, regexReason } from "../../api/schema/regex.ts";
-import { toByteString } from "../../base/bytes.ts";
+import { programSizeOf, regexReason } from "#agent/api/schema/regex.ts";
+import { toByteString } from "#agent/base/bytes.ts";
 import { RegexBudget, RegexProgram } from "./regex-program.ts";
 
 const PIECES =

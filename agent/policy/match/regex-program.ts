@@ -2,8 +2,8 @@
 // program, and this file runs it as an NFA (Thompson 1968). The library's own matchers cannot be
 // interrupted, and its DFA may take 8 MiB for each regex.
 import { RE2Set } from "re2js";
-import { regexReason, regexSourceOf } from "../../api/schema/regex.ts";
-import { toByteString } from "../../base/bytes.ts";
+import { regexReason, regexSourceOf } from "#agent/api/schema/regex.ts";
+import { toByteString } from "#agent/base/bytes.ts";
 import { matchingSteps } from "./matching-steps.ts";
 
 const STEPS_MIN = 50_000;

@@ -1,6 +1,6 @@
 // Encodes Envoy's CheckRequest (envoy/service/auth/v3/attribute_context.proto) from a request head.
 
-import { ProtobufWriter } from "../protobuf/writer.ts";
+import { ProtobufWriter } from "#agent/protocol/protobuf/writer.ts";
 import {
   type Check,
   type CheckedBody,

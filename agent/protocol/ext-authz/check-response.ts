@@ -1,8 +1,8 @@
 // Parses Envoy's CheckResponse (envoy/service/auth/v3/external_auth.proto). A mutation that cannot
 // be applied exactly is an error and is never skipped, because the provider may have allowed the
 // request only on that condition.
-import { err, ok, type Result } from "../../base/result.ts";
-import { ProtobufReader } from "../protobuf/reader.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { ProtobufReader } from "#agent/protocol/protobuf/reader.ts";
 import { type CheckResult, type Field, isEditable, isFieldValue, NO_EDITS } from "./check.ts";
 
 /** Maximum header or query edits in one response. */

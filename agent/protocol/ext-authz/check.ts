@@ -1,7 +1,7 @@
 // The request and result types of an ext_authz check, shared by its gRPC and HTTP forms. Also
 // decides which headers a provider receives and may change.
 // https://www.envoyproxy.io/docs/envoy/latest/configuration/http/http_filters/ext_authz_filter
-import type { RequestHead } from "../http1/head.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
 
 export interface CheckedPeer {
   readonly address: string;

@@ -1,7 +1,7 @@
 // Tests the HTTP check request of ext_authz, and reading the provider's response.
 import { expect, test } from "bun:test";
-import { HEAD_LIMITS, RequestHead, ResponseHead } from "../http1/head.ts";
-import { readRequestHead } from "../http1/read-request.ts";
+import { HEAD_LIMITS, RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
+import { readRequestHead } from "#agent/protocol/http1/read-request.ts";
 import { fieldsOf } from "./check.ts";
 import { type HttpForm, httpCheckOf, readHttpResult } from "./http-check.ts";
 import { messageIn, readReply } from "./reply.ts";

@@ -2,7 +2,7 @@
 // the request and 5xx is a failure. Any other response, including 204, is a denial and is sent to
 // the client.
 // https://www.envoyproxy.io/docs/envoy/latest/api-v3/extensions/filters/http/ext_authz/v3/ext_authz.proto
-import { err, ok, type Result } from "../../base/result.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import {
   type Check,
   type CheckResult,

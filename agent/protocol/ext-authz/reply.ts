@@ -1,11 +1,11 @@
 // Parses a provider's fully buffered HTTP/1.1 response into its status, headers and content.
-import { concat } from "../../base/bytes.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import { grpcStatusOfHttp, statusInHead, statusInTrailers } from "../grpc.ts";
-import { BodyReader } from "../http1/body.ts";
-import { HEAD_LIMITS, type ResponseHead } from "../http1/head.ts";
-import { NEED_MORE } from "../http1/parse-error.ts";
-import { readResponseHead } from "../http1/read-response.ts";
+import { concat } from "#agent/base/bytes.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { grpcStatusOfHttp, statusInHead, statusInTrailers } from "#agent/protocol/grpc.ts";
+import { BodyReader } from "#agent/protocol/http1/body.ts";
+import { HEAD_LIMITS, type ResponseHead } from "#agent/protocol/http1/head.ts";
+import { NEED_MORE } from "#agent/protocol/http1/parse-error.ts";
+import { readResponseHead } from "#agent/protocol/http1/read-response.ts";
 
 export interface Reply {
   /** Valid as long as the bytes that it was parsed from. */

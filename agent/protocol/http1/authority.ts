@@ -1,6 +1,6 @@
 // Validates Host headers and authorities: uri-host [ ":" port ] without userinfo (RFC 9110 7.2, RFC
 // 3986 3.2).
-import { readLatin1 } from "../../base/bytes.ts";
+import { readLatin1 } from "#agent/base/bytes.ts";
 import { HEX, REG_NAME } from "./grammar.ts";
 
 const COLON = 58;

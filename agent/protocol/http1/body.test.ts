@@ -1,7 +1,7 @@
 // Tests HTTP/1 body framing: content-length, chunked and until close.
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { bytesOfLatin1, dechunkNaively, latin1 } from "../../../test/support/http/naive-http1.ts";
+import { bytesOfLatin1, dechunkNaively, latin1 } from "#test/support/http/naive-http1.ts";
 import { BodyReader } from "./body.ts";
 import { NEED_MORE, refusalOf } from "./parse-error.ts";
 

@@ -1,7 +1,7 @@
 // Tests editing HTTP/1 heads for forwarding.
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { bytesOfLatin1, latin1, readNaively } from "../../../test/support/http/naive-http1.ts";
+import { bytesOfLatin1, latin1, readNaively } from "#test/support/http/naive-http1.ts";
 import { editInPlace, editInto, rewriteInto } from "./edit.ts";
 import { HEAD_LIMITS, RequestHead, ResponseHead } from "./head.ts";
 import { normalizeTarget } from "./normalize.ts";

@@ -2,7 +2,7 @@
 // appends fields, and sets the version to HTTP/1.1 (RFC 9112 2.3). A request without Host is sent
 // as HTTP/1.0, the only version that allows that, because an invented Host could select another
 // site of the app. No strings are built; bytes are moved once.
-import { copyBytes } from "../../base/copy-bytes.ts";
+import { copyBytes } from "#agent/base/copy-bytes.ts";
 import type { RequestHead, ResponseHead } from "./head.ts";
 
 type AnyHead = RequestHead | ResponseHead;

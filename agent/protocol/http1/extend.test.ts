@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { bytesOf, readLatin1 } from "../../base/bytes.ts";
+import { bytesOf, readLatin1 } from "#agent/base/bytes.ts";
 import { editInto } from "./edit.ts";
 import { appendFields, replaceQuery } from "./extend.ts";
 import { HEAD_LIMITS, RequestHead } from "./head.ts";

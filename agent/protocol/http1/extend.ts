@@ -1,8 +1,8 @@
 // Adds fields to a parsed request head, or replaces its line, so that all later readers see the
 // change. The head moves into its record's own buffer. The received bytes stay as they are, because
 // a body follows them, and a paused request is parsed from them again.
-import { concat } from "../../base/bytes.ts";
-import { copyBytes } from "../../base/copy-bytes.ts";
+import { concat } from "#agent/base/bytes.ts";
+import { copyBytes } from "#agent/base/copy-bytes.ts";
 import { nameBitOf, type RequestHead } from "./head.ts";
 
 const CR = 13;

@@ -2,7 +2,7 @@
 // as long as those are. The record is reused, so a message costs no allocation. read-request.ts and
 // read-response.ts fill it; normalize.ts and edit.ts prepare it for the next hop.
 
-import { readLatin1, readText } from "../../base/bytes.ts";
+import { readLatin1, readText } from "#agent/base/bytes.ts";
 import { LOWER } from "./grammar.ts";
 import { LastText } from "./last-text.ts";
 

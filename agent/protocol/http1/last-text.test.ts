@@ -1,7 +1,7 @@
 // Tests the one-entry cache of decoded text.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { readText } from "../../base/bytes.ts";
+import { readText } from "#agent/base/bytes.ts";
 import { LastText } from "./last-text.ts";
 
 test("LastText returns the current bytes regardless of earlier reads", () => {

@@ -1,6 +1,6 @@
 // A one-entry cache of a decoded string, for values that most requests of a thread share. Comparing
 // bytes is cheaper than decoding them, and creates no garbage.
-import { readText } from "../../base/bytes.ts";
+import { readText } from "#agent/base/bytes.ts";
 
 /** Longer strings are not cached, because clients control the length. */
 const CACHED_CHARS_MAX = 256;

@@ -1,6 +1,6 @@
 // Tests serialising the proxy's local replies.
 import { expect, test } from "bun:test";
-import { latin1, readNaively } from "../../../test/support/http/naive-http1.ts";
+import { latin1, readNaively } from "#test/support/http/naive-http1.ts";
 import { encodeReply } from "./local-reply.ts";
 
 test("a local reply is a complete valid response", () => {

@@ -1,6 +1,6 @@
 // Encodes the agent's local replies: rejections, redirects and direct responses. They are small,
 // complete, and have a Content-Length. RFC 9110 15.
-import { bytesOf, concat } from "../../base/bytes.ts";
+import { bytesOf, concat } from "#agent/base/bytes.ts";
 
 export interface ReplySpec {
   readonly status: number;

@@ -1,7 +1,7 @@
 // Tests path normalisation at each level.
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { bytesOfLatin1, latin1 } from "../../../test/support/http/naive-http1.ts";
+import { bytesOfLatin1, latin1 } from "#test/support/http/naive-http1.ts";
 import { HEAD_LIMITS, RequestHead } from "./head.ts";
 import { normalizeTarget, type PathNormalization } from "./normalize.ts";
 import { refusalOf } from "./parse-error.ts";

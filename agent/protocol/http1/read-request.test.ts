@@ -2,8 +2,8 @@
 
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { bytesOfLatin1 } from "../../../test/support/http/naive-http1.ts";
-import { toByteString } from "../../base/bytes.ts";
+import { toByteString } from "#agent/base/bytes.ts";
+import { bytesOfLatin1 } from "#test/support/http/naive-http1.ts";
 import { HEAD_LIMITS, RequestHead } from "./head.ts";
 import { normalizeTarget } from "./normalize.ts";
 import { NEED_MORE, refusalOf } from "./parse-error.ts";

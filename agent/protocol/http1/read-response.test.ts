@@ -1,6 +1,6 @@
 // Tests strict parsing of HTTP/1 response heads.
 import { describe, expect, test } from "bun:test";
-import { bytesOfLatin1 } from "../../../test/support/http/naive-http1.ts";
+import { bytesOfLatin1 } from "#test/support/http/naive-http1.ts";
 import { HEAD_LIMITS, ResponseHead } from "./head.ts";
 import { NEED_MORE, refusalOf } from "./parse-error.ts";
 import { readResponseHead } from "./read-response.ts";

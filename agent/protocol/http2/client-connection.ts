@@ -1,12 +1,12 @@
 // The client side of an HTTP/2 connection. It provides virtual connections on which we send
 // requests.
-import type { Timer } from "../../base/clock.ts";
+import type { Timer } from "#agent/base/clock.ts";
 import {
   type CloseReason,
   type Stream,
   type StreamHandler,
   UNPROCESSED,
-} from "../../base/net/net.ts";
+} from "#agent/base/net/net.ts";
 import { ClientVirtualConnection } from "./client-virtual-connection.ts";
 import { Http2Connection } from "./connection.ts";
 import type { Windows } from "./flow-control/window-sizes.ts";

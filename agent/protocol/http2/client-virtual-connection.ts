@@ -1,11 +1,11 @@
 // A client-side virtual connection. Each HTTP/1.1 request written to it becomes an HTTP/2 stream,
 // and the response is delivered as HTTP/1.1.
-import { asciiLowerCase } from "../../base/bytes.ts";
-import { type CloseReason, type StreamHandler, UNPROCESSED } from "../../base/net/net.ts";
-import type { RequestHead } from "../http1/head.ts";
-import { InterimAllowance } from "../http1/interim.ts";
-import { REFUSED_TARGET } from "../http1/parse-error.ts";
-import { readRequestHead } from "../http1/read-request.ts";
+import { asciiLowerCase } from "#agent/base/bytes.ts";
+import { type CloseReason, type StreamHandler, UNPROCESSED } from "#agent/base/net/net.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import { InterimAllowance } from "#agent/protocol/http1/interim.ts";
+import { REFUSED_TARGET } from "#agent/protocol/http1/parse-error.ts";
+import { readRequestHead } from "#agent/protocol/http1/read-request.ts";
 import type { DecodedHead } from "./decoded-head-cache.ts";
 import { readResponseFields, type StreamError } from "./frames/field-rules.ts";
 import { CODE } from "./frames/frame.ts";

@@ -8,14 +8,14 @@
 // limits are in frame-receiver.ts (input), frames/flood-guard.ts (useless work that a peer causes)
 // and frames/frame-writer.ts (output that a peer does not read).
 
-import { networkOf } from "../../base/net/ip-text.ts";
+import { networkOf } from "#agent/base/net/ip-text.ts";
 import {
   type CloseReason,
   EDIT_HEADROOM,
   type Stream,
   type StreamHandler,
-} from "../../base/net/net.ts";
-import type { TlsFacts } from "../../base/net/tls-settings.ts";
+} from "#agent/base/net/net.ts";
+import type { TlsFacts } from "#agent/base/net/tls-settings.ts";
 import { ConnectionWindow } from "./flow-control/connection-window.ts";
 import { WINDOWS, type Windows } from "./flow-control/window-sizes.ts";
 import { FrameReceiver } from "./frame-receiver.ts";

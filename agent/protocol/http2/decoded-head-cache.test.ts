@@ -1,13 +1,13 @@
 // Tests that the cache of decoded HTTP/2 heads gives the same results as decoding each block.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { frameOf } from "../../../test/support/http/http2-end.ts";
+import { bytesOf, readLatin1 } from "#agent/base/bytes.ts";
+import { frameOf } from "#test/support/http/http2-end.ts";
 import {
   HEADERS_MAX,
   ServerEnd,
   VirtualConnectionEnd,
-} from "../../../test/support/http/virtual-connection-end.ts";
-import { bytesOf, readLatin1 } from "../../base/bytes.ts";
+} from "#test/support/http/virtual-connection-end.ts";
 import { ClientConnection } from "./client-connection.ts";
 import { MessageFacts, readRequestFields, readResponseFields } from "./frames/field-rules.ts";
 import { FRAME } from "./frames/frame.ts";

@@ -1,9 +1,9 @@
 // Encodes the data plane's HTTP/1.1 heads and trailers as HTTP/2 header blocks (RFC 9113 8.2.2,
 // 8.3). It relies on the parsers in protocol/http1 to have rejected invalid input and dropped
 // hop-by-hop fields.
-import { bytesOf } from "../../base/bytes.ts";
-import { LOWER } from "../http1/grammar.ts";
-import type { Head, RequestHead, ResponseHead } from "../http1/head.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
+import { LOWER } from "#agent/protocol/http1/grammar.ts";
+import type { Head, RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
 import { fieldBytesMax, writeField, writeIndexed, writeNamed } from "./hpack/encoder.ts";
 import { SCHEME_NAME } from "./to-http1.ts";
 

@@ -1,8 +1,8 @@
 // Lingering close of a client HTTP/2 connection: sends the last frames, half-closes, and waits up
 // to LINGER_MS. Closing at once while bytes still arrive would cause a reset, which can discard
 // frames that the peer has not read.
-import type { Timer, Timers } from "../../base/clock.ts";
-import type { Stream, StreamHandler } from "../../base/net/net.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { Stream, StreamHandler } from "#agent/base/net/net.ts";
 
 const LINGER_MS = 1_000;
 

@@ -2,7 +2,7 @@
 // tunnel, or a stream between agents. The outer connection may deliver bytes that lie in the
 // thread's stage buffer. The inner one writes heads to the same buffer while it reads, so it must
 // read a copy.
-import { EDIT_HEADROOM, type Scratch } from "../../base/net/net.ts";
+import { EDIT_HEADROOM, type Scratch } from "#agent/base/net/net.ts";
 
 export const isWithin = (stage: Scratch, bytes: Uint8Array, start: number): boolean =>
   bytes === stage.bytes && start >= stage.start && start < stage.end;

@@ -1,6 +1,6 @@
 // Accumulates an HTTP/1.1 head that is written in pieces.
-import type { HeadLimits } from "../http1/head.ts";
-import { isWorthReading } from "../http1/read-request.ts";
+import type { HeadLimits } from "#agent/protocol/http1/head.ts";
+import { isWorthReading } from "#agent/protocol/http1/read-request.ts";
 
 const BYTES_FIRST = 1_024;
 

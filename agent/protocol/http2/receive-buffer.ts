@@ -2,7 +2,7 @@
 // piece followed by EDIT_HEADROOM spare bytes. Pieces are queued while the handler is paused. Flow
 // control credit is returned once bytes are delivered or discarded. A tunnel's data and end of
 // stream are queued until the tunnel is open.
-import type { CloseReason, Stream } from "../../base/net/net.ts";
+import type { CloseReason, Stream } from "#agent/base/net/net.ts";
 import { type ChunkKind, ChunkQueue } from "./chunk-queue.ts";
 import type { ConnectionWindow } from "./flow-control/connection-window.ts";
 import { StreamWindow } from "./flow-control/stream-window.ts";

@@ -1,6 +1,6 @@
 // The server side of an HTTP/2 connection. It assigns each client stream to a virtual connection,
 // and hands new virtual connections to the owner.
-import type { CloseReason, Stream } from "../../base/net/net.ts";
+import type { CloseReason, Stream } from "#agent/base/net/net.ts";
 import { Http2Connection } from "./connection.ts";
 import type { DecodedHead } from "./decoded-head-cache.ts";
 import type { Windows } from "./flow-control/window-sizes.ts";

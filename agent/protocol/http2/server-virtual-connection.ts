@@ -1,9 +1,9 @@
 // A server-side virtual connection. It delivers a client's HTTP/2 requests as HTTP/1.1, and sends
 // the HTTP/1.1 responses written to it as frames.
-import type { CloseReason, StreamHandler } from "../../base/net/net.ts";
-import type { ResponseHead } from "../http1/head.ts";
-import { REFUSED_UPGRADE } from "../http1/parse-error.ts";
-import { readResponseHead } from "../http1/read-response.ts";
+import type { CloseReason, StreamHandler } from "#agent/base/net/net.ts";
+import type { ResponseHead } from "#agent/protocol/http1/head.ts";
+import { REFUSED_UPGRADE } from "#agent/protocol/http1/parse-error.ts";
+import { readResponseHead } from "#agent/protocol/http1/read-response.ts";
 import type { DecodedHead } from "./decoded-head-cache.ts";
 import { readRequestFields, type StreamError } from "./frames/field-rules.ts";
 import { CODE } from "./frames/frame.ts";

@@ -1,8 +1,13 @@
 // State shared by all HTTP/2 connections of one thread.
-import type { Timers } from "../../base/clock.ts";
-import type { Scratch } from "../../base/net/net.ts";
-import type { WindowBudget } from "../../base/net/window-budget.ts";
-import { HEAD_LIMITS, type HeadLimits, RequestHead, ResponseHead } from "../http1/head.ts";
+import type { Timers } from "#agent/base/clock.ts";
+import type { Scratch } from "#agent/base/net/net.ts";
+import type { WindowBudget } from "#agent/base/net/window-budget.ts";
+import {
+  HEAD_LIMITS,
+  type HeadLimits,
+  RequestHead,
+  ResponseHead,
+} from "#agent/protocol/http1/head.ts";
 import { MessageFacts } from "./frames/field-rules.ts";
 import { FrameBuffers } from "./frames/frame-buffers.ts";
 import { FieldList } from "./hpack/field-list.ts";

@@ -2,7 +2,7 @@
 // frames/field-rules.ts, which rejects anything that HTTP/1.1 cannot express. Cookies are joined
 // (RFC 9113 8.2.3) and `:authority` becomes `host` (8.3.1). For a WebSocket (RFC 8441 5) we
 // generate the key and accept values of the HTTP/1.1 handshake (RFC 6455 4).
-import { bytesOf } from "../../base/bytes.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
 import type { MessageFacts } from "./frames/field-rules.ts";
 import { copy } from "./hpack/copy.ts";
 import { COOKIE, type FieldList } from "./hpack/field-list.ts";

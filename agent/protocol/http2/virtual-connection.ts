@@ -13,10 +13,10 @@ import {
   type Stream,
   type StreamHandler,
   UNPROCESSED,
-} from "../../base/net/net.ts";
-import type { TlsFacts } from "../../base/net/tls-settings.ts";
-import { BodyReader } from "../http1/body.ts";
-import { NEED_MORE } from "../http1/parse-error.ts";
+} from "#agent/base/net/net.ts";
+import type { TlsFacts } from "#agent/base/net/tls-settings.ts";
+import { BodyReader } from "#agent/protocol/http1/body.ts";
+import { NEED_MORE } from "#agent/protocol/http1/parse-error.ts";
 import type { DecodedHead } from "./decoded-head-cache.ts";
 import { readTrailerFields, type StreamError } from "./frames/field-rules.ts";
 import { CODE } from "./frames/frame.ts";

@@ -1,6 +1,6 @@
 // A pending dial to a host in another network, which races that network's gateways. The handler
 // gets the stream of the first gateway that opens.
-import type { Timer, Timers } from "../../base/clock.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
 import type {
   CloseReason,
   CrossNetworkHost,
@@ -8,7 +8,7 @@ import type {
   MeshTarget,
   Stream,
   StreamHandler,
-} from "../../base/net/net.ts";
+} from "#agent/base/net/net.ts";
 
 /**
  * After this delay, or half the connect timeout if that is less, the next gateway is dialled in

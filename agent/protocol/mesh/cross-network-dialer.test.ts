@@ -1,7 +1,7 @@
 // Tests dialling hosts of other networks through gateways, with failover.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import type { DialTarget, MeshTarget, Stream, StreamHandler } from "../../base/net/net.ts";
+import type { DialTarget, MeshTarget, Stream, StreamHandler } from "#agent/base/net/net.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { SLOW_MS } from "./cross-network-dial.ts";
 import { CrossNetworkDialer, UNAVAILABLE_MS } from "./cross-network-dialer.ts";
 

@@ -5,7 +5,7 @@
 //   connecting --no response in 1 s, or failed--> also dial the next gateway
 //              --one is open--> the others are aborted
 //              --all failed--> the host counts as lost, if that happens twice in a row
-import type { Clock, Timers } from "../../base/clock.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
 import type {
   CrossNetworkHost,
   DialTarget,
@@ -15,7 +15,7 @@ import type {
   Scratch,
   Stream,
   StreamHandler,
-} from "../../base/net/net.ts";
+} from "#agent/base/net/net.ts";
 import { type CrossNetworkDeps, CrossNetworkDial } from "./cross-network-dial.ts";
 
 /** An unresponsive gateway is tried last for this long. */

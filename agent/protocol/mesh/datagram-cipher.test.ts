@@ -2,7 +2,7 @@
 import { describe, expect, test } from "bun:test";
 import { createCipheriv, createDecipheriv } from "node:crypto";
 import fc from "fast-check";
-import { type Aead, TAG_BYTES } from "../../base/net/datagrams.ts";
+import { type Aead, TAG_BYTES } from "#agent/base/net/datagrams.ts";
 import {
   PAYLOAD_AT,
   SEALED_OVERHEAD,

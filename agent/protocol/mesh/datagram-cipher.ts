@@ -5,7 +5,7 @@
 // Numbers are big endian. The first 8 bytes are the associated data. XORed into the last bytes of
 // the direction's salt, they are also the nonce, as in TLS 1.3 (RFC 8446 5.3). The counter
 // increases with each datagram and each handshake has its own keys, so no nonce repeats.
-import { type Aead, DATAGRAM_BYTES_MAX, TAG_BYTES } from "../../base/net/datagrams.ts";
+import { type Aead, DATAGRAM_BYTES_MAX, TAG_BYTES } from "#agent/base/net/datagrams.ts";
 import { ReplayWindow } from "./replay-window.ts";
 
 export const KEY_BYTES = 16;

@@ -1,11 +1,11 @@
 // Encodes an OTLP export request as HTTP/1.1 and interprets its response. The data plane converts
 // it to HTTP/2 if the port requires that. https://opentelemetry.io/docs/specs/otlp/
-import { bytesOf, concat } from "../../base/bytes.ts";
-import { EDIT_HEADROOM } from "../../base/net/net.ts";
-import { type Reply, readReply } from "../ext-authz/reply.ts";
-import { grpcStatusOfHttp } from "../grpc.ts";
-import type { ResponseHead } from "../http1/head.ts";
-import { ProtobufReader } from "../protobuf/reader.ts";
+import { bytesOf, concat } from "#agent/base/bytes.ts";
+import { EDIT_HEADROOM } from "#agent/base/net/net.ts";
+import { type Reply, readReply } from "#agent/protocol/ext-authz/reply.ts";
+import { grpcStatusOfHttp } from "#agent/protocol/grpc.ts";
+import type { ResponseHead } from "#agent/protocol/http1/head.ts";
+import { ProtobufReader } from "#agent/protocol/protobuf/reader.ts";
 import { otlpJson, type Signal } from "./otlp-json.ts";
 
 export interface ExportTarget {

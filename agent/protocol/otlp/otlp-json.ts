@@ -1,7 +1,7 @@
 // Turns an export request that we encoded as protocol buffers into OTLP/JSON, so that each signal has only one encoder.
 // Ids are hexadecimal, enums are numbers, and 64-bit integers are text. https://opentelemetry.io/docs/specs/otlp/#json-protobuf-encoding
-import { assert } from "../../base/assert.ts";
-import { ProtobufReader } from "../protobuf/reader.ts";
+import { assert } from "#agent/base/assert.ts";
+import { ProtobufReader } from "#agent/protocol/protobuf/reader.ts";
 
 export type Signal = "traces" | "metrics" | "logs";
 

@@ -1,6 +1,6 @@
 // Adds OTLP's times, ids and attributes to the protobuf writer.
 // https://github.com/open-telemetry/opentelemetry-proto
-import { LENGTH, ProtobufWriter } from "../protobuf/writer.ts";
+import { LENGTH, ProtobufWriter } from "#agent/protocol/protobuf/writer.ts";
 
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
 

@@ -1,6 +1,6 @@
 // Writes protocol buffers front to back, into a buffer that grows and is reused.
 // https://protobuf.dev/programming-guides/encoding/
-import { copyBytes } from "../../base/copy-bytes.ts";
+import { copyBytes } from "#agent/base/copy-bytes.ts";
 
 const VARINT = 0;
 const FIXED64 = 1;

@@ -1,7 +1,7 @@
 // A pool of byte buffers in size classes, for unsent bytes, incomplete heads and requests stored
 // for a retry. Buffers are returned after use, so an idle connection holds none. Large ones
 // count as backlog while they are in use.
-import { BUFFER_BYTES_MIN, type WindowBudget } from "../../base/net/window-budget.ts";
+import { BUFFER_BYTES_MIN, type WindowBudget } from "#agent/base/net/window-budget.ts";
 
 /** The last two fit an HTTP/2 frame and a read, with the bytes that the agent adds. */
 const CLASSES = [256, 1024, 4096, 8192, 17_408, 73_728] as const;

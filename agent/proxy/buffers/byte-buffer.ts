@@ -1,9 +1,9 @@
 // A growable buffer for received bytes that cannot be processed yet: an incomplete head, or
 // pipelined requests. Bytes passed to an event are valid only during the event, so they are copied
 // here. Spare room at the end allows editing in place.
-import { EDIT_HEADROOM } from "../../base/net/net.ts";
-import { HEAD_LIMITS } from "../../protocol/http1/head.ts";
-import { isWorthReading } from "../../protocol/http1/read-request.ts";
+import { EDIT_HEADROOM } from "#agent/base/net/net.ts";
+import { HEAD_LIMITS } from "#agent/protocol/http1/head.ts";
+import { isWorthReading } from "#agent/protocol/http1/read-request.ts";
 
 export class ByteBuffer {
   #bytes: Uint8Array | undefined;

@@ -1,7 +1,7 @@
 // Tests that the copies for retries follow the memory budget.
 import { expect, test } from "bun:test";
-import { TestWindowBudget } from "../../../test/support/base/window-budget.ts";
-import type { Stream } from "../../base/net/net.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { TestWindowBudget } from "#test/support/base/window-budget.ts";
 import { BufferPool } from "./buffer-pool.ts";
 import { SendBuffer } from "./send-buffer.ts";
 

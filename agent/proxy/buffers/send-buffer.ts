@@ -5,8 +5,8 @@
 // nothing. So at the limit the buffer can apply backpressure, and ping that agent:
 //
 //   waits --limit--> full --all written--> pinged --pong--> discards
-import { copyBytes } from "../../base/copy-bytes.ts";
-import type { Stream } from "../../base/net/net.ts";
+import { copyBytes } from "#agent/base/copy-bytes.ts";
+import type { Stream } from "#agent/base/net/net.ts";
 import type { BufferPool } from "./buffer-pool.ts";
 
 export class SendBuffer {

@@ -1,7 +1,9 @@
 // Tests the connect check, which finds out whether an app listens before a client's connect()
 // completes.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../test/support/base/text-stream.ts";
+import type { ConnectResult } from "#agent/base/net/pending-connect.ts";
+import type { ServicePort } from "#agent/policy/snapshot.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
 import {
   cluster,
   endpoint,
@@ -9,9 +11,7 @@ import {
   serverWorkload,
   service,
   VIP,
-} from "../../../test/support/mesh/mesh-fixture.ts";
-import type { ConnectResult } from "../../base/net/pending-connect.ts";
-import type { ServicePort } from "../../policy/snapshot.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 import { ConnectChecker } from "./checker.ts";
 
 const TO = { address: VIP, port: 80 };

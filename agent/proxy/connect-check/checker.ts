@@ -1,25 +1,25 @@
 // Checks whether a program listens at a destination, to give connect() the result that it would
 // have without a mesh.
 
-import { isVirtual } from "../../base/net/ip-text.ts";
-import type { DialTarget } from "../../base/net/net.ts";
+import { isVirtual } from "#agent/base/net/ip-text.ts";
+import type { DialTarget } from "#agent/base/net/net.ts";
 import type {
   ConnectResult,
   OnConnectResult,
   PendingConnect,
-} from "../../base/net/pending-connect.ts";
-import type { InboundAt } from "../../policy/lookup/tables.ts";
-import type { Destination } from "../../policy/routing.ts";
-import type { ServicePort } from "../../policy/snapshot.ts";
-import { isDown } from "../../resilience/host-health.ts";
-import type { ThreadContext } from "../connection/thread-context.ts";
-import { appTarget, inboundFor } from "../context/arrival.ts";
-import { goesToOriginal } from "../context/cluster-view.ts";
-import { endpointPlan, resolveDestination } from "../context/destination.ts";
-import type { ClientView, MeshView } from "../context/mesh-view.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
-import type { Target } from "../upstream/http-upstream.ts";
-import { ALPN_CONNECT_CHECK, ALPN_HBONE } from "../upstream/mesh-alpn.ts";
+} from "#agent/base/net/pending-connect.ts";
+import type { InboundAt } from "#agent/policy/lookup/tables.ts";
+import type { Destination } from "#agent/policy/routing.ts";
+import type { ServicePort } from "#agent/policy/snapshot.ts";
+import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
+import { appTarget, inboundFor } from "#agent/proxy/context/arrival.ts";
+import { goesToOriginal } from "#agent/proxy/context/cluster-view.ts";
+import { endpointPlan, resolveDestination } from "#agent/proxy/context/destination.ts";
+import type { ClientView, MeshView } from "#agent/proxy/context/mesh-view.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
+import { ALPN_CONNECT_CHECK, ALPN_HBONE } from "#agent/proxy/upstream/mesh-alpn.ts";
+import { isDown } from "#agent/resilience/host-health.ts";
 import { queryAgent } from "./client.ts";
 import { PROBE_TIMEOUT_MS, probe } from "./probe.ts";
 

@@ -1,9 +1,9 @@
 // Asks another host's agent whether an app listens. The query is a stream of the type
 // `connectCheck`, and the reply is one byte. server.ts is the other end.
 
-import { IGNORE, type MeshTarget } from "../../base/net/net.ts";
-import type { ConnectResult, OnConnectResult } from "../../base/net/pending-connect.ts";
-import type { ThreadContext } from "../connection/thread-context.ts";
+import { IGNORE, type MeshTarget } from "#agent/base/net/net.ts";
+import type { ConnectResult, OnConnectResult } from "#agent/base/net/pending-connect.ts";
+import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 import { PROBE_TIMEOUT_MS, probe } from "./probe.ts";
 
 /** The index of a result is its byte on the wire. */

@@ -1,7 +1,7 @@
 // Tests reporting a failed connect() in metrics and the flight recorder.
 import { expect, test } from "bun:test";
-import { CLIENT_ID, MeshFixture, service, VIP } from "../../../test/support/mesh/mesh-fixture.ts";
-import { edgeKeyOf } from "../../api/session/recordings.ts";
+import { edgeKeyOf } from "#agent/api/session/recordings.ts";
+import { CLIENT_ID, MeshFixture, service, VIP } from "#test/support/mesh/mesh-fixture.ts";
 import { reportFailedConnect } from "./failed-connect.ts";
 
 const CLOSED = "istio_tcp_connections_closed_total";

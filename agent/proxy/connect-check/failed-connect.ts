@@ -2,12 +2,12 @@
 // accepts no connection in that case. Without this report, the client's edge in the graph would
 // appear idle instead of failing.
 
-import { recordedCall } from "../../base/format/logged-call.ts";
-import type { ConnectResult, PendingConnect } from "../../base/net/pending-connect.ts";
-import { ConnectionFamily, UNKNOWN_PARTY } from "../../observe/metrics/request-metrics.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
-import { resolveDestination, serviceOf } from "../context/destination.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
+import { recordedCall } from "#agent/base/format/logged-call.ts";
+import type { ConnectResult, PendingConnect } from "#agent/base/net/pending-connect.ts";
+import { ConnectionFamily, UNKNOWN_PARTY } from "#agent/observe/metrics/request-metrics.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { resolveDestination, serviceOf } from "#agent/proxy/context/destination.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 
 const FLAGS = "UF";
 

@@ -5,9 +5,9 @@ import {
   type OriginalDestination,
   type PlainTarget,
   type Stream,
-} from "../../base/net/net.ts";
-import type { ConnectResult, OnConnectResult } from "../../base/net/pending-connect.ts";
-import type { ThreadContext } from "../connection/thread-context.ts";
+} from "#agent/base/net/net.ts";
+import type { ConnectResult, OnConnectResult } from "#agent/base/net/pending-connect.ts";
+import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 
 /**
  * Probe timeout. The client's kernel retransmits its SYN after 1, 3 and 7 s, and each SYN starts a

@@ -2,10 +2,10 @@
 // learns no more than a connect() to the app's port would reveal. Each query is one stream and one
 // probe, and counts as a connection of its host. client.ts is the other end.
 
-import type { PlainTarget, Stream } from "../../base/net/net.ts";
-import { ErrorBoundary } from "../connection/error-boundary.ts";
-import type { OpenConnection } from "../connection/open-connections.ts";
-import type { ThreadContext } from "../connection/thread-context.ts";
+import type { PlainTarget, Stream } from "#agent/base/net/net.ts";
+import { ErrorBoundary } from "#agent/proxy/connection/error-boundary.ts";
+import type { OpenConnection } from "#agent/proxy/connection/open-connections.ts";
+import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 import { CONNECT_RESULTS } from "./client.ts";
 import { probe } from "./probe.ts";
 

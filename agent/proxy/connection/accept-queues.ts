@@ -1,6 +1,6 @@
 // Detects a local app that accepts no more connections. A server with one worker per connection does
 // that while idle pooled connections occupy its workers, although their clients have left.
-import { type OriginalDestination, UNIX } from "../../base/net/net.ts";
+import { type OriginalDestination, UNIX } from "#agent/base/net/net.ts";
 import type { DataPlaneDeps } from "./deps.ts";
 
 export const ACCEPT_QUEUE_POLL_MS = 250;

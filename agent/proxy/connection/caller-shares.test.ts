@@ -1,7 +1,7 @@
 // Tests fair sharing of the agent's connection limit among callers and threads.
 import { expect, test } from "bun:test";
-import { SeededRandom } from "../../base/clock.ts";
-import { SharedSlots } from "../../base/slots.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
 import { CallerShares, type Share, SLOTS_PER_CALLER } from "./caller-shares.ts";
 
 const CALLER_CAPACITY = 4_096;

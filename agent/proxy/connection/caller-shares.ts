@@ -10,7 +10,7 @@
 // A connection is silent until its first request head is complete or, for a relay, until either
 // side has sent a byte. Only silent connections are dropped, the oldest of the largest caller
 // first. Counts cover all threads, but each thread drops only its own connections (ADR 44).
-import type { Slots } from "../../base/slots.ts";
+import type { Slots } from "#agent/base/slots.ts";
 
 /** A connection that may be dropped while it is silent. */
 export interface SilentConnection {

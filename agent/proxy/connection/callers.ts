@@ -1,7 +1,7 @@
 // Maps a connection to its caller's share of the connection limit (caller-shares.ts), and names
 // that caller in logs.
-import { networkOf } from "../../base/net/ip-text.ts";
-import type { MeshPeer, Stream } from "../../base/net/net.ts";
+import { networkOf } from "#agent/base/net/ip-text.ts";
+import type { MeshPeer, Stream } from "#agent/base/net/net.ts";
 import type { CallerShares, Share } from "./caller-shares.ts";
 
 /** This share is subdivided by user. */

@@ -1,7 +1,7 @@
 // Every limit and timeout of the data path, with its default. docs/reference/limits.md lists them for operators.
 
-import { OPEN_CONNECTIONS_SLOT } from "../../base/slots.ts";
-import { ADDED_BYTES_MAX, HEAD_LIMITS } from "../../protocol/http1/head.ts";
+import { OPEN_CONNECTIONS_SLOT } from "#agent/base/slots.ts";
+import { ADDED_BYTES_MAX, HEAD_LIMITS } from "#agent/protocol/http1/head.ts";
 
 /**
  * Maximum bytes that one agent may add to a head. It is more than enough for identity, ids and the

@@ -1,16 +1,16 @@
 // The dependencies injected into a thread's data plane: sockets, time, randomness, shared memory,
 // logs and metrics.
-import type { Clock, Random } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import type { Network, OriginalDestination, SocketOwner } from "../../base/net/net.ts";
-import type { Slots } from "../../base/slots.ts";
-import type { TimerWheel } from "../../base/timer-wheel.ts";
-import type { AccessLog } from "../../observe/logs/access-log.ts";
-import type { DenialLog } from "../../observe/logs/denial-log.ts";
-import type { SeriesTable } from "../../observe/metrics/series.ts";
-import type { VerifyDeps } from "../../policy/jwt/validate.ts";
-import type { Http2Deps } from "../../protocol/http2/thread-state.ts";
-import type { KeyedBuckets } from "../../resilience/keyed-buckets.ts";
+import type { Clock, Random } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { Network, OriginalDestination, SocketOwner } from "#agent/base/net/net.ts";
+import type { Slots } from "#agent/base/slots.ts";
+import type { TimerWheel } from "#agent/base/timer-wheel.ts";
+import type { AccessLog } from "#agent/observe/logs/access-log.ts";
+import type { DenialLog } from "#agent/observe/logs/denial-log.ts";
+import type { SeriesTable } from "#agent/observe/metrics/series.ts";
+import type { VerifyDeps } from "#agent/policy/jwt/validate.ts";
+import type { Http2Deps } from "#agent/protocol/http2/thread-state.ts";
+import type { KeyedBuckets } from "#agent/resilience/keyed-buckets.ts";
 
 /** Dependencies for verifying end users' JWTs. */
 export interface TokenDeps {

@@ -1,7 +1,7 @@
 // Protocol detection (sniffing) for ports without a declared protocol. A client that sends nothing
 // before the deadline is assumed to wait for the server, and is relayed as opaque TCP.
-import type { Stream } from "../../base/net/net.ts";
-import { type Detected, detect, isWorthDetecting } from "../../protocol/detect.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { type Detected, detect, isWorthDetecting } from "#agent/protocol/detect.ts";
 import { FirstBytes } from "./first-bytes.ts";
 import { isServerFirst, noteServerFirst, type OnFirstByte } from "./server-first.ts";
 import type { ThreadContext } from "./thread-context.ts";

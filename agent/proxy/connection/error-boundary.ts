@@ -1,6 +1,6 @@
 // The error boundary of a connection: the only place that catches unexpected exceptions. An
 // internal error closes that connection and no other.
-import type { CloseReason, Stream, StreamHandler } from "../../base/net/net.ts";
+import type { CloseReason, Stream, StreamHandler } from "#agent/base/net/net.ts";
 import type { ThreadContext } from "./thread-context.ts";
 
 export abstract class ErrorBoundary<Context extends ThreadContext = ThreadContext>

@@ -1,9 +1,9 @@
 // Base class for inspecting a connection's first bytes before choosing its handler. The bytes are
 // buffered and replayed unchanged as the next handler's first event. Inspection has a deadline,
 // because a silent client may be waiting for the server to send first.
-import { type CloseReason, EDIT_HEADROOM, type Stream } from "../../base/net/net.ts";
-import type { Deadline } from "../../base/timer-wheel.ts";
-import { ByteBuffer } from "../buffers/byte-buffer.ts";
+import { type CloseReason, EDIT_HEADROOM, type Stream } from "#agent/base/net/net.ts";
+import type { Deadline } from "#agent/base/timer-wheel.ts";
+import { ByteBuffer } from "#agent/proxy/buffers/byte-buffer.ts";
 import { ErrorBoundary } from "./error-boundary.ts";
 import type { ChangeOf, OpenConnection } from "./open-connections.ts";
 import { noteServerFirst, type OnFirstByte } from "./server-first.ts";

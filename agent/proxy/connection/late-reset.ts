@@ -2,8 +2,8 @@
 // response is still in transit. A reset discards the kernel's send queue, so it waits until the
 // client's host has acknowledged the earlier response. No FIN is sent meanwhile, because the broken
 // response must not look complete (ADR 23).
-import type { CloseReason, Stream } from "../../base/net/net.ts";
-import { Deadline, type Due } from "../../base/timer-wheel.ts";
+import type { CloseReason, Stream } from "#agent/base/net/net.ts";
+import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
 import { OUTAGE_MAX_MS } from "./config.ts";
 import { ErrorBoundary } from "./error-boundary.ts";
 import type { OpenConnection } from "./open-connections.ts";

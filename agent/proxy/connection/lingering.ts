@@ -1,8 +1,8 @@
 // Lingering close of a downstream connection: half-closes it and keeps reading for a while. Closing
 // while bytes still arrive would cause a reset, which can discard a response that the client has
 // not read yet (RFC 9112 9.6).
-import type { CloseReason, Stream } from "../../base/net/net.ts";
-import { Deadline, type Due } from "../../base/timer-wheel.ts";
+import type { CloseReason, Stream } from "#agent/base/net/net.ts";
+import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
 import { ErrorBoundary } from "./error-boundary.ts";
 import type { OpenConnection } from "./open-connections.ts";
 import type { ThreadContext } from "./thread-context.ts";

@@ -1,10 +1,10 @@
 // Tests the idle timeout and the memory cost of open connections.
 import { estimateShallowMemoryUsageOf } from "bun:jsc";
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import { app, ok, responding, sendRequest } from "../../../test/support/http/http-conversation.ts";
-import { MeshFixture } from "../../../test/support/mesh/mesh-fixture.ts";
-import { Deadline, TimerWheel } from "../../base/timer-wheel.ts";
+import { Deadline, TimerWheel } from "#agent/base/timer-wheel.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { app, ok, responding, sendRequest } from "#test/support/http/http-conversation.ts";
+import { MeshFixture } from "#test/support/mesh/mesh-fixture.ts";
 import { type OpenConnection, OpenConnections } from "./open-connections.ts";
 
 const IDLE_MS = 10_000;

@@ -2,8 +2,8 @@
 // in an array and each holds its own index, because a Set costs 100 bytes per entry. One timer
 // scans for idle connections: with 5,000 of them, a timer each would use more memory than the
 // connections.
-import type { MovedRelay } from "../../base/net/relay-state.ts";
-import type { Deadline } from "../../base/timer-wheel.ts";
+import type { MovedRelay } from "#agent/base/net/relay-state.ts";
+import type { Deadline } from "#agent/base/timer-wheel.ts";
 import type { Share } from "./caller-shares.ts";
 
 /** The part of a relay that is needed to move it to another process. */

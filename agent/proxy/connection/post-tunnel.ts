@@ -1,9 +1,9 @@
 // Tunnels a TCP connection through an HTTP POST, as Envoy does for `protocol: POST`. Sent bytes
 // form the request body, and received bytes are the response body. Only for relays, which buffer
 // bytes that arrive while they are paused.
-import { bytesOf, concat } from "../../base/bytes.ts";
-import type { CloseReason, Stream, StreamHandler } from "../../base/net/net.ts";
-import { BodyReader, type Framing } from "../../protocol/http1/body.ts";
+import { bytesOf, concat } from "#agent/base/bytes.ts";
+import type { CloseReason, Stream, StreamHandler } from "#agent/base/net/net.ts";
+import { BodyReader, type Framing } from "#agent/protocol/http1/body.ts";
 
 const CRLF = bytesOf("\r\n");
 const LAST_CHUNK = bytesOf("0\r\n\r\n");

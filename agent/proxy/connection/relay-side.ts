@@ -1,15 +1,15 @@
 // One of a relay's two streams, with its send buffer.
-import { concat } from "../../base/bytes.ts";
-import type { CloseReason, Stream } from "../../base/net/net.ts";
+import { concat } from "#agent/base/bytes.ts";
+import type { CloseReason, Stream } from "#agent/base/net/net.ts";
 import {
   type LinkOwner,
   type Movable,
   type MovedSide,
   movableOf,
   NO_BYTES,
-} from "../../base/net/relay-state.ts";
-import { isViaGateway } from "../../policy/networks.ts";
-import { SendBuffer } from "../buffers/send-buffer.ts";
+} from "#agent/base/net/relay-state.ts";
+import { isViaGateway } from "#agent/policy/networks.ts";
+import { SendBuffer } from "#agent/proxy/buffers/send-buffer.ts";
 import { ErrorBoundary } from "./error-boundary.ts";
 import type { ThreadContext } from "./thread-context.ts";
 

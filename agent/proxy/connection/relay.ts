@@ -8,9 +8,9 @@ import {
   fallbackTargetOf,
   type Stream,
   UNPROCESSED,
-} from "../../base/net/net.ts";
-import { type MovedRelay, type MovedSide, movableOf } from "../../base/net/relay-state.ts";
-import type { Deadline } from "../../base/timer-wheel.ts";
+} from "#agent/base/net/net.ts";
+import { type MovedRelay, type MovedSide, movableOf } from "#agent/base/net/relay-state.ts";
+import type { Deadline } from "#agent/base/timer-wheel.ts";
 import { dueAfter } from "./config.ts";
 import { LateRelayReset } from "./late-reset.ts";
 import type { ChangeOf, MovableConnection, OpenConnection } from "./open-connections.ts";

@@ -1,8 +1,8 @@
 // A data thread's copy of the DNS results for endpoints with host names. It receives addresses and
 // reports which names are in use. One thread does the lookups (agent/proxy/dns/refresher.ts), and
 // the main thread caches the last good result (agent/control/host/dns-cache.ts).
-import { type Endpoint, slotsFrom } from "../../policy/clusters.ts";
-import type { ResolvedHost } from "../../policy/resolved-hosts.ts";
+import { type Endpoint, slotsFrom } from "#agent/policy/clusters.ts";
+import type { ResolvedHost } from "#agent/policy/resolved-hosts.ts";
 
 /**
  * Minimum interval between usage reports for a name. Far below the time after which a name counts

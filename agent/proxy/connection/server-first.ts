@@ -2,7 +2,7 @@
 // detection delays only one connection. A port is marked for all threads when a client stays silent
 // for detectTimeoutMs and the server then sends. Only a first byte from the server sets the mark,
 // so a client cannot make a port opaque for others. A client that sends first clears the mark.
-import { SERVER_FIRST_SLOT, SERVER_FIRST_SLOTS, type Slots } from "../../base/slots.ts";
+import { SERVER_FIRST_SLOT, SERVER_FIRST_SLOTS, type Slots } from "#agent/base/slots.ts";
 
 /** Receives the side that sent the first byte of an opaque connection. */
 export type OnFirstByte = (by: "client" | "server") => void;

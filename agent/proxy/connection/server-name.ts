@@ -2,8 +2,8 @@
 // buffered and replayed unchanged as the next handler's first event. client-hello.ts limits the
 // size, and the deadlines below limit the time. With Encrypted Client Hello the result is the outer
 // name, the only one that intermediaries can see and route by.
-import type { Stream } from "../../base/net/net.ts";
-import { type ClientHello, readClientHello } from "../../protocol/client-hello.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { type ClientHello, readClientHello } from "#agent/protocol/client-hello.ts";
 import { FirstBytes } from "./first-bytes.ts";
 import { isServerFirst, noteServerFirst, type OnFirstByte } from "./server-first.ts";
 import type { ThreadContext } from "./thread-context.ts";

@@ -2,17 +2,17 @@
 // that parsers fill are shared too. They are valid only until the end of the event that filled
 // them.
 
-import { assert } from "../../base/assert.ts";
-import type { Stream } from "../../base/net/net.ts";
-import type { MovedRelay } from "../../base/net/relay-state.ts";
-import { Deadline, type Due } from "../../base/timer-wheel.ts";
+import { assert } from "#agent/base/assert.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import type { MovedRelay } from "#agent/base/net/relay-state.ts";
+import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
 import {
   HEAD_LIMITS,
   type HeadLimits,
   RequestHead,
   ResponseHead,
-} from "../../protocol/http1/head.ts";
-import { BufferPool } from "../buffers/buffer-pool.ts";
+} from "#agent/protocol/http1/head.ts";
+import { BufferPool } from "#agent/proxy/buffers/buffer-pool.ts";
 import { AcceptQueues } from "./accept-queues.ts";
 import { CallerShares, type Share } from "./caller-shares.ts";
 import { describeCaller, externalCallerIn } from "./callers.ts";

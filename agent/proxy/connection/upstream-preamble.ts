@@ -1,22 +1,22 @@
 // Sends a preamble on a new upstream connection: a PROXY protocol header with the client's address,
 // or a tunnel request to a forward proxy (RFC 9110 9.3.6). The dialling code gets the connection
 // afterwards. A rejected tunnel counts as a failed dial.
-import { bytesOf } from "../../base/bytes.ts";
-import { isLoopback, isVirtual } from "../../base/net/ip-text.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
+import { isLoopback, isVirtual } from "#agent/base/net/ip-text.ts";
 import type {
   CloseReason,
   DialTarget,
   Network,
   Stream,
   StreamHandler,
-} from "../../base/net/net.ts";
-import type { Preamble } from "../../policy/clusters.ts";
-import { HEAD_LIMITS, ResponseHead } from "../../protocol/http1/head.ts";
-import { InterimAllowance } from "../../protocol/http1/interim.ts";
-import { NEED_MORE } from "../../protocol/http1/parse-error.ts";
-import { readResponseHead } from "../../protocol/http1/read-response.ts";
-import { type ProxiedAddress, writeProxyHeader } from "../../protocol/proxy-header.ts";
-import { ByteBuffer } from "../buffers/byte-buffer.ts";
+} from "#agent/base/net/net.ts";
+import type { Preamble } from "#agent/policy/clusters.ts";
+import { HEAD_LIMITS, ResponseHead } from "#agent/protocol/http1/head.ts";
+import { InterimAllowance } from "#agent/protocol/http1/interim.ts";
+import { NEED_MORE } from "#agent/protocol/http1/parse-error.ts";
+import { readResponseHead } from "#agent/protocol/http1/read-response.ts";
+import { type ProxiedAddress, writeProxyHeader } from "#agent/protocol/proxy-header.ts";
+import { ByteBuffer } from "#agent/proxy/buffers/byte-buffer.ts";
 import { PostTunnel } from "./post-tunnel.ts";
 
 /** The preamble for one client. */

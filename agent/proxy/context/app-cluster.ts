@@ -2,12 +2,12 @@
 // own cluster, because the app sees the source address of a connection. A Sidecar's limits apply to
 // all of them together.
 
-import type { InboundPort } from "../../policy/local-workload.ts";
-import type { Caller } from "../../policy/request-view.ts";
-import { SYN_RETRIES_MS } from "../connection/config.ts";
-import { Target } from "../upstream/http-upstream.ts";
-import { ALPN_HTTP2_APP } from "../upstream/mesh-alpn.ts";
-import { UNLIMITED, type UpstreamCluster } from "../upstream/upstream-cluster.ts";
+import type { InboundPort } from "#agent/policy/local-workload.ts";
+import type { Caller } from "#agent/policy/request-view.ts";
+import { SYN_RETRIES_MS } from "#agent/proxy/connection/config.ts";
+import { Target } from "#agent/proxy/upstream/http-upstream.ts";
+import { ALPN_HTTP2_APP } from "#agent/proxy/upstream/mesh-alpn.ts";
+import { UNLIMITED, type UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts";
 import { type Arrival, appClusterName, appTarget, type Inbound } from "./arrival.ts";
 import type { ProxyContext } from "./proxy-context.ts";
 

@@ -1,7 +1,7 @@
 // Tests at which addresses the agent dials a local app.
 import { expect, test } from "bun:test";
-import { MeshFixture, serverWith, VIP } from "../../../test/support/mesh/mesh-fixture.ts";
-import type { Protocol } from "../../policy/local-workload.ts";
+import type { Protocol } from "#agent/policy/local-workload.ts";
+import { MeshFixture, serverWith, VIP } from "#test/support/mesh/mesh-fixture.ts";
 import { appTarget } from "./arrival.ts";
 
 /** The host's first address. It also has a second one, to which no name resolves. */

@@ -1,16 +1,16 @@
 // Resolves an inbound connection: how it arrived, its target workload port, the client's identity,
 // and how to dial the app.
-import { isIpv6Text, isLinkLocal, isLoopback } from "../../base/net/ip-text.ts";
-import type { OriginalDestination, PlainTarget, Stream } from "../../base/net/net.ts";
-import type { Denial } from "../../observe/logs/denial-log.ts";
-import { type Party, type Traffic, UNKNOWN_PARTY } from "../../observe/metrics/request-metrics.ts";
-import type { ReachedPort } from "../../policy/authz/attributes.ts";
-import { reachedPort } from "../../policy/authz/clauses.ts";
-import type { InboundPort, LocalWorkload } from "../../policy/local-workload.ts";
-import type { InboundAt } from "../../policy/lookup/tables.ts";
-import type { Caller } from "../../policy/request-view.ts";
-import type { Peers } from "../http/request/access-record.ts";
-import { ALPN_HTTP, ALPN_HTTP2_APP } from "../upstream/mesh-alpn.ts";
+import { isIpv6Text, isLinkLocal, isLoopback } from "#agent/base/net/ip-text.ts";
+import type { OriginalDestination, PlainTarget, Stream } from "#agent/base/net/net.ts";
+import type { Denial } from "#agent/observe/logs/denial-log.ts";
+import { type Party, type Traffic, UNKNOWN_PARTY } from "#agent/observe/metrics/request-metrics.ts";
+import type { ReachedPort } from "#agent/policy/authz/attributes.ts";
+import { reachedPort } from "#agent/policy/authz/clauses.ts";
+import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
+import type { InboundAt } from "#agent/policy/lookup/tables.ts";
+import type { Caller } from "#agent/policy/request-view.ts";
+import type { Peers } from "#agent/proxy/http/request/access-record.ts";
+import { ALPN_HTTP, ALPN_HTTP2_APP } from "#agent/proxy/upstream/mesh-alpn.ts";
 import { type MeshView, partyOf } from "./mesh-view.ts";
 
 /** How a connection arrived. Holds enough to look up its target again after a snapshot change. */

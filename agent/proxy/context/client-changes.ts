@@ -1,14 +1,14 @@
 // Finds the open connections and UDP flows of local programs that would now belong to another workload
 // (ADR 100). It only closes them: the redirect then selects the identity of the next connection.
-import type { OriginalDestination, SocketOwner } from "../../base/net/net.ts";
-import type { Deadline } from "../../base/timer-wheel.ts";
+import type { OriginalDestination, SocketOwner } from "#agent/base/net/net.ts";
+import type { Deadline } from "#agent/base/timer-wheel.ts";
 import {
   type AppliedSelectors,
   matchesImpliedBy,
   possibleWorkloads,
-} from "../../policy/lookup/applied-selectors.ts";
-import type { ChangeOf, ClientChange } from "../connection/open-connections.ts";
-import type { ThreadContext } from "../connection/thread-context.ts";
+} from "#agent/policy/lookup/applied-selectors.ts";
+import type { ChangeOf, ClientChange } from "#agent/proxy/connection/open-connections.ts";
+import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 import type { ContainerCallers } from "./container-callers.ts";
 import type { ClientView, MeshView } from "./mesh-view.ts";
 

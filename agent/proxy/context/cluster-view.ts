@@ -1,27 +1,32 @@
 // Builds the view of a snapshot's cluster for one local identity: the address and dial settings of
 // each endpoint.
 
-import { isVirtual } from "../../base/net/ip-text.ts";
-import type { MeshTarget, OriginalDestination, PlainTarget } from "../../base/net/net.ts";
+import { isVirtual } from "#agent/base/net/ip-text.ts";
+import type { MeshTarget, OriginalDestination, PlainTarget } from "#agent/base/net/net.ts";
 import {
   allEndpointsOf,
   type Cluster,
   type Endpoint,
   type MeshRoute,
-} from "../../policy/clusters.ts";
-import type { LocalWorkload } from "../../policy/local-workload.ts";
-import { ownRoute } from "../../policy/lookup/own-route.ts";
-import type { InboundAt, Tables } from "../../policy/lookup/tables.ts";
-import { isDiscoveredName, isNameBelow } from "../../policy/match/hosts.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
-import { groupsFor } from "../../resilience/localities.ts";
-import { endpointsAt, type ResolvedHosts } from "../connection/resolved-hosts.ts";
-import { UpstreamPreamble } from "../connection/upstream-preamble.ts";
-import { HashKey } from "../upstream/hash-key.ts";
-import { Target } from "../upstream/http-upstream.ts";
-import { ALPN_HBONE, ALPN_HTTP, ALPN_HTTP2_APP, ALPN_OPAQUE } from "../upstream/mesh-alpn.ts";
-import { passThroughView, unknownEndpointAt } from "../upstream/pass-through.ts";
-import type { ClusterView, RequestVariant, UndeclaredPort } from "../upstream/view.ts";
+} from "#agent/policy/clusters.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import { ownRoute } from "#agent/policy/lookup/own-route.ts";
+import type { InboundAt, Tables } from "#agent/policy/lookup/tables.ts";
+import { isDiscoveredName, isNameBelow } from "#agent/policy/match/hosts.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { endpointsAt, type ResolvedHosts } from "#agent/proxy/connection/resolved-hosts.ts";
+import { UpstreamPreamble } from "#agent/proxy/connection/upstream-preamble.ts";
+import { HashKey } from "#agent/proxy/upstream/hash-key.ts";
+import { Target } from "#agent/proxy/upstream/http-upstream.ts";
+import {
+  ALPN_HBONE,
+  ALPN_HTTP,
+  ALPN_HTTP2_APP,
+  ALPN_OPAQUE,
+} from "#agent/proxy/upstream/mesh-alpn.ts";
+import { passThroughView, unknownEndpointAt } from "#agent/proxy/upstream/pass-through.ts";
+import type { ClusterView, RequestVariant, UndeclaredPort } from "#agent/proxy/upstream/view.ts";
+import { groupsFor } from "#agent/resilience/localities.ts";
 import { realAddressesOf } from "./real-addresses.ts";
 
 interface Mesh {

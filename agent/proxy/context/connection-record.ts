@@ -1,8 +1,8 @@
 // Builds the access log record of an opaque connection, with the field names of Istio's JSON access
 // log.
-import type { AccessRecord } from "../../base/format/logged-call.ts";
-import type { Relay } from "../connection/relay.ts";
-import type { Peers } from "../http/request/access-record.ts";
+import type { AccessRecord } from "#agent/base/format/logged-call.ts";
+import type { Relay } from "#agent/proxy/connection/relay.ts";
+import type { Peers } from "#agent/proxy/http/request/access-record.ts";
 
 export interface ConnectionFacts extends Peers {
   /** Unix milliseconds. */

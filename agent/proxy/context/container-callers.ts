@@ -1,7 +1,7 @@
 // Maps a local container's address to its workload. The container runtime reports names and
 // addresses a few milliseconds after a container starts, so an earlier connection waits for them.
-import type { Timer, Timers } from "../../base/clock.ts";
-import type { ContainerNames } from "../../policy/lookup/container-networks.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { ContainerNames } from "#agent/policy/lookup/container-networks.ts";
 import type { MeshView } from "./mesh-view.ts";
 
 /** Long enough for the program that queries the runtimes to start first. */

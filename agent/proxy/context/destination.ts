@@ -1,15 +1,15 @@
 // Resolves the original destination of an outbound connection to a service, an endpoint or an
 // egress listener.
 
-import { isVirtual } from "../../base/net/ip-text.ts";
-import type { OriginalDestination } from "../../base/net/net.ts";
-import type { Party } from "../../observe/metrics/request-metrics.ts";
-import { defaultTcpRoute } from "../../policy/default-route.ts";
-import type { EgressListener } from "../../policy/local-workload.ts";
-import { portOf, type ServiceAt } from "../../policy/lookup/service-names.ts";
-import type { Service, ServicePort } from "../../policy/snapshot.ts";
-import { type ForwardPlan, plainPlan } from "../http/request/traffic-plan.ts";
-import type { Target } from "../upstream/http-upstream.ts";
+import { isVirtual } from "#agent/base/net/ip-text.ts";
+import type { OriginalDestination } from "#agent/base/net/net.ts";
+import type { Party } from "#agent/observe/metrics/request-metrics.ts";
+import { defaultTcpRoute } from "#agent/policy/default-route.ts";
+import type { EgressListener } from "#agent/policy/local-workload.ts";
+import { portOf, type ServiceAt } from "#agent/policy/lookup/service-names.ts";
+import type { Service, ServicePort } from "#agent/policy/snapshot.ts";
+import { type ForwardPlan, plainPlan } from "#agent/proxy/http/request/traffic-plan.ts";
+import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import { type ClientView, type MeshView, partyOf } from "./mesh-view.ts";
 
 export type ResolvedDestination =

@@ -1,13 +1,13 @@
 // Resolves which gateway server handles a client on one of the agent's ports, in a given snapshot.
-import type { ClientCertSettings, TlsParameters } from "../../base/net/tls-settings.ts";
-import { reachedPort } from "../../policy/authz/clauses.ts";
+import type { ClientCertSettings, TlsParameters } from "#agent/base/net/tls-settings.ts";
+import { reachedPort } from "#agent/policy/authz/clauses.ts";
 import {
   type GatewayHttp,
   type GatewayPort,
   type GatewayTcp,
   type GatewayTls,
   tlsServerFor,
-} from "../../policy/gateway-ports.ts";
+} from "#agent/policy/gateway-ports.ts";
 import type { Inbound } from "./arrival.ts";
 import type { ClientView, MeshView } from "./mesh-view.ts";
 

@@ -1,15 +1,15 @@
 // The interface between an HTTP filter and the proxy. agent/proxy/filters/chain.ts lists the
 // filters, and docs/development/adding-a-filter.md shows how to add one.
-import type { OriginalDestination, Stream } from "../../base/net/net.ts";
-import type { Denial } from "../../observe/logs/denial-log.ts";
-import type { Caller, RequestView } from "../../policy/request-view.ts";
-import type { HeaderField } from "../../policy/routing.ts";
-import type { Service } from "../../policy/snapshot.ts";
-import type { QueryEdits } from "../../protocol/ext-authz/check.ts";
-import type { RequestHead } from "../../protocol/http1/head.ts";
-import type { Share } from "../../resilience/fair-shares.ts";
-import type { Pause } from "../http/paused-request.ts";
-import type { LocalReply } from "../http/request/traffic-plan.ts";
+import type { OriginalDestination, Stream } from "#agent/base/net/net.ts";
+import type { Denial } from "#agent/observe/logs/denial-log.ts";
+import type { Caller, RequestView } from "#agent/policy/request-view.ts";
+import type { HeaderField } from "#agent/policy/routing.ts";
+import type { Service } from "#agent/policy/snapshot.ts";
+import type { QueryEdits } from "#agent/protocol/ext-authz/check.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { LocalReply } from "#agent/proxy/http/request/traffic-plan.ts";
+import type { Share } from "#agent/resilience/fair-shares.ts";
 import type { Inbound } from "./arrival.ts";
 import type { ClientView } from "./mesh-view.ts";
 

@@ -1,9 +1,9 @@
 // Builds the headers that identify the client to an app and to ext_authz providers:
 // x-forwarded-client-cert, x-forwarded-for and x-forwarded-proto.
-import type { Caller } from "../../policy/request-view.ts";
-import type { HeaderField } from "../../policy/routing.ts";
-import type { RequestHead } from "../../protocol/http1/head.ts";
-import { TAIL_BYTES_MAX } from "../connection/config.ts";
+import type { Caller } from "#agent/policy/request-view.ts";
+import type { HeaderField } from "#agent/policy/routing.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import { TAIL_BYTES_MAX } from "#agent/proxy/connection/config.ts";
 import type { Inbound } from "./arrival.ts";
 import type { FilterRequest } from "./http-filter.ts";
 

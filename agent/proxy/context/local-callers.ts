@@ -1,6 +1,6 @@
 // Enforces revocations on connections between two workloads of this host that skip mTLS. The kernel
 // identifies their client, so no handshake checks its certificate.
-import type { Stream } from "../../base/net/net.ts";
+import type { Stream } from "#agent/base/net/net.ts";
 import type { Arrival } from "./arrival.ts";
 
 /** Closed streams are dropped whenever the table has doubled, from this size on. */

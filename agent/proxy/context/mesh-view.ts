@@ -2,32 +2,32 @@
 // identity may dial. A new view is built for each snapshot. The clusters and their connections
 // persist in the ClusterCache.
 
-import { isVirtual } from "../../base/net/ip-text.ts";
-import type { OriginalDestination } from "../../base/net/net.ts";
-import type { Slots } from "../../base/slots.ts";
-import { taskWorkloadOf } from "../../base/task-mark.ts";
-import type { FlowFamily } from "../../observe/metrics/flow-metrics.ts";
+import { isVirtual } from "#agent/base/net/ip-text.ts";
+import type { OriginalDestination } from "#agent/base/net/net.ts";
+import type { Slots } from "#agent/base/slots.ts";
+import { taskWorkloadOf } from "#agent/base/task-mark.ts";
+import type { FlowFamily } from "#agent/observe/metrics/flow-metrics.ts";
 import {
   type ConnectionFamily,
   type Party,
   type RequestFamily,
   UNKNOWN_PARTY,
-} from "../../observe/metrics/request-metrics.ts";
-import type { EgressListener, SidecarScope } from "../../policy/local-workload.ts";
-import { hostOf, type ServiceAt } from "../../policy/lookup/service-names.ts";
-import { type InboundAt, Tables } from "../../policy/lookup/tables.ts";
-import type { Labels } from "../../policy/match/labels.ts";
-import type { Destination, HttpRoute } from "../../policy/routing.ts";
-import { hiddenKey, type Snapshot } from "../../policy/snapshot.ts";
-import type { Telemetry } from "../../policy/telemetry.ts";
-import { RolloutGuard, type VersionCount } from "../../resilience/rollout-guard.ts";
-import { NO_WORKLOAD } from "../connection/callers.ts";
-import type { ResolvedHosts } from "../connection/resolved-hosts.ts";
-import type { ThreadContext } from "../connection/thread-context.ts";
-import type { RequestHandler } from "../http/handler.ts";
-import { type ForwardPlan, forwardPlan } from "../http/request/traffic-plan.ts";
-import { UpstreamCluster } from "../upstream/upstream-cluster.ts";
-import type { ClusterView } from "../upstream/view.ts";
+} from "#agent/observe/metrics/request-metrics.ts";
+import type { EgressListener, SidecarScope } from "#agent/policy/local-workload.ts";
+import { hostOf, type ServiceAt } from "#agent/policy/lookup/service-names.ts";
+import { type InboundAt, Tables } from "#agent/policy/lookup/tables.ts";
+import type { Labels } from "#agent/policy/match/labels.ts";
+import type { Destination, HttpRoute } from "#agent/policy/routing.ts";
+import { hiddenKey, type Snapshot } from "#agent/policy/snapshot.ts";
+import type { Telemetry } from "#agent/policy/telemetry.ts";
+import { NO_WORKLOAD } from "#agent/proxy/connection/callers.ts";
+import type { ResolvedHosts } from "#agent/proxy/connection/resolved-hosts.ts";
+import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
+import type { RequestHandler } from "#agent/proxy/http/handler.ts";
+import { type ForwardPlan, forwardPlan } from "#agent/proxy/http/request/traffic-plan.ts";
+import { UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts";
+import type { ClusterView } from "#agent/proxy/upstream/view.ts";
+import { RolloutGuard, type VersionCount } from "#agent/resilience/rollout-guard.ts";
 import { clusterView } from "./cluster-view.ts";
 
 /**

@@ -1,15 +1,15 @@
 // Metrics for requests that this host forwards, for a program or as a gateway. There is one family
 // per endpoint, and one for requests that reached no endpoint.
-import { Breakdown } from "../../observe/metrics/breakdown.ts";
-import { CallerFamilies } from "../../observe/metrics/caller-families.ts";
+import { Breakdown } from "#agent/observe/metrics/breakdown.ts";
+import { CallerFamilies } from "#agent/observe/metrics/caller-families.ts";
 import {
   type Party,
   RequestFamily,
   type Traffic,
   UNKNOWN_PARTY,
-} from "../../observe/metrics/request-metrics.ts";
-import type { Exchange } from "../http/exchange.ts";
-import type { Target } from "../upstream/http-upstream.ts";
+} from "#agent/observe/metrics/request-metrics.ts";
+import type { Exchange } from "#agent/proxy/http/exchange.ts";
+import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import { endpointParty } from "./destination.ts";
 import type { ProxyContext } from "./proxy-context.ts";
 

@@ -1,15 +1,15 @@
 // Tests that a namespace's routes, Sidecars and Telemetry, which its owner controls, cannot affect
 // the checks of a mesh-wide CUSTOM policy.
 import { expect, test } from "bun:test";
-import { OK, respondEach } from "../../../test/support/http/one-hop.ts";
-import { serve } from "../../../test/support/mesh/external-service.ts";
+import { PENDING_CHECKS_MAX } from "#agent/proxy/filters/ext-authz/client.ts";
+import { OK, respondEach } from "#test/support/http/one-hop.ts";
+import { serve } from "#test/support/mesh/external-service.ts";
 import {
   providerDocuments,
   sampling,
   TracedMesh,
   telemetryDocument,
-} from "../../../test/support/telemetry/traced-mesh.ts";
-import { PENDING_CHECKS_MAX } from "../filters/ext-authz/client.ts";
+} from "#test/support/telemetry/traced-mesh.ts";
 
 const KEY = "s3cret";
 const documentOf = (kind: string, namespace: string, spec: string): string => `---

@@ -2,11 +2,11 @@
 // collector. They go to the service's cluster under a workload's identity, so mTLS, load balancing
 // and DestinationRules apply. Routes, Sidecars and Telemetry do not apply. A namespace's writer
 // controls those, and could use them to forge a check's response or read its headers.
-import type { Stream } from "../../base/net/net.ts";
-import { callerOfProgram } from "../connection/callers.ts";
-import { unreportedHandler } from "../http/handler.ts";
-import { HttpConnection } from "../http/http-connection.ts";
-import { type ForwardPlan, plainPlan } from "../http/request/traffic-plan.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { callerOfProgram } from "#agent/proxy/connection/callers.ts";
+import { unreportedHandler } from "#agent/proxy/http/handler.ts";
+import { HttpConnection } from "#agent/proxy/http/http-connection.ts";
+import { type ForwardPlan, plainPlan } from "#agent/proxy/http/request/traffic-plan.ts";
 import type { ClientView } from "./mesh-view.ts";
 import type { ProxyContext } from "./proxy-context.ts";
 

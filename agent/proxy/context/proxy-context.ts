@@ -1,16 +1,16 @@
 // The interface of a thread's data plane (agent/proxy/data-plane.ts) that connections use.
-import type { MeshRefusal, OriginalDestination, Stream } from "../../base/net/net.ts";
-import type { TlsSettings } from "../../base/net/tls-settings.ts";
-import type { CallRecorder } from "../../observe/calls/call-recorder.ts";
-import type { Denial } from "../../observe/logs/denial-log.ts";
-import type { PolicyLog } from "../../observe/logs/policy-log.ts";
-import type { Counter } from "../../observe/metrics/series.ts";
-import type { Cluster } from "../../policy/clusters.ts";
-import type { DataPlaneConfig } from "../connection/config.ts";
-import type { DataPlaneDeps } from "../connection/deps.ts";
-import type { HttpContext } from "../http/http-context.ts";
-import type { HeadView } from "../http/request/head-view.ts";
-import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
+import type { MeshRefusal, OriginalDestination, Stream } from "#agent/base/net/net.ts";
+import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
+import type { CallRecorder } from "#agent/observe/calls/call-recorder.ts";
+import type { Denial } from "#agent/observe/logs/denial-log.ts";
+import type { PolicyLog } from "#agent/observe/logs/policy-log.ts";
+import type { Counter } from "#agent/observe/metrics/series.ts";
+import type { Cluster } from "#agent/policy/clusters.ts";
+import type { DataPlaneConfig } from "#agent/proxy/connection/config.ts";
+import type { DataPlaneDeps } from "#agent/proxy/connection/deps.ts";
+import type { HttpContext } from "#agent/proxy/http/http-context.ts";
+import type { HeadView } from "#agent/proxy/http/request/head-view.ts";
+import type { UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts";
 import type { Inbound } from "./arrival.ts";
 import type { ClientChanges } from "./client-changes.ts";
 import type { ContainerCallers } from "./container-callers.ts";

@@ -1,12 +1,12 @@
 // Finds the addresses that a name would have without the mesh, for traffic that its service does
 // not handle (Service.undeclaredPorts).
 
-import { isIpv6Text } from "../../base/net/ip-text.ts";
-import type { Tables } from "../../policy/lookup/tables.ts";
-import { isDiscoveredName } from "../../policy/match/hosts.ts";
-import type { Service, Snapshot } from "../../policy/snapshot.ts";
-import { keyHash } from "../../resilience/consistent-hash.ts";
-import type { ResolvedHosts } from "../connection/resolved-hosts.ts";
+import { isIpv6Text } from "#agent/base/net/ip-text.ts";
+import type { Tables } from "#agent/policy/lookup/tables.ts";
+import { isDiscoveredName } from "#agent/policy/match/hosts.ts";
+import type { Service, Snapshot } from "#agent/policy/snapshot.ts";
+import type { ResolvedHosts } from "#agent/proxy/connection/resolved-hosts.ts";
+import { keyHash } from "#agent/resilience/consistent-hash.ts";
 
 /** A connection tries no more, and a port scan creates a cluster for every port. */
 const ADDRESSES_MAX = 3;

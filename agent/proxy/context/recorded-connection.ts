@@ -1,8 +1,8 @@
 // Describes a connection for the record of distinct calls (agent/observe/calls/call-recorder.ts).
-import type { OriginalDestination } from "../../base/net/net.ts";
-import type { GroupCounters } from "../../observe/calls/call-recorder.ts";
-import type { Caller } from "../../policy/request-view.ts";
-import type { Service } from "../../policy/snapshot.ts";
+import type { OriginalDestination } from "#agent/base/net/net.ts";
+import type { GroupCounters } from "#agent/observe/calls/call-recorder.ts";
+import type { Caller } from "#agent/policy/request-view.ts";
+import type { Service } from "#agent/policy/snapshot.ts";
 import type { Inbound } from "./arrival.ts";
 import type { ClientView } from "./mesh-view.ts";
 

@@ -1,7 +1,7 @@
 // Sends one DNS query to one of the host's resolvers, either on behalf of a program or for the
 // agent's own lookups. The redirect rules exempt the agent's uid, so the query is not captured
 // again. RFC 1035; RFC 5452 (random ids and ports).
-import type { Timer, Timers } from "../../base/clock.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
 
 /** Time to wait for a resolver before trying the next one. */
 export const RESOLVER_TIMEOUT_MS = 2_000;

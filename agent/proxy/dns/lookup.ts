@@ -1,15 +1,15 @@
 // Resolves a name's addresses of one family by trying the host's resolvers in order. The first
 // valid response is final, even a negative one. As in libc, a resolver that fails (SERVFAIL,
 // REFUSED, timeout, malformed response) is skipped.
-import type { Timers } from "../../base/clock.ts";
-import { isVirtual } from "../../base/net/ip-text.ts";
+import type { Timers } from "#agent/base/clock.ts";
+import { isVirtual } from "#agent/base/net/ip-text.ts";
 import {
   type AddressType,
   type LookedUp,
   questionEndOf,
   readLookup,
   writeLookup,
-} from "../../protocol/dns-lookup.ts";
+} from "#agent/protocol/dns-lookup.ts";
 import { DnsExchange, type Forwarders } from "./forwarder.ts";
 
 export interface LookupDeps {

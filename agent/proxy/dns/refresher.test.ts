@@ -1,9 +1,9 @@
 // Tests resolving and refreshing endpoint host names: TTLs, failover, backoff and limits.
 import { expect, test } from "bun:test";
 import { type Answer, decode, encode, type Packet } from "dns-packet";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import { SeededRandom } from "../../base/clock.ts";
-import type { ResolutionEvent } from "../../policy/resolved-hosts.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import type { ResolutionEvent } from "#agent/policy/resolved-hosts.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { type ForwardEvents, RESOLVER_TIMEOUT_MS } from "./forwarder.ts";
 import { lookUp } from "./lookup.ts";
 import {

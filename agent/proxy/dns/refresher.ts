@@ -6,13 +6,13 @@
 //   unknown --want--> resolving --result, failure--> waiting --due--> resolving
 //                                                       `--due, and unused--> unknown
 
-import { Backoff } from "../../base/backoff.ts";
-import type { Random, Timer, Timers } from "../../base/clock.ts";
-import { isIpv6Text, isLoopback } from "../../base/net/ip-text.ts";
-import { canonicalAddress } from "../../policy/match/address-block.ts";
-import { isDiscoveredName } from "../../policy/match/hosts.ts";
-import type { ResolutionEvent } from "../../policy/resolved-hosts.ts";
-import type { AddressType } from "../../protocol/dns-lookup.ts";
+import { Backoff } from "#agent/base/backoff.ts";
+import type { Random, Timer, Timers } from "#agent/base/clock.ts";
+import { isIpv6Text, isLoopback } from "#agent/base/net/ip-text.ts";
+import { canonicalAddress } from "#agent/policy/match/address-block.ts";
+import { isDiscoveredName } from "#agent/policy/match/hosts.ts";
+import type { ResolutionEvent } from "#agent/policy/resolved-hosts.ts";
+import type { AddressType } from "#agent/protocol/dns-lookup.ts";
 import type { LookupOutcome } from "./lookup.ts";
 import { unusableAddress, unusableForSource } from "./unusable-address.ts";
 

@@ -1,6 +1,6 @@
 // Tests the DNS relay with streams that, like sockets, report no close after both ends.
 import { expect, test } from "bun:test";
-import { IGNORE, type Stream, type StreamHandler } from "../../base/net/net.ts";
+import { IGNORE, type Stream, type StreamHandler } from "#agent/base/net/net.ts";
 import { relayDns } from "./relay.ts";
 
 class Socket implements Stream {

@@ -1,8 +1,8 @@
 // Relays a DNS TCP connection unchanged to the resolver that the program dialled. Used for anything
 // but simple query and response: zone transfers (RFC 5936), updates (RFC 2136) and key exchange
 // (RFC 2930).
-import type { CloseReason, Network, Stream, StreamHandler } from "../../base/net/net.ts";
-import { DNS_PORT } from "../../protocol/dns.ts";
+import type { CloseReason, Network, Stream, StreamHandler } from "#agent/base/net/net.ts";
+import { DNS_PORT } from "#agent/protocol/dns.ts";
 
 const NOTHING = new Uint8Array(0);
 

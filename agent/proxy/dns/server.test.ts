@@ -2,9 +2,9 @@
 import { describe, expect, test } from "bun:test";
 import { decode, encode } from "dns-packet";
 import fc from "fast-check";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import { serverWorkload, service } from "../../../test/support/mesh/mesh-fixture.ts";
-import { dnsQuery, dnsResponseTo } from "../../../test/support/network/dns-messages.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { serverWorkload, service } from "#test/support/mesh/mesh-fixture.ts";
+import { dnsQuery, dnsResponseTo } from "#test/support/network/dns-messages.ts";
 import { type ForwardEvents, RESOLVER_TIMEOUT_MS } from "./forwarder.ts";
 import { DnsServer, FORWARDS_MAX, MESH_NAME_TTL_SECONDS, namesOf } from "./server.ts";
 

@@ -1,11 +1,11 @@
 // The agent's DNS proxy. It resolves mesh names from the snapshot, and forwards all other queries
 // unchanged to the resolver that the program addressed. It keeps working when all config servers
 // are down. RFC 1035; RFC 5452 (random ids and ports).
-import type { Timers } from "../../base/clock.ts";
-import { labelOf, type Part } from "../../policy/lookup/snapshot-parts.ts";
-import { idsAt, type PackedTable, readRow } from "../../policy/packed-table.ts";
-import type { Service, Snapshot } from "../../policy/snapshot.ts";
-import { type DnsQuery, parseQuery, writeResponse } from "../../protocol/dns.ts";
+import type { Timers } from "#agent/base/clock.ts";
+import { labelOf, type Part } from "#agent/policy/lookup/snapshot-parts.ts";
+import { idsAt, type PackedTable, readRow } from "#agent/policy/packed-table.ts";
+import type { Service, Snapshot } from "#agent/policy/snapshot.ts";
+import { type DnsQuery, parseQuery, writeResponse } from "#agent/protocol/dns.ts";
 import { DnsExchange, type Forwarders, RESOLVER_TIMEOUT_MS } from "./forwarder.ts";
 import { ZoneNames } from "./zone-names.ts";
 

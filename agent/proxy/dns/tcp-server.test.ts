@@ -1,12 +1,12 @@
 // Tests the agent's DNS server over TCP.
 import { expect, test } from "bun:test";
 import { decode, streamDecode, streamEncode } from "dns-packet";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import { dnsResponseTo } from "../../../test/support/network/dns-messages.ts";
-import { MemoryFabric } from "../../../test/support/network/memory-network.ts";
-import { SeededRandom } from "../../base/clock.ts";
-import { IGNORE, type Stream, type StreamHandler } from "../../base/net/net.ts";
-import { frameForTcp } from "../../protocol/dns.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { IGNORE, type Stream, type StreamHandler } from "#agent/base/net/net.ts";
+import { frameForTcp } from "#agent/protocol/dns.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { dnsResponseTo } from "#test/support/network/dns-messages.ts";
+import { MemoryFabric } from "#test/support/network/memory-network.ts";
 import { DnsServer } from "./server.ts";
 import { DNS_IDLE_MS, DNS_STREAMS_MAX, DnsTcpServer, forwardOverTcp } from "./tcp-server.ts";
 

@@ -1,14 +1,14 @@
 // DNS over TCP (RFC 7766). Reads length-prefixed queries and writes responses as they become ready.
 // Also forwards single queries to a resolver over TCP.
-import type { Timer, Timers } from "../../base/clock.ts";
-import type { CloseReason, Network, Stream, StreamHandler } from "../../base/net/net.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { CloseReason, Network, Stream, StreamHandler } from "#agent/base/net/net.ts";
 import {
   DNS_PORT,
   DNS_QUERY_BYTES_MAX,
   frameForTcp,
   isPlainQuery,
   readTcpFrame,
-} from "../../protocol/dns.ts";
+} from "#agent/protocol/dns.ts";
 import type { Forward, ForwardEvents } from "./forwarder.ts";
 import { relayDns } from "./relay.ts";
 import type { DnsServer } from "./server.ts";

@@ -1,6 +1,6 @@
 // Rejects addresses that DNS must not give a host name. The owner of a DNS name must not be able to
 // direct the agent to the services that listen only on a host's loopback.
-import { parseIpv4, parseIpv6 } from "../../base/net/ip-text.ts";
+import { parseIpv4, parseIpv6 } from "#agent/base/net/ip-text.ts";
 
 /** Returns why the address is forbidden, or undefined if it may be dialled. */
 export function unusableAddress(address: string): string | undefined {

@@ -1,6 +1,6 @@
 // Checks with the host's resolvers whether a name exists in real DNS, and caches the result. A name
 // that only matches a wildcard record counts as absent.
-import type { AddressType } from "../../protocol/dns-lookup.ts";
+import type { AddressType } from "#agent/protocol/dns-lookup.ts";
 import { type LookupDeps, type LookupOutcome, lookUp } from "./lookup.ts";
 
 /** How long a result is cached. Programs query both A and AAAA, and often repeat them. */

@@ -1,5 +1,5 @@
 // Audit filter: logs and counts the matches of AUDIT and dry-run policies. It never denies.
-import { hasAuditOrDryRun } from "../../policy/authorization-rules.ts";
+import { hasAuditOrDryRun } from "#agent/policy/authorization-rules.ts";
 import type { FilterFactory } from "./factory.ts";
 
 export const audit: FilterFactory = {

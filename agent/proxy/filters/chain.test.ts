@@ -1,11 +1,11 @@
 // Plugs small filters into the chain, and tests the HttpFilter contract through the real data path.
 import { describe, expect, test } from "bun:test";
-import { Hop, OK, respondEach } from "../../../test/support/http/one-hop.ts";
-import { serverWorkload } from "../../../test/support/mesh/mesh-fixture.ts";
-import type { ChainRequest, HttpFilter } from "../context/http-filter.ts";
-import type { Pause } from "../http/paused-request.ts";
-import { localReply } from "../http/request/traffic-plan.ts";
-import { FAILURES } from "../upstream/failure.ts";
+import type { ChainRequest, HttpFilter } from "#agent/proxy/context/http-filter.ts";
+import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import { localReply } from "#agent/proxy/http/request/traffic-plan.ts";
+import { FAILURES } from "#agent/proxy/upstream/failure.ts";
+import { Hop, OK, respondEach } from "#test/support/http/one-hop.ts";
+import { serverWorkload } from "#test/support/mesh/mesh-fixture.ts";
 import { HTTP_FILTERS } from "./chain.ts";
 import type { FilterFactory } from "./factory.ts";
 

@@ -1,16 +1,16 @@
 // The HTTP filter chain: its fixed order, and its construction for an inbound port, a gateway port or
 // a workload's outbound requests. The router (router/) follows the chain, except at an inbound port.
-import type { InboundPort } from "../../policy/local-workload.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
-import type { Inbound } from "../context/arrival.ts";
+import type { InboundPort } from "#agent/policy/local-workload.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { Inbound } from "#agent/proxy/context/arrival.ts";
 import type {
   FilterChain,
   FilterRequest,
   HttpFilter,
   OutboundRequest,
-} from "../context/http-filter.ts";
-import type { ClientView, MeshView } from "../context/mesh-view.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
+} from "#agent/proxy/context/http-filter.ts";
+import type { ClientView, MeshView } from "#agent/proxy/context/mesh-view.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { audit } from "./audit.ts";
 import { concurrencyLimit } from "./concurrency-limit.ts";
 import { extAuthz } from "./ext-authz/filter.ts";

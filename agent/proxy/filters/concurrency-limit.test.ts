@@ -1,19 +1,19 @@
 // Tests an app's concurrency limit and fair queuing of its callers, through the real data path in
 // virtual time.
 import { expect, spyOn, test } from "bun:test";
-import { TextEnd } from "../../../test/support/base/text-stream.ts";
-import { app, ok, settle } from "../../../test/support/http/http-conversation.ts";
+import { compileTokenRules } from "#agent/policy/compile/workloads/request-authentication.ts";
+import { TokenCache } from "#agent/policy/jwt/token-cache.ts";
+import type { FilterConfig } from "#agent/policy/local-workload.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { app, ok, settle } from "#test/support/http/http-conversation.ts";
 import {
   CLIENT_ID,
   MeshFixture,
   serverWith,
   serverWorkload,
   VIP,
-} from "../../../test/support/mesh/mesh-fixture.ts";
-import { keySetOf, Signer } from "../../../test/support/security/tokens.ts";
-import { compileTokenRules } from "../../policy/compile/workloads/request-authentication.ts";
-import { TokenCache } from "../../policy/jwt/token-cache.ts";
-import type { FilterConfig } from "../../policy/local-workload.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
+import { keySetOf, Signer } from "#test/support/security/tokens.ts";
 
 const RESPONSE_MS = 100;
 const GET = "GET / HTTP/1.1\r\nhost: server\r\n\r\n";

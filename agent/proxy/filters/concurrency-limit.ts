@@ -1,20 +1,20 @@
 // Concurrency limit filter: queues requests for an app that is at its limit, with fair shares per
 // caller (agent/resilience/fair-shares.ts).
 
-import { principalOf } from "../../policy/authz/identity-parts.ts";
-import { matchesPattern } from "../../policy/authz/patterns.ts";
-import type { FilterConfig } from "../../policy/local-workload.ts";
-import type { Caller, RequestView } from "../../policy/request-view.ts";
-import { parseGrpcTimeout } from "../../protocol/grpc.ts";
-import { AdaptiveLimit } from "../../resilience/adaptive-limit.ts";
-import { FairShares, type Share } from "../../resilience/fair-shares.ts";
-import type { DataPlaneDeps } from "../connection/deps.ts";
-import type { FilterRequest, HttpFilter } from "../context/http-filter.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
-import type { Pause } from "../http/paused-request.ts";
-import { NO_RETRY_FIELD } from "../http/request/denial.ts";
-import { type LocalReply, localReply } from "../http/request/traffic-plan.ts";
-import { FAILURES } from "../upstream/failure.ts";
+import { principalOf } from "#agent/policy/authz/identity-parts.ts";
+import { matchesPattern } from "#agent/policy/authz/patterns.ts";
+import type { FilterConfig } from "#agent/policy/local-workload.ts";
+import type { Caller, RequestView } from "#agent/policy/request-view.ts";
+import { parseGrpcTimeout } from "#agent/protocol/grpc.ts";
+import type { DataPlaneDeps } from "#agent/proxy/connection/deps.ts";
+import type { FilterRequest, HttpFilter } from "#agent/proxy/context/http-filter.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import { NO_RETRY_FIELD } from "#agent/proxy/http/request/denial.ts";
+import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
+import { FAILURES } from "#agent/proxy/upstream/failure.ts";
+import { AdaptiveLimit } from "#agent/resilience/adaptive-limit.ts";
+import { FairShares, type Share } from "#agent/resilience/fair-shares.ts";
 import { type FilterFactory, perThread } from "./factory.ts";
 
 type ConcurrencyLimit = FilterConfig<"concurrencyLimit">;

@@ -1,9 +1,13 @@
 // The factory that each HTTP filter exports, and the storage for a filter's per-thread state.
-import { assert } from "../../base/assert.ts";
-import type { InboundPort, LocalWorkload } from "../../policy/local-workload.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
-import type { FilterRequest, HttpFilter, OutboundRequest } from "../context/http-filter.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
+import { assert } from "#agent/base/assert.ts";
+import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type {
+  FilterRequest,
+  HttpFilter,
+  OutboundRequest,
+} from "#agent/proxy/context/http-filter.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 
 export type OutboundFilter = HttpFilter<unknown, OutboundRequest>;
 

@@ -1,11 +1,10 @@
 // Runs a filter chain on the requests of one caller, and applies the filters' results to the
 // forwarding plan. A request that no filter pauses, mutates or watches causes no allocation here.
-import { networkOf } from "../../base/net/ip-text.ts";
-import type { Stream } from "../../base/net/net.ts";
-import { matchingSteps } from "../../policy/match/matching-steps.ts";
-import { type Caller, headerReader, type RequestView } from "../../policy/request-view.ts";
-import type { RequestHead, ResponseHead } from "../../protocol/http1/head.ts";
-import type { Share } from "../../resilience/fair-shares.ts";
+import { networkOf } from "#agent/base/net/ip-text.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { matchingSteps } from "#agent/policy/match/matching-steps.ts";
+import { type Caller, headerReader, type RequestView } from "#agent/policy/request-view.ts";
+import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
 import type {
   ChainRequest,
   DenialReason,
@@ -14,17 +13,18 @@ import type {
   HeaderMutation,
   HttpFilter,
   RequestMutation,
-} from "../context/http-filter.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
-import type { Pause } from "../http/paused-request.ts";
-import { withDecision } from "../http/request/denial.ts";
+} from "#agent/proxy/context/http-filter.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import { withDecision } from "#agent/proxy/http/request/denial.ts";
 import {
   type FieldPlan,
   type ForwardPlan,
   type LocalReply,
   localReply,
-} from "../http/request/traffic-plan.ts";
-import { FAILURES } from "../upstream/failure.ts";
+} from "#agent/proxy/http/request/traffic-plan.ts";
+import { FAILURES } from "#agent/proxy/upstream/failure.ts";
+import type { Share } from "#agent/resilience/fair-shares.ts";
 import {
   mutatedFields,
   mutatedHeader,

@@ -1,14 +1,14 @@
 // The filter manager of one caller at an inbound or gateway port.
-import { networkOf } from "../../base/net/ip-text.ts";
-import type { GroupCounters } from "../../observe/calls/call-recorder.ts";
-import { clientAddress } from "../../policy/authz/client-address.ts";
-import type { Caller, RequestView } from "../../policy/request-view.ts";
-import { deniedAt, type Inbound } from "../context/arrival.ts";
-import type { DenialReason, FilterRequest } from "../context/http-filter.ts";
-import { isGateway } from "../context/identity-headers.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
-import { inboundConnection } from "../context/recorded-connection.ts";
-import type { Pause } from "../http/paused-request.ts";
+import { networkOf } from "#agent/base/net/ip-text.ts";
+import type { GroupCounters } from "#agent/observe/calls/call-recorder.ts";
+import { clientAddress } from "#agent/policy/authz/client-address.ts";
+import type { Caller, RequestView } from "#agent/policy/request-view.ts";
+import { deniedAt, type Inbound } from "#agent/proxy/context/arrival.ts";
+import type { DenialReason, FilterRequest } from "#agent/proxy/context/http-filter.ts";
+import { isGateway } from "#agent/proxy/context/identity-headers.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { inboundConnection } from "#agent/proxy/context/recorded-connection.ts";
+import type { Pause } from "#agent/proxy/http/paused-request.ts";
 import { FilterManager } from "./filter-manager.ts";
 
 export class InboundFilters extends FilterManager<FilterRequest> implements FilterRequest {

@@ -1,25 +1,25 @@
 // JWT authentication filter (RequestAuthentication): identifies a request's end user by its tokens,
 // and passes claims to the app in headers.
 
-import type { ReachedPort } from "../../policy/authz/attributes.ts";
-import { Authenticator } from "../../policy/jwt/authenticate.ts";
-import { JwksCache, type JwksUpdate } from "../../policy/jwt/jwks-cache.ts";
-import { isPreflight } from "../../policy/jwt/token-locations.ts";
-import type { RefusedToken } from "../../policy/jwt/validate.ts";
-import { JwtVerifier, type Verification } from "../../policy/jwt/verifier.ts";
-import type { TokenRule } from "../../policy/jwt-rules.ts";
-import { isInScope } from "../../policy/policy-scope.ts";
-import { forbidTrailer } from "../../protocol/http1/body.ts";
-import { appendFields } from "../../protocol/http1/extend.ts";
-import type { RequestHead } from "../../protocol/http1/head.ts";
-import { cutQuery, dropLookAlikes, foldedName } from "../../protocol/http1/strip.ts";
-import type { FilterRequest, HttpFilter } from "../context/http-filter.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
-import type { Pause } from "../http/paused-request.ts";
-import { hideParam } from "../http/request/access-record.ts";
-import type { HeadView } from "../http/request/head-view.ts";
-import { type LocalReply, localReply } from "../http/request/traffic-plan.ts";
-import { FAILURES } from "../upstream/failure.ts";
+import type { ReachedPort } from "#agent/policy/authz/attributes.ts";
+import { Authenticator } from "#agent/policy/jwt/authenticate.ts";
+import { JwksCache, type JwksUpdate } from "#agent/policy/jwt/jwks-cache.ts";
+import { isPreflight } from "#agent/policy/jwt/token-locations.ts";
+import type { RefusedToken } from "#agent/policy/jwt/validate.ts";
+import { JwtVerifier, type Verification } from "#agent/policy/jwt/verifier.ts";
+import type { TokenRule } from "#agent/policy/jwt-rules.ts";
+import { isInScope } from "#agent/policy/policy-scope.ts";
+import { forbidTrailer } from "#agent/protocol/http1/body.ts";
+import { appendFields } from "#agent/protocol/http1/extend.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import { cutQuery, dropLookAlikes, foldedName } from "#agent/protocol/http1/strip.ts";
+import type { FilterRequest, HttpFilter } from "#agent/proxy/context/http-filter.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import { hideParam } from "#agent/proxy/http/request/access-record.ts";
+import type { HeadView } from "#agent/proxy/http/request/head-view.ts";
+import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
+import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import { type FilterFactory, perThread } from "./factory.ts";
 
 /** Maximum length of the request URL that `www-authenticate` repeats, as in Envoy. */

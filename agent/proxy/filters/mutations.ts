@@ -1,13 +1,13 @@
 // Applies the header and query mutations of filters to a request and to its response. Each mutation
 // works on the result of the earlier ones.
-import { bytesOf, concat } from "../../base/bytes.ts";
-import { fieldBytes } from "../../policy/jwt/token-output.ts";
-import type { HeaderField } from "../../policy/routing.ts";
-import { appendFields, replaceQuery } from "../../protocol/http1/extend.ts";
-import type { RequestHead } from "../../protocol/http1/head.ts";
-import { dropLookAlikes, foldedName } from "../../protocol/http1/strip.ts";
-import type { HeaderMutation, RequestMutation } from "../context/http-filter.ts";
-import type { FieldPlan, ForwardPlan } from "../http/request/traffic-plan.ts";
+import { bytesOf, concat } from "#agent/base/bytes.ts";
+import { fieldBytes } from "#agent/policy/jwt/token-output.ts";
+import type { HeaderField } from "#agent/policy/routing.ts";
+import { appendFields, replaceQuery } from "#agent/protocol/http1/extend.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import { dropLookAlikes, foldedName } from "#agent/protocol/http1/strip.ts";
+import type { HeaderMutation, RequestMutation } from "#agent/proxy/context/http-filter.ts";
+import type { FieldPlan, ForwardPlan } from "#agent/proxy/http/request/traffic-plan.ts";
 import { editQuery } from "./query.ts";
 
 /** Applies a mutation to the head. Returns false if the head gets too large. */

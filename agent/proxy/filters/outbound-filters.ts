@@ -1,10 +1,14 @@
 // The filter manager of one workload's requests to one destination.
-import type { OriginalDestination } from "../../base/net/net.ts";
-import type { Service } from "../../policy/snapshot.ts";
-import { type ResolvedDestination, refineWildcard, serviceOf } from "../context/destination.ts";
-import type { DenialReason, OutboundRequest } from "../context/http-filter.ts";
-import type { ClientView } from "../context/mesh-view.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
+import type { OriginalDestination } from "#agent/base/net/net.ts";
+import type { Service } from "#agent/policy/snapshot.ts";
+import {
+  type ResolvedDestination,
+  refineWildcard,
+  serviceOf,
+} from "#agent/proxy/context/destination.ts";
+import type { DenialReason, OutboundRequest } from "#agent/proxy/context/http-filter.ts";
+import type { ClientView } from "#agent/proxy/context/mesh-view.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { FilterManager } from "./filter-manager.ts";
 
 export class OutboundFilters extends FilterManager<OutboundRequest> implements OutboundRequest {

@@ -1,11 +1,11 @@
 // Peer authentication filter: denies plaintext requests on a STRICT port. The data plane rejects new
 // plaintext connections itself, so this filter only stops connections that predate the policy.
 
-import { violatesStrictMtls } from "../../policy/authz/authorize.ts";
-import { byPeerAuthentication } from "../context/arrival.ts";
-import type { FilterRequest, HttpFilter } from "../context/http-filter.ts";
-import { type LocalReply, localReply } from "../http/request/traffic-plan.ts";
-import { FAILURES } from "../upstream/failure.ts";
+import { violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
+import { byPeerAuthentication } from "#agent/proxy/context/arrival.ts";
+import type { FilterRequest, HttpFilter } from "#agent/proxy/context/http-filter.ts";
+import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
+import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import type { FilterFactory } from "./factory.ts";
 
 function requireMtls(request: FilterRequest): LocalReply | undefined {

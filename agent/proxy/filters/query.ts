@@ -1,8 +1,8 @@
 // Applies the query parameter mutations of filters. Other parameters keep their
 // spelling and order.
-import { percentEncoded } from "../../base/bytes.ts";
-import { decoded } from "../../policy/jwt/token-locations.ts";
-import type { QueryEdits } from "../../protocol/ext-authz/check.ts";
+import { percentEncoded } from "#agent/base/bytes.ts";
+import { decoded } from "#agent/policy/jwt/token-locations.ts";
+import type { QueryEdits } from "#agent/protocol/ext-authz/check.ts";
 
 /**
  * `received` is the path and query. Names are compared after decoding, so that a client cannot hide

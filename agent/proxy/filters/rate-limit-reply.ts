@@ -1,16 +1,16 @@
 // The parts that rate limits of both scopes share: the two directions, the 429, the counter of
 // excess requests, and the x-ratelimit-* headers. The headers have Envoy's format, after
 // draft-ietf-httpapi-ratelimit-headers-03.
-import type { Counter, SeriesTable } from "../../observe/metrics/series.ts";
-import type { ReachedPort } from "../../policy/authz/attributes.ts";
-import type { LocalWorkload, RateLimit } from "../../policy/local-workload.ts";
-import type { HeaderField } from "../../policy/routing.ts";
-import type { ChainRequest, FilterResponse } from "../context/http-filter.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
-import type { Pause } from "../http/paused-request.ts";
-import { NO_RETRY_FIELD } from "../http/request/denial.ts";
-import { type LocalReply, localReply } from "../http/request/traffic-plan.ts";
-import { FAILURES } from "../upstream/failure.ts";
+import type { Counter, SeriesTable } from "#agent/observe/metrics/series.ts";
+import type { ReachedPort } from "#agent/policy/authz/attributes.ts";
+import type { LocalWorkload, RateLimit } from "#agent/policy/local-workload.ts";
+import type { HeaderField } from "#agent/policy/routing.ts";
+import type { ChainRequest, FilterResponse } from "#agent/proxy/context/http-filter.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import { NO_RETRY_FIELD } from "#agent/proxy/http/request/denial.ts";
+import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
+import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import type { FilterFactory } from "./factory.ts";
 
 export interface LimitCheck {

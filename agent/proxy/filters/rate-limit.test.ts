@@ -1,23 +1,17 @@
 // Tests local rate limits through the real data path.
 import { describe, expect, test } from "bun:test";
-import { TextEnd } from "../../../test/support/base/text-stream.ts";
-import {
-  app,
-  ok,
-  responding,
-  sendRequest,
-  settle,
-} from "../../../test/support/http/http-conversation.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
+import type { RateLimit } from "#agent/policy/local-workload.ts";
+import { bucketMemory, KeyedBuckets } from "#agent/resilience/keyed-buckets.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { app, ok, responding, sendRequest, settle } from "#test/support/http/http-conversation.ts";
 import {
   Host,
   MeshFixture,
   serverWorkload,
   snapshot,
   workload,
-} from "../../../test/support/mesh/mesh-fixture.ts";
-import { SharedSlots } from "../../base/slots.ts";
-import type { RateLimit } from "../../policy/local-workload.ts";
-import { bucketMemory, KeyedBuckets } from "../../resilience/keyed-buckets.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 
 const limit = (changes: Partial<RateLimit> = {}): RateLimit => ({
   name: "default/server:all",

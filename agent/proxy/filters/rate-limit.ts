@@ -4,29 +4,29 @@
 // own bucket. So a flood of made-up keys costs no memory, and hurts only its sender and the few
 // callers that share its part of the table.
 
-import { networkOf } from "../../base/net/ip-text.ts";
-import type { Slots } from "../../base/slots.ts";
-import type { Counter, SeriesTable } from "../../observe/metrics/series.ts";
-import type { OperationMatch } from "../../policy/authorization-rules.ts";
-import type { AuthzInput, ReachedPort } from "../../policy/authz/attributes.ts";
-import { matchesOperations } from "../../policy/authz/authorize.ts";
-import { clientAddress } from "../../policy/authz/client-address.ts";
-import type { RateLimit } from "../../policy/local-workload.ts";
-import { bucketKey, coversService, namesPortsOnly } from "../../policy/lookup/rate-limits.ts";
-import type { Caller, RequestView } from "../../policy/request-view.ts";
-import type { KeyedBuckets } from "../../resilience/keyed-buckets.ts";
+import { networkOf } from "#agent/base/net/ip-text.ts";
+import type { Slots } from "#agent/base/slots.ts";
+import type { Counter, SeriesTable } from "#agent/observe/metrics/series.ts";
+import type { OperationMatch } from "#agent/policy/authorization-rules.ts";
+import type { AuthzInput, ReachedPort } from "#agent/policy/authz/attributes.ts";
+import { matchesOperations } from "#agent/policy/authz/authorize.ts";
+import { clientAddress } from "#agent/policy/authz/client-address.ts";
+import type { RateLimit } from "#agent/policy/local-workload.ts";
+import { bucketKey, coversService, namesPortsOnly } from "#agent/policy/lookup/rate-limits.ts";
+import type { Caller, RequestView } from "#agent/policy/request-view.ts";
+import type { Inbound } from "#agent/proxy/context/arrival.ts";
+import type { ChainRequest, FilterResponse } from "#agent/proxy/context/http-filter.ts";
+import type { MeshView } from "#agent/proxy/context/mesh-view.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import type { LocalReply } from "#agent/proxy/http/request/traffic-plan.ts";
+import type { KeyedBuckets } from "#agent/resilience/keyed-buckets.ts";
 import {
   type Rate,
   rateOf,
   returnToken,
   takeToken,
   tokensLeft,
-} from "../../resilience/token-bucket.ts";
-import type { Inbound } from "../context/arrival.ts";
-import type { ChainRequest, FilterResponse } from "../context/http-filter.ts";
-import type { MeshView } from "../context/mesh-view.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
-import type { LocalReply } from "../http/request/traffic-plan.ts";
+} from "#agent/resilience/token-bucket.ts";
 import {
   excessCounter,
   type LimitCheck,

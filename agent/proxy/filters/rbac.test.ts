@@ -1,10 +1,10 @@
 // Tests the request attributes that policies match, from the head's bytes and from the original
 // destination.
 import { expect, spyOn, test } from "bun:test";
-import { app, ok, responding, sendRequest } from "../../../test/support/http/http-conversation.ts";
-import { MeshFixture, serverWith } from "../../../test/support/mesh/mesh-fixture.ts";
-import type { AuthorizationRule } from "../../policy/authorization-rules.ts";
-import type { InboundPort } from "../../policy/local-workload.ts";
+import type { AuthorizationRule } from "#agent/policy/authorization-rules.ts";
+import type { InboundPort } from "#agent/policy/local-workload.ts";
+import { app, ok, responding, sendRequest } from "#test/support/http/http-conversation.ts";
+import { MeshFixture, serverWith } from "#test/support/mesh/mesh-fixture.ts";
 
 const EVERYBODY: AuthorizationRule = { from: [], to: [], when: [] };
 

@@ -1,13 +1,13 @@
 // RBAC filter: enforces a workload's DENY and ALLOW AuthorizationPolicies. A denial is a 403.
-import type { SeriesTable } from "../../observe/metrics/series.ts";
-import type { Authorization } from "../../policy/authorization-rules.ts";
-import { isOpen } from "../../policy/authorization-rules.ts";
-import { authorizeRequest } from "../../policy/authz/authorize.ts";
-import type { RequestView } from "../../policy/request-view.ts";
-import type { FilterRequest, HttpFilter } from "../context/http-filter.ts";
-import { withDecision } from "../http/request/denial.ts";
-import { type LocalReply, localReply } from "../http/request/traffic-plan.ts";
-import { FAILURES } from "../upstream/failure.ts";
+import type { SeriesTable } from "#agent/observe/metrics/series.ts";
+import type { Authorization } from "#agent/policy/authorization-rules.ts";
+import { isOpen } from "#agent/policy/authorization-rules.ts";
+import { authorizeRequest } from "#agent/policy/authz/authorize.ts";
+import type { RequestView } from "#agent/policy/request-view.ts";
+import type { FilterRequest, HttpFilter } from "#agent/proxy/context/http-filter.ts";
+import { withDecision } from "#agent/proxy/http/request/denial.ts";
+import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
+import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import type { FilterFactory } from "./factory.ts";
 
 export const rbac: FilterFactory = {

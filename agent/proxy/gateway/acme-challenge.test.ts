@@ -1,6 +1,6 @@
 // Tests a gateway that serves ACME HTTP-01 challenges alongside ordinary clients.
 import { expect, spyOn, test } from "bun:test";
-import { GatewayMesh } from "../../../test/support/gateway/gateway-mesh.ts";
+import { GatewayMesh } from "#test/support/gateway/gateway-mesh.ts";
 
 const TOKEN = "evaGxfADs6pSRb2LAv9IZf17Dt3juxGJ-PCt92wr-oA";
 const MESH = `

@@ -1,11 +1,11 @@
 // Tests Istio Gateways: host routing, policies, forwarded headers, TLS termination, the PROXY
 // protocol and TCP routes.
 import { describe, expect, test } from "bun:test";
-import { GatewayMesh, readAll } from "../../../test/support/gateway/gateway-mesh.ts";
-import { helloFor } from "../../../test/support/network/client-hello-bytes.ts";
-import { explainDecision } from "../../policy/explain/explain-decision.ts";
-import { explainQuery } from "../../policy/explain/query.ts";
-import { snapshotDirectory } from "../../policy/explain/snapshot-directory.ts";
+import { explainDecision } from "#agent/policy/explain/explain-decision.ts";
+import { explainQuery } from "#agent/policy/explain/query.ts";
+import { snapshotDirectory } from "#agent/policy/explain/snapshot-directory.ts";
+import { GatewayMesh, readAll } from "#test/support/gateway/gateway-mesh.ts";
+import { helloFor } from "#test/support/network/client-hello-bytes.ts";
 
 const gateway = (servers: string, more = ""): string => `
 apiVersion: networking.istio.io/v1

@@ -1,21 +1,21 @@
 // Accepts connections on a gateway port: reads the PROXY header and the SNI, terminates or passes
 // through TLS, and hands over to the HTTP or TCP path.
-import type { Stream } from "../../base/net/net.ts";
-import type { TlsSettings } from "../../base/net/tls-settings.ts";
-import { type GatewayTls, tlsServerFor } from "../../policy/gateway-ports.ts";
-import type { Caller } from "../../policy/request-view.ts";
-import { externalCaller } from "../connection/callers.ts";
-import { readServerName } from "../connection/server-name.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
+import { type GatewayTls, tlsServerFor } from "#agent/policy/gateway-ports.ts";
+import type { Caller } from "#agent/policy/request-view.ts";
+import { externalCaller } from "#agent/proxy/connection/callers.ts";
+import { readServerName } from "#agent/proxy/connection/server-name.ts";
 import {
   type ClientInfo,
   type GatewayAddress,
   type GatewayListener,
   gatewayListenerFor,
-} from "../context/gateway-listener.ts";
-import type { MeshView } from "../context/mesh-view.ts";
-import type { ProxyContext, Refused, TerminateTls } from "../context/proxy-context.ts";
-import { HttpConnection } from "../http/http-connection.ts";
-import { Handshake } from "../inbound/handshake.ts";
+} from "#agent/proxy/context/gateway-listener.ts";
+import type { MeshView } from "#agent/proxy/context/mesh-view.ts";
+import type { ProxyContext, Refused, TerminateTls } from "#agent/proxy/context/proxy-context.ts";
+import { HttpConnection } from "#agent/proxy/http/http-connection.ts";
+import { Handshake } from "#agent/proxy/inbound/handshake.ts";
 import { GatewayHandler } from "./http.ts";
 import { acceptProxyHeader } from "./proxy-protocol.ts";
 import { relayGatewayTcp } from "./tcp.ts";

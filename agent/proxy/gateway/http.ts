@@ -1,43 +1,51 @@
 // Handles HTTP requests at a gateway: runs the filter chain of the gateway's workload, then routes
 // them by the VirtualServices bound to it.
-import type { Stream } from "../../base/net/net.ts";
-import type { RequestFamily } from "../../observe/metrics/request-metrics.ts";
-import { reachedPort } from "../../policy/authz/clauses.ts";
-import { clientAddress } from "../../policy/authz/client-address.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import type { RequestFamily } from "#agent/observe/metrics/request-metrics.ts";
+import { reachedPort } from "#agent/policy/authz/clauses.ts";
+import { clientAddress } from "#agent/policy/authz/client-address.ts";
 import {
   type GatewayHttp,
   type GatewayTlsServer,
   tlsServerFor,
-} from "../../policy/gateway-ports.ts";
-import { fieldBytes } from "../../policy/jwt/token-output.ts";
-import { virtualHostsOf } from "../../policy/lookup/gateway-hosts.ts";
-import { bareHost } from "../../policy/match/hosts.ts";
-import type { Caller, RequestView } from "../../policy/request-view.ts";
-import type { HeaderField, HttpRoute } from "../../policy/routing.ts";
-import type { Tracing } from "../../policy/telemetry.ts";
-import type { RequestHead } from "../../protocol/http1/head.ts";
+} from "#agent/policy/gateway-ports.ts";
+import { fieldBytes } from "#agent/policy/jwt/token-output.ts";
+import { virtualHostsOf } from "#agent/policy/lookup/gateway-hosts.ts";
+import { bareHost } from "#agent/policy/match/hosts.ts";
+import type { Caller, RequestView } from "#agent/policy/request-view.ts";
+import type { HeaderField, HttpRoute } from "#agent/policy/routing.ts";
+import type { Tracing } from "#agent/policy/telemetry.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
 import {
   type GatewayFacts,
   type GatewayListener,
   gatewayFacts,
   inboundOf,
   refreshGatewayListener,
-} from "../context/gateway-listener.ts";
-import { CLIENT_CERTIFICATE, fitCertificate, gatewayFields } from "../context/identity-headers.ts";
-import type { MeshView } from "../context/mesh-view.ts";
-import { OutboundFamilies } from "../context/outbound-metrics.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
-import { InboundFilters } from "../filters/inbound-filters.ts";
-import { withCors } from "../filters/router/cors.ts";
-import { DelayedReply } from "../filters/router/fault-delay.ts";
-import { RouteSteps } from "../filters/router/routing.ts";
-import type { Exchange } from "../http/exchange.ts";
-import type { RequestHandler } from "../http/handler.ts";
-import type { Pause } from "../http/paused-request.ts";
-import type { Peers } from "../http/request/access-record.ts";
-import { SCHEME_NAME, takesScheme } from "../http/request/scheme-field.ts";
-import { type ForwardPlan, type LocalReply, localReply } from "../http/request/traffic-plan.ts";
-import { FAILURES, type Failure } from "../upstream/failure.ts";
+} from "#agent/proxy/context/gateway-listener.ts";
+import {
+  CLIENT_CERTIFICATE,
+  fitCertificate,
+  gatewayFields,
+} from "#agent/proxy/context/identity-headers.ts";
+import type { MeshView } from "#agent/proxy/context/mesh-view.ts";
+import { OutboundFamilies } from "#agent/proxy/context/outbound-metrics.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { InboundFilters } from "#agent/proxy/filters/inbound-filters.ts";
+import { withCors } from "#agent/proxy/filters/router/cors.ts";
+import { DelayedReply } from "#agent/proxy/filters/router/fault-delay.ts";
+import { RouteSteps } from "#agent/proxy/filters/router/routing.ts";
+import type { Exchange } from "#agent/proxy/http/exchange.ts";
+import type { RequestHandler } from "#agent/proxy/http/handler.ts";
+import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Peers } from "#agent/proxy/http/request/access-record.ts";
+import { SCHEME_NAME, takesScheme } from "#agent/proxy/http/request/scheme-field.ts";
+import {
+  type ForwardPlan,
+  type LocalReply,
+  localReply,
+} from "#agent/proxy/http/request/traffic-plan.ts";
+import { FAILURES, type Failure } from "#agent/proxy/upstream/failure.ts";
 import { replyToChallenge } from "./acme-challenge.ts";
 import { dropForged } from "./sanitize-headers.ts";
 

@@ -1,9 +1,9 @@
 // Reads the PROXY protocol header that a load balancer sends ahead of a gateway client's bytes.
-import type { Stream } from "../../base/net/net.ts";
-import { canonicalAddress } from "../../policy/match/address-block.ts";
-import { type ProxiedAddress, readProxyHeader } from "../../protocol/proxy-header.ts";
-import { FirstBytes } from "../connection/first-bytes.ts";
-import type { ThreadContext } from "../connection/thread-context.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { canonicalAddress } from "#agent/policy/match/address-block.ts";
+import { type ProxiedAddress, readProxyHeader } from "#agent/protocol/proxy-header.ts";
+import { FirstBytes } from "#agent/proxy/connection/first-bytes.ts";
+import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 
 /**
  * `done` takes over the stream, whose peer address is then the client's. If its argument is false,

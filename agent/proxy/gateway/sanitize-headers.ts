@@ -1,9 +1,9 @@
 // Removes mesh-internal headers from external requests at a gateway. Look-alike spellings are
 // removed too, because apps that get headers as variables read `x_forwarded_for` as
 // `x-forwarded-for`.
-import { bytesOf } from "../../base/bytes.ts";
-import { isNameOrDisguise } from "../../protocol/http1/grammar.ts";
-import type { RequestHead } from "../../protocol/http1/head.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
+import { isNameOrDisguise } from "#agent/protocol/http1/grammar.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
 
 /**
  * Prefixes of our own headers and of Envoy's, which would change its timeouts, retries and logs.

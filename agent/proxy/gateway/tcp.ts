@@ -1,17 +1,17 @@
 // Opaque TCP connections at a gateway. They are authorized when they open, and again whenever
 // policies change.
-import type { Stream } from "../../base/net/net.ts";
-import { routeTls, tcpRouteIn } from "../../policy/lookup/match-route.ts";
-import type { Caller } from "../../policy/request-view.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { routeTls, tcpRouteIn } from "#agent/policy/lookup/match-route.ts";
+import type { Caller } from "#agent/policy/request-view.ts";
 import {
   type GatewayListener,
   gatewayFacts,
   inboundOf,
   refreshGatewayListener,
-} from "../context/gateway-listener.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
-import { refusalOf } from "../inbound/tcp.ts";
-import { relayRoutedTcp } from "../outbound/tcp.ts";
+} from "#agent/proxy/context/gateway-listener.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { refusalOf } from "#agent/proxy/inbound/tcp.ts";
+import { relayRoutedTcp } from "#agent/proxy/outbound/tcp.ts";
 
 /** Authorizes a connection. `listener` is undefined if the port no longer exists. */
 export function isAllowedAt(

@@ -1,7 +1,7 @@
 // Tests that a bulk transfer moves to a mesh connection of its own when it delays other streams.
 import { expect, test } from "bun:test";
 import { createHash, randomBytes } from "node:crypto";
-import { MovingMesh } from "../../../test/support/mesh/moving-mesh.ts";
+import { MovingMesh } from "#test/support/mesh/moving-mesh.ts";
 
 const BODY = new Uint8Array(randomBytes(3 << 20));
 const hashOf = (bytes: Uint8Array): string => createHash("sha256").update(bytes).digest("hex");

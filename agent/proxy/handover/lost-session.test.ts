@@ -1,9 +1,9 @@
 // Tests that open work survives a reset or silent session, case by case.
 // test/simulation/resumption.test.ts mixes the cases at random.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../test/support/base/text-stream.ts";
-import { cluster, endpoint, VIP } from "../../../test/support/mesh/mesh-fixture.ts";
-import { MovingMesh } from "../../../test/support/mesh/moving-mesh.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { cluster, endpoint, VIP } from "#test/support/mesh/mesh-fixture.ts";
+import { MovingMesh } from "#test/support/mesh/moving-mesh.ts";
 
 const RESET = { is: "failed", code: "ECONNRESET" } as const;
 const GET = "GET / HTTP/1.1\r\nhost: server\r\n\r\n";

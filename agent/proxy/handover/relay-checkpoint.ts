@@ -1,10 +1,10 @@
 // Checkpoints each relay older than a second in the service manager's file descriptor store, so
 // that the next process can continue it after a kill. A record is written only once, because the
 // kernel counts the bytes that move afterwards (catchUp() in agent/base/net/relay-state.ts).
-import type { MovedRelay } from "../../base/net/relay-state.ts";
-import type { Deadline } from "../../base/timer-wheel.ts";
-import type { MovableConnection } from "../connection/open-connections.ts";
-import type { ThreadContext } from "../connection/thread-context.ts";
+import type { MovedRelay } from "#agent/base/net/relay-state.ts";
+import type { Deadline } from "#agent/base/timer-wheel.ts";
+import type { MovableConnection } from "#agent/proxy/connection/open-connections.ts";
+import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 
 /**
  * Stores copies of the relays' sockets. Returns a function that discards them, or undefined if they

@@ -1,7 +1,15 @@
 // Tests the handover of relays between processes, case by case. test/simulation/resumption.test.ts
 // mixes the cases at random.
 import { describe, expect, test } from "bun:test";
-import { TextEnd } from "../../../test/support/base/text-stream.ts";
+import { MESH_ALPN_STREAMS } from "#agent/api/session/mesh-wire.ts";
+import { bytesOf, concat } from "#agent/base/bytes.ts";
+import type { MovedLink } from "#agent/base/net/relay-state.ts";
+import { HEAD_LIMITS, RequestHead } from "#agent/protocol/http1/head.ts";
+import { readRequestHead } from "#agent/protocol/http1/read-request.ts";
+import { FRAME, type Resume, writeResume } from "#agent/protocol/mesh/mux/frame.ts";
+import { mutateHead } from "#agent/proxy/filters/mutations.ts";
+import { HeadView, storedView, viewOf } from "#agent/proxy/http/request/head-view.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
 import {
   CLIENT_ID,
   endpoint,
@@ -9,18 +17,10 @@ import {
   SERVER_NAME,
   serverWith,
   snapshot,
-} from "../../../test/support/mesh/mesh-fixture.ts";
-import type { MovingHost } from "../../../test/support/mesh/moving-host.ts";
-import { type Kind, MovingMesh, type Pair } from "../../../test/support/mesh/moving-mesh.ts";
-import { controlKindsIn, muxFrame, openFrame } from "../../../test/support/network/mux-frames.ts";
-import { MESH_ALPN_STREAMS } from "../../api/session/mesh-wire.ts";
-import { bytesOf, concat } from "../../base/bytes.ts";
-import type { MovedLink } from "../../base/net/relay-state.ts";
-import { HEAD_LIMITS, RequestHead } from "../../protocol/http1/head.ts";
-import { readRequestHead } from "../../protocol/http1/read-request.ts";
-import { FRAME, type Resume, writeResume } from "../../protocol/mesh/mux/frame.ts";
-import { mutateHead } from "../filters/mutations.ts";
-import { HeadView, storedView, viewOf } from "../http/request/head-view.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
+import type { MovingHost } from "#test/support/mesh/moving-host.ts";
+import { type Kind, MovingMesh, type Pair } from "#test/support/mesh/moving-mesh.ts";
+import { controlKindsIn, muxFrame, openFrame } from "#test/support/network/mux-frames.ts";
 
 const RESET = { is: "failed", code: "ECONNRESET" } as const;
 const KEPT_AFTER_MS = 3_500;

@@ -1,22 +1,22 @@
 // A data thread's part in moving relays between processes (ADR 73). Relays leave as records sent to
 // the main thread (agent/control/upgrade/parked-relays.ts). The main thread sends them back, either
 // on its own or when the peer's agent requests to resume one.
-import type { Timer } from "../../base/clock.ts";
-import { FairSet } from "../../base/fair-set.ts";
-import type { MeshPeer, Stream } from "../../base/net/net.ts";
+import type { Timer } from "#agent/base/clock.ts";
+import { FairSet } from "#agent/base/fair-set.ts";
+import type { MeshPeer, Stream } from "#agent/base/net/net.ts";
 import type {
   LinkClaim,
   LinkHolder,
   MovedRelay,
   MovedSide,
   MovedSocket,
-} from "../../base/net/relay-state.ts";
-import { canResume, FRAME, type FrameKind, type Resume } from "../../protocol/mesh/mux/frame.ts";
-import type { MuxPool } from "../../protocol/mesh/mux/pool.ts";
-import type { MuxStream } from "../../protocol/mesh/mux/stream.ts";
-import type { MovableConnection } from "../connection/open-connections.ts";
-import type { RelayMoves } from "../connection/thread-context.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
+} from "#agent/base/net/relay-state.ts";
+import { canResume, FRAME, type FrameKind, type Resume } from "#agent/protocol/mesh/mux/frame.ts";
+import type { MuxPool } from "#agent/protocol/mesh/mux/pool.ts";
+import type { MuxStream } from "#agent/protocol/mesh/mux/stream.ts";
+import type { MovableConnection } from "#agent/proxy/connection/open-connections.ts";
+import type { RelayMoves } from "#agent/proxy/connection/thread-context.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { RelayCheckpointer, type StoreRelays } from "./relay-checkpoint.ts";
 import { recordLostRelay, restoreRelay } from "./restore-relay.ts";
 

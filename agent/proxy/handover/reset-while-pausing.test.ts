@@ -1,6 +1,6 @@
 // Tests a reset that follows its stream's `pause`, when the peer has already left the session.
 import { expect, test } from "bun:test";
-import { MovingMesh } from "../../../test/support/mesh/moving-mesh.ts";
+import { MovingMesh } from "#test/support/mesh/moving-mesh.ts";
 
 for (const protocol of ["tcp", "http"] as const)
   test.each([

@@ -1,31 +1,40 @@
 // Restores a relay that comes from another process or thread. It is authorized again under the
 // current snapshot before any byte moves.
 
-import { IGNORE, type OriginalDestination, type Stream } from "../../base/net/net.ts";
-import type { MovedRelay } from "../../base/net/relay-state.ts";
-import type { Caller } from "../../policy/request-view.ts";
-import type { Share } from "../connection/caller-shares.ts";
-import { callerOfPeer, callerOfProgram, externalCaller } from "../connection/callers.ts";
-import { Relay, type RestoredRelay } from "../connection/relay.ts";
-import { callerOf, type Inbound, type InboundFacts, restoreInbound } from "../context/arrival.ts";
+import { IGNORE, type OriginalDestination, type Stream } from "#agent/base/net/net.ts";
+import type { MovedRelay } from "#agent/base/net/relay-state.ts";
+import type { Caller } from "#agent/policy/request-view.ts";
+import type { Share } from "#agent/proxy/connection/caller-shares.ts";
+import { callerOfPeer, callerOfProgram, externalCaller } from "#agent/proxy/connection/callers.ts";
+import { Relay, type RestoredRelay } from "#agent/proxy/connection/relay.ts";
+import {
+  callerOf,
+  type Inbound,
+  type InboundFacts,
+  restoreInbound,
+} from "#agent/proxy/context/arrival.ts";
 import {
   type GatewayFacts,
   inboundOf,
   restoreGatewayListener,
-} from "../context/gateway-listener.ts";
-import type { ClientView, MeshView } from "../context/mesh-view.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
-import { InboundFilters } from "../filters/inbound-filters.ts";
-import { isAllowedAt } from "../gateway/tcp.ts";
-import { viewOf } from "../http/request/head-view.ts";
-import type { TunnelFacts } from "../http/tunnel.ts";
-import { type InboundTcpFacts, recordLostInboundTcp, restoreInboundTcp } from "../inbound/tcp.ts";
-import { isTunnelAllowed, type OutboundTunnelFacts } from "../outbound/outbound.ts";
+} from "#agent/proxy/context/gateway-listener.ts";
+import type { ClientView, MeshView } from "#agent/proxy/context/mesh-view.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { InboundFilters } from "#agent/proxy/filters/inbound-filters.ts";
+import { isAllowedAt } from "#agent/proxy/gateway/tcp.ts";
+import { viewOf } from "#agent/proxy/http/request/head-view.ts";
+import type { TunnelFacts } from "#agent/proxy/http/tunnel.ts";
+import {
+  type InboundTcpFacts,
+  recordLostInboundTcp,
+  restoreInboundTcp,
+} from "#agent/proxy/inbound/tcp.ts";
+import { isTunnelAllowed, type OutboundTunnelFacts } from "#agent/proxy/outbound/outbound.ts";
 import {
   type OutboundTcpFacts,
   recordLostOutboundTcp,
   restoreOutboundTcp,
-} from "../outbound/tcp.ts";
+} from "#agent/proxy/outbound/tcp.ts";
 
 /** Exactly one field is set. See RequestHandler.tunnelFacts(). */
 interface TunnelRole {

@@ -1,10 +1,10 @@
 // Reports the responses and timeouts of one request's attempts to outlier detection. As in Envoy,
 // the gRPC status of a trailers-only response counts like its HTTP equivalent. Failures that the
 // client can cause count only with evidence against the endpoint (recent-successes.ts).
-import { GRPC_STATUSES } from "../../base/net/grpc-status.ts";
-import type { RequestHead } from "../../protocol/http1/head.ts";
-import { type Verdict, verdictOf } from "../../resilience/outlier.ts";
-import type { Target } from "../upstream/http-upstream.ts";
+import { GRPC_STATUSES } from "#agent/base/net/grpc-status.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
+import { type Verdict, verdictOf } from "#agent/resilience/outlier.ts";
 import type { GrpcCall } from "./request/grpc-call.ts";
 import type { ForwardPlan } from "./request/traffic-plan.ts";
 

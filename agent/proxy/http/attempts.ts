@@ -8,24 +8,28 @@
 //   idle -> waiting? -> connecting? -> sent -> (response) idle
 //             ^---- backing off <---------|
 
-import type { LogFields } from "../../base/log.ts";
-import { type Stream, UNREACHABLE } from "../../base/net/net.ts";
-import type { RequestView } from "../../policy/request-view.ts";
-import { statusInHead } from "../../protocol/grpc.ts";
-import type { RequestHead } from "../../protocol/http1/head.ts";
+import type { LogFields } from "#agent/base/log.ts";
+import { type Stream, UNREACHABLE } from "#agent/base/net/net.ts";
+import type { RequestView } from "#agent/policy/request-view.ts";
+import { statusInHead } from "#agent/protocol/grpc.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import { SendBuffer } from "#agent/proxy/buffers/send-buffer.ts";
+import { SYN_RETRIES_MS } from "#agent/proxy/connection/config.ts";
+import type { PreambleBytes, UpstreamPreamble } from "#agent/proxy/connection/upstream-preamble.ts";
+import { FAILURES, type Failure } from "#agent/proxy/upstream/failure.ts";
+import type {
+  HttpUpstream,
+  Target,
+  UpstreamListener,
+} from "#agent/proxy/upstream/http-upstream.ts";
+import type { UpstreamCluster, Waiter } from "#agent/proxy/upstream/upstream-cluster.ts";
 import {
   type AttemptFailure,
   isRejectedByAgent,
   retriesFailure,
   retriesGrpcStatus,
   retriesStatus,
-} from "../../resilience/retry.ts";
-import { SendBuffer } from "../buffers/send-buffer.ts";
-import { SYN_RETRIES_MS } from "../connection/config.ts";
-import type { PreambleBytes, UpstreamPreamble } from "../connection/upstream-preamble.ts";
-import { FAILURES, type Failure } from "../upstream/failure.ts";
-import type { HttpUpstream, Target, UpstreamListener } from "../upstream/http-upstream.ts";
-import type { UpstreamCluster, Waiter } from "../upstream/upstream-cluster.ts";
+} from "#agent/resilience/retry.ts";
 import { AttemptHealth } from "./attempt-health.ts";
 import { type Client, pinToClient } from "./ntlm-pinning.ts";
 import { LIMITED_FIELD } from "./request/denial.ts";

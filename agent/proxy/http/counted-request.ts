@@ -1,7 +1,8 @@
 // Measures a request for a Rollout's analysis: its latency to the response head, and whether it
 // failed. Part of an Exchange, and reused with it.
-import type { VersionCount } from "../../resilience/rollout-guard.ts";
-import { FAILURES } from "../upstream/failure.ts";
+
+import { FAILURES } from "#agent/proxy/upstream/failure.ts";
+import type { VersionCount } from "#agent/resilience/rollout-guard.ts";
 import type { GrpcCall } from "./request/grpc-call.ts";
 
 /** Statuses that count as the server's fault, as in Envoy: UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE, DATA_LOSS. */

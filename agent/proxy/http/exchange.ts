@@ -7,16 +7,20 @@
 // A 2xx response does not end a request (RFC 9112 9.5, RFC 9113 8.1). The exchange stays in
 // `responding` until the request is sent too, or either side closes.
 
-import { assert } from "../../base/assert.ts";
-import type { Stream } from "../../base/net/net.ts";
-import { Deadline, type Due } from "../../base/timer-wheel.ts";
-import { BodyReader } from "../../protocol/http1/body.ts";
-import type { RequestHead, ResponseHead } from "../../protocol/http1/head.ts";
-import { NEED_MORE } from "../../protocol/http1/parse-error.ts";
-import { isIdempotent } from "../../resilience/retry.ts";
-import { OUTAGE_MAX_MS } from "../connection/config.ts";
-import { FAILURES, type Failure, withRetriesExhausted } from "../upstream/failure.ts";
-import type { HttpUpstream, Target, UpstreamListener } from "../upstream/http-upstream.ts";
+import { assert } from "#agent/base/assert.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
+import { BodyReader } from "#agent/protocol/http1/body.ts";
+import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
+import { NEED_MORE } from "#agent/protocol/http1/parse-error.ts";
+import { OUTAGE_MAX_MS } from "#agent/proxy/connection/config.ts";
+import { FAILURES, type Failure, withRetriesExhausted } from "#agent/proxy/upstream/failure.ts";
+import type {
+  HttpUpstream,
+  Target,
+  UpstreamListener,
+} from "#agent/proxy/upstream/http-upstream.ts";
+import { isIdempotent } from "#agent/resilience/retry.ts";
 import { Attempts, type Requester } from "./attempts.ts";
 import { CountedRequest } from "./counted-request.ts";
 import { offersLogin, requestsLogin } from "./ntlm-pinning.ts";

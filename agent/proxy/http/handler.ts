@@ -1,12 +1,12 @@
 // The per-request logic that differs between the outbound, inbound and gateway paths. One handler
 // is shared by all equivalent connections: those of one workload to one destination, or of one
 // caller to one port.
-import type { Stream } from "../../base/net/net.ts";
-import type { RequestFamily } from "../../observe/metrics/request-metrics.ts";
-import type { RequestView } from "../../policy/request-view.ts";
-import type { Tracing } from "../../policy/telemetry.ts";
-import type { RequestHead } from "../../protocol/http1/head.ts";
-import type { Target } from "../upstream/http-upstream.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import type { RequestFamily } from "#agent/observe/metrics/request-metrics.ts";
+import type { RequestView } from "#agent/policy/request-view.ts";
+import type { Tracing } from "#agent/policy/telemetry.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { Exchange } from "./exchange.ts";
 import type { Pause } from "./paused-request.ts";
 import type { Peers } from "./request/access-record.ts";

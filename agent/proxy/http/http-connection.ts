@@ -6,21 +6,25 @@
 //   head -> body -> responding -> head ...     any -> closed, if necessary through Lingering or LateReset
 //   head -> paused -> head                     the request waits for a decision (paused-request.ts)
 
-import { parseListenAddress } from "../../base/net/listen-address.ts";
-import { type CloseReason, EDIT_HEADROOM, type Stream } from "../../base/net/net.ts";
-import { prefaceAt } from "../../protocol/detect.ts";
-import type { RequestHead } from "../../protocol/http1/head.ts";
-import { normalizeTarget } from "../../protocol/http1/normalize.ts";
-import { NEED_MORE } from "../../protocol/http1/parse-error.ts";
-import { readRequestHead } from "../../protocol/http1/read-request.ts";
-import { ByteBuffer } from "../buffers/byte-buffer.ts";
-import { ErrorBoundary } from "../connection/error-boundary.ts";
-import { LateReset } from "../connection/late-reset.ts";
-import { Lingering } from "../connection/lingering.ts";
-import type { ChangeOf, ClientChange, OpenConnection } from "../connection/open-connections.ts";
-import type { PreambleBytes, UpstreamPreamble } from "../connection/upstream-preamble.ts";
-import { FAILURES, type Failure, parseFailure } from "../upstream/failure.ts";
-import type { HttpUpstream, Target } from "../upstream/http-upstream.ts";
+import { parseListenAddress } from "#agent/base/net/listen-address.ts";
+import { type CloseReason, EDIT_HEADROOM, type Stream } from "#agent/base/net/net.ts";
+import { prefaceAt } from "#agent/protocol/detect.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import { normalizeTarget } from "#agent/protocol/http1/normalize.ts";
+import { NEED_MORE } from "#agent/protocol/http1/parse-error.ts";
+import { readRequestHead } from "#agent/protocol/http1/read-request.ts";
+import { ByteBuffer } from "#agent/proxy/buffers/byte-buffer.ts";
+import { ErrorBoundary } from "#agent/proxy/connection/error-boundary.ts";
+import { LateReset } from "#agent/proxy/connection/late-reset.ts";
+import { Lingering } from "#agent/proxy/connection/lingering.ts";
+import type {
+  ChangeOf,
+  ClientChange,
+  OpenConnection,
+} from "#agent/proxy/connection/open-connections.ts";
+import type { PreambleBytes, UpstreamPreamble } from "#agent/proxy/connection/upstream-preamble.ts";
+import { FAILURES, type Failure, parseFailure } from "#agent/proxy/upstream/failure.ts";
+import type { HttpUpstream, Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { Downstream, Exchange } from "./exchange.ts";
 import type { RequestHandler } from "./handler.ts";
 import type { HttpContext } from "./http-context.ts";

@@ -1,18 +1,18 @@
 // One downstream HTTP/2 connection. Each of its virtual connections is served like an HTTP/1.1
 // connection (http-connection.ts), so routes, policy, limits, retries and logging work the same.
 // This class handles the connection level: timeouts, draining and the connection limit.
-import type { Stream } from "../../base/net/net.ts";
-import { Deadline, type Due } from "../../base/timer-wheel.ts";
-import { CODE } from "../../protocol/http2/frames/frame.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
+import { CODE } from "#agent/protocol/http2/frames/frame.ts";
 import {
   type LeftStream,
   ServerConnection,
   type ServerEvents,
-} from "../../protocol/http2/server-connection.ts";
-import { OUTAGE_MAX_MS } from "../connection/config.ts";
-import { Lingering } from "../connection/lingering.ts";
-import type { ChangeOf, OpenConnection } from "../connection/open-connections.ts";
-import type { ThreadContext } from "../connection/thread-context.ts";
+} from "#agent/protocol/http2/server-connection.ts";
+import { OUTAGE_MAX_MS } from "#agent/proxy/connection/config.ts";
+import { Lingering } from "#agent/proxy/connection/lingering.ts";
+import type { ChangeOf, OpenConnection } from "#agent/proxy/connection/open-connections.ts";
+import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 import type { RequestHandler } from "./handler.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;

@@ -1,12 +1,12 @@
 // Tests pinning upstream connections for connection-based authentication (NTLM, Negotiate).
 import { describe, expect, test } from "bun:test";
-import type { TextEnd } from "../../../test/support/base/text-stream.ts";
-import { app, dial, settle } from "../../../test/support/http/http-conversation.ts";
-import { GET_FIELDS, Http2End } from "../../../test/support/http/http2-end.ts";
-import { MeshFixture, VIP } from "../../../test/support/mesh/mesh-fixture.ts";
-import { bytesOf } from "../../base/bytes.ts";
-import { HEAD_LIMITS, RequestHead } from "../../protocol/http1/head.ts";
-import { readRequestHead } from "../../protocol/http1/read-request.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
+import { HEAD_LIMITS, RequestHead } from "#agent/protocol/http1/head.ts";
+import { readRequestHead } from "#agent/protocol/http1/read-request.ts";
+import type { TextEnd } from "#test/support/base/text-stream.ts";
+import { app, dial, settle } from "#test/support/http/http-conversation.ts";
+import { GET_FIELDS, Http2End } from "#test/support/http/http2-end.ts";
+import { MeshFixture, VIP } from "#test/support/mesh/mesh-fixture.ts";
 import { requestsLogin } from "./ntlm-pinning.ts";
 
 const get = (fields = ""): string => `GET / HTTP/1.1\r\nhost: a\r\n${fields}\r\n`;

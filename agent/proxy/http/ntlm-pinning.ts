@@ -2,10 +2,10 @@
 // request (RFC 4559 6), so later requests on it run as that user. An upstream connection that
 // carried such a login therefore belongs to one client connection until either closes. Both agents
 // do this, so it holds end to end.
-import type { Stream } from "../../base/net/net.ts";
-import type { Head } from "../../protocol/http1/head.ts";
-import type { HttpUpstream } from "../upstream/http-upstream.ts";
-import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import type { Head } from "#agent/protocol/http1/head.ts";
+import type { HttpUpstream } from "#agent/proxy/upstream/http-upstream.ts";
+import type { UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts";
 
 /** A downstream connection. */
 export interface Client {

@@ -1,14 +1,14 @@
 // Tests requests that are paused for their decision. Every exchange must behave as without the
 // pause, and aborted requests must leak nothing.
 import { afterAll, beforeAll, beforeEach, describe, expect, spyOn, test } from "bun:test";
-import { SCENARIOS } from "../../../test/support/http/exchange-scenarios.ts";
-import { Hop, type HopOptions, OK, respondEach, WAYS } from "../../../test/support/http/one-hop.ts";
-import { CLIENT_ID } from "../../../test/support/mesh/mesh-fixture.ts";
-import type { DynamicQuota } from "../../base/dynamic-quota.ts";
-import type { Stream } from "../../base/net/net.ts";
-import type { RequestHead } from "../../protocol/http1/head.ts";
-import { MeshView } from "../context/mesh-view.ts";
-import { BufferedBody } from "../filters/ext-authz/body.ts";
+import type { DynamicQuota } from "#agent/base/dynamic-quota.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import { MeshView } from "#agent/proxy/context/mesh-view.ts";
+import { BufferedBody } from "#agent/proxy/filters/ext-authz/body.ts";
+import { SCENARIOS } from "#test/support/http/exchange-scenarios.ts";
+import { Hop, type HopOptions, OK, respondEach, WAYS } from "#test/support/http/one-hop.ts";
+import { CLIENT_ID } from "#test/support/mesh/mesh-fixture.ts";
 import type { RequestHandler } from "./handler.ts";
 import type { Pause } from "./paused-request.ts";
 

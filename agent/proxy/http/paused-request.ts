@@ -3,10 +3,10 @@
 // result arrives or times out, the connection parses the request again and decides it under the
 // current snapshot.
 
-import { bytesOf } from "../../base/bytes.ts";
-import type { Stream } from "../../base/net/net.ts";
-import { Deadline, type Due } from "../../base/timer-wheel.ts";
-import { ByteBuffer } from "../buffers/byte-buffer.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
+import { ByteBuffer } from "#agent/proxy/buffers/byte-buffer.ts";
 import type { RequestTiming } from "./request/request-timing.ts";
 import type { RequestContext } from "./request-context.ts";
 import type { StreamFilter } from "./stream-filter.ts";

@@ -1,11 +1,11 @@
 // State shared by all requests of a thread, in addition to the ThreadContext.
 
-import { DynamicQuota } from "../../base/dynamic-quota.ts";
-import { RequestIds } from "../../observe/logs/request-id.ts";
-import type { PathNormalization } from "../../protocol/http1/normalize.ts";
-import type { DataPlaneConfig } from "../connection/config.ts";
-import type { DataPlaneDeps } from "../connection/deps.ts";
-import { ThreadContext } from "../connection/thread-context.ts";
+import { DynamicQuota } from "#agent/base/dynamic-quota.ts";
+import { RequestIds } from "#agent/observe/logs/request-id.ts";
+import type { PathNormalization } from "#agent/protocol/http1/normalize.ts";
+import type { DataPlaneConfig } from "#agent/proxy/connection/config.ts";
+import type { DataPlaneDeps } from "#agent/proxy/connection/deps.ts";
+import { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 import { PinnedUpstreams } from "./ntlm-pinning.ts";
 import { HeadSender } from "./request/head-sender.ts";
 import { HeadView } from "./request/head-view.ts";

@@ -1,8 +1,8 @@
 // Records every finished request, inbound and outbound. Only this file reports requests to metrics,
 // traces, the access log and the flight recorder.
 
-import type { Stream } from "../../base/net/net.ts";
-import { outcomeOf } from "../../observe/metrics/breakdown.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { outcomeOf } from "#agent/observe/metrics/breakdown.ts";
 import type { Exchange } from "./exchange.ts";
 import type { RequestHandler } from "./handler.ts";
 import type { HttpContext } from "./http-context.ts";

@@ -1,10 +1,10 @@
 // Writes the current response to the client. Handles keep-alive, HTTP/1.0 clients and the buffering
 // of unsent bytes.
-import type { Stream } from "../../base/net/net.ts";
-import type { RequestHead, ResponseHead } from "../../protocol/http1/head.ts";
-import { encodeReply } from "../../protocol/http1/local-reply.ts";
-import { SendBuffer } from "../buffers/send-buffer.ts";
-import type { ThreadContext } from "../connection/thread-context.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
+import { encodeReply } from "#agent/protocol/http1/local-reply.ts";
+import { SendBuffer } from "#agent/proxy/buffers/send-buffer.ts";
+import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 import { Dechunker } from "./request/dechunker.ts";
 import type { ConnectionOption, HeadSender } from "./request/head-sender.ts";
 import type { FieldPlan, LocalReply } from "./request/traffic-plan.ts";

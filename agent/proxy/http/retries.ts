@@ -1,8 +1,8 @@
 // The retry state of one request: the count, the endpoints already tried, and the backoff.
-import { Backoff } from "../../base/backoff.ts";
-import type { Random } from "../../base/clock.ts";
-import { FAILOVERS_MAX } from "../../resilience/retry.ts";
-import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
+import { Backoff } from "#agent/base/backoff.ts";
+import type { Random } from "#agent/base/clock.ts";
+import type { UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts";
+import { FAILOVERS_MAX } from "#agent/resilience/retry.ts";
 import type { ForwardPlan } from "./request/traffic-plan.ts";
 
 /** As in Envoy, the backoff grows to at most ten times its base. */

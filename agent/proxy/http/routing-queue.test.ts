@@ -1,18 +1,18 @@
 // Tests that requests with expensive routes or policies cannot fill one loop iteration (ADR 106).
 import { expect, spyOn, test } from "bun:test";
-import { TextEnd } from "../../../test/support/base/text-stream.ts";
-import { enterGateway, GATEWAY } from "../../../test/support/gateway/gateway-fixture.ts";
-import { app, dial, GET, ok, responding } from "../../../test/support/http/http-conversation.ts";
-import { Http2End } from "../../../test/support/http/http2-end.ts";
+import { matchingSteps } from "#agent/policy/match/matching-steps.ts";
+import type { HttpRoute } from "#agent/policy/routing.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { enterGateway, GATEWAY } from "#test/support/gateway/gateway-fixture.ts";
+import { app, dial, GET, ok, responding } from "#test/support/http/http-conversation.ts";
+import { Http2End } from "#test/support/http/http2-end.ts";
 import {
   forwardRoute,
   MeshFixture,
   serverWith,
   service,
   VIP,
-} from "../../../test/support/mesh/mesh-fixture.ts";
-import { matchingSteps } from "../../policy/match/matching-steps.ts";
-import type { HttpRoute } from "../../policy/routing.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 import { STEPS_PER_ITERATION_MAX } from "./routing-queue.ts";
 
 /** Takes about 120,000 steps for PATH, which it does not match. */

@@ -4,10 +4,10 @@
 // Once an iteration has used its steps, further requests pause before any filter runs. Later
 // iterations resume them, one caller after another. A caller's new requests queue behind its
 // waiting ones, so the other callers' requests find the next iteration's steps unused.
-import type { Deadline } from "../../base/timer-wheel.ts";
-import { matchingSteps } from "../../policy/match/matching-steps.ts";
-import type { OpenConnection } from "../connection/open-connections.ts";
-import type { ThreadContext } from "../connection/thread-context.ts";
+import type { Deadline } from "#agent/base/timer-wheel.ts";
+import { matchingSteps } from "#agent/policy/match/matching-steps.ts";
+import type { OpenConnection } from "#agent/proxy/connection/open-connections.ts";
+import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 import type { Pause } from "./paused-request.ts";
 
 /** Up to 80 ms. Ordinary routes need far less for all requests of an iteration. */

@@ -3,7 +3,7 @@
 //
 //   client -> onRequestBody() ... FilteredExchange.sendFilteredBody() -> upstream
 //   client <- FilteredExchange.response ... sendHead(), sendBody()    <- upstream or local reply
-import type { RequestHead, ResponseHead } from "../../protocol/http1/head.ts";
+import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
 import type { StoredView } from "./request/head-view.ts";
 import type { FieldPlan, LocalReply } from "./request/traffic-plan.ts";
 import type { ResponseWriter } from "./response-writer.ts";

@@ -1,11 +1,11 @@
 // Turns an upgraded request (RFC 9110 7.8) into a relay, which runs for as long as policy allows
 // it.
-import { asciiLowerCase } from "../../base/bytes.ts";
-import { EDIT_HEADROOM, type Stream } from "../../base/net/net.ts";
-import type { RequestView } from "../../policy/request-view.ts";
-import type { ResponseHead } from "../../protocol/http1/head.ts";
-import { Relay } from "../connection/relay.ts";
-import type { HttpUpstream } from "../upstream/http-upstream.ts";
+import { asciiLowerCase } from "#agent/base/bytes.ts";
+import { EDIT_HEADROOM, type Stream } from "#agent/base/net/net.ts";
+import type { RequestView } from "#agent/policy/request-view.ts";
+import type { ResponseHead } from "#agent/protocol/http1/head.ts";
+import { Relay } from "#agent/proxy/connection/relay.ts";
+import type { HttpUpstream } from "#agent/proxy/upstream/http-upstream.ts";
 import type { RequestFacts, StoredView } from "./request/head-view.ts";
 import type { FieldPlan } from "./request/traffic-plan.ts";
 import type { RequestContext } from "./request-context.ts";

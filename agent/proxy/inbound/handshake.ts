@@ -1,10 +1,10 @@
 // A client connection during TLS termination. It counts against the connection limit while the
 // handshake runs.
-import type { Stream } from "../../base/net/net.ts";
-import type { TlsSettings } from "../../base/net/tls-settings.ts";
-import { ErrorBoundary } from "../connection/error-boundary.ts";
-import type { OpenConnection } from "../connection/open-connections.ts";
-import type { ProxyContext, TerminateTls, TlsClient } from "../context/proxy-context.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
+import { ErrorBoundary } from "#agent/proxy/connection/error-boundary.ts";
+import type { OpenConnection } from "#agent/proxy/connection/open-connections.ts";
+import type { ProxyContext, TerminateTls, TlsClient } from "#agent/proxy/context/proxy-context.ts";
 
 export class Handshake extends ErrorBoundary implements OpenConnection, TlsClient {
   openIndex = -1;

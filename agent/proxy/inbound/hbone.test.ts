@@ -1,16 +1,16 @@
 // Tests HBONE from a peer that is not an agent: the allowed targets, the responses, and the bytes
 // that reach the app.
 import { describe, expect, test } from "bun:test";
-import { app, settle } from "../../../test/support/http/http-conversation.ts";
-import { type Fields, Http2End } from "../../../test/support/http/http2-end.ts";
+import { CODE, FRAME } from "#agent/protocol/http2/frames/frame.ts";
+import { app, settle } from "#test/support/http/http-conversation.ts";
+import { type Fields, Http2End } from "#test/support/http/http2-end.ts";
 import {
   type FixtureOptions,
   MeshFixture,
   SERVER_ID,
   serverWith,
   workload,
-} from "../../../test/support/mesh/mesh-fixture.ts";
-import { CODE, FRAME } from "../../protocol/http2/frames/frame.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 import { serveHbone } from "./hbone.ts";
 
 const PEER = "spiffe://cluster.local/ns/shop/sa/cart";

@@ -3,13 +3,13 @@
 // connection of the peer that TLS authenticated. On a port declared as HTTP the bytes are parsed as
 // HTTP, so policies, limits, metrics and logs apply per request. On other ports they are opaque.
 // The CONNECT headers that describe the client (baggage, forwarded) are ignored (ADR 30).
-import { isIpv6Text, parseIpv4 } from "../../base/net/ip-text.ts";
-import type { MeshPeer, OriginalDestination, Stream } from "../../base/net/net.ts";
-import { TunnelServer } from "../../protocol/http2/pools/hbone-server.ts";
-import type { AcceptedTunnel } from "../../protocol/http2/pools/hbone-stream.ts";
-import { type Arrival, inboundFor } from "../context/arrival.ts";
-import type { ProxyContext, RefusalReason } from "../context/proxy-context.ts";
-import { Http2Downstream } from "../http/http2-downstream.ts";
+import { isIpv6Text, parseIpv4 } from "#agent/base/net/ip-text.ts";
+import type { MeshPeer, OriginalDestination, Stream } from "#agent/base/net/net.ts";
+import { TunnelServer } from "#agent/protocol/http2/pools/hbone-server.ts";
+import type { AcceptedTunnel } from "#agent/protocol/http2/pools/hbone-stream.ts";
+import { type Arrival, inboundFor } from "#agent/proxy/context/arrival.ts";
+import type { ProxyContext, RefusalReason } from "#agent/proxy/context/proxy-context.ts";
+import { Http2Downstream } from "#agent/proxy/http/http2-downstream.ts";
 import { serveInboundHttp } from "./inbound.ts";
 import { relayInboundTcp, relayInboundTls } from "./tcp.ts";
 

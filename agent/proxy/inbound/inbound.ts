@@ -1,14 +1,14 @@
 // The inbound path: terminates TLS if configured, detects the protocol, and serves HTTP requests to
 // a local workload's app.
-import type { Stream } from "../../base/net/net.ts";
-import { RequestFamily } from "../../observe/metrics/request-metrics.ts";
-import { fieldBytes } from "../../policy/jwt/token-output.ts";
-import type { Caller, RequestView } from "../../policy/request-view.ts";
-import type { Tracing } from "../../policy/telemetry.ts";
-import type { RequestHead } from "../../protocol/http1/head.ts";
-import { type DetectedProtocol, detectProtocol } from "../connection/detection.ts";
-import type { OnFirstByte } from "../connection/server-first.ts";
-import { appCluster } from "../context/app-cluster.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { RequestFamily } from "#agent/observe/metrics/request-metrics.ts";
+import { fieldBytes } from "#agent/policy/jwt/token-output.ts";
+import type { Caller, RequestView } from "#agent/policy/request-view.ts";
+import type { Tracing } from "#agent/policy/telemetry.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import { type DetectedProtocol, detectProtocol } from "#agent/proxy/connection/detection.ts";
+import type { OnFirstByte } from "#agent/proxy/connection/server-first.ts";
+import { appCluster } from "#agent/proxy/context/app-cluster.ts";
 import {
   type Arrival,
   arrivalKey,
@@ -21,23 +21,23 @@ import {
   inboundTraffic,
   refreshInbound,
   trafficKey,
-} from "../context/arrival.ts";
-import { callerFields, clientOf, fitCertificate } from "../context/identity-headers.ts";
-import type { MeshView } from "../context/mesh-view.ts";
-import type { ProxyContext, RefusalReason } from "../context/proxy-context.ts";
-import { InboundFilters } from "../filters/inbound-filters.ts";
-import type { RequestHandler } from "../http/handler.ts";
-import { HttpConnection } from "../http/http-connection.ts";
-import type { Pause } from "../http/paused-request.ts";
-import type { Peers } from "../http/request/access-record.ts";
-import { withDecision } from "../http/request/denial.ts";
+} from "#agent/proxy/context/arrival.ts";
+import { callerFields, clientOf, fitCertificate } from "#agent/proxy/context/identity-headers.ts";
+import type { MeshView } from "#agent/proxy/context/mesh-view.ts";
+import type { ProxyContext, RefusalReason } from "#agent/proxy/context/proxy-context.ts";
+import { InboundFilters } from "#agent/proxy/filters/inbound-filters.ts";
+import type { RequestHandler } from "#agent/proxy/http/handler.ts";
+import { HttpConnection } from "#agent/proxy/http/http-connection.ts";
+import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Peers } from "#agent/proxy/http/request/access-record.ts";
+import { withDecision } from "#agent/proxy/http/request/denial.ts";
 import {
   type ForwardPlan,
   type LocalReply,
   localReply,
   plainPlan,
-} from "../http/request/traffic-plan.ts";
-import { FAILURES } from "../upstream/failure.ts";
+} from "#agent/proxy/http/request/traffic-plan.ts";
+import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import { relayInboundTcp, relayInboundTls } from "./tcp.ts";
 import { terminateInboundTls } from "./tls.ts";
 

@@ -1,22 +1,22 @@
 // Opaque TCP connections to a local workload. They are authorized when they open, and again
 // whenever the snapshot changes.
-import { type LoggedCall, recordedCall } from "../../base/format/logged-call.ts";
-import { isPrivilegedPort, type Stream } from "../../base/net/net.ts";
-import type { Denial } from "../../observe/logs/denial-log.ts";
-import { auditPoliciesKey } from "../../observe/logs/policy-log.ts";
+import { type LoggedCall, recordedCall } from "#agent/base/format/logged-call.ts";
+import { isPrivilegedPort, type Stream } from "#agent/base/net/net.ts";
+import type { Denial } from "#agent/observe/logs/denial-log.ts";
+import { auditPoliciesKey } from "#agent/observe/logs/policy-log.ts";
 import {
   type ConnectionCounters,
   ConnectionFamily,
   type Traffic,
-} from "../../observe/metrics/request-metrics.ts";
-import { hasAuditOrDryRun, isOpen } from "../../policy/authorization-rules.ts";
+} from "#agent/observe/metrics/request-metrics.ts";
+import { hasAuditOrDryRun, isOpen } from "#agent/policy/authorization-rules.ts";
 import {
   authorizeConnection,
   needsServerName,
   violatesStrictMtls,
-} from "../../policy/authz/authorize.ts";
-import type { Caller } from "../../policy/request-view.ts";
-import { OUTAGE_MAX_MS, SYN_RETRIES_MS } from "../connection/config.ts";
+} from "#agent/policy/authz/authorize.ts";
+import type { Caller } from "#agent/policy/request-view.ts";
+import { OUTAGE_MAX_MS, SYN_RETRIES_MS } from "#agent/proxy/connection/config.ts";
 import {
   type ConnectionTimeouts,
   Relay,
@@ -24,10 +24,10 @@ import {
   type RelayStats,
   type RestoredRelay,
   relayStatsOf,
-} from "../connection/relay.ts";
-import type { OnFirstByte } from "../connection/server-first.ts";
-import { readServerName, type SniResult } from "../connection/server-name.ts";
-import { appCluster } from "../context/app-cluster.ts";
+} from "#agent/proxy/connection/relay.ts";
+import type { OnFirstByte } from "#agent/proxy/connection/server-first.ts";
+import { readServerName, type SniResult } from "#agent/proxy/connection/server-name.ts";
+import { appCluster } from "#agent/proxy/context/app-cluster.ts";
 import {
   type Arrival,
   appTarget,
@@ -39,11 +39,11 @@ import {
   inboundTraffic,
   refreshInbound,
   trafficKey,
-} from "../context/arrival.ts";
-import { connectionRecord, JUST_OPENED } from "../context/connection-record.ts";
-import type { ProxyContext, RefusalReason } from "../context/proxy-context.ts";
-import { inboundConnection } from "../context/recorded-connection.ts";
-import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
+} from "#agent/proxy/context/arrival.ts";
+import { connectionRecord, JUST_OPENED } from "#agent/proxy/context/connection-record.ts";
+import type { ProxyContext, RefusalReason } from "#agent/proxy/context/proxy-context.ts";
+import { inboundConnection } from "#agent/proxy/context/recorded-connection.ts";
+import type { UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts";
 
 /**
  * Returns undefined if the connection is allowed. `sni` is undefined on ports that are not declared

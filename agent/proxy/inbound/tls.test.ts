@@ -1,10 +1,10 @@
 // Tests open connections when the TLS termination settings of their port change.
 import { describe, expect, test } from "bun:test";
-import { TextEnd } from "../../../test/support/base/text-stream.ts";
-import { app, ok, settle } from "../../../test/support/http/http-conversation.ts";
-import { MeshFixture, serverWith } from "../../../test/support/mesh/mesh-fixture.ts";
-import { helloFor } from "../../../test/support/network/client-hello-bytes.ts";
-import type { TlsSettings } from "../../base/net/tls-settings.ts";
+import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { app, ok, settle } from "#test/support/http/http-conversation.ts";
+import { MeshFixture, serverWith } from "#test/support/mesh/mesh-fixture.ts";
+import { helloFor } from "#test/support/network/client-hello-bytes.ts";
 
 const SIMPLE: TlsSettings = {
   credentials: [{ name: "shop" }],

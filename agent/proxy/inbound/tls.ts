@@ -1,10 +1,10 @@
 // Terminates TLS from clients outside the mesh, for apps whose Sidecar configures it
 // (`ingress[].tls`).
-import type { Stream } from "../../base/net/net.ts";
-import type { TlsSettings } from "../../base/net/tls-settings.ts";
-import { readServerName } from "../connection/server-name.ts";
-import { type Arrival, deniedAt, type Inbound } from "../context/arrival.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
+import { readServerName } from "#agent/proxy/connection/server-name.ts";
+import { type Arrival, deniedAt, type Inbound } from "#agent/proxy/context/arrival.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { Handshake } from "./handshake.ts";
 
 type Plain = Extract<Arrival, { is: "plain" }>;

@@ -1,8 +1,8 @@
 // Chooses the source address of an outbound request, so that the server sees the same one as without
 // the mesh. Only requests with equal results share an upstream connection.
-import { isLoopback, isVirtual } from "../../base/net/ip-text.ts";
-import type { DataPlaneDeps } from "../connection/deps.ts";
-import type { Target } from "../upstream/http-upstream.ts";
+import { isLoopback, isVirtual } from "#agent/base/net/ip-text.ts";
+import type { DataPlaneDeps } from "#agent/proxy/connection/deps.ts";
+import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 
 const CLIENTS_MAX = 256;
 

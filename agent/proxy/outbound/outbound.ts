@@ -1,33 +1,33 @@
 // The outbound path for connections of local processes: resolves the destination service, detects
 // the protocol, and hands over to HTTP routing or the TCP relay.
 
-import { isVirtual } from "../../base/net/ip-text.ts";
-import type { OriginalDestination, Stream } from "../../base/net/net.ts";
-import type { RequestFamily } from "../../observe/metrics/request-metrics.ts";
-import type { Protocol } from "../../policy/local-workload.ts";
-import type { RequestView } from "../../policy/request-view.ts";
-import type { ServicePort } from "../../policy/snapshot.ts";
-import type { Tracing } from "../../policy/telemetry.ts";
-import type { RequestHead } from "../../protocol/http1/head.ts";
-import { detectProtocol, type TakeOver } from "../connection/detection.ts";
+import { isVirtual } from "#agent/base/net/ip-text.ts";
+import type { OriginalDestination, Stream } from "#agent/base/net/net.ts";
+import type { RequestFamily } from "#agent/observe/metrics/request-metrics.ts";
+import type { Protocol } from "#agent/policy/local-workload.ts";
+import type { RequestView } from "#agent/policy/request-view.ts";
+import type { ServicePort } from "#agent/policy/snapshot.ts";
+import type { Tracing } from "#agent/policy/telemetry.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import { detectProtocol, type TakeOver } from "#agent/proxy/connection/detection.ts";
 import {
   isNowBlocked,
   type ResolvedDestination,
   resolveDestination,
   serviceOf,
-} from "../context/destination.ts";
-import type { ClientView, MeshView } from "../context/mesh-view.ts";
-import { OutboundFamilies } from "../context/outbound-metrics.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
-import { OutboundFilters } from "../filters/outbound-filters.ts";
-import { DelayedReply } from "../filters/router/fault-delay.ts";
-import { Routing } from "../filters/router/routing.ts";
-import type { Exchange } from "../http/exchange.ts";
-import type { RequestHandler } from "../http/handler.ts";
-import { HttpConnection } from "../http/http-connection.ts";
-import type { Pause } from "../http/paused-request.ts";
-import type { Peers } from "../http/request/access-record.ts";
-import type { ForwardPlan, LocalReply } from "../http/request/traffic-plan.ts";
+} from "#agent/proxy/context/destination.ts";
+import type { ClientView, MeshView } from "#agent/proxy/context/mesh-view.ts";
+import { OutboundFamilies } from "#agent/proxy/context/outbound-metrics.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { OutboundFilters } from "#agent/proxy/filters/outbound-filters.ts";
+import { DelayedReply } from "#agent/proxy/filters/router/fault-delay.ts";
+import { Routing } from "#agent/proxy/filters/router/routing.ts";
+import type { Exchange } from "#agent/proxy/http/exchange.ts";
+import type { RequestHandler } from "#agent/proxy/http/handler.ts";
+import { HttpConnection } from "#agent/proxy/http/http-connection.ts";
+import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Peers } from "#agent/proxy/http/request/access-record.ts";
+import type { ForwardPlan, LocalReply } from "#agent/proxy/http/request/traffic-plan.ts";
 import { ClientSources } from "./client-source.ts";
 import { relayOutboundTcp } from "./tcp.ts";
 import { isTls, relayOutboundTls } from "./tls.ts";

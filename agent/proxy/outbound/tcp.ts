@@ -4,29 +4,27 @@
 // Outlier detection counts whether the app was reached. Behind another agent, only the app's first
 // byte or its FIN proves that (ADR 99).
 
-import { type LoggedCall, recordedCall } from "../../base/format/logged-call.ts";
-import { isVirtual } from "../../base/net/ip-text.ts";
+import { type LoggedCall, recordedCall } from "#agent/base/format/logged-call.ts";
+import { isVirtual } from "#agent/base/net/ip-text.ts";
 import {
   type DialTarget,
   isPrivilegedPort,
   type OriginalDestination,
   type Stream,
   UNPROCESSED,
-} from "../../base/net/net.ts";
-import { Breakdown } from "../../observe/metrics/breakdown.ts";
-import { CallerFamilies } from "../../observe/metrics/caller-families.ts";
+} from "#agent/base/net/net.ts";
+import { Breakdown } from "#agent/observe/metrics/breakdown.ts";
+import { CallerFamilies } from "#agent/observe/metrics/caller-families.ts";
 import {
   type ConnectionCounters,
   ConnectionFamily,
   type Traffic,
   UNKNOWN_PARTY,
-} from "../../observe/metrics/request-metrics.ts";
-import { pickDestination, routeTcp, routeTls } from "../../policy/lookup/match-route.ts";
-import type { Destination, TcpRoute } from "../../policy/routing.ts";
-import type { ServicePort } from "../../policy/snapshot.ts";
-import { vouchFor } from "../../resilience/host-health.ts";
-import { FAILOVERS_MAX, isRejectedByAgent } from "../../resilience/retry.ts";
-import { SYN_RETRIES_MS } from "../connection/config.ts";
+} from "#agent/observe/metrics/request-metrics.ts";
+import { pickDestination, routeTcp, routeTls } from "#agent/policy/lookup/match-route.ts";
+import type { Destination, TcpRoute } from "#agent/policy/routing.ts";
+import type { ServicePort } from "#agent/policy/snapshot.ts";
+import { SYN_RETRIES_MS } from "#agent/proxy/connection/config.ts";
 import {
   type ConnectionTimeouts,
   Relay,
@@ -34,23 +32,25 @@ import {
   type RelayStats,
   type RestoredRelay,
   relayStatsOf,
-} from "../connection/relay.ts";
-import type { OnFirstByte } from "../connection/server-first.ts";
-import type { PreambleBytes } from "../connection/upstream-preamble.ts";
-import { goesToOriginal } from "../context/cluster-view.ts";
-import { connectionRecord, JUST_OPENED } from "../context/connection-record.ts";
+} from "#agent/proxy/connection/relay.ts";
+import type { OnFirstByte } from "#agent/proxy/connection/server-first.ts";
+import type { PreambleBytes } from "#agent/proxy/connection/upstream-preamble.ts";
+import { goesToOriginal } from "#agent/proxy/context/cluster-view.ts";
+import { connectionRecord, JUST_OPENED } from "#agent/proxy/context/connection-record.ts";
 import {
   endpointParty,
   endpointPlan,
   isNowBlocked,
   type ResolvedDestination,
-} from "../context/destination.ts";
-import type { GatewayFacts } from "../context/gateway-listener.ts";
-import { type ClientView, clusterKeyOf } from "../context/mesh-view.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
-import { outboundConnection } from "../context/recorded-connection.ts";
-import type { Target } from "../upstream/http-upstream.ts";
-import type { UpstreamCluster, Waiter } from "../upstream/upstream-cluster.ts";
+} from "#agent/proxy/context/destination.ts";
+import type { GatewayFacts } from "#agent/proxy/context/gateway-listener.ts";
+import { type ClientView, clusterKeyOf } from "#agent/proxy/context/mesh-view.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { outboundConnection } from "#agent/proxy/context/recorded-connection.ts";
+import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
+import type { UpstreamCluster, Waiter } from "#agent/proxy/upstream/upstream-cluster.ts";
+import { vouchFor } from "#agent/resilience/host-health.ts";
+import { FAILOVERS_MAX, isRejectedByAgent } from "#agent/resilience/retry.ts";
 
 /** Maximum failed dials for one connection. Nothing has been sent yet, so a retry is always safe. */
 const ATTEMPTS_MAX = 3;

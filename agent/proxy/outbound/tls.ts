@@ -1,16 +1,16 @@
 // TLS passthrough for local processes. The SNI selects the route, and also the service if the mesh
 // does not know the dialled address.
 // https://istio.io/latest/docs/reference/config/networking/virtual-service/#TLSRoute
-import { isVirtual } from "../../base/net/ip-text.ts";
-import type { OriginalDestination, Stream } from "../../base/net/net.ts";
-import { readServerName, type SniResult } from "../connection/server-name.ts";
+import { isVirtual } from "#agent/base/net/ip-text.ts";
+import type { OriginalDestination, Stream } from "#agent/base/net/net.ts";
+import { readServerName, type SniResult } from "#agent/proxy/connection/server-name.ts";
 import {
   type ResolvedDestination,
   refineWildcard,
   resolveDestination,
-} from "../context/destination.ts";
-import type { ClientView, MeshView } from "../context/mesh-view.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
+} from "#agent/proxy/context/destination.ts";
+import type { ClientView, MeshView } from "#agent/proxy/context/mesh-view.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { relayOutboundTcp } from "./tcp.ts";
 
 /** True if the SNI can affect routing. It cannot if the address names an endpoint or a service. */

@@ -1,15 +1,15 @@
 // Tests the limit on traces that external callers can force.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../test/support/base/text-stream.ts";
-import { enterGateway, GATEWAY } from "../../../test/support/gateway/gateway-fixture.ts";
-import { bytesOfLatin1 } from "../../../test/support/http/naive-http1.ts";
-import { compileDocuments } from "../../../test/support/mesh/document-mesh.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { enterGateway, GATEWAY } from "#test/support/gateway/gateway-fixture.ts";
+import { bytesOfLatin1 } from "#test/support/http/naive-http1.ts";
+import { compileDocuments } from "#test/support/mesh/document-mesh.ts";
 import {
   providerDocuments,
   sampling,
   TracedMesh,
   traceLines,
-} from "../../../test/support/telemetry/traced-mesh.ts";
+} from "#test/support/telemetry/traced-mesh.ts";
 
 const SAMPLED = [
   "traceparent: 00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",

@@ -1,14 +1,14 @@
 // Rate limits the sampling that clients outside the mesh can force. Above the limit the agent
 // restarts the trace, as W3C allows at a trust boundary.
 // https://www.w3.org/TR/trace-context/#denial-of-service
-import { KeyedRateLimiter } from "../../base/keyed-rate-limiter.ts";
-import type { Counter } from "../../observe/metrics/series.ts";
-import type { Tracing } from "../../policy/telemetry.ts";
-import type { RequestHead } from "../../protocol/http1/head.ts";
-import { TraceContext } from "../../protocol/trace-context.ts";
-import { TRACE_HEADERS } from "../../protocol/trace-headers.ts";
-import type { DataPlaneDeps } from "../connection/deps.ts";
-import type { TraceGate } from "../http/request/request-trace.ts";
+import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
+import type { Counter } from "#agent/observe/metrics/series.ts";
+import type { Tracing } from "#agent/policy/telemetry.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import { TraceContext } from "#agent/protocol/trace-context.ts";
+import { TRACE_HEADERS } from "#agent/protocol/trace-headers.ts";
+import type { DataPlaneDeps } from "#agent/proxy/connection/deps.ts";
+import type { TraceGate } from "#agent/proxy/http/request/request-trace.ts";
 
 /** Unless a Telemetry sets the rate. */
 const DEFAULT_PER_SECOND = 100;

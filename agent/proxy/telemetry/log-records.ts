@@ -1,9 +1,9 @@
 // Exports access log entries as OTLP log records, for the provider `envoyOtelAls`.
 // https://opentelemetry.io/docs/specs/otel/logs/data-model/
-import type { LoggedCall } from "../../base/format/logged-call.ts";
-import type { OpenLogExport } from "../../observe/logs/access-outputs.ts";
-import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
+import type { LoggedCall } from "#agent/base/format/logged-call.ts";
+import type { OpenLogExport } from "#agent/observe/logs/access-outputs.ts";
+import { OtlpWriter } from "#agent/protocol/otlp/otlp-writer.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { type OtlpExporter, resourceOf } from "./otlp-exporter.ts";
 import type { OtlpQueue } from "./otlp-queue.ts";
 

@@ -1,12 +1,8 @@
 // Tests exporting spans over OTLP: retries, queue limits and shutdown.
 import { expect, test } from "bun:test";
-import { OK } from "../../../test/support/http/one-hop.ts";
-import {
-  providerDocuments,
-  sampling,
-  TracedMesh,
-} from "../../../test/support/telemetry/traced-mesh.ts";
-import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
+import { OtlpWriter } from "#agent/protocol/otlp/otlp-writer.ts";
+import { OK } from "#test/support/http/one-hop.ts";
+import { providerDocuments, sampling, TracedMesh } from "#test/support/telemetry/traced-mesh.ts";
 import { QUEUE_BYTES_MAX } from "./otlp-queue.ts";
 
 const ONLY_CLIENT = sampling(100, ", match: { mode: CLIENT }");

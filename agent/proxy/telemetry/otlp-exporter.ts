@@ -1,19 +1,19 @@
 // A data thread's OTLP exporter for traces, metrics and logs. provider-calls.ts describes which
 // resources apply to the export requests.
-import type { Timer } from "../../base/clock.ts";
-import { EDIT_HEADROOM } from "../../base/net/net.ts";
-import type { Collector } from "../../policy/telemetry.ts";
+import type { Timer } from "#agent/base/clock.ts";
+import { EDIT_HEADROOM } from "#agent/base/net/net.ts";
+import type { Collector } from "#agent/policy/telemetry.ts";
 import {
   type ExportOutcome,
   readExportOutcome,
   writeExportCall,
-} from "../../protocol/otlp/export-call.ts";
-import type { Signal } from "../../protocol/otlp/otlp-json.ts";
-import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
-import type { ClientView } from "../context/mesh-view.ts";
-import { connectorToProvider } from "../context/provider-calls.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
-import { ProviderCall } from "../filters/ext-authz/call.ts";
+} from "#agent/protocol/otlp/export-call.ts";
+import type { Signal } from "#agent/protocol/otlp/otlp-json.ts";
+import { OtlpWriter } from "#agent/protocol/otlp/otlp-writer.ts";
+import type { ClientView } from "#agent/proxy/context/mesh-view.ts";
+import { connectorToProvider } from "#agent/proxy/context/provider-calls.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { ProviderCall } from "#agent/proxy/filters/ext-authz/call.ts";
 import { OtlpQueue } from "./otlp-queue.ts";
 
 /** Memory limit for all queues of a thread. */

@@ -3,12 +3,12 @@
 //
 //   idle -> gathering -> sending -> idle or gathering or sending
 //                        sending -> backing off -> sending
-import { Backoff } from "../../base/backoff.ts";
-import type { Clock, Random, Timer } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import type { Counter, SeriesTable } from "../../observe/metrics/series.ts";
-import type { ExportOutcome } from "../../protocol/otlp/export-call.ts";
-import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
+import { Backoff } from "#agent/base/backoff.ts";
+import type { Clock, Random, Timer } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { Counter, SeriesTable } from "#agent/observe/metrics/series.ts";
+import type { ExportOutcome } from "#agent/protocol/otlp/export-call.ts";
+import { OtlpWriter } from "#agent/protocol/otlp/otlp-writer.ts";
 
 /** A batch is sent when it reaches this size, or GATHER_MS after its first item. */
 const BATCH_BYTES = 262_144;

@@ -1,16 +1,16 @@
 // The span of one sampled request, encoded as OTLP while the request runs. Values are copied from
 // the head at once, because its buffer is reused. Attributes and errors follow
 // https://opentelemetry.io/docs/specs/semconv/http/http-spans/, plus Istio's tags.
-import type { Stream } from "../../base/net/net.ts";
-import type { Side, Tracing } from "../../policy/telemetry.ts";
-import type { RequestHead } from "../../protocol/http1/head.ts";
-import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
-import { FORMATS, type TraceContext } from "../../protocol/trace-context.ts";
-import type { FieldTail } from "../http/request/field-tail.ts";
-import type { RequestTrace, TracedRequest } from "../http/request/request-trace.ts";
-import type { ForwardPlan } from "../http/request/traffic-plan.ts";
-import { FAILURES } from "../upstream/failure.ts";
-import type { Target } from "../upstream/http-upstream.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import type { Side, Tracing } from "#agent/policy/telemetry.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import { OtlpWriter } from "#agent/protocol/otlp/otlp-writer.ts";
+import { FORMATS, type TraceContext } from "#agent/protocol/trace-context.ts";
+import type { FieldTail } from "#agent/proxy/http/request/field-tail.ts";
+import type { RequestTrace, TracedRequest } from "#agent/proxy/http/request/request-trace.ts";
+import type { ForwardPlan } from "#agent/proxy/http/request/traffic-plan.ts";
+import { FAILURES } from "#agent/proxy/upstream/failure.ts";
+import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { OtlpQueue } from "./otlp-queue.ts";
 
 /** Field numbers of opentelemetry.proto.trace.v1.Span. */

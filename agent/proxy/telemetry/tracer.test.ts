@@ -1,13 +1,13 @@
 // Tests tracing: W3C and B3 propagation, sampling, span tags and statuses.
 import { expect, test } from "bun:test";
-import { Http2End } from "../../../test/support/http/http2-end.ts";
+import { Http2End } from "#test/support/http/http2-end.ts";
 import {
   providerDocuments,
   sampling,
   TracedMesh,
   telemetryDocument,
   traceLines,
-} from "../../../test/support/telemetry/traced-mesh.ts";
+} from "#test/support/telemetry/traced-mesh.ts";
 
 const TRACE = "0af7651916cd43dd8448eb211c80319c";
 const PARENT = "b7ad6b7169203331";

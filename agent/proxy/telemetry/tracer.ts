@@ -1,13 +1,13 @@
 // A data thread's tracer: continues or starts a request's trace, and makes the sampling decision.
 // An unsampled request allocates nothing, unless it has B3 headers.
-import type { Random } from "../../base/clock.ts";
-import type { Tracing } from "../../policy/telemetry.ts";
-import type { RequestHead } from "../../protocol/http1/head.ts";
-import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
-import { FORMATS, formatsAmong, TraceContext } from "../../protocol/trace-context.ts";
-import type { ClientView } from "../context/mesh-view.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
-import type { RequestTrace, RequestTracer } from "../http/request/request-trace.ts";
+import type { Random } from "#agent/base/clock.ts";
+import type { Tracing } from "#agent/policy/telemetry.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import { OtlpWriter } from "#agent/protocol/otlp/otlp-writer.ts";
+import { FORMATS, formatsAmong, TraceContext } from "#agent/protocol/trace-context.ts";
+import type { ClientView } from "#agent/proxy/context/mesh-view.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import type { RequestTrace, RequestTracer } from "#agent/proxy/http/request/request-trace.ts";
 import { type OtlpExporter, resourceOf } from "./otlp-exporter.ts";
 import { ATTRIBUTES, Span, type SpanDeps, type SpanSource } from "./span.ts";
 

@@ -1,19 +1,19 @@
 // Tests that nothing begins on a connection whose peer's certificate has ended, and that a renewed
 // certificate replaces the connection without a failed request (ADR 100).
 import { describe, expect, test } from "bun:test";
-import { TextEnd } from "../../../test/support/base/text-stream.ts";
-import { app, dial, ok, responding, settle } from "../../../test/support/http/http-conversation.ts";
-import { GET_FIELDS, Http2End } from "../../../test/support/http/http2-end.ts";
+import type { StreamHandler } from "#agent/base/net/net.ts";
+import { ALPN_OPAQUE } from "#agent/proxy/upstream/mesh-alpn.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { app, dial, ok, responding, settle } from "#test/support/http/http-conversation.ts";
+import { GET_FIELDS, Http2End } from "#test/support/http/http2-end.ts";
 import {
   CLIENT_ID,
   endpoint,
   MeshFixture,
   SERVER_ID,
   SERVER_NAME,
-} from "../../../test/support/mesh/mesh-fixture.ts";
-import { UdpMesh } from "../../../test/support/mesh/udp-mesh.ts";
-import type { StreamHandler } from "../../base/net/net.ts";
-import { ALPN_OPAQUE } from "../upstream/mesh-alpn.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
+import { UdpMesh } from "#test/support/mesh/udp-mesh.ts";
 
 const POST = "POST / HTTP/1.1\r\nhost: server\r\ncontent-length: 0\r\n\r\n";
 const LIFETIME_MS = 400_000;

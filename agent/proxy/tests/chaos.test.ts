@@ -2,7 +2,9 @@
 // endpoints are missing, limits apply and snapshots change. At the end nothing may stay open or
 // counted, and no exception may be caught.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../test/support/base/text-stream.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
 import {
   cluster,
   endpoint,
@@ -11,9 +13,7 @@ import {
   service,
   VIP,
   workload,
-} from "../../../test/support/mesh/mesh-fixture.ts";
-import { SeededRandom } from "../../base/clock.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 
 const SEEDS = 12;
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";

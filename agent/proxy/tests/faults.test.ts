@@ -3,9 +3,11 @@
 // each step and fault: a write of one byte or none, a reset, an early end, a silent peer. The
 // exchange must end within the agent's deadlines, and nothing may stay open, lent or counted.
 import { describe, expect, test } from "bun:test";
-import { countLeft } from "../../../test/support/base/buffer-leaks.ts";
-import { SCENARIOS, type Scenario } from "../../../test/support/http/exchange-scenarios.ts";
-import { Hop, type HopOptions, WAYS } from "../../../test/support/http/one-hop.ts";
+import type { Exchange } from "#agent/proxy/http/exchange.ts";
+import type { HttpContext } from "#agent/proxy/http/http-context.ts";
+import { countLeft } from "#test/support/base/buffer-leaks.ts";
+import { SCENARIOS, type Scenario } from "#test/support/http/exchange-scenarios.ts";
+import { Hop, type HopOptions, WAYS } from "#test/support/http/one-hop.ts";
 import {
   AT_ONCE_MS,
   FAULTS,
@@ -13,10 +15,8 @@ import {
   isReported,
   QUICK,
   Steps,
-} from "../../../test/support/network/faults.ts";
-import type { Fault, Step } from "../../../test/support/network/memory-stream.ts";
-import type { Exchange } from "../http/exchange.ts";
-import type { HttpContext } from "../http/http-context.ts";
+} from "#test/support/network/faults.ts";
+import type { Fault, Step } from "#test/support/network/memory-stream.ts";
 
 const DEADLINES = { ...QUICK, idleTimeoutMs: 60_000 };
 /**

@@ -1,10 +1,10 @@
 // Injects socket faults into exchanges through two agents, at every step of every stream: the
 // client's, the app's and those between the agents. faults.test.ts does the same for one agent.
 import { describe, expect, test } from "bun:test";
-import { countLent } from "../../../test/support/base/buffer-leaks.ts";
-import { FAULT_STRIDE } from "../../../test/support/base/full-tier.ts";
-import { SCENARIOS, type Scenario } from "../../../test/support/http/exchange-scenarios.ts";
-import { Hop, type Wire } from "../../../test/support/http/one-hop.ts";
+import { countLent } from "#test/support/base/buffer-leaks.ts";
+import { FAULT_STRIDE } from "#test/support/base/full-tier.ts";
+import { SCENARIOS, type Scenario } from "#test/support/http/exchange-scenarios.ts";
+import { Hop, type Wire } from "#test/support/http/one-hop.ts";
 import {
   AT_ONCE_MS,
   FAULTS,
@@ -12,8 +12,8 @@ import {
   isReported,
   QUICK,
   Steps,
-} from "../../../test/support/network/faults.ts";
-import type { Fault } from "../../../test/support/network/memory-stream.ts";
+} from "#test/support/network/faults.ts";
+import type { Fault } from "#test/support/network/memory-stream.ts";
 
 const DEADLINES = { ...QUICK, idleTimeoutMs: 60_000 };
 const WIRES: readonly Wire[] = ["own connection", "shared connection", "HBONE"];

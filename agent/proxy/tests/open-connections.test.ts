@@ -1,18 +1,11 @@
 // Tests that an open connection behaves like a new one after a change, or is closed (ADR 100).
 import { describe, expect, test } from "bun:test";
-import { TextEnd } from "../../../test/support/base/text-stream.ts";
-import {
-  app,
-  dial,
-  GET,
-  ok,
-  responding,
-  settle,
-} from "../../../test/support/http/http-conversation.ts";
-import { GET_FIELDS, Http2End } from "../../../test/support/http/http2-end.ts";
-import { DocumentMesh } from "../../../test/support/mesh/document-mesh.ts";
-import { MeshFixture, serverWith, workload } from "../../../test/support/mesh/mesh-fixture.ts";
-import { defaultHttpRoute } from "../../policy/default-route.ts";
+import { defaultHttpRoute } from "#agent/policy/default-route.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { app, dial, GET, ok, responding, settle } from "#test/support/http/http-conversation.ts";
+import { GET_FIELDS, Http2End } from "#test/support/http/http2-end.ts";
+import { DocumentMesh } from "#test/support/mesh/document-mesh.ts";
+import { MeshFixture, serverWith, workload } from "#test/support/mesh/mesh-fixture.ts";
 
 const sidecar = (hosts: string, mode: string): string => `
 apiVersion: networking.istio.io/v1

@@ -1,7 +1,7 @@
 // Tests the data path of a process that an upgrade replaced (ADR 80).
 import { expect, test } from "bun:test";
-import { GET_FIELDS, Http2End } from "../../../test/support/http/http2-end.ts";
-import { ServerHop } from "../../../test/support/http/http2-hop.ts";
+import { GET_FIELDS, Http2End } from "#test/support/http/http2-end.ts";
+import { ServerHop } from "#test/support/http/http2-hop.ts";
 
 const LAST_GOAWAY = "GOAWAY 1 0";
 const IDLE_GRACE_MS = 900_000;

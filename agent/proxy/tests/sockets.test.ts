@@ -11,26 +11,26 @@ import {
   type Server,
   type Socket,
 } from "node:net";
-import { countLent } from "../../../test/support/base/buffer-leaks.ts";
-import { TestWindowBudget } from "../../../test/support/base/window-budget.ts";
-import { endpoint, snapshot, VIP, workload } from "../../../test/support/mesh/mesh-fixture.ts";
-import { SeededRandom } from "../../base/clock.ts";
-import { SILENT_LOG } from "../../base/log.ts";
-import type { Network } from "../../base/net/net.ts";
-import { SharedSlots } from "../../base/slots.ts";
-import { AccessLog } from "../../observe/logs/access-log.ts";
-import { DenialLog } from "../../observe/logs/denial-log.ts";
-import { SeriesTable } from "../../observe/metrics/series.ts";
-import { Loop, SCRATCH_AT } from "../../os/loop/loop.ts";
-import { connectTcp, localEnd, setOption } from "../../os/loop/socket.ts";
-import { SOL_SOCKET } from "../../os/sys/libc.ts";
-import { webSocketKeys } from "../../os/sys/websocket-keys.ts";
-import { SCRATCH_END, TcpStream } from "../../os/tcp/tcp.ts";
-import { listenOn, type TcpListener } from "../../os/tcp/tcp-listener.ts";
-import { sharedByThread } from "../../protocol/http2/thread-state.ts";
-import { bucketMemory, KeyedBuckets } from "../../resilience/keyed-buckets.ts";
-import { DATA_PLANE_DEFAULTS } from "../connection/config.ts";
-import { DataPlane } from "../data-plane.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import type { Network } from "#agent/base/net/net.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
+import { AccessLog } from "#agent/observe/logs/access-log.ts";
+import { DenialLog } from "#agent/observe/logs/denial-log.ts";
+import { SeriesTable } from "#agent/observe/metrics/series.ts";
+import { Loop, SCRATCH_AT } from "#agent/os/loop/loop.ts";
+import { connectTcp, localEnd, setOption } from "#agent/os/loop/socket.ts";
+import { SOL_SOCKET } from "#agent/os/sys/libc.ts";
+import { webSocketKeys } from "#agent/os/sys/websocket-keys.ts";
+import { SCRATCH_END, TcpStream } from "#agent/os/tcp/tcp.ts";
+import { listenOn, type TcpListener } from "#agent/os/tcp/tcp-listener.ts";
+import { sharedByThread } from "#agent/protocol/http2/thread-state.ts";
+import { DATA_PLANE_DEFAULTS } from "#agent/proxy/connection/config.ts";
+import { DataPlane } from "#agent/proxy/data-plane.ts";
+import { bucketMemory, KeyedBuckets } from "#agent/resilience/keyed-buckets.ts";
+import { countLent } from "#test/support/base/buffer-leaks.ts";
+import { TestWindowBudget } from "#test/support/base/window-budget.ts";
+import { endpoint, snapshot, VIP, workload } from "#test/support/mesh/mesh-fixture.ts";
 
 const SO_SNDBUF = 7;
 /** The kernel raises this to its minimum of 4,608 bytes. */

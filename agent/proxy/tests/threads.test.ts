@@ -1,7 +1,9 @@
 // Tests that limits apply per agent. Four data planes that share their slots, as an agent's threads
 // do, count as one.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../test/support/base/text-stream.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
+import type { Cluster } from "#agent/policy/clusters.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
 import {
   cluster,
   endpoint,
@@ -10,9 +12,7 @@ import {
   snapshot,
   VIP,
   workload,
-} from "../../../test/support/mesh/mesh-fixture.ts";
-import { SharedSlots } from "../../base/slots.ts";
-import type { Cluster } from "../../policy/clusters.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 

@@ -1,15 +1,15 @@
 // Resolves the original destination of datagrams to a cluster or a local workload port.
 
-import { isVirtual } from "../../base/net/ip-text.ts";
-import type { OriginalDestination, Stream } from "../../base/net/net.ts";
-import { reachedPort } from "../../policy/authz/clauses.ts";
-import { type Arrival, dialledAddress, type Inbound } from "../context/arrival.ts";
-import { endpointPlan } from "../context/destination.ts";
-import type { ClientView, MeshView } from "../context/mesh-view.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
-import type { Target } from "../upstream/http-upstream.ts";
-import { ALPN_DATAGRAMS } from "../upstream/mesh-alpn.ts";
-import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
+import { isVirtual } from "#agent/base/net/ip-text.ts";
+import type { OriginalDestination, Stream } from "#agent/base/net/net.ts";
+import { reachedPort } from "#agent/policy/authz/clauses.ts";
+import { type Arrival, dialledAddress, type Inbound } from "#agent/proxy/context/arrival.ts";
+import { endpointPlan } from "#agent/proxy/context/destination.ts";
+import type { ClientView, MeshView } from "#agent/proxy/context/mesh-view.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
+import { ALPN_DATAGRAMS } from "#agent/proxy/upstream/mesh-alpn.ts";
+import type { UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts";
 
 const LOOPBACK = "127.0.0.1";
 

@@ -1,6 +1,6 @@
 // Buffers the datagrams of a flow whose destination host name is not resolved yet.
-import type { QueuedDatagram } from "../../base/net/datagrams.ts";
-import type { UpstreamCluster, Waiter } from "../upstream/upstream-cluster.ts";
+import type { QueuedDatagram } from "#agent/base/net/datagrams.ts";
+import type { UpstreamCluster, Waiter } from "#agent/proxy/upstream/upstream-cluster.ts";
 
 /** Per flow. A thread may have 4,096 such flows per workload. */
 export const EARLY_BYTES_MAX = 8_192;

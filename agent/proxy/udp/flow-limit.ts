@@ -1,8 +1,8 @@
 // Applies the RateLimits of the destination workload, or of a gateway's workload, to one UDP flow.
-import type { Caller } from "../../policy/request-view.ts";
-import { deniedAt, type Inbound } from "../context/arrival.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
-import { datagramLimiter, type RateLimiter } from "../filters/rate-limit.ts";
+import type { Caller } from "#agent/policy/request-view.ts";
+import { deniedAt, type Inbound } from "#agent/proxy/context/arrival.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { datagramLimiter, type RateLimiter } from "#agent/proxy/filters/rate-limit.ts";
 
 export class FlowLimit {
   /** The decision id of the first datagram that was rate limited. */

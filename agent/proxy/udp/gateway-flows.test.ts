@@ -1,8 +1,8 @@
 // Tests UDPRoutes at a gateway.
 import { describe, expect, test } from "bun:test";
-import { gateway, warningsOf } from "../../../test/support/gateway/gateway-api-yaml.ts";
-import { GATEWAY_WORKLOAD } from "../../../test/support/gateway/gateway-mesh.ts";
-import { UdpGateway } from "../../../test/support/gateway/udp-gateway.ts";
+import { gateway, warningsOf } from "#test/support/gateway/gateway-api-yaml.ts";
+import { GATEWAY_WORKLOAD } from "#test/support/gateway/gateway-mesh.ts";
+import { UdpGateway } from "#test/support/gateway/udp-gateway.ts";
 
 const listener = (port: number, more = ""): string =>
   `{ name: dns-${port}, port: ${port}, protocol: UDP${more} }`;

@@ -1,16 +1,16 @@
 // UDP flows of external clients at a gateway port. All datagrams from one client address and port
 // form a flow. It is authorized when it starts and at each snapshot change, and its route sends it
 // to one backend.
-import type { DirectDatagram, IpFields } from "../../base/net/datagrams.ts";
-import { pickDestination, tcpRouteIn } from "../../policy/lookup/match-route.ts";
-import type { Caller } from "../../policy/request-view.ts";
-import { externalCaller } from "../connection/callers.ts";
-import type { Inbound } from "../context/arrival.ts";
-import { inboundOf } from "../context/gateway-listener.ts";
-import type { ClientView, MeshView } from "../context/mesh-view.ts";
-import type { Refused } from "../context/proxy-context.ts";
-import { refusalOf } from "../inbound/tcp.ts";
-import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
+import type { DirectDatagram, IpFields } from "#agent/base/net/datagrams.ts";
+import { pickDestination, tcpRouteIn } from "#agent/policy/lookup/match-route.ts";
+import type { Caller } from "#agent/policy/request-view.ts";
+import { externalCaller } from "#agent/proxy/connection/callers.ts";
+import type { Inbound } from "#agent/proxy/context/arrival.ts";
+import { inboundOf } from "#agent/proxy/context/gateway-listener.ts";
+import type { ClientView, MeshView } from "#agent/proxy/context/mesh-view.ts";
+import type { Refused } from "#agent/proxy/context/proxy-context.ts";
+import { refusalOf } from "#agent/proxy/inbound/tcp.ts";
+import type { UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts";
 import type { UdpPlan } from "./destination.ts";
 import { FlowLimit } from "./flow-limit.ts";
 import { type Flow, FlowTable } from "./flow-table.ts";

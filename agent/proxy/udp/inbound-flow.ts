@@ -2,20 +2,20 @@
 // changes. A denied flow is remembered, so it costs one decision instead of one per datagram. If it
 // is allowed later, it starts afresh.
 
-import { recordedCall } from "../../base/format/logged-call.ts";
-import type { DatagramSocket, IpFields } from "../../base/net/datagrams.ts";
-import { auditPoliciesKey } from "../../observe/logs/policy-log.ts";
-import { FlowFamily } from "../../observe/metrics/flow-metrics.ts";
-import type { Caller } from "../../policy/request-view.ts";
-import type { Share } from "../connection/caller-shares.ts";
+import { recordedCall } from "#agent/base/format/logged-call.ts";
+import type { DatagramSocket, IpFields } from "#agent/base/net/datagrams.ts";
+import { auditPoliciesKey } from "#agent/observe/logs/policy-log.ts";
+import { FlowFamily } from "#agent/observe/metrics/flow-metrics.ts";
+import type { Caller } from "#agent/policy/request-view.ts";
+import type { Share } from "#agent/proxy/connection/caller-shares.ts";
 import {
   type Arrival,
   appTarget,
   type Inbound,
   inboundTraffic,
   trafficKey,
-} from "../context/arrival.ts";
-import { type Refusal, refusalOf } from "../inbound/tcp.ts";
+} from "#agent/proxy/context/arrival.ts";
+import { type Refusal, refusalOf } from "#agent/proxy/inbound/tcp.ts";
 import { FlowLimit } from "./flow-limit.ts";
 import { datagramRecord, type FlowCounters } from "./flow-record.ts";
 import type { Flow } from "./flow-table.ts";

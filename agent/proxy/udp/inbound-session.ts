@@ -8,14 +8,14 @@ import {
   type IpFields,
   type SessionRekey,
   TAG_BYTES,
-} from "../../base/net/datagrams.ts";
-import type { Stream } from "../../base/net/net.ts";
-import { PeerExpiry } from "../../base/net/peer-expiry.ts";
-import type { Deadline } from "../../base/timer-wheel.ts";
-import { PAYLOAD_AT, SEALED_PAYLOAD_MAX } from "../../protocol/mesh/datagram-cipher.ts";
-import { callerOfPeer } from "../connection/callers.ts";
-import { ErrorBoundary } from "../connection/error-boundary.ts";
-import type { Arrival, Inbound } from "../context/arrival.ts";
+} from "#agent/base/net/datagrams.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { PeerExpiry } from "#agent/base/net/peer-expiry.ts";
+import type { Deadline } from "#agent/base/timer-wheel.ts";
+import { PAYLOAD_AT, SEALED_PAYLOAD_MAX } from "#agent/protocol/mesh/datagram-cipher.ts";
+import { callerOfPeer } from "#agent/proxy/connection/callers.ts";
+import { ErrorBoundary } from "#agent/proxy/connection/error-boundary.ts";
+import type { Arrival, Inbound } from "#agent/proxy/context/arrival.ts";
 import { arrivalOf } from "./destination.ts";
 import { FlowTable } from "./flow-table.ts";
 import { InboundFlow } from "./inbound-flow.ts";

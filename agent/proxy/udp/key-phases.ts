@@ -1,9 +1,9 @@
 // The keys of one end of a datagram session. Each TLS handshake yields one set of keys, which ends
 // with the peer's certificate in that handshake. During a rekey two sets exist, and each datagram
 // names its set by the key phase bit, as in QUIC (RFC 9001 6; ADR 109).
-import type { Stream } from "../../base/net/net.ts";
-import type { PeerExpiry } from "../../base/net/peer-expiry.ts";
-import type { Deadline } from "../../base/timer-wheel.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import type { PeerExpiry } from "#agent/base/net/peer-expiry.ts";
+import type { Deadline } from "#agent/base/timer-wheel.ts";
 import {
   type KeyPhase,
   keyPhaseOf,
@@ -11,7 +11,7 @@ import {
   SESSION_KEY_BYTES,
   SealedDatagrams,
   sessionKeys,
-} from "../../protocol/mesh/datagram-cipher.ts";
+} from "#agent/protocol/mesh/datagram-cipher.ts";
 import type { UdpContext } from "./udp-context.ts";
 
 /** HKDF's `info` (RFC 5869 3.2). */

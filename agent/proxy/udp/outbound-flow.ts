@@ -1,24 +1,24 @@
 // The UDP flow of one local program to one destination. The endpoint is chosen once, and replies
 // appear to come from the original destination.
 
-import { recordedCall } from "../../base/format/logged-call.ts";
+import { recordedCall } from "#agent/base/format/logged-call.ts";
 import type {
   DatagramSocket,
   IpFields,
   QueuedDatagram,
   ReplySender,
-} from "../../base/net/datagrams.ts";
-import { isLoopback } from "../../base/net/ip-text.ts";
-import type { MeshTarget, OriginalDestination } from "../../base/net/net.ts";
-import { CallerFamilies } from "../../observe/metrics/caller-families.ts";
-import { FlowFamily } from "../../observe/metrics/flow-metrics.ts";
-import { type Traffic, UNKNOWN_PARTY } from "../../observe/metrics/request-metrics.ts";
-import { FAILOVERS_MAX } from "../../resilience/retry.ts";
-import type { Share } from "../connection/caller-shares.ts";
-import { endpointParty } from "../context/destination.ts";
-import type { ClientView } from "../context/mesh-view.ts";
-import type { Target } from "../upstream/http-upstream.ts";
-import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
+} from "#agent/base/net/datagrams.ts";
+import { isLoopback } from "#agent/base/net/ip-text.ts";
+import type { MeshTarget, OriginalDestination } from "#agent/base/net/net.ts";
+import { CallerFamilies } from "#agent/observe/metrics/caller-families.ts";
+import { FlowFamily } from "#agent/observe/metrics/flow-metrics.ts";
+import { type Traffic, UNKNOWN_PARTY } from "#agent/observe/metrics/request-metrics.ts";
+import type { Share } from "#agent/proxy/connection/caller-shares.ts";
+import { endpointParty } from "#agent/proxy/context/destination.ts";
+import type { ClientView } from "#agent/proxy/context/mesh-view.ts";
+import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
+import type { UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts";
+import { FAILOVERS_MAX } from "#agent/resilience/retry.ts";
 import { type UdpPlan, udpPlanFor } from "./destination.ts";
 import { EarlyDatagrams } from "./early-datagrams.ts";
 import { datagramRecord, type FlowCounters } from "./flow-record.ts";

@@ -6,12 +6,12 @@
 //
 // A ready session replaces its keys in place, so that the app sees no new source port (ADR 109).
 // For the same reason it outlasts an outage of up to outageMs (ADR 142).
-import type { DatagramSocket, IpFields } from "../../base/net/datagrams.ts";
-import { TAG_BYTES } from "../../base/net/datagrams.ts";
-import { handshakeGraceMs, type MeshTarget, type Stream } from "../../base/net/net.ts";
-import type { Deadline } from "../../base/timer-wheel.ts";
-import { PAYLOAD_AT, SEALED_PAYLOAD_MAX } from "../../protocol/mesh/datagram-cipher.ts";
-import { ErrorBoundary } from "../connection/error-boundary.ts";
+import type { DatagramSocket, IpFields } from "#agent/base/net/datagrams.ts";
+import { TAG_BYTES } from "#agent/base/net/datagrams.ts";
+import { handshakeGraceMs, type MeshTarget, type Stream } from "#agent/base/net/net.ts";
+import type { Deadline } from "#agent/base/timer-wheel.ts";
+import { PAYLOAD_AT, SEALED_PAYLOAD_MAX } from "#agent/protocol/mesh/datagram-cipher.ts";
+import { ErrorBoundary } from "#agent/proxy/connection/error-boundary.ts";
 import { handshakeOf, KeyPhases } from "./key-phases.ts";
 import { PathMonitor } from "./path-monitor.ts";
 import { RekeyConnection } from "./rekey-connection.ts";

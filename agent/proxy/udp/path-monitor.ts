@@ -1,6 +1,6 @@
 // Detects that a session's datagrams no longer arrive although its connection lives, as after a NAT
 // rebinding. Many apps never reply, so the dialler pings the acceptor if nothing comes back.
-import type { Deadline } from "../../base/timer-wheel.ts";
+import type { Deadline } from "#agent/base/timer-wheel.ts";
 import type { UdpContext } from "./udp-context.ts";
 
 const PING_INTERVAL_MS = 1_000;

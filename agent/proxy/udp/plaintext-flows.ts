@@ -1,10 +1,10 @@
 // Plaintext UDP flows to local workloads, from local containers and, if the PeerAuthentication
 // permits it, from clients without an agent. They are authorized like all other flows.
-import type { CapturedDatagram } from "../../base/net/datagrams.ts";
-import { violatesStrictMtls } from "../../policy/authz/authorize.ts";
-import { externalCaller } from "../connection/callers.ts";
-import type { Inbound } from "../context/arrival.ts";
-import type { MeshView } from "../context/mesh-view.ts";
+import type { CapturedDatagram } from "#agent/base/net/datagrams.ts";
+import { violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
+import { externalCaller } from "#agent/proxy/connection/callers.ts";
+import type { Inbound } from "#agent/proxy/context/arrival.ts";
+import type { MeshView } from "#agent/proxy/context/mesh-view.ts";
 import { udpInboundFor } from "./destination.ts";
 import { FlowTable } from "./flow-table.ts";
 import { InboundFlow } from "./inbound-flow.ts";

@@ -1,9 +1,9 @@
 // The short mesh connection that gives a datagram session its next keys. Its handshake verifies the
 // current certificates of both ends. The acceptor confirms the keys on the session's own
 // connection, so this one carries only the acceptor's secret and REKEY (ADR 109).
-import type { MeshTarget, Stream } from "../../base/net/net.ts";
-import type { Deadline } from "../../base/timer-wheel.ts";
-import { ErrorBoundary } from "../connection/error-boundary.ts";
+import type { MeshTarget, Stream } from "#agent/base/net/net.ts";
+import type { Deadline } from "#agent/base/timer-wheel.ts";
+import { ErrorBoundary } from "#agent/proxy/connection/error-boundary.ts";
 import { type Handshake, handshakeOf } from "./key-phases.ts";
 import { greeting, MessageBuffer, REKEY, SECRET_BYTES } from "./session-messages.ts";
 import type { UdpContext } from "./udp-context.ts";

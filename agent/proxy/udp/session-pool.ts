@@ -1,6 +1,6 @@
 // The pool of datagram sessions that this thread has dialled.
-import type { MeshTarget } from "../../base/net/net.ts";
-import { ALPN_DATAGRAMS } from "../upstream/mesh-alpn.ts";
+import type { MeshTarget } from "#agent/base/net/net.ts";
+import { ALPN_DATAGRAMS } from "#agent/proxy/upstream/mesh-alpn.ts";
 import { OutboundSession } from "./outbound-session.ts";
 import { NORMAL_CLOSE_CODES } from "./session-messages.ts";
 import type { UdpContext } from "./udp-context.ts";

@@ -1,8 +1,8 @@
 // Shared state, limits and drop counters of a thread's UDP proxy.
-import type { DatagramNetwork } from "../../base/net/datagrams.ts";
-import type { Counter } from "../../observe/metrics/series.ts";
-import type { Share } from "../connection/caller-shares.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
+import type { DatagramNetwork } from "#agent/base/net/datagrams.ts";
+import type { Counter } from "#agent/observe/metrics/series.ts";
+import type { Share } from "#agent/proxy/connection/caller-shares.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 
 /** docs/reference/limits.md lists these for operators. */
 export interface UdpBounds {

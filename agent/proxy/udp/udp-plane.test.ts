@@ -1,6 +1,7 @@
 // Tests UDP flows through two agents: policy, encryption, key changes, handover and rate limits.
 import { describe, expect, test } from "bun:test";
-import { TextEnd } from "../../../test/support/base/text-stream.ts";
+import type { RateLimit } from "#agent/policy/local-workload.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
 import {
   CLIENT_ID,
   cluster,
@@ -8,10 +9,9 @@ import {
   SERVER_ID,
   VIP,
   workload,
-} from "../../../test/support/mesh/mesh-fixture.ts";
-import { DENIED, UdpMesh } from "../../../test/support/mesh/udp-mesh.ts";
-import { captured, MemoryDatagrams } from "../../../test/support/network/memory-datagrams.ts";
-import type { RateLimit } from "../../policy/local-workload.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
+import { DENIED, UdpMesh } from "#test/support/mesh/udp-mesh.ts";
+import { captured, MemoryDatagrams } from "#test/support/network/memory-datagrams.ts";
 import { UDP_BOUNDS } from "./udp-context.ts";
 
 describe("a UDP flow", () => {

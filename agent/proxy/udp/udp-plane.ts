@@ -1,21 +1,21 @@
 // The UDP proxy of one thread: handles the datagrams that the redirect delivers to its listeners,
 // and the sessions of peers. It uses the same snapshot, clusters, policies and counters as
 // connections (data-plane.ts).
-import { FairSet } from "../../base/fair-set.ts";
+import { FairSet } from "#agent/base/fair-set.ts";
 import {
   type CapturedDatagram,
   copyOf,
   type DatagramNetwork,
   type DirectDatagram,
   type SessionRekey,
-} from "../../base/net/datagrams.ts";
-import { isVirtual } from "../../base/net/ip-text.ts";
-import type { Stream } from "../../base/net/net.ts";
-import { violatesStrictMtls } from "../../policy/authz/authorize.ts";
-import { callerOfProgram } from "../connection/callers.ts";
-import { byPeerAuthentication, deniedAt } from "../context/arrival.ts";
-import type { ProxyContext, Refused } from "../context/proxy-context.ts";
-import { outboundConnection } from "../context/recorded-connection.ts";
+} from "#agent/base/net/datagrams.ts";
+import { isVirtual } from "#agent/base/net/ip-text.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
+import { callerOfProgram } from "#agent/proxy/connection/callers.ts";
+import { byPeerAuthentication, deniedAt } from "#agent/proxy/context/arrival.ts";
+import type { ProxyContext, Refused } from "#agent/proxy/context/proxy-context.ts";
+import { outboundConnection } from "#agent/proxy/context/recorded-connection.ts";
 import { arrivalOf, udpInboundFor, udpPlanFor } from "./destination.ts";
 import { FlowTable } from "./flow-table.ts";
 import { GatewayFlows } from "./gateway-flows.ts";

@@ -1,8 +1,8 @@
 // The table of request failures. Each has the status for the client, Envoy's response flag and
 // details for logs and metrics, and the side at fault. The data plane only names a failure; this
 // table defines its effects.
-import { type CloseReason, UNPROCESSED } from "../../base/net/net.ts";
-import { refusalOf } from "../../protocol/http1/parse-error.ts";
+import { type CloseReason, UNPROCESSED } from "#agent/base/net/net.ts";
+import { refusalOf } from "#agent/protocol/http1/parse-error.ts";
 
 export interface Failure {
   /** 0 if no response can be sent. */

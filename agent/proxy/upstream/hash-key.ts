@@ -1,11 +1,11 @@
 // Computes the hash for a DestinationRule's consistentHash from a client or a request. Undefined
 // means that there is nothing to hash, so any endpoint may be used, as in Envoy.
-import { isLoopback, isVirtual } from "../../base/net/ip-text.ts";
-import type { HashBy } from "../../policy/clusters.ts";
-import { cookiesNamed } from "../../policy/jwt/token-locations.ts";
-import { queryValueOf } from "../../policy/lookup/match-route.ts";
-import type { RequestHead } from "../../protocol/http1/head.ts";
-import { keyHash } from "../../resilience/consistent-hash.ts";
+import { isLoopback, isVirtual } from "#agent/base/net/ip-text.ts";
+import type { HashBy } from "#agent/policy/clusters.ts";
+import { cookiesNamed } from "#agent/policy/jwt/token-locations.ts";
+import { queryValueOf } from "#agent/policy/lookup/match-route.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import { keyHash } from "#agent/resilience/consistent-hash.ts";
 
 function valueIn(
   head: RequestHead,

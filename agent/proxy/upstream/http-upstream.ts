@@ -10,22 +10,22 @@ import {
   fallbackTargetOf,
   type PlainTarget,
   type Stream,
-} from "../../base/net/net.ts";
-import { userTimeoutMsOf } from "../../base/net/user-timeout.ts";
-import type { Deadline } from "../../base/timer-wheel.ts";
-import type { CallerFamilies } from "../../observe/metrics/caller-families.ts";
-import type { FlowFamily } from "../../observe/metrics/flow-metrics.ts";
-import type { ConnectionFamily, RequestFamily } from "../../observe/metrics/request-metrics.ts";
-import type { ClusterLimits, Endpoint } from "../../policy/clusters.ts";
-import { BodyReader } from "../../protocol/http1/body.ts";
-import type { ResponseHead } from "../../protocol/http1/head.ts";
-import { InterimAllowance } from "../../protocol/http1/interim.ts";
-import { NEED_MORE } from "../../protocol/http1/parse-error.ts";
-import { readResponseHead } from "../../protocol/http1/read-response.ts";
-import { ByteBuffer } from "../buffers/byte-buffer.ts";
-import { ErrorBoundary } from "../connection/error-boundary.ts";
-import type { ThreadContext } from "../connection/thread-context.ts";
-import { dialWithPreamble, type PreambleBytes } from "../connection/upstream-preamble.ts";
+} from "#agent/base/net/net.ts";
+import { userTimeoutMsOf } from "#agent/base/net/user-timeout.ts";
+import type { Deadline } from "#agent/base/timer-wheel.ts";
+import type { CallerFamilies } from "#agent/observe/metrics/caller-families.ts";
+import type { FlowFamily } from "#agent/observe/metrics/flow-metrics.ts";
+import type { ConnectionFamily, RequestFamily } from "#agent/observe/metrics/request-metrics.ts";
+import type { ClusterLimits, Endpoint } from "#agent/policy/clusters.ts";
+import { BodyReader } from "#agent/protocol/http1/body.ts";
+import type { ResponseHead } from "#agent/protocol/http1/head.ts";
+import { InterimAllowance } from "#agent/protocol/http1/interim.ts";
+import { NEED_MORE } from "#agent/protocol/http1/parse-error.ts";
+import { readResponseHead } from "#agent/protocol/http1/read-response.ts";
+import { ByteBuffer } from "#agent/proxy/buffers/byte-buffer.ts";
+import { ErrorBoundary } from "#agent/proxy/connection/error-boundary.ts";
+import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
+import { dialWithPreamble, type PreambleBytes } from "#agent/proxy/connection/upstream-preamble.ts";
 import { type Failure, isUnprocessed, upgradeFailureOf } from "./failure.ts";
 
 /** One endpoint, with its dial settings and its idle connections, newest last. */

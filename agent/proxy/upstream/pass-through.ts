@@ -1,8 +1,8 @@
 // Istio's PassthroughCluster: a cluster with one endpoint, for plaintext to an original destination
 // that the mesh does not know.
-import type { OriginalDestination } from "../../base/net/net.ts";
-import { NEVER_EJECTED_SLOT } from "../../base/slots.ts";
-import type { Endpoint } from "../../policy/clusters.ts";
+import type { OriginalDestination } from "#agent/base/net/net.ts";
+import { NEVER_EJECTED_SLOT } from "#agent/base/slots.ts";
+import type { Endpoint } from "#agent/policy/clusters.ts";
 import { Target } from "./http-upstream.ts";
 import { UNLIMITED } from "./upstream-cluster.ts";
 import type { ClusterView } from "./view.ts";

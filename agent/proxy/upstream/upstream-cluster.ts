@@ -1,17 +1,17 @@
 // One upstream cluster for one source identity: load balancer, outlier detection, circuit breaker
 // limits, and a pool of idle connections per endpoint. It outlives snapshots: it receives each new
 // view and keeps its connections.
-import type { Deadline } from "../../base/timer-wheel.ts";
-import { Balancer } from "../../resilience/balancer.ts";
-import { isDown, vouchFor } from "../../resilience/host-health.ts";
-import { LocalityBalancer } from "../../resilience/locality-balancer.ts";
-import { OutlierDetector, type Verdict } from "../../resilience/outlier.ts";
-import { recentRequests, recordRequest } from "../../resilience/recent-requests.ts";
-import { RecentSuccesses } from "../../resilience/recent-successes.ts";
-import { retriesMax } from "../../resilience/retry.ts";
-import { ACCEPT_QUEUE_POLL_MS } from "../connection/accept-queues.ts";
-import type { ThreadContext } from "../connection/thread-context.ts";
-import type { PreambleBytes } from "../connection/upstream-preamble.ts";
+import type { Deadline } from "#agent/base/timer-wheel.ts";
+import { ACCEPT_QUEUE_POLL_MS } from "#agent/proxy/connection/accept-queues.ts";
+import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
+import type { PreambleBytes } from "#agent/proxy/connection/upstream-preamble.ts";
+import { Balancer } from "#agent/resilience/balancer.ts";
+import { isDown, vouchFor } from "#agent/resilience/host-health.ts";
+import { LocalityBalancer } from "#agent/resilience/locality-balancer.ts";
+import { OutlierDetector, type Verdict } from "#agent/resilience/outlier.ts";
+import { recentRequests, recordRequest } from "#agent/resilience/recent-requests.ts";
+import { RecentSuccesses } from "#agent/resilience/recent-successes.ts";
+import { retriesMax } from "#agent/resilience/retry.ts";
 import { HttpUpstream, type Target } from "./http-upstream.ts";
 import type { ClusterView } from "./view.ts";
 

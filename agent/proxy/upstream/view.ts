@@ -1,9 +1,9 @@
 // The configuration of an upstream cluster: its endpoints, load balancing settings and limits.
-import type { OriginalDestination } from "../../base/net/net.ts";
-import type { Traffic } from "../../observe/metrics/request-metrics.ts";
-import type { Cluster, ClusterLimits, ClusterSlots } from "../../policy/clusters.ts";
-import type { Group } from "../../resilience/localities.ts";
-import type { UpstreamPreamble } from "../connection/upstream-preamble.ts";
+import type { OriginalDestination } from "#agent/base/net/net.ts";
+import type { Traffic } from "#agent/observe/metrics/request-metrics.ts";
+import type { Cluster, ClusterLimits, ClusterSlots } from "#agent/policy/clusters.ts";
+import type { UpstreamPreamble } from "#agent/proxy/connection/upstream-preamble.ts";
+import type { Group } from "#agent/resilience/localities.ts";
 import type { HashKey } from "./hash-key.ts";
 import type { Target } from "./http-upstream.ts";
 

@@ -1,12 +1,12 @@
 // Applies, compares and removes the redirect on this host, always as a whole. The desired state
 // comes from agent/redirect/plan/plan.ts.
-import { err, ok, type Result } from "../../base/result.ts";
-import { installCommand } from "../../io/distribution.ts";
-import { enableSourcePreservation } from "../../os/host/fwmark-accept.ts";
-import type { Runner } from "../../os/process/exec.ts";
-import { type ExecError, execError, withMessage } from "../../os/process/exec-error.ts";
-import { withoutHolds } from "../plan/nfqueue.ts";
-import type { RedirectPlan } from "../plan/plan.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { installCommand } from "#agent/io/distribution.ts";
+import { enableSourcePreservation } from "#agent/os/host/fwmark-accept.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
+import { type ExecError, execError, withMessage } from "#agent/os/process/exec-error.ts";
+import { withoutHolds } from "#agent/redirect/plan/nfqueue.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { removeDeviceRoutes, routeDevices } from "./device-routes.ts";
 import type { EndpointChanges, FirewallBackend } from "./firewall-backend.ts";
 import { dormantTables, iptablesBackend } from "./iptables-kernel.ts";

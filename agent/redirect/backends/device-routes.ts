@@ -6,8 +6,8 @@
 // These routes have a different protocol number than the planned ones. The kernel removes them with
 // their device, and that must not count as drift.
 
-import type { Runner } from "../../os/process/exec.ts";
-import { DNS_TABLE, type Family } from "../../os/sys/marks.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
+import { DNS_TABLE, type Family } from "#agent/os/sys/marks.ts";
 
 const PROTOCOL = 144;
 /** Ranks them after every route in the table that has no metric. */

@@ -1,11 +1,11 @@
 // The interface of a firewall backend: nft (nft-kernel.ts), or iptables with ipset
 // (iptables-kernel.ts). test/netns/firewall-backend.test.ts runs one contract against both.
-import type { Result } from "../../base/result.ts";
-import type { NftObject } from "../../os/netlink/nft-socket.ts";
-import type { Runner } from "../../os/process/exec.ts";
-import type { ExecError } from "../../os/process/exec-error.ts";
-import type { AddressPort } from "../plan/input.ts";
-import type { RedirectPlan } from "../plan/plan.ts";
+import type { Result } from "#agent/base/result.ts";
+import type { NftObject } from "#agent/os/netlink/nft-socket.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
+import type { ExecError } from "#agent/os/process/exec-error.ts";
+import type { AddressPort } from "#agent/redirect/plan/input.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 
 export interface EndpointChanges {
   readonly add: readonly AddressPort[];

@@ -1,10 +1,10 @@
 // Manages the ipset(8) sets that our iptables rules match against.
-import { isIpv6Text } from "../../base/net/ip-text.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import type { Runner } from "../../os/process/exec.ts";
-import { type ExecError, execError } from "../../os/process/exec-error.ts";
-import type { Family } from "../../os/sys/marks.ts";
-import type { RedirectPlan } from "../plan/plan.ts";
+import { isIpv6Text } from "#agent/base/net/ip-text.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
+import { type ExecError, execError } from "#agent/os/process/exec-error.ts";
+import type { Family } from "#agent/os/sys/marks.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { createSets, endpointElement, setName } from "./iptables.ts";
 
 /**

@@ -1,11 +1,11 @@
 // Applies, removes and compares the plan with iptables, ip6tables and ipset. Each restore is one
 // transaction per table. A partial failure is rolled back.
-import { err, ok, type Result } from "../../base/result.ts";
-import type { Runner } from "../../os/process/exec.ts";
-import { type ExecError, execError } from "../../os/process/exec-error.ts";
-import type { Family } from "../../os/sys/marks.ts";
-import type { AddressPort } from "../plan/input.ts";
-import type { RedirectPlan } from "../plan/plan.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
+import { type ExecError, execError } from "#agent/os/process/exec-error.ts";
+import type { Family } from "#agent/os/sys/marks.ts";
+import type { AddressPort } from "#agent/redirect/plan/input.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import type { EndpointChanges, FirewallBackend } from "./firewall-backend.ts";
 import { applySets, destroySets, restoreSets, setChanges, undoSets } from "./ipset.ts";
 import { chainName, endpointElement, iptablesText, setName, TABLES, tablesOf } from "./iptables.ts";

@@ -1,7 +1,7 @@
 // Parses our chains from iptables-save output, and computes the iptables-restore text that reaches
 // a desired state. An empty desired state removes everything; the previous state rolls back.
 
-import { readStamp } from "../plan/stamp.ts";
+import { readStamp } from "#agent/redirect/plan/stamp.ts";
 import { CHAIN_PREFIX, TABLES, type Table, type TableText } from "./iptables.ts";
 
 export interface TableState {

@@ -1,11 +1,11 @@
 // Renders the plan as input for iptables-restore --noflush, one text per family (iptables(8),
 // iptables-extensions(8)).
-import { isIpv6Text } from "../../base/net/ip-text.ts";
-import type { Owner } from "../../os/host/cgroup.ts";
-import { slicePath } from "../../os/host/slice.ts";
-import { type Family, HOLD_QUEUE } from "../../os/sys/marks.ts";
-import type { AddressPort } from "../plan/input.ts";
-import type { RedirectPlan } from "../plan/plan.ts";
+import { isIpv6Text } from "#agent/base/net/ip-text.ts";
+import type { Owner } from "#agent/os/host/cgroup.ts";
+import { slicePath } from "#agent/os/host/slice.ts";
+import { type Family, HOLD_QUEUE } from "#agent/os/sys/marks.ts";
+import type { AddressPort } from "#agent/redirect/plan/input.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import {
   CALLERS_MAX,
   CALLERS_SECONDS,
@@ -20,8 +20,8 @@ import {
   type Rule,
   type SetName,
   type Verdict,
-} from "../plan/rules.ts";
-import { comment } from "../plan/stamp.ts";
+} from "#agent/redirect/plan/rules.ts";
+import { comment } from "#agent/redirect/plan/stamp.ts";
 
 export const CHAIN_PREFIX = "IRONMESH_";
 export const chainName = (name: string): string => `${CHAIN_PREFIX}${name.toUpperCase()}`;

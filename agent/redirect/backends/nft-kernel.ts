@@ -1,14 +1,14 @@
 // Applies the plan with nft in one transaction, removes it, and compares it with the kernel by the
 // stamps in its rules' comments.
 
-import { parseListing } from "../../base/format/nft-listing.ts";
-import { isIpv6Text } from "../../base/net/ip-text.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import type { Runner } from "../../os/process/exec.ts";
-import { type ExecError, execError } from "../../os/process/exec-error.ts";
-import type { AddressPort } from "../plan/input.ts";
-import type { RedirectPlan } from "../plan/plan.ts";
-import { readStamp } from "../plan/stamp.ts";
+import { parseListing } from "#agent/base/format/nft-listing.ts";
+import { isIpv6Text } from "#agent/base/net/ip-text.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
+import { type ExecError, execError } from "#agent/os/process/exec-error.ts";
+import type { AddressPort } from "#agent/redirect/plan/input.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
+import { readStamp } from "#agent/redirect/plan/stamp.ts";
 import type { EndpointChanges, FirewallBackend } from "./firewall-backend.ts";
 import { NFT_TABLE, nftChains, nftElement, nftSet, nftText } from "./nft.ts";
 import { hookDifferences, type TableHooks } from "./nft-hooks.ts";

@@ -1,9 +1,9 @@
 // Renders the plan in nft syntax (nft(8)): one table of our own, replaced in one transaction.
-import { isIpv6Text } from "../../base/net/ip-text.ts";
-import type { Owner } from "../../os/host/cgroup.ts";
-import { slicePath } from "../../os/host/slice.ts";
-import { type Family, HOLD_QUEUE } from "../../os/sys/marks.ts";
-import type { RedirectPlan } from "../plan/plan.ts";
+import { isIpv6Text } from "#agent/base/net/ip-text.ts";
+import type { Owner } from "#agent/os/host/cgroup.ts";
+import { slicePath } from "#agent/os/host/slice.ts";
+import { type Family, HOLD_QUEUE } from "#agent/os/sys/marks.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import {
   CALLERS_MAX,
   CALLERS_SECONDS,
@@ -20,8 +20,8 @@ import {
   type Rule,
   type SetName,
   type Verdict,
-} from "../plan/rules.ts";
-import { comment } from "../plan/stamp.ts";
+} from "#agent/redirect/plan/rules.ts";
+import { comment } from "#agent/redirect/plan/stamp.ts";
 
 export const NFT_TABLE = "inet ironmesh";
 export const nftSet = (set: SetName, family: Family): string => `${set}_${family}`;

@@ -9,8 +9,8 @@ import {
   text,
   transaction,
   word,
-} from "../../os/netlink/netfilter.ts";
-import { HOLD_QUEUE } from "../../os/sys/marks.ts";
+} from "#agent/os/netlink/netfilter.ts";
+import { HOLD_QUEUE } from "#agent/os/sys/marks.ts";
 
 const NEW_RULE = (10 << 8) | 6;
 /** NLM_F_REQUEST, NLM_F_CREATE, NLM_F_APPEND */

@@ -1,8 +1,8 @@
 // Reconciles the redirect's routes and routing rules (ip-route(8), ip-rule(8)). A protocol number
 // distinguishes them from those of other programs.
-import { err, ok, type Result } from "../../base/result.ts";
-import type { Runner } from "../../os/process/exec.ts";
-import { describeFailure } from "../../os/process/exec-error.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
+import { describeFailure } from "#agent/os/process/exec-error.ts";
 import {
   APP_MARK,
   CONTAINER_MARK,
@@ -12,9 +12,9 @@ import {
   ROUTE_PROTOCOL,
   UDP_MARK,
   UDP_MASK,
-} from "../../os/sys/marks.ts";
-import type { RedirectPlan } from "../plan/plan.ts";
-import { hex, LOOPBACK } from "../plan/rules.ts";
+} from "#agent/os/sys/marks.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
+import { hex, LOOPBACK } from "#agent/redirect/plan/rules.ts";
 
 const FLAG: Record<Family, string> = { ip: "-4", ip6: "-6" };
 /** As ip-rule(8) writes them. */

@@ -3,20 +3,20 @@
 // no client during the change. Between the two steps, unreplied conntrack entries for such ports
 // are deleted. Otherwise a retransmitted SYN would follow the first one, and the guard would reject
 // it. Connections that were open before are listed then too (older-connections.ts).
-import { isIpv6Text } from "../../base/net/ip-text.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import type { ConntrackSocket, End } from "../../os/netlink/conntrack-socket.ts";
-import type { Runner } from "../../os/process/exec.ts";
-import type { Family } from "../../os/sys/marks.ts";
+import { isIpv6Text } from "#agent/base/net/ip-text.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { ConntrackSocket, End } from "#agent/os/netlink/conntrack-socket.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
+import type { Family } from "#agent/os/sys/marks.ts";
 import {
   applyRedirect,
   redirectStatus,
   removeRedirect,
   updateEndpoints,
-} from "../backends/apply.ts";
-import { setName } from "../backends/iptables.ts";
-import type { AddressPort } from "../plan/input.ts";
-import type { RedirectPlan } from "../plan/plan.ts";
+} from "#agent/redirect/backends/apply.ts";
+import { setName } from "#agent/redirect/backends/iptables.ts";
+import type { AddressPort } from "#agent/redirect/plan/input.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import {
   applyGuard,
   type GuardResult,

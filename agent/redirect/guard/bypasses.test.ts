@@ -1,6 +1,6 @@
 // Tests finding and resetting connections that reach an app without passing the agent.
 import { expect, test } from "bun:test";
-import type { Runner } from "../../os/process/exec.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
 import { findBypasses, resetBypasses } from "./bypasses.ts";
 
 const AGENT = 54_242;

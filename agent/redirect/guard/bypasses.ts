@@ -2,11 +2,11 @@
 // agent. The guard rejects only new inbound connections, so the existing ones continue until they
 // end or are reset here.
 
-import { unmapped } from "../../base/net/ip-text.ts";
-import { formatListenAddress } from "../../base/net/listen-address.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import type { Runner } from "../../os/process/exec.ts";
-import { describeFailure } from "../../os/process/exec-error.ts";
+import { unmapped } from "#agent/base/net/ip-text.ts";
+import { formatListenAddress } from "#agent/base/net/listen-address.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
+import { describeFailure } from "#agent/os/process/exec-error.ts";
 import { readSockets, resetSockets } from "./sockets.ts";
 
 export interface Bypass {

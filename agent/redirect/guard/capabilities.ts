@@ -1,9 +1,9 @@
 // Probes the features of this host's kernel and nft. Version numbers are unreliable, because Red
 // Hat backports features to Linux 4.18.
 
-import type { ExecResult, Runner } from "../../os/process/exec.ts";
-import { ownersOf, type RedirectInput } from "../plan/input.ts";
-import type { RedirectPlan } from "../plan/plan.ts";
+import type { ExecResult, Runner } from "#agent/os/process/exec.ts";
+import { ownersOf, type RedirectInput } from "#agent/redirect/plan/input.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { guardCommands } from "./ruleset.ts";
 
 /** A feature that this host lacks. */

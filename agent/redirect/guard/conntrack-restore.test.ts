@@ -1,7 +1,7 @@
 // Tests restoring the conntrack entries of open connections after conntrack lost them.
 import { expect, test } from "bun:test";
-import type { Runner } from "../../os/process/exec.ts";
-import type { RedirectedCall } from "../../os/tcp/original-destinations.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
+import type { RedirectedCall } from "#agent/os/tcp/original-destinations.ts";
 import {
   findUntracked,
   restoreConntrackEntries,

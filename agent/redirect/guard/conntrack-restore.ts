@@ -9,13 +9,17 @@
 // redirect, so the kernel changes the port of the later one. The agent's threads remember each
 // original destination.
 
-import { isLoopback, isVirtual } from "../../base/net/ip-text.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import type { ConntrackSocket, End, TrackedConnection } from "../../os/netlink/conntrack-socket.ts";
-import type { Runner } from "../../os/process/exec.ts";
-import { RESERVED_CALLER } from "../../os/sys/marks.ts";
-import type { RedirectedCall, ReportedCalls } from "../../os/tcp/original-destinations.ts";
-import type { RedirectPlan } from "../plan/plan.ts";
+import { isLoopback, isVirtual } from "#agent/base/net/ip-text.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type {
+  ConntrackSocket,
+  End,
+  TrackedConnection,
+} from "#agent/os/netlink/conntrack-socket.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
+import { RESERVED_CALLER } from "#agent/os/sys/marks.ts";
+import type { RedirectedCall, ReportedCalls } from "#agent/os/tcp/original-destinations.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { elementOf, readOlder } from "./older-connections.ts";
 import {
   endOf,

@@ -8,9 +8,9 @@
 //
 // Virtual IPs and egress listeners are local addresses too, but the redirect takes their traffic to
 // services. Broadcast and multicast addresses are not local, but they reach a task's socket.
-import { isIpv6Text } from "../../base/net/ip-text.ts";
-import { portsText } from "../backends/nft.ts";
-import type { RedirectPlan } from "../plan/plan.ts";
+import { isIpv6Text } from "#agent/base/net/ip-text.ts";
+import { portsText } from "#agent/redirect/backends/nft.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { type GuardChain, type MakeRule, OPENS } from "./chain.ts";
 
 export function defaultDenyChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] {

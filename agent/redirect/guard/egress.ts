@@ -4,9 +4,9 @@
 // connection was never redirected. Missing conntrack state is no evidence, so it never lets a
 // packet pass. Local packets are checked in `output` and containers' packets in `forward`, because
 // the kernel cannot send a reset from `postrouting`.
-import { APP_MARK, BYPASS_MARK } from "../../os/sys/marks.ts";
-import type { RedirectPlan } from "../plan/plan.ts";
-import { hex } from "../plan/rules.ts";
+import { APP_MARK, BYPASS_MARK } from "#agent/os/sys/marks.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
+import { hex } from "#agent/redirect/plan/rules.ts";
 import { type GuardChain, type MakeRule, OPENS } from "./chain.ts";
 
 const FAMILIES = ["ip", "ip6"] as const;

@@ -1,8 +1,8 @@
 // Reads the port conflicts that the redirect and guard currently exempt: addresses where another
 // program listens on a workload's declared port.
-import { formatListenAddress } from "../../base/net/listen-address.ts";
-import type { Runner } from "../../os/process/exec.ts";
-import { readTable } from "../backends/nft-kernel.ts";
+import { formatListenAddress } from "#agent/base/net/listen-address.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
+import { readTable } from "#agent/redirect/backends/nft-kernel.ts";
 import { probeBoundSockets } from "./capabilities.ts";
 import { GUARD_TABLE } from "./ruleset.ts";
 

@@ -1,12 +1,12 @@
 // Fail-open ports, which stay reachable while no agent runs (`whileAgentIsDown: OPEN`). Their
 // redirect and guard are in one table, owned by a child process of the agent. The child reads from
 // our pipe, so it exits whenever the agent does, and the kernel removes the table immediately.
-import { isIpv6Text } from "../../base/net/ip-text.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import type { Feed, Runner } from "../../os/process/exec.ts";
-import { nftChains } from "../backends/nft.ts";
-import { readTable } from "../backends/nft-kernel.ts";
-import type { RedirectPlan } from "../plan/plan.ts";
+import { isIpv6Text } from "#agent/base/net/ip-text.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { Feed, Runner } from "#agent/os/process/exec.ts";
+import { nftChains } from "#agent/redirect/backends/nft.ts";
+import { readTable } from "#agent/redirect/backends/nft-kernel.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { OPENS } from "./chain.ts";
 import { GUARD_PRIORITY } from "./host-firewall.ts";
 

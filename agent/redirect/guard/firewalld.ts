@@ -8,9 +8,9 @@
 // Untracked connections (NOTRACK) cannot be redirected either, so they all reach the agent by
 // TPROXY.
 
-import { REFUSED_MARK, UNREACHABLE_MARK } from "../../os/sys/marks.ts";
-import type { RedirectPlan } from "../plan/plan.ts";
-import { hex } from "../plan/rules.ts";
+import { REFUSED_MARK, UNREACHABLE_MARK } from "#agent/os/sys/marks.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
+import { hex } from "#agent/redirect/plan/rules.ts";
 import type { GuardChain, MakeRule } from "./chain.ts";
 
 /** The chain by which firewalld is detected. */

@@ -1,12 +1,12 @@
 // Applies, compares and removes the guard on this host. Its rules are defined in ruleset.ts.
-import { isIpv6Text } from "../../base/net/ip-text.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import type { Runner } from "../../os/process/exec.ts";
-import { describeFailure } from "../../os/process/exec-error.ts";
-import { hookDifferences } from "../backends/nft-hooks.ts";
-import { readTable, type TableView } from "../backends/nft-kernel.ts";
-import type { AddressPort, RedirectInput } from "../plan/input.ts";
-import { planRedirect, type RedirectPlan } from "../plan/plan.ts";
+import { isIpv6Text } from "#agent/base/net/ip-text.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
+import { describeFailure } from "#agent/os/process/exec-error.ts";
+import { hookDifferences } from "#agent/redirect/backends/nft-hooks.ts";
+import { readTable, type TableView } from "#agent/redirect/backends/nft-kernel.ts";
+import type { AddressPort, RedirectInput } from "#agent/redirect/plan/input.ts";
+import { planRedirect, type RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import {
   OWNERS_NEED,
   probeOwners,

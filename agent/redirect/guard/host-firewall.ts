@@ -1,7 +1,7 @@
 // Presents redirected connections to the host's own firewall with their original destination (ADR
 // 56).
 
-import type { RedirectPlan } from "../plan/plan.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { type GuardChain, type MakeRule, OPENS } from "./chain.ts";
 import { admit } from "./firewalld.ts";
 

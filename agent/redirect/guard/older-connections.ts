@@ -4,14 +4,14 @@
 // Rule: a connection is listed only between the redirect and the guard of its destination. Later,
 // a connection without a conntrack entry may be a redirected one. The list lives in the guard's
 // tables, so it survives agents, and a table that is recreated gets it from the other one.
-import { ok, type Result } from "../../base/result.ts";
-import type { ConnectionEnds, ConntrackSocket, End } from "../../os/netlink/conntrack-socket.ts";
-import type { Runner } from "../../os/process/exec.ts";
-import { withMessage } from "../../os/process/exec-error.ts";
-import { nftElement } from "../backends/nft.ts";
-import { readSet, readTable, type TableView } from "../backends/nft-kernel.ts";
-import type { AddressPort } from "../plan/input.ts";
-import type { GuardPlan, RedirectPlan } from "../plan/plan.ts";
+import { ok, type Result } from "#agent/base/result.ts";
+import type { ConnectionEnds, ConntrackSocket, End } from "#agent/os/netlink/conntrack-socket.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
+import { withMessage } from "#agent/os/process/exec-error.ts";
+import { nftElement } from "#agent/redirect/backends/nft.ts";
+import { readSet, readTable, type TableView } from "#agent/redirect/backends/nft-kernel.ts";
+import type { AddressPort } from "#agent/redirect/plan/input.ts";
+import type { GuardPlan, RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { CONNECTIONS_MAX } from "./egress.ts";
 import { GUARD_TABLE, NO_OLDER, type OlderChange } from "./ruleset.ts";
 import { endOf, endsOf, isAtListener, keyOf, listSockets, type SocketLine } from "./sockets.ts";

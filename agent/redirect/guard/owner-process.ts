@@ -10,10 +10,10 @@ import {
   readlinkSync,
   writeSync,
 } from "node:fs";
-import { err, ok, type Result } from "../../base/result.ts";
-import type { Runner } from "../../os/process/exec.ts";
-import { closeListener } from "../../os/tcp/listening-socket.ts";
-import { type ReservedPorts, reservePorts } from "../../os/tcp/reserved-ports.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
+import { closeListener } from "#agent/os/tcp/listening-socket.ts";
+import { type ReservedPorts, reservePorts } from "#agent/os/tcp/reserved-ports.ts";
 
 export interface GuardOwnerConfig {
   /**

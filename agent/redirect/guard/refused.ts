@@ -1,7 +1,7 @@
 // Lists the clients that the guard recently rejected. The kernel records them, even while no agent
 // runs.
 
-import type { Runner } from "../../os/process/exec.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
 import { REFUSED_SECONDS, REFUSED_SETS } from "./ruleset.ts";
 
 interface Listing {

@@ -1,9 +1,9 @@
 // Tests the nft commands that create and update the guard table.
 import { expect, test } from "bun:test";
-import { baseIn } from "../../base/format/nft-listing.ts";
-import { nftText } from "../backends/nft.ts";
-import type { AddressPort } from "../plan/input.ts";
-import type { RedirectPlan } from "../plan/plan.ts";
+import { baseIn } from "#agent/base/format/nft-listing.ts";
+import { nftText } from "#agent/redirect/backends/nft.ts";
+import type { AddressPort } from "#agent/redirect/plan/input.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { COMMAND_BYTES_MAX, type GuardForm, guardChains, guardCommands } from "./ruleset.ts";
 
 const planOf = (endpoints: readonly AddressPort[], tcpPorts: readonly number[]): RedirectPlan => ({

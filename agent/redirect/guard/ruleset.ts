@@ -2,7 +2,7 @@
 // captured but did not, regardless of the state of conntrack and the NAT chains. It therefore
 // checks the packet itself: a redirected packet already has the agent's port when the guard sees
 // it. The rules are static; only the elements of their sets change.
-import { isIpv6Text } from "../../base/net/ip-text.ts";
+import { isIpv6Text } from "#agent/base/net/ip-text.ts";
 import {
   APP_MARK,
   APP_ZONE,
@@ -14,14 +14,14 @@ import {
   UDP_MARK,
   UDP_MASK,
   UNREACHABLE_MARK,
-} from "../../os/sys/marks.ts";
-import { nftChains, nftElement, portsText } from "../backends/nft.ts";
-import { hookDifferences } from "../backends/nft-hooks.ts";
-import type { TableView } from "../backends/nft-kernel.ts";
-import type { AddressPort } from "../plan/input.ts";
-import type { RedirectPlan } from "../plan/plan.ts";
-import { CALLERS_MAX, CALLERS_SECONDS, hex } from "../plan/rules.ts";
-import { comment, readStamp } from "../plan/stamp.ts";
+} from "#agent/os/sys/marks.ts";
+import { nftChains, nftElement, portsText } from "#agent/redirect/backends/nft.ts";
+import { hookDifferences } from "#agent/redirect/backends/nft-hooks.ts";
+import type { TableView } from "#agent/redirect/backends/nft-kernel.ts";
+import type { AddressPort } from "#agent/redirect/plan/input.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
+import { CALLERS_MAX, CALLERS_SECONDS, hex } from "#agent/redirect/plan/rules.ts";
+import { comment, readStamp } from "#agent/redirect/plan/stamp.ts";
 import { type GuardChain, type MakeRule, OPENS } from "./chain.ts";
 import { defaultDenyChains } from "./default-deny.ts";
 import {

@@ -1,9 +1,9 @@
 // Lists and resets this host's TCP sockets with ss(8).
-import { err, ok, type Result } from "../../base/result.ts";
-import type { ConnectionEnds, End } from "../../os/netlink/conntrack-socket.ts";
-import type { Runner } from "../../os/process/exec.ts";
-import { describeFailure } from "../../os/process/exec-error.ts";
-import type { GuardPlan } from "../plan/plan.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { ConnectionEnds, End } from "#agent/os/netlink/conntrack-socket.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
+import { describeFailure } from "#agent/os/process/exec-error.ts";
+import type { GuardPlan } from "#agent/redirect/plan/plan.ts";
 
 export interface SocketLine {
   readonly isListening: boolean;

@@ -3,9 +3,9 @@
 // Rule: an app sees at most lost datagrams. A drop in `output` makes sendto() fail with EPERM, which
 // ends many servers. So a mark routes such a datagram to loopback, and the guard drops it on arrival.
 // An app's reply gets the mark that the redirect would have set, and so still reaches the agent.
-import { APP_MARK, UDP_MARK, UDP_MASK } from "../../os/sys/marks.ts";
-import type { RedirectPlan } from "../plan/plan.ts";
-import { hex } from "../plan/rules.ts";
+import { APP_MARK, UDP_MARK, UDP_MASK } from "#agent/os/sys/marks.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
+import { hex } from "#agent/redirect/plan/rules.ts";
 import type { GuardChain, MakeRule } from "./chain.ts";
 
 /** After the redirect's chains have set their marks, and before NAT. */

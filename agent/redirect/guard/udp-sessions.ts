@@ -3,10 +3,10 @@
 // datagrams, and has no equivalent of nft's second rule (verdictTexts() in
 // agent/redirect/backends/nft.ts). So this chain passes them to the agent before iptables sees them.
 
-import { SESSION_MARK } from "../../os/sys/marks.ts";
-import { tproxyPast } from "../backends/nft.ts";
-import type { RedirectPlan } from "../plan/plan.ts";
-import { hex } from "../plan/rules.ts";
+import { SESSION_MARK } from "#agent/os/sys/marks.ts";
+import { tproxyPast } from "#agent/redirect/backends/nft.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
+import { hex } from "#agent/redirect/plan/rules.ts";
 import type { GuardChain, MakeRule } from "./chain.ts";
 
 /** After conntrack, and before iptables' mangle table. */

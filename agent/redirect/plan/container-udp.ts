@@ -3,7 +3,7 @@
 // that for containers (see planBridged() in udp.ts). The sender is identified by its address. No
 // handshake proves that address, so it must at least belong to the bridge's network.
 
-import { CONTAINER_MARK } from "../../os/sys/marks.ts";
+import { CONTAINER_MARK } from "#agent/os/sys/marks.ts";
 import { arrivalRules, markBypass, probeRules } from "./containers.ts";
 import type { RedirectInput } from "./input.ts";
 import { dnsPorts, local, rangesOf, udp, vipDatagrams } from "./parts.ts";

@@ -6,7 +6,7 @@
 // packet per network is redirected as a probe. If it does not arrive, the retransmission and all
 // other traffic of that network bypass the mesh until the next probe.
 
-import { BYPASS_MARK, CONTAINER_MARK, DNS_MARK, REFUSED_MARK } from "../../os/sys/marks.ts";
+import { BYPASS_MARK, CONTAINER_MARK, DNS_MARK, REFUSED_MARK } from "#agent/os/sys/marks.ts";
 import type { RedirectInput } from "./input.ts";
 import { appPorts, dnsPorts, local, rangesOf, tcp, udp } from "./parts.ts";
 import type { Chain, DynamicSetName, Match, PortRange, Rule, Verdict } from "./rules.ts";

@@ -1,7 +1,7 @@
 // Isolates the agent's connections to apps, which use their clients' addresses
 // (agent/os/tcp/transparent-dial.ts), from other programs' rules.
 
-import { APP_MARK, APP_ZONE } from "../../os/sys/marks.ts";
+import { APP_MARK, APP_ZONE } from "#agent/os/sys/marks.ts";
 import { tcp, udp } from "./parts.ts";
 import type { Chain } from "./rules.ts";
 

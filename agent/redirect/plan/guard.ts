@@ -1,7 +1,7 @@
 // Plans the chains that reject packets: replies that other users send from the agent's ports and,
 // on hosts without nft, traffic that escaped the redirect.
 
-import { APP_MARK, DNS_MARK, UDP_MARK, UDP_MASK } from "../../os/sys/marks.ts";
+import { APP_MARK, DNS_MARK, UDP_MARK, UDP_MASK } from "#agent/os/sys/marks.ts";
 import { toOthers } from "./containers.ts";
 import type { RedirectInput } from "./input.ts";
 import { unreachable } from "./nfqueue.ts";

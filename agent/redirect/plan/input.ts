@@ -1,9 +1,9 @@
 // The redirect's input and its validation. Everything that ends up in a firewall command is
 // validated here, once.
-import { isCgroupPath } from "../../base/net/cgroup-path.ts";
-import { ipFamily } from "../../base/net/ip-text.ts";
-import type { Problem } from "../../base/result.ts";
-import type { Owner } from "../../os/host/cgroup.ts";
+import { isCgroupPath } from "#agent/base/net/cgroup-path.ts";
+import { ipFamily } from "#agent/base/net/ip-text.ts";
+import type { Problem } from "#agent/base/result.ts";
+import type { Owner } from "#agent/os/host/cgroup.ts";
 import type { PortRange } from "./rules.ts";
 
 export interface RedirectWorkload {

@@ -7,7 +7,7 @@
 //   owner, in           a packet marked REFUSED_MARK -> a closed port, for which the kernel sends the reset
 //   guard               a packet marked UNREACHABLE_MARK -> "host unreachable"
 
-import { PROBE_BIT, REFUSED_MARK, UNREACHABLE_MARK } from "../../os/sys/marks.ts";
+import { PROBE_BIT, REFUSED_MARK, UNREACHABLE_MARK } from "#agent/os/sys/marks.ts";
 import type { RedirectInput } from "./input.ts";
 import { local, rangesOf, skipPortConflicts, tcp } from "./parts.ts";
 import type { Chain, Match, Rule } from "./rules.ts";

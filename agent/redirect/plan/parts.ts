@@ -1,6 +1,6 @@
 // Matches and rules shared by several chains of the redirect.
 
-import type { Owner } from "../../os/host/cgroup.ts";
+import type { Owner } from "#agent/os/host/cgroup.ts";
 import { ownersOf, ownerText, type RedirectInput, type RedirectWorkload } from "./input.ts";
 import type { Match, PortRange, Rule, Verdict } from "./rules.ts";
 

@@ -16,8 +16,8 @@
 //   published_*     the same traffic to containers' published ports -> their replies return to the agent
 //   nfqueue_out, nfqueue_in  see nfqueue.ts
 //   clients         connections that a stale conntrack entry sends to another workload's listener -> reset
-import { err, ok, type Problem, type Result } from "../../base/result.ts";
-import { DNS_MARK, DNS_TABLE, type Family } from "../../os/sys/marks.ts";
+import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
+import { DNS_MARK, DNS_TABLE, type Family } from "#agent/os/sys/marks.ts";
 import {
   fromContainers,
   holdContainers,

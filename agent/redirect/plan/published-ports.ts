@@ -11,7 +11,7 @@ import {
   PROBE_BIT,
   PUBLISHED_MARK,
   PUBLISHED_MASK,
-} from "../../os/sys/marks.ts";
+} from "#agent/os/sys/marks.ts";
 import type { RedirectInput } from "./input.ts";
 import { udp } from "./parts.ts";
 import type { Chain, Rule } from "./rules.ts";

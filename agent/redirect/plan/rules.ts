@@ -1,7 +1,7 @@
 // The redirect's rules as data, independent of firewall syntax: matches and verdicts that both
 // iptables and nft support. Also defines the fwmarks.
-import type { Owner } from "../../os/host/cgroup.ts";
-import type { Family } from "../../os/sys/marks.ts";
+import type { Owner } from "#agent/os/host/cgroup.ts";
+import type { Family } from "#agent/os/sys/marks.ts";
 
 /** First and last port, both included. */
 export type PortRange = readonly [first: number, last: number];

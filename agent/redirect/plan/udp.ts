@@ -1,7 +1,7 @@
 // Plans the UDP redirect: local datagrams to declared UDP ports and virtual IPs, and other hosts'
 // datagrams to a workload's port.
 
-import { APP_MARK, SESSION_MARK, UDP_MARK, UDP_MASK } from "../../os/sys/marks.ts";
+import { APP_MARK, SESSION_MARK, UDP_MARK, UDP_MASK } from "#agent/os/sys/marks.ts";
 import { fromContainers, planContainerDatagrams } from "./container-udp.ts";
 import type { RedirectInput } from "./input.ts";
 import {

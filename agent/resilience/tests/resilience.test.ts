@@ -1,12 +1,12 @@
 // Tests load balancing, outlier detection and retry conditions.
 import { describe, expect, test } from "bun:test";
-import { SeededRandom } from "../../base/clock.ts";
-import { SharedSlots } from "../../base/slots.ts";
-import type { Cluster, Endpoint, OutlierPolicy } from "../../policy/clusters.ts";
-import type { RetryPolicy } from "../../policy/routing.ts";
-import { Balancer, NONE } from "../balancer.ts";
-import { type Ejection, isEjected, OutlierDetector, verdictOf } from "../outlier.ts";
-import { retriesFailure, retriesStatus } from "../retry.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
+import type { Cluster, Endpoint, OutlierPolicy } from "#agent/policy/clusters.ts";
+import type { RetryPolicy } from "#agent/policy/routing.ts";
+import { Balancer, NONE } from "#agent/resilience/balancer.ts";
+import { type Ejection, isEjected, OutlierDetector, verdictOf } from "#agent/resilience/outlier.ts";
+import { retriesFailure, retriesStatus } from "#agent/resilience/retry.ts";
 
 const SLOTS_EACH = 5;
 const endpoint = (i: number, weight = 1): Endpoint => ({

@@ -1,10 +1,10 @@
 // Reconciles the listeners of this agent's gateway ports. A port that cannot be bound is logged and
 // retried, without blocking the rest of the mesh.
-import type { Timer } from "../../base/clock.ts";
-import type { Log } from "../../base/log.ts";
-import { CannotListen } from "../../os/loop/listen-error.ts";
-import type { Loop } from "../../os/loop/loop.ts";
-import type { GatewayAddress } from "../../proxy/context/gateway-listener.ts";
+import type { Timer } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { CannotListen } from "#agent/os/loop/listen-error.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import type { GatewayAddress } from "#agent/proxy/context/gateway-listener.ts";
 
 /** Retry interval. The other program may release the port. */
 const TRY_AGAIN_MS = 2_000;

@@ -3,9 +3,9 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { createServer, type Server } from "node:http";
 import net, { type AddressInfo } from "node:net";
 import tls from "node:tls";
-import { run } from "../../../cli/demo/lab/shell.ts";
-import { freePort } from "../../../test/support/base/free-port.ts";
-import { appAt, RealGateway } from "../../../test/support/gateway/real-gateway.ts";
+import { run } from "#cli/demo/lab/shell.ts";
+import { freePort } from "#test/support/base/free-port.ts";
+import { appAt, RealGateway } from "#test/support/gateway/real-gateway.ts";
 
 const NAME = "shop.example.com";
 let edge: RealGateway;

@@ -1,18 +1,18 @@
 // Wires one data thread's TCP listeners and TLS termination for the ports that this agent serves as
 // a gateway.
 
-import type { Log } from "../../base/log.ts";
-import type { Loop } from "../../os/loop/loop.ts";
-import type { NamedDescriptor } from "../../os/process/sd-notify.ts";
-import type { ListenerStore } from "../../os/tcp/listener-store.ts";
-import type { TcpStream } from "../../os/tcp/tcp.ts";
-import { TcpListener } from "../../os/tcp/tcp-listener.ts";
-import { GatewayTls } from "../../os/tls/terminate.ts";
-import type { GatewayPort } from "../../policy/gateway-ports.ts";
-import type { GatewayAddress } from "../../proxy/context/gateway-listener.ts";
-import type { TerminateTls } from "../../proxy/context/proxy-context.ts";
-import type { DataPlane } from "../../proxy/data-plane.ts";
-import { serveGateway } from "../../proxy/gateway/gateway.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
+import type { ListenerStore } from "#agent/os/tcp/listener-store.ts";
+import type { TcpStream } from "#agent/os/tcp/tcp.ts";
+import { TcpListener } from "#agent/os/tcp/tcp-listener.ts";
+import { GatewayTls } from "#agent/os/tls/terminate.ts";
+import type { GatewayPort } from "#agent/policy/gateway-ports.ts";
+import type { GatewayAddress } from "#agent/proxy/context/gateway-listener.ts";
+import type { TerminateTls } from "#agent/proxy/context/proxy-context.ts";
+import type { DataPlane } from "#agent/proxy/data-plane.ts";
+import { serveGateway } from "#agent/proxy/gateway/gateway.ts";
 import { GatewayListeners } from "./gateway-listeners.ts";
 
 export class ThreadGateways {

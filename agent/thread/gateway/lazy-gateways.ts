@@ -1,9 +1,9 @@
 // Lazy wrapper: loads a data thread's gateway listeners (gateways.ts) when a snapshot first has a
 // gateway or terminates TLS.
 
-import { Lazy } from "../../base/lazy.ts";
-import type { NamedDescriptor } from "../../os/process/sd-notify.ts";
-import type { Snapshot } from "../../policy/snapshot.ts";
+import { Lazy } from "#agent/base/lazy.ts";
+import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { GatewaysDeps, ThreadGateways } from "./gateways.ts";
 
 export class LazyGateways {

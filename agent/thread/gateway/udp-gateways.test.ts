@@ -2,10 +2,10 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { createSocket, type Socket } from "node:dgram";
 import { once } from "node:events";
-import type { DirectDatagram } from "../../base/net/datagrams.ts";
-import { Loop } from "../../os/loop/loop.ts";
-import { ListenerStore } from "../../os/tcp/listener-store.ts";
-import { gatewayPort } from "../../policy/gateway-ports.ts";
+import type { DirectDatagram } from "#agent/base/net/datagrams.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { ListenerStore } from "#agent/os/tcp/listener-store.ts";
+import { gatewayPort } from "#agent/policy/gateway-ports.ts";
 import { UdpGateways } from "./udp-gateways.ts";
 
 let loop: Loop;

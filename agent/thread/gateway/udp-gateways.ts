@@ -1,13 +1,13 @@
 // One data thread's listeners for the UDP ports that this agent serves as a gateway. A client stays
 // on one thread, because the kernel distributes datagrams by source and destination.
 
-import type { Log } from "../../base/log.ts";
-import type { DirectDatagram } from "../../base/net/datagrams.ts";
-import type { Loop } from "../../os/loop/loop.ts";
-import type { NamedDescriptor } from "../../os/process/sd-notify.ts";
-import type { ListenerStore } from "../../os/tcp/listener-store.ts";
-import { openUdp, UdpListener } from "../../os/udp/udp-listener.ts";
-import type { GatewayDatagrams } from "../../policy/gateway-ports.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { DirectDatagram } from "#agent/base/net/datagrams.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
+import type { ListenerStore } from "#agent/os/tcp/listener-store.ts";
+import { openUdp, UdpListener } from "#agent/os/udp/udp-listener.ts";
+import type { GatewayDatagrams } from "#agent/policy/gateway-ports.ts";
 import { GatewayListeners } from "./gateway-listeners.ts";
 
 export interface UdpGatewaysDeps {

@@ -1,15 +1,15 @@
 // Wires the sandbox for `meshctl plugin test`: the limits of a data thread, with samples in place of
 // a network. All plug-ins of the documents run in chain order, regardless of their selectors.
-import type { PluginTestReport, Sample } from "../../api/extensions/plugin-samples.ts";
-import type { ResourceDocument } from "../../api/schema/document.ts";
-import type { Log, LogFields } from "../../base/log.ts";
-import { systemTimers } from "../../os/sys/clock.ts";
-import { PLUGIN_LIMITS } from "../../plugin/limits.ts";
-import type { PluginHost } from "../../plugin/plugin.ts";
-import { SandboxRuntime } from "../../plugin/runtime.ts";
-import type { PreparedModule } from "../../plugin/sandbox/module.ts";
-import { compileAllPlugins } from "../../policy/compile/workloads/plugins.ts";
-import { moduleKey } from "../../policy/plugins.ts";
+import type { PluginTestReport, Sample } from "#agent/api/extensions/plugin-samples.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { Log, LogFields } from "#agent/base/log.ts";
+import { systemTimers } from "#agent/os/sys/clock.ts";
+import { PLUGIN_LIMITS } from "#agent/plugin/limits.ts";
+import type { PluginHost } from "#agent/plugin/plugin.ts";
+import { SandboxRuntime } from "#agent/plugin/runtime.ts";
+import type { PreparedModule } from "#agent/plugin/sandbox/module.ts";
+import { compileAllPlugins } from "#agent/policy/compile/workloads/plugins.ts";
+import { moduleKey } from "#agent/policy/plugins.ts";
 import { responseOf, SampleExchange } from "./sample-exchange.ts";
 import { sandboxDeps } from "./sandbox-start.ts";
 

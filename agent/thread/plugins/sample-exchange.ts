@@ -1,16 +1,16 @@
 // Passes one sample request and its response through the proxy's own plug-in pipeline.
-import type { Sample, SampleResponse, SampleResult } from "../../api/extensions/plugin-samples.ts";
-import { toByteString } from "../../base/bytes.ts";
-import { Waiters } from "../../os/sys/waiters.ts";
-import { BodyBuffer } from "../../plugin/http/body-buffer.ts";
-import { type Field, MessageHeaders, receivedField } from "../../plugin/http/message-headers.ts";
-import { Pipeline } from "../../plugin/http/pipeline.ts";
-import type { LoadedPlugin, Message } from "../../plugin/http/stage.ts";
-import type { HttpMessage } from "../../plugin/plugin.ts";
-import type { HeaderField } from "../../policy/routing.ts";
-import { messageProperty } from "../../proxy/filters/plugins/properties.ts";
-import { replyFor } from "../../proxy/filters/plugins/replies.ts";
-import { textOf } from "../../proxy/filters/plugins/wire.ts";
+import type { Sample, SampleResponse, SampleResult } from "#agent/api/extensions/plugin-samples.ts";
+import { toByteString } from "#agent/base/bytes.ts";
+import { Waiters } from "#agent/os/sys/waiters.ts";
+import { BodyBuffer } from "#agent/plugin/http/body-buffer.ts";
+import { type Field, MessageHeaders, receivedField } from "#agent/plugin/http/message-headers.ts";
+import { Pipeline } from "#agent/plugin/http/pipeline.ts";
+import type { LoadedPlugin, Message } from "#agent/plugin/http/stage.ts";
+import type { HttpMessage } from "#agent/plugin/plugin.ts";
+import type { HeaderField } from "#agent/policy/routing.ts";
+import { messageProperty } from "#agent/proxy/filters/plugins/properties.ts";
+import { replyFor } from "#agent/proxy/filters/plugins/replies.ts";
+import { textOf } from "#agent/proxy/filters/plugins/wire.ts";
 
 /** Samples' calls complete at once, so only a plug-in that waits for a tick needs any time. */
 const PAUSE_MS_MAX = 3_000;

@@ -1,14 +1,14 @@
 // Wires the sandbox to the operating system, for data threads, the config server and the CLI.
-import type { Timers } from "../../base/clock.ts";
-import { type Log, SILENT_LOG } from "../../base/log.ts";
-import { err, ok, type Result } from "../../base/result.ts";
-import { systemClock, systemTimers } from "../../os/sys/clock.ts";
-import { SystemRandom } from "../../os/sys/system-random.ts";
-import { threadCpuMs } from "../../os/sys/thread-cpu.ts";
-import { checkPlugin } from "../../plugin/check.ts";
-import type { PluginDeps } from "../../plugin/deps.ts";
-import { type PreparedModule, prepareModule } from "../../plugin/sandbox/module.ts";
-import type { PluginConfig } from "../../policy/plugins.ts";
+import type { Timers } from "#agent/base/clock.ts";
+import { type Log, SILENT_LOG } from "#agent/base/log.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
+import { SystemRandom } from "#agent/os/sys/system-random.ts";
+import { threadCpuMs } from "#agent/os/sys/thread-cpu.ts";
+import { checkPlugin } from "#agent/plugin/check.ts";
+import type { PluginDeps } from "#agent/plugin/deps.ts";
+import { type PreparedModule, prepareModule } from "#agent/plugin/sandbox/module.ts";
+import type { PluginConfig } from "#agent/policy/plugins.ts";
 
 /** The clock is the system's, because an event loop's clock stands still during a plug-in's call. */
 export const sandboxDeps = (timers: Timers, log: Log): PluginDeps => ({
@@ -29,7 +29,7 @@ export async function startOnce(
   await new Promise((resolve) => setImmediate(resolve));
   const prepared =
     bytes === undefined
-      ? ok(await (await import("../../plugin/lua/interpreter.ts")).prepareLua(timers))
+      ? ok(await (await import("#agent/plugin/lua/interpreter.ts")).prepareLua(timers))
       : await prepareModule(bytes, timers);
   if (!prepared.ok) return err(`is not a usable module: ${prepared.error}`);
   const failure = checkPlugin(code, prepared.value, sandboxDeps(timers, SILENT_LOG));

@@ -1,9 +1,9 @@
 // Installs the plug-in filter and its sandbox in a data thread.
-import type { PluginUnavailable } from "../../control/supervisor/thread-messages.ts";
-import { PLUGIN_LIMITS } from "../../plugin/limits.ts";
-import { SandboxRuntime } from "../../plugin/runtime.ts";
-import type { ProxyContext } from "../../proxy/context/proxy-context.ts";
-import { installPlugins } from "../../proxy/filters/plugins/filter.ts";
+import type { PluginUnavailable } from "#agent/control/supervisor/thread-messages.ts";
+import { PLUGIN_LIMITS } from "#agent/plugin/limits.ts";
+import { SandboxRuntime } from "#agent/plugin/runtime.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { installPlugins } from "#agent/proxy/filters/plugins/filter.ts";
 import { sandboxDeps } from "./sandbox-start.ts";
 import type { ThreadModules } from "./thread-modules.ts";
 

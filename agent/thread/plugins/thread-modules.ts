@@ -1,7 +1,7 @@
 // The compiled modules that a data thread has received with its snapshots.
-import type { ThreadSnapshot } from "../../control/supervisor/thread-messages.ts";
-import type { PreparedModule } from "../../plugin/sandbox/module.ts";
-import { moduleKey, type PluginConfig } from "../../policy/plugins.ts";
+import type { ThreadSnapshot } from "#agent/control/supervisor/thread-messages.ts";
+import type { PreparedModule } from "#agent/plugin/sandbox/module.ts";
+import { moduleKey, type PluginConfig } from "#agent/policy/plugins.ts";
 
 export class ThreadModules {
   #latest: ThreadSnapshot["pluginModules"];

@@ -3,13 +3,13 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { type AddressInfo, connect } from "node:net";
 import { createServer, type Server } from "node:tls";
-import { freePort } from "../../../test/support/base/free-port.ts";
-import { fieldsOf } from "../../../test/support/base/schema-fields.ts";
-import { gateway, route } from "../../../test/support/gateway/gateway-api-yaml.ts";
-import { appAt, RealGateway } from "../../../test/support/gateway/real-gateway.ts";
-import { testCa, testLeaf } from "../../../test/support/security/test-pki.ts";
-import { tlsClientInfo } from "../../../test/support/security/tls-client-info.ts";
-import { backendTlsPolicySpec } from "../../api/gateway-api/backend-tls-policy.ts";
+import { backendTlsPolicySpec } from "#agent/api/gateway-api/backend-tls-policy.ts";
+import { freePort } from "#test/support/base/free-port.ts";
+import { fieldsOf } from "#test/support/base/schema-fields.ts";
+import { gateway, route } from "#test/support/gateway/gateway-api-yaml.ts";
+import { appAt, RealGateway } from "#test/support/gateway/real-gateway.ts";
+import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
+import { tlsClientInfo } from "#test/support/security/tls-client-info.ts";
 
 let edge: RealGateway;
 let app: Server;

@@ -5,19 +5,19 @@ import { once } from "node:events";
 import { createServer, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
 import { connect } from "node:tls";
-import { freePort } from "../../../test/support/base/free-port.ts";
-import { fieldsOf } from "../../../test/support/base/schema-fields.ts";
-import { gateway, route } from "../../../test/support/gateway/gateway-api-yaml.ts";
-import { requestGatewayAt } from "../../../test/support/gateway/gateway-client.ts";
-import { appAt, RealGateway } from "../../../test/support/gateway/real-gateway.ts";
+import { gatewayTls } from "#agent/api/gateway-api/listener-tls.ts";
+import { CIPHER_SUITES, TERMINATE_MODE } from "#agent/api/schema/policy-values.ts";
+import { freePort } from "#test/support/base/free-port.ts";
+import { fieldsOf } from "#test/support/base/schema-fields.ts";
+import { gateway, route } from "#test/support/gateway/gateway-api-yaml.ts";
+import { requestGatewayAt } from "#test/support/gateway/gateway-client.ts";
+import { appAt, RealGateway } from "#test/support/gateway/real-gateway.ts";
 import {
   type TestLeaf,
   testCa,
   testIntermediate,
   testLeaf,
-} from "../../../test/support/security/test-pki.ts";
-import { gatewayTls } from "../../api/gateway-api/listener-tls.ts";
-import { CIPHER_SUITES, TERMINATE_MODE } from "../../api/schema/policy-values.ts";
+} from "#test/support/security/test-pki.ts";
 
 const NAME = "shop.example.com";
 let edge: RealGateway;

@@ -7,16 +7,16 @@ import { createServer, type Server } from "node:http";
 import { connect } from "node:http2";
 import type { AddressInfo } from "node:net";
 import tls from "node:tls";
-import { freePort } from "../../../test/support/base/free-port.ts";
-import { appAt, RealGateway } from "../../../test/support/gateway/real-gateway.ts";
+import { isBun } from "#agent/os/sys/runtime.ts";
+import { freePort } from "#test/support/base/free-port.ts";
+import { appAt, RealGateway } from "#test/support/gateway/real-gateway.ts";
 import {
   type TestLeaf,
   testCa,
   testIntermediate,
   testLeaf,
   testRevocations,
-} from "../../../test/support/security/test-pki.ts";
-import { isBun } from "../../os/sys/runtime.ts";
+} from "#test/support/security/test-pki.ts";
 
 const OPEN = "open.example.com";
 const INNER = "inner.example.com";

@@ -3,20 +3,20 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { createHash, X509Certificate } from "node:crypto";
 import { createServer, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
-import { freePort } from "../../../test/support/base/free-port.ts";
-import { fieldsOf } from "../../../test/support/base/schema-fields.ts";
+import { gatewaySpec } from "#agent/api/networking/gateway.ts";
+import { freePort } from "#test/support/base/free-port.ts";
+import { fieldsOf } from "#test/support/base/schema-fields.ts";
 import {
   type GatewayRequestOptions,
   requestGatewayAt,
-} from "../../../test/support/gateway/gateway-client.ts";
-import { appAt, RealGateway } from "../../../test/support/gateway/real-gateway.ts";
+} from "#test/support/gateway/gateway-client.ts";
+import { appAt, RealGateway } from "#test/support/gateway/real-gateway.ts";
 import {
   type TestLeaf,
   testCa,
   testLeaf,
   testRevocations,
-} from "../../../test/support/security/test-pki.ts";
-import { gatewaySpec } from "../../api/networking/gateway.ts";
+} from "#test/support/security/test-pki.ts";
 
 const NAME = "shop.example.com";
 let edge: RealGateway;

@@ -4,11 +4,11 @@ import { expect, test } from "bun:test";
 import { once } from "node:events";
 import { type AddressInfo, createServer } from "node:net";
 import tls from "node:tls";
-import { freePort } from "../../../test/support/base/free-port.ts";
-import { appAt, RealGateway } from "../../../test/support/gateway/real-gateway.ts";
-import { Loop } from "../../os/loop/loop.ts";
-import { setOption } from "../../os/loop/socket.ts";
-import { SO_RCVBUF, SOL_SOCKET } from "../../os/sys/libc.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { setOption } from "#agent/os/loop/socket.ts";
+import { SO_RCVBUF, SOL_SOCKET } from "#agent/os/sys/libc.ts";
+import { freePort } from "#test/support/base/free-port.ts";
+import { appAt, RealGateway } from "#test/support/gateway/real-gateway.ts";
 
 const NAME = "shop.example.com";
 /**

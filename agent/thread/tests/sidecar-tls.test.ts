@@ -5,9 +5,9 @@ import type { AddressInfo } from "node:net";
 import {
   type GatewayRequestOptions,
   requestGatewayAt,
-} from "../../../test/support/gateway/gateway-client.ts";
-import { RealGateway } from "../../../test/support/gateway/real-gateway.ts";
-import { type TestLeaf, testLeaf } from "../../../test/support/security/test-pki.ts";
+} from "#test/support/gateway/gateway-client.ts";
+import { RealGateway } from "#test/support/gateway/real-gateway.ts";
+import { type TestLeaf, testLeaf } from "#test/support/security/test-pki.ts";
 
 const NAME = "shop.example.com";
 const PORT = 8443;

@@ -1,16 +1,16 @@
 // Tests how `meshctl adopt` reads observed traffic and proposes Workloads and
 // AuthorizationPolicies.
 import { expect, test } from "bun:test";
-import { type Observation, parseObservation } from "../../../agent/api/operator/observation.ts";
-import { readResources } from "../../../agent/api/read-yaml.ts";
-import { parseSocketTable } from "../../../agent/io/socket-table.ts";
-import { propose } from "../../../agent/policy/adopt/proposal.ts";
-import { SharedAccounts } from "../../../agent/policy/adopt/shared-accounts.ts";
-import { writeProposal } from "../../../agent/policy/adopt/write.ts";
-import { Containers } from "../containers.ts";
-import { readCounters } from "../counters.ts";
-import { establishedIn, withEstablished } from "../established.ts";
-import { gather } from "../observe.ts";
+import { type Observation, parseObservation } from "#agent/api/operator/observation.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
+import { parseSocketTable } from "#agent/io/socket-table.ts";
+import { propose } from "#agent/policy/adopt/proposal.ts";
+import { SharedAccounts } from "#agent/policy/adopt/shared-accounts.ts";
+import { writeProposal } from "#agent/policy/adopt/write.ts";
+import { Containers } from "#cli/adopt/containers.ts";
+import { readCounters } from "#cli/adopt/counters.ts";
+import { establishedIn, withEstablished } from "#cli/adopt/established.ts";
+import { gather } from "#cli/adopt/observe.ts";
 
 const TIMES = { from: "2026-12-24T13:00:00.000Z", until: "2026-12-24T14:00:00.000Z" };
 const listener = (program: string, port: number, more: object = {}) => ({

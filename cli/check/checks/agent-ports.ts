@@ -1,6 +1,6 @@
 // Lists the ports on which an agent with these options listens. See docs/reference/limits.md, "Ports".
-import { GOSSIP_PORT, MESH_PORT } from "../../../agent/api/schema/constants.ts";
-import { agentOf, type Facts, filesOf } from "../facts.ts";
+import { GOSSIP_PORT, MESH_PORT } from "#agent/api/schema/constants.ts";
+import { agentOf, type Facts, filesOf } from "#cli/check/facts.ts";
 
 export interface AgentPort {
   readonly purpose: string;

@@ -1,8 +1,8 @@
 // Checks the agent: whether it runs, its reported health, and whether systemd would restart it.
 
-import { type Finding, findingsFor } from "../../host/finding.ts";
-import { type AgentFacts, agentOf, type Facts, hasJoined } from "../facts.ts";
-import type { Unit } from "../reading/units.ts";
+import { type AgentFacts, agentOf, type Facts, hasJoined } from "#cli/check/facts.ts";
+import type { Unit } from "#cli/check/reading/units.ts";
+import { type Finding, findingsFor } from "#cli/host/finding.ts";
 
 const { ok, warning, error, unseen } = findingsFor("agent");
 

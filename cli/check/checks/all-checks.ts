@@ -1,7 +1,7 @@
 // All checks of `meshctl check`, in report order.
 
-import type { Finding } from "../../host/finding.ts";
-import type { Facts } from "../facts.ts";
+import type { Facts } from "#cli/check/facts.ts";
+import type { Finding } from "#cli/host/finding.ts";
 import { checkAgent } from "./agent.ts";
 import { checkCallers } from "./callers.ts";
 import { checkClock } from "./clock.ts";

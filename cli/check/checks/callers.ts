@@ -1,10 +1,10 @@
 // Checks the programs that call mesh services: whether their connections can be redirected, and are
 // attributed to the right workload.
 
-import { isVirtual } from "../../../agent/base/net/ip-text.ts";
-import { addressesOf } from "../../../agent/policy/clusters.ts";
-import { type Finding, findingsFor } from "../../host/finding.ts";
-import { agentOf, type Facts } from "../facts.ts";
+import { isVirtual } from "#agent/base/net/ip-text.ts";
+import { addressesOf } from "#agent/policy/clusters.ts";
+import { agentOf, type Facts } from "#cli/check/facts.ts";
+import { type Finding, findingsFor } from "#cli/host/finding.ts";
 
 const { warning } = findingsFor("workloads");
 const ALLOWED = "127.0.0.0/8 ::1/128 240.240.0.0/16 2001:2::/48";

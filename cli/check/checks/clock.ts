@@ -1,9 +1,9 @@
 // Checks the clock skew between this host and the config server. Certificates are backdated by five
 // minutes (BACKDATE_MS of agent/pki) and last a day.
 
-import { installCommand } from "../../../agent/io/distribution.ts";
-import { type Finding, findingsFor } from "../../host/finding.ts";
-import type { Facts } from "../facts.ts";
+import { installCommand } from "#agent/io/distribution.ts";
+import type { Facts } from "#cli/check/facts.ts";
+import { type Finding, findingsFor } from "#cli/host/finding.ts";
 
 const { ok, warning, error } = findingsFor("clock");
 

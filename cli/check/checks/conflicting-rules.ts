@@ -1,6 +1,6 @@
 // Finds other programs' NAT rules that precede ours and could capture a connection first. The first
 // matching translation wins.
-import type { Firewall, NftChain, SavedChain, SavedTable } from "../reading/firewall.ts";
+import type { Firewall, NftChain, SavedChain, SavedTable } from "#cli/check/reading/firewall.ts";
 
 export interface ConflictingRule {
   readonly where: string;

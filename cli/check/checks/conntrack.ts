@@ -1,8 +1,8 @@
 // Checks the fill level of the conntrack table. When it is full, the kernel drops new connections
 // of the whole host. Each redirected connection uses its own entry.
 
-import { type Finding, findingsFor } from "../../host/finding.ts";
-import type { Facts } from "../facts.ts";
+import type { Facts } from "#cli/check/facts.ts";
+import { type Finding, findingsFor } from "#cli/host/finding.ts";
 
 const { ok, warning, error } = findingsFor("conntrack");
 

@@ -1,10 +1,10 @@
 // Checks the gossip pool from this agent's point of view.
 
-import { GOSSIP_PORT } from "../../../agent/api/schema/constants.ts";
-import { SERVER_MEMBER, wrongClockOf } from "../../../agent/api/session/gossip.ts";
-import { type Finding, findingsFor } from "../../host/finding.ts";
-import { clockSkewText } from "../../output/output.ts";
-import { agentOf, type Facts } from "../facts.ts";
+import { GOSSIP_PORT } from "#agent/api/schema/constants.ts";
+import { SERVER_MEMBER, wrongClockOf } from "#agent/api/session/gossip.ts";
+import { agentOf, type Facts } from "#cli/check/facts.ts";
+import { type Finding, findingsFor } from "#cli/host/finding.ts";
+import { clockSkewText } from "#cli/output/output.ts";
 
 const { ok, warning } = findingsFor("gossip");
 const NAMED_MAX = 5;

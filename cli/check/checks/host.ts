@@ -1,8 +1,8 @@
 // Checks the machine: the current user, architecture, memory, open file limits and disk space.
 
-import { AS_ROOT, type Finding, findingsFor } from "../../host/finding.ts";
-import type { Facts } from "../facts.ts";
-import { agentOf } from "../facts.ts";
+import type { Facts } from "#cli/check/facts.ts";
+import { agentOf } from "#cli/check/facts.ts";
+import { AS_ROOT, type Finding, findingsFor } from "#cli/host/finding.ts";
 
 const { ok, warning, error } = findingsFor("host");
 

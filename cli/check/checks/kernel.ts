@@ -1,10 +1,10 @@
 // Checks the kernel's version, features and sysctls.
 
-import { AS_ROOT, type Finding, findingsFor } from "../../host/finding.ts";
-import { AGENT_DOMAIN, AGENT_UNIT, SELINUX_MODULE } from "../../service/unit-files.ts";
-import type { Facts } from "../facts.ts";
-import { agentOf, hasJoined } from "../facts.ts";
-import { LABELED_PATHS } from "../reading/selinux.ts";
+import type { Facts } from "#cli/check/facts.ts";
+import { agentOf, hasJoined } from "#cli/check/facts.ts";
+import { LABELED_PATHS } from "#cli/check/reading/selinux.ts";
+import { AS_ROOT, type Finding, findingsFor } from "#cli/host/finding.ts";
+import { AGENT_DOMAIN, AGENT_UNIT, SELINUX_MODULE } from "#cli/service/unit-files.ts";
 import { agentPorts } from "./agent-ports.ts";
 
 const { ok, warning, error, unseen } = findingsFor("kernel");

@@ -1,8 +1,8 @@
 // Checks for rules, processes and namespaces left by other meshes or by a killed Ironmesh.
 
-import { type Finding, findingsFor } from "../../host/finding.ts";
-import { agentOf, type Facts, hasJoined } from "../facts.ts";
-import type { SavedTable } from "../reading/firewall.ts";
+import { agentOf, type Facts, hasJoined } from "#cli/check/facts.ts";
+import type { SavedTable } from "#cli/check/reading/firewall.ts";
+import { type Finding, findingsFor } from "#cli/host/finding.ts";
 import { targetOf } from "./conflicting-rules.ts";
 
 const { ok, warning, error, unseen } = findingsFor("leftovers");

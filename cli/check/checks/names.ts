@@ -1,8 +1,8 @@
 // Checks DNS: this host's resolvers, and the capture of mesh names.
 
-import { type Finding, findingsFor } from "../../host/finding.ts";
-import { agentOf, type Facts } from "../facts.ts";
-import type { LookupResult, MeshLookup } from "../reading/names.ts";
+import { agentOf, type Facts } from "#cli/check/facts.ts";
+import type { LookupResult, MeshLookup } from "#cli/check/reading/names.ts";
+import { type Finding, findingsFor } from "#cli/host/finding.ts";
 
 const { ok, warning, error } = findingsFor("names");
 

@@ -1,7 +1,7 @@
 // Checks the gateways through which this host reaches other networks.
 
-import { type Finding, findingsFor } from "../../host/finding.ts";
-import type { Facts } from "../facts.ts";
+import type { Facts } from "#cli/check/facts.ts";
+import { type Finding, findingsFor } from "#cli/host/finding.ts";
 
 const { ok, warning, error } = findingsFor("networks");
 

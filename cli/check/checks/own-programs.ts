@@ -2,11 +2,11 @@
 // 127.0.0.1. They get the host's identity, and policies apply to them too, because a host has many
 // users.
 
-import type { AuthzInput } from "../../../agent/policy/authz/attributes.ts";
-import { ruleMiss } from "../../../agent/policy/authz/clauses.ts";
-import type { LocalWorkload } from "../../../agent/policy/local-workload.ts";
-import { type Finding, findingsFor } from "../../host/finding.ts";
-import { agentOf, type Facts } from "../facts.ts";
+import type { AuthzInput } from "#agent/policy/authz/attributes.ts";
+import { ruleMiss } from "#agent/policy/authz/clauses.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import { agentOf, type Facts } from "#cli/check/facts.ts";
+import { type Finding, findingsFor } from "#cli/host/finding.ts";
 
 const { ok } = findingsFor("workloads");
 const SPIFFE = "spiffe://";

@@ -1,9 +1,9 @@
 // Checks that each of the agent's ports is either bound by the agent or free.
 
-import { AS_ROOT, type Finding, findingsFor } from "../../host/finding.ts";
-import { agentOf, type Facts } from "../facts.ts";
-import type { Process } from "../reading/processes.ts";
-import type { Listening } from "../reading/sockets.ts";
+import { agentOf, type Facts } from "#cli/check/facts.ts";
+import type { Process } from "#cli/check/reading/processes.ts";
+import type { Listening } from "#cli/check/reading/sockets.ts";
+import { AS_ROOT, type Finding, findingsFor } from "#cli/host/finding.ts";
 import { type AgentPort, agentPorts } from "./agent-ports.ts";
 
 const { ok, error, unseen } = findingsFor("ports");

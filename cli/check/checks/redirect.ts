@@ -1,9 +1,9 @@
 // Checks that the redirect rules match the plan, that no other rules precede them, and that no saved
 // firewall contains them.
 
-import { type Finding, findingsFor } from "../../host/finding.ts";
-import type { Facts } from "../facts.ts";
-import { removeSavedRulesCommand } from "../reading/saved-firewall.ts";
+import type { Facts } from "#cli/check/facts.ts";
+import { removeSavedRulesCommand } from "#cli/check/reading/saved-firewall.ts";
+import { type Finding, findingsFor } from "#cli/host/finding.ts";
 import { conflictingRulesOf } from "./conflicting-rules.ts";
 
 const { ok, warning, error, unseen } = findingsFor("redirect");

@@ -1,8 +1,8 @@
 // Checks that this host can reach and authenticate the config server, and is accepted by it.
-import { isNamePattern } from "../../../agent/api/session/join-token.ts";
-import { AS_ROOT, type Finding, findingsFor } from "../../host/finding.ts";
-import { agentOf, type Facts, filesOf, hasJoined } from "../facts.ts";
-import type { ServerFacts } from "../reading/server.ts";
+import { isNamePattern } from "#agent/api/session/join-token.ts";
+import { agentOf, type Facts, filesOf, hasJoined } from "#cli/check/facts.ts";
+import type { ServerFacts } from "#cli/check/reading/server.ts";
+import { AS_ROOT, type Finding, findingsFor } from "#cli/host/finding.ts";
 
 const { ok, warning, error, unseen } = findingsFor("server");
 

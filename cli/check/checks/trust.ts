@@ -1,8 +1,8 @@
 // Checks this host's trusted roots, certificates and key file permissions.
 
-import { type Finding, findingsFor } from "../../host/finding.ts";
-import type { FileMode, HostFiles, StoredCertificate } from "../../host/state.ts";
-import { agentOf, type Facts } from "../facts.ts";
+import { agentOf, type Facts } from "#cli/check/facts.ts";
+import { type Finding, findingsFor } from "#cli/host/finding.ts";
+import type { FileMode, HostFiles, StoredCertificate } from "#cli/host/state.ts";
 
 const { ok, warning, error, unseen } = findingsFor("trust");
 

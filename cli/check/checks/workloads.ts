@@ -4,10 +4,10 @@ import {
   areContainers,
   type InboundPort,
   type LocalWorkload,
-} from "../../../agent/policy/local-workload.ts";
-import { type Finding, findingsFor } from "../../host/finding.ts";
-import { agentOf, type Facts } from "../facts.ts";
-import type { Listening } from "../reading/sockets.ts";
+} from "#agent/policy/local-workload.ts";
+import { agentOf, type Facts } from "#cli/check/facts.ts";
+import type { Listening } from "#cli/check/reading/sockets.ts";
+import { type Finding, findingsFor } from "#cli/host/finding.ts";
 
 const { ok, warning, error } = findingsFor("workloads");
 

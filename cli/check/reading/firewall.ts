@@ -1,9 +1,9 @@
 // Reads all of the host's firewall rules, from iptables-save and nft. Changes nothing.
 
-import { type ListedTable, parseListing } from "../../../agent/base/format/nft-listing.ts";
-import { err, ok, type Result } from "../../../agent/base/result.ts";
-import { AS_ROOT, type NotChecked } from "../../host/finding.ts";
-import { readText } from "../../host/text.ts";
+import { type ListedTable, parseListing } from "#agent/base/format/nft-listing.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { AS_ROOT, type NotChecked } from "#cli/host/finding.ts";
+import { readText } from "#cli/host/text.ts";
 import { type Finished, runProgram } from "./program.ts";
 
 export interface SavedChain {

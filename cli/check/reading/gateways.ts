@@ -1,7 +1,7 @@
 // Tests whether this host can connect to the gateways of other networks.
 import { connect } from "node:net";
-import type { GatewayAddress } from "../../../agent/base/net/net.ts";
-import type { Snapshot } from "../../../agent/policy/snapshot.ts";
+import type { GatewayAddress } from "#agent/base/net/net.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 
 /** Only this many gateways are tested, as a sample. */
 const GATEWAYS_MAX = 16;

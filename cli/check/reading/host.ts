@@ -3,9 +3,9 @@
 import { statfsSync } from "node:fs";
 import { availableParallelism, hostname } from "node:os";
 import { dirname } from "node:path";
+import { namesIn, numberIn, readText } from "#cli/host/text.ts";
 // @ts-expect-error text, not module
-import wanted from "../../../systemd/ironmesh-agent.sysctl.conf" with { type: "text" };
-import { namesIn, numberIn, readText } from "../../host/text.ts";
+import wanted from "#systemd/ironmesh-agent.sysctl.conf" with { type: "text" };
 
 const WANTED = [...(wanted as string).matchAll(/^-?(\S+) = 1$/gm)].map(([, name = ""]) => name);
 

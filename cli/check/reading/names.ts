@@ -4,7 +4,7 @@ import { execFile } from "node:child_process";
 import { createSocket } from "node:dgram";
 import { isIP, isIPv6 } from "node:net";
 import type { DecodedPacket } from "dns-packet";
-import { readText } from "../../host/text.ts";
+import { readText } from "#cli/host/text.ts";
 
 export interface NamesFacts {
   /** At most three, as in glibc. */

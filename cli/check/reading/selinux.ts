@@ -1,8 +1,8 @@
 // Reads the state of SELinux on this host: the mode, the policy module, labels and the agent's domain.
 import { writeFileSync } from "node:fs";
-import { type SelinuxMode, selinuxMode } from "../../host/selinux.ts";
-import { readText } from "../../host/text.ts";
-import { AGENT_DOMAIN } from "../../service/unit-files.ts";
+import { type SelinuxMode, selinuxMode } from "#cli/host/selinux.ts";
+import { readText } from "#cli/host/text.ts";
+import { AGENT_DOMAIN } from "#cli/service/unit-files.ts";
 import { runProgram } from "./program.ts";
 
 export interface SelinuxFacts {

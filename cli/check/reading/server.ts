@@ -1,9 +1,9 @@
 // Probes one config server as the agent would: verifies TLS against the trusted roots, then
 // requests this host's identity. Also measures the clock skew.
-import type { ApiError, SelfResponse } from "../../../agent/api/session/session.ts";
-import { messageOf } from "../../../agent/base/errors.ts";
-import { exchange } from "../../client/exchange.ts";
-import { dialServer, parseServerUrl, ServerNotTrusted } from "../../client/server-connection.ts";
+import type { ApiError, SelfResponse } from "#agent/api/session/session.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import { exchange } from "#cli/client/exchange.ts";
+import { dialServer, parseServerUrl, ServerNotTrusted } from "#cli/client/server-connection.ts";
 
 export interface ServerFacts {
   readonly url: string;

@@ -1,8 +1,8 @@
 // Reads the state of Ironmesh's systemd units on this host.
 import { existsSync } from "node:fs";
-import { isPackagedFile } from "../../service/packaged.ts";
-import { isSystemdHost } from "../../service/system.ts";
-import { AGENT_FILES } from "../../service/unit-files.ts";
+import { isPackagedFile } from "#cli/service/packaged.ts";
+import { isSystemdHost } from "#cli/service/system.ts";
+import { AGENT_FILES } from "#cli/service/unit-files.ts";
 import { runProgram } from "./program.ts";
 
 export interface Unit {

@@ -1,6 +1,12 @@
 // Tests each check of `meshctl check` as a pure function of the host's facts.
 
 import { expect, test } from "bun:test";
+import { findingsOf } from "#cli/check/checks/all-checks.ts";
+import type { AgentFacts, Facts } from "#cli/check/facts.ts";
+import type { SelinuxFacts } from "#cli/check/reading/selinux.ts";
+import type { ServerFacts } from "#cli/check/reading/server.ts";
+import { AS_ROOT, countsOf, type Finding } from "#cli/host/finding.ts";
+import { parseAgentOptions } from "#cli/options/agent-options.ts";
 import {
   AGENT,
   agentFacts,
@@ -8,13 +14,7 @@ import {
   healthyFacts,
   listening,
   NOW_MS,
-} from "../../../test/support/base/check-facts.ts";
-import { AS_ROOT, countsOf, type Finding } from "../../host/finding.ts";
-import { parseAgentOptions } from "../../options/agent-options.ts";
-import { findingsOf } from "../checks/all-checks.ts";
-import type { AgentFacts, Facts } from "../facts.ts";
-import type { SelinuxFacts } from "../reading/selinux.ts";
-import type { ServerFacts } from "../reading/server.ts";
+} from "#test/support/base/check-facts.ts";
 
 const HOUR_MS = 3_600_000;
 const URL_OF_SERVER = "https://10.0.0.5:15010";

@@ -1,8 +1,8 @@
 // Tests that the advice of every finding of `meshctl check` has a VM test or a stated exemption.
 import { expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
-import { BY_HAND, FAULTS } from "../../../test/vm/support/remedies.ts";
-import { NO_AGENT } from "../checks/agent.ts";
+import { NO_AGENT } from "#cli/check/checks/agent.ts";
+import { BY_HAND, FAULTS } from "#test/vm/support/remedies.ts";
 
 const CHECKS = new URL("../checks/", import.meta.url).pathname;
 

@@ -1,6 +1,6 @@
 // Implements `meshctl ca revoke` and `meshctl ca revocations`.
-import { HOUR_MS } from "../../../agent/api/session/revocations.ts";
-import { CommandFailure, usage } from "../../base/failure.ts";
+import { HOUR_MS } from "#agent/api/session/revocations.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -9,10 +9,10 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { reportConfirmations, withdrawnGrantWarning } from "../../client/confirmations.ts";
-import { examples } from "../../help/help.ts";
-import { print } from "../../output/output.ts";
+} from "#cli/client/command-context.ts";
+import { reportConfirmations, withdrawnGrantWarning } from "#cli/client/confirmations.ts";
+import { examples } from "#cli/help/help.ts";
+import { print } from "#cli/output/output.ts";
 import { removeHost } from "./host.ts";
 import { parseAccount } from "./token-create.ts";
 

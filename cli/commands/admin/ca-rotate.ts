@@ -4,15 +4,15 @@ import {
   ROTATION_PHASES,
   type RotationRequest,
   type RotationStatus,
-} from "../../../agent/api/operator/rotation.ts";
-import { CommandFailure } from "../../base/failure.ts";
-import type { Terminal } from "../../base/terminal.ts";
-import type { CommandContext } from "../../client/command-context.ts";
-import { localAccess } from "../../client/contexts.ts";
-import { ServerClient } from "../../client/server-client.ts";
-import { examples } from "../../help/help.ts";
-import type { ServerOptions } from "../../options/programs.ts";
-import { clean } from "../../output/output.ts";
+} from "#agent/api/operator/rotation.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
+import type { CommandContext } from "#cli/client/command-context.ts";
+import { localAccess } from "#cli/client/contexts.ts";
+import { ServerClient } from "#cli/client/server-client.ts";
+import { examples } from "#cli/help/help.ts";
+import type { ServerOptions } from "#cli/options/programs.ts";
+import { clean } from "#cli/output/output.ts";
 
 const POLL_MS = 500;
 /** The command stops watching after its server has been unavailable for this long. */

@@ -1,13 +1,13 @@
 // Implements `meshctl ca`: imports an operator's CA, and takes the built-in root key offline.
 import { existsSync } from "node:fs";
 import { Command } from "commander";
-import type { Terminal } from "../../base/terminal.ts";
-import type { AddCommand } from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import type { InstalledIntermediate, Programs } from "../../options/programs.ts";
-import { addServerOptions, serverOptionsOf } from "../../options/server-options.ts";
-import { clean } from "../../output/output.ts";
-import { SERVER_CONFIG } from "../../service/unit-files.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
+import type { AddCommand } from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import type { InstalledIntermediate, Programs } from "#cli/options/programs.ts";
+import { addServerOptions, serverOptionsOf } from "#cli/options/server-options.ts";
+import { clean } from "#cli/output/output.ts";
+import { SERVER_CONFIG } from "#cli/service/unit-files.ts";
 import { addRevoke } from "./ca-revoke.ts";
 import { defineRotate } from "./ca-rotate.ts";
 

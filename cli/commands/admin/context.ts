@@ -5,7 +5,7 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
+} from "#cli/client/command-context.ts";
 import {
   chooseContext,
   contextName,
@@ -14,10 +14,10 @@ import {
   readContexts,
   updateContext,
   writeContexts,
-} from "../../client/contexts.ts";
-import { dialServer, parseServerUrl } from "../../client/server-connection.ts";
-import { examples } from "../../help/help.ts";
-import { print } from "../../output/output.ts";
+} from "#cli/client/contexts.ts";
+import { dialServer, parseServerUrl } from "#cli/client/server-connection.ts";
+import { examples } from "#cli/help/help.ts";
+import { print } from "#cli/output/output.ts";
 
 export const addContext: AddCommand = (program, cli) => {
   const context = program

@@ -1,7 +1,7 @@
 // Implements `meshctl grant`: lists and changes the service accounts that each host may hold.
-import type { GrantRequest } from "../../../agent/api/operator/operator-api.ts";
-import { isHostName } from "../../../agent/api/session/join-token.ts";
-import { usage } from "../../base/failure.ts";
+import type { GrantRequest } from "#agent/api/operator/operator-api.ts";
+import { isHostName } from "#agent/api/session/join-token.ts";
+import { usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -10,10 +10,10 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { reportConfirmations, withdrawnGrantWarning } from "../../client/confirmations.ts";
-import { examples } from "../../help/help.ts";
-import { print } from "../../output/output.ts";
+} from "#cli/client/command-context.ts";
+import { reportConfirmations, withdrawnGrantWarning } from "#cli/client/confirmations.ts";
+import { examples } from "#cli/help/help.ts";
+import { print } from "#cli/output/output.ts";
 import { parseAccount } from "./token-create.ts";
 
 type GrantOptions = OutputOptions & ServerOptions;

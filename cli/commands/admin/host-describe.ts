@@ -1,6 +1,6 @@
 // Implements `meshctl host describe`: shows everything that the config server knows of one host.
-import { labelsText } from "../../../agent/api/summary.ts";
-import { CommandFailure } from "../../base/failure.ts";
+import { labelsText } from "#agent/api/summary.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -9,16 +9,16 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
+} from "#cli/client/command-context.ts";
+import { removalText } from "#cli/commands/host-settings.ts";
+import { examples } from "#cli/help/help.ts";
 import {
   certificateText,
   configProblems,
   configVersionText,
   hostWarnings,
-} from "../../output/host-text.ts";
-import { print, shortDuration } from "../../output/output.ts";
-import { removalText } from "../host-settings.ts";
+} from "#cli/output/host-text.ts";
+import { print, shortDuration } from "#cli/output/output.ts";
 
 type Options = OutputOptions & ServerOptions;
 

@@ -1,9 +1,9 @@
 // Implements `meshctl host`: lists, labels and removes hosts, and waits for the local agent.
-import type { HostView } from "../../../agent/api/operator/operator-api.ts";
-import { ADMIN_SOCKET } from "../../../agent/api/session/admin.ts";
-import { isHostName } from "../../../agent/api/session/join-token.ts";
-import { labelsText } from "../../../agent/api/summary.ts";
-import { CommandFailure, usage } from "../../base/failure.ts";
+import type { HostView } from "#agent/api/operator/operator-api.ts";
+import { ADMIN_SOCKET } from "#agent/api/session/admin.ts";
+import { isHostName } from "#agent/api/session/join-token.ts";
+import { labelsText } from "#agent/api/summary.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -12,13 +12,13 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { reportConfirmations } from "../../client/confirmations.ts";
-import { adminOf } from "../../client/local-agent.ts";
-import { examples } from "../../help/help.ts";
-import { clean, print, shortDuration, type Table } from "../../output/output.ts";
-import { whyNotServing } from "../../service/membership.ts";
-import { addLabel, type Labels, parseSeconds, removalText } from "../host-settings.ts";
+} from "#cli/client/command-context.ts";
+import { reportConfirmations } from "#cli/client/confirmations.ts";
+import { adminOf } from "#cli/client/local-agent.ts";
+import { addLabel, type Labels, parseSeconds, removalText } from "#cli/commands/host-settings.ts";
+import { examples } from "#cli/help/help.ts";
+import { clean, print, shortDuration, type Table } from "#cli/output/output.ts";
+import { whyNotServing } from "#cli/service/membership.ts";
 import { addHostDescribe } from "./host-describe.ts";
 
 type Options = OutputOptions & ServerOptions;

@@ -1,21 +1,21 @@
 // Implements `meshctl login`: verifies the server's CA, authenticates by token or OpenID Connect,
 // and stores a context.
 import { Option } from "commander";
-import { CommandFailure, usage } from "../../base/failure.ts";
-import { readSecret } from "../../base/secret.ts";
-import type { Terminal } from "../../base/terminal.ts";
-import type { AddCommand, CommandContext } from "../../client/command-context.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
+import { readSecret } from "#cli/base/secret.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
+import type { AddCommand, CommandContext } from "#cli/client/command-context.ts";
 import {
   type Context,
   chooseContext,
   contextName,
   contextsFile,
   writeContext,
-} from "../../client/contexts.ts";
-import { logInByProvider } from "../../client/provider-login.ts";
-import { ServerClient } from "../../client/server-client.ts";
-import { fetchRoot, parseServerUrl } from "../../client/server-connection.ts";
-import { examples } from "../../help/help.ts";
+} from "#cli/client/contexts.ts";
+import { logInByProvider } from "#cli/client/provider-login.ts";
+import { ServerClient } from "#cli/client/server-client.ts";
+import { fetchRoot, parseServerUrl } from "#cli/client/server-connection.ts";
+import { examples } from "#cli/help/help.ts";
 
 interface LoginOptions {
   readonly caSha256?: string;

@@ -8,11 +8,11 @@ import {
   isSubject,
   type ProviderView,
   SUBJECT_FORMS,
-} from "../../../agent/api/operator/oidc.ts";
-import type { Role } from "../../../agent/api/operator/roles.ts";
-import { parseDuration } from "../../../agent/api/schema/duration.ts";
-import { usage } from "../../base/failure.ts";
-import { readSecret } from "../../base/secret.ts";
+} from "#agent/api/operator/oidc.ts";
+import type { Role } from "#agent/api/operator/roles.ts";
+import { parseDuration } from "#agent/api/schema/duration.ts";
+import { usage } from "#cli/base/failure.ts";
+import { readSecret } from "#cli/base/secret.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -22,10 +22,10 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { clean, print, shortDuration } from "../../output/output.ts";
-import { warnOfRevokedGroupTokens } from "../revoked-group-tokens.ts";
+} from "#cli/client/command-context.ts";
+import { warnOfRevokedGroupTokens } from "#cli/commands/revoked-group-tokens.ts";
+import { examples } from "#cli/help/help.ts";
+import { clean, print, shortDuration } from "#cli/output/output.ts";
 import { addRole } from "./operator.ts";
 
 type CommonOptions = ServerOptions & OutputOptions;

@@ -1,16 +1,10 @@
 // Implements `meshctl operator`: creates, lists, extends and revokes operators' tokens, and sets
 // their roles.
 import { Option } from "commander";
-import { isOperatorName, type OperatorView } from "../../../agent/api/operator/operator-api.ts";
-import {
-  isRole,
-  type Role,
-  roleProblem,
-  tapperOf,
-  writerOf,
-} from "../../../agent/api/operator/roles.ts";
-import { parseDuration } from "../../../agent/api/schema/duration.ts";
-import { usage } from "../../base/failure.ts";
+import { isOperatorName, type OperatorView } from "#agent/api/operator/operator-api.ts";
+import { isRole, type Role, roleProblem, tapperOf, writerOf } from "#agent/api/operator/roles.ts";
+import { parseDuration } from "#agent/api/schema/duration.ts";
+import { usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -19,12 +13,12 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { type Context, caSha256Of, localAccess } from "../../client/contexts.ts";
-import { ServerClient } from "../../client/server-client.ts";
-import { examples } from "../../help/help.ts";
-import { print, shortDuration } from "../../output/output.ts";
-import { warnOfRevokedGroupTokens } from "../revoked-group-tokens.ts";
+} from "#cli/client/command-context.ts";
+import { type Context, caSha256Of, localAccess } from "#cli/client/contexts.ts";
+import { ServerClient } from "#cli/client/server-client.ts";
+import { warnOfRevokedGroupTokens } from "#cli/commands/revoked-group-tokens.ts";
+import { examples } from "#cli/help/help.ts";
+import { print, shortDuration } from "#cli/output/output.ts";
 
 const DAY_MS = 86_400_000;
 

@@ -2,18 +2,18 @@
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import type { Command } from "commander";
-import { usage } from "../../base/failure.ts";
-import type { AddCommand } from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { withConsulLines } from "../../options/consul-options.ts";
+import { usage } from "#cli/base/failure.ts";
+import type { AddCommand } from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import { withConsulLines } from "#cli/options/consul-options.ts";
 import {
   addServerOptions,
   SERVER_STATE_DIR,
   serverOptionsOf,
   typedLines,
-} from "../../options/server-options.ts";
-import { installServer } from "../../service/install-server.ts";
-import { SERVER_CONFIG } from "../../service/unit-files.ts";
+} from "#cli/options/server-options.ts";
+import { installServer } from "#cli/service/install-server.ts";
+import { SERVER_CONFIG } from "#cli/service/unit-files.ts";
 
 export const addServerInstall: AddCommand = (server, { programs, terminal }) => {
   const command = addServerOptions(server.command("install"))

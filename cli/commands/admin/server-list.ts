@@ -1,6 +1,6 @@
 // Implements `meshctl server list`: shows the mesh's config servers.
-import type { ListedServer } from "../../../agent/api/operator/servers.ts";
-import { EXIT_FAILED } from "../../base/failure.ts";
+import type { ListedServer } from "#agent/api/operator/servers.ts";
+import { EXIT_FAILED } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -9,9 +9,9 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { clean, print, shortDuration } from "../../output/output.ts";
+} from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import { clean, print, shortDuration } from "#cli/output/output.ts";
 
 export const addServerList: AddCommand = (server, cli) => {
   const command = server

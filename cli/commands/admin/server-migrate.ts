@@ -1,12 +1,12 @@
 // Implements `meshctl server migrate`: moves the mesh's state from the embedded store to Consul.
 import { existsSync } from "node:fs";
 import type { Command } from "commander";
-import type { Environment } from "../../../agent/io/consul/access.ts";
-import type { AddCommand } from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import type { Programs } from "../../options/programs.ts";
-import { addServerOptions, serverOptionsOf, typedLines } from "../../options/server-options.ts";
-import { SERVER_CONFIG, SERVER_UNIT } from "../../service/unit-files.ts";
+import type { Environment } from "#agent/io/consul/access.ts";
+import type { AddCommand } from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import type { Programs } from "#cli/options/programs.ts";
+import { addServerOptions, serverOptionsOf, typedLines } from "#cli/options/server-options.ts";
+import { SERVER_CONFIG, SERVER_UNIT } from "#cli/service/unit-files.ts";
 
 export const addServerMigrate: AddCommand = (server, { programs, terminal }) => {
   const command = addStoppedServerOptions(server.command("migrate"))

@@ -1,8 +1,8 @@
 // Implements `meshctl server rotate-secret`: replaces the secret that a mesh's servers share.
 import type { Command } from "commander";
-import type { AddCommand } from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { SERVER_UNIT } from "../../service/unit-files.ts";
+import type { AddCommand } from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import { SERVER_UNIT } from "#cli/service/unit-files.ts";
 import { addStoppedServerOptions, stoppedServerOptionsOf } from "./server-migrate.ts";
 
 export const addServerRotateSecret: AddCommand = (server, { programs, terminal }) => {

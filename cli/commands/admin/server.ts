@@ -1,11 +1,11 @@
 // Implements `meshctl server`: runs the config server, or validates its options file.
 import { type Command, Option } from "commander";
-import type { AddCommand } from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { addServerOptions, serverOptionsOf } from "../../options/server-options.ts";
-import { addServerBackup, addServerBackupKey } from "../backup/server-backup.ts";
-import { addServerRestore } from "../backup/server-restore.ts";
-import { addServerConfirm, addServerReview } from "../backup/server-review.ts";
+import type { AddCommand } from "#cli/client/command-context.ts";
+import { addServerBackup, addServerBackupKey } from "#cli/commands/backup/server-backup.ts";
+import { addServerRestore } from "#cli/commands/backup/server-restore.ts";
+import { addServerConfirm, addServerReview } from "#cli/commands/backup/server-review.ts";
+import { examples } from "#cli/help/help.ts";
+import { addServerOptions, serverOptionsOf } from "#cli/options/server-options.ts";
 import { addServerInstall } from "./server-install.ts";
 import { addServerList } from "./server-list.ts";
 import { addServerMigrate } from "./server-migrate.ts";

@@ -3,17 +3,17 @@
 import { mkdirSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { Option } from "commander";
-import { parseDuration } from "../../../agent/api/schema/duration.ts";
-import { SPIFFE_PATHS } from "../../../agent/api/security/svid.ts";
-import { writeDurably } from "../../../agent/io/atomic-file.ts";
-import { usage } from "../../base/failure.ts";
+import { parseDuration } from "#agent/api/schema/duration.ts";
+import { SPIFFE_PATHS } from "#agent/api/security/svid.ts";
+import { writeDurably } from "#agent/io/atomic-file.ts";
+import { usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   clientOf,
   type ServerOptions,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
+} from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
 
 export const addSpiffe: AddCommand = (program, cli) => {
   const spiffe = program

@@ -1,13 +1,9 @@
 // Implements `meshctl token create`: issues a join token for one host or for a scaling group.
 import { Option } from "commander";
-import type { TokenRequest } from "../../../agent/api/operator/operator-api.ts";
-import { DEFAULT_NAMESPACE } from "../../../agent/api/schema/constants.ts";
-import {
-  isGrantableAccount,
-  isHostName,
-  isNamePattern,
-} from "../../../agent/api/session/join-token.ts";
-import { usage } from "../../base/failure.ts";
+import type { TokenRequest } from "#agent/api/operator/operator-api.ts";
+import { DEFAULT_NAMESPACE } from "#agent/api/schema/constants.ts";
+import { isGrantableAccount, isHostName, isNamePattern } from "#agent/api/session/join-token.ts";
+import { usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -16,10 +12,10 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { print } from "../../output/output.ts";
-import { addLabel, type Labels, parseSeconds } from "../host-settings.ts";
+} from "#cli/client/command-context.ts";
+import { addLabel, type Labels, parseSeconds } from "#cli/commands/host-settings.ts";
+import { examples } from "#cli/help/help.ts";
+import { print } from "#cli/output/output.ts";
 
 interface CreateOptions extends OutputOptions, ServerOptions {
   readonly host?: string;

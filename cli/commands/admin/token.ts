@@ -1,7 +1,7 @@
 // Implements `meshctl token`: lists and revokes join tokens.
-import type { TokenView } from "../../../agent/api/operator/operator-api.ts";
-import { labelsText } from "../../../agent/api/summary.ts";
-import { usage } from "../../base/failure.ts";
+import type { TokenView } from "#agent/api/operator/operator-api.ts";
+import { labelsText } from "#agent/api/summary.ts";
+import { usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -10,11 +10,11 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { reportConfirmations } from "../../client/confirmations.ts";
-import { examples } from "../../help/help.ts";
-import { clean, print, shortDuration } from "../../output/output.ts";
-import { removalText } from "../host-settings.ts";
+} from "#cli/client/command-context.ts";
+import { reportConfirmations } from "#cli/client/confirmations.ts";
+import { removalText } from "#cli/commands/host-settings.ts";
+import { examples } from "#cli/help/help.ts";
+import { clean, print, shortDuration } from "#cli/output/output.ts";
 import { addTokenCreate } from "./token-create.ts";
 
 export const addToken: AddCommand = (program, cli) => {

@@ -8,11 +8,11 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { contextsFile, readContexts, writeContexts } from "../../client/contexts.ts";
-import { Refusal } from "../../client/server-client.ts";
-import { examples } from "../../help/help.ts";
-import { print } from "../../output/output.ts";
+} from "#cli/client/command-context.ts";
+import { contextsFile, readContexts, writeContexts } from "#cli/client/contexts.ts";
+import { Refusal } from "#cli/client/server-client.ts";
+import { examples } from "#cli/help/help.ts";
+import { print } from "#cli/output/output.ts";
 
 export const addWhoami: AddCommand = (program, cli) => {
   const command = program

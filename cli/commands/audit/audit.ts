@@ -1,12 +1,8 @@
 // `meshctl audit`: prints the config server's audit log.
 import { InvalidArgumentError, Option } from "commander";
-import {
-  AUDIT_LOGS,
-  type AuditLogName,
-  type FieldChange,
-} from "../../../agent/api/operator/audit.ts";
-import { parseDuration } from "../../../agent/api/schema/duration.ts";
-import { usage } from "../../base/failure.ts";
+import { AUDIT_LOGS, type AuditLogName, type FieldChange } from "#agent/api/operator/audit.ts";
+import { parseDuration } from "#agent/api/schema/duration.ts";
+import { usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -15,9 +11,9 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { print } from "../../output/output.ts";
+} from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import { print } from "#cli/output/output.ts";
 import { addAuditExport } from "./export.ts";
 import { addAuditProve } from "./prove.ts";
 import { addAuditVerify } from "./verify.ts";

@@ -11,19 +11,19 @@ import {
   writeFileSync,
 } from "node:fs";
 import { Option } from "commander";
-import { asciiJson, type LoggedRecord, parseAuditJson } from "../../../agent/api/operator/audit.ts";
-import { AUDIT_CURSOR, batchesAfter } from "../../../agent/audit/cursor.ts";
-import { writeAtomicSync } from "../../../agent/io/atomic-file.ts";
-import { EXIT_FAILED, usage } from "../../base/failure.ts";
+import { asciiJson, type LoggedRecord, parseAuditJson } from "#agent/api/operator/audit.ts";
+import { AUDIT_CURSOR, batchesAfter } from "#agent/audit/cursor.ts";
+import { writeAtomicSync } from "#agent/io/atomic-file.ts";
+import { EXIT_FAILED, usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
   clientOf,
   type ServerOptions,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { clean, jsonText } from "../../output/output.ts";
+} from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import { clean, jsonText } from "#cli/output/output.ts";
 
 interface ExportOptions extends ServerOptions {
   readonly format: "jsonl" | "csv";

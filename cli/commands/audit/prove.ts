@@ -1,20 +1,20 @@
 // Implements `meshctl audit prove`: prints a proof of RFC 9162 2.1, which other tools can verify
 // without the other records.
 import { Argument, InvalidArgumentError, Option } from "commander";
-import { AUDIT_LOGS, type AuditLogName } from "../../../agent/api/operator/audit.ts";
-import { openCheckpoint } from "../../../agent/audit/checkpoint.ts";
-import { consistencyProof, inclusionProof } from "../../../agent/audit/tree.ts";
-import { downloadLog, verifyLog } from "../../../agent/audit/verify.ts";
-import { CommandFailure, usage } from "../../base/failure.ts";
+import { AUDIT_LOGS, type AuditLogName } from "#agent/api/operator/audit.ts";
+import { openCheckpoint } from "#agent/audit/checkpoint.ts";
+import { consistencyProof, inclusionProof } from "#agent/audit/tree.ts";
+import { downloadLog, verifyLog } from "#agent/audit/verify.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
   clientOf,
   type ServerOptions,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { jsonText } from "../../output/output.ts";
+} from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import { jsonText } from "#cli/output/output.ts";
 
 interface ProveOptions extends ServerOptions {
   readonly index?: number;

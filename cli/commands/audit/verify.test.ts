@@ -4,11 +4,11 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { copyFileSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { DatabaseSync } from "node:sqlite";
-import { AUDIT_RECORDS_RETAINED } from "../../../agent/api/operator/audit.ts";
-import { EMPTY_TREE, withLines } from "../../../agent/audit/tree.ts";
-import { meshctl as runMeshctl } from "../../../test/support/base/cli-terminal.ts";
-import { isFullTier } from "../../../test/support/base/full-tier.ts";
-import { ReportingMesh } from "../../../test/support/server/reporting-mesh.ts";
+import { AUDIT_RECORDS_RETAINED } from "#agent/api/operator/audit.ts";
+import { EMPTY_TREE, withLines } from "#agent/audit/tree.ts";
+import { meshctl as runMeshctl } from "#test/support/base/cli-terminal.ts";
+import { isFullTier } from "#test/support/base/full-tier.ts";
+import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 
 const SIZE = 100;
 let mesh: ReportingMesh;

@@ -7,27 +7,22 @@ import {
   type AuditLogName,
   auditJson,
   parseAuditJson,
-} from "../../../agent/api/operator/audit.ts";
-import { type Checkpoint, openCheckpoint } from "../../../agent/audit/checkpoint.ts";
-import { leafHash, type RetainedTree } from "../../../agent/audit/tree.ts";
-import {
-  countDropped,
-  downloadLog,
-  type Evidence,
-  verifyLog,
-} from "../../../agent/audit/verify.ts";
-import { messageOf } from "../../../agent/base/errors.ts";
-import { err, ok, type Result } from "../../../agent/base/result.ts";
-import { CommandFailure, usage } from "../../base/failure.ts";
+} from "#agent/api/operator/audit.ts";
+import { type Checkpoint, openCheckpoint } from "#agent/audit/checkpoint.ts";
+import { leafHash, type RetainedTree } from "#agent/audit/tree.ts";
+import { countDropped, downloadLog, type Evidence, verifyLog } from "#agent/audit/verify.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
   clientOf,
   type ServerOptions,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { clean } from "../../output/output.ts";
+} from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import { clean } from "#cli/output/output.ts";
 
 interface VerifyOptions extends ServerOptions {
   readonly log?: AuditLogName;

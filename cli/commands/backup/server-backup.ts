@@ -1,13 +1,13 @@
 // Implements `meshctl server backup` and `backup-key`.
 import { existsSync, writeFileSync } from "node:fs";
 import type { Command } from "commander";
-import { flushSync } from "../../../agent/io/atomic-file.ts";
-import { usage } from "../../base/failure.ts";
-import type { AddCommand } from "../../client/command-context.ts";
-import { localAccess } from "../../client/contexts.ts";
-import { ServerClient } from "../../client/server-client.ts";
-import { examples } from "../../help/help.ts";
-import { SERVER_STATE_DIR } from "../../options/server-options.ts";
+import { flushSync } from "#agent/io/atomic-file.ts";
+import { usage } from "#cli/base/failure.ts";
+import type { AddCommand } from "#cli/client/command-context.ts";
+import { localAccess } from "#cli/client/contexts.ts";
+import { ServerClient } from "#cli/client/server-client.ts";
+import { examples } from "#cli/help/help.ts";
+import { SERVER_STATE_DIR } from "#cli/options/server-options.ts";
 
 export const withStateDir = (command: Command): Command =>
   command.option("--state-dir <dir>", "state directory of the running server", SERVER_STATE_DIR);

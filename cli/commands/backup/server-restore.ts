@@ -2,20 +2,20 @@
 import { existsSync, readFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { Command } from "commander";
-import { writeAtomicSync } from "../../../agent/io/atomic-file.ts";
-import { usage } from "../../base/failure.ts";
-import type { AddCommand, CommandContext } from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { withConsulLines } from "../../options/consul-options.ts";
+import { writeAtomicSync } from "#agent/io/atomic-file.ts";
+import { usage } from "#cli/base/failure.ts";
+import type { AddCommand, CommandContext } from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import { withConsulLines } from "#cli/options/consul-options.ts";
 import {
   addServerOptions,
   SERVER_STATE_DIR,
   serverOptionsOf,
   typedLines,
-} from "../../options/server-options.ts";
-import { clean } from "../../output/output.ts";
-import { installServer, prepareServer, replaceServerConfig } from "../../service/install-server.ts";
-import { SERVER_CONFIG } from "../../service/unit-files.ts";
+} from "#cli/options/server-options.ts";
+import { clean } from "#cli/output/output.ts";
+import { installServer, prepareServer, replaceServerConfig } from "#cli/service/install-server.ts";
+import { SERVER_CONFIG } from "#cli/service/unit-files.ts";
 import { printReview } from "./server-review.ts";
 
 /** Agents retry every 10 s, and a dead address takes 5 s more. The number of hosts is unknown. */

@@ -1,14 +1,14 @@
 // Implements `meshctl server review` and `confirm`, which end a restore.
 import { join } from "node:path";
-import type { RestoreReview } from "../../../agent/api/operator/restore.ts";
-import { usage } from "../../base/failure.ts";
-import type { Terminal } from "../../base/terminal.ts";
-import type { AddCommand } from "../../client/command-context.ts";
-import { caSha256Of, localAccess } from "../../client/contexts.ts";
-import { ServerClient } from "../../client/server-client.ts";
-import { examples } from "../../help/help.ts";
-import { SERVER_STATE_DIR } from "../../options/server-options.ts";
-import { tableText, yamlText } from "../../output/output.ts";
+import type { RestoreReview } from "#agent/api/operator/restore.ts";
+import { usage } from "#cli/base/failure.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
+import type { AddCommand } from "#cli/client/command-context.ts";
+import { caSha256Of, localAccess } from "#cli/client/contexts.ts";
+import { ServerClient } from "#cli/client/server-client.ts";
+import { examples } from "#cli/help/help.ts";
+import { SERVER_STATE_DIR } from "#cli/options/server-options.ts";
+import { tableText, yamlText } from "#cli/output/output.ts";
 import { withStateDir } from "./server-backup.ts";
 
 export const addServerReview: AddCommand = (server, { terminal }) => {

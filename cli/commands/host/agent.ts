@@ -1,12 +1,12 @@
 // `meshctl agent`: runs this host's agent, or checks its options.
-import { usage } from "../../base/failure.ts";
-import type { AddCommand } from "../../client/command-context.ts";
-import { examples, withRawOptions } from "../../help/help.ts";
+import { usage } from "#cli/base/failure.ts";
+import type { AddCommand } from "#cli/client/command-context.ts";
+import { examples, withRawOptions } from "#cli/help/help.ts";
 import {
   agentOptionHelp,
   checkAgentConfig,
   parseAgentOptions,
-} from "../../options/agent-options.ts";
+} from "#cli/options/agent-options.ts";
 
 /**
  * main.ts starts `meshctl agent` without loading this. It is registered here for --help and

@@ -1,25 +1,25 @@
 // Implements `meshctl check`: diagnoses this host and prints each finding with its remedy.
 import type { Command } from "commander";
-import { messageOf } from "../../../agent/base/errors.ts";
-import { EXIT_FAILED } from "../../base/failure.ts";
-import { readSecret } from "../../base/secret.ts";
-import type { Terminal } from "../../base/terminal.ts";
-import { NO_AGENT } from "../../check/checks/agent.ts";
-import { findingsOf } from "../../check/checks/all-checks.ts";
-import { readFacts } from "../../check/read-facts.ts";
-import { reportText } from "../../check/report.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import { EXIT_FAILED } from "#cli/base/failure.ts";
+import { readSecret } from "#cli/base/secret.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
+import { NO_AGENT } from "#cli/check/checks/agent.ts";
+import { findingsOf } from "#cli/check/checks/all-checks.ts";
+import { readFacts } from "#cli/check/read-facts.ts";
+import { reportText } from "#cli/check/report.ts";
 import {
   type AddCommand,
   type CommandContext,
   type OutputOptions,
   withOutput,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { countsOf, type Finding } from "../../host/finding.ts";
-import { print } from "../../output/output.ts";
-import { orInstalledConfig } from "../../service/agent-args.ts";
-import { AGENT_CONFIG } from "../../service/unit-files.ts";
-import { warningFor } from "../../token-argument.ts";
+} from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import { countsOf, type Finding } from "#cli/host/finding.ts";
+import { print } from "#cli/output/output.ts";
+import { orInstalledConfig } from "#cli/service/agent-args.ts";
+import { AGENT_CONFIG } from "#cli/service/unit-files.ts";
+import { warningFor } from "#cli/token-argument.ts";
 
 interface CheckOptions extends OutputOptions {
   readonly stateDir?: string;

@@ -1,21 +1,21 @@
 // Implements `meshctl config`: shows the compiled configuration that this host's agent is using.
-import { ADMIN_SOCKET, type DnsNameStatus } from "../../../agent/api/session/admin.ts";
-import type { Snapshot } from "../../../agent/policy/snapshot.ts";
+import { ADMIN_SOCKET, type DnsNameStatus } from "#agent/api/session/admin.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import {
   type AddCommand,
   type CommandContext,
   type OutputOptions,
   withOutput,
-} from "../../client/command-context.ts";
-import { adminOf } from "../../client/local-agent.ts";
-import { examples } from "../../help/help.ts";
-import { print, shortDuration, type Table } from "../../output/output.ts";
+} from "#cli/client/command-context.ts";
+import { adminOf } from "#cli/client/local-agent.ts";
+import { examples } from "#cli/help/help.ts";
+import { print, shortDuration, type Table } from "#cli/output/output.ts";
 import {
   endpointsTable,
   policiesTable,
   routesTable,
   servicesTable,
-} from "../../output/snapshot-tables.ts";
+} from "#cli/output/snapshot-tables.ts";
 
 interface ConfigOptions extends OutputOptions {
   readonly admin?: string;

@@ -1,6 +1,6 @@
 // `meshctl containers`: the privileged helper that reports this host's containers to the agent.
-import type { AddCommand } from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
+import type { AddCommand } from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
 
 /** Started by systemd when the agent connects to ironmesh-containers.socket. */
 export const addContainers: AddCommand = (program, { terminal, programs }) => {

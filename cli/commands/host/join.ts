@@ -1,26 +1,26 @@
 // Implements `meshctl join`: makes this host a member of the mesh, and installs and starts the
 // agent's service.
 import { Option } from "commander";
-import { isNamePattern, parseJoinToken } from "../../../agent/api/session/join-token.ts";
-import { CommandFailure, usage } from "../../base/failure.ts";
-import { readSecret } from "../../base/secret.ts";
-import type { Terminal } from "../../base/terminal.ts";
-import { AdminClient } from "../../client/admin-client.ts";
-import type { AddCommand, CommandContext } from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { parseAgentOptions, STATE_DIR } from "../../options/agent-options.ts";
-import { orInstalledConfig } from "../../service/agent-args.ts";
-import { joinWhenReady } from "../../service/first-boot.ts";
+import { isNamePattern, parseJoinToken } from "#agent/api/session/join-token.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
+import { readSecret } from "#cli/base/secret.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
+import { AdminClient } from "#cli/client/admin-client.ts";
+import type { AddCommand, CommandContext } from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import { parseAgentOptions, STATE_DIR } from "#cli/options/agent-options.ts";
+import { orInstalledConfig } from "#cli/service/agent-args.ts";
+import { joinWhenReady } from "#cli/service/first-boot.ts";
 import {
   installJoinUnit,
   installService,
   refuseInstall,
   startService,
-} from "../../service/install.ts";
-import { readMembership, whyNotServing } from "../../service/membership.ts";
-import { isRoot, isSystemdHost } from "../../service/system.ts";
-import { AGENT_CONFIG, AGENT_UNIT, JOIN_TOKEN_FILE, JOIN_UNIT } from "../../service/unit-files.ts";
-import { warningFor } from "../../token-argument.ts";
+} from "#cli/service/install.ts";
+import { readMembership, whyNotServing } from "#cli/service/membership.ts";
+import { isRoot, isSystemdHost } from "#cli/service/system.ts";
+import { AGENT_CONFIG, AGENT_UNIT, JOIN_TOKEN_FILE, JOIN_UNIT } from "#cli/service/unit-files.ts";
+import { warningFor } from "#cli/token-argument.ts";
 import { printHostProblems } from "./check.ts";
 
 interface JoinOptions {

@@ -1,15 +1,15 @@
 // Implements `meshctl leave`: stops the agent, removes the redirect, deregisters the host and
 // uninstalls the service.
 import { existsSync } from "node:fs";
-import { CommandFailure } from "../../base/failure.ts";
-import type { Terminal } from "../../base/terminal.ts";
-import type { AddCommand, CommandContext } from "../../client/command-context.ts";
-import { examples, withRawOptions } from "../../help/help.ts";
-import { agentOptionHelp, parseAgentOptions } from "../../options/agent-options.ts";
-import { deregisterHost } from "../../service/deregister.ts";
-import { removeFiles, stopAgent } from "../../service/remove.ts";
-import { isSystemdHost } from "../../service/system.ts";
-import { AGENT_CONFIG } from "../../service/unit-files.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
+import type { AddCommand, CommandContext } from "#cli/client/command-context.ts";
+import { examples, withRawOptions } from "#cli/help/help.ts";
+import { agentOptionHelp, parseAgentOptions } from "#cli/options/agent-options.ts";
+import { deregisterHost } from "#cli/service/deregister.ts";
+import { removeFiles, stopAgent } from "#cli/service/remove.ts";
+import { isSystemdHost } from "#cli/service/system.ts";
+import { AGENT_CONFIG } from "#cli/service/unit-files.ts";
 
 export const addLeave: AddCommand = (program, cli) => {
   const command = program

@@ -1,12 +1,12 @@
 // Implements `meshctl members`: lists the gossip pool as the config server or the local agent sees
 // it.
-import { ADMIN_SOCKET } from "../../../agent/api/session/admin.ts";
+import { ADMIN_SOCKET } from "#agent/api/session/admin.ts";
 import {
   type MemberReport,
   type MembersResponse,
   wrongClockOf,
-} from "../../../agent/api/session/gossip.ts";
-import { EXIT_FAILED } from "../../base/failure.ts";
+} from "#agent/api/session/gossip.ts";
+import { EXIT_FAILED } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -15,10 +15,10 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { adminOf, usesAgent } from "../../client/local-agent.ts";
-import { examples } from "../../help/help.ts";
-import { clockSkewText, print, shortDuration, type Table } from "../../output/output.ts";
+} from "#cli/client/command-context.ts";
+import { adminOf, usesAgent } from "#cli/client/local-agent.ts";
+import { examples } from "#cli/help/help.ts";
+import { clockSkewText, print, shortDuration, type Table } from "#cli/output/output.ts";
 
 interface MembersOptions extends OutputOptions, ServerOptions {
   readonly agent?: true;

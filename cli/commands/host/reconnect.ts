@@ -1,10 +1,10 @@
 // `meshctl reconnect`: points the local agent at the new address of its config server.
-import { ADMIN_SOCKET } from "../../../agent/api/session/admin.ts";
-import { CommandFailure } from "../../base/failure.ts";
-import type { AddCommand } from "../../client/command-context.ts";
-import { type AdminOptions, adminOf } from "../../client/local-agent.ts";
-import { parseServerUrl } from "../../client/server-connection.ts";
-import { examples } from "../../help/help.ts";
+import { ADMIN_SOCKET } from "#agent/api/session/admin.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
+import type { AddCommand } from "#cli/client/command-context.ts";
+import { type AdminOptions, adminOf } from "#cli/client/local-agent.ts";
+import { parseServerUrl } from "#cli/client/server-connection.ts";
+import { examples } from "#cli/help/help.ts";
 
 const WITHIN_MS = 10_000;
 const POLL_INTERVAL_MS = 500;

@@ -1,12 +1,12 @@
 // Implements `meshctl redirect`: plans, applies, compares and removes this host's redirect rules.
-import { parseDuration } from "../../../agent/api/schema/duration.ts";
-import { CommandFailure, EXIT_FAILED, usage } from "../../base/failure.ts";
-import type { AddCommand, CommandContext } from "../../client/command-context.ts";
-import { examples, withRawOptions } from "../../help/help.ts";
-import { agentOptionHelp, parseAgentOptions } from "../../options/agent-options.ts";
-import type { RedirectVerb } from "../../options/programs.ts";
-import { orInstalledConfig } from "../../service/agent-args.ts";
-import { AGENT_CONFIG } from "../../service/unit-files.ts";
+import { parseDuration } from "#agent/api/schema/duration.ts";
+import { CommandFailure, EXIT_FAILED, usage } from "#cli/base/failure.ts";
+import type { AddCommand, CommandContext } from "#cli/client/command-context.ts";
+import { examples, withRawOptions } from "#cli/help/help.ts";
+import { agentOptionHelp, parseAgentOptions } from "#cli/options/agent-options.ts";
+import type { RedirectVerb } from "#cli/options/programs.ts";
+import { orInstalledConfig } from "#cli/service/agent-args.ts";
+import { AGENT_CONFIG } from "#cli/service/unit-files.ts";
 
 const VERBS: readonly { readonly verb: RedirectVerb; readonly prose: string }[] = [
   { verb: "plan", prose: "print the rules, sets and routes that this host should have" },

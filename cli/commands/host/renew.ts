@@ -1,9 +1,9 @@
 // `meshctl renew`: makes the local agent renew its keys and certificates now.
-import { ADMIN_SOCKET, type AgentCertificate } from "../../../agent/api/session/admin.ts";
-import { CommandFailure } from "../../base/failure.ts";
-import type { AddCommand } from "../../client/command-context.ts";
-import { type AdminOptions, adminOf } from "../../client/local-agent.ts";
-import { examples } from "../../help/help.ts";
+import { ADMIN_SOCKET, type AgentCertificate } from "#agent/api/session/admin.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
+import type { AddCommand } from "#cli/client/command-context.ts";
+import { type AdminOptions, adminOf } from "#cli/client/local-agent.ts";
+import { examples } from "#cli/help/help.ts";
 
 const WITHIN_MS = 15_000;
 const POLL_INTERVAL_MS = 50;

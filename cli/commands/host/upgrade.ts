@@ -1,12 +1,12 @@
 // Implements `meshctl upgrade`: upgrades or rolls back the local agent in place, or runs a canary
 // upgrade of the fleet.
 import type { Command } from "commander";
-import { parseDuration } from "../../../agent/api/schema/duration.ts";
-import { ADMIN_SOCKET, type AgentStatus } from "../../../agent/api/session/admin.ts";
-import { messageOf } from "../../../agent/base/errors.ts";
-import { CommandFailure, usage } from "../../base/failure.ts";
-import { type CanaryPlan, runCanary } from "../../canary/canary.ts";
-import { allServers } from "../../canary/several-servers.ts";
+import { parseDuration } from "#agent/api/schema/duration.ts";
+import { ADMIN_SOCKET, type AgentStatus } from "#agent/api/session/admin.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
+import { type CanaryPlan, runCanary } from "#cli/canary/canary.ts";
+import { allServers } from "#cli/canary/several-servers.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -14,10 +14,10 @@ import {
   contextOf,
   type ServerOptions,
   withServer,
-} from "../../client/command-context.ts";
-import { adminOf } from "../../client/local-agent.ts";
-import { ServerClient } from "../../client/server-client.ts";
-import { examples } from "../../help/help.ts";
+} from "#cli/client/command-context.ts";
+import { adminOf } from "#cli/client/local-agent.ts";
+import { ServerClient } from "#cli/client/server-client.ts";
+import { examples } from "#cli/help/help.ts";
 
 interface UpgradeOptions extends ServerOptions {
   readonly admin?: string;

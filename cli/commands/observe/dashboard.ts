@@ -1,9 +1,9 @@
 // Implements `meshctl dashboard`: prints the dashboard's URL, the CA to trust, or the token to log
 // in with.
 
-import { rootOf, splitAnchors } from "../../../agent/io/trust-anchor.ts";
-import { sha256OfCertificate } from "../../../agent/pki/pem.ts";
-import { CommandFailure } from "../../base/failure.ts";
+import { rootOf, splitAnchors } from "#agent/io/trust-anchor.ts";
+import { sha256OfCertificate } from "#agent/pki/pem.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -13,9 +13,9 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { print } from "../../output/output.ts";
+} from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import { print } from "#cli/output/output.ts";
 
 interface DashboardOptions extends OutputOptions, ServerOptions {
   readonly token?: true;

@@ -1,5 +1,5 @@
 // Implements `meshctl edges`: lists the edges of the service graph with their traffic figures.
-import { EXIT_FAILED } from "../../base/failure.ts";
+import { EXIT_FAILED } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -8,16 +8,16 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { colours, print } from "../../output/output.ts";
+} from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import { colours, print } from "#cli/output/output.ts";
 import {
   edgesTable,
   notesOf,
   ofNamespace,
   whyRefused,
   windowOption,
-} from "../../output/traffic-tables.ts";
+} from "#cli/output/traffic-tables.ts";
 
 interface EdgesOptions extends OutputOptions, ServerOptions {
   readonly window: number;

@@ -1,12 +1,12 @@
 // Implements `meshctl explain`: shows why a recorded call was denied, or whether a hypothetical
 // call would be allowed.
 import { Option } from "commander";
-import { claimFields, readClaim, readHeader } from "../../../agent/api/operator/explain-parts.ts";
-import { ADMIN_SOCKET } from "../../../agent/api/session/admin.ts";
-import { type DecisionResponse, hostTag, tagOf } from "../../../agent/api/session/decisions.ts";
-import type { ExplainQuery, ExplainResponse } from "../../../agent/api/session/explain.ts";
-import { CommandFailure, EXIT_FAILED, usage } from "../../base/failure.ts";
-import type { AdminClient } from "../../client/admin-client.ts";
+import { claimFields, readClaim, readHeader } from "#agent/api/operator/explain-parts.ts";
+import { ADMIN_SOCKET } from "#agent/api/session/admin.ts";
+import { type DecisionResponse, hostTag, tagOf } from "#agent/api/session/decisions.ts";
+import type { ExplainQuery, ExplainResponse } from "#agent/api/session/explain.ts";
+import { CommandFailure, EXIT_FAILED, usage } from "#cli/base/failure.ts";
+import type { AdminClient } from "#cli/client/admin-client.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -15,11 +15,11 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { adminOf, usesAgent } from "../../client/local-agent.ts";
-import { examples } from "../../help/help.ts";
-import { decisionText, explainResponseText } from "../../output/explain-text.ts";
-import { colours, print } from "../../output/output.ts";
+} from "#cli/client/command-context.ts";
+import { adminOf, usesAgent } from "#cli/client/local-agent.ts";
+import { examples } from "#cli/help/help.ts";
+import { decisionText, explainResponseText } from "#cli/output/explain-text.ts";
+import { colours, print } from "#cli/output/output.ts";
 
 interface ExplainOptions extends OutputOptions, ServerOptions {
   readonly from?: string;
@@ -148,8 +148,8 @@ async function runQuery(
 ): Promise<ExplainResponse> {
   if (!usesAgent(cli, options)) return clientOf(cli, options).explain(query);
   const [{ explainQuery: evaluate }, { snapshotDirectory }] = await Promise.all([
-    import("../../../agent/policy/explain/query.ts"),
-    import("../../../agent/policy/explain/snapshot-directory.ts"),
+    import("#agent/policy/explain/query.ts"),
+    import("#agent/policy/explain/snapshot-directory.ts"),
   ]);
   const snapshot = await adminOf(cli, options).snapshot();
   const response = evaluate(snapshotDirectory(snapshot), query);

@@ -1,5 +1,5 @@
 // Implements `meshctl quota`: lists the used and remaining tokens of mesh-wide rate limits.
-import type { QuotaRow } from "../../../agent/api/operator/quotas.ts";
+import type { QuotaRow } from "#agent/api/operator/quotas.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -8,9 +8,9 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { clean, print, shortDuration } from "../../output/output.ts";
+} from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import { clean, print, shortDuration } from "#cli/output/output.ts";
 
 interface QuotaOptions extends OutputOptions, ServerOptions {
   readonly consumer?: string;

@@ -1,6 +1,6 @@
 // Implements `meshctl stat`: shows request rate, success rate and latency per service.
-import { DIMENSIONS, type GraphView } from "../../../agent/api/session/edges.ts";
-import { usage } from "../../base/failure.ts";
+import { DIMENSIONS, type GraphView } from "#agent/api/session/edges.ts";
+import { usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -9,9 +9,9 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { clean, colours, print, tableText } from "../../output/output.ts";
+} from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import { clean, colours, print, tableText } from "#cli/output/output.ts";
 import {
   breakdownTable,
   notesOf,
@@ -20,7 +20,7 @@ import {
   statTable,
   whyRefused,
   windowOption,
-} from "../../output/traffic-tables.ts";
+} from "#cli/output/traffic-tables.ts";
 
 interface StatOptions extends OutputOptions, ServerOptions {
   readonly window: number;

@@ -1,13 +1,9 @@
 // Implements `meshctl status`: shows all hosts and sources as the config server sees them, or the
 // local agent's status.
-import type {
-  HostStatus,
-  MeshStatus,
-  SourceStatus,
-} from "../../../agent/api/operator/operator-api.ts";
-import type { AgentStatus } from "../../../agent/api/session/admin.ts";
-import { ADMIN_SOCKET } from "../../../agent/api/session/admin.ts";
-import { EXIT_FAILED } from "../../base/failure.ts";
+import type { HostStatus, MeshStatus, SourceStatus } from "#agent/api/operator/operator-api.ts";
+import type { AgentStatus } from "#agent/api/session/admin.ts";
+import { ADMIN_SOCKET } from "#agent/api/session/admin.ts";
+import { EXIT_FAILED } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -16,15 +12,15 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { adminOf, usesAgent } from "../../client/local-agent.ts";
-import { examples } from "../../help/help.ts";
+} from "#cli/client/command-context.ts";
+import { adminOf, usesAgent } from "#cli/client/local-agent.ts";
+import { examples } from "#cli/help/help.ts";
 import {
   certificateText,
   configProblems,
   configVersionText,
   hostWarnings,
-} from "../../output/host-text.ts";
+} from "#cli/output/host-text.ts";
 import {
   clean,
   clockSkewText,
@@ -32,7 +28,7 @@ import {
   shortDuration,
   type Table,
   tableText,
-} from "../../output/output.ts";
+} from "#cli/output/output.ts";
 
 interface StatusOptions extends OutputOptions, ServerOptions {
   readonly agent?: true;

@@ -2,11 +2,11 @@
 // Calls go to standard output, and notes to standard error.
 
 import { type Command, Option } from "commander";
-import { parseDuration } from "../../../agent/api/schema/duration.ts";
-import { TAIL_MAX, TAP_RATE_MAX, type TapKind } from "../../../agent/api/session/taps.ts";
-import type { AccessRecord } from "../../../agent/base/format/logged-call.ts";
-import { PHASES, phaseField } from "../../../agent/base/format/phases.ts";
-import { EXIT_FAILED, usage } from "../../base/failure.ts";
+import { parseDuration } from "#agent/api/schema/duration.ts";
+import { TAIL_MAX, TAP_RATE_MAX, type TapKind } from "#agent/api/session/taps.ts";
+import type { AccessRecord } from "#agent/base/format/logged-call.ts";
+import { PHASES, phaseField } from "#agent/base/format/phases.ts";
+import { EXIT_FAILED, usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -14,10 +14,10 @@ import {
   contextOf,
   type ServerOptions,
   withServer,
-} from "../../client/command-context.ts";
-import { TapRounds } from "../../client/tap-rounds.ts";
-import { examples } from "../../help/help.ts";
-import { clean, jsonText } from "../../output/output.ts";
+} from "#cli/client/command-context.ts";
+import { TapRounds } from "#cli/client/tap-rounds.ts";
+import { examples } from "#cli/help/help.ts";
+import { clean, jsonText } from "#cli/output/output.ts";
 
 interface TapOptions extends ServerOptions {
   readonly output: "text" | "json";

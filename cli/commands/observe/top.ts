@@ -1,7 +1,7 @@
 // Implements `meshctl top`: a periodically refreshed list of edges. On a terminal the screen is
 // redrawn in place. In a pipe, each round is printed once with its time, so that a script can read
 // it.
-import { usage } from "../../base/failure.ts";
+import { usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -10,10 +10,10 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { colours, jsonText, print, tableText } from "../../output/output.ts";
-import { edgesTable, ofNamespace, windowOption } from "../../output/traffic-tables.ts";
+} from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import { colours, jsonText, print, tableText } from "#cli/output/output.ts";
+import { edgesTable, ofNamespace, windowOption } from "#cli/output/traffic-tables.ts";
 
 interface TopOptions extends OutputOptions, ServerOptions {
   readonly window: number;

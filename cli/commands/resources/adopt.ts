@@ -2,12 +2,12 @@
 // dispatches to cli/adopt/.
 import { readFileSync } from "node:fs";
 import { Option } from "commander";
-import type { Observation } from "../../../agent/api/operator/observation.ts";
-import { parseDuration } from "../../../agent/api/schema/duration.ts";
-import { ADMIN_SOCKET } from "../../../agent/api/session/admin.ts";
-import { STEP_WITHIN_MAX_MS, STEP_WITHIN_MIN_MS } from "../../../agent/api/session/adoption.ts";
-import type { WatchOptions } from "../../adopt/watch.ts";
-import { CommandFailure, usage } from "../../base/failure.ts";
+import type { Observation } from "#agent/api/operator/observation.ts";
+import { parseDuration } from "#agent/api/schema/duration.ts";
+import { ADMIN_SOCKET } from "#agent/api/session/admin.ts";
+import { STEP_WITHIN_MAX_MS, STEP_WITHIN_MIN_MS } from "#agent/api/session/adoption.ts";
+import type { WatchOptions } from "#cli/adopt/watch.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -16,10 +16,10 @@ import {
   type ServerOptions,
   withFiles,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { STATE_DIR } from "../../options/agent-options.ts";
-import { print } from "../../output/output.ts";
+} from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import { STATE_DIR } from "#cli/options/agent-options.ts";
+import { print } from "#cli/output/output.ts";
 
 interface AdoptOptions extends WatchOptions, ServerOptions, FileOptions {
   readonly confirmWithin: number;
@@ -154,13 +154,13 @@ async function adopt(
 ): Promise<void> {
   const { terminal } = cli;
   const shared = given.shareAccounts?.split(",") ?? [];
-  const { refuseUnusedNames } = await import("../../adopt/apply.ts");
+  const { refuseUnusedNames } = await import("#cli/adopt/apply.ts");
   if (mode === "observe" || files.length > 0) {
-    const { watch } = await import("../../adopt/watch.ts");
+    const { watch } = await import("#cli/adopt/watch.ts");
     const seen = files.length > 0 ? await read(files) : [await watch(cli, given)];
     const [{ propose }, { writeProposal }] = await Promise.all([
-      import("../../../agent/policy/adopt/proposal.ts"),
-      import("../../../agent/policy/adopt/write.ts"),
+      import("#agent/policy/adopt/proposal.ts"),
+      import("#agent/policy/adopt/write.ts"),
     ]);
     const proposal = propose(seen, { shared });
     refuseUnusedNames(shared, proposal.workloads);
@@ -169,7 +169,7 @@ async function adopt(
   if (mode === "apply") return await apply(cli, given);
   const client = clientOf(cli, given);
   if (mode === "confirm" || mode === "undo")
-    return await (await import("../../adopt/apply.ts")).decideStep(client, terminal, mode);
+    return await (await import("#cli/adopt/apply.ts")).decideStep(client, terminal, mode);
   if (mode === "status") {
     const { steps } = await client.steps();
     return await print(terminal, "table", steps, () => ({
@@ -200,7 +200,7 @@ async function apply(cli: CommandContext, given: AdoptOptions): Promise<void> {
     throw usage("--watch must be at most half of --confirm-within", "raise --confirm-within");
   if (given.shareAccounts !== undefined && given.filename.length > 0)
     throw usage("--share-accounts has no effect with -f", "give it when you write the file");
-  const { applySteps } = await import("../../adopt/apply.ts");
+  const { applySteps } = await import("#cli/adopt/apply.ts");
   await applySteps(clientOf(cli, given), cli.terminal, {
     files: given.filename,
     recursive: given.recursive,
@@ -214,7 +214,7 @@ async function apply(cli: CommandContext, given: AdoptOptions): Promise<void> {
 }
 
 async function read(files: readonly string[]): Promise<readonly Observation[]> {
-  const { parseObservation } = await import("../../../agent/api/operator/observation.ts");
+  const { parseObservation } = await import("#agent/api/operator/observation.ts");
   const all = files.map((file) => {
     const parsed = parseObservation(readFileSync(file, "utf8"));
     if (parsed.ok) return parsed.value;

@@ -1,10 +1,10 @@
 // Implements `meshctl apply`: validates resource files and stores them atomically on the config
 // server.
-import { runChange } from "../../change/change-flow.ts";
-import { type ChangeOptions, withChangeOptions } from "../../change/change-options.ts";
-import { type FileChangeOptions, readChange, withFileChange } from "../../change/file-change.ts";
-import { type AddCommand, withOutput, withServer } from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
+import { runChange } from "#cli/change/change-flow.ts";
+import { type ChangeOptions, withChangeOptions } from "#cli/change/change-options.ts";
+import { type FileChangeOptions, readChange, withFileChange } from "#cli/change/file-change.ts";
+import { type AddCommand, withOutput, withServer } from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
 
 export const addApply: AddCommand = (program, cli) => {
   const command = program

@@ -1,11 +1,11 @@
 // Implements `meshctl delete`: removes resources by name or by file.
-import { namespaceFor, typeOf } from "../../../agent/api/kinds.ts";
-import { refOf, titleOf } from "../../../agent/api/resource.ts";
-import { DEFAULT_NAMESPACE } from "../../../agent/api/schema/constants.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import { usage } from "../../base/failure.ts";
-import { type Change, runChange } from "../../change/change-flow.ts";
-import { type ChangeOptions, withChangeOptions } from "../../change/change-options.ts";
+import { namespaceFor, typeOf } from "#agent/api/kinds.ts";
+import { refOf, titleOf } from "#agent/api/resource.ts";
+import { DEFAULT_NAMESPACE } from "#agent/api/schema/constants.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { usage } from "#cli/base/failure.ts";
+import { type Change, runChange } from "#cli/change/change-flow.ts";
+import { type ChangeOptions, withChangeOptions } from "#cli/change/change-options.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -14,10 +14,10 @@ import {
   withFiles,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { parseKind, splitTarget } from "../kinds.ts";
-import { readValidFiles } from "../resource-files.ts";
+} from "#cli/client/command-context.ts";
+import { parseKind, splitTarget } from "#cli/commands/kinds.ts";
+import { readValidFiles } from "#cli/commands/resource-files.ts";
+import { examples } from "#cli/help/help.ts";
 
 interface DeleteOptions extends FileOptions, ChangeOptions {
   readonly namespace: string;

@@ -1,13 +1,13 @@
 // Implements `meshctl describe`: shows one resource with its current warnings and recent changes.
-import type { GatewayApiStatus } from "../../../agent/api/gateway-api/status.ts";
-import { kindOf, namespaceFor, typeOf } from "../../../agent/api/kinds.ts";
-import type { LoggedRecord } from "../../../agent/api/operator/audit.ts";
-import { titleOf } from "../../../agent/api/resource.ts";
-import { DEFAULT_NAMESPACE } from "../../../agent/api/schema/constants.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import { labelsText, summaryOf } from "../../../agent/api/summary.ts";
-import type { Problem } from "../../../agent/base/result.ts";
-import { CommandFailure, usage } from "../../base/failure.ts";
+import type { GatewayApiStatus } from "#agent/api/gateway-api/status.ts";
+import { kindOf, namespaceFor, typeOf } from "#agent/api/kinds.ts";
+import type { LoggedRecord } from "#agent/api/operator/audit.ts";
+import { titleOf } from "#agent/api/resource.ts";
+import { DEFAULT_NAMESPACE } from "#agent/api/schema/constants.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { labelsText, summaryOf } from "#agent/api/summary.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -16,11 +16,11 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { conditionTable, statusIn } from "../../output/gateway-api-status.ts";
-import { clean, cleanLines, print, tableText, yamlText } from "../../output/output.ts";
-import { isServiceWord, parseKind, splitTarget } from "../kinds.ts";
+} from "#cli/client/command-context.ts";
+import { isServiceWord, parseKind, splitTarget } from "#cli/commands/kinds.ts";
+import { examples } from "#cli/help/help.ts";
+import { conditionTable, statusIn } from "#cli/output/gateway-api-status.ts";
+import { clean, cleanLines, print, tableText, yamlText } from "#cli/output/output.ts";
 import { describeService } from "./services.ts";
 
 interface DescribeOptions extends OutputOptions, ServerOptions {
@@ -109,7 +109,7 @@ async function descriptionText(description: {
   readonly changes: readonly LoggedRecord[];
 }): Promise<string> {
   const { resource, status, problems, changes } = description;
-  const { problemText } = await import("../../../agent/api/problem-text.ts");
+  const { problemText } = await import("#agent/api/problem-text.ts");
   const rows = changes.map(({ time, version, user, action, changes: fields = [] }) => [
     time.slice(0, 19),
     String(version),

@@ -1,21 +1,21 @@
 // Implements `meshctl diff`: shows the result of a dry run of `meshctl apply`, line by line.
-import { withModuleDigests } from "../../../agent/api/extensions/plugin-resources.ts";
-import { applySetOf, withApplySet } from "../../../agent/api/operator/apply-set.ts";
-import { canonicalJson, refOf } from "../../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import { lineDiff } from "../../../agent/base/format/line-diff.ts";
-import type { Terminal } from "../../base/terminal.ts";
-import { dryRunChange, printEffects, titleOfRef } from "../../change/change-flow.ts";
-import { type FileChangeOptions, readChange, withFileChange } from "../../change/file-change.ts";
+import { withModuleDigests } from "#agent/api/extensions/plugin-resources.ts";
+import { applySetOf, withApplySet } from "#agent/api/operator/apply-set.ts";
+import { canonicalJson, refOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { lineDiff } from "#agent/base/format/line-diff.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
+import { dryRunChange, printEffects, titleOfRef } from "#cli/change/change-flow.ts";
+import { type FileChangeOptions, readChange, withFileChange } from "#cli/change/file-change.ts";
 import {
   type AddCommand,
   type CommandContext,
   type OutputOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { cleanLines, colours, print, yamlText } from "../../output/output.ts";
+} from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import { cleanLines, colours, print, yamlText } from "#cli/output/output.ts";
 
 type DiffOptions = FileChangeOptions & OutputOptions;
 

@@ -1,9 +1,9 @@
 // Implements `meshctl get`: lists stored resources.
-import { type Kind, kindOf, typeOf } from "../../../agent/api/kinds.ts";
-import type { ListResponse } from "../../../agent/api/operator/operator-api.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import { summaryOf } from "../../../agent/api/summary.ts";
-import { CommandFailure, usage } from "../../base/failure.ts";
+import { type Kind, kindOf, typeOf } from "#agent/api/kinds.ts";
+import type { ListResponse } from "#agent/api/operator/operator-api.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { summaryOf } from "#agent/api/summary.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -12,12 +12,12 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import type { ResourceFilter } from "../../client/server-client.ts";
-import { examples } from "../../help/help.ts";
-import { statusIn, statusText, withStatus } from "../../output/gateway-api-status.ts";
-import { print, yamlText } from "../../output/output.ts";
-import { isServiceWord, KINDS_TEXT, parseKind, splitTarget } from "../kinds.ts";
+} from "#cli/client/command-context.ts";
+import type { ResourceFilter } from "#cli/client/server-client.ts";
+import { isServiceWord, KINDS_TEXT, parseKind, splitTarget } from "#cli/commands/kinds.ts";
+import { examples } from "#cli/help/help.ts";
+import { statusIn, statusText, withStatus } from "#cli/output/gateway-api-status.ts";
+import { print, yamlText } from "#cli/output/output.ts";
 import { getServices } from "./services.ts";
 
 interface GetOptions extends OutputOptions, ServerOptions {

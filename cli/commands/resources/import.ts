@@ -1,7 +1,7 @@
 // Implements `meshctl import consul`: translates Consul's config entries and intentions into
 // resources, and lists the losses.
 import { Option } from "commander";
-import { EXIT_FAILED, usage } from "../../base/failure.ts";
+import { EXIT_FAILED, usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -10,12 +10,12 @@ import {
   type ServerOptions,
   withFilenames,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import type { ConsulInput, Verdict } from "../../import/consul/input.ts";
-import { changesTraffic, inOrder } from "../../import/consul/losses.ts";
-import type { ImportOptions } from "../../import/draft.ts";
-import { jsonText } from "../../output/output.ts";
+} from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import type { ConsulInput, Verdict } from "#cli/import/consul/input.ts";
+import { changesTraffic, inOrder } from "#cli/import/consul/losses.ts";
+import type { ImportOptions } from "#cli/import/draft.ts";
+import { jsonText } from "#cli/output/output.ts";
 
 interface CommandOptions extends FileOptions, ServerOptions, Omit<ImportOptions, "renames"> {
   readonly defaultPolicy?: Verdict;
@@ -94,9 +94,9 @@ async function importConsul(cli: CommandContext, given: CommandOptions): Promise
   const { terminal } = cli;
   const input = await readInput(cli, given);
   const [{ translate }, { compareMesh }, { lossLines, yamlOf }] = await Promise.all([
-    import("../../import/translate.ts"),
-    import("../../import/compare-mesh.ts"),
-    import("../../import/write.ts"),
+    import("#cli/import/translate.ts"),
+    import("#cli/import/compare-mesh.ts"),
+    import("#cli/import/write.ts"),
   ]);
   const translated = translate(input, { ...given, renames: new Map(given.rename) });
   const stored = given.server && (await clientOf(cli, given).list({})).resources;
@@ -125,7 +125,7 @@ async function readInput(
   const { env } = terminal;
   const { filename, datacenter, defaultPolicy: defaultVerdict } = given;
   if (filename.length === 0) {
-    const { readConsul } = await import("../../import/read-consul.ts");
+    const { readConsul } = await import("#cli/import/read-consul.ts");
     return readConsul({ env, datacenter, defaultVerdict });
   }
   if (defaultVerdict === undefined)
@@ -133,7 +133,7 @@ async function readInput(
       "config entries do not hold Consul's default policy for intentions",
       "give --default-policy allow or deny: it is default_intention_policy, else acl.default_policy, and allow without ACLs",
     );
-  const { readEntryFiles } = await import("../../import/consul/input.ts");
+  const { readEntryFiles } = await import("#cli/import/consul/input.ts");
   const read = await readEntryFiles(filename, () => terminal.readStdin(), defaultVerdict);
   const { CONSUL_NAMESPACE: namespace, CONSUL_PARTITION: partition } = env;
   return { ...read, defaultVerdict, datacenter, namespace, partition };

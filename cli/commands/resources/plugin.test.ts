@@ -3,9 +3,9 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { PluginTestReport, Sample } from "../../../agent/api/extensions/plugin-samples.ts";
-import { meshctl } from "../../../test/support/base/cli-terminal.ts";
-import { headersModule } from "../../../test/support/plugins/wat.ts";
+import type { PluginTestReport, Sample } from "#agent/api/extensions/plugin-samples.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
+import { headersModule } from "#test/support/plugins/wat.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-plugin-test-"));
 afterAll(() => rmSync(directory, { recursive: true }));

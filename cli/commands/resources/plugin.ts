@@ -1,21 +1,26 @@
 // Implements `meshctl plugin test`: runs plug-ins against sample requests, without a server or an agent.
 import { basename } from "node:path";
 import { pathToFileURL } from "node:url";
-import type { PluginTestReport, Sample } from "../../../agent/api/extensions/plugin-samples.ts";
-import { typeOf } from "../../../agent/api/kinds.ts";
-import { messageOf } from "../../../agent/base/errors.ts";
-import type { Problem } from "../../../agent/base/result.ts";
-import { CommandFailure, EXIT_FAILED, usage } from "../../base/failure.ts";
-import type { Terminal } from "../../base/terminal.ts";
+import type { PluginTestReport, Sample } from "#agent/api/extensions/plugin-samples.ts";
+import { typeOf } from "#agent/api/kinds.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { CommandFailure, EXIT_FAILED, usage } from "#cli/base/failure.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
 import {
   type AddCommand,
   type CommandContext,
   type OutputOptions,
   withOutput,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { clean, colours, print } from "../../output/output.ts";
-import { type FromFiles, printProblems, readFiles, readText } from "../resource-files.ts";
+} from "#cli/client/command-context.ts";
+import {
+  type FromFiles,
+  printProblems,
+  readFiles,
+  readText,
+} from "#cli/commands/resource-files.ts";
+import { examples } from "#cli/help/help.ts";
+import { clean, colours, print } from "#cli/output/output.ts";
 
 interface TestOptions extends OutputOptions {
   readonly samples?: string;
@@ -124,7 +129,7 @@ async function wrapCode(
   file: string,
   { pluginConfig = "{}" }: TestOptions,
 ): Promise<Omit<FromFiles, "skippedDirectories">> {
-  const { checkResource } = await import("../../../agent/api/parse-resource.ts");
+  const { checkResource } = await import("#agent/api/parse-resource.ts");
   const spec = file.endsWith(".lua")
     ? { lua: { inlineCode: readText(file) } }
     : {
@@ -163,10 +168,10 @@ async function readSamples({
     file === undefined
       ? [{ request: { path, headers: Object.fromEntries(headers) } }]
       : await parseYaml(readText(file), file);
-  const { samplesSchema } = await import("../../../agent/api/extensions/plugin-samples.ts");
+  const { samplesSchema } = await import("#agent/api/extensions/plugin-samples.ts");
   const parsed = samplesSchema.safeParse(written);
   if (parsed.success) return parsed.data;
-  const { pathText } = await import("../../../agent/api/parse-resource.ts");
+  const { pathText } = await import("#agent/api/parse-resource.ts");
   const reasons = parsed.error.issues.map(
     (issue) => `${pathText(["samples", ...issue.path])}: ${issue.message}`,
   );
@@ -177,7 +182,7 @@ async function readSamples({
 }
 
 async function parseYaml(text: string, origin: string): Promise<unknown> {
-  const { parse } = await import("../../output/yaml-package.ts");
+  const { parse } = await import("#cli/output/yaml-package.ts");
   try {
     return parse(text);
   } catch (cause) {

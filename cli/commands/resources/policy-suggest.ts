@@ -1,5 +1,5 @@
 // Implements `meshctl policy suggest`: prints the least policies for the recorded calls as YAML.
-import type { PolicySuggestion } from "../../../agent/api/operator/policy-suggestion.ts";
+import type { PolicySuggestion } from "#agent/api/operator/policy-suggestion.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -8,10 +8,10 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { clean } from "../../output/output.ts";
-import { period } from "../../output/prediction-text.ts";
+} from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import { clean } from "#cli/output/output.ts";
+import { period } from "#cli/output/prediction-text.ts";
 
 interface SuggestOptions extends OutputOptions, ServerOptions {
   readonly namespace?: string;
@@ -42,7 +42,7 @@ async function suggest(
   const suggestion = await clientOf(cli, options).suggestPolicies(options.namespace, workload);
   for (const warning of suggestion.warnings) terminal.err(`warning: ${clean(warning)}`);
   if (options.output === "json") return terminal.out(JSON.stringify(suggestion, null, 2));
-  const { stringify } = await import("../../output/yaml-package.ts");
+  const { stringify } = await import("#cli/output/yaml-package.ts");
   for (const line of commentsOf(suggestion)) terminal.out(`# ${clean(line)}`);
   for (const policy of suggestion.policies) terminal.out(`---\n${stringify(policy).trimEnd()}`);
 }

@@ -1,6 +1,6 @@
 // Implements `meshctl policy test`: runs the PolicyTests of resource files without a server.
-import { specOf } from "../../../agent/api/resource.ts";
-import { CommandFailure, EXIT_FAILED } from "../../base/failure.ts";
+import { specOf } from "#agent/api/resource.ts";
+import { CommandFailure, EXIT_FAILED } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -8,10 +8,10 @@ import {
   type OutputOptions,
   withFiles,
   withOutput,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { print } from "../../output/output.ts";
-import { printProblems, readValidFiles } from "../resource-files.ts";
+} from "#cli/client/command-context.ts";
+import { printProblems, readValidFiles } from "#cli/commands/resource-files.ts";
+import { examples } from "#cli/help/help.ts";
+import { print } from "#cli/output/output.ts";
 
 interface TestOptions extends FileOptions, OutputOptions {
   readonly trustDomain: string;

@@ -1,6 +1,6 @@
 // The `meshctl policy` commands, which work on authorization policies as a whole.
-import type { AddCommand } from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
+import type { AddCommand } from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
 import { addPolicySuggest } from "./policy-suggest.ts";
 import { addPolicyTest } from "./policy-test.ts";
 

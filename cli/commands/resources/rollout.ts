@@ -3,10 +3,10 @@ import type {
   RolloutAction,
   RolloutView,
   VersionFigures,
-} from "../../../agent/api/ironmesh/rollout-status.ts";
-import { DEFAULT_NAMESPACE } from "../../../agent/api/schema/constants.ts";
-import { versionText } from "../../../agent/api/summary.ts";
-import { CommandFailure } from "../../base/failure.ts";
+} from "#agent/api/ironmesh/rollout-status.ts";
+import { DEFAULT_NAMESPACE } from "#agent/api/schema/constants.ts";
+import { versionText } from "#agent/api/summary.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -15,9 +15,9 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { print, shortDuration } from "../../output/output.ts";
+} from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import { print, shortDuration } from "#cli/output/output.ts";
 
 interface RolloutOptions extends OutputOptions, ServerOptions {
   readonly namespace?: string;

@@ -1,6 +1,6 @@
 // Implements `meshctl schema`: prints the JSON Schema of resource files.
-import type { AddCommand } from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
+import type { AddCommand } from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
 
 export const addSchema: AddCommand = (program, cli) => {
   const command = program
@@ -10,7 +10,7 @@ export const addSchema: AddCommand = (program, cli) => {
       "Prints one JSON Schema for all kinds, with which an editor completes and checks resource files. The packages install it as /usr/share/ironmesh/resources.schema.json.",
     )
     .action(async () => {
-      const { resourceSchemaText } = await import("../../../agent/api/json-schema.ts");
+      const { resourceSchemaText } = await import("#agent/api/json-schema.ts");
       cli.terminal.out(resourceSchemaText());
     });
   examples(command, "meshctl schema > resources.schema.json");

@@ -4,8 +4,8 @@ import {
   type CredentialView,
   LETS_ENCRYPT,
   type OrderRequest,
-} from "../../../agent/api/session/credentials.ts";
-import { CommandFailure } from "../../base/failure.ts";
+} from "#agent/api/session/credentials.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -14,11 +14,11 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import type { ServerClient } from "../../client/server-client.ts";
-import { examples } from "../../help/help.ts";
-import { print } from "../../output/output.ts";
-import { readPart } from "../secret-files.ts";
+} from "#cli/client/command-context.ts";
+import type { ServerClient } from "#cli/client/server-client.ts";
+import { readPart } from "#cli/commands/secret-files.ts";
+import { examples } from "#cli/help/help.ts";
+import { print } from "#cli/output/output.ts";
 
 interface OrderOptions extends OutputOptions, ServerOptions {
   readonly host?: readonly string[];

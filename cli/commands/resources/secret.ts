@@ -1,8 +1,8 @@
 // Implements `meshctl secret`: creates, lists and deletes the gateway certificates that the config
 // server distributes.
-import type { CredentialView } from "../../../agent/api/session/credentials.ts";
-import { CREDENTIAL_NAME } from "../../../agent/api/session/credentials.ts";
-import { usage } from "../../base/failure.ts";
+import type { CredentialView } from "#agent/api/session/credentials.ts";
+import { CREDENTIAL_NAME } from "#agent/api/session/credentials.ts";
+import { usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -11,10 +11,10 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { print, shortDuration } from "../../output/output.ts";
-import { type NamedCredential, readPart, readSecrets } from "../secret-files.ts";
+} from "#cli/client/command-context.ts";
+import { type NamedCredential, readPart, readSecrets } from "#cli/commands/secret-files.ts";
+import { examples } from "#cli/help/help.ts";
+import { print, shortDuration } from "#cli/output/output.ts";
 import { addOrder } from "./secret-order.ts";
 
 interface CreateOptions extends OutputOptions, ServerOptions {

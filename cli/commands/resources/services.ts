@@ -1,15 +1,15 @@
 // Implements `meshctl get services` and `meshctl describe service`. A service is not a stored
 // resource: Workloads, ServiceEntries and discovery sources declare it.
-import type { GraphView, NodeView } from "../../../agent/api/session/edges.ts";
-import { CommandFailure } from "../../base/failure.ts";
+import type { GraphView, NodeView } from "#agent/api/session/edges.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
 import {
   type CommandContext,
   clientOf,
   type OutputOptions,
   type ServerOptions,
-} from "../../client/command-context.ts";
-import { print, tableText } from "../../output/output.ts";
-import { edgesTable } from "../../output/traffic-tables.ts";
+} from "#cli/client/command-context.ts";
+import { print, tableText } from "#cli/output/output.ts";
+import { edgesTable } from "#cli/output/traffic-tables.ts";
 
 interface Options extends OutputOptions, ServerOptions {
   readonly namespace?: string;

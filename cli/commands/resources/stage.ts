@@ -1,7 +1,7 @@
 // Implements `meshctl stage`: lists, watches, confirms and aborts the changes of `apply --staged`.
-import type { StagedView } from "../../../agent/api/staging/staged-change.ts";
-import { CommandFailure } from "../../base/failure.ts";
-import { followStages, throwIfFailed } from "../../change/staged-change.ts";
+import type { StagedView } from "#agent/api/staging/staged-change.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
+import { followStages, throwIfFailed } from "#cli/change/staged-change.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -10,9 +10,9 @@ import {
   type ServerOptions,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { print, shortDuration, type Table } from "../../output/output.ts";
+} from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
+import { print, shortDuration, type Table } from "#cli/output/output.ts";
 
 type StageOptions = OutputOptions & ServerOptions;
 

@@ -1,10 +1,10 @@
 // Implements `meshctl undo`: reverts the resources of one audited change.
-import { CHANGE_ID } from "../../../agent/api/operator/audit.ts";
-import { usage } from "../../base/failure.ts";
-import { type Change, runChange } from "../../change/change-flow.ts";
-import { type ChangeOptions, withChangeOptions } from "../../change/change-options.ts";
-import { type AddCommand, clientOf, withOutput, withServer } from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
+import { CHANGE_ID } from "#agent/api/operator/audit.ts";
+import { usage } from "#cli/base/failure.ts";
+import { type Change, runChange } from "#cli/change/change-flow.ts";
+import { type ChangeOptions, withChangeOptions } from "#cli/change/change-options.ts";
+import { type AddCommand, clientOf, withOutput, withServer } from "#cli/client/command-context.ts";
+import { examples } from "#cli/help/help.ts";
 
 export const addUndo: AddCommand = (program, cli) => {
   const command = program

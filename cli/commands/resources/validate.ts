@@ -1,7 +1,7 @@
 // Implements `meshctl validate`: checks resource files locally, and optionally against the config
 // server.
-import type { Problem } from "../../../agent/base/result.ts";
-import { EXIT_FAILED } from "../../base/failure.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { EXIT_FAILED } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -12,10 +12,10 @@ import {
   withFiles,
   withOutput,
   withServer,
-} from "../../client/command-context.ts";
-import { examples } from "../../help/help.ts";
-import { print } from "../../output/output.ts";
-import { printProblems, readFiles } from "../resource-files.ts";
+} from "#cli/client/command-context.ts";
+import { printProblems, readFiles } from "#cli/commands/resource-files.ts";
+import { examples } from "#cli/help/help.ts";
+import { print } from "#cli/output/output.ts";
 
 interface ValidateOptions extends FileOptions, OutputOptions, ServerOptions {
   readonly server?: true;

@@ -4,10 +4,10 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { appendFileSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { LoggedRecord } from "../../../agent/api/operator/audit.ts";
-import { meshctl as runMeshctl } from "../../../test/support/base/cli-terminal.ts";
-import { apiRequest } from "../../../test/support/server/config-server-client.ts";
-import { ReportingMesh } from "../../../test/support/server/reporting-mesh.ts";
+import type { LoggedRecord } from "#agent/api/operator/audit.ts";
+import { meshctl as runMeshctl } from "#test/support/base/cli-terminal.ts";
+import { apiRequest } from "#test/support/server/config-server-client.ts";
+import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-audit-"));
 const env = { IRONMESH_CONFIG: join(directory, "contexts.json") };

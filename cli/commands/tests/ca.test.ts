@@ -12,19 +12,19 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { verifyChain } from "../../../agent/pki/verify-chain.ts";
-import { caWarningsOf } from "../../../registry/ca/ca-expiry.ts";
-import { CaFiles } from "../../../registry/ca/ca-files.ts";
-import { Issuer } from "../../../registry/ca/issuer.ts";
-import { openMeshKeys } from "../../../registry/keys/mesh-secret.ts";
-import { openCa } from "../../../registry/main.ts";
-import { meshctl } from "../../../test/support/base/cli-terminal.ts";
-import { skipFileIf } from "../../../test/support/base/skip-file.ts";
+import { verifyChain } from "#agent/pki/verify-chain.ts";
+import { caWarningsOf } from "#registry/ca/ca-expiry.ts";
+import { CaFiles } from "#registry/ca/ca-files.ts";
+import { Issuer } from "#registry/ca/issuer.ts";
+import { openMeshKeys } from "#registry/keys/mesh-secret.ts";
+import { openCa } from "#registry/main.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
+import { skipFileIf } from "#test/support/base/skip-file.ts";
 import {
   lacksOpenssl,
   type OpensslCaOptions,
   opensslCa,
-} from "../../../test/support/security/openssl-ca.ts";
+} from "#test/support/security/openssl-ca.ts";
 
 const DAY_MS = 86_400_000;
 const { afterAll, beforeAll, beforeEach, test } = skipFileIf(lacksOpenssl());

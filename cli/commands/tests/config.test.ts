@@ -3,12 +3,12 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { AgentStatus, DnsNameStatus } from "../../../agent/api/session/admin.ts";
-import { handleAdminRequest } from "../../../agent/control/admin/routes.ts";
-import { listenLocally } from "../../../agent/os/tcp/listening-socket.ts";
-import { type LocalServer, serveLocally } from "../../../agent/os/tcp/local-http.ts";
-import type { Snapshot } from "../../../agent/policy/snapshot.ts";
-import { meshctl } from "../../../test/support/base/cli-terminal.ts";
+import type { AgentStatus, DnsNameStatus } from "#agent/api/session/admin.ts";
+import { handleAdminRequest } from "#agent/control/admin/routes.ts";
+import { listenLocally } from "#agent/os/tcp/listening-socket.ts";
+import { type LocalServer, serveLocally } from "#agent/os/tcp/local-http.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-admin-"));
 const admin = join(directory, "admin.sock");

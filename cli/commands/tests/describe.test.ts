@@ -3,17 +3,11 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { KIND_NAMES, KINDS } from "../../../agent/api/kinds.ts";
-import { meshctl } from "../../../test/support/base/cli-terminal.ts";
-import {
-  gateway,
-  HTTP,
-  namespace,
-  rules,
-  to,
-} from "../../../test/support/gateway/gateway-api-yaml.ts";
-import { ReportingMesh } from "../../../test/support/server/reporting-mesh.ts";
-import { parseKind } from "../kinds.ts";
+import { KIND_NAMES, KINDS } from "#agent/api/kinds.ts";
+import { parseKind } from "#cli/commands/kinds.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
+import { gateway, HTTP, namespace, rules, to } from "#test/support/gateway/gateway-api-yaml.ts";
+import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-describe-"));
 const env = { IRONMESH_CONFIG: join(directory, "contexts.json") };

@@ -3,10 +3,10 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { ExplainResponse } from "../../../agent/api/session/explain.ts";
-import { meshctl as runMeshctl } from "../../../test/support/base/cli-terminal.ts";
-import { apiRequest } from "../../../test/support/server/config-server-client.ts";
-import { ReportingMesh } from "../../../test/support/server/reporting-mesh.ts";
+import type { ExplainResponse } from "#agent/api/session/explain.ts";
+import { meshctl as runMeshctl } from "#test/support/base/cli-terminal.ts";
+import { apiRequest } from "#test/support/server/config-server-client.ts";
+import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-explain-"));
 const env = { IRONMESH_CONFIG: join(directory, "contexts.json") };

@@ -3,9 +3,9 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { meshctl } from "../../../test/support/base/cli-terminal.ts";
-import { ReportingMesh } from "../../../test/support/server/reporting-mesh.ts";
-import { chooseContext, writeContext } from "../../client/contexts.ts";
+import { chooseContext, writeContext } from "#cli/client/contexts.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
+import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-hosts-"));
 const env = { IRONMESH_CONFIG: join(directory, "contexts.json") };

@@ -3,8 +3,8 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { meshctl as runMeshctl } from "../../../test/support/base/cli-terminal.ts";
-import { ReportingMesh } from "../../../test/support/server/reporting-mesh.ts";
+import { meshctl as runMeshctl } from "#test/support/base/cli-terminal.ts";
+import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-rollout-"));
 const env = { IRONMESH_CONFIG: join(directory, "contexts.json") };

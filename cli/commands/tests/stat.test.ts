@@ -1,8 +1,8 @@
 // Tests `stat` against a real server, after a change has sent 10 % of a service's requests to a slow version.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
-import { meshctl as runMeshctl } from "../../../test/support/base/cli-terminal.ts";
-import { type Showcase, slowCanary } from "../../../test/support/telemetry/showcase.ts";
+import { meshctl as runMeshctl } from "#test/support/base/cli-terminal.ts";
+import { type Showcase, slowCanary } from "#test/support/telemetry/showcase.ts";
 
 let showcase: Showcase;
 const meshctl = (...words: string[]) =>

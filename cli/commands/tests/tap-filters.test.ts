@@ -3,15 +3,15 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
-import type { Tap } from "../../../agent/api/session/taps.ts";
-import { AccessOutputs } from "../../../agent/observe/logs/access-outputs.ts";
-import { meshctl as runMeshctl } from "../../../test/support/base/cli-terminal.ts";
-import { TextEnd } from "../../../test/support/base/text-stream.ts";
-import { OK, respondEach } from "../../../test/support/http/one-hop.ts";
-import { DocumentMesh } from "../../../test/support/mesh/document-mesh.ts";
-import { EXTERNAL_SERVICE, serve } from "../../../test/support/mesh/external-service.ts";
-import type { Host } from "../../../test/support/mesh/mesh-fixture.ts";
-import { ReportingMesh, TRUST_DOMAIN } from "../../../test/support/server/reporting-mesh.ts";
+import type { Tap } from "#agent/api/session/taps.ts";
+import { AccessOutputs } from "#agent/observe/logs/access-outputs.ts";
+import { meshctl as runMeshctl } from "#test/support/base/cli-terminal.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { OK, respondEach } from "#test/support/http/one-hop.ts";
+import { DocumentMesh } from "#test/support/mesh/document-mesh.ts";
+import { EXTERNAL_SERVICE, serve } from "#test/support/mesh/external-service.ts";
+import type { Host } from "#test/support/mesh/mesh-fixture.ts";
+import { ReportingMesh, TRUST_DOMAIN } from "#test/support/server/reporting-mesh.ts";
 
 const directory = mkdtempSync(`${tmpdir()}/ironmesh-tap-filters-`);
 const env = { IRONMESH_CONFIG: `${directory}/contexts.json` };

@@ -7,17 +7,17 @@ import type {
   AuditResponse,
   ListResponse,
   OperatorResponse,
-} from "../../../agent/api/operator/operator-api.ts";
-import type { Tap, TapResponse } from "../../../agent/api/session/taps.ts";
-import { recordedCall } from "../../../agent/base/format/logged-call.ts";
-import { isTapped } from "../../../agent/observe/logs/taps.ts";
-import { UNKNOWN_PARTY } from "../../../agent/observe/metrics/request-metrics.ts";
-import { TICKET_MS } from "../../../registry/http/routes/taps.ts";
-import { meshctl as runMeshctl } from "../../../test/support/base/cli-terminal.ts";
-import { eventually } from "../../../test/support/hosts/hosts.ts";
-import { apiRequest } from "../../../test/support/server/config-server-client.ts";
-import { ReportingMesh } from "../../../test/support/server/reporting-mesh.ts";
-import { parseAgentOptions } from "../../options/agent-options.ts";
+} from "#agent/api/operator/operator-api.ts";
+import type { Tap, TapResponse } from "#agent/api/session/taps.ts";
+import { recordedCall } from "#agent/base/format/logged-call.ts";
+import { isTapped } from "#agent/observe/logs/taps.ts";
+import { UNKNOWN_PARTY } from "#agent/observe/metrics/request-metrics.ts";
+import { parseAgentOptions } from "#cli/options/agent-options.ts";
+import { TICKET_MS } from "#registry/http/routes/taps.ts";
+import { meshctl as runMeshctl } from "#test/support/base/cli-terminal.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
+import { apiRequest } from "#test/support/server/config-server-client.ts";
+import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 
 const directory = mkdtempSync(`${tmpdir()}/ironmesh-tap-`);
 const env = { IRONMESH_CONFIG: `${directory}/contexts.json` };

@@ -4,11 +4,11 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { GraphView } from "../../../agent/api/session/edges.ts";
-import { rootOf } from "../../../agent/io/trust-anchor.ts";
-import { sha256OfCertificate } from "../../../agent/pki/pem.ts";
-import { meshctl as runMeshctl } from "../../../test/support/base/cli-terminal.ts";
-import { ReportingMesh, sample } from "../../../test/support/server/reporting-mesh.ts";
+import type { GraphView } from "#agent/api/session/edges.ts";
+import { rootOf } from "#agent/io/trust-anchor.ts";
+import { sha256OfCertificate } from "#agent/pki/pem.ts";
+import { meshctl as runMeshctl } from "#test/support/base/cli-terminal.ts";
+import { ReportingMesh, sample } from "#test/support/server/reporting-mesh.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-traffic-"));
 const env = { IRONMESH_CONFIG: join(directory, "contexts.json") };

@@ -5,17 +5,13 @@ import { randomBytes } from "node:crypto";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { ListResponse, OperatorResponse } from "../../../agent/api/operator/operator-api.ts";
-import type {
-  ChangePage,
-  ChangesPage,
-  ResourcePage,
-} from "../../../agent/api/operator/page-views.ts";
-import { OWN_SECRETS_MS } from "../../../registry/changes/undo-log.ts";
-import { meshctl } from "../../../test/support/base/cli-terminal.ts";
-import { apiRequest } from "../../../test/support/server/config-server-client.ts";
-import { openViews, policy, route } from "../../../test/support/server/dashboard-mesh.ts";
-import { ReportingMesh } from "../../../test/support/server/reporting-mesh.ts";
+import type { ListResponse, OperatorResponse } from "#agent/api/operator/operator-api.ts";
+import type { ChangePage, ChangesPage, ResourcePage } from "#agent/api/operator/page-views.ts";
+import { OWN_SECRETS_MS } from "#registry/changes/undo-log.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
+import { apiRequest } from "#test/support/server/config-server-client.ts";
+import { openViews, policy, route } from "#test/support/server/dashboard-mesh.ts";
+import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-undo-"));
 const env = { IRONMESH_CONFIG: join(directory, "contexts.json") };

@@ -1,7 +1,7 @@
 // Tests the YAML resources that the demo applies.
 import { expect, test } from "bun:test";
-import { readResources } from "../../../agent/api/read-yaml.ts";
-import { HOSTS, UID } from "../parts/layout.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
+import { HOSTS, UID } from "#cli/demo/parts/layout.ts";
 import { YAML_SOURCES } from "./yaml-sources.ts";
 
 test.each(Object.entries(YAML_SOURCES))("%s is read without a problem", (file, text) => {

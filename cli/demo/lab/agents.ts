@@ -3,15 +3,11 @@
 
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import {
-  ADMIN_PATHS,
-  type AgentCertificate,
-  type AgentStatus,
-} from "../../../agent/api/session/admin.ts";
-import type { MembersResponse } from "../../../agent/api/session/gossip.ts";
-import { SERVER_PORT } from "../../../agent/api/session/session.ts";
-import type { Snapshot } from "../../../agent/policy/snapshot.ts";
-import { requestOnce } from "../parts/http-client.ts";
+import { ADMIN_PATHS, type AgentCertificate, type AgentStatus } from "#agent/api/session/admin.ts";
+import type { MembersResponse } from "#agent/api/session/gossip.ts";
+import { SERVER_PORT } from "#agent/api/session/session.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { requestOnce } from "#cli/demo/parts/http-client.ts";
 import {
   addressOf,
   type DemoHost,
@@ -21,8 +17,8 @@ import {
   RUN_DIRECTORY,
   SERVER_HOST,
   UID,
-} from "../parts/layout.ts";
-import { IS_ROOTLESS } from "../parts/privileges.ts";
+} from "#cli/demo/parts/layout.ts";
+import { IS_ROOTLESS } from "#cli/demo/parts/privileges.ts";
 import { Daemon } from "./daemon.ts";
 import { type Lab, privateDirectory } from "./lab.ts";
 import { CONTEXT, type Operator } from "./operator.ts";

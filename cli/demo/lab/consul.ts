@@ -1,8 +1,8 @@
 // Runs a real Consul in the demo: one server on the config server's host, reached over loopback
 // like a local Consul agent.
 import { writeFileSync } from "node:fs";
-import { hostNamed, namespaceOf, RUN_DIRECTORY, SERVER_HOST, UID } from "../parts/layout.ts";
-import { pathOf } from "../parts/system-programs.ts";
+import { hostNamed, namespaceOf, RUN_DIRECTORY, SERVER_HOST, UID } from "#cli/demo/parts/layout.ts";
+import { pathOf } from "#cli/demo/parts/system-programs.ts";
 import { Daemon } from "./daemon.ts";
 import { CONSUL_IN_HOST, type Lab, privateDirectory } from "./lab.ts";
 import { logPath } from "./run-directory.ts";

@@ -15,8 +15,8 @@ import {
   RUN_DIRECTORY,
   SERVER_HOST,
   UID,
-} from "../parts/layout.ts";
-import { IS_ROOTLESS } from "../parts/privileges.ts";
+} from "#cli/demo/parts/layout.ts";
+import { IS_ROOTLESS } from "#cli/demo/parts/privileges.ts";
 import { agentDaemon, isAgentReady, joinHost, logInAsOperator, serverDaemon } from "./agents.ts";
 import { consulDaemon, ON_CONSUL, untilConsulServes } from "./consul.ts";
 import type { Daemon } from "./daemon.ts";

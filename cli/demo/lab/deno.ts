@@ -2,8 +2,8 @@
 // mixed`). They use the script that `bun build.ts --runtime deno` builds. The apps, the load and the
 // operator's commands still use the executable.
 import { existsSync } from "node:fs";
-import { copyAtomicSync } from "../../../agent/io/atomic-file.ts";
-import { HOSTS, RUN_DIRECTORY } from "../parts/layout.ts";
+import { copyAtomicSync } from "#agent/io/atomic-file.ts";
+import { HOSTS, RUN_DIRECTORY } from "#cli/demo/parts/layout.ts";
 
 export interface DenoMesh {
   /** Path of the Deno executable on this machine. */

@@ -1,6 +1,6 @@
 // Forwards a port on this machine's 127.0.0.1 into a demo host. The other end is parts/relay.ts.
 import { type AddressInfo, connect, createServer, type Server } from "node:net";
-import { join } from "../parts/relay.ts";
+import { join } from "#cli/demo/parts/relay.ts";
 
 export interface Forwarder {
   readonly port: number;

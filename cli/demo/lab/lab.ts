@@ -14,7 +14,7 @@ import {
   writeFileSync,
 } from "node:fs";
 import { join, resolve as resolvePath } from "node:path";
-import { parseSocketTable } from "../../../agent/io/socket-table.ts";
+import { parseSocketTable } from "#agent/io/socket-table.ts";
 import {
   address6Of,
   addressOf,
@@ -26,8 +26,8 @@ import {
   PREFIX,
   ROUTER,
   RUN_DIRECTORY,
-} from "../parts/layout.ts";
-import { IS_ROOTLESS } from "../parts/privileges.ts";
+} from "#cli/demo/parts/layout.ts";
+import { IS_ROOTLESS } from "#cli/demo/parts/privileges.ts";
 import { DENO_IN_HOST, type DenoMesh, denoCommand, installScript } from "./deno.ts";
 import { run, runOrThrow } from "./shell.ts";
 

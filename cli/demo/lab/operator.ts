@@ -1,6 +1,6 @@
 // Drives the demo's config server through the same meshctl commands that a user would run.
-import type { MeshStatus } from "../../../agent/api/operator/operator-api.ts";
-import { DISCONNECTED_TEXT } from "../../client/wait-for-agents.ts";
+import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
+import { DISCONNECTED_TEXT } from "#cli/client/wait-for-agents.ts";
 import { type ExampleName, examplePath } from "./run-directory.ts";
 import { type Finished, run } from "./shell.ts";
 

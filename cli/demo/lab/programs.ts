@@ -13,10 +13,10 @@ import {
   type ProgramName,
   ROUTER,
   UID,
-} from "../parts/layout.ts";
-import type { LoadConfig } from "../parts/load.ts";
-import type { PartName } from "../parts/parts.ts";
-import type { ResolverConfig } from "../parts/resolver.ts";
+} from "#cli/demo/parts/layout.ts";
+import type { LoadConfig } from "#cli/demo/parts/load.ts";
+import type { PartName } from "#cli/demo/parts/parts.ts";
+import type { ResolverConfig } from "#cli/demo/parts/resolver.ts";
 import { SCRIPT_ENVIRONMENT } from "./executable.ts";
 import { EXECUTABLE_IN_HOST, type Lab } from "./lab.ts";
 import { outboundTarget, rootlessEnvironment } from "./rootless.ts";

@@ -1,8 +1,8 @@
 // Checks the demo's prerequisites on this machine.
 
 import { lstatSync } from "node:fs";
-import { RUN_DIRECTORY } from "../parts/layout.ts";
-import { MISSING_FOR_NAMESPACES } from "../parts/privileges.ts";
+import { RUN_DIRECTORY } from "#cli/demo/parts/layout.ts";
+import { MISSING_FOR_NAMESPACES } from "#cli/demo/parts/privileges.ts";
 import { run } from "./shell.ts";
 
 /** One sentence with a remedy for each missing prerequisite. Empty if the demo can run. */

@@ -1,7 +1,7 @@
 // The demo's rootless mode: each host is a loopback address, and explicit ports of its agent replace the redirect.
-import { METRICS_PORT } from "../../../agent/api/schema/constants.ts";
-import { addressOf, type DemoHost, ECHO_PORT, HTTP_PORT, UID } from "../parts/layout.ts";
-import { IS_ROOTLESS, MISSING_FOR_NAMESPACES } from "../parts/privileges.ts";
+import { METRICS_PORT } from "#agent/api/schema/constants.ts";
+import { addressOf, type DemoHost, ECHO_PORT, HTTP_PORT, UID } from "#cli/demo/parts/layout.ts";
+import { IS_ROOTLESS, MISSING_FOR_NAMESPACES } from "#cli/demo/parts/privileges.ts";
 
 export interface Target {
   readonly host: string;

@@ -3,12 +3,12 @@
 // one.
 
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
-import { APP_SOURCES } from "../apps/app-sources.ts";
-import { type ExampleName, YAML_SOURCES } from "../apps/yaml-sources.ts";
-import { RUN_DIRECTORY } from "../parts/layout.ts";
-import { IS_ROOTLESS } from "../parts/privileges.ts";
+import { APP_SOURCES } from "#cli/demo/apps/app-sources.ts";
+import { type ExampleName, YAML_SOURCES } from "#cli/demo/apps/yaml-sources.ts";
+import { RUN_DIRECTORY } from "#cli/demo/parts/layout.ts";
+import { IS_ROOTLESS } from "#cli/demo/parts/privileges.ts";
 
-export type { ExampleName } from "../apps/yaml-sources.ts";
+export type { ExampleName } from "#cli/demo/apps/yaml-sources.ts";
 
 const OWNER_FILE = `${RUN_DIRECTORY}/demo.json`;
 /** Example resources for users to open and apply. */

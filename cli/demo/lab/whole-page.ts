@@ -1,5 +1,5 @@
 // Requests the bookstore's page until it is complete.
-import { requestOnce } from "../parts/http-client.ts";
+import { requestOnce } from "#cli/demo/parts/http-client.ts";
 import { until } from "./until.ts";
 
 /** Returns the number of incomplete pages before that. `url` is the page's URL on this machine. */

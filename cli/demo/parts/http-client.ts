@@ -1,7 +1,7 @@
 // A minimal HTTP/1.1 client without pooling or retries, which classifies every failure. The load
 // and the checks use it, because an ordinary client would mask the failures that they look for.
 import { connect, type Socket } from "node:net";
-import { messageOf } from "../../../agent/base/errors.ts";
+import { messageOf } from "#agent/base/errors.ts";
 
 export interface HttpReply {
   readonly status: number;

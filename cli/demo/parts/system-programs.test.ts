@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { installCommand } from "../../../agent/io/distribution.ts";
+import { installCommand } from "#agent/io/distribution.ts";
 import { missingPrograms } from "./system-programs.ts";
 
 test("missing programs come with their remedy", () => {

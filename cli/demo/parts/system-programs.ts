@@ -1,7 +1,7 @@
 // Finds the system's programs that the demo and the tests run, and names the command that installs them.
 import { accessSync, constants } from "node:fs";
 import { delimiter, join } from "node:path";
-import { installCommand } from "../../../agent/io/distribution.ts";
+import { installCommand } from "#agent/io/distribution.ts";
 
 /** `su` and some services leave these out of root's PATH, and Debian leaves them out of a user's. */
 const SYSTEM_PATH = "/usr/sbin:/sbin:/usr/bin:/bin";

@@ -2,9 +2,9 @@
 // others are reported as losses. It accepts Consul's spellings: CamelCase, snake_case, and HCL
 // blocks, which are lists of objects.
 
-import { isMapping, type Mapping } from "../../../agent/api/schema/document.ts";
-import { parseDuration } from "../../../agent/api/schema/duration.ts";
-import { CommandFailure } from "../../base/failure.ts";
+import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
+import { parseDuration } from "#agent/api/schema/duration.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
 import { type Advice, adviceFor, fieldKey, hasAdvice, type Loss } from "./losses.ts";
 
 const DEPTH_MAX = 32;

@@ -2,9 +2,9 @@
 // from a running Consul.
 import { lstatSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
-import { isMapping } from "../../../agent/api/schema/document.ts";
-import { codeOf } from "../../../agent/base/errors.ts";
-import { CommandFailure } from "../../base/failure.ts";
+import { isMapping } from "#agent/api/schema/document.ts";
+import { codeOf } from "#agent/base/errors.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
 import { Fields, type Origin } from "./fields.ts";
 import { parseHcl } from "./hcl.ts";
 import type { Advice, Loss } from "./losses.ts";

@@ -4,17 +4,17 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import fc from "fast-check";
-import type { VirtualServiceSpec } from "../../../agent/api/networking/virtual-service.ts";
-import { meshctl } from "../../../test/support/base/cli-terminal.ts";
-import { eventually } from "../../../test/support/hosts/hosts.ts";
+import type { VirtualServiceSpec } from "#agent/api/networking/virtual-service.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
 import {
   authorizerOf,
   l4Intentions,
   runImport,
   SERVICES,
-} from "../../../test/support/policy/imported-mesh.ts";
-import { testServerPem } from "../../../test/support/security/test-pki.ts";
-import { consulExecutable, TestConsul } from "../../../test/support/server/consul.ts";
+} from "#test/support/policy/imported-mesh.ts";
+import { testServerPem } from "#test/support/security/test-pki.ts";
+import { consulExecutable, TestConsul } from "#test/support/server/consul.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full"; // Two Consul servers cost 5 s of CPU.
 const RUNS = 150;

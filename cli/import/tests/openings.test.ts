@@ -4,11 +4,7 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import {
-  authorizerOf,
-  importEntries,
-  runImport,
-} from "../../../test/support/policy/imported-mesh.ts";
+import { authorizerOf, importEntries, runImport } from "#test/support/policy/imported-mesh.ts";
 
 const toDb = (...Sources: object[]) => ({ Kind: "service-intentions", Name: "db", Sources });
 const permitting = (Action: string, HTTP: object) => [

@@ -1,10 +1,10 @@
 // Runs imported resources in the real data path. They must route and deny as the Consul config
 // entries did.
 import { expect, test } from "bun:test";
-import { GatewayMesh, readAll } from "../../../test/support/gateway/gateway-mesh.ts";
-import { DecisionHost, resourcesOf } from "../../../test/support/policy/decision-host.ts";
-import { importEntries } from "../../../test/support/policy/imported-mesh.ts";
-import { keySetOf, Signer } from "../../../test/support/security/tokens.ts";
+import { GatewayMesh, readAll } from "#test/support/gateway/gateway-mesh.ts";
+import { DecisionHost, resourcesOf } from "#test/support/policy/decision-host.ts";
+import { importEntries } from "#test/support/policy/imported-mesh.ts";
+import { keySetOf, Signer } from "#test/support/security/tokens.ts";
 
 const HTTP = { Kind: "proxy-defaults", Name: "global", Config: { protocol: "http" } };
 const intentions = (Name: string, ...Sources: object[]) => ({

@@ -5,8 +5,8 @@ import { spawnSync } from "node:child_process";
 import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
-import { LOG_DIR } from "../../../agent/api/session/admin.ts";
-import { JOIN_FILES, PACKAGED_FILES } from "../unit-files.ts";
+import { LOG_DIR } from "#agent/api/session/admin.ts";
+import { JOIN_FILES, PACKAGED_FILES } from "#cli/service/unit-files.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "im-scripts-"));
 afterAll(() => rmSync(directory, { recursive: true }));

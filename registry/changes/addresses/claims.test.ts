@@ -1,9 +1,13 @@
 // Tests hosts' address reports, and the endpoints that the catalog then lists at an address.
 import { expect, test } from "bun:test";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import { EmbeddedCatalog } from "../../catalog/embedded.ts";
-import type { HostRecord } from "../../store/store.ts";
-import { type ComputeHosts, setHostAddress, setReadyWorkloads } from "../host-changes.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import {
+  type ComputeHosts,
+  setHostAddress,
+  setReadyWorkloads,
+} from "#registry/changes/host-changes.ts";
+import type { HostRecord } from "#registry/store/store.ts";
 import { type AddressReport, forgetAddress, reportAddresses } from "./claims.ts";
 
 const FLOATING = "10.0.0.100";

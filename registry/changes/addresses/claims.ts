@@ -5,12 +5,12 @@ import {
   type AddressClaim,
   type AddressesRequest,
   PORT_CONFLICTS_MAX,
-} from "../../../agent/api/session/session.ts";
-import { parseListenAddress } from "../../../agent/base/net/listen-address.ts";
-import { advertisableAddress } from "../../catalog/addresses.ts";
-import { claimOf } from "../../catalog/catalog.ts";
-import type { HostRecord } from "../../store/store.ts";
-import type { ComputeHosts } from "../host-changes.ts";
+} from "#agent/api/session/session.ts";
+import { parseListenAddress } from "#agent/base/net/listen-address.ts";
+import { advertisableAddress } from "#registry/catalog/addresses.ts";
+import { claimOf } from "#registry/catalog/catalog.ts";
+import type { ComputeHosts } from "#registry/changes/host-changes.ts";
+import type { HostRecord } from "#registry/store/store.ts";
 
 /** Excludes the primary address. A host also keeps this many released claims, the newest. */
 const OTHER_ADDRESSES_MAX = 7;

@@ -1,16 +1,16 @@
 // The rules for a change that arrives while another one is pending. It never waits. It undoes the
 // pending change if the two conflict, and it must stay valid whether that one is committed or undone.
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import type { Problem } from "../../../agent/base/result.ts";
-import { type EditCheck, editsOf, refusedEdits } from "../../model/edits.ts";
-import { pendingOf } from "../../model/pending/current.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { type DeletionRequest, planDeletions } from "#registry/changes/review/deletions.ts";
+import { type EditCheck, editsOf, refusedEdits } from "#registry/model/edits.ts";
+import { pendingOf } from "#registry/model/pending/current.ts";
 import {
   type PendingChange,
   type StepChange,
   withOverlay,
-} from "../../model/pending/pending-change.ts";
-import type { MeshState } from "../../store/store.ts";
-import { type DeletionRequest, planDeletions } from "../review/deletions.ts";
+} from "#registry/model/pending/pending-change.ts";
+import type { MeshState } from "#registry/store/store.ts";
 
 export interface OtherChange {
   readonly change: StepChange;

@@ -1,20 +1,20 @@
 // Computes the rows that an apply, a deletion or an undo writes, and checks the author's role.
-import type { AppliedResource } from "../../../agent/api/operator/operator-api.ts";
-import { canonicalJson, refOf, titleOf } from "../../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import { err, ok, type Problem, type Result } from "../../../agent/base/result.ts";
-import { editLines } from "../../model/edit-lines.ts";
-import { editsOf, refusedEdits, storedAs } from "../../model/edits.ts";
-import { withStatuses } from "../../model/rollout-steps.ts";
-import { asSentToAgents } from "../../model/selected-hosts.ts";
-import type { MeshState } from "../../store/store.ts";
-import { keyOf } from "../../store/store.ts";
-import { withCreationTimes } from "../creation-times.ts";
-import { deletedWithPending } from "../pending/other-changes.ts";
-import { planDeletions } from "../review/deletions.ts";
-import { type RecordedChange, undoStatus } from "../undo-log.ts";
-import { versionSkewProblems } from "../version-skew.ts";
-import { TOO_MUCH_WORK } from "../work-limit.ts";
+import type { AppliedResource } from "#agent/api/operator/operator-api.ts";
+import { canonicalJson, refOf, titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
+import { withCreationTimes } from "#registry/changes/creation-times.ts";
+import { deletedWithPending } from "#registry/changes/pending/other-changes.ts";
+import { planDeletions } from "#registry/changes/review/deletions.ts";
+import { type RecordedChange, undoStatus } from "#registry/changes/undo-log.ts";
+import { versionSkewProblems } from "#registry/changes/version-skew.ts";
+import { TOO_MUCH_WORK } from "#registry/changes/work-limit.ts";
+import { editLines } from "#registry/model/edit-lines.ts";
+import { editsOf, refusedEdits, storedAs } from "#registry/model/edits.ts";
+import { withStatuses } from "#registry/model/rollout-steps.ts";
+import { asSentToAgents } from "#registry/model/selected-hosts.ts";
+import type { MeshState } from "#registry/store/store.ts";
+import { keyOf } from "#registry/store/store.ts";
 import type { ApplyRequest, Computed, Refusal, Versions } from "./change.ts";
 
 export interface ApplyInput {

@@ -1,34 +1,34 @@
 // Validates a computed change before its commit: builds the resulting configuration, compiles it as
 // agents would, and runs the PolicyTests. It writes nothing.
-import { UNITS_MAX } from "../../../agent/api/session/deltas.ts";
-import type { MeshSettings } from "../../../agent/api/session/session.ts";
-import type { Clock } from "../../../agent/base/clock.ts";
-import { err, ok, type Problem, type Result } from "../../../agent/base/result.ts";
-import { editsOf } from "../../model/edits.ts";
-import { conflictWith } from "../../model/pending/pending-change.ts";
-import { selectionProblems } from "../../model/selected-hosts.ts";
-import { auditClassOf } from "../../store/audit-classes.ts";
-import { revocationKey } from "../../store/revocation/ended-identities.ts";
-import { withRows } from "../../store/sorted-rows.ts";
-import type { MeshState, StoredResource } from "../../store/store.ts";
-import { keyOf, keyText } from "../../store/store.ts";
-import type { Candidates } from "../candidates.ts";
-import type { Candidate } from "../compile-hosts.ts";
-import { afterDiscovered } from "../discovered-change.ts";
-import { DryCompiler } from "../dry-compile.ts";
-import { lint } from "../lint.ts";
+import { UNITS_MAX } from "#agent/api/session/deltas.ts";
+import type { MeshSettings } from "#agent/api/session/session.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
+import type { Candidates } from "#registry/changes/candidates.ts";
+import type { Candidate } from "#registry/changes/compile-hosts.ts";
+import { afterDiscovered } from "#registry/changes/discovered-change.ts";
+import { DryCompiler } from "#registry/changes/dry-compile.ts";
+import { lint } from "#registry/changes/lint.ts";
 import {
   needsPending,
   pendingBeside,
   refusedWithPending,
   undoIn,
   withUndo,
-} from "../pending/other-changes.ts";
-import { withNameAdvice } from "../review/name-advice.ts";
-import { reviewChange } from "../review/review.ts";
-import { unknownAccounts } from "../review/unknown-accounts.ts";
-import { withRevocations } from "../revocation-changes.ts";
-import { NOT_UNDOABLE, type Sealing, sealEdits } from "../undo-log.ts";
+} from "#registry/changes/pending/other-changes.ts";
+import { withNameAdvice } from "#registry/changes/review/name-advice.ts";
+import { reviewChange } from "#registry/changes/review/review.ts";
+import { unknownAccounts } from "#registry/changes/review/unknown-accounts.ts";
+import { withRevocations } from "#registry/changes/revocation-changes.ts";
+import { NOT_UNDOABLE, type Sealing, sealEdits } from "#registry/changes/undo-log.ts";
+import { editsOf } from "#registry/model/edits.ts";
+import { conflictWith } from "#registry/model/pending/pending-change.ts";
+import { selectionProblems } from "#registry/model/selected-hosts.ts";
+import { auditClassOf } from "#registry/store/audit-classes.ts";
+import { revocationKey } from "#registry/store/revocation/ended-identities.ts";
+import { withRows } from "#registry/store/sorted-rows.ts";
+import type { MeshState, StoredResource } from "#registry/store/store.ts";
+import { keyOf, keyText } from "#registry/store/store.ts";
 import type { Author, Change, Computed, Refusal, Stage } from "./change.ts";
 
 export interface ValidatorDeps {

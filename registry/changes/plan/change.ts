@@ -1,9 +1,15 @@
 // The forms of a change on its way through Mesh: the request, the computed rows, and the refusal.
-import type { AppliedResource } from "../../../agent/api/operator/operator-api.ts";
-import type { Role } from "../../../agent/api/operator/roles.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import type { Problem, Result } from "../../../agent/base/result.ts";
-import type { EditCheck } from "../../model/edits.ts";
+import type { AppliedResource } from "#agent/api/operator/operator-api.ts";
+import type { Role } from "#agent/api/operator/roles.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { Problem, Result } from "#agent/base/result.ts";
+import type { Candidate } from "#registry/changes/compile-hosts.ts";
+import type { OtherChange } from "#registry/changes/pending/other-changes.ts";
+import type { DeletionRequest } from "#registry/changes/review/deletions.ts";
+import type { ReviewRequest } from "#registry/changes/review/review.ts";
+import type { RecordedChange } from "#registry/changes/undo-log.ts";
+import type { WorkLimit } from "#registry/changes/work-limit.ts";
+import type { EditCheck } from "#registry/model/edits.ts";
 import type {
   DiscoveredChange,
   HostRecord,
@@ -11,13 +17,7 @@ import type {
   ResourceKey,
   RevocationChange,
   StagedRows,
-} from "../../store/store.ts";
-import type { Candidate } from "../compile-hosts.ts";
-import type { OtherChange } from "../pending/other-changes.ts";
-import type { DeletionRequest } from "../review/deletions.ts";
-import type { ReviewRequest } from "../review/review.ts";
-import type { RecordedChange } from "../undo-log.ts";
-import type { WorkLimit } from "../work-limit.ts";
+} from "#registry/store/store.ts";
 
 export interface Refusal {
   readonly code:

@@ -1,14 +1,14 @@
 // The workloads and policies that resources declare, without hosts, grants or discovered data. Checks
 // on this view give the same result offline, and no host or source can influence them.
-import { isKindWith, kindOf } from "../../../agent/api/kinds.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import { ProblemList } from "../../../agent/policy/compile/inputs/rule.ts";
-import { type Sources, sortSources } from "../../../agent/policy/compile/inputs/sources.ts";
-import { policyTargetOf } from "../../../agent/policy/compile/workloads/workloads.ts";
-import { HostResolver } from "../../../agent/policy/match/hosts.ts";
-import { workloadOfGroup } from "../../model/group-members.ts";
-import { asSentToAgents } from "../../model/selected-hosts.ts";
-import { workloadOfTasks } from "../../model/task-members.ts";
+import { isKindWith, kindOf } from "#agent/api/kinds.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
+import { type Sources, sortSources } from "#agent/policy/compile/inputs/sources.ts";
+import { policyTargetOf } from "#agent/policy/compile/workloads/workloads.ts";
+import { HostResolver } from "#agent/policy/match/hosts.ts";
+import { workloadOfGroup } from "#registry/model/group-members.ts";
+import { asSentToAgents } from "#registry/model/selected-hosts.ts";
+import { workloadOfTasks } from "#registry/model/task-members.ts";
 
 export type DeclaredWorkload = ReturnType<typeof policyTargetOf>;
 

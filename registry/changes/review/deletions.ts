@@ -1,12 +1,12 @@
 // Computes the resources that an apply deletes, and the ApplySet of those that it stores (ADR 131).
 // Pure: Mesh runs it on the state that it is about to change.
-import { APPLY_SET, applySetOf, withApplySet } from "../../../agent/api/operator/apply-set.ts";
-import type { ApplyRequest } from "../../../agent/api/operator/operator-api.ts";
-import { canonicalJson, refOf, titleOf } from "../../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import { err, ok, type Problem, type Result } from "../../../agent/base/result.ts";
-import { storedAs } from "../../model/edits.ts";
-import { keyOf, keyText, type MeshState, type ResourceKey } from "../../store/store.ts";
+import { APPLY_SET, applySetOf, withApplySet } from "#agent/api/operator/apply-set.ts";
+import type { ApplyRequest } from "#agent/api/operator/operator-api.ts";
+import { canonicalJson, refOf, titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
+import { storedAs } from "#registry/model/edits.ts";
+import { keyOf, keyText, type MeshState, type ResourceKey } from "#registry/store/store.ts";
 
 export interface DeletionRequest
   extends Pick<ApplyRequest, "delete" | "ignoresNotFound" | "applySet"> {

@@ -1,12 +1,12 @@
 // Adds "did you mean" to the compiler's warnings about hosts and subsets that do not exist. The
 // compiler cannot, because it may see only a slice of the mesh.
-import { specOf, titleOf } from "../../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import { suggest } from "../../../agent/api/schema/suggest.ts";
-import type { Problem } from "../../../agent/base/result.ts";
-import { HostResolver } from "../../../agent/policy/match/hosts.ts";
-import type { Candidate } from "../compile-hosts.ts";
-import { hostsIn } from "../rule-references.ts";
+import { specOf, titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { suggest } from "#agent/api/schema/suggest.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { HostResolver } from "#agent/policy/match/hosts.ts";
+import type { Candidate } from "#registry/changes/compile-hosts.ts";
+import { hostsIn } from "#registry/changes/rule-references.ts";
 
 /** Each suggestion reads all services. */
 const SUGGESTIONS_MAX = 8;

@@ -1,14 +1,14 @@
 // Finds the workloads that a change opens. As in Istio, a port without an ALLOW policy admits every
 // client. So a deletion, or a new selector, label, action or dry-run annotation, can open one.
-import type { OpenedWorkload } from "../../../agent/api/operator/operator-api.ts";
-import { titleOf } from "../../../agent/api/resource.ts";
-import type { MeshSettings } from "../../../agent/api/session/session.ts";
-import { compileAuthorization } from "../../../agent/policy/compile/workloads/authorization.ts";
-import { policyScopeOf } from "../../../agent/policy/compile/workloads/policy-targets.ts";
-import { isInScope } from "../../../agent/policy/policy-scope.ts";
-import type { Edit } from "../../model/edits.ts";
-import { timeSlices } from "../check-documents.ts";
-import { WORK_MAX, type WorkLimit } from "../work-limit.ts";
+import type { OpenedWorkload } from "#agent/api/operator/operator-api.ts";
+import { titleOf } from "#agent/api/resource.ts";
+import type { MeshSettings } from "#agent/api/session/session.ts";
+import { compileAuthorization } from "#agent/policy/compile/workloads/authorization.ts";
+import { policyScopeOf } from "#agent/policy/compile/workloads/policy-targets.ts";
+import { isInScope } from "#agent/policy/policy-scope.ts";
+import { timeSlices } from "#registry/changes/check-documents.ts";
+import { WORK_MAX, type WorkLimit } from "#registry/changes/work-limit.ts";
+import type { Edit } from "#registry/model/edits.ts";
 import type { DeclaredMesh, DeclaredWorkload } from "./declared-mesh.ts";
 
 type Policies = DeclaredMesh["sources"]["AuthorizationPolicy"];

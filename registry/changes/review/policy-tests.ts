@@ -1,17 +1,17 @@
 // Evaluates PolicyTests with the agents' compiler and `explain` (ADR 132). A name or port that does
 // not exist fails its case, so that a typo cannot pass as a denial.
-import type { PolicyTestCase } from "../../../agent/api/ironmesh/policy-test.ts";
-import { specOf, titleOf } from "../../../agent/api/resource.ts";
-import { ROOT_NAMESPACE } from "../../../agent/api/schema/constants.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import { spiffeIdOf } from "../../../agent/api/schema/spiffe.ts";
-import { suggest } from "../../../agent/api/schema/suggest.ts";
-import type { MeshSettings } from "../../../agent/api/session/session.ts";
-import { err, ok, type Problem, type Result } from "../../../agent/base/result.ts";
-import { PLAINTEXT } from "../../../agent/policy/explain/directory.ts";
-import { explainQuery } from "../../../agent/policy/explain/query.ts";
-import { timeSlices } from "../check-documents.ts";
-import { WORK_MAX } from "../work-limit.ts";
+import type { PolicyTestCase } from "#agent/api/ironmesh/policy-test.ts";
+import { specOf, titleOf } from "#agent/api/resource.ts";
+import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { spiffeIdOf } from "#agent/api/schema/spiffe.ts";
+import { suggest } from "#agent/api/schema/suggest.ts";
+import type { MeshSettings } from "#agent/api/session/session.ts";
+import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
+import { PLAINTEXT } from "#agent/policy/explain/directory.ts";
+import { explainQuery } from "#agent/policy/explain/query.ts";
+import { timeSlices } from "#registry/changes/check-documents.ts";
+import { WORK_MAX } from "#registry/changes/work-limit.ts";
 import { DeclaredMesh, type DeclaredWorkload } from "./declared-mesh.ts";
 import { type TestTarget, TestTargets } from "./test-targets.ts";
 

@@ -1,16 +1,16 @@
 // Checks an operator's change of resources: it must pass the stored PolicyTests, and match its dry run.
 // Changes of hosts, grants and discovered data, and automatic reverts, are never checked here.
 import { createHash } from "node:crypto";
-import type { ApplyResponse } from "../../../agent/api/operator/operator-api.ts";
-import { readWorkload, refOf, specOf, titleOf } from "../../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import type { MeshSettings } from "../../../agent/api/session/session.ts";
-import { err, ok, type Problem, type Result } from "../../../agent/base/result.ts";
-import type { Edit } from "../../model/edits.ts";
-import { type PendingChange, withOverlay } from "../../model/pending/pending-change.ts";
-import type { MeshState } from "../../store/store.ts";
-import { isGateway } from "../dry-compile-slice.ts";
-import { TOO_MUCH_WORK, WORK_MAX, type WorkLimit } from "../work-limit.ts";
+import type { ApplyResponse } from "#agent/api/operator/operator-api.ts";
+import { readWorkload, refOf, specOf, titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { MeshSettings } from "#agent/api/session/session.ts";
+import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
+import { isGateway } from "#registry/changes/dry-compile-slice.ts";
+import { TOO_MUCH_WORK, WORK_MAX, type WorkLimit } from "#registry/changes/work-limit.ts";
+import type { Edit } from "#registry/model/edits.ts";
+import { type PendingChange, withOverlay } from "#registry/model/pending/pending-change.ts";
+import type { MeshState } from "#registry/store/store.ts";
 import {
   affectsAccess,
   configuresGateways,

@@ -1,15 +1,15 @@
 // Compiles the destination of a PolicyTest's case as an agent would, on a host of its own.
-import { typeOf } from "../../../agent/api/kinds.ts";
-import { targetingOf } from "../../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import type { CatalogService, MeshSettings } from "../../../agent/api/session/session.ts";
-import type { AuthorizationRule } from "../../../agent/policy/authorization-rules.ts";
-import { compileWorkloadsOf } from "../../../agent/policy/compile/compile.ts";
-import { PortAllocator, SlotAllocator } from "../../../agent/policy/compile/inputs/allocators.ts";
-import { policyScopeOf } from "../../../agent/policy/compile/workloads/policy-targets.ts";
-import type { Directory } from "../../../agent/policy/explain/directory.ts";
-import { HostResolver } from "../../../agent/policy/match/hosts.ts";
-import { SLOTS_MAX } from "../compile-hosts.ts";
+import { typeOf } from "#agent/api/kinds.ts";
+import { targetingOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { CatalogService, MeshSettings } from "#agent/api/session/session.ts";
+import type { AuthorizationRule } from "#agent/policy/authorization-rules.ts";
+import { compileWorkloadsOf } from "#agent/policy/compile/compile.ts";
+import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
+import { policyScopeOf } from "#agent/policy/compile/workloads/policy-targets.ts";
+import type { Directory } from "#agent/policy/explain/directory.ts";
+import { HostResolver } from "#agent/policy/match/hosts.ts";
+import { SLOTS_MAX } from "#registry/changes/compile-hosts.ts";
 import { configuresGateways, type DeclaredMesh, type DeclaredWorkload } from "./declared-mesh.ts";
 
 const HOST = "test";

@@ -1,11 +1,11 @@
 // Warns about service accounts and namespaces in an AuthorizationPolicy that no Workload or host has.
 // Patterns, and identities of other trust domains, are not checked.
-import { specOf, titleOf } from "../../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import { hostIdentity, SYSTEM_NAMESPACE } from "../../../agent/api/schema/spiffe.ts";
-import type { Problem } from "../../../agent/base/result.ts";
-import { accountOf } from "../../../agent/policy/authz/identity-parts.ts";
-import type { Candidate } from "../compile-hosts.ts";
+import { specOf, titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { hostIdentity, SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { accountOf } from "#agent/policy/authz/identity-parts.ts";
+import type { Candidate } from "#registry/changes/compile-hosts.ts";
 import { suggestName } from "./name-advice.ts";
 
 /** Each suggestion reads all accounts. */

@@ -1,6 +1,6 @@
 // Chooses the hosts of a staged change from the traffic of its baseline. Pure.
-import { isEnforcedOn } from "../../../agent/api/staging/stage-report.ts";
-import type { StageChecks, StagedRecord } from "../../store/store.ts";
+import { isEnforcedOn } from "#agent/api/staging/stage-report.ts";
+import type { StageChecks, StagedRecord } from "#registry/store/store.ts";
 import type { HostReport } from "./reports.ts";
 
 /** Limit on the hosts that report after the baseline. */

@@ -1,16 +1,16 @@
 // Derives the checks of a staged change from its edits and its prediction. Pure.
-import { pluginCodesOf } from "../../../agent/api/extensions/plugin-resources.ts";
-import { isKindWith, kindOf } from "../../../agent/api/kinds.ts";
-import type { Prediction } from "../../../agent/api/operator/prediction.ts";
-import { meshLimitCount, readWorkload } from "../../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import type { ChangeScope } from "../../../agent/api/staging/stage-report.ts";
-import { isSameJson } from "../../../agent/base/same-json.ts";
-import type { Edit } from "../../model/edits.ts";
-import type { MeshIndex } from "../../model/mesh-index.ts";
-import { ResourceReach, resourceNameOf } from "../../model/resource-reach.ts";
-import type { Publication } from "../../model/units.ts";
-import type { StageChecks } from "../../store/store.ts";
+import { pluginCodesOf } from "#agent/api/extensions/plugin-resources.ts";
+import { isKindWith, kindOf } from "#agent/api/kinds.ts";
+import type { Prediction } from "#agent/api/operator/prediction.ts";
+import { meshLimitCount, readWorkload } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { ChangeScope } from "#agent/api/staging/stage-report.ts";
+import { isSameJson } from "#agent/base/same-json.ts";
+import type { Edit } from "#registry/model/edits.ts";
+import type { MeshIndex } from "#registry/model/mesh-index.ts";
+import { ResourceReach, resourceNameOf } from "#registry/model/resource-reach.ts";
+import type { Publication } from "#registry/model/units.ts";
+import type { StageChecks } from "#registry/store/store.ts";
 
 /** A longer list of a scope becomes `*`. */
 const NAMES_MAX = 256;

@@ -1,6 +1,6 @@
 // Finds the outcomes that a staged change has made more frequent. A rise is harm if it is large,
 // is unlikely by chance, persists, and is absent on the hosts without the change. Pure.
-import { OUTCOME } from "../../../agent/api/staging/stage-report.ts";
+import { OUTCOME } from "#agent/api/staging/stage-report.ts";
 import { isError, type Period, type Sample, type Samples } from "./samples.ts";
 
 /**

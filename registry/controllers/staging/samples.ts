@@ -1,6 +1,6 @@
 // Turns the hosts' reports into comparable samples: for each edge of each host, its counts before
 // the change and now, without the outcomes that the operator expects. Pure.
-import { UNKNOWN } from "../../../agent/api/session/edges.ts";
+import { UNKNOWN } from "#agent/api/session/edges.ts";
 import {
   type EdgeName,
   isEnforcedByPeers,
@@ -8,9 +8,9 @@ import {
   OUTCOME,
   type StageCounts,
   type StageEdge,
-} from "../../../agent/api/staging/stage-report.ts";
-import type { Stage } from "../../../agent/api/staging/staged-change.ts";
-import type { StageChecks, StagedRecord } from "../../store/store.ts";
+} from "#agent/api/staging/stage-report.ts";
+import type { Stage } from "#agent/api/staging/staged-change.ts";
+import type { StageChecks, StagedRecord } from "#registry/store/store.ts";
 import type { HostReport } from "./reports.ts";
 
 export interface Period {

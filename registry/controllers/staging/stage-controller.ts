@@ -1,11 +1,16 @@
 // Advances and ends staged changes. Every server evaluates the reports of all hosts, and the first
 // transaction wins. So the change needs neither the CLI nor the server that started it.
-import { isPendingPhase } from "../../../agent/api/session/adoption.ts";
-import { STATE_OF_PHASE, type StagedView } from "../../../agent/api/staging/staged-change.ts";
-import type { Clock } from "../../../agent/base/clock.ts";
-import type { Log } from "../../../agent/base/log.ts";
-import type { Result } from "../../../agent/base/result.ts";
-import { commitPending, NO_CHANGE, type StepChange } from "../../model/pending/pending-change.ts";
+import { isPendingPhase } from "#agent/api/session/adoption.ts";
+import { STATE_OF_PHASE, type StagedView } from "#agent/api/staging/staged-change.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { Result } from "#agent/base/result.ts";
+import type { PendingChanges, StepRefusal } from "#registry/controllers/pending-changes.ts";
+import {
+  commitPending,
+  NO_CHANGE,
+  type StepChange,
+} from "#registry/model/pending/pending-change.ts";
 import {
   deadlineMsOf,
   newestFirst,
@@ -13,9 +18,8 @@ import {
   stagedIn,
   stagedViewOf,
   updateStaged,
-} from "../../model/pending/staged-changes.ts";
-import type { MeshState, StagedRecord, Store } from "../../store/store.ts";
-import type { PendingChanges, StepRefusal } from "../pending-changes.ts";
+} from "#registry/model/pending/staged-changes.ts";
+import type { MeshState, StagedRecord, Store } from "#registry/store/store.ts";
 import { chooseHosts } from "./canaries.ts";
 import { type HostReport, type ReportsDeps, StageReports } from "./reports.ts";
 import { isBaselineOver, verdictOf } from "./verdict.ts";

@@ -1,18 +1,18 @@
 // Starts a staged change. It passes the same validation and role checks as any apply, but its
 // transaction stores a pending record instead of the resources.
-import type { MeshConfigSpec } from "../../../agent/api/ironmesh/mesh-config.ts";
-import type { ApplyResponse } from "../../../agent/api/operator/operator-api.ts";
-import { breaksLiveCalls } from "../../../agent/api/operator/prediction.ts";
-import { durationMs } from "../../../agent/api/schema/duration.ts";
-import { STAGE_DEFAULT_MS } from "../../../agent/api/staging/staged-change.ts";
-import type { Clock } from "../../../agent/base/clock.ts";
-import { err, ok, type Result } from "../../../agent/base/result.ts";
-import type { Mesh } from "../../changes/mesh.ts";
-import type { ApplyRequest, Refusal } from "../../changes/plan/change.ts";
-import { editsOf } from "../../model/edits.ts";
-import { newestFirst, startStaged } from "../../model/pending/staged-changes.ts";
-import type { MeshState, StagedRecord, Store } from "../../store/store.ts";
-import type { PendingChanges } from "../pending-changes.ts";
+import type { MeshConfigSpec } from "#agent/api/ironmesh/mesh-config.ts";
+import type { ApplyResponse } from "#agent/api/operator/operator-api.ts";
+import { breaksLiveCalls } from "#agent/api/operator/prediction.ts";
+import { durationMs } from "#agent/api/schema/duration.ts";
+import { STAGE_DEFAULT_MS } from "#agent/api/staging/staged-change.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import type { ApplyRequest, Refusal } from "#registry/changes/plan/change.ts";
+import type { PendingChanges } from "#registry/controllers/pending-changes.ts";
+import { editsOf } from "#registry/model/edits.ts";
+import { newestFirst, startStaged } from "#registry/model/pending/staged-changes.ts";
+import type { MeshState, StagedRecord, Store } from "#registry/store/store.ts";
 import { checksOf } from "./checks.ts";
 import type { StageController } from "./stage-controller.ts";
 

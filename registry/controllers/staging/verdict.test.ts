@@ -1,12 +1,12 @@
 // Tests the choice of canaries and the verdict, from the agent's counting code to the decision.
 import { expect, test } from "bun:test";
-import { HISTOGRAM_BOUNDS } from "../../../agent/api/session/edges.ts";
-import type { ChangeScope } from "../../../agent/api/staging/stage-report.ts";
-import { STAGES } from "../../../agent/api/staging/staged-change.ts";
-import { SeededRandom } from "../../../agent/base/clock.ts";
-import { StageTraffic } from "../../../agent/control/pending/stage-traffic.ts";
-import type { GrownSeries } from "../../../agent/observe/metrics/series-growth.ts";
-import type { StageChecks } from "../../store/store.ts";
+import { HISTOGRAM_BOUNDS } from "#agent/api/session/edges.ts";
+import type { ChangeScope } from "#agent/api/staging/stage-report.ts";
+import { STAGES } from "#agent/api/staging/staged-change.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { StageTraffic } from "#agent/control/pending/stage-traffic.ts";
+import type { GrownSeries } from "#agent/observe/metrics/series-growth.ts";
+import type { StageChecks } from "#registry/store/store.ts";
 import { chooseHosts } from "./canaries.ts";
 import type { HostReport } from "./reports.ts";
 import { isBaselineOver, verdictOf } from "./verdict.ts";

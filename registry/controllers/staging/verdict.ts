@@ -1,5 +1,5 @@
 // Decides whether a staged change waits, proceeds or is reverted. Pure.
-import type { StageChecks, StagedRecord } from "../../store/store.ts";
+import type { StageChecks, StagedRecord } from "#registry/store/store.ts";
 import { CERTAIN, findErrors, findHarm, type Harm, LIKELY, listed } from "./harm.ts";
 import type { HostReport } from "./reports.ts";
 import { type Samples, samplesOf } from "./samples.ts";

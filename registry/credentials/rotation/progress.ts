@@ -1,11 +1,11 @@
 // Finds the hosts and servers that have not confirmed the latest change of the roots. A host's
 // confirmation covers its disk, so it still counts after its session has ended.
 import * as z from "zod";
-import type { RotationStatus } from "../../../agent/api/operator/rotation.ts";
-import { sha256OfAnchor } from "../../../agent/io/trust-anchor.ts";
-import { anchorOfCa } from "../../ca/ca-files.ts";
-import type { OtherServers } from "../../peers/other-servers.ts";
-import type { Hub } from "../../push/hub.ts";
+import type { RotationStatus } from "#agent/api/operator/rotation.ts";
+import { sha256OfAnchor } from "#agent/io/trust-anchor.ts";
+import { anchorOfCa } from "#registry/ca/ca-files.ts";
+import type { OtherServers } from "#registry/peers/other-servers.ts";
+import type { Hub } from "#registry/push/hub.ts";
 import type { RootsRecord } from "./roots-record.ts";
 
 const names = z.array(z.string().max(128));

@@ -1,23 +1,23 @@
 // Drives a root rotation. It runs on every server: each write names the record that it replaces, so
 // only one server's transition succeeds. roots-record.ts has the phases.
 
-import { RESTORE_PENDING } from "../../../agent/api/operator/restore.ts";
-import type { RotationRequest, RotationStatus } from "../../../agent/api/operator/rotation.ts";
-import { REFRESH_SECONDS } from "../../../agent/api/security/svid.ts";
-import type { CaWarning } from "../../../agent/api/session/session.ts";
-import type { TrustUpdate } from "../../../agent/api/session/trust.ts";
-import type { Clock, Timer, Timers } from "../../../agent/base/clock.ts";
-import { messageOf } from "../../../agent/base/errors.ts";
-import type { Log } from "../../../agent/base/log.ts";
-import { err, ok, type Result } from "../../../agent/base/result.ts";
-import { Serial } from "../../../agent/base/serial.ts";
-import { CaChain } from "../../ca/ca-chain.ts";
-import { lifetimeMsOf } from "../../ca/ca-expiry.ts";
-import type { Ca } from "../../ca/ca-files.ts";
-import type { Issuer } from "../../ca/issuer.ts";
-import type { OtherServers } from "../../peers/other-servers.ts";
-import type { Hub } from "../../push/hub.ts";
-import type { Access, AccessRows, Store } from "../../store/store.ts";
+import { RESTORE_PENDING } from "#agent/api/operator/restore.ts";
+import type { RotationRequest, RotationStatus } from "#agent/api/operator/rotation.ts";
+import { REFRESH_SECONDS } from "#agent/api/security/svid.ts";
+import type { CaWarning } from "#agent/api/session/session.ts";
+import type { TrustUpdate } from "#agent/api/session/trust.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { Serial } from "#agent/base/serial.ts";
+import { CaChain } from "#registry/ca/ca-chain.ts";
+import { lifetimeMsOf } from "#registry/ca/ca-expiry.ts";
+import type { Ca } from "#registry/ca/ca-files.ts";
+import type { Issuer } from "#registry/ca/issuer.ts";
+import type { OtherServers } from "#registry/peers/other-servers.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import type { Access, AccessRows, Store } from "#registry/store/store.ts";
 import { progressOf } from "./progress.ts";
 import { abort, advance, resume, skip, start, type Transition } from "./roots-record.ts";
 import type { SharedRoots } from "./shared-roots.ts";

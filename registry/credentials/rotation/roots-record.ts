@@ -10,17 +10,13 @@ import {
   type RotationPhase,
   type RotationRequest,
   SKIPPED_HOSTS_MAX,
-} from "../../../agent/api/operator/rotation.ts";
-import {
-  FORMER_ROOTS_MAX,
-  type RetiredRoot,
-  type Successor,
-} from "../../../agent/api/session/trust.ts";
-import { err, ok, type Result } from "../../../agent/base/result.ts";
-import { rootOf, sha256OfAnchor } from "../../../agent/io/trust-anchor.ts";
-import { createStatementKey } from "../../../agent/pki/signed-statement.ts";
-import { anchorOfCa, type Ca, type MeshCa } from "../../ca/ca-files.ts";
-import type { Issuer } from "../../ca/issuer.ts";
+} from "#agent/api/operator/rotation.ts";
+import { FORMER_ROOTS_MAX, type RetiredRoot, type Successor } from "#agent/api/session/trust.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { rootOf, sha256OfAnchor } from "#agent/io/trust-anchor.ts";
+import { createStatementKey } from "#agent/pki/signed-statement.ts";
+import { anchorOfCa, type Ca, type MeshCa } from "#registry/ca/ca-files.ts";
+import type { Issuer } from "#registry/ca/issuer.ts";
 
 export interface RootsRecord {
   /** See TrustUpdate. */

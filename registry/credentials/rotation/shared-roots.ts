@@ -1,14 +1,14 @@
 // Reads and writes the RootsRecord, and makes this server's issuer follow it. A server with a retired
 // root adopts the current CA. A server with an unknown root does not start, because hosts that
 // joined through it could not connect to the rest of the mesh.
-import { RENEWAL_SPREAD_MS_MAX, type TrustUpdate } from "../../../agent/api/session/trust.ts";
-import type { Clock } from "../../../agent/base/clock.ts";
-import { err, ok } from "../../../agent/base/result.ts";
-import { sha256OfAnchor } from "../../../agent/io/trust-anchor.ts";
-import { anchorOfCa } from "../../ca/ca-files.ts";
-import type { Issuer } from "../../ca/issuer.ts";
-import type { SecretCipher } from "../../keys/secret-cipher.ts";
-import type { Access, AccessChange, Store } from "../../store/store.ts";
+import { RENEWAL_SPREAD_MS_MAX, type TrustUpdate } from "#agent/api/session/trust.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { err, ok } from "#agent/base/result.ts";
+import { sha256OfAnchor } from "#agent/io/trust-anchor.ts";
+import { anchorOfCa } from "#registry/ca/ca-files.ts";
+import type { Issuer } from "#registry/ca/issuer.ts";
+import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
+import type { Access, AccessChange, Store } from "#registry/store/store.ts";
 import type { RootsRecord } from "./roots-record.ts";
 
 const NAME = "ca/roots";

@@ -2,10 +2,10 @@
 // file at each use. It follows no redirect, so only the configured address receives a credential.
 import { readFile, stat } from "node:fs/promises";
 import * as z from "zod";
-import { messageOf } from "../../../agent/base/errors.ts";
-import { parseExternalJson } from "../../../agent/base/format/external-json.ts";
-import { httpRequest, targetOf } from "../../../agent/io/http-client.ts";
-import { readSystemCas } from "../../../agent/pki/fetch-keys.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import { parseExternalJson } from "#agent/base/format/external-json.ts";
+import { httpRequest, targetOf } from "#agent/io/http-client.ts";
+import { readSystemCas } from "#agent/pki/fetch-keys.ts";
 import type { VaultConfig } from "./vault-config.ts";
 
 const LIMITS = { timeoutMs: 10_000, bytesMax: 262_144 };

@@ -1,6 +1,6 @@
 // Validates the `--vault-*` options. It reads no file: a server that has an intermediate must start
 // even if a credential is missing, as after a reboot while Vault is unavailable.
-import { isSafeUrl } from "../../auth/provider-fetch.ts";
+import { isSafeUrl } from "#registry/auth/provider-fetch.ts";
 
 const TTL_MIN_MS = 60_000;
 /** parseDuration() ends at the longest timer, which is too short for a CA. */

@@ -2,13 +2,13 @@
 // this server, and the response passes the checks of `meshctl ca import`.
 import type { X509Certificate } from "node:crypto";
 import * as z from "zod";
-import { BACKDATE_MS, type Clock } from "../../../agent/base/clock.ts";
-import { sha256OfCertificate } from "../../../agent/pki/pem.ts";
-import { createCaCsr } from "../../../agent/pki/x509.ts";
-import { type AltNames, CaChain } from "../../ca/ca-chain.ts";
-import { buildPath, type CheckedCa, isIssuedBy, pemOf } from "../../ca/cacerts.ts";
-import { checkChain } from "../../ca/check-chain.ts";
-import { readChain } from "../../ca/check-credential.ts";
+import { BACKDATE_MS, type Clock } from "#agent/base/clock.ts";
+import { sha256OfCertificate } from "#agent/pki/pem.ts";
+import { createCaCsr } from "#agent/pki/x509.ts";
+import { type AltNames, CaChain } from "#registry/ca/ca-chain.ts";
+import { buildPath, type CheckedCa, isIssuedBy, pemOf } from "#registry/ca/cacerts.ts";
+import { checkChain } from "#registry/ca/check-chain.ts";
+import { readChain } from "#registry/ca/check-credential.ts";
 import { VaultRejection, type VaultRequest } from "./vault-client.ts";
 import type { VaultConfig } from "./vault-config.ts";
 

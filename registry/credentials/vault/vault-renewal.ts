@@ -1,15 +1,15 @@
 // Lets Vault sign the server's intermediate, and renews it at half of its lifetime (ADR 128). It only
 // writes the CA's files, which Issuer.renew() adopts. No certificate therefore waits for Vault.
 import { X509Certificate } from "node:crypto";
-import { BACKDATE_MS, type Clock, type Timer, type Timers } from "../../../agent/base/clock.ts";
-import { messageOf } from "../../../agent/base/errors.ts";
-import type { Log } from "../../../agent/base/log.ts";
-import { Serial } from "../../../agent/base/serial.ts";
-import type { Intermediate } from "../../ca/ca-chain.ts";
-import { lifetimeMsOf, type VaultStatus } from "../../ca/ca-expiry.ts";
-import type { Ca, CaFiles } from "../../ca/ca-files.ts";
-import { isIssuedBy } from "../../ca/cacerts.ts";
-import type { Issuer } from "../../ca/issuer.ts";
+import { BACKDATE_MS, type Clock, type Timer, type Timers } from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
+import { Serial } from "#agent/base/serial.ts";
+import type { Intermediate } from "#registry/ca/ca-chain.ts";
+import { lifetimeMsOf, type VaultStatus } from "#registry/ca/ca-expiry.ts";
+import type { Ca, CaFiles } from "#registry/ca/ca-files.ts";
+import { isIssuedBy } from "#registry/ca/cacerts.ts";
+import type { Issuer } from "#registry/ca/issuer.ts";
 import { VaultClient, VaultRejection, type VaultRequest } from "./vault-client.ts";
 import {
   backdateMsOf,

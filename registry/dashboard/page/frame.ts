@@ -1,6 +1,6 @@
 // The dashboard's shell: the status bar with a one-sentence health summary, the navigation, and the
 // router that opens the view for the URL.
-import type { GraphView, LiveView } from "../../../agent/api/session/edges.ts";
+import type { GraphView, LiveView } from "#agent/api/session/edges.ts";
 import { windowOf } from "./graph/graph-tools.ts";
 import { VIEWS } from "./navigation.ts";
 import { Search } from "./search.ts";

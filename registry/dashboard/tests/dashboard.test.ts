@@ -3,10 +3,10 @@
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "bun:test";
 import { request } from "node:https";
 import { WebSocket } from "ws";
-import type { LiveView, ServiceView } from "../../../agent/api/session/edges.ts";
-import { ReportingMesh, sample } from "../../../test/support/server/reporting-mesh.ts";
-import { CONTENT_SECURITY_POLICY } from "../csrf.ts";
-import { SESSION_IDLE_MS, SESSION_LIFETIME_MS } from "../sessions.ts";
+import type { LiveView, ServiceView } from "#agent/api/session/edges.ts";
+import { CONTENT_SECURITY_POLICY } from "#registry/dashboard/csrf.ts";
+import { SESSION_IDLE_MS, SESSION_LIFETIME_MS } from "#registry/dashboard/sessions.ts";
+import { ReportingMesh, sample } from "#test/support/server/reporting-mesh.ts";
 
 let mesh: ReportingMesh;
 let origin: string;

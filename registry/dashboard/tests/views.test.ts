@@ -7,19 +7,14 @@ import type {
   HostsPage,
   PoliciesPage,
   ResourcePage,
-} from "../../../agent/api/operator/page-views.ts";
-import { readResources } from "../../../agent/api/read-yaml.ts";
-import type { ServiceView } from "../../../agent/api/session/edges.ts";
-import type { ExplainResponse } from "../../../agent/api/session/explain.ts";
-import { eventually } from "../../../test/support/hosts/hosts.ts";
-import {
-  openViews,
-  policy,
-  reportOf,
-  viewedMesh,
-} from "../../../test/support/server/dashboard-mesh.ts";
-import { type ReportingMesh, sample } from "../../../test/support/server/reporting-mesh.ts";
-import { REPORT_FRESH_MS } from "../views/agent-reports.ts";
+} from "#agent/api/operator/page-views.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
+import type { ServiceView } from "#agent/api/session/edges.ts";
+import type { ExplainResponse } from "#agent/api/session/explain.ts";
+import { REPORT_FRESH_MS } from "#registry/dashboard/views/agent-reports.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
+import { openViews, policy, reportOf, viewedMesh } from "#test/support/server/dashboard-mesh.ts";
+import { type ReportingMesh, sample } from "#test/support/server/reporting-mesh.ts";
 
 let mesh: ReportingMesh;
 let view: Awaited<ReturnType<typeof openViews>>;

@@ -1,18 +1,14 @@
 // Lists all certificates known to this server, by expiry. It parses its own and the gateways'
 // certificates. It trusts an agent's report only for the identities in that host's grant.
-import type {
-  CertificateRow,
-  CertificatesPage,
-  Expiry,
-} from "../../../agent/api/operator/page-views.ts";
-import { hostIdentity } from "../../../agent/api/schema/spiffe.ts";
-import { EXPIRES_SOON_MS } from "../../../agent/api/session/credentials.ts";
-import type { Clock } from "../../../agent/base/clock.ts";
-import { type Issuer, isGranted } from "../../ca/issuer.ts";
-import type { CredentialRoutesDeps } from "../../http/routes/credentials.ts";
-import type { OtherServers } from "../../peers/other-servers.ts";
-import type { Hub } from "../../push/hub.ts";
-import type { HostRecord, MeshState } from "../../store/store.ts";
+import type { CertificateRow, CertificatesPage, Expiry } from "#agent/api/operator/page-views.ts";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
+import { EXPIRES_SOON_MS } from "#agent/api/session/credentials.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { type Issuer, isGranted } from "#registry/ca/issuer.ts";
+import type { CredentialRoutesDeps } from "#registry/http/routes/credentials.ts";
+import type { OtherServers } from "#registry/peers/other-servers.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import type { HostRecord, MeshState } from "#registry/store/store.ts";
 import type { AgentReports, Reported } from "./agent-reports.ts";
 import { meshReports } from "./host-share.ts";
 

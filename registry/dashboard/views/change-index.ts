@@ -1,15 +1,11 @@
 // In-memory index of the audit log's lines by version. The first read loads the whole log, and
 // later reads only the newer versions. A full read takes about 50 requests to Consul, and more
 // with long records.
-import {
-  AUDIT_LOGS,
-  type AuditLogName,
-  type LoggedRecord,
-} from "../../../agent/api/operator/audit.ts";
-import type { ChangeRow } from "../../../agent/api/operator/page-views.ts";
-import { Serial } from "../../../agent/base/serial.ts";
-import { type AuditClass, auditClassOf } from "../../store/audit-classes.ts";
-import { type Store, StoreUnavailable } from "../../store/store.ts";
+import { AUDIT_LOGS, type AuditLogName, type LoggedRecord } from "#agent/api/operator/audit.ts";
+import type { ChangeRow } from "#agent/api/operator/page-views.ts";
+import { Serial } from "#agent/base/serial.ts";
+import { type AuditClass, auditClassOf } from "#registry/store/audit-classes.ts";
+import { type Store, StoreUnavailable } from "#registry/store/store.ts";
 
 /** Limit on the lines of each log. */
 const LINES_MAX = 10_000;

@@ -1,27 +1,27 @@
 // Builds the dashboard's data on recent changes: the audit log by version, and one version with its
 // diffs and undo command.
 
-import type { LoggedRecord } from "../../../agent/api/operator/audit.ts";
+import type { LoggedRecord } from "#agent/api/operator/audit.ts";
 import type {
   ChangePage,
   ChangeRow,
   ChangesPage,
   ResourceDiff,
-} from "../../../agent/api/operator/page-views.ts";
-import { titleOf } from "../../../agent/api/resource.ts";
-import type { Clock } from "../../../agent/base/clock.ts";
-import { lineDiff } from "../../../agent/base/format/line-diff.ts";
+} from "#agent/api/operator/page-views.ts";
+import { titleOf } from "#agent/api/resource.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { lineDiff } from "#agent/base/format/line-diff.ts";
 import {
   type RecordedChange,
   readChange,
   revealsSecrets,
   type Sealing,
   undoStatus,
-} from "../../changes/undo-log.ts";
-import type { Edit } from "../../model/edits.ts";
-import { resourceNameOf } from "../../model/resource-reach.ts";
-import { isRoutine } from "../../store/audit-classes.ts";
-import type { MeshState, Store } from "../../store/store.ts";
+} from "#registry/changes/undo-log.ts";
+import type { Edit } from "#registry/model/edits.ts";
+import { resourceNameOf } from "#registry/model/resource-reach.ts";
+import { isRoutine } from "#registry/store/audit-classes.ts";
+import type { MeshState, Store } from "#registry/store/store.ts";
 import { type ChangeIndex, changeRow } from "./change-index.ts";
 import { comparableText } from "./resource-text.ts";
 

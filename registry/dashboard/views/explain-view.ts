@@ -7,11 +7,11 @@ import {
   groupedResults,
   readClaim,
   readHeader,
-} from "../../../agent/api/operator/explain-parts.ts";
-import type { ExplainPage } from "../../../agent/api/operator/page-views.ts";
-import type { ExplainResponse } from "../../../agent/api/session/explain.ts";
-import { err, ok, type Result } from "../../../agent/base/result.ts";
-import { withoutHeaderValues } from "../../model/redact.ts";
+} from "#agent/api/operator/explain-parts.ts";
+import type { ExplainPage } from "#agent/api/operator/page-views.ts";
+import type { ExplainResponse } from "#agent/api/session/explain.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { withoutHeaderValues } from "#registry/model/redact.ts";
 import { yamlOf } from "./resource-text.ts";
 
 const SINGLE = /^(?:from|to|port|method|path|host|address|sni|tcp)$/;

@@ -2,21 +2,21 @@
 // server with a host's session has (ADR 94).
 
 import * as z from "zod";
-import { err, ok } from "../../../agent/base/result.ts";
+import { err, ok } from "#agent/base/result.ts";
 import {
   AGENTS_WITHIN_MS,
   fitting,
   missingDataMessage,
   type OtherServers,
-} from "../../peers/other-servers.ts";
+} from "#registry/peers/other-servers.ts";
 import {
   connectedHosts,
   type HostStatusDeps,
   sessionStatus,
   wallTime,
-} from "../../push/host-statuses.ts";
-import { hostReport } from "../../push/report-message.ts";
-import { hostName, SHARED_HOSTS_MAX } from "../../traffic/traffic-share.ts";
+} from "#registry/push/host-statuses.ts";
+import { hostReport } from "#registry/push/report-message.ts";
+import { hostName, SHARED_HOSTS_MAX } from "#registry/traffic/traffic-share.ts";
 import type { AgentReports, Reported } from "./agent-reports.ts";
 
 const ERROR_CHARS_MAX = 1_024;

@@ -1,26 +1,26 @@
 // Builds the dashboard's host data: the facts of `meshctl status` and `meshctl host list`, each
 // agent's own report, and its traffic.
 
-import type { HostStatus } from "../../../agent/api/operator/operator-api.ts";
+import type { HostStatus } from "#agent/api/operator/operator-api.ts";
 import type {
   CertificateRow,
   HostPage,
   HostRow,
   HostsPage,
-} from "../../../agent/api/operator/page-views.ts";
-import type { HostReport } from "../../../agent/api/session/host-report.ts";
-import { workloadsByHost } from "../../http/routes/hosts.ts";
-import { type OperatorRoutesDeps, taskReportOf } from "../../http/routes/operators.ts";
-import { withoutUrlSecrets } from "../../model/redact.ts";
-import { hostStatuses, withSession } from "../../push/host-statuses.ts";
-import type { HostRecord, MeshState } from "../../store/store.ts";
+} from "#agent/api/operator/page-views.ts";
+import type { HostReport } from "#agent/api/session/host-report.ts";
+import { workloadsByHost } from "#registry/http/routes/hosts.ts";
+import { type OperatorRoutesDeps, taskReportOf } from "#registry/http/routes/operators.ts";
+import { withoutUrlSecrets } from "#registry/model/redact.ts";
+import { hostStatuses, withSession } from "#registry/push/host-statuses.ts";
+import type { HostRecord, MeshState } from "#registry/store/store.ts";
 import {
   FIELD,
   FIELDS,
   MINUTE_MS,
   type SummedEdge,
   type Window,
-} from "../../traffic/edge-record.ts";
+} from "#registry/traffic/edge-record.ts";
 import type { Reported } from "./agent-reports.ts";
 import { type CertificatesDeps, certificatesOfHost } from "./certificates-view.ts";
 import { type MeshReports, meshReports } from "./host-share.ts";

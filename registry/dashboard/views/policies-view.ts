@@ -1,7 +1,7 @@
 // Builds the dashboard's data on policies and routes: their YAML, their author, and the parts of
 // the mesh that they apply to.
 
-import { isKind, typeOf } from "../../../agent/api/kinds.ts";
+import { isKind, typeOf } from "#agent/api/kinds.ts";
 import type {
   Author,
   PoliciesPage,
@@ -9,16 +9,16 @@ import type {
   Reach,
   ResourceName,
   ResourcePage,
-} from "../../../agent/api/operator/page-views.ts";
-import { titleOf } from "../../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import type { Clock } from "../../../agent/base/clock.ts";
-import type { Mesh } from "../../changes/mesh.ts";
-import { EMPTY_MESH_INDEX, type MeshIndex } from "../../model/mesh-index.ts";
-import { isSecretPath, withoutUrlSecrets } from "../../model/redact.ts";
-import { ResourceReach, resourceNameOf } from "../../model/resource-reach.ts";
-import type { Hub } from "../../push/hub.ts";
-import type { Store, StoredResource } from "../../store/store.ts";
+} from "#agent/api/operator/page-views.ts";
+import { titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import { EMPTY_MESH_INDEX, type MeshIndex } from "#registry/model/mesh-index.ts";
+import { isSecretPath, withoutUrlSecrets } from "#registry/model/redact.ts";
+import { ResourceReach, resourceNameOf } from "#registry/model/resource-reach.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import type { Store, StoredResource } from "#registry/store/store.ts";
 import { type ChangeIndex, changeRow, type IndexedChange } from "./change-index.ts";
 import { effectOf, resourceText } from "./resource-text.ts";
 

@@ -1,21 +1,21 @@
 // Filters a recording for one operator. Each recorded request requires the same role as `meshctl
 // tap` would.
 
-import { mayTap, type Role, tapperOf } from "../../../agent/api/operator/roles.ts";
-import { TRACE_URL, traceUrlOf } from "../../../agent/api/schema/trace-url.ts";
-import { UNKNOWN } from "../../../agent/api/session/edges.ts";
+import { mayTap, type Role, tapperOf } from "#agent/api/operator/roles.ts";
+import { TRACE_URL, traceUrlOf } from "#agent/api/schema/trace-url.ts";
+import { UNKNOWN } from "#agent/api/session/edges.ts";
 import type {
   FailedCallView,
   RecordingPage,
   RecordingSummary,
-} from "../../../agent/api/session/recordings.ts";
-import type { MeshSettings } from "../../../agent/api/session/session.ts";
-import { reasonOf } from "../../diagnose/denial-view.ts";
-import { meshDirectory } from "../../diagnose/explain-mesh.ts";
-import { isOngoing, type Recording, type Witness } from "../../diagnose/recordings.ts";
-import { planTap } from "../../diagnose/tap-plan.ts";
-import type { Publication } from "../../model/units.ts";
-import { describeFlags } from "../../traffic/edge-figures.ts";
+} from "#agent/api/session/recordings.ts";
+import type { MeshSettings } from "#agent/api/session/session.ts";
+import { reasonOf } from "#registry/diagnose/denial-view.ts";
+import { meshDirectory } from "#registry/diagnose/explain-mesh.ts";
+import { isOngoing, type Recording, type Witness } from "#registry/diagnose/recordings.ts";
+import { planTap } from "#registry/diagnose/tap-plan.ts";
+import type { Publication } from "#registry/model/units.ts";
+import { describeFlags } from "#registry/traffic/edge-figures.ts";
 
 export interface Viewing {
   readonly roles: readonly Role[];

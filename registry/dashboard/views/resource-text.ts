@@ -1,10 +1,10 @@
 // Renders resources for the dashboard: YAML without secrets, and a sentence about their effect.
 import { stringify } from "yaml";
-import { canonicalJson, readAuthorizationPolicy } from "../../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import { isDryRun } from "../../../agent/api/schema/policy-values.ts";
-import { summaryOf } from "../../../agent/api/summary.ts";
-import { withoutSecrets, withoutUrlSecrets } from "../../model/redact.ts";
+import { canonicalJson, readAuthorizationPolicy } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { isDryRun } from "#agent/api/schema/policy-values.ts";
+import { summaryOf } from "#agent/api/summary.ts";
+import { withoutSecrets, withoutUrlSecrets } from "#registry/model/redact.ts";
 
 const EFFECT_CHARS_MAX = 300;
 

@@ -9,13 +9,13 @@ import {
   readVirtualService,
   readWorkload,
   titleOf,
-} from "../../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import type { EndpointView, ServiceView } from "../../../agent/api/session/edges.ts";
-import type { CatalogService } from "../../../agent/api/session/session.ts";
-import { HostResolver, meshHost, wildcardMatches } from "../../../agent/policy/match/hosts.ts";
-import { labelsMatch } from "../../../agent/policy/match/labels.ts";
-import type { MeshIndex } from "../../model/mesh-index.ts";
+} from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { EndpointView, ServiceView } from "#agent/api/session/edges.ts";
+import type { CatalogService } from "#agent/api/session/session.ts";
+import { HostResolver, meshHost, wildcardMatches } from "#agent/policy/match/hosts.ts";
+import { labelsMatch } from "#agent/policy/match/labels.ts";
+import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import type { IndexedChange } from "./change-index.ts";
 import { matchedOf } from "./policies-view.ts";
 

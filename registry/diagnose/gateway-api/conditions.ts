@@ -1,7 +1,7 @@
 // Turns the compiler's warnings into Gateway API conditions. The status therefore cannot disagree
 // with the configuration that agents compile.
-import type { Condition } from "../../../agent/api/gateway-api/status.ts";
-import { ProblemList, type Rejection } from "../../../agent/policy/compile/inputs/rule.ts";
+import type { Condition } from "#agent/api/gateway-api/status.ts";
+import { ProblemList, type Rejection } from "#agent/policy/compile/inputs/rule.ts";
 
 /** The reason and message of a condition that reports a problem. */
 export type Cause = Pick<Condition, "reason" | "message">;

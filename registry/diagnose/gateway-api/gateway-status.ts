@@ -1,16 +1,16 @@
 // Computes the status of a Gateway API Gateway and of its ListenerSets.
-import type { Condition, GatewayApiStatus } from "../../../agent/api/gateway-api/status.ts";
-import type { HostStatus } from "../../../agent/api/operator/operator-api.ts";
-import type { WholeGateway } from "../../../agent/policy/compile/inputs/listener-sets.ts";
-import type { ReferenceGrants } from "../../../agent/policy/compile/inputs/reference-grants.ts";
-import type { Rule } from "../../../agent/policy/compile/inputs/rule.ts";
+import type { Condition, GatewayApiStatus } from "#agent/api/gateway-api/status.ts";
+import type { HostStatus } from "#agent/api/operator/operator-api.ts";
+import type { WholeGateway } from "#agent/policy/compile/inputs/listener-sets.ts";
+import type { ReferenceGrants } from "#agent/policy/compile/inputs/reference-grants.ts";
+import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
 import {
   declaredListeners,
   type Listener,
   listenersOf,
-} from "../../../agent/policy/compile/routes/listeners.ts";
-import { gatewayClient } from "../../../agent/policy/compile/services/backend-tls.ts";
-import { hostListText } from "../../push/mesh-sessions.ts";
+} from "#agent/policy/compile/routes/listeners.ts";
+import { gatewayClient } from "#agent/policy/compile/services/backend-tls.ts";
+import { hostListText } from "#registry/push/mesh-sessions.ts";
 import { type Cause, conditionOf, Rejections } from "./conditions.ts";
 import { type ListenerFacts, listenerStatus, missingSecret } from "./listener-status.ts";
 

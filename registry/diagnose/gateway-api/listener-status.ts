@@ -1,10 +1,10 @@
 // Computes the status of one listener of a Gateway or a ListenerSet.
-import type { Condition, ListenerStatus } from "../../../agent/api/gateway-api/status.ts";
-import { GATEWAY_API_GROUP } from "../../../agent/api/schema/route-refs.ts";
-import { caCredentialOf } from "../../../agent/base/net/tls-settings.ts";
-import type { ReferenceGrants } from "../../../agent/policy/compile/inputs/reference-grants.ts";
-import { serverOf } from "../../../agent/policy/compile/routes/listener-tls.ts";
-import { acceptsKind, type Listener } from "../../../agent/policy/compile/routes/listeners.ts";
+import type { Condition, ListenerStatus } from "#agent/api/gateway-api/status.ts";
+import { GATEWAY_API_GROUP } from "#agent/api/schema/route-refs.ts";
+import { caCredentialOf } from "#agent/base/net/tls-settings.ts";
+import type { ReferenceGrants } from "#agent/policy/compile/inputs/reference-grants.ts";
+import { serverOf } from "#agent/policy/compile/routes/listener-tls.ts";
+import { acceptsKind, type Listener } from "#agent/policy/compile/routes/listeners.ts";
 import { type Cause, conditionOf, Rejections } from "./conditions.ts";
 import { ROUTE_KINDS } from "./route-status.ts";
 

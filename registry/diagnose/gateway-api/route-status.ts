@@ -1,18 +1,15 @@
 // Computes the status of Gateway API routes: for each parent, whether the route is attached and
 // whether its backends resolve.
-import type { GatewayApiStatus } from "../../../agent/api/gateway-api/status.ts";
-import { kindsWith } from "../../../agent/api/kinds.ts";
-import type { ParentRefSpec } from "../../../agent/api/schema/route-refs.ts";
-import type { RouteKind } from "../../../agent/policy/compile/inputs/reference-grants.ts";
-import type { Rule } from "../../../agent/policy/compile/inputs/rule.ts";
-import type { Sources } from "../../../agent/policy/compile/inputs/sources.ts";
-import { AttachedRoutes } from "../../../agent/policy/compile/routes/attached-routes.ts";
-import {
-  type ResolverDeps,
-  resolveBackend,
-} from "../../../agent/policy/compile/routes/backends.ts";
-import { CONTROLLER, type Listener } from "../../../agent/policy/compile/routes/listeners.ts";
-import { type AttachedRoute, backendsOf } from "../../auth/route-rules.ts";
+import type { GatewayApiStatus } from "#agent/api/gateway-api/status.ts";
+import { kindsWith } from "#agent/api/kinds.ts";
+import type { ParentRefSpec } from "#agent/api/schema/route-refs.ts";
+import type { RouteKind } from "#agent/policy/compile/inputs/reference-grants.ts";
+import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
+import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
+import { AttachedRoutes } from "#agent/policy/compile/routes/attached-routes.ts";
+import { type ResolverDeps, resolveBackend } from "#agent/policy/compile/routes/backends.ts";
+import { CONTROLLER, type Listener } from "#agent/policy/compile/routes/listeners.ts";
+import { type AttachedRoute, backendsOf } from "#registry/auth/route-rules.ts";
 import { type Cause, conditionOf, Rejections } from "./conditions.ts";
 
 export const ROUTE_KINDS = kindsWith("appliesTo", "parentRefs");

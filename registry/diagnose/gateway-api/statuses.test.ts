@@ -1,19 +1,13 @@
 // Tests the status of Gateway API resources. Test names with a conformance test's name check the
 // conditions that it checks.
 import { describe, expect, test } from "bun:test";
-import type { Condition, GatewayApiStatus } from "../../../agent/api/gateway-api/status.ts";
-import type { HostStatus } from "../../../agent/api/operator/operator-api.ts";
-import {
-  gateway,
-  HTTP,
-  namespace,
-  route,
-  to,
-} from "../../../test/support/gateway/gateway-api-yaml.ts";
-import { GATEWAY_WORKLOAD, readAll } from "../../../test/support/gateway/gateway-mesh.ts";
-import { EmbeddedCatalog } from "../../catalog/embedded.ts";
-import { secretOf } from "../../model/gateway-secrets.ts";
-import { MeshIndex } from "../../model/mesh-index.ts";
+import type { Condition, GatewayApiStatus } from "#agent/api/gateway-api/status.ts";
+import type { HostStatus } from "#agent/api/operator/operator-api.ts";
+import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import { secretOf } from "#registry/model/gateway-secrets.ts";
+import { MeshIndex } from "#registry/model/mesh-index.ts";
+import { gateway, HTTP, namespace, route, to } from "#test/support/gateway/gateway-api-yaml.ts";
+import { GATEWAY_WORKLOAD, readAll } from "#test/support/gateway/gateway-mesh.ts";
 import { statusesOf } from "./statuses.ts";
 
 const APPS = `

@@ -1,23 +1,19 @@
 // Derives the status of Gateway API resources from one version of the mesh and from its hosts'
 // sessions (ADR 113). Nothing is stored, so a status is never stale and causes no new version.
-import type { GatewayApiStatus } from "../../../agent/api/gateway-api/status.ts";
-import { kindOf } from "../../../agent/api/kinds.ts";
-import type { HostStatus } from "../../../agent/api/operator/operator-api.ts";
-import { refOf, specOf, titleOf } from "../../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import { socketsOf } from "../../../agent/policy/compile/gateways/gateways.ts";
-import { ReferenceGrants } from "../../../agent/policy/compile/inputs/reference-grants.ts";
-import { type Sources, sortSources } from "../../../agent/policy/compile/inputs/sources.ts";
-import {
-  isOwnController,
-  servedGateways,
-  serves,
-} from "../../../agent/policy/compile/routes/listeners.ts";
-import { collectServices } from "../../../agent/policy/compile/services/services.ts";
-import { HostResolver } from "../../../agent/policy/match/hosts.ts";
-import { credentialOf } from "../../model/gateway-secrets.ts";
-import type { MeshIndex } from "../../model/mesh-index.ts";
-import type { MeshState } from "../../store/store.ts";
+import type { GatewayApiStatus } from "#agent/api/gateway-api/status.ts";
+import { kindOf } from "#agent/api/kinds.ts";
+import type { HostStatus } from "#agent/api/operator/operator-api.ts";
+import { refOf, specOf, titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { socketsOf } from "#agent/policy/compile/gateways/gateways.ts";
+import { ReferenceGrants } from "#agent/policy/compile/inputs/reference-grants.ts";
+import { type Sources, sortSources } from "#agent/policy/compile/inputs/sources.ts";
+import { isOwnController, servedGateways, serves } from "#agent/policy/compile/routes/listeners.ts";
+import { collectServices } from "#agent/policy/compile/services/services.ts";
+import { HostResolver } from "#agent/policy/match/hosts.ts";
+import { credentialOf } from "#registry/model/gateway-secrets.ts";
+import type { MeshIndex } from "#registry/model/mesh-index.ts";
+import type { MeshState } from "#registry/store/store.ts";
 import { conditionOf, Rejections, unclaimed } from "./conditions.ts";
 import { type GatewayHost, gatewayStatuses } from "./gateway-status.ts";
 import { ROUTE_KINDS, RouteStatuses } from "./route-status.ts";

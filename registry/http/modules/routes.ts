@@ -6,17 +6,17 @@ import {
   MODULE_PATH,
   type ModulePart,
   SHA256,
-} from "../../../agent/api/extensions/module-source.ts";
-import { pinnedModules } from "../../../agent/api/extensions/plugin-resources.ts";
-import type { Clock } from "../../../agent/base/clock.ts";
-import { KeyedRateLimiter } from "../../../agent/base/keyed-rate-limiter.ts";
-import type { Issuer } from "../../ca/issuer.ts";
-import { type ModuleLibrary, STORED_BYTES_MAX } from "../../plugins/module-library.ts";
-import type { Hub } from "../../push/hub.ts";
-import type { Store } from "../../store/store.ts";
-import { BODY_BYTES_MAX, bounded, readBody, refuse, tooSoon } from "../errors.ts";
-import { hostOf } from "../host-of.ts";
-import type { Bindings } from "../peer.ts";
+} from "#agent/api/extensions/module-source.ts";
+import { pinnedModules } from "#agent/api/extensions/plugin-resources.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
+import type { Issuer } from "#registry/ca/issuer.ts";
+import { BODY_BYTES_MAX, bounded, readBody, refuse, tooSoon } from "#registry/http/errors.ts";
+import { hostOf } from "#registry/http/host-of.ts";
+import type { Bindings } from "#registry/http/peer.ts";
+import { type ModuleLibrary, STORED_BYTES_MAX } from "#registry/plugins/module-library.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import type { Store } from "#registry/store/store.ts";
 
 export interface ModuleRoutesDeps {
   readonly store: Store;

@@ -1,8 +1,8 @@
 // Connects an authenticated host's WebSocket to the quota server.
 import type { WebSocket } from "ws";
-import { stackOf } from "../../../agent/base/errors.ts";
-import type { Log } from "../../../agent/base/log.ts";
-import type { QuotaServer } from "../../quota/quota-server.ts";
+import { stackOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { QuotaServer } from "#registry/quota/quota-server.ts";
 
 /** A host that leaves more responses unread is disconnected. */
 const UNSENT_BYTES_MAX = 1 << 20;

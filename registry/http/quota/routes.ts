@@ -1,10 +1,10 @@
 // The route that lists the use of mesh-wide rate limits. The dashboard serves the same data.
 import { type Context, Hono } from "hono";
-import type { Role } from "../../../agent/api/operator/roles.ts";
-import { type Quotas, usageQuery } from "../../quota/quotas.ts";
-import { refuse, tooSoon } from "../errors.ts";
-import type { Limits } from "../limits.ts";
-import type { OperatorEnv } from "../require-operator.ts";
+import type { Role } from "#agent/api/operator/roles.ts";
+import { refuse, tooSoon } from "#registry/http/errors.ts";
+import type { Limits } from "#registry/http/limits.ts";
+import type { OperatorEnv } from "#registry/http/require-operator.ts";
+import { type Quotas, usageQuery } from "#registry/quota/quotas.ts";
 
 export interface QuotaRoutesDeps {
   readonly quotas: Quotas;

@@ -5,14 +5,14 @@ import {
   type Confirmations,
   HOUR_MS,
   type RevocationsResponse,
-} from "../../../agent/api/session/revocations.ts";
-import type { Clock } from "../../../agent/base/clock.ts";
-import type { RevocationController } from "../../controllers/revocation-controller.ts";
-import type { OtherServers } from "../../peers/other-servers.ts";
-import { SESSIONS_MAX } from "../../push/hub.ts";
-import { SESSIONS_FRESH_MS } from "../../push/mesh-sessions.ts";
-import type { Store } from "../../store/store.ts";
-import type { OperatorEnv } from "../require-operator.ts";
+} from "#agent/api/session/revocations.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { RevocationController } from "#registry/controllers/revocation-controller.ts";
+import type { OperatorEnv } from "#registry/http/require-operator.ts";
+import type { OtherServers } from "#registry/peers/other-servers.ts";
+import { SESSIONS_MAX } from "#registry/push/hub.ts";
+import { SESSIONS_FRESH_MS } from "#registry/push/mesh-sessions.ts";
+import type { Store } from "#registry/store/store.ts";
 
 export interface RevocationRoutesDeps {
   readonly store: Store;

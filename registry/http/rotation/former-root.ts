@@ -1,17 +1,17 @@
 // Authenticates a host whose certificate is under a former root. Such a certificate proves nothing,
 // because that CA may be stolen. The host must also sign with the key that it joined with (ADR 125).
 import { X509Certificate } from "node:crypto";
-import type { CertificateRequest } from "../../../agent/api/session/session.ts";
-import { joinKeyText } from "../../../agent/api/session/trust.ts";
-import type { Clock } from "../../../agent/base/clock.ts";
-import { sha256OfCertificate } from "../../../agent/pki/pem.ts";
-import { isSignedByKey } from "../../../agent/pki/signature.ts";
-import { readCertificate, verifyChain } from "../../../agent/pki/verify-chain.ts";
-import type { Issued, Issuer } from "../../ca/issuer.ts";
-import type { SharedRoots } from "../../credentials/rotation/shared-roots.ts";
-import type { Store } from "../../store/store.ts";
-import { hostOf } from "../host-of.ts";
-import type { Peer } from "../peer.ts";
+import type { CertificateRequest } from "#agent/api/session/session.ts";
+import { joinKeyText } from "#agent/api/session/trust.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { sha256OfCertificate } from "#agent/pki/pem.ts";
+import { isSignedByKey } from "#agent/pki/signature.ts";
+import { readCertificate, verifyChain } from "#agent/pki/verify-chain.ts";
+import type { Issued, Issuer } from "#registry/ca/issuer.ts";
+import type { SharedRoots } from "#registry/credentials/rotation/shared-roots.ts";
+import { hostOf } from "#registry/http/host-of.ts";
+import type { Peer } from "#registry/http/peer.ts";
+import type { Store } from "#registry/store/store.ts";
 
 export interface FormerRootDeps {
   readonly roots: SharedRoots;

@@ -5,13 +5,17 @@ import {
   ROTATION_PATH,
   type RotationRequest,
   SKIPPED_HOSTS_MAX,
-} from "../../../agent/api/operator/rotation.ts";
-import { isHostName } from "../../../agent/api/session/join-token.ts";
-import { CHAIN_LENGTH_MAX } from "../../../agent/pki/chain-length.ts";
-import { PEM_BYTES_MAX } from "../../../agent/pki/pem.ts";
-import type { RootRotation } from "../../credentials/rotation/root-rotation.ts";
-import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
-import { LOCAL_OPERATOR, type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
+} from "#agent/api/operator/rotation.ts";
+import { isHostName } from "#agent/api/session/join-token.ts";
+import { CHAIN_LENGTH_MAX } from "#agent/pki/chain-length.ts";
+import { PEM_BYTES_MAX } from "#agent/pki/pem.ts";
+import type { RootRotation } from "#registry/credentials/rotation/root-rotation.ts";
+import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
+import {
+  LOCAL_OPERATOR,
+  type OperatorEnv,
+  readOperatorsBody,
+} from "#registry/http/require-operator.ts";
 
 export interface RotationRoutesDeps {
   readonly rotation: RootRotation;

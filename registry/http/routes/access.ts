@@ -10,15 +10,15 @@ import {
   type OperatorView,
   type RevokeResponse,
   type RolesResponse,
-} from "../../../agent/api/operator/operator-api.ts";
+} from "#agent/api/operator/operator-api.ts";
 import {
   isAdmin,
   isRole,
   normalizeRoles,
   ROLES_MAX,
   roleProblem,
-} from "../../../agent/api/operator/roles.ts";
-import type { Clock } from "../../../agent/base/clock.ts";
+} from "#agent/api/operator/roles.ts";
+import type { Clock } from "#agent/base/clock.ts";
 import {
   createOperator,
   extendOperator,
@@ -30,14 +30,18 @@ import {
   revokedGroupTokens,
   revokeOperator,
   setRoles,
-} from "../../auth/operator-access.ts";
-import { isExpired } from "../../auth/operator-token.ts";
-import type { Issuer } from "../../ca/issuer.ts";
-import { hashOfSecret, makeSecret } from "../../ca/secrets.ts";
-import type { Mesh } from "../../changes/mesh.ts";
-import type { OperatorRecord, Store } from "../../store/store.ts";
-import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
-import { type OperatorEnv, readOperatorsBody, withCredential } from "../require-operator.ts";
+} from "#registry/auth/operator-access.ts";
+import { isExpired } from "#registry/auth/operator-token.ts";
+import type { Issuer } from "#registry/ca/issuer.ts";
+import { hashOfSecret, makeSecret } from "#registry/ca/secrets.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
+import {
+  type OperatorEnv,
+  readOperatorsBody,
+  withCredential,
+} from "#registry/http/require-operator.ts";
+import type { OperatorRecord, Store } from "#registry/store/store.ts";
 
 export interface AccessRoutesDeps {
   readonly store: Store;

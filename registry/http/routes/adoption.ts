@@ -2,12 +2,8 @@
 // proposal, and start, confirm and undo steps.
 import { type Context, Hono } from "hono";
 import * as z from "zod";
-import {
-  isHostName,
-  OBSERVATION_PATH,
-  observation,
-} from "../../../agent/api/operator/observation.ts";
-import { dnsLabel, isAddress, port } from "../../../agent/api/schema/schema-parts.ts";
+import { isHostName, OBSERVATION_PATH, observation } from "#agent/api/operator/observation.ts";
+import { dnsLabel, isAddress, port } from "#agent/api/schema/schema-parts.ts";
 import {
   NOTE_CHARS_MAX,
   NOTES_MAX,
@@ -22,20 +18,24 @@ import {
   type StepRequest,
   type StepsResponse,
   type StepView,
-} from "../../../agent/api/session/adoption.ts";
-import { err, type Result } from "../../../agent/base/result.ts";
-import type { Issuer } from "../../ca/issuer.ts";
-import { problemsOfAccounts } from "../../ca/join-tokens.ts";
-import type { AdoptController } from "../../controllers/adopt-controller.ts";
-import type { StepRefusal } from "../../controllers/pending-changes.ts";
-import type { Hub } from "../../push/hub.ts";
-import type { HostRecord, Store } from "../../store/store.ts";
-import { BODY_BYTES_MAX, bounded, readBody, refuse, tooSoon } from "../errors.ts";
-import { hostOf } from "../host-of.ts";
-import type { Limits } from "../limits.ts";
-import type { Observations } from "../observations.ts";
-import type { Bindings } from "../peer.ts";
-import { credentialOf, type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
+} from "#agent/api/session/adoption.ts";
+import { err, type Result } from "#agent/base/result.ts";
+import type { Issuer } from "#registry/ca/issuer.ts";
+import { problemsOfAccounts } from "#registry/ca/join-tokens.ts";
+import type { AdoptController } from "#registry/controllers/adopt-controller.ts";
+import type { StepRefusal } from "#registry/controllers/pending-changes.ts";
+import { BODY_BYTES_MAX, bounded, readBody, refuse, tooSoon } from "#registry/http/errors.ts";
+import { hostOf } from "#registry/http/host-of.ts";
+import type { Limits } from "#registry/http/limits.ts";
+import type { Observations } from "#registry/http/observations.ts";
+import type { Bindings } from "#registry/http/peer.ts";
+import {
+  credentialOf,
+  type OperatorEnv,
+  readOperatorsBody,
+} from "#registry/http/require-operator.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import type { HostRecord, Store } from "#registry/store/store.ts";
 
 export interface AdoptionDeps {
   readonly store: Store;

@@ -3,7 +3,7 @@
 
 import { type Context, Hono } from "hono";
 import * as z from "zod";
-import { hostIdentity } from "../../../agent/api/schema/spiffe.ts";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import {
   ADDRESSES_MAX,
   type AddressesRequest,
@@ -18,37 +18,45 @@ import {
   READY_MAX,
   type ReadinessRequest,
   type SelfResponse,
-} from "../../../agent/api/session/session.ts";
-import { ROOTS_PATH, type RootsResponse } from "../../../agent/api/session/trust.ts";
-import type { Clock, Timers } from "../../../agent/base/clock.ts";
-import { BACKDATE_MS } from "../../../agent/base/clock.ts";
-import type { Log } from "../../../agent/base/log.ts";
-import { err, ok, type Result } from "../../../agent/base/result.ts";
-import type { CertificateLog } from "../../audit/certificate-log.ts";
-import { caWarningsOf } from "../../ca/ca-expiry.ts";
-import type { Issued, IssueRefusal, Issuer } from "../../ca/issuer.ts";
-import { membershipIdOf } from "../../ca/membership-serial.ts";
-import { hashOfSecret } from "../../ca/secrets.ts";
-import { reportAddresses } from "../../changes/addresses/claims.ts";
-import { setReadyWorkloads } from "../../changes/host-changes.ts";
-import type { Mesh } from "../../changes/mesh.ts";
-import type { Refusal } from "../../changes/plan/change.ts";
-import type { JoinBatches } from "../../controllers/join-batches.ts";
-import type { Candidate } from "../../push/clone-detector.ts";
-import type { Hub } from "../../push/hub.ts";
-import type { MeshSessions } from "../../push/mesh-sessions.ts";
-import { REVOCATIONS_MAX } from "../../push/revocation/revocation-feeds.ts";
-import type { HostRecord, Store } from "../../store/store.ts";
-import { checkJoin, type JoinCheckDeps, NEW_TOKEN, refuseJoin } from "../check-join.ts";
-import { BODY_BYTES_MAX, bounded, readBody, refuse, tooSoon } from "../errors.ts";
-import { type Returning, type ReturningLimits, returningHost } from "../expired-renewal.ts";
-import { hostOf, NOT_A_MEMBER } from "../host-of.ts";
-import { HostReturns } from "../host-returns.ts";
-import type { Limits } from "../limits.ts";
-import type { Bindings, Peer } from "../peer.ts";
-import { senderOfReport } from "../report-sender.ts";
-import { type FormerRootDeps, joinKeyOf, underFormerRoot } from "../rotation/former-root.ts";
-import type { RotationRoutesDeps } from "../rotation/routes.ts";
+} from "#agent/api/session/session.ts";
+import { ROOTS_PATH, type RootsResponse } from "#agent/api/session/trust.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
+import { BACKDATE_MS } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { CertificateLog } from "#registry/audit/certificate-log.ts";
+import { caWarningsOf } from "#registry/ca/ca-expiry.ts";
+import type { Issued, IssueRefusal, Issuer } from "#registry/ca/issuer.ts";
+import { membershipIdOf } from "#registry/ca/membership-serial.ts";
+import { hashOfSecret } from "#registry/ca/secrets.ts";
+import { reportAddresses } from "#registry/changes/addresses/claims.ts";
+import { setReadyWorkloads } from "#registry/changes/host-changes.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import type { Refusal } from "#registry/changes/plan/change.ts";
+import type { JoinBatches } from "#registry/controllers/join-batches.ts";
+import { checkJoin, type JoinCheckDeps, NEW_TOKEN, refuseJoin } from "#registry/http/check-join.ts";
+import { BODY_BYTES_MAX, bounded, readBody, refuse, tooSoon } from "#registry/http/errors.ts";
+import {
+  type Returning,
+  type ReturningLimits,
+  returningHost,
+} from "#registry/http/expired-renewal.ts";
+import { hostOf, NOT_A_MEMBER } from "#registry/http/host-of.ts";
+import { HostReturns } from "#registry/http/host-returns.ts";
+import type { Limits } from "#registry/http/limits.ts";
+import type { Bindings, Peer } from "#registry/http/peer.ts";
+import { senderOfReport } from "#registry/http/report-sender.ts";
+import {
+  type FormerRootDeps,
+  joinKeyOf,
+  underFormerRoot,
+} from "#registry/http/rotation/former-root.ts";
+import type { RotationRoutesDeps } from "#registry/http/rotation/routes.ts";
+import type { Candidate } from "#registry/push/clone-detector.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import type { MeshSessions } from "#registry/push/mesh-sessions.ts";
+import { REVOCATIONS_MAX } from "#registry/push/revocation/revocation-feeds.ts";
+import type { HostRecord, Store } from "#registry/store/store.ts";
 import { leave } from "./leave.ts";
 
 /** Limit on the identities that a host requests at once. */

@@ -1,12 +1,12 @@
 // API routes for the audit logs: the newest records that match a filter, the signed checkpoints,
 // and the records of one log from an index on.
 import { Hono } from "hono";
-import { AUDIT_LOGS, isAuditLog } from "../../../agent/api/operator/audit.ts";
-import type { AuditResponse } from "../../../agent/api/operator/operator-api.ts";
-import type { AuditSource } from "../../../agent/audit/cursor.ts";
-import type { Store } from "../../store/store.ts";
-import { refuse } from "../errors.ts";
-import type { OperatorEnv } from "../require-operator.ts";
+import { AUDIT_LOGS, isAuditLog } from "#agent/api/operator/audit.ts";
+import type { AuditResponse } from "#agent/api/operator/operator-api.ts";
+import type { AuditSource } from "#agent/audit/cursor.ts";
+import { refuse } from "#registry/http/errors.ts";
+import type { OperatorEnv } from "#registry/http/require-operator.ts";
+import type { Store } from "#registry/store/store.ts";
 
 const AUDIT_LIMIT_MAX = 1_000;
 const NUMBER = /^\d{1,15}$/;

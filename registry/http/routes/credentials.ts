@@ -2,7 +2,7 @@
 // distributes them to hosts.
 import { type Context, Hono } from "hono";
 import * as z from "zod";
-import { isHttpProtocol } from "../../../agent/api/networking/gateway.ts";
+import { isHttpProtocol } from "#agent/api/networking/gateway.ts";
 import {
   CREDENTIAL_NAME,
   CREDENTIAL_PART_CHARS_MAX,
@@ -11,20 +11,20 @@ import {
   type CredentialsResponse,
   LETS_ENCRYPT,
   type OrderRequest,
-} from "../../../agent/api/session/credentials.ts";
-import type { Clock } from "../../../agent/base/clock.ts";
-import { err, ok, type Result } from "../../../agent/base/result.ts";
-import { isLoginSecret } from "../../auth/session-store.ts";
-import { checkCredential } from "../../ca/check-credential.ts";
-import type { Mesh } from "../../changes/mesh.ts";
-import { termsOf } from "../../credentials/acme-order.ts";
-import type { CertificateOrders } from "../../credentials/certificate-orders.ts";
-import type { SecretCodec, StoredCredential } from "../../credentials/stored-secrets.ts";
-import { challengeOf, gatewayHostsOf, orderOf, secretOf } from "../../model/gateway-secrets.ts";
-import { normalizedGateways } from "../../model/gateways.ts";
-import type { MeshState, SealedSecret, Store } from "../../store/store.ts";
-import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
-import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
+} from "#agent/api/session/credentials.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { isLoginSecret } from "#registry/auth/session-store.ts";
+import { checkCredential } from "#registry/ca/check-credential.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import { termsOf } from "#registry/credentials/acme-order.ts";
+import type { CertificateOrders } from "#registry/credentials/certificate-orders.ts";
+import type { SecretCodec, StoredCredential } from "#registry/credentials/stored-secrets.ts";
+import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
+import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
+import { challengeOf, gatewayHostsOf, orderOf, secretOf } from "#registry/model/gateway-secrets.ts";
+import { normalizedGateways } from "#registry/model/gateways.ts";
+import type { MeshState, SealedSecret, Store } from "#registry/store/store.ts";
 
 export interface CredentialRoutesDeps {
   readonly store: Store;

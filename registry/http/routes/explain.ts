@@ -1,26 +1,22 @@
 // API routes that explain why a request was denied, or would be.
 import { type Context, Hono } from "hono";
 import * as z from "zod";
-import { mayTap, tapperOf } from "../../../agent/api/operator/roles.ts";
-import type { DecisionResponse } from "../../../agent/api/session/decisions.ts";
-import type {
-  ExplainError,
-  ExplainQuery,
-  ExplainResponse,
-} from "../../../agent/api/session/explain.ts";
-import { err, type Result } from "../../../agent/base/result.ts";
-import { explainQuery } from "../../../agent/policy/explain/query.ts";
-import type { Mesh } from "../../changes/mesh.ts";
-import { namespaceOf } from "../../diagnose/denial-view.ts";
-import { meshDirectory } from "../../diagnose/explain-mesh.ts";
-import { findDecision } from "../../diagnose/find-decision.ts";
-import { sanitized } from "../../diagnose/recall.ts";
-import { withoutHeaderValues } from "../../model/redact.ts";
-import type { OtherServers } from "../../peers/other-servers.ts";
-import type { Hub } from "../../push/hub.ts";
-import { auditReading, type CallAuditDeps } from "../call-audit.ts";
-import { BODY_BYTES_MAX, bounded, readBody, refuse } from "../errors.ts";
-import type { OperatorEnv } from "../require-operator.ts";
+import { mayTap, tapperOf } from "#agent/api/operator/roles.ts";
+import type { DecisionResponse } from "#agent/api/session/decisions.ts";
+import type { ExplainError, ExplainQuery, ExplainResponse } from "#agent/api/session/explain.ts";
+import { err, type Result } from "#agent/base/result.ts";
+import { explainQuery } from "#agent/policy/explain/query.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import { namespaceOf } from "#registry/diagnose/denial-view.ts";
+import { meshDirectory } from "#registry/diagnose/explain-mesh.ts";
+import { findDecision } from "#registry/diagnose/find-decision.ts";
+import { sanitized } from "#registry/diagnose/recall.ts";
+import { auditReading, type CallAuditDeps } from "#registry/http/call-audit.ts";
+import { BODY_BYTES_MAX, bounded, readBody, refuse } from "#registry/http/errors.ts";
+import type { OperatorEnv } from "#registry/http/require-operator.ts";
+import { withoutHeaderValues } from "#registry/model/redact.ts";
+import type { OtherServers } from "#registry/peers/other-servers.ts";
+import type { Hub } from "#registry/push/hub.ts";
 
 export interface ExplainDeps {
   readonly hub: Hub;

@@ -5,13 +5,13 @@ import type {
   GrantRequest,
   GrantResponse,
   GrantsResponse,
-} from "../../../agent/api/operator/operator-api.ts";
-import { problemsOfAccounts } from "../../ca/join-tokens.ts";
-import { reissueCertificates, setServiceAccounts } from "../../changes/host-changes.ts";
-import type { Mesh } from "../../changes/mesh.ts";
-import type { Store } from "../../store/store.ts";
-import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
-import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
+} from "#agent/api/operator/operator-api.ts";
+import { problemsOfAccounts } from "#registry/ca/join-tokens.ts";
+import { reissueCertificates, setServiceAccounts } from "#registry/changes/host-changes.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
+import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
+import type { Store } from "#registry/store/store.ts";
 
 export interface GrantRoutesDeps {
   readonly store: Store;

@@ -6,17 +6,17 @@ import {
   WINDOW_SECONDS_DEFAULT,
   WINDOW_SECONDS_MAX,
   WINDOW_SECONDS_MIN,
-} from "../../../agent/api/session/edges.ts";
-import type { Clock } from "../../../agent/base/clock.ts";
-import { err, ok, type Result } from "../../../agent/base/result.ts";
-import { EMPTY_MESH_INDEX } from "../../model/mesh-index.ts";
-import type { Hub } from "../../push/hub.ts";
-import { graphOf } from "../../traffic/edge-graph.ts";
-import type { EdgeHistory } from "../../traffic/edge-history.ts";
-import { windowBefore } from "../../traffic/edge-record.ts";
-import type { MeshTraffic } from "../../traffic/mesh-traffic.ts";
-import { refuse } from "../errors.ts";
-import type { Bindings } from "../peer.ts";
+} from "#agent/api/session/edges.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { refuse } from "#registry/http/errors.ts";
+import type { Bindings } from "#registry/http/peer.ts";
+import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import { graphOf } from "#registry/traffic/edge-graph.ts";
+import type { EdgeHistory } from "#registry/traffic/edge-history.ts";
+import { windowBefore } from "#registry/traffic/edge-record.ts";
+import type { MeshTraffic } from "#registry/traffic/mesh-traffic.ts";
 
 export interface GraphDeps {
   readonly hub: Hub;

@@ -1,11 +1,11 @@
 // Warnings in `meshctl status` about scaling groups. Each names a condition that would otherwise
 // surface only at the next scale-out.
-import type { MeshStatus } from "../../../agent/api/operator/operator-api.ts";
-import type { Clock } from "../../../agent/base/clock.ts";
-import { isUsable } from "../../auth/operator-access.ts";
-import type { AbsentHosts } from "../../controllers/absent-hosts.ts";
-import { clashesIn } from "../../model/selected-hosts.ts";
-import type { HostRecord, MeshState, TokenRecord } from "../../store/store.ts";
+import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { isUsable } from "#registry/auth/operator-access.ts";
+import type { AbsentHosts } from "#registry/controllers/absent-hosts.ts";
+import { clashesIn } from "#registry/model/selected-hosts.ts";
+import type { HostRecord, MeshState, TokenRecord } from "#registry/store/store.ts";
 import { sizeOfGroup } from "./tokens.ts";
 
 /**

@@ -7,19 +7,19 @@ import type {
   HostsResponse,
   HostView,
   PruneResponse,
-} from "../../../agent/api/operator/operator-api.ts";
-import { readWorkload } from "../../../agent/api/resource.ts";
-import { labels as anyLabels } from "../../../agent/api/schema/schema-parts.ts";
-import { advertisableAddress } from "../../catalog/addresses.ts";
-import { forgetAddress } from "../../changes/addresses/claims.ts";
-import { configureHost } from "../../changes/host-changes.ts";
-import type { Mesh } from "../../changes/mesh.ts";
-import type { AbsentHosts } from "../../controllers/absent-hosts.ts";
-import { withGroupMembers } from "../../model/group-members.ts";
-import { withSelectedHosts } from "../../model/selected-hosts.ts";
-import type { HostRecord, HostSettings, MeshState, Store } from "../../store/store.ts";
-import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
-import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
+} from "#agent/api/operator/operator-api.ts";
+import { readWorkload } from "#agent/api/resource.ts";
+import { labels as anyLabels } from "#agent/api/schema/schema-parts.ts";
+import { advertisableAddress } from "#registry/catalog/addresses.ts";
+import { forgetAddress } from "#registry/changes/addresses/claims.ts";
+import { configureHost } from "#registry/changes/host-changes.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import type { AbsentHosts } from "#registry/controllers/absent-hosts.ts";
+import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
+import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
+import { withGroupMembers } from "#registry/model/group-members.ts";
+import { withSelectedHosts } from "#registry/model/selected-hosts.ts";
+import type { HostRecord, HostSettings, MeshState, Store } from "#registry/store/store.ts";
 
 export interface HostRoutesDeps {
   readonly store: Store;

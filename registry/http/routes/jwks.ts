@@ -2,17 +2,17 @@
 // RequestAuthentication are fetched, so a host cannot make the server request anything else (SSRF).
 import { Hono } from "hono";
 import * as z from "zod";
-import { readRequestAuthentication } from "../../../agent/api/resource.ts";
-import type { PublicKey } from "../../../agent/api/security/jwks.ts";
-import type { Clock } from "../../../agent/base/clock.ts";
-import type { Result } from "../../../agent/base/result.ts";
-import { fetchKeys } from "../../../agent/pki/fetch-keys.ts";
-import { keyUrlsOf } from "../../../agent/policy/compile/workloads/request-authentication.ts";
-import type { Issuer } from "../../ca/issuer.ts";
-import { documentsInUse, type Store } from "../../store/store.ts";
-import { BODY_BYTES_MAX, bounded, readBody, refuse } from "../errors.ts";
-import { hostOf } from "../host-of.ts";
-import type { Bindings } from "../peer.ts";
+import { readRequestAuthentication } from "#agent/api/resource.ts";
+import type { PublicKey } from "#agent/api/security/jwks.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { Result } from "#agent/base/result.ts";
+import { fetchKeys } from "#agent/pki/fetch-keys.ts";
+import { keyUrlsOf } from "#agent/policy/compile/workloads/request-authentication.ts";
+import type { Issuer } from "#registry/ca/issuer.ts";
+import { BODY_BYTES_MAX, bounded, readBody, refuse } from "#registry/http/errors.ts";
+import { hostOf } from "#registry/http/host-of.ts";
+import type { Bindings } from "#registry/http/peer.ts";
+import { documentsInUse, type Store } from "#registry/store/store.ts";
 
 interface IssuerKeysDeps {
   readonly store: Store;

@@ -1,15 +1,15 @@
 // Tests leave requests for a host with a pinned address. Two servers run their real routes and
 // clone detectors on one record, in virtual time.
 import { beforeEach, expect, test } from "bun:test";
-import { hostIdentity } from "../../../agent/api/schema/spiffe.ts";
-import type { ApiError } from "../../../agent/api/session/session.ts";
-import { SILENT_LOG } from "../../../agent/base/log.ts";
-import { ok } from "../../../agent/base/result.ts";
-import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import { verified } from "../../../test/support/server/linked-servers.ts";
-import { serialFor } from "../../ca/membership-serial.ts";
-import { CloneDetector, type Holder } from "../../push/clone-detector.ts";
-import type { HostRecord } from "../../store/store.ts";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
+import type { ApiError } from "#agent/api/session/session.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { ok } from "#agent/base/result.ts";
+import { serialFor } from "#registry/ca/membership-serial.ts";
+import { CloneDetector, type Holder } from "#registry/push/clone-detector.ts";
+import type { HostRecord } from "#registry/store/store.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { verified } from "#test/support/server/linked-servers.ts";
 import { type AgentRoutesDeps, agentRoutes } from "./agents.ts";
 
 type Server = "a" | "b";

@@ -1,15 +1,15 @@
 // Handles a host's request to leave the mesh. A clone of its machine has the same certificate, and
 // must not remove the original (ADR 43).
 import type { Context } from "hono";
-import type { LeaveResponse } from "../../../agent/api/session/session.ts";
-import type { Issuer } from "../../ca/issuer.ts";
-import type { Mesh } from "../../changes/mesh.ts";
-import type { Hub } from "../../push/hub.ts";
-import type { LiveSession, MeshSessions } from "../../push/mesh-sessions.ts";
-import type { Store } from "../../store/store.ts";
-import { refuse } from "../errors.ts";
-import { hostOf, NOT_A_MEMBER } from "../host-of.ts";
-import type { Bindings } from "../peer.ts";
+import type { LeaveResponse } from "#agent/api/session/session.ts";
+import type { Issuer } from "#registry/ca/issuer.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import { refuse } from "#registry/http/errors.ts";
+import { hostOf, NOT_A_MEMBER } from "#registry/http/host-of.ts";
+import type { Bindings } from "#registry/http/peer.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import type { LiveSession, MeshSessions } from "#registry/push/mesh-sessions.ts";
+import type { Store } from "#registry/store/store.ts";
 
 interface LeaveDeps {
   readonly store: Store;

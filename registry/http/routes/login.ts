@@ -3,11 +3,11 @@
 import { type Context, Hono } from "hono";
 import { createMiddleware } from "hono/factory";
 import * as z from "zod";
-import type { FinishRequest, StartRequest } from "../../../agent/api/operator/oidc.ts";
-import type { LoginFailure, Logins } from "../../auth/logins.ts";
-import { bounded, readBody, refuse, tooSoon } from "../errors.ts";
-import type { Limits } from "../limits.ts";
-import type { Bindings } from "../peer.ts";
+import type { FinishRequest, StartRequest } from "#agent/api/operator/oidc.ts";
+import type { LoginFailure, Logins } from "#registry/auth/logins.ts";
+import { bounded, readBody, refuse, tooSoon } from "#registry/http/errors.ts";
+import type { Limits } from "#registry/http/limits.ts";
+import type { Bindings } from "#registry/http/peer.ts";
 
 export interface LoginRoutesDeps {
   readonly logins: Logins;

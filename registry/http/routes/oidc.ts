@@ -8,26 +8,26 @@ import {
   type ProviderView,
   type SessionsResponse,
   SUBJECT_FORMS,
-} from "../../../agent/api/operator/oidc.ts";
-import { err, ok } from "../../../agent/base/result.ts";
-import { type Logins, NO_PROVIDER } from "../../auth/logins.ts";
-import { boundRoles } from "../../auth/oidc-user.ts";
-import { revokedGroupTokens, revokeJoinTokensOf } from "../../auth/operator-access.ts";
-import { isSafeUrl } from "../../auth/provider-fetch.ts";
+} from "#agent/api/operator/oidc.ts";
+import { err, ok } from "#agent/base/result.ts";
+import { type Logins, NO_PROVIDER } from "#registry/auth/logins.ts";
+import { boundRoles } from "#registry/auth/oidc-user.ts";
+import { revokedGroupTokens, revokeJoinTokensOf } from "#registry/auth/operator-access.ts";
+import { isSafeUrl } from "#registry/auth/provider-fetch.ts";
 import {
   haveSameSubjects,
   isLoginSecret,
   NO_CHANGE,
   type Provider,
   type SessionStore,
-} from "../../auth/session-store.ts";
-import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
+} from "#registry/auth/session-store.ts";
+import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
 import {
   bearerOf,
   type OperatorEnv,
   readOperatorsBody,
   requireCredential,
-} from "../require-operator.ts";
+} from "#registry/http/require-operator.ts";
 import { type AccessRoutesDeps, rolesField } from "./access.ts";
 import { refuseLogin } from "./login.ts";
 

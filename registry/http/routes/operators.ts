@@ -3,8 +3,8 @@
 
 import { type Context, Hono } from "hono";
 import * as z from "zod";
-import { APPLY_SET_NAME } from "../../../agent/api/operator/apply-set.ts";
-import { CHANGE_ID } from "../../../agent/api/operator/audit.ts";
+import { APPLY_SET_NAME } from "#agent/api/operator/apply-set.ts";
+import { CHANGE_ID } from "#agent/api/operator/audit.ts";
 import {
   type ApplyResponse,
   type ListResponse,
@@ -14,41 +14,41 @@ import {
   type RemoveHostResponse,
   type SourceStatus,
   type ValidateResponse,
-} from "../../../agent/api/operator/operator-api.ts";
-import { RESTORE_FIELD, SERVERS_FIELD } from "../../../agent/api/operator/restore.ts";
-import { isAdmin, type Role, writableNamespaces } from "../../../agent/api/operator/roles.ts";
-import { type MembersResponse, SERVER_MEMBER } from "../../../agent/api/session/gossip.ts";
-import { withoutProviderHeaders } from "../../../agent/api/telemetry/provider-headers.ts";
-import { escalationCheck } from "../../auth/escalation-check.ts";
-import { isUsable } from "../../auth/operator-access.ts";
-import { writerCheck } from "../../auth/writer-rules.ts";
-import { caWarningsOf } from "../../ca/ca-expiry.ts";
-import { DOCUMENTS_PER_APPLY_MAX } from "../../changes/check-documents.ts";
-import type { ApplyRequest, Refusal } from "../../changes/plan/change.ts";
-import { readChange, revealsSecrets } from "../../changes/undo-log.ts";
-import { WORK_MAX, WorkLimit } from "../../changes/work-limit.ts";
-import { applyOrStage, type StagedApplyDeps } from "../../controllers/staging/staged-apply.ts";
-import { hasStatus, statusesOf } from "../../diagnose/gateway-api/statuses.ts";
-import type { EditCheck } from "../../model/edits.ts";
-import { type TaskReport, withHostProblems } from "../../model/task-report.ts";
-import type { OtherServers } from "../../peers/other-servers.ts";
-import type { HostStatusDeps } from "../../push/host-statuses.ts";
-import type { MeshSessions } from "../../push/mesh-sessions.ts";
-import { suggestPolicies } from "../../replay/suggest-policy.ts";
-import type { MeshState, StoreUnavailable } from "../../store/store.ts";
-import { bounded, refuse, tooSoon } from "../errors.ts";
-import { type QuotaRoutesDeps, quotaRoutes } from "../quota/routes.ts";
+} from "#agent/api/operator/operator-api.ts";
+import { RESTORE_FIELD, SERVERS_FIELD } from "#agent/api/operator/restore.ts";
+import { isAdmin, type Role, writableNamespaces } from "#agent/api/operator/roles.ts";
+import { type MembersResponse, SERVER_MEMBER } from "#agent/api/session/gossip.ts";
+import { withoutProviderHeaders } from "#agent/api/telemetry/provider-headers.ts";
+import { escalationCheck } from "#registry/auth/escalation-check.ts";
+import { isUsable } from "#registry/auth/operator-access.ts";
+import { writerCheck } from "#registry/auth/writer-rules.ts";
+import { caWarningsOf } from "#registry/ca/ca-expiry.ts";
+import { DOCUMENTS_PER_APPLY_MAX } from "#registry/changes/check-documents.ts";
+import type { ApplyRequest, Refusal } from "#registry/changes/plan/change.ts";
+import { readChange, revealsSecrets } from "#registry/changes/undo-log.ts";
+import { WORK_MAX, WorkLimit } from "#registry/changes/work-limit.ts";
+import { applyOrStage, type StagedApplyDeps } from "#registry/controllers/staging/staged-apply.ts";
+import { hasStatus, statusesOf } from "#registry/diagnose/gateway-api/statuses.ts";
+import { bounded, refuse, tooSoon } from "#registry/http/errors.ts";
+import { type QuotaRoutesDeps, quotaRoutes } from "#registry/http/quota/routes.ts";
 import {
   type OperatorAuthDeps,
   type OperatorEnv,
   onlyOperators,
   readOperatorsBody,
-} from "../require-operator.ts";
-import { type RevocationRoutesDeps, revocationRoutes } from "../revocation/routes.ts";
-import { type RotationRoutesDeps, rotationRoutes } from "../rotation/routes.ts";
-import { type ServerRoutesDeps, serverRoutes } from "../servers/routes.ts";
-import { type SpiffeRoutesDeps, spiffeOperatorRoutes } from "../spiffe/routes.ts";
-import { stageRoutes, stagingOf } from "../staging/routes.ts";
+} from "#registry/http/require-operator.ts";
+import { type RevocationRoutesDeps, revocationRoutes } from "#registry/http/revocation/routes.ts";
+import { type RotationRoutesDeps, rotationRoutes } from "#registry/http/rotation/routes.ts";
+import { type ServerRoutesDeps, serverRoutes } from "#registry/http/servers/routes.ts";
+import { type SpiffeRoutesDeps, spiffeOperatorRoutes } from "#registry/http/spiffe/routes.ts";
+import { stageRoutes, stagingOf } from "#registry/http/staging/routes.ts";
+import type { EditCheck } from "#registry/model/edits.ts";
+import { type TaskReport, withHostProblems } from "#registry/model/task-report.ts";
+import type { OtherServers } from "#registry/peers/other-servers.ts";
+import type { HostStatusDeps } from "#registry/push/host-statuses.ts";
+import type { MeshSessions } from "#registry/push/mesh-sessions.ts";
+import { suggestPolicies } from "#registry/replay/suggest-policy.ts";
+import type { MeshState, StoreUnavailable } from "#registry/store/store.ts";
 import { type AccessRoutesDeps, accessRoutes } from "./access.ts";
 import { type AdoptionDeps, adoptionRoutes } from "./adoption.ts";
 import { type AuditRoutesDeps, auditRoutes } from "./audit.ts";

@@ -8,14 +8,14 @@ import {
   type RolloutStatus,
   type RolloutsResponse,
   type RolloutView,
-} from "../../../agent/api/ironmesh/rollout-status.ts";
-import { isAdmin } from "../../../agent/api/operator/roles.ts";
-import type { Clock } from "../../../agent/base/clock.ts";
-import { writerCheck } from "../../auth/writer-rules.ts";
-import type { Mesh } from "../../changes/mesh.ts";
-import { applyRolloutAction, type RolloutUpdate } from "../../model/rollout-steps.ts";
-import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
-import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
+} from "#agent/api/ironmesh/rollout-status.ts";
+import { isAdmin } from "#agent/api/operator/roles.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { writerCheck } from "#registry/auth/writer-rules.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
+import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
+import { applyRolloutAction, type RolloutUpdate } from "#registry/model/rollout-steps.ts";
 
 export interface RolloutRoutesDeps {
   readonly mesh: Mesh;

@@ -4,7 +4,7 @@
 
 import { type Context, Hono } from "hono";
 import * as z from "zod";
-import { mayTap, tapperOf } from "../../../agent/api/operator/roles.ts";
+import { mayTap, tapperOf } from "#agent/api/operator/roles.ts";
 import {
   type HostCalls,
   TAIL_MAX,
@@ -14,21 +14,21 @@ import {
   type TappedCalls,
   type TapRequest,
   type TapResponse,
-} from "../../../agent/api/session/taps.ts";
-import type { Clock } from "../../../agent/base/clock.ts";
-import { LINE_BYTES_MAX } from "../../../agent/base/format/logged-call.ts";
-import { err, ok, type Result } from "../../../agent/base/result.ts";
-import { hashOfSecret } from "../../ca/secrets.ts";
-import type { Mesh } from "../../changes/mesh.ts";
-import { meshDirectory } from "../../diagnose/explain-mesh.ts";
-import { planTap, type TapPlan } from "../../diagnose/tap-plan.ts";
-import type { SecretCipher } from "../../keys/secret-cipher.ts";
-import type { Hub } from "../../push/hub.ts";
-import { charsOf, parseRecord } from "../../push/tap-message.ts";
-import { AUDIT_PREFIX } from "../../store/audit-classes.ts";
-import { bounded, refuse, tooSoon } from "../errors.ts";
-import type { Limits } from "../limits.ts";
-import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
+} from "#agent/api/session/taps.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { LINE_BYTES_MAX } from "#agent/base/format/logged-call.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { hashOfSecret } from "#registry/ca/secrets.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import { meshDirectory } from "#registry/diagnose/explain-mesh.ts";
+import { planTap, type TapPlan } from "#registry/diagnose/tap-plan.ts";
+import { bounded, refuse, tooSoon } from "#registry/http/errors.ts";
+import type { Limits } from "#registry/http/limits.ts";
+import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
+import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import { charsOf, parseRecord } from "#registry/push/tap-message.ts";
+import { AUDIT_PREFIX } from "#registry/store/audit-classes.ts";
 
 export interface TapRoutesDeps {
   readonly hub: Hub;

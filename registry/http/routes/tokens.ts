@@ -6,14 +6,18 @@ import type {
   TokenResponse,
   TokensResponse,
   TokenView,
-} from "../../../agent/api/operator/operator-api.ts";
-import { cidr, dnsLabel } from "../../../agent/api/schema/schema-parts.ts";
-import { isUsable, revokeToken } from "../../auth/operator-access.ts";
-import { makeJoinToken, TOKEN_TTL_DEFAULT_MS } from "../../ca/join-tokens.ts";
-import { removeHostsWhere } from "../../changes/host-changes.ts";
-import { type HostRecord, TOKEN_ID_CHARS, type TokenRecord } from "../../store/store.ts";
-import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
-import { type OperatorEnv, readOperatorsBody, requireCredential } from "../require-operator.ts";
+} from "#agent/api/operator/operator-api.ts";
+import { cidr, dnsLabel } from "#agent/api/schema/schema-parts.ts";
+import { isUsable, revokeToken } from "#registry/auth/operator-access.ts";
+import { makeJoinToken, TOKEN_TTL_DEFAULT_MS } from "#registry/ca/join-tokens.ts";
+import { removeHostsWhere } from "#registry/changes/host-changes.ts";
+import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
+import {
+  type OperatorEnv,
+  readOperatorsBody,
+  requireCredential,
+} from "#registry/http/require-operator.ts";
+import { type HostRecord, TOKEN_ID_CHARS, type TokenRecord } from "#registry/store/store.ts";
 import type { AccessRoutesDeps } from "./access.ts";
 import { hostLabels, removeAfterSeconds } from "./hosts.ts";
 

@@ -2,7 +2,7 @@
 // agent tracks its own deadline.
 import { Hono } from "hono";
 import * as z from "zod";
-import { isHostName } from "../../../agent/api/session/join-token.ts";
+import { isHostName } from "#agent/api/session/join-token.ts";
 import {
   CANARY_SECONDS_MAX,
   CANARY_SECONDS_MIN,
@@ -10,14 +10,14 @@ import {
   TRAFFIC_WINDOW_SECONDS_MAX,
   type UpgradesRequest,
   type UpgradesResponse,
-} from "../../../agent/api/session/upgrades.ts";
-import { ok } from "../../../agent/base/result.ts";
-import type { Mesh } from "../../changes/mesh.ts";
-import { type Hub, SESSIONS_MAX } from "../../push/hub.ts";
-import { buildName } from "../../push/upgrade-message.ts";
-import { hostTraffic } from "../../traffic/host-traffic.ts";
-import { bounded } from "../errors.ts";
-import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
+} from "#agent/api/session/upgrades.ts";
+import { ok } from "#agent/base/result.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import { bounded } from "#registry/http/errors.ts";
+import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
+import { type Hub, SESSIONS_MAX } from "#registry/push/hub.ts";
+import { buildName } from "#registry/push/upgrade-message.ts";
+import { hostTraffic } from "#registry/traffic/host-traffic.ts";
 import type { GraphDeps } from "./graph.ts";
 
 export interface UpgradeRoutesDeps extends GraphDeps {

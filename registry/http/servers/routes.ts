@@ -5,14 +5,14 @@ import {
   SERVERS_PATH,
   type ServerStatus,
   type ServersResponse,
-} from "../../../agent/api/operator/servers.ts";
-import type { ServerList } from "../../../agent/api/session/server-list.ts";
-import type { Clock } from "../../../agent/base/clock.ts";
-import type { OtherServers } from "../../peers/other-servers.ts";
-import type { Hub } from "../../push/hub.ts";
-import { SESSIONS_FRESH_MS } from "../../push/mesh-sessions.ts";
-import type { StoreUnavailable } from "../../store/store.ts";
-import type { OperatorEnv } from "../require-operator.ts";
+} from "#agent/api/operator/servers.ts";
+import type { ServerList } from "#agent/api/session/server-list.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { OperatorEnv } from "#registry/http/require-operator.ts";
+import type { OtherServers } from "#registry/peers/other-servers.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import { SESSIONS_FRESH_MS } from "#registry/push/mesh-sessions.ts";
+import type { StoreUnavailable } from "#registry/store/store.ts";
 
 export interface ServerRoutesDeps {
   readonly hub: Hub;

@@ -3,8 +3,8 @@
 import { X509Certificate } from "node:crypto";
 import { type Context, Hono } from "hono";
 import * as z from "zod";
-import type { MeshConfigSpec } from "../../../agent/api/ironmesh/mesh-config.ts";
-import { hostIdentity } from "../../../agent/api/schema/spiffe.ts";
+import type { MeshConfigSpec } from "#agent/api/ironmesh/mesh-config.ts";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import {
   AUDIENCES_RULE,
   areAudiences,
@@ -15,16 +15,16 @@ import {
   type JwtSvidResponse,
   REFRESH_SECONDS,
   SPIFFE_PATHS,
-} from "../../../agent/api/security/svid.ts";
-import { type Issuer, isGranted } from "../../ca/issuer.ts";
-import type { JwtAuthority } from "../../credentials/jwt-authority.ts";
-import type { Hub } from "../../push/hub.ts";
-import type { Store } from "../../store/store.ts";
-import { BODY_BYTES_MAX, bounded, readBody, refuse, tooSoon } from "../errors.ts";
-import { hostOf } from "../host-of.ts";
-import type { Limits } from "../limits.ts";
-import type { Bindings } from "../peer.ts";
-import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
+} from "#agent/api/security/svid.ts";
+import { type Issuer, isGranted } from "#registry/ca/issuer.ts";
+import type { JwtAuthority } from "#registry/credentials/jwt-authority.ts";
+import { BODY_BYTES_MAX, bounded, readBody, refuse, tooSoon } from "#registry/http/errors.ts";
+import { hostOf } from "#registry/http/host-of.ts";
+import type { Limits } from "#registry/http/limits.ts";
+import type { Bindings } from "#registry/http/peer.ts";
+import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import type { Store } from "#registry/store/store.ts";
 
 export interface SpiffeRoutesDeps {
   readonly store: Store;

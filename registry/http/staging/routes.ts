@@ -1,17 +1,21 @@
 // API routes to list, confirm and abort staged changes. POST /v1/apply starts them.
 import { type Context, Hono } from "hono";
 import * as z from "zod";
-import { isAdmin } from "../../../agent/api/operator/roles.ts";
+import { isAdmin } from "#agent/api/operator/roles.ts";
 import {
   isStageDuration,
   STAGE_RANGE,
   STAGES_PATH,
   type StagedChanges,
-} from "../../../agent/api/staging/staged-change.ts";
-import { err, ok, type Result } from "../../../agent/base/result.ts";
-import type { StagedApplyDeps, Staging } from "../../controllers/staging/staged-apply.ts";
-import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
-import { credentialOf, type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
+} from "#agent/api/staging/staged-change.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { StagedApplyDeps, Staging } from "#registry/controllers/staging/staged-apply.ts";
+import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
+import {
+  credentialOf,
+  type OperatorEnv,
+  readOperatorsBody,
+} from "#registry/http/require-operator.ts";
 
 const decisionBody = z.strictObject({ action: z.enum(["confirm", "undo"]) });
 

@@ -1,9 +1,9 @@
 // The server's state machine for a step of `meshctl adopt --apply`, which is a pending change
 // (pending-change.ts). A step is stored in its host's record. Pure.
 
-import { readWorkload } from "../../../agent/api/resource.ts";
-import { ROOT_NAMESPACE } from "../../../agent/api/schema/constants.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
+import { readWorkload } from "#agent/api/resource.ts";
+import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import {
   isPendingPhase,
   NOTES_MAX,
@@ -13,8 +13,8 @@ import {
   type StepView,
   stepTitle,
   undoAfterMs,
-} from "../../../agent/api/session/adoption.ts";
-import type { HostRecord, MeshState, StepRecord } from "../../store/store.ts";
+} from "#agent/api/session/adoption.ts";
+import type { HostRecord, MeshState, StepRecord } from "#registry/store/store.ts";
 import { commitPending, NO_CHANGE, type PendingChange, type StepChange } from "./pending-change.ts";
 
 /** Time for the host to record its baseline probe results and arm its dead-man's switch. */

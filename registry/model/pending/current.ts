@@ -1,5 +1,5 @@
 // Finds the mesh's pending change, of either kind.
-import type { MeshState } from "../../store/store.ts";
+import type { MeshState } from "#registry/store/store.ts";
 import { pendingIn, pendingStep } from "./adoption-steps.ts";
 import type { PendingChange } from "./pending-change.ts";
 import { pendingStage, stagedIn } from "./staged-changes.ts";

@@ -1,14 +1,10 @@
 // Builds each host's config units while a change is pending. A host that runs the change also
 // receives the difference to the stored configuration, so that it can revert without a server.
 import { createHash } from "node:crypto";
-import { canonicalJson } from "../../../agent/api/resource.ts";
-import {
-  type ConfigUnit,
-  FALLBACK_PREFIX,
-  type UnitBody,
-} from "../../../agent/api/session/session.ts";
-import { type HostView, Segment } from "../host-view.ts";
-import { hashesOf } from "../unit-packs.ts";
+import { canonicalJson } from "#agent/api/resource.ts";
+import { type ConfigUnit, FALLBACK_PREFIX, type UnitBody } from "#agent/api/session/session.ts";
+import { type HostView, Segment } from "#registry/model/host-view.ts";
+import { hashesOf } from "#registry/model/unit-packs.ts";
 import type { PendingChange } from "./pending-change.ts";
 
 export class Overlay<Stored extends { viewFor(host: string): HostView }> {

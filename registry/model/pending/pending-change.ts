@@ -2,10 +2,12 @@
 // resources are stored outside the configuration and overlay it. They enter the configuration only
 // at the commit, so an undo deletes no resource and overwrites no operator's edit. Pure: Mesh
 // computes each change inside its transaction.
-import { titleOf } from "../../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import type { PendingUnit } from "../../../agent/api/staging/stage-report.ts";
-import { withRows } from "../../store/sorted-rows.ts";
+import { titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { PendingUnit } from "#agent/api/staging/stage-report.ts";
+import { editLines } from "#registry/model/edit-lines.ts";
+import { editsOf } from "#registry/model/edits.ts";
+import { withRows } from "#registry/store/sorted-rows.ts";
 import {
   type HostRecord,
   keyOf,
@@ -15,9 +17,7 @@ import {
   type ResourceKey,
   type StagedRows,
   type StoredResource,
-} from "../../store/store.ts";
-import { editLines } from "../edit-lines.ts";
-import { editsOf } from "../edits.ts";
+} from "#registry/store/store.ts";
 
 export interface StepChange extends StagedRows {
   readonly put: readonly ResourceDocument[];

@@ -1,10 +1,10 @@
 // The records of `meshctl apply --staged`, and their transitions. Pure.
-import { titleOf } from "../../../agent/api/resource.ts";
-import { isPendingPhase, NOTES_MAX, undoAfterMs } from "../../../agent/api/session/adoption.ts";
-import { STATE_OF_PHASE, type StagedView } from "../../../agent/api/staging/staged-change.ts";
-import type { MeshState, StagedRecord } from "../../store/store.ts";
-import { editLines } from "../edit-lines.ts";
-import { editsOf } from "../edits.ts";
+import { titleOf } from "#agent/api/resource.ts";
+import { isPendingPhase, NOTES_MAX, undoAfterMs } from "#agent/api/session/adoption.ts";
+import { STATE_OF_PHASE, type StagedView } from "#agent/api/staging/staged-change.ts";
+import { editLines } from "#registry/model/edit-lines.ts";
+import { editsOf } from "#registry/model/edits.ts";
+import type { MeshState, StagedRecord } from "#registry/store/store.ts";
 import { NO_CHANGE, type PendingChange, type StepChange } from "./pending-change.ts";
 
 /** The store retains this many records. */

@@ -7,8 +7,8 @@ import {
   type RevocationsMessage,
   revocationIn,
   type Summary,
-} from "../../../agent/api/session/revocations.ts";
-import { RevocationList } from "../../../agent/pki/revocation-list.ts";
+} from "#agent/api/session/revocations.ts";
+import { RevocationList } from "#agent/pki/revocation-list.ts";
 
 /** A revocation is never refused. Group joins pause instead, because only they can add entries without an operator. */
 export const REVOCATIONS_MAX = 100_000;

@@ -1,8 +1,8 @@
 // Schema of an agent's report about a staged change. Every string, list and number is bounded. Names
 // appear in sentences for operators, so they contain no spaces or control characters.
 import * as z from "zod";
-import { OUTCOMES_MAX, STAGE_EDGES_MAX } from "../../../agent/api/staging/stage-report.ts";
-import { STAGES } from "../../../agent/api/staging/staged-change.ts";
+import { OUTCOMES_MAX, STAGE_EDGES_MAX } from "#agent/api/staging/stage-report.ts";
+import { STAGES } from "#agent/api/staging/staged-change.ts";
 
 const count = z.number().min(0).max(1e12);
 const name = z.string().regex(/^[!-~]{0,512}$/);

@@ -1,16 +1,11 @@
 // Tests how many bytes a change sends to agents, and when a host counts as current.
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import { fullTierTest } from "../../../test/support/base/full-tier.ts";
-import {
-  documentOf,
-  fillerOf,
-  PushedAgent,
-  PushedMesh,
-} from "../../../test/support/server/pushed-mesh.ts";
-import { setReadyWorkloads, setServiceAccounts } from "../../changes/host-changes.ts";
-import { SqliteStore } from "../../store/sqlite.ts";
-import { keyOf } from "../../store/store.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { setReadyWorkloads, setServiceAccounts } from "#registry/changes/host-changes.ts";
+import { SqliteStore } from "#registry/store/sqlite.ts";
+import { keyOf } from "#registry/store/store.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { documentOf, fillerOf, PushedAgent, PushedMesh } from "#test/support/server/pushed-mesh.ts";
 
 const HOSTS = ["a", "b", "c", "d"];
 let world: PushedMesh;

@@ -4,26 +4,21 @@
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { SeededRandom } from "../../../agent/base/clock.ts";
-import type { Problem, Result } from "../../../agent/base/result.ts";
-import { ANNOUNCED } from "../../../agent/policy/fail-closed/enforced-fields.ts";
-import {
-  documentOf,
-  fillerOf,
-  PushedAgent,
-  PushedMesh,
-} from "../../../test/support/server/pushed-mesh.ts";
-import { EmbeddedCatalog } from "../../catalog/embedded.ts";
-import { Candidates } from "../../changes/candidates.ts";
-import { dryCompile, problemKey } from "../../changes/compile-hosts.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import type { Problem, Result } from "#agent/base/result.ts";
+import { ANNOUNCED } from "#agent/policy/fail-closed/enforced-fields.ts";
+import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import { Candidates } from "#registry/changes/candidates.ts";
+import { dryCompile, problemKey } from "#registry/changes/compile-hosts.ts";
 import {
   configureHost,
   setHostAddress,
   setReadyWorkloads,
   setServiceAccounts,
-} from "../../changes/host-changes.ts";
-import { SqliteStore } from "../../store/sqlite.ts";
-import { keyOf, type Store } from "../../store/store.ts";
+} from "#registry/changes/host-changes.ts";
+import { SqliteStore } from "#registry/store/sqlite.ts";
+import { keyOf, type Store } from "#registry/store/store.ts";
+import { documentOf, fillerOf, PushedAgent, PushedMesh } from "#test/support/server/pushed-mesh.ts";
 
 const isFullTier = process.env["IRONMESH_TIER"] === "full";
 const SEEDS = Number(process.env["INCREMENTAL_SEEDS"] ?? (isFullTier ? 3 : 1));

@@ -1,11 +1,8 @@
 // Tests the view of all servers' sessions, through the servers' real routes in virtual time.
 import { expect, test } from "bun:test";
-import { waitForAgents } from "../../../cli/client/wait-for-agents.ts";
-import { LinkedServers } from "../../../test/support/server/linked-servers.ts";
-import { PushedAgent, PushedMesh } from "../../../test/support/server/pushed-mesh.ts";
-import { versionSkewProblems } from "../../changes/version-skew.ts";
-import { topic } from "../../http/peers.ts";
-import { SqliteStore } from "../../store/sqlite.ts";
+import { waitForAgents } from "#cli/client/wait-for-agents.ts";
+import { versionSkewProblems } from "#registry/changes/version-skew.ts";
+import { topic } from "#registry/http/peers.ts";
 import {
   capabilitiesShareOf,
   liveQuery,
@@ -13,7 +10,10 @@ import {
   SESSIONS_FRESH_MS,
   statusesQuery,
   statusesShareOf,
-} from "../mesh-sessions.ts";
+} from "#registry/push/mesh-sessions.ts";
+import { SqliteStore } from "#registry/store/sqlite.ts";
+import { LinkedServers } from "#test/support/server/linked-servers.ts";
+import { PushedAgent, PushedMesh } from "#test/support/server/pushed-mesh.ts";
 
 const DENY = {
   apiVersion: "security.istio.io/v1",

@@ -1,19 +1,8 @@
 // Tests predictions, warnings and `policy suggest` through the CLI and a real config server.
 import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
-import {
-  from,
-  getting,
-  istio,
-  RECORDING_HELLO,
-  recordOf,
-} from "../../../test/support/replay/records.ts";
-import {
-  admitting,
-  app,
-  input,
-  openRepository,
-} from "../../../test/support/server/resource-repository.ts";
-import { callsShareOf } from "../host-records.ts";
+import { callsShareOf } from "#registry/replay/host-records.ts";
+import { from, getting, istio, RECORDING_HELLO, recordOf } from "#test/support/replay/records.ts";
+import { admitting, app, input, openRepository } from "#test/support/server/resource-repository.ts";
 
 let repo: Awaited<ReturnType<typeof openRepository>>;
 const policy = (spec: object) => istio("security", "AuthorizationPolicy", spec);

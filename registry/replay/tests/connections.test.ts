@@ -1,11 +1,11 @@
 // Compares replay with the data path for UDP flows, TCP routes and a gateway's TLS servers.
 import { expect, test } from "bun:test";
-import { gateway, route, TO_GATEWAY, to } from "../../../test/support/gateway/gateway-api-yaml.ts";
-import { GatewayMesh, readAll } from "../../../test/support/gateway/gateway-mesh.ts";
-import { UdpGateway } from "../../../test/support/gateway/udp-gateway.ts";
-import { DocumentMesh } from "../../../test/support/mesh/document-mesh.ts";
-import { LastCall, passesInReplay } from "../../../test/support/replay/last-call.ts";
-import { istio } from "../../../test/support/replay/records.ts";
+import { gateway, route, TO_GATEWAY, to } from "#test/support/gateway/gateway-api-yaml.ts";
+import { GatewayMesh, readAll } from "#test/support/gateway/gateway-mesh.ts";
+import { UdpGateway } from "#test/support/gateway/udp-gateway.ts";
+import { DocumentMesh } from "#test/support/mesh/document-mesh.ts";
+import { LastCall, passesInReplay } from "#test/support/replay/last-call.ts";
+import { istio } from "#test/support/replay/records.ts";
 
 const ROUTED = `${gateway("[{ name: dns, port: 53, protocol: UDP }]")}
 apiVersion: gateway.networking.k8s.io/v1alpha2

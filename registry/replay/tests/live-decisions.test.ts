@@ -3,10 +3,10 @@
 // IRONMESH_REPLAY_RUNS sets the number of changes.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { GatewayMesh, readAll } from "../../../test/support/gateway/gateway-mesh.ts";
-import { LastCall } from "../../../test/support/replay/last-call.ts";
-import { withoutTapData } from "../host-records.ts";
-import { effectsOf, type Outcome } from "../outcome.ts";
+import { withoutTapData } from "#registry/replay/host-records.ts";
+import { effectsOf, type Outcome } from "#registry/replay/outcome.ts";
+import { GatewayMesh, readAll } from "#test/support/gateway/gateway-mesh.ts";
+import { LastCall } from "#test/support/replay/last-call.ts";
 
 const RUNS = Number(process.env["IRONMESH_REPLAY_RUNS"] ?? 30);
 const of = fc.constantFrom;

@@ -1,5 +1,7 @@
 // Tests how events of the Mesos operator API become services and tasks.
 import { expect, test } from "bun:test";
+import type { Part } from "#registry/sources/source.ts";
+import { KEEP_EMPTY_MS } from "#registry/sources/task-services.ts";
 import {
   containerOf,
   EVENTS,
@@ -11,9 +13,7 @@ import {
   type TestTask,
   taskOf,
   wire,
-} from "../../../test/support/server/mesos-messages.ts";
-import type { Part } from "../source.ts";
-import { KEEP_EMPTY_MS } from "../task-services.ts";
+} from "#test/support/server/mesos-messages.ts";
 import { MesosCluster } from "./mesos-cluster.ts";
 import { mesosEvent } from "./mesos-messages.ts";
 

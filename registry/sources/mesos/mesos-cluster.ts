@@ -1,8 +1,8 @@
 // Tracks a Mesos cluster's state from one subscription: the SUBSCRIBED snapshot and the events
 // after it. Pure.
-import { advertisableAddress } from "../../catalog/addresses.ts";
-import type { Part } from "../source.ts";
-import { type FoundTask, partOfTasks, storedTasks } from "../task-services.ts";
+import { advertisableAddress } from "#registry/catalog/addresses.ts";
+import type { Part } from "#registry/sources/source.ts";
+import { type FoundTask, partOfTasks, storedTasks } from "#registry/sources/task-services.ts";
 import {
   type MesosAgent,
   type MesosEvent,

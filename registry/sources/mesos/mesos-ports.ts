@@ -8,7 +8,7 @@ import {
   portOf,
   serviceName,
   type TaskPort,
-} from "../task-services.ts";
+} from "#registry/sources/task-services.ts";
 import { type MesosResources, pairsOf, type TrackedTask } from "./mesos-messages.ts";
 
 type Labels = ReadonlyMap<string, string>;

@@ -1,7 +1,7 @@
 // Converts a Mesos task, or all tasks of one Marathon pod, to a discovered task. Pure. The names and
 // ids follow Marathon's TaskBuilder.scala, TaskGroupBuilder.scala and Task.scala. See ADR 143.
-import { isCgroupPath } from "../../../agent/base/net/cgroup-path.ts";
-import type { Task } from "../source.ts";
+import { isCgroupPath } from "#agent/base/net/cgroup-path.ts";
+import type { Task } from "#registry/sources/source.ts";
 import {
   type FoundTask,
   offersOf,
@@ -11,7 +11,7 @@ import {
   type TaskPort,
   validLabels,
   withDefaultPort,
-} from "../task-services.ts";
+} from "#registry/sources/task-services.ts";
 import { type ContainerId, type MesosTask, pairsOf, type TrackedTask } from "./mesos-messages.ts";
 import { type MesosPort, portsOf } from "./mesos-ports.ts";
 

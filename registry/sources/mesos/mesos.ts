@@ -10,10 +10,16 @@ import {
   RESPONSE_BYTES_MAX,
   readCredential,
   unexpected,
-} from "../platform-client.ts";
-import { readRecords } from "../records.ts";
-import { pause, type Sink, type Source, type SourceDeps, SourceFailure } from "../source.ts";
-import type { MesosConfig } from "../sources-file.ts";
+} from "#registry/sources/platform-client.ts";
+import { readRecords } from "#registry/sources/records.ts";
+import {
+  pause,
+  type Sink,
+  type Source,
+  type SourceDeps,
+  SourceFailure,
+} from "#registry/sources/source.ts";
+import type { MesosConfig } from "#registry/sources/sources-file.ts";
 import { MesosCluster } from "./mesos-cluster.ts";
 import { executorsResponse, mesosEvent } from "./mesos-messages.ts";
 

@@ -7,8 +7,8 @@ import {
   asciiJson,
   type LoggedRecord,
   parseAuditJson,
-} from "../../../agent/api/operator/audit.ts";
-import { withLines } from "../../../agent/audit/tree.ts";
+} from "#agent/api/operator/audit.ts";
+import { withLines } from "#agent/audit/tree.ts";
 import { type AuditSegments, charsOf, EMPTY_HEAD, type Segment } from "./segments.ts";
 
 const SEGMENTS_PER_READ = 32;

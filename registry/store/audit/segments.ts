@@ -7,10 +7,10 @@ import {
   auditJson,
   type LoggedRecord,
   type TreeState,
-} from "../../../agent/api/operator/audit.ts";
-import { EMPTY_TREE, withLines } from "../../../agent/audit/tree.ts";
-import { AUDIT_PREFIX, auditClassOf } from "../audit-classes.ts";
-import { readAuditLine } from "../audit-line.ts";
+} from "#agent/api/operator/audit.ts";
+import { EMPTY_TREE, withLines } from "#agent/audit/tree.ts";
+import { AUDIT_PREFIX, auditClassOf } from "#registry/store/audit-classes.ts";
+import { readAuditLine } from "#registry/store/audit-line.ts";
 
 /** A head must fit into one Consul transaction with the undo data and the mesh's head. */
 const HEAD_CHARS_MAX = 12_288;

@@ -1,9 +1,14 @@
 // Creates an embedded store from a dump.
 import { DatabaseSync, type SQLInputValue } from "node:sqlite";
-import type { Table } from "../consul-pages.ts";
-import { copyQuotas } from "../quota/quota-store.ts";
-import { SqliteStore } from "../sqlite.ts";
-import type { Allocation, SealedSecret, StoredResource, TokenRecord } from "../store.ts";
+import type { Table } from "#registry/store/consul-pages.ts";
+import { copyQuotas } from "#registry/store/quota/quota-store.ts";
+import { SqliteStore } from "#registry/store/sqlite.ts";
+import type {
+  Allocation,
+  SealedSecret,
+  StoredResource,
+  TokenRecord,
+} from "#registry/store/store.ts";
 import type { StoreDump } from "./store-dump.ts";
 
 const asRecord = (value: unknown): SQLInputValue[] => [JSON.stringify(value)];

@@ -1,12 +1,12 @@
 // Reads all data of a running store, in a form that is the same for SQLite and Consul.
-import { AUDIT_LOGS, type AuditLogName } from "../../../agent/api/operator/audit.ts";
-import { segmentsAt } from "../audit/reader.ts";
-import { EMPTY_HEAD, type Segment } from "../audit/segments.ts";
-import type { RowChange } from "../consul-pages.ts";
-import { rowsOfMesh } from "../consul-rows.ts";
-import type { StoredModule } from "../modules/module-store.ts";
-import { isBefore } from "../rollback.ts";
-import { type Position, type Store, StoreUnavailable } from "../store.ts";
+import { AUDIT_LOGS, type AuditLogName } from "#agent/api/operator/audit.ts";
+import { segmentsAt } from "#registry/store/audit/reader.ts";
+import { EMPTY_HEAD, type Segment } from "#registry/store/audit/segments.ts";
+import type { RowChange } from "#registry/store/consul-pages.ts";
+import { rowsOfMesh } from "#registry/store/consul-rows.ts";
+import type { StoredModule } from "#registry/store/modules/module-store.ts";
+import { isBefore } from "#registry/store/rollback.ts";
+import { type Position, type Store, StoreUnavailable } from "#registry/store/store.ts";
 
 const ATTEMPTS_MAX = 100;
 

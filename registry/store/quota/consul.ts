@@ -1,6 +1,6 @@
 // The QuotaStore in Consul's KV store. A value without a valid seal counts as deleted.
-import type { ConsulClient, KvOperation } from "../../consul/client.ts";
-import type { Sealer } from "../seal.ts";
+import type { ConsulClient, KvOperation } from "#registry/consul/client.ts";
+import type { Sealer } from "#registry/store/seal.ts";
 import type { QuotaStore, QuotaWrite } from "./quota-store.ts";
 
 interface ConsulQuotasDeps {

@@ -1,8 +1,8 @@
 // The one place that turns a change of a host's record into revocations. Every commit and every join
 // passes through it, and stores the result in the same transaction. Pure.
-import { HOUR_MS, type Revocation } from "../../../agent/api/session/revocations.ts";
-import { generationOf, grantIdOf, membershipIdOf } from "../../ca/membership-serial.ts";
-import type { HostRecord } from "../store.ts";
+import { HOUR_MS, type Revocation } from "#agent/api/session/revocations.ts";
+import { generationOf, grantIdOf, membershipIdOf } from "#registry/ca/membership-serial.ts";
+import type { HostRecord } from "#registry/store/store.ts";
 
 /** The longest lifetime of a leaf, whatever the server's option is now, and an hour for clock skew. */
 const LEAF_HOURS_MAX = 25;

@@ -11,11 +11,11 @@ import {
   runToEnd,
   start,
   until,
-} from "../hosts.ts";
-import type { Mesh } from "../mesh.ts";
-import { OPAQUE_PORT, PEER_BACKEND_PORT, TCP_DEFAULTS, write } from "../peers.ts";
-import { program } from "../programs.ts";
-import type { Row } from "../table.ts";
+} from "#test/bench/hosts.ts";
+import type { Mesh } from "#test/bench/mesh.ts";
+import { OPAQUE_PORT, PEER_BACKEND_PORT, TCP_DEFAULTS, write } from "#test/bench/peers.ts";
+import { program } from "#test/bench/programs.ts";
+import type { Row } from "#test/bench/table.ts";
 import { CLOSING, inTurns, newRows } from "./connection-cases.ts";
 import type { Pace } from "./load-cases.ts";
 

@@ -1,10 +1,10 @@
 // Measures the throughput and the CPU of a TCP relay with iperf3.
-import { cpuMicros } from "../cpu.ts";
-import { addressOf } from "../hosts.ts";
-import { iperf, median } from "../measure.ts";
-import { CLIENT_UID, type Mesh } from "../mesh.ts";
-import { BULK_PORT, IPERF_PORT, type Peers } from "../peers.ts";
-import type { Row } from "../table.ts";
+import { cpuMicros } from "#test/bench/cpu.ts";
+import { addressOf } from "#test/bench/hosts.ts";
+import { iperf, median } from "#test/bench/measure.ts";
+import { CLIENT_UID, type Mesh } from "#test/bench/mesh.ts";
+import { BULK_PORT, IPERF_PORT, type Peers } from "#test/bench/peers.ts";
+import type { Row } from "#test/bench/table.ts";
 import type { Asked, Contender, Pace } from "./load-cases.ts";
 
 export function bulkCase(mesh: Mesh, peers: Peers, pace: Pace): Row[] {

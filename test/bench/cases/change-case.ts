@@ -3,12 +3,12 @@
 // write to disk) competes.
 import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
-import { ADMIN_PATHS, type AgentStatus } from "../../../agent/api/session/admin.ts";
-import { cpuMicros } from "../cpu.ts";
-import { addHost, BOTH_CORES, LOAD_CORE, runToEnd, until } from "../hosts.ts";
-import { median } from "../measure.ts";
-import { ask, ENVIRONMENT, join, startAgent } from "../mesh.ts";
-import type { Row } from "../table.ts";
+import { ADMIN_PATHS, type AgentStatus } from "#agent/api/session/admin.ts";
+import { cpuMicros } from "#test/bench/cpu.ts";
+import { addHost, BOTH_CORES, LOAD_CORE, runToEnd, until } from "#test/bench/hosts.ts";
+import { median } from "#test/bench/measure.ts";
+import { ask, ENVIRONMENT, join, startAgent } from "#test/bench/mesh.ts";
+import type { Row } from "#test/bench/table.ts";
 
 const AGENTS = 20;
 /**

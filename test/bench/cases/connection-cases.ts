@@ -1,12 +1,12 @@
 // Measures small requests that one proxy relays as plaintext TCP, over persistent connections and
 // with a new connection for each.
-import { cpuMicros } from "../cpu.ts";
-import { addressOf } from "../hosts.ts";
-import { median, wrk } from "../measure.ts";
-import { CLIENT_UID, type Mesh } from "../mesh.ts";
-import { OPAQUE_PORT, type Peers, SMALL_PORT } from "../peers.ts";
-import type { Row } from "../table.ts";
-import { warmUpTurns } from "../warm-up.ts";
+import { cpuMicros } from "#test/bench/cpu.ts";
+import { addressOf } from "#test/bench/hosts.ts";
+import { median, wrk } from "#test/bench/measure.ts";
+import { CLIENT_UID, type Mesh } from "#test/bench/mesh.ts";
+import { OPAQUE_PORT, type Peers, SMALL_PORT } from "#test/bench/peers.ts";
+import type { Row } from "#test/bench/table.ts";
+import { warmUpTurns } from "#test/bench/warm-up.ts";
 import type { Contender, Pace } from "./load-cases.ts";
 
 const CONNECTIONS = 64;

@@ -2,7 +2,6 @@
 // b signs both proxies' certificates. `consul connect proxy` runs at each end, as in Consul's
 // documentation.
 
-import { consulExecutable } from "../../support/server/consul.ts";
 import {
   addressOf,
   answers,
@@ -12,10 +11,11 @@ import {
   runToEnd,
   start,
   until,
-} from "../hosts.ts";
-import { CLIENT_UID, declare, type Mesh, vipOf } from "../mesh.ts";
-import { OPAQUE_PORT, PEER_BACKEND_PORT, write } from "../peers.ts";
-import type { Row } from "../table.ts";
+} from "#test/bench/hosts.ts";
+import { CLIENT_UID, declare, type Mesh, vipOf } from "#test/bench/mesh.ts";
+import { OPAQUE_PORT, PEER_BACKEND_PORT, write } from "#test/bench/peers.ts";
+import type { Row } from "#test/bench/table.ts";
+import { consulExecutable } from "#test/support/server/consul.ts";
 import { bulkRows } from "./bulk-case.ts";
 import { inTurns } from "./connection-cases.ts";
 import type { Contender, Pace } from "./load-cases.ts";

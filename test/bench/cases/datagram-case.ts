@@ -2,7 +2,7 @@
 // same without identity, policy or metrics. Only Ironmesh is measured with encryption between two
 // hosts.
 import { mkdirSync } from "node:fs";
-import { cpuMicros } from "../cpu.ts";
+import { cpuMicros } from "#test/bench/cpu.ts";
 import {
   addressOf,
   DIRECTORY,
@@ -12,13 +12,13 @@ import {
   runToEnd,
   start,
   until,
-} from "../hosts.ts";
-import { median } from "../measure.ts";
-import { CLIENT_UID, declare, type Mesh, vipOf } from "../mesh.ts";
-import { write } from "../peers.ts";
-import { program } from "../programs.ts";
-import type { Row } from "../table.ts";
-import { warmUpTurns } from "../warm-up.ts";
+} from "#test/bench/hosts.ts";
+import { median } from "#test/bench/measure.ts";
+import { CLIENT_UID, declare, type Mesh, vipOf } from "#test/bench/mesh.ts";
+import { write } from "#test/bench/peers.ts";
+import { program } from "#test/bench/programs.ts";
+import type { Row } from "#test/bench/table.ts";
+import { warmUpTurns } from "#test/bench/warm-up.ts";
 import type { Contender, Pace } from "./load-cases.ts";
 
 /** The echo server's ports. The first is declared to the mesh, and nginx uses the second. */

@@ -3,15 +3,15 @@
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { copyDenoScript } from "../../support/base/deno-script.ts";
-import { Lab } from "../lab.ts";
-import { memoryOf } from "../measure.ts";
-import type { Row } from "../table.ts";
-import { startCase } from "../targets/agent-cases.ts";
-import { redisCase } from "../targets/database-cases.ts";
-import { httpPairRounds } from "../targets/traces-case.ts";
-import { iperfCase } from "../targets/transfer-cases.ts";
-import { compare } from "../targets/turns.ts";
+import { Lab } from "#test/bench/lab.ts";
+import { memoryOf } from "#test/bench/measure.ts";
+import type { Row } from "#test/bench/table.ts";
+import { startCase } from "#test/bench/targets/agent-cases.ts";
+import { redisCase } from "#test/bench/targets/database-cases.ts";
+import { httpPairRounds } from "#test/bench/targets/traces-case.ts";
+import { iperfCase } from "#test/bench/targets/transfer-cases.ts";
+import { compare } from "#test/bench/targets/turns.ts";
+import { copyDenoScript } from "#test/support/base/deno-script.ts";
 import { settle } from "./idle-cases.ts";
 import type { Pace } from "./load-cases.ts";
 

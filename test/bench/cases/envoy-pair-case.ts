@@ -1,9 +1,9 @@
 // Compares two agents, with mTLS and telemetry, with two Envoys (IRONMESH_ENVOY, from `.ci/envoy`).
-import { startEnvoy } from "../envoy.ts";
-import { addressOf, answers, until } from "../hosts.ts";
-import type { Mesh } from "../mesh.ts";
-import { BACKEND_PORT, PEER_BACKEND_PORT } from "../peers.ts";
-import type { Row } from "../table.ts";
+import { startEnvoy } from "#test/bench/envoy.ts";
+import { addressOf, answers, until } from "#test/bench/hosts.ts";
+import type { Mesh } from "#test/bench/mesh.ts";
+import { BACKEND_PORT, PEER_BACKEND_PORT } from "#test/bench/peers.ts";
+import type { Row } from "#test/bench/table.ts";
 import { byCount, type Contender, httpRows, type Pace } from "./load-cases.ts";
 
 const OUTBOUND_PORT = 8461;

@@ -2,10 +2,10 @@
 // same work, and so does Envoy if IRONMESH_ENVOY (from `.ci/envoy`) is set. Only the gateway's CPU
 // counts. The peers forward to the accepting end of the HAProxy pair.
 import { chownSync, copyFileSync, mkdirSync } from "node:fs";
-import { startEnvoy } from "../envoy.ts";
-import { addressOf, answers, DIRECTORY, PROXY_CORE, start, until } from "../hosts.ts";
-import { h2load, wrk } from "../measure.ts";
-import { AGENT_UID, CLIENT_UID, declare, type Mesh, meshctl } from "../mesh.ts";
+import { startEnvoy } from "#test/bench/envoy.ts";
+import { addressOf, answers, DIRECTORY, PROXY_CORE, start, until } from "#test/bench/hosts.ts";
+import { h2load, wrk } from "#test/bench/measure.ts";
+import { AGENT_UID, CLIENT_UID, declare, type Mesh, meshctl } from "#test/bench/mesh.ts";
 import {
   BACKEND_PORT,
   DEFAULTS,
@@ -15,8 +15,8 @@ import {
   TLS_PORT,
   TLS_SERVER,
   write,
-} from "../peers.ts";
-import type { Row } from "../table.ts";
+} from "#test/bench/peers.ts";
+import type { Row } from "#test/bench/table.ts";
 import { byCount, type Contender, httpRows, type LoadCase, type Pace } from "./load-cases.ts";
 
 const EDGE_PORT = { ironmesh: 8451, haproxy: 8452, envoy: 8453 } as const;

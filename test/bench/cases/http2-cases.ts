@@ -2,7 +2,7 @@
 // apply to one plaintext hop with HTTP/2 on both sides, so that TLS does not hide the protocol's
 // cost. An mTLS pair is reported without targets.
 import { writeFileSync } from "node:fs";
-import { addressOf, DIRECTORY, LOAD_CORE, runToEnd, until } from "../hosts.ts";
+import { addressOf, DIRECTORY, LOAD_CORE, runToEnd, until } from "#test/bench/hosts.ts";
 import {
   GRPC_BACKEND,
   GRPC_HOP_PORT,
@@ -10,10 +10,10 @@ import {
   HTTP2_BACKEND,
   HTTP2_HOP_PORT,
   startHttp2Peers,
-} from "../http2-peers.ts";
-import { h2load } from "../measure.ts";
-import { CLIENT_UID, declare, type Mesh, vipOf } from "../mesh.ts";
-import type { Row } from "../table.ts";
+} from "#test/bench/http2-peers.ts";
+import { h2load } from "#test/bench/measure.ts";
+import { CLIENT_UID, declare, type Mesh, vipOf } from "#test/bench/mesh.ts";
+import type { Row } from "#test/bench/table.ts";
 import { type Contender, httpRows, type LoadCase, type Pace } from "./load-cases.ts";
 
 const STREAMS = 100;

@@ -5,12 +5,19 @@ import { once } from "node:events";
 import { chmodSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { availableParallelism } from "node:os";
 import { fileURLToPath } from "node:url";
-import { cpuMicrosOf } from "../cpu.ts";
-import { BOTH_CORES, DIRECTORY, LOAD_CORE, start, until } from "../hosts.ts";
-import { memoryOf } from "../measure.ts";
-import { AGENT_UID, agentCommand, type Mesh, restart, serving, stopAgent } from "../mesh.ts";
-import { BACKEND_PORT } from "../peers.ts";
-import type { Row } from "../table.ts";
+import { cpuMicrosOf } from "#test/bench/cpu.ts";
+import { BOTH_CORES, DIRECTORY, LOAD_CORE, start, until } from "#test/bench/hosts.ts";
+import { memoryOf } from "#test/bench/measure.ts";
+import {
+  AGENT_UID,
+  agentCommand,
+  type Mesh,
+  restart,
+  serving,
+  stopAgent,
+} from "#test/bench/mesh.ts";
+import { BACKEND_PORT } from "#test/bench/peers.ts";
+import type { Row } from "#test/bench/table.ts";
 import type { Contender } from "./load-cases.ts";
 
 const CONNECTIONS = 5_000;

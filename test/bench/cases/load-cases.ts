@@ -1,13 +1,13 @@
 // The cases under load. Ironmesh and each peer run alternately in every round, so that background
 // load affects all alike.
 
-import { cpuMicros } from "../cpu.ts";
-import { addressOf } from "../hosts.ts";
-import { http1Requests, type LoadResult, median, memoryOf, wrk } from "../measure.ts";
-import { CLIENT_UID, type Mesh } from "../mesh.ts";
-import { BACKEND_PORT, HOP_PORT, PAIR_PORT, type Peers } from "../peers.ts";
-import type { Row } from "../table.ts";
-import { warmUpTurns } from "../warm-up.ts";
+import { cpuMicros } from "#test/bench/cpu.ts";
+import { addressOf } from "#test/bench/hosts.ts";
+import { http1Requests, type LoadResult, median, memoryOf, wrk } from "#test/bench/measure.ts";
+import { CLIENT_UID, type Mesh } from "#test/bench/mesh.ts";
+import { BACKEND_PORT, HOP_PORT, PAIR_PORT, type Peers } from "#test/bench/peers.ts";
+import type { Row } from "#test/bench/table.ts";
+import { warmUpTurns } from "#test/bench/warm-up.ts";
 
 export interface Pace {
   readonly rounds: number;

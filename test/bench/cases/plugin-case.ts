@@ -2,15 +2,15 @@
 // plug-in reads two request headers, adds one, and adds a response header. It needs IRONMESH_ENVOY.
 import { execFileSync } from "node:child_process";
 import { copyFileSync, readFileSync } from "node:fs";
-import { luaFilter, wasmFilter } from "../../differential/istio/extensions.ts";
-import { cpuMicros } from "../cpu.ts";
-import { startEnvoy } from "../envoy.ts";
-import { addressOf, answers, LOAD_CORE, runToEnd, until } from "../hosts.ts";
-import { median, wrk } from "../measure.ts";
-import { CLIENT_UID, declare, type Mesh, PLUGIN_DIRECTORY } from "../mesh.ts";
-import { BACKEND_PORT } from "../peers.ts";
-import type { Row } from "../table.ts";
-import { warmUpTurns } from "../warm-up.ts";
+import { cpuMicros } from "#test/bench/cpu.ts";
+import { startEnvoy } from "#test/bench/envoy.ts";
+import { addressOf, answers, LOAD_CORE, runToEnd, until } from "#test/bench/hosts.ts";
+import { median, wrk } from "#test/bench/measure.ts";
+import { CLIENT_UID, declare, type Mesh, PLUGIN_DIRECTORY } from "#test/bench/mesh.ts";
+import { BACKEND_PORT } from "#test/bench/peers.ts";
+import type { Row } from "#test/bench/table.ts";
+import { warmUpTurns } from "#test/bench/warm-up.ts";
+import { luaFilter, wasmFilter } from "#test/differential/istio/extensions.ts";
 import type { Pace } from "./load-cases.ts";
 
 const SCRIPT = `

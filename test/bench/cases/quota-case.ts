@@ -1,21 +1,30 @@
 // Measures the CPU that a mesh-wide limit adds to a plaintext hop: in the agent and the config
 // server, against Envoy, envoyproxy/ratelimit and Redis. The limit has one bucket, and admits every
 // request. It needs IRONMESH_ENVOY.
+
+import { cpuMicros } from "#test/bench/cpu.ts";
+import { startEnvoy } from "#test/bench/envoy.ts";
+import {
+  addressOf,
+  answers,
+  DIRECTORY,
+  LOAD_CORE,
+  runToEnd,
+  start,
+  until,
+} from "#test/bench/hosts.ts";
+import { median, wrk } from "#test/bench/measure.ts";
+import { CLIENT_UID, countersOf, declare, type Mesh, meshctl } from "#test/bench/mesh.ts";
+import { BACKEND_PORT } from "#test/bench/peers.ts";
+import type { Row } from "#test/bench/table.ts";
+import { warmUpTurns } from "#test/bench/warm-up.ts";
 import {
   envoyRlsCluster,
   envoyRlsFilter,
   REDIS_PORT,
   RLS_HEALTH_URL,
   rlsCommands,
-} from "../../support/policy/rate-limit-service.ts";
-import { cpuMicros } from "../cpu.ts";
-import { startEnvoy } from "../envoy.ts";
-import { addressOf, answers, DIRECTORY, LOAD_CORE, runToEnd, start, until } from "../hosts.ts";
-import { median, wrk } from "../measure.ts";
-import { CLIENT_UID, countersOf, declare, type Mesh, meshctl } from "../mesh.ts";
-import { BACKEND_PORT } from "../peers.ts";
-import type { Row } from "../table.ts";
-import { warmUpTurns } from "../warm-up.ts";
+} from "#test/support/policy/rate-limit-service.ts";
 import type { Pace } from "./load-cases.ts";
 
 const UID = 62_350;

@@ -4,10 +4,10 @@
 
 import { readFileSync, writeFileSync } from "node:fs";
 import { availableParallelism } from "node:os";
-import { pin } from "../hosts.ts";
-import { memoryOf, wrk } from "../measure.ts";
-import { CLIENT_UID, type Mesh, restart } from "../mesh.ts";
-import { BACKEND_PORT, type Peers } from "../peers.ts";
+import { pin } from "#test/bench/hosts.ts";
+import { memoryOf, wrk } from "#test/bench/measure.ts";
+import { CLIENT_UID, type Mesh, restart } from "#test/bench/mesh.ts";
+import { BACKEND_PORT, type Peers } from "#test/bench/peers.ts";
 import {
   agentPair,
   atRate,
@@ -18,8 +18,8 @@ import {
   type Rate,
   type RateRound,
   warm,
-} from "../programs/at-rate.ts";
-import type { Row } from "../table.ts";
+} from "#test/bench/programs/at-rate.ts";
+import type { Row } from "#test/bench/table.ts";
 import type { Pace } from "./load-cases.ts";
 
 interface Asked {

@@ -3,14 +3,14 @@
 // kernel is measured with packets for another machine, and subtracted.
 import { execFileSync } from "node:child_process";
 import { chownSync, mkdirSync } from "node:fs";
-import { hostRunner } from "../../../agent/os/process/exec.ts";
-import { applyGuarded, removeGuarded } from "../../../agent/redirect/guard/apply.ts";
-import { AGENT_UID } from "../../netns/support/lab.ts";
-import { APP_PORT, BACKENDS, planned } from "../../netns/support/redirect-plan.ts";
-import { DIRECTORY, LOAD_CORE, runToEnd } from "../hosts.ts";
-import { median } from "../measure.ts";
-import { program } from "../programs.ts";
-import type { Row } from "../table.ts";
+import { hostRunner } from "#agent/os/process/exec.ts";
+import { applyGuarded, removeGuarded } from "#agent/redirect/guard/apply.ts";
+import { DIRECTORY, LOAD_CORE, runToEnd } from "#test/bench/hosts.ts";
+import { median } from "#test/bench/measure.ts";
+import { program } from "#test/bench/programs.ts";
+import type { Row } from "#test/bench/table.ts";
+import { AGENT_UID } from "#test/netns/support/lab.ts";
+import { APP_PORT, BACKENDS, planned } from "#test/netns/support/redirect-plan.ts";
 
 /** The subnet of each receiver, which has its own veth pair. */
 const HOSTS = { none: "10.78.90", plain: "10.78.91", guarded: "10.78.92" } as const;

@@ -1,12 +1,12 @@
 // Measures how the mesh's size affects the cost of a request. It runs the same load before and
 // after adding 5,000 services, 1,000 policies and 2,000 gateway routes.
 
-import { cpuMicros } from "../cpu.ts";
-import { median } from "../measure.ts";
-import { declare, type Mesh } from "../mesh.ts";
-import { BACKEND_PORT } from "../peers.ts";
-import type { Row } from "../table.ts";
-import { warmUpTurns } from "../warm-up.ts";
+import { cpuMicros } from "#test/bench/cpu.ts";
+import { median } from "#test/bench/measure.ts";
+import { declare, type Mesh } from "#test/bench/mesh.ts";
+import { BACKEND_PORT } from "#test/bench/peers.ts";
+import type { Row } from "#test/bench/table.ts";
+import { warmUpTurns } from "#test/bench/warm-up.ts";
 import { declareEdge } from "./gateway-case.ts";
 import { byCount, type Contender, type Pace } from "./load-cases.ts";
 

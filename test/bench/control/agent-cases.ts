@@ -3,9 +3,9 @@
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { chmodSync, chownSync, copyFileSync, mkdtempSync, rmSync } from "node:fs";
-import { ADMIN_PATHS, type AgentStatus } from "../../../agent/api/session/admin.ts";
-import { cpuMicros } from "../cpu.ts";
-import { memoryOf } from "../measure.ts";
+import { ADMIN_PATHS, type AgentStatus } from "#agent/api/session/admin.ts";
+import { cpuMicros } from "#test/bench/cpu.ts";
+import { memoryOf } from "#test/bench/measure.ts";
 import type { Figure } from "./figures.ts";
 import type { Contender } from "./fleet.ts";
 import { addMachine, CONSUL_ADDRESS, countersOfCable } from "./network.ts";

@@ -1,7 +1,8 @@
 // Measures the server's cost of changes: one route, one endpoint, one host, and a roll-out of many
 // hosts. The executables run alternately.
-import type { Credentials } from "../../support/server/config-server-client.ts";
-import { median } from "../measure.ts";
+
+import { median } from "#test/bench/measure.ts";
+import type { Credentials } from "#test/support/server/config-server-client.ts";
 import { PROBED, route, type Sizes } from "./documents.ts";
 import type { Figure } from "./figures.ts";
 import { type Contender, type Cost, Fleet } from "./fleet.ts";

@@ -1,6 +1,6 @@
 // Three config servers over one real Consul.
 import { execFileSync } from "node:child_process";
-import { TestConsul } from "../../support/server/consul.ts";
+import { TestConsul } from "#test/support/server/consul.ts";
 import type { Contender } from "./fleet.ts";
 import { CONSUL_ADDRESS } from "./network.ts";
 import { copyState } from "./prepared-mesh.ts";

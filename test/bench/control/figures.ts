@@ -1,5 +1,5 @@
 // The figures of `npm run bench:control`, their table, and their section of docs/development/control-plane-benchmarks.md.
-import { markdownTable } from "../table.ts";
+import { markdownTable } from "#test/bench/table.ts";
 
 /** Lower is better. `must` and `goal` bound `now`, or with `isRatio` its share of `before`. */
 export interface Figure {

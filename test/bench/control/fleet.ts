@@ -1,8 +1,8 @@
 // A config server with its stand-in agents, and the measurement of one event.
 import { setTimeout } from "node:timers/promises";
-import type { MeshStatus } from "../../../agent/api/operator/operator-api.ts";
-import type { Credentials } from "../../support/server/config-server-client.ts";
-import { share } from "../measure.ts";
+import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
+import { share } from "#test/bench/measure.ts";
+import type { Credentials } from "#test/support/server/config-server-client.ts";
 import { hostName } from "./documents.ts";
 import { copyState, inLanes, type PreparedMesh } from "./prepared-mesh.ts";
 import { Server, type Usage, usedSince } from "./server.ts";

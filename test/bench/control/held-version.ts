@@ -1,13 +1,9 @@
 // The configuration version that a stand-in holds. Messages stay unparsed until a hello needs the
 // list of hashes, because parsing them costs more than sending them. A stand-in checks no signature
 // and compiles nothing.
-import {
-  applyPieces,
-  type DeltaMessage,
-  type PacksMessage,
-} from "../../../agent/api/session/deltas.ts";
-import { unpack } from "../../../agent/control/session/delta-reader.ts";
-import type { Position } from "../../../registry/store/store.ts";
+import { applyPieces, type DeltaMessage, type PacksMessage } from "#agent/api/session/deltas.ts";
+import { unpack } from "#agent/control/session/delta-reader.ts";
+import type { Position } from "#registry/store/store.ts";
 
 type Pieces = readonly Buffer[];
 

@@ -3,8 +3,8 @@
 // server under measurement. This client does not validate frames, and delivers raw bytes.
 import { randomBytes } from "node:crypto";
 import { connect, type SecureContext, type TLSSocket } from "node:tls";
-import { ADDRESSES_HEADER } from "../../../agent/api/session/session.ts";
-import { SESSION_PATH } from "../../../agent/control/session/websocket-transport.ts";
+import { ADDRESSES_HEADER } from "#agent/api/session/session.ts";
+import { SESSION_PATH } from "#agent/control/session/websocket-transport.ts";
 
 export interface SocketEvents {
   onOpen(): void;

@@ -5,10 +5,10 @@ import { chownSync, mkdirSync, openSync, readdirSync, readFileSync } from "node:
 import { getPriority } from "node:os";
 import type { Readable, Writable } from "node:stream";
 import { setTimeout } from "node:timers/promises";
-import { ADMIN_PATHS, type AgentStatus } from "../../../agent/api/session/admin.ts";
-import { run, runOrThrow } from "../../../cli/demo/lab/shell.ts";
-import { BACKEND, UID } from "../../e2e/support/ports.ts";
-import { enter, eventually } from "../../support/hosts/hosts.ts";
+import { ADMIN_PATHS, type AgentStatus } from "#agent/api/session/admin.ts";
+import { run, runOrThrow } from "#cli/demo/lab/shell.ts";
+import { BACKEND, UID } from "#test/e2e/support/ports.ts";
+import { enter, eventually } from "#test/support/hosts/hosts.ts";
 import type { Calls } from "./calling-app.ts";
 import { addMachine } from "./network.ts";
 

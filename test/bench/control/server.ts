@@ -5,10 +5,10 @@ import { closeSync, existsSync, openSync, readFileSync } from "node:fs";
 import { Agent } from "node:https";
 import { connect } from "node:net";
 import { setTimeout } from "node:timers/promises";
-import { LOCAL_ACCESS_FILE } from "../../../agent/api/operator/operator-api.ts";
-import { SERVER_PORT } from "../../../agent/api/session/session.ts";
-import { apiRequest } from "../../support/server/config-server-client.ts";
-import { cpuMicros } from "../cpu.ts";
+import { LOCAL_ACCESS_FILE } from "#agent/api/operator/operator-api.ts";
+import { SERVER_PORT } from "#agent/api/session/session.ts";
+import { cpuMicros } from "#test/bench/cpu.ts";
+import { apiRequest } from "#test/support/server/config-server-client.ts";
 import { addMachine, countersOfCable, type Machine } from "./network.ts";
 
 /**

@@ -1,15 +1,15 @@
 // A light stand-in for one agent: a real session with the host's own certificate and address. It acknowledges each version at once.
 // After goLive() it also pings, reports traffic, gives up on a silent server and reconnects, all with the agent's own timing.
 import { createSecureContext, type SecureContext } from "node:tls";
-import { EDGE_REPORT_INTERVAL_MS, type EdgeReport } from "../../../agent/api/session/edges.ts";
-import type { MemberChange, PoolTags } from "../../../agent/api/session/gossip.ts";
-import { SESSION_PROTOCOL } from "../../../agent/api/session/session.ts";
-import { SeededRandom } from "../../../agent/base/clock.ts";
-import { PING_INTERVAL_MS, SILENCE_MAX_MS } from "../../../agent/control/session/server-session.ts";
-import { ServerChoice } from "../../../agent/control/state/server-choice.ts";
-import { chunksOf } from "../../../agent/pki/version-digest.ts";
-import { ANNOUNCED } from "../../../agent/policy/fail-closed/enforced-fields.ts";
-import type { Credentials } from "../../support/server/config-server-client.ts";
+import { EDGE_REPORT_INTERVAL_MS, type EdgeReport } from "#agent/api/session/edges.ts";
+import type { MemberChange, PoolTags } from "#agent/api/session/gossip.ts";
+import { SESSION_PROTOCOL } from "#agent/api/session/session.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { PING_INTERVAL_MS, SILENCE_MAX_MS } from "#agent/control/session/server-session.ts";
+import { ServerChoice } from "#agent/control/state/server-choice.ts";
+import { chunksOf } from "#agent/pki/version-digest.ts";
+import { ANNOUNCED } from "#agent/policy/fail-closed/enforced-fields.ts";
+import type { Credentials } from "#test/support/server/config-server-client.ts";
 import { edgeReportOf, hostName } from "./documents.ts";
 import { HeldVersion, parsed } from "./held-version.ts";
 import { LightWebSocket } from "./light-websocket.ts";

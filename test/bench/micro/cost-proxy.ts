@@ -1,31 +1,25 @@
 // One agent's data path without a kernel, for measuring the cost of our own code. Streams accept
 // every write at once, and time stands still.
 
-import { SeededRandom } from "../../../agent/base/clock.ts";
-import { SILENT_LOG } from "../../../agent/base/log.ts";
-import type {
-  DialTarget,
-  MeshPeer,
-  Network,
-  Stream,
-  StreamHandler,
-} from "../../../agent/base/net/net.ts";
-import { SharedSlots } from "../../../agent/base/slots.ts";
-import { TimerWheel } from "../../../agent/base/timer-wheel.ts";
-import { AccessLog } from "../../../agent/observe/logs/access-log.ts";
-import { DenialLog } from "../../../agent/observe/logs/denial-log.ts";
-import { SERIES_TABLE_DEFAULTS, SeriesTable } from "../../../agent/observe/metrics/series.ts";
-import { webSocketKeys } from "../../../agent/os/sys/websocket-keys.ts";
-import { AppConnections } from "../../../agent/protocol/http2/pools/app-connections.ts";
-import { sharedByThread } from "../../../agent/protocol/http2/thread-state.ts";
-import { MuxPool } from "../../../agent/protocol/mesh/mux/pool.ts";
-import { DATA_PLANE_DEFAULTS } from "../../../agent/proxy/connection/config.ts";
-import { DataPlane } from "../../../agent/proxy/data-plane.ts";
-import { STREAM_ALPNS } from "../../../agent/proxy/upstream/mesh-alpn.ts";
-import { bucketMemory, KeyedBuckets } from "../../../agent/resilience/keyed-buckets.ts";
-import { TestWindowBudget } from "../../support/base/window-budget.ts";
-import { snapshot } from "../../support/mesh/mesh-fixture.ts";
-import { muxDeps } from "../../support/network/mux-deps.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import type { DialTarget, MeshPeer, Network, Stream, StreamHandler } from "#agent/base/net/net.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
+import { TimerWheel } from "#agent/base/timer-wheel.ts";
+import { AccessLog } from "#agent/observe/logs/access-log.ts";
+import { DenialLog } from "#agent/observe/logs/denial-log.ts";
+import { SERIES_TABLE_DEFAULTS, SeriesTable } from "#agent/observe/metrics/series.ts";
+import { webSocketKeys } from "#agent/os/sys/websocket-keys.ts";
+import { AppConnections } from "#agent/protocol/http2/pools/app-connections.ts";
+import { sharedByThread } from "#agent/protocol/http2/thread-state.ts";
+import { MuxPool } from "#agent/protocol/mesh/mux/pool.ts";
+import { DATA_PLANE_DEFAULTS } from "#agent/proxy/connection/config.ts";
+import { DataPlane } from "#agent/proxy/data-plane.ts";
+import { STREAM_ALPNS } from "#agent/proxy/upstream/mesh-alpn.ts";
+import { bucketMemory, KeyedBuckets } from "#agent/resilience/keyed-buckets.ts";
+import { TestWindowBudget } from "#test/support/base/window-budget.ts";
+import { snapshot } from "#test/support/mesh/mesh-fixture.ts";
+import { muxDeps } from "#test/support/network/mux-deps.ts";
 
 const RECEIVE_AT = 0;
 const SCRATCH_AT = 131_072;

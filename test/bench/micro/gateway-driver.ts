@@ -1,18 +1,18 @@
 // Drives a gateway between HTTP/2 clients and the agent of the app's host, without kernel and TLS.
 // Each batch has a hundred concurrent streams on each of eight connections.
-import { bytesOf } from "../../../agent/base/bytes.ts";
-import type { StreamHandler } from "../../../agent/base/net/net.ts";
-import { FLAG, FRAME, PREFACE } from "../../../agent/protocol/http2/frames/frame.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
+import type { StreamHandler } from "#agent/base/net/net.ts";
+import { FLAG, FRAME, PREFACE } from "#agent/protocol/http2/frames/frame.ts";
 import {
   FRAME_HEADER_BYTES,
   type Frame,
   readFrameHeader,
   FRAME as STREAM_FRAME,
   writeFrameHeader,
-} from "../../../agent/protocol/mesh/mux/frame.ts";
-import { serveGateway } from "../../../agent/proxy/gateway/gateway.ts";
-import { compileFor, GATEWAY_WORKLOAD, readAll } from "../../support/gateway/gateway-mesh.ts";
-import { blockOf, frameOf } from "../../support/http/http2-end.ts";
+} from "#agent/protocol/mesh/mux/frame.ts";
+import { serveGateway } from "#agent/proxy/gateway/gateway.ts";
+import { compileFor, GATEWAY_WORKLOAD, readAll } from "#test/support/gateway/gateway-mesh.ts";
+import { blockOf, frameOf } from "#test/support/http/http2-end.ts";
 import { IGNORED, planeOf, TakingStream } from "./cost-proxy.ts";
 
 const CONNECTIONS = 8;

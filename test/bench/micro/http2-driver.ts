@@ -1,11 +1,11 @@
 // Drives a plaintext agent between an HTTP/2 client and an HTTP/2 app, without a kernel. Each batch
 // has a hundred concurrent streams.
 
-import { bytesOf, concat } from "../../../agent/base/bytes.ts";
-import type { StreamHandler } from "../../../agent/base/net/net.ts";
-import { FLAG, FRAME, PREFACE } from "../../../agent/protocol/http2/frames/frame.ts";
-import { blockOf, type Fields, frameOf } from "../../support/http/http2-end.ts";
-import { endpoint, service, VIP } from "../../support/mesh/mesh-fixture.ts";
+import { bytesOf, concat } from "#agent/base/bytes.ts";
+import type { StreamHandler } from "#agent/base/net/net.ts";
+import { FLAG, FRAME, PREFACE } from "#agent/protocol/http2/frames/frame.ts";
+import { blockOf, type Fields, frameOf } from "#test/support/http/http2-end.ts";
+import { endpoint, service, VIP } from "#test/support/mesh/mesh-fixture.ts";
 import { IGNORED, planeOf, TakingStream } from "./cost-proxy.ts";
 
 export const STREAMS = 100;

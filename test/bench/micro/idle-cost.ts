@@ -7,11 +7,11 @@ import { heapStats } from "bun:jsc";
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
 import { fileURLToPath } from "node:url";
-import { Loop } from "../../../agent/os/loop/loop.ts";
-import { collectGarbage } from "../../../agent/os/sys/memory.ts";
-import { endpoint, VIP } from "../../support/mesh/mesh-fixture.ts";
-import { realPlane } from "../../support/mesh/real-proxy.ts";
-import { memoryOf } from "../measure.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { collectGarbage } from "#agent/os/sys/memory.ts";
+import { memoryOf } from "#test/bench/measure.ts";
+import { endpoint, VIP } from "#test/support/mesh/mesh-fixture.ts";
+import { realPlane } from "#test/support/mesh/real-proxy.ts";
 
 const CONNECTIONS = Number(process.argv[2] ?? 5_000);
 /**

@@ -2,16 +2,16 @@
 // that accept every write at once. `bun test/bench/micro/script-cost.ts` prints nanoseconds a
 // request, for the client's agent in plaintext and for the server's agent.
 
-import type { MeshPeer, StreamHandler } from "../../../agent/base/net/net.ts";
-import { compileTokenRules } from "../../../agent/policy/compile/workloads/request-authentication.ts";
-import { ALPN_HTTP } from "../../../agent/proxy/upstream/mesh-alpn.ts";
+import type { MeshPeer, StreamHandler } from "#agent/base/net/net.ts";
+import { compileTokenRules } from "#agent/policy/compile/workloads/request-authentication.ts";
+import { ALPN_HTTP } from "#agent/proxy/upstream/mesh-alpn.ts";
 import {
   CLIENT_ID,
   endpoint,
   SERVER_NAME,
   serverWorkload,
   VIP,
-} from "../../support/mesh/mesh-fixture.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 import { IGNORED, nanosOf, planeOf, TakingStream } from "./cost-proxy.ts";
 
 const CONNECTIONS = 64;

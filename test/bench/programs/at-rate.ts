@@ -1,12 +1,12 @@
 // Generates requests at a steady rate, as services receive them: evenly spread, from a few clients
 // with persistent connections.
 
-import type { Pace } from "../cases/load-cases.ts";
-import { ageSeconds, cpuMicros, cpuMicrosOf } from "../cpu.ts";
-import { addressOf } from "../hosts.ts";
-import { h2loadAnswers, median, share, wrk } from "../measure.ts";
-import { AGENT_UID, CLIENT_UID, type Mesh } from "../mesh.ts";
-import { BACKEND_PORT, PAIR_PORT, PEER_BACKEND_PORT, type Peers } from "../peers.ts";
+import type { Pace } from "#test/bench/cases/load-cases.ts";
+import { ageSeconds, cpuMicros, cpuMicrosOf } from "#test/bench/cpu.ts";
+import { addressOf } from "#test/bench/hosts.ts";
+import { h2loadAnswers, median, share, wrk } from "#test/bench/measure.ts";
+import { AGENT_UID, CLIENT_UID, type Mesh } from "#test/bench/mesh.ts";
+import { BACKEND_PORT, PAIR_PORT, PEER_BACKEND_PORT, type Peers } from "#test/bench/peers.ts";
 
 export interface Rate {
   readonly perSecond: number;

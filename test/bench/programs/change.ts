@@ -2,9 +2,9 @@
 // changes of one resource, and prints each one's time from the request to the last agent's ACK. It
 // needs the operator's context in the environment.
 import { setTimeout } from "node:timers/promises";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import { chooseContext } from "../../../cli/client/contexts.ts";
-import { ServerClient } from "../../../cli/client/server-client.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { chooseContext } from "#cli/client/contexts.ts";
+import { ServerClient } from "#cli/client/server-client.ts";
 
 const POLL_MS = 20;
 const GIVES_UP_MS = 20_000;

@@ -1,10 +1,10 @@
 // `npm run bench:quota` measures the accuracy and fairness of mesh-wide rate limits, and prints a
 // table. It exits with 1 if a limit admitted more than its bound.
 import { parseArgs } from "node:util";
-import { SHAPES, type Tally } from "../../support/quota/load.ts";
-import { type Scenario, simulate } from "../../support/quota/scenarios.ts";
-import { buildNow } from "../control/executables.ts";
-import { cutFromConsul, enterNamespaces } from "../control/network.ts";
+import { buildNow } from "#test/bench/control/executables.ts";
+import { cutFromConsul, enterNamespaces } from "#test/bench/control/network.ts";
+import { SHAPES, type Tally } from "#test/support/quota/load.ts";
+import { type Scenario, simulate } from "#test/support/quota/scenarios.ts";
 import { RealMesh } from "./real-mesh.ts";
 
 const USAGE = `npm run bench:quota -- [OPTION]...

@@ -2,22 +2,22 @@
 // Each agent is a gateway that responds by itself, so that no app needs CPU.
 import { mkdtempSync, readdirSync, readFileSync } from "node:fs";
 import { setTimeout } from "node:timers/promises";
-import type { ApplyResponse } from "../../../agent/api/operator/operator-api.ts";
-import type { QuotasResponse } from "../../../agent/api/operator/quotas.ts";
-import { QUOTA_PATH } from "../../../agent/api/session/session.ts";
-import { SeededRandom } from "../../../agent/base/clock.ts";
-import { serverTls } from "../../../agent/control/client/server-tls.ts";
-import { WebSocketTransport } from "../../../agent/control/session/websocket-transport.ts";
-import { PublicDir } from "../../support/base/public-dir.ts";
-import { eventually } from "../../support/hosts/hosts.ts";
-import { arrivals, pickHost, Tally } from "../../support/quota/load.ts";
-import { GREEDY, type Scenario, SETTLED_MS, worstShare } from "../../support/quota/scenarios.ts";
-import { startConsulServers } from "../control/consul-servers.ts";
-import { ownResolver } from "../control/network.ts";
-import { inLanes } from "../control/prepared-mesh.ts";
-import { RealHost } from "../control/real-host.ts";
-import { Server } from "../control/server.ts";
-import { raisePriority, tokenForAll } from "../control/traffic-case.ts";
+import type { ApplyResponse } from "#agent/api/operator/operator-api.ts";
+import type { QuotasResponse } from "#agent/api/operator/quotas.ts";
+import { QUOTA_PATH } from "#agent/api/session/session.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { serverTls } from "#agent/control/client/server-tls.ts";
+import { WebSocketTransport } from "#agent/control/session/websocket-transport.ts";
+import { startConsulServers } from "#test/bench/control/consul-servers.ts";
+import { ownResolver } from "#test/bench/control/network.ts";
+import { inLanes } from "#test/bench/control/prepared-mesh.ts";
+import { RealHost } from "#test/bench/control/real-host.ts";
+import { Server } from "#test/bench/control/server.ts";
+import { raisePriority, tokenForAll } from "#test/bench/control/traffic-case.ts";
+import { PublicDir } from "#test/support/base/public-dir.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
+import { arrivals, pickHost, Tally } from "#test/support/quota/load.ts";
+import { GREEDY, type Scenario, SETTLED_MS, worstShare } from "#test/support/quota/scenarios.ts";
 import { GATEWAY_PORT, GatewayClient } from "./gateway-load.ts";
 
 const PATIENCE_MS = 60_000;

@@ -2,9 +2,10 @@
 // 100,000 distinct calls, and the share of unknown outcomes.
 import { readFileSync } from "node:fs";
 import { Agent } from "node:https";
-import type { ApplyResponse } from "../../../agent/api/operator/operator-api.ts";
-import { CallRecorder } from "../../../agent/observe/calls/call-recorder.ts";
-import { VirtualClock } from "../../support/base/virtual-clock.ts";
+import type { ApplyResponse } from "#agent/api/operator/operator-api.ts";
+import { CallRecorder } from "#agent/observe/calls/call-recorder.ts";
+import { nanosOf } from "#test/bench/micro/cost-proxy.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import {
   from,
   getting,
@@ -12,11 +13,10 @@ import {
   istio,
   RECORDING_HELLO,
   recordOf,
-} from "../../support/replay/records.ts";
-import { apiRequest } from "../../support/server/config-server-client.ts";
-import { ReportingMesh } from "../../support/server/reporting-mesh.ts";
-import { admitting, app } from "../../support/server/resource-repository.ts";
-import { nanosOf } from "../micro/cost-proxy.ts";
+} from "#test/support/replay/records.ts";
+import { apiRequest } from "#test/support/server/config-server-client.ts";
+import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
+import { admitting, app } from "#test/support/server/resource-repository.ts";
 import { unknownShare } from "./unknown-share.ts";
 
 const range = (length: number): number[] => [...Array(length).keys()];

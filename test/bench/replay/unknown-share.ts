@@ -1,14 +1,14 @@
 // Measures how often replay returns "unknown" under real users' AuthorizationPolicies. Each policy
 // gets the same number of calls through the real data path, derived from its own clients and paths.
 import fc from "fast-check";
-import { readResources } from "../../../agent/api/read-yaml.ts";
-import { specOf } from "../../../agent/api/resource.ts";
-import type { AuthorizationPolicySpec } from "../../../agent/api/security/security.ts";
-import { HostReplay } from "../../../registry/replay/host-replay.ts";
-import { compileFor } from "../../support/gateway/gateway-mesh.ts";
-import { ADDRESS, DecisionHost, resourcesOf } from "../../support/policy/decision-host.ts";
-import { passesInReplay } from "../../support/replay/last-call.ts";
-import { istio } from "../../support/replay/records.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
+import { specOf } from "#agent/api/resource.ts";
+import type { AuthorizationPolicySpec } from "#agent/api/security/security.ts";
+import { HostReplay } from "#registry/replay/host-replay.ts";
+import { compileFor } from "#test/support/gateway/gateway-mesh.ts";
+import { ADDRESS, DecisionHost, resourcesOf } from "#test/support/policy/decision-host.ts";
+import { passesInReplay } from "#test/support/replay/last-call.ts";
+import { istio } from "#test/support/replay/records.ts";
 
 const CALLS_PER_POLICY = 100;
 const IDS = ["42", "3f2b8c1e-9d4a-4f6b-8a2c-5e7d9b1c3a4f", "items/17", "list"];

@@ -1,5 +1,5 @@
 // Renders docs/benchmarks.md and its chart from the saved results.
-import { detailTable, resultTable } from "../table.ts";
+import { detailTable, resultTable } from "#test/bench/table.ts";
 import { chart } from "./chart.ts";
 import type { Results } from "./results.ts";
 import { barsOf, summaryOf, ztunnelTable } from "./summary.ts";

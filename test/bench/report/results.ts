@@ -1,8 +1,8 @@
 // The saved results of `npm run bench`, from which the page and its chart are rendered.
 import { readFileSync, writeFileSync } from "node:fs";
 import { cpus, loadavg, release } from "node:os";
-import type { Pace } from "../cases/load-cases.ts";
-import type { Row } from "../table.ts";
+import type { Pace } from "#test/bench/cases/load-cases.ts";
+import type { Row } from "#test/bench/table.ts";
 
 export const RESULTS_FILE = "docs/development/benchmark-results.json";
 

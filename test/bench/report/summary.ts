@@ -1,5 +1,5 @@
 // The opening of docs/benchmarks.md. Every figure and every judgement follows from the results.
-import { markdownTable, verdict } from "../table.ts";
+import { markdownTable, verdict } from "#test/bench/table.ts";
 import type { Bar } from "./chart.ts";
 import { type Results, rowOf, type Selector } from "./results.ts";
 

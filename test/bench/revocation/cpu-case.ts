@@ -5,9 +5,9 @@ import { once } from "node:events";
 import { existsSync, readFileSync } from "node:fs";
 import { connect as connectHttp2 } from "node:http2";
 import { connect, createSecureContext } from "node:tls";
-import { BACKEND } from "../../e2e/support/ports.ts";
-import type { Programs, RealHost } from "../control/real-host.ts";
-import { cpuMicros } from "../cpu.ts";
+import type { Programs, RealHost } from "#test/bench/control/real-host.ts";
+import { cpuMicros } from "#test/bench/cpu.ts";
+import { BACKEND } from "#test/e2e/support/ports.ts";
 import { startWebMesh, until } from "./web-mesh.ts";
 
 const [WARM_UP_TURNS, TURNS] = [5, 25];

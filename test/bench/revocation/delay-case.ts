@@ -4,8 +4,8 @@ import assert from "node:assert/strict";
 import { readFileSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
 import { setTimeout } from "node:timers/promises";
-import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
-import type { Programs, RealHost } from "../control/real-host.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
+import type { Programs, RealHost } from "#test/bench/control/real-host.ts";
 import type { Outcome } from "./app.ts";
 import { GAP_MS, startWebMesh, until } from "./web-mesh.ts";
 

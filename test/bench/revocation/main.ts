@@ -1,9 +1,9 @@
 // `npm run bench:revocation` measures how soon a revocation takes effect, or what a long list costs.
 // It needs root.
 import { parseArgs } from "node:util";
-import { PublicDir } from "../../support/base/public-dir.ts";
-import { buildNow } from "../control/executables.ts";
-import { enterNamespaces, ownResolver } from "../control/network.ts";
+import { buildNow } from "#test/bench/control/executables.ts";
+import { enterNamespaces, ownResolver } from "#test/bench/control/network.ts";
+import { PublicDir } from "#test/support/base/public-dir.ts";
 import { measureCpu } from "./cpu-case.ts";
 import { measureDelay } from "./delay-case.ts";
 

@@ -1,15 +1,15 @@
 // A config server and real agents that all run one STRICT workload under one service account.
 import { mkdtempSync } from "node:fs";
 import { setTimeout } from "node:timers/promises";
-import { HOUR_MS, type Revocation } from "../../../agent/api/session/revocations.ts";
-import { membershipIdOf } from "../../../registry/ca/membership-serial.ts";
-import { SqliteStore } from "../../../registry/store/sqlite.ts";
-import { BACKEND, UID } from "../../e2e/support/ports.ts";
-import { eventually } from "../../support/hosts/hosts.ts";
-import { inLanes } from "../control/prepared-mesh.ts";
-import { type Programs, RealHost } from "../control/real-host.ts";
-import { Server } from "../control/server.ts";
-import { tokenForAll } from "../control/traffic-case.ts";
+import { HOUR_MS, type Revocation } from "#agent/api/session/revocations.ts";
+import { membershipIdOf } from "#registry/ca/membership-serial.ts";
+import { SqliteStore } from "#registry/store/sqlite.ts";
+import { inLanes } from "#test/bench/control/prepared-mesh.ts";
+import { type Programs, RealHost } from "#test/bench/control/real-host.ts";
+import { Server } from "#test/bench/control/server.ts";
+import { tokenForAll } from "#test/bench/control/traffic-case.ts";
+import { BACKEND, UID } from "#test/e2e/support/ports.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
 
 /** The pause between two requests to one host, and so the resolution of the measured times. */
 export const GAP_MS = 50;

@@ -1,5 +1,5 @@
 // Generates the seeded changes. A seed selects the kind, the service and the values.
-import { SeededRandom } from "../../../agent/base/clock.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
 import {
   allow,
   CALLERS,

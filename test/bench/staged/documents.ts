@@ -1,5 +1,5 @@
 // The resources that the benchmark starts from, and the builders of their variants.
-import { BACKEND, UID } from "../../e2e/support/ports.ts";
+import { BACKEND, UID } from "#test/e2e/support/ports.ts";
 import { APPS } from "./topology.ts";
 
 export type Service = "reviews" | "ratings";

@@ -2,10 +2,10 @@
 import assert from "node:assert/strict";
 import { chmodSync, mkdtempSync, readFileSync, writeFileSync } from "node:fs";
 import { setTimeout } from "node:timers/promises";
-import { run } from "../../../cli/demo/lab/shell.ts";
-import { eventually } from "../../support/hosts/hosts.ts";
-import { type Programs, RealHost } from "../control/real-host.ts";
-import { Server } from "../control/server.ts";
+import { run } from "#cli/demo/lab/shell.ts";
+import { type Programs, RealHost } from "#test/bench/control/real-host.ts";
+import { Server } from "#test/bench/control/server.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
 import type { Change } from "./changes.ts";
 import { ADDED, BASELINE } from "./documents.ts";
 import { APPS, HARM_LOG } from "./topology.ts";

@@ -1,9 +1,9 @@
 // `npm run bench:staged` applies seeded good and bad changes with `apply --staged`, and counts the
 // wrong outcomes. It needs root. Several runs with different seeds can share a machine.
 import { parseArgs } from "node:util";
-import { PublicDir } from "../../support/base/public-dir.ts";
-import { buildNow } from "../control/executables.ts";
-import { enterNamespaces, ownResolver } from "../control/network.ts";
+import { buildNow } from "#test/bench/control/executables.ts";
+import { enterNamespaces, ownResolver } from "#test/bench/control/network.ts";
+import { PublicDir } from "#test/support/base/public-dir.ts";
 import { changeOf } from "./changes.ts";
 import { LoadedMesh, type Trial } from "./loaded-mesh.ts";
 

@@ -1,10 +1,10 @@
 // The memory of idle TCP connections, and the time from an agent's start to its first request.
-import { hold, settle, startOnce } from "../cases/idle-cases.ts";
-import type { Contender, Pace } from "../cases/load-cases.ts";
-import type { Lab } from "../lab.ts";
-import { memoryOf } from "../measure.ts";
-import { OPAQUE_PORT } from "../peers.ts";
-import type { Row } from "../table.ts";
+import { hold, settle, startOnce } from "#test/bench/cases/idle-cases.ts";
+import type { Contender, Pace } from "#test/bench/cases/load-cases.ts";
+import type { Lab } from "#test/bench/lab.ts";
+import { memoryOf } from "#test/bench/measure.ts";
+import { OPAQUE_PORT } from "#test/bench/peers.ts";
+import type { Row } from "#test/bench/table.ts";
 import { contendersOf, NGINX } from "./apps.ts";
 import { alternate, compare, type Figures } from "./turns.ts";
 

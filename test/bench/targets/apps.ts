@@ -3,12 +3,12 @@
 import { execFileSync } from "node:child_process";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
-import { PeerPrograms } from "../../support/hosts/peer-programs.ts";
-import type { Contender, Pace } from "../cases/load-cases.ts";
-import { addressOf, DIRECTORY, LOAD_CORE, listening, runToEnd, start } from "../hosts.ts";
-import type { Lab } from "../lab.ts";
-import { BACKEND_UID, CLIENT_UID, declarePort, type Mesh } from "../mesh.ts";
-import { BACKEND_PORT, startHaproxyTunnel } from "../peers.ts";
+import type { Contender, Pace } from "#test/bench/cases/load-cases.ts";
+import { addressOf, DIRECTORY, LOAD_CORE, listening, runToEnd, start } from "#test/bench/hosts.ts";
+import type { Lab } from "#test/bench/lab.ts";
+import { BACKEND_UID, CLIENT_UID, declarePort, type Mesh } from "#test/bench/mesh.ts";
+import { BACKEND_PORT, startHaproxyTunnel } from "#test/bench/peers.ts";
+import { PeerPrograms } from "#test/support/hosts/peer-programs.ts";
 
 export interface App {
   /** The declared port. The next one is the undeclared port. */

@@ -2,12 +2,12 @@
 // and the tail latency beside a bulk transfer and with packet loss.
 import { once } from "node:events";
 import { setTimeout } from "node:timers/promises";
-import type { Contender, Pace } from "../cases/load-cases.ts";
-import { impair, LOAD_CORE, runToEnd, start } from "../hosts.ts";
-import type { Lab } from "../lab.ts";
-import { CLIENT_UID } from "../mesh.ts";
-import { OPAQUE_PORT } from "../peers.ts";
-import type { Row } from "../table.ts";
+import type { Contender, Pace } from "#test/bench/cases/load-cases.ts";
+import { impair, LOAD_CORE, runToEnd, start } from "#test/bench/hosts.ts";
+import type { Lab } from "#test/bench/lab.ts";
+import { CLIENT_UID } from "#test/bench/mesh.ts";
+import { OPAQUE_PORT } from "#test/bench/peers.ts";
+import type { Row } from "#test/bench/table.ts";
 import { contendersOf, POSTGRES, REDIS, runClient, unpacked } from "./apps.ts";
 import { alternate, compare, counted, type Figures, withCpu } from "./turns.ts";
 

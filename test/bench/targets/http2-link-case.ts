@@ -1,11 +1,11 @@
 // Measures gRPC transfers over a round trip of 40 ms between an agent and a peer without one. The
 // link then carries HTTP/2 instead of the mux.
-import type { Contender, Pace } from "../cases/load-cases.ts";
-import { addressOf, impair, LOAD_CORE, runToEnd } from "../hosts.ts";
-import type { Lab } from "../lab.ts";
-import { AGENT_UID, CLIENT_UID, declare, vipOf } from "../mesh.ts";
-import { DOWNLOAD_BYTES } from "../peers.ts";
-import type { Row } from "../table.ts";
+import type { Contender, Pace } from "#test/bench/cases/load-cases.ts";
+import { addressOf, impair, LOAD_CORE, runToEnd } from "#test/bench/hosts.ts";
+import type { Lab } from "#test/bench/lab.ts";
+import { AGENT_UID, CLIENT_UID, declare, vipOf } from "#test/bench/mesh.ts";
+import { DOWNLOAD_BYTES } from "#test/bench/peers.ts";
+import type { Row } from "#test/bench/table.ts";
 import { direct, GRPC, grpcProgram, throughMesh } from "./apps.ts";
 import { alternate, compare } from "./turns.ts";
 

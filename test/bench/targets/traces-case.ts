@@ -1,11 +1,11 @@
 // Measures an HTTP request through a pair of agents that log errors and export 1 % of traces.
 // Requests carry no trace context, so the first agent samples.
 import { setTimeout } from "node:timers/promises";
-import { byWrk, type Pace } from "../cases/load-cases.ts";
-import { addressOf, LOAD_CORE, listening, start } from "../hosts.ts";
-import type { Lab } from "../lab.ts";
-import { countersOf, declare, type Mesh, restart } from "../mesh.ts";
-import type { Row } from "../table.ts";
+import { byWrk, type Pace } from "#test/bench/cases/load-cases.ts";
+import { addressOf, LOAD_CORE, listening, start } from "#test/bench/hosts.ts";
+import type { Lab } from "#test/bench/lab.ts";
+import { countersOf, declare, type Mesh, restart } from "#test/bench/mesh.ts";
+import type { Row } from "#test/bench/table.ts";
 import { contendersOf, NGINX } from "./apps.ts";
 import { alternate, compare, type Series, withCpu } from "./turns.ts";
 

@@ -1,12 +1,12 @@
 // Bulk transfers through an mTLS pair: their CPU on a local link, and their throughput over a round
 // trip of 40 ms.
-import type { Contender, Pace } from "../cases/load-cases.ts";
-import { impair } from "../hosts.ts";
-import type { Lab } from "../lab.ts";
-import { iperf } from "../measure.ts";
-import { CLIENT_UID } from "../mesh.ts";
-import { DOWNLOAD_BYTES } from "../peers.ts";
-import type { Row } from "../table.ts";
+import type { Contender, Pace } from "#test/bench/cases/load-cases.ts";
+import { impair } from "#test/bench/hosts.ts";
+import type { Lab } from "#test/bench/lab.ts";
+import { iperf } from "#test/bench/measure.ts";
+import { CLIENT_UID } from "#test/bench/mesh.ts";
+import { DOWNLOAD_BYTES } from "#test/bench/peers.ts";
+import type { Row } from "#test/bench/table.ts";
 import {
   contendersOf,
   direct,

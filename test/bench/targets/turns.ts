@@ -1,9 +1,9 @@
 // Runs contenders in turns, and compares them round by round, because a machine's speed drifts.
-import type { Contender, Pace } from "../cases/load-cases.ts";
-import { cpuMicros } from "../cpu.ts";
-import { median } from "../measure.ts";
-import type { Row } from "../table.ts";
-import { warmUpTurns } from "../warm-up.ts";
+import type { Contender, Pace } from "#test/bench/cases/load-cases.ts";
+import { cpuMicros } from "#test/bench/cpu.ts";
+import { median } from "#test/bench/measure.ts";
+import type { Row } from "#test/bench/table.ts";
+import { warmUpTurns } from "#test/bench/warm-up.ts";
 
 /** The figures of one turn, by the name of their measure. */
 export type Figures = { readonly [measure: string]: number };

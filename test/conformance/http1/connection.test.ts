@@ -1,7 +1,7 @@
 // Tests HTTP/1.1 connection management: persistence, pipelining, closing and half-close (RFC 9112
 // 9), and hop-by-hop fields (RFC 9110 7.6.1).
 import { describe, expect, test } from "bun:test";
-import { readNaively, valuesOf } from "../../support/http/naive-http1.ts";
+import { readNaively, valuesOf } from "#test/support/http/naive-http1.ts";
 import {
   expectPassed,
   expectRefused,
@@ -11,7 +11,7 @@ import {
   respondEach,
   TRAVELS,
   WAYS,
-} from "../../support/http/one-hop.ts";
+} from "#test/support/http/one-hop.ts";
 
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 const get = (fields: string, version = "1.1"): string =>

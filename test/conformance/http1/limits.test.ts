@@ -1,7 +1,7 @@
 // Tests HTTP/1.1 size limits and timeouts. RFC 9112 2.2, 3, 5 and RFC 9110 5.4 leave the limits to
 // the server; docs/reference/limits.md lists ours.
 import { describe, expect, test } from "bun:test";
-import { app, responding, sendRequest } from "../../support/http/http-conversation.ts";
+import { app, responding, sendRequest } from "#test/support/http/http-conversation.ts";
 import {
   expectDistrusted,
   expectRefused,
@@ -9,8 +9,8 @@ import {
   OK,
   respondEach,
   WAYS,
-} from "../../support/http/one-hop.ts";
-import { MeshFixture } from "../../support/mesh/mesh-fixture.ts";
+} from "#test/support/http/one-hop.ts";
+import { MeshFixture } from "#test/support/mesh/mesh-fixture.ts";
 
 const KIB = 1024;
 const HEAD_BYTES = 60 * KIB;

@@ -6,8 +6,8 @@ import {
   type NaiveMessage,
   readNaively,
   valuesOf,
-} from "../../support/http/naive-http1.ts";
-import { expectPassed, Hop, OK, respondEach, TRAVELS, WAYS } from "../../support/http/one-hop.ts";
+} from "#test/support/http/naive-http1.ts";
+import { expectPassed, Hop, OK, respondEach, TRAVELS, WAYS } from "#test/support/http/one-hop.ts";
 
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 const get = (target: string): string => `GET ${target} HTTP/1.1\r\nhost: a\r\n\r\n`;

@@ -2,7 +2,7 @@
 // sent whole, in pieces and byte by byte. The client gets one response and the connection closes.
 // No bytes after the error are parsed as a request, and the app receives nothing.
 import { describe, expect, test } from "bun:test";
-import { expectRefused, Hop, OK, SMUGGLED, TRAVELS, WAYS } from "../../support/http/one-hop.ts";
+import { expectRefused, Hop, OK, SMUGGLED, TRAVELS, WAYS } from "#test/support/http/one-hop.ts";
 import { CHUNKS, FIELDS, FRAMING, HOST, MESSAGE, REQUEST_LINE } from "./requests.ts";
 
 describe.each([

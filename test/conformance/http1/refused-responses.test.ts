@@ -9,7 +9,7 @@ import {
   respondEach,
   TRAVELS,
   WAYS,
-} from "../../support/http/one-hop.ts";
+} from "#test/support/http/one-hop.ts";
 import { CHUNKS, HEADS, INCOMPLETE } from "./responses.ts";
 
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";

@@ -2,8 +2,8 @@
 // (7.8). Also tests that the forwarded target is the normalized one that policy evaluated (Istio's
 // pathNormalization BASE).
 import { describe, expect, test } from "bun:test";
-import type { Authorization } from "../../../agent/policy/authorization-rules.ts";
-import { INTERIM_BYTES_MAX, INTERIM_MAX } from "../../../agent/protocol/http1/interim.ts";
+import type { Authorization } from "#agent/policy/authorization-rules.ts";
+import { INTERIM_BYTES_MAX, INTERIM_MAX } from "#agent/protocol/http1/interim.ts";
 import {
   expectDistrusted,
   expectRefused,
@@ -12,8 +12,8 @@ import {
   respondEach,
   TRAVELS,
   WAYS,
-} from "../../support/http/one-hop.ts";
-import { serverWorkload } from "../../support/mesh/mesh-fixture.ts";
+} from "#test/support/http/one-hop.ts";
+import { serverWorkload } from "#test/support/mesh/mesh-fixture.ts";
 
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 const CONTINUE = "HTTP/1.1 100 Continue\r\n\r\n";

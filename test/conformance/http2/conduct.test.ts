@@ -2,9 +2,9 @@
 // flow control (5.2, 6.9), an app's stream limit (5.1.2), and no RST_STREAM in reply to RST_STREAM
 // (5.4.2).
 import { describe, expect, test } from "bun:test";
-import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
-import { GET_FIELDS, type Http2End, POST_FIELDS } from "../../support/http/http2-end.ts";
-import { ClientHop, okFrames, ServerHop } from "../../support/http/http2-hop.ts";
+import { CODE, FLAG, FRAME, SETTING } from "#agent/protocol/http2/frames/frame.ts";
+import { GET_FIELDS, type Http2End, POST_FIELDS } from "#test/support/http/http2-end.ts";
+import { ClientHop, okFrames, ServerHop } from "#test/support/http/http2-hop.ts";
 
 const zeros = (count: number): Uint8Array => new Uint8Array(count);
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";

@@ -2,9 +2,9 @@
 // agent sends GOAWAY with the right code and closes the connection. No partial message looks
 // complete, and the next connection is served.
 import { describe, expect, test } from "bun:test";
-import { CODE, FLAG, FRAME, PREFACE, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
-import { frameOf, GET_FIELDS, Http2End, POST_FIELDS } from "../../support/http/http2-end.ts";
-import { ClientHop, EACH, okFrames, ServerHop } from "../../support/http/http2-hop.ts";
+import { CODE, FLAG, FRAME, PREFACE, SETTING } from "#agent/protocol/http2/frames/frame.ts";
+import { frameOf, GET_FIELDS, Http2End, POST_FIELDS } from "#test/support/http/http2-end.ts";
+import { ClientHop, EACH, okFrames, ServerHop } from "#test/support/http/http2-hop.ts";
 import { CONTROL, FRAMES, STREAMS } from "./connection-errors.ts";
 
 describe.each([

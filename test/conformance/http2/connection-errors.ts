@@ -1,8 +1,8 @@
 // Test cases: frames that are a connection error from either side. Each has the RFC 9113 section
 // and defect, the error code, and a function that sends it. Stream 1 is open, and `NEVER` is the id
 // of an idle stream.
-import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
-import { blockOf, GET_FIELDS, type Http2End } from "../../support/http/http2-end.ts";
+import { CODE, FLAG, FRAME, SETTING } from "#agent/protocol/http2/frames/frame.ts";
+import { blockOf, GET_FIELDS, type Http2End } from "#test/support/http/http2-end.ts";
 
 export type ConnectionError = readonly [rule: string, code: number, say: (end: Http2End) => void];
 

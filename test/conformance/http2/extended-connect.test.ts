@@ -1,9 +1,9 @@
 // Tests WebSocket over HTTP/2 (RFC 8441) by section, with the agent as server and as client.
 import { describe, expect, test } from "bun:test";
 import { createHash } from "node:crypto";
-import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
-import { type Fields, GET_FIELDS, Http2End } from "../../support/http/http2-end.ts";
-import { ClientHop, EACH, ServerHop } from "../../support/http/http2-hop.ts";
+import { CODE, FLAG, FRAME, SETTING } from "#agent/protocol/http2/frames/frame.ts";
+import { type Fields, GET_FIELDS, Http2End } from "#test/support/http/http2-end.ts";
+import { ClientHop, EACH, ServerHop } from "#test/support/http/http2-hop.ts";
 
 const OFFER: Fields = [
   ["sec-websocket-version", "13"],

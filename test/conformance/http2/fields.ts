@@ -1,6 +1,6 @@
 // Test cases: messages that are malformed because of their fields (RFC 9113 8.1.1 to 8.5). Each has
 // the section and defect, and the fields.
-import type { Fields } from "../../support/http/http2-end.ts";
+import type { Fields } from "#test/support/http/http2-end.ts";
 
 export type Malformed = readonly [rule: string, fields: Fields];
 

@@ -2,10 +2,10 @@
 // ENHANCE_YOUR_CALM, is counted under its reason, and leaks nothing. Legitimate traffic that
 // resembles a flood passes.
 import { describe, expect, test } from "bun:test";
-import { INTERIM_BYTES_MAX, INTERIM_MAX } from "../../../agent/protocol/http1/interim.ts";
-import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
-import { blockOf, GET_FIELDS, type Http2End, POST_FIELDS } from "../../support/http/http2-end.ts";
-import { ClientHop, okFrames, ServerHop } from "../../support/http/http2-hop.ts";
+import { INTERIM_BYTES_MAX, INTERIM_MAX } from "#agent/protocol/http1/interim.ts";
+import { CODE, FLAG, FRAME, SETTING } from "#agent/protocol/http2/frames/frame.ts";
+import { blockOf, GET_FIELDS, type Http2End, POST_FIELDS } from "#test/support/http/http2-end.ts";
+import { ClientHop, okFrames, ServerHop } from "#test/support/http/http2-hop.ts";
 
 const get = blockOf(GET_FIELDS);
 const MORE = 12_000;

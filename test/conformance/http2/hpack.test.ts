@@ -2,9 +2,9 @@
 // COMPRESSION_ERROR that ends the connection (RFC 9113 4.3), because the two dynamic tables would
 // diverge. Valid blocks are decoded correctly.
 import { describe, expect, test } from "bun:test";
-import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
-import { blockOf, GET_FIELDS } from "../../support/http/http2-end.ts";
-import { ClientHop, EACH, okFrames, ServerHop } from "../../support/http/http2-hop.ts";
+import { CODE, FLAG, FRAME, SETTING } from "#agent/protocol/http2/frames/frame.ts";
+import { blockOf, GET_FIELDS } from "#test/support/http/http2-end.ts";
+import { ClientHop, EACH, okFrames, ServerHop } from "#test/support/http/http2-hop.ts";
 
 const get = blockOf(GET_FIELDS);
 const hex = (text: string): number[] =>

@@ -1,9 +1,9 @@
 // Tests malformed HTTP/2 messages (RFC 9113 8.1.1). The stream is reset with PROTOCOL_ERROR, the
 // message is not forwarded, and the connection stays usable.
 import { describe, expect, test } from "bun:test";
-import { CODE } from "../../../agent/protocol/http2/frames/frame.ts";
-import { GET_FIELDS } from "../../support/http/http2-end.ts";
-import { ClientHop, EACH, ServerHop } from "../../support/http/http2-hop.ts";
+import { CODE } from "#agent/protocol/http2/frames/frame.ts";
+import { GET_FIELDS } from "#test/support/http/http2-end.ts";
+import { ClientHop, EACH, ServerHop } from "#test/support/http/http2-hop.ts";
 import { REQUESTS, RESPONSES, TRAILERS } from "./fields.ts";
 
 const RESET = [`RST 1 ${CODE.protocolError}`];

@@ -1,9 +1,9 @@
 // Tests stream errors (RFC 9113 5.4.2): the stream is reset with the right code, and the connection
 // stays usable. Also tests unusual but legal peer behaviour, which must be tolerated.
 import { describe, expect, test } from "bun:test";
-import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
-import { blockOf, GET_FIELDS, type Http2End, POST_FIELDS } from "../../support/http/http2-end.ts";
-import { ClientHop, EACH, OK_RESPONSE, okFrames, ServerHop } from "../../support/http/http2-hop.ts";
+import { CODE, FLAG, FRAME, SETTING } from "#agent/protocol/http2/frames/frame.ts";
+import { blockOf, GET_FIELDS, type Http2End, POST_FIELDS } from "#test/support/http/http2-end.ts";
+import { ClientHop, EACH, OK_RESPONSE, okFrames, ServerHop } from "#test/support/http/http2-hop.ts";
 
 const each = (ids: readonly number[], send: (id: number) => void): void => {
   for (const id of ids) send(id);

@@ -8,11 +8,11 @@ import {
   agentStatus,
   injectThreadFault,
   isAgentReady,
-} from "../../../cli/demo/lab/agents.ts";
-import { isRunning } from "../../../cli/demo/lab/daemon.ts";
-import { startLoad } from "../../../cli/demo/lab/programs.ts";
-import { logPath } from "../../../cli/demo/lab/run-directory.ts";
-import { until } from "../../../cli/demo/lab/until.ts";
+} from "#cli/demo/lab/agents.ts";
+import { isRunning } from "#cli/demo/lab/daemon.ts";
+import { startLoad } from "#cli/demo/lab/programs.ts";
+import { logPath } from "#cli/demo/lab/run-directory.ts";
+import { until } from "#cli/demo/lab/until.ts";
 import {
   addressOf,
   ECHO_PORT,
@@ -22,9 +22,9 @@ import {
   namespaceOf,
   ROUTER,
   UID,
-} from "../../../cli/demo/parts/layout.ts";
-import { Capture, type Flow } from "../capture.ts";
-import { helperCommand } from "../helpers.ts";
+} from "#cli/demo/parts/layout.ts";
+import { Capture, type Flow } from "#test/demo/capture.ts";
+import { helperCommand } from "#test/demo/helpers.ts";
 import { squatOnPorts } from "./squatters.ts";
 import { assertThat, type CheckContext, formatOutcomes, isOnly, type Step } from "./step.ts";
 import { Watch } from "./watch.ts";

@@ -1,8 +1,8 @@
 // Step 5: identity comes from the kernel's uid and cannot be borrowed. Only productpage may GET
 // reviews. The step tries another user on its host, a user on reviews' own host, dialling a
 // workload's listener, and closing at once.
-import { agentMetrics, agentSnapshot } from "../../../cli/demo/lab/agents.ts";
-import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
+import { agentMetrics, agentSnapshot } from "#cli/demo/lab/agents.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
 import {
   address6Of,
   addressOf,
@@ -14,8 +14,8 @@ import {
   LATE_ADDRESS,
   namespaceOf,
   UID,
-} from "../../../cli/demo/parts/layout.ts";
-import { parseMetrics, type Sample } from "../metrics.ts";
+} from "#cli/demo/parts/layout.ts";
+import { parseMetrics, type Sample } from "#test/demo/metrics.ts";
 import { applyEverywhere } from "./canary.ts";
 import {
   assertThat,

@@ -1,8 +1,8 @@
 // Step 3: traffic shifting with Istio's own YAML. Checks weights over 2,000 pages each, and
 // exact header routing.
 
-import type { ExampleName } from "../../../cli/demo/lab/run-directory.ts";
-import { HTTP_PORT, hostOf, UID } from "../../../cli/demo/parts/layout.ts";
+import type { ExampleName } from "#cli/demo/lab/run-directory.ts";
+import { HTTP_PORT, hostOf, UID } from "#cli/demo/parts/layout.ts";
 import {
   assertThat,
   type CheckContext,

@@ -1,8 +1,8 @@
 // Step 14: JWT authentication. A request with a validly signed token is allowed. One without a
 // token, or with a tampered one, is denied.
 
-import { YAML_SOURCES } from "../../../cli/demo/apps/yaml-sources.ts";
-import { HTTP_PORT, hostOf, UID } from "../../../cli/demo/parts/layout.ts";
+import { YAML_SOURCES } from "#cli/demo/apps/yaml-sources.ts";
+import { HTTP_PORT, hostOf, UID } from "#cli/demo/parts/layout.ts";
 import { applyEverywhere } from "./canary.ts";
 import {
   assertThat,

@@ -1,9 +1,9 @@
 // Step 15: external authorization (ext_authz). While the service is down, every request is denied.
 // Once it is back, its decisions apply again.
 import type { ChildProcess } from "node:child_process";
-import { startGatekeeper } from "../../../cli/demo/lab/programs.ts";
-import { until } from "../../../cli/demo/lab/until.ts";
-import { HTTP_PORT, hostOf, UID } from "../../../cli/demo/parts/layout.ts";
+import { startGatekeeper } from "#cli/demo/lab/programs.ts";
+import { until } from "#cli/demo/lab/until.ts";
+import { HTTP_PORT, hostOf, UID } from "#cli/demo/parts/layout.ts";
 import { applyEverywhere } from "./canary.ts";
 import {
   assertThat,

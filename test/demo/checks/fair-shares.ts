@@ -1,6 +1,6 @@
 // Step 13: fair concurrency limits. An app handles 4 requests at once, and one client sends 200.
 // The other clients are barely affected.
-import { HTTP_PORT, hostOf, UID } from "../../../cli/demo/parts/layout.ts";
+import { HTTP_PORT, hostOf, UID } from "#cli/demo/parts/layout.ts";
 import { applyEverywhere } from "./canary.ts";
 import {
   assertThat,

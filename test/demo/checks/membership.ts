@@ -1,25 +1,19 @@
 // Step 1: every host joined with only its token, and none can obtain more than its token grants.
 
-import { hostIdentity, parseSpiffeId } from "../../../agent/api/schema/spiffe.ts";
-import { parseJoinToken, writeJoinToken } from "../../../agent/api/session/join-token.ts";
+import { hostIdentity, parseSpiffeId } from "#agent/api/schema/spiffe.ts";
+import { parseJoinToken, writeJoinToken } from "#agent/api/session/join-token.ts";
 import {
   agentCertificates,
   agentSnapshot,
   agentStatus,
   stateOf,
   tryToJoin,
-} from "../../../cli/demo/lab/agents.ts";
-import { grantOf } from "../../../cli/demo/lab/demo.ts";
-import { until } from "../../../cli/demo/lab/until.ts";
-import {
-  type DemoHost,
-  HOSTS,
-  hostNamed,
-  namespaceOf,
-  UID,
-} from "../../../cli/demo/parts/layout.ts";
-import { helperCommand } from "../helpers.ts";
-import type { ClaimResult } from "../parts/claim.ts";
+} from "#cli/demo/lab/agents.ts";
+import { grantOf } from "#cli/demo/lab/demo.ts";
+import { until } from "#cli/demo/lab/until.ts";
+import { type DemoHost, HOSTS, hostNamed, namespaceOf, UID } from "#cli/demo/parts/layout.ts";
+import { helperCommand } from "#test/demo/helpers.ts";
+import type { ClaimResult } from "#test/demo/parts/claim.ts";
 import { assertThat, type CheckContext, type Step } from "./step.ts";
 
 export const membership: Step = {

@@ -1,20 +1,13 @@
 // Step 12: repeats the first five steps with the mesh's state in a real Consul, then tests a Consul
 // outage.
 
-import { messageOf } from "../../../agent/base/errors.ts";
-import type { Endpoint } from "../../../agent/policy/clusters.ts";
-import { agentSnapshot, agentStatus } from "../../../cli/demo/lab/agents.ts";
-import { runConsul, untilConsulServes } from "../../../cli/demo/lab/consul.ts";
-import { examplePath } from "../../../cli/demo/lab/run-directory.ts";
-import { until } from "../../../cli/demo/lab/until.ts";
-import {
-  addressOf,
-  gatewayOf,
-  HOSTS,
-  HTTP_PORT,
-  hostOf,
-  UID,
-} from "../../../cli/demo/parts/layout.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Endpoint } from "#agent/policy/clusters.ts";
+import { agentSnapshot, agentStatus } from "#cli/demo/lab/agents.ts";
+import { runConsul, untilConsulServes } from "#cli/demo/lab/consul.ts";
+import { examplePath } from "#cli/demo/lab/run-directory.ts";
+import { until } from "#cli/demo/lab/until.ts";
+import { addressOf, gatewayOf, HOSTS, HTTP_PORT, hostOf, UID } from "#cli/demo/parts/layout.ts";
 import { authorization } from "./authorization.ts";
 import { applyEverywhere, canary } from "./canary.ts";
 import { membership } from "./membership.ts";

@@ -1,8 +1,8 @@
 // Step 4: a client without an agent, and so without an identity, is denied under STRICT and allowed
 // under PERMISSIVE. The router is that client.
-import { inboundTarget } from "../../../cli/demo/lab/rootless.ts";
-import { HTTP_PORT, hostOf, ROUTER, UID } from "../../../cli/demo/parts/layout.ts";
-import type { MeasureResult } from "../parts/measure.ts";
+import { inboundTarget } from "#cli/demo/lab/rootless.ts";
+import { HTTP_PORT, hostOf, ROUTER, UID } from "#cli/demo/parts/layout.ts";
+import type { MeasureResult } from "#test/demo/parts/measure.ts";
 import { applyEverywhere } from "./canary.ts";
 import {
   assertThat,

@@ -2,9 +2,9 @@
 // processes killed), a frozen agent, and dropped outbound packets. Each time, all other agents
 // detect it by gossip and clients see no error.
 
-import type { MembersResponse } from "../../../agent/api/session/gossip.ts";
-import { agentMembers } from "../../../cli/demo/lab/agents.ts";
-import { until } from "../../../cli/demo/lab/until.ts";
+import type { MembersResponse } from "#agent/api/session/gossip.ts";
+import { agentMembers } from "#cli/demo/lab/agents.ts";
+import { until } from "#cli/demo/lab/until.ts";
 import {
   addressOf,
   HOSTS,
@@ -13,7 +13,7 @@ import {
   hostOf,
   ROUTER,
   UID,
-} from "../../../cli/demo/parts/layout.ts";
+} from "#cli/demo/parts/layout.ts";
 import {
   assertThat,
   type CheckContext,

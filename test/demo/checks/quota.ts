@@ -1,5 +1,5 @@
 // Step 16: a quota holds for all hosts of a service together.
-import { HTTP_PORT, hostOf, UID } from "../../../cli/demo/parts/layout.ts";
+import { HTTP_PORT, hostOf, UID } from "#cli/demo/parts/layout.ts";
 import { applyEverywhere } from "./canary.ts";
 import { assertThat, formatOutcomes, measure, requests, type Step } from "./step.ts";
 

@@ -2,9 +2,9 @@
 // app responds as it did without the mesh. A restarted agent restores the redirect. `meshctl leave
 // --purge` also removes files and processes, and deregisters the host.
 import { existsSync, statSync } from "node:fs";
-import { adminSocketOf, isAgentReady, stateOf } from "../../../cli/demo/lab/agents.ts";
-import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
-import { until } from "../../../cli/demo/lab/until.ts";
+import { adminSocketOf, isAgentReady, stateOf } from "#cli/demo/lab/agents.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
+import { until } from "#cli/demo/lab/until.ts";
 import {
   addressOf,
   type DemoHost,
@@ -13,10 +13,10 @@ import {
   namespaceOf,
   ROUTER,
   UID,
-} from "../../../cli/demo/parts/layout.ts";
-import { pathOf } from "../../../cli/demo/parts/system-programs.ts";
-import { isPackaged } from "../../../cli/service/packaged.ts";
-import { AGENT_FILES } from "../../../cli/service/unit-files.ts";
+} from "#cli/demo/parts/layout.ts";
+import { pathOf } from "#cli/demo/parts/system-programs.ts";
+import { isPackaged } from "#cli/service/packaged.ts";
+import { AGENT_FILES } from "#cli/service/unit-files.ts";
 import {
   assertThat,
   type CheckContext,

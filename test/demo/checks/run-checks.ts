@@ -1,16 +1,16 @@
 // `npm start -- --check`: runs the demo unattended, and prints one line for each step.
 
 import colors from "picocolors";
-import { messageOf } from "../../../agent/base/errors.ts";
-import { findConsul } from "../../../cli/demo/lab/consul.ts";
-import type { Demo, MakeDemo } from "../../../cli/demo/lab/demo.ts";
-import type { Progress } from "../../../cli/demo/lab/progress.ts";
-import { logPath } from "../../../cli/demo/lab/run-directory.ts";
-import { IS_ROOTLESS, MISSING_FOR_NAMESPACES } from "../../../cli/demo/parts/privileges.ts";
-import { missingPrograms } from "../../../cli/demo/parts/system-programs.ts";
-import { Capture } from "../capture.ts";
-import { installHelpers } from "../helpers.ts";
-import { rootlessAuthorization, rootlessMtls } from "../rootless-steps.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import { findConsul } from "#cli/demo/lab/consul.ts";
+import type { Demo, MakeDemo } from "#cli/demo/lab/demo.ts";
+import type { Progress } from "#cli/demo/lab/progress.ts";
+import { logPath } from "#cli/demo/lab/run-directory.ts";
+import { IS_ROOTLESS, MISSING_FOR_NAMESPACES } from "#cli/demo/parts/privileges.ts";
+import { missingPrograms } from "#cli/demo/parts/system-programs.ts";
+import { Capture } from "#test/demo/capture.ts";
+import { installHelpers } from "#test/demo/helpers.ts";
+import { rootlessAuthorization, rootlessMtls } from "#test/demo/rootless-steps.ts";
 import { agentDeath } from "./agent-death.ts";
 import { authorization } from "./authorization.ts";
 import { canary } from "./canary.ts";

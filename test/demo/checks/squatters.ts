@@ -2,8 +2,8 @@
 // nft, the guard's process holds them. Elsewhere, the agent's clients must still never reach the
 // squatter.
 
-import { agentSnapshot, isAgentReady } from "../../../cli/demo/lab/agents.ts";
-import { until } from "../../../cli/demo/lab/until.ts";
+import { agentSnapshot, isAgentReady } from "#cli/demo/lab/agents.ts";
+import { until } from "#cli/demo/lab/until.ts";
 import {
   addressOf,
   HTTP_PORT,
@@ -12,9 +12,9 @@ import {
   namespaceOf,
   ROUTER,
   UID,
-} from "../../../cli/demo/parts/layout.ts";
-import { helperCommand } from "../helpers.ts";
-import type { SquatConfig, SquatResult } from "../parts/squat.ts";
+} from "#cli/demo/parts/layout.ts";
+import { helperCommand } from "#test/demo/helpers.ts";
+import type { SquatConfig, SquatResult } from "#test/demo/parts/squat.ts";
 import { assertThat, type CheckContext, formatOutcomes, measure, requests } from "./step.ts";
 
 const TIMES = 20;

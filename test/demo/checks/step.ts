@@ -1,12 +1,12 @@
 // The interface of a step of `npm start -- --check`, with its assertion and measurement helpers.
 // Steps print the times that they measure, but never fail for them: the machine may be slow or busy.
 
-import type { Demo } from "../../../cli/demo/lab/demo.ts";
-import { outboundTarget } from "../../../cli/demo/lab/rootless.ts";
-import { type DemoHost, namespaceOf, type ROUTER } from "../../../cli/demo/parts/layout.ts";
-import type { Capture } from "../capture.ts";
-import { helperCommand } from "../helpers.ts";
-import type { MeasureJob, MeasureResult } from "../parts/measure.ts";
+import type { Demo } from "#cli/demo/lab/demo.ts";
+import { outboundTarget } from "#cli/demo/lab/rootless.ts";
+import { type DemoHost, namespaceOf, type ROUTER } from "#cli/demo/parts/layout.ts";
+import type { Capture } from "#test/demo/capture.ts";
+import { helperCommand } from "#test/demo/helpers.ts";
+import type { MeasureJob, MeasureResult } from "#test/demo/parts/measure.ts";
 
 /** How much work some steps do. An interactive run needs less than a nightly one. */
 export interface Effort {

@@ -2,12 +2,12 @@
 // processes finish their connections and exit.
 import { spawnSync } from "node:child_process";
 import { statSync } from "node:fs";
-import { adminSocketOf, agentStatus, isAgentReady } from "../../../cli/demo/lab/agents.ts";
-import { isRunning } from "../../../cli/demo/lab/daemon.ts";
-import { SCRIPT_IN_HOST } from "../../../cli/demo/lab/deno.ts";
-import { until } from "../../../cli/demo/lab/until.ts";
-import { untilWholePage } from "../../../cli/demo/lab/whole-page.ts";
-import { type DemoHost, HOSTS, hostOf, namespaceOf, UID } from "../../../cli/demo/parts/layout.ts";
+import { adminSocketOf, agentStatus, isAgentReady } from "#cli/demo/lab/agents.ts";
+import { isRunning } from "#cli/demo/lab/daemon.ts";
+import { SCRIPT_IN_HOST } from "#cli/demo/lab/deno.ts";
+import { until } from "#cli/demo/lab/until.ts";
+import { untilWholePage } from "#cli/demo/lab/whole-page.ts";
+import { type DemoHost, HOSTS, hostOf, namespaceOf, UID } from "#cli/demo/parts/layout.ts";
 import { assertThat, type CheckContext, formatOutcomes, isOnly, type Step } from "./step.ts";
 import { underLoad } from "./under-load.ts";
 import { Watch } from "./watch.ts";

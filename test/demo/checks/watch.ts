@@ -2,10 +2,10 @@
 // times.
 
 import { createInterface } from "node:readline";
-import { until } from "../../../cli/demo/lab/until.ts";
-import { type DemoHost, namespaceOf, type ROUTER } from "../../../cli/demo/parts/layout.ts";
-import { helperCommand } from "../helpers.ts";
-import type { Attempt, WatchConfig } from "../parts/watch.ts";
+import { until } from "#cli/demo/lab/until.ts";
+import { type DemoHost, namespaceOf, type ROUTER } from "#cli/demo/parts/layout.ts";
+import { helperCommand } from "#test/demo/helpers.ts";
+import type { Attempt, WatchConfig } from "#test/demo/parts/watch.ts";
 import type { CheckContext } from "./step.ts";
 
 const EVERY_MS = 50;

@@ -1,10 +1,10 @@
 // Step 2: pages load, and the wire between hosts carries only TLS 1.3 and encrypted gossip. The
 // capture starts before the first agent.
 
-import { GOSSIP_PORT, MESH_PORT } from "../../../agent/api/schema/constants.ts";
-import { SERVER_GOSSIP_PORT } from "../../../agent/api/session/gossip.ts";
-import { ANNOUNCEMENT_PREFIX } from "../../../agent/api/session/restore.ts";
-import { requestOnce } from "../../../cli/demo/parts/http-client.ts";
+import { GOSSIP_PORT, MESH_PORT } from "#agent/api/schema/constants.ts";
+import { SERVER_GOSSIP_PORT } from "#agent/api/session/gossip.ts";
+import { ANNOUNCEMENT_PREFIX } from "#agent/api/session/restore.ts";
+import { requestOnce } from "#cli/demo/parts/http-client.ts";
 import {
   ECHO_PORT,
   gatewayOf,
@@ -12,8 +12,8 @@ import {
   namespaceOf,
   ORDINARY_NAME,
   UID,
-} from "../../../cli/demo/parts/layout.ts";
-import { type Flow, isAllTlsRecords, tlsVersionChosen } from "../capture.ts";
+} from "#cli/demo/parts/layout.ts";
+import { type Flow, isAllTlsRecords, tlsVersionChosen } from "#test/demo/capture.ts";
 import {
   assertThat,
   type CheckContext,

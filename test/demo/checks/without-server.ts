@@ -2,11 +2,11 @@
 // continue, and a restarted agent serves from disk. Once it is back, changes propagate as fast as
 // before.
 
-import { agentSnapshot, agentStatus } from "../../../cli/demo/lab/agents.ts";
-import { inboundTarget, outboundTarget } from "../../../cli/demo/lab/rootless.ts";
-import { until } from "../../../cli/demo/lab/until.ts";
-import { HOSTS, HTTP_PORT, hostOf, ROUTER, UID } from "../../../cli/demo/parts/layout.ts";
-import { IS_ROOTLESS } from "../../../cli/demo/parts/privileges.ts";
+import { agentSnapshot, agentStatus } from "#cli/demo/lab/agents.ts";
+import { inboundTarget, outboundTarget } from "#cli/demo/lab/rootless.ts";
+import { until } from "#cli/demo/lab/until.ts";
+import { HOSTS, HTTP_PORT, hostOf, ROUTER, UID } from "#cli/demo/parts/layout.ts";
+import { IS_ROOTLESS } from "#cli/demo/parts/privileges.ts";
 import { applyEverywhere } from "./canary.ts";
 import {
   assertThat,

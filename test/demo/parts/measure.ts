@@ -1,7 +1,7 @@
 // The traffic generator that the checks run inside a host as a given user: counted requests, or
 // connections that send and close at once. Reads a JSON job, and prints a JSON result.
 import { connect } from "node:net";
-import { failureOf, HttpConnection, type HttpReply } from "../../../cli/demo/parts/http-client.ts";
+import { failureOf, HttpConnection, type HttpReply } from "#cli/demo/parts/http-client.ts";
 
 export type MeasureJob =
   | {

@@ -1,6 +1,6 @@
 // A web site on an undeclared port, which the mesh must not touch.
 import { createServer } from "node:http";
-import { untilSigterm } from "../../../cli/demo/parts/relay.ts";
+import { untilSigterm } from "#cli/demo/parts/relay.ts";
 
 export async function serveSite(port: number): Promise<void> {
   const site = createServer((_request, response) => {

@@ -1,7 +1,7 @@
 // A port squatter: binds the agent's ports as another user while the agent is down, and counts the
 // connections and bytes that reach it.
 import { createServer } from "node:net";
-import { untilSigterm } from "../../../cli/demo/parts/relay.ts";
+import { untilSigterm } from "#cli/demo/parts/relay.ts";
 
 export interface SquatConfig {
   readonly listen: readonly { readonly address: string; readonly port: number }[];

@@ -1,8 +1,8 @@
 // Measures outages: repeats one request, each time on a new connection and without retries, and
 // prints every attempt's start, end and outcome. Attempts run concurrently, so one that hangs hides
 // nothing.
-import { failureOf, HttpConnection } from "../../../cli/demo/parts/http-client.ts";
-import { untilSigterm } from "../../../cli/demo/parts/relay.ts";
+import { failureOf, HttpConnection } from "#cli/demo/parts/http-client.ts";
+import { untilSigterm } from "#cli/demo/parts/relay.ts";
 
 export interface WatchConfig {
   readonly host: string;

@@ -3,9 +3,9 @@
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { type Call, cellOf, messageOfCell, OK, type Scenario } from "../call.ts";
-import { type Comparison, type Difference, differencesOf } from "../compare.ts";
-import { compareOutbound } from "../outbound.ts";
+import { type Call, cellOf, messageOfCell, OK, type Scenario } from "#test/differential/call.ts";
+import { type Comparison, type Difference, differencesOf } from "#test/differential/compare.ts";
+import { compareOutbound } from "#test/differential/outbound.ts";
 
 const ROUTES = `
 apiVersion: networking.istio.io/v1

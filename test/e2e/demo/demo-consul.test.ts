@@ -2,8 +2,8 @@
 // executable.
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { spawnSync } from "node:child_process";
-import { isSkipped, NEEDS_EXECUTABLE, NEEDS_PRIVILEGES } from "../../support/base/skip.ts";
-import { consulExecutable } from "../../support/server/consul.ts";
+import { isSkipped, NEEDS_EXECUTABLE, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
+import { consulExecutable } from "#test/support/server/consul.ts";
 
 const WITHIN_MS = 240_000;
 const isFull = process.env["IRONMESH_TIER"] === "full";

@@ -1,8 +1,8 @@
 // Runs `npm start -- --check` with the built executable. The test's output lists each step's result.
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { spawnSync } from "node:child_process";
-import { STEP_NUMBERS } from "../../demo/checks/run-checks.ts";
-import { isSkipped, NEEDS_EXECUTABLE, NEEDS_PRIVILEGES } from "../../support/base/skip.ts";
+import { STEP_NUMBERS } from "#test/demo/checks/run-checks.ts";
+import { isSkipped, NEEDS_EXECUTABLE, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
 
 const CHECK = "test/demo/main.ts";
 const TIMEOUT_MS = 500_000;

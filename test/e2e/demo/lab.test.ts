@@ -4,10 +4,10 @@
 
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { resolve } from "node:path";
-import { Lab, removeLab } from "../../../cli/demo/lab/lab.ts";
-import { PROGRAMS, startProgram, startResolver } from "../../../cli/demo/lab/programs.ts";
-import { logPath, runningDemo, writeRunDirectory } from "../../../cli/demo/lab/run-directory.ts";
-import { run } from "../../../cli/demo/lab/shell.ts";
+import { Lab, removeLab } from "#cli/demo/lab/lab.ts";
+import { PROGRAMS, startProgram, startResolver } from "#cli/demo/lab/programs.ts";
+import { logPath, runningDemo, writeRunDirectory } from "#cli/demo/lab/run-directory.ts";
+import { run } from "#cli/demo/lab/shell.ts";
 import {
   addressOf,
   hostNamed,
@@ -15,11 +15,11 @@ import {
   namespaceOf,
   ORDINARY_NAME,
   UID,
-} from "../../../cli/demo/parts/layout.ts";
-import { Capture, isAllTlsRecords } from "../../demo/capture.ts";
-import { helperCommand, installHelpers } from "../../demo/helpers.ts";
-import type { MeasureJob, MeasureResult } from "../../demo/parts/measure.ts";
-import { isSkipped, NEEDS_EXECUTABLE, NEEDS_PRIVILEGES } from "../../support/base/skip.ts";
+} from "#cli/demo/parts/layout.ts";
+import { Capture, isAllTlsRecords } from "#test/demo/capture.ts";
+import { helperCommand, installHelpers } from "#test/demo/helpers.ts";
+import type { MeasureJob, MeasureResult } from "#test/demo/parts/measure.ts";
+import { isSkipped, NEEDS_EXECUTABLE, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
 
 const cannotRun = isSkipped("the demo's lab", NEEDS_PRIVILEGES ?? NEEDS_EXECUTABLE);
 /**

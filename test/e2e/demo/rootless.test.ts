@@ -5,9 +5,9 @@ import { mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
-import { until } from "../../../cli/demo/lab/until.ts";
-import { IS_ROOTLESS } from "../../../cli/demo/parts/privileges.ts";
-import { fullTierTest } from "../../support/base/full-tier.ts";
+import { until } from "#cli/demo/lab/until.ts";
+import { IS_ROOTLESS } from "#cli/demo/parts/privileges.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
 
 const TIMEOUT_MS = 240_000;
 setDefaultTimeout(TIMEOUT_MS + 10_000);

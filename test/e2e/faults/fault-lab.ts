@@ -11,11 +11,11 @@ import {
   writeFileSync,
 } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
-import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
-import { ADDRESS, eventually, type HostName } from "../../support/hosts/hosts.ts";
-import { WrongClocks } from "../../support/hosts/wrong-clocks.ts";
-import { type Member, Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
+import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, eventually, type HostName } from "#test/support/hosts/hosts.ts";
+import { WrongClocks } from "#test/support/hosts/wrong-clocks.ts";
 import { type CallRecord, PORTS } from "./checksums.ts";
 
 export type Target = Member | "server";

@@ -1,12 +1,12 @@
 // Keepalive through real agents: gRPC's PINGs, and TCP keepalive towards hosts without an agent.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { isFullTier } from "../../support/base/full-tier.ts";
-import { ADDRESS, canRun, eventually, type HostName } from "../../support/hosts/hosts.ts";
-import { PeerPrograms } from "../../support/hosts/peer-programs.ts";
-import { Mesh } from "../support/mesh.ts";
-import { BACKEND, PEERS, UID } from "../support/ports.ts";
-import { timed } from "../support/timed.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { BACKEND, PEERS, UID } from "#test/e2e/support/ports.ts";
+import { timed } from "#test/e2e/support/timed.ts";
+import { isFullTier } from "#test/support/base/full-tier.ts";
+import { ADDRESS, canRun, eventually, type HostName } from "#test/support/hosts/hosts.ts";
+import { PeerPrograms } from "#test/support/hosts/peer-programs.ts";
 import { startPostgres } from "./twin-lab.ts";
 
 const LIMIT_MS = 170_000;

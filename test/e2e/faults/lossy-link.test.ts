@@ -1,13 +1,13 @@
 // Redis and HTTP through two real agents, over a link with delay and packet loss. Loss may slow a
 // call, but must never fail one or reset a connection.
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { impairLink } from "../../support/hosts/impaired-link.ts";
-import { PeerPrograms } from "../../support/hosts/peer-programs.ts";
-import { Mesh } from "../support/mesh.ts";
-import { peerWorkload } from "../support/peer-servers.ts";
-import { PEERS, UID } from "../support/ports.ts";
-import { timed } from "../support/timed.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { peerWorkload } from "#test/e2e/support/peer-servers.ts";
+import { PEERS, UID } from "#test/e2e/support/ports.ts";
+import { timed } from "#test/e2e/support/timed.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import { impairLink } from "#test/support/hosts/impaired-link.ts";
+import { PeerPrograms } from "#test/support/hosts/peer-programs.ts";
 
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("lossy link"));
 

@@ -1,8 +1,8 @@
 // Faults of links and machines, which exist with and without a mesh. Host c is the switch.
 import { setTimeout as sleep } from "node:timers/promises";
-import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
-import { ADDRESS, eventually, type HostName, type Hosts } from "../../support/hosts/hosts.ts";
-import type { Member } from "../support/mesh.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
+import type { Member } from "#test/e2e/support/mesh.ts";
+import { ADDRESS, eventually, type HostName, type Hosts } from "#test/support/hosts/hosts.ts";
 
 /** Resolves when the fault has ended. A host has one fault at a time. */
 type NetworkFault = (hosts: Hosts, host: Member, forMs: number) => Promise<void>;

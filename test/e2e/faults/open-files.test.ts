@@ -1,9 +1,9 @@
 // Tests agents whose limit of open files is far below their connection limit.
 import { expect, test } from "bun:test";
 import { readdirSync } from "node:fs";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const OPEN_FILES_MAX = 600;
 /** Longer than the periods of the main thread's checks, which open files. */

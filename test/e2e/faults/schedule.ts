@@ -1,8 +1,8 @@
 // The faults of the fault test, and their seeded schedule. Each of the two agents and the server has
 // its own sequence, so up to three faults overlap.
 import { setTimeout as sleep } from "node:timers/promises";
-import { SeededRandom } from "../../../agent/base/clock.ts";
-import type { Member } from "../support/mesh.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import type { Member } from "#test/e2e/support/mesh.ts";
 import { PORTS } from "./checksums.ts";
 import type { FaultLab, Target } from "./fault-lab.ts";
 import { NETWORK_FAULTS } from "./network-faults.ts";

@@ -5,10 +5,10 @@
 import { afterAll, beforeAll, expect } from "bun:test";
 import { cpSync, mkdirSync, readdirSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
-import { fullTierTest } from "../../support/base/full-tier.ts";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { timed } from "../support/timed.ts";
-import { WireCapture } from "../support/wire-capture.ts";
+import { timed } from "#test/e2e/support/timed.ts";
+import { WireCapture } from "#test/e2e/support/wire-capture.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import { type CallRecord, PROTOCOLS } from "./checksums.ts";
 import { FaultLab } from "./fault-lab.ts";
 import { runSchedule, SURVIVABLE_FAULTS, scheduleOf } from "./schedule.ts";

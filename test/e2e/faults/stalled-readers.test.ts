@@ -3,12 +3,12 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
 import { once } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
-import { isFullTier } from "../../support/base/full-tier.ts";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { peerWorkload } from "../support/peer-servers.ts";
-import { PEERS, UID } from "../support/ports.ts";
-import { timed } from "../support/timed.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { peerWorkload } from "#test/e2e/support/peer-servers.ts";
+import { PEERS, UID } from "#test/e2e/support/ports.ts";
+import { timed } from "#test/e2e/support/timed.ts";
+import { isFullTier } from "#test/support/base/full-tier.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const READERS = Number(process.env["STALLED_READERS"] ?? 2_000);
 const MEMBERS = ["a", "b"] as const;

@@ -2,11 +2,11 @@
 // a client on a holds the same connections to servers on b.
 import { chownSync, mkdirSync, readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
-import { PATIENCE } from "../../support/base/patience.ts";
-import { ADDRESS, eventually, type HostName, Hosts } from "../../support/hosts/hosts.ts";
-import { nameUsers, PeerPrograms } from "../../support/hosts/peer-programs.ts";
-import type { Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
+import type { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { PATIENCE } from "#test/support/base/patience.ts";
+import { ADDRESS, eventually, type HostName, Hosts } from "#test/support/hosts/hosts.ts";
+import { nameUsers, PeerPrograms } from "#test/support/hosts/peer-programs.ts";
 import { CONNECTIONS, type ConnectionEvent, TWIN_PORTS } from "./twin-protocol.ts";
 
 const SERVER_UID = UID.postgres;

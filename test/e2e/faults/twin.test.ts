@@ -2,10 +2,10 @@
 // (twin-lab.ts). TWIN_FAULTS=long selects the large tier's durations. `-t` selects faults.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { isFullTier } from "../../support/base/full-tier.ts";
-import { canRun } from "../../support/hosts/hosts.ts";
-import { type Member, Mesh } from "../support/mesh.ts";
-import { timed } from "../support/timed.ts";
+import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
+import { timed } from "#test/e2e/support/timed.ts";
+import { isFullTier } from "#test/support/base/full-tier.ts";
+import { canRun } from "#test/support/hosts/hosts.ts";
 import { busyFlows, clearResets, NETWORK_FAULTS, resetFlow } from "./network-faults.ts";
 import { TwinLab } from "./twin-lab.ts";
 import { TWIN_PORTS } from "./twin-protocol.ts";

@@ -2,12 +2,12 @@
 // and dig. Host a is the gateway, b runs the apps, and c has no agent.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
-import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { testCa, testLeaf, testServerPem } from "../../support/security/test-pki.ts";
-import { curlGateway, GATEWAY_WORKLOAD, gatewayMesh } from "../support/gateway-mesh.ts";
-import type { Mesh } from "../support/mesh.ts";
-import { PEERS, SECURE, UID } from "../support/ports.ts";
-import { RESOURCES } from "../support/resources.ts";
+import { curlGateway, GATEWAY_WORKLOAD, gatewayMesh } from "#test/e2e/support/gateway-mesh.ts";
+import type { Mesh } from "#test/e2e/support/mesh.ts";
+import { PEERS, SECURE, UID } from "#test/e2e/support/ports.ts";
+import { RESOURCES } from "#test/e2e/support/resources.ts";
+import { ADDRESS, ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import { testCa, testLeaf, testServerPem } from "#test/support/security/test-pki.ts";
 
 const can = await canRun("gateways of the Gateway API");
 const route = (kind: string, spec: string): string => `

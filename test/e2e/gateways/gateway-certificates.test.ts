@@ -3,14 +3,14 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { mkdirSync, readFileSync, renameSync, writeFileSync } from "node:fs";
-import { GIVEN_CREDENTIALS } from "../../../agent/control/identity/gateway-secrets.ts";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { type TestCa, testCa, testLeaf } from "../../support/security/test-pki.ts";
-import type { ClientsJob, ClientsOutcome } from "../programs/https-clients.ts";
-import { curlGateway, GATEWAY_WORKLOAD, gatewayMesh } from "../support/gateway-mesh.ts";
-import type { Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
-import { RESOURCES } from "../support/resources.ts";
+import { GIVEN_CREDENTIALS } from "#agent/control/identity/gateway-secrets.ts";
+import type { ClientsJob, ClientsOutcome } from "#test/e2e/programs/https-clients.ts";
+import { curlGateway, GATEWAY_WORKLOAD, gatewayMesh } from "#test/e2e/support/gateway-mesh.ts";
+import type { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { RESOURCES } from "#test/e2e/support/resources.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import { type TestCa, testCa, testLeaf } from "#test/support/security/test-pki.ts";
 
 const can = await canRun("gateway certificates");
 const isFull = process.env["IRONMESH_TIER"] === "full"; // Pebble is installed there

@@ -4,15 +4,15 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
 import { X509Certificate } from "node:crypto";
 import { readFileSync, writeFileSync } from "node:fs";
-import { writeCredential } from "../../support/gateway/credential-files.ts";
-import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { PeerPrograms } from "../../support/hosts/peer-programs.ts";
-import { testCa, testLeaf } from "../../support/security/test-pki.ts";
-import type { ChatOutcome } from "../programs/ws-peer.ts";
-import { curlGateway, GATEWAY_WORKLOAD, gatewayMesh } from "../support/gateway-mesh.ts";
-import type { Mesh } from "../support/mesh.ts";
-import { PEERS, UID } from "../support/ports.ts";
-import { RESOURCES } from "../support/resources.ts";
+import type { ChatOutcome } from "#test/e2e/programs/ws-peer.ts";
+import { curlGateway, GATEWAY_WORKLOAD, gatewayMesh } from "#test/e2e/support/gateway-mesh.ts";
+import type { Mesh } from "#test/e2e/support/mesh.ts";
+import { PEERS, UID } from "#test/e2e/support/ports.ts";
+import { RESOURCES } from "#test/e2e/support/resources.ts";
+import { writeCredential } from "#test/support/gateway/credential-files.ts";
+import { ADDRESS, ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import { PeerPrograms } from "#test/support/hosts/peer-programs.ts";
+import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
 
 const can = await canRun("gateways");
 /** Third-party programs are installed only in the full tier. */

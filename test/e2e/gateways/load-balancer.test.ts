@@ -2,10 +2,10 @@
 // HAProxy, the clients and the app.
 import { expect } from "bun:test";
 import { writeFileSync } from "node:fs";
-import { fullTierTest } from "../../support/base/full-tier.ts";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { OUTSIDE, UID } from "../support/ports.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { OUTSIDE, UID } from "#test/e2e/support/ports.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const PORT = 8_000;
 const GATEWAYS = `

@@ -1,11 +1,11 @@
 // Tests hosts in two networks, separated by a firewall that allows only the gateways' port.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
-import { hostLabel, writeServerName } from "../../../agent/api/session/mesh-wire.ts";
-import { isRunning } from "../../../cli/demo/lab/daemon.ts";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import { BACKEND, UID } from "../support/ports.ts";
-import { PUBLIC, SITE_ADDRESS, Sites } from "../support/sites.ts";
+import { hostLabel, writeServerName } from "#agent/api/session/mesh-wire.ts";
+import { isRunning } from "#cli/demo/lab/daemon.ts";
+import { BACKEND, UID } from "#test/e2e/support/ports.ts";
+import { PUBLIC, SITE_ADDRESS, Sites } from "#test/e2e/support/sites.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("sites"));

@@ -3,8 +3,8 @@
 import { describe, expect, test } from "bun:test";
 import { execFileSync } from "node:child_process";
 import { readFileSync } from "node:fs";
-import { SYSCALLS_BY_ARCHITECTURE } from "../../../agent/os/sys/syscalls.ts";
-import { isSkipped, needsProgram } from "../../support/base/skip.ts";
+import { SYSCALLS_BY_ARCHITECTURE } from "#agent/os/sys/syscalls.ts";
+import { isSkipped, needsProgram } from "#test/support/base/skip.ts";
 
 const skips = isSkipped("the ABI", process.arch === "x64" ? needsProgram("cc") : "needs x86-64");
 const SOURCES = [...new Bun.Glob("agent/os/**/*.ts").scanSync()]

@@ -3,13 +3,13 @@
 
 import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
 import { rmSync, writeFileSync } from "node:fs";
-import type { MeshStatus } from "../../../agent/api/operator/operator-api.ts";
-import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
-import { fullTierTest } from "../../support/base/full-tier.ts";
-import { PATIENCE } from "../../support/base/patience.ts";
-import { ADDRESS, canRun, eventually, type HostName } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
+import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { PATIENCE } from "#test/support/base/patience.ts";
+import { ADDRESS, canRun, eventually, type HostName } from "#test/support/hosts/hosts.ts";
 
 setDefaultTimeout(300_000);
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("adopt --apply"));

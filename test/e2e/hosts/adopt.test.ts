@@ -1,9 +1,9 @@
 // Tests `meshctl adopt` with unmodified apps: it turns observed traffic into policies that allow
 // that traffic and deny the rest.
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { ADDRESS, canRun, eventually, type HostName } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, canRun, eventually, type HostName } from "#test/support/hosts/hosts.ts";
 
 const can = await canRun("adopt");
 const PORT = 7400;

@@ -2,7 +2,11 @@
 // This is the part of test/vm/probes that needs no VMs. Known differences are listed in
 // before-after.txt.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
+import { addContainer, type Container } from "#test/e2e/support/container.ts";
+import { counted } from "#test/e2e/support/counted.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
 import {
   ADDRESS,
   ADDRESS6,
@@ -10,12 +14,8 @@ import {
   eventually,
   type HostName,
   type Hosts,
-} from "../../support/hosts/hosts.ts";
-import { KnownDifferences } from "../../support/hosts/known-differences.ts";
-import { addContainer, type Container } from "../support/container.ts";
-import { counted } from "../support/counted.ts";
-import { Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
+} from "#test/support/hosts/hosts.ts";
+import { KnownDifferences } from "#test/support/hosts/known-differences.ts";
 
 const can = await canRun("answers before and after");
 const PORTS = { http: 7100, tcp: 7101, udp: 7102 } as const;

@@ -2,9 +2,9 @@
 // injected fault.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { chmodSync } from "node:fs";
-import type { Finding } from "../../../cli/host/finding.ts";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import { type Member, Mesh } from "../support/mesh.ts";
+import type { Finding } from "#cli/host/finding.ts";
+import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = await canRun("meshctl check");
 let mesh: Mesh;

@@ -1,11 +1,11 @@
 // `meshctl redirect apply --confirm-within`: the dead-man's switch of one host. test/vm/adopt.test.ts has its systemd units and a real reboot.
 
 import { afterAll, beforeAll, expect } from "bun:test";
-import type { MeshStatus } from "../../../agent/api/operator/operator-api.ts";
-import { fullTierTest } from "../../support/base/full-tier.ts";
-import { PATIENCE } from "../../support/base/patience.ts";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
+import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { PATIENCE } from "#test/support/base/patience.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("confirm-within"));
 const test = fullTierTest(can);

@@ -1,11 +1,11 @@
 // Tests containers on mesh hosts, simulated by a bridge, a network namespace and the container
 // runtime's rules.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { addContainer, type Container } from "../support/container.ts";
-import { talk } from "../support/echo-client.ts";
-import { Mesh } from "../support/mesh.ts";
-import { BACKEND, CLOSED_PORT, UID } from "../support/ports.ts";
+import { addContainer, type Container } from "#test/e2e/support/container.ts";
+import { talk } from "#test/e2e/support/echo-client.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { BACKEND, CLOSED_PORT, UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("containers"));
 const GATEWAY = "172.17.0.1";

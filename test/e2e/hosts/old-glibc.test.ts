@@ -4,9 +4,9 @@ import { execFileSync } from "node:child_process";
 import { chmodSync, cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { run } from "../../../cli/demo/lab/shell.ts";
-import { isSkipped, NEEDS_PRIVILEGES, needsProgram } from "../../support/base/skip.ts";
-import { expectSmokeTestPassed, SMOKE_TEST } from "../../support/hosts/smoke-test.ts";
+import { run } from "#cli/demo/lab/shell.ts";
+import { isSkipped, NEEDS_PRIVILEGES, needsProgram } from "#test/support/base/skip.ts";
+import { expectSmokeTestPassed, SMOKE_TEST } from "#test/support/hosts/smoke-test.ts";
 
 const skips = isSkipped(
   "old C libraries",

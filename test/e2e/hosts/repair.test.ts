@@ -2,11 +2,11 @@
 // Meanwhile no request bypasses a policy, and allowed clients are served again afterwards.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import type { Remote } from "../../support/hosts/remote.ts";
-import { talk as talkTo } from "../support/echo-client.ts";
-import { APP_PORTS, PortAccessLab } from "../support/port-access.ts";
-import { BACKEND, UID } from "../support/ports.ts";
+import { talk as talkTo } from "#test/e2e/support/echo-client.ts";
+import { APP_PORTS, PortAccessLab } from "#test/e2e/support/port-access.ts";
+import { BACKEND, UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import type { Remote } from "#test/support/hosts/remote.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("repairs"));

@@ -1,10 +1,10 @@
 // Tests that an app sees the source address of each client, although agents share connections and
 // the addresses of the client's host change.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { counted } from "../support/counted.ts";
-import { Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
+import { counted } from "#test/e2e/support/counted.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = await canRun("source addresses");
 const PORTS = { http: 7100, tcp: 7101, udp: 7102 } as const;

@@ -1,8 +1,8 @@
 // Tests a declared port on a host whose incoming interface has no address, as with BGP unnumbered.
 import { afterEach, expect, test } from "bun:test";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { BACKEND, UID } from "../support/ports.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { BACKEND, UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = await canRun("interfaces without an address");
 const STOPPED_PORT = 7_200;

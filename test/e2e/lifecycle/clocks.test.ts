@@ -2,13 +2,13 @@
 // (test/support/hosts/wrong-clock.c).
 
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import type { HostStatus, MeshStatus } from "../../../agent/api/operator/operator-api.ts";
-import { isSkipped, needsProgram } from "../../support/base/skip.ts";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import { WrongClocks } from "../../support/hosts/wrong-clocks.ts";
-import { Mesh } from "../support/mesh.ts";
-import { BACKEND, UID } from "../support/ports.ts";
-import { RESOURCES } from "../support/resources.ts";
+import type { HostStatus, MeshStatus } from "#agent/api/operator/operator-api.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { BACKEND, UID } from "#test/e2e/support/ports.ts";
+import { RESOURCES } from "#test/e2e/support/resources.ts";
+import { isSkipped, needsProgram } from "#test/support/base/skip.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
+import { WrongClocks } from "#test/support/hosts/wrong-clocks.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can =

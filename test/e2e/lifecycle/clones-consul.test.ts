@@ -1,10 +1,15 @@
 // Tests a cloned machine that connects to a different config server than its original. Uses two
 // servers over one Consul, and real agents.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import type { MeshStatus } from "../../../agent/api/operator/operator-api.ts";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { ON_CONSUL, SECOND_PORT, startConsul, startSecondServer } from "../support/two-servers.ts";
+import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import {
+  ON_CONSUL,
+  SECOND_PORT,
+  startConsul,
+  startSecondServer,
+} from "#test/e2e/support/two-servers.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("copied machines and two config servers"));

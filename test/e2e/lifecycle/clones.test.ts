@@ -1,9 +1,9 @@
 // Tests clone detection: two machines have the same certificate, key and state directory. The
 // original keeps serving, regardless of the clone.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import type { HostStatus, MeshStatus } from "../../../agent/api/operator/operator-api.ts";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
+import type { HostStatus, MeshStatus } from "#agent/api/operator/operator-api.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = await canRun("copied machines");
 let mesh: Mesh;

@@ -3,7 +3,9 @@
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
 import { chownSync, mkdirSync, writeFileSync } from "node:fs";
-import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
 import {
   ADDRESS,
   type As,
@@ -11,9 +13,7 @@ import {
   enter,
   eventually,
   removeNamespace,
-} from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
+} from "#test/support/hosts/hosts.ts";
 
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("a floating address"));
 const FLOATING = "10.79.1.100";

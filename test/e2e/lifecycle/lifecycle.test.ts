@@ -1,10 +1,10 @@
 // Tests that sessions survive applying and removing the redirect, DNS survives an agent crash, and
 // traffic survives a config server outage.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import type { Remote } from "../../support/hosts/remote.ts";
-import { Mesh } from "../support/mesh.ts";
-import { BACKEND, UID } from "../support/ports.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { BACKEND, UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import type { Remote } from "#test/support/hosts/remote.ts";
 
 const SSH_PORT = 22;
 const can = await canRun("lives of agents, servers and sessions");

@@ -1,10 +1,10 @@
 // Cases of `npm run bench:control` with real servers over a real Consul. These tests assert counts, never times.
 
 import { expect } from "bun:test";
-import { run } from "../../../cli/demo/lab/shell.ts";
-import type { Figure } from "../../bench/control/figures.ts";
-import { fullTierTest } from "../../support/base/full-tier.ts";
-import { isSkipped, NEEDS_PRIVILEGES } from "../../support/base/skip.ts";
+import { run } from "#cli/demo/lab/shell.ts";
+import type { Figure } from "#test/bench/control/figures.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { isSkipped, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
 
 const EXECUTABLE = process.env["IRONMESH_EXECUTABLE"] ?? "dist/meshctl";
 const TIMEOUT_MS = 900_000;

@@ -1,9 +1,9 @@
 // Tests that real agents keep many idle mTLS connections, and survive when all end at once.
 import { expect } from "bun:test";
-import { fullTierTest } from "../../support/base/full-tier.ts";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { BACKEND, UID } from "../support/ports.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { BACKEND, UID } from "#test/e2e/support/ports.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const CONNECTIONS = 8_000;
 const ECHO = { host: ADDRESS.b, port: BACKEND.echo };

@@ -3,13 +3,13 @@
 // test/vm/sessions.test.ts.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readdirSync, readlinkSync, writeFileSync } from "node:fs";
-import { copyAtomicSync } from "../../../agent/io/atomic-file.ts";
-import { isRunning } from "../../../cli/demo/lab/daemon.ts";
-import { copyDenoScript } from "../../support/base/deno-script.ts";
-import { ADDRESS, canRun, eventually, type HostName } from "../../support/hosts/hosts.ts";
-import type { HoldJob } from "../programs/held-connections.ts";
-import { type Member, Mesh } from "../support/mesh.ts";
-import { BACKEND, UID } from "../support/ports.ts";
+import { copyAtomicSync } from "#agent/io/atomic-file.ts";
+import { isRunning } from "#cli/demo/lab/daemon.ts";
+import type { HoldJob } from "#test/e2e/programs/held-connections.ts";
+import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
+import { BACKEND, UID } from "#test/e2e/support/ports.ts";
+import { copyDenoScript } from "#test/support/base/deno-script.ts";
+import { ADDRESS, canRun, eventually, type HostName } from "#test/support/hosts/hosts.ts";
 
 setDefaultTimeout(600_000);
 const can = await canRun("connections that move in an upgrade");

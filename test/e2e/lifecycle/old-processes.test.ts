@@ -3,18 +3,18 @@
 // IRONMESH_HOLD_SECONDS=960 holds the streams for 16 minutes, to show that no time limit ends them.
 import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
 import { chmodSync, copyFileSync, readdirSync, readlinkSync, renameSync } from "node:fs";
-import { isRunning } from "../../../cli/demo/lab/daemon.ts";
-import { fullTierTest } from "../../support/base/full-tier.ts";
-import { writeCredential } from "../../support/gateway/credential-files.ts";
-import { ADDRESS, canRun, eventually, type HostName } from "../../support/hosts/hosts.ts";
-import { testCa } from "../../support/security/test-pki.ts";
-import type { HeldStream } from "../programs/held-streams.ts";
-import { addContainer, type Container } from "../support/container.ts";
-import { GATEWAY_WORKLOAD } from "../support/gateway-mesh.ts";
-import { type Member, Mesh } from "../support/mesh.ts";
-import { peerWorkload } from "../support/peer-servers.ts";
-import { BACKEND, PEERS, UID } from "../support/ports.ts";
-import { HELD_STREAMS, StreamHolder } from "../support/stream-holder.ts";
+import { isRunning } from "#cli/demo/lab/daemon.ts";
+import type { HeldStream } from "#test/e2e/programs/held-streams.ts";
+import { addContainer, type Container } from "#test/e2e/support/container.ts";
+import { GATEWAY_WORKLOAD } from "#test/e2e/support/gateway-mesh.ts";
+import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
+import { peerWorkload } from "#test/e2e/support/peer-servers.ts";
+import { BACKEND, PEERS, UID } from "#test/e2e/support/ports.ts";
+import { HELD_STREAMS, StreamHolder } from "#test/e2e/support/stream-holder.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { writeCredential } from "#test/support/gateway/credential-files.ts";
+import { ADDRESS, canRun, eventually, type HostName } from "#test/support/hosts/hosts.ts";
+import { testCa } from "#test/support/security/test-pki.ts";
 
 const HOLD_MS = 1_000 * Number(process.env["IRONMESH_HOLD_SECONDS"] ?? 0);
 setDefaultTimeout(240_000 + HOLD_MS);

@@ -2,11 +2,11 @@
 // Traffic to them also goes through the mesh, never in plaintext. A host cannot claim an address
 // that is not its own.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
-import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { peerWorkload } from "../support/peer-servers.ts";
-import { BACKEND, UID } from "../support/ports.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { peerWorkload } from "#test/e2e/support/peer-servers.ts";
+import { BACKEND, UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = await canRun("a host's other addresses");
 const SECOND = "10.79.1.22";

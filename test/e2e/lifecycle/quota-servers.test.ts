@@ -1,9 +1,9 @@
 // A sample of `npm run bench:quota`, with real agents and three real servers over a real Consul. It
 // asserts counts, never times.
 import { expect } from "bun:test";
-import { run } from "../../../cli/demo/lab/shell.ts";
-import { fullTierTest } from "../../support/base/full-tier.ts";
-import { isSkipped, NEEDS_PRIVILEGES } from "../../support/base/skip.ts";
+import { run } from "#cli/demo/lab/shell.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { isSkipped, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
 
 const EXECUTABLE = process.env["IRONMESH_EXECUTABLE"] ?? "dist/meshctl";
 const TIMEOUT_MS = 600_000;

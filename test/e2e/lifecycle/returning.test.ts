@@ -1,8 +1,8 @@
 // Tests rejoining. A host that was off until its certificates expired (after ten seconds here) may
 // return. Another machine may not use a token to replace a host that is online.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("hosts that were off"));

@@ -2,11 +2,16 @@
 // test/bench/staged/ runs many kinds of changes on ten agents.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
-import { hasEnded, type StagedView } from "../../../agent/api/staging/staged-change.ts";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
-import { ON_CONSUL, SECOND_PORT, startConsul, startSecondServer } from "../support/two-servers.ts";
+import { hasEnded, type StagedView } from "#agent/api/staging/staged-change.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import {
+  ON_CONSUL,
+  SECOND_PORT,
+  startConsul,
+  startSecondServer,
+} from "#test/e2e/support/two-servers.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = (await canRun("staged changes")) && process.env["IRONMESH_TIER"] === "full";
 const WITHIN_MS = 90_000;

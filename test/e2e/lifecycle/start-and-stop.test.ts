@@ -2,11 +2,11 @@
 // drains in-flight requests before the agent exits.
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
-import { MESH_PORT } from "../../../agent/api/schema/constants.ts";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import type { Remote } from "../../support/hosts/remote.ts";
-import { type Member, Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
+import { MESH_PORT } from "#agent/api/schema/constants.ts";
+import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
+import type { Remote } from "#test/support/hosts/remote.ts";
 
 const can = await canRun("starts and stops of agents");
 let mesh: Mesh;

@@ -2,12 +2,12 @@
 // connection, request or datagram.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { availableParallelism } from "node:os";
-import { isRunning } from "../../../cli/demo/lab/daemon.ts";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import type { Remote } from "../../support/hosts/remote.ts";
-import { talk } from "../support/echo-client.ts";
-import { type Member, Mesh } from "../support/mesh.ts";
-import { DATAGRAMS, UID } from "../support/ports.ts";
+import { isRunning } from "#cli/demo/lab/daemon.ts";
+import { talk } from "#test/e2e/support/echo-client.ts";
+import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
+import { DATAGRAMS, UID } from "#test/e2e/support/ports.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
+import type { Remote } from "#test/support/hosts/remote.ts";
 
 const can = availableParallelism() > 1 && (await canRun("threads that come and go"));
 const HOSTS: readonly Member[] = ["a", "b"];

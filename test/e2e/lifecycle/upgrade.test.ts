@@ -2,11 +2,11 @@
 // the new one. A broken new executable changes nothing.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { chmodSync, copyFileSync, renameSync, writeFileSync } from "node:fs";
-import { isRunning } from "../../../cli/demo/lab/daemon.ts";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import type { Remote } from "../../support/hosts/remote.ts";
-import { type Member, Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
+import { isRunning } from "#cli/demo/lab/daemon.ts";
+import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
+import type { Remote } from "#test/support/hosts/remote.ts";
 
 const can = await canRun("upgrades in place");
 let mesh: Mesh;

@@ -2,17 +2,17 @@
 import { expect } from "bun:test";
 import { execFileSync } from "node:child_process";
 import { generateKeyPairSync } from "node:crypto";
-import { signCheckpoint } from "../../../agent/audit/checkpoint.ts";
+import { signCheckpoint } from "#agent/audit/checkpoint.ts";
 import {
   consistencyProof,
   EMPTY_TREE,
   inclusionProof,
   leafHash,
   withLines,
-} from "../../../agent/audit/tree.ts";
-import { meshctl } from "../../support/base/cli-terminal.ts";
-import { fullTierTest } from "../../support/base/full-tier.ts";
-import { ReportingMesh } from "../../support/server/reporting-mesh.ts";
+} from "#agent/audit/tree.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 
 const test = fullTierTest();
 

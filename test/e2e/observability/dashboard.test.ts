@@ -6,18 +6,23 @@ import type {
   ChangePage,
   ChangesPage,
   HostsPage,
-} from "../../../agent/api/operator/page-views.ts";
+} from "#agent/api/operator/page-views.ts";
 import type {
   RecordingPage,
   RecordingsPage,
   RefusalPage,
   RefusalsPage,
-} from "../../../agent/api/session/recordings.ts";
-import { fullTierTest } from "../../support/base/full-tier.ts";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
-import { ON_CONSUL, SECOND_PORT, startConsul, startSecondServer } from "../support/two-servers.ts";
+} from "#agent/api/session/recordings.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import {
+  ON_CONSUL,
+  SECOND_PORT,
+  startConsul,
+  startSecondServer,
+} from "#test/e2e/support/two-servers.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("the dashboard's data"));
 const test = fullTierTest(can);

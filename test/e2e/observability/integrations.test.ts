@@ -4,10 +4,10 @@ import { afterAll, beforeAll, expect } from "bun:test";
 import { execFileSync } from "node:child_process";
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { textOf } from "../../docs/pages.ts";
-import { fullTierTest, isFullTier } from "../../support/base/full-tier.ts";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
+import { textOf } from "#test/docs/pages.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { fullTierTest, isFullTier } from "#test/support/base/full-tier.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = isFullTier && (await canRun("the page on integrations"));
 const test = fullTierTest(can);

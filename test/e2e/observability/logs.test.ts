@@ -5,11 +5,16 @@ import { afterAll, beforeAll, expect } from "bun:test";
 import { execFileSync } from "node:child_process";
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { fullTierTest } from "../../support/base/full-tier.ts";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
-import { ON_CONSUL, SECOND_PORT, startConsul, startSecondServer } from "../support/two-servers.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import {
+  ON_CONSUL,
+  SECOND_PORT,
+  startConsul,
+  startSecondServer,
+} from "#test/e2e/support/two-servers.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("logs and taps"));
 const test = fullTierTest(can);

@@ -16,23 +16,23 @@ import {
 import { tmpdir } from "node:os";
 import { resolve } from "node:path";
 import { parse, stringify } from "yaml";
-import { ADMIN_PATHS } from "../../../agent/api/session/admin.ts";
-import { METRICS_SERVER_NAME } from "../../../agent/api/session/session.ts";
-import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import type { Remote } from "../../support/hosts/remote.ts";
+import { ADMIN_PATHS } from "#agent/api/session/admin.ts";
+import { METRICS_SERVER_NAME } from "#agent/api/session/session.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
+import { talk } from "#test/e2e/support/echo-client.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { BACKEND, UID } from "#test/e2e/support/ports.ts";
+import { timed } from "#test/e2e/support/timed.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import type { Remote } from "#test/support/hosts/remote.ts";
 import {
   legendsOf,
   menuOf,
   type PromSample,
   panelsOf,
   readDashboard,
-} from "../../support/telemetry/grafana.ts";
-import { ISTIO_SERIES } from "../../support/telemetry/istio-series.ts";
-import { talk } from "../support/echo-client.ts";
-import { Mesh } from "../support/mesh.ts";
-import { BACKEND, UID } from "../support/ports.ts";
-import { timed } from "../support/timed.ts";
+} from "#test/support/telemetry/grafana.ts";
+import { ISTIO_SERIES } from "#test/support/telemetry/istio-series.ts";
 
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("Prometheus"));
 const TOOLS = resolve(".cache/prometheus");

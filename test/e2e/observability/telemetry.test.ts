@@ -3,12 +3,12 @@
 import { afterAll, beforeAll, expect } from "bun:test";
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
-import { fullTierTest } from "../../support/base/full-tier.ts";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { testCa, testLeaf } from "../../support/security/test-pki.ts";
-import { Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
 
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("telemetry"));
 const test = fullTierTest(can);

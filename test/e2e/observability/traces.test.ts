@@ -5,14 +5,14 @@ import type { ChildProcess } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { cpSync, writeFileSync } from "node:fs";
-import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { CHROMIUM } from "../../support/telemetry/browser.ts";
-import { type SeenSpan, spansIn } from "../../support/telemetry/otlp-spans.ts";
-import { openTelemetryPackages } from "../../vm/probes/traced.ts";
-import { Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
-import { timed } from "../support/timed.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { timed } from "#test/e2e/support/timed.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import { CHROMIUM } from "#test/support/telemetry/browser.ts";
+import { type SeenSpan, spansIn } from "#test/support/telemetry/otlp-spans.ts";
+import { openTelemetryPackages } from "#test/vm/probes/traced.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full"; // the receivers are built by Go
 const can = isFull && (await canRun("traces"));

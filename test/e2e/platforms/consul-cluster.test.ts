@@ -3,20 +3,20 @@ import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "
 import { copyFileSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { SILENT_LOG } from "../../../agent/base/log.ts";
-import { consulAccessOf, type Environment } from "../../../agent/io/consul/access.ts";
-import { systemClock, systemTimers } from "../../../agent/os/sys/clock.ts";
-import { openConsulClient, openConsulStore } from "../../../registry/store/open-consul.ts";
-import { type Store, StoreUnavailable } from "../../../registry/store/store.ts";
-import { deno, denoEnvironment } from "../../deno/deno.ts";
-import { eventually } from "../../support/hosts/hosts.ts";
-import { consulCertificate } from "../../support/security/consul-certificates.ts";
-import { opensslCa } from "../../support/security/openssl-ca.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { consulAccessOf, type Environment } from "#agent/io/consul/access.ts";
+import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
+import { openConsulClient, openConsulStore } from "#registry/store/open-consul.ts";
+import { type Store, StoreUnavailable } from "#registry/store/store.ts";
+import { deno, denoEnvironment } from "#test/deno/deno.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
+import { consulCertificate } from "#test/support/security/consul-certificates.ts";
+import { opensslCa } from "#test/support/security/openssl-ca.ts";
 import {
   type ConsulCluster,
   newerConsulExecutable,
   startConsulCluster,
-} from "../../support/server/consul-cluster.ts";
+} from "#test/support/server/consul-cluster.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const WITHIN_MS = 120_000;

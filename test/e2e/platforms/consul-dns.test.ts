@@ -2,10 +2,10 @@
 // Consul is the client's resolver, and still answers for `NAME.service.dc1.consul`.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { appendFileSync, writeFileSync } from "node:fs";
-import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { BACKEND, UID } from "../support/ports.ts";
-import { ON_CONSUL, startConsulWith } from "../support/two-servers.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { BACKEND, UID } from "#test/e2e/support/ports.ts";
+import { ON_CONSUL, startConsulWith } from "#test/e2e/support/two-servers.ts";
+import { ADDRESS, ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("Consul's DNS"));
 

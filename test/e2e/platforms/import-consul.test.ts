@@ -8,8 +8,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { connect } from "node:tls";
 import fc from "fast-check";
-import { meshctl } from "../../support/base/cli-terminal.ts";
-import { freePort } from "../../support/base/free-port.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
+import { freePort } from "#test/support/base/free-port.ts";
 import {
   authorizerOf,
   CALLS,
@@ -17,8 +17,8 @@ import {
   permissions,
   runImport,
   SERVICES,
-} from "../../support/policy/imported-mesh.ts";
-import { TestConsul } from "../../support/server/consul.ts";
+} from "#test/support/policy/imported-mesh.ts";
+import { TestConsul } from "#test/support/server/consul.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full"; // Go builds that Consul
 const RUNS = 30;

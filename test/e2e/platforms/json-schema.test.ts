@@ -3,8 +3,8 @@ import { expect, test } from "bun:test";
 import { execFileSync } from "node:child_process";
 import { globSync, readFileSync } from "node:fs";
 import { parseAllDocuments } from "yaml";
-import { checkResource } from "../../../agent/api/parse-resource.ts";
-import { meshctl } from "../../support/base/cli-terminal.ts";
+import { checkResource } from "#agent/api/parse-resource.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
 
 const VALIDATE = `
 import json, sys

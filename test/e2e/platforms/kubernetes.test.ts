@@ -5,8 +5,7 @@ import type { ChildProcess } from "node:child_process";
 import { generateKeyPairSync } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { parseAllDocuments } from "yaml";
-import { ADDRESS } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
 import {
   asClient,
   describeInFull,
@@ -15,8 +14,9 @@ import {
   sourceOf,
   TASK_APP,
   untilText,
-} from "../support/platforms.ts";
-import { UID } from "../support/ports.ts";
+} from "#test/e2e/support/platforms.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS } from "#test/support/hosts/hosts.ts";
 
 setDefaultTimeout(240_000);
 const suite = await describeInFull("Kubernetes");

@@ -2,18 +2,24 @@
 // docs/tasks/mesos.md. The tasks run on host b. No route has retries for a request that an app received.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { parse } from "yaml";
-import { ADDRESS } from "../../support/hosts/hosts.ts";
-import { Marathon } from "../support/marathon.ts";
-import { Mesh } from "../support/mesh.ts";
-import { fromGuide, MESOS_SECRET, Mesos, MOUNT_CGROUPS_V1, mesosSource } from "../support/mesos.ts";
+import { Marathon } from "#test/e2e/support/marathon.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import {
+  fromGuide,
+  MESOS_SECRET,
+  Mesos,
+  MOUNT_CGROUPS_V1,
+  mesosSource,
+} from "#test/e2e/support/mesos.ts";
 import {
   asClient,
   describeInFull,
   ServerFiles,
   untilText,
   untilUnprotected,
-} from "../support/platforms.ts";
-import { UID } from "../support/ports.ts";
+} from "#test/e2e/support/platforms.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS } from "#test/support/hosts/hosts.ts";
 
 const suite = await describeInFull("a deployment on Mesos");
 const APP = JSON.parse(fromGuide("upgradeStrategy"));

@@ -1,16 +1,15 @@
 // Tests the tasks of a real Mesos with both redirect backends. Hosts a and b each run a cluster, which
 // is a source of its own. All tasks have the uid of the workload `client`.
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { ADDRESS } from "../../support/hosts/hosts.ts";
-import { type Container, Marathon } from "../support/marathon.ts";
-import { type Member, Mesh } from "../support/mesh.ts";
+import { type Container, Marathon } from "#test/e2e/support/marathon.ts";
+import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
 import {
   CNI_ADDRESS,
   MESOS_SECRET,
   Mesos,
   MOUNT_CGROUPS_V1,
   mesosSource,
-} from "../support/mesos.ts";
+} from "#test/e2e/support/mesos.ts";
 import {
   asClient,
   describeInFull,
@@ -21,8 +20,9 @@ import {
   untilAcked,
   untilText,
   untilUnprotected,
-} from "../support/platforms.ts";
-import { UID } from "../support/ports.ts";
+} from "#test/e2e/support/platforms.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS } from "#test/support/hosts/hosts.ts";
 
 const suite = await describeInFull("Mesos");
 const rule = (name: string, host: Member, selector = `app: /prod/${name}`): string => `

@@ -3,9 +3,8 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { type ChildProcess, spawnSync } from "node:child_process";
 import { existsSync, mkdirSync, realpathSync } from "node:fs";
-import { cgroupRoot } from "../../../agent/os/host/slice.ts";
-import { ADDRESS, type Hosts } from "../../support/hosts/hosts.ts";
-import { type Member, Mesh } from "../support/mesh.ts";
+import { cgroupRoot } from "#agent/os/host/slice.ts";
+import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
 import {
   asClient,
   CONTAINERS,
@@ -18,8 +17,9 @@ import {
   untilAcked,
   untilText,
   untilUnprotected,
-} from "../support/platforms.ts";
-import { UID } from "../support/ports.ts";
+} from "#test/e2e/support/platforms.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, type Hosts } from "#test/support/hosts/hosts.ts";
 
 setDefaultTimeout(300_000);
 const suite = await describeInFull("Nomad's networks");

@@ -4,9 +4,8 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
 import { spawnSync } from "node:child_process";
 import { existsSync, mkdirSync } from "node:fs";
-import { cgroupRoot } from "../../../agent/os/host/slice.ts";
-import { ADDRESS } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
+import { cgroupRoot } from "#agent/os/host/slice.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
 import {
   asClient,
   CONTAINERS,
@@ -21,8 +20,9 @@ import {
   untilAcked,
   untilText,
   untilUnprotected,
-} from "../support/platforms.ts";
-import { UID } from "../support/ports.ts";
+} from "#test/e2e/support/platforms.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS } from "#test/support/hosts/hosts.ts";
 
 const suite = await describeInFull("Nomad");
 const ROOT = `ironmeshtest${process.pid}.slice`;

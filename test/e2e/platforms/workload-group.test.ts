@@ -1,9 +1,9 @@
 // Tests WorkloadGroup. A host that holds the group's service account becomes an endpoint of the
 // services that select the group's labels, while its readiness probe passes.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = await canRun("workload groups");
 const PORT = 8_950;

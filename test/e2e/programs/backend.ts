@@ -1,7 +1,7 @@
 // The mesh-unaware backend app: an HTTP server on port 8080, and several TCP servers.
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import { createServer as createTcpServer, type Socket } from "node:net";
-import { BACKEND } from "../support/ports.ts";
+import { BACKEND } from "#test/e2e/support/ports.ts";
 
 const PIECE = Buffer.alloc(65_536, "0123456789abcdef");
 

@@ -1,8 +1,8 @@
 // Sends one datagram with a spoofed source. Run as root: `forge-datagram.ts '{"from": .., "to": ..,
 // "hex": ".."}'`.
-import type { OriginalDestination } from "../../../agent/base/net/net.ts";
-import { Loop } from "../../../agent/os/loop/loop.ts";
-import { RawSockets } from "../../../agent/os/udp/raw-sender.ts";
+import type { OriginalDestination } from "#agent/base/net/net.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { RawSockets } from "#agent/os/udp/raw-sender.ts";
 
 export interface Forged {
   readonly from: OriginalDestination;

@@ -2,9 +2,9 @@
 import { expect, test } from "bun:test";
 import { execFileSync } from "node:child_process";
 import { readFileSync } from "node:fs";
-import { bytesOf } from "../../../agent/base/bytes.ts";
-import { PLUGIN_LIMITS } from "../../../agent/plugin/limits.ts";
-import { Exchange, Harness } from "../../support/plugins/harness.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
+import { PLUGIN_LIMITS } from "#agent/plugin/limits.ts";
+import { Exchange, Harness } from "#test/support/plugins/harness.ts";
 
 const folder = execFileSync("bash", [".ci/wasm-plugins"], { encoding: "utf8" }).trim();
 

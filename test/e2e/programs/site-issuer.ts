@@ -3,7 +3,7 @@
 // `guest` are in `staff` too.
 import { randomUUID } from "node:crypto";
 import Provider from "oidc-provider";
-import { issuerKey } from "../../support/security/oidc-issuer.ts";
+import { issuerKey } from "#test/support/security/oidc-issuer.ts";
 
 const [url = "", secret = ""] = process.argv.slice(2);
 const groups = Array.from({ length: 100 }, () => randomUUID());

@@ -2,10 +2,10 @@
 // reach. Covers key rotation and an issuer outage.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
-import { RESOURCES } from "../support/resources.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { RESOURCES } from "#test/e2e/support/resources.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = await canRun("end users");
 const PORT = 7010;

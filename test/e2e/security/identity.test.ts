@@ -2,11 +2,11 @@
 // agent, direct connections to listeners, and server-first protocols. Also tests `meshctl explain`
 // and HBONE.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
-import type { Remote } from "../../support/hosts/remote.ts";
-import { counted } from "../support/counted.ts";
-import { Mesh } from "../support/mesh.ts";
-import { BACKEND, UID } from "../support/ports.ts";
+import { counted } from "#test/e2e/support/counted.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { BACKEND, UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import type { Remote } from "#test/support/hosts/remote.ts";
 
 const can = await canRun("identity and opaque TCP");
 let mesh: Mesh;

@@ -1,11 +1,11 @@
 // Pins the key exchange that docs/security.md states, by reading each ServerHello on the wire.
 // Ironmesh sets no list of groups, so an upgrade of the runtime could change it.
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { type Flow, flowsOf, tlsGroupChosen } from "../../demo/capture.ts";
-import { canRun } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { RESOURCES } from "../support/resources.ts";
-import { WireCapture } from "../support/wire-capture.ts";
+import { type Flow, flowsOf, tlsGroupChosen } from "#test/demo/capture.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { RESOURCES } from "#test/e2e/support/resources.ts";
+import { WireCapture } from "#test/e2e/support/wire-capture.ts";
+import { canRun } from "#test/support/hosts/hosts.ts";
 
 /** From IANA's registry "TLS Supported Groups". */
 const GROUPS = { X25519: 0x001d, X25519MLKEM768: 0x11ec };

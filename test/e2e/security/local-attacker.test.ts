@@ -1,9 +1,9 @@
 // Tests that an unprivileged local user cannot disable the agent by binding its ports.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import type { Kit } from "../../support/hosts/remote-kit.ts";
-import { Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
+import type { Kit } from "#test/support/hosts/remote-kit.ts";
 
 const can = await canRun("neighbours");
 let mesh: Mesh;

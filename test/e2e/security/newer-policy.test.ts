@@ -3,11 +3,11 @@
 // reports them.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { chownSync, readdirSync } from "node:fs";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import { SqliteStore } from "../../../registry/store/sqlite.ts";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { SqliteStore } from "#registry/store/sqlite.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = await canRun("policies of a newer server");
 let mesh: Mesh;

@@ -7,12 +7,12 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { SignJWT } from "jose";
-import { sha256Hex } from "../../../agent/pki/sha256.ts";
-import { fetchModule } from "../../../registry/plugins/fetch-module.ts";
-import { freePort } from "../../support/base/free-port.ts";
-import { eventually } from "../../support/hosts/hosts.ts";
-import { headersModule } from "../../support/plugins/wat.ts";
-import { testServerPem } from "../../support/security/test-pki.ts";
+import { sha256Hex } from "#agent/pki/sha256.ts";
+import { fetchModule } from "#registry/plugins/fetch-module.ts";
+import { freePort } from "#test/support/base/free-port.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
+import { headersModule } from "#test/support/plugins/wat.ts";
+import { testServerPem } from "#test/support/security/test-pki.ts";
 
 const OCI = "application/vnd.oci.image";
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-oci-"));

@@ -3,10 +3,10 @@
 
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { PEERS, UID } from "../support/ports.ts";
-import { timed } from "../support/timed.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { PEERS, UID } from "#test/e2e/support/ports.ts";
+import { timed } from "#test/e2e/support/timed.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full"; // OPA is built with Go
 const can = isFull && (await canRun("Open Policy Agent"));

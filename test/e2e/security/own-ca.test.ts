@@ -11,11 +11,11 @@ import {
   symlinkSync,
   writeFileSync,
 } from "node:fs";
-import { createIntermediate } from "../../../agent/pki/x509.ts";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { opensslCa } from "../../support/security/openssl-ca.ts";
-import { Mesh } from "../support/mesh.ts";
-import { BACKEND, UID } from "../support/ports.ts";
+import { createIntermediate } from "#agent/pki/x509.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { BACKEND, UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import { opensslCa } from "#test/support/security/openssl-ca.ts";
 
 const can = await canRun("an operator's CA");
 /** test/deno/mesh-suite.ts sets the variable. */

@@ -1,9 +1,9 @@
 // Tests a Sidecar with captureMode NONE, with real agents. Only the selected workload's programs
 // reach the service at a local port.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = await canRun("services at a port of the host");
 let mesh: Mesh;

@@ -5,11 +5,11 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { chmodSync, existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { ADMIN_PATHS } from "../../../agent/api/session/admin.ts";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { call, hostCall, onHeaders, pluginModule } from "../../support/plugins/wat.ts";
-import { Mesh } from "../support/mesh.ts";
-import { UID, VERSIONS } from "../support/ports.ts";
+import { ADMIN_PATHS } from "#agent/api/session/admin.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID, VERSIONS } from "#test/e2e/support/ports.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import { call, hostCall, onHeaders, pluginModule } from "#test/support/plugins/wat.ts";
 
 const can = await canRun("plug-ins on real agents");
 const pluginDir = mkdtempSync(join(tmpdir(), "ironmesh-plugins-"));

@@ -4,15 +4,15 @@
 // between the hosts must contain no marker in plaintext. A failure prints its seed; rerun it with
 // SEED.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import {
   CALLER_KINDS,
   type Caller,
   EXTRA,
   PORT_KINDS,
   PortAccessLab,
-} from "../support/port-access.ts";
-import { WireCapture } from "../support/wire-capture.ts";
+} from "#test/e2e/support/port-access.ts";
+import { WireCapture } from "#test/e2e/support/wire-capture.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const SECONDS = Number(
   process.env["PORT_FUZZ_SECONDS"] ?? (process.env["IRONMESH_TIER"] === "full" ? 40 : 10),

@@ -2,7 +2,6 @@
 // first table of docs/security.md promises. Undeclared ports always serve every client.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import {
   type Attempt,
   CALLER_KINDS,
@@ -10,7 +9,8 @@ import {
   EXTRA,
   PORT_KINDS,
   PortAccessLab,
-} from "../support/port-access.ts";
+} from "#test/e2e/support/port-access.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = await canRun("the wall");
 

@@ -1,10 +1,15 @@
 // Tests predictions and `policy suggest` with real agents of four threads, and two servers on Consul.
 import { afterAll, beforeAll, expect } from "bun:test";
 import { readFileSync, writeFileSync } from "node:fs";
-import { fullTierTest } from "../../support/base/full-tier.ts";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { ON_CONSUL, SECOND_PORT, startConsul, startSecondServer } from "../support/two-servers.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import {
+  ON_CONSUL,
+  SECOND_PORT,
+  startConsul,
+  startSecondServer,
+} from "#test/e2e/support/two-servers.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const TYPO = `
 apiVersion: security.istio.io/v1

@@ -1,8 +1,8 @@
 // A sample of `npm run bench:revocation`, with four real agents. It asserts counts, never times.
 import { expect } from "bun:test";
-import { run } from "../../../cli/demo/lab/shell.ts";
-import { fullTierTest } from "../../support/base/full-tier.ts";
-import { isSkipped, NEEDS_PRIVILEGES } from "../../support/base/skip.ts";
+import { run } from "#cli/demo/lab/shell.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { isSkipped, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
 
 const EXECUTABLE = process.env["IRONMESH_EXECUTABLE"] ?? "dist/meshctl";
 const timeoutMs = 300_000;

@@ -1,14 +1,14 @@
 // Tests revocation with real agents, on every kind of connection. The tests build on each other.
 import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
-import type { GraphView } from "../../../agent/api/session/edges.ts";
-import { fullTierTest } from "../../support/base/full-tier.ts";
-import { ADDRESS, canRun, eventually, type HostName } from "../../support/hosts/hosts.ts";
-import type { HeldStream } from "../programs/held-streams.ts";
-import { DatagramMesh } from "../support/datagram-mesh.ts";
-import type { Mesh } from "../support/mesh.ts";
-import { peerWorkload } from "../support/peer-servers.ts";
-import { BACKEND, PEERS, UID } from "../support/ports.ts";
-import { HELD_STREAMS, StreamHolder } from "../support/stream-holder.ts";
+import type { GraphView } from "#agent/api/session/edges.ts";
+import type { HeldStream } from "#test/e2e/programs/held-streams.ts";
+import { DatagramMesh } from "#test/e2e/support/datagram-mesh.ts";
+import type { Mesh } from "#test/e2e/support/mesh.ts";
+import { peerWorkload } from "#test/e2e/support/peer-servers.ts";
+import { BACKEND, PEERS, UID } from "#test/e2e/support/ports.ts";
+import { HELD_STREAMS, StreamHolder } from "#test/e2e/support/stream-holder.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { ADDRESS, canRun, eventually, type HostName } from "#test/support/hosts/hosts.ts";
 
 setDefaultTimeout(240_000);
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("revocation"));

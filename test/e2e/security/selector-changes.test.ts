@@ -2,11 +2,11 @@
 // a tunnel and a UDP flow. The tests run in order, and each starts with the previous one's selector.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { mkdirSync, rmdirSync, writeFileSync } from "node:fs";
-import { cgroupRoot } from "../../../agent/os/host/slice.ts";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import type { Usage } from "../programs/pooling-client.ts";
-import { Mesh } from "../support/mesh.ts";
-import { DATAGRAMS, UID } from "../support/ports.ts";
+import { cgroupRoot } from "#agent/os/host/slice.ts";
+import type { Usage } from "#test/e2e/programs/pooling-client.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { DATAGRAMS, UID } from "#test/e2e/support/ports.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = await canRun("changes of selectors");
 const CGROUP = `imtest${process.pid}-selectors`;

@@ -2,13 +2,13 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { execFileSync } from "node:child_process";
 import { writeFileSync } from "node:fs";
-import { hostIdentity, serverIdentity } from "../../../agent/api/schema/spiffe.ts";
-import { ADDRESS, canRun } from "../../support/hosts/hosts.ts";
-import { opensslCa } from "../../support/security/openssl-ca.ts";
-import { issueBy, readCa } from "../../support/security/other-issuer.ts";
-import { counted } from "../support/counted.ts";
-import { Mesh } from "../support/mesh.ts";
-import { BACKEND, UID } from "../support/ports.ts";
+import { hostIdentity, serverIdentity } from "#agent/api/schema/spiffe.ts";
+import { counted } from "#test/e2e/support/counted.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { BACKEND, UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, canRun } from "#test/support/hosts/hosts.ts";
+import { opensslCa } from "#test/support/security/openssl-ca.ts";
+import { issueBy, readCa } from "#test/support/security/other-issuer.ts";
 
 const can = await canRun("a shared root");
 let mesh: Mesh;

@@ -4,11 +4,11 @@ import { execFileSync } from "node:child_process";
 import { chownSync, cpSync, mkdirSync, readFileSync, rmSync } from "node:fs";
 import { connect } from "node:net";
 import { dirname } from "node:path";
-import { serverIdentity } from "../../../agent/api/schema/spiffe.ts";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { addContainer } from "../support/container.ts";
-import { Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
+import { serverIdentity } from "#agent/api/schema/spiffe.ts";
+import { addContainer } from "#test/e2e/support/container.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = await canRun("the Workload API");
 const CLIENT = "spiffe://mesh.local/ns/default/sa/client";

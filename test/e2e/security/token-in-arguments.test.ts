@@ -6,8 +6,8 @@ import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { type AddressInfo, createServer, type Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
-import { writeJoinToken } from "../../../agent/api/session/join-token.ts";
-import { eventually } from "../../support/hosts/hosts.ts";
+import { writeJoinToken } from "#agent/api/session/join-token.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
 
 const EXECUTABLE = resolve("dist/meshctl");
 const isBuilt = existsSync(EXECUTABLE);

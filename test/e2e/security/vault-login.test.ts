@@ -1,8 +1,8 @@
 // Tests that the real Vault accepts JWT-SVIDs, with keys from the OpenID discovery document.
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import type { JwtSvidResponse } from "../../../agent/api/security/svid.ts";
-import { TestVault } from "../../support/security/vault.ts";
-import { ReportingMesh } from "../../support/server/reporting-mesh.ts";
+import type { JwtSvidResponse } from "#agent/api/security/svid.ts";
+import { TestVault } from "#test/support/security/vault.ts";
+import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 
 let mesh: ReportingMesh;
 let vault: TestVault;

@@ -1,8 +1,8 @@
 // Simulates a container's network (bridge, veth pair, NAT rules) without a container runtime.
 import { mkdirSync, rmSync, writeFileSync } from "node:fs";
-import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
-import { ADDRESS, type HostName, type Hosts } from "../../support/hosts/hosts.ts";
-import type { Remote } from "../../support/hosts/remote.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
+import { ADDRESS, type HostName, type Hosts } from "#test/support/hosts/hosts.ts";
+import type { Remote } from "#test/support/hosts/remote.ts";
 
 export interface Container {
   readonly address: string;
@@ -82,7 +82,7 @@ export async function addContainer(hosts: Hosts, on: HostName, network = 0): Pro
 
 /** Replies to each datagram with its sender's address. */
 const serveUdpAddressEcho = (
-  kit: import("../../support/hosts/remote-kit.ts").Kit,
+  kit: import("#test/support/hosts/remote-kit.ts").Kit,
   port: number,
 ): Promise<void> => {
   const socket = kit.createSocket("udp4");
@@ -91,7 +91,7 @@ const serveUdpAddressEcho = (
 };
 
 const serveHttpAddressEcho = (
-  kit: import("../../support/hosts/remote-kit.ts").Kit,
+  kit: import("#test/support/hosts/remote-kit.ts").Kit,
   port: number,
 ): Promise<void> => {
   const server = kit.createServer((socket) => {

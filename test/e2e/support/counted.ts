@@ -1,4 +1,4 @@
-import { eventually } from "../../support/hosts/hosts.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
 
 /**
  * Waits until a count reaches `least`, and returns it. A thread publishes a new metric series

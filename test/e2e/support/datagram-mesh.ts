@@ -1,9 +1,10 @@
 // Shared fixture of the UDP tests: a mesh (mesh.ts) with UDP services on host b and clients on host
 // a.
-import { ADDRESS, eventually } from "../../support/hosts/hosts.ts";
-import type { Remote } from "../../support/hosts/remote.ts";
-import type { DatagramsOptions } from "../../support/hosts/remote-kit.ts";
-import type { Forged } from "../programs/forge-datagram.ts";
+
+import type { Forged } from "#test/e2e/programs/forge-datagram.ts";
+import { ADDRESS, eventually } from "#test/support/hosts/hosts.ts";
+import type { Remote } from "#test/support/hosts/remote.ts";
+import type { DatagramsOptions } from "#test/support/hosts/remote-kit.ts";
 import { type AccessLine, type Member, Mesh } from "./mesh.ts";
 import { DATAGRAMS, UID } from "./ports.ts";
 

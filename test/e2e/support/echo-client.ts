@@ -1,4 +1,4 @@
-import type { Remote } from "../../support/hosts/remote.ts";
+import type { Remote } from "#test/support/hosts/remote.ts";
 
 /**
  * Sends text on the named persistent connection, opened on first use. Returns the reply, an error

@@ -1,5 +1,5 @@
 // A mesh whose host a serves Gateways. Clients without an agent are on host c, apps on b.
-import { ADDRESS, ADDRESS6 } from "../../support/hosts/hosts.ts";
+import { ADDRESS, ADDRESS6 } from "#test/support/hosts/hosts.ts";
 import { Mesh } from "./mesh.ts";
 import { UID } from "./ports.ts";
 

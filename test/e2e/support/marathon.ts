@@ -1,15 +1,15 @@
 // A Mesos framework that launches apps and pods in the form of Marathon's TaskBuilder.scala and
 // TaskGroupBuilder.scala.
 import { randomUUID } from "node:crypto";
-import { eventually } from "../../support/hosts/hosts.ts";
+import { eventsOf } from "#test/e2e/programs/mesos/http-api.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
 import {
   hostname,
   labelsOf,
   portResources,
   safePath,
   type TestPort,
-} from "../../support/server/mesos-messages.ts";
-import { eventsOf } from "../programs/mesos/http-api.ts";
+} from "#test/support/server/mesos-messages.ts";
 import type { Mesos } from "./mesos.ts";
 
 export interface Container {

@@ -13,13 +13,13 @@ import {
   writeFileSync,
 } from "node:fs";
 import { resolve } from "node:path";
-import { ADMIN_PATHS, type AgentStatus } from "../../../agent/api/session/admin.ts";
-import type { Snapshot } from "../../../agent/policy/snapshot.ts";
-import { copyDenoScript } from "../../support/base/deno-script.ts";
-import { ADDRESS, type As, eventually, type HostName, Hosts } from "../../support/hosts/hosts.ts";
-import type { Remote } from "../../support/hosts/remote.ts";
-import type { HboneJob, HboneOutcome } from "../programs/hbone-client.ts";
-import type { Outcome, TaggedJob } from "../programs/tagged-conversation.ts";
+import { ADMIN_PATHS, type AgentStatus } from "#agent/api/session/admin.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { HboneJob, HboneOutcome } from "#test/e2e/programs/hbone-client.ts";
+import type { Outcome, TaggedJob } from "#test/e2e/programs/tagged-conversation.ts";
+import { copyDenoScript } from "#test/support/base/deno-script.ts";
+import { ADDRESS, type As, eventually, type HostName, Hosts } from "#test/support/hosts/hosts.ts";
+import type { Remote } from "#test/support/hosts/remote.ts";
 import { UID } from "./ports.ts";
 import { RESOURCES } from "./resources.ts";
 

@@ -1,8 +1,8 @@
 // A mesh of two hosts whose apps are PostgreSQL, Redis, MariaDB and sshd: on b behind its agent, on c without one.
 import { chownSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
-import { ADDRESS, eventually, type HostName } from "../../support/hosts/hosts.ts";
-import { nameUsers, PeerPrograms } from "../../support/hosts/peer-programs.ts";
-import { testServerPem } from "../../support/security/test-pki.ts";
+import { ADDRESS, eventually, type HostName } from "#test/support/hosts/hosts.ts";
+import { nameUsers, PeerPrograms } from "#test/support/hosts/peer-programs.ts";
+import { testServerPem } from "#test/support/security/test-pki.ts";
 import { Mesh } from "./mesh.ts";
 import { PEERS, UID } from "./ports.ts";
 

@@ -4,9 +4,9 @@ import { describe, expect } from "bun:test";
 import { chmodSync, chownSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { resolve } from "node:path";
-import type { MeshStatus, SourceStatus } from "../../../agent/api/operator/operator-api.ts";
-import type { Service } from "../../../agent/policy/snapshot.ts";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
+import type { MeshStatus, SourceStatus } from "#agent/api/operator/operator-api.ts";
+import type { Service } from "#agent/policy/snapshot.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import type { Mesh } from "./mesh.ts";
 import { UID } from "./ports.ts";
 

@@ -1,9 +1,9 @@
 // Shared fixture of the port access tests: every kind of client, and an app on host b with every
 // kind of port. Each attempt sends a unique marker and the app records it, so a test knows exactly
 // which attempts came through.
-import { type Finished, runOrThrow } from "../../../cli/demo/lab/shell.ts";
-import { ADDRESS, ADDRESS6, eventually } from "../../support/hosts/hosts.ts";
-import type { Remote } from "../../support/hosts/remote.ts";
+import { type Finished, runOrThrow } from "#cli/demo/lab/shell.ts";
+import { ADDRESS, ADDRESS6, eventually } from "#test/support/hosts/hosts.ts";
+import type { Remote } from "#test/support/hosts/remote.ts";
 import { Mesh } from "./mesh.ts";
 import { UID } from "./ports.ts";
 
@@ -176,7 +176,7 @@ async function addVethPair(mesh: Mesh): Promise<void> {
 
 /** Runs on b: serves every port and records the markers. */
 function serve(
-  kit: import("../../support/hosts/remote-kit.ts").Kit,
+  kit: import("#test/support/hosts/remote-kit.ts").Kit,
   ports: { readonly [kind: string]: number },
 ): Promise<unknown> {
   const listening = Object.entries(ports).map(([kind, port]) => {

@@ -1,5 +1,5 @@
 // The resources that every end-to-end mesh starts with.
-import { ADDRESS } from "../../support/hosts/hosts.ts";
+import { ADDRESS } from "#test/support/hosts/hosts.ts";
 import { BACKEND, CLOSED_PORT, OUTSIDE, UID } from "./ports.ts";
 
 const outside = (name: string, ports: readonly number[]): string => `

@@ -14,8 +14,8 @@ import {
   writeFileSync,
 } from "node:fs";
 import { resolve } from "node:path";
-import { type Finished, run, runOrThrow } from "../../../cli/demo/lab/shell.ts";
-import { PublicDir } from "../../support/base/public-dir.ts";
+import { type Finished, run, runOrThrow } from "#cli/demo/lab/shell.ts";
+import { PublicDir } from "#test/support/base/public-dir.ts";
 import {
   type As,
   enter,
@@ -23,7 +23,7 @@ import {
   PREFIX,
   removeLeftovers,
   removeNamespace,
-} from "../../support/hosts/hosts.ts";
+} from "#test/support/hosts/hosts.ts";
 import { UID } from "./ports.ts";
 
 /** `a` runs the client, `g1` and `g2` are gateways, and `b1` and `b2` run the app. */

@@ -1,8 +1,8 @@
 // Controls and checks a process of test/e2e/programs/held-streams.ts.
 import { expect } from "bun:test";
 import { writeFileSync } from "node:fs";
-import { eventually } from "../../support/hosts/hosts.ts";
-import type { HeldStream, StreamsJob } from "../programs/held-streams.ts";
+import type { HeldStream, StreamsJob } from "#test/e2e/programs/held-streams.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
 
 export const HELD_STREAMS = new URL("../programs/held-streams.ts", import.meta.url).pathname;
 

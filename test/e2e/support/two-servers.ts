@@ -1,8 +1,8 @@
 // A Consul and a second config server on host c of a Mesh.
 import { type ChildProcess, spawnSync } from "node:child_process";
 import { cpSync, existsSync, mkdirSync } from "node:fs";
-import { ADDRESS, eventually, type Hosts } from "../../support/hosts/hosts.ts";
-import { consulExecutable } from "../../support/server/consul.ts";
+import { ADDRESS, eventually, type Hosts } from "#test/support/hosts/hosts.ts";
+import { consulExecutable } from "#test/support/server/consul.ts";
 import type { Mesh } from "./mesh.ts";
 import { UID } from "./ports.ts";
 

@@ -1,7 +1,7 @@
 // Captures packets of host a as they reach or leave host c: by default, all between a and b.
 import type { ChildProcess } from "node:child_process";
 import { readFileSync } from "node:fs";
-import { ADDRESS, ADDRESS6, eventually, type Hosts } from "../../support/hosts/hosts.ts";
+import { ADDRESS, ADDRESS6, eventually, type Hosts } from "#test/support/hosts/hosts.ts";
 
 const FILTER = `(host ${ADDRESS.a} and host ${ADDRESS.b}) or (host ${ADDRESS6.a} and host ${ADDRESS6.b})`;
 

@@ -1,10 +1,10 @@
 // Tests data integrity and memory use: large bodies pass in constant memory, and no bytes leak
 // between 1,000 interleaved connections. The agents poison every buffer that they free.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
-import { canRun } from "../../support/hosts/hosts.ts";
-import type { Outcome } from "../programs/tagged-conversation.ts";
-import { Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
+import type { Outcome } from "#test/e2e/programs/tagged-conversation.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { canRun } from "#test/support/hosts/hosts.ts";
 
 setDefaultTimeout(600_000);
 const suite = "bytes end to end";

@@ -2,10 +2,10 @@
 // behind one name. With a consistentHash DestinationRule, all datagrams of one host reach the same
 // instance.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import type { Remote } from "../../support/hosts/remote.ts";
-import { Mesh } from "../support/mesh.ts";
-import { DATAGRAMS, UID } from "../support/ports.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { DATAGRAMS, UID } from "#test/e2e/support/ports.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
+import type { Remote } from "#test/support/hosts/remote.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("consistent hashing"));

@@ -1,8 +1,8 @@
 // Compares what a UDP program observes with and without the mesh (docs/reference/socket-behavior.md).
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { ADDRESS, ADDRESS6, canRun, eventually, type HostName } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, ADDRESS6, canRun, eventually, type HostName } from "#test/support/hosts/hosts.ts";
 
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("UDP socket behavior"));
 const PORT = {

@@ -1,10 +1,10 @@
 // Tests UDP servers that open a connected socket per client, as DTLS and QUIC servers do. Clients
 // of every kind keep their sessions.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
-import type { Remote } from "../../support/hosts/remote.ts";
-import { DatagramMesh } from "../support/datagram-mesh.ts";
-import { DATAGRAMS, UID } from "../support/ports.ts";
+import { DatagramMesh } from "#test/e2e/support/datagram-mesh.ts";
+import { DATAGRAMS, UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import type { Remote } from "#test/support/hosts/remote.ts";
 
 // Takes half a minute. The fast tier covers the rule in test/netns/datagrams.test.ts.
 const isFull = process.env["IRONMESH_TIER"] === "full";

@@ -1,9 +1,9 @@
 // Tests UDP through real agents between hosts whose services have IPv6 addresses. Datagrams travel
 // encrypted in IPv6 packets.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { DatagramMesh } from "../support/datagram-mesh.ts";
-import { DATAGRAMS } from "../support/ports.ts";
+import { DatagramMesh } from "#test/e2e/support/datagram-mesh.ts";
+import { DATAGRAMS } from "#test/e2e/support/ports.ts";
+import { ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 // Slow. The fast tier covers datagrams in http.test.ts.
 const isFull = process.env["IRONMESH_TIER"] === "full";

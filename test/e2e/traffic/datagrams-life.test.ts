@@ -1,9 +1,9 @@
 // Tests UDP flows through two real agents across a certificate renewal, a crash of either agent, an
 // in-place upgrade, and the deletion of the Workload.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { isRunning } from "../../../cli/demo/lab/daemon.ts";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { DatagramMesh } from "../support/datagram-mesh.ts";
+import { isRunning } from "#cli/demo/lab/daemon.ts";
+import { DatagramMesh } from "#test/e2e/support/datagram-mesh.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 // Takes half a minute per backend. The fast tier covers datagrams in http.test.ts.
 const isFull = process.env["IRONMESH_TIER"] === "full";

@@ -1,9 +1,9 @@
 // Tests UDP through two real agents: third-party programs, encryption, authorization, and
 // undeclared traffic, which stays untouched.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { DatagramMesh, type FlowLine } from "../support/datagram-mesh.ts";
-import { DATAGRAMS, UID } from "../support/ports.ts";
+import { DatagramMesh, type FlowLine } from "#test/e2e/support/datagram-mesh.ts";
+import { DATAGRAMS, UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 // Takes half a minute per backend. The fast tier covers datagrams in http.test.ts.
 const isFull = process.env["IRONMESH_TIER"] === "full";

@@ -1,12 +1,12 @@
 // Tests upstream failures and limits. Each failure has its status and its response flag in the
 // access log. Limits apply across all four threads of an agent.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { fullTierTest } from "../../support/base/full-tier.ts";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import type { Remote } from "../../support/hosts/remote.ts";
-import { counted } from "../support/counted.ts";
-import { Mesh } from "../support/mesh.ts";
-import { OUTSIDE, UID } from "../support/ports.ts";
+import { counted } from "#test/e2e/support/counted.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { OUTSIDE, UID } from "#test/e2e/support/ports.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
+import type { Remote } from "#test/support/hosts/remote.ts";
 
 const CONNECTIONS_MAX = 60;
 const can = await canRun("failures and limits");

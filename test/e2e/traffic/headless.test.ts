@@ -2,10 +2,10 @@
 // Each member binds to its own name and dials its peer by name, under STRICT mTLS.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { chownSync, mkdirSync, writeFileSync } from "node:fs";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { PeerPrograms } from "../../support/hosts/peer-programs.ts";
-import { type Member, Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
+import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import { PeerPrograms } from "#test/support/hosts/peer-programs.ts";
 
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("a ZooKeeper ensemble"));
 const MEMBERS = ["a", "b"] as const;

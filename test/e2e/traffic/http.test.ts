@@ -2,11 +2,11 @@
 // behaviour that RFC 9112 allows. Also has the fast tier's UDP tests. test/deno/mesh-traffic.test.ts
 // selects tests here by the first words of their names.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { ADDRESS, canRun } from "../../support/hosts/hosts.ts";
-import type { Remote } from "../../support/hosts/remote.ts";
-import { counted } from "../support/counted.ts";
-import { Mesh } from "../support/mesh.ts";
-import { DATAGRAMS, UID } from "../support/ports.ts";
+import { counted } from "#test/e2e/support/counted.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { DATAGRAMS, UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, canRun } from "#test/support/hosts/hosts.ts";
+import type { Remote } from "#test/support/hosts/remote.ts";
 
 const can = await canRun("HTTP end to end");
 

@@ -5,7 +5,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
 import { fileURLToPath } from "node:url";
-import { isSkipped, needsProgram } from "../../support/base/skip.ts";
+import { isSkipped, needsProgram } from "#test/support/base/skip.ts";
 
 const PAIR = fileURLToPath(new URL("../../support/mesh/proxy-pair.ts", import.meta.url));
 const children: ChildProcess[] = [];

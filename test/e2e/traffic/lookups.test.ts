@@ -2,10 +2,10 @@
 // while curl gets a virtual IP from that agent.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
-import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { testServerPem } from "../../support/security/test-pki.ts";
-import { Mesh } from "../support/mesh.ts";
-import { SECURE, UID } from "../support/ports.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { SECURE, UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import { testServerPem } from "#test/support/security/test-pki.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("looking up host names of endpoints"));

@@ -2,11 +2,11 @@
 // clients try each kind of port, name and source, before and after the declaration.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { appendFileSync } from "node:fs";
-import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { addContainer, type Container } from "../support/container.ts";
-import { Mesh } from "../support/mesh.ts";
-import { BACKEND, UID } from "../support/ports.ts";
-import { ON_CONSUL, startConsul } from "../support/two-servers.ts";
+import { addContainer, type Container } from "#test/e2e/support/container.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { BACKEND, UID } from "#test/e2e/support/ports.ts";
+import { ON_CONSUL, startConsul } from "#test/e2e/support/two-servers.ts";
+import { ADDRESS, ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("names that the mesh takes"));
 

@@ -2,11 +2,11 @@
 // sets, and starts without a server.
 import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
 import { existsSync, readFileSync } from "node:fs";
-import { PACKED_FROM_SERVICES } from "../../../agent/control/config/version-compiler.ts";
-import { fullTierTest } from "../../support/base/full-tier.ts";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { BACKEND } from "../support/ports.ts";
+import { PACKED_FROM_SERVICES } from "#agent/control/config/version-compiler.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { BACKEND } from "#test/e2e/support/ports.ts";
+import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 setDefaultTimeout(240_000);
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("packed services"));

@@ -1,14 +1,14 @@
 // Tests a path that silently drops packets over 1,400 bytes (ADR 142).
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { BACKEND, UID } from "#test/e2e/support/ports.ts";
 import {
   ADDRESS,
   canRun,
   eventually,
   HOST_NAMES,
   type HostName,
-} from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
-import { BACKEND, UID } from "../support/ports.ts";
+} from "#test/support/hosts/hosts.ts";
 
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("path MTU black holes"));
 const LOGGED = "path MTU black hole";

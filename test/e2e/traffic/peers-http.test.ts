@@ -2,15 +2,15 @@
 // `ws`, curl, h2load, and Chromium's WebSocket.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { chmodSync, chownSync, mkdirSync, writeFileSync } from "node:fs";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import { PeerPrograms } from "../../support/hosts/peer-programs.ts";
-import { launchBrowser } from "../../support/telemetry/browser.ts";
-import type { CallJob, CallOutcome } from "../programs/grpc-peer.ts";
-import type { ChatOutcome } from "../programs/ws-peer.ts";
-import { type Member, Mesh } from "../support/mesh.ts";
-import { peerWorkload } from "../support/peer-servers.ts";
-import { PEERS, UID } from "../support/ports.ts";
-import { timed } from "../support/timed.ts";
+import type { CallJob, CallOutcome } from "#test/e2e/programs/grpc-peer.ts";
+import type { ChatOutcome } from "#test/e2e/programs/ws-peer.ts";
+import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
+import { peerWorkload } from "#test/e2e/support/peer-servers.ts";
+import { PEERS, UID } from "#test/e2e/support/ports.ts";
+import { timed } from "#test/e2e/support/timed.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
+import { PeerPrograms } from "#test/support/hosts/peer-programs.ts";
+import { launchBrowser } from "#test/support/telemetry/browser.ts";
 
 // Full tier only: takes a minute, and needs Chromium and 100 MB of other programs.
 const isFull = process.env["IRONMESH_TIER"] === "full";

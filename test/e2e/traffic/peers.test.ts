@@ -2,11 +2,11 @@
 // a port with a declared protocol, on a port with protocol detection, and as a server unknown to
 // the mesh (mode `all`).
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import type { Remote } from "../../support/hosts/remote.ts";
-import { PeerMesh, UNREGISTERED_HOST } from "../support/peer-servers.ts";
-import { PEERS, UID } from "../support/ports.ts";
-import { timed } from "../support/timed.ts";
+import { PeerMesh, UNREGISTERED_HOST } from "#test/e2e/support/peer-servers.ts";
+import { PEERS, UID } from "#test/e2e/support/ports.ts";
+import { timed } from "#test/e2e/support/timed.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
+import type { Remote } from "#test/support/hosts/remote.ts";
 
 // Full tier only: needs 100 MB of programs and takes a minute.
 const isFull = process.env["IRONMESH_TIER"] === "full";

@@ -1,8 +1,8 @@
 // Tests that a ProxyConfig's `concurrency` limits an agent's data threads.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { availableParallelism } from "node:os";
-import { canRun } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { canRun } from "#test/support/hosts/hosts.ts";
 
 const can = await canRun("threads by ProxyConfig");
 let mesh: Mesh;

@@ -2,10 +2,10 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import { writeFileSync } from "node:fs";
-import type { QuotasResponse } from "../../../agent/api/operator/quotas.ts";
-import { sha256Hex } from "../../../agent/pki/sha256.ts";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
+import type { QuotasResponse } from "#agent/api/operator/quotas.ts";
+import { sha256Hex } from "#agent/pki/sha256.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const API_KEY = "secret-api-key";
 const policy = (requests: number, vendor = "web") => `

@@ -2,16 +2,16 @@
 // has its own domain with the same limits.
 import { afterAll, beforeAll, expect } from "bun:test";
 import { type ChildProcess, execFileSync } from "node:child_process";
-import { fullTierTest, isFullTier } from "../../support/base/full-tier.ts";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { fullTierTest, isFullTier } from "#test/support/base/full-tier.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import {
   envoyRlsCluster,
   envoyRlsFilter,
   RLS_HEALTH_URL,
   RLS_PORT,
   rlsCommands,
-} from "../../support/policy/rate-limit-service.ts";
-import { Mesh } from "../support/mesh.ts";
+} from "#test/support/policy/rate-limit-service.ts";
 
 const can = isFullTier && (await canRun("a rate limit service"));
 const test = fullTierTest(can);

@@ -2,11 +2,11 @@
 // rolled back before it affects 100 of 10,000 requests, and a good version ends up with all
 // traffic.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import type { RolloutView } from "../../../agent/api/ironmesh/rollout-status.ts";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import type { Behaviour, VersionCounts } from "../programs/two-versions.ts";
-import { Mesh } from "../support/mesh.ts";
-import { UID, VERSIONS } from "../support/ports.ts";
+import type { RolloutView } from "#agent/api/ironmesh/rollout-status.ts";
+import type { Behaviour, VersionCounts } from "#test/e2e/programs/two-versions.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID, VERSIONS } from "#test/e2e/support/ports.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const REQUESTS_MAX = 10_000;
 const AFFECTED_MAX = 100;

@@ -1,10 +1,10 @@
 // Tests TCP connections that share an mTLS connection, on real kernels: their handshakes, a slow
 // link, and a short outage.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import type { Remote } from "../../support/hosts/remote.ts";
-import { Mesh } from "../support/mesh.ts";
-import { UID } from "../support/ports.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import type { Remote } from "#test/support/hosts/remote.ts";
 
 const can = await canRun("TCP over a shared connection");
 let mesh: Mesh;

@@ -2,12 +2,12 @@
 // connections than the agent allows cannot lock out other clients. Their existing connections
 // survive, even idle ones.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { MESH_ALPN_STREAMS } from "../../../agent/api/session/mesh-wire.ts";
-import { ADDRESS, canRun } from "../../support/hosts/hosts.ts";
-import type { Remote } from "../../support/hosts/remote.ts";
-import { openFrame } from "../../support/network/mux-frames.ts";
-import { type Member, Mesh } from "../support/mesh.ts";
-import { BACKEND, UID } from "../support/ports.ts";
+import { MESH_ALPN_STREAMS } from "#agent/api/session/mesh-wire.ts";
+import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
+import { BACKEND, UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, canRun } from "#test/support/hosts/hosts.ts";
+import type { Remote } from "#test/support/hosts/remote.ts";
+import { openFrame } from "#test/support/network/mux-frames.ts";
 
 const LIMIT = 300;
 const SILENT = 400;

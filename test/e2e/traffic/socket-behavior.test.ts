@@ -2,8 +2,8 @@
 // test/e2e/programs/socket-cases.py. docs/reference/socket-behavior.md lists the differences.
 // OUTAGE_SECONDS=120 sets a longer outage than the default of 40.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { ADDRESS, ADDRESS6, canRun } from "../../support/hosts/hosts.ts";
-import { Mesh } from "../support/mesh.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { ADDRESS, ADDRESS6, canRun } from "#test/support/hosts/hosts.ts";
 
 const can = await canRun("socket behavior");
 const PROGRAM = new URL("../programs/socket-cases.py", import.meta.url).pathname;

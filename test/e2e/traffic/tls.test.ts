@@ -2,11 +2,11 @@
 // agents, which never decrypt the traffic.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { testServerPem } from "../../support/security/test-pki.ts";
-import { counted } from "../support/counted.ts";
-import { Mesh } from "../support/mesh.ts";
-import { SECURE, UID } from "../support/ports.ts";
+import { counted } from "#test/e2e/support/counted.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { SECURE, UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import { testServerPem } from "#test/support/security/test-pki.ts";
 
 const can = await canRun("TLS by server name");
 const isFull = process.env["IRONMESH_TIER"] === "full";

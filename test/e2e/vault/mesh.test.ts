@@ -2,11 +2,11 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { chownSync, existsSync, readFileSync, writeFileSync } from "node:fs";
-import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
-import { TestVault } from "../../support/security/vault.ts";
-import { httpsFiles, mountPki, newRoot, runPage } from "../../support/security/vault-pki.ts";
-import { Mesh } from "../support/mesh.ts";
-import { BACKEND, UID } from "../support/ports.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { BACKEND, UID } from "#test/e2e/support/ports.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import { TestVault } from "#test/support/security/vault.ts";
+import { httpsFiles, mountPki, newRoot, runPage } from "#test/support/security/vault-pki.ts";
 
 const can = await canRun("a mesh under Vault");
 const LEAF_SECONDS = 30;

@@ -2,19 +2,19 @@
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "bun:test";
 import { cpSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { SILENT_LOG } from "../../../agent/base/log.ts";
-import { rootOf } from "../../../agent/io/trust-anchor.ts";
-import { systemClock, systemTimers } from "../../../agent/os/sys/clock.ts";
-import { x509 } from "../../../agent/pki/x509-package.ts";
-import { caWarningsOf } from "../../../registry/ca/ca-expiry.ts";
-import { CaFiles } from "../../../registry/ca/ca-files.ts";
-import { Issuer } from "../../../registry/ca/issuer.ts";
-import type { VaultOptions } from "../../../registry/credentials/vault/vault-config.ts";
-import { VaultRenewal } from "../../../registry/credentials/vault/vault-renewal.ts";
-import { loadServerConfig } from "../../../registry/main.ts";
-import { startRegistry } from "../../../registry/registry.ts";
-import { canRun, eventually } from "../../support/hosts/hosts.ts";
-import { TestVault } from "../../support/security/vault.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { rootOf } from "#agent/io/trust-anchor.ts";
+import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
+import { x509 } from "#agent/pki/x509-package.ts";
+import { caWarningsOf } from "#registry/ca/ca-expiry.ts";
+import { CaFiles } from "#registry/ca/ca-files.ts";
+import { Issuer } from "#registry/ca/issuer.ts";
+import type { VaultOptions } from "#registry/credentials/vault/vault-config.ts";
+import { VaultRenewal } from "#registry/credentials/vault/vault-renewal.ts";
+import { loadServerConfig } from "#registry/main.ts";
+import { startRegistry } from "#registry/registry.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
+import { TestVault } from "#test/support/security/vault.ts";
 import {
   httpsFiles,
   mountPki,
@@ -23,8 +23,8 @@ import {
   POLICY,
   runPage,
   write,
-} from "../../support/security/vault-pki.ts";
-import { apiRequest } from "../../support/server/config-server-client.ts";
+} from "#test/support/security/vault-pki.ts";
+import { apiRequest } from "#test/support/server/config-server-client.ts";
 
 const can = await canRun("renewal through Vault");
 const clock = systemClock();

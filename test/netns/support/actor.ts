@@ -6,19 +6,19 @@ import { createSocket, type Socket as UdpSocket } from "node:dgram";
 import { connect, createServer, type Socket } from "node:net";
 import { createInterface } from "node:readline";
 import { decode, encode, streamEncode } from "dns-packet";
-import { SILENT_LOG } from "../../../agent/base/log.ts";
-import type { AppCall } from "../../../agent/base/net/datagrams.ts";
-import type { StreamHandler } from "../../../agent/base/net/net.ts";
-import { writeSockaddr } from "../../../agent/os/loop/address.ts";
-import { Loop } from "../../../agent/os/loop/loop.ts";
-import { connectTcp } from "../../../agent/os/loop/socket.ts";
-import { ConntrackSocket } from "../../../agent/os/netlink/conntrack-socket.ts";
-import { KernelRules } from "../../../agent/os/netlink/kernel-rules.ts";
-import { NetfilterStandby } from "../../../agent/os/netlink/netfilter-timer.ts";
-import { isLocalAddress } from "../../../agent/os/netlink/route.ts";
-import { RouteSocket } from "../../../agent/os/netlink/route-socket.ts";
-import { hostRunner } from "../../../agent/os/process/exec.ts";
-import { mapArena } from "../../../agent/os/sys/ffi.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import type { AppCall } from "#agent/base/net/datagrams.ts";
+import type { StreamHandler } from "#agent/base/net/net.ts";
+import { writeSockaddr } from "#agent/os/loop/address.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { connectTcp } from "#agent/os/loop/socket.ts";
+import { ConntrackSocket } from "#agent/os/netlink/conntrack-socket.ts";
+import { KernelRules } from "#agent/os/netlink/kernel-rules.ts";
+import { NetfilterStandby } from "#agent/os/netlink/netfilter-timer.ts";
+import { isLocalAddress } from "#agent/os/netlink/route.ts";
+import { RouteSocket } from "#agent/os/netlink/route-socket.ts";
+import { hostRunner } from "#agent/os/process/exec.ts";
+import { mapArena } from "#agent/os/sys/ffi.ts";
 import {
   AF_INET,
   AF_INET6,
@@ -30,23 +30,23 @@ import {
   SOCK_RAW,
   SOCK_STREAM,
   SOL_SOCKET,
-} from "../../../agent/os/sys/libc.ts";
-import { RedirectedCalls } from "../../../agent/os/tcp/original-destinations.ts";
-import { TcpStream } from "../../../agent/os/tcp/tcp.ts";
-import { listenOn, type TcpAcceptor } from "../../../agent/os/tcp/tcp-listener.ts";
-import { AppDials } from "../../../agent/os/tcp/transparent-dial.ts";
-import { OsDatagrams } from "../../../agent/os/udp/datagram-network.ts";
-import { ForwardSocket } from "../../../agent/os/udp/dns-sockets.ts";
-import { RawSockets } from "../../../agent/os/udp/raw-sender.ts";
-import { openTransparent, UdpListener } from "../../../agent/os/udp/udp-listener.ts";
-import { DnsServer } from "../../../agent/proxy/dns/server.ts";
-import { DnsTcpServer, forwardOverTcp } from "../../../agent/proxy/dns/tcp-server.ts";
-import { DnsLease } from "../../../agent/redirect/dns-lease.ts";
-import { applyGuarded } from "../../../agent/redirect/guard/apply.ts";
-import { restoreConntrackEntries } from "../../../agent/redirect/guard/conntrack-restore.ts";
-import type { GuardOwnerConfig } from "../../../agent/redirect/guard/owner-process.ts";
-import type { RedirectPlan } from "../../../agent/redirect/plan/plan.ts";
-import { serveDnsDatagrams } from "../../../agent/thread/dns.ts";
+} from "#agent/os/sys/libc.ts";
+import { RedirectedCalls } from "#agent/os/tcp/original-destinations.ts";
+import { TcpStream } from "#agent/os/tcp/tcp.ts";
+import { listenOn, type TcpAcceptor } from "#agent/os/tcp/tcp-listener.ts";
+import { AppDials } from "#agent/os/tcp/transparent-dial.ts";
+import { OsDatagrams } from "#agent/os/udp/datagram-network.ts";
+import { ForwardSocket } from "#agent/os/udp/dns-sockets.ts";
+import { RawSockets } from "#agent/os/udp/raw-sender.ts";
+import { openTransparent, UdpListener } from "#agent/os/udp/udp-listener.ts";
+import { DnsServer } from "#agent/proxy/dns/server.ts";
+import { DnsTcpServer, forwardOverTcp } from "#agent/proxy/dns/tcp-server.ts";
+import { DnsLease } from "#agent/redirect/dns-lease.ts";
+import { applyGuarded } from "#agent/redirect/guard/apply.ts";
+import { restoreConntrackEntries } from "#agent/redirect/guard/conntrack-restore.ts";
+import type { GuardOwnerConfig } from "#agent/redirect/guard/owner-process.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
+import { serveDnsDatagrams } from "#agent/thread/dns.ts";
 import { APP_PORT } from "./redirect-plan.ts";
 
 /** How long to wait for a datagram's reply, allowing for a busy machine. */

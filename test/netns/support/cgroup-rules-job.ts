@@ -1,12 +1,12 @@
 // A helper process of test/netns/cgroup-rules.test.ts. It applies the plan from stdin as the agent
 // does, and prints the differences and what its commands printed and loaded.
 
-import { hostRunner, type Runner } from "../../../agent/os/process/exec.ts";
-import { withMessage } from "../../../agent/os/process/exec-error.ts";
-import { applyRedirect, chooseBackend } from "../../../agent/redirect/backends/apply.ts";
-import { nftBackend } from "../../../agent/redirect/backends/nft-kernel.ts";
-import { withoutHolds } from "../../../agent/redirect/plan/nfqueue.ts";
-import type { RedirectPlan } from "../../../agent/redirect/plan/plan.ts";
+import { hostRunner, type Runner } from "#agent/os/process/exec.ts";
+import { withMessage } from "#agent/os/process/exec-error.ts";
+import { applyRedirect, chooseBackend } from "#agent/redirect/backends/apply.ts";
+import { nftBackend } from "#agent/redirect/backends/nft-kernel.ts";
+import { withoutHolds } from "#agent/redirect/plan/nfqueue.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 
 export interface Job {
   readonly plan: RedirectPlan;

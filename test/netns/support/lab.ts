@@ -6,11 +6,11 @@ import { chownSync, existsSync, mkdtempSync, readFileSync, rmSync } from "node:f
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { createInterface } from "node:readline";
-import { hostRunner, type Runner } from "../../../agent/os/process/exec.ts";
-import type { GuardOwnerConfig } from "../../../agent/redirect/guard/owner-process.ts";
-import { PATIENCE } from "../../support/base/patience.ts";
-import { PublicDir } from "../../support/base/public-dir.ts";
-import { isSkipped, NEEDS_PRIVILEGES } from "../../support/base/skip.ts";
+import { hostRunner, type Runner } from "#agent/os/process/exec.ts";
+import type { GuardOwnerConfig } from "#agent/redirect/guard/owner-process.ts";
+import { PATIENCE } from "#test/support/base/patience.ts";
+import { PublicDir } from "#test/support/base/public-dir.ts";
+import { isSkipped, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
 
 export const AGENT_UID = 54_242;
 export const HOST = { ip: "10.77.1.1", ip6: "fd77:1::1" };

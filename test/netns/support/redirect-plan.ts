@@ -1,6 +1,6 @@
 // The default redirect input of the namespace tests, and helpers to vary it.
-import type { RedirectInput } from "../../../agent/redirect/plan/input.ts";
-import { planRedirect, type RedirectPlan } from "../../../agent/redirect/plan/plan.ts";
+import type { RedirectInput } from "#agent/redirect/plan/input.ts";
+import { planRedirect, type RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { AGENT_UID, HOST } from "./lab.ts";
 
 export const REVIEWS_UID = 54_301;

@@ -1,5 +1,5 @@
 // Detects buffer leaks: counts the buffers that were taken from a pool and not returned.
-import type { MeshFixture } from "../mesh/mesh-fixture.ts";
+import type { MeshFixture } from "#test/support/mesh/mesh-fixture.ts";
 
 interface Pool {
   take(bytes: number): Uint8Array;

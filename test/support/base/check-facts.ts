@@ -1,8 +1,8 @@
 // The `meshctl check` facts of a healthy host, for tests that break one of them.
 
-import type { AgentFacts, Facts } from "../../../cli/check/facts.ts";
-import type { Listening } from "../../../cli/check/reading/sockets.ts";
-import { parseAgentOptions } from "../../../cli/options/agent-options.ts";
+import type { AgentFacts, Facts } from "#cli/check/facts.ts";
+import type { Listening } from "#cli/check/reading/sockets.ts";
+import { parseAgentOptions } from "#cli/options/agent-options.ts";
 
 export const NOW_MS = Date.UTC(2026, 10, 25, 12);
 export const AGENT = { pid: 400, uid: 990 };

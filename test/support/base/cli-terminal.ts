@@ -1,8 +1,8 @@
 // Runs the CLI in this process and captures its output.
 
-import type { Terminal } from "../../../cli/base/terminal.ts";
-import type { Programs } from "../../../cli/options/programs.ts";
-import { runCli } from "../../../cli/run.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
+import type { Programs } from "#cli/options/programs.ts";
+import { runCli } from "#cli/run.ts";
 
 export interface CliResult {
   readonly exitCode: number;
@@ -14,19 +14,18 @@ const unexpected = (): Promise<never> => Promise.reject(new Error("not in this t
 const NO_PROGRAMS: Programs = {
   agent: unexpected,
   server: unexpected,
-  checkServer: async (options) =>
-    (await import("../../../registry/main.ts")).loadServerConfig(options),
+  checkServer: async (options) => (await import("#registry/main.ts")).loadServerConfig(options),
   rotateSecret: unexpected,
   migrate: unexpected,
-  backups: async () => (await import("../../../registry/main.ts")).openBackups(),
-  ca: async (options) => (await import("../../../registry/main.ts")).openCa(options),
+  backups: async () => (await import("#registry/main.ts")).openBackups(),
+  ca: async (options) => (await import("#registry/main.ts")).openCa(options),
   join: unexpected,
   redirect: unexpected,
   containers: unexpected,
   testPlugins: async (documents, samples, pluginDir) => {
-    const { admitLocally } = await import("../../../registry/plugins/local-admission.ts");
-    const { startOnce } = await import("../../../agent/thread/plugins/sandbox-start.ts");
-    const { runSamples } = await import("../../../agent/thread/plugins/run-samples.ts");
+    const { admitLocally } = await import("#registry/plugins/local-admission.ts");
+    const { startOnce } = await import("#agent/thread/plugins/sandbox-start.ts");
+    const { runSamples } = await import("#agent/thread/plugins/run-samples.ts");
     const admitted = await admitLocally(documents, startOnce, pluginDir);
     return admitted.ok ? { ok: true, value: await runSamples(admitted.value, samples) } : admitted;
   },

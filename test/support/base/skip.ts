@@ -2,8 +2,8 @@
 // Each reason is undefined where the tests can run.
 import { spawnSync } from "node:child_process";
 import { existsSync } from "node:fs";
-import { MISSING_PRIVILEGES } from "../../../cli/demo/parts/privileges.ts";
-import { missingPrograms } from "../../../cli/demo/parts/system-programs.ts";
+import { MISSING_PRIVILEGES } from "#cli/demo/parts/privileges.ts";
+import { missingPrograms } from "#cli/demo/parts/system-programs.ts";
 
 /** `.ci/setup` installs these. */
 const NAMESPACE_PROGRAMS =

@@ -1,8 +1,8 @@
 // State files for tests, and a way to make their writes fail without privileges.
 import { existsSync, renameSync, rmSync, writeFileSync } from "node:fs";
-import type { Timers } from "../../../agent/base/clock.ts";
-import { SILENT_LOG } from "../../../agent/base/log.ts";
-import { type FileGroup, StateFiles } from "../../../agent/io/state-files.ts";
+import type { Timers } from "#agent/base/clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { type FileGroup, StateFiles } from "#agent/io/state-files.ts";
 import { VirtualClock } from "./virtual-clock.ts";
 
 /** By default, a failed write is retried only by flush(). */

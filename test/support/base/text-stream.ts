@@ -1,6 +1,6 @@
 // A test's end of a stream, which sends and collects text.
-import type { CloseReason, Stream, StreamHandler } from "../../../agent/base/net/net.ts";
-import { latin1 } from "../http/naive-http1.ts";
+import type { CloseReason, Stream, StreamHandler } from "#agent/base/net/net.ts";
+import { latin1 } from "#test/support/http/naive-http1.ts";
 
 const encoder = new TextEncoder();
 

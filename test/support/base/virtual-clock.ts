@@ -1,7 +1,7 @@
 // A virtual clock with timers, which advances only when a test calls it. Tasks run in order of due
 // time, and ties in order of creation.
-import type { Clock, Timer, Timers } from "../../../agent/base/clock.ts";
-import type { TimerWheel } from "../../../agent/base/timer-wheel.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { TimerWheel } from "#agent/base/timer-wheel.ts";
 
 interface Task extends Timer {
   readonly atMs: number;

@@ -1,7 +1,7 @@
 // A window budget in memory of its own, for tests that wire one thread by hand.
-import { SharedWindowBudget, WINDOW_BUDGET_LIMITS } from "../../../agent/base/net/window-budget.ts";
-import { SharedSlots } from "../../../agent/base/slots.ts";
-import { hashOfText } from "../../../agent/policy/packed-table.ts";
+import { SharedWindowBudget, WINDOW_BUDGET_LIMITS } from "#agent/base/net/window-budget.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
+import { hashOfText } from "#agent/policy/packed-table.ts";
 
 const SLOTS = { first: 0, count: 1_024 };
 

@@ -1,7 +1,7 @@
 // Writes a credential as files on a gateway host, where Gateways find it: DIRECTORY/NAME/tls.crt,
 // tls.key and ca.crt.
 import { mkdirSync, writeFileSync } from "node:fs";
-import { type TestCa, testLeaf } from "../security/test-pki.ts";
+import { type TestCa, testLeaf } from "#test/support/security/test-pki.ts";
 
 export async function writeCredential(
   directory: string,

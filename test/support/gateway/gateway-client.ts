@@ -1,7 +1,7 @@
 // An HTTP client for a RealGateway: sends one request over a real socket.
 import net from "node:net";
 import tls from "node:tls";
-import type { TestLeaf } from "../security/test-pki.ts";
+import type { TestLeaf } from "#test/support/security/test-pki.ts";
 
 export interface GatewayRequestOptions extends tls.ConnectionOptions {
   readonly as?: TestLeaf;

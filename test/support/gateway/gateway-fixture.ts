@@ -1,11 +1,11 @@
 // A gateway port on a host of MeshFixture. It routes requests for any host to the fixture's
 // service.
-import type { Stream, StreamHandler } from "../../../agent/base/net/net.ts";
-import { gatewayPort } from "../../../agent/policy/gateway-ports.ts";
-import type { Snapshot } from "../../../agent/policy/snapshot.ts";
-import type { TerminateTls } from "../../../agent/proxy/context/proxy-context.ts";
-import { serveGateway } from "../../../agent/proxy/gateway/gateway.ts";
-import { forwardRoute, type Host, workload } from "../mesh/mesh-fixture.ts";
+import type { Stream, StreamHandler } from "#agent/base/net/net.ts";
+import { gatewayPort } from "#agent/policy/gateway-ports.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { TerminateTls } from "#agent/proxy/context/proxy-context.ts";
+import { serveGateway } from "#agent/proxy/gateway/gateway.ts";
+import { forwardRoute, type Host, workload } from "#test/support/mesh/mesh-fixture.ts";
 
 const PORT = 80;
 const SETTINGS = { is: "agent" } as const;

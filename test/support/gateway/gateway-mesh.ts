@@ -1,21 +1,21 @@
 // Two in-memory hosts, configured by YAML resources: `edge` serves Gateways, and `apps` runs the
 // apps behind it. Each app responds with its workload's name and the request that it received.
 // The query can make it fail: `status=N`, `delay=MS`, `reset`, or `stall` before the last byte.
-import { readResources } from "../../../agent/api/read-yaml.ts";
-import { readWorkload } from "../../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import type { Stream } from "../../../agent/base/net/net.ts";
-import type { TlsSettings } from "../../../agent/base/net/tls-settings.ts";
-import type { Problem } from "../../../agent/base/result.ts";
-import { type Compiled, compile } from "../../../agent/policy/compile/compile.ts";
-import { PortAllocator, SlotAllocator } from "../../../agent/policy/compile/inputs/allocators.ts";
-import type { Snapshot } from "../../../agent/policy/snapshot.ts";
-import { ServerConnection } from "../../../agent/protocol/http2/server-connection.ts";
-import type { DataPlaneConfig } from "../../../agent/proxy/connection/config.ts";
-import { EmbeddedCatalog } from "../../../registry/catalog/embedded.ts";
-import { TextEnd } from "../base/text-stream.ts";
-import { MeshFixture } from "../mesh/mesh-fixture.ts";
-import { helloFor } from "../network/client-hello-bytes.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
+import { readWorkload } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { type Compiled, compile } from "#agent/policy/compile/compile.ts";
+import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { ServerConnection } from "#agent/protocol/http2/server-connection.ts";
+import type { DataPlaneConfig } from "#agent/proxy/connection/config.ts";
+import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { MeshFixture } from "#test/support/mesh/mesh-fixture.ts";
+import { helloFor } from "#test/support/network/client-hello-bytes.ts";
 import { enterGateway } from "./gateway-fixture.ts";
 
 const HOSTS = { edge: "10.0.0.1", apps: "10.0.0.2" };

@@ -1,8 +1,8 @@
 // An in-memory gateway and app, with an ext_authz provider whose responses the test writes, and a
 // token issuer.
-import { TextEnd } from "../base/text-stream.ts";
-import { allows } from "../mesh/ext-authz-fixture.ts";
-import { keySetOf, type Signer } from "../security/tokens.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { allows } from "#test/support/mesh/ext-authz-fixture.ts";
+import { keySetOf, type Signer } from "#test/support/security/tokens.ts";
 import { GatewayMesh } from "./gateway-mesh.ts";
 
 export const ISSUER = "https://id.example.com";

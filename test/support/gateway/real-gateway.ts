@@ -2,12 +2,12 @@
 // test provides the app behind it.
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { SILENT_LOG } from "../../../agent/base/log.ts";
-import { Loop } from "../../../agent/os/loop/loop.ts";
-import { ListenerStore } from "../../../agent/os/tcp/listener-store.ts";
-import { ThreadGateways } from "../../../agent/thread/gateway/gateways.ts";
-import { type RealPlane, realPlane } from "../mesh/real-proxy.ts";
-import { type TestCa, testCa } from "../security/test-pki.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { ListenerStore } from "#agent/os/tcp/listener-store.ts";
+import { ThreadGateways } from "#agent/thread/gateway/gateways.ts";
+import { type RealPlane, realPlane } from "#test/support/mesh/real-proxy.ts";
+import { type TestCa, testCa } from "#test/support/security/test-pki.ts";
 import { writeCredential } from "./credential-files.ts";
 import { compileFor, GATEWAY_WORKLOAD, readAll } from "./gateway-mesh.ts";
 

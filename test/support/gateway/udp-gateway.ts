@@ -1,8 +1,8 @@
 // A GatewayMesh with UDP. Host `edge` serves the UDP ports of Gateways to external clients, and the
 // apps behind it reply with their names.
-import { UDP_BOUNDS, type UdpBounds } from "../../../agent/proxy/udp/udp-context.ts";
-import { UdpPlane } from "../../../agent/proxy/udp/udp-plane.ts";
-import { captured, MemoryCable, MemoryDatagrams } from "../network/memory-datagrams.ts";
+import { UDP_BOUNDS, type UdpBounds } from "#agent/proxy/udp/udp-context.ts";
+import { UdpPlane } from "#agent/proxy/udp/udp-plane.ts";
+import { captured, MemoryCable, MemoryDatagrams } from "#test/support/network/memory-datagrams.ts";
 import { GATEWAY_WORKLOAD, GatewayMesh } from "./gateway-mesh.ts";
 
 /** Services `one`, `two` and `three` with UDP port 53. */

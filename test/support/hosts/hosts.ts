@@ -13,10 +13,10 @@ import {
   rmSync,
   writeFileSync,
 } from "node:fs";
-import { type Finished, run, runOrThrow } from "../../../cli/demo/lab/shell.ts";
-import { PATIENCE } from "../base/patience.ts";
-import { PublicDir } from "../base/public-dir.ts";
-import { isSkipped, NEEDS_PRIVILEGES } from "../base/skip.ts";
+import { type Finished, run, runOrThrow } from "#cli/demo/lab/shell.ts";
+import { PATIENCE } from "#test/support/base/patience.ts";
+import { PublicDir } from "#test/support/base/public-dir.ts";
+import { isSkipped, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
 import { Remote } from "./remote.ts";
 
 export type HostName = "a" | "b" | "c";

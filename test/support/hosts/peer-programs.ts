@@ -2,7 +2,7 @@
 // lab's directory and run from there, so nothing is installed and the lab removes them. Their users
 // exist by name only inside the lab's hosts.
 import { existsSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
-import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
 import { HOST_NAMES, type Hosts } from "./hosts.ts";
 
 /** Where `.ci/peers` put the packages. */

@@ -6,7 +6,7 @@ import { connect, createServer, type Socket } from "node:net";
 import { createInterface } from "node:readline";
 import { connect as connectTls } from "node:tls";
 import { decode, encode } from "dns-packet";
-import { stackOf } from "../../../agent/base/errors.ts";
+import { stackOf } from "#agent/base/errors.ts";
 
 export interface Conversation {
   /** Latin-1. */

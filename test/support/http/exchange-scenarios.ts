@@ -1,6 +1,6 @@
 // Scenarios for every kind of HTTP/1 exchange between a client, the agent and an app. Each is small
 // enough to inject a fault at every step.
-import { endpoint, forwardRoute, service } from "../mesh/mesh-fixture.ts";
+import { endpoint, forwardRoute, service } from "#test/support/mesh/mesh-fixture.ts";
 import { type Hop, OK, type Responder, respondEach } from "./one-hop.ts";
 
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";

@@ -1,8 +1,8 @@
 // Helpers for tests of the HTTP data path: an app, a client, and the routes between them.
 import { expect } from "bun:test";
-import type { HttpRoute } from "../../../agent/policy/routing.ts";
-import { TextEnd } from "../base/text-stream.ts";
-import { type FixtureOptions, MeshFixture, service, VIP } from "../mesh/mesh-fixture.ts";
+import type { HttpRoute } from "#agent/policy/routing.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { type FixtureOptions, MeshFixture, service, VIP } from "#test/support/mesh/mesh-fixture.ts";
 
 const TO = { address: VIP, port: 80 };
 export const GET = "GET /a?b=c HTTP/1.1\r\nhost: server\r\n\r\n";

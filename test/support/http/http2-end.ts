@@ -1,8 +1,8 @@
 // A test's end of an HTTP/2 connection. It sends any frames, valid or not, and records received
 // frames as text.
-import { bytesOf, concat, readLatin1 } from "../../../agent/base/bytes.ts";
-import type { Stream, StreamHandler } from "../../../agent/base/net/net.ts";
-import { LOWER } from "../../../agent/protocol/http1/grammar.ts";
+import { bytesOf, concat, readLatin1 } from "#agent/base/bytes.ts";
+import type { Stream, StreamHandler } from "#agent/base/net/net.ts";
+import { LOWER } from "#agent/protocol/http1/grammar.ts";
 import {
   FLAG,
   FRAME,
@@ -11,12 +11,12 @@ import {
   readWord,
   writeFrameHeader,
   writeWord,
-} from "../../../agent/protocol/http2/frames/frame.ts";
-import { FrameReader } from "../../../agent/protocol/http2/frames/frame-reader.ts";
-import { HpackDecoder } from "../../../agent/protocol/http2/hpack/decoder.ts";
-import { writeField } from "../../../agent/protocol/http2/hpack/encoder.ts";
-import { FieldList } from "../../../agent/protocol/http2/hpack/field-list.ts";
-import { TextEnd } from "../base/text-stream.ts";
+} from "#agent/protocol/http2/frames/frame.ts";
+import { FrameReader } from "#agent/protocol/http2/frames/frame-reader.ts";
+import { HpackDecoder } from "#agent/protocol/http2/hpack/decoder.ts";
+import { writeField } from "#agent/protocol/http2/hpack/encoder.ts";
+import { FieldList } from "#agent/protocol/http2/hpack/field-list.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
 
 export type Fields = readonly (readonly [name: string, value: string])[];
 

@@ -1,11 +1,17 @@
 // One agent between HTTP/2 on one side and HTTP/1.1 on the other. The test controls the HTTP/2
 // side, which may be hostile. The data plane is real, and the network is in memory.
 import { expect } from "bun:test";
-import type { Stream } from "../../../agent/base/net/net.ts";
-import type { DataPlaneConfig } from "../../../agent/proxy/connection/config.ts";
-import { TextEnd } from "../base/text-stream.ts";
-import { enterGateway, GATEWAY } from "../gateway/gateway-fixture.ts";
-import { endpoint, type Host, MeshFixture, serverWorkload, VIP } from "../mesh/mesh-fixture.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import type { DataPlaneConfig } from "#agent/proxy/connection/config.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { enterGateway, GATEWAY } from "#test/support/gateway/gateway-fixture.ts";
+import {
+  endpoint,
+  type Host,
+  MeshFixture,
+  serverWorkload,
+  VIP,
+} from "#test/support/mesh/mesh-fixture.ts";
 import { type Fields, GET_FIELDS, Http2End, POST_FIELDS } from "./http2-end.ts";
 
 const APP = { address: "10.0.0.2", port: 8080 };

@@ -1,12 +1,12 @@
 // Our HTTP/2 client and server, joined by a simulated link with a bandwidth and a delay.
-import type { MeshTarget, Stream, StreamHandler } from "../../../agent/base/net/net.ts";
-import { ClientConnection } from "../../../agent/protocol/http2/client-connection.ts";
-import { HboneDialer } from "../../../agent/protocol/http2/pools/hbone-dialer.ts";
-import { TunnelServer } from "../../../agent/protocol/http2/pools/hbone-server.ts";
-import { ServerConnection } from "../../../agent/protocol/http2/server-connection.ts";
-import { type Http2Deps, sharedByThread } from "../../../agent/protocol/http2/thread-state.ts";
-import { VirtualClock } from "../base/virtual-clock.ts";
-import { TestWindowBudget } from "../base/window-budget.ts";
+import type { MeshTarget, Stream, StreamHandler } from "#agent/base/net/net.ts";
+import { ClientConnection } from "#agent/protocol/http2/client-connection.ts";
+import { HboneDialer } from "#agent/protocol/http2/pools/hbone-dialer.ts";
+import { TunnelServer } from "#agent/protocol/http2/pools/hbone-server.ts";
+import { ServerConnection } from "#agent/protocol/http2/server-connection.ts";
+import { type Http2Deps, sharedByThread } from "#agent/protocol/http2/thread-state.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { TestWindowBudget } from "#test/support/base/window-budget.ts";
 import { HEADERS_MAX, IGNORE } from "./virtual-connection-end.ts";
 
 export const RTT_MS = 40;

@@ -1,7 +1,7 @@
 // Scenarios for every kind of exchange with HTTP/2 on one side. Each is small enough to inject a
 // fault at every step. The HTTP/2 counterpart of exchange-scenarios.ts.
 import { createHash } from "node:crypto";
-import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
+import { CODE, FLAG, FRAME, SETTING } from "#agent/protocol/http2/frames/frame.ts";
 import { type Fields, GET_FIELDS, Http2End, POST_FIELDS } from "./http2-end.ts";
 import type { ClientHop, HopOptions, ServerHop } from "./http2-hop.ts";
 

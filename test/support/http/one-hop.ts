@@ -1,9 +1,9 @@
 // One agent between a test client and a test app, with byte-exact control of both ends. The data
 // plane is real, and the network is in memory.
 import { expect } from "bun:test";
-import type { DataPlaneConfig } from "../../../agent/proxy/connection/config.ts";
-import { TextEnd } from "../base/text-stream.ts";
-import { enterGateway, GATEWAY } from "../gateway/gateway-fixture.ts";
+import type { DataPlaneConfig } from "#agent/proxy/connection/config.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { enterGateway, GATEWAY } from "#test/support/gateway/gateway-fixture.ts";
 import {
   endpoint,
   type FixtureOptions,
@@ -12,7 +12,7 @@ import {
   serverWorkload,
   service,
   VIP,
-} from "../mesh/mesh-fixture.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 import { bytesOfLatin1 } from "./naive-http1.ts";
 
 const APP = { address: "10.0.0.2", port: 8080 };

@@ -1,11 +1,11 @@
 // One end of our HTTP/2 connection without a network. Its virtual connections only record the bytes
 // delivered to them.
-import { readLatin1 } from "../../../agent/base/bytes.ts";
-import type { Stream, StreamHandler } from "../../../agent/base/net/net.ts";
-import { FLAG, FRAME, PREFACE } from "../../../agent/protocol/http2/frames/frame.ts";
-import { ServerConnection } from "../../../agent/protocol/http2/server-connection.ts";
-import { sharedByThread } from "../../../agent/protocol/http2/thread-state.ts";
-import { TestWindowBudget } from "../base/window-budget.ts";
+import { readLatin1 } from "#agent/base/bytes.ts";
+import type { Stream, StreamHandler } from "#agent/base/net/net.ts";
+import { FLAG, FRAME, PREFACE } from "#agent/protocol/http2/frames/frame.ts";
+import { ServerConnection } from "#agent/protocol/http2/server-connection.ts";
+import { sharedByThread } from "#agent/protocol/http2/thread-state.ts";
+import { TestWindowBudget } from "#test/support/base/window-budget.ts";
 import { frameOf } from "./http2-end.ts";
 
 export const HEADERS_MAX = 20;

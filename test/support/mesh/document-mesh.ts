@@ -2,15 +2,15 @@
 // `client` is on 10.0.0.1 and `server` on 10.0.0.2. The test's own listeners act as external
 // services.
 
-import type { RolloutStatus } from "../../../agent/api/ironmesh/rollout-status.ts";
-import { readResources } from "../../../agent/api/read-yaml.ts";
-import type { Stream, StreamHandler } from "../../../agent/base/net/net.ts";
-import type { Problem } from "../../../agent/base/result.ts";
-import { compile } from "../../../agent/policy/compile/compile.ts";
-import { PortAllocator, SlotAllocator } from "../../../agent/policy/compile/inputs/allocators.ts";
-import type { Snapshot } from "../../../agent/policy/snapshot.ts";
-import { EmbeddedCatalog } from "../../../registry/catalog/embedded.ts";
-import { TextEnd } from "../base/text-stream.ts";
+import type { RolloutStatus } from "#agent/api/ironmesh/rollout-status.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
+import type { Stream, StreamHandler } from "#agent/base/net/net.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { compile } from "#agent/policy/compile/compile.ts";
+import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
 import { type FixtureOptions, MeshFixture } from "./mesh-fixture.ts";
 
 const HOSTS = [

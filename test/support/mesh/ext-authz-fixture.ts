@@ -1,17 +1,14 @@
 // A fixture for external authorization (ext_authz): a local app, its agent, and a provider that the
 // test controls.
 
-import type {
-  Authorization,
-  AuthorizationRule,
-} from "../../../agent/policy/authorization-rules.ts";
-import { withoutLoops } from "../../../agent/policy/compile/workloads/ext-authz.ts";
-import type { ExtAuthzProvider } from "../../../agent/policy/ext-authz-provider.ts";
-import type { LocalWorkload } from "../../../agent/policy/local-workload.ts";
-import { HostResolver } from "../../../agent/policy/match/hosts.ts";
-import { TextEnd } from "../base/text-stream.ts";
-import { bytesOfLatin1 } from "../http/naive-http1.ts";
-import { Hop, OK, respondEach } from "../http/one-hop.ts";
+import type { Authorization, AuthorizationRule } from "#agent/policy/authorization-rules.ts";
+import { withoutLoops } from "#agent/policy/compile/workloads/ext-authz.ts";
+import type { ExtAuthzProvider } from "#agent/policy/ext-authz-provider.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import { HostResolver } from "#agent/policy/match/hosts.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { bytesOfLatin1 } from "#test/support/http/naive-http1.ts";
+import { Hop, OK, respondEach } from "#test/support/http/one-hop.ts";
 import { cluster, endpoint, serverWorkload, service } from "./mesh-fixture.ts";
 
 export const GET = "GET /a?b HTTP/1.1\r\nhost: shop\r\nx-role: admin\r\nauthorization: me\r\n\r\n";

@@ -1,8 +1,8 @@
 // External servers as service `out.example` under a trafficPolicy, with a client to observe the
 // responses.
 
-import { TextEnd } from "../base/text-stream.ts";
-import { OK, respondEach } from "../http/one-hop.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { OK, respondEach } from "#test/support/http/one-hop.ts";
 import { DocumentMesh } from "./document-mesh.ts";
 
 export const FAIL = "HTTP/1.1 503 Down\r\ncontent-length: 0\r\n\r\n";

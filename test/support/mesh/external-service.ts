@@ -1,7 +1,7 @@
 // An external service `out.example` and its trafficPolicy: HTTP on port 80, TCP on port 5000.
 import { expect } from "bun:test";
-import { TextEnd } from "../base/text-stream.ts";
-import { OK, respondEach } from "../http/one-hop.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { OK, respondEach } from "#test/support/http/one-hop.ts";
 import { DocumentMesh } from "./document-mesh.ts";
 
 export const EXTERNAL_SERVICE = `

@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { freePort } from "../base/free-port.ts";
+import { freePort } from "#test/support/base/free-port.ts";
 
 const ROOT = new URL("../../../", import.meta.url).pathname;
 

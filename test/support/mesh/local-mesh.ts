@@ -5,21 +5,21 @@
 
 import { watchFile } from "node:fs";
 import { createServer } from "node:http";
-import { readResources } from "../../../agent/api/read-yaml.ts";
-import { readWorkload } from "../../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import type { Problem } from "../../../agent/base/result.ts";
-import type { ThreadSnapshot } from "../../../agent/control/supervisor/thread-messages.ts";
-import { Loop } from "../../../agent/os/loop/loop.ts";
-import { compile } from "../../../agent/policy/compile/compile.ts";
-import { PortAllocator, SlotAllocator } from "../../../agent/policy/compile/inputs/allocators.ts";
-import type { Snapshot } from "../../../agent/policy/snapshot.ts";
-import { startOnce } from "../../../agent/thread/plugins/sandbox-start.ts";
-import { startPlugins } from "../../../agent/thread/plugins/start-plugins.ts";
-import { ThreadModules } from "../../../agent/thread/plugins/thread-modules.ts";
-import { EmbeddedCatalog } from "../../../registry/catalog/embedded.ts";
-import { admitLocally } from "../../../registry/plugins/local-admission.ts";
-import { testCa, testLeaf } from "../security/test-pki.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
+import { readWorkload } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { Problem } from "#agent/base/result.ts";
+import type { ThreadSnapshot } from "#agent/control/supervisor/thread-messages.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { compile } from "#agent/policy/compile/compile.ts";
+import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { startOnce } from "#agent/thread/plugins/sandbox-start.ts";
+import { startPlugins } from "#agent/thread/plugins/start-plugins.ts";
+import { ThreadModules } from "#agent/thread/plugins/thread-modules.ts";
+import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import { admitLocally } from "#registry/plugins/local-admission.ts";
+import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
 import { type RealPlane, realPlane } from "./real-proxy.ts";
 
 const HERE = "127.0.0.1";

@@ -5,51 +5,48 @@ import {
   MESH_ALPN_DATAGRAMS,
   MESH_ALPN_STREAMS,
   MESH_ALPNS,
-} from "../../../agent/api/session/mesh-wire.ts";
+} from "#agent/api/session/mesh-wire.ts";
 
-import { SeededRandom } from "../../../agent/base/clock.ts";
-import { type LogFields, SILENT_LOG } from "../../../agent/base/log.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { type LogFields, SILENT_LOG } from "#agent/base/log.ts";
 import type {
   MeshPeer,
   Network,
   OriginalDestination,
   Stream,
   StreamHandler,
-} from "../../../agent/base/net/net.ts";
-import { SharedSlots } from "../../../agent/base/slots.ts";
-import { TimerWheel } from "../../../agent/base/timer-wheel.ts";
-import { AccessLog, type AccessLogMode } from "../../../agent/observe/logs/access-log.ts";
-import { DenialLog } from "../../../agent/observe/logs/denial-log.ts";
-import { FlightRecorder } from "../../../agent/observe/logs/flight-recorder.ts";
-import { type SeriesAnnouncement, SeriesTable } from "../../../agent/observe/metrics/series.ts";
-import { webSocketKeys } from "../../../agent/os/sys/websocket-keys.ts";
-import { verifyToken } from "../../../agent/pki/token-signature.ts";
-import type { Cluster, Endpoint } from "../../../agent/policy/clusters.ts";
-import type { InboundPort, LocalWorkload } from "../../../agent/policy/local-workload.ts";
-import type { HttpRoute } from "../../../agent/policy/routing.ts";
-import type { Service, Snapshot } from "../../../agent/policy/snapshot.ts";
-import { AppConnections } from "../../../agent/protocol/http2/pools/app-connections.ts";
-import { HboneDialer } from "../../../agent/protocol/http2/pools/hbone-dialer.ts";
-import { sharedByThread } from "../../../agent/protocol/http2/thread-state.ts";
-import { MuxPool } from "../../../agent/protocol/mesh/mux/pool.ts";
-import {
-  DATA_PLANE_DEFAULTS,
-  type DataPlaneConfig,
-} from "../../../agent/proxy/connection/config.ts";
-import { DataPlane } from "../../../agent/proxy/data-plane.ts";
-import type { FilterList } from "../../../agent/proxy/filters/chain.ts";
-import { RelayMover, type RelayMoverDeps } from "../../../agent/proxy/handover/relay-mover.ts";
-import { serveHbone } from "../../../agent/proxy/inbound/hbone.ts";
-import { ALPN_HBONE, ALPN_HTTP, STREAM_ALPNS } from "../../../agent/proxy/upstream/mesh-alpn.ts";
-import { bucketMemory, KeyedBuckets } from "../../../agent/resilience/keyed-buckets.ts";
-import { VirtualClock } from "../base/virtual-clock.ts";
-import { TestWindowBudget } from "../base/window-budget.ts";
+} from "#agent/base/net/net.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
+import { TimerWheel } from "#agent/base/timer-wheel.ts";
+import { AccessLog, type AccessLogMode } from "#agent/observe/logs/access-log.ts";
+import { DenialLog } from "#agent/observe/logs/denial-log.ts";
+import { FlightRecorder } from "#agent/observe/logs/flight-recorder.ts";
+import { type SeriesAnnouncement, SeriesTable } from "#agent/observe/metrics/series.ts";
+import { webSocketKeys } from "#agent/os/sys/websocket-keys.ts";
+import { verifyToken } from "#agent/pki/token-signature.ts";
+import type { Cluster, Endpoint } from "#agent/policy/clusters.ts";
+import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
+import type { HttpRoute } from "#agent/policy/routing.ts";
+import type { Service, Snapshot } from "#agent/policy/snapshot.ts";
+import { AppConnections } from "#agent/protocol/http2/pools/app-connections.ts";
+import { HboneDialer } from "#agent/protocol/http2/pools/hbone-dialer.ts";
+import { sharedByThread } from "#agent/protocol/http2/thread-state.ts";
+import { MuxPool } from "#agent/protocol/mesh/mux/pool.ts";
+import { DATA_PLANE_DEFAULTS, type DataPlaneConfig } from "#agent/proxy/connection/config.ts";
+import { DataPlane } from "#agent/proxy/data-plane.ts";
+import type { FilterList } from "#agent/proxy/filters/chain.ts";
+import { RelayMover, type RelayMoverDeps } from "#agent/proxy/handover/relay-mover.ts";
+import { serveHbone } from "#agent/proxy/inbound/hbone.ts";
+import { ALPN_HBONE, ALPN_HTTP, STREAM_ALPNS } from "#agent/proxy/upstream/mesh-alpn.ts";
+import { bucketMemory, KeyedBuckets } from "#agent/resilience/keyed-buckets.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { TestWindowBudget } from "#test/support/base/window-budget.ts";
 import {
   MemoryFabric,
   type MemoryNetwork,
   type MemoryNetworkConfig,
-} from "../network/memory-network.ts";
-import { muxDeps } from "../network/mux-deps.ts";
+} from "#test/support/network/memory-network.ts";
+import { muxDeps } from "#test/support/network/mux-deps.ts";
 
 export const VIP = "240.240.0.1";
 export const CLIENT_ID = "spiffe://mesh/ns/default/sa/client";

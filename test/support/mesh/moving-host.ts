@@ -7,21 +7,21 @@ import {
   type Network,
   type OriginalDestination,
   type Stream,
-} from "../../../agent/base/net/net.ts";
+} from "#agent/base/net/net.ts";
 import {
   catchUp,
   type LinkClaim,
   type LinkHolder,
   type MovedRelay,
   socketsOf,
-} from "../../../agent/base/net/relay-state.ts";
-import { SharedSlots } from "../../../agent/base/slots.ts";
-import { ParkedRelays } from "../../../agent/control/upgrade/parked-relays.ts";
-import type { Snapshot } from "../../../agent/policy/snapshot.ts";
-import { TextEnd } from "../base/text-stream.ts";
-import type { MemoryFabric } from "../network/memory-network.ts";
-import { MemoryStream } from "../network/memory-stream.ts";
-import { KernelSocket, MovableSocket } from "../network/movable-socket.ts";
+} from "#agent/base/net/relay-state.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
+import { ParkedRelays } from "#agent/control/upgrade/parked-relays.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import type { MemoryFabric } from "#test/support/network/memory-network.ts";
+import { MemoryStream } from "#test/support/network/memory-stream.ts";
+import { KernelSocket, MovableSocket } from "#test/support/network/movable-socket.ts";
 import { type FixtureOptions, Host, SERVER_ID } from "./mesh-fixture.ts";
 
 /** Every message between threads or processes takes this long, so messages keep their order. */

@@ -1,10 +1,10 @@
 // Two hosts of moving-host.ts, with connections of each kind between their programs.
-import { SeededRandom } from "../../../agent/base/clock.ts";
-import type { LocalWorkload } from "../../../agent/policy/local-workload.ts";
-import type { Snapshot } from "../../../agent/policy/snapshot.ts";
-import { TextEnd } from "../base/text-stream.ts";
-import { VirtualClock } from "../base/virtual-clock.ts";
-import { MemoryFabric, type MemoryNetworkConfig } from "../network/memory-network.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { MemoryFabric, type MemoryNetworkConfig } from "#test/support/network/memory-network.ts";
 import {
   type FixtureOptions,
   serverWith,

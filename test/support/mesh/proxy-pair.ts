@@ -1,8 +1,8 @@
 // Runs the data planes of two hosts on real sockets: `proxy-pair.ts APP_PORT [http2|grpc-web]`. A
 // request to the printed port passes the first, then the second in plaintext, and reaches the app
 // in the declared protocol.
-import { Loop } from "../../../agent/os/loop/loop.ts";
-import { portProtocol } from "../../../agent/policy/compile/inputs/port-protocol.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
 import { endpoint, serverWorkload, VIP } from "./mesh-fixture.ts";
 import { realPlane } from "./real-proxy.ts";
 

@@ -1,12 +1,12 @@
 // The client and server of MeshFixture with UDP data planes on one in-memory link, and an app that
 // replies.
 import { expect } from "bun:test";
-import type { SessionRekey } from "../../../agent/base/net/datagrams.ts";
-import type { InboundPort, LocalWorkload } from "../../../agent/policy/local-workload.ts";
-import { UDP_BOUNDS, type UdpBounds } from "../../../agent/proxy/udp/udp-context.ts";
-import { UdpPlane } from "../../../agent/proxy/udp/udp-plane.ts";
-import { ALPN_DATAGRAMS } from "../../../agent/proxy/upstream/mesh-alpn.ts";
-import { captured, MemoryCable, MemoryDatagrams } from "../network/memory-datagrams.ts";
+import type { SessionRekey } from "#agent/base/net/datagrams.ts";
+import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
+import { UDP_BOUNDS, type UdpBounds } from "#agent/proxy/udp/udp-context.ts";
+import { UdpPlane } from "#agent/proxy/udp/udp-plane.ts";
+import { ALPN_DATAGRAMS } from "#agent/proxy/upstream/mesh-alpn.ts";
+import { captured, MemoryCable, MemoryDatagrams } from "#test/support/network/memory-datagrams.ts";
 import {
   endpoint,
   type FixtureOptions,

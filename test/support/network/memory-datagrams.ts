@@ -7,10 +7,10 @@ import type {
   DatagramNetwork,
   DatagramSocket,
   ReplySender,
-} from "../../../agent/base/net/datagrams.ts";
-import type { OriginalDestination, Scratch, Stream } from "../../../agent/base/net/net.ts";
-import { DATAGRAM_CRYPTO } from "../../../agent/os/udp/datagram-crypto.ts";
-import type { VirtualClock } from "../base/virtual-clock.ts";
+} from "#agent/base/net/datagrams.ts";
+import type { OriginalDestination, Scratch, Stream } from "#agent/base/net/net.ts";
+import { DATAGRAM_CRYPTO } from "#agent/os/udp/datagram-crypto.ts";
+import type { VirtualClock } from "#test/support/base/virtual-clock.ts";
 
 const POISON = 0xdb;
 const ARENA_BYTES = 2 * 65_536;

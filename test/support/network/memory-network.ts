@@ -2,8 +2,8 @@
 // and seeded simulation. It is harsher than a kernel: writes are accepted in random pieces, and
 // events come at random moments. After each event the arena is filled with 0xDB, so code that keeps
 // a reference to delivered bytes reads garbage.
-import type { Random } from "../../../agent/base/clock.ts";
-import { isLoopback } from "../../../agent/base/net/ip-text.ts";
+import type { Random } from "#agent/base/clock.ts";
+import { isLoopback } from "#agent/base/net/ip-text.ts";
 import {
   type DialTarget,
   EDIT_HEADROOM,
@@ -13,9 +13,9 @@ import {
   type Scratch,
   type Stream,
   type StreamHandler,
-} from "../../../agent/base/net/net.ts";
-import { PeerExpiry } from "../../../agent/base/net/peer-expiry.ts";
-import type { VirtualClock } from "../base/virtual-clock.ts";
+} from "#agent/base/net/net.ts";
+import { PeerExpiry } from "#agent/base/net/peer-expiry.ts";
+import type { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { type Fault, MemoryStream, type Step } from "./memory-stream.ts";
 
 const POISON = 0xdb;

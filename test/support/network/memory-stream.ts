@@ -1,5 +1,5 @@
 // One stream of memory-network.ts, and the faults that a test can inject into it.
-import type { CloseReason, MeshPeer, Stream, StreamHandler } from "../../../agent/base/net/net.ts";
+import type { CloseReason, MeshPeer, Stream, StreamHandler } from "#agent/base/net/net.ts";
 import type { MemoryFabric, MemoryNetwork } from "./memory-network.ts";
 
 /** A fault that a test injects into an agent's stream, just before one of its steps. */

@@ -1,19 +1,14 @@
 // In-memory plain sockets that outlive a process, like those of agent/os/tcp/tcp.ts. Each has a
 // descriptor and kernel counters, and delivers the peer's EOF again to its next owner.
-import { concat } from "../../../agent/base/bytes.ts";
-import {
-  type CloseReason,
-  IGNORE,
-  type Stream,
-  type StreamHandler,
-} from "../../../agent/base/net/net.ts";
+import { concat } from "#agent/base/bytes.ts";
+import { type CloseReason, IGNORE, type Stream, type StreamHandler } from "#agent/base/net/net.ts";
 import {
   type MovableStream,
   type MovedEnd,
   type MovedSocket,
   NO_BYTES,
   type SocketCounters,
-} from "../../../agent/base/net/relay-state.ts";
+} from "#agent/base/net/relay-state.ts";
 import type { MemoryFabric } from "./memory-network.ts";
 
 /** The kernel's side of a socket, which survives its process. */

@@ -1,10 +1,10 @@
 // Default dependencies of a MuxPool in tests.
-import type { Clock, Timers } from "../../../agent/base/clock.ts";
-import type { Network } from "../../../agent/base/net/net.ts";
-import { FRAME } from "../../../agent/protocol/mesh/mux/frame.ts";
-import type { MuxPoolDeps } from "../../../agent/protocol/mesh/mux/pool.ts";
-import { STAGE_BYTES } from "../../../agent/protocol/mesh/mux/receiver.ts";
-import { TestWindowBudget } from "../base/window-budget.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
+import type { Network } from "#agent/base/net/net.ts";
+import { FRAME } from "#agent/protocol/mesh/mux/frame.ts";
+import type { MuxPoolDeps } from "#agent/protocol/mesh/mux/pool.ts";
+import { STAGE_BYTES } from "#agent/protocol/mesh/mux/receiver.ts";
+import { TestWindowBudget } from "#test/support/base/window-budget.ts";
 
 export const muxDeps = (network: Network, clock: Pick<Clock, "nowMs"> & Timers): MuxPoolDeps => ({
   network,

@@ -1,5 +1,5 @@
 // Builds and reads the frames of the mesh protocol, for tests that play a hostile agent.
-import { bytesOf, concat } from "../../../agent/base/bytes.ts";
+import { bytesOf, concat } from "#agent/base/bytes.ts";
 import {
   FRAME,
   FRAME_HEADER_BYTES,
@@ -9,8 +9,8 @@ import {
   WORD_BYTES,
   writeFrameHeader,
   writeWord,
-} from "../../../agent/protocol/mesh/mux/frame.ts";
-import { FrameReader } from "../../../agent/protocol/mesh/mux/frame-reader.ts";
+} from "#agent/protocol/mesh/mux/frame.ts";
+import { FrameReader } from "#agent/protocol/mesh/mux/frame-reader.ts";
 
 /** A number becomes a word. */
 export function muxFrame(

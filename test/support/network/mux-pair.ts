@@ -1,17 +1,17 @@
 // Two in-memory agents that multiplex streams over shared connections, in virtual time.
 
-import { SeededRandom } from "../../../agent/base/clock.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
 import type {
   CloseReason,
   MeshTarget,
   Network,
   Stream,
   StreamHandler,
-} from "../../../agent/base/net/net.ts";
-import { MuxPool } from "../../../agent/protocol/mesh/mux/pool.ts";
-import { TextEnd } from "../base/text-stream.ts";
-import { VirtualClock } from "../base/virtual-clock.ts";
-import { TestWindowBudget } from "../base/window-budget.ts";
+} from "#agent/base/net/net.ts";
+import { MuxPool } from "#agent/protocol/mesh/mux/pool.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { TestWindowBudget } from "#test/support/base/window-budget.ts";
 import { MemoryFabric } from "./memory-network.ts";
 import type { MemoryStream } from "./memory-stream.ts";
 import { muxDeps } from "./mux-deps.ts";

@@ -1,8 +1,8 @@
 // A peer agent that sends well-formed mux frames in random order. It tracks ids and offsets, and
 // prefers frames that keep the session open, so that it reaches the states of a resumption.
-import { bytesOf } from "../../../agent/base/bytes.ts";
-import type { Random } from "../../../agent/base/clock.ts";
-import type { Stream } from "../../../agent/base/net/net.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
+import type { Random } from "#agent/base/clock.ts";
+import type { Stream } from "#agent/base/net/net.ts";
 import {
   FRAME,
   type FrameKind,
@@ -14,9 +14,9 @@ import {
   STREAM_TYPES,
   type StreamType,
   writeResume,
-} from "../../../agent/protocol/mesh/mux/frame.ts";
-import { FrameReader } from "../../../agent/protocol/mesh/mux/frame-reader.ts";
-import { TextEnd } from "../base/text-stream.ts";
+} from "#agent/protocol/mesh/mux/frame.ts";
+import { FrameReader } from "#agent/protocol/mesh/mux/frame-reader.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
 import { muxFrame, openFrame } from "./mux-frames.ts";
 
 export const pick = <T>(random: Random, items: readonly T[]): T | undefined =>

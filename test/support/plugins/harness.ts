@@ -1,12 +1,12 @@
 // Runs plug-ins in the real sandbox, with in-memory requests and virtual timers.
-import { bytesOf, concat } from "../../../agent/base/bytes.ts";
-import { SeededRandom } from "../../../agent/base/clock.ts";
-import { LineLog } from "../../../agent/base/log.ts";
-import { systemTimers } from "../../../agent/os/sys/clock.ts";
-import { threadCpuMs } from "../../../agent/os/sys/thread-cpu.ts";
-import type { PluginDeps } from "../../../agent/plugin/deps.ts";
-import { PLUGIN_LIMITS, type PluginLimits } from "../../../agent/plugin/limits.ts";
-import { prepareLua } from "../../../agent/plugin/lua/interpreter.ts";
+import { bytesOf, concat } from "#agent/base/bytes.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { LineLog } from "#agent/base/log.ts";
+import { systemTimers } from "#agent/os/sys/clock.ts";
+import { threadCpuMs } from "#agent/os/sys/thread-cpu.ts";
+import type { PluginDeps } from "#agent/plugin/deps.ts";
+import { PLUGIN_LIMITS, type PluginLimits } from "#agent/plugin/limits.ts";
+import { prepareLua } from "#agent/plugin/lua/interpreter.ts";
 import type {
   Direction,
   HeaderMap,
@@ -20,12 +20,12 @@ import type {
   PropertyValue,
   StreamAction,
   StreamHost,
-} from "../../../agent/plugin/plugin.ts";
-import { SandboxRuntime } from "../../../agent/plugin/runtime.ts";
-import { type PreparedModule, prepareModule } from "../../../agent/plugin/sandbox/module.ts";
-import type { LuaCode, WasmCode } from "../../../agent/policy/plugins.ts";
-import type { HeaderField } from "../../../agent/policy/routing.ts";
-import { VirtualClock } from "../base/virtual-clock.ts";
+} from "#agent/plugin/plugin.ts";
+import { SandboxRuntime } from "#agent/plugin/runtime.ts";
+import { type PreparedModule, prepareModule } from "#agent/plugin/sandbox/module.ts";
+import type { LuaCode, WasmCode } from "#agent/policy/plugins.ts";
+import type { HeaderField } from "#agent/policy/routing.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 
 export const WASM_CODE: WasmCode = {
   is: "wasm",

@@ -1,10 +1,10 @@
 // Gives the workload of a Hop some plug-ins.
-import type { PluginRuntime } from "../../../agent/plugin/plugin.ts";
-import type { LocalWorkload } from "../../../agent/policy/local-workload.ts";
-import type { PluginConfig } from "../../../agent/policy/plugins.ts";
-import { installPlugins } from "../../../agent/proxy/filters/plugins/filter.ts";
-import type { Hop, Way } from "../http/one-hop.ts";
-import type { Host } from "../mesh/mesh-fixture.ts";
+import type { PluginRuntime } from "#agent/plugin/plugin.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import type { PluginConfig } from "#agent/policy/plugins.ts";
+import { installPlugins } from "#agent/proxy/filters/plugins/filter.ts";
+import type { Hop, Way } from "#test/support/http/one-hop.ts";
+import type { Host } from "#test/support/mesh/mesh-fixture.ts";
 
 export const pluginConfig = (name: string, changes: Partial<PluginConfig> = {}): PluginConfig => ({
   name: `default/${name}`,

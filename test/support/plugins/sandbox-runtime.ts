@@ -1,8 +1,8 @@
 // The real sandbox for a data plane in a test.
-import { systemTimers } from "../../../agent/os/sys/clock.ts";
-import type { PluginDeps } from "../../../agent/plugin/deps.ts";
-import { prepareLua } from "../../../agent/plugin/lua/interpreter.ts";
-import { SandboxRuntime } from "../../../agent/plugin/runtime.ts";
+import { systemTimers } from "#agent/os/sys/clock.ts";
+import type { PluginDeps } from "#agent/plugin/deps.ts";
+import { prepareLua } from "#agent/plugin/lua/interpreter.ts";
+import { SandboxRuntime } from "#agent/plugin/runtime.ts";
 import { Harness, NO_CPU_LIMITS, prepared } from "./harness.ts";
 
 /** Runs any script, and these modules. A plug-in names its module by the SHA-256. */

@@ -1,21 +1,21 @@
 // A host that enforces the policies of one section of test/decisions. It runs the rows through the
 // real compiler and data path.
 
-import type { WorkloadSpec } from "../../../agent/api/ironmesh/workload.ts";
-import { readResources } from "../../../agent/api/read-yaml.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import { writeServerName } from "../../../agent/api/session/mesh-wire.ts";
-import type { CatalogService } from "../../../agent/api/session/session.ts";
-import type { Problem } from "../../../agent/base/result.ts";
-import { compile } from "../../../agent/policy/compile/compile.ts";
-import { PortAllocator, SlotAllocator } from "../../../agent/policy/compile/inputs/allocators.ts";
-import { ALPN_HTTP, ALPN_OPAQUE } from "../../../agent/proxy/upstream/mesh-alpn.ts";
-import { TextEnd } from "../base/text-stream.ts";
-import { OK, respondEach } from "../http/one-hop.ts";
-import { MeshFixture } from "../mesh/mesh-fixture.ts";
-import { helloFor } from "../network/client-hello-bytes.ts";
-import { LastCall } from "../replay/last-call.ts";
-import { keySetOf, Signer } from "../security/tokens.ts";
+import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { writeServerName } from "#agent/api/session/mesh-wire.ts";
+import type { CatalogService } from "#agent/api/session/session.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { compile } from "#agent/policy/compile/compile.ts";
+import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
+import { ALPN_HTTP, ALPN_OPAQUE } from "#agent/proxy/upstream/mesh-alpn.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { OK, respondEach } from "#test/support/http/one-hop.ts";
+import { MeshFixture } from "#test/support/mesh/mesh-fixture.ts";
+import { helloFor } from "#test/support/network/client-hello-bytes.ts";
+import { LastCall } from "#test/support/replay/last-call.ts";
+import { keySetOf, Signer } from "#test/support/security/tokens.ts";
 import type { DecisionCase, DecisionTables, TokenRow } from "./decision-table.ts";
 
 export const ADDRESS = "10.0.0.2";

@@ -1,6 +1,6 @@
 // Reads the hand-written tables of test/decisions: policies, requests and expected outcomes.
 import { parse } from "yaml";
-import { readRows, type TableRow } from "../base/table-sections.ts";
+import { readRows, type TableRow } from "#test/support/base/table-sections.ts";
 
 export interface DecisionCase {
   readonly section: string;

@@ -1,21 +1,21 @@
 // One host with workloads, random policies for them, and the requests that these allow. Used by
 // tests of fail-closed forms.
 import fc from "fast-check";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import { DRY_RUN } from "../../../agent/api/schema/policy-values.ts";
-import type { CatalogService } from "../../../agent/api/session/session.ts";
-import type { Authorization } from "../../../agent/policy/authorization-rules.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { DRY_RUN } from "#agent/api/schema/policy-values.ts";
+import type { CatalogService } from "#agent/api/session/session.ts";
+import type { Authorization } from "#agent/policy/authorization-rules.ts";
 import {
   authorizeConnection,
   authorizeRequest,
   matchesOperations,
-} from "../../../agent/policy/authz/authorize.ts";
-import { compile } from "../../../agent/policy/compile/compile.ts";
-import { PortAllocator, SlotAllocator } from "../../../agent/policy/compile/inputs/allocators.ts";
-import { routeHttp } from "../../../agent/policy/lookup/match-route.ts";
-import { Tables } from "../../../agent/policy/lookup/tables.ts";
-import type { Caller, RequestView } from "../../../agent/policy/request-view.ts";
-import type { Snapshot } from "../../../agent/policy/snapshot.ts";
+} from "#agent/policy/authz/authorize.ts";
+import { compile } from "#agent/policy/compile/compile.ts";
+import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
+import { routeHttp } from "#agent/policy/lookup/match-route.ts";
+import { Tables } from "#agent/policy/lookup/tables.ts";
+import type { Caller, RequestView } from "#agent/policy/request-view.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { CURL, PAGE, PLAINTEXT_CLIENT, request } from "./policy-calls.ts";
 
 const NAMESPACES = ["default", "istio-system"];

@@ -2,13 +2,13 @@
 // compiler and policy engine.
 
 import fc from "fast-check";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import { authorizeConnection, authorizeRequest } from "../../../agent/policy/authz/authorize.ts";
-import { reachedPort } from "../../../agent/policy/authz/clauses.ts";
-import { headerReader } from "../../../agent/policy/request-view.ts";
-import type { Loss } from "../../../cli/import/consul/losses.ts";
-import { type CliResult, meshctl } from "../base/cli-terminal.ts";
-import { compileFor, readAll } from "../gateway/gateway-mesh.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { authorizeConnection, authorizeRequest } from "#agent/policy/authz/authorize.ts";
+import { reachedPort } from "#agent/policy/authz/clauses.ts";
+import { headerReader } from "#agent/policy/request-view.ts";
+import type { Loss } from "#cli/import/consul/losses.ts";
+import { type CliResult, meshctl } from "#test/support/base/cli-terminal.ts";
+import { compileFor, readAll } from "#test/support/gateway/gateway-mesh.ts";
 
 export interface Import extends CliResult {
   readonly resources: readonly ResourceDocument[];

@@ -1,5 +1,5 @@
 // The announcement of an agent that lacks the telemetry features, for tests of version skew.
-import { ENFORCED } from "../../../agent/policy/fail-closed/enforced-fields.ts";
+import { ENFORCED } from "#agent/policy/fail-closed/enforced-fields.ts";
 
 const TELEMETRY_FIELD =
   /^Telemetry\.|^MeshConfig\.(defaultProviders|accessLog|extensionProviders\.(?!name|envoyExtAuthz))/;

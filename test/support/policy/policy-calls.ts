@@ -1,20 +1,20 @@
 // Fixed and random policies and requests, shared by the tests of authorization and of `explain`.
 
 import fc from "fast-check";
-import type { AuthorizationPolicySpec } from "../../../agent/api/security/security.ts";
-import type { Authorization } from "../../../agent/policy/authorization-rules.ts";
-import { authorizeConnection, authorizeRequest } from "../../../agent/policy/authz/authorize.ts";
-import { reachedPort } from "../../../agent/policy/authz/clauses.ts";
-import { compileAuthorization } from "../../../agent/policy/compile/workloads/authorization.ts";
+import type { AuthorizationPolicySpec } from "#agent/api/security/security.ts";
+import type { Authorization } from "#agent/policy/authorization-rules.ts";
+import { authorizeConnection, authorizeRequest } from "#agent/policy/authz/authorize.ts";
+import { reachedPort } from "#agent/policy/authz/clauses.ts";
+import { compileAuthorization } from "#agent/policy/compile/workloads/authorization.ts";
 import {
   ALL_IS_KNOWN,
   type CalledWorkload,
   type ExplainInput,
-} from "../../../agent/policy/explain/explain-input.ts";
-import type { ExtAuthzProvider } from "../../../agent/policy/ext-authz-provider.ts";
-import type { InboundPort } from "../../../agent/policy/local-workload.ts";
-import type { Caller, RequestView } from "../../../agent/policy/request-view.ts";
-import { headerReader } from "../../../agent/policy/request-view.ts";
+} from "#agent/policy/explain/explain-input.ts";
+import type { ExtAuthzProvider } from "#agent/policy/ext-authz-provider.ts";
+import type { InboundPort } from "#agent/policy/local-workload.ts";
+import type { Caller, RequestView } from "#agent/policy/request-view.ts";
+import { headerReader } from "#agent/policy/request-view.ts";
 
 export const PORT: InboundPort = {
   appAddress: "10.0.0.5",

@@ -1,5 +1,5 @@
 // Applies the edit that an explanation suggests to the source resource.
-import type { PolicyChange } from "../../../agent/api/session/explain.ts";
+import type { PolicyChange } from "#agent/api/session/explain.ts";
 
 type Node = Record<string | number, unknown>;
 

@@ -1,17 +1,17 @@
 // A host that runs the rules of one section of test/routes. It sends each row's request through the
 // real compiler and data path, to apps that record it. The README.md of the tables describes the
 // services.
-import { readResources } from "../../../agent/api/read-yaml.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import type { CatalogEndpoint, CatalogService } from "../../../agent/api/session/session.ts";
-import type { Problem } from "../../../agent/base/result.ts";
-import { compile } from "../../../agent/policy/compile/compile.ts";
-import { PortAllocator, SlotAllocator } from "../../../agent/policy/compile/inputs/allocators.ts";
-import type { Snapshot } from "../../../agent/policy/snapshot.ts";
-import type { TableRow } from "../base/table-sections.ts";
-import { TextEnd } from "../base/text-stream.ts";
-import { MeshFixture } from "../mesh/mesh-fixture.ts";
-import { helloFor } from "../network/client-hello-bytes.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { CatalogEndpoint, CatalogService } from "#agent/api/session/session.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { compile } from "#agent/policy/compile/compile.ts";
+import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { TableRow } from "#test/support/base/table-sections.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { MeshFixture } from "#test/support/mesh/mesh-fixture.ts";
+import { helloFor } from "#test/support/network/client-hello-bytes.ts";
 
 const CALLERS = `
 apiVersion: ironmesh.dev/v1

@@ -2,7 +2,7 @@
 // independent.
 import { readdirSync, readFileSync } from "node:fs";
 import { parse } from "yaml";
-import { kindOf } from "../../../agent/api/kinds.ts";
+import { kindOf } from "#agent/api/kinds.ts";
 
 const DIRECTORY = new URL("../../documents/", import.meta.url).pathname;
 

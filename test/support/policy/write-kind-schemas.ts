@@ -1,6 +1,6 @@
 // `npm run generate`: writes agent/api/kind-schemas.ts. The schema of the kind `RateLimit` is the
 // export `rateLimitSchema` of any file in agent/api/. `tsc` fails when the written file is stale.
-import { KIND_NAMES } from "../../../agent/api/kinds.ts";
+import { KIND_NAMES } from "#agent/api/kinds.ts";
 
 const api = new URL("../../../agent/api/", import.meta.url).pathname;
 

@@ -1,6 +1,6 @@
 // Load for a mesh-wide limit, and the comparison of its result with one ideal token bucket. The
 // simulation and the run with real agents share both.
-import type { Random } from "../../../agent/base/clock.ts";
+import type { Random } from "#agent/base/clock.ts";
 
 export const SHAPES = ["even", "skewed", "moving"] as const;
 export type Shape = (typeof SHAPES)[number];

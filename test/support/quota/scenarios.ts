@@ -1,5 +1,5 @@
 // The simulated runs of `npm run bench:quota`. test/simulation/quotas.test.ts runs a sample.
-import type { TokenRequest } from "../../../agent/quota/messages.ts";
+import type { TokenRequest } from "#agent/quota/messages.ts";
 import { arrivals, pickHost, type Shape, Tally } from "./load.ts";
 import { LIMIT, SimulatedQuotas } from "./simulated-quotas.ts";
 

@@ -1,16 +1,16 @@
 // The product's quota servers and hosts on a virtual clock. Only the network is simulated. The store
 // is the real SQLite one, with Consul's latency, and shared if there are several servers.
-import { timeoutOf } from "../../../agent/api/ironmesh/rate-limit.ts";
-import { durationMs } from "../../../agent/api/schema/duration.ts";
-import { SeededRandom, type Timers } from "../../../agent/base/clock.ts";
-import { HostTokens } from "../../../agent/quota/host-tokens.ts";
-import type { LinkDeps } from "../../../agent/quota/leader-link.ts";
-import type { Verdict } from "../../../agent/quota/messages.ts";
-import { ThreadTokens } from "../../../agent/quota/thread-tokens.ts";
-import type { Rate } from "../../../registry/quota/limit.ts";
-import { type MeshLimit, QuotaServer } from "../../../registry/quota/quota-server.ts";
-import { SqliteStore } from "../../../registry/store/sqlite.ts";
-import { VirtualClock } from "../base/virtual-clock.ts";
+import { timeoutOf } from "#agent/api/ironmesh/rate-limit.ts";
+import { durationMs } from "#agent/api/schema/duration.ts";
+import { SeededRandom, type Timers } from "#agent/base/clock.ts";
+import { HostTokens } from "#agent/quota/host-tokens.ts";
+import type { LinkDeps } from "#agent/quota/leader-link.ts";
+import type { Verdict } from "#agent/quota/messages.ts";
+import { ThreadTokens } from "#agent/quota/thread-tokens.ts";
+import type { Rate } from "#registry/quota/limit.ts";
+import { type MeshLimit, QuotaServer } from "#registry/quota/quota-server.ts";
+import { SqliteStore } from "#registry/store/sqlite.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 
 export const LIMIT = "default/api:all";
 const THREAD_MS = 0.05;

@@ -2,8 +2,8 @@
 import { execFileSync } from "node:child_process";
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import type { ChainRefusal } from "../../../agent/pki/verify-chain.ts";
-import type { CaKeyPair } from "../../../agent/pki/x509.ts";
+import type { ChainRefusal } from "#agent/pki/verify-chain.ts";
+import type { CaKeyPair } from "#agent/pki/x509.ts";
 
 interface CaSpec {
   /** Equal names share their key. Default: the CA's position. */

@@ -4,8 +4,8 @@ import { createServer as createPlainServer } from "node:http";
 import { createServer } from "node:https";
 import type { JWK } from "jose";
 import Provider, { type ClientMetadata } from "oidc-provider";
-import { CALLBACK_PATH, type ProviderRequest } from "../../../agent/api/operator/oidc.ts";
-import { freePort } from "../base/free-port.ts";
+import { CALLBACK_PATH, type ProviderRequest } from "#agent/api/operator/oidc.ts";
+import { freePort } from "#test/support/base/free-port.ts";
 import { issuerKey } from "./oidc-issuer.ts";
 import { testServerPem } from "./test-pki.ts";
 

@@ -2,7 +2,7 @@
 import type { JWK } from "jose";
 import { exportJWK, generateKeyPair } from "jose";
 import Provider from "oidc-provider";
-import { freePort } from "../base/free-port.ts";
+import { freePort } from "#test/support/base/free-port.ts";
 
 const SECRET = "a-secret-of-a-test-client";
 

@@ -2,7 +2,7 @@
 import { execFileSync } from "node:child_process";
 import { mkdtempSync, readFileSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
-import { isSkipped, needsProgram } from "../base/skip.ts";
+import { isSkipped, needsProgram } from "#test/support/base/skip.ts";
 
 /** The condition for `skipIf`. RHEL 8 and Debian 11 have OpenSSL 1.1, which lacks options that the tests use. */
 export function lacksOpenssl(): boolean {

@@ -7,7 +7,7 @@ import {
   issueCertificate,
   type LeafRequest,
   readCsr,
-} from "../../../agent/pki/x509.ts";
+} from "#agent/pki/x509.ts";
 import type { TestLeaf } from "./test-pki.ts";
 
 /** Reads a directory that opensslCa() has created. */

@@ -4,7 +4,7 @@ import { once } from "node:events";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { freePort } from "../base/free-port.ts";
+import { freePort } from "#test/support/base/free-port.ts";
 
 const READY_WITHIN_MS = 60_000;
 

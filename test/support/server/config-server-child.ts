@@ -1,6 +1,6 @@
 // Runs a config server in its own process, for tests that kill it: bun
 // test/support/server/config-server-child.ts STATE_DIR [CONSUL_URL]
-import { runServer } from "../../../registry/main.ts";
+import { runServer } from "#registry/main.ts";
 
 const [, , stateDir = "", consulAddress] = process.argv;
 process.exitCode = await runServer({

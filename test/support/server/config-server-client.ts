@@ -2,7 +2,7 @@
 import type { IncomingHttpHeaders } from "node:http";
 import { type Agent, request } from "node:https";
 import { WebSocket } from "ws";
-import { SUPPORTED_KINDS } from "../../../agent/api/kinds.ts";
+import { SUPPORTED_KINDS } from "#agent/api/kinds.ts";
 import {
   type AgentMessage,
   type ApiError,
@@ -10,9 +10,9 @@ import {
   SESSION_PROTOCOL,
   type ServerMessage,
   type SignedManifest,
-} from "../../../agent/api/session/session.ts";
-import { ok } from "../../../agent/base/result.ts";
-import { DeltaReader } from "../../../agent/control/session/delta-reader.ts";
+} from "#agent/api/session/session.ts";
+import { ok } from "#agent/base/result.ts";
+import { DeltaReader } from "#agent/control/session/delta-reader.ts";
 
 export interface ServerAddress {
   readonly url: string;

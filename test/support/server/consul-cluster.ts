@@ -5,10 +5,10 @@ import { randomUUID } from "node:crypto";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { freePort } from "../base/free-port.ts";
-import { eventually } from "../hosts/hosts.ts";
-import { consulCertificate } from "../security/consul-certificates.ts";
-import { opensslCa } from "../security/openssl-ca.ts";
+import { freePort } from "#test/support/base/free-port.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
+import { consulCertificate } from "#test/support/security/consul-certificates.ts";
+import { opensslCa } from "#test/support/security/openssl-ca.ts";
 import { TestConsul } from "./consul.ts";
 
 const WITHIN_MS = 120_000;

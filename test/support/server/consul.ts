@@ -6,10 +6,10 @@ import { request as httpRequest } from "node:http";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { promisify } from "node:util";
-import type { ConsulAccess } from "../../../agent/io/consul/access.ts";
-import { pathOf } from "../../../cli/demo/parts/system-programs.ts";
-import { freePort } from "../base/free-port.ts";
-import { isSkipped } from "../base/skip.ts";
+import type { ConsulAccess } from "#agent/io/consul/access.ts";
+import { pathOf } from "#cli/demo/parts/system-programs.ts";
+import { freePort } from "#test/support/base/free-port.ts";
+import { isSkipped } from "#test/support/base/skip.ts";
 
 const READY_WITHIN_MS = 120_000;
 

@@ -2,12 +2,12 @@
 // a gateway's certificate and changes.
 import { request } from "node:https";
 import { dirname } from "node:path";
-import { hostIdentity } from "../../../agent/api/schema/spiffe.ts";
-import type { HostReport } from "../../../agent/api/session/host-report.ts";
-import type { ApiError } from "../../../agent/api/session/session.ts";
-import { embeddedFile } from "../../../registry/store/open-embedded.ts";
-import { SqliteStore } from "../../../registry/store/sqlite.ts";
-import { testCa, testLeaf } from "../security/test-pki.ts";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
+import type { HostReport } from "#agent/api/session/host-report.ts";
+import type { ApiError } from "#agent/api/session/session.ts";
+import { embeddedFile } from "#registry/store/open-embedded.ts";
+import { SqliteStore } from "#registry/store/sqlite.ts";
+import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
 import type { ServerAddress } from "./config-server-client.ts";
 import { ReportingMesh, TRUST_DOMAIN } from "./reporting-mesh.ts";
 

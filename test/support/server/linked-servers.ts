@@ -1,11 +1,11 @@
 // Config servers that query each other through their real routes, in memory and in virtual time.
 import type { Hono } from "hono";
-import { serverIdentity } from "../../../agent/api/schema/spiffe.ts";
-import { err, ok } from "../../../agent/base/result.ts";
-import type { Bindings, Peer } from "../../../registry/http/peer.ts";
-import { shareRoutes } from "../../../registry/http/peers.ts";
-import { OtherServers } from "../../../registry/peers/other-servers.ts";
-import { VirtualClock } from "../base/virtual-clock.ts";
+import { serverIdentity } from "#agent/api/schema/spiffe.ts";
+import { err, ok } from "#agent/base/result.ts";
+import type { Bindings, Peer } from "#registry/http/peer.ts";
+import { shareRoutes } from "#registry/http/peers.ts";
+import { OtherServers } from "#registry/peers/other-servers.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { TRUST_DOMAIN } from "./reporting-mesh.ts";
 
 type Topics = Parameters<typeof shareRoutes>[1];

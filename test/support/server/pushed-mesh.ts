@@ -1,20 +1,16 @@
 // A config server's mesh and hub in memory, with agents that build their versions as real ones do. Signatures are not checked.
-import {
-  type Manifest,
-  SESSION_PROTOCOL,
-  type ServerMessage,
-} from "../../../agent/api/session/session.ts";
-import { SILENT_LOG } from "../../../agent/base/log.ts";
-import { ok } from "../../../agent/base/result.ts";
-import { DeltaReader } from "../../../agent/control/session/delta-reader.ts";
-import { parseServerMessage } from "../../../agent/control/session/server-messages.ts";
-import { ANNOUNCED } from "../../../agent/policy/fail-closed/enforced-fields.ts";
-import { EmbeddedCatalog } from "../../../registry/catalog/embedded.ts";
-import { Mesh } from "../../../registry/changes/mesh.ts";
-import type { AgentSession } from "../../../registry/push/agent-session.ts";
-import { GATHER_MAX_MS, Hub } from "../../../registry/push/hub.ts";
-import type { Store } from "../../../registry/store/store.ts";
-import { VirtualClock } from "../base/virtual-clock.ts";
+import { type Manifest, SESSION_PROTOCOL, type ServerMessage } from "#agent/api/session/session.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { ok } from "#agent/base/result.ts";
+import { DeltaReader } from "#agent/control/session/delta-reader.ts";
+import { parseServerMessage } from "#agent/control/session/server-messages.ts";
+import { ANNOUNCED } from "#agent/policy/fail-closed/enforced-fields.ts";
+import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import { Mesh } from "#registry/changes/mesh.ts";
+import type { AgentSession } from "#registry/push/agent-session.ts";
+import { GATHER_MAX_MS, Hub } from "#registry/push/hub.ts";
+import type { Store } from "#registry/store/store.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 
 const SETTINGS = {
   trustDomain: "mesh.test",

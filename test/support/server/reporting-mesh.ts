@@ -3,25 +3,25 @@
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { DiscoveredService, DiscoveredTask } from "../../../agent/api/operator/discovered.ts";
-import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import { hostIdentity } from "../../../agent/api/schema/spiffe.ts";
+import type { DiscoveredService, DiscoveredTask } from "#agent/api/operator/discovered.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import {
   type BreakdownSample,
   EDGES_FORMAT,
   type EdgeReport,
   type EdgeSample,
   UNKNOWN,
-} from "../../../agent/api/session/edges.ts";
-import type { HostReport } from "../../../agent/api/session/host-report.ts";
-import { parseJoinToken } from "../../../agent/api/session/join-token.ts";
-import type { JoinResponse, ServerMessage } from "../../../agent/api/session/session.ts";
-import { SILENT_LOG } from "../../../agent/base/log.ts";
-import { systemClock, systemTimers } from "../../../agent/os/sys/clock.ts";
-import { createCsr } from "../../../agent/pki/x509.ts";
-import { type Registry, startRegistry } from "../../../registry/registry.ts";
-import { embeddedFile } from "../../../registry/store/open-embedded.ts";
-import { SqliteStore } from "../../../registry/store/sqlite.ts";
+} from "#agent/api/session/edges.ts";
+import type { HostReport } from "#agent/api/session/host-report.ts";
+import { parseJoinToken } from "#agent/api/session/join-token.ts";
+import type { JoinResponse, ServerMessage } from "#agent/api/session/session.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
+import { createCsr } from "#agent/pki/x509.ts";
+import { type Registry, startRegistry } from "#registry/registry.ts";
+import { embeddedFile } from "#registry/store/open-embedded.ts";
+import { SqliteStore } from "#registry/store/sqlite.ts";
 import { apiRequest, type Credentials, TestAgent } from "./config-server-client.ts";
 
 export const TRUST_DOMAIN = "mesh.test";

@@ -2,9 +2,9 @@
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
-import type { ListResponse, OperatorResponse } from "../../../agent/api/operator/operator-api.ts";
-import { testPolicies } from "../../../registry/changes/review/policy-tests.ts";
-import { meshctl } from "../base/cli-terminal.ts";
+import type { ListResponse, OperatorResponse } from "#agent/api/operator/operator-api.ts";
+import { testPolicies } from "#registry/changes/review/policy-tests.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
 import { ReportingMesh } from "./reporting-mesh.ts";
 
 export async function openRepository() {

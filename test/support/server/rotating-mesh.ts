@@ -3,15 +3,15 @@
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { SeededRandom } from "../../../agent/base/clock.ts";
-import { SILENT_LOG } from "../../../agent/base/log.ts";
-import { SharedSlots } from "../../../agent/base/slots.ts";
-import { type Control, startControl } from "../../../agent/control/control.ts";
-import { joinHost } from "../../../agent/control/identity/join.ts";
-import { systemClock, systemTimers } from "../../../agent/os/sys/clock.ts";
-import { type Registry, type RegistryConfig, startRegistry } from "../../../registry/registry.ts";
-import { meshctl } from "../base/cli-terminal.ts";
-import { stateFilesIn } from "../base/state-files.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
+import { type Control, startControl } from "#agent/control/control.ts";
+import { joinHost } from "#agent/control/identity/join.ts";
+import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
+import { type Registry, type RegistryConfig, startRegistry } from "#registry/registry.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
+import { stateFilesIn } from "#test/support/base/state-files.ts";
 
 const timers = systemTimers();
 const log = SILENT_LOG;

@@ -5,7 +5,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { type BrowserContext, chromium, type Page } from "playwright-core";
-import type { ServerAddress } from "../server/config-server-client.ts";
+import type { ServerAddress } from "#test/support/server/config-server-client.ts";
 
 export const CHROMIUM = "/usr/bin/chromium";
 

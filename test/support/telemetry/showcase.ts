@@ -1,14 +1,15 @@
 // Meshes for the browser tests and the documentation's pictures: a shop of 5 services, a company of 300, and a slow canary.
 // The server is real; the traffic is made up and reported over real sessions.
-import { type DecisionRecord, hostTag } from "../../../agent/api/session/decisions.ts";
-import { EDGE_REPORT_INTERVAL_MS, type EdgeSample } from "../../../agent/api/session/edges.ts";
+import { type DecisionRecord, hostTag } from "#agent/api/session/decisions.ts";
+import { EDGE_REPORT_INTERVAL_MS, type EdgeSample } from "#agent/api/session/edges.ts";
+import { edgeKeyOf, type FailedCall, type RecordingQuery } from "#agent/api/session/recordings.ts";
+import type { ServerMessage } from "#agent/api/session/session.ts";
 import {
-  edgeKeyOf,
-  type FailedCall,
-  type RecordingQuery,
-} from "../../../agent/api/session/recordings.ts";
-import type { ServerMessage } from "../../../agent/api/session/session.ts";
-import { ReportingMesh, rowSample, sample, TRUST_DOMAIN } from "../server/reporting-mesh.ts";
+  ReportingMesh,
+  rowSample,
+  sample,
+  TRUST_DOMAIN,
+} from "#test/support/server/reporting-mesh.ts";
 
 const MINUTE_MS = 60_000;
 const TEAMS = "web accounts search catalog cart orders payments shipping billing mail media data";

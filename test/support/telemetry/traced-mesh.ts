@@ -1,14 +1,14 @@
 // The two hosts of test/support/mesh/document-mesh.ts with tracers, an app behind `server`, and a receiver of OTLP/JSON at `otel.example`.
 import { expect } from "bun:test";
-import { SeededRandom } from "../../../agent/base/clock.ts";
-import { ExternalTraceLimiter } from "../../../agent/proxy/telemetry/external-traces.ts";
-import { OtlpExporter } from "../../../agent/proxy/telemetry/otlp-exporter.ts";
-import { Tracer } from "../../../agent/proxy/telemetry/tracer.ts";
-import { bytesOfLatin1 } from "../http/naive-http1.ts";
-import { OK, respondEach } from "../http/one-hop.ts";
-import { DocumentMesh } from "../mesh/document-mesh.ts";
-import { serve } from "../mesh/external-service.ts";
-import type { Host } from "../mesh/mesh-fixture.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { ExternalTraceLimiter } from "#agent/proxy/telemetry/external-traces.ts";
+import { OtlpExporter } from "#agent/proxy/telemetry/otlp-exporter.ts";
+import { Tracer } from "#agent/proxy/telemetry/tracer.ts";
+import { bytesOfLatin1 } from "#test/support/http/naive-http1.ts";
+import { OK, respondEach } from "#test/support/http/one-hop.ts";
+import { DocumentMesh } from "#test/support/mesh/document-mesh.ts";
+import { serve } from "#test/support/mesh/external-service.ts";
+import type { Host } from "#test/support/mesh/mesh-fixture.ts";
 import { type SeenSpan, spansIn } from "./otlp-spans.ts";
 
 /** `more`: further fields of the provider `otel`, each after a comma. */

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { holdAlone } from "../../bench/lock.ts";
+import { holdAlone } from "#test/bench/lock.ts";
 
 test("a second benchmark cannot start while the first runs, but can after it was killed", async () => {
   const name = `ironmesh-sole-${process.pid}`;

@@ -1,7 +1,7 @@
 // A worker thread that requests a given number of tokens from one shared bucket, and reports how
 // many it got.
-import { SharedSlots } from "../../../agent/base/slots.ts";
-import { rateOf, takeToken } from "../../../agent/resilience/token-bucket.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
+import { rateOf, takeToken } from "#agent/resilience/token-bucket.ts";
 
 declare function postMessage(granted: number): void;
 declare const self: { onmessage: ((event: { data: Params }) => void) | null };

@@ -1,7 +1,7 @@
 // A worker thread that races other threads for each of many new keys. It requests two tokens per
 // key, and reports how many it got.
-import { KeyedBuckets } from "../../../agent/resilience/keyed-buckets.ts";
-import { rateOf } from "../../../agent/resilience/token-bucket.ts";
+import { KeyedBuckets } from "#agent/resilience/keyed-buckets.ts";
+import { rateOf } from "#agent/resilience/token-bucket.ts";
 
 declare function postMessage(granted: number): void;
 declare const self: { onmessage: ((event: { data: Params }) => void) | null };

@@ -1,8 +1,8 @@
 // A thread whose loop has no tick, so that a missed wake-up leaves it asleep. See agent/os/loop/tests/wakeups.test.ts.
 import { lookup } from "node:dns/promises";
 import { readFile } from "node:fs/promises";
-import { Loop } from "../../../agent/os/loop/loop.ts";
-import { RUNTIME_ITERATIONS } from "../../../agent/os/sys/runtime.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { RUNTIME_ITERATIONS } from "#agent/os/sys/runtime.ts";
 import { CELLS, type Order, type Work } from "./sleeping-thread-commands.ts";
 
 declare function postMessage(state: "started"): void;

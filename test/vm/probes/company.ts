@@ -1,10 +1,10 @@
 // Fixture of the probe tests: three machines of a typical company. Machine b runs the programs and
 // a container, a joins the mesh later, and c runs the config server without an agent.
 import { cpSync, existsSync, readFileSync } from "node:fs";
-import { ADDRESS, ADDRESS6, eventually, Hosts } from "../../support/hosts/hosts.ts";
-import type { ImageRecipe } from "../support/base-image.ts";
-import { Machine } from "../support/machine.ts";
-import { installServer, joinToken, shareRuntime } from "../support/mesh.ts";
+import { ADDRESS, ADDRESS6, eventually, Hosts } from "#test/support/hosts/hosts.ts";
+import type { ImageRecipe } from "#test/vm/support/base-image.ts";
+import { Machine } from "#test/vm/support/machine.ts";
+import { installServer, joinToken, shareRuntime } from "#test/vm/support/mesh.ts";
 import {
   type Caller,
   type Probe,

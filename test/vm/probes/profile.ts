@@ -1,6 +1,6 @@
 // Defines a profile: how a company sets up its machines, and which programs it runs there. Each
 // profile has its own test file in profiles/.
-import type { ImageRecipe } from "../support/base-image.ts";
+import type { ImageRecipe } from "#test/vm/support/base-image.ts";
 import type { Program, Way } from "./probe.ts";
 import { PROGRAMS, programs } from "./programs.ts";
 

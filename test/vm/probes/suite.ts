@@ -2,8 +2,8 @@
 // after, and the program sees the same client address. Remaining differences are listed in
 // differences.txt, which should become empty. PROBES=nginx,redis runs only those programs.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import { KnownDifferences } from "../../support/hosts/known-differences.ts";
-import { canBoot } from "../support/machine.ts";
+import { KnownDifferences } from "#test/support/hosts/known-differences.ts";
+import { canBoot } from "#test/vm/support/machine.ts";
 import { Company, type Outcome } from "./company.ts";
 import { probeRunsOf } from "./probe.ts";
 import { FEW, imageOf, type Profile } from "./profile.ts";

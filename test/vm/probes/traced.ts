@@ -2,8 +2,8 @@
 // trace if the client has none, and otherwise follows the client's sampling decision. Its packages
 // are fetched once and cached next to the machine images.
 import { readFileSync } from "node:fs";
-import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
-import { cached } from "../support/cached.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
+import { cached } from "#test/vm/support/cached.ts";
 import type { Program } from "./probe.ts";
 
 const beside = (name: string): string => new URL(name, import.meta.url).pathname;

@@ -1,6 +1,6 @@
 // Builds a kernel and an initramfs for arm64. The packages are only unpacked, so the build runs no
 // arm64 code and needs no binfmt_misc.
-import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
 import { cached } from "./cached.ts";
 
 /** This kernel has pages of 16 KiB, which no test on x86-64 can have. */

@@ -2,7 +2,7 @@
 // cache. Machines use it through an overlay, so it is never written afterwards.
 import { rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
 import { cached } from "./cached.ts";
 
 export interface ImageRecipe {

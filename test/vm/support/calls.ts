@@ -1,6 +1,6 @@
 // A client, run as the user productpage, that sends requests continuously while a test disrupts an
 // agent.
-import { eventually } from "../../support/hosts/hosts.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
 import type { Machine } from "./machine.ts";
 
 export interface Calls {

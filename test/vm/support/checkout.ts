@@ -2,7 +2,7 @@
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { run, runOrThrow } from "../../../cli/demo/lab/shell.ts";
+import { run, runOrThrow } from "#cli/demo/lab/shell.ts";
 import { cached } from "./cached.ts";
 
 export const CHECKOUT_TIMEOUT_MS = 1_500_000;

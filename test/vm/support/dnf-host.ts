@@ -1,7 +1,7 @@
 // Gives a Debian machine the traits of the Red Hat family that Ansible depends on. dnf, rpm and sudo
 // are the real programs. The kernel, systemd and Python remain Debian's, and there is no SELinux.
 import { mkdirSync, writeFileSync } from "node:fs";
-import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
 import type { ImageRecipe } from "./base-image.ts";
 import type { Machine } from "./machine.ts";
 

@@ -14,8 +14,8 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
-import { type Finished, run, runOrThrow } from "../../../cli/demo/lab/shell.ts";
-import { eventually } from "../../support/hosts/hosts.ts";
+import { type Finished, run, runOrThrow } from "#cli/demo/lab/shell.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
 import { baseImage, type ImageRecipe } from "./base-image.ts";
 
 const PROGRAMS = ["systemd-nspawn", "mmdebstrap", "nsenter", "nft", "ip"];

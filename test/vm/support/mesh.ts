@@ -2,8 +2,8 @@
 // runtime for test apps.
 import { chmodSync, copyFileSync, mkdirSync } from "node:fs";
 import { dirname } from "node:path";
-import { DENO_SCRIPT, requireDeno } from "../../support/base/deno-script.ts";
-import { eventually } from "../../support/hosts/hosts.ts";
+import { DENO_SCRIPT, requireDeno } from "#test/support/base/deno-script.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
 import type { Machine } from "./machine.ts";
 
 export const RUNTIME = "/opt/runtime";

@@ -1,6 +1,6 @@
 // SSH access to test machines, for Ansible.
 import { readFileSync } from "node:fs";
-import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
 import type { Machine } from "./machine.ts";
 
 /** Creates the key pair `keyFile`, starts sshd on each machine, and authorizes the key for root. */

@@ -6,7 +6,7 @@ import {
   type Architecture,
   makePackages,
   writeChecksums,
-} from "../../../systemd/packages/packages.ts";
+} from "#systemd/packages/packages.ts";
 
 /**
  * Returns a directory below `parent`, with the same layout as the output of `bun build.ts

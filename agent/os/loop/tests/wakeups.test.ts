@@ -5,12 +5,8 @@ import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "n
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { pathToFileURL } from "node:url";
-import {
-  CELLS,
-  type Order,
-  WORKS,
-} from "../../../../test/support/threads/sleeping-thread-commands.ts";
-import { newWorker } from "../../sys/thread.ts";
+import { newWorker } from "#agent/os/sys/thread.ts";
+import { CELLS, type Order, WORKS } from "#test/support/threads/sleeping-thread-commands.ts";
 
 const THREAD = new URL("../../../../test/support/threads/sleeping-thread.ts", import.meta.url);
 const HUNG_AFTER_MS = 15_000;

@@ -2,13 +2,13 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { AddressInfo } from "node:net";
 import { createServer, type TLSSocket } from "node:tls";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { testCa, testLeaf } from "../../../../test/support/security/test-pki.ts";
-import { MESH_ALPNS } from "../../../api/session/mesh-wire.ts";
-import { Loop } from "../../loop/loop.ts";
-import { OsNetwork } from "../../network.ts";
-import { AppDials } from "../../tcp/transparent-dial.ts";
-import { MeshTls } from "../mesh-tls.ts";
+import { MESH_ALPNS } from "#agent/api/session/mesh-wire.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { OsNetwork } from "#agent/os/network.ts";
+import { AppDials } from "#agent/os/tcp/transparent-dial.ts";
+import { MeshTls } from "#agent/os/tls/mesh-tls.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
 
 const loop = new Loop();
 const network = new OsNetwork(loop, new MeshTls(loop, MESH_ALPNS), new AppDials(loop, false));

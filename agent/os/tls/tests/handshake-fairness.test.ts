@@ -1,12 +1,12 @@
 // Tests that the mesh listener schedules TLS handshakes fairly under load.
 import { expect, test } from "bun:test";
 import { connect, type Socket } from "node:net";
-import { testCa, testLeaf } from "../../../../test/support/security/test-pki.ts";
-import { MESH_ALPN_STREAMS, MESH_ALPNS } from "../../../api/session/mesh-wire.ts";
-import { IGNORE, type MeshTarget, type Stream, type StreamHandler } from "../../../base/net/net.ts";
-import { Loop } from "../../loop/loop.ts";
-import { listenTcp, localEnd } from "../../loop/socket.ts";
-import { MeshTls } from "../mesh-tls.ts";
+import { MESH_ALPN_STREAMS, MESH_ALPNS } from "#agent/api/session/mesh-wire.ts";
+import { IGNORE, type MeshTarget, type Stream, type StreamHandler } from "#agent/base/net/net.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { listenTcp, localEnd } from "#agent/os/loop/socket.ts";
+import { MeshTls } from "#agent/os/tls/mesh-tls.ts";
+import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
 
 const ACCOUNT = "spiffe://test.mesh/ns/default/sa/a";
 const NAME = "9080.reviews.reviews-v1.default.ironmesh";

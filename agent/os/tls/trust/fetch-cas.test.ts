@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import { once } from "node:events";
 import { createServer } from "node:https";
 import type { AddressInfo } from "node:net";
-import { testCa, testLeaf } from "../../../../test/support/security/test-pki.ts";
+import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
 import { enableFetchCas } from "./fetch-cas.ts";
 
 test("fetch() trusts the CAs of its `tls` option, and only for that request", async () => {

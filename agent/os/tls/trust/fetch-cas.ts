@@ -1,6 +1,6 @@
 // Gives Deno's fetch() Bun's option `tls.ca`. Without it, Deno trusts only its built-in CAs, and
 // rejects a company's CA that is installed on the host.
-import { isBun } from "../../sys/runtime.ts";
+import { isBun } from "#agent/os/sys/runtime.ts";
 
 interface DenoHttp {
   createHttpClient(options: { readonly caCerts: readonly string[] }): { close(): void };

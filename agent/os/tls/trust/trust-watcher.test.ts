@@ -2,7 +2,8 @@
 // agent/thread/tests/gateway-clients.test.ts.
 import { expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
-import { VirtualClock } from "../../../../test/support/base/virtual-clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import {
   reissuedCa,
   type TestCa,
@@ -10,8 +11,7 @@ import {
   testIntermediate,
   testLeaf,
   testRevocations,
-} from "../../../../test/support/security/test-pki.ts";
-import { SILENT_LOG } from "../../../base/log.ts";
+} from "#test/support/security/test-pki.ts";
 import { CHAINS_PER_STEP_MAX, type Trust, TrustWatcher } from "./trust-watcher.ts";
 import type { TrustTexts } from "./withdrawn-trust.ts";
 

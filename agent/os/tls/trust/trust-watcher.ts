@@ -1,9 +1,9 @@
 // Resets open connections when a CA or CRL file no longer admits their peer (ADR 100). Other
 // connections stay open, so a routine CRL update or an added CA loses no traffic. Requests pay
 // nothing for this, because a timer checks the files.
-import type { Timers } from "../../../base/clock.ts";
-import { messageOf } from "../../../base/errors.ts";
-import type { Log } from "../../../base/log.ts";
+import type { Timers } from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
 import { type TrustTexts, WithdrawnTrust } from "./withdrawn-trust.ts";
 
 const CHECK_EVERY_MS = 1_000;

@@ -4,14 +4,14 @@ import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync
 import type { AddressInfo } from "node:net";
 import { tmpdir } from "node:os";
 import { createServer, type Server, type TLSSocket } from "node:tls";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { testCa, testLeaf } from "../../../../test/support/security/test-pki.ts";
-import { MESH_ALPNS } from "../../../api/session/mesh-wire.ts";
-import type { MeshTarget, Stream, StreamHandler } from "../../../base/net/net.ts";
-import { Loop } from "../../loop/loop.ts";
-import { OsNetwork } from "../../network.ts";
-import { AppDials } from "../../tcp/transparent-dial.ts";
-import { MeshTls } from "../mesh-tls.ts";
+import { MESH_ALPNS } from "#agent/api/session/mesh-wire.ts";
+import type { MeshTarget, Stream, StreamHandler } from "#agent/base/net/net.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { OsNetwork } from "#agent/os/network.ts";
+import { AppDials } from "#agent/os/tcp/transparent-dial.ts";
+import { MeshTls } from "#agent/os/tls/mesh-tls.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
 
 const HERE = "127.0.0.1";
 const NAME = "app.example.com";

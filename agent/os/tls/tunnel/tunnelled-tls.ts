@@ -4,17 +4,12 @@
 //   owner <-> TunnelledTls <-> runtime's TLS <-> socket pair <-> mesh stream <-> the app's agent
 //
 // A socket pair cannot carry a reset, so TunnelledTls passes resets on itself.
-import {
-  type CloseReason,
-  IGNORE,
-  type Stream,
-  type StreamHandler,
-} from "../../../base/net/net.ts";
-import type { Loop } from "../../loop/loop.ts";
-import { moreLibc } from "../../loop/shared-socket.ts";
-import { AF_UNIX, SOCK_FLAGS, SOCK_STREAM } from "../../sys/libc.ts";
-import { TcpStream } from "../../tcp/tcp.ts";
-import { TlsStream } from "../tls-stream.ts";
+import { type CloseReason, IGNORE, type Stream, type StreamHandler } from "#agent/base/net/net.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import { moreLibc } from "#agent/os/loop/shared-socket.ts";
+import { AF_UNIX, SOCK_FLAGS, SOCK_STREAM } from "#agent/os/sys/libc.ts";
+import { TcpStream } from "#agent/os/tcp/tcp.ts";
+import { TlsStream } from "#agent/os/tls/tls-stream.ts";
 
 /** How long the last bytes may take to leave after close(), or to arrive after a reset. */
 const LINGER_MAX_MS = 30_000;

@@ -5,27 +5,32 @@ import {
   type GatewaySpec,
   isGrpcWebProtocol,
   isHttps,
-} from "../../../api/networking/gateway.ts";
-import type { GatewayTlsSpec } from "../../../api/networking/gateway-tls.ts";
-import { NETWORK } from "../../../api/networks.ts";
-import type { Credential, TlsSettings, TlsVersion } from "../../../base/net/tls-settings.ts";
-import type { GatewayHttp, GatewayTcp, GatewayTls, GatewayTlsServer } from "../../gateway-ports.ts";
-import type { LocalWorkload } from "../../local-workload.ts";
-import { isExportedTo } from "../../match/exported.ts";
-import { type HostResolver, wildcardMatches } from "../../match/hosts.ts";
-import { exposedBy } from "../../networks.ts";
-import type { WholeVirtualService } from "../inputs/delegates.ts";
-import type { ReferenceGrants } from "../inputs/reference-grants.ts";
-import type { ProblemList, Rule } from "../inputs/rule.ts";
-import type { Sources } from "../inputs/sources.ts";
-import type { ConnectionRoutes } from "../routes/connection-routes.ts";
-import type { HttpRoutes } from "../routes/http-route-hosts.ts";
-import type { Listener } from "../routes/listeners.ts";
-import type { Rollouts } from "../routes/rollouts.ts";
-import { boundTo, type Routes } from "../routes/routes.ts";
-import { HostDrafts } from "../routes/virtual-hosts.ts";
-import type { AutoPassthrough } from "../services/auto-passthrough.ts";
-import type { DestinationRules } from "../services/destination-rules.ts";
+} from "#agent/api/networking/gateway.ts";
+import type { GatewayTlsSpec } from "#agent/api/networking/gateway-tls.ts";
+import { NETWORK } from "#agent/api/networks.ts";
+import type { Credential, TlsSettings, TlsVersion } from "#agent/base/net/tls-settings.ts";
+import type { WholeVirtualService } from "#agent/policy/compile/inputs/delegates.ts";
+import type { ReferenceGrants } from "#agent/policy/compile/inputs/reference-grants.ts";
+import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
+import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
+import type { ConnectionRoutes } from "#agent/policy/compile/routes/connection-routes.ts";
+import type { HttpRoutes } from "#agent/policy/compile/routes/http-route-hosts.ts";
+import type { Listener } from "#agent/policy/compile/routes/listeners.ts";
+import type { Rollouts } from "#agent/policy/compile/routes/rollouts.ts";
+import { boundTo, type Routes } from "#agent/policy/compile/routes/routes.ts";
+import { HostDrafts } from "#agent/policy/compile/routes/virtual-hosts.ts";
+import type { AutoPassthrough } from "#agent/policy/compile/services/auto-passthrough.ts";
+import type { DestinationRules } from "#agent/policy/compile/services/destination-rules.ts";
+import type {
+  GatewayHttp,
+  GatewayTcp,
+  GatewayTls,
+  GatewayTlsServer,
+} from "#agent/policy/gateway-ports.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import { isExportedTo } from "#agent/policy/match/exported.ts";
+import { type HostResolver, wildcardMatches } from "#agent/policy/match/hosts.ts";
+import { exposedBy } from "#agent/policy/networks.ts";
 
 export type Gateway = Rule<GatewaySpec>;
 type VirtualService = Rule<WholeVirtualService>;

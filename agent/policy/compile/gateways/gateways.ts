@@ -4,14 +4,14 @@ import {
   type GatewayServerSpec,
   isHttpProtocol,
   isTlsProtocol,
-} from "../../../api/networking/gateway.ts";
-import { type GatewayPort, gatewayPort } from "../../gateway-ports.ts";
-import type { GatewaySettings, InboundPort, LocalWorkload } from "../../local-workload.ts";
-import { canonicalAddress } from "../../match/address-block.ts";
-import { labelsMatch } from "../../match/labels.ts";
-import type { ProblemList, Rejection } from "../inputs/rule.ts";
-import { serverOf } from "../routes/listener-tls.ts";
-import { listenersOf, serves } from "../routes/listeners.ts";
+} from "#agent/api/networking/gateway.ts";
+import type { ProblemList, Rejection } from "#agent/policy/compile/inputs/rule.ts";
+import { serverOf } from "#agent/policy/compile/routes/listener-tls.ts";
+import { listenersOf, serves } from "#agent/policy/compile/routes/listeners.ts";
+import { type GatewayPort, gatewayPort } from "#agent/policy/gateway-ports.ts";
+import type { GatewaySettings, InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
+import { canonicalAddress } from "#agent/policy/match/address-block.ts";
+import { labelsMatch } from "#agent/policy/match/labels.ts";
 import {
   type GatewaysDeps,
   httpOf,

@@ -1,8 +1,9 @@
 // Compiles the UDP gateway ports that this host's agent serves, from Gateway API listeners and
 // their UDPRoutes.
-import { type GatewayDatagrams, gatewayPort } from "../../gateway-ports.ts";
-import type { GatewaySettings, LocalWorkload } from "../../local-workload.ts";
-import { type Listener, listenersOf, serves } from "../routes/listeners.ts";
+
+import { type Listener, listenersOf, serves } from "#agent/policy/compile/routes/listeners.ts";
+import { type GatewayDatagrams, gatewayPort } from "#agent/policy/gateway-ports.ts";
+import type { GatewaySettings, LocalWorkload } from "#agent/policy/local-workload.ts";
 import type { GatewaysDeps } from "./gateway-servers.ts";
 
 export function compileUdpGateways(deps: GatewaysDeps): GatewayDatagrams[] {

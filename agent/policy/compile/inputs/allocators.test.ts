@@ -1,6 +1,6 @@
 // Tests stable allocation of shared slots and outbound ports.
 import { expect, test } from "bun:test";
-import { OUTBOUND_PORT_FIRST } from "../../../api/schema/constants.ts";
+import { OUTBOUND_PORT_FIRST } from "#agent/api/schema/constants.ts";
 import { PortAllocator, SLOTS_PER_BLOCK, SlotAllocator } from "./allocators.ts";
 
 test("an owner keeps its slots from one adopted draft to the next", () => {

@@ -2,7 +2,7 @@
 // outbound ports per local workload. This is agent state, not part of the snapshot. compile()
 // allocates from a draft, and control/ adopts the draft once its snapshot is live. Freed numbers go
 // to the end of a queue, so they are reused as late as possible.
-import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../../../api/schema/constants.ts";
+import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "#agent/api/schema/constants.ts";
 
 /** Slots per block. An endpoint needs 5, and a cluster 4. */
 export const SLOTS_PER_BLOCK = 5;

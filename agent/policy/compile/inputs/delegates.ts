@@ -3,9 +3,9 @@
 // must be within those of the delegating route.
 // https://istio.io/latest/docs/reference/config/networking/virtual-service/#Delegate
 
-import type { HttpMatchSpec, StringMatchSpec } from "../../../api/networking/http-match.ts";
-import type { HttpRouteSpec, VirtualServiceSpec } from "../../../api/networking/virtual-service.ts";
-import { isExportedTo } from "../../match/exported.ts";
+import type { HttpMatchSpec, StringMatchSpec } from "#agent/api/networking/http-match.ts";
+import type { HttpRouteSpec, VirtualServiceSpec } from "#agent/api/networking/virtual-service.ts";
+import { isExportedTo } from "#agent/policy/match/exported.ts";
 import type { ProblemList, Rule } from "./rule.ts";
 import type { WorkMeter } from "./work-meter.ts";
 

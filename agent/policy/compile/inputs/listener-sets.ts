@@ -1,6 +1,6 @@
 // Attaches ListenerSets to the Gateways whose listeners they extend.
-import type { ListenersSpec } from "../../../api/gateway-api/gateway-api.ts";
-import type { ListenerSetSpec } from "../../../api/gateway-api/listener-set.ts";
+import type { ListenersSpec } from "#agent/api/gateway-api/gateway-api.ts";
+import type { ListenerSetSpec } from "#agent/api/gateway-api/listener-set.ts";
 import { type NamespaceLabels, selectsNamespace } from "./namespace-selector.ts";
 import type { ProblemList } from "./rule.ts";
 

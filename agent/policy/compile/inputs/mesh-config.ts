@@ -1,7 +1,7 @@
 // Reads mesh-wide settings from the MeshConfig, of which there is at most one
 // (agent/api/schema/metadata.ts). Unset fields default to the config server's options.
-import type { MeshConfigSpec } from "../../../api/ironmesh/mesh-config.ts";
-import type { MeshSettings } from "../../../api/session/session.ts";
+import type { MeshConfigSpec } from "#agent/api/ironmesh/mesh-config.ts";
+import type { MeshSettings } from "#agent/api/session/session.ts";
 import type { Rule } from "./rule.ts";
 
 const OUTBOUND_POLICIES = { ALLOW_ANY: "allow_any", REGISTRY_ONLY: "registry_only" } as const;

@@ -1,6 +1,6 @@
 // Evaluates the namespace selectors by which a Gateway API Gateway accepts routes and ListenerSets.
-import type { AllowedRoutesSpec } from "../../../api/gateway-api/gateway-api.ts";
-import { type Labels, labelsMatch } from "../../match/labels.ts";
+import type { AllowedRoutesSpec } from "#agent/api/gateway-api/gateway-api.ts";
+import { type Labels, labelsMatch } from "#agent/policy/match/labels.ts";
 
 type Namespaces = NonNullable<AllowedRoutesSpec["namespaces"]>;
 type Selector = NonNullable<Namespaces["selector"]>;

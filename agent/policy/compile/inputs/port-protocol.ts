@@ -1,7 +1,7 @@
 // Selects a service port's protocol by Istio's rules: the declared protocol, then the port's name,
 // then well-known numbers, then detection from the first bytes.
 // https://istio.io/latest/docs/ops/configuration/traffic-management/protocol-selection/
-import type { Protocol } from "../../local-workload.ts";
+import type { Protocol } from "#agent/policy/local-workload.ts";
 
 export interface PortProtocol {
   readonly protocol: Protocol;

@@ -1,7 +1,7 @@
 // Computes a host's number of data threads from the ProxyConfigs of its workloads.
-import type { ProxyConfigSpec } from "../../../api/networking/proxy-config.ts";
-import type { Labels } from "../../match/labels.ts";
-import { labelsMatch } from "../../match/labels.ts";
+import type { ProxyConfigSpec } from "#agent/api/networking/proxy-config.ts";
+import type { Labels } from "#agent/policy/match/labels.ts";
+import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { Rule } from "./rule.ts";
 
 interface SelectableWorkload {

@@ -1,9 +1,9 @@
 // A resource as the compiler sees it, and the list that collects compile errors.
 
-import type { RejectionReason } from "../../../api/gateway-api/status.ts";
-import type { RolloutStatus } from "../../../api/ironmesh/rollout-status.ts";
-import type { FailClosedResource } from "../../../api/session/session.ts";
-import type { Problem } from "../../../base/result.ts";
+import type { RejectionReason } from "#agent/api/gateway-api/status.ts";
+import type { RolloutStatus } from "#agent/api/ironmesh/rollout-status.ts";
+import type { FailClosedResource } from "#agent/api/session/session.ts";
+import type { Problem } from "#agent/base/result.ts";
 import type { WorkMeter } from "./work-meter.ts";
 
 export interface Rule<Spec> {

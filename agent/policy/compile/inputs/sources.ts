@@ -1,11 +1,11 @@
 // Groups the resources of a compile by kind and sorts them by precedence. Also defines the list
 // that collects compile problems.
 
-import { KIND_NAMES, KINDS, type Kind, type KindWith, kindOf } from "../../../api/kinds.ts";
-import type { DestinationRuleSpec } from "../../../api/networking/destination-rule.ts";
-import { type SpecOfKind, titleOf } from "../../../api/resource.ts";
-import type { ResourceDocument } from "../../../api/schema/document.ts";
-import { closedFor, failClosedForm } from "../../fail-closed/closed-form.ts";
+import { KIND_NAMES, KINDS, type Kind, type KindWith, kindOf } from "#agent/api/kinds.ts";
+import type { DestinationRuleSpec } from "#agent/api/networking/destination-rule.ts";
+import { type SpecOfKind, titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { closedFor, failClosedForm } from "#agent/policy/fail-closed/closed-form.ts";
 import { type WholeVirtualService, withDelegates } from "./delegates.ts";
 import { type WholeGateway, withListenerSets } from "./listener-sets.ts";
 import { namespaceLabels } from "./namespace-selector.ts";

@@ -1,14 +1,17 @@
 // Attaches Gateway API routes to listeners and Services, and determines their hosts. Warns about
 // references that attach to nothing.
-import type { RejectionReason } from "../../../api/gateway-api/status.ts";
-import { GATEWAY_API_GROUP, type ParentRefSpec } from "../../../api/schema/route-refs.ts";
-import { namespaceOf } from "../../match/exported.ts";
-import { type HostResolver, wildcardMatches } from "../../match/hosts.ts";
-import { type NamespaceLabels, namespaceLabels } from "../inputs/namespace-selector.ts";
-import type { RouteKind } from "../inputs/reference-grants.ts";
-import type { ProblemList, Rule } from "../inputs/rule.ts";
-import type { Sources } from "../inputs/sources.ts";
-import type { PortSource, ServiceSource } from "../services/services.ts";
+import type { RejectionReason } from "#agent/api/gateway-api/status.ts";
+import { GATEWAY_API_GROUP, type ParentRefSpec } from "#agent/api/schema/route-refs.ts";
+import {
+  type NamespaceLabels,
+  namespaceLabels,
+} from "#agent/policy/compile/inputs/namespace-selector.ts";
+import type { RouteKind } from "#agent/policy/compile/inputs/reference-grants.ts";
+import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
+import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
+import type { PortSource, ServiceSource } from "#agent/policy/compile/services/services.ts";
+import { namespaceOf } from "#agent/policy/match/exported.ts";
+import { type HostResolver, wildcardMatches } from "#agent/policy/match/hosts.ts";
 import { acceptsKind, acceptsNamespace, type Listener, listenersOf } from "./listeners.ts";
 
 /** Fields that all kinds of routes have. */

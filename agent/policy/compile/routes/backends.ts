@@ -1,13 +1,13 @@
 // Resolves the backend references of Gateway API routes to clusters.
-import type { RejectionReason } from "../../../api/gateway-api/status.ts";
-import type { BackendRefSpec } from "../../../api/schema/route-refs.ts";
-import { isExportedTo } from "../../match/exported.ts";
-import type { HostResolver } from "../../match/hosts.ts";
-import type { ReferenceGrants, Referrer } from "../inputs/reference-grants.ts";
-import type { ProblemList } from "../inputs/rule.ts";
-import type { GatewayClient } from "../services/backend-tls.ts";
-import type { Clusters } from "../services/clusters.ts";
-import { type ServiceSource, sourceFor } from "../services/services.ts";
+import type { RejectionReason } from "#agent/api/gateway-api/status.ts";
+import type { BackendRefSpec } from "#agent/api/schema/route-refs.ts";
+import type { ReferenceGrants, Referrer } from "#agent/policy/compile/inputs/reference-grants.ts";
+import type { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
+import type { GatewayClient } from "#agent/policy/compile/services/backend-tls.ts";
+import type { Clusters } from "#agent/policy/compile/services/clusters.ts";
+import { type ServiceSource, sourceFor } from "#agent/policy/compile/services/services.ts";
+import { isExportedTo } from "#agent/policy/match/exported.ts";
+import type { HostResolver } from "#agent/policy/match/hosts.ts";
 
 /** The client that calls a backend. */
 export interface BackendClient {

@@ -3,12 +3,12 @@ import type {
   TcpRouteSpec,
   TlsRouteSpec,
   UdpRouteSpec,
-} from "../../../api/gateway-api/connection-route.ts";
-import { NO_HEADERS } from "../../default-route.ts";
-import type { Destination, TcpMatch, TcpRoute } from "../../routing.ts";
-import type { Sources } from "../inputs/sources.ts";
-import { gatewayClient } from "../services/backend-tls.ts";
-import type { ServiceSource } from "../services/services.ts";
+} from "#agent/api/gateway-api/connection-route.ts";
+import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
+import { gatewayClient } from "#agent/policy/compile/services/backend-tls.ts";
+import type { ServiceSource } from "#agent/policy/compile/services/services.ts";
+import { NO_HEADERS } from "#agent/policy/default-route.ts";
+import type { Destination, TcpMatch, TcpRoute } from "#agent/policy/routing.ts";
 import {
   type AttachedDeps,
   AttachedRoutes,

@@ -1,6 +1,6 @@
 // Translates a GRPCRoute to an HTTPRoute. A gRPC call is a request with the path /SERVICE/METHOD.
-import type { GrpcMethodSpec, GrpcRouteSpec } from "../../../api/gateway-api/grpc-route.ts";
-import type { HttpRouteMatchSpec, HttpRouteSpec } from "../../../api/gateway-api/http-route.ts";
+import type { GrpcMethodSpec, GrpcRouteSpec } from "#agent/api/gateway-api/grpc-route.ts";
+import type { HttpRouteMatchSpec, HttpRouteSpec } from "#agent/api/gateway-api/http-route.ts";
 
 export const asHttpRoute = ({ rules = [{}], ...rest }: GrpcRouteSpec): HttpRouteSpec => ({
   ...rest,

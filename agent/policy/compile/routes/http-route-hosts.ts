@@ -1,10 +1,10 @@
 // Compiles HTTPRoutes and GRPCRoutes for each host of a gateway's listeners, and for Service ports.
-import type { HttpRouteSpec } from "../../../api/gateway-api/http-route.ts";
-import { wildcardMatches } from "../../match/hosts.ts";
-import type { HttpMatch, HttpRoute } from "../../routing.ts";
-import type { Sources } from "../inputs/sources.ts";
-import { gatewayClient } from "../services/backend-tls.ts";
-import type { PortSource, ServiceSource } from "../services/services.ts";
+import type { HttpRouteSpec } from "#agent/api/gateway-api/http-route.ts";
+import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
+import { gatewayClient } from "#agent/policy/compile/services/backend-tls.ts";
+import type { PortSource, ServiceSource } from "#agent/policy/compile/services/services.ts";
+import { wildcardMatches } from "#agent/policy/match/hosts.ts";
+import type { HttpMatch, HttpRoute } from "#agent/policy/routing.ts";
 import {
   type AttachedDeps,
   AttachedRoutes,

@@ -1,6 +1,6 @@
 // Compiles the matches of an HTTPRoute rule, and ranks rules by precedence.
-import type { HttpRouteMatchSpec } from "../../../api/gateway-api/http-route.ts";
-import type { HttpMatch, NamedMatch, StringMatch } from "../../routing.ts";
+import type { HttpRouteMatchSpec } from "#agent/api/gateway-api/http-route.ts";
+import type { HttpMatch, NamedMatch, StringMatch } from "#agent/policy/routing.ts";
 
 /**
  * A match in the data path's form. A whole-segment prefix becomes two matches: exactly `/a`, and

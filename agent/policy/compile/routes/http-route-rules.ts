@@ -1,13 +1,14 @@
 // Compiles HTTPRoute rules into data path routes.
-import type { HttpRouteRuleSpec, HttpRouteSpec } from "../../../api/gateway-api/http-route.ts";
+import type { HttpRouteRuleSpec, HttpRouteSpec } from "#agent/api/gateway-api/http-route.ts";
 import type {
   CorsFilterSpec,
   FilterSpec,
   MirrorFilterSpec,
   PathModifierSpec,
   RedirectFilterSpec,
-} from "../../../api/gateway-api/route-filters.ts";
-import { DEFAULT_RETRY, NO_HEADERS } from "../../default-route.ts";
+} from "#agent/api/gateway-api/route-filters.ts";
+import { milliseconds } from "#agent/policy/compile/services/destination-rules.ts";
+import { DEFAULT_RETRY, NO_HEADERS } from "#agent/policy/default-route.ts";
 import type {
   CorsPolicy,
   Destination,
@@ -22,8 +23,7 @@ import type {
   RetryPolicy,
   Rewrite,
   StringMatch,
-} from "../../routing.ts";
-import { milliseconds } from "../services/destination-rules.ts";
+} from "#agent/policy/routing.ts";
 import type { Route } from "./attached-routes.ts";
 import type { BackendClient, Backends } from "./backends.ts";
 import {

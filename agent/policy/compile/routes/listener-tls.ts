@@ -1,12 +1,12 @@
 // Translates a Gateway API listener to an Istio Gateway server, with its TLS termination and the
 // certificates that it may use.
 
-import type { ClientValidationSpec } from "../../../api/gateway-api/listener-tls.ts";
-import type { GatewayServerSpec } from "../../../api/networking/gateway.ts";
-import type { GatewayTlsSpec } from "../../../api/networking/gateway-tls.ts";
-import { CIPHER_SUITES, suitesIn, TERMINATE_MODE } from "../../../api/schema/policy-values.ts";
-import type { ReferenceGrants, Referrer } from "../inputs/reference-grants.ts";
-import type { ProblemList } from "../inputs/rule.ts";
+import type { ClientValidationSpec } from "#agent/api/gateway-api/listener-tls.ts";
+import type { GatewayServerSpec } from "#agent/api/networking/gateway.ts";
+import type { GatewayTlsSpec } from "#agent/api/networking/gateway-tls.ts";
+import { CIPHER_SUITES, suitesIn, TERMINATE_MODE } from "#agent/api/schema/policy-values.ts";
+import type { ReferenceGrants, Referrer } from "#agent/policy/compile/inputs/reference-grants.ts";
+import type { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
 import type { Listener } from "./listeners.ts";
 
 /**

@@ -1,16 +1,19 @@
 // Resolves the listeners of Gateway API Gateways: which hosts serve them, and which routes they
 // accept.
-import type { ListenersSpec } from "../../../api/gateway-api/gateway-api.ts";
-import type { WorkloadSpec } from "../../../api/ironmesh/workload.ts";
-import { GATEWAY_API_GROUP } from "../../../api/schema/route-refs.ts";
-import type { LocalWorkload } from "../../local-workload.ts";
-import { meshHost } from "../../match/hosts.ts";
-import { labelsMatch } from "../../match/labels.ts";
-import type { WholeGateway } from "../inputs/listener-sets.ts";
-import { type NamespaceLabels, selectsNamespace } from "../inputs/namespace-selector.ts";
-import type { RouteKind } from "../inputs/reference-grants.ts";
-import type { ProblemList, Rule } from "../inputs/rule.ts";
-import type { Sources } from "../inputs/sources.ts";
+import type { ListenersSpec } from "#agent/api/gateway-api/gateway-api.ts";
+import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
+import { GATEWAY_API_GROUP } from "#agent/api/schema/route-refs.ts";
+import type { WholeGateway } from "#agent/policy/compile/inputs/listener-sets.ts";
+import {
+  type NamespaceLabels,
+  selectsNamespace,
+} from "#agent/policy/compile/inputs/namespace-selector.ts";
+import type { RouteKind } from "#agent/policy/compile/inputs/reference-grants.ts";
+import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
+import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import { meshHost } from "#agent/policy/match/hosts.ts";
+import { labelsMatch } from "#agent/policy/match/labels.ts";
 
 export interface Listener {
   /** The Gateway whose hosts serve the listener and whose TLS settings apply. */

@@ -1,9 +1,9 @@
 // Tests the routes that a Rollout compiles to. agent/proxy/filters/tests/rollout.test.ts tests the
 // resulting traffic split.
 import { expect, test } from "bun:test";
-import { routesTable } from "../../../../cli/output/snapshot-tables.ts";
-import { compileDocuments } from "../../../../test/support/mesh/document-mesh.ts";
-import type { RolloutStatus } from "../../../api/ironmesh/rollout-status.ts";
+import type { RolloutStatus } from "#agent/api/ironmesh/rollout-status.ts";
+import { routesTable } from "#cli/output/snapshot-tables.ts";
+import { compileDocuments } from "#test/support/mesh/document-mesh.ts";
 
 const entry = (name: string, versions: readonly string[]) => `
 apiVersion: networking.istio.io/v1

@@ -1,14 +1,14 @@
 // Applies Rollouts to routes. Traffic that a route sends to the old version, or to its whole
 // service, is split between both versions. The route's own weights between the two are ignored
 // meanwhile. Routes to the new version alone are unchanged, for example testers matched by header.
-import type { RolloutSpec } from "../../../api/ironmesh/rollout.ts";
-import type { HostResolver } from "../../match/hosts.ts";
-import { ROLLOUT_COUNTERS } from "../../rollout-counters.ts";
-import type { Destination, HttpRoute, Rollout } from "../../routing.ts";
-import { SLOTS_PER_BLOCK, type SlotDraft } from "../inputs/allocators.ts";
-import type { ProblemList, Rule } from "../inputs/rule.ts";
-import type { Clusters } from "../services/clusters.ts";
-import type { ServiceSource } from "../services/services.ts";
+import type { RolloutSpec } from "#agent/api/ironmesh/rollout.ts";
+import { SLOTS_PER_BLOCK, type SlotDraft } from "#agent/policy/compile/inputs/allocators.ts";
+import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
+import type { Clusters } from "#agent/policy/compile/services/clusters.ts";
+import type { ServiceSource } from "#agent/policy/compile/services/services.ts";
+import type { HostResolver } from "#agent/policy/match/hosts.ts";
+import { ROLLOUT_COUNTERS } from "#agent/policy/rollout-counters.ts";
+import type { Destination, HttpRoute, Rollout } from "#agent/policy/routing.ts";
 import type { BackendClient } from "./backends.ts";
 
 const BLOCKS = Math.ceil(ROLLOUT_COUNTERS / SLOTS_PER_BLOCK);

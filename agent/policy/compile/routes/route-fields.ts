@@ -1,16 +1,17 @@
 // Compiles the fields of a VirtualService route into the data path's form.
-import type { CorsPolicySpec } from "../../../api/networking/cors-policy.ts";
-import type { HttpMatchSpec, StringMatchSpec } from "../../../api/networking/http-match.ts";
-import type { HttpRouteSpec } from "../../../api/networking/virtual-service.ts";
-import type { HeaderOperationsSpec } from "../../../api/schema/http-fields.ts";
+import type { CorsPolicySpec } from "#agent/api/networking/cors-policy.ts";
+import type { HttpMatchSpec, StringMatchSpec } from "#agent/api/networking/http-match.ts";
+import type { HttpRouteSpec } from "#agent/api/networking/virtual-service.ts";
+import type { HeaderOperationsSpec } from "#agent/api/schema/http-fields.ts";
 import {
   isHostHeader,
   MATCH_ANY,
   RETRY_NEVER,
   routeClaimOf,
-} from "../../../api/schema/policy-values.ts";
-import { GRPC_STATUSES } from "../../../base/net/grpc-status.ts";
-import { DEFAULT_RETRY, NO_HEADERS } from "../../default-route.ts";
+} from "#agent/api/schema/policy-values.ts";
+import { GRPC_STATUSES } from "#agent/base/net/grpc-status.ts";
+import { milliseconds } from "#agent/policy/compile/services/destination-rules.ts";
+import { DEFAULT_RETRY, NO_HEADERS } from "#agent/policy/default-route.ts";
 import type {
   ClaimMatch,
   CorsPolicy,
@@ -27,8 +28,7 @@ import type {
   Rewrite,
   StringMatch,
   TcpRoute,
-} from "../../routing.ts";
-import { milliseconds } from "../services/destination-rules.ts";
+} from "#agent/policy/routing.ts";
 
 /**
  * Port and gateways are resolved when the route is compiled for a port, so they are dropped here.

@@ -1,18 +1,24 @@
 // Compiles the routes of a service port from the VirtualServices for its host.
 // https://istio.io/latest/docs/reference/config/networking/virtual-service/
 
-import type { HttpMatchSpec } from "../../../api/networking/http-match.ts";
+import type { HttpMatchSpec } from "#agent/api/networking/http-match.ts";
 import type {
   DestinationSpec,
   HttpRouteSpec,
   TcpRouteSpec,
   TlsRouteSpec,
-} from "../../../api/networking/virtual-service.ts";
-import { defaultHttpRoute, defaultTcpRoute, NO_HEADERS } from "../../default-route.ts";
-import { isExportedTo } from "../../match/exported.ts";
-import { type HostResolver, wildcardMatches } from "../../match/hosts.ts";
-import type { Labels } from "../../match/labels.ts";
-import { labelsMatch } from "../../match/labels.ts";
+} from "#agent/api/networking/virtual-service.ts";
+import type { WholeVirtualService } from "#agent/policy/compile/inputs/delegates.ts";
+import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
+import { COMPARISON_WORK } from "#agent/policy/compile/inputs/work-meter.ts";
+import type { Clusters } from "#agent/policy/compile/services/clusters.ts";
+import { milliseconds } from "#agent/policy/compile/services/destination-rules.ts";
+import type { PortSource, ServiceSource } from "#agent/policy/compile/services/services.ts";
+import { defaultHttpRoute, defaultTcpRoute, NO_HEADERS } from "#agent/policy/default-route.ts";
+import { isExportedTo } from "#agent/policy/match/exported.ts";
+import { type HostResolver, wildcardMatches } from "#agent/policy/match/hosts.ts";
+import type { Labels } from "#agent/policy/match/labels.ts";
+import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type {
   Destination,
   HttpMatch,
@@ -20,14 +26,8 @@ import type {
   MirrorPolicy,
   TcpMatch,
   TcpRoute,
-} from "../../routing.ts";
-import type { PortView } from "../../snapshot.ts";
-import type { WholeVirtualService } from "../inputs/delegates.ts";
-import type { ProblemList, Rule } from "../inputs/rule.ts";
-import { COMPARISON_WORK } from "../inputs/work-meter.ts";
-import type { Clusters } from "../services/clusters.ts";
-import { milliseconds } from "../services/destination-rules.ts";
-import type { PortSource, ServiceSource } from "../services/services.ts";
+} from "#agent/policy/routing.ts";
+import type { PortView } from "#agent/policy/snapshot.ts";
 import type { ConnectionRoutes } from "./connection-routes.ts";
 import type { HttpRoutes } from "./http-route-hosts.ts";
 import type { Rollouts } from "./rollouts.ts";

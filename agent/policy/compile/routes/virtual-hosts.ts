@@ -1,7 +1,7 @@
 // Builds the virtual hosts of a gateway port from the rules of several Gateways and
 // VirtualServices.
-import type { VirtualHost } from "../../gateway-ports.ts";
-import type { HttpRoute } from "../../routing.ts";
+import type { VirtualHost } from "#agent/policy/gateway-ports.ts";
+import type { HttpRoute } from "#agent/policy/routing.ts";
 import { reachable } from "./route-fields.ts";
 
 interface Draft {

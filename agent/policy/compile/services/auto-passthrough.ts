@@ -1,11 +1,11 @@
 // Compiles Istio's AUTO_PASSTHROUGH: a gateway forwards mTLS from agents in other networks to hosts
 // in its own, without decrypting. Every permitted SNI is listed here and routes to the one host
 // that it names. Nothing else is ever dialled.
-import { networkOf } from "../../../api/networks.ts";
-import { NO_HEADERS } from "../../default-route.ts";
-import type { GatewayTlsServer } from "../../gateway-ports.ts";
-import { isExposed } from "../../networks.ts";
-import type { TcpRoute } from "../../routing.ts";
+import { networkOf } from "#agent/api/networks.ts";
+import { NO_HEADERS } from "#agent/policy/default-route.ts";
+import type { GatewayTlsServer } from "#agent/policy/gateway-ports.ts";
+import { isExposed } from "#agent/policy/networks.ts";
+import type { TcpRoute } from "#agent/policy/routing.ts";
 import type { Clusters } from "./clusters.ts";
 import { nameAtGateway } from "./networks.ts";
 import type { EndpointSource, ServiceSource } from "./services.ts";

@@ -1,12 +1,12 @@
 // Finds the BackendTLSPolicy that applies when a Gateway API Gateway calls a service port.
-import type { BackendTlsPolicySpec } from "../../../api/gateway-api/backend-tls-policy.ts";
-import type { ListenersSpec } from "../../../api/gateway-api/gateway-api.ts";
-import type { ClientTls } from "../../clusters.ts";
-import type { HostResolver } from "../../match/hosts.ts";
-import type { ReferenceGrants } from "../inputs/reference-grants.ts";
-import type { ProblemList, Rule } from "../inputs/rule.ts";
-import type { Sources } from "../inputs/sources.ts";
-import { isCertificateAllowed } from "../routes/listener-tls.ts";
+import type { BackendTlsPolicySpec } from "#agent/api/gateway-api/backend-tls-policy.ts";
+import type { ListenersSpec } from "#agent/api/gateway-api/gateway-api.ts";
+import type { ClientTls } from "#agent/policy/clusters.ts";
+import type { ReferenceGrants } from "#agent/policy/compile/inputs/reference-grants.ts";
+import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
+import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
+import { isCertificateAllowed } from "#agent/policy/compile/routes/listener-tls.ts";
+import type { HostResolver } from "#agent/policy/match/hosts.ts";
 import type { PortSource, ServiceSource } from "./services.ts";
 
 export interface BackendTls {

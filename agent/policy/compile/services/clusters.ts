@@ -1,10 +1,10 @@
 // Builds a snapshot's clusters and endpoints. Each is created when a route first needs it, and
 // shared from then on.
 
-import { MESH_PORT } from "../../../api/schema/constants.ts";
-import { spiffeIdOf } from "../../../api/schema/spiffe.ts";
-import { writeServerName } from "../../../api/session/mesh-wire.ts";
-import { parseListenAddress } from "../../../base/net/listen-address.ts";
+import { MESH_PORT } from "#agent/api/schema/constants.ts";
+import { spiffeIdOf } from "#agent/api/schema/spiffe.ts";
+import { writeServerName } from "#agent/api/session/mesh-wire.ts";
+import { parseListenAddress } from "#agent/base/net/listen-address.ts";
 import {
   ADDRESSES_PER_NAME_MAX,
   type Cluster,
@@ -13,13 +13,13 @@ import {
   type MeshRoute,
   type NameLookup,
   slotsFrom,
-} from "../../clusters.ts";
-import { canonicalAddress } from "../../match/address-block.ts";
-import { namespaceOf } from "../../match/exported.ts";
-import type { Labels } from "../../match/labels.ts";
-import { labelsMatch } from "../../match/labels.ts";
-import type { SlotDraft } from "../inputs/allocators.ts";
-import type { ProblemList } from "../inputs/rule.ts";
+} from "#agent/policy/clusters.ts";
+import type { SlotDraft } from "#agent/policy/compile/inputs/allocators.ts";
+import type { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
+import { canonicalAddress } from "#agent/policy/match/address-block.ts";
+import { namespaceOf } from "#agent/policy/match/exported.ts";
+import type { Labels } from "#agent/policy/match/labels.ts";
+import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { BackendTls, BackendTlsPolicies, GatewayClient } from "./backend-tls.ts";
 import type { DestinationRules, MergedRule } from "./destination-rules.ts";
 import { acceptsHbone, hboneProblem, TUNNEL_LABEL } from "./hbone-endpoints.ts";

@@ -1,6 +1,6 @@
 // Tests warnings about the visibility of DestinationRule subsets.
 import { expect, test } from "bun:test";
-import { compileDocuments } from "../../../../test/support/mesh/document-mesh.ts";
+import { compileDocuments } from "#test/support/mesh/document-mesh.ts";
 
 const rule = (namespace: string, subset: string): string => `---
 apiVersion: networking.istio.io/v1

@@ -3,15 +3,15 @@
 import type {
   DestinationRuleSpec,
   TrafficPolicySpec,
-} from "../../../api/networking/destination-rule.ts";
-import { parseDuration } from "../../../api/schema/duration.ts";
-import { isExportedTo, namespaceOf } from "../../match/exported.ts";
-import { type HostResolver, wildcardMatches } from "../../match/hosts.ts";
-import type { Labels } from "../../match/labels.ts";
-import { labelsMatch } from "../../match/labels.ts";
-import type { ProblemList } from "../inputs/rule.ts";
-import type { DestinationRule } from "../inputs/sources.ts";
-import { COMPARISON_WORK, type WorkMeter } from "../inputs/work-meter.ts";
+} from "#agent/api/networking/destination-rule.ts";
+import { parseDuration } from "#agent/api/schema/duration.ts";
+import type { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
+import type { DestinationRule } from "#agent/policy/compile/inputs/sources.ts";
+import { COMPARISON_WORK, type WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
+import { isExportedTo, namespaceOf } from "#agent/policy/match/exported.ts";
+import { type HostResolver, wildcardMatches } from "#agent/policy/match/hosts.ts";
+import type { Labels } from "#agent/policy/match/labels.ts";
+import { labelsMatch } from "#agent/policy/match/labels.ts";
 
 export type Subset = NonNullable<DestinationRuleSpec["subsets"]>[number];
 

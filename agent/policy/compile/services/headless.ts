@@ -1,8 +1,9 @@
 // Headless services, whose names resolve to the addresses of their endpoints.
 // https://kubernetes.io/docs/concepts/services-networking/service/#headless-services
-import { canonicalAddress } from "../../match/address-block.ts";
-import type { PortView, Service } from "../../snapshot.ts";
-import type { ProblemList } from "../inputs/rule.ts";
+
+import type { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
+import { canonicalAddress } from "#agent/policy/match/address-block.ts";
+import type { PortView, Service } from "#agent/policy/snapshot.ts";
 import type { ServiceSource } from "./services.ts";
 
 /** One instance for each host and IP address among the endpoints. */

@@ -1,9 +1,9 @@
 // Resolves a ServiceEntry's endpoints that are names of other services. No DNS resolver knows such a
 // name, so the endpoint stands for the endpoints of that service, with their mTLS identities.
 
-import { HostResolver, isDiscoveredName, isMeshHost, wireName } from "../../match/hosts.ts";
-import { isPublicTopLevel } from "../../match/public-top-level.ts";
-import type { ProblemList } from "../inputs/rule.ts";
+import type { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
+import { HostResolver, isDiscoveredName, isMeshHost, wireName } from "#agent/policy/match/hosts.ts";
+import { isPublicTopLevel } from "#agent/policy/match/public-top-level.ts";
 import type { EndpointSource, ServiceSource } from "./services.ts";
 
 export function withMeshNamesResolved(

@@ -1,12 +1,12 @@
 // Cross-network routing: finds the gateways to endpoints in other networks, and builds the server
 // names that gateways forward by.
 
-import { networkOf } from "../../../api/networks.ts";
-import { hostLabel, type MeshTargetName, writeServerName } from "../../../api/session/mesh-wire.ts";
-import type { NetworkGateway } from "../../../api/session/session.ts";
-import type { GatewayAddress } from "../../../base/net/net.ts";
-import { wireName } from "../../match/hosts.ts";
-import { isExposed, needsGateway } from "../../networks.ts";
+import { networkOf } from "#agent/api/networks.ts";
+import { hostLabel, type MeshTargetName, writeServerName } from "#agent/api/session/mesh-wire.ts";
+import type { NetworkGateway } from "#agent/api/session/session.ts";
+import type { GatewayAddress } from "#agent/base/net/net.ts";
+import { wireName } from "#agent/policy/match/hosts.ts";
+import { isExposed, needsGateway } from "#agent/policy/networks.ts";
 import type { EndpointSource, ServiceSource } from "./services.ts";
 
 export interface CrossNetworkRoute {

@@ -2,12 +2,12 @@
 // the root namespace's. The default is PERMISSIVE.
 // https://istio.io/latest/docs/reference/config/security/peer_authentication/
 
-import type { PeerAuthenticationSpec } from "../../../api/security/security.ts";
-import type { InboundPort, MtlsSource } from "../../local-workload.ts";
-import type { Labels } from "../../match/labels.ts";
-import { labelsMatch } from "../../match/labels.ts";
-import type { ProblemList, Rule } from "../inputs/rule.ts";
-import { COMPARISON_WORK, type WorkMeter } from "../inputs/work-meter.ts";
+import type { PeerAuthenticationSpec } from "#agent/api/security/security.ts";
+import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
+import { COMPARISON_WORK, type WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
+import type { InboundPort, MtlsSource } from "#agent/policy/local-workload.ts";
+import type { Labels } from "#agent/policy/match/labels.ts";
+import { labelsMatch } from "#agent/policy/match/labels.ts";
 
 export type MtlsMode = InboundPort["mtls"];
 type Policy = Rule<PeerAuthenticationSpec>;

@@ -1,25 +1,21 @@
 // Collects the services and endpoints that the rest of the compiler uses, from the catalog and from
 // ServiceEntries.
 
-import type { ServiceEntrySpec } from "../../../api/networking/service-entry.ts";
-import { isOneAddress, isUnixSocket } from "../../../api/schema/policy-values.ts";
-import { isUdpPort } from "../../../api/schema/port-protocol.ts";
-import { SYSTEM_NAMESPACE } from "../../../api/schema/spiffe.ts";
-import type {
-  CatalogEndpoint,
-  CatalogService,
-  EndpointPort,
-} from "../../../api/session/session.ts";
-import type { Protocol } from "../../local-workload.ts";
-import { canonicalAddress } from "../../match/address-block.ts";
-import { isExportedTo, namespaceOf } from "../../match/exported.ts";
-import { isDiscoveredName, meshHost } from "../../match/hosts.ts";
-import { labelsMatch } from "../../match/labels.ts";
-import { topologyLabels } from "../../match/locality.ts";
-import type { Service } from "../../snapshot.ts";
-import { portProtocol } from "../inputs/port-protocol.ts";
-import type { ProblemList, Rule } from "../inputs/rule.ts";
-import type { Sources } from "../inputs/sources.ts";
+import type { ServiceEntrySpec } from "#agent/api/networking/service-entry.ts";
+import { isOneAddress, isUnixSocket } from "#agent/api/schema/policy-values.ts";
+import { isUdpPort } from "#agent/api/schema/port-protocol.ts";
+import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
+import type { CatalogEndpoint, CatalogService, EndpointPort } from "#agent/api/session/session.ts";
+import { portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
+import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
+import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
+import type { Protocol } from "#agent/policy/local-workload.ts";
+import { canonicalAddress } from "#agent/policy/match/address-block.ts";
+import { isExportedTo, namespaceOf } from "#agent/policy/match/exported.ts";
+import { isDiscoveredName, meshHost } from "#agent/policy/match/hosts.ts";
+import { labelsMatch } from "#agent/policy/match/labels.ts";
+import { topologyLabels } from "#agent/policy/match/locality.ts";
+import type { Service } from "#agent/policy/snapshot.ts";
 
 export interface ServiceSource {
   readonly host: string;

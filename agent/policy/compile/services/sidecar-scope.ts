@@ -1,18 +1,23 @@
 // Computes which services a workload can see: those exported to its namespace that its Sidecar
 // imports.
 // https://istio.io/latest/docs/reference/config/networking/sidecar/
-import type { SidecarSpec } from "../../../api/networking/sidecar.ts";
-import { closedIngress, SELECTS_MORE } from "../../fail-closed/closed-services.ts";
-import type { EgressListener, SidecarScope } from "../../local-workload.ts";
-import { canonicalAddress } from "../../match/address-block.ts";
-import { isExportedTo } from "../../match/exported.ts";
-import { type HostResolver, wildcardMatches } from "../../match/hosts.ts";
-import type { Labels } from "../../match/labels.ts";
-import { labelsMatch } from "../../match/labels.ts";
-import { hiddenKey, type Service, type ServicePort, type Snapshot } from "../../snapshot.ts";
-import { portProtocol } from "../inputs/port-protocol.ts";
-import type { ProblemList, Rule } from "../inputs/rule.ts";
-import { COMPARISON_WORK } from "../inputs/work-meter.ts";
+import type { SidecarSpec } from "#agent/api/networking/sidecar.ts";
+import { portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
+import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
+import { COMPARISON_WORK } from "#agent/policy/compile/inputs/work-meter.ts";
+import { closedIngress, SELECTS_MORE } from "#agent/policy/fail-closed/closed-services.ts";
+import type { EgressListener, SidecarScope } from "#agent/policy/local-workload.ts";
+import { canonicalAddress } from "#agent/policy/match/address-block.ts";
+import { isExportedTo } from "#agent/policy/match/exported.ts";
+import { type HostResolver, wildcardMatches } from "#agent/policy/match/hosts.ts";
+import type { Labels } from "#agent/policy/match/labels.ts";
+import { labelsMatch } from "#agent/policy/match/labels.ts";
+import {
+  hiddenKey,
+  type Service,
+  type ServicePort,
+  type Snapshot,
+} from "#agent/policy/snapshot.ts";
 import { type ServiceSource, sourceFor } from "./services.ts";
 
 type Sidecar = Rule<SidecarSpec>;

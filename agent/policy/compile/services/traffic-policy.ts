@@ -1,8 +1,8 @@
 // Compiles a DestinationRule's traffic policy for one cluster.
 // https://istio.io/latest/docs/reference/config/networking/destination-rule/#TrafficPolicy
-import type { TrafficPolicySpec } from "../../../api/networking/destination-rule.ts";
-import { isIpv6Text } from "../../../base/net/ip-text.ts";
-import type { KeepaliveTimes } from "../../../base/net/net.ts";
+import type { TrafficPolicySpec } from "#agent/api/networking/destination-rule.ts";
+import { isIpv6Text } from "#agent/base/net/ip-text.ts";
+import type { KeepaliveTimes } from "#agent/base/net/net.ts";
 import type {
   AppPool,
   ClientTls,
@@ -12,8 +12,8 @@ import type {
   OutlierPolicy,
   Preamble,
   Warmup,
-} from "../../clusters.ts";
-import type { Labels } from "../../match/labels.ts";
+} from "#agent/policy/clusters.ts";
+import type { Labels } from "#agent/policy/match/labels.ts";
 import { type MergedRule, milliseconds, type Subset } from "./destination-rules.ts";
 
 type PortPolicy = NonNullable<TrafficPolicySpec["portLevelSettings"]>[number];

@@ -1,8 +1,9 @@
 // Derives services for names below a wildcard ServiceEntry, such as `a.example` below `*.example`.
 // If a VirtualService or DestinationRule names such a host, it becomes its own service with the
 // wildcard's ports and endpoints. The rule then applies only to that name.
-import { HostResolver, wildcardMatches, wireName } from "../../match/hosts.ts";
-import type { Sources } from "../inputs/sources.ts";
+
+import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
+import { HostResolver, wildcardMatches, wireName } from "#agent/policy/match/hosts.ts";
 import type { PortSource, ServiceSource } from "./services.ts";
 
 /** Returns the services, followed by the derived ones. */

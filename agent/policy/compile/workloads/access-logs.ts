@@ -5,18 +5,18 @@ import {
   compileFormat,
   ISTIO_TEXT_FORMAT,
   type LogFormat,
-} from "../../../api/telemetry/access-format.ts";
-import { facilityNumber, rotationOf } from "../../../api/telemetry/log-defaults.ts";
+} from "#agent/api/telemetry/access-format.ts";
+import { facilityNumber, rotationOf } from "#agent/api/telemetry/log-defaults.ts";
 import {
   isSyslogAddress,
   type LogFormatSpec,
   logFileName,
   meshFormat,
   STDOUT_PATH,
-} from "../../../api/telemetry/log-providers.ts";
-import type { TelemetrySpec } from "../../../api/telemetry/telemetry.ts";
-import type { AccessRule, LogDestination, Side, Telemetry } from "../../telemetry.ts";
-import type { Rule } from "../inputs/rule.ts";
+} from "#agent/api/telemetry/log-providers.ts";
+import type { TelemetrySpec } from "#agent/api/telemetry/telemetry.ts";
+import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
+import type { AccessRule, LogDestination, Side, Telemetry } from "#agent/policy/telemetry.ts";
 import { matchesSide, type TelemetryProviders } from "./telemetry-providers.ts";
 
 /** Istio's built-in provider: standard output. */

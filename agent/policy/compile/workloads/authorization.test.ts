@@ -1,6 +1,6 @@
 // Tests compiling AuthorizationPolicies for one workload.
 import { expect, test } from "bun:test";
-import type { AuthorizationPolicySpec } from "../../../api/security/security.ts";
+import type { AuthorizationPolicySpec } from "#agent/api/security/security.ts";
 import { compileAuthorization } from "./authorization.ts";
 import type { ServedListener } from "./policy-targets.ts";
 

@@ -1,11 +1,11 @@
 // Compiles a workload's AuthorizationPolicies for authorize.ts: those in its namespace or the root
 // namespace that select it.
 // https://istio.io/latest/docs/reference/config/security/authorization-policy/
-import { claimPathOf, isDryRun } from "../../../api/schema/policy-values.ts";
+import { claimPathOf, isDryRun } from "#agent/api/schema/policy-values.ts";
 import type {
   AuthorizationPolicySpec,
   AuthorizationRuleSpec,
-} from "../../../api/security/security.ts";
+} from "#agent/api/security/security.ts";
 import type {
   Authorization,
   AuthorizationRule,
@@ -15,11 +15,11 @@ import type {
   OperationMatch,
   Patterns,
   SourceMatch,
-} from "../../authorization-rules.ts";
-import { AUTHORITY } from "../../authz/clauses.ts";
-import { comparedPath } from "../../authz/patterns.ts";
-import { comparedHost } from "../../match/hosts.ts";
-import type { Rule } from "../inputs/rule.ts";
+} from "#agent/policy/authorization-rules.ts";
+import { AUTHORITY } from "#agent/policy/authz/clauses.ts";
+import { comparedPath } from "#agent/policy/authz/patterns.ts";
+import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
+import { comparedHost } from "#agent/policy/match/hosts.ts";
 import type { ExtAuthzProviders } from "./ext-authz.ts";
 import { type PolicyTarget, policyScopeOf } from "./policy-targets.ts";
 

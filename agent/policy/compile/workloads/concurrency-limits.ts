@@ -1,9 +1,9 @@
 // Selects and compiles a workload's ConcurrencyLimit. Only one applies: the workload's namespace
 // beats the root namespace, and within a namespace a selector beats none.
-import type { ConcurrencyLimitSpec } from "../../../api/ironmesh/concurrency-limit.ts";
-import { parseDuration } from "../../../api/schema/duration.ts";
-import { labelsMatch } from "../../match/labels.ts";
-import type { Rule } from "../inputs/rule.ts";
+import type { ConcurrencyLimitSpec } from "#agent/api/ironmesh/concurrency-limit.ts";
+import { parseDuration } from "#agent/api/schema/duration.ts";
+import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
+import { labelsMatch } from "#agent/policy/match/labels.ts";
 import { principals } from "./authorization.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
 

@@ -1,7 +1,7 @@
 // Tests breaking cycles between ext_authz providers.
 import { expect, test } from "bun:test";
-import type { ExtAuthzProvider } from "../../ext-authz-provider.ts";
-import { HostResolver } from "../../match/hosts.ts";
+import type { ExtAuthzProvider } from "#agent/policy/ext-authz-provider.ts";
+import { HostResolver } from "#agent/policy/match/hosts.ts";
 import { withoutLoops } from "./ext-authz.ts";
 
 test("two ext_authz providers that protect each other do not form a loop", () => {

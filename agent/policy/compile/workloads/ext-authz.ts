@@ -1,15 +1,15 @@
 // Compiles the ext_authz providers in the MeshConfig's extensionProviders, and resolves their
 // services.
 
-import type { ExtensionProviderSpec } from "../../../api/ironmesh/mesh-config.ts";
-import { parseDuration } from "../../../api/schema/duration.ts";
-import type { Authorization } from "../../authorization-rules.ts";
-import type { ExtAuthzProvider } from "../../ext-authz-provider.ts";
-import type { InboundPort } from "../../local-workload.ts";
-import type { HostResolver } from "../../match/hosts.ts";
-import type { ProblemList } from "../inputs/rule.ts";
-import type { Sources } from "../inputs/sources.ts";
-import type { ServiceSource } from "../services/services.ts";
+import type { ExtensionProviderSpec } from "#agent/api/ironmesh/mesh-config.ts";
+import { parseDuration } from "#agent/api/schema/duration.ts";
+import type { Authorization } from "#agent/policy/authorization-rules.ts";
+import type { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
+import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
+import type { ServiceSource } from "#agent/policy/compile/services/services.ts";
+import type { ExtAuthzProvider } from "#agent/policy/ext-authz-provider.ts";
+import type { InboundPort } from "#agent/policy/local-workload.ts";
+import type { HostResolver } from "#agent/policy/match/hosts.ts";
 
 const TIMEOUT_MS = 10_000;
 const FORBIDDEN = 403;

@@ -1,7 +1,7 @@
 // Compiles the `external` part of a workload's RateLimits, and resolves their rate limit services.
-import type { ExternalRateLimitSpec } from "../../../api/ironmesh/external-rate-limit.ts";
-import { durationMs } from "../../../api/schema/duration.ts";
-import type { DescriptorEntry, ExternalRateLimit } from "../../lookup/descriptors.ts";
+import type { ExternalRateLimitSpec } from "#agent/api/ironmesh/external-rate-limit.ts";
+import { durationMs } from "#agent/api/schema/duration.ts";
+import type { DescriptorEntry, ExternalRateLimit } from "#agent/policy/lookup/descriptors.ts";
 import { compileOperation } from "./authorization.ts";
 import { findProviderPort } from "./ext-authz.ts";
 import type { FilterInputs } from "./filter-inputs.ts";

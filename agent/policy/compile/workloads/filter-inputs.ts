@@ -1,12 +1,12 @@
 // The inputs from which the policy of an HTTP filter is compiled for one workload.
 
-import type { WorkloadSpec } from "../../../api/ironmesh/workload.ts";
-import type { InboundPort } from "../../local-workload.ts";
-import type { HostResolver } from "../../match/hosts.ts";
-import type { SlotDraft } from "../inputs/allocators.ts";
-import type { ProblemList, Rule } from "../inputs/rule.ts";
-import type { Sources } from "../inputs/sources.ts";
-import type { ServiceSource } from "../services/services.ts";
+import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
+import type { SlotDraft } from "#agent/policy/compile/inputs/allocators.ts";
+import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
+import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
+import type { ServiceSource } from "#agent/policy/compile/services/services.ts";
+import type { InboundPort } from "#agent/policy/local-workload.ts";
+import type { HostResolver } from "#agent/policy/match/hosts.ts";
 import type { PolicyTarget } from "./policy-targets.ts";
 
 export interface FilterInputs {

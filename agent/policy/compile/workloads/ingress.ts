@@ -1,15 +1,15 @@
 // Applies a Sidecar's ingress settings to a workload's ports: the app's endpoint, its protocol, TLS
 // termination and connection pool limits.
 // https://istio.io/latest/docs/reference/config/networking/sidecar/#IstioIngressListener
-import type { SidecarSpec } from "../../../api/networking/sidecar.ts";
-import { type AppPool, slotsFrom } from "../../clusters.ts";
-import type { AppEndpoint, InboundPort, LocalWorkload } from "../../local-workload.ts";
-import { canonicalAddress } from "../../match/address-block.ts";
-import { tlsSettingsOf } from "../gateways/gateway-servers.ts";
-import type { SlotDraft } from "../inputs/allocators.ts";
-import { portProtocol } from "../inputs/port-protocol.ts";
-import type { ProblemList, Rule } from "../inputs/rule.ts";
-import { appPoolOf } from "../services/traffic-policy.ts";
+import type { SidecarSpec } from "#agent/api/networking/sidecar.ts";
+import { type AppPool, slotsFrom } from "#agent/policy/clusters.ts";
+import { tlsSettingsOf } from "#agent/policy/compile/gateways/gateway-servers.ts";
+import type { SlotDraft } from "#agent/policy/compile/inputs/allocators.ts";
+import { portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
+import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
+import { appPoolOf } from "#agent/policy/compile/services/traffic-policy.ts";
+import type { AppEndpoint, InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
+import { canonicalAddress } from "#agent/policy/match/address-block.ts";
 
 type ConnectionPool = NonNullable<SidecarSpec["inboundConnectionPool"]>;
 

@@ -1,10 +1,10 @@
 // Compiles `metrics` of a workload's Telemetry resources. As in Istio, the last list of providers
 // replaces the earlier ones. An entry without providers applies to those of the previous entry.
-import { parseDuration } from "../../../api/schema/duration.ts";
-import { ISTIO_METRICS, literalOf } from "../../../api/telemetry/metric-tags.ts";
-import type { TelemetrySpec } from "../../../api/telemetry/telemetry.ts";
-import type { MetricsOverride, MetricsProvider, Telemetry } from "../../telemetry.ts";
-import type { Rule } from "../inputs/rule.ts";
+import { parseDuration } from "#agent/api/schema/duration.ts";
+import { ISTIO_METRICS, literalOf } from "#agent/api/telemetry/metric-tags.ts";
+import type { TelemetrySpec } from "#agent/api/telemetry/telemetry.ts";
+import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
+import type { MetricsOverride, MetricsProvider, Telemetry } from "#agent/policy/telemetry.ts";
 import type { TelemetryProviders } from "./telemetry-providers.ts";
 
 type Entry = NonNullable<TelemetrySpec["metrics"]>[number];

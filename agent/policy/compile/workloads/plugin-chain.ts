@@ -7,14 +7,14 @@ import {
   ROUTER_FILTER,
   readPatches,
   STATS_FILTER,
-} from "../../../api/extensions/envoy-patches.ts";
-import type { PluginCode } from "../../../api/extensions/plugin-code.ts";
-import { extensionCode } from "../../../api/extensions/plugin-resources.ts";
-import { targetingOf } from "../../../api/resource.ts";
-import type { PluginConfig, PluginMatch } from "../../plugins.ts";
-import type { PolicyScope } from "../../policy-scope.ts";
-import type { ProblemList, Rule } from "../inputs/rule.ts";
-import type { Sources } from "../inputs/sources.ts";
+} from "#agent/api/extensions/envoy-patches.ts";
+import type { PluginCode } from "#agent/api/extensions/plugin-code.ts";
+import { extensionCode } from "#agent/api/extensions/plugin-resources.ts";
+import { targetingOf } from "#agent/api/resource.ts";
+import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
+import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
+import type { PluginConfig, PluginMatch } from "#agent/policy/plugins.ts";
+import type { PolicyScope } from "#agent/policy/policy-scope.ts";
 import type { Policy } from "./policy-targets.ts";
 
 export interface ChainInputs {

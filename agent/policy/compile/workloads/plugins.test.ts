@@ -1,10 +1,10 @@
 // Tests the selection, order and defaults of plug-ins. The expectations follow Istio's istiod.
 import { expect, test } from "bun:test";
-import { compileDocuments } from "../../../../test/support/mesh/document-mesh.ts";
-import { readResources } from "../../../api/read-yaml.ts";
-import { explainQuery } from "../../explain/query.ts";
-import { snapshotDirectory } from "../../explain/snapshot-directory.ts";
-import { failClosedForm } from "../../fail-closed/closed-form.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
+import { explainQuery } from "#agent/policy/explain/query.ts";
+import { snapshotDirectory } from "#agent/policy/explain/snapshot-directory.ts";
+import { failClosedForm } from "#agent/policy/fail-closed/closed-form.ts";
+import { compileDocuments } from "#test/support/mesh/document-mesh.ts";
 
 const resource = (kind: string, name: string, spec: string) =>
   `{apiVersion: ${kind === "EnvoyFilter" ? "networking.istio.io/v1alpha3" : "extensions.istio.io/v1alpha1"}, kind: ${kind}, metadata: {name: ${name}}, spec: {${spec}}}`;

@@ -1,12 +1,12 @@
 // Compiles the TrafficExtensions, WasmPlugins and EnvoyFilters of a workload to its plug-ins.
 
-import { pinnedDigest } from "../../../api/extensions/module-source.ts";
-import type { PluginCode } from "../../../api/extensions/plugin-code.ts";
-import { ROOT_NAMESPACE } from "../../../api/schema/constants.ts";
-import type { ResourceDocument } from "../../../api/schema/document.ts";
-import { matchesListener, type PluginConfig } from "../../plugins.ts";
-import { ProblemList } from "../inputs/rule.ts";
-import { sortSources } from "../inputs/sources.ts";
+import { pinnedDigest } from "#agent/api/extensions/module-source.ts";
+import type { PluginCode } from "#agent/api/extensions/plugin-code.ts";
+import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
+import { sortSources } from "#agent/policy/compile/inputs/sources.ts";
+import { matchesListener, type PluginConfig } from "#agent/policy/plugins.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
 import { type ChainInputs, type ChainPlugin, pluginChain } from "./plugin-chain.ts";
 import { policyScopeOf } from "./policy-targets.ts";

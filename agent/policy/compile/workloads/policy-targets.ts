@@ -1,15 +1,15 @@
 // Resolves a policy's selector or `targetRefs` for one workload: the ports of services that it
 // backs, and the clients of Gateways that its agent serves.
 
-import type { WorkloadSpec } from "../../../api/ironmesh/workload.ts";
-import type { TargetRef } from "../../../api/schema/target-refs.ts";
-import type { Labels } from "../../match/labels.ts";
-import { labelsMatch } from "../../match/labels.ts";
-import type { ListenerClients, PolicyScope } from "../../policy-scope.ts";
-import { readServerHost } from "../gateways/gateway-servers.ts";
-import type { Rule } from "../inputs/rule.ts";
-import type { Sources } from "../inputs/sources.ts";
-import { listenersOf, serves } from "../routes/listeners.ts";
+import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
+import type { TargetRef } from "#agent/api/schema/target-refs.ts";
+import { readServerHost } from "#agent/policy/compile/gateways/gateway-servers.ts";
+import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
+import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
+import { listenersOf, serves } from "#agent/policy/compile/routes/listeners.ts";
+import type { Labels } from "#agent/policy/match/labels.ts";
+import { labelsMatch } from "#agent/policy/match/labels.ts";
+import type { ListenerClients, PolicyScope } from "#agent/policy/policy-scope.ts";
 
 /** A service that the workload backs, with the ports its app listens on. */
 export interface ServicePorts {

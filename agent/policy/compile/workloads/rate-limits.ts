@@ -1,15 +1,15 @@
 // Compiles a workload's RateLimits: those in its namespace or the root namespace that select it, by
 // name. All of them apply and none overrides another, because each author relies on their limit.
 
-import type { LimitSpec, RateLimitSpec } from "../../../api/ironmesh/rate-limit.ts";
-import { failsOpen, timeoutOf } from "../../../api/ironmesh/rate-limit.ts";
-import { durationMs, parsePeriod } from "../../../api/schema/duration.ts";
-import { matchesOperations } from "../../authz/authorize.ts";
-import type { RateLimit } from "../../local-workload.ts";
-import { namesPortsOnly } from "../../lookup/rate-limits.ts";
-import { type Labels, labelsMatch } from "../../match/labels.ts";
-import type { Rule } from "../inputs/rule.ts";
-import { sourceFor } from "../services/services.ts";
+import type { LimitSpec, RateLimitSpec } from "#agent/api/ironmesh/rate-limit.ts";
+import { failsOpen, timeoutOf } from "#agent/api/ironmesh/rate-limit.ts";
+import { durationMs, parsePeriod } from "#agent/api/schema/duration.ts";
+import { matchesOperations } from "#agent/policy/authz/authorize.ts";
+import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
+import { sourceFor } from "#agent/policy/compile/services/services.ts";
+import type { RateLimit } from "#agent/policy/local-workload.ts";
+import { namesPortsOnly } from "#agent/policy/lookup/rate-limits.ts";
+import { type Labels, labelsMatch } from "#agent/policy/match/labels.ts";
 import { compileOperation } from "./authorization.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
 import { policyScopeOf } from "./policy-targets.ts";

@@ -1,6 +1,6 @@
 // Tests compiling the JWT rules for one workload.
 import { expect, test } from "bun:test";
-import type { RequestAuthenticationSpec } from "../../../api/security/request-authentication.ts";
+import type { RequestAuthenticationSpec } from "#agent/api/security/request-authentication.ts";
 import { compileTokenRules } from "./request-authentication.ts";
 
 const KEYS = { jwks: '{"keys":[]}' };

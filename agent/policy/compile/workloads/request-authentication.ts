@@ -1,18 +1,18 @@
 // Compiles the RequestAuthentications that apply to a workload or to some of its calls. Their rules
 // are combined.
 // https://istio.io/latest/docs/reference/config/security/request_authentication/
-import { parseDuration } from "../../../api/schema/duration.ts";
+import { parseDuration } from "#agent/api/schema/duration.ts";
 import type {
   JwtRuleSpec,
   RequestAuthenticationSpec,
-} from "../../../api/security/request-authentication.ts";
+} from "#agent/api/security/request-authentication.ts";
+import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
 import {
   bareAudience,
   type KeySource,
   type TokenLocation,
   type TokenRule,
-} from "../../jwt-rules.ts";
-import type { Rule } from "../inputs/rule.ts";
+} from "#agent/policy/jwt-rules.ts";
 import { type PolicyTarget, policyScopeOf } from "./policy-targets.ts";
 
 /**

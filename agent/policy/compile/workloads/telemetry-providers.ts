@@ -1,12 +1,12 @@
 // Provider lookup and side matching, shared by the metrics, tracing and access log compilers.
 
-import type { ExtensionProviderSpec } from "../../../api/ironmesh/mesh-config.ts";
-import { parseDuration } from "../../../api/schema/duration.ts";
-import type { OtlpEndpointSpec } from "../../../api/telemetry/otlp-provider.ts";
-import type { WorkloadMode } from "../../../api/telemetry/telemetry.ts";
-import type { Collector, Side } from "../../telemetry.ts";
-import type { ProblemList } from "../inputs/rule.ts";
-import type { Sources } from "../inputs/sources.ts";
+import type { ExtensionProviderSpec } from "#agent/api/ironmesh/mesh-config.ts";
+import { parseDuration } from "#agent/api/schema/duration.ts";
+import type { OtlpEndpointSpec } from "#agent/api/telemetry/otlp-provider.ts";
+import type { WorkloadMode } from "#agent/api/telemetry/telemetry.ts";
+import type { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
+import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
+import type { Collector, Side } from "#agent/policy/telemetry.ts";
 import { findProviderPort, type ProviderMesh } from "./ext-authz.ts";
 
 const TIMEOUT_MS = 10_000;

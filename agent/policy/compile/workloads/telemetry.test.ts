@@ -1,15 +1,15 @@
 // Tests compiling tracing settings from Telemetry resources and the MeshConfig.
 import { expect, test } from "bun:test";
-import { compileDocuments } from "../../../../test/support/mesh/document-mesh.ts";
-import { WITHOUT_TELEMETRY_FIELDS } from "../../../../test/support/policy/older-capabilities.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
+import { failClosedForm } from "#agent/policy/fail-closed/closed-form.ts";
+import { Capabilities } from "#agent/policy/fail-closed/document-reader.ts";
+import { compileDocuments } from "#test/support/mesh/document-mesh.ts";
+import { WITHOUT_TELEMETRY_FIELDS } from "#test/support/policy/older-capabilities.ts";
 import {
   providerDocuments,
   sampling,
   telemetryDocument,
-} from "../../../../test/support/telemetry/traced-mesh.ts";
-import { readResources } from "../../../api/read-yaml.ts";
-import { failClosedForm } from "../../fail-closed/closed-form.ts";
-import { Capabilities } from "../../fail-closed/document-reader.ts";
+} from "#test/support/telemetry/traced-mesh.ts";
 
 const FOR_CLIENT = "selector: { matchLabels: { app: client } }";
 const tag = (name: string): string => `customTags: { ${name}: { literal: { value: x } } }`;

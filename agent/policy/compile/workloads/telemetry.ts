@@ -2,10 +2,10 @@
 // then the one that selects it.
 // https://istio.io/latest/docs/tasks/observability/telemetry/#scope-inheritance-and-overrides
 
-import type { TelemetrySpec } from "../../../api/telemetry/telemetry.ts";
-import type { Telemetry } from "../../telemetry.ts";
-import type { ProblemList, Rule } from "../inputs/rule.ts";
-import type { Sources } from "../inputs/sources.ts";
+import type { TelemetrySpec } from "#agent/api/telemetry/telemetry.ts";
+import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
+import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
+import type { Telemetry } from "#agent/policy/telemetry.ts";
 import { checkAccessLogs, compileAccessLogs } from "./access-logs.ts";
 import type { ProviderMesh } from "./ext-authz.ts";
 import { checkMetrics, compileMetrics } from "./metrics.ts";

@@ -1,8 +1,8 @@
 // Compiles `tracing` of a workload's Telemetry resources. A later entry overrides the fields that
 // it sets, as in Istio.
-import type { TelemetrySpec, TracingSpec } from "../../../api/telemetry/telemetry.ts";
-import type { CustomTag, Side, Telemetry, Tracing } from "../../telemetry.ts";
-import type { Rule } from "../inputs/rule.ts";
+import type { TelemetrySpec, TracingSpec } from "#agent/api/telemetry/telemetry.ts";
+import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
+import type { CustomTag, Side, Telemetry, Tracing } from "#agent/policy/telemetry.ts";
 import { matchesSide, type TelemetryProviders } from "./telemetry-providers.ts";
 
 const PERCENT = 1;

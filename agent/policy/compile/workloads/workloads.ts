@@ -1,13 +1,23 @@
 // Compiles this host's workloads: their process selectors, inbound ports and access policies.
 
-import type { WorkloadSpec } from "../../../api/ironmesh/workload.ts";
-import type { ServiceEntrySpec } from "../../../api/networking/service-entry.ts";
-import { isUdpPort } from "../../../api/schema/port-protocol.ts";
-import { spiffeIdOf } from "../../../api/schema/spiffe.ts";
-import { readTaskLocations } from "../../../base/task-mark.ts";
-import type { Authorization } from "../../authorization-rules.ts";
-import { needsServerName } from "../../authz/authorize.ts";
-import { needsUser } from "../../authz/clauses.ts";
+import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
+import type { ServiceEntrySpec } from "#agent/api/networking/service-entry.ts";
+import { isUdpPort } from "#agent/api/schema/port-protocol.ts";
+import { spiffeIdOf } from "#agent/api/schema/spiffe.ts";
+import { readTaskLocations } from "#agent/base/task-mark.ts";
+import type { Authorization } from "#agent/policy/authorization-rules.ts";
+import { needsServerName } from "#agent/policy/authz/authorize.ts";
+import { needsUser } from "#agent/policy/authz/clauses.ts";
+import type { PortDraft, SlotDraft } from "#agent/policy/compile/inputs/allocators.ts";
+import { pathNormalizationOf } from "#agent/policy/compile/inputs/mesh-config.ts";
+import { type PortProtocol, portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
+import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
+import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
+import type {
+  EffectiveMtls,
+  PeerAuthentications,
+} from "#agent/policy/compile/services/peer-authentication.ts";
+import type { ServiceSource } from "#agent/policy/compile/services/services.ts";
 import {
   areContainers,
   type FilterConfigs,
@@ -15,16 +25,9 @@ import {
   type LocalWorkload,
   type ProcessSelector,
   type Protocol,
-} from "../../local-workload.ts";
-import { type HostResolver, meshHost } from "../../match/hosts.ts";
-import { labelsMatch } from "../../match/labels.ts";
-import type { PortDraft, SlotDraft } from "../inputs/allocators.ts";
-import { pathNormalizationOf } from "../inputs/mesh-config.ts";
-import { type PortProtocol, portProtocol } from "../inputs/port-protocol.ts";
-import type { ProblemList, Rule } from "../inputs/rule.ts";
-import type { Sources } from "../inputs/sources.ts";
-import type { EffectiveMtls, PeerAuthentications } from "../services/peer-authentication.ts";
-import type { ServiceSource } from "../services/services.ts";
+} from "#agent/policy/local-workload.ts";
+import { type HostResolver, meshHost } from "#agent/policy/match/hosts.ts";
+import { labelsMatch } from "#agent/policy/match/labels.ts";
 import { compileAuthorization } from "./authorization.ts";
 import { compileConcurrencyLimit } from "./concurrency-limits.ts";
 import { type ExtAuthzProviders, withoutLoops } from "./ext-authz.ts";

@@ -2,7 +2,21 @@
 // edits admit the call.
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { propertyRuns, sampleSize } from "../../../../test/support/base/full-tier.ts";
+import { checkResource } from "#agent/api/parse-resource.ts";
+import type { AuthorizationPolicySpec } from "#agent/api/security/security.ts";
+import type { ExplainStep } from "#agent/api/session/explain.ts";
+import type { AuthorizationRule } from "#agent/policy/authorization-rules.ts";
+import { dryRunVerdict } from "#agent/policy/authz/authorize.ts";
+import { type Action, AUTHORITY, ruleMiss } from "#agent/policy/authz/clauses.ts";
+import { explain } from "#agent/policy/explain/explain.ts";
+import {
+  type CalledWorkload,
+  type ExplainInput,
+  PATH,
+  ruleOutcome,
+} from "#agent/policy/explain/explain-input.ts";
+import type { Caller, RequestView } from "#agent/policy/request-view.ts";
+import { propertyRuns, sampleSize } from "#test/support/base/full-tier.ts";
 import {
   anyRequest,
   CURL,
@@ -17,17 +31,8 @@ import {
   type Policies,
   policies,
   workloadWith,
-} from "../../../../test/support/policy/policy-calls.ts";
-import { edited } from "../../../../test/support/policy/policy-edit.ts";
-import { checkResource } from "../../../api/parse-resource.ts";
-import type { AuthorizationPolicySpec } from "../../../api/security/security.ts";
-import type { ExplainStep } from "../../../api/session/explain.ts";
-import type { AuthorizationRule } from "../../authorization-rules.ts";
-import { dryRunVerdict } from "../../authz/authorize.ts";
-import { type Action, AUTHORITY, ruleMiss } from "../../authz/clauses.ts";
-import type { Caller, RequestView } from "../../request-view.ts";
-import { explain } from "../explain.ts";
-import { type CalledWorkload, type ExplainInput, PATH, ruleOutcome } from "../explain-input.ts";
+} from "#test/support/policy/policy-calls.ts";
+import { edited } from "#test/support/policy/policy-edit.ts";
 
 /** Evaluates one rule alone, as the only rule of an ALLOW or DENY policy. */
 function ruleMatches(

@@ -2,12 +2,12 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
 import protobuf from "protobufjs";
-import { HEAD_LIMITS, RequestHead } from "../../http1/head.ts";
-import { normalizeTarget } from "../../http1/normalize.ts";
-import { readRequestHead } from "../../http1/read-request.ts";
-import { type CheckedBody, fieldsOf } from "../check.ts";
-import { writeCheckRequest } from "../check-request.ts";
-import { readCheckResponse } from "../check-response.ts";
+import { type CheckedBody, fieldsOf } from "#agent/protocol/ext-authz/check.ts";
+import { writeCheckRequest } from "#agent/protocol/ext-authz/check-request.ts";
+import { readCheckResponse } from "#agent/protocol/ext-authz/check-response.ts";
+import { HEAD_LIMITS, RequestHead } from "#agent/protocol/http1/head.ts";
+import { normalizeTarget } from "#agent/protocol/http1/normalize.ts";
+import { readRequestHead } from "#agent/protocol/http1/read-request.ts";
 
 /**
  * The subset of Envoy's messages that the agent uses. An independent protobuf library reads and

@@ -1,16 +1,11 @@
 // Tests the receive windows of HTTP/2 and HBONE over a long link, in virtual time.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { TestWindowBudget } from "../../../../test/support/base/window-budget.ts";
-import {
-  BYTES_PER_MS,
-  Http2Link,
-  RTT_MS,
-  type StreamEnd,
-} from "../../../../test/support/http/http2-link.ts";
-import { BUFFER_BYTES_MIN } from "../../../base/net/window-budget.ts";
-import { ChunkQueue } from "../chunk-queue.ts";
-import { FrameBuffers } from "../frames/frame-buffers.ts";
+import { BUFFER_BYTES_MIN } from "#agent/base/net/window-budget.ts";
+import { ChunkQueue } from "#agent/protocol/http2/chunk-queue.ts";
+import { FrameBuffers } from "#agent/protocol/http2/frames/frame-buffers.ts";
+import { TestWindowBudget } from "#test/support/base/window-budget.ts";
+import { BYTES_PER_MS, Http2Link, RTT_MS, type StreamEnd } from "#test/support/http/http2-link.ts";
 import { ConnectionWindow } from "./connection-window.ts";
 import { WINDOWS } from "./window-sizes.ts";
 

@@ -9,9 +9,9 @@
 //
 // Stalled bytes wait within their streams' base windows, and count as the budget's backlog. As that
 // grows, SETTINGS lower the base window (ADR 141). A peer that ignores them runs out of credit here.
-import { BdpEstimator } from "../../../base/net/bdp-estimator.ts";
-import { BUFFER_BYTES_MIN, type WindowBudget } from "../../../base/net/window-budget.ts";
-import { CHUNK_OVERHEAD } from "../to-http1.ts";
+import { BdpEstimator } from "#agent/base/net/bdp-estimator.ts";
+import { BUFFER_BYTES_MIN, type WindowBudget } from "#agent/base/net/window-budget.ts";
+import { CHUNK_OVERHEAD } from "#agent/protocol/http2/to-http1.ts";
 import type { Windows } from "./window-sizes.ts";
 
 /** A base window rises at most this often, because peers treat frequent SETTINGS as a flood. */

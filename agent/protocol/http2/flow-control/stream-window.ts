@@ -1,8 +1,8 @@
 // The receive window of a virtual connection's current stream (RFC 9113 5.2, ADR 121). It follows
 // the bandwidth-delay product: it grows by extra credit, and shrinks by withheld credit. The
 // connection's window covers all growth, so a stream that stalls blocks no other.
-import { BdpEstimator } from "../../../base/net/bdp-estimator.ts";
-import { KERNEL_BYTES } from "../../../base/net/window-budget.ts";
+import { BdpEstimator } from "#agent/base/net/bdp-estimator.ts";
+import { KERNEL_BYTES } from "#agent/base/net/window-budget.ts";
 import type { ConnectionWindow } from "./connection-window.ts";
 
 export class StreamWindow {

@@ -1,5 +1,5 @@
 // The initial sizes of our receive windows (RFC 9113 5.2): how much unread data a peer may send.
-import { INITIAL_WINDOW } from "../frames/frame.ts";
+import { INITIAL_WINDOW } from "#agent/protocol/http2/frames/frame.ts";
 
 /** Bytes per stream and per connection. A connection buffers more only within the window budget. */
 export interface Windows {

@@ -1,8 +1,16 @@
 // Strictly validates the fields of an HTTP/2 message (RFC 9113 8.2 and 8.3). A message that breaks
 // a rule is malformed (8.1.1), and no part of it is forwarded.
-import { mayBeTrailer } from "../../http1/body.ts";
-import { FIELD_VALUE, isName, LOWER, METHOD, QUERY, TARGET, TOKEN } from "../../http1/grammar.ts";
-import { COOKIE, type FieldList } from "../hpack/field-list.ts";
+import { mayBeTrailer } from "#agent/protocol/http1/body.ts";
+import {
+  FIELD_VALUE,
+  isName,
+  LOWER,
+  METHOD,
+  QUERY,
+  TARGET,
+  TOKEN,
+} from "#agent/protocol/http1/grammar.ts";
+import { COOKIE, type FieldList } from "#agent/protocol/http2/hpack/field-list.ts";
 import { CODE } from "./frame.ts";
 
 const ascii = (text: string): Uint8Array => Uint8Array.from(text, (c) => c.charCodeAt(0));

@@ -1,7 +1,7 @@
 // A per-thread pool of buffers for outgoing frames, incomplete frames and queued content. An idle
 // connection holds none, and nothing is allocated in steady state. Without the pool, buffers that
 // wait for a slow peer would survive until a full garbage collection.
-import { BUFFER_BYTES_MIN } from "../../../base/net/window-budget.ts";
+import { BUFFER_BYTES_MIN } from "#agent/base/net/window-budget.ts";
 import { FRAME_BYTES_MAX } from "./frame.ts";
 
 /** The last is more than one loop iteration builds before flushing (frame-writer.ts). */

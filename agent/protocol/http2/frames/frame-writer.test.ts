@@ -1,8 +1,8 @@
 // Tests writing HTTP/2 frames through buffers that connections share.
 import { expect, test } from "bun:test";
-import { TestWindowBudget } from "../../../../test/support/base/window-budget.ts";
-import { SeededRandom } from "../../../base/clock.ts";
-import type { Stream } from "../../../base/net/net.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { TestWindowBudget } from "#test/support/base/window-budget.ts";
 import { FRAME } from "./frame.ts";
 import { FrameBuffers } from "./frame-buffers.ts";
 import { FrameReader } from "./frame-reader.ts";

@@ -1,9 +1,9 @@
 // Buffers a connection's outgoing frames, so that those of many streams go out in one write at the
 // end of the loop iteration. DATA frames wait for room below OUT_BYTES; other frames are always
 // accepted. A peer that provokes such frames without reading is disconnected at OUT_BYTES_MAX.
-import type { Stream } from "../../../base/net/net.ts";
-import { BUFFER_BYTES_MIN, type WindowBudget } from "../../../base/net/window-budget.ts";
-import { copy } from "../hpack/copy.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { BUFFER_BYTES_MIN, type WindowBudget } from "#agent/base/net/window-budget.ts";
+import { copy } from "#agent/protocol/http2/hpack/copy.ts";
 import {
   FLAG,
   FRAME,

@@ -1,5 +1,5 @@
 // The static table of HPACK, RFC 7541 appendix A.
-import { bytesOf } from "../../../base/bytes.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
 import { OFFSETS, type PackedFields } from "./packed-fields.ts";
 
 interface StaticEntry {

@@ -8,8 +8,8 @@ import {
   type Scratch,
   type Stream,
   type StreamHandler,
-} from "../../../base/net/net.ts";
-import type { Http2Deps } from "../thread-state.ts";
+} from "#agent/base/net/net.ts";
+import type { Http2Deps } from "#agent/protocol/http2/thread-state.ts";
 import { ClientPool } from "./client-pool.ts";
 
 /**

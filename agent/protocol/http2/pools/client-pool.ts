@@ -1,7 +1,11 @@
 // A pool of HTTP/2 client connections: a few per peer, each carrying many virtual connections.
-import type { Http2Options, Stream } from "../../../base/net/net.ts";
-import { ClientConnection, type ClientEvents, type ClientOptions } from "../client-connection.ts";
-import type { Http2Deps } from "../thread-state.ts";
+import type { Http2Options, Stream } from "#agent/base/net/net.ts";
+import {
+  ClientConnection,
+  type ClientEvents,
+  type ClientOptions,
+} from "#agent/protocol/http2/client-connection.ts";
+import type { Http2Deps } from "#agent/protocol/http2/thread-state.ts";
 
 export interface ClientPoolConfig extends ClientOptions {
   /**

@@ -1,14 +1,14 @@
 // An outgoing HBONE tunnel, requested with CONNECT (RFC 9113 8.5). The stream opens on a 2xx
 // response; any other final response is a failed dial.
-import { bytesOf } from "../../../base/bytes.ts";
-import type { CloseReason, StreamHandler } from "../../../base/net/net.ts";
-import { REFUSED_UPGRADE } from "../../http1/parse-error.ts";
-import type { ClientConnection } from "../client-connection.ts";
-import { readResponseFields, type StreamError } from "../frames/field-rules.ts";
-import { CODE } from "../frames/frame.ts";
-import { fieldBytesMax, writeNamed } from "../hpack/encoder.ts";
-import type { FieldList } from "../hpack/field-list.ts";
-import { UNTIL_ITS_END, VirtualConnection } from "../virtual-connection.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
+import type { CloseReason, StreamHandler } from "#agent/base/net/net.ts";
+import { REFUSED_UPGRADE } from "#agent/protocol/http1/parse-error.ts";
+import type { ClientConnection } from "#agent/protocol/http2/client-connection.ts";
+import { readResponseFields, type StreamError } from "#agent/protocol/http2/frames/field-rules.ts";
+import { CODE } from "#agent/protocol/http2/frames/frame.ts";
+import { fieldBytesMax, writeNamed } from "#agent/protocol/http2/hpack/encoder.ts";
+import type { FieldList } from "#agent/protocol/http2/hpack/field-list.ts";
+import { UNTIL_ITS_END, VirtualConnection } from "#agent/protocol/http2/virtual-connection.ts";
 
 const CONNECT = bytesOf("CONNECT");
 const AUTHORITY_INDEX = 1;

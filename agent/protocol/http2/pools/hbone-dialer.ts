@@ -7,10 +7,10 @@ import type {
   Scratch,
   Stream,
   StreamHandler,
-} from "../../../base/net/net.ts";
-import { TUNNEL_WINDOWS } from "../flow-control/window-sizes.ts";
-import { SETTING } from "../frames/frame.ts";
-import type { Http2Deps } from "../thread-state.ts";
+} from "#agent/base/net/net.ts";
+import { TUNNEL_WINDOWS } from "#agent/protocol/http2/flow-control/window-sizes.ts";
+import { SETTING } from "#agent/protocol/http2/frames/frame.ts";
+import type { Http2Deps } from "#agent/protocol/http2/thread-state.ts";
 import { ClientPool } from "./client-pool.ts";
 import { DialledTunnel } from "./hbone-client.ts";
 

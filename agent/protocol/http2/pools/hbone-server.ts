@@ -1,13 +1,17 @@
 // The HTTP/2 layer of the HBONE server: a connection that accepts only CONNECT tunnels (RFC 9113
 // 8.5).
-import { readLatin1 } from "../../../base/bytes.ts";
-import type { Stream } from "../../../base/net/net.ts";
-import { TUNNEL_WINDOWS } from "../flow-control/window-sizes.ts";
-import { readRequestFields } from "../frames/field-rules.ts";
-import { CODE, SETTING } from "../frames/frame.ts";
-import type { FieldList } from "../hpack/field-list.ts";
-import { ServerConnection, type ServerEvents, STREAMS_MAX } from "../server-connection.ts";
-import type { Http2Deps } from "../thread-state.ts";
+import { readLatin1 } from "#agent/base/bytes.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { TUNNEL_WINDOWS } from "#agent/protocol/http2/flow-control/window-sizes.ts";
+import { readRequestFields } from "#agent/protocol/http2/frames/field-rules.ts";
+import { CODE, SETTING } from "#agent/protocol/http2/frames/frame.ts";
+import type { FieldList } from "#agent/protocol/http2/hpack/field-list.ts";
+import {
+  ServerConnection,
+  type ServerEvents,
+  STREAMS_MAX,
+} from "#agent/protocol/http2/server-connection.ts";
+import type { Http2Deps } from "#agent/protocol/http2/thread-state.ts";
 import { AcceptedTunnel } from "./hbone-stream.ts";
 
 /**

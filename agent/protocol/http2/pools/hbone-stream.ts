@@ -1,12 +1,12 @@
 // An incoming HBONE tunnel, requested with CONNECT (RFC 9113 8.5). No head is delivered, and the
 // owner decides whether to open it.
-import type { MeshPeer, StreamHandler } from "../../../base/net/net.ts";
-import { REFUSED_UPGRADE } from "../../http1/parse-error.ts";
-import type { Http2Connection } from "../connection.ts";
-import type { StreamError } from "../frames/field-rules.ts";
-import { CODE } from "../frames/frame.ts";
-import { writeStatus } from "../from-http1.ts";
-import { UNTIL_ITS_END, VirtualConnection } from "../virtual-connection.ts";
+import type { MeshPeer, StreamHandler } from "#agent/base/net/net.ts";
+import { REFUSED_UPGRADE } from "#agent/protocol/http1/parse-error.ts";
+import type { Http2Connection } from "#agent/protocol/http2/connection.ts";
+import type { StreamError } from "#agent/protocol/http2/frames/field-rules.ts";
+import { CODE } from "#agent/protocol/http2/frames/frame.ts";
+import { writeStatus } from "#agent/protocol/http2/from-http1.ts";
+import { UNTIL_ITS_END, VirtualConnection } from "#agent/protocol/http2/virtual-connection.ts";
 
 const OK = 200;
 const UNAVAILABLE = 503;

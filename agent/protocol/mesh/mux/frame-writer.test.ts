@@ -1,8 +1,8 @@
 // Tests how a session limits the kernel's queue.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../../../test/support/base/virtual-clock.ts";
-import { TestWindowBudget } from "../../../../test/support/base/window-budget.ts";
-import type { Stream } from "../../../base/net/net.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { TestWindowBudget } from "#test/support/base/window-budget.ts";
 import { FrameWriter } from "./frame-writer.ts";
 
 const BULK = new Uint8Array(1 << 20);

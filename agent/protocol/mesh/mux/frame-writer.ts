@@ -5,10 +5,10 @@
 // round robin, and small writes still join the output. They cannot overtake bytes in the kernel, so
 // that queue is limited. It is shorter while small writes wait on a slow link, and longer while one
 // stream has the connection to itself.
-import type { Clock } from "../../../base/clock.ts";
-import { copyBytes } from "../../../base/copy-bytes.ts";
-import type { Stream } from "../../../base/net/net.ts";
-import { NO_BYTES } from "../../../base/net/relay-state.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { copyBytes } from "#agent/base/copy-bytes.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { NO_BYTES } from "#agent/base/net/relay-state.ts";
 import {
   FRAME,
   FRAME_HEADER_BYTES,

@@ -8,7 +8,7 @@ import {
   type PhaseDurations,
   STEPS_PER_MS,
   zeroDurations,
-} from "../../../base/format/phases.ts";
+} from "#agent/base/format/phases.ts";
 
 export const FRAME = {
   /** Opens a stream, with increasing ids. Payload: its index in STREAM_TYPES and flags, as a word. */

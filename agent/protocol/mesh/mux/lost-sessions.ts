@@ -3,14 +3,14 @@
 //
 // The new session may belong to any thread. A relay then moves there, as in an upgrade. A request in
 // progress cannot move, so its peer dials again until it reaches this thread.
-import { IGNORE, type MeshPeer, type Stream } from "../../../base/net/net.ts";
+import { IGNORE, type MeshPeer, type Stream } from "#agent/base/net/net.ts";
 import {
   claimKey,
   type LinkClaim,
   type LinkHolder,
   WAITS_MAX,
   waitMsOf,
-} from "../../../base/net/relay-state.ts";
+} from "#agent/base/net/relay-state.ts";
 import { FRAME, type Resume, streamIdIn } from "./frame.ts";
 import type { MuxSession } from "./session.ts";
 import { MuxStream, type MuxStreamDeps } from "./stream.ts";

@@ -3,10 +3,10 @@
 // the session is lost.
 //
 //   full chunks ... | current chunk: acknowledged | sent | [start, end) unsent | free
-import { addTo } from "../../../base/add-to.ts";
-import { concat } from "../../../base/bytes.ts";
-import { NO_BYTES } from "../../../base/net/relay-state.ts";
-import type { WindowBudget } from "../../../base/net/window-budget.ts";
+import { addTo } from "#agent/base/add-to.ts";
+import { concat } from "#agent/base/bytes.ts";
+import { NO_BYTES } from "#agent/base/net/relay-state.ts";
+import type { WindowBudget } from "#agent/base/net/window-budget.ts";
 import { FRAME, FRAME_HEADER_BYTES, readWord } from "./frame.ts";
 
 /** The current chunk grows to this size. Further chunks count against the budget. */

@@ -2,16 +2,9 @@
 // abuse.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { openFrame } from "../../../../test/support/network/mux-frames.ts";
-import {
-  CONFIG,
-  echo,
-  quiet,
-  streamWorld,
-  TARGET,
-  talk,
-} from "../../../../test/support/network/mux-pair.ts";
-import type { CloseReason, Stream } from "../../../base/net/net.ts";
+import type { CloseReason, Stream } from "#agent/base/net/net.ts";
+import { openFrame } from "#test/support/network/mux-frames.ts";
+import { CONFIG, echo, quiet, streamWorld, TARGET, talk } from "#test/support/network/mux-pair.ts";
 import { FRAME, FRAME_HEADER_BYTES, WINDOW_BYTES, writeFrameHeader } from "./frame.ts";
 
 test("many concurrent streams are echoed whole and unmixed over a few connections", () => {

@@ -1,7 +1,7 @@
 // The mux sessions of one thread: a Network whose mesh dials are streams multiplexed over a few TLS
 // connections between agents, and the accepting side of those.
-import type { Timer } from "../../../base/clock.ts";
-import { FairSet } from "../../../base/fair-set.ts";
+import type { Timer } from "#agent/base/clock.ts";
+import { FairSet } from "#agent/base/fair-set.ts";
 import {
   type DialTarget,
   IGNORE,
@@ -10,9 +10,9 @@ import {
   type Scratch,
   type Stream,
   type StreamHandler,
-} from "../../../base/net/net.ts";
-import type { LinkClaim, LinkHolder, MovedEnd, MovedLink } from "../../../base/net/relay-state.ts";
-import { isRevoked } from "../../../base/net/revoked-serials.ts";
+} from "#agent/base/net/net.ts";
+import type { LinkClaim, LinkHolder, MovedEnd, MovedLink } from "#agent/base/net/relay-state.ts";
+import { isRevoked } from "#agent/base/net/revoked-serials.ts";
 import { MuxDialler, type MuxDiallerDeps } from "./dialler.ts";
 import { FRAME, type Resume, STREAM_TYPES, type StreamType } from "./frame.ts";
 import { LostSessions } from "./lost-sessions.ts";

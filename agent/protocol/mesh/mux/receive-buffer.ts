@@ -1,8 +1,8 @@
 // Holds the data that a stream's owner is not ready to receive, in pooled blocks. Without the pool,
 // blocks would survive a collection or two, and only a full garbage collection would free them.
-import { concat } from "../../../base/bytes.ts";
-import { copyBytes } from "../../../base/copy-bytes.ts";
-import { BUFFER_BYTES_MIN } from "../../../base/net/window-budget.ts";
+import { concat } from "#agent/base/bytes.ts";
+import { copyBytes } from "#agent/base/copy-bytes.ts";
+import { BUFFER_BYTES_MIN } from "#agent/base/net/window-budget.ts";
 
 const BLOCK_BYTES = BUFFER_BYTES_MIN;
 /** 4 MiB of free blocks. The rest is garbage collected. */

@@ -1,15 +1,15 @@
 // Redials the same agent for a stream that has left its session, and requests to resume it. An attempt
 // carries no payload before `resumed`, so a failed one changes no offset and can be retried.
-import type { Clock, Timer, Timers } from "../../../base/clock.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
 import {
   IGNORE,
   type MeshTarget,
   type Stream,
   type StreamHandler,
   UNREACHABLE,
-} from "../../../base/net/net.ts";
-import { WAITS_MAX, waitMsOf } from "../../../base/net/relay-state.ts";
-import { userTimeoutMsOf } from "../../../base/net/user-timeout.ts";
+} from "#agent/base/net/net.ts";
+import { WAITS_MAX, waitMsOf } from "#agent/base/net/relay-state.ts";
+import { userTimeoutMsOf } from "#agent/base/net/user-timeout.ts";
 import type { Resume } from "./frame.ts";
 
 export interface RedialDeps<Request extends Stream> {

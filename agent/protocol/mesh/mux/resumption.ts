@@ -12,9 +12,9 @@
 // therefore changes no offset.
 //
 // A bulk transfer that delays other streams moves to a session of its own in the same way.
-import { assert } from "../../../base/assert.ts";
-import type { Timer } from "../../../base/clock.ts";
-import type { MeshPeer, MeshTarget, Stream } from "../../../base/net/net.ts";
+import { assert } from "#agent/base/assert.ts";
+import type { Timer } from "#agent/base/clock.ts";
+import type { MeshPeer, MeshTarget, Stream } from "#agent/base/net/net.ts";
 import {
   claimKey,
   type LinkOwner,
@@ -22,8 +22,8 @@ import {
   type MovedEnd,
   type MovedLink,
   NO_BYTES,
-} from "../../../base/net/relay-state.ts";
-import type { WindowBudget } from "../../../base/net/window-budget.ts";
+} from "#agent/base/net/relay-state.ts";
+import type { WindowBudget } from "#agent/base/net/window-budget.ts";
 import { canResume, FRAME, type FrameKind, type Resume, type StreamType } from "./frame.ts";
 import type { Receiver } from "./receiver.ts";
 import {

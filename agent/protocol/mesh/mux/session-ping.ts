@@ -1,7 +1,7 @@
 // The pings of a mux session. They measure the round trip between the agents, which the kernel
 // cannot do across a gateway. They also confirm that the peer has read all earlier frames. A socket
 // must stay open until then, because a late frame would cause a reset, which discards unsent bytes.
-import type { Clock } from "../../../base/clock.ts";
+import type { Clock } from "#agent/base/clock.ts";
 
 const SAMPLE_EVERY_MS = 100;
 /**

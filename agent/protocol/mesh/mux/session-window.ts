@@ -1,8 +1,8 @@
 // The base window of a session's streams, in each direction. It is not reserved, because almost every
 // reader keeps up. While slow readers hold too much memory, the receiving end lowers it for the
 // sessions that have them. The sender then gives up each stream's excess credit at its next write.
-import type { MeshPeer } from "../../../base/net/net.ts";
-import { BUFFER_BYTES_MIN, type WindowBudget } from "../../../base/net/window-budget.ts";
+import type { MeshPeer } from "#agent/base/net/net.ts";
+import { BUFFER_BYTES_MIN, type WindowBudget } from "#agent/base/net/window-budget.ts";
 import { WINDOW_BYTES } from "./frame.ts";
 
 /** Names the share of the budget for the data that one identity exchanges with one port. */

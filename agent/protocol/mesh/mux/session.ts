@@ -12,9 +12,9 @@ import {
   type MeshTarget,
   type Stream,
   type StreamHandler,
-} from "../../../base/net/net.ts";
-import { NO_BYTES } from "../../../base/net/relay-state.ts";
-import { USER_TIMEOUT_MS_MAX, userTimeoutMsOf } from "../../../base/net/user-timeout.ts";
+} from "#agent/base/net/net.ts";
+import { NO_BYTES } from "#agent/base/net/relay-state.ts";
+import { USER_TIMEOUT_MS_MAX, userTimeoutMsOf } from "#agent/base/net/user-timeout.ts";
 import {
   FRAME,
   type Frame,

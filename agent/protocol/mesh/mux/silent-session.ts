@@ -4,8 +4,8 @@
 //
 // The peer's thread that has the streams must agree first, and they all resume in the session that
 // has reached it. After an upgrade no new session does, so the old one stays.
-import type { Timer } from "../../../base/clock.ts";
-import { type CloseReason, IGNORE, type MeshTarget } from "../../../base/net/net.ts";
+import type { Timer } from "#agent/base/clock.ts";
+import { type CloseReason, IGNORE, type MeshTarget } from "#agent/base/net/net.ts";
 import type { Resume } from "./frame.ts";
 import { FIRST_RETRY_MS, type RedialDeps } from "./redial.ts";
 import type { MuxStream } from "./stream.ts";

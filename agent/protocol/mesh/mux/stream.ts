@@ -6,7 +6,7 @@
 // A TCP stream sends nothing before `accept`, so it can still fail over if the peer is gone.
 // An open stream leaves its session when both directions have ended, or to continue in another
 // session (resumption.ts).
-import type { PhaseDurations } from "../../../base/format/phases.ts";
+import type { PhaseDurations } from "#agent/base/format/phases.ts";
 import {
   checkPartner,
   IGNORE,
@@ -15,8 +15,8 @@ import {
   type Stream,
   type StreamHandler,
   UNPROCESSED,
-} from "../../../base/net/net.ts";
-import type { MovedLink } from "../../../base/net/relay-state.ts";
+} from "#agent/base/net/net.ts";
+import type { MovedLink } from "#agent/base/net/relay-state.ts";
 import {
   FRAME,
   type FrameKind,

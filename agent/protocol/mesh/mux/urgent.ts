@@ -1,6 +1,6 @@
 // Carries TCP's urgent pointer. The byte itself is ordinary data, so it needs no flow control of its
 // own. The frame precedes it, and names its offset since the stream began. Repeating it is harmless.
-import type { Stream } from "../../../base/net/net.ts";
+import type { Stream } from "#agent/base/net/net.ts";
 import { FRAME, type FrameKind, readWord, URGENT_BYTES, WORD_BYTES, writeWord } from "./frame.ts";
 import type { Receiver } from "./receiver.ts";
 

@@ -1,12 +1,12 @@
 // Tests the growth of windows between two agents, over a link with a fixed delay and rate in
 // virtual time.
 import { expect, test } from "bun:test";
-import type { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { muxFrame } from "../../../../test/support/network/mux-frames.ts";
-import { connectTcp, streamWorld } from "../../../../test/support/network/mux-pair.ts";
-import { IGNORE, type Stream } from "../../../base/net/net.ts";
-import type { MovedLink } from "../../../base/net/relay-state.ts";
-import { BUFFER_BYTES_MIN, WINDOW_BUDGET_LIMITS } from "../../../base/net/window-budget.ts";
+import { IGNORE, type Stream } from "#agent/base/net/net.ts";
+import type { MovedLink } from "#agent/base/net/relay-state.ts";
+import { BUFFER_BYTES_MIN, WINDOW_BUDGET_LIMITS } from "#agent/base/net/window-budget.ts";
+import type { TextEnd } from "#test/support/base/text-stream.ts";
+import { muxFrame } from "#test/support/network/mux-frames.ts";
+import { connectTcp, streamWorld } from "#test/support/network/mux-pair.ts";
 import { FRAME, WINDOW_BYTES, WINDOW_BYTES_MAX } from "./frame.ts";
 import { shareOf } from "./session-window.ts";
 import { IDLE_AFTER_MS } from "./window-tuner.ts";

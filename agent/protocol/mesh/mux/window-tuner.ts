@@ -1,9 +1,9 @@
 // Sizes the receive window of a stream by its bandwidth-delay product. Growth beyond the base
 // window comes from the agent's budget, and an idle stream returns it.
 
-import type { Clock, Timer, Timers } from "../../../base/clock.ts";
-import { BdpEstimator } from "../../../base/net/bdp-estimator.ts";
-import type { WindowBudget } from "../../../base/net/window-budget.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import { BdpEstimator } from "#agent/base/net/bdp-estimator.ts";
+import type { WindowBudget } from "#agent/base/net/window-budget.ts";
 import { WINDOW_BYTES, WINDOW_BYTES_MAX } from "./frame.ts";
 
 /** A stream that reads less than one window in this time counts as idle. */

@@ -1,10 +1,10 @@
 // Tests OTLP protobuf encoding and export results.
 import { expect, test } from "bun:test";
-import { bytesOf, concat } from "../../../base/bytes.ts";
-import { ResponseHead } from "../../http1/head.ts";
-import { ProtobufReader } from "../../protobuf/reader.ts";
-import { readExportOutcome } from "../export-call.ts";
-import { OtlpWriter } from "../otlp-writer.ts";
+import { bytesOf, concat } from "#agent/base/bytes.ts";
+import { ResponseHead } from "#agent/protocol/http1/head.ts";
+import { readExportOutcome } from "#agent/protocol/otlp/export-call.ts";
+import { OtlpWriter } from "#agent/protocol/otlp/otlp-writer.ts";
+import { ProtobufReader } from "#agent/protocol/protobuf/reader.ts";
 
 test("nested messages keep their content at every size of the length prefix", () => {
   for (const length of [0, 125, 126, 127, 128, 16_380, 16_381, 16_383, 16_384, 2_097_152])

@@ -1,7 +1,11 @@
 // Tests that one caller cannot starve others when the agent is at its connection limit.
 import { describe, expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { GatewayMesh } from "../../../../test/support/gateway/gateway-mesh.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
+import type { Protocol } from "#agent/policy/local-workload.ts";
+import { serveHbone } from "#agent/proxy/inbound/hbone.ts";
+import { ALPN_HTTP } from "#agent/proxy/upstream/mesh-alpn.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { GatewayMesh } from "#test/support/gateway/gateway-mesh.ts";
 import {
   app,
   GET,
@@ -9,8 +13,8 @@ import {
   responding,
   sendRequest,
   settle,
-} from "../../../../test/support/http/http-conversation.ts";
-import { Http2End } from "../../../../test/support/http/http2-end.ts";
+} from "#test/support/http/http-conversation.ts";
+import { Http2End } from "#test/support/http/http2-end.ts";
 import {
   CLIENT_ID,
   Host,
@@ -23,11 +27,7 @@ import {
   snapshot,
   VIP,
   workload,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
-import { SharedSlots } from "../../../base/slots.ts";
-import type { Protocol } from "../../../policy/local-workload.ts";
-import { serveHbone } from "../../inbound/hbone.ts";
-import { ALPN_HTTP } from "../../upstream/mesh-alpn.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 
 const LIMIT = 30;
 const MANY = 40;

@@ -2,14 +2,14 @@
 // first response, and then a reset.
 import { describe, expect, test } from "bun:test";
 import { type AddressInfo, createServer } from "node:net";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { Hop, OK, WAYS, type Way } from "../../../../test/support/http/one-hop.ts";
-import { endpoint, VIP } from "../../../../test/support/mesh/mesh-fixture.ts";
-import { realPlane } from "../../../../test/support/mesh/real-proxy.ts";
-import { Loop } from "../../../os/loop/loop.ts";
-import { connectTcp } from "../../../os/loop/socket.ts";
-import { TcpStream } from "../../../os/tcp/tcp.ts";
-import { RESET_DELAY_MAX_MS } from "../late-reset.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { connectTcp } from "#agent/os/loop/socket.ts";
+import { TcpStream } from "#agent/os/tcp/tcp.ts";
+import { RESET_DELAY_MAX_MS } from "#agent/proxy/connection/late-reset.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { Hop, OK, WAYS, type Way } from "#test/support/http/one-hop.ts";
+import { endpoint, VIP } from "#test/support/mesh/mesh-fixture.ts";
+import { realPlane } from "#test/support/mesh/real-proxy.ts";
 
 const FIRST = "GET /first HTTP/1.1\r\nhost: a\r\n\r\n";
 const SECOND = "GET /second HTTP/1.1\r\nhost: a\r\n\r\n";

@@ -1,11 +1,11 @@
 // Buffers a request body for an ext_authz provider. Reading continues until the body is complete or
 // exceeds the provider's limit. Then the request goes through the filter chain again, with the body
 // available.
-import type { ExtAuthzProvider } from "../../../policy/ext-authz-provider.ts";
-import { BodyReader, type Framing } from "../../../protocol/http1/body.ts";
-import { NEED_MORE } from "../../../protocol/http1/parse-error.ts";
-import { ByteBuffer } from "../../buffers/byte-buffer.ts";
-import type { Pause } from "../../http/paused-request.ts";
+import type { ExtAuthzProvider } from "#agent/policy/ext-authz-provider.ts";
+import { BodyReader, type Framing } from "#agent/protocol/http1/body.ts";
+import { NEED_MORE } from "#agent/protocol/http1/parse-error.ts";
+import { ByteBuffer } from "#agent/proxy/buffers/byte-buffer.ts";
+import type { Pause } from "#agent/proxy/http/paused-request.ts";
 
 /** Timeout for receiving the body. */
 const BODY_TIMEOUT_MS = 30_000;

@@ -1,6 +1,6 @@
 // The client side of an in-memory connection that carries one of the agent's own requests.
 // agent/proxy/context/provider-calls.ts routes it.
-import { type CloseReason, IGNORE, type Stream } from "../../../base/net/net.ts";
+import { type CloseReason, IGNORE, type Stream } from "#agent/base/net/net.ts";
 
 /** Maximum response size, including the head. The rest of a longer response is not read. */
 const RESPONSE_BYTES_MAX = 262_144;

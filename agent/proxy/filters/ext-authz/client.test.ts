@@ -2,8 +2,10 @@
 // response.
 import { expect, test } from "bun:test";
 import protobuf from "protobufjs";
-import type { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { bytesOfLatin1 } from "../../../../test/support/http/naive-http1.ts";
+import type { Authorization } from "#agent/policy/authorization-rules.ts";
+import type { ExtAuthzProvider } from "#agent/policy/ext-authz-provider.ts";
+import type { TextEnd } from "#test/support/base/text-stream.ts";
+import { bytesOfLatin1 } from "#test/support/http/naive-http1.ts";
 import {
   allows,
   COMMON,
@@ -14,10 +16,8 @@ import {
   MATCH_ALL,
   post,
   withExtAuthz,
-} from "../../../../test/support/mesh/ext-authz-fixture.ts";
-import { serverWorkload } from "../../../../test/support/mesh/mesh-fixture.ts";
-import type { Authorization } from "../../../policy/authorization-rules.ts";
-import type { ExtAuthzProvider } from "../../../policy/ext-authz-provider.ts";
+} from "#test/support/mesh/ext-authz-fixture.ts";
+import { serverWorkload } from "#test/support/mesh/mesh-fixture.ts";
 
 test("a request waits for its provider, and passes with the provider's header changes", () => {
   const { hop, checks } = withExtAuthz(

@@ -2,22 +2,22 @@
 // matching request is paused until the provider responds, and then goes through the filter chain
 // again with the result. A timeout, a malformed response and an inconsistent response all count as
 // failures, which deny the request by default.
-import { toByteString } from "../../../base/bytes.ts";
-import type { Clock } from "../../../base/clock.ts";
-import type { Log } from "../../../base/log.ts";
-import { EDIT_HEADROOM, type Stream } from "../../../base/net/net.ts";
-import { err, ok, type Result } from "../../../base/result.ts";
-import type { SeriesTable } from "../../../observe/metrics/series.ts";
-import type { ExtAuthzProvider } from "../../../policy/ext-authz-provider.ts";
-import { fieldBytes } from "../../../policy/jwt/token-output.ts";
-import type { LocalWorkload } from "../../../policy/local-workload.ts";
-import type { Check, CheckResult, Field } from "../../../protocol/ext-authz/check.ts";
-import { writeCheckRequest } from "../../../protocol/ext-authz/check-request.ts";
-import { readCheckResponse } from "../../../protocol/ext-authz/check-response.ts";
-import { httpCheckOf, readHttpResult } from "../../../protocol/ext-authz/http-check.ts";
-import { messageIn, type Reply, readReply } from "../../../protocol/ext-authz/reply.ts";
-import { HEAD_LIMITS, type ResponseHead } from "../../../protocol/http1/head.ts";
-import type { Pause } from "../../http/paused-request.ts";
+import { toByteString } from "#agent/base/bytes.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { EDIT_HEADROOM, type Stream } from "#agent/base/net/net.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { SeriesTable } from "#agent/observe/metrics/series.ts";
+import type { ExtAuthzProvider } from "#agent/policy/ext-authz-provider.ts";
+import { fieldBytes } from "#agent/policy/jwt/token-output.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import type { Check, CheckResult, Field } from "#agent/protocol/ext-authz/check.ts";
+import { writeCheckRequest } from "#agent/protocol/ext-authz/check-request.ts";
+import { readCheckResponse } from "#agent/protocol/ext-authz/check-response.ts";
+import { httpCheckOf, readHttpResult } from "#agent/protocol/ext-authz/http-check.ts";
+import { messageIn, type Reply, readReply } from "#agent/protocol/ext-authz/reply.ts";
+import { HEAD_LIMITS, type ResponseHead } from "#agent/protocol/http1/head.ts";
+import type { Pause } from "#agent/proxy/http/paused-request.ts";
 import { ProviderCall, type ProviderCallDeps, unaryCallHead } from "./call.ts";
 
 /** Fits the largest head encoded as protobuf, plus the check request's own head. */

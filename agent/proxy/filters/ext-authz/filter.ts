@@ -1,24 +1,24 @@
 // External authorization (ext_authz) filter, for AuthorizationPolicies with action CUSTOM. It
 // consults each matching provider in turn, and applies their mutations to the request and to its
 // response. Each provider sees the result of the earlier ones.
-import { assert } from "../../../base/assert.ts";
-import type { ExtAuthzRules } from "../../../policy/authorization-rules.ts";
-import { needsExtAuthz } from "../../../policy/authz/authorize.ts";
-import { clientAddress } from "../../../policy/authz/client-address.ts";
-import { DEFAULT_RETRY } from "../../../policy/default-route.ts";
-import type { ExtAuthzProvider } from "../../../policy/ext-authz-provider.ts";
-import { type Field, fieldsOf } from "../../../protocol/ext-authz/check.ts";
-import { traceFieldsOf } from "../../../protocol/trace-headers.ts";
-import type { ChainRequest, FilterRequest, HttpFilter } from "../../context/http-filter.ts";
-import { writtenFields } from "../../context/identity-headers.ts";
-import { connectorToProvider } from "../../context/provider-calls.ts";
-import type { ProxyContext } from "../../context/proxy-context.ts";
-import type { Pause } from "../../http/paused-request.ts";
-import { DECISION_FIELD } from "../../http/request/denial.ts";
-import { fillFields, type RequestInfo } from "../../http/request/field-values.ts";
-import { type LocalReply, localReply } from "../../http/request/traffic-plan.ts";
-import { FAILURES } from "../../upstream/failure.ts";
-import { type FilterFactory, perThread } from "../factory.ts";
+import { assert } from "#agent/base/assert.ts";
+import type { ExtAuthzRules } from "#agent/policy/authorization-rules.ts";
+import { needsExtAuthz } from "#agent/policy/authz/authorize.ts";
+import { clientAddress } from "#agent/policy/authz/client-address.ts";
+import { DEFAULT_RETRY } from "#agent/policy/default-route.ts";
+import type { ExtAuthzProvider } from "#agent/policy/ext-authz-provider.ts";
+import { type Field, fieldsOf } from "#agent/protocol/ext-authz/check.ts";
+import { traceFieldsOf } from "#agent/protocol/trace-headers.ts";
+import type { ChainRequest, FilterRequest, HttpFilter } from "#agent/proxy/context/http-filter.ts";
+import { writtenFields } from "#agent/proxy/context/identity-headers.ts";
+import { connectorToProvider } from "#agent/proxy/context/provider-calls.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { type FilterFactory, perThread } from "#agent/proxy/filters/factory.ts";
+import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import { DECISION_FIELD } from "#agent/proxy/http/request/denial.ts";
+import { fillFields, type RequestInfo } from "#agent/proxy/http/request/field-values.ts";
+import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
+import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import { BufferedBody, bodyFor } from "./body.ts";
 import {
   type Allowed,

@@ -1,11 +1,11 @@
 // Keeps plug-ins from lifting a DENY policy. RBAC sees one form of a request, so the DENY rules are
 // matched against two more: the one that the client sent, and the one that the app would get.
-import { foldName, type MessageHeaders } from "../../../plugin/http/message-headers.ts";
-import type { RequestView } from "../../../policy/request-view.ts";
-import type { FilterRequest } from "../../context/http-filter.ts";
-import type { ProxyContext } from "../../context/proxy-context.ts";
-import type { LocalReply } from "../../http/request/traffic-plan.ts";
-import { enforce } from "../rbac.ts";
+import { foldName, type MessageHeaders } from "#agent/plugin/http/message-headers.ts";
+import type { RequestView } from "#agent/policy/request-view.ts";
+import type { FilterRequest } from "#agent/proxy/context/http-filter.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { enforce } from "#agent/proxy/filters/rbac.ts";
+import type { LocalReply } from "#agent/proxy/http/request/traffic-plan.ts";
 import type { PluginChain } from "./plugin-chain.ts";
 import { receivedFields, viewOfFields } from "./request-head.ts";
 

@@ -1,14 +1,14 @@
 // The plug-in filters. The first attaches a PluginExchange to the request, so that scripts also see
 // the replies of later filters. Each of the others runs one phase. A request keeps the plug-ins with
 // which it began, also if a snapshot changes them during a pause.
-import type { PluginRuntime } from "../../../plugin/plugin.ts";
-import type { LocalWorkload } from "../../../policy/local-workload.ts";
-import { matchesListener, type PluginConfig } from "../../../policy/plugins.ts";
-import { isInScope } from "../../../policy/policy-scope.ts";
-import type { HttpFilter } from "../../context/http-filter.ts";
-import type { ProxyContext } from "../../context/proxy-context.ts";
-import { PLUGIN_PHASES, plugins } from "../chain.ts";
-import type { FilterFactory } from "../factory.ts";
+import type { PluginRuntime } from "#agent/plugin/plugin.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import { matchesListener, type PluginConfig } from "#agent/policy/plugins.ts";
+import { isInScope } from "#agent/policy/policy-scope.ts";
+import type { HttpFilter } from "#agent/proxy/context/http-filter.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { PLUGIN_PHASES, plugins } from "#agent/proxy/filters/chain.ts";
+import type { FilterFactory } from "#agent/proxy/filters/factory.ts";
 import { PluginInstances } from "./instances.ts";
 import { runPhase } from "./phases.ts";
 import { PHASES, PluginChain, type PluginRequest } from "./plugin-chain.ts";

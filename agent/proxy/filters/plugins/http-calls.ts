@@ -1,23 +1,23 @@
 // The HTTP calls of one plug-in. They reach only mesh services that the workload can see, under the
 // workload's identity. As in Envoy, they go straight to the cluster, and pass no route or plug-in.
 
-import { concat } from "../../../base/bytes.ts";
-import { EDIT_HEADROOM, type Stream } from "../../../base/net/net.ts";
+import { concat } from "#agent/base/bytes.ts";
+import { EDIT_HEADROOM, type Stream } from "#agent/base/net/net.ts";
 import {
   type Field,
   isPseudo,
   MessageHeaders,
   receivedField,
-} from "../../../plugin/http/message-headers.ts";
-import type { HttpCall, HttpMessage, PluginHost } from "../../../plugin/plugin.ts";
-import { fromBinaryString } from "../../../plugin/sandbox/guest-memory.ts";
-import type { PluginConfig } from "../../../policy/plugins.ts";
-import type { HeaderField } from "../../../policy/routing.ts";
-import { readReply } from "../../../protocol/ext-authz/reply.ts";
-import type { ClientView } from "../../context/mesh-view.ts";
-import { connectorToProvider } from "../../context/provider-calls.ts";
-import type { ProxyContext } from "../../context/proxy-context.ts";
-import { ProviderCall } from "../ext-authz/call.ts";
+} from "#agent/plugin/http/message-headers.ts";
+import type { HttpCall, HttpMessage, PluginHost } from "#agent/plugin/plugin.ts";
+import { fromBinaryString } from "#agent/plugin/sandbox/guest-memory.ts";
+import type { PluginConfig } from "#agent/policy/plugins.ts";
+import type { HeaderField } from "#agent/policy/routing.ts";
+import { readReply } from "#agent/protocol/ext-authz/reply.ts";
+import type { ClientView } from "#agent/proxy/context/mesh-view.ts";
+import { connectorToProvider } from "#agent/proxy/context/provider-calls.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { ProviderCall } from "#agent/proxy/filters/ext-authz/call.ts";
 import { isFraming, lineOf, parseLines, readFields } from "./wire.ts";
 
 /** For each plug-in and thread. */

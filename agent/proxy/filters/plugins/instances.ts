@@ -1,10 +1,10 @@
 // The loaded plug-ins of one thread. A plug-in keeps its instance, and so its memory, across
 // snapshots that do not change it.
-import type { PluginHost, PluginRuntime } from "../../../plugin/plugin.ts";
-import type { LocalWorkload } from "../../../policy/local-workload.ts";
-import type { PluginConfig } from "../../../policy/plugins.ts";
-import type { Snapshot } from "../../../policy/snapshot.ts";
-import type { ProxyContext } from "../../context/proxy-context.ts";
+import type { PluginHost, PluginRuntime } from "#agent/plugin/plugin.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import type { PluginConfig } from "#agent/policy/plugins.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { HttpCalls } from "./http-calls.ts";
 import { workloadProperty } from "./properties.ts";
 import { SharedPlugin } from "./shared-plugin.ts";

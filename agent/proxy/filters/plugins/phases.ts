@@ -1,16 +1,16 @@
 // Passes a request's head through the plug-ins of one phase. A pause restarts the filter chain, so
 // each phase runs its plug-ins once, and repeats their changes on every later pass.
-import { MessageHeaders, NO_FIELDS } from "../../../plugin/http/message-headers.ts";
-import { fromBinaryString } from "../../../plugin/sandbox/guest-memory.ts";
-import { isInScope } from "../../../policy/policy-scope.ts";
-import { appendFields } from "../../../protocol/http1/extend.ts";
-import type { FilterRequest } from "../../context/http-filter.ts";
-import { writtenFields } from "../../context/identity-headers.ts";
-import type { Pause } from "../../http/paused-request.ts";
-import { storedView } from "../../http/request/head-view.ts";
-import { type LocalReply, localReply } from "../../http/request/traffic-plan.ts";
-import { FAILURES } from "../../upstream/failure.ts";
-import { claimHeadersOf } from "../jwt.ts";
+import { MessageHeaders, NO_FIELDS } from "#agent/plugin/http/message-headers.ts";
+import { fromBinaryString } from "#agent/plugin/sandbox/guest-memory.ts";
+import { isInScope } from "#agent/policy/policy-scope.ts";
+import { appendFields } from "#agent/protocol/http1/extend.ts";
+import type { FilterRequest } from "#agent/proxy/context/http-filter.ts";
+import { writtenFields } from "#agent/proxy/context/identity-headers.ts";
+import { claimHeadersOf } from "#agent/proxy/filters/jwt.ts";
+import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import { storedView } from "#agent/proxy/http/request/head-view.ts";
+import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
+import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import { denyAsForwarded, denyAsSent } from "./deny-check.ts";
 import { type PluginRequest, STATS } from "./plugin-chain.ts";
 import type { PluginExchange } from "./plugin-exchange.ts";

@@ -1,14 +1,14 @@
 // The plug-ins of one listener under one snapshot, and the state that their requests share.
 
-import { foldName } from "../../../plugin/http/message-headers.ts";
-import type { LoadedPlugin } from "../../../plugin/http/stage.ts";
-import type { PluginFailure } from "../../../plugin/plugin.ts";
-import type { LocalWorkload } from "../../../policy/local-workload.ts";
-import type { PluginConfig, PluginPhase } from "../../../policy/plugins.ts";
-import type { FilterRequest, OutboundRequest } from "../../context/http-filter.ts";
-import type { ProxyContext } from "../../context/proxy-context.ts";
-import { perThread } from "../factory.ts";
-import { claimHeadersOf } from "../jwt.ts";
+import { foldName } from "#agent/plugin/http/message-headers.ts";
+import type { LoadedPlugin } from "#agent/plugin/http/stage.ts";
+import type { PluginFailure } from "#agent/plugin/plugin.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import type { PluginConfig, PluginPhase } from "#agent/policy/plugins.ts";
+import type { FilterRequest, OutboundRequest } from "#agent/proxy/context/http-filter.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { perThread } from "#agent/proxy/filters/factory.ts";
+import { claimHeadersOf } from "#agent/proxy/filters/jwt.ts";
 import { ResponseScratch } from "./response.ts";
 import type { SharedPlugin } from "./shared-plugin.ts";
 import { HeadPool } from "./stored-head.ts";

@@ -3,20 +3,24 @@
 //   in the filter chain   the head passes phase by phase, and a plug-in that holds it pauses the request
 //   in an Exchange        the body and the response stream through, with backpressure
 
-import { Deadline, type Due } from "../../../base/timer-wheel.ts";
-import type { MessageHeaders } from "../../../plugin/http/message-headers.ts";
-import { Pipeline, type PipelineDeps } from "../../../plugin/http/pipeline.ts";
-import type { PluginFailure, PropertyValue } from "../../../plugin/plugin.ts";
-import type { EndUser } from "../../../policy/end-user.ts";
-import type { PluginConfig } from "../../../policy/plugins.ts";
-import type { RequestHead, ResponseHead } from "../../../protocol/http1/head.ts";
-import { encodeReply } from "../../../protocol/http1/local-reply.ts";
-import { DECISION_FIELD } from "../../http/request/denial.ts";
-import type { StoredView } from "../../http/request/head-view.ts";
-import type { RequestTiming } from "../../http/request/request-timing.ts";
-import { type FieldPlan, type LocalReply, localReply } from "../../http/request/traffic-plan.ts";
-import type { FilteredExchange, StreamFilter } from "../../http/stream-filter.ts";
-import { FAILURES } from "../../upstream/failure.ts";
+import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
+import type { MessageHeaders } from "#agent/plugin/http/message-headers.ts";
+import { Pipeline, type PipelineDeps } from "#agent/plugin/http/pipeline.ts";
+import type { PluginFailure, PropertyValue } from "#agent/plugin/plugin.ts";
+import type { EndUser } from "#agent/policy/end-user.ts";
+import type { PluginConfig } from "#agent/policy/plugins.ts";
+import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
+import { encodeReply } from "#agent/protocol/http1/local-reply.ts";
+import { DECISION_FIELD } from "#agent/proxy/http/request/denial.ts";
+import type { StoredView } from "#agent/proxy/http/request/head-view.ts";
+import type { RequestTiming } from "#agent/proxy/http/request/request-timing.ts";
+import {
+  type FieldPlan,
+  type LocalReply,
+  localReply,
+} from "#agent/proxy/http/request/traffic-plan.ts";
+import type { FilteredExchange, StreamFilter } from "#agent/proxy/http/stream-filter.ts";
+import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import type { PluginChain, PluginRequest } from "./plugin-chain.ts";
 import { type RequestFacts, requestProperty } from "./properties.ts";
 import { replyFor } from "./replies.ts";

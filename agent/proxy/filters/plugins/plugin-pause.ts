@@ -1,7 +1,7 @@
 // Pauses a request while a plug-in holds its head: for the rest of the body, or for its own work.
-import { BUFFERED_BYTES_MAX } from "../../../plugin/http/stage.ts";
-import type { Pause } from "../../http/paused-request.ts";
-import { FAILURES, type Failure } from "../../upstream/failure.ts";
+import { BUFFERED_BYTES_MAX } from "#agent/plugin/http/stage.ts";
+import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import { FAILURES, type Failure } from "#agent/proxy/upstream/failure.ts";
 import { type PluginExchange, WAIT_MS_MAX } from "./plugin-exchange.ts";
 
 /** The connection keeps the body as it was received, with its chunk framing. */

@@ -1,13 +1,13 @@
 // The attributes that plug-ins can read, by Envoy's names and Istio's node metadata.
 // https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/advanced/attributes
-import { toByteString } from "../../../base/bytes.ts";
-import type { Stream } from "../../../base/net/net.ts";
-import type { Pipeline } from "../../../plugin/http/pipeline.ts";
-import type { PropertyValue } from "../../../plugin/plugin.ts";
-import type { ClientView } from "../../context/mesh-view.ts";
-import type { ProxyContext } from "../../context/proxy-context.ts";
-import { certificatePart } from "../../http/request/certificate-parts.ts";
-import type { FilteredExchange } from "../../http/stream-filter.ts";
+import { toByteString } from "#agent/base/bytes.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import type { Pipeline } from "#agent/plugin/http/pipeline.ts";
+import type { PropertyValue } from "#agent/plugin/plugin.ts";
+import type { ClientView } from "#agent/proxy/context/mesh-view.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { certificatePart } from "#agent/proxy/http/request/certificate-parts.ts";
+import type { FilteredExchange } from "#agent/proxy/http/stream-filter.ts";
 import type { PluginRequest } from "./plugin-chain.ts";
 
 export interface RequestFacts {

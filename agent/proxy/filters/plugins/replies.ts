@@ -1,11 +1,11 @@
 // Builds the local reply for a request that a plug-in has stopped. Its details name the plug-in.
-import { unreachable } from "../../../base/assert.ts";
-import { readText } from "../../../base/bytes.ts";
-import { MessageHeaders } from "../../../plugin/http/message-headers.ts";
-import type { Interruption } from "../../../plugin/http/stage.ts";
-import type { PluginReply } from "../../../plugin/plugin.ts";
-import { type LocalReply, localReply } from "../../http/request/traffic-plan.ts";
-import { FAILURES } from "../../upstream/failure.ts";
+import { unreachable } from "#agent/base/assert.ts";
+import { readText } from "#agent/base/bytes.ts";
+import { MessageHeaders } from "#agent/plugin/http/message-headers.ts";
+import type { Interruption } from "#agent/plugin/http/stage.ts";
+import type { PluginReply } from "#agent/plugin/plugin.ts";
+import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
+import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import { textOf } from "./wire.ts";
 
 /** A gRPC client gets the start of the body as its status message. */

@@ -1,25 +1,25 @@
 // Shows a request's head to plug-ins, and applies their changes to it.
 
-import { toByteString } from "../../../base/bytes.ts";
+import { toByteString } from "#agent/base/bytes.ts";
 import {
   type Field,
   foldName,
   isPseudo,
   type MessageHeaders,
   receivedField,
-} from "../../../plugin/http/message-headers.ts";
-import type { Message } from "../../../plugin/http/stage.ts";
-import { fromBinaryString } from "../../../plugin/sandbox/guest-memory.ts";
-import type { EndUser } from "../../../policy/end-user.ts";
-import type { HeaderField } from "../../../policy/routing.ts";
-import type { Framing } from "../../../protocol/http1/body.ts";
-import { appendFields, replaceRequestLine } from "../../../protocol/http1/extend.ts";
-import { ADDED_BYTES_MAX, HEAD_LIMITS, RequestHead } from "../../../protocol/http1/head.ts";
-import { normalizeTarget, type PathNormalization } from "../../../protocol/http1/normalize.ts";
-import { readRequestHead } from "../../../protocol/http1/read-request.ts";
-import type { ChainRequest } from "../../context/http-filter.ts";
-import { type StoredView, viewOf } from "../../http/request/head-view.ts";
-import { FAILURES, type Failure } from "../../upstream/failure.ts";
+} from "#agent/plugin/http/message-headers.ts";
+import type { Message } from "#agent/plugin/http/stage.ts";
+import { fromBinaryString } from "#agent/plugin/sandbox/guest-memory.ts";
+import type { EndUser } from "#agent/policy/end-user.ts";
+import type { HeaderField } from "#agent/policy/routing.ts";
+import type { Framing } from "#agent/protocol/http1/body.ts";
+import { appendFields, replaceRequestLine } from "#agent/protocol/http1/extend.ts";
+import { ADDED_BYTES_MAX, HEAD_LIMITS, RequestHead } from "#agent/protocol/http1/head.ts";
+import { normalizeTarget, type PathNormalization } from "#agent/protocol/http1/normalize.ts";
+import { readRequestHead } from "#agent/protocol/http1/read-request.ts";
+import type { ChainRequest } from "#agent/proxy/context/http-filter.ts";
+import { type StoredView, viewOf } from "#agent/proxy/http/request/head-view.ts";
+import { FAILURES, type Failure } from "#agent/proxy/upstream/failure.ts";
 import { addedLines, framingLine, framingOf, textOf } from "./wire.ts";
 
 export const receivedFields = (fields: readonly HeaderField[]): Field[] =>

@@ -1,29 +1,29 @@
 // The response direction of a request with plug-ins: decodes the upstream's response or a local
 // reply into the pipeline, and writes the pipeline's output to the client.
 
-import { copyBytes } from "../../../base/copy-bytes.ts";
-import type { BodyBuffer } from "../../../plugin/http/body-buffer.ts";
+import { copyBytes } from "#agent/base/copy-bytes.ts";
+import type { BodyBuffer } from "#agent/plugin/http/body-buffer.ts";
 import {
   type Field,
   isPseudo,
   MessageHeaders,
   NO_FIELDS,
   valuesIn,
-} from "../../../plugin/http/message-headers.ts";
-import type { Pipeline } from "../../../plugin/http/pipeline.ts";
-import { fromBinaryString } from "../../../plugin/sandbox/guest-memory.ts";
-import type { Framing } from "../../../protocol/http1/body.ts";
+} from "#agent/plugin/http/message-headers.ts";
+import type { Pipeline } from "#agent/plugin/http/pipeline.ts";
+import { fromBinaryString } from "#agent/plugin/sandbox/guest-memory.ts";
+import type { Framing } from "#agent/protocol/http1/body.ts";
 import {
   ADDED_BYTES_MAX,
   type BodyKind,
   HEAD_LIMITS,
   type HeadLimits,
   ResponseHead,
-} from "../../../protocol/http1/head.ts";
-import { reasonOf } from "../../../protocol/http1/local-reply.ts";
-import { readResponseHead } from "../../../protocol/http1/read-response.ts";
-import type { FieldPlan, LocalReply } from "../../http/request/traffic-plan.ts";
-import type { FilteredExchange } from "../../http/stream-filter.ts";
+} from "#agent/protocol/http1/head.ts";
+import { reasonOf } from "#agent/protocol/http1/local-reply.ts";
+import { readResponseHead } from "#agent/protocol/http1/read-response.ts";
+import type { FieldPlan, LocalReply } from "#agent/proxy/http/request/traffic-plan.ts";
+import type { FilteredExchange } from "#agent/proxy/http/stream-filter.ts";
 import type { HeadPool, StoredHead } from "./stored-head.ts";
 import {
   addedLines,

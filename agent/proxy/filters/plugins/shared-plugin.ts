@@ -1,5 +1,5 @@
 // A plug-in that stays loaded while a snapshot or a request uses it.
-import type { Plugin, PluginFailure, PluginStream, StreamHost } from "../../../plugin/plugin.ts";
+import type { Plugin, PluginFailure, PluginStream, StreamHost } from "#agent/plugin/plugin.ts";
 
 export class SharedPlugin implements Plugin {
   readonly #plugin: Plugin;

@@ -7,9 +7,9 @@ import {
   type ReceivedFields,
   receivedField,
   valuesIn,
-} from "../../../plugin/http/message-headers.ts";
-import type { RequestHead, ResponseHead } from "../../../protocol/http1/head.ts";
-import { HeadCopy } from "../../http/request/head-copy.ts";
+} from "#agent/plugin/http/message-headers.ts";
+import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
+import { HeadCopy } from "#agent/proxy/http/request/head-copy.ts";
 import { binaryString, readFields } from "./wire.ts";
 
 const FREE_MAX = 512;

@@ -1,20 +1,20 @@
 // Converts between HTTP/1.1 bytes and the headers, content and trailers that plug-ins see. A plug-in
 // never writes framing: the encoder checks each body against the head that was sent.
 
-import { concat, readText } from "../../../base/bytes.ts";
-import { BodyBuffer } from "../../../plugin/http/body-buffer.ts";
+import { concat, readText } from "#agent/base/bytes.ts";
+import { BodyBuffer } from "#agent/plugin/http/body-buffer.ts";
 import {
   type Field,
   isPseudo,
   MessageHeaders,
   receivedField,
-} from "../../../plugin/http/message-headers.ts";
-import type { Pipeline } from "../../../plugin/http/pipeline.ts";
-import type { Message } from "../../../plugin/http/stage.ts";
-import { fromBinaryString } from "../../../plugin/sandbox/guest-memory.ts";
-import { BodyReader, type Framing } from "../../../protocol/http1/body.ts";
-import type { BodyKind, Head } from "../../../protocol/http1/head.ts";
-import { withoutBlanks } from "../mutations.ts";
+} from "#agent/plugin/http/message-headers.ts";
+import type { Pipeline } from "#agent/plugin/http/pipeline.ts";
+import type { Message } from "#agent/plugin/http/stage.ts";
+import { fromBinaryString } from "#agent/plugin/sandbox/guest-memory.ts";
+import { BodyReader, type Framing } from "#agent/protocol/http1/body.ts";
+import type { BodyKind, Head } from "#agent/protocol/http1/head.ts";
+import { withoutBlanks } from "#agent/proxy/filters/mutations.ts";
 
 /** Unlike readLatin1(), its cost does not depend on the bytes, which a client chooses. */
 export const binaryString = (bytes: Uint8Array, start: number, end: number): string =>

@@ -1,16 +1,16 @@
 // Tests the fields of RateLimit in both scopes, from YAML through the real data path to a real quota
 // server.
 import { describe, expect, test } from "bun:test";
-import { meshLimitsOf } from "../../../../registry/quota/mesh-limits.ts";
-import { usageOf } from "../../../../registry/quota/usage.ts";
-import { app, responding } from "../../../../test/support/http/http-conversation.ts";
-import { compileDocuments, DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
-import { SimulatedQuotas } from "../../../../test/support/quota/simulated-quotas.ts";
-import { keySetOf, Signer } from "../../../../test/support/security/tokens.ts";
-import type { Role } from "../../../api/operator/roles.ts";
-import { readResources } from "../../../api/read-yaml.ts";
-import { QuotaClient } from "../../../control/session/quota-client.ts";
-import type { ToThread } from "../../../control/supervisor/thread-messages.ts";
+import type { Role } from "#agent/api/operator/roles.ts";
+import { readResources } from "#agent/api/read-yaml.ts";
+import { QuotaClient } from "#agent/control/session/quota-client.ts";
+import type { ToThread } from "#agent/control/supervisor/thread-messages.ts";
+import { meshLimitsOf } from "#registry/quota/mesh-limits.ts";
+import { usageOf } from "#registry/quota/usage.ts";
+import { app, responding } from "#test/support/http/http-conversation.ts";
+import { compileDocuments, DocumentMesh } from "#test/support/mesh/document-mesh.ts";
+import { SimulatedQuotas } from "#test/support/quota/simulated-quotas.ts";
+import { keySetOf, Signer } from "#test/support/security/tokens.ts";
 import { installQuota } from "./filter.ts";
 
 const policy = (...limits: string[]): string => `

@@ -1,26 +1,26 @@
 // The filter for RateLimits with `scope: MESH`. It spends the tokens that the host has prepaid, and
 // pauses a request only while the host fetches some. See docs/design/quotas.md.
-import type { Counter, SeriesTable } from "../../../observe/metrics/series.ts";
-import type { ReachedPort } from "../../../policy/authz/attributes.ts";
-import { matchesOperations } from "../../../policy/authz/authorize.ts";
-import type { RateLimit } from "../../../policy/local-workload.ts";
-import { bucketKey, coversService } from "../../../policy/lookup/rate-limits.ts";
-import type { BucketName, QuotaFromThread, Verdict } from "../../../quota/messages.ts";
-import { ThreadTokens } from "../../../quota/thread-tokens.ts";
-import type { ChainRequest, FilterResponse } from "../../context/http-filter.ts";
-import type { ProxyContext } from "../../context/proxy-context.ts";
-import type { Pause } from "../../http/paused-request.ts";
-import { NO_RETRY_FIELD } from "../../http/request/denial.ts";
-import { type LocalReply, localReply } from "../../http/request/traffic-plan.ts";
-import { FAILURES } from "../../upstream/failure.ts";
-import { quota } from "../chain.ts";
+import type { Counter, SeriesTable } from "#agent/observe/metrics/series.ts";
+import type { ReachedPort } from "#agent/policy/authz/attributes.ts";
+import { matchesOperations } from "#agent/policy/authz/authorize.ts";
+import type { RateLimit } from "#agent/policy/local-workload.ts";
+import { bucketKey, coversService } from "#agent/policy/lookup/rate-limits.ts";
+import type { ChainRequest, FilterResponse } from "#agent/proxy/context/http-filter.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { quota } from "#agent/proxy/filters/chain.ts";
 import {
   excessCounter,
   type LimitCheck,
   limitFilters,
   rateLimitedReply,
   reportRemaining,
-} from "../rate-limit-reply.ts";
+} from "#agent/proxy/filters/rate-limit-reply.ts";
+import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import { NO_RETRY_FIELD } from "#agent/proxy/http/request/denial.ts";
+import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
+import { FAILURES } from "#agent/proxy/upstream/failure.ts";
+import type { BucketName, QuotaFromThread, Verdict } from "#agent/quota/messages.ts";
+import { ThreadTokens } from "#agent/quota/thread-tokens.ts";
 import { type Decided, decidedBefore, TokenPause } from "./token-pause.ts";
 
 const COST = /^[0-9]{1,10}$/;

@@ -1,8 +1,9 @@
 // A request's wait for one token. The chain runs again after a pause, so the pause also carries the
 // verdicts of the limits before it.
-import type { BucketName, Verdict } from "../../../quota/messages.ts";
-import type { ThreadTokens } from "../../../quota/thread-tokens.ts";
-import type { Pause } from "../../http/paused-request.ts";
+
+import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { BucketName, Verdict } from "#agent/quota/messages.ts";
+import type { ThreadTokens } from "#agent/quota/thread-tokens.ts";
 
 /** The main thread enforces the timeout. This margin applies only if that thread is stalled. */
 const MARGIN_MS = 100;

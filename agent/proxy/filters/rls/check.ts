@@ -1,14 +1,14 @@
 // One request's check by a rate limit service. It is never retried, because each attempt counts.
-import { bytesOf, concat } from "../../../base/bytes.ts";
-import { EDIT_HEADROOM } from "../../../base/net/net.ts";
-import { err, type Result } from "../../../base/result.ts";
-import type { ExternalRateLimit } from "../../../policy/lookup/descriptors.ts";
-import { messageIn, readReply } from "../../../protocol/ext-authz/reply.ts";
-import { RLS_PATH, type RlsResponse, readRlsResponse } from "../../../protocol/rls.ts";
-import { connectorToProvider } from "../../context/provider-calls.ts";
-import type { ProxyContext } from "../../context/proxy-context.ts";
-import type { Pause } from "../../http/paused-request.ts";
-import { ProviderCall, unaryCallHead } from "../ext-authz/call.ts";
+import { bytesOf, concat } from "#agent/base/bytes.ts";
+import { EDIT_HEADROOM } from "#agent/base/net/net.ts";
+import { err, type Result } from "#agent/base/result.ts";
+import type { ExternalRateLimit } from "#agent/policy/lookup/descriptors.ts";
+import { messageIn, readReply } from "#agent/protocol/ext-authz/reply.ts";
+import { RLS_PATH, type RlsResponse, readRlsResponse } from "#agent/protocol/rls.ts";
+import { connectorToProvider } from "#agent/proxy/context/provider-calls.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { ProviderCall, unaryCallHead } from "#agent/proxy/filters/ext-authz/call.ts";
+import type { Pause } from "#agent/proxy/http/paused-request.ts";
 
 const PREFIX_BYTES = 5;
 const HEADROOM = new Uint8Array(EDIT_HEADROOM);

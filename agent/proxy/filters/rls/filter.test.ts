@@ -1,11 +1,11 @@
 // Tests the failures and the descriptors. The full tier compares the responses with Envoy's:
 // test/e2e/traffic/rate-limit-service.test.ts.
 import { expect, test } from "bun:test";
-import { compileDocuments, DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
-import { serve } from "../../../../test/support/mesh/external-service.ts";
-import { descriptorsOf } from "../../../policy/lookup/descriptors.ts";
-import { headerReader } from "../../../policy/request-view.ts";
-import { rls } from "../chain.ts";
+import { descriptorsOf } from "#agent/policy/lookup/descriptors.ts";
+import { headerReader } from "#agent/policy/request-view.ts";
+import { rls } from "#agent/proxy/filters/chain.ts";
+import { compileDocuments, DocumentMesh } from "#test/support/mesh/document-mesh.ts";
+import { serve } from "#test/support/mesh/external-service.ts";
 import { rlsFilter } from "./filter.ts";
 
 const SERVICE = "service: rls.test, port: 81";

@@ -1,22 +1,22 @@
 // The filter for RateLimits with `external`. It pauses a request for one check by each one's rate
 // limit service (RLS), and responds as Envoy's rate limit filter does.
-import { KeyedRateLimiter } from "../../../base/keyed-rate-limiter.ts";
-import { descriptorsOf, type ExternalRateLimit } from "../../../policy/lookup/descriptors.ts";
-import { ProtobufWriter } from "../../../protocol/protobuf/writer.ts";
-import { writeRlsRequest } from "../../../protocol/rls.ts";
+import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
+import { descriptorsOf, type ExternalRateLimit } from "#agent/policy/lookup/descriptors.ts";
+import { ProtobufWriter } from "#agent/protocol/protobuf/writer.ts";
+import { writeRlsRequest } from "#agent/protocol/rls.ts";
 import type {
   FilterRequest,
   FilterResponse,
   HeaderMutation,
   HttpFilter,
-} from "../../context/http-filter.ts";
-import type { ProxyContext } from "../../context/proxy-context.ts";
-import type { Pause } from "../../http/paused-request.ts";
-import { NO_RETRY_FIELD } from "../../http/request/denial.ts";
-import { type LocalReply, localReply } from "../../http/request/traffic-plan.ts";
-import { FAILURES } from "../../upstream/failure.ts";
-import { type FilterFactory, perThread } from "../factory.ts";
-import { excessCounter } from "../rate-limit-reply.ts";
+} from "#agent/proxy/context/http-filter.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { type FilterFactory, perThread } from "#agent/proxy/filters/factory.ts";
+import { excessCounter } from "#agent/proxy/filters/rate-limit-reply.ts";
+import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import { NO_RETRY_FIELD } from "#agent/proxy/http/request/denial.ts";
+import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
+import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import { checkIn, RlsCheck } from "./check.ts";
 
 const WARNINGS = { burst: 1, refillMs: 60_000 };

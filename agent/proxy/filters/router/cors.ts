@@ -2,10 +2,10 @@
 // another origin read a response. Only browsers enforce CORS; it does not keep other clients out.
 // As in Envoy, preflight requests from disallowed origins are forwarded to the app.
 // https://fetch.spec.whatwg.org/#http-cors-protocol
-import { matchesAnyString } from "../../../policy/lookup/match-route.ts";
-import type { CorsPolicy, HeaderField } from "../../../policy/routing.ts";
-import type { RequestHead } from "../../../protocol/http1/head.ts";
-import type { LocalReply } from "../../http/request/traffic-plan.ts";
+import { matchesAnyString } from "#agent/policy/lookup/match-route.ts";
+import type { CorsPolicy, HeaderField } from "#agent/policy/routing.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import type { LocalReply } from "#agent/proxy/http/request/traffic-plan.ts";
 
 /**
  * Longer than any scheme, host name and port. The origin is echoed in the response, which has

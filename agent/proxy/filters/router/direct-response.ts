@@ -1,14 +1,9 @@
 // Builds the local replies of routes with a VirtualService `redirect` or `directResponse`.
-import { unreachable } from "../../../base/assert.ts";
-import type {
-  DirectAction,
-  HeaderEdit,
-  HttpRoute,
-  RedirectAction,
-} from "../../../policy/routing.ts";
-import type { RequestHead } from "../../../protocol/http1/head.ts";
-import { asTarget, replacePath, rooted } from "../../http/request/rewrite.ts";
-import { fieldsOf, type LocalReply } from "../../http/request/traffic-plan.ts";
+import { unreachable } from "#agent/base/assert.ts";
+import type { DirectAction, HeaderEdit, HttpRoute, RedirectAction } from "#agent/policy/routing.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import { asTarget, replacePath, rooted } from "#agent/proxy/http/request/rewrite.ts";
+import { fieldsOf, type LocalReply } from "#agent/proxy/http/request/traffic-plan.ts";
 
 export function replyForAction(
   action: RedirectAction | DirectAction,

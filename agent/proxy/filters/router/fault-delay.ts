@@ -1,6 +1,6 @@
 // Pauses a request for an injected fault delay before its local reply is sent.
-import type { Pause } from "../../http/paused-request.ts";
-import type { LocalReply } from "../../http/request/traffic-plan.ts";
+import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { LocalReply } from "#agent/proxy/http/request/traffic-plan.ts";
 
 export class DelayedReply implements Pause {
   readonly is = "paused";

@@ -1,8 +1,8 @@
 // Tests request mirroring.
 
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { app, dial, GET, ok, settle } from "../../../../test/support/http/http-conversation.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { app, dial, GET, ok, settle } from "#test/support/http/http-conversation.ts";
 import {
   cluster,
   endpoint,
@@ -10,7 +10,7 @@ import {
   forwardRoute,
   MeshFixture,
   service,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 import { mirrorOf } from "./mirror.ts";
 
 /** Creates a mesh whose route mirrors every request to a second program that does not respond. */

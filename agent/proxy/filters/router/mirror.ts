@@ -2,16 +2,16 @@
 // including header edits, and its response is discarded. The request never waits: a copy whose
 // destination is too slow is dropped.
 
-import { bytesOf } from "../../../base/bytes.ts";
-import { type CloseReason, EDIT_HEADROOM, IGNORE, type Stream } from "../../../base/net/net.ts";
-import { ByteBuffer } from "../../buffers/byte-buffer.ts";
-import { callerOfProgram } from "../../connection/callers.ts";
-import type { ClientView } from "../../context/mesh-view.ts";
-import { unreportedHandler } from "../../http/handler.ts";
-import { HttpConnection } from "../../http/http-connection.ts";
-import type { HttpContext } from "../../http/http-context.ts";
-import type { ForwardPlan } from "../../http/request/traffic-plan.ts";
-import { perThread } from "../factory.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
+import { type CloseReason, EDIT_HEADROOM, IGNORE, type Stream } from "#agent/base/net/net.ts";
+import { ByteBuffer } from "#agent/proxy/buffers/byte-buffer.ts";
+import { callerOfProgram } from "#agent/proxy/connection/callers.ts";
+import type { ClientView } from "#agent/proxy/context/mesh-view.ts";
+import { perThread } from "#agent/proxy/filters/factory.ts";
+import { unreportedHandler } from "#agent/proxy/http/handler.ts";
+import { HttpConnection } from "#agent/proxy/http/http-connection.ts";
+import type { HttpContext } from "#agent/proxy/http/http-context.ts";
+import type { ForwardPlan } from "#agent/proxy/http/request/traffic-plan.ts";
 
 /** Limits on unsent bytes: for one copy, and for all copies of a thread. */
 const UNSENT_BYTES_MAX = 1_048_576;

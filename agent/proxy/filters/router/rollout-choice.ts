@@ -1,10 +1,10 @@
 // Chooses the version of a service for a request during a Rollout: at random, or sticky by cookie.
-import type { Random } from "../../../base/clock.ts";
-import { cookiesNamed } from "../../../policy/jwt/token-locations.ts";
-import type { Destination, RolloutPart } from "../../../policy/routing.ts";
-import type { RequestHead } from "../../../protocol/http1/head.ts";
-import { keyHash } from "../../../resilience/consistent-hash.ts";
-import type { RolloutGuard } from "../../../resilience/rollout-guard.ts";
+import type { Random } from "#agent/base/clock.ts";
+import { cookiesNamed } from "#agent/policy/jwt/token-locations.ts";
+import type { Destination, RolloutPart } from "#agent/policy/routing.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import { keyHash } from "#agent/resilience/consistent-hash.ts";
+import type { RolloutGuard } from "#agent/resilience/rollout-guard.ts";
 
 interface Choice {
   readonly destination: Destination;

@@ -1,17 +1,17 @@
 // The router of outbound and gateway requests: finds the route, injects faults, and picks the
 // destination. An outbound request is routed by the dialled service, by its Host, or as passthrough.
 
-import { isVirtual } from "../../../base/net/ip-text.ts";
-import type { OriginalDestination, Stream } from "../../../base/net/net.ts";
-import type { GroupCounters } from "../../../observe/calls/call-recorder.ts";
-import { defaultHttpRoute } from "../../../policy/default-route.ts";
-import type { EgressListener } from "../../../policy/local-workload.ts";
+import { isVirtual } from "#agent/base/net/ip-text.ts";
+import type { OriginalDestination, Stream } from "#agent/base/net/net.ts";
+import type { GroupCounters } from "#agent/observe/calls/call-recorder.ts";
+import { defaultHttpRoute } from "#agent/policy/default-route.ts";
+import type { EgressListener } from "#agent/policy/local-workload.ts";
 import {
   pickDestination,
   routeHttp,
   routesByClaims,
   routeTcp,
-} from "../../../policy/lookup/match-route.ts";
+} from "#agent/policy/lookup/match-route.ts";
 import type {
   Destination,
   Fault,
@@ -20,27 +20,28 @@ import type {
   HttpRoute,
   MirrorPolicy,
   RolloutPart,
-} from "../../../policy/routing.ts";
-import type { Service, ServicePort } from "../../../policy/snapshot.ts";
-import type { RequestHead } from "../../../protocol/http1/head.ts";
-import { goesToOriginal } from "../../context/cluster-view.ts";
+} from "#agent/policy/routing.ts";
+import type { Service, ServicePort } from "#agent/policy/snapshot.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import { goesToOriginal } from "#agent/proxy/context/cluster-view.ts";
 import {
   endpointPlan,
   type ResolvedDestination,
   refineWildcard,
-} from "../../context/destination.ts";
-import type { ClientView } from "../../context/mesh-view.ts";
-import type { ProxyContext } from "../../context/proxy-context.ts";
-import { outboundConnection } from "../../context/recorded-connection.ts";
-import type { Pause } from "../../http/paused-request.ts";
-import type { Peers } from "../../http/request/access-record.ts";
-import { withDecision } from "../../http/request/denial.ts";
+} from "#agent/proxy/context/destination.ts";
+import type { ClientView } from "#agent/proxy/context/mesh-view.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { outboundConnection } from "#agent/proxy/context/recorded-connection.ts";
+import { type JwtAuthenticator, jwtAuthenticators } from "#agent/proxy/filters/jwt.ts";
+import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Peers } from "#agent/proxy/http/request/access-record.ts";
+import { withDecision } from "#agent/proxy/http/request/denial.ts";
 import {
   fillPlan,
   fillReply,
   type RequestInfo,
   withPlanHeaders,
-} from "../../http/request/field-values.ts";
+} from "#agent/proxy/http/request/field-values.ts";
 import {
   type ForwardPlan,
   type LocalReply,
@@ -48,9 +49,8 @@ import {
   plainPlan,
   withResponseEdit,
   withResponseFields,
-} from "../../http/request/traffic-plan.ts";
-import { FAILURES } from "../../upstream/failure.ts";
-import { type JwtAuthenticator, jwtAuthenticators } from "../jwt.ts";
+} from "#agent/proxy/http/request/traffic-plan.ts";
+import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import { applyCors } from "./cors.ts";
 import { replyForAction } from "./direct-response.ts";
 import { DelayedReply } from "./fault-delay.ts";

@@ -1,13 +1,11 @@
 // Tests that the decision id in a response or a log leads to the explanation of a denial.
 import { describe, expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import {
-  app,
-  ok,
-  responding,
-  sendRequest,
-  settle,
-} from "../../../../test/support/http/http-conversation.ts";
+import type { DecisionResponse } from "#agent/api/session/decisions.ts";
+import type { Authorization } from "#agent/policy/authorization-rules.ts";
+import { explainDecision } from "#agent/policy/explain/explain-decision.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { app, ok, responding, sendRequest, settle } from "#test/support/http/http-conversation.ts";
 import {
   CLIENT_ID,
   type Host,
@@ -18,11 +16,7 @@ import {
   snapshot,
   VIP,
   workload,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
-import type { DecisionResponse } from "../../../api/session/decisions.ts";
-import type { Authorization } from "../../../policy/authorization-rules.ts";
-import { explainDecision } from "../../../policy/explain/explain-decision.ts";
-import type { LocalWorkload } from "../../../policy/local-workload.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 
 const ONLY_OTHER: Authorization = {
   deny: [],

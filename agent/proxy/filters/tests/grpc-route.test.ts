@@ -1,7 +1,9 @@
 // Tests GRPCRoutes at a gateway and within the mesh. Tests named after Gateway API conformance
 // tests use their cases.
 import { describe, expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
 import {
   gateway,
   HTTP,
@@ -9,11 +11,9 @@ import {
   rules,
   to,
   warningsOf,
-} from "../../../../test/support/gateway/gateway-api-yaml.ts";
-import { GatewayMesh, readAll } from "../../../../test/support/gateway/gateway-mesh.ts";
-import { Http2End } from "../../../../test/support/http/http2-end.ts";
-import type { ResourceDocument } from "../../../api/schema/document.ts";
-import type { Stream } from "../../../base/net/net.ts";
+} from "#test/support/gateway/gateway-api-yaml.ts";
+import { GatewayMesh, readAll } from "#test/support/gateway/gateway-mesh.ts";
+import { Http2End } from "#test/support/http/http2-end.ts";
 
 const ECHO = "gateway_api_conformance.grpc_echo.grpcecho.GrpcEcho";
 const calls = (spec: string, metadata = "name: calls"): string =>

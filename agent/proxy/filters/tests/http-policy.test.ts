@@ -2,7 +2,8 @@
 // planes.
 
 import { describe, expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
+import { ALPN_HTTP } from "#agent/proxy/upstream/mesh-alpn.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
 import {
   app,
   dial,
@@ -13,8 +14,8 @@ import {
   settle,
   status,
   withRoute,
-} from "../../../../test/support/http/http-conversation.ts";
-import { bytesOfLatin1 } from "../../../../test/support/http/naive-http1.ts";
+} from "#test/support/http/http-conversation.ts";
+import { bytesOfLatin1 } from "#test/support/http/naive-http1.ts";
 import {
   CLIENT_ID,
   cluster,
@@ -28,8 +29,7 @@ import {
   service,
   VIP,
   workload,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
-import { ALPN_HTTP } from "../../upstream/mesh-alpn.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 
 describe("routes", () => {
   test("a rewrite replaces the matched prefix and the authority", () => {

@@ -9,8 +9,8 @@ import {
   type Rows,
   rules,
   to,
-} from "../../../../test/support/gateway/gateway-api-yaml.ts";
-import { readAll } from "../../../../test/support/gateway/gateway-mesh.ts";
+} from "#test/support/gateway/gateway-api-yaml.ts";
+import { readAll } from "#test/support/gateway/gateway-mesh.ts";
 
 test("HTTPRouteTimeoutRequest and HTTPRouteTimeoutBackendRequest; 0s disables the timeout", () => {
   const limited = (at: string, timeouts: string) =>

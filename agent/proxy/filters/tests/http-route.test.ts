@@ -1,5 +1,6 @@
 // Tests HTTPRoute filters, backends and attachment.
 import { describe, expect, test } from "bun:test";
+import { readResources } from "#agent/api/read-yaml.ts";
 import {
   expectResponses,
   gateway,
@@ -11,8 +12,7 @@ import {
   TO_GATEWAY,
   to,
   warningsOf,
-} from "../../../../test/support/gateway/gateway-api-yaml.ts";
-import { readResources } from "../../../api/read-yaml.ts";
+} from "#test/support/gateway/gateway-api-yaml.ts";
 
 /** A separate app in another namespace. */
 const OTHER = `

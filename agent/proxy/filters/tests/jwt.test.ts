@@ -2,26 +2,26 @@
 // clients cannot forge claims.
 
 import { afterEach, beforeAll, describe, expect, mock, spyOn, test } from "bun:test";
-import { Hop, OK, respondEach } from "../../../../test/support/http/one-hop.ts";
+import { parseKeySet } from "#agent/api/security/jwks.ts";
+import type { RequestAuthenticationSpec } from "#agent/api/security/request-authentication.ts";
+import { compileMatch } from "#agent/policy/compile/routes/route-fields.ts";
+import { compileTokenRules } from "#agent/policy/compile/workloads/request-authentication.ts";
+import { explainDecision } from "#agent/policy/explain/explain-decision.ts";
+import { TokenCache } from "#agent/policy/jwt/token-cache.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import type { HttpRoute } from "#agent/policy/routing.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { jwtAuthenticators } from "#agent/proxy/filters/jwt.ts";
+import { Hop, OK, respondEach } from "#test/support/http/one-hop.ts";
 import {
   endpoint,
   forwardRoute,
   serverWorkload,
   service,
   workload,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
-import { compiled } from "../../../../test/support/policy/policy-calls.ts";
-import { keySetOf, Signer } from "../../../../test/support/security/tokens.ts";
-import { parseKeySet } from "../../../api/security/jwks.ts";
-import type { RequestAuthenticationSpec } from "../../../api/security/request-authentication.ts";
-import { compileMatch } from "../../../policy/compile/routes/route-fields.ts";
-import { compileTokenRules } from "../../../policy/compile/workloads/request-authentication.ts";
-import { explainDecision } from "../../../policy/explain/explain-decision.ts";
-import { TokenCache } from "../../../policy/jwt/token-cache.ts";
-import type { LocalWorkload } from "../../../policy/local-workload.ts";
-import type { HttpRoute } from "../../../policy/routing.ts";
-import type { Snapshot } from "../../../policy/snapshot.ts";
-import { jwtAuthenticators } from "../jwt.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
+import { compiled } from "#test/support/policy/policy-calls.ts";
+import { keySetOf, Signer } from "#test/support/security/tokens.ts";
 
 type JwtRule = NonNullable<RequestAuthenticationSpec["jwtRules"]>[number];
 const ISSUER = "https://id.example.com";

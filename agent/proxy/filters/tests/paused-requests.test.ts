@@ -3,20 +3,16 @@
 // order, every allowed request gets its response and nothing leaks.
 
 import { expect, test } from "bun:test";
-import type { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { bytesOfLatin1 } from "../../../../test/support/http/naive-http1.ts";
-import { type Hop, OK } from "../../../../test/support/http/one-hop.ts";
-import {
-  allows,
-  providerWithBody,
-  withExtAuthz,
-} from "../../../../test/support/mesh/ext-authz-fixture.ts";
-import { serverWorkload } from "../../../../test/support/mesh/mesh-fixture.ts";
-import { keySetOf, Signer } from "../../../../test/support/security/tokens.ts";
-import { parseKeySet } from "../../../api/security/jwks.ts";
-import { SeededRandom } from "../../../base/clock.ts";
-import { compileTokenRules } from "../../../policy/compile/workloads/request-authentication.ts";
-import { jwtAuthenticators } from "../jwt.ts";
+import { parseKeySet } from "#agent/api/security/jwks.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { compileTokenRules } from "#agent/policy/compile/workloads/request-authentication.ts";
+import { jwtAuthenticators } from "#agent/proxy/filters/jwt.ts";
+import type { TextEnd } from "#test/support/base/text-stream.ts";
+import { bytesOfLatin1 } from "#test/support/http/naive-http1.ts";
+import { type Hop, OK } from "#test/support/http/one-hop.ts";
+import { allows, providerWithBody, withExtAuthz } from "#test/support/mesh/ext-authz-fixture.ts";
+import { serverWorkload } from "#test/support/mesh/mesh-fixture.ts";
+import { keySetOf, Signer } from "#test/support/security/tokens.ts";
 
 const SEEDS = 8;
 const STEPS = 50;

@@ -1,14 +1,9 @@
 // Tests that dry-run and AUDIT policies decide nothing. Their matches are counted and logged in
 // every access log mode.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import {
-  app,
-  ok,
-  responding,
-  sendRequest,
-  settle,
-} from "../../../../test/support/http/http-conversation.ts";
+import type { Authorization } from "#agent/policy/authorization-rules.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { app, ok, responding, sendRequest, settle } from "#test/support/http/http-conversation.ts";
 import {
   CLIENT_ID,
   MeshFixture,
@@ -16,8 +11,7 @@ import {
   serverWorkload,
   service,
   VIP,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
-import type { Authorization } from "../../../policy/authorization-rules.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 
 const EVERYBODY = { from: [], to: [], when: [] };
 const DENY_ALL = { policy: "default/deny-all", rules: [EVERYBODY] };

@@ -1,13 +1,13 @@
 // Tests a Rollout in the data path of one agent without a server: the traffic split, and the
 // rollback of a bad version.
 import { describe, expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { responding } from "../../../../test/support/http/http-conversation.ts";
-import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
-import { changeWorkload, pluginConfig } from "../../../../test/support/plugins/plugin-hop.ts";
-import { sandboxRuntime } from "../../../../test/support/plugins/sandbox-runtime.ts";
-import type { RolloutStatus } from "../../../api/ironmesh/rollout-status.ts";
-import { installPlugins } from "../plugins/filter.ts";
+import type { RolloutStatus } from "#agent/api/ironmesh/rollout-status.ts";
+import { installPlugins } from "#agent/proxy/filters/plugins/filter.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { responding } from "#test/support/http/http-conversation.ts";
+import { DocumentMesh } from "#test/support/mesh/document-mesh.ts";
+import { changeWorkload, pluginConfig } from "#test/support/plugins/plugin-hop.ts";
+import { sandboxRuntime } from "#test/support/plugins/sandbox-runtime.ts";
 
 const [OLD, NEW] = ["192.0.2.1", "192.0.2.2"] as const;
 const SHOP = `

@@ -1,14 +1,14 @@
 // Tests tokens and key sets in the shapes that common issuers document, and claims that are numbers.
 import { beforeAll, describe, expect, test } from "bun:test";
+import { userIn } from "#agent/policy/authz/recorded-claims.ts";
+import { findClaim } from "#agent/policy/jwt/token-output.ts";
 import {
   ISSUER,
   LoginMesh,
   type LoginSettings,
   valuesIn,
-} from "../../../../test/support/gateway/login-mesh.ts";
-import { Signer } from "../../../../test/support/security/tokens.ts";
-import { userIn } from "../../../policy/authz/recorded-claims.ts";
-import { findClaim } from "../../../policy/jwt/token-output.ts";
+} from "#test/support/gateway/login-mesh.ts";
+import { Signer } from "#test/support/security/tokens.ts";
 
 let signer: Signer;
 beforeAll(async () => {

@@ -11,7 +11,7 @@ import {
   TO_GATEWAY,
   to,
   warningsOf,
-} from "../../../../test/support/gateway/gateway-api-yaml.ts";
+} from "#test/support/gateway/gateway-api-yaml.ts";
 
 describe("HTTPRoute rules match requests", () => {
   test("HTTPRouteMatching: by prefix or header", () => {

@@ -8,7 +8,7 @@ import {
   route,
   to,
   warningsOf,
-} from "../../../../test/support/gateway/gateway-api-yaml.ts";
+} from "#test/support/gateway/gateway-api-yaml.ts";
 
 const set = (
   listeners: string,

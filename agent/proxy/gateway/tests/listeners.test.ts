@@ -1,6 +1,7 @@
 // Tests which listeners of a Gateway accept which routes, and the resulting responses. Test names
 // come from the Gateway API conformance tests.
 import { describe, expect, test } from "bun:test";
+import { readResources } from "#agent/api/read-yaml.ts";
 import {
   expectResponses,
   gateway,
@@ -11,8 +12,7 @@ import {
   TO_GATEWAY,
   to,
   warningsOf,
-} from "../../../../test/support/gateway/gateway-api-yaml.ts";
-import { readResources } from "../../../api/read-yaml.ts";
+} from "#test/support/gateway/gateway-api-yaml.ts";
 
 const at = (parent: string, rest: string, metadata = "name: web"): string =>
   route(`{ parentRefs: [{ ${parent} }], ${rest} }`, metadata);

@@ -1,9 +1,9 @@
 // Tests a gateway between networks from the view of an unauthenticated client. It forwards only the
 // server names that it lists.
 import { describe, expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { GatewayMesh } from "../../../../test/support/gateway/gateway-mesh.ts";
-import { latin1 } from "../../../../test/support/http/naive-http1.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { GatewayMesh } from "#test/support/gateway/gateway-mesh.ts";
+import { latin1 } from "#test/support/http/naive-http1.ts";
 import {
   extension,
   helloFor,
@@ -11,7 +11,7 @@ import {
   nameEntry,
   record,
   sni,
-} from "../../../../test/support/network/client-hello-bytes.ts";
+} from "#test/support/network/client-hello-bytes.ts";
 
 const NAME = "8080.web.web.default.apps.ironmesh";
 const MESH = `

@@ -1,11 +1,11 @@
 // Tests that a policy for a Gateway API Gateway applies to the clients of its listeners, and to no
 // others on the port.
 import { expect, test } from "bun:test";
-import { gateway, route, to } from "../../../../test/support/gateway/gateway-api-yaml.ts";
-import { GatewayMesh } from "../../../../test/support/gateway/gateway-mesh.ts";
-import type { ResourceDocument } from "../../../api/schema/document.ts";
-import { explainQuery } from "../../../policy/explain/query.ts";
-import { snapshotDirectory } from "../../../policy/explain/snapshot-directory.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { explainQuery } from "#agent/policy/explain/query.ts";
+import { snapshotDirectory } from "#agent/policy/explain/snapshot-directory.ts";
+import { gateway, route, to } from "#test/support/gateway/gateway-api-yaml.ts";
+import { GatewayMesh } from "#test/support/gateway/gateway-mesh.ts";
 
 const GROUP = "group: gateway.networking.k8s.io";
 const listener = (name: string, host = ""): string =>

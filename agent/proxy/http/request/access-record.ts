@@ -1,15 +1,15 @@
 // Builds HTTP access log records, with the field names of Istio's JSON access log. The request head
 // is copied while it is available, and only if the log is enabled.
 
-import { readLatin1, readText } from "../../../base/bytes.ts";
-import type { Clock } from "../../../base/clock.ts";
-import type { AccessRecord, LoggedCall } from "../../../base/format/logged-call.ts";
-import type { Stream } from "../../../base/net/net.ts";
-import type { TlsParameters } from "../../../base/net/tls-settings.ts";
-import { REQUEST_ID_CHARS } from "../../../observe/logs/request-id.ts";
-import { paramName } from "../../../policy/jwt/token-locations.ts";
-import type { RequestHead, ResponseHead } from "../../../protocol/http1/head.ts";
-import type { Target } from "../../upstream/http-upstream.ts";
+import { readLatin1, readText } from "#agent/base/bytes.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { AccessRecord, LoggedCall } from "#agent/base/format/logged-call.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import type { TlsParameters } from "#agent/base/net/tls-settings.ts";
+import { REQUEST_ID_CHARS } from "#agent/observe/logs/request-id.ts";
+import { paramName } from "#agent/policy/jwt/token-locations.ts";
+import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
+import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { GrpcCall } from "./grpc-call.ts";
 import { HeadCopy } from "./head-copy.ts";
 import type { RequestLine } from "./request-line.ts";

@@ -4,7 +4,7 @@
 // upstream backpressure, before the app's 100 Continue, and once a response has started.
 //
 //   suspended <-> running
-import type { BodyKind } from "../../../protocol/http1/head.ts";
+import type { BodyKind } from "#agent/protocol/http1/head.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;
 /**

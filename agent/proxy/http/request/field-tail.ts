@@ -1,9 +1,9 @@
 // A per-thread buffer for the fields that are appended to a head, so that they are copied only
 // once. It lies at the end of the scratch area, in the same array as the received bytes. Copying
 // within one array costs a tenth of copying between two.
-import { copyBytes } from "../../../base/copy-bytes.ts";
-import type { Scratch } from "../../../base/net/net.ts";
-import { TAIL_BYTES_MAX } from "../../connection/config.ts";
+import { copyBytes } from "#agent/base/copy-bytes.ts";
+import type { Scratch } from "#agent/base/net/net.ts";
+import { TAIL_BYTES_MAX } from "#agent/proxy/connection/config.ts";
 
 export class FieldTail {
   readonly bytes: Uint8Array;

@@ -1,6 +1,6 @@
 // The gRPC state of the current request: deadline, status and message counts. Also converts local
 // replies to a form that gRPC clients understand. Part of an Exchange, and reused with it.
-import { bytesOf, concat } from "../../../base/bytes.ts";
+import { bytesOf, concat } from "#agent/base/bytes.ts";
 import {
   grpcMessage,
   grpcStatusOfHttp,
@@ -10,10 +10,10 @@ import {
   parseGrpcTimeout,
   statusInHead,
   statusInTrailers,
-} from "../../../protocol/grpc.ts";
-import { MessageCounter } from "../../../protocol/grpc-messages.ts";
-import type { BodyReader } from "../../../protocol/http1/body.ts";
-import type { RequestHead, ResponseHead } from "../../../protocol/http1/head.ts";
+} from "#agent/protocol/grpc.ts";
+import { MessageCounter } from "#agent/protocol/grpc-messages.ts";
+import type { BodyReader } from "#agent/protocol/http1/body.ts";
+import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
 import { type WebCall, webCallOf } from "./grpc-web-call.ts";
 import type { ForwardPlan, LocalReply } from "./traffic-plan.ts";
 

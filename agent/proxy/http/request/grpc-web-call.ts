@@ -1,7 +1,7 @@
 // Translates a gRPC-Web call to gRPC, like Envoy's grpc_web filter. It rewrites the request head,
 // decodes base64 text, and moves the response's trailers into the body. A trailers-only response
 // keeps them in the head.
-import { bytesOf, concat } from "../../../base/bytes.ts";
+import { bytesOf, concat } from "#agent/base/bytes.ts";
 import {
   Base64Decoder,
   textOf,
@@ -9,9 +9,9 @@ import {
   WEB_TYPES,
   type WebForm,
   webFormOf,
-} from "../../../protocol/grpc-web.ts";
-import type { ContentWatcher } from "../../../protocol/http1/body.ts";
-import type { RequestHead, ResponseHead } from "../../../protocol/http1/head.ts";
+} from "#agent/protocol/grpc-web.ts";
+import type { ContentWatcher } from "#agent/protocol/http1/body.ts";
+import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
 import type { FieldPlan } from "./traffic-plan.ts";
 
 const NOTHING = new Uint8Array(0);

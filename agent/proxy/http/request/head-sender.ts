@@ -2,18 +2,18 @@
 // place if nothing follows the head, and otherwise builds both in the thread's scratch area. There
 // is one per thread, and its output is valid only during the current event.
 
-import { bytesOf, concat } from "../../../base/bytes.ts";
-import { copyBytes } from "../../../base/copy-bytes.ts";
-import type { Network } from "../../../base/net/net.ts";
-import type { RequestIds } from "../../../observe/logs/request-id.ts";
-import type { Rewrite } from "../../../policy/routing.ts";
+import { bytesOf, concat } from "#agent/base/bytes.ts";
+import { copyBytes } from "#agent/base/copy-bytes.ts";
+import type { Network } from "#agent/base/net/net.ts";
+import type { RequestIds } from "#agent/observe/logs/request-id.ts";
+import type { Rewrite } from "#agent/policy/routing.ts";
 import {
   editInPlace,
   editInto,
   type RequestRewrite,
   rewriteInto,
-} from "../../../protocol/http1/edit.ts";
-import type { RequestHead, ResponseHead } from "../../../protocol/http1/head.ts";
+} from "#agent/protocol/http1/edit.ts";
+import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
 import { FieldTail } from "./field-tail.ts";
 import type { RequestTrace } from "./request-trace.ts";
 import { rewriteOf } from "./rewrite.ts";

@@ -1,8 +1,8 @@
 // The current request as policies see it. Fields are decoded from the head lazily.
-import type { EndUser } from "../../../policy/end-user.ts";
-import { type HeaderReader, headerReader, type RequestView } from "../../../policy/request-view.ts";
-import type { HeaderField } from "../../../policy/routing.ts";
-import type { RequestHead } from "../../../protocol/http1/head.ts";
+import type { EndUser } from "#agent/policy/end-user.ts";
+import { type HeaderReader, headerReader, type RequestView } from "#agent/policy/request-view.ts";
+import type { HeaderField } from "#agent/policy/routing.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
 
 export class HeadView implements RequestView {
   readonly head: RequestHead;

@@ -2,7 +2,7 @@
 // Part of an Exchange, and reused with it.
 //
 //   none -> taken -> none           a request that arrives slowly: taken -> given back -> taken
-import type { Share } from "../../../resilience/fair-shares.ts";
+import type { Share } from "#agent/resilience/fair-shares.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;
 /** Time for a client to send the rest of its request before its permit is given back. */

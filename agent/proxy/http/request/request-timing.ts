@@ -5,15 +5,15 @@
 //     ^------ retry <-----|
 //
 // The destination's agent reports its own phases. They replace `app`, and the remainder is `network`.
-import type { Clock } from "../../../base/clock.ts";
+import type { Clock } from "#agent/base/clock.ts";
 import {
   PHASES,
   type Phase,
   type PhaseDurations,
   STEPS_PER_MS,
   zeroDurations,
-} from "../../../base/format/phases.ts";
-import type { Stream } from "../../../base/net/net.ts";
+} from "#agent/base/format/phases.ts";
+import type { Stream } from "#agent/base/net/net.ts";
 
 export class RequestTiming {
   /** When the last attempt got its connection. */

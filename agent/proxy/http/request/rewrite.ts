@@ -1,10 +1,10 @@
 // Applies a VirtualService `rewrite` as Istio does: `uri` replaces the matched prefix, or the whole
 // path for other kinds of match.
-import { bytesOf, percentEncoded } from "../../../base/bytes.ts";
-import { rewritePath } from "../../../policy/lookup/rewrite-path.ts";
-import type { HttpMatch, Rewrite } from "../../../policy/routing.ts";
-import type { RequestRewrite } from "../../../protocol/http1/edit.ts";
-import type { RequestHead } from "../../../protocol/http1/head.ts";
+import { bytesOf, percentEncoded } from "#agent/base/bytes.ts";
+import { rewritePath } from "#agent/policy/lookup/rewrite-path.ts";
+import type { HttpMatch, Rewrite } from "#agent/policy/routing.ts";
+import type { RequestRewrite } from "#agent/protocol/http1/edit.ts";
+import type { RequestHead } from "#agent/protocol/http1/head.ts";
 
 /**
  * `plan.matches` are the route's matches. The one that matched the request determines which part is

@@ -1,7 +1,7 @@
 // The header `x-ironmesh-scheme: https` passes the client's scheme to the next agent or to an
 // HTTP/2 app (ADR 20). No other server sees it.
-import { SCHEME_NAME } from "../../../protocol/http2/to-http1.ts";
-import type { Target } from "../../upstream/http-upstream.ts";
+import { SCHEME_NAME } from "#agent/protocol/http2/to-http1.ts";
+import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { ForwardPlan } from "./traffic-plan.ts";
 
 export { SCHEME_NAME };

@@ -1,8 +1,8 @@
 // The results of routing: a ForwardPlan or a LocalReply. A plan is computed once per route and
 // source identity. It holds the header edits in wire format, and cluster objects instead of
 // indices.
-import { bytesOf } from "../../../base/bytes.ts";
-import type { Random } from "../../../base/clock.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
+import type { Random } from "#agent/base/clock.ts";
 import type {
   Destination,
   Fault,
@@ -14,13 +14,13 @@ import type {
   HttpRoute,
   RetryPolicy,
   Rewrite,
-} from "../../../policy/routing.ts";
-import type { ResponseHead } from "../../../protocol/http1/head.ts";
-import type { Share } from "../../../resilience/fair-shares.ts";
-import type { VersionCount } from "../../../resilience/rollout-guard.ts";
-import type { Failure } from "../../upstream/failure.ts";
-import type { Target } from "../../upstream/http-upstream.ts";
-import type { UpstreamCluster } from "../../upstream/upstream-cluster.ts";
+} from "#agent/policy/routing.ts";
+import type { ResponseHead } from "#agent/protocol/http1/head.ts";
+import type { Failure } from "#agent/proxy/upstream/failure.ts";
+import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
+import type { UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts";
+import type { Share } from "#agent/resilience/fair-shares.ts";
+import type { VersionCount } from "#agent/resilience/rollout-guard.ts";
 
 /** Header edits for one direction: names to drop, and complete lines to append. */
 export interface FieldPlan {

@@ -1,10 +1,10 @@
 // Tests HTTP/2 responses that end before their request does (RFC 9113 8.1).
 import { expect, test } from "bun:test";
-import { GET } from "../../../../test/support/http/http-conversation.ts";
-import { type Fields, Http2End, POST_FIELDS } from "../../../../test/support/http/http2-end.ts";
-import { ClientHop, ServerHop } from "../../../../test/support/http/http2-hop.ts";
-import { VIP } from "../../../../test/support/mesh/mesh-fixture.ts";
-import { CODE, FRAME } from "../../../protocol/http2/frames/frame.ts";
+import { CODE, FRAME } from "#agent/protocol/http2/frames/frame.ts";
+import { GET } from "#test/support/http/http-conversation.ts";
+import { type Fields, Http2End, POST_FIELDS } from "#test/support/http/http2-end.ts";
+import { ClientHop, ServerHop } from "#test/support/http/http2-hop.ts";
+import { VIP } from "#test/support/mesh/mesh-fixture.ts";
 
 const STOP = `RST 1 ${CODE.noError}`;
 

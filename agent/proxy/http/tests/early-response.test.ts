@@ -1,14 +1,7 @@
 // Tests HTTP/1.1 responses that end before their request does.
 import { expect, test } from "bun:test";
-import {
-  app,
-  dial,
-  GET,
-  ok,
-  settle,
-  status,
-} from "../../../../test/support/http/http-conversation.ts";
-import { MeshFixture } from "../../../../test/support/mesh/mesh-fixture.ts";
+import { app, dial, GET, ok, settle, status } from "#test/support/http/http-conversation.ts";
+import { MeshFixture } from "#test/support/mesh/mesh-fixture.ts";
 
 const LENGTH = `content-length: ${GET.length}`;
 

@@ -1,7 +1,9 @@
 // Tests gRPC calls through two agents: statuses, deadlines, retries and message counts.
 import { describe, expect, test } from "bun:test";
-import { settle } from "../../../../test/support/http/http-conversation.ts";
-import { Http2End } from "../../../../test/support/http/http2-end.ts";
+import { TAGS_LABEL } from "#agent/observe/metrics/series.ts";
+import { CODE } from "#agent/protocol/http2/frames/frame.ts";
+import { settle } from "#test/support/http/http-conversation.ts";
+import { Http2End } from "#test/support/http/http2-end.ts";
 import {
   type FixtureOptions,
   forwardRoute,
@@ -9,10 +11,8 @@ import {
   serverWorkload,
   service,
   VIP,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
-import { tagWith } from "../../../../test/support/telemetry/expression-tags.ts";
-import { TAGS_LABEL } from "../../../observe/metrics/series.ts";
-import { CODE } from "../../../protocol/http2/frames/frame.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
+import { tagWith } from "#test/support/telemetry/expression-tags.ts";
 
 const TO = { address: VIP, port: 80 };
 const CALL = [

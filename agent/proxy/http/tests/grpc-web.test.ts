@@ -1,17 +1,17 @@
 // Tests translating gRPC-Web to gRPC.
 import { describe, expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { GatewayMesh } from "../../../../test/support/gateway/gateway-mesh.ts";
-import { settle } from "../../../../test/support/http/http-conversation.ts";
-import { Http2End, POST_FIELDS } from "../../../../test/support/http/http2-end.ts";
+import { SETTING } from "#agent/protocol/http2/frames/frame.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { GatewayMesh } from "#test/support/gateway/gateway-mesh.ts";
+import { settle } from "#test/support/http/http-conversation.ts";
+import { Http2End, POST_FIELDS } from "#test/support/http/http2-end.ts";
 import {
   MeshFixture,
   serverWith,
   serverWorkload,
   service,
   VIP,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
-import { SETTING } from "../../../protocol/http2/frames/frame.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 
 const TO = { address: VIP, port: 80 };
 const MESSAGE = "\0\0\0\0\x02hi";

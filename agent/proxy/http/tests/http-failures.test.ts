@@ -1,6 +1,6 @@
 // Tests upstream failures: response flags, timeouts, retries and stale pooled connections.
 import { describe, expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
 import {
   app,
   dial,
@@ -11,7 +11,7 @@ import {
   settle,
   status,
   withRoute,
-} from "../../../../test/support/http/http-conversation.ts";
+} from "#test/support/http/http-conversation.ts";
 import {
   cluster,
   endpoint,
@@ -20,7 +20,7 @@ import {
   NO_HEADERS,
   SERVER_ID,
   service,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 
 describe("upstream failures", () => {
   test("no route is 404 NR, no cluster 503 NC, no endpoint 503 UH", () => {

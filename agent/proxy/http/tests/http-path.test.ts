@@ -1,7 +1,7 @@
 // Tests HTTP/1.1 through two agents: identity headers, keep-alive, bodies, upgrades and client
 // errors.
 import { describe, expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
 import {
   app,
   dial,
@@ -11,8 +11,8 @@ import {
   sendRequest,
   settle,
   status,
-} from "../../../../test/support/http/http-conversation.ts";
-import { CLIENT_ID, MeshFixture } from "../../../../test/support/mesh/mesh-fixture.ts";
+} from "#test/support/http/http-conversation.ts";
+import { CLIENT_ID, MeshFixture } from "#test/support/mesh/mesh-fixture.ts";
 
 describe("one request through two agents", () => {
   test("passes, and the app sees the caller's identity and address", () => {

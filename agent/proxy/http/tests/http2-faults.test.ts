@@ -3,9 +3,10 @@
 // steps of the agent's streams, then once for each step and fault. Every stream must end within the
 // agent's deadlines, and nothing may stay open, lent, borrowed or counted.
 import { describe, expect, test } from "bun:test";
-import { countLeft } from "../../../../test/support/base/buffer-leaks.ts";
-import type { Http2End } from "../../../../test/support/http/http2-end.ts";
-import { ClientHop, type HopOptions, ServerHop } from "../../../../test/support/http/http2-hop.ts";
+import type { HttpContext } from "#agent/proxy/http/http-context.ts";
+import { countLeft } from "#test/support/base/buffer-leaks.ts";
+import type { Http2End } from "#test/support/http/http2-end.ts";
+import { ClientHop, type HopOptions, ServerHop } from "#test/support/http/http2-hop.ts";
 import {
   type AnyHop,
   App,
@@ -13,8 +14,8 @@ import {
   OF_CLIENTS,
   type Scenario,
   served,
-} from "../../../../test/support/http/http2-scenarios.ts";
-import type { MeshFixture } from "../../../../test/support/mesh/mesh-fixture.ts";
+} from "#test/support/http/http2-scenarios.ts";
+import type { MeshFixture } from "#test/support/mesh/mesh-fixture.ts";
 import {
   AT_ONCE_MS,
   FAULTS,
@@ -22,9 +23,8 @@ import {
   isReported,
   QUICK,
   Steps,
-} from "../../../../test/support/network/faults.ts";
-import type { Fault } from "../../../../test/support/network/memory-stream.ts";
-import type { HttpContext } from "../http-context.ts";
+} from "#test/support/network/faults.ts";
+import type { Fault } from "#test/support/network/memory-stream.ts";
 
 const DEADLINES = { ...QUICK, idleTimeoutMs: 5_000 };
 

@@ -1,12 +1,8 @@
 // Tests HTTP/2 clients and apps through two agents, including malformed frames and floods.
 import { describe, expect, test } from "bun:test";
-import { app, ok, responding, settle } from "../../../../test/support/http/http-conversation.ts";
-import {
-  blockOf,
-  GET_FIELDS,
-  Http2End,
-  POST_FIELDS,
-} from "../../../../test/support/http/http2-end.ts";
+import { CODE, FLAG, FRAME, SETTING } from "#agent/protocol/http2/frames/frame.ts";
+import { app, ok, responding, settle } from "#test/support/http/http-conversation.ts";
+import { blockOf, GET_FIELDS, Http2End, POST_FIELDS } from "#test/support/http/http2-end.ts";
 import {
   CLIENT_ID,
   type FixtureOptions,
@@ -14,8 +10,7 @@ import {
   serverWorkload,
   service,
   VIP,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
-import { CODE, FLAG, FRAME, SETTING } from "../../../protocol/http2/frames/frame.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 
 const TO = { address: VIP, port: 80 };
 const OK_5 = ["HEADERS 1 :status=200 content-length=5", "DATA 1 hello END"];

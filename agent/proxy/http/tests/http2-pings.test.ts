@@ -1,9 +1,9 @@
 // HTTP/2 PINGs between clients and an app, through two agents (protocol/http2/ping-relay.ts).
 import { expect, test } from "bun:test";
-import { frameOf, Http2End, POST_FIELDS } from "../../../../test/support/http/http2-end.ts";
-import { ServerHop } from "../../../../test/support/http/http2-hop.ts";
-import { MeshFixture, serverWorkload, VIP } from "../../../../test/support/mesh/mesh-fixture.ts";
-import { CODE, FLAG, FRAME } from "../../../protocol/http2/frames/frame.ts";
+import { CODE, FLAG, FRAME } from "#agent/protocol/http2/frames/frame.ts";
+import { frameOf, Http2End, POST_FIELDS } from "#test/support/http/http2-end.ts";
+import { ServerHop } from "#test/support/http/http2-hop.ts";
+import { MeshFixture, serverWorkload, VIP } from "#test/support/mesh/mesh-fixture.ts";
 
 /** Two clients with one open stream each. The app has both on one connection, as 1 and 3. */
 function openStreams() {

@@ -2,9 +2,9 @@
 // poisons the arena after each event. That exposes bytes from another connection or from a released
 // buffer.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { MeshFixture, VIP } from "../../../../test/support/mesh/mesh-fixture.ts";
-import { SeededRandom } from "../../../base/clock.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { MeshFixture, VIP } from "#test/support/mesh/mesh-fixture.ts";
 
 const TO = { address: VIP, port: 80 };
 

@@ -1,7 +1,7 @@
 // Tests backpressure for large request and response bodies.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { MeshFixture, VIP } from "../../../../test/support/mesh/mesh-fixture.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { MeshFixture, VIP } from "#test/support/mesh/mesh-fixture.ts";
 
 const TO = { address: VIP, port: 80 };
 const MEGABYTE = 1 << 20;

@@ -1,8 +1,8 @@
 // Tests the headers of routes that the tables of test/routes cannot express.
 import { expect, test } from "bun:test";
-import { OK, respondEach } from "../../../../test/support/http/one-hop.ts";
-import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
-import { documents, GET, serve } from "../../../../test/support/mesh/external-service.ts";
+import { OK, respondEach } from "#test/support/http/one-hop.ts";
+import { DocumentMesh } from "#test/support/mesh/document-mesh.ts";
+import { documents, GET, serve } from "#test/support/mesh/external-service.ts";
 
 function exchange(rule: string, requests: string, response = OK, policy = "{}") {
   const mesh = new DocumentMesh(`${documents(policy)}---

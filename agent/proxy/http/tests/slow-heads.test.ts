@@ -1,9 +1,9 @@
 // Tests the cost of heads that arrive byte by byte. It counts parse attempts, so the result does
 // not depend on the machine.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { app, ok, settle } from "../../../../test/support/http/http-conversation.ts";
-import { MeshFixture, VIP } from "../../../../test/support/mesh/mesh-fixture.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { app, ok, settle } from "#test/support/http/http-conversation.ts";
+import { MeshFixture, VIP } from "#test/support/mesh/mesh-fixture.ts";
 
 const BYTES = 50 * 1024;
 const LINES = 40;

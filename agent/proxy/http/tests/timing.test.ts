@@ -1,8 +1,14 @@
 // Injects a delay at one place of two agents' data path, and expects it in that phase alone.
 
 import { describe, expect, test } from "bun:test";
-import { app, dial, GET, settle } from "../../../../test/support/http/http-conversation.ts";
-import { Http2End } from "../../../../test/support/http/http2-end.ts";
+import { PHASES, phaseField, zeroDurations } from "#agent/base/format/phases.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import type { Direction } from "#agent/plugin/plugin.ts";
+import { DEFAULT_RETRY } from "#agent/policy/default-route.ts";
+import { installPlugins } from "#agent/proxy/filters/plugins/filter.ts";
+import { RequestTiming } from "#agent/proxy/http/request/request-timing.ts";
+import { app, dial, GET, settle } from "#test/support/http/http-conversation.ts";
+import { Http2End } from "#test/support/http/http2-end.ts";
 import {
   cluster,
   forwardRoute,
@@ -11,14 +17,8 @@ import {
   serverWith,
   service,
   VIP,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
-import { changeWorkload, pluginConfig } from "../../../../test/support/plugins/plugin-hop.ts";
-import { PHASES, phaseField, zeroDurations } from "../../../base/format/phases.ts";
-import type { Stream } from "../../../base/net/net.ts";
-import type { Direction } from "../../../plugin/plugin.ts";
-import { DEFAULT_RETRY } from "../../../policy/default-route.ts";
-import { installPlugins } from "../../filters/plugins/filter.ts";
-import { RequestTiming } from "../request/request-timing.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
+import { changeWorkload, pluginConfig } from "#test/support/plugins/plugin-hop.ts";
 
 const DELAY_MS = 300;
 const PROTOCOLS = ["HTTP/1.1", "HTTP/2", "gRPC"] as const;

@@ -2,17 +2,12 @@
 // Upgrade.
 import { describe, expect, test } from "bun:test";
 import { createHash } from "node:crypto";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { app, settle, withRoute } from "../../../../test/support/http/http-conversation.ts";
-import { type Fields, GET_FIELDS, Http2End } from "../../../../test/support/http/http2-end.ts";
-import {
-  MeshFixture,
-  NO_HEADERS,
-  serverWorkload,
-  VIP,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
-import { MovingMesh } from "../../../../test/support/mesh/moving-mesh.ts";
-import { CODE, SETTING } from "../../../protocol/http2/frames/frame.ts";
+import { CODE, SETTING } from "#agent/protocol/http2/frames/frame.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { app, settle, withRoute } from "#test/support/http/http-conversation.ts";
+import { type Fields, GET_FIELDS, Http2End } from "#test/support/http/http2-end.ts";
+import { MeshFixture, NO_HEADERS, serverWorkload, VIP } from "#test/support/mesh/mesh-fixture.ts";
+import { MovingMesh } from "#test/support/mesh/moving-mesh.ts";
 
 const FIELDS: Fields = [
   [":method", "CONNECT"],

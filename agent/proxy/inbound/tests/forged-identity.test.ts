@@ -1,26 +1,20 @@
 // Tests the caller identity that an app receives. On ports declared HTTP only the agent sets
 // `x-forwarded-client-cert`, for every way of arrival. Other ports do not get it.
 import { describe, expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import {
-  app,
-  GET,
-  ok,
-  responding,
-  settle,
-} from "../../../../test/support/http/http-conversation.ts";
-import { blockOf, frameOf, GET_FIELDS, Http2End } from "../../../../test/support/http/http2-end.ts";
+import { bytesOf, concat } from "#agent/base/bytes.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { FLAG, FRAME, PREFACE } from "#agent/protocol/http2/frames/frame.ts";
+import { serveHbone } from "#agent/proxy/inbound/hbone.ts";
+import { ALPN_HTTP, ALPN_OPAQUE } from "#agent/proxy/upstream/mesh-alpn.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { app, GET, ok, responding, settle } from "#test/support/http/http-conversation.ts";
+import { blockOf, frameOf, GET_FIELDS, Http2End } from "#test/support/http/http2-end.ts";
 import {
   MeshFixture,
   SERVER_ID,
   SERVER_NAME,
   serverWith,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
-import { bytesOf, concat } from "../../../base/bytes.ts";
-import type { Snapshot } from "../../../policy/snapshot.ts";
-import { FLAG, FRAME, PREFACE } from "../../../protocol/http2/frames/frame.ts";
-import { ALPN_HTTP, ALPN_OPAQUE } from "../../upstream/mesh-alpn.ts";
-import { serveHbone } from "../hbone.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 
 const PEER = "spiffe://mesh/ns/shop/sa/cart";
 const APP = { address: "10.0.0.2", port: 8080 };

@@ -1,10 +1,10 @@
 // Tests policies that target one of two services on the same app port. They apply to calls to that
 // service, and to callers without an agent, whose service is unknown.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { OK, respondEach } from "../../../../test/support/http/one-hop.ts";
-import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
-import { keySetOf, Signer } from "../../../../test/support/security/tokens.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { OK, respondEach } from "#test/support/http/one-hop.ts";
+import { DocumentMesh } from "#test/support/mesh/document-mesh.ts";
+import { keySetOf, Signer } from "#test/support/security/tokens.ts";
 
 /** Exposes the app of service `server` under another name. */
 const OTHER = `

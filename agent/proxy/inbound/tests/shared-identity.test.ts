@@ -1,9 +1,9 @@
 // Workloads with one identity share their clusters. Metrics, logs and taps must still name the workload that made each call.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { MeshFixture, service, VIP, workload } from "../../../../test/support/mesh/mesh-fixture.ts";
-import { UdpMesh } from "../../../../test/support/mesh/udp-mesh.ts";
-import { captured } from "../../../../test/support/network/memory-datagrams.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { MeshFixture, service, VIP, workload } from "#test/support/mesh/mesh-fixture.ts";
+import { UdpMesh } from "#test/support/mesh/udp-mesh.ts";
+import { captured } from "#test/support/network/memory-datagrams.ts";
 
 const first = workload("client");
 const workloads = [first, { ...first, name: "twin", outboundPort: 15_102 }];

@@ -1,11 +1,11 @@
 // Tests which open TCP connections a change of selectors resets. test/e2e/security/selector-changes.test.ts
 // has the other protocols, with the kernel's socket owners.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { app } from "../../../../test/support/http/http-conversation.ts";
-import { MeshFixture, service, VIP, workload } from "../../../../test/support/mesh/mesh-fixture.ts";
-import { SelectorPublisher } from "../../../control/host/selector-publisher.ts";
-import type { LocalWorkload } from "../../../policy/local-workload.ts";
+import { SelectorPublisher } from "#agent/control/host/selector-publisher.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { app } from "#test/support/http/http-conversation.ts";
+import { MeshFixture, service, VIP, workload } from "#test/support/mesh/mesh-fixture.ts";
 
 const TO = { address: VIP, port: 80 };
 const UID = 62_001;

@@ -1,14 +1,9 @@
 // Tests TCPRoutes and TLSRoutes at a gateway and within the mesh. Tests named after Gateway API
 // conformance tests use their cases.
 import { describe, expect, test } from "bun:test";
-import {
-  gateway,
-  route,
-  TO_GATEWAY,
-  warningsOf,
-} from "../../../../test/support/gateway/gateway-api-yaml.ts";
-import { GatewayMesh } from "../../../../test/support/gateway/gateway-mesh.ts";
-import { helloFor } from "../../../../test/support/network/client-hello-bytes.ts";
+import { gateway, route, TO_GATEWAY, warningsOf } from "#test/support/gateway/gateway-api-yaml.ts";
+import { GatewayMesh } from "#test/support/gateway/gateway-mesh.ts";
+import { helloFor } from "#test/support/network/client-hello-bytes.ts";
 
 /** Servers that respond to any input with their name. */
 const SERVERS = ["one", "two", "three"]

@@ -1,14 +1,10 @@
 // Tests the identity of a host's containers when they call its services, and that other callers
 // cannot pose as containers.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import {
-  app,
-  GET,
-  ok,
-  responding,
-  settle,
-} from "../../../../test/support/http/http-conversation.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import type { ContainerNames } from "#agent/policy/lookup/container-networks.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { app, GET, ok, responding, settle } from "#test/support/http/http-conversation.ts";
 import {
   endpoint,
   MeshFixture,
@@ -17,9 +13,7 @@ import {
   service,
   VIP,
   workload,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
-import type { LocalWorkload } from "../../../policy/local-workload.ts";
-import type { ContainerNames } from "../../../policy/lookup/container-networks.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 
 const APP = { address: "10.0.0.2", port: 8080 };
 const named = workload("named", {

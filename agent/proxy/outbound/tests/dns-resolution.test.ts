@@ -1,16 +1,11 @@
 // Tests requests and connections to endpoints that are host names, before, during and after DNS
 // resolution.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { dial, GET, ok, settle } from "../../../../test/support/http/http-conversation.ts";
-import {
-  cluster,
-  endpoint,
-  MeshFixture,
-  service,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
-import type { Cluster, NameLookup } from "../../../policy/clusters.ts";
-import type { Protocol } from "../../../policy/local-workload.ts";
+import type { Cluster, NameLookup } from "#agent/policy/clusters.ts";
+import type { Protocol } from "#agent/policy/local-workload.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { dial, GET, ok, settle } from "#test/support/http/http-conversation.ts";
+import { cluster, endpoint, MeshFixture, service } from "#test/support/mesh/mesh-fixture.ts";
 
 const NAME = "db.example";
 const ALL: NameLookup = { takes: "all", slots: [200, 205, 210] };

@@ -1,14 +1,8 @@
 // Tests that a workload's port is protected on every address of its host, so that a local process
 // cannot bypass policy.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import {
-  app,
-  GET,
-  ok,
-  responding,
-  settle,
-} from "../../../../test/support/http/http-conversation.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { app, GET, ok, responding, settle } from "#test/support/http/http-conversation.ts";
 import {
   cluster,
   endpoint,
@@ -16,7 +10,7 @@ import {
   serverWorkload,
   service,
   VIP,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 
 const DENY_ALL = { deny: [], allow: [{ policy: "default/nobody", rules: [] }] };
 

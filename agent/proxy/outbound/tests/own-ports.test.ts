@@ -1,8 +1,9 @@
 // Tests plaintext calls from a process to a workload of its own host. The agent's dials are exempt
 // from the redirect, so it must not dial the app directly.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { app, ok, responding, settle } from "../../../../test/support/http/http-conversation.ts";
+import type { Protocol } from "#agent/policy/local-workload.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { app, ok, responding, settle } from "#test/support/http/http-conversation.ts";
 import {
   endpoint,
   MeshFixture,
@@ -10,8 +11,7 @@ import {
   serverWith,
   service,
   VIP,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
-import type { Protocol } from "../../../policy/local-workload.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 
 const rules = [{ from: [], to: [{ paths: ["/no"] }], when: [] }];
 const authorization = { deny: [{ policy: "default/no", rules }], allow: [] };

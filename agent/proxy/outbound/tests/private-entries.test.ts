@@ -1,8 +1,8 @@
 // Tests ServiceEntries for one host name that are visible to different callers: `client` in
 // namespace default, `other` in shop, and programs of no workload.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { DocumentMesh } from "#test/support/mesh/document-mesh.ts";
 
 const NEIGHBOUR = `
 apiVersion: ironmesh.dev/v1

@@ -1,9 +1,9 @@
 // Tests ServiceEntries whose names lead elsewhere: their undeclared ports, their addresses on this
 // host, and endpoints that name other services.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { GET, settle } from "../../../../test/support/http/http-conversation.ts";
-import { compileDocuments, DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { GET, settle } from "#test/support/http/http-conversation.ts";
+import { compileDocuments, DocumentMesh } from "#test/support/mesh/document-mesh.ts";
 
 const NAME = "git.example";
 /** The client's host, the server's host, and machines outside the mesh. */

@@ -1,10 +1,10 @@
 // Tests which destinations each form of ServiceEntry opens in a REGISTRY_ONLY mesh. Every case runs
 // with and without the entry.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { OK, respondEach } from "../../../../test/support/http/one-hop.ts";
-import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
-import { helloFor } from "../../../../test/support/network/client-hello-bytes.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { OK, respondEach } from "#test/support/http/one-hop.ts";
+import { DocumentMesh } from "#test/support/mesh/document-mesh.ts";
+import { helloFor } from "#test/support/network/client-hello-bytes.ts";
 
 const REGISTRY_ONLY = `
 apiVersion: ironmesh.dev/v1

@@ -1,9 +1,9 @@
 // Tests which services workload `client` sees and reaches under a Sidecar, and under a
 // ServiceEntry's `exportTo`.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { OK, respondEach } from "../../../../test/support/http/one-hop.ts";
-import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { OK, respondEach } from "#test/support/http/one-hop.ts";
+import { DocumentMesh } from "#test/support/mesh/document-mesh.ts";
 
 /**
  * Status 299 from this route shows that the service is visible. Status 200 from the app shows plain

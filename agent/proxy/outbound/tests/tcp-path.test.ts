@@ -1,7 +1,8 @@
 // Tests opaque TCP through two agents: half-close, resets, forged FINs, protocol detection and
 // unknown destinations.
 import { describe, expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
+import type { Protocol } from "#agent/policy/local-workload.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
 import {
   cluster,
   endpoint,
@@ -10,9 +11,8 @@ import {
   service,
   VIP,
   workload,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
-import type { MemoryStream } from "../../../../test/support/network/memory-stream.ts";
-import type { Protocol } from "../../../policy/local-workload.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
+import type { MemoryStream } from "#test/support/network/memory-stream.ts";
 
 const TO = { address: VIP, port: 80 };
 

@@ -1,8 +1,11 @@
 // Tests TLS passthrough: connections are routed and authorized by the ClientHello's server name,
 // and never changed.
 import { describe, expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { latin1 } from "../../../../test/support/http/naive-http1.ts";
+import type { Authorization } from "#agent/policy/authorization-rules.ts";
+import type { Destination, TcpRoute } from "#agent/policy/routing.ts";
+import type { ServicePort, Snapshot } from "#agent/policy/snapshot.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { latin1 } from "#test/support/http/naive-http1.ts";
 import {
   CLIENT_ID,
   cluster,
@@ -14,17 +17,14 @@ import {
   serverWorkload,
   service,
   VIP,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 import {
   helloFor,
   message,
   nameEntry,
   record,
   sni,
-} from "../../../../test/support/network/client-hello-bytes.ts";
-import type { Authorization } from "../../../policy/authorization-rules.ts";
-import type { Destination, TcpRoute } from "../../../policy/routing.ts";
-import type { ServicePort, Snapshot } from "../../../policy/snapshot.ts";
+} from "#test/support/network/client-hello-bytes.ts";
 
 const TO = { address: VIP, port: 443 };
 const OTHERS = "10.0.0.3";

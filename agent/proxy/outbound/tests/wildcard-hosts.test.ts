@@ -1,10 +1,10 @@
 // Tests rules for one name under a wildcard ServiceEntry. They apply to calls to that name, and
 // other names are unaffected.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { OK, respondEach } from "../../../../test/support/http/one-hop.ts";
-import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
-import { helloFor } from "../../../../test/support/network/client-hello-bytes.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { OK, respondEach } from "#test/support/http/one-hop.ts";
+import { DocumentMesh } from "#test/support/mesh/document-mesh.ts";
+import { helloFor } from "#test/support/network/client-hello-bytes.ts";
 
 /** The address to which a program's own resolver maps every name. */
 const THERE = "192.0.2.50";

@@ -1,14 +1,10 @@
 // Tests datagrams to a service whose endpoint is a host name.
 import { expect, test } from "bun:test";
-import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
-import {
-  captured,
-  MemoryCable,
-  MemoryDatagrams,
-} from "../../../../test/support/network/memory-datagrams.ts";
-import { EARLY_BYTES_MAX } from "../early-datagrams.ts";
-import { UDP_BOUNDS } from "../udp-context.ts";
-import { UdpPlane } from "../udp-plane.ts";
+import { EARLY_BYTES_MAX } from "#agent/proxy/udp/early-datagrams.ts";
+import { UDP_BOUNDS } from "#agent/proxy/udp/udp-context.ts";
+import { UdpPlane } from "#agent/proxy/udp/udp-plane.ts";
+import { DocumentMesh } from "#test/support/mesh/document-mesh.ts";
+import { captured, MemoryCable, MemoryDatagrams } from "#test/support/network/memory-datagrams.ts";
 
 const DNS = `
 apiVersion: networking.istio.io/v1

@@ -1,13 +1,8 @@
 // Tests UDP flows whose session has fallen silent (ADR 142).
 import { expect, test } from "bun:test";
-import {
-  CLIENT_ID,
-  cluster,
-  endpoint,
-  service,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
-import { DENIED, UdpMesh } from "../../../../test/support/mesh/udp-mesh.ts";
-import type { Stream } from "../../../base/net/net.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { CLIENT_ID, cluster, endpoint, service } from "#test/support/mesh/mesh-fixture.ts";
+import { DENIED, UdpMesh } from "#test/support/mesh/udp-mesh.ts";
 
 function withFlow() {
   const mesh = new UdpMesh();

@@ -1,10 +1,10 @@
 // Tests that a UDP flow keeps its socket at the app while its session gets new keys (ADR 109).
 import { describe, expect, test } from "bun:test";
-import { CLIENT_ID, SERVER_ID } from "../../../../test/support/mesh/mesh-fixture.ts";
-import { UdpMesh } from "../../../../test/support/mesh/udp-mesh.ts";
-import type { SessionRekey } from "../../../base/net/datagrams.ts";
-import { SealedDatagrams } from "../../../protocol/mesh/datagram-cipher.ts";
-import { UDP_BOUNDS } from "../udp-context.ts";
+import type { SessionRekey } from "#agent/base/net/datagrams.ts";
+import { SealedDatagrams } from "#agent/protocol/mesh/datagram-cipher.ts";
+import { UDP_BOUNDS } from "#agent/proxy/udp/udp-context.ts";
+import { CLIENT_ID, SERVER_ID } from "#test/support/mesh/mesh-fixture.ts";
+import { UdpMesh } from "#test/support/mesh/udp-mesh.ts";
 
 const LIFETIME_MS = 400_000;
 

@@ -1,9 +1,9 @@
 // Tests which failures of gRPC calls and which timeouts eject an endpoint. An ejection applies to
 // all clients of the agent, so one client must not be able to eject a healthy endpoint.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
-import { ADDRESSES, documents } from "../../../../test/support/mesh/external-service.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { DocumentMesh } from "#test/support/mesh/document-mesh.ts";
+import { ADDRESSES, documents } from "#test/support/mesh/external-service.ts";
 
 const POLICY =
   "{ loadBalancer: { simple: ROUND_ROBIN }, outlierDetection: { consecutive5xxErrors: 2, maxEjectionPercent: 100, baseEjectionTime: 1h } }";

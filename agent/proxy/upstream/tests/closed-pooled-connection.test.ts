@@ -1,16 +1,16 @@
 // Tests on real sockets which requests are resent when an app closes a connection. Only the
 // kernel shows whether the request had arrived (ADR 99).
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { eventually } from "../../../../test/support/hosts/hosts.ts";
-import { ok } from "../../../../test/support/http/http-conversation.ts";
-import { serverWith } from "../../../../test/support/mesh/mesh-fixture.ts";
-import { realPlane } from "../../../../test/support/mesh/real-proxy.ts";
-import type { Stream } from "../../../base/net/net.ts";
-import { Loop } from "../../../os/loop/loop.ts";
-import { connectTcp, listenTcp, localEnd, setResetOnClose } from "../../../os/loop/socket.ts";
-import { TcpStream } from "../../../os/tcp/tcp.ts";
-import { TcpListener } from "../../../os/tcp/tcp-listener.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { connectTcp, listenTcp, localEnd, setResetOnClose } from "#agent/os/loop/socket.ts";
+import { TcpStream } from "#agent/os/tcp/tcp.ts";
+import { TcpListener } from "#agent/os/tcp/tcp-listener.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
+import { ok } from "#test/support/http/http-conversation.ts";
+import { serverWith } from "#test/support/mesh/mesh-fixture.ts";
+import { realPlane } from "#test/support/mesh/real-proxy.ts";
 
 const address = "127.0.0.1";
 const post = (body: string): string =>

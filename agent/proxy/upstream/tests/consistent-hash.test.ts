@@ -1,8 +1,11 @@
 // Tests DestinationRule consistentHash through the data path. Requests, connections and flows with
 // the same key go to the same endpoint.
 import { describe, expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { ok, sendRequest } from "../../../../test/support/http/http-conversation.ts";
+import type { HashBy } from "#agent/policy/clusters.ts";
+import type { Protocol } from "#agent/policy/local-workload.ts";
+import { UdpPlane } from "#agent/proxy/udp/udp-plane.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { ok, sendRequest } from "#test/support/http/http-conversation.ts";
 import {
   cluster,
   endpoint,
@@ -10,15 +13,8 @@ import {
   MeshFixture,
   service,
   VIP,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
-import {
-  captured,
-  MemoryCable,
-  MemoryDatagrams,
-} from "../../../../test/support/network/memory-datagrams.ts";
-import type { HashBy } from "../../../policy/clusters.ts";
-import type { Protocol } from "../../../policy/local-workload.ts";
-import { UdpPlane } from "../../udp/udp-plane.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
+import { captured, MemoryCable, MemoryDatagrams } from "#test/support/network/memory-datagrams.ts";
 
 const TO = { address: VIP, port: 80 };
 const PORTS = [8080, 8081, 8082, 8083];

@@ -1,11 +1,12 @@
 // Tests the effect of each DestinationRule field on a real client or server. Every case runs with
 // and without the field.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { ok } from "../../../../test/support/http/http-conversation.ts";
-import { GET_FIELDS, Http2End } from "../../../../test/support/http/http2-end.ts";
-import { OK, respondEach } from "../../../../test/support/http/one-hop.ts";
-import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
+import { keyHash } from "#agent/resilience/consistent-hash.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { ok } from "#test/support/http/http-conversation.ts";
+import { GET_FIELDS, Http2End } from "#test/support/http/http2-end.ts";
+import { OK, respondEach } from "#test/support/http/one-hop.ts";
+import { DocumentMesh } from "#test/support/mesh/document-mesh.ts";
 import {
   ADDRESSES,
   connectionsFor,
@@ -15,8 +16,7 @@ import {
   lifeOf,
   meshWith,
   serve,
-} from "../../../../test/support/mesh/external-service.ts";
-import { keyHash } from "../../../resilience/consistent-hash.ts";
+} from "#test/support/mesh/external-service.ts";
 
 /** Returns how many of ten requests reach an always failing server before it is ejected. */
 function failuresOf(mesh: DocumentMesh): number {

@@ -1,15 +1,11 @@
 // Tests outbound HBONE. An endpoint that is marked for it is dialled through a tunnel, here to the
 // other agent's inbound HBONE.
 import { describe, expect, test } from "bun:test";
-import {
-  app,
-  dial,
-  GET,
-  ok,
-  responding,
-  settle,
-} from "../../../../test/support/http/http-conversation.ts";
-import { type Fields, Http2End } from "../../../../test/support/http/http2-end.ts";
+import type { Protocol } from "#agent/policy/local-workload.ts";
+import { CODE, FRAME, SETTING } from "#agent/protocol/http2/frames/frame.ts";
+import { ALPN_HBONE } from "#agent/proxy/upstream/mesh-alpn.ts";
+import { app, dial, GET, ok, responding, settle } from "#test/support/http/http-conversation.ts";
+import { type Fields, Http2End } from "#test/support/http/http2-end.ts";
 import {
   CLIENT_ID,
   endpoint,
@@ -17,10 +13,7 @@ import {
   SERVER_ID,
   serverWith,
   service,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
-import type { Protocol } from "../../../policy/local-workload.ts";
-import { CODE, FRAME, SETTING } from "../../../protocol/http2/frames/frame.ts";
-import { ALPN_HBONE } from "../mesh-alpn.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 
 const TO = "10.0.0.2:8080";
 

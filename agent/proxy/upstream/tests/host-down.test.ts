@@ -1,24 +1,11 @@
 // Tests requests and connections in flight to a host that gossip marks down.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import {
-  app,
-  dial,
-  GET,
-  ok,
-  responding,
-  settle,
-} from "../../../../test/support/http/http-conversation.ts";
-import {
-  cluster,
-  endpoint,
-  MeshFixture,
-  service,
-  VIP,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
-import { HEALTH_GENERATION_SLOT, HOSTS_DOWN_SLOT } from "../../../base/slots.ts";
-import type { Cluster } from "../../../policy/clusters.ts";
-import type { Protocol } from "../../../policy/local-workload.ts";
+import { HEALTH_GENERATION_SLOT, HOSTS_DOWN_SLOT } from "#agent/base/slots.ts";
+import type { Cluster } from "#agent/policy/clusters.ts";
+import type { Protocol } from "#agent/policy/local-workload.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { app, dial, GET, ok, responding, settle } from "#test/support/http/http-conversation.ts";
+import { cluster, endpoint, MeshFixture, service, VIP } from "#test/support/mesh/mesh-fixture.ts";
 
 const SILENT = "10.0.0.9";
 const HEALTH = [500, 501];

@@ -1,8 +1,8 @@
 // Tests locality-aware load balancing under each field of localityLbSetting. The caller is in
 // us/a/1.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { DocumentMesh } from "#test/support/mesh/document-mesh.ts";
 
 const LOCALITIES = {
   "192.0.2.1": "us/a/1",

@@ -1,7 +1,10 @@
 // Tests that the retry budget keeps retries from multiplying an outage. A dead upstream sees few
 // more attempts than requests.
 import { describe, expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
+import type { ClusterLimits } from "#agent/policy/clusters.ts";
+import { retriesMax } from "#agent/resilience/retry.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
 import {
   cluster,
   forwardRoute,
@@ -11,10 +14,7 @@ import {
   snapshot,
   VIP,
   workload,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
-import { SharedSlots } from "../../../base/slots.ts";
-import type { ClusterLimits } from "../../../policy/clusters.ts";
-import { retriesMax } from "../../../resilience/retry.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 const ATTEMPTS = 5;

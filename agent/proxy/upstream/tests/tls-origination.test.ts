@@ -6,17 +6,17 @@ import { connect, createServer as createPlainServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createServer, type Server, type TLSSocket } from "node:tls";
-import { compileDocuments } from "../../../../test/support/mesh/document-mesh.ts";
-import { realPlane } from "../../../../test/support/mesh/real-proxy.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
+import { compileDocuments } from "#test/support/mesh/document-mesh.ts";
+import { realPlane } from "#test/support/mesh/real-proxy.ts";
 import {
   type TestCa,
   type TestLeaf,
   testCa,
   testLeaf,
   testRevocations,
-} from "../../../../test/support/security/test-pki.ts";
-import { tlsClientInfo } from "../../../../test/support/security/tls-client-info.ts";
-import { Loop } from "../../../os/loop/loop.ts";
+} from "#test/support/security/test-pki.ts";
+import { tlsClientInfo } from "#test/support/security/tls-client-info.ts";
 
 const HERE = "127.0.0.1";
 const loop = new Loop();

@@ -1,7 +1,7 @@
 // Tests the trafficPolicy fields for limits, outlier detection and retries, each with and without
 // the field. destination-rule.test.ts tests the other fields.
 import { expect, test } from "bun:test";
-import { ExternalApp, FAIL, OK } from "../../../../test/support/mesh/external-app.ts";
+import { ExternalApp, FAIL, OK } from "#test/support/mesh/external-app.ts";
 
 /** Returns how many of `count` concurrent requests get 503 while the server responds to none. */
 function refusedOf(app: ExternalApp, count: number): number {

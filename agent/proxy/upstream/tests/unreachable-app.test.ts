@@ -1,9 +1,13 @@
 // Tests the failover to another endpoint when a destination's agent cannot reach its app (ADR 99).
 import { describe, expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { enterGateway, GATEWAY } from "../../../../test/support/gateway/gateway-fixture.ts";
-import { dial, ok, sendRequest, settle } from "../../../../test/support/http/http-conversation.ts";
-import { Http2End } from "../../../../test/support/http/http2-end.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import type { InboundPort } from "#agent/policy/local-workload.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { FAILOVERS_MAX } from "#agent/resilience/retry.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { enterGateway, GATEWAY } from "#test/support/gateway/gateway-fixture.ts";
+import { dial, ok, sendRequest, settle } from "#test/support/http/http-conversation.ts";
+import { Http2End } from "#test/support/http/http2-end.ts";
 import {
   cluster,
   endpoint,
@@ -15,11 +19,7 @@ import {
   service,
   snapshot,
   VIP,
-} from "../../../../test/support/mesh/mesh-fixture.ts";
-import type { Stream } from "../../../base/net/net.ts";
-import type { InboundPort } from "../../../policy/local-workload.ts";
-import type { Snapshot } from "../../../policy/snapshot.ts";
-import { FAILOVERS_MAX } from "../../../resilience/retry.ts";
+} from "#test/support/mesh/mesh-fixture.ts";
 
 interface Setup extends FixtureOptions {
   readonly hosts?: number;

@@ -1,8 +1,8 @@
 // Tests the fields shared by WorkloadEntries and a ServiceEntry's endpoints: where connections go
 // with and without each.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../../test/support/base/text-stream.ts";
-import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { DocumentMesh } from "#test/support/mesh/document-mesh.ts";
 
 const ADDRESSES = ["192.0.2.1", "192.0.2.2"] as const;
 const PORTS = [5000, 6000] as const;

@@ -1,9 +1,9 @@
 // Explains why an edge's requests are denied. The explanation is fetched on demand and cached while
 // the panel is open.
-import type { EdgeView } from "../../../../agent/api/session/edges.ts";
-import type { ExplainResponse } from "../../../../agent/api/session/explain.ts";
-import { h } from "../ui/dom.ts";
-import { explain } from "../ui/server.ts";
+import type { EdgeView } from "#agent/api/session/edges.ts";
+import type { ExplainResponse } from "#agent/api/session/explain.ts";
+import { h } from "#registry/dashboard/page/ui/dom.ts";
+import { explain } from "#registry/dashboard/page/ui/server.ts";
 
 /** Cache of explanations by edge id. */
 export class DenialExplanations {

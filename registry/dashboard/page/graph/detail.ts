@@ -1,14 +1,9 @@
 // The side panel for one node: its figures and its incoming and outgoing edges. For a service it
 // also shows the stored endpoints, versions, policies and recent changes.
-import type { BreakdownView } from "../../../../agent/api/session/breakdown.ts";
-import type {
-  EdgeView,
-  GraphView,
-  NodeView,
-  ServiceView,
-} from "../../../../agent/api/session/edges.ts";
-import { addressOf, addressWith, link } from "../ui/address.ts";
-import { h, setAttribute, setText } from "../ui/dom.ts";
+import type { BreakdownView } from "#agent/api/session/breakdown.ts";
+import type { EdgeView, GraphView, NodeView, ServiceView } from "#agent/api/session/edges.ts";
+import { addressOf, addressWith, link } from "#registry/dashboard/page/ui/address.ts";
+import { h, setAttribute, setText } from "#registry/dashboard/page/ui/dom.ts";
 import {
   agoText,
   bytesText,
@@ -21,10 +16,10 @@ import {
   rateText,
   refusedText,
   successText,
-} from "../ui/format.ts";
-import { changeLink, namedResourceLink } from "../ui/parts.ts";
-import { versionSummary } from "../views/breakdown.ts";
-import { recordingLink } from "../views/recordings.ts";
+} from "#registry/dashboard/page/ui/format.ts";
+import { changeLink, namedResourceLink } from "#registry/dashboard/page/ui/parts.ts";
+import { versionSummary } from "#registry/dashboard/page/views/breakdown.ts";
+import { recordingLink } from "#registry/dashboard/page/views/recordings.ts";
 import { DenialExplanations } from "./denial-explanations.ts";
 
 export interface DetailEvents {

@@ -1,9 +1,9 @@
 // The side panel of one edge: its two ends, its figures and its problem.
-import type { EdgeView, GraphView } from "../../../../agent/api/session/edges.ts";
-import { addressWith, link } from "../ui/address.ts";
-import { h, setAttribute, setText } from "../ui/dom.ts";
-import { edgeLabel, MTLS_LABELS, nameOf } from "../ui/format.ts";
-import { recordingLink } from "../views/recordings.ts";
+import type { EdgeView, GraphView } from "#agent/api/session/edges.ts";
+import { addressWith, link } from "#registry/dashboard/page/ui/address.ts";
+import { h, setAttribute, setText } from "#registry/dashboard/page/ui/dom.ts";
+import { edgeLabel, MTLS_LABELS, nameOf } from "#registry/dashboard/page/ui/format.ts";
+import { recordingLink } from "#registry/dashboard/page/views/recordings.ts";
 import { type DetailEvents, figuresOf } from "./detail.ts";
 
 export class EdgeDetail {

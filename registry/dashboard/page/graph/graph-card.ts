@@ -1,7 +1,13 @@
 // Draws one node of the graph as a card: a button with its name, and a line of figures.
-import type { NodeView } from "../../../../agent/api/session/edges.ts";
-import { setAttribute, setText, svg } from "../ui/dom.ts";
-import { counted, HEALTH_LABELS, nameOf, rateText, shortenedName } from "../ui/format.ts";
+import type { NodeView } from "#agent/api/session/edges.ts";
+import { setAttribute, setText, svg } from "#registry/dashboard/page/ui/dom.ts";
+import {
+  counted,
+  HEALTH_LABELS,
+  nameOf,
+  rateText,
+  shortenedName,
+} from "#registry/dashboard/page/ui/format.ts";
 import type { Point } from "./edge-route.ts";
 import { figuresText } from "./graph-edge.ts";
 import { GROUP } from "./graph-scope.ts";

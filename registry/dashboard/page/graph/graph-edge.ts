@@ -1,6 +1,6 @@
 // Draws one edge of the graph: its line, and a label with its figures.
-import type { EdgeView, Figures } from "../../../../agent/api/session/edges.ts";
-import { setAttribute, setText, svg } from "../ui/dom.ts";
+import type { EdgeView, Figures } from "#agent/api/session/edges.ts";
+import { setAttribute, setText, svg } from "#registry/dashboard/page/ui/dom.ts";
 import {
   isQuiet,
   MTLS_LABELS,
@@ -10,8 +10,8 @@ import {
   refusedText,
   shortened,
   successText,
-} from "../ui/format.ts";
-import { lock } from "../ui/lock.ts";
+} from "#registry/dashboard/page/ui/format.ts";
+import { lock } from "#registry/dashboard/page/ui/lock.ts";
 import { type Line, pathOf } from "./edge-route.ts";
 import { type Layout, PILL } from "./layout.ts";
 

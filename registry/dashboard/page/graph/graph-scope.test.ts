@@ -1,6 +1,6 @@
 // Tests the graph's grouping, filtering and focus without a browser.
 import { expect, test } from "bun:test";
-import type { EdgeView, GraphView, NodeView } from "../../../../agent/api/session/edges.ts";
+import type { EdgeView, GraphView, NodeView } from "#agent/api/session/edges.ts";
 import { DRAWN_EDGES_MAX, type Scope, scoped } from "./graph-scope.ts";
 
 const figures = {

@@ -1,13 +1,7 @@
 // Selects the part of the graph to draw: applies focus, filters, grouping and an edge limit, in
 // that order. Pure.
-import type {
-  EdgeView,
-  Figures,
-  GraphView,
-  Health,
-  NodeView,
-} from "../../../../agent/api/session/edges.ts";
-import { HEALTH_ORDER } from "../ui/format.ts";
+import type { EdgeView, Figures, GraphView, Health, NodeView } from "#agent/api/session/edges.ts";
+import { HEALTH_ORDER } from "#registry/dashboard/page/ui/format.ts";
 
 /** More nodes with traffic than this are grouped, unless the user chooses otherwise. */
 const UNGROUPED_MAX = 40;

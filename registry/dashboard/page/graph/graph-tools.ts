@@ -1,9 +1,9 @@
 // The filter and grouping controls above the graph, and the line that reports what they hide.
-import type { GraphView } from "../../../../agent/api/session/edges.ts";
-import { addressOf, addressWith, go } from "../ui/address.ts";
-import { choice } from "../ui/choice.ts";
-import { h, setAttribute, setText } from "../ui/dom.ts";
-import { counted, nameOf } from "../ui/format.ts";
+import type { GraphView } from "#agent/api/session/edges.ts";
+import { addressOf, addressWith, go } from "#registry/dashboard/page/ui/address.ts";
+import { choice } from "#registry/dashboard/page/ui/choice.ts";
+import { h, setAttribute, setText } from "#registry/dashboard/page/ui/dom.ts";
+import { counted, nameOf } from "#registry/dashboard/page/ui/format.ts";
 import type { Scope, Scoped } from "./graph-scope.ts";
 
 const WINDOWS = {

@@ -1,17 +1,12 @@
 // The graph view with its side panel. URL parameters: `node` or `edge` (the selection), `window`,
 // and the fields of a Scope.
-import type { BreakdownView } from "../../../../agent/api/session/breakdown.ts";
-import type {
-  EdgeView,
-  GraphView,
-  LiveView,
-  NodeView,
-} from "../../../../agent/api/session/edges.ts";
-import { addressWith, go, link } from "../ui/address.ts";
-import { h } from "../ui/dom.ts";
-import { get, service } from "../ui/server.ts";
-import type { View, ViewKind } from "../ui/view.ts";
-import { breakdownUrl } from "../views/breakdown.ts";
+import type { BreakdownView } from "#agent/api/session/breakdown.ts";
+import type { EdgeView, GraphView, LiveView, NodeView } from "#agent/api/session/edges.ts";
+import { addressWith, go, link } from "#registry/dashboard/page/ui/address.ts";
+import { h } from "#registry/dashboard/page/ui/dom.ts";
+import { get, service } from "#registry/dashboard/page/ui/server.ts";
+import type { View, ViewKind } from "#registry/dashboard/page/ui/view.ts";
+import { breakdownUrl } from "#registry/dashboard/page/views/breakdown.ts";
 import { Detail } from "./detail.ts";
 import { EdgeDetail } from "./edge-detail.ts";
 import { GraphDrawing } from "./graph.ts";

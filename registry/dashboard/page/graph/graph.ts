@@ -1,8 +1,8 @@
 // Draws the graph as SVG: services as cards, and traffic as labelled lines. It is redrawn only when
 // nodes or edges change; figures update in place. Health is shown by colour, symbol and text, never
 // by colour alone.
-import type { EdgeView, GraphView, NodeView } from "../../../../agent/api/session/edges.ts";
-import { h, setAttribute, svg } from "../ui/dom.ts";
+import type { EdgeView, GraphView, NodeView } from "#agent/api/session/edges.ts";
+import { h, setAttribute, svg } from "#registry/dashboard/page/ui/dom.ts";
 import { cardTowards } from "./card-keys.ts";
 import { type DrawnNode, drawNode } from "./graph-card.ts";
 import { type DrawnEdge, drawEdge } from "./graph-edge.ts";

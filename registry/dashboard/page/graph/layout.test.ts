@@ -1,7 +1,7 @@
 // Tests the graph layout without a browser: the positions of services, lines and labels.
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import type { EdgeView, GraphView, NodeView } from "../../../../agent/api/session/edges.ts";
+import type { EdgeView, GraphView, NodeView } from "#agent/api/session/edges.ts";
 import type { Line, Point, Size } from "./edge-route.ts";
 import { scoped } from "./graph-scope.ts";
 import { LABELLED_EDGES_MAX, type Layout, layoutOf, NODE, PILL, shapeOf } from "./layout.ts";

@@ -1,8 +1,8 @@
 // Lays out nodes, edges and labels with dagre. Clients go above or to the left of their upstreams,
 // whichever direction allows the larger zoom.
 import { layout as arrange, Graph } from "@dagrejs/dagre";
-import type { EdgeView, GraphView, NodeView } from "../../../../agent/api/session/edges.ts";
-import { nameOf } from "../ui/format.ts";
+import type { EdgeView, GraphView, NodeView } from "#agent/api/session/edges.ts";
+import { nameOf } from "#registry/dashboard/page/ui/format.ts";
 import { EdgeRoutes, type Line, type Point, type Size } from "./edge-route.ts";
 import { GROUP } from "./graph-scope.ts";
 

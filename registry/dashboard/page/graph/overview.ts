@@ -1,13 +1,8 @@
 // The side panel when nothing is selected: a list of problems, and a table of edges with the same
 // information as the drawing.
-import type {
-  EdgeView,
-  GraphView,
-  LiveView,
-  NodeView,
-} from "../../../../agent/api/session/edges.ts";
-import { addressWith } from "../ui/address.ts";
-import { h, KeyedChildren, setAttribute, setText } from "../ui/dom.ts";
+import type { EdgeView, GraphView, LiveView, NodeView } from "#agent/api/session/edges.ts";
+import { addressWith } from "#registry/dashboard/page/ui/address.ts";
+import { h, KeyedChildren, setAttribute, setText } from "#registry/dashboard/page/ui/dom.ts";
 import {
   edgeLabel,
   HEALTH_ORDER,
@@ -16,8 +11,8 @@ import {
   rateText,
   refusedText,
   successText,
-} from "../ui/format.ts";
-import { lockIcon } from "../ui/lock.ts";
+} from "#registry/dashboard/page/ui/format.ts";
+import { lockIcon } from "#registry/dashboard/page/ui/lock.ts";
 import { Rollouts } from "./rollouts.ts";
 
 const PROBLEMS_MAX = 10;

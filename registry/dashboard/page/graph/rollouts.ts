@@ -1,8 +1,8 @@
 // Shows Rollouts above the traffic table: progress, the figures of both versions, and the reason
 // for the current state.
-import type { RolloutView, VersionFigures } from "../../../../agent/api/ironmesh/rollout-status.ts";
-import { h, KeyedChildren, setAttribute, setText } from "../ui/dom.ts";
-import { msText, successText } from "../ui/format.ts";
+import type { RolloutView, VersionFigures } from "#agent/api/ironmesh/rollout-status.ts";
+import { h, KeyedChildren, setAttribute, setText } from "#registry/dashboard/page/ui/dom.ts";
+import { msText, successText } from "#registry/dashboard/page/ui/format.ts";
 
 export class Rollouts {
   readonly element: HTMLElement;

@@ -1,6 +1,6 @@
 // Pans and zooms the drawing by drag, wheel, pinch (as wheel events), keys and buttons. Fits the
 // drawing automatically until the user moves it.
-import { h, setAttribute, svg } from "../ui/dom.ts";
+import { h, setAttribute, svg } from "#registry/dashboard/page/ui/dom.ts";
 
 const ZOOM_MAX = 2.5;
 const ZOOM_MIN = 0.02;

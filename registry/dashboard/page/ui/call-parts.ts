@@ -1,5 +1,5 @@
 // UI parts shared by the views of recordings and of denied requests.
-import type { HostGap } from "../../../../agent/api/session/recordings.ts";
+import type { HostGap } from "#agent/api/session/recordings.ts";
 import { type Child, h } from "./dom.ts";
 import { withCode } from "./parts.ts";
 

@@ -1,7 +1,7 @@
 // A time series chart, drawn by uPlot on a canvas. It adapts to its box's size and to the colour
 // scheme.
 import type uPlot from "uplot";
-import type { Measure, SeriesPage, SeriesView } from "../../../../agent/api/operator/series.ts";
+import type { Measure, SeriesPage, SeriesView } from "#agent/api/operator/series.ts";
 import { h, setText } from "./dom.ts";
 
 const HEIGHT = 190;

@@ -1,5 +1,5 @@
 // Formats figures for display, with the same wording as meshctl.
-import type { EdgeView, Figures, Health, NodeView } from "../../../../agent/api/session/edges.ts";
+import type { EdgeView, Figures, Health, NodeView } from "#agent/api/session/edges.ts";
 
 export const decimal = (value: number): string => {
   if (value > 0 && value < 0.05) return "<0.1";

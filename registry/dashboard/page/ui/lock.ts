@@ -1,6 +1,6 @@
 // The lock icon of an edge: closed if all traffic used mutual TLS, open if some or none did, hidden
 // without traffic.
-import type { EdgeView } from "../../../../agent/api/session/edges.ts";
+import type { EdgeView } from "#agent/api/session/edges.ts";
 import { setAttribute, svg } from "./dom.ts";
 import { MTLS_LABELS } from "./format.ts";
 

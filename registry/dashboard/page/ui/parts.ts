@@ -1,5 +1,5 @@
 // UI parts shared by the views of hosts, policies, certificates and changes.
-import type { Author, NamesPage, ResourceName } from "../../../../agent/api/operator/page-views.ts";
+import type { Author, NamesPage, ResourceName } from "#agent/api/operator/page-views.ts";
 import { addressOf, link } from "./address.ts";
 import { type Child, h, setText } from "./dom.ts";
 import { agoText } from "./format.ts";

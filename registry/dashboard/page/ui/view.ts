@@ -1,7 +1,7 @@
 // The interface of a view, and the common implementation: a view that loads JSON, with loading and
 // error states. To add a view, export a ViewKind and list it in
 // registry/dashboard/page/navigation.ts. Every *.css file in registry/dashboard/page is bundled.
-import type { LiveView } from "../../../../agent/api/session/edges.ts";
+import type { LiveView } from "#agent/api/session/edges.ts";
 import { type Child, h, setText } from "./dom.ts";
 import { get } from "./server.ts";
 

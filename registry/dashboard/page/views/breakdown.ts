@@ -1,11 +1,17 @@
 // One service's figures by version, endpoint and route: in full for the traffic view, and the
 // versions alone for the graph's side panel.
-import type { BreakdownRow, BreakdownView } from "../../../../agent/api/session/breakdown.ts";
-import type { Dimension } from "../../../../agent/api/session/edges.ts";
-import { h } from "../ui/dom.ts";
-import { decimal, msText, rateText, refusedText, successText } from "../ui/format.ts";
-import { type Column, Table } from "../ui/table.ts";
-import { loadedView } from "../ui/view.ts";
+import type { BreakdownRow, BreakdownView } from "#agent/api/session/breakdown.ts";
+import type { Dimension } from "#agent/api/session/edges.ts";
+import { h } from "#registry/dashboard/page/ui/dom.ts";
+import {
+  decimal,
+  msText,
+  rateText,
+  refusedText,
+  successText,
+} from "#registry/dashboard/page/ui/format.ts";
+import { type Column, Table } from "#registry/dashboard/page/ui/table.ts";
+import { loadedView } from "#registry/dashboard/page/ui/view.ts";
 
 const REFRESH_MS = 5_000;
 

@@ -1,11 +1,7 @@
 // The view of certificates: those that need attention, then all others by expiry.
-import type {
-  CertificateRow,
-  CertificatesPage,
-  Expiry,
-} from "../../../../agent/api/operator/page-views.ts";
-import { addressWith, link } from "../ui/address.ts";
-import { h } from "../ui/dom.ts";
+import type { CertificateRow, CertificatesPage, Expiry } from "#agent/api/operator/page-views.ts";
+import { addressWith, link } from "#registry/dashboard/page/ui/address.ts";
+import { h } from "#registry/dashboard/page/ui/dom.ts";
 import {
   badge,
   dataUrl,
@@ -15,9 +11,9 @@ import {
   utcText,
   when,
   withCode,
-} from "../ui/parts.ts";
-import { Table } from "../ui/table.ts";
-import { loadedView, type ViewKind } from "../ui/view.ts";
+} from "#registry/dashboard/page/ui/parts.ts";
+import { Table } from "#registry/dashboard/page/ui/table.ts";
+import { loadedView, type ViewKind } from "#registry/dashboard/page/ui/view.ts";
 
 const KINDS = ["root", "intermediate", "server", "gateway", "host", "workload"] as const;
 const STATES = {

@@ -1,13 +1,13 @@
 // The view of recent changes, and of one change with its diffs and the command that undoes it.
-import type { FieldChange } from "../../../../agent/api/operator/audit.ts";
+import type { FieldChange } from "#agent/api/operator/audit.ts";
 import type {
   ChangePage,
   ChangeRow,
   ChangesPage,
   ResourceDiff,
-} from "../../../../agent/api/operator/page-views.ts";
-import { addressOf, addressWith, go, link } from "../ui/address.ts";
-import { type Child, h } from "../ui/dom.ts";
+} from "#agent/api/operator/page-views.ts";
+import { addressOf, addressWith, go, link } from "#registry/dashboard/page/ui/address.ts";
+import { type Child, h } from "#registry/dashboard/page/ui/dom.ts";
 import {
   backLink,
   badge,
@@ -21,9 +21,9 @@ import {
   twoLines,
   utcText,
   when,
-} from "../ui/parts.ts";
-import { Table } from "../ui/table.ts";
-import type { Source, ViewKind } from "../ui/view.ts";
+} from "#registry/dashboard/page/ui/parts.ts";
+import { Table } from "#registry/dashboard/page/ui/table.ts";
+import type { Source, ViewKind } from "#registry/dashboard/page/ui/view.ts";
 
 export const CHANGES: ViewKind = {
   path: "changes",

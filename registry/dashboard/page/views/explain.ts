@@ -1,11 +1,18 @@
 // `meshctl explain` as a form. The URL holds the query, under the names of the command's options.
 
-import type { ExplainPage } from "../../../../agent/api/operator/page-views.ts";
-import type { ExplainStep, RuleTrace } from "../../../../agent/api/session/explain.ts";
-import { addressOf, currentAddress, go } from "../ui/address.ts";
-import { type Child, h, setText } from "../ui/dom.ts";
-import { badge, copyable, dataUrl, knownNames, namedResourceLink, remarks } from "../ui/parts.ts";
-import { loadedView, type View, type ViewKind } from "../ui/view.ts";
+import type { ExplainPage } from "#agent/api/operator/page-views.ts";
+import type { ExplainStep, RuleTrace } from "#agent/api/session/explain.ts";
+import { addressOf, currentAddress, go } from "#registry/dashboard/page/ui/address.ts";
+import { type Child, h, setText } from "#registry/dashboard/page/ui/dom.ts";
+import {
+  badge,
+  copyable,
+  dataUrl,
+  knownNames,
+  namedResourceLink,
+  remarks,
+} from "#registry/dashboard/page/ui/parts.ts";
+import { loadedView, type View, type ViewKind } from "#registry/dashboard/page/ui/view.ts";
 
 type Verdict = ExplainPage["verdicts"][number];
 

@@ -1,7 +1,7 @@
 // The list of hosts, unhealthy ones first, and the detail view of one host.
-import type { HostPage, HostRow, HostsPage } from "../../../../agent/api/operator/page-views.ts";
-import { type Child, h } from "../ui/dom.ts";
-import { agoText, bytesText } from "../ui/format.ts";
+import type { HostPage, HostRow, HostsPage } from "#agent/api/operator/page-views.ts";
+import { type Child, h } from "#registry/dashboard/page/ui/dom.ts";
+import { agoText, bytesText } from "#registry/dashboard/page/ui/format.ts";
 import {
   backLink,
   badge,
@@ -17,9 +17,9 @@ import {
   utcText,
   when,
   withCode,
-} from "../ui/parts.ts";
-import { Table } from "../ui/table.ts";
-import type { Source, ViewKind } from "../ui/view.ts";
+} from "#registry/dashboard/page/ui/parts.ts";
+import { Table } from "#registry/dashboard/page/ui/table.ts";
+import type { Source, ViewKind } from "#registry/dashboard/page/ui/view.ts";
 import { certificateTable, expiryBadge } from "./certificates.ts";
 
 const EVERY_MS = 15_000;

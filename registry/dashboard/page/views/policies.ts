@@ -5,9 +5,9 @@ import type {
   PoliciesPage,
   PolicyRow,
   ResourcePage,
-} from "../../../../agent/api/operator/page-views.ts";
-import { addressOf, link } from "../ui/address.ts";
-import { type Child, h } from "../ui/dom.ts";
+} from "#agent/api/operator/page-views.ts";
+import { addressOf, link } from "#registry/dashboard/page/ui/address.ts";
+import { type Child, h } from "#registry/dashboard/page/ui/dom.ts";
 import {
   backLink,
   badge,
@@ -23,9 +23,9 @@ import {
   resourceLink,
   twoLines,
   when,
-} from "../ui/parts.ts";
-import { Table } from "../ui/table.ts";
-import type { Source, ViewKind } from "../ui/view.ts";
+} from "#registry/dashboard/page/ui/parts.ts";
+import { Table } from "#registry/dashboard/page/ui/table.ts";
+import type { Source, ViewKind } from "#registry/dashboard/page/ui/view.ts";
 import { changeTable } from "./changes.ts";
 
 const EVERY_MS = 30_000;

@@ -1,14 +1,10 @@
 // Shows the proposal of `meshctl adopt`: each Workload with its ports, clients and evidence, the
 // steps so far, and the YAML.
 
-import type {
-  ProposalPage,
-  ProposedPort,
-  ProposedWorkload,
-} from "../../../../agent/api/operator/proposal.ts";
-import type { StepView } from "../../../../agent/api/session/adoption.ts";
-import { h } from "../ui/dom.ts";
-import { emptyState, loadedView, type ViewKind } from "../ui/view.ts";
+import type { ProposalPage, ProposedPort, ProposedWorkload } from "#agent/api/operator/proposal.ts";
+import type { StepView } from "#agent/api/session/adoption.ts";
+import { h } from "#registry/dashboard/page/ui/dom.ts";
+import { emptyState, loadedView, type ViewKind } from "#registry/dashboard/page/ui/view.ts";
 
 const REFRESH_MS = 3_000;
 const CALLERS_LISTED_MAX = 20;

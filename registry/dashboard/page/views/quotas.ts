@@ -1,8 +1,14 @@
 // The view of mesh-wide rate limits: each consumer's used and remaining tokens.
-import type { QuotaRow, QuotasResponse } from "../../../../agent/api/operator/quotas.ts";
-import { badge, dataUrl, namedResourceLink, remarks, twoLines } from "../ui/parts.ts";
-import { type Column, Table } from "../ui/table.ts";
-import { loadedView, type ViewKind } from "../ui/view.ts";
+import type { QuotaRow, QuotasResponse } from "#agent/api/operator/quotas.ts";
+import {
+  badge,
+  dataUrl,
+  namedResourceLink,
+  remarks,
+  twoLines,
+} from "#registry/dashboard/page/ui/parts.ts";
+import { type Column, Table } from "#registry/dashboard/page/ui/table.ts";
+import { loadedView, type ViewKind } from "#registry/dashboard/page/ui/view.ts";
 
 /** Hidden consumers have the same name, so the position identifies a row. */
 type Row = QuotaRow & { readonly position: number };

@@ -1,13 +1,13 @@
 // The flight recorder view: the periods in which an edge was red, and one period's recorded
 // requests (by `id`, or the newest for `edge`).
-import type { EdgeView } from "../../../../agent/api/session/edges.ts";
+import type { EdgeView } from "#agent/api/session/edges.ts";
 import type {
   FailedCallView,
   RecordingPage,
   RecordingSummary,
   RecordingsPage,
-} from "../../../../agent/api/session/recordings.ts";
-import { addressOf, link } from "../ui/address.ts";
+} from "#agent/api/session/recordings.ts";
+import { addressOf, link } from "#registry/dashboard/page/ui/address.ts";
 import {
   facts,
   gapNotes,
@@ -16,11 +16,11 @@ import {
   timeCell,
   timeText,
   twoLines,
-} from "../ui/call-parts.ts";
-import { type Child, h } from "../ui/dom.ts";
-import { msText } from "../ui/format.ts";
-import { Table } from "../ui/table.ts";
-import { loadedView, type ViewKind } from "../ui/view.ts";
+} from "#registry/dashboard/page/ui/call-parts.ts";
+import { type Child, h } from "#registry/dashboard/page/ui/dom.ts";
+import { msText } from "#registry/dashboard/page/ui/format.ts";
+import { Table } from "#registry/dashboard/page/ui/table.ts";
+import { loadedView, type ViewKind } from "#registry/dashboard/page/ui/view.ts";
 
 const REFRESH_MS = 5_000;
 

@@ -5,8 +5,8 @@ import type {
   RefusalRow,
   RefusalsPage,
   RefusedCall,
-} from "../../../../agent/api/session/recordings.ts";
-import { addressOf, go, link } from "../ui/address.ts";
+} from "#agent/api/session/recordings.ts";
+import { addressOf, go, link } from "#registry/dashboard/page/ui/address.ts";
 import {
   facts,
   gapNotes,
@@ -15,11 +15,11 @@ import {
   timeCell,
   timeText,
   twoLines,
-} from "../ui/call-parts.ts";
-import { type Child, h } from "../ui/dom.ts";
-import { withCode } from "../ui/parts.ts";
-import { Table } from "../ui/table.ts";
-import { loadedView, type ViewKind } from "../ui/view.ts";
+} from "#registry/dashboard/page/ui/call-parts.ts";
+import { type Child, h } from "#registry/dashboard/page/ui/dom.ts";
+import { withCode } from "#registry/dashboard/page/ui/parts.ts";
+import { Table } from "#registry/dashboard/page/ui/table.ts";
+import { loadedView, type ViewKind } from "#registry/dashboard/page/ui/view.ts";
 
 const REFRESH_MS = 5_000;
 

@@ -1,13 +1,19 @@
 // Charts of requests, errors and latency over time, and a table of all services. URL parameters:
 // `service` (its host), `range` (hour or day), `from` and `to` (Unix seconds).
 
-import type { ChangeRow } from "../../../../agent/api/operator/page-views.ts";
-import type { SeriesPage, SeriesView } from "../../../../agent/api/operator/series.ts";
-import type { LiveView, NodeView } from "../../../../agent/api/session/edges.ts";
-import { addressOf, addressWith, go, link } from "../ui/address.ts";
-import { Chart, type ChartShape, clockText, type Span, timesOf } from "../ui/chart.ts";
-import { choice } from "../ui/choice.ts";
-import { h, setText } from "../ui/dom.ts";
+import type { ChangeRow } from "#agent/api/operator/page-views.ts";
+import type { SeriesPage, SeriesView } from "#agent/api/operator/series.ts";
+import type { LiveView, NodeView } from "#agent/api/session/edges.ts";
+import { addressOf, addressWith, go, link } from "#registry/dashboard/page/ui/address.ts";
+import {
+  Chart,
+  type ChartShape,
+  clockText,
+  type Span,
+  timesOf,
+} from "#registry/dashboard/page/ui/chart.ts";
+import { choice } from "#registry/dashboard/page/ui/choice.ts";
+import { h, setText } from "#registry/dashboard/page/ui/dom.ts";
 import {
   HEALTH_LABELS,
   HEALTH_ORDER,
@@ -15,10 +21,10 @@ import {
   rateText,
   refusedText,
   successText,
-} from "../ui/format.ts";
-import { changeLink } from "../ui/parts.ts";
-import { type Column, Table } from "../ui/table.ts";
-import { loadedView, type View, type ViewKind } from "../ui/view.ts";
+} from "#registry/dashboard/page/ui/format.ts";
+import { changeLink } from "#registry/dashboard/page/ui/parts.ts";
+import { type Column, Table } from "#registry/dashboard/page/ui/table.ts";
+import { loadedView, type View, type ViewKind } from "#registry/dashboard/page/ui/view.ts";
 import { breakdownTables } from "./breakdown.ts";
 
 export const TRAFFIC: ViewKind = {

@@ -1,6 +1,6 @@
 // A client of Mesos' HTTP APIs v1, for the tests' scheduler and executor.
 import { type IncomingMessage, type RequestOptions, request } from "node:http";
-import { readRecords } from "../../../../registry/sources/records.ts";
+import { readRecords } from "#registry/sources/records.ts";
 
 /** Sends one call. Rejects with Mesos' explanation unless the status is 2xx. */
 export async function post(options: RequestOptions, call: object): Promise<IncomingMessage> {

@@ -1,7 +1,7 @@
 // Probes with resources that `meshctl adopt` generated from observed traffic. Every observed client
 // must get the same results as before.
-import { PROGRAMS } from "../programs.ts";
-import { probe } from "../suite.ts";
+import { PROGRAMS } from "#test/vm/probes/programs.ts";
+import { probe } from "#test/vm/probes/suite.ts";
 
 probe({
   name: "adopted",

@@ -1,8 +1,8 @@
 // The usual few programs, plus one whose port the firewall blocks. Declaring that port must not
 // open it.
 
-import type { Program } from "../probe.ts";
-import { FEW } from "../profile.ts";
+import type { Program } from "#test/vm/probes/probe.ts";
+import { FEW } from "#test/vm/probes/profile.ts";
 
 const CLOSED: Program = {
   name: "closed-port",

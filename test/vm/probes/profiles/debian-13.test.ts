@@ -1,5 +1,5 @@
 // Runs the probes on Debian 13.
-import { probe } from "../suite.ts";
+import { probe } from "#test/vm/probes/suite.ts";
 
 probe({
   name: "debian-13",

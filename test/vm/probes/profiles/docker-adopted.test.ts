@@ -1,7 +1,7 @@
 // Tests that `meshctl adopt` discovers containers, both as servers behind published ports and as
 // clients.
-import { DOCKER } from "../docker.ts";
-import { probe } from "../suite.ts";
+import { DOCKER } from "#test/vm/probes/docker.ts";
+import { probe } from "#test/vm/probes/suite.ts";
 
 probe({
   ...DOCKER,

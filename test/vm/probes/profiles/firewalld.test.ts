@@ -1,5 +1,5 @@
 // Runs the probes with firewalld's stock zone `public`, in which the services' ports are open.
-import { probe } from "../suite.ts";
+import { probe } from "#test/vm/probes/suite.ts";
 import { BEHIND_FIREWALL } from "./closed-port.ts";
 
 const setUp = `

@@ -1,6 +1,6 @@
 // Runs the probes on hosts that have no IPv4 address except loopback.
-import { ADDRESS6 } from "../../../support/hosts/hosts.ts";
-import { probe } from "../suite.ts";
+import { ADDRESS6 } from "#test/support/hosts/hosts.ts";
+import { probe } from "#test/vm/probes/suite.ts";
 
 probe({
   name: "ipv6-only",

@@ -1,6 +1,6 @@
 // Runs the probes with Debian's nftables service and a default-drop input chain. It allows only the
 // services' ports and established connections.
-import { probe } from "../suite.ts";
+import { probe } from "#test/vm/probes/suite.ts";
 import { BEHIND_FIREWALL } from "./closed-port.ts";
 
 const setUp = `

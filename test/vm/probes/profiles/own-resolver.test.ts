@@ -1,9 +1,9 @@
 // Runs the probes on hosts with their own resolver: dnsmasq on loopback, and on the apps' host a
 // DNS server that other hosts can query too.
-import { ADDRESS } from "../../../support/hosts/hosts.ts";
-import { NAMES } from "../names.ts";
-import { programs } from "../programs.ts";
-import { probe } from "../suite.ts";
+import { ADDRESS } from "#test/support/hosts/hosts.ts";
+import { NAMES } from "#test/vm/probes/names.ts";
+import { programs } from "#test/vm/probes/programs.ts";
+import { probe } from "#test/vm/probes/suite.ts";
 
 const setUp = `
   case $(hostname) in a) at=127.0.0.1;; b) at=${ADDRESS.b};; c) exit;; esac

@@ -1,13 +1,18 @@
 // Tests HPACK encoding and decoding (RFC 7541).
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { bytesOf, readLatin1 } from "../../../../base/bytes.ts";
-import { LOWER } from "../../../http1/grammar.ts";
-import { HpackDecoder } from "../decoder.ts";
-import { fieldBytesMax, NO_TABLE, writeField, writeIndexed } from "../encoder.ts";
-import { FIELD_BYTES_MAX, FieldList } from "../field-list.ts";
-import { decodeHuffman } from "../huffman.ts";
-import { STATIC_TABLE } from "../static-table.ts";
+import { bytesOf, readLatin1 } from "#agent/base/bytes.ts";
+import { LOWER } from "#agent/protocol/http1/grammar.ts";
+import { HpackDecoder } from "#agent/protocol/http2/hpack/decoder.ts";
+import {
+  fieldBytesMax,
+  NO_TABLE,
+  writeField,
+  writeIndexed,
+} from "#agent/protocol/http2/hpack/encoder.ts";
+import { FIELD_BYTES_MAX, FieldList } from "#agent/protocol/http2/hpack/field-list.ts";
+import { decodeHuffman } from "#agent/protocol/http2/hpack/huffman.ts";
+import { STATIC_TABLE } from "#agent/protocol/http2/hpack/static-table.ts";
 
 const hex = (text: string): Uint8Array =>
   Uint8Array.from(text.replace(/\s/g, "").match(/../g) ?? [], (pair) => Number.parseInt(pair, 16));

@@ -1,14 +1,7 @@
 // Tests when connections between agents are opened, replaced and closed.
 import { expect, test } from "bun:test";
-import {
-  CONFIG,
-  echo,
-  quiet,
-  streamWorld,
-  TARGET,
-  talk,
-} from "../../../../../test/support/network/mux-pair.ts";
-import type { Stream } from "../../../../base/net/net.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { CONFIG, echo, quiet, streamWorld, TARGET, talk } from "#test/support/network/mux-pair.ts";
 
 test("peers of a draining server open new streams on other connections, and open streams finish", () => {
   const w = streamWorld(7);

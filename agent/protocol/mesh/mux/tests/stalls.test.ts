@@ -1,18 +1,12 @@
 // Tests that no stream waits for ever, and that no stream or peer can overload a session's thread.
 import { expect, test } from "bun:test";
-import { TextEnd } from "../../../../../test/support/base/text-stream.ts";
-import { muxFrame, openFrame } from "../../../../../test/support/network/mux-frames.ts";
-import {
-  CONFIG,
-  connectTcp,
-  quiet,
-  streamWorld,
-  TARGET,
-} from "../../../../../test/support/network/mux-pair.ts";
-import { concat } from "../../../../base/bytes.ts";
-import type { Stream } from "../../../../base/net/net.ts";
-import { FRAME } from "../frame.ts";
-import { STREAMS_MAX } from "../session.ts";
+import { concat } from "#agent/base/bytes.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { FRAME } from "#agent/protocol/mesh/mux/frame.ts";
+import { STREAMS_MAX } from "#agent/protocol/mesh/mux/session.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { muxFrame, openFrame } from "#test/support/network/mux-frames.ts";
+import { CONFIG, connectTcp, quiet, streamWorld, TARGET } from "#test/support/network/mux-pair.ts";
 
 const TCP = { ...TARGET, alpn: CONFIG.alpns.tcp };
 

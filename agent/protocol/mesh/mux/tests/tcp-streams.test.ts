@@ -1,12 +1,6 @@
 // Tests that a TCP stream behaves like a connection of its own, although it shares a session.
 import { expect, test } from "bun:test";
-import {
-  CONFIG,
-  connectTcp,
-  quiet,
-  streamWorld,
-  TARGET,
-} from "../../../../../test/support/network/mux-pair.ts";
+import { CONFIG, connectTcp, quiet, streamWorld, TARGET } from "#test/support/network/mux-pair.ts";
 
 const TCP = { ...TARGET, alpn: CONFIG.alpns.tcp };
 const RESET = { is: "failed", code: "ECONNRESET" } as const;

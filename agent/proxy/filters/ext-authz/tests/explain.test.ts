@@ -2,17 +2,13 @@
 // `explain` names and reaches its verdict.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { TextEnd } from "../../../../../test/support/base/text-stream.ts";
-import {
-  allows,
-  denies,
-  withExtAuthz,
-} from "../../../../../test/support/mesh/ext-authz-fixture.ts";
-import {
-  SERVER_ID,
-  SERVER_NAME,
-  serverWith,
-} from "../../../../../test/support/mesh/mesh-fixture.ts";
+import { reachedPort } from "#agent/policy/authz/clauses.ts";
+import { explain } from "#agent/policy/explain/explain.ts";
+import type { Caller, RequestView } from "#agent/policy/request-view.ts";
+import { ALPN_HTTP } from "#agent/proxy/upstream/mesh-alpn.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { allows, denies, withExtAuthz } from "#test/support/mesh/ext-authz-fixture.ts";
+import { SERVER_ID, SERVER_NAME, serverWith } from "#test/support/mesh/mesh-fixture.ts";
 import {
   anyRequest,
   caller,
@@ -22,11 +18,7 @@ import {
   OPAQUE,
   type Policies,
   PROVIDERS,
-} from "../../../../../test/support/policy/policy-calls.ts";
-import { reachedPort } from "../../../../policy/authz/clauses.ts";
-import { explain } from "../../../../policy/explain/explain.ts";
-import type { Caller, RequestView } from "../../../../policy/request-view.ts";
-import { ALPN_HTTP } from "../../../upstream/mesh-alpn.ts";
+} from "#test/support/policy/policy-calls.ts";
 
 const BEHAVIOURS = {
   allows: allows(),

@@ -1,8 +1,10 @@
 // Tests ext_authz with request bodies, and with clients and providers that misbehave.
 import { expect, test } from "bun:test";
-import type { TextEnd } from "../../../../../test/support/base/text-stream.ts";
-import { bytesOfLatin1 } from "../../../../../test/support/http/naive-http1.ts";
-import type { Hop } from "../../../../../test/support/http/one-hop.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { PENDING_CHECKS_MAX } from "#agent/proxy/filters/ext-authz/client.ts";
+import type { TextEnd } from "#test/support/base/text-stream.ts";
+import { bytesOfLatin1 } from "#test/support/http/naive-http1.ts";
+import type { Hop } from "#test/support/http/one-hop.ts";
 import {
   allows,
   COMMON,
@@ -14,9 +16,7 @@ import {
   post,
   providerWithBody,
   withExtAuthz,
-} from "../../../../../test/support/mesh/ext-authz-fixture.ts";
-import { SeededRandom } from "../../../../base/clock.ts";
-import { PENDING_CHECKS_MAX } from "../client.ts";
+} from "#test/support/mesh/ext-authz-fixture.ts";
 
 test("an oversized denial still denies, even if the provider fails open", () => {
   const length = 300_000;

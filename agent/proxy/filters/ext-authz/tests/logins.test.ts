@@ -1,13 +1,8 @@
 // Tests an ext_authz provider together with JWT authentication and routes, as a login proxy uses it.
 import { beforeAll, describe, expect, test } from "bun:test";
-import {
-  ISSUER,
-  LoginMesh,
-  resource,
-  valuesIn,
-} from "../../../../../test/support/gateway/login-mesh.ts";
-import { allows } from "../../../../../test/support/mesh/ext-authz-fixture.ts";
-import { Signer } from "../../../../../test/support/security/tokens.ts";
+import { ISSUER, LoginMesh, resource, valuesIn } from "#test/support/gateway/login-mesh.ts";
+import { allows } from "#test/support/mesh/ext-authz-fixture.ts";
+import { Signer } from "#test/support/security/tokens.ts";
 
 let signer: Signer;
 beforeAll(async () => {

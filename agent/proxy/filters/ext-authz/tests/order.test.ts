@@ -2,8 +2,12 @@
 // providers.
 import { expect, test } from "bun:test";
 import protobuf from "protobufjs";
-import { TextEnd } from "../../../../../test/support/base/text-stream.ts";
-import { bytesOfLatin1 } from "../../../../../test/support/http/naive-http1.ts";
+import type { AuthorizationRule } from "#agent/policy/authorization-rules.ts";
+import type { ExtAuthzProvider } from "#agent/policy/ext-authz-provider.ts";
+import { editQuery } from "#agent/proxy/filters/query.ts";
+import { ALPN_HTTP } from "#agent/proxy/upstream/mesh-alpn.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { bytesOfLatin1 } from "#test/support/http/naive-http1.ts";
 import {
   allows,
   COMMON,
@@ -12,12 +16,8 @@ import {
   httpProvider,
   MATCH_ALL,
   withExtAuthz,
-} from "../../../../../test/support/mesh/ext-authz-fixture.ts";
-import { SERVER_ID, SERVER_NAME } from "../../../../../test/support/mesh/mesh-fixture.ts";
-import type { AuthorizationRule } from "../../../../policy/authorization-rules.ts";
-import type { ExtAuthzProvider } from "../../../../policy/ext-authz-provider.ts";
-import { ALPN_HTTP } from "../../../upstream/mesh-alpn.ts";
-import { editQuery } from "../../query.ts";
+} from "#test/support/mesh/ext-authz-fixture.ts";
+import { SERVER_ID, SERVER_NAME } from "#test/support/mesh/mesh-fixture.ts";
 
 const GRPC: ExtAuthzProvider = {
   ...COMMON,

@@ -1,15 +1,11 @@
 // Lua plug-ins at a gateway: behind a trusted proxy, with JWT rules of one host, and with gRPC-Web.
 import { expect, test } from "bun:test";
-import { GATEWAY } from "../../../../../test/support/gateway/gateway-fixture.ts";
-import { GatewayMesh } from "../../../../../test/support/gateway/gateway-mesh.ts";
-import { Hop } from "../../../../../test/support/http/one-hop.ts";
-import {
-  changeWorkload,
-  pluginConfig,
-  withPlugins,
-} from "../../../../../test/support/plugins/plugin-hop.ts";
-import { sandboxRuntime } from "../../../../../test/support/plugins/sandbox-runtime.ts";
-import type { LocalWorkload } from "../../../../policy/local-workload.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import { GATEWAY } from "#test/support/gateway/gateway-fixture.ts";
+import { GatewayMesh } from "#test/support/gateway/gateway-mesh.ts";
+import { Hop } from "#test/support/http/one-hop.ts";
+import { changeWorkload, pluginConfig, withPlugins } from "#test/support/plugins/plugin-hop.ts";
+import { sandboxRuntime } from "#test/support/plugins/sandbox-runtime.ts";
 
 /** Compiles a gateway's workload with one policy. */
 function workloadWith(kind: string, spec: string): LocalWorkload {

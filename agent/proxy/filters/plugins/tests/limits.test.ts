@@ -1,11 +1,11 @@
 // The bounds on the time and memory that plug-ins hold in the proxy.
 import { expect, test } from "bun:test";
-import { Hop, OK, respondEach } from "../../../../../test/support/http/one-hop.ts";
-import { pluginConfig, withPlugins } from "../../../../../test/support/plugins/plugin-hop.ts";
-import { sandboxRuntime } from "../../../../../test/support/plugins/sandbox-runtime.ts";
-import type { PluginHost, PluginStream, StreamHost } from "../../../../plugin/plugin.ts";
-import type { LocalWorkload } from "../../../../policy/local-workload.ts";
-import { WAIT_MS_MAX } from "../plugin-exchange.ts";
+import type { PluginHost, PluginStream, StreamHost } from "#agent/plugin/plugin.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import { WAIT_MS_MAX } from "#agent/proxy/filters/plugins/plugin-exchange.ts";
+import { Hop, OK, respondEach } from "#test/support/http/one-hop.ts";
+import { pluginConfig, withPlugins } from "#test/support/plugins/plugin-hop.ts";
+import { sandboxRuntime } from "#test/support/plugins/sandbox-runtime.ts";
 
 const GET = "GET / HTTP/1.1\r\nhost: server\r\n\r\n";
 

@@ -1,5 +1,8 @@
 // Lua plug-ins with the less common forms of HTTP, their limits, and their telemetry.
 import { describe, expect, test } from "bun:test";
+import { BUFFERED_BYTES_MAX } from "#agent/plugin/http/stage.ts";
+import { denialMessage } from "#agent/policy/explain/denial-messages.ts";
+import type { PluginConfig } from "#agent/policy/plugins.ts";
 import {
   Hop,
   OK,
@@ -7,16 +10,9 @@ import {
   respondEach,
   WAYS,
   type Way,
-} from "../../../../../test/support/http/one-hop.ts";
-import {
-  changeWorkload,
-  pluginConfig,
-  withPlugins,
-} from "../../../../../test/support/plugins/plugin-hop.ts";
-import { sandboxRuntime } from "../../../../../test/support/plugins/sandbox-runtime.ts";
-import { BUFFERED_BYTES_MAX } from "../../../../plugin/http/stage.ts";
-import { denialMessage } from "../../../../policy/explain/denial-messages.ts";
-import type { PluginConfig } from "../../../../policy/plugins.ts";
+} from "#test/support/http/one-hop.ts";
+import { changeWorkload, pluginConfig, withPlugins } from "#test/support/plugins/plugin-hop.ts";
+import { sandboxRuntime } from "#test/support/plugins/sandbox-runtime.ts";
 
 const GET = "GET / HTTP/1.1\r\nhost: server\r\n\r\n";
 const post = (length: number, fields = ""): string =>

@@ -1,13 +1,9 @@
 // Lua plug-ins against the policies and the identity headers of their workload.
 import { expect, test } from "bun:test";
-import { MeshFixture } from "../../../../../test/support/mesh/mesh-fixture.ts";
-import { sandboxRuntime } from "../../../../../test/support/plugins/sandbox-runtime.ts";
-import {
-  DecisionHost,
-  resourcesOf,
-  tokenOf,
-} from "../../../../../test/support/policy/decision-host.ts";
-import { installPlugins } from "../filter.ts";
+import { installPlugins } from "#agent/proxy/filters/plugins/filter.ts";
+import { MeshFixture } from "#test/support/mesh/mesh-fixture.ts";
+import { sandboxRuntime } from "#test/support/plugins/sandbox-runtime.ts";
+import { DecisionHost, resourcesOf, tokenOf } from "#test/support/policy/decision-host.ts";
 
 const PHASES = ["AUTHN", "AUTHZ", "STATS", "UNSPECIFIED"];
 

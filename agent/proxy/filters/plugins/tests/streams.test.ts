@@ -1,23 +1,19 @@
 // Plug-ins that hold, change and stop messages at seeded points, in the real data path. They are
 // written in TypeScript, because no script could reach every state of the pipeline.
 import { expect, test } from "bun:test";
-import { readMessage } from "../../../../../test/differential/http1-text.ts";
-import { sampleSize } from "../../../../../test/support/base/full-tier.ts";
-import { Hop, WAYS } from "../../../../../test/support/http/one-hop.ts";
-import {
-  changeWorkload,
-  pluginConfig,
-  withPlugins,
-} from "../../../../../test/support/plugins/plugin-hop.ts";
-import { SeededRandom } from "../../../../base/clock.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
 import type {
   Direction,
   PluginRuntime,
   PluginStream,
   StreamAction,
   StreamHost,
-} from "../../../../plugin/plugin.ts";
-import { PHASES } from "../plugin-chain.ts";
+} from "#agent/plugin/plugin.ts";
+import { PHASES } from "#agent/proxy/filters/plugins/plugin-chain.ts";
+import { readMessage } from "#test/differential/http1-text.ts";
+import { sampleSize } from "#test/support/base/full-tier.ts";
+import { Hop, WAYS } from "#test/support/http/one-hop.ts";
+import { changeWorkload, pluginConfig, withPlugins } from "#test/support/plugins/plugin-hop.ts";
 
 const SEEDS = Number(process.env["PLUGIN_SEEDS"] ?? sampleSize(200));
 const REQUESTS = 3;
