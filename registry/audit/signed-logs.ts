@@ -62,11 +62,10 @@ export class SignedLogs implements AuditSource {
     const { cipher, clock } = this.#deps;
     const pem = generateKeyPairSync("ed25519").privateKey.export({ format: "pem", type: "pkcs8" });
     const putSecrets = [{ name: KEY_SECRET, sealed: cipher.seal(KEY_SECRET, String(pem)) }];
-    const rest = { putOperators: [], removeOperators: [], removeTokens: [], actions: [] };
     await this.#deps.changeAccess(({ secrets }) =>
       secrets.some(({ name }) => name === KEY_SECRET)
         ? err("exists")
-        : ok({ ...rest, putSecrets, user: "server/audit", atMs: clock.wallMs() }),
+        : ok({ actions: [], putSecrets, user: "server/audit", atMs: clock.wallMs() }),
     );
   }
 }

@@ -34,8 +34,6 @@ export interface NewOperator {
   readonly secretSha256: string;
 }
 
-const NOTHING = { putOperators: [], removeOperators: [], removeTokens: [] };
-
 export const isUsable = ({ usedAtMs, expiresAtMs }: TokenRecord, nowMs: number): boolean =>
   usedAtMs === undefined && nowMs < expiresAtMs;
 
@@ -91,7 +89,6 @@ export const setRoles =
     const joinTokens = isAdmin(roles) ? [] : joinTokensCreatedBy(name, tokens, atMs);
     const [old, now] = [before, operator].map((one) => one.roles.join(", "));
     return ok({
-      ...NOTHING,
       putOperators: [operator],
       removeTokens: joinTokens.map(({ secretSha256 }) => secretSha256),
       user,
@@ -111,7 +108,7 @@ export const extendOperator =
     if (before === undefined) return err("not_found");
     const expiresAtMs = Math.max(before.expiresAtMs ?? 0, atMs + ttlMs);
     const actions = [`extend operator ${name} until ${new Date(expiresAtMs).toISOString()}`];
-    return ok({ ...NOTHING, putOperators: [{ ...before, expiresAtMs }], user, actions, atMs });
+    return ok({ putOperators: [{ ...before, expiresAtMs }], user, actions, atMs });
   };
 
 /** Revokes the operator and the unused join tokens that they created. */
@@ -121,7 +118,6 @@ export const revokeOperator =
     if (!operators.some((one) => one.name === name)) return err("not_found");
     const joinTokens = joinTokensCreatedBy(name, tokens, atMs);
     return ok({
-      ...NOTHING,
       removeOperators: [name],
       removeTokens: joinTokens.map(({ secretSha256 }) => secretSha256),
       user,
@@ -138,7 +134,7 @@ export const revokeToken =
     );
     if (found === undefined) return err("not_found");
     const actions = [revokedLine(found)];
-    return ok({ ...NOTHING, removeTokens: [found.secretSha256], user, actions, atMs });
+    return ok({ removeTokens: [found.secretSha256], user, actions, atMs });
   };
 
 /** Revokes the unused join tokens that the operator created. */
@@ -146,7 +142,7 @@ export function revokeJoinTokensOf(
   name: string,
   tokens: readonly TokenRecord[],
   nowMs: number,
-): Pick<AccessChange, "removeTokens" | "actions"> {
+): Required<Pick<AccessChange, "removeTokens" | "actions">> {
   const joinTokens = joinTokensCreatedBy(name, tokens, nowMs);
   return {
     removeTokens: joinTokens.map((one) => one.secretSha256),
@@ -157,7 +153,7 @@ export function revokeJoinTokensOf(
 /** The groups whose tokens a change revokes. `tokens` is the list before the change. */
 export function revokedGroupTokens(
   tokens: readonly TokenRecord[],
-  { removeTokens }: AccessChange,
+  { removeTokens = [] }: AccessChange,
 ): RevokedGroupTokens {
   const revoked = tokens.filter(({ secretSha256 }) => removeTokens.includes(secretSha256));
   const groups = new Set(revoked.flatMap(({ group }) => group?.name ?? []));

@@ -19,7 +19,6 @@ export const USER_SESSIONS_MAX = 2_000;
 export const SESSIONS_PER_USER_MAX = 10;
 
 export const isLoginSecret = ({ name }: SealedSecret): boolean => name.startsWith(PREFIX);
-export const NO_CHANGE = { putOperators: [], removeOperators: [], removeTokens: [] };
 
 export interface Provider extends ProviderRequest {
   readonly bindings: readonly Binding[];
@@ -119,7 +118,6 @@ export class SessionStore {
       if (all.length - ended.length >= USER_SESSIONS_MAX) return err("too_many");
       const action = `${AUDIT_PREFIX.logIn}to the ${isPage ? "page" : "CLI"} from ${from} as ${user.subjects[0]} of ${provider.issuer} (${roles.join(", ")})`;
       return ok<AccessChange>({
-        ...NO_CHANGE,
         putSecrets: [this.#seal(sessionKeyOf(token), session)],
         removeSecrets: ended.map(({ key }) => key),
         user: user.name,
@@ -139,9 +137,7 @@ export class SessionStore {
       user: session.name,
       actions: [AUDIT_PREFIX.logOut],
     };
-    await this.#deps.changeAccess(() =>
-      ok({ ...NO_CHANGE, ...change, atMs: this.#deps.clock.wallMs() }),
-    );
+    await this.#deps.changeAccess(() => ok({ ...change, atMs: this.#deps.clock.wallMs() }));
     return true;
   }
 

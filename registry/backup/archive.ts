@@ -15,7 +15,7 @@ import { MESH_SECRET_FILE } from "#registry/keys/mesh-secret.ts";
 import { dumpStore, type StoreDump } from "#registry/store/dump/store-dump.ts";
 import type { Store } from "#registry/store/store.ts";
 
-const FORMAT = 1;
+const FORMAT = 2;
 const STATE_DIRECTORIES = ["ca", "observations"];
 
 const manifestShape = z.strictObject({

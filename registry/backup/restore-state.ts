@@ -7,7 +7,7 @@ import { flushSync, writeAtomicSync } from "#agent/io/atomic-file.ts";
 import type { ConsulAccess } from "#agent/io/consul/access.ts";
 import { openMeshKeys } from "#registry/keys/mesh-secret.ts";
 import { SecretCipher } from "#registry/keys/secret-cipher.ts";
-import type { ConsulStoreDeps } from "#registry/store/consul-state.ts";
+import type { ConsulStoreDeps } from "#registry/store/consul.ts";
 import { importDump } from "#registry/store/dump/sqlite-import.ts";
 import { copyToConsul } from "#registry/store/migrate.ts";
 import { consulNote, embeddedFile, openSqlite } from "#registry/store/open-embedded.ts";

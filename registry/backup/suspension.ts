@@ -3,7 +3,7 @@
 
 import type { SuspendedCredential } from "#agent/api/operator/restore.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { isLoginSecret, NO_CHANGE, PROVIDER, type Provider } from "#registry/auth/session-store.ts";
+import { isLoginSecret, PROVIDER, type Provider } from "#registry/auth/session-store.ts";
 import { JWT_KEYS_SECRET } from "#registry/credentials/jwt-authority.ts";
 import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
 import { PENDING_RESTORE, SUSPENDED_ACCESS } from "#registry/store/rollback.ts";
@@ -50,7 +50,6 @@ export function revokeAccess(access: Access, cipher: SecretCipher): AccessRows {
 }
 
 const withoutCredentials = (access: Access): AccessRows => ({
-  putOperators: [],
   removeOperators: access.operators.map(({ name }) => name),
   removeTokens: access.tokens.map(({ secretSha256 }) => secretSha256),
   // The JWT-SVID key may have been replaced as compromised since the backup.
@@ -68,7 +67,7 @@ export function reinstate(
   access: Access,
   cipher: SecretCipher,
 ): Result<AccessRows, string> {
-  if (names.length === 0) return ok(NO_CHANGE);
+  if (names.length === 0) return ok({});
   const [suspended, current] = [suspendedIn(access, cipher), credentialsIn(access, cipher)];
   for (const name of names) {
     if (!suspended.some((one) => one.name === name)) return err(`${name} is not suspended`);
@@ -77,7 +76,6 @@ export function reinstate(
   const chosen = suspended.filter(({ name }) => names.includes(name));
   const others = suspended.filter(({ name }) => !names.includes(name));
   return ok({
-    ...NO_CHANGE,
     putOperators: chosen.flatMap(({ operator }) => operator ?? []),
     putTokens: chosen.flatMap(({ token }) => token ?? []),
     putSecrets: [

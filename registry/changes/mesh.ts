@@ -400,9 +400,6 @@ export class Mesh {
 const storable = ({ isUnaudited, ...change }: Change) => ({
   ...change,
   actions: isUnaudited === true ? [] : change.actions,
-  removeHosts: change.removeHosts ?? [],
-  putDiscovered: change.putDiscovered ?? [],
-  removeDiscovered: change.removeDiscovered ?? [],
 });
 
 const isAllUnchanged = ({ results }: ApplyResponse): boolean =>

@@ -1,17 +1,17 @@
 // Computes the changes that concern the revocation list. Pure: Mesh runs them inside its transaction.
-import { HOUR_MS, type Revocation } from "#agent/api/session/revocations.ts";
+
+import { HOUR_MS, type Revocation, revocationKey } from "#agent/api/session/revocations.ts";
 import { generationOf, membershipIdOf } from "#registry/ca/membership-serial.ts";
 import { AUDIT_PREFIX } from "#registry/store/audit-classes.ts";
 import {
   type RevocationContext,
-  revocationKey,
   revocationsOf,
   withNextGeneration,
 } from "#registry/store/revocation/ended-identities.ts";
-import type { HostRecord, MeshState, RevocationChange } from "#registry/store/store.ts";
+import type { HostRecord, MeshState, TableChanges } from "#registry/store/store.ts";
 import type { HostChange } from "./host-changes.ts";
 
-type Change = HostChange & RevocationChange;
+type Change = HostChange & TableChanges<"revocations">;
 
 /** Adds the revocations that follow from the change. With those, it also drops the expired ones. */
 export function withRevocations<T extends Change>(

@@ -25,7 +25,7 @@ export async function startCatalogSync(
   if (access === undefined) return undefined;
   const { publishToConsul } = await import("#registry/catalog/consul.ts");
   const { openConsulClient } = await import("#registry/store/open-consul.ts");
-  const { PREFIX_DEFAULT } = await import("#registry/store/consul-state.ts");
+  const { PREFIX_DEFAULT } = await import("#registry/store/consul.ts");
   const consul = openConsulClient(access);
   const facts = () => hub.latest?.facts ?? EMPTY_MESH_INDEX;
   const link = publishToConsul(PREFIX_DEFAULT, {

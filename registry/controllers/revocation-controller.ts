@@ -6,6 +6,7 @@ import {
   HOUR_MS,
   LINES_PER_MESSAGE_MAX,
   type Revocation,
+  revocationKey,
   statementOf,
 } from "#agent/api/session/revocations.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
@@ -23,7 +24,6 @@ import { restoreRevocations } from "#registry/changes/revocation-changes.ts";
 import { type GossipKeys, type KeyCauses, nextGossipKeys } from "#registry/keys/gossip-keys.ts";
 import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
 import type { Hub } from "#registry/push/hub.ts";
-import { revocationKey } from "#registry/store/revocation/ended-identities.ts";
 import { isBefore } from "#registry/store/rollback.ts";
 import type { MeshState, Position } from "#registry/store/store.ts";
 
@@ -197,10 +197,9 @@ export class RevocationController {
         `${name} cannot be decrypted: restore ca/ and the store from the same backup`,
       );
     const putSecrets = [{ name, sealed: cipher.seal(name, text) }];
-    const rest = { putOperators: [], removeOperators: [], removeTokens: [], actions: [] };
     await mesh.changeAccess((access) =>
       sealedIn(access, name) === before
-        ? ok({ ...rest, putSecrets, user: USER, atMs: clock.wallMs() })
+        ? ok({ actions: [], putSecrets, user: USER, atMs: clock.wallMs() })
         : err("changed"),
     );
   }

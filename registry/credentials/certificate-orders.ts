@@ -271,9 +271,6 @@ function flawOf(got: CertificateView, hosts: readonly string[], nowMs: number): 
 }
 
 const changeOf = (parts: Partial<AccessChange>, atMs: number): AccessChange => ({
-  putOperators: [],
-  removeOperators: [],
-  removeTokens: [],
   actions: [],
   user: AUTHOR,
   atMs,

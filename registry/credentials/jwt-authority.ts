@@ -27,7 +27,6 @@ export const JWT_KEYS_SECRET = "spiffe/jwt-keys";
 /** Covers the last token's lifetime, and clocks that differ. */
 const RETAINED_MS = 3 * JWT_SVID_LIFETIME_MS;
 const KEYS_MAX = 8;
-const NO_CHANGE = { putOperators: [], removeOperators: [], removeTokens: [] };
 
 /** The store has a list of these, the newest first. */
 interface StoredKey extends JwtRotationResponse {
@@ -123,7 +122,7 @@ export class JwtAuthority {
   #change(keys: readonly StoredKey[]) {
     const { cipher, clock } = this.#deps;
     const sealed = cipher.seal(JWT_KEYS_SECRET, JSON.stringify(keys));
-    return { ...NO_CHANGE, putSecrets: [{ name: JWT_KEYS_SECRET, sealed }], atMs: clock.wallMs() };
+    return { putSecrets: [{ name: JWT_KEYS_SECRET, sealed }], atMs: clock.wallMs() };
   }
 
   #open(sealed: string): readonly StoredKey[] {

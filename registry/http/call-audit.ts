@@ -29,10 +29,7 @@ export async function auditReading(
   if (!limits.readings.isFull(user)) return undefined;
   const waitMs = limits.write(user);
   if (waitMs > 0) return tooSoon(c, waitMs, "too many requests by this operator");
-  const change = { putOperators: [], removeOperators: [], removeTokens: [] };
-  await mesh.changeAccess(() =>
-    ok({ ...change, user, atMs: clock.wallMs(), actions: [AUDIT_LINE] }),
-  );
+  await mesh.changeAccess(() => ok({ user, atMs: clock.wallMs(), actions: [AUDIT_LINE] }));
   limits.readings.take(user);
   return undefined;
 }

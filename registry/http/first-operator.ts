@@ -96,8 +96,6 @@ async function updateTokenFile(stateDir: string, { store, clock, log }: Deps): P
           expiresAtMs: nowMs + OPERATOR_TTL_DEFAULT_MS,
         },
       ],
-      removeOperators: [],
-      removeTokens: [],
       user: LOCAL_OPERATOR,
       // A new mesh begins at version 0.
       actions:

@@ -1,7 +1,7 @@
 // Replaces the MACs of a mesh's values in Consul (store/seal.ts), for a new mesh secret.
 import type { ConsulClient } from "#registry/consul/client.ts";
+import { PREFIX_DEFAULT } from "#registry/store/consul.ts";
 import { forEachConcurrently } from "#registry/store/consul-parts.ts";
-import { PREFIX_DEFAULT } from "#registry/store/consul-state.ts";
 import type { Sealer } from "#registry/store/seal.ts";
 
 /** Throws if a server has announced itself. It would go on writing with the old key. */

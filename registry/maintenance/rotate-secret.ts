@@ -6,7 +6,7 @@ import type { ConsulAccess } from "#agent/io/consul/access.ts";
 import { reencryptEdits } from "#registry/changes/undo-log.ts";
 import { type MeshKeys, SecretRotation } from "#registry/keys/mesh-secret.ts";
 import { SecretCipher } from "#registry/keys/secret-cipher.ts";
-import type { ConsulStoreDeps } from "#registry/store/consul-state.ts";
+import type { ConsulStoreDeps } from "#registry/store/consul.ts";
 import { openConsulClient, openConsulStore } from "#registry/store/open-consul.ts";
 import { openEmbeddedStore } from "#registry/store/open-embedded.ts";
 import { PENDING_RESTORE } from "#registry/store/rollback.ts";
@@ -83,9 +83,6 @@ async function reencrypt(store: Store, rotation: SecretRotation, atMs: number): 
         const text = previous.open(name, sealed);
         return text === undefined ? [] : { name, sealed: next.seal(name, text) };
       }),
-      putOperators: [],
-      removeOperators: [],
-      removeTokens: [],
       user: "server/root",
       actions: ["rotate the mesh secret"],
       atMs,

@@ -11,8 +11,10 @@
 //
 // SEQUENCE counts heads. An unreferenced page whose sequence the head has reached can never be
 // referenced again. That makes sweeping safe while other servers write.
+
 import { createHash } from "node:crypto";
 import * as z from "zod";
+import type { RowChange, Table } from "./store.ts";
 
 export const BUCKETS = 128;
 /** Below Consul's value size limit, with a margin for its overhead. */
@@ -20,19 +22,6 @@ export const PART_BYTES_MAX = 500_000;
 /** Limit on the parts of one bucket, so that the head stays small enough for a transaction. */
 const PARTS_MAX = 1_024;
 
-export type Table =
-  | "resource"
-  | "host"
-  | "allocation"
-  | "token"
-  | "operator"
-  | "discovered"
-  | "task"
-  | "revocation"
-  | "staged"
-  | "secret";
-/** Table, key, value. */
-export type RowChange = readonly [table: Table, key: string, value: unknown];
 /** One bucket's rows by `TABLE KEY`. */
 export type Bucket = ReadonlyMap<string, RowChange>;
 
@@ -42,29 +31,20 @@ export interface PartName {
   readonly sha256: string;
 }
 
-export interface Head {
-  readonly format: 1;
-  readonly epoch: number;
-  readonly version: number;
-  readonly sequence: number;
-  /**
-   * Random id, by which a writer that lost Consul's reply can check whether its write succeeded.
-   */
-  readonly attempt: string;
-  readonly pages: Readonly<Record<string, readonly PartName[]>>;
-}
+export type Head = z.infer<typeof headShape>;
 
 const part = z.strictObject({
   name: z.string().max(128),
   sha256: z.string().regex(/^[0-9a-f]{64}$/),
 });
 const headShape = z.strictObject({
-  format: z.literal(1),
+  format: z.literal(2),
   epoch: z.int().nonnegative(),
   version: z.int().nonnegative(),
   sequence: z.int().nonnegative(),
+  /** Random id, by which a writer that lost Consul's reply can check whether its write succeeded. */
   attempt: z.string().max(64),
-  pages: z.record(z.string().regex(/^\d{1,3}$/), z.array(part).max(PARTS_MAX)),
+  pages: z.record(z.string().regex(/^\d{1,3}$/), z.array(part).max(PARTS_MAX).readonly()),
 });
 
 /** Undefined: not a head of this format. */

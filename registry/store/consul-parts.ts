@@ -1,5 +1,7 @@
 // Stores pages and long audit records in Consul. Each part is written once, verified by hash on
 // read, and removed when it is no longer referenced.
+
+import { ConsulFailure } from "#agent/io/consul/failure.ts";
 import type { ConsulClient } from "#registry/consul/client.ts";
 import { TRANSACTION_OPERATIONS_MAX } from "#registry/consul/client.ts";
 import {
@@ -11,6 +13,7 @@ import {
   readBucket,
   sha256Of,
 } from "./consul-pages.ts";
+import { StoreUnavailable } from "./store.ts";
 
 /** Parts that are read or written concurrently. */
 const PARTS_AT_ONCE = 16;
@@ -136,4 +139,17 @@ export async function forEachConcurrently<T>(
     for (let item = left.pop(); item !== undefined; item = left.pop()) await run(item);
   };
   await Promise.all(Array.from({ length: Math.min(PARTS_AT_ONCE, items.length) }, worker));
+}
+
+/**
+ * Converts a ConsulFailure to StoreUnavailable, adding its consequence for the caller and retaining
+ * the hint.
+ */
+export async function withStoreErrors<T>(work: Promise<T>, meaning: string): Promise<T> {
+  try {
+    return await work;
+  } catch (cause) {
+    if (!(cause instanceof ConsulFailure)) throw cause;
+    throw new StoreUnavailable(`${cause.message}: ${meaning}`, cause.hint, cause);
+  }
 }

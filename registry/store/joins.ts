@@ -1,23 +1,19 @@
-// Decides a batch of joins, for both stores. Each join sees the hosts and used tokens of the joins
+// Decides a batch of joins. Each join sees the hosts and used tokens of the joins
 // before it. Pure.
 
 import type { Revocation } from "#agent/api/session/revocations.ts";
 import { revocationsOf } from "./revocation/ended-identities.ts";
+import { findRow } from "./sorted-rows.ts";
+import type { Tables } from "./store.ts";
 import {
   type HostRecord,
   hostOfUse,
   type JoinVerdict,
   joinLine,
+  TABLES,
   type TokenRecord,
   type TokenUse,
 } from "./store.ts";
-
-/** Lookups in the store as it was before the batch. */
-export interface JoinLookups {
-  token(secretSha256: string): TokenRecord | undefined;
-  host(name: string): HostRecord | undefined;
-  sizeOf(group: string): number;
-}
 
 export interface JoinPlan {
   /** In the order of the uses. */
@@ -30,20 +26,21 @@ export interface JoinPlan {
   readonly audit: { user: string; actions: string[]; atMs: number } | undefined;
 }
 
-export function planJoins(uses: readonly TokenUse[], stored: JoinLookups): JoinPlan {
+export function planJoins(uses: readonly TokenUse[], stored: Tables): JoinPlan {
   const hosts = new Map<string, HostRecord>();
   const tokens = new Map<string, TokenRecord>();
   const grown = new Map<string, number>();
   const grow = ({ group }: Partial<HostRecord> = {}, by: number): void => {
     if (group !== undefined) grown.set(group.name, (grown.get(group.name) ?? 0) + by);
   };
-  const sizeOf = (group: string): number => stored.sizeOf(group) + (grown.get(group) ?? 0);
+  const sizeOf = (group: string): number =>
+    countMembers(stored.hosts, group) + (grown.get(group) ?? 0);
   const putRevocations: Revocation[] = [];
   let audit: JoinPlan["audit"];
   const verdicts = uses.map((use) => {
     const { secretSha256, atMs, requestSha256 } = use;
-    const token = tokens.get(secretSha256) ?? stored.token(secretSha256);
-    const holder = hosts.get(use.host) ?? stored.host(use.host);
+    const token = tokens.get(secretSha256) ?? findRow(stored.tokens, TABLES.tokens, secretSha256);
+    const holder = hosts.get(use.host) ?? findRow(stored.hosts, TABLES.hosts, use.host);
     const verdict = hostOfUse(token, use, holder, sizeOf);
     if (!verdict.ok || token === undefined || verdict.value === holder) return verdict;
     if (token.group === undefined)
@@ -63,4 +60,14 @@ export function planJoins(uses: readonly TokenUse[], stored: JoinLookups): JoinP
     putRevocations,
     audit,
   };
+}
+
+/** Cached for each version of the table, because every join of a group needs the count. */
+const groupSizes = new WeakMap<Tables["hosts"], Map<string, number>>();
+
+function countMembers(hosts: Tables["hosts"], group: string): number {
+  const sizes = groupSizes.get(hosts) ?? new Map<string, number>();
+  const size = sizes.get(group) ?? hosts.filter((host) => host.group?.name === group).length;
+  groupSizes.set(hosts, sizes.set(group, size));
+  return size;
 }

@@ -3,8 +3,7 @@
 // the version that they have.
 
 import { existsSync } from "node:fs";
-import { rowsOfMesh } from "./consul-rows.ts";
-import type { ConsulStoreDeps, InitialState } from "./consul-state.ts";
+import type { ConsulStoreDeps, InitialState } from "./consul.ts";
 import { copyModules } from "./modules/module-store.ts";
 import { type ConsulStoreOptions, openConsulStore } from "./open-consul.ts";
 import { embeddedFile, openSqlite } from "./open-embedded.ts";
@@ -53,7 +52,7 @@ export async function copyToConsul(
   options: Omit<ConsulStoreOptions, "first" | "replaceEpoch">,
   deps: Omit<ConsulStoreDeps, "consul" | "random">,
 ) {
-  const first = await initialStateOf(embedded);
+  const first = { position: await embedded.position(), rows: embedded.rows(), audit: embedded };
   let hasMoved = false;
   const initialState = (): InitialState => {
     hasMoved = true;
@@ -68,16 +67,6 @@ export async function copyToConsul(
   // A second run completes an interrupted copy.
   await copyModules(embedded.modules, consul.modules).finally(() => consul.close());
   return { hasMoved, state };
-}
-
-async function initialStateOf(store: Store): Promise<InitialState> {
-  const state = await store.state();
-  const { epoch, version } = state;
-  return {
-    position: { epoch, version },
-    rows: rowsOfMesh(state, await store.access()),
-    audit: store,
-  };
 }
 
 const errorWithHint = (message: string, hint: string): Error =>

@@ -8,8 +8,7 @@ import type { ConsulAccess, SettingNames } from "#agent/io/consul/access.ts";
 import { StateFiles } from "#agent/io/state-files.ts";
 import { ConsulClient } from "#registry/consul/client.ts";
 import { reloadingCredentials } from "#registry/consul/credentials.ts";
-import { ConsulStore } from "./consul.ts";
-import { type ConsulStoreDeps, type InitialState, PREFIX_DEFAULT } from "./consul-state.ts";
+import { ConsulStore, type ConsulStoreDeps, type InitialState, PREFIX_DEFAULT } from "./consul.ts";
 import { consulNote, embeddedFile } from "./open-embedded.ts";
 import { type OnNewEpoch, type Position, type Store, StoreUnavailable } from "./store.ts";
 

@@ -21,16 +21,32 @@ export function withRows<T>(
   }
   const changed = [...rows];
   const replace = (key: string, ...by: T[]): void => {
-    let [low, high] = [0, changed.length];
-    while (low < high) {
-      const middle = (low + high) >> 1;
-      if (keyOf(changed[middle] as T) < key) low = middle + 1;
-      else high = middle;
-    }
+    const low = lowerBound(changed, keyOf, key);
     const found = changed[low];
     changed.splice(low, found !== undefined && keyOf(found) === key ? 1 : 0, ...by);
   };
   for (const key of remove) replace(key);
   for (const row of put) replace(keyOf(row), row);
   return changed;
+}
+
+export function findRow<T>(
+  rows: readonly T[],
+  keyOf: (row: T) => string,
+  key: string,
+): T | undefined {
+  const found = rows[lowerBound(rows, keyOf, key)];
+  return found !== undefined && keyOf(found) === key ? found : undefined;
+}
+
+/** The index of the first row whose key is not less than `key`. */
+function lowerBound<T>(rows: readonly T[], keyOf: (row: T) => string, key: string): number {
+  let low = 0;
+  let high = rows.length;
+  while (low < high) {
+    const middle = (low + high) >> 1;
+    if (keyOf(rows[middle] as T) < key) low = middle + 1;
+    else high = middle;
+  }
+  return low;
 }

@@ -1,18 +1,18 @@
-// The interface of the config server's persistent state, implemented on embedded SQLite and on
-// Consul's KV store. test/contract/store.contract.ts tests both. Each write is one transaction and
+// The tables of the config server's persistent state, and their interface. row-store.ts implements
+// it on embedded SQLite and on Consul's KV store. Each write is one transaction and
 // names the version that it was computed from. So servers that share a store never lose each
 // other's changes: on `conflict`, reread and recompute.
 
 import { groupOf } from "#agent/api/kinds.ts";
 import type { LoggedRecord } from "#agent/api/operator/audit.ts";
-import type { DiscoveredService, DiscoveredTask } from "#agent/api/operator/discovered.ts";
+import { serviceKey, taskKey } from "#agent/api/operator/discovered.ts";
 import type { TokenGroup } from "#agent/api/operator/operator-api.ts";
 import type { PredictedEffect } from "#agent/api/operator/prediction.ts";
 import type { Role } from "#agent/api/operator/roles.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { StepChecks, StepContent, StepPhase } from "#agent/api/session/adoption.ts";
 import { matchesPattern } from "#agent/api/session/join-token.ts";
-import type { Revocation } from "#agent/api/session/revocations.ts";
+import { revocationKey } from "#agent/api/session/revocations.ts";
 import type { AddressClaim } from "#agent/api/session/session.ts";
 import type { ChangeScope } from "#agent/api/staging/stage-report.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
@@ -21,6 +21,35 @@ import type { AuditAppend, AuditSegments } from "./audit/segments.ts";
 import { AUDIT_INFIX, AUDIT_PREFIX } from "./audit-classes.ts";
 import type { ModuleStore } from "./modules/module-store.ts";
 import type { QuotaStore } from "./quota/quota-store.ts";
+
+/** Each table, with the key of its rows. See docs/development/adding-a-table.md. */
+export const TABLES = {
+  resources: ({ document }: StoredResource) => keyText(keyOf(document)),
+  hosts: ({ name }: HostRecord) => name,
+  /** An index may pass to another service, whose row then replaces the previous owner's. */
+  allocations: ({ index }: Allocation) => String(index).padStart(10, "0"),
+  /** The services of all sources. */
+  discovered: serviceKey,
+  tasks: taskKey,
+  /** May include expired ones. */
+  revocations: revocationKey,
+  /** The latest staged changes. */
+  staged: ({ id }: StagedRecord) => id,
+  operators: ({ name }: OperatorRecord) => name,
+  /** Includes used and expired tokens, for DEAD_TOKEN_RETENTION_MS. */
+  tokens: ({ secretSha256 }: TokenRecord) => secretSha256,
+  secrets: ({ name }: SealedSecret) => name,
+};
+
+export type Table = keyof typeof TABLES;
+/** The rows of each table, sorted by key. All readers share them, and must not modify them. */
+export type Tables = { readonly [T in Table]: readonly Parameters<(typeof TABLES)[T]>[0][] };
+/** For example, `putHosts` has rows, and `removeHosts` has keys. Removals come first. */
+export type TableChanges<Changed extends Table = Table> = {
+  readonly [T in Changed as `put${Capitalize<T>}`]?: Tables[T];
+} & { readonly [T in Changed as `remove${Capitalize<T>}`]?: readonly string[] };
+/** A row as backends and backups store it. An undefined value removes it. */
+export type RowChange = readonly [table: Table, key: string, value: unknown];
 
 /**
  * `epoch` rises when the whole state is replaced, and `version` with every change that agents can
@@ -164,12 +193,6 @@ export interface StageChecks {
   readonly withoutCanaries?: string | undefined;
 }
 
-export interface StagedRows {
-  readonly putStaged?: readonly StagedRecord[];
-  /** By id. */
-  readonly removeStaged?: readonly string[];
-}
-
 /** A step of `meshctl adopt --apply`. */
 export interface StepRecord extends PendingRecord {
   readonly checks: StepChecks;
@@ -218,29 +241,11 @@ export interface OperatorRecord {
   readonly createdBy?: string;
 }
 
-/** The access data: operators, join tokens and sealed secrets. */
-export interface Access {
-  /** Sorted by name. */
-  readonly operators: readonly OperatorRecord[];
-  /** Includes used and expired tokens, for DEAD_TOKEN_RETENTION_MS. */
-  readonly tokens: readonly TokenRecord[];
-  /** Sorted by name. */
-  readonly secrets: readonly SealedSecret[];
-}
+type AccessTable = "operators" | "tokens" | "secrets";
+export type Access = Pick<Tables, AccessTable>;
 /** The part that authenticates operators. Sessions are secrets. */
 export type OperatorAccess = Pick<Access, "operators" | "secrets">;
-export interface AccessRows {
-  readonly putOperators: readonly OperatorRecord[];
-  /** By name. */
-  readonly removeOperators: readonly string[];
-  /** Unused tokens. */
-  readonly putTokens?: readonly TokenRecord[];
-  /** By the hash of their secret. */
-  readonly removeTokens: readonly string[];
-  readonly putSecrets?: readonly SealedSecret[];
-  /** By name. */
-  readonly removeSecrets?: readonly string[];
-}
+export type AccessRows = TableChanges<AccessTable>;
 /** Computes rows that a store writes in the transaction that replaces its epoch. */
 export type OnNewEpoch = (access: Access, restored: Position) => AccessRows;
 export interface AccessChange extends AccessRows {
@@ -271,47 +276,21 @@ export interface SealedSecret {
   readonly sealed: string;
 }
 
-/** A consistent view of one version. */
-export interface MeshState extends Position {
-  readonly resources: readonly StoredResource[];
-  readonly hosts: readonly HostRecord[];
-  readonly allocations: readonly Allocation[];
-  /** The services of all sources, sorted by serviceKey(). */
-  readonly discovered: readonly DiscoveredService[];
-  /** Sorted by taskKey(); absent: none. */
-  readonly tasks?: readonly DiscoveredTask[];
-  /** Sorted by revocationKey(), and may include expired ones; absent: none. */
-  readonly revocations?: readonly Revocation[];
-  /** The latest staged changes, sorted by id; absent: none. */
-  readonly staged?: readonly StagedRecord[];
-  /** Sorted by name. */
-  readonly secrets: readonly SealedSecret[];
-}
+/** A consistent view of one version. An absent table is empty. */
+export type MeshState = Position &
+  Pick<Tables, "resources" | "hosts" | "allocations" | "discovered" | "secrets"> &
+  Partial<Omit<Tables, AccessTable>>;
 
-export interface DiscoveredChange {
-  readonly putDiscovered: readonly DiscoveredService[];
-  /** By serviceKey(). */
-  readonly removeDiscovered: readonly string[];
-  readonly putTasks?: readonly DiscoveredTask[];
-  /** By taskKey(). */
-  readonly removeTasks?: readonly string[];
-}
+/** The rows that a commit can change, besides resources. */
+export type MeshRows = TableChanges<Exclude<Table, AccessTable | "resources">>;
 
-export interface RevocationChange {
-  readonly putRevocations?: readonly Revocation[];
-  /** By revocationKey(). */
-  readonly removeRevocations?: readonly string[];
-}
+export type DiscoveredChange = Required<TableChanges<"discovered">> & TableChanges<"tasks">;
 
-export interface Commit extends DiscoveredChange, RevocationChange, StagedRows {
+export interface Commit extends MeshRows {
   /** The version the change was computed from. */
   readonly expectVersion: number;
   readonly put: readonly ResourceDocument[];
   readonly remove: readonly ResourceKey[];
-  readonly putHosts: readonly HostRecord[];
-  /** By name. */
-  readonly removeHosts: readonly string[];
-  readonly putAllocations: readonly Allocation[];
   readonly user: string;
   readonly actions: readonly string[];
   readonly atMs: number;
@@ -379,6 +358,8 @@ export interface Store {
   /** Like position(), but first updates this server's replica. Rejects after a rollback. */
   confirmedPosition(): Promise<Position>;
   state(): Promise<MeshState>;
+  /** The rows of all tables, for a backup or a migration. */
+  rows(): readonly RowChange[];
   /**
    * Records evidence that the store once held this position. While the store is older, it rejects
    * all writes (rollback.ts). Never rejects.

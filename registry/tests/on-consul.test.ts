@@ -29,7 +29,7 @@ import { GROUP_SIZE, latencyIndex } from "#agent/policy/canary-analysis.ts";
 import { publishToConsul } from "#registry/catalog/consul.ts";
 import { openCa } from "#registry/main.ts";
 import { type Registry, startRegistry } from "#registry/registry.ts";
-import { PREFIX_DEFAULT } from "#registry/store/consul-state.ts";
+import { PREFIX_DEFAULT } from "#registry/store/consul.ts";
 import { openConsulClient } from "#registry/store/open-consul.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
 import { skipFileIf } from "#test/support/base/skip-file.ts";

@@ -112,3 +112,6 @@ export interface Confirmations {
   /** A sentence for each server that did not respond. */
   readonly missing: readonly string[];
 }
+
+/** The key of a stored row. An id can be revoked twice, before and after a restore. */
+export const revocationKey = ({ id, atMs }: Revocation): string => `${id} ${atMs}`;

@@ -1,12 +1,12 @@
 // Validates a computed change before its commit: builds the resulting configuration, compiles it as
 // agents would, and runs the PolicyTests. It writes nothing.
+
 import { UNITS_MAX } from "#agent/api/session/deltas.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import type { Candidates } from "#registry/changes/candidates.ts";
 import type { Candidate } from "#registry/changes/compile-hosts.ts";
-import { afterDiscovered } from "#registry/changes/discovered-change.ts";
 import { DryCompiler } from "#registry/changes/dry-compile.ts";
 import { lint } from "#registry/changes/lint.ts";
 import {
@@ -25,10 +25,8 @@ import { editsOf } from "#registry/model/edits.ts";
 import { conflictWith } from "#registry/model/pending/pending-change.ts";
 import { selectionProblems } from "#registry/model/selected-hosts.ts";
 import { auditClassOf } from "#registry/store/audit-classes.ts";
-import { revocationKey } from "#registry/store/revocation/ended-identities.ts";
-import { withRows } from "#registry/store/sorted-rows.ts";
-import type { MeshState, StoredResource } from "#registry/store/store.ts";
-import { keyOf, keyText } from "#registry/store/store.ts";
+import type { MeshState } from "#registry/store/store.ts";
+import { applyRows, changedRows, commitChanges } from "#registry/store/tables.ts";
 import type { Author, Change, Computed, Refusal, Stage } from "./change.ts";
 
 export interface ValidatorDeps {
@@ -181,26 +179,6 @@ export class ChangeValidator {
 /** The state as it will be once the change is committed. */
 function stateAfter(state: MeshState, change: Change): MeshState {
   const version = state.version + 1;
-  const put = change.put.map((document) => ({ document, revision: version }));
-  const keyOfRow = ({ document }: StoredResource): string => keyText(keyOf(document));
   // In the store's order, so that a version is the same before and after a restart.
-  return {
-    ...state,
-    version,
-    resources: withRows(state.resources, keyOfRow, put, change.remove.map(keyText)),
-    hosts: withRows(state.hosts, ({ name }) => name, change.putHosts, change.removeHosts),
-    revocations: withRows(
-      state.revocations ?? [],
-      revocationKey,
-      change.putRevocations ?? [],
-      change.removeRevocations,
-    ),
-    staged: withRows(
-      state.staged ?? [],
-      ({ id }) => id,
-      change.putStaged ?? [],
-      change.removeStaged,
-    ),
-    ...afterDiscovered(state, change),
-  };
+  return applyRows({ ...state, version }, changedRows(commitChanges(change, version)));
 }

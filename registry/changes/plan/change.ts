@@ -1,4 +1,5 @@
 // The forms of a change on its way through Mesh: the request, the computed rows, and the refusal.
+
 import type { AppliedResource } from "#agent/api/operator/operator-api.ts";
 import type { Role } from "#agent/api/operator/roles.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
@@ -10,14 +11,7 @@ import type { ReviewRequest } from "#registry/changes/review/review.ts";
 import type { RecordedChange } from "#registry/changes/undo-log.ts";
 import type { WorkLimit } from "#registry/changes/work-limit.ts";
 import type { EditCheck } from "#registry/model/edits.ts";
-import type {
-  DiscoveredChange,
-  HostRecord,
-  MeshState,
-  ResourceKey,
-  RevocationChange,
-  StagedRows,
-} from "#registry/store/store.ts";
+import type { HostRecord, MeshRows, MeshState, ResourceKey } from "#registry/store/store.ts";
 
 export interface Refusal {
   readonly code:
@@ -79,11 +73,10 @@ export type Author = Pick<ApplyRequest, "user" | "isDryRun" | "isByWriter">;
 
 export type Versions = { readonly before: Candidate; readonly after: Candidate };
 
-export interface Change extends Partial<DiscoveredChange>, RevocationChange, StagedRows {
+export interface Change extends MeshRows {
   readonly put: readonly ResourceDocument[];
   readonly remove: readonly ResourceKey[];
   readonly putHosts: readonly HostRecord[];
-  readonly removeHosts?: readonly string[];
   readonly actions: readonly string[];
   /** Creates a version, but no audit line. */
   readonly isUnaudited?: boolean;

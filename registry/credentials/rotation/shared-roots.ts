@@ -102,9 +102,8 @@ export class SharedRoots {
   changeTo(record: RootsRecord, more?: (access: Access) => Partial<AccessChange>) {
     const { cipher, clock } = this.#deps;
     const putSecrets = [{ name: NAME, sealed: cipher.seal(NAME, JSON.stringify(record)) }];
-    const rest = { putOperators: [], removeOperators: [], removeTokens: [], actions: [] };
     // Only root on a server starts a rotation. Its records belong in the operators' audit log.
-    const change = { ...rest, user: "server/root", atMs: clock.wallMs() };
+    const change = { actions: [], user: "server/root", atMs: clock.wallMs() };
     return (access: Access) => {
       if (access.secrets.find(({ name }) => name === NAME)?.sealed !== this.#sealed)
         return err("conflict" as const);

@@ -113,7 +113,7 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
           ...(surviving.length === 0 ? {} : { remainingGroupTokens: surviving }),
           token,
           expiresAtMs,
-          roles: created.value.putOperators.flatMap(({ roles }) => roles),
+          roles: created.value.putOperators?.[0]?.roles ?? [],
         } satisfies OperatorResponse);
       }
       if (created.error === "too_many_operators")
@@ -133,7 +133,7 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
         withCredential(c, extendOperator(name, ttlMs, byOf(c.get("operator")))),
       );
       if (!extended.ok) return refuse(c, 404, extended.error, ...noOperator(name));
-      const expiresAtMs = extended.value.putOperators[0]?.expiresAtMs ?? 0;
+      const expiresAtMs = extended.value.putOperators?.[0]?.expiresAtMs ?? 0;
       return c.json({ expiresAtMs } satisfies ExtendResponse);
     })
     .put("/v1/operators/:name/roles", bounded(BODY_BYTES_MAX), async (c) => {

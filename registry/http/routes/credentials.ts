@@ -55,8 +55,6 @@ const orderBody: z.ZodType<OrderRequest> = z.strictObject({
   agreesToTerms: z.boolean(),
 });
 
-const NOTHING = { putOperators: [], removeOperators: [], removeTokens: [] };
-
 export function credentialRoutes(deps: CredentialRoutesDeps) {
   const { store, mesh, secrets: secretCodec, clock } = deps;
   return new Hono<OperatorEnv>()
@@ -93,7 +91,7 @@ export function credentialRoutes(deps: CredentialRoutesDeps) {
       const deleted = await mesh.changeAccess<"not_found">(({ secrets }) => {
         const removeSecrets = allOf(name, secrets);
         if (removeSecrets.length === 0) return err("not_found");
-        return ok({ ...NOTHING, removeSecrets, actions: [`delete secret ${name}`], ...by });
+        return ok({ removeSecrets, actions: [`delete secret ${name}`], ...by });
       });
       if (deleted.ok) return c.json({});
       return refuse(c, 404, "not_found", `there is no secret ${JSON.stringify(name)}`, {
@@ -141,7 +139,7 @@ async function replace(
     // An existing certificate stays in use until the ordered one arrives.
     const removeSecrets = before.filter((one) => one !== secretOf(name));
     const actions = [`${isNew ? "create" : "replace"} secret ${name}`];
-    return ok({ ...NOTHING, removeSecrets, putSecrets: [secret], actions, ...by });
+    return ok({ removeSecrets, putSecrets: [secret], actions, ...by });
   });
   return put.ok ? ok(isNew) : put;
 }

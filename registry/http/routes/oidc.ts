@@ -17,7 +17,6 @@ import { isSafeUrl } from "#registry/auth/provider-fetch.ts";
 import {
   haveSameSubjects,
   isLoginSecret,
-  NO_CHANGE,
   type Provider,
   type SessionStore,
 } from "#registry/auth/session-store.ts";
@@ -94,7 +93,6 @@ export function oidcRoutes(deps: OidcRoutesDeps) {
         if (removeSecrets.length === 0) return err("none");
         const actions = ["remove the OpenID provider with its bindings and sessions"];
         return ok({
-          ...NO_CHANGE,
           removeSecrets,
           user: c.get("operator"),
           actions,
@@ -140,7 +138,6 @@ async function setProvider(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promi
     const ended =
       before && haveSameSubjects(before, wanted) ? [] : userSessions.sessionsIn(secrets);
     return ok({
-      ...NO_CHANGE,
       putSecrets: [userSessions.sealProvider(provider)],
       removeSecrets: ended.map(({ key }) => key),
       user: c.get("operator"),
@@ -175,7 +172,6 @@ async function bind(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promise<Resp
       const verb =
         roles.length === 0 ? `unbind ${subject}` : `bind ${subject} to ${roles.join(", ")}`;
       return ok({
-        ...NO_CHANGE,
         putSecrets: [userSessions.sealProvider({ ...before, bindings })],
         user: c.get("operator"),
         actions: [old === undefined ? verb : `${verb} (was ${old.join(", ")})`],
@@ -221,7 +217,6 @@ async function endSessions(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promi
     if (!name.startsWith("oidc:") || ended.length + removeTokens.length + made.length === 0)
       return err("not_found");
     return ok({
-      ...NO_CHANGE,
       removeTokens,
       removeSecrets: ended.map(({ key }) => key),
       user: c.get("operator"),

@@ -92,8 +92,7 @@ export function tapRoutes(deps: TapRoutesDeps) {
       if (waitMs > 0) return tooSoon(c, waitMs, "too many tap or log requests by this operator");
       const { target, side } = plan.value;
       const request = { ...body.value, side };
-      const change = { putOperators: [], removeOperators: [], removeTokens: [], user, atMs };
-      await mesh.changeAccess(() => ok({ ...change, actions: [auditLine(target, request)] }));
+      await mesh.changeAccess(() => ok({ user, atMs, actions: [auditLine(target, request)] }));
       const ticket = JSON.stringify({ request, untilMs: atMs + TICKET_MS } satisfies Ticket);
       const response = { ticket: cipher.seal(sealOf(c), ticket), target, side };
       const warnings = plan.value.warnings();

@@ -62,10 +62,9 @@ export function upgradeRoutes(deps: UpgradeRoutesDeps) {
       const body = await readOperatorsBody(c, ordersBody);
       if (!body.ok) return body.error;
       const actions = auditLines(body.value.orders);
-      const change = { putOperators: [], removeOperators: [], removeTokens: [], actions };
       if (actions.length > 0)
         await mesh.changeAccess(() =>
-          ok({ ...change, user: c.get("operator"), atMs: clock.wallMs() }),
+          ok({ actions, user: c.get("operator"), atMs: clock.wallMs() }),
         );
       return c.json(await relay(hub, body.value.orders));
     })

@@ -2,12 +2,14 @@
 // resources are stored outside the configuration and overlay it. They enter the configuration only
 // at the commit, so an undo deletes no resource and overwrites no operator's edit. Pure: Mesh
 // computes each change inside its transaction.
+
 import { titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { PendingUnit } from "#agent/api/staging/stage-report.ts";
 import { editLines } from "#registry/model/edit-lines.ts";
 import { editsOf } from "#registry/model/edits.ts";
 import { withRows } from "#registry/store/sorted-rows.ts";
+import type { TableChanges } from "#registry/store/store.ts";
 import {
   type HostRecord,
   keyOf,
@@ -15,11 +17,10 @@ import {
   type MeshState,
   type PendingRecord,
   type ResourceKey,
-  type StagedRows,
   type StoredResource,
 } from "#registry/store/store.ts";
 
-export interface StepChange extends StagedRows {
+export interface StepChange extends TableChanges<"staged"> {
   readonly put: readonly ResourceDocument[];
   readonly remove: readonly ResourceKey[];
   readonly putHosts: readonly HostRecord[];

@@ -2,10 +2,9 @@
 import { AUDIT_LOGS, type AuditLogName } from "#agent/api/operator/audit.ts";
 import { segmentsAt } from "#registry/store/audit/reader.ts";
 import { EMPTY_HEAD, type Segment } from "#registry/store/audit/segments.ts";
-import type { RowChange } from "#registry/store/consul-pages.ts";
-import { rowsOfMesh } from "#registry/store/consul-rows.ts";
 import type { StoredModule } from "#registry/store/modules/module-store.ts";
 import { isBefore } from "#registry/store/rollback.ts";
+import type { RowChange } from "#registry/store/store.ts";
 import { type Position, type Store, StoreUnavailable } from "#registry/store/store.ts";
 
 const ATTEMPTS_MAX = 100;
@@ -26,14 +25,10 @@ export interface StoreDump {
 /** Writes may continue meanwhile. Rejects with StoreUnavailable. */
 export async function dumpStore(store: Store): Promise<StoreDump> {
   const { auditSegments: segments, quotas } = store;
-  const { state, access, heads } = await readStable(async () => {
-    await store.confirmedPosition();
-    const [state, access, heads] = await Promise.all([
-      store.state(),
-      store.access(),
-      segments.heads(AUDIT_LOGS),
-    ]);
-    return isBefore(state, await store.confirmedPosition()) ? undefined : { state, access, heads };
+  const { position, rows, heads } = await readStable(async () => {
+    const position = await store.confirmedPosition();
+    const read = { position, rows: store.rows(), heads: await segments.heads(AUDIT_LOGS) };
+    return isBefore(position, await store.confirmedPosition()) ? undefined : read;
   });
   // Closed segments, undo data and modules never change, so they can be read afterwards.
   const audit: [AuditLogName, Segment][] = [];
@@ -45,12 +40,12 @@ export async function dumpStore(store: Store): Promise<StoreDump> {
   }
   const undo: [number, string][] = [];
   for (const version of await store.undoVersions()) {
-    const edits = version <= state.version ? await store.sealedEdits(version) : undefined;
+    const edits = version <= position.version ? await store.sealedEdits(version) : undefined;
     if (edits !== undefined) undo.push([version, edits]);
   }
   return {
-    position: { epoch: state.epoch, version: state.version },
-    rows: rowsOfMesh(state, access),
+    position,
+    rows,
     audit,
     undo,
     modules: await store.modules.list(),

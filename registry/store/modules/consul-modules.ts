@@ -2,7 +2,7 @@
 // written first and removed last, so that list() also finds the remains of an interrupted change.
 // Nothing is sealed here, because the sealed resources pin each module by its SHA-256.
 import type { ConsulClient, Entry } from "#registry/consul/client.ts";
-import { withStoreErrors } from "#registry/store/consul-state.ts";
+import { withStoreErrors } from "#registry/store/consul-parts.ts";
 import type { ModuleStore, StoredModule } from "./module-store.ts";
 
 /** In base64, a part stays below Consul's limit of 512 KiB for a value. */

@@ -15,9 +15,6 @@ export interface RevocationContext {
   readonly isRoutine?: boolean;
 }
 
-/** The key of a stored row. An id can be revoked twice, before and after a restore. */
-export const revocationKey = ({ id, atMs }: Revocation): string => `${id} ${atMs}`;
-
 /** `after` is undefined for a removed host. */
 export function revocationsOf(
   before: HostRecord | undefined,
