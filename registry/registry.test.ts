@@ -33,7 +33,7 @@ import {
   type Credentials,
   TestAgent,
 } from "#test/support/server/config-server-client.ts";
-import { CSRS_PER_REQUEST_MAX } from "./http/routes/agents.ts";
+import { CSRS_PER_REQUEST_MAX } from "./hosts/agent-routes.ts";
 import { type Registry, startRegistry } from "./registry.ts";
 
 const TRUST_DOMAIN = "mesh.test";

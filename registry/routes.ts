@@ -2,17 +2,14 @@
 // other servers. registry.ts creates their dependencies.
 
 import { type BackupConfig, backupRoutes } from "./backup/routes.ts";
-import { stageQuery } from "./controllers/staging/reports.ts";
-import { rotationShareOf } from "./credentials/rotation/progress.ts";
 import { recorderRoutes, recorderTopics } from "./dashboard/recorder-routes.ts";
 import { dashboardRoutes } from "./dashboard/routes.ts";
 import { viewRoutes } from "./dashboard/view-routes.ts";
 import { hostShareOf, hostsQuery } from "./dashboard/views/host-share.ts";
+import { createApp } from "./http/app.ts";
 import { minuteQuery, shareRoutes, topic } from "./http/peers.ts";
-import { confirmationsQuery } from "./http/revocation/routes.ts";
-import { createApp } from "./http/routes/app.ts";
-import { ownStatusOf } from "./http/servers/routes.ts";
 import { metricsRoutes } from "./metrics/routes.ts";
+import { ownStatusOf } from "./peers/routes.ts";
 import {
   capabilitiesShareOf,
   liveQuery,
@@ -21,6 +18,9 @@ import {
 } from "./push/mesh-sessions.ts";
 import { usageQuery } from "./quota/quotas.ts";
 import { callsQuery, callsShareOf } from "./replay/host-records.ts";
+import { confirmationsQuery } from "./revocation/routes.ts";
+import { rotationShareOf } from "./rotation/progress.ts";
+import { stageQuery } from "./staging/reports.ts";
 import { breakdownQuery, breakdownShareOf } from "./traffic/breakdown-view.ts";
 import { trafficShareOf, windowShape } from "./traffic/traffic-share.ts";
 

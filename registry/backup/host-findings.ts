@@ -2,7 +2,7 @@
 import type { RestoreFinding } from "#agent/api/operator/restore.ts";
 import { canonicalJson } from "#agent/api/resource.ts";
 import type { HostChange } from "#registry/changes/host-changes.ts";
-import { restoreRevocations } from "#registry/changes/revocation-changes.ts";
+import { restoreRevocations } from "#registry/revocation/revocation-changes.ts";
 import type { HostRecord, MeshState } from "#registry/store/store.ts";
 import type { Evidence } from "./evidence.ts";
 

@@ -2,7 +2,7 @@
 import type { RestoreFinding } from "#agent/api/operator/restore.ts";
 import { sha256OfAnchor } from "#agent/io/trust-anchor.ts";
 import { anchorOfCa } from "#registry/ca/ca-files.ts";
-import type { RootsRecord } from "#registry/credentials/rotation/roots-record.ts";
+import type { RootsRecord } from "#registry/rotation/roots-record.ts";
 import type { Evidence } from "./evidence.ts";
 
 export function rootFindings(evidence: Evidence, { next }: RootsRecord): RestoreFinding[] {

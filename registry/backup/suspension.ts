@@ -4,8 +4,8 @@
 import type { SuspendedCredential } from "#agent/api/operator/restore.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { isLoginSecret, NO_CHANGE, PROVIDER, type Provider } from "#registry/auth/session-store.ts";
-import { JWT_KEYS_SECRET } from "#registry/credentials/jwt-authority.ts";
 import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
+import { JWT_KEYS_SECRET } from "#registry/spiffe/jwt-authority.ts";
 import { PENDING_RESTORE, SUSPENDED_ACCESS } from "#registry/store/rollback.ts";
 import {
   type Access,

@@ -11,17 +11,17 @@ import type { Catalog } from "#registry/catalog/catalog.ts";
 import { withGroupMembers } from "#registry/model/group-members.ts";
 import type { HostCapabilities } from "#registry/model/host-capabilities.ts";
 import { networkGateways } from "#registry/model/network-gateways.ts";
-import { pendingOf } from "#registry/model/pending/current.ts";
-import { Overlay } from "#registry/model/pending/overlay.ts";
-import { withOverlay } from "#registry/model/pending/pending-change.ts";
 import { withSelectedHosts } from "#registry/model/selected-hosts.ts";
 import { withTaskMembers } from "#registry/model/task-members.ts";
 import { NO_TASKS, type TaskReport } from "#registry/model/task-report.ts";
 import { type Publication, UnitBuilder } from "#registry/model/units.ts";
+import { pendingOf } from "#registry/pending/current.ts";
+import { needsPending } from "#registry/pending/other-changes.ts";
+import { Overlay } from "#registry/pending/overlay.ts";
+import { withOverlay } from "#registry/pending/pending-change.ts";
 import { withRows } from "#registry/store/sorted-rows.ts";
 import type { Allocation, MeshState } from "#registry/store/store.ts";
 import type { Candidate } from "./compile-hosts.ts";
-import { needsPending } from "./pending/other-changes.ts";
 
 export interface CandidatesDeps {
   readonly catalog: Catalog;

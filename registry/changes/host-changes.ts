@@ -3,8 +3,8 @@
 // change.
 
 import { generationOf } from "#registry/ca/membership-serial.ts";
+import { withNextGeneration } from "#registry/revocation/ended-identities.ts";
 import { AUDIT_INFIX, AUDIT_PREFIX } from "#registry/store/audit-classes.ts";
-import { withNextGeneration } from "#registry/store/revocation/ended-identities.ts";
 import type { HostRecord, HostSettings } from "#registry/store/store.ts";
 
 export interface HostChange {

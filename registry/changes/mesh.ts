@@ -15,10 +15,12 @@ import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { Serial } from "#agent/base/serial.ts";
 import type { Catalog } from "#registry/catalog/catalog.ts";
 import { type EditCheck, editsOf, refusedEdits } from "#registry/model/edits.ts";
-import { isRollout, type RolloutUpdate } from "#registry/model/rollout-steps.ts";
 import type { TaskReport } from "#registry/model/task-report.ts";
+import { admitPlugins, type PluginDeps } from "#registry/plugins/admit-plugins.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import type { MeshSessions } from "#registry/push/mesh-sessions.ts";
+import { revokeLeftHost } from "#registry/revocation/revocation-changes.ts";
+import { isRollout, type RolloutUpdate } from "#registry/rollout/rollout-steps.ts";
 import { isBefore, PENDING_RESTORE } from "#registry/store/rollback.ts";
 import type {
   Access,
@@ -30,7 +32,6 @@ import type {
   TokenUse,
 } from "#registry/store/store.ts";
 import { removedForAbsence } from "./absent-removals.ts";
-import { admitPlugins, type PluginDeps } from "./admit-plugins.ts";
 import { Candidates } from "./candidates.ts";
 import { checkDocuments } from "./check-documents.ts";
 import type { Candidate } from "./compile-hosts.ts";
@@ -40,7 +41,6 @@ import { HostReports } from "./host-reports.ts";
 import { planApply } from "./plan/apply-plan.ts";
 import type { ApplyRequest, Author, Change, Computed, Refusal, Versions } from "./plan/change.ts";
 import { ChangeValidator, type ValidatorDeps } from "./plan/change-validator.ts";
-import { revokeLeftHost } from "./revocation-changes.ts";
 
 const CONFLICT_RETRIES_MAX = 32;
 /**

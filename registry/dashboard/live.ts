@@ -10,9 +10,9 @@ import type { RolloutView } from "#agent/api/ironmesh/rollout-status.ts";
 import type { GraphView, LiveView } from "#agent/api/session/edges.ts";
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
-import { parseWindow } from "#registry/http/routes/graph.ts";
-import { keepAlive } from "#registry/http/sessions.ts";
+import { keepAlive } from "#registry/hosts/sessions.ts";
 import type { Hub } from "#registry/push/hub.ts";
+import { parseWindow } from "#registry/traffic/routes.ts";
 import { areEqualTexts, COOKIE_NAME, isSameOrigin } from "./csrf.ts";
 import type { OperatorSessions } from "./sessions.ts";
 

@@ -13,23 +13,23 @@ import type { ServiceView } from "#agent/api/session/edges.ts";
 import { assert } from "#agent/base/assert.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
-import {
-  NEW_OPERATOR_TOKEN,
-  OPERATOR_REFUSALS,
-  operatorOf,
-} from "#registry/auth/operator-token.ts";
-import type { SessionStore } from "#registry/auth/session-store.ts";
-import { bounded, readBody, refuse } from "#registry/http/errors.ts";
-import type { Bindings } from "#registry/http/peer.ts";
-import type { AdoptionDeps } from "#registry/http/routes/adoption.ts";
-import { type ExplainDeps, explainEdge } from "#registry/http/routes/explain.ts";
+import type { AdoptionDeps } from "#registry/adoption/routes.ts";
 import {
   finishBody,
   type LoginRoutesDeps,
   OIDC_BODY_BYTES_MAX,
   refuseLogin,
   withinLoginBudget,
-} from "#registry/http/routes/login.ts";
+} from "#registry/auth/login-routes.ts";
+import {
+  NEW_OPERATOR_TOKEN,
+  OPERATOR_REFUSALS,
+  operatorOf,
+} from "#registry/auth/operator-token.ts";
+import type { SessionStore } from "#registry/auth/session-store.ts";
+import { type ExplainDeps, explainEdge } from "#registry/diagnose/explain-routes.ts";
+import { bounded, readBody, refuse } from "#registry/http/errors.ts";
+import type { Bindings } from "#registry/http/peer.ts";
 import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
 import type { Store } from "#registry/store/store.ts";
 import type { MeshTraffic } from "#registry/traffic/mesh-traffic.ts";

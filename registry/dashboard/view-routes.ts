@@ -5,13 +5,13 @@
 import { type Context, Hono } from "hono";
 import { getCookie } from "hono/cookie";
 import type { NamesPage } from "#agent/api/operator/page-views.ts";
+import { explainBody } from "#registry/diagnose/explain-routes.ts";
 import { refuse } from "#registry/http/errors.ts";
 import type { Bindings } from "#registry/http/peer.ts";
-import { type QuotaRoutesDeps, serveUsage } from "#registry/http/quota/routes.ts";
-import { explainBody } from "#registry/http/routes/explain.ts";
-import { serveBreakdown } from "#registry/http/routes/graph.ts";
 import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
 import { resourceNameOf } from "#registry/model/resource-reach.ts";
+import { type QuotaRoutesDeps, serveUsage } from "#registry/quota/routes.ts";
+import { serveBreakdown } from "#registry/traffic/routes.ts";
 import { COOKIE, withSecurityHeaders } from "./csrf.ts";
 import type { OperatorSessions } from "./sessions.ts";
 import { certificatesPage } from "./views/certificates-view.ts";

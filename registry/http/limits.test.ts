@@ -1,10 +1,10 @@
 // Tests the config server's rate limits on connections, requests, sessions, joins and certificates.
 import { expect, test } from "bun:test";
 import { hashOfSecret } from "#registry/ca/secrets.ts";
+import { type AgentRoutesDeps, agentRoutes } from "#registry/hosts/agent-routes.ts";
 import { SqliteStore } from "#registry/store/sqlite.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { CERTIFICATES, CONNECTIONS, Limits, REFUSED_JOINS, REQUESTS, SESSIONS } from "./limits.ts";
-import { type AgentRoutesDeps, agentRoutes } from "./routes/agents.ts";
 
 const peer = (identity: string) =>
   ({ is: "verified", identity, notBeforeMs: 0, notAfterMs: 1, serial: "01" }) as const;

@@ -14,6 +14,7 @@ import {
 import { addressBlocks, isBlock } from "#agent/policy/match/address-block.ts";
 import { caWarningsOf } from "#registry/ca/ca-expiry.ts";
 import type { Issuer } from "#registry/ca/issuer.ts";
+import { type OperatorRoutesDeps, taskReportOf } from "#registry/changes/routes.ts";
 import type { SecretCodec } from "#registry/credentials/stored-secrets.ts";
 import { refuse } from "#registry/http/errors.ts";
 import {
@@ -21,7 +22,6 @@ import {
   type OperatorEnv,
   onlyOperators,
 } from "#registry/http/require-operator.ts";
-import { type OperatorRoutesDeps, taskReportOf } from "#registry/http/routes/operators.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import type { ServerMeter } from "./server-meter.ts";
 import { targetsOf } from "./targets.ts";

@@ -18,6 +18,7 @@ import { addTo } from "#agent/base/add-to.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
 import type { Capabilities } from "#agent/policy/fail-closed/document-reader.ts";
 import type { CatalogView } from "#registry/catalog/catalog.ts";
+import type { Overlay } from "#registry/pending/overlay.ts";
 import type { HostRecord, MeshState, Position } from "#registry/store/store.ts";
 import {
   challengeOf,
@@ -30,7 +31,6 @@ import { type FailClosedUnit, HostCapabilities } from "./host-capabilities.ts";
 import { HostView, Segment, SharedSegments } from "./host-view.ts";
 import { EMPTY_MESH_INDEX, MeshIndex } from "./mesh-index.ts";
 import { HostNetworks, networkGateways } from "./network-gateways.ts";
-import type { Overlay } from "./pending/overlay.ts";
 
 /**
  * The hosts that receive a unit. Scoping means least privilege and less data: other hosts never

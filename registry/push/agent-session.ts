@@ -34,13 +34,13 @@ import type { Log } from "#agent/base/log.ts";
 import type { Result } from "#agent/base/result.ts";
 import type { Edit, HostView } from "#registry/model/host-view.ts";
 import type { Publication } from "#registry/model/units.ts";
+import { RevocationFeed, type RevocationFeeds } from "#registry/revocation/revocation-feeds.ts";
 import type { HostRecord, Position, SealedSecret } from "#registry/store/store.ts";
 import { parseAgentMessage } from "./agent-messages.ts";
 import { CredentialOffer } from "./credential-offer.ts";
 import type { GossipPool, MemberFeed } from "./gossip-pool.ts";
 import { type DecisionFound, PendingRequests } from "./pending-requests.ts";
 import { PushThrottle } from "./push-throttle.ts";
-import { RevocationFeed, type RevocationFeeds } from "./revocation/revocation-feeds.ts";
 import { type FeedDeps, VersionFeed } from "./version-feed.ts";
 
 /** Timeout for the agent's hello. */

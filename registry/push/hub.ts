@@ -25,6 +25,7 @@ import type { Log } from "#agent/base/log.ts";
 import { err, type Result } from "#agent/base/result.ts";
 import { HostCapabilities } from "#registry/model/host-capabilities.ts";
 import type { Publication } from "#registry/model/units.ts";
+import { RevocationFeeds } from "#registry/revocation/revocation-feeds.ts";
 import type { HostRecord, Position, SealedSecret } from "#registry/store/store.ts";
 import {
   type AgentPeer,
@@ -38,7 +39,6 @@ import { type Candidate, CloneDetector, type Verdict } from "./clone-detector.ts
 import { Debouncer } from "./debouncer.ts";
 import { GossipPool } from "./gossip-pool.ts";
 import type { DecisionFound } from "./pending-requests.ts";
-import { RevocationFeeds } from "./revocation/revocation-feeds.ts";
 
 /** The shortest pause between two pushes. */
 export const COALESCE_MS = 10;

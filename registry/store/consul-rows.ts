@@ -1,9 +1,9 @@
 // Converts store writes to row changes for the tables of consul-pages.ts. Pure.
 import { type DiscoveredService, serviceKey, taskKey } from "#agent/api/operator/discovered.ts";
 import type { Revocation } from "#agent/api/session/revocations.ts";
+import { revocationKey } from "#registry/revocation/ended-identities.ts";
 import type { RowChange } from "./consul-pages.ts";
 import type { MeshTables } from "./consul-tables.ts";
-import { revocationKey } from "./revocation/ended-identities.ts";
 import {
   type Access,
   type AccessRows,

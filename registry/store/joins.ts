@@ -2,7 +2,7 @@
 // before it. Pure.
 
 import type { Revocation } from "#agent/api/session/revocations.ts";
-import { revocationsOf } from "./revocation/ended-identities.ts";
+import { revocationsOf } from "#registry/revocation/ended-identities.ts";
 import {
   type HostRecord,
   hostOfUse,

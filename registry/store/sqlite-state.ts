@@ -9,7 +9,7 @@ import {
   taskKey,
 } from "#agent/api/operator/discovered.ts";
 import type { Revocation } from "#agent/api/session/revocations.ts";
-import { revocationKey } from "./revocation/ended-identities.ts";
+import { revocationKey } from "#registry/revocation/ended-identities.ts";
 import { withRows } from "./sorted-rows.ts";
 import {
   type Allocation,

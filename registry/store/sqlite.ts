@@ -7,6 +7,7 @@ import type { AuditLogName, LoggedRecord } from "#agent/api/operator/audit.ts";
 import { serviceKey, taskKey } from "#agent/api/operator/discovered.ts";
 import { assert } from "#agent/base/assert.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { revocationKey } from "#registry/revocation/ended-identities.ts";
 import { type AuditDetail, type AuditSearch, auditAfter, searchAudit } from "./audit/reader.ts";
 import {
   type AuditAppend,
@@ -23,7 +24,6 @@ import { planJoins } from "./joins.ts";
 import type { ModuleStore } from "./modules/module-store.ts";
 import { MODULE_TABLE, sqliteModules } from "./modules/sqlite-modules.ts";
 import { QUOTA_SCHEMA, SqliteQuotas } from "./quota/sqlite.ts";
-import { revocationKey } from "./revocation/ended-identities.ts";
 import { isBefore, StoreRolledBack } from "./rollback.ts";
 import { SqliteState } from "./sqlite-state.ts";
 import type {

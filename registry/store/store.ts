@@ -109,7 +109,7 @@ export interface HostRecord extends HostSettings {
   readonly step?: StepRecord;
 }
 
-/** See registry/model/pending/pending-change.ts. */
+/** See registry/pending/pending-change.ts. */
 export interface PendingRecord {
   readonly id: string;
   /** The operator who started it. */
@@ -122,7 +122,7 @@ export interface PendingRecord {
   readonly remove: readonly ResourceKey[];
   /** The version before its start. */
   readonly version: number;
-  /** Wall clock. Servers undo it at `untilMs`; see registry/controllers/pending-clock.ts. */
+  /** Wall clock. Servers undo it at `untilMs`; see registry/pending/pending-clock.ts. */
   readonly sinceMs: number;
   readonly untilMs: number;
   readonly notes: readonly string[];

@@ -14,7 +14,7 @@ import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { createCsr } from "#agent/pki/x509.ts";
 import { CaFiles } from "#registry/ca/ca-files.ts";
 import { Issuer } from "#registry/ca/issuer.ts";
-import { HOSTS_FIRST_MS } from "#registry/http/expired-renewal.ts";
+import { HOSTS_FIRST_MS } from "#registry/hosts/expired-renewal.ts";
 import { type Registry, type RegistryConfig, startRegistry } from "#registry/registry.ts";
 import { SqliteStore } from "#registry/store/sqlite.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";

@@ -4,7 +4,7 @@
 export const ROTATION_PATH = "/v1/ca/rotation";
 export const SKIPPED_HOSTS_MAX = 1_000;
 
-/** See registry/credentials/rotation/roots-record.ts for their order. */
+/** See registry/rotation/roots-record.ts for their order. */
 export const ROTATION_PHASES = {
   distribute: "hosts add the new root",
   renew: "hosts renew their certificates under the new root",

@@ -1,6 +1,6 @@
 // Removes the pending change from a version. Agents persist the result and revert to it, so an undo
 // or restart loses no other change made meanwhile. The server sends the exact difference
-// (registry/model/pending/overlay.ts), so this also works on a host that had no earlier version. Pure.
+// (registry/pending/overlay.ts), so this also works on a host that had no earlier version. Pure.
 import {
   type ConfigUnit,
   FALLBACK_PREFIX,

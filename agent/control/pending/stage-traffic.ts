@@ -1,5 +1,5 @@
 // Counts the traffic that a staged change can affect, for each stage, from the agent's metrics. The
-// servers compare the counts (registry/controllers/staging/harm.ts).
+// servers compare the counts (registry/staging/harm.ts).
 import { GRPC_AS_HTTP, HISTOGRAM_BOUNDS, UNKNOWN } from "#agent/api/session/edges.ts";
 import {
   type ChangeScope,

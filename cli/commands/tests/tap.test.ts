@@ -13,7 +13,7 @@ import { recordedCall } from "#agent/base/format/logged-call.ts";
 import { isTapped } from "#agent/observe/logs/taps.ts";
 import { UNKNOWN_PARTY } from "#agent/observe/metrics/request-metrics.ts";
 import { parseAgentOptions } from "#cli/options/agent-options.ts";
-import { TICKET_MS } from "#registry/http/routes/taps.ts";
+import { TICKET_MS } from "#registry/diagnose/tap-routes.ts";
 import { meshctl as runMeshctl } from "#test/support/base/cli-terminal.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import { apiRequest } from "#test/support/server/config-server-client.ts";

@@ -9,23 +9,23 @@ import type { Candidate } from "#registry/changes/compile-hosts.ts";
 import { afterDiscovered } from "#registry/changes/discovered-change.ts";
 import { DryCompiler } from "#registry/changes/dry-compile.ts";
 import { lint } from "#registry/changes/lint.ts";
+import { withNameAdvice } from "#registry/changes/review/name-advice.ts";
+import { reviewChange } from "#registry/changes/review/review.ts";
+import { unknownAccounts } from "#registry/changes/review/unknown-accounts.ts";
+import { NOT_UNDOABLE, type Sealing, sealEdits } from "#registry/changes/undo-log.ts";
+import { editsOf } from "#registry/model/edits.ts";
+import { selectionProblems } from "#registry/model/selected-hosts.ts";
 import {
   needsPending,
   pendingBeside,
   refusedWithPending,
   undoIn,
   withUndo,
-} from "#registry/changes/pending/other-changes.ts";
-import { withNameAdvice } from "#registry/changes/review/name-advice.ts";
-import { reviewChange } from "#registry/changes/review/review.ts";
-import { unknownAccounts } from "#registry/changes/review/unknown-accounts.ts";
-import { withRevocations } from "#registry/changes/revocation-changes.ts";
-import { NOT_UNDOABLE, type Sealing, sealEdits } from "#registry/changes/undo-log.ts";
-import { editsOf } from "#registry/model/edits.ts";
-import { conflictWith } from "#registry/model/pending/pending-change.ts";
-import { selectionProblems } from "#registry/model/selected-hosts.ts";
+} from "#registry/pending/other-changes.ts";
+import { conflictWith } from "#registry/pending/pending-change.ts";
+import { revocationKey } from "#registry/revocation/ended-identities.ts";
+import { withRevocations } from "#registry/revocation/revocation-changes.ts";
 import { auditClassOf } from "#registry/store/audit-classes.ts";
-import { revocationKey } from "#registry/store/revocation/ended-identities.ts";
 import { withRows } from "#registry/store/sorted-rows.ts";
 import type { MeshState, StoredResource } from "#registry/store/store.ts";
 import { keyOf, keyText } from "#registry/store/store.ts";

@@ -4,12 +4,12 @@ import type { Role } from "#agent/api/operator/roles.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Problem, Result } from "#agent/base/result.ts";
 import type { Candidate } from "#registry/changes/compile-hosts.ts";
-import type { OtherChange } from "#registry/changes/pending/other-changes.ts";
 import type { DeletionRequest } from "#registry/changes/review/deletions.ts";
 import type { ReviewRequest } from "#registry/changes/review/review.ts";
 import type { RecordedChange } from "#registry/changes/undo-log.ts";
 import type { WorkLimit } from "#registry/changes/work-limit.ts";
 import type { EditCheck } from "#registry/model/edits.ts";
+import type { OtherChange } from "#registry/pending/other-changes.ts";
 import type {
   DiscoveredChange,
   HostRecord,

@@ -9,7 +9,7 @@ import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { isGateway } from "#registry/changes/dry-compile-slice.ts";
 import { TOO_MUCH_WORK, WORK_MAX, type WorkLimit } from "#registry/changes/work-limit.ts";
 import type { Edit } from "#registry/model/edits.ts";
-import { type PendingChange, withOverlay } from "#registry/model/pending/pending-change.ts";
+import { type PendingChange, withOverlay } from "#registry/pending/pending-change.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import {
   affectsAccess,

@@ -5,7 +5,7 @@ import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import { EXPIRES_SOON_MS } from "#agent/api/session/credentials.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { type Issuer, isGranted } from "#registry/ca/issuer.ts";
-import type { CredentialRoutesDeps } from "#registry/http/routes/credentials.ts";
+import type { CredentialRoutesDeps } from "#registry/credentials/routes.ts";
 import type { OtherServers } from "#registry/peers/other-servers.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import type { HostRecord, MeshState } from "#registry/store/store.ts";

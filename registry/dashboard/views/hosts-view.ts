@@ -9,8 +9,8 @@ import type {
   HostsPage,
 } from "#agent/api/operator/page-views.ts";
 import type { HostReport } from "#agent/api/session/host-report.ts";
-import { workloadsByHost } from "#registry/http/routes/hosts.ts";
-import { type OperatorRoutesDeps, taskReportOf } from "#registry/http/routes/operators.ts";
+import { type OperatorRoutesDeps, taskReportOf } from "#registry/changes/routes.ts";
+import { workloadsByHost } from "#registry/hosts/routes.ts";
 import { withoutUrlSecrets } from "#registry/model/redact.ts";
 import { hostStatuses, withSession } from "#registry/push/host-statuses.ts";
 import type { HostRecord, MeshState } from "#registry/store/store.ts";

@@ -9,7 +9,7 @@ import type { Timers } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { createCsr } from "#agent/pki/x509.ts";
-import { ABSENCE_CHECK_MS } from "#registry/controllers/absent-hosts.ts";
+import { ABSENCE_CHECK_MS } from "#registry/hosts/absent-hosts.ts";
 import { type Registry, type RegistryConfig, startRegistry } from "#registry/registry.ts";
 import { apiRequest, type Credentials, TestAgent } from "./config-server-client.ts";
 

@@ -1,0 +1,211 @@
+// Starts, advances and ends the steps of `meshctl adopt --apply`. pending-changes.ts enforces their
+// deadline.
+
+import { typeOf } from "#agent/api/kinds.ts";
+import { applySetOf, withApplySet } from "#agent/api/operator/apply-set.ts";
+import { sourceOf } from "#agent/api/operator/discovered.ts";
+import { refOf, titleOf } from "#agent/api/resource.ts";
+import { DEFAULT_NAMESPACE } from "#agent/api/schema/constants.ts";
+import {
+  isPendingPhase,
+  type StepReport,
+  type StepReportResponse,
+  type StepRequest,
+  type StepView,
+  stepTitle,
+} from "#agent/api/session/adoption.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
+import { isSameJson } from "#agent/base/same-json.ts";
+import { checkDocuments } from "#registry/changes/check-documents.ts";
+import { withCreationTimes } from "#registry/changes/creation-times.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import { versionSkewProblems } from "#registry/changes/version-skew.ts";
+import { storedAs } from "#registry/model/edits.ts";
+import { undeclaredServices } from "#registry/model/undeclared-services.ts";
+import { NO_CHANGE, type StepChange } from "#registry/pending/pending-change.ts";
+import type { PendingChanges, StepRefusal } from "#registry/pending/pending-changes.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import type { MeshSessions } from "#registry/push/mesh-sessions.ts";
+import { keyOf, type MeshState, type StepRecord, type Store } from "#registry/store/store.ts";
+import {
+  applyStepReport,
+  callersOf,
+  contentOf,
+  isParty,
+  mayProceed,
+  PREPARES_MAX_MS,
+  pendingIn,
+  type StepHost,
+  undoStep,
+  updateStep,
+  viewOf,
+} from "./adoption-steps.ts";
+
+const KINDS = ["Workload", "AuthorizationPolicy", "PeerAuthentication"];
+
+export interface AdoptControllerDeps {
+  readonly mesh: Mesh;
+  readonly hub: Hub;
+  readonly meshSessions: Pick<MeshSessions, "remoteCapabilities">;
+  readonly store: Pick<Store, "state">;
+  readonly clock: Clock;
+  readonly pending: PendingChanges;
+}
+
+const hasError = (problems: readonly Problem[]): boolean =>
+  problems.some(({ severity }) => severity === "error");
+
+export class AdoptController {
+  readonly #deps: AdoptControllerDeps;
+
+  constructor(deps: AdoptControllerDeps) {
+    this.#deps = deps;
+  }
+
+  /** Each host's latest step. */
+  async views(): Promise<readonly StepView[]> {
+    const state = await this.#deps.store.state();
+    return state.hosts
+      .filter((host): host is StepHost => host.step !== undefined)
+      .map((host) => viewOf(host, this.#deps.pending.leftMs(state, host.step.id)));
+  }
+
+  /**
+   * Validates the step as `apply` would, then requests its host to prepare. No resource changes
+   * yet.
+   */
+  async start(
+    request: StepRequest,
+    { by, credential }: Pick<StepRecord, "by" | "credential">,
+  ): Promise<Result<StepView, StepRefusal>> {
+    const { mesh, hub, store, clock } = this.#deps;
+    const { put: given, remove: names, ...checks } = request;
+    const { documents, problems } = await checkDocuments(given);
+    const remote = await this.#deps.meshSessions.remoteCapabilities();
+    const all = [...problems, ...versionSkewProblems(documents, { hub, remote }, false)];
+    if (hasError(all)) return err({ message: "the step's resources are invalid", problems: all });
+    const foreign = documents.find(
+      ({ kind, metadata }) =>
+        !KINDS.includes(kind) || metadata.namespace !== checks.workload.namespace,
+    );
+    if (foreign !== undefined) return err({ message: `a step cannot apply ${titleOf(foreign)}` });
+    const state = await store.state();
+    const stored = new Map(state.resources.map(({ document }) => [refOf(document), document]));
+    const nowMs = clock.wallMs();
+    const { namespace } = checks.workload;
+    const remove = names.map((name) => ({ ...typeOf("Workload"), namespace, name }));
+    const refs = [...documents, ...remove.map((key) => ({ ...key, metadata: key }))].map(refOf);
+    const content = contentOf(checks, [
+      ...documents,
+      ...refs.flatMap((one) => stored.get(one) ?? []),
+    ]);
+    const found = undeclaredServices(state).find(
+      (one) =>
+        (one.namespace ?? DEFAULT_NAMESPACE) === namespace && content.services.includes(one.name),
+    );
+    if (found !== undefined)
+      return err({
+        message: `the step would take over all traffic of the service ${found.name} from the source ${sourceOf(found)}: rename the service in the file, or declare it with \`meshctl apply\``,
+      });
+    const step: StepRecord = {
+      id: crypto.randomUUID().slice(0, 13),
+      by,
+      credential,
+      checks,
+      phase: "preparing",
+      put: withCreationTimes(documents, stored, nowMs).map((one) =>
+        withApplySet(one, applySetOf(stored.get(refOf(one)))),
+      ),
+      remove,
+      content,
+      isLocating: callersOf({ checks }).length > 0,
+      version: state.version,
+      sinceMs: nowMs,
+      untilMs: nowMs + PREPARES_MAX_MS,
+      ready: [],
+      passed: [],
+      notes: [],
+    };
+    const whole = { put: step.put, remove: step.remove, putHosts: [], actions: ["adopt"] };
+    const busy = this.#refuseStart(state, checks.host);
+    if (busy !== undefined) return err({ message: busy });
+    const dryRun = await mesh.change({ user: by, isDryRun: true }, () => whole);
+    if (!dryRun.ok)
+      return err({ message: "the step conflicts with the mesh's configuration", ...dryRun.error });
+    return await this.#commit(by, step.id, (now) => {
+      const host = now.hosts.find(({ name }) => name === checks.host);
+      const refusal = this.#refuseStart(now, checks.host);
+      if (host === undefined || refusal !== undefined) return refusal ?? "";
+      const current = storedAs(now.resources, [...documents.map(keyOf), ...remove]);
+      if (refs.some((ref) => !isSameJson(current.get(ref), stored.get(ref))))
+        return "an operator has just changed the step's resources: run the command again";
+      return updateStep({ ...host, step }, {}, "preparing");
+    });
+  }
+
+  /**
+   * Confirms or undoes a step for an operator. A confirmed step becomes permanent only once its
+   * host has reached the server.
+   */
+  decide(id: string, action: "confirm" | "undo", by: string) {
+    return this.#commit(by, id, ({ hosts }) => {
+      const host = hosts.find((one): one is StepHost => one.step?.id === id);
+      if (host === undefined) return `there is no step ${id}`;
+      const { phase, checks, notes } = host.step;
+      if (!isPendingPhase(phase)) return `too late: ${stepTitle(checks)} is already ${phase}`;
+      if (action === "undo") return undoStep(host, [`undone by ${by}`]);
+      // Confirming disables the checks, so a confirmation meant for the previous step must not
+      // apply to this one.
+      if (phase === "preparing")
+        return `too early: ${stepTitle(checks)} is not applied yet; try it, then confirm it`;
+      if (host.step.confirmedBy !== undefined) return NO_CHANGE;
+      const change = { confirmedBy: by, notes: [...notes, `confirmed by ${by}`] };
+      return updateStep(host, change, "confirmed");
+    });
+  }
+
+  /**
+   * Handles a host's report. `from` is the host name from its certificate. A step that does not
+   * involve the host is reported as undone.
+   */
+  async onReport(from: string, report: StepReport): Promise<StepReportResponse> {
+    const { store, clock, pending } = this.#deps;
+    if (report.event === "running") return pending.timeOf(report.id);
+    const ofReport = (step: StepRecord | undefined) =>
+      step?.id === report.id && isParty(step, from);
+    const before = pendingIn((await store.state()).hosts)?.step;
+    // The operator who started the step is the author of its resources.
+    const user = report.event === "confirmed" && before !== undefined ? before.by : `host/${from}`;
+    if (ofReport(before))
+      await this.#commit(user, report.id, (state) => {
+        const host = pendingIn(state.hosts);
+        if (host === undefined || !ofReport(host.step)) return NO_CHANGE;
+        return applyStepReport(state, host, from, report, clock.wallMs());
+      });
+    const after = await store.state();
+    const step = after.hosts.map((host) => host.step).find(ofReport);
+    if (step === undefined) return { phase: "undone", mayProceed: false };
+    return {
+      phase: step.phase,
+      mayProceed: mayProceed(step, report.event, pending.leftMs(after, step.id)),
+    };
+  }
+
+  /** `compute` returns the change, or the reason to reject it. */
+  async #commit(
+    user: string,
+    id: string,
+    compute: (state: MeshState) => StepChange | string,
+  ): Promise<Result<StepView, StepRefusal>> {
+    const done = await this.#deps.pending.commit({ user }, id, compute);
+    if (!done.ok) return done;
+    const view = (await this.views()).find((one) => one.id === id);
+    return view === undefined ? err({ message: `there is no step ${id}` }) : ok(view);
+  }
+
+  #refuseStart(state: MeshState, host: string): string | undefined {
+    if (!state.hosts.some(({ name }) => name === host)) return `no host ${host} has joined`;
+    return this.#deps.pending.refuseStart(state);
+  }
+}

@@ -1,0 +1,189 @@
+// API routes that create, list, extend and revoke operators, and set their roles.
+
+import { Hono } from "hono";
+import * as z from "zod";
+import {
+  type ExtendResponse,
+  isOperatorName,
+  type OperatorResponse,
+  type OperatorsResponse,
+  type OperatorView,
+  type RevokeResponse,
+  type RolesResponse,
+} from "#agent/api/operator/operator-api.ts";
+import {
+  isAdmin,
+  isRole,
+  normalizeRoles,
+  ROLES_MAX,
+  roleProblem,
+} from "#agent/api/operator/roles.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { Issuer } from "#registry/ca/issuer.ts";
+import { hashOfSecret, makeSecret } from "#registry/ca/secrets.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
+import {
+  type OperatorEnv,
+  readOperatorsBody,
+  withCredential,
+} from "#registry/http/require-operator.ts";
+import type { OperatorRecord, Store } from "#registry/store/store.ts";
+import {
+  createOperator,
+  extendOperator,
+  groupTokensOf,
+  OPERATOR_TTL_DEFAULT_MS,
+  OPERATOR_TTL_MAX_MS,
+  OPERATOR_TTL_MIN_MS,
+  OPERATORS_MAX,
+  revokedGroupTokens,
+  revokeOperator,
+  setRoles,
+} from "./operator-access.ts";
+import { isExpired } from "./operator-token.ts";
+
+export interface AccessRoutesDeps {
+  readonly store: Store;
+  readonly mesh: Mesh;
+  readonly issuer: Issuer;
+  readonly clock: Clock;
+  /** The https URLs to put in join tokens. */
+  servers(): readonly string[];
+  /** Called when an operator's token is revoked, so that its open sessions end at once. */
+  accessEnded(): void;
+}
+
+const ttlSeconds = z
+  .int()
+  .min(OPERATOR_TTL_MIN_MS / 1000)
+  .max(OPERATOR_TTL_MAX_MS / 1000)
+  .default(OPERATOR_TTL_DEFAULT_MS / 1000);
+export const rolesField = (countMin: number) =>
+  z
+    .array(z.string().refine(isRole, { error: ({ input }) => roleProblem(String(input)) }))
+    .min(countMin)
+    .max(ROLES_MAX)
+    .transform((roles) => normalizeRoles(roles.filter(isRole)));
+const rolesBody = z.strictObject({ roles: rolesField(1) });
+const operatorBody = z
+  .strictObject({
+    name: z
+      .string()
+      .refine(isOperatorName, "must be 1 to 64 letters, digits, `.`, `_`, `@` or `-`"),
+    ttlSeconds,
+    roles: rolesField(1).optional(),
+    isReadOnly: z.boolean().default(false),
+    replaces: z.boolean().default(false),
+  })
+  .refine(
+    ({ roles, isReadOnly }) => roles === undefined || !isReadOnly,
+    "give roles or isReadOnly, not both",
+  );
+const extendBody = z.strictObject({ ttlSeconds });
+
+export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDeps) {
+  const byOf = (user: string) => ({ user, atMs: clock.wallMs() });
+  return new Hono<OperatorEnv>()
+    .get("/v1/operators", async (c) => {
+      const operators = (await store.operators()).map(viewOf);
+      return c.json({ operators } satisfies OperatorsResponse);
+    })
+    .post("/v1/operators", bounded(BODY_BYTES_MAX), async (c) => {
+      const body = await readOperatorsBody(c, operatorBody);
+      if (!body.ok) return body.error;
+      const { ttlSeconds: seconds, isReadOnly, roles, ...wanted } = body.value;
+      const token = makeSecret();
+      const secretSha256 = hashOfSecret(token);
+      const by = byOf(c.get("operator"));
+      const operator = {
+        ...wanted,
+        roles: isReadOnly ? (["read"] as const) : roles,
+        ttlMs: seconds * 1000,
+        secretSha256,
+      };
+      const { tokens } = await store.access();
+      const created = await mesh.changeAccess(withCredential(c, createOperator(operator, by)));
+      if (created.ok) {
+        accessEnded();
+        const expiresAtMs = by.atMs + operator.ttlMs;
+        const surviving = groupTokensOf(wanted.name, (await store.access()).tokens, by.atMs);
+        return c.json({
+          ...revokedGroupTokens(tokens, created.value),
+          ...(surviving.length === 0 ? {} : { remainingGroupTokens: surviving }),
+          token,
+          expiresAtMs,
+          roles: created.value.putOperators.flatMap(({ roles }) => roles),
+        } satisfies OperatorResponse);
+      }
+      if (created.error === "too_many_operators")
+        return refuse(c, 409, created.error, `there are ${OPERATORS_MAX} operators already`, {
+          hint: "revoke some: `meshctl operator list`",
+        });
+      return refuse(c, 409, created.error, `operator ${wanted.name} already exists`, {
+        hint: "choose another name, or give this one a new token with --replace",
+      });
+    })
+    .post("/v1/operators/:name/extend", bounded(BODY_BYTES_MAX), async (c) => {
+      const body = await readOperatorsBody(c, extendBody);
+      if (!body.ok) return body.error;
+      const name = c.req.param("name");
+      const ttlMs = body.value.ttlSeconds * 1000;
+      const extended = await mesh.changeAccess(
+        withCredential(c, extendOperator(name, ttlMs, byOf(c.get("operator")))),
+      );
+      if (!extended.ok) return refuse(c, 404, extended.error, ...noOperator(name));
+      const expiresAtMs = extended.value.putOperators[0]?.expiresAtMs ?? 0;
+      return c.json({ expiresAtMs } satisfies ExtendResponse);
+    })
+    .put("/v1/operators/:name/roles", bounded(BODY_BYTES_MAX), async (c) => {
+      const body = await readOperatorsBody(c, rolesBody);
+      if (!body.ok) return body.error;
+      const name = c.req.param("name");
+      const { roles } = body.value;
+      const { tokens } = await store.access();
+      const changed = await mesh.changeAccess(
+        withCredential(c, setRoles(name, roles, byOf(c.get("operator")))),
+      );
+      if (!changed.ok) return refuse(c, 404, changed.error, ...noOperator(name));
+      return c.json({
+        roles,
+        ...revokedGroupTokens(tokens, changed.value),
+      } satisfies RolesResponse);
+    })
+    .delete("/v1/operators/:name", async (c) => {
+      const name = c.req.param("name");
+      const { operators: before, tokens } = await store.access();
+      const by = byOf(c.get("operator"));
+      const revoked = await mesh.changeAccess(revokeOperator(name, by));
+      if (!revoked.ok) return refuse(c, 404, revoked.error, ...noOperator(name));
+      accessEnded();
+      const gone = new Set(revoked.value.removeTokens);
+      const left = before.filter((one) => one.name !== name && !isExpired(one, by.atMs));
+      return c.json({
+        ...revokedGroupTokens(tokens, revoked.value),
+        uninvited: tokens.filter((one) => gone.has(one.secretSha256)).map(({ host }) => host),
+        made: left.filter(({ createdBy }) => createdBy === name).map((one) => one.name),
+        left: left.filter(({ roles }) => isAdmin(roles)).length,
+      } satisfies RevokeResponse);
+    });
+}
+
+const noOperator = (name: string): [message: string, more: { readonly hint: string }] => [
+  `there is no operator ${JSON.stringify(name)}`,
+  { hint: "`meshctl operator list` shows them" },
+];
+
+const viewOf = ({
+  name,
+  roles,
+  createdAtMs,
+  createdBy,
+  expiresAtMs,
+}: OperatorRecord): OperatorView => ({
+  name,
+  roles,
+  createdAtMs,
+  ...(createdBy === undefined ? {} : { createdBy }),
+  expiresAtMs,
+});

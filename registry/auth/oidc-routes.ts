@@ -1,0 +1,242 @@
+// Admin API routes for the OpenID provider, its role bindings and user sessions.
+import { type Context, Hono } from "hono";
+import * as z from "zod";
+import {
+  type EndSessionsResponse,
+  isSubject,
+  type ProviderRequest,
+  type ProviderView,
+  type SessionsResponse,
+  SUBJECT_FORMS,
+} from "#agent/api/operator/oidc.ts";
+import { err, ok } from "#agent/base/result.ts";
+import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
+import {
+  bearerOf,
+  type OperatorEnv,
+  readOperatorsBody,
+  requireCredential,
+} from "#registry/http/require-operator.ts";
+import { type AccessRoutesDeps, rolesField } from "./access-routes.ts";
+import { refuseLogin } from "./login-routes.ts";
+import { type Logins, NO_PROVIDER } from "./logins.ts";
+import { boundRoles } from "./oidc-user.ts";
+import { revokedGroupTokens, revokeJoinTokensOf } from "./operator-access.ts";
+import { isSafeUrl } from "./provider-fetch.ts";
+import {
+  haveSameSubjects,
+  isLoginSecret,
+  NO_CHANGE,
+  type Provider,
+  type SessionStore,
+} from "./session-store.ts";
+
+export interface OidcRoutesDeps
+  extends Pick<AccessRoutesDeps, "store" | "mesh" | "clock" | "accessEnded"> {
+  readonly userSessions: SessionStore;
+  readonly logins: Logins;
+}
+
+export const BINDINGS_MAX = 1_000;
+
+const word = z.string().regex(/^[\x21-\x7e]{1,512}$/, "must be printable ASCII without spaces");
+const providerBody: z.ZodType<ProviderRequest> = z.strictObject({
+  issuer: word.refine((text) => {
+    const url = URL.parse(text);
+    return (
+      url !== null && isSafeUrl(url) && !/[?#]/.test(text) && url.username + url.password === ""
+    );
+  }, "must be an https URL without query or password"),
+  clientId: word,
+  clientSecret: z.string().min(1).max(4_096).optional(),
+  caPem: z
+    .string()
+    .max(262_144)
+    .includes("BEGIN CERTIFICATE", "must be certificates in PEM")
+    .optional(),
+  urls: z
+    .array(
+      word.refine(
+        (text) => text.startsWith("https:") && URL.parse(text)?.origin === text,
+        "must be https://HOST:PORT, without a path",
+      ),
+    )
+    .min(1)
+    .max(16),
+  scopes: z.array(word).max(32),
+  groupsClaim: word,
+  sessionSeconds: z
+    .int()
+    .min(60)
+    .max(7 * 86_400),
+  hasDeviceFlow: z.boolean(),
+});
+const bindingBody = z.strictObject({
+  subject: z
+    .string()
+    .refine(isSubject, SUBJECT_FORMS)
+    .transform((text) => (text.startsWith("email:") ? text.toLowerCase() : text)),
+  roles: rolesField(0),
+});
+
+export function oidcRoutes(deps: OidcRoutesDeps) {
+  const { mesh, userSessions, clock, accessEnded } = deps;
+  return new Hono<OperatorEnv>()
+    .get("/v1/oidc", async (c) => {
+      const provider = await userSessions.provider();
+      return provider === undefined ? refuseLogin(c, NO_PROVIDER) : c.json(viewOf(provider));
+    })
+    .put("/v1/oidc", bounded(BODY_BYTES_MAX), (c) => setProvider(c, deps))
+    .put("/v1/oidc/bindings", bounded(BODY_BYTES_MAX), (c) => bind(c, deps))
+    .delete("/v1/oidc", async (c) => {
+      const removed = await mesh.changeAccess<"none">(({ secrets }) => {
+        const removeSecrets = secrets.filter(isLoginSecret).map(({ name }) => name);
+        if (removeSecrets.length === 0) return err("none");
+        const actions = ["remove the OpenID provider with its bindings and sessions"];
+        return ok({
+          ...NO_CHANGE,
+          removeSecrets,
+          user: c.get("operator"),
+          actions,
+          atMs: clock.wallMs(),
+        });
+      });
+      accessEnded();
+      return removed.ok ? c.json({}) : refuseLogin(c, NO_PROVIDER);
+    })
+    .get("/v1/oidc/sessions", async (c) => c.json(await sessionsOf(deps)))
+    .delete("/v1/oidc/sessions/:operator", (c) => endSessions(c, deps))
+    .post("/v1/logout", async (c) =>
+      c.json({ hasEnded: await userSessions.end(bearerOf(c) ?? "") }),
+    );
+}
+
+const viewOf = ({ clientSecret, caPem, ...rest }: Provider): ProviderView => ({
+  ...rest,
+  hasClientSecret: clientSecret !== undefined,
+  hasCa: caPem !== undefined,
+});
+
+async function setProvider(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promise<Response> {
+  const { mesh, userSessions, logins, clock } = deps;
+  const body = await readOperatorsBody(c, providerBody);
+  if (!body.ok) return body.error;
+  const wanted = body.value;
+  const checked = await logins.check(wanted);
+  if (!checked.ok)
+    return refuseLogin(c, {
+      ...checked.error,
+      hint: "nothing was stored: check --issuer and --ca-file",
+    });
+  const refusal = await c.get("admitAgain")();
+  if (refusal !== undefined) return refusal;
+  let provider: Provider = { ...wanted, bindings: [] };
+  const stored = await mesh.changeAccess<"other_issuer">(({ operators, secrets }) => {
+    requireCredential(c, { operators, secrets });
+    const before = userSessions.providerIn(secrets);
+    provider = { ...wanted, bindings: before?.bindings ?? [] };
+    if (provider.bindings.length > 0 && before?.issuer !== wanted.issuer)
+      return err("other_issuer");
+    const ended =
+      before && haveSameSubjects(before, wanted) ? [] : userSessions.sessionsIn(secrets);
+    return ok({
+      ...NO_CHANGE,
+      putSecrets: [userSessions.sealProvider(provider)],
+      removeSecrets: ended.map(({ key }) => key),
+      user: c.get("operator"),
+      actions: [
+        `set the OpenID provider ${wanted.issuer}, client ${wanted.clientId}, groups claim ${wanted.groupsClaim}`,
+      ],
+      atMs: clock.wallMs(),
+    });
+  });
+  deps.accessEnded();
+  if (stored.ok) return c.json(viewOf(provider));
+  return refuse(c, 409, stored.error, "the bindings name groups and users of another issuer", {
+    hint: "note them (`meshctl oidc show`), run `meshctl oidc remove`, then set the new provider and bind again",
+  });
+}
+
+async function bind(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promise<Response> {
+  const { mesh, userSessions, clock } = deps;
+  const body = await readOperatorsBody(c, bindingBody);
+  if (!body.ok) return body.error;
+  const { subject, roles } = body.value;
+  const stored = await mesh.changeAccess<"none" | "not_found" | "too_many">(
+    ({ operators, secrets }) => {
+      requireCredential(c, { operators, secrets });
+      const before = userSessions.providerIn(secrets);
+      if (before === undefined) return err("none");
+      const old = before.bindings.find((one) => one.subject === subject)?.roles;
+      const others = before.bindings.filter((one) => one.subject !== subject);
+      if (old === undefined && roles.length === 0) return err("not_found");
+      if (others.length >= BINDINGS_MAX) return err("too_many");
+      const bindings = roles.length === 0 ? others : [...others, { subject, roles }];
+      const verb =
+        roles.length === 0 ? `unbind ${subject}` : `bind ${subject} to ${roles.join(", ")}`;
+      return ok({
+        ...NO_CHANGE,
+        putSecrets: [userSessions.sealProvider({ ...before, bindings })],
+        user: c.get("operator"),
+        actions: [old === undefined ? verb : `${verb} (was ${old.join(", ")})`],
+        atMs: clock.wallMs(),
+      });
+    },
+  );
+  deps.accessEnded();
+  if (stored.ok) return c.json({ subject, roles });
+  if (stored.error === "none") return refuseLogin(c, NO_PROVIDER);
+  const hint = "`meshctl oidc show` lists the bindings";
+  return stored.error === "not_found"
+    ? refuse(c, 404, stored.error, `${subject} has no binding`, { hint })
+    : refuse(c, 409, stored.error, `there are ${BINDINGS_MAX} bindings already`, { hint });
+}
+
+async function sessionsOf({
+  store,
+  userSessions,
+  clock,
+}: OidcRoutesDeps): Promise<SessionsResponse> {
+  const { secrets } = await store.access();
+  const bindings = userSessions.providerIn(secrets)?.bindings ?? [];
+  const live = userSessions.sessionsIn(secrets).filter((one) => clock.wallMs() < one.expiresAtMs);
+  return {
+    sessions: live.map((session) => {
+      const { name: operator, isPage, createdAtMs, expiresAtMs } = session;
+      return { operator, roles: boundRoles(session, bindings), isPage, createdAtMs, expiresAtMs };
+    }),
+  };
+}
+
+/** Ends a user's sessions. Also revokes the user's unused join tokens, which outlive sessions. */
+async function endSessions(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promise<Response> {
+  const { store, mesh, userSessions, clock } = deps;
+  const name = c.req.param("operator") ?? "";
+  const { operators, tokens: before } = await store.access();
+  const made = operators.filter(({ createdBy }) => createdBy === name).map((one) => one.name);
+  const done = await mesh.changeAccess<"not_found">(({ secrets, tokens }) => {
+    const atMs = clock.wallMs();
+    const ended = userSessions.sessionsIn(secrets).filter((one) => one.name === name);
+    const { removeTokens, actions } = revokeJoinTokensOf(name, tokens, atMs);
+    if (!name.startsWith("oidc:") || ended.length + removeTokens.length + made.length === 0)
+      return err("not_found");
+    return ok({
+      ...NO_CHANGE,
+      removeTokens,
+      removeSecrets: ended.map(({ key }) => key),
+      user: c.get("operator"),
+      actions: [`end the sessions of ${name}`, ...actions],
+      atMs,
+    });
+  });
+  deps.accessEnded();
+  if (done.ok)
+    return c.json({
+      ...revokedGroupTokens(before, done.value),
+      ended: done.value.removeSecrets?.length ?? 0,
+      made,
+    } satisfies EndSessionsResponse);
+  return refuse(c, 404, "not_found", `${JSON.stringify(name)} has no session`, {
+    hint: "`meshctl oidc sessions` lists them",
+  });
+}

@@ -1,0 +1,202 @@
+// API routes for gateway certificates: upload, order by ACME, list (without keys) and delete. push/
+// distributes them to hosts.
+import { type Context, Hono } from "hono";
+import * as z from "zod";
+import { isHttpProtocol } from "#agent/api/networking/gateway.ts";
+import {
+  CREDENTIAL_NAME,
+  CREDENTIAL_PART_CHARS_MAX,
+  CREDENTIALS_MAX,
+  type CredentialResponse,
+  type CredentialsResponse,
+  LETS_ENCRYPT,
+  type OrderRequest,
+} from "#agent/api/session/credentials.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { isLoginSecret } from "#registry/auth/session-store.ts";
+import { checkCredential } from "#registry/ca/check-credential.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
+import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
+import { challengeOf, gatewayHostsOf, orderOf, secretOf } from "#registry/model/gateway-secrets.ts";
+import { normalizedGateways } from "#registry/model/gateways.ts";
+import type { MeshState, SealedSecret, Store } from "#registry/store/store.ts";
+import { termsOf } from "./acme-order.ts";
+import type { CertificateOrders } from "./certificate-orders.ts";
+import type { SecretCodec, StoredCredential } from "./stored-secrets.ts";
+
+export interface CredentialRoutesDeps {
+  readonly store: Store;
+  readonly mesh: Mesh;
+  readonly secrets: SecretCodec;
+  readonly orders: Pick<CertificateOrders, "reconcile">;
+  readonly clock: Clock;
+}
+
+const part = z.string().max(CREDENTIAL_PART_CHARS_MAX).optional();
+const credentialBody = z.strictObject({ certificate: part, key: part, authorities: part });
+/** A DNS name that an ACME server can resolve. */
+const host = z
+  .string()
+  .regex(/^(?=.{4,253}$)(?:[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z][a-z0-9-]*[a-z0-9]$/, {
+    error:
+      "must be a host name such as shop.example.com: HTTP-01 cannot validate wildcards or addresses",
+  });
+const hosts = z.array(host).min(1).max(100);
+const orderBody: z.ZodType<OrderRequest> = z.strictObject({
+  hosts: hosts.optional(),
+  directory: z
+    .url({ protocol: /^https$/ })
+    .max(2_048)
+    .optional(),
+  roots: part,
+  email: z.email().max(254).optional(),
+  agreesToTerms: z.boolean(),
+});
+
+const NOTHING = { putOperators: [], removeOperators: [], removeTokens: [] };
+
+export function credentialRoutes(deps: CredentialRoutesDeps) {
+  const { store, mesh, secrets: secretCodec, clock } = deps;
+  return new Hono<OperatorEnv>()
+    .get("/v1/secrets", async (c) => {
+      const credentials = secretCodec.views(await store.state(), clock.wallMs());
+      return c.json({ credentials } satisfies CredentialsResponse);
+    })
+    .put("/v1/secrets/:name", bounded(BODY_BYTES_MAX), async (c) => {
+      const body = await readOperatorsBody(c, credentialBody);
+      if (!body.ok) return body.error;
+      const name = c.req.param("name");
+      if (!CREDENTIAL_NAME.test(name)) return refuse(c, 400, ...BAD_NAME);
+      const by = { user: c.get("operator"), atMs: clock.wallMs() };
+      const checked = checkCredential(body.value, by.atMs);
+      if (!checked.ok) return refuse(c, 400, "invalid_credential", checked.error);
+      const { warnings, ...checkedParts } = checked.value;
+      const put = await replace(
+        deps,
+        name,
+        by,
+        secretCodec.seal(secretOf(name), { ...checkedParts, ...by }),
+      );
+      if (!put.ok) return refuse(c, 409, ...TOO_MANY);
+      const credential = secretCodec
+        .views(await store.state(), clock.wallMs())
+        .find((one) => one.name === name);
+      if (credential === undefined) return refuse(c, 409, ...DELETED);
+      return c.json({ credential, isNew: put.value, warnings } satisfies CredentialResponse);
+    })
+    .post("/v1/secrets/:name/order", bounded(BODY_BYTES_MAX), (c) => order(c, deps))
+    .delete("/v1/secrets/:name", async (c) => {
+      const name = c.req.param("name");
+      const by = { user: c.get("operator"), atMs: clock.wallMs() };
+      const deleted = await mesh.changeAccess<"not_found">(({ secrets }) => {
+        const removeSecrets = allOf(name, secrets);
+        if (removeSecrets.length === 0) return err("not_found");
+        return ok({ ...NOTHING, removeSecrets, actions: [`delete secret ${name}`], ...by });
+      });
+      if (deleted.ok) return c.json({});
+      return refuse(c, 404, "not_found", `there is no secret ${JSON.stringify(name)}`, {
+        hint: "`meshctl secret list` shows them",
+      });
+    });
+}
+
+const BAD_NAME = ["invalid_name", "the name may contain only a-z, 0-9, `-` and `.`"] as const;
+const TOO_MANY = [
+  "too_many",
+  `there are ${CREDENTIALS_MAX} secrets already: \`meshctl secret list\` shows those that no host needs`,
+] as const;
+const DELETED = ["conflict", "another operator deleted it meanwhile"] as const;
+
+interface By {
+  readonly user: string;
+  readonly atMs: number;
+}
+
+/** The names of all stored secrets that belong to a credential. */
+const allOf = (name: string, secrets: readonly SealedSecret[]): string[] =>
+  secrets
+    .map((one) => one.name)
+    .filter(
+      (one) =>
+        one === secretOf(name) || one === orderOf(name) || one.startsWith(challengeOf(name, "")),
+    );
+
+/**
+ * Replaces a credential with an uploaded certificate or an ACME order. True: the credential is new.
+ */
+async function replace(
+  { mesh }: CredentialRoutesDeps,
+  name: string,
+  by: By,
+  secret: SealedSecret,
+): Promise<Result<boolean, "too_many">> {
+  let isNew = false;
+  const put = await mesh.changeAccess<"too_many">(({ secrets }) => {
+    const before = allOf(name, secrets);
+    isNew = before.length === 0;
+    if (isNew && secrets.filter((one) => !isLoginSecret(one)).length >= CREDENTIALS_MAX)
+      return err("too_many");
+    // An existing certificate stays in use until the ordered one arrives.
+    const removeSecrets = before.filter((one) => one !== secretOf(name));
+    const actions = [`${isNew ? "create" : "replace"} secret ${name}`];
+    return ok({ ...NOTHING, removeSecrets, putSecrets: [secret], actions, ...by });
+  });
+  return put.ok ? ok(isNew) : put;
+}
+
+async function order(c: Context<OperatorEnv>, deps: CredentialRoutesDeps): Promise<Response> {
+  const { store, secrets: secretCodec, orders, clock } = deps;
+  const body = await readOperatorsBody(c, orderBody);
+  if (!body.ok) return body.error;
+  const name = c.req.param("name") ?? "";
+  if (!CREDENTIAL_NAME.test(name)) return refuse(c, 400, ...BAD_NAME);
+  const { directory = LETS_ENCRYPT, roots, agreesToTerms, ...wanted } = body.value;
+  const server = { directory, roots };
+  const state = await store.state();
+  const named = wanted.hosts ?? gatewayHostsOf(name, state.resources);
+  const flaw = named.length === 0 ? NO_HOSTS : flawOf(named);
+  if (flaw !== undefined)
+    return refuse(c, 400, "invalid_hosts", flaw, { hint: "list them with --host" });
+  if (!agreesToTerms) {
+    const terms = await termsOf(server).catch((cause: unknown) => `${directory}: ${String(cause)}`);
+    return refuse(c, 409, "terms_not_agreed", `the ACME server has terms of service: ${terms}`, {
+      hint: "read them, then accept them with --agree-to-terms",
+    });
+  }
+  const { authorities } = secretCodec.read<StoredCredential>(state.secrets, secretOf(name)) ?? {};
+  const by = { user: c.get("operator"), atMs: clock.wallMs() };
+  const sealed = secretCodec.seal(orderOf(name), {
+    ...wanted,
+    server,
+    authorities,
+    isFirst: true,
+    ...by,
+  });
+  const put = await replace(deps, name, by, sealed);
+  if (!put.ok) return refuse(c, 409, ...TOO_MANY);
+  void orders.reconcile();
+  const credential = secretCodec
+    .views(await store.state(), clock.wallMs())
+    .find((one) => one.name === name);
+  if (credential === undefined) return refuse(c, 409, ...DELETED);
+  const warnings = servesPort80(state.resources) ? [] : [NO_PORT];
+  return c.json({ credential, isNew: put.value, warnings } satisfies CredentialResponse);
+}
+
+const NO_HOSTS = "no Gateway names this credential yet, so its hosts are not known";
+const NO_PORT =
+  "no Gateway serves port 80 with protocol HTTP, which the ACME challenge needs: add such a server (`httpsRedirect: true` is enough)";
+
+function flawOf(named: readonly string[]): string | undefined {
+  const checked = hosts.safeParse(named);
+  if (checked.success) return undefined;
+  const [{ path, message } = { path: [], message: "" }] = checked.error.issues;
+  return `${named[Number(path[0])] ?? "the list"} ${message}`;
+}
+
+const servesPort80 = (resources: MeshState["resources"]): boolean =>
+  normalizedGateways(resources)
+    .flatMap(({ servers }) => servers)
+    .some(({ port }) => port.number === 80 && isHttpProtocol(port.protocol));

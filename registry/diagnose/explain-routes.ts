@@ -1,0 +1,132 @@
+// API routes that explain why a request was denied, or would be.
+import { type Context, Hono } from "hono";
+import * as z from "zod";
+import { mayTap, tapperOf } from "#agent/api/operator/roles.ts";
+import type { DecisionResponse } from "#agent/api/session/decisions.ts";
+import type { ExplainError, ExplainQuery, ExplainResponse } from "#agent/api/session/explain.ts";
+import { err, type Result } from "#agent/base/result.ts";
+import { explainQuery } from "#agent/policy/explain/query.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import { auditReading, type CallAuditDeps } from "#registry/http/call-audit.ts";
+import { BODY_BYTES_MAX, bounded, readBody, refuse } from "#registry/http/errors.ts";
+import type { OperatorEnv } from "#registry/http/require-operator.ts";
+import { withoutHeaderValues } from "#registry/model/redact.ts";
+import type { OtherServers } from "#registry/peers/other-servers.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import { namespaceOf } from "./denial-view.ts";
+import { meshDirectory } from "./explain-mesh.ts";
+import { findDecision } from "./find-decision.ts";
+import { sanitized } from "./recall.ts";
+
+export interface ExplainDeps {
+  readonly hub: Hub;
+  readonly mesh: Pick<Mesh, "settings">;
+}
+
+const name = z.string().min(1).max(1_024);
+const querySchema = z.strictObject({
+  from: name,
+  to: name,
+  port: z.int().min(1).max(65_535).optional(),
+  method: z.string().max(128).optional(),
+  path: z.string().max(8_192).optional(),
+  host: z.string().max(1_024).optional(),
+  headers: z
+    .array(z.tuple([z.string().max(256), z.string().max(8_192)]))
+    .max(100)
+    .optional(),
+  address: z.string().max(64).optional(),
+  serverName: z.string().max(255).optional(),
+  isTcp: z.boolean().optional(),
+});
+
+const STATUS = {
+  unknown_name: 404,
+  ambiguous_name: 409,
+  no_such_port: 404,
+  not_here: 404,
+  invalid_question: 400,
+} as const satisfies Record<ExplainError["code"], number>;
+
+interface ExplainRoutesDeps extends ExplainDeps, Pick<CallAuditDeps, "limits" | "clock"> {
+  readonly mesh: ExplainDeps["mesh"] & CallAuditDeps["mesh"];
+  readonly others: OtherServers;
+}
+
+export function explainRoutes(deps: ExplainRoutesDeps) {
+  return new Hono<OperatorEnv>()
+    .get("/v1/decisions/:id", (c) => showDecision(c, deps, c.req.param("id")))
+    .post("/v1/explain", bounded(BODY_BYTES_MAX), async (c) => {
+      const body = await readBody(c, querySchema);
+      if (!body.ok) return body.error;
+      const result = evaluate(c, deps, body.value);
+      return result.ok ? c.json(result.value) : result.error;
+    });
+}
+
+const WITHOUT_ROLE =
+  "ask an admin for the role. `meshctl explain --from CALLER --to CALLED` tests a call without it";
+
+/**
+ * A decision describes one request, and its ids are sequential, so a reader could enumerate them.
+ * So it requires the tap role and an audit record.
+ */
+async function showDecision(
+  c: Context<OperatorEnv>,
+  deps: ExplainRoutesDeps,
+  id: string,
+): Promise<Response> {
+  const found = await findDecision({ ...deps, mesh: deps.mesh.settings }, id);
+  if (!found.ok) {
+    const { code, message, hint } = found.error;
+    return refuse(c, code === "invalid_id" ? 400 : 404, code, message, { hint });
+  }
+  const namespace = namespaceOf(found.value.record);
+  if (!mayTap(c.get("roles"), namespace)) {
+    const message = `this call needs the role ${sanitized(tapperOf(namespace))} or admin`;
+    return refuse(c, 403, "forbidden", message, { hint: WITHOUT_ROLE });
+  }
+  const refusal = await auditReading(c, c.get("operator"), deps);
+  return refusal ?? c.json(found.value satisfies DecisionResponse);
+}
+
+/**
+ * Explains an edge of the dashboard's graph. The query string names only the client and the
+ * destination.
+ */
+export function explainEdge(c: Context, deps: ExplainDeps): Response {
+  const result = explainBody(c, deps, c.req.query());
+  if (!result.ok) return result.error;
+  const results = result.value.results.map(({ hosts, explanation }) => ({
+    hosts,
+    explanation: { ...explanation, steps: explanation.steps.map(withoutHeaderValues) },
+  }));
+  return c.json({ ...result.value, results } satisfies ExplainResponse);
+}
+
+/**
+ * Validates and evaluates `body` as POST /v1/explain does. The message for a malformed field starts
+ * with the field's name.
+ */
+export function explainBody(c: Context, deps: ExplainDeps, body: unknown): ExplainOutcome {
+  const query = querySchema.safeParse(body);
+  if (query.success) return evaluate(c, deps, query.data);
+  const [issue] = query.error.issues;
+  return err(refuse(c, 400, "invalid_question", `${String(issue?.path[0])}: ${issue?.message}`));
+}
+
+type ExplainOutcome = Result<ExplainResponse, Response>;
+
+function evaluate(c: Context, { hub, mesh }: ExplainDeps, query: ExplainQuery): ExplainOutcome {
+  const { latest } = hub;
+  if (latest === undefined)
+    return err(
+      refuse(c, 503, "no_version", "the server has not published a configuration yet", {
+        hint: "try again",
+      }),
+    );
+  const result = explainQuery(meshDirectory(latest, mesh.settings), query);
+  if (result.ok) return result;
+  const { code, message, hint } = result.error;
+  return err(refuse(c, STATUS[code], code, message, { hint }));
+}

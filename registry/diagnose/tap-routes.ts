@@ -1,0 +1,174 @@
+// API routes for `meshctl tap` and `meshctl logs` (agent/api/session/taps.ts, ADR 90). The
+// server stores no state for a tap. A sealed ticket proves that the tap was audited. The operator's
+// token and roles are rechecked at each poll.
+
+import { type Context, Hono } from "hono";
+import * as z from "zod";
+import { mayTap, tapperOf } from "#agent/api/operator/roles.ts";
+import {
+  type HostCalls,
+  TAIL_MAX,
+  TAP_CHARS_MAX,
+  TAP_RATE_MAX,
+  type Tap,
+  type TappedCalls,
+  type TapRequest,
+  type TapResponse,
+} from "#agent/api/session/taps.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { LINE_BYTES_MAX } from "#agent/base/format/logged-call.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { hashOfSecret } from "#registry/ca/secrets.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import { bounded, refuse, tooSoon } from "#registry/http/errors.ts";
+import type { Limits } from "#registry/http/limits.ts";
+import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
+import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import { charsOf, parseRecord } from "#registry/push/tap-message.ts";
+import { AUDIT_PREFIX } from "#registry/store/audit-classes.ts";
+import { meshDirectory } from "./explain-mesh.ts";
+import { planTap, type TapPlan } from "./tap-plan.ts";
+
+export interface TapRoutesDeps {
+  readonly hub: Hub;
+  readonly mesh: Mesh;
+  readonly cipher: SecretCipher;
+  readonly limits: Limits;
+  readonly clock: Clock;
+  /** The URLs of each other server. */
+  otherServers(): TapResponse["servers"];
+}
+
+/** Ticket lifetime, which ensures an audit record for each hour of a tap. */
+export const TICKET_MS = 3_600_000;
+const BODY_BYTES_MAX = 16_384;
+/** Limit on the lines of all hosts in one response. Each host gets an equal share. */
+const RESPONSE_CHARS_MAX = 8_388_608;
+
+const ascii = z.string().regex(/^[!-~]{1,256}$/, "must be 1 to 256 printable ASCII characters");
+const startBody = z.strictObject({
+  kind: z.enum(["tap", "logs"]),
+  target: ascii,
+  nonce: ascii,
+  side: z.enum(["inbound", "outbound", "callers"]).optional(),
+  statuses: z
+    .array(z.string().regex(/^[1-5](?:[0-9]{2}|xx)$/))
+    .min(1)
+    .max(16)
+    .optional(),
+  isFailed: z.boolean().optional(),
+  minDurationMs: z
+    .int()
+    .min(1)
+    .max(2 ** 31 - 1)
+    .optional(),
+  from: ascii.optional(),
+  method: ascii.optional(),
+  pathPrefix: ascii.optional(),
+  rate: z.int().min(1).max(TAP_RATE_MAX),
+  tail: z.int().min(0).max(TAIL_MAX),
+});
+const pollBody = z.strictObject({ ticket: z.string() });
+
+interface Ticket {
+  readonly request: TapRequest;
+  readonly untilMs: number;
+}
+
+/** Binds a ticket to its operator, so that no other operator can use it. */
+const sealOf = (c: Context<OperatorEnv>): string => `tap of ${c.get("operator")}`;
+
+export function tapRoutes(deps: TapRoutesDeps) {
+  const { hub, mesh, cipher, limits, clock, otherServers } = deps;
+  return new Hono<OperatorEnv>()
+    .post("/v1/taps", bounded(BODY_BYTES_MAX), async (c) => {
+      const body = await readOperatorsBody(c, startBody);
+      if (!body.ok) return body.error;
+      const plan = permittedPlan(c, deps, body.value);
+      if (!plan.ok) return plan.error;
+      const [user, atMs] = [c.get("operator"), clock.wallMs()];
+      const waitMs = limits.write(user);
+      if (waitMs > 0) return tooSoon(c, waitMs, "too many tap or log requests by this operator");
+      const { target, side } = plan.value;
+      const request = { ...body.value, side };
+      const change = { putOperators: [], removeOperators: [], removeTokens: [], user, atMs };
+      await mesh.changeAccess(() => ok({ ...change, actions: [auditLine(target, request)] }));
+      const ticket = JSON.stringify({ request, untilMs: atMs + TICKET_MS } satisfies Ticket);
+      const response = { ticket: cipher.seal(sealOf(c), ticket), target, side };
+      const warnings = plan.value.warnings();
+      return c.json({ ...response, warnings, servers: otherServers() } satisfies TapResponse);
+    })
+    .post("/v1/taps/calls", bounded(BODY_BYTES_MAX), async (c) => {
+      const body = await readOperatorsBody(c, pollBody);
+      if (!body.ok) return body.error;
+      const opened = cipher.open(sealOf(c), body.value.ticket);
+      const ticket = opened === undefined ? undefined : (JSON.parse(opened) as Ticket);
+      if (ticket === undefined || ticket.untilMs <= clock.wallMs())
+        return refuse(c, 409, "tap_expired", "this ticket has expired, or is another operator's", {
+          hint: "run the command again",
+        });
+      const { request } = ticket;
+      const waitMs = limits.poll(c.get("operator"));
+      if (waitMs > 0) return tooSoon(c, waitMs, "too many tap or log requests by this operator");
+      const plan = permittedPlan(c, deps, request);
+      if (!plan.ok) return plan.error;
+      const id = hashOfSecret(JSON.stringify([c.get("operator"), request]));
+      const holder = hashOfSecret(c.get("operator"));
+      const share = Math.floor(RESPONSE_CHARS_MAX / plan.value.hosts.size);
+      const charsMax = Math.max(LINE_BYTES_MAX, Math.min(TAP_CHARS_MAX, share));
+      const { kind, rate, tail } = request;
+      const polls = [...plan.value.hosts].map(([host, own]) =>
+        pollHost(hub, host, { ...own, id, holder, kind, rate, tail, charsMax }),
+      );
+      return c.json({
+        hosts: await Promise.all(polls),
+        servers: otherServers(),
+      } satisfies TappedCalls);
+    });
+}
+
+function permittedPlan(
+  c: Context<OperatorEnv>,
+  { hub, mesh }: TapRoutesDeps,
+  request: TapRequest,
+): Result<TapPlan, Response> {
+  const { latest } = hub;
+  if (latest === undefined)
+    return err(
+      refuse(c, 503, "no_version", "the server has not published a configuration yet", {
+        hint: "try again",
+      }),
+    );
+  const plan = planTap(request, meshDirectory(latest, mesh.settings), latest.facts);
+  if (!plan.ok) {
+    const { code, message, hint } = plan.error;
+    return err(refuse(c, code === "unknown_name" ? 404 : 400, code, message, { hint }));
+  }
+  const closed = plan.value.namespaces.find((one) => !mayTap(c.get("roles"), one));
+  if (closed === undefined) return plan;
+  const message = `the calls of ${plan.value.target} need the role ${tapperOf(closed)} or admin`;
+  return err(refuse(c, 403, "forbidden", message, { hint: "ask an admin for the role" }));
+}
+
+function auditLine(target: string, request: TapRequest): string {
+  const { kind, side, target: _target, nonce: _nonce, ...options } = request;
+  const verb = kind === "tap" ? AUDIT_PREFIX.tap : `${AUDIT_PREFIX.read}logs of `;
+  return `${verb}${target} (${side}) for up to an hour: ${JSON.stringify(options)}`;
+}
+
+/**
+ * Polls one host. Its name comes from its session. Its records are unverified, so only those of the
+ * requested workloads are accepted.
+ */
+async function pollHost(hub: Hub, host: string, tap: Tap): Promise<HostCalls> {
+  const response = await hub.tap(host, tap);
+  if (response?.ok !== true) return { host, error: response?.error };
+  const { lines, ...rest } = response.value;
+  if (charsOf(lines) > tap.charsMax) return { host, error: "its agent sent too much" };
+  const calls = lines
+    .map(parseRecord)
+    .filter((call) => call !== undefined)
+    .filter(({ workload }) => tap.workloads.length === 0 || tap.workloads.includes(`${workload}`));
+  return { host, calls, ...rest };
+}

@@ -1,0 +1,429 @@
+// API routes for hosts: join once with a token, then renew certificates and send reports with the
+// resulting identity.
+
+import { type Context, Hono } from "hono";
+import * as z from "zod";
+import { hostIdentity } from "#agent/api/schema/spiffe.ts";
+import {
+  ADDRESSES_MAX,
+  type AddressesRequest,
+  type AddressesResponse,
+  type CertificateRequest,
+  type CertificateResponse,
+  type JoinRequest,
+  type JoinResponse,
+  type MembershipResponse,
+  PORT_CONFLICTS_MAX,
+  PROCESS_HEADER,
+  READY_MAX,
+  type ReadinessRequest,
+  type SelfResponse,
+} from "#agent/api/session/session.ts";
+import { ROOTS_PATH, type RootsResponse } from "#agent/api/session/trust.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
+import { BACKDATE_MS } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { CertificateLog } from "#registry/audit/certificate-log.ts";
+import { caWarningsOf } from "#registry/ca/ca-expiry.ts";
+import type { Issued, IssueRefusal, Issuer } from "#registry/ca/issuer.ts";
+import { membershipIdOf } from "#registry/ca/membership-serial.ts";
+import { hashOfSecret } from "#registry/ca/secrets.ts";
+import { reportAddresses } from "#registry/changes/address-claims.ts";
+import { setReadyWorkloads } from "#registry/changes/host-changes.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import type { Refusal } from "#registry/changes/plan/change.ts";
+import { BODY_BYTES_MAX, bounded, readBody, refuse, tooSoon } from "#registry/http/errors.ts";
+import { hostOf, NOT_A_MEMBER } from "#registry/http/host-of.ts";
+import type { Limits } from "#registry/http/limits.ts";
+import type { Bindings, Peer } from "#registry/http/peer.ts";
+import type { Candidate } from "#registry/push/clone-detector.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import type { MeshSessions } from "#registry/push/mesh-sessions.ts";
+import { REVOCATIONS_MAX } from "#registry/revocation/revocation-feeds.ts";
+import { type FormerRootDeps, joinKeyOf, underFormerRoot } from "#registry/rotation/former-root.ts";
+import type { RotationRoutesDeps } from "#registry/rotation/routes.ts";
+import type { HostRecord, Store } from "#registry/store/store.ts";
+import { checkJoin, type JoinCheckDeps, NEW_TOKEN, refuseJoin } from "./check-join.ts";
+import { type Returning, type ReturningLimits, returningHost } from "./expired-renewal.ts";
+import { HostReturns } from "./host-returns.ts";
+import type { JoinBatches } from "./join-batches.ts";
+import { leave } from "./leave.ts";
+import { senderOfReport } from "./report-sender.ts";
+
+/** Limit on the identities that a host requests at once. */
+export const CSRS_PER_REQUEST_MAX = 64;
+
+export interface AgentRoutesDeps
+  extends ReturningLimits,
+    JoinCheckDeps,
+    FormerRootDeps,
+    RotationRoutesDeps {
+  readonly store: Store;
+  readonly mesh: Mesh;
+  readonly joins: JoinBatches;
+  readonly hub: Hub;
+  readonly issuer: Issuer;
+  readonly certificateLog: CertificateLog;
+  readonly clock: Clock;
+  readonly timers: Timers;
+  readonly log: Log;
+  readonly limits: Limits;
+  /** Whether another server has a session with the host. */
+  isElsewhere(host: string): Promise<boolean>;
+  readonly meshSessions: MeshSessions;
+  /** The addresses of this server's machine. */
+  hostAddresses(): readonly string[];
+  /** This server's build version. */
+  readonly version: string;
+}
+
+const joinBody: z.ZodType<JoinRequest> = z.object({
+  secret: z.string().max(256),
+  host: z.string().max(256),
+  csr: z.string().max(16_384),
+  wallMs: z.number(),
+});
+const certificateBody: z.ZodType<CertificateRequest> = z.object({
+  csrs: z.array(z.string().max(16_384)).min(1).max(CSRS_PER_REQUEST_MAX),
+  joinKeySignature: z.string().max(128).optional(),
+  isForMetrics: z.boolean().optional(),
+});
+
+const ownAddresses = z.array(z.string().max(64)).max(ADDRESSES_MAX);
+const addressesBody: z.ZodType<AddressesRequest> = z.object({
+  addresses: ownAddresses,
+  portConflicts: z
+    .array(z.string().regex(/^[0-9a-f.:]{2,45} [0-9]{1,5}(\/udp)?$/))
+    .max(PORT_CONFLICTS_MAX)
+    .optional(),
+});
+
+const workloadNames = z
+  .array(z.string().regex(/^[a-z0-9-]{1,63}\/[a-z0-9-]{1,63}$/))
+  .max(READY_MAX);
+const readinessBody: z.ZodType<ReadinessRequest> = z.object({
+  ready: workloadNames,
+  unready: workloadNames,
+  addresses: ownAddresses,
+});
+
+export function agentRoutes(deps: AgentRoutesDeps) {
+  const { store, mesh, hub, issuer, clock } = deps;
+  const returns = new HostReturns(deps);
+  return new Hono<{ Bindings: Bindings }>()
+    .post("/v1/join", bounded(BODY_BYTES_MAX), (c) => join(c, deps))
+    .get("/v1/self", async (c) => {
+      const host = await hostOf(c.env.peer, issuer.trustDomain, store);
+      if (!host.ok) return refuse(c, 401, "not_a_host", host.error, NEW_TOKEN);
+      const { name, serviceAccounts } = host.value;
+      const { version: serverVersion } = deps;
+      // `meshctl check` reads the root from the host's own files.
+      const intermediates = issuer.expiries.filter(({ kind }) => kind === "intermediate");
+      const wallMs = clock.wallMs();
+      return c.json({
+        host: name,
+        serviceAccounts,
+        serverVersion,
+        wallMs,
+        ...caWarningsOf(intermediates, wallMs, deps.rotation.warnings),
+      } satisfies SelfResponse);
+    })
+    .post(ROOTS_PATH, (c) =>
+      c.json({
+        trustDomain: issuer.trustDomain,
+        current: deps.rotation.update,
+        retired: deps.roots.record.retired,
+      } satisfies RootsResponse),
+    )
+    .get("/v1/membership", (c) => membershipResponse(c, deps))
+    .delete("/v1/self", (c) => leave(c, deps))
+    .post("/v1/certificates", bounded(BODY_BYTES_MAX), async (c) => {
+      // The body comes first. A host could delay it until another host has its name.
+      const body = await readBody(c, certificateBody);
+      const peer = body.ok ? await underFormerRoot(c.env.peer, body.value, deps) : c.env.peer;
+      if (peer.is === "expired") return issueToReturning(c, deps, returns, peer, body);
+      const host = await hostOf(peer, issuer.trustDomain, store);
+      if (!host.ok) return refuse(c, 401, "not_a_host", host.error, NEW_TOKEN);
+      const { name } = host.value;
+      if (hub.cloneDetector.isCopy({ host: name, remoteAddress: c.env.remoteAddress }))
+        return refuse(c, 403, "host_is_clone", A_COPY, JOIN_ANEW);
+      if (!body.ok) return body.error;
+      const { csrs } = body.value;
+      const waitMs = deps.limits.certificates(name, c.env.remoteAddress, csrs.length);
+      if (waitMs > 0) return tooSoon(c, waitMs, `${name} asked for too many certificates`);
+      return issueAll(c, deps, host.value, body.value);
+    })
+    .post("/v1/addresses", bounded(BODY_BYTES_MAX), async (c) => {
+      const report = await readReport(c, deps, addressesBody);
+      if (!report.ok) return report.error;
+      const { host, body } = report.value;
+      const { name, addresses } = host;
+      const { remoteAddress } = c.env;
+      const isHere = deps.hostAddresses().includes(remoteAddress ?? "");
+      const compute = reportAddresses(name, { ...body, remoteAddress, isHere });
+      const [changed] =
+        compute([host, ...(hub.latest?.hosts ?? []).filter((other) => other.name !== name)])
+          ?.putHosts ?? [];
+      if (changed === undefined) return c.json({ addresses } satisfies AddressesResponse);
+      const waitMs = deps.limits.addresses(name, remoteAddress);
+      if (waitMs > 0) return tooSoon(c, waitMs, `${name} keeps changing its addresses`);
+      const stored = await mesh.report(name, compute);
+      return unlessLost(c, stored, { addresses: changed.addresses } satisfies AddressesResponse);
+    })
+    .post("/v1/readiness", bounded(BODY_BYTES_MAX), async (c) => {
+      const report = await readReport(c, deps, readinessBody);
+      if (!report.ok) return report.error;
+      const { host, body } = report.value;
+      const { name, ready: before = [] } = host;
+      const { remoteAddress } = c.env;
+      const left = new Set(body.unready);
+      const ready = [...new Set([...before, ...body.ready])]
+        .filter((one) => !left.has(one))
+        .sort()
+        .slice(0, READY_MAX);
+      if (ready.join() === before.join()) return c.json({ ready });
+      const waitMs = deps.limits.readiness(name, remoteAddress);
+      if (waitMs > 0)
+        return tooSoon(c, waitMs, `the readiness of apps on ${name} changes too often`);
+      return unlessLost(c, await mesh.report(name, setReadyWorkloads(name, ready)), { ready });
+    });
+}
+
+/** Reads a host's report about itself. Rejects it unless it comes from that host's machine. */
+async function readReport<T extends Pick<ReadinessRequest, "addresses">>(
+  c: Context<{ Bindings: Bindings }>,
+  deps: AgentRoutesDeps,
+  schema: z.ZodType<T>,
+): Promise<Result<{ readonly host: HostRecord; readonly body: T }, Response>> {
+  const { peer, remoteAddress } = c.env;
+  const first = await hostOf(peer, deps.issuer.trustDomain, deps.store);
+  if (!first.ok) return err(refuse(c, 401, "not_a_host", first.error, NEW_TOKEN));
+  const body = await readBody(c, schema);
+  if (!body.ok) return body;
+  const processId = c.req.header(PROCESS_HEADER);
+  const candidate = {
+    host: first.value.name,
+    remoteAddress,
+    ownAddresses: body.value.addresses,
+    processId,
+  };
+  const sender = await senderOfReport(first.value, candidate, {
+    ...deps,
+    cloneDetector: deps.hub.cloneDetector,
+  });
+  const host = await hostOf(peer, deps.issuer.trustDomain, deps.store); // Another host may have this name by now.
+  if (!host.ok) return err(refuse(c, 401, "not_a_host", host.error, NEW_TOKEN));
+  if (sender === "clone") return err(refuse(c, 403, "host_is_clone", A_COPY, JOIN_ANEW));
+  if (sender === "unproven") return err(refuse(c, 503, "unknown_address", UNPROVEN));
+  return ok({ host: host.value, body: body.value });
+}
+
+async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): Promise<Response> {
+  const { hub, issuer, clock } = deps;
+  const body = await readBody(c, joinBody);
+  if (!body.ok) return body.error;
+  const { host, secret, csr } = body.value;
+  const { remoteAddress } = c.env;
+  const secretSha256 = hashOfSecret(secret);
+  const isStored = (await deps.store.token(secretSha256)) !== undefined;
+  const waitMs = deps.limits.join(remoteAddress, isStored ? secretSha256 : "");
+  if (waitMs > 0) return tooSoon(c, waitMs, "too many rejected join tokens from this address");
+  const use = {
+    secretSha256,
+    host,
+    atMs: clock.wallMs(),
+    observedAddress: remoteAddress,
+    requestSha256: hashOfSecret(csr),
+    returnGraceMs: deps.returnGraceMs,
+  };
+  // Check the token first: signing costs a thousand times more than a lookup, and this route is
+  // unauthenticated.
+  const good = await checkJoin(use, deps);
+  if (!good.ok) return refuseJoin(c, good.error, host);
+  const { token } = good.value;
+  const { group } = good.value.host;
+  const aheadMs = body.value.wallMs - use.atMs;
+  if (Math.abs(aheadMs) >= BACKDATE_MS)
+    return refuse(c, 403, "wrong_clock", clockText(aheadMs), SET_CLOCK);
+  const otherAddress = await addressOfOtherMachine(deps, { host, remoteAddress });
+  if (otherAddress !== undefined)
+    return refuse(
+      c,
+      409,
+      "host_is_connected",
+      `${host} is already a member, connected from ${otherAddress}`,
+      {
+        hint: `the token was not used. Join this machine under another name; to replace that host, first run \`meshctl host remove ${host}\``,
+      },
+    );
+  if (group !== undefined && hub.revocations.list.ids.size >= REVOCATIONS_MAX)
+    return tooSoon(c, 60_000, "the revocation list is full, because too many hosts have left");
+  const groupWaitMs =
+    group === undefined ? 0 : deps.limits.groupJoin(group.tokenId, token.group?.hostsMax);
+  if (groupWaitMs > 0) return tooSoon(c, groupWaitMs, "too many hosts joined with this token");
+  // Sign before redeeming the token, so that a bad CSR does not consume it.
+  const issued = await issuer.issue(csr, { ...good.value.host, serviceAccounts: [] });
+  if (!issued.ok) return refuse(c, 403, issued.error, CSR_REFUSALS[issued.error], RETRY_JOIN);
+  const joined = await deps.joins.add(
+    { ...use, joinKey: joinKeyOf(issued.value) },
+    token.createdBy,
+  ); // authoritative: others may have used the token meanwhile
+  if (!joined.ok) return refuseJoin(c, joined.error, host);
+  if (membershipIdOf(joined.value) !== membershipIdOf(good.value.host))
+    return tooSoon(c, 1, `${host} joined or left meanwhile`); // the repeated request gets the right serial
+  if (joined.value.joinedAtMs === use.atMs) deps.limits.admitted(remoteAddress); // not for a retried join
+  hub.noteIssued(host, issued.value.notAfterMs);
+  hub.cloneDetector.forget(host); // a machine that was a clone of this host now owns the name
+  await deps.certificateLog.record(`host/${host}`, [issued.value], remoteAddress);
+  return c.json({
+    host: joined.value.name,
+    trustDomain: issuer.trustDomain,
+    certificates: issued.value.certificates,
+    trustBundle: issuer.trustBundle,
+  } satisfies JoinResponse);
+}
+
+/**
+ * A report that lost the race against other servers was not stored. A 503 makes the agent resend
+ * it.
+ */
+const unlessLost = (c: Context, stored: Result<unknown, Refusal>, body: object): Response =>
+  !stored.ok && stored.error.code === "conflict"
+    ? refuse(c, 503, "conflict", "other servers kept changing the mesh: try again")
+    : c.json(body);
+
+/** Reports whether the sender can continue with its certificate or must rejoin. Changes nothing. */
+async function membershipResponse(
+  c: Context<{ Bindings: Bindings }>,
+  deps: AgentRoutesDeps,
+): Promise<Response> {
+  const { remoteAddress } = c.env;
+  const respond = (reason?: string): Response => {
+    const body: MembershipResponse =
+      reason === undefined ? { isMember: true } : { isMember: false, reason };
+    return c.json(body);
+  };
+  if ("chain" in c.env.peer) {
+    const waitMs = deps.limits.expiredCheck(remoteAddress); // Any client can present an expired certificate.
+    if (waitMs > 0) return tooSoon(c, waitMs, "too many expired certificates from this address");
+  }
+  const peer = await underFormerRoot(c.env.peer, "unproven", deps);
+  if (peer.is === "expired") {
+    const found = await returningHost(peer, deps);
+    return respond(!found.ok && found.error.is === "refused" ? found.error.why : undefined);
+  }
+  const host = await hostOf(peer, deps.issuer.trustDomain, deps.store);
+  if (!host.ok)
+    return peer.is === "verified" ? respond(host.error) : refuse(c, 401, "not_a_host", host.error);
+  const isCopy = deps.hub.cloneDetector.isCopy({ host: host.value.name, remoteAddress });
+  return respond(isCopy ? A_COPY : undefined);
+}
+
+/** Renews only the host's own certificate. With that, the host requests the others as usual. */
+async function issueToReturning(
+  c: Context<{ Bindings: Bindings }>,
+  deps: AgentRoutesDeps,
+  returns: HostReturns,
+  peer: Extract<Peer, { is: "expired" }>,
+  body: Result<CertificateRequest, Response>,
+): Promise<Response> {
+  const found = await returningHost(peer, deps);
+  if (!found.ok)
+    return found.error.is === "too_soon"
+      ? tooSoon(
+          c,
+          found.error.waitMs,
+          "this server has just started, and waits for running hosts to reconnect first",
+        )
+      : refuse(c, 401, "not_a_host", found.error.why, NEW_TOKEN);
+  const { host, ...returned }: Returning = found.value;
+  const { remoteAddress } = c.env;
+  if (!body.ok) return body.error;
+  const [csr = "", ...others] = body.value.csrs;
+  const waitMs = deps.limits.addresses(host.name, remoteAddress);
+  if (waitMs > 0) return tooSoon(c, waitMs, `${host.name} came back too often`);
+  const issued = await deps.issuer.issue(csr, { ...host, serviceAccounts: [] });
+  if (!issued.ok || others.length > 0)
+    return refuse(c, 403, "own_certificate_first", "this host's own certificate has expired", {
+      hint: "renew only that certificate first, then the others",
+    });
+  // Audited, because a clone of this host's disk would return the same way.
+  const isMember = await returns.record(host.name, returned, whereText(remoteAddress));
+  if (!isMember) return refuse(c, 401, "not_a_host", NOT_A_MEMBER, NEW_TOKEN); // removed meanwhile
+  await deps.certificateLog.record(`host/${host.name}`, [issued.value], remoteAddress);
+  const { identity, certificates } = issued.value;
+  return c.json({
+    issued: [{ identity, certificates }],
+    trust: deps.rotation.update,
+  } satisfies CertificateResponse);
+}
+
+/**
+ * The address at which another machine is running as this host, if any. A join token must not
+ * displace it.
+ */
+async function addressOfOtherMachine(
+  { hub, isElsewhere }: AgentRoutesDeps,
+  candidate: Candidate,
+): Promise<string | undefined> {
+  const { addresses = [], areAddressesPinned } = hub.recordOf(candidate.host) ?? {};
+  if (candidate.remoteAddress !== undefined && addresses.includes(candidate.remoteAddress))
+    return undefined;
+  const here = await hub.cloneDetector.liveSession(candidate.host);
+  if (here !== undefined)
+    return here.at === candidate.remoteAddress ? undefined : whereText(here.at);
+  if (areAddressesPinned !== false) return undefined;
+  const isThere = await isElsewhere(candidate.host).catch(() => false); // no host can join anyway while Consul is unavailable
+  return isThere ? addresses[0] : undefined;
+}
+
+const whereText = (address: string | undefined): string =>
+  address ?? "the config server's own machine";
+
+const clockText = (aheadMs: number): string =>
+  `this host's clock is ${Math.round(Math.abs(aheadMs) / 60_000)} min ${aheadMs > 0 ? "ahead of" : "behind"} the config server's, so its certificates would not be valid`;
+
+/** Issues all requested certificates or none. */
+async function issueAll(
+  c: Context<{ Bindings: Bindings }>,
+  { issuer, hub, certificateLog, rotation }: AgentRoutesDeps,
+  host: HostRecord,
+  { csrs, isForMetrics = false }: CertificateRequest,
+): Promise<Response> {
+  const own = hostIdentity(issuer.trustDomain, host.name);
+  const all: Issued[] = [];
+  for (const [i, csr] of csrs.entries()) {
+    const one = await issuer.issue(csr, host, isForMetrics);
+    if (!one.ok) {
+      const reason = CSR_REFUSALS[one.error];
+      const problems = [{ path: `csrs[${i}]`, reason, severity: "error" as const }];
+      const hint = `an operator grants it: meshctl grant add ${host.name} NAMESPACE/ACCOUNT`;
+      return refuse(c, 403, one.error, `csrs[${i}]: ${reason}`, { hint, problems });
+    }
+    const { identity, notAfterMs } = one.value;
+    if (identity === own && !isForMetrics) hub.noteIssued(host.name, notAfterMs);
+    all.push(one.value);
+  }
+  await certificateLog.record(`host/${host.name}`, all, c.env.remoteAddress);
+  const issued = all.map(({ identity, certificates }) => ({ identity, certificates }));
+  return c.json({ issued, trust: rotation.update } satisfies CertificateResponse);
+}
+
+const A_COPY = "another machine is connected as this host: this one is a clone of it";
+const UNPROVEN =
+  "this host is known at other addresses: try again when the server has stored this address";
+const JOIN_ANEW = { hint: "join this machine with its own token: meshctl join" };
+const SET_CLOCK = {
+  hint: "set the clock (timedatectl set-ntp true), then join with the same token: it was not used",
+};
+const RETRY_JOIN = { hint: "run `meshctl join -` again: the token was not used" };
+
+const CSR_REFUSALS: Readonly<Record<IssueRefusal, string>> = {
+  csr_too_large: "the certificate request is too large",
+  csr_malformed: "the certificate request is not PKCS#10 in PEM",
+  csr_bad_signature: "the certificate request has an invalid signature",
+  csr_wrong_key: "the certificate request's key is not ECDSA P-256",
+  csr_not_spiffe: "the certificate request does not name exactly one SPIFFE ID",
+  identity_not_granted: "the host is not granted this identity",
+};

@@ -1,0 +1,111 @@
+// Lets a host renew with an expired certificate during a grace period, for example after being
+// powered off (ADR 55). The certificate proves which host it was. The checks on whether it may be
+// that host again are stricter than for a valid certificate. A certificate that a wrong clock dated
+// in the future is treated alike (ADR 96).
+import { BACKDATE_MS, type Clock } from "#agent/base/clock.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { type CertificateFacts, readCertificate, verifyChain } from "#agent/pki/verify-chain.ts";
+import type { Issuer } from "#registry/ca/issuer.ts";
+import type { HostReturn } from "#registry/changes/host-changes.ts";
+import { hostOf, issuedAt } from "#registry/http/host-of.ts";
+import type { Peer } from "#registry/http/peer.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import { type HostRecord, memberSince, type Store } from "#registry/store/store.ts";
+
+export const RETURN_GRACE_DEFAULT_MS = 7 * 86_400_000;
+/**
+ * After startup, running hosts get this long to reconnect first, so that a clone cannot beat them.
+ */
+export const HOSTS_FIRST_MS = 15_000;
+
+export interface ReturningLimits {
+  /** How long after its certificate expired a host may renew. 0 disables it. */
+  readonly returnGraceMs: number;
+  /** This server's start time, on the monotonic clock. */
+  readonly startedMs: number;
+}
+
+export interface ReturningDeps extends ReturningLimits {
+  readonly store: Store;
+  readonly hub: Hub;
+  readonly issuer: Issuer;
+  readonly clock: Clock;
+  /** Whether another server has a session with the host. */
+  isElsewhere(host: string): Promise<boolean>;
+}
+
+export interface Returning extends HostReturn {
+  readonly host: HostRecord;
+}
+
+export type ReturnRefusal =
+  | { readonly is: "too_soon"; readonly waitMs: number }
+  | { readonly is: "refused"; readonly why: string };
+
+/**
+ * Checks whether the holder of an expired certificate may renew it, and returns its host record.
+ */
+export async function returningHost(
+  { chain, roots }: Extract<Peer, { is: "expired" }>,
+  deps: ReturningDeps,
+): Promise<Result<Returning, ReturnRefusal>> {
+  const { store, hub, issuer, clock } = deps;
+  const refuse = (why: string) => err({ is: "refused", why } as const);
+  const facts = readCertificate(chain[0] ?? "");
+  if (facts === undefined) return refuse("the client certificate cannot be read");
+  const { notAfterMs } = facts;
+  // TLS reports "expired" for a certificate from any CA. So verify the whole chain as of its last
+  // valid moment.
+  const trust = { trustDomain: issuer.trustDomain, roots: roots ?? issuer.trustBundle };
+  const identity = await verifyChain(chain, trust, notAfterMs, "client");
+  if (!identity.ok) return refuse(`the client certificate is rejected: ${identity.error}`);
+  const presented = { is: "verified", ...facts, identity: identity.value } as const;
+  const host = await hostOf(presented, issuer.trustDomain, store);
+  if (!host.ok) return refuse(host.error);
+  const { name } = host.value;
+  if (isPastGrace(name, notAfterMs, deps)) {
+    const date = new Date(notAfterMs).toISOString();
+    return refuse(`the host's certificate expired on ${date}, which is too long ago`);
+  }
+  // Lowering the membership's start would readmit earlier machines with this name.
+  if (host.value.memberSinceMs > memberSince(clock.wallMs()) + BACKDATE_MS)
+    return refuse(
+      `${name} joined at a time that is in this server's future: set the server's clock, or run \`meshctl host remove ${name}\` and join again`,
+    );
+  const waitMs = deps.startedMs + HOSTS_FIRST_MS - clock.nowMs();
+  if (waitMs > 0) return err({ is: "too_soon", waitMs });
+  if (isSuperseded(name, facts, deps))
+    return refuse(
+      `${name} has had newer certificates: this machine is a clone of it, or was restored`,
+    );
+  // Any session counts, even from the same address: a connected host would have renewed over it.
+  const isSeenByOthers = deps.isElsewhere(name).catch(() => true); // Consul is unavailable: deny for now
+  if ((await hub.cloneDetector.liveSession(name)) !== undefined || (await isSeenByOthers))
+    return refuse(`another machine is connected as ${name}: this one is a clone of it`);
+  const isFromFuture = notAfterMs > clock.wallMs();
+  // This also lowers a limit that an earlier return stored while the clocks were ahead.
+  const minIssuedAtMs = isFromFuture ? clock.wallMs() - BACKDATE_MS : issuedAt(presented);
+  return ok({ host: host.value, minIssuedAtMs, isFromFuture });
+}
+
+/** For the certificate on a full disk, the grace counts from the host's last renewal (ADR 95). */
+function isPastGrace(host: string, notAfterMs: number, deps: ReturningDeps): boolean {
+  const { hub, clock, returnGraceMs } = deps;
+  const isStored = hub.storedCertificateExpiryOf(host) === notAfterMs;
+  const endedMs = Math.max(notAfterMs, isStored ? (hub.certificateExpiryOf(host) ?? 0) : 0);
+  return returnGraceMs === 0 || clock.wallMs() - endedMs > returnGraceMs;
+}
+
+/**
+ * Whether the host has stored a newer certificate. If that is valid, the host may be rebooting.
+ * Otherwise the one before is accepted too, because a renewal's response may have been lost.
+ */
+function isSuperseded(
+  host: string,
+  { notBeforeMs, notAfterMs }: CertificateFacts,
+  { hub, clock }: ReturningDeps,
+): boolean {
+  const storedMs = hub.storedCertificateExpiryOf(host) ?? hub.certificateExpiryOf(host);
+  if (storedMs === undefined || storedMs === notAfterMs) return false;
+  return storedMs > clock.wallMs() || storedMs - notAfterMs > notAfterMs - notBeforeMs;
+}

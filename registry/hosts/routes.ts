@@ -1,0 +1,160 @@
+// API routes for hosts' labels, removal times and addresses. They are for operators only.
+import { type Context, Hono } from "hono";
+import * as z from "zod";
+import type {
+  HostSettingsRequest,
+  HostSettingsResponse,
+  HostsResponse,
+  HostView,
+  PruneResponse,
+} from "#agent/api/operator/operator-api.ts";
+import { readWorkload } from "#agent/api/resource.ts";
+import { labels as anyLabels } from "#agent/api/schema/schema-parts.ts";
+import { advertisableAddress } from "#registry/catalog/addresses.ts";
+import { forgetAddress } from "#registry/changes/address-claims.ts";
+import { configureHost } from "#registry/changes/host-changes.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
+import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
+import { withGroupMembers } from "#registry/model/group-members.ts";
+import { withSelectedHosts } from "#registry/model/selected-hosts.ts";
+import type { HostRecord, HostSettings, MeshState, Store } from "#registry/store/store.ts";
+import type { AbsentHosts } from "./absent-hosts.ts";
+
+export interface HostRoutesDeps {
+  readonly store: Store;
+  readonly mesh: Mesh;
+  readonly absent: AbsentHosts;
+}
+
+const HOST_LABELS_MAX = 32;
+
+export const hostLabels = anyLabels.refine(
+  (given) => Object.keys(given).length <= HOST_LABELS_MAX,
+  `a host has at most ${HOST_LABELS_MAX} labels`,
+);
+/** The minimum outlasts a restart of the agent, but not a reboot. */
+export const removeAfterSeconds = z
+  .int()
+  .min(10, "must be at least 10 s")
+  .max(366 * 86_400, "must be at most 366 days");
+
+const settingsBody: z.ZodType<HostSettingsRequest> = z.strictObject({
+  labels: z.record(z.string(), z.string().nullable()),
+  removeAfterSeconds: removeAfterSeconds.nullable().optional(),
+  isDryRun: z.boolean(),
+});
+
+export function hostRoutes(deps: HostRoutesDeps) {
+  return new Hono<OperatorEnv>()
+    .get("/v1/hosts", async (c) => {
+      const state = await deps.store.state();
+      const workloads = workloadsByHost(state);
+      const hosts = state.hosts.map((host) => viewOf(host, workloads, deps));
+      return c.json({ hosts } satisfies HostsResponse);
+    })
+    .post("/v1/hosts/:name/settings", bounded(BODY_BYTES_MAX), (c) =>
+      configure(c, c.req.param("name"), deps),
+    )
+    .delete("/v1/host-addresses/:address", (c) => forget(c, c.req.param("address"), deps))
+    .delete("/v1/overdue-hosts", async (c) =>
+      c.json({ removed: await deps.absent.prune(c.get("operator")) } satisfies PruneResponse),
+    );
+}
+
+async function forget(
+  c: Context<OperatorEnv>,
+  address: string,
+  { mesh }: HostRoutesDeps,
+): Promise<Response> {
+  const stored = await mesh.changeHosts(
+    c.get("operator"),
+    forgetAddress(advertisableAddress(address) ?? address),
+  );
+  if (stored.ok) return c.json({});
+  const { code, problems } = stored.error;
+  return code === "not_found"
+    ? refuse(c, 404, code, `no host has or had the other address ${JSON.stringify(address)}`, {
+        hint: "`meshctl host list -o yaml` shows the addresses; a primary address cannot be forgotten",
+      })
+    : refuse(c, 409, code, "the address was not forgotten", {
+        hint: "correct the problems, if any, and try again",
+        problems,
+      });
+}
+
+async function configure(
+  c: Context<OperatorEnv>,
+  name: string,
+  deps: HostRoutesDeps,
+): Promise<Response> {
+  const body = await readOperatorsBody(c, settingsBody);
+  if (!body.ok) return body.error;
+  const compute = configureHost(name, (before) => changed(before, body.value));
+  const state = await deps.store.state();
+  const before = state.hosts.find((host) => host.name === name);
+  if (before === undefined)
+    return refuse(c, 404, "not_found", `no host ${JSON.stringify(name)} has joined`, {
+      hint: "`meshctl host list` shows all hosts",
+    });
+  const [after = before] = compute(state.hosts)?.putHosts ?? [];
+  const [issue] = hostLabels.safeParse(after.labels ?? {}).error?.issues ?? [];
+  if (issue !== undefined)
+    return refuse(c, 400, "invalid_labels", [...issue.path, issue.message].join(" "));
+  const stored = body.value.isDryRun || (await deps.mesh.changeHosts(c.get("operator"), compute));
+  if (stored !== true && !stored.ok)
+    return refuse(c, 409, stored.error.code, "the host was not changed", {
+      hint: "correct the problems, if any, and try again",
+      problems: stored.error.problems,
+    });
+  const hosts = state.hosts.map((host) => (host === before ? after : host));
+  const had = workloadsByHost(state).get(name) ?? [];
+  const host = viewOf(after, workloadsByHost({ ...state, hosts }), deps);
+  const gained = host.workloads.filter((one) => !had.includes(one));
+  const lost = had.filter((one) => !host.workloads.includes(one));
+  return c.json({ host, gained, lost } satisfies HostSettingsResponse);
+}
+
+function changed(before: HostSettings, request: HostSettingsRequest): HostSettings {
+  const pairs = Object.entries({ ...before.labels, ...request.labels }).filter(
+    (pair): pair is [string, string] => pair[1] !== null,
+  );
+  const { removeAfterSeconds: seconds } = request;
+  const afterMs = seconds === undefined ? before.removeAfterMs : seconds && seconds * 1000;
+  return {
+    ...(pairs.length === 0 ? {} : { labels: Object.fromEntries(pairs) }),
+    ...(afterMs ? { removeAfterMs: afterMs } : {}),
+  };
+}
+
+/** Host name to `NAMESPACE/NAME` of its Workloads. */
+export function workloadsByHost(state: MeshState): ReadonlyMap<string, readonly string[]> {
+  const found = new Map<string, string[]>();
+  for (const { document } of withGroupMembers(withSelectedHosts(state)).resources) {
+    if (document.kind !== "Workload") continue;
+    const { namespace, name } = document.metadata;
+    for (const host of readWorkload(document).hosts)
+      found.set(host, [...(found.get(host) ?? []), `${namespace}/${name}`]);
+  }
+  return found;
+}
+
+function viewOf(
+  host: HostRecord,
+  workloads: ReadonlyMap<string, readonly string[]>,
+  { absent }: HostRoutesDeps,
+): HostView {
+  const { name, labels = {}, group, removeAfterMs, claims = [] } = host;
+  const awayMs = absent.absentMs(host);
+  return {
+    name,
+    labels,
+    workloads: workloads.get(name) ?? [],
+    ...(claims.length === 0
+      ? {}
+      : { otherAddresses: claims.map(({ address, isHeld }) => ({ address, isHeld })) }),
+    ...(group === undefined ? {} : { group: { name: group.name, tokenId: group.tokenId } }),
+    ...(removeAfterMs === undefined ? {} : { removeAfterMs }),
+    ...(awayMs === undefined ? {} : { disconnectedMs: awayMs }),
+  };
+}

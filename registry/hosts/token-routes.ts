@@ -1,0 +1,139 @@
+// API routes that create, list and revoke join tokens, for one host or for a group.
+import { type Context, Hono } from "hono";
+import * as z from "zod";
+import type {
+  RevokeTokenResponse,
+  TokenResponse,
+  TokensResponse,
+  TokenView,
+} from "#agent/api/operator/operator-api.ts";
+import { cidr, dnsLabel } from "#agent/api/schema/schema-parts.ts";
+import type { AccessRoutesDeps } from "#registry/auth/access-routes.ts";
+import { isUsable, revokeToken } from "#registry/auth/operator-access.ts";
+import { makeJoinToken, TOKEN_TTL_DEFAULT_MS } from "#registry/ca/join-tokens.ts";
+import { removeHostsWhere } from "#registry/changes/host-changes.ts";
+import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
+import {
+  type OperatorEnv,
+  readOperatorsBody,
+  requireCredential,
+} from "#registry/http/require-operator.ts";
+import { type HostRecord, TOKEN_ID_CHARS, type TokenRecord } from "#registry/store/store.ts";
+import { hostLabels, removeAfterSeconds } from "./routes.ts";
+
+/** The capacity of the gossip pool and the hub. */
+const GROUP_HOSTS_MAX = 10_000;
+const FROM_BLOCKS_MAX = 32;
+
+const tokenBody = z.strictObject({
+  host: z.string(),
+  serviceAccounts: z.array(z.string()),
+  ttlSeconds: z.number().default(TOKEN_TTL_DEFAULT_MS / 1000),
+  address: z.string().optional(),
+  labels: hostLabels.optional(),
+  removeAfterSeconds: removeAfterSeconds.optional(),
+  group: z
+    .strictObject({
+      name: dnsLabel,
+      hostsMax: z.int().min(1).max(GROUP_HOSTS_MAX),
+      from: z.array(cidr).min(1).max(FROM_BLOCKS_MAX).optional(),
+    })
+    .optional(),
+});
+
+export function tokenRoutes(deps: AccessRoutesDeps) {
+  const { store, clock } = deps;
+  return new Hono<OperatorEnv>()
+    .post("/v1/tokens", bounded(BODY_BYTES_MAX), (c) => create(c, deps))
+    .get("/v1/tokens", async (c) => {
+      const [{ tokens }, { hosts }] = [await store.access(), await store.state()];
+      const usable = tokens.filter((one) => isUsable(one, clock.wallMs()));
+      usable.sort((a, b) => a.createdAtMs - b.createdAtMs);
+      return c.json({ tokens: usable.map((one) => viewOf(one, hosts)) } satisfies TokensResponse);
+    })
+    .delete("/v1/tokens/:id", (c) => revoke(c, c.req.param("id"), deps));
+}
+
+async function create(c: Context<OperatorEnv>, deps: AccessRoutesDeps): Promise<Response> {
+  const { store, mesh, issuer, clock, servers } = deps;
+  const body = await readOperatorsBody(c, tokenBody);
+  if (!body.ok) return body.error;
+  const { host, serviceAccounts, address, labels, removeAfterSeconds: seconds, group } = body.value;
+  const made = makeJoinToken(
+    {
+      host,
+      serviceAccounts,
+      ttlMs: body.value.ttlSeconds * 1000,
+      addresses: address === undefined ? [] : [address],
+      ...(labels === undefined ? {} : { labels }),
+      ...(seconds === undefined ? {} : { removeAfterMs: seconds * 1000 }),
+      ...(group === undefined ? {} : { group }),
+    },
+    {
+      servers: servers(),
+      caSha256: issuer.caSha256,
+      user: c.get("operator"),
+      nowMs: clock.wallMs(),
+      existingAccounts: (await store.host(host))?.serviceAccounts ?? [],
+    },
+  );
+  if (!made.ok)
+    return refuse(c, 400, "invalid_grant", "this grant is invalid", { problems: made.error });
+  await mesh.addToken(made.value.record, createdLine(made.value.record), (access) =>
+    requireCredential(c, access),
+  );
+  return c.json({ token: made.value.text } satisfies TokenResponse);
+}
+
+function createdLine({ host, group, serviceAccounts, secretSha256 }: TokenRecord): string {
+  const id = secretSha256.slice(0, TOKEN_ID_CHARS);
+  const token =
+    group === undefined
+      ? `join token for host ${host}`
+      : `token ${id} of group ${group.name} for hosts ${host}`;
+  return `create ${token}${serviceAccounts.length === 0 ? "" : ` with ${serviceAccounts.join(", ")}`}`;
+}
+
+/** Revokes the token before removing its hosts, so that no host joins in between. */
+async function revoke(
+  c: Context<OperatorEnv>,
+  id: string,
+  { store, mesh, clock }: AccessRoutesDeps,
+): Promise<Response> {
+  const user = c.get("operator");
+  const removesHosts = c.req.query("removeHosts") === "1";
+  const revoked = await mesh.changeAccess(revokeToken(id, { user, atMs: clock.wallMs() }));
+  const isMember = ({ group }: HostRecord): boolean => group?.tokenId === id;
+  const names = (await store.state()).hosts.filter(isMember).map(({ name }) => name);
+  if (!revoked.ok && !(removesHosts && names.length > 0))
+    return refuse(c, 404, "not_found", "no unused join token has this id", {
+      hint: "`meshctl token list` shows them; remove a host that already joined with `meshctl host remove`",
+    });
+  if (!removesHosts) return c.json({ remaining: names } satisfies RevokeTokenResponse);
+  const reasonOf = (host: HostRecord) => (isMember(host) ? `token ${id} is revoked` : undefined);
+  const removed = await mesh.changeHosts(user, removeHostsWhere(reasonOf));
+  if (removed.ok) return c.json({ remaining: [], removed: names } satisfies RevokeTokenResponse);
+  return refuse(c, 409, removed.error.code, "the token is revoked, but its hosts still remain", {
+    hint: "run the same command again",
+    problems: removed.error.problems,
+  });
+}
+
+export const sizeOfGroup = (name: string, hosts: readonly HostRecord[]): number =>
+  hosts.filter(({ group }) => group?.name === name).length;
+
+function viewOf(token: TokenRecord, hosts: readonly HostRecord[]): TokenView {
+  const { host, serviceAccounts, createdBy, createdAtMs, expiresAtMs } = token;
+  const { labels, removeAfterMs, group } = token;
+  return {
+    id: token.secretSha256.slice(0, TOKEN_ID_CHARS),
+    host,
+    serviceAccounts,
+    createdBy,
+    createdAtMs,
+    expiresAtMs,
+    ...(labels === undefined ? {} : { labels }),
+    ...(removeAfterMs === undefined ? {} : { removeAfterMs }),
+    ...(group === undefined ? {} : { group: { ...group, hosts: sizeOfGroup(group.name, hosts) } }),
+  };
+}

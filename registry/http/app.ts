@@ -1,0 +1,107 @@
+// Assembles the server's HTTP API. It has no sockets, files or clock of its own; registry.ts passes
+// in each request with its peer.
+
+import { Hono } from "hono";
+import { HTTPException } from "hono/http-exception";
+import { matchedRoutes } from "hono/route";
+import { stackOf } from "#agent/base/errors.ts";
+import type { Log } from "#agent/base/log.ts";
+import { storageFaultOf } from "#agent/io/state-files.ts";
+import { hostAdoptionRoutes } from "#registry/adoption/routes.ts";
+import { loginRoutes } from "#registry/auth/login-routes.ts";
+import { type OperatorRoutesDeps, operatorRoutes } from "#registry/changes/routes.ts";
+import { issuerKeyRoutes } from "#registry/credentials/jwks-routes.ts";
+import { type AgentRoutesDeps, agentRoutes } from "#registry/hosts/agent-routes.ts";
+import { runAsRequest } from "#registry/peers/query-owner.ts";
+import { type ModuleRoutesDeps, moduleRoutes } from "#registry/plugins/routes.ts";
+import { spiffeRoutes } from "#registry/spiffe/routes.ts";
+import { StoreUnavailable } from "#registry/store/store.ts";
+import { refuse, tooSoon } from "./errors.ts";
+import type { Bindings } from "./peer.ts";
+
+export type AppDeps = AgentRoutesDeps &
+  ModuleRoutesDeps &
+  OperatorRoutesDeps & {
+    readonly log: Log;
+    /** See registry/backup/routes.ts. */
+    readonly backupRoutes: Hono<{ Bindings: Bindings }>;
+    /** Called after each response. `route` is the declared `METHOD /path`, or `none`. */
+    onResponse?(route: string, status: number): void;
+  };
+
+/** Readiness check: GET for load balancers, POST for the other servers. */
+export const READY_PATH = "/healthz/ready";
+
+/**
+ * Agents' routes come first, and authenticate by certificate or join token. The operator routes
+ * require an operator's token.
+ */
+export function createApp(deps: AppDeps) {
+  const app = new Hono<{ Bindings: Bindings }>();
+  app.use((_, next) => runAsRequest(next));
+  app.onError((cause, c) => {
+    if (cause instanceof HTTPException) return cause.getResponse();
+    if (cause instanceof StoreUnavailable) {
+      deps.log.warn("request failed: the store is unavailable", {
+        path: c.req.path,
+        reason: cause.message,
+      });
+      return refuse(c, 503, "store_unavailable", cause.message, { hint: cause.hint });
+    }
+    const fault = storageFaultOf(cause);
+    if (fault !== undefined) {
+      const message = `the config server cannot write its state directory: ${fault}`;
+      deps.log.warn(message, { path: c.req.path });
+      return refuse(c, 503, "store_unavailable", message, { hint: "repair that, and try again" });
+    }
+    deps.log.error("internal error while handling a request", {
+      path: c.req.path,
+      cause: stackOf(cause),
+    });
+    return refuse(c, 500, "bug", "internal server error", {
+      hint: "see the server's log",
+    });
+  });
+  app.use(async (c, next) => {
+    const startMs = deps.clock.nowMs();
+    await next();
+    const route = matchedRoutes(c).find(({ method }) => method !== "ALL");
+    deps.onResponse?.(route === undefined ? "none" : `${route.method} ${route.path}`, c.res.status);
+    if (!deps.log.isDebug) return;
+    const { peer, remoteAddress } = c.env;
+    deps.log.debug("request handled", {
+      method: c.req.method,
+      path: c.req.path.slice(0, 200),
+      status: c.res.status,
+      ms: Math.round(deps.clock.nowMs() - startMs),
+      address: remoteAddress,
+      caller: peer.is === "verified" ? peer.identity : (c.var as { operator?: string }).operator,
+    });
+  });
+  app.use(async (c, next) => {
+    const waitMs = deps.limits.request(c.env);
+    return waitMs > 0 ? tooSoon(c, waitMs, "too many requests from this address") : next();
+  });
+  app.notFound((c) => refuse(c, 404, "no_such_route", `there is no ${c.req.method} ${c.req.path}`));
+  return app
+    .get("/healthz", (c) => c.text("ok\n"))
+    .on(["GET", "POST"], READY_PATH, (c) => {
+      // The details are in `meshctl status`, because this route has no authentication.
+      const isReady = deps.storeFailure() === undefined;
+      const message = "this server cannot store changes: `meshctl status` shows the reason";
+      return isReady ? c.json({ isReady }) : refuse(c, 503, "store_unavailable", message);
+    })
+    .route("/", deps.backupRoutes)
+    .route("/", agentRoutes(deps))
+    .route("/", hostAdoptionRoutes(deps))
+    .route("/", issuerKeyRoutes(deps))
+    .route("/", spiffeRoutes(deps))
+    .route("/", moduleRoutes(deps))
+    .route("/", loginRoutes(deps))
+    .route("/", operatorRoutes(deps));
+}
+
+/** `METHOD /path` of each route, without middleware. */
+export const routesOf = ({ routes }: Pick<Hono, "routes">): string[] => [
+  ...new Set(routes.filter(({ method }) => method !== "ALL").map((r) => `${r.method} ${r.path}`)),
+];

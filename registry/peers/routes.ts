@@ -1,0 +1,66 @@
+// Lists the mesh's config servers, each with the status that it reports to this one.
+import { Hono } from "hono";
+import * as z from "zod";
+import {
+  SERVERS_PATH,
+  type ServerStatus,
+  type ServersResponse,
+} from "#agent/api/operator/servers.ts";
+import type { ServerList } from "#agent/api/session/server-list.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { OperatorEnv } from "#registry/http/require-operator.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import { SESSIONS_FRESH_MS } from "#registry/push/mesh-sessions.ts";
+import type { StoreUnavailable } from "#registry/store/store.ts";
+import type { OtherServers } from "./other-servers.ts";
+
+export interface ServerRoutesDeps {
+  readonly hub: Hub;
+  readonly others: OtherServers;
+  readonly clock: Clock;
+  /** Random for each server process. */
+  readonly ownId: string;
+  readonly version: string;
+  /** On the monotonic clock. */
+  readonly startedMs: number;
+  ownUrls(): readonly string[];
+  /** The URLs of each other server. */
+  otherServers(): ServerList["servers"];
+  storeFailure(): StoreUnavailable | undefined;
+}
+
+const FAILURE_CHARS_MAX = 1_024;
+
+const serverStatus: z.ZodType<ServerStatus> = z.object({
+  serverVersion: z.string().max(64),
+  configVersion: z.int().nonnegative(),
+  connectedHosts: z.int().nonnegative(),
+  uptimeMs: z.number().nonnegative(),
+  storeFailure: z.string().max(FAILURE_CHARS_MAX).optional(),
+});
+
+export const ownStatusOf = (deps: ServerRoutesDeps): ServerStatus => ({
+  serverVersion: deps.version,
+  configVersion: deps.hub.latest?.position.version ?? 0,
+  connectedHosts: deps.hub.sessionCount,
+  uptimeMs: Math.round(deps.clock.nowMs() - deps.startedMs),
+  storeFailure: deps.storeFailure()?.message.slice(0, FAILURE_CHARS_MAX),
+});
+
+export function serverRoutes(deps: ServerRoutesDeps) {
+  return new Hono<OperatorEnv>().get(SERVERS_PATH, async (c) => {
+    const query = { topic: "server", body: {}, schema: serverStatus, freshMs: SESSIONS_FRESH_MS };
+    const { shares, missing } = await deps.others.query(query);
+    const own = { urls: deps.ownUrls(), status: ownStatusOf(deps) };
+    const others = deps
+      .otherServers()
+      .map((urls) => ({ urls, status: shares.find(({ url }) => urls.includes(url))?.share }))
+      // After a crash and a restart, the store lists this server's earlier process for a while.
+      .filter(({ urls, status }) => status !== undefined || urls.join() !== own.urls.join());
+    return c.json({
+      server: deps.ownId,
+      servers: [own, ...others],
+      missing,
+    } satisfies ServersResponse);
+  });
+}

@@ -1,0 +1,134 @@
+// The server's part that steps of `meshctl adopt` and staged changes share: their transitions are
+// transactions, and their deadline is stored. So any server undoes an overdue one, even after a restart.
+import type { StepReportResponse } from "#agent/api/session/adoption.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
+import type { Mesh } from "#registry/changes/mesh.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import type { MeshState, Store } from "#registry/store/store.ts";
+import { pendingOf } from "./current.ts";
+import { type AuthorDeps, isAuthorized } from "./pending-author.ts";
+import { NO_CHANGE, type PendingChange, type StepChange } from "./pending-change.ts";
+import { PendingClock } from "./pending-clock.ts";
+
+const CHECK_MS = 500;
+
+export interface PendingDeps extends AuthorDeps {
+  readonly mesh: Mesh;
+  readonly hub: Hub;
+  readonly store: Pick<Store, "state" | "operators">;
+  readonly clock: Clock;
+  readonly timers: Timers;
+  readonly log: Log;
+}
+
+export interface StepRefusal {
+  readonly message: string;
+  readonly problems?: readonly Problem[];
+}
+
+export class PendingChanges {
+  /** Called periodically while a change is pending. */
+  onCheck: (() => void) | undefined;
+  readonly #deps: PendingDeps;
+  readonly #time: PendingClock;
+  #timer: Timer;
+  #isChecking = false;
+
+  /** Construct it after Mesh.open(). */
+  constructor(deps: PendingDeps) {
+    this.#deps = deps;
+    this.#time = new PendingClock(deps.clock, this.published);
+    this.#timer = this.#wait();
+  }
+
+  stop(): void {
+    this.#timer.cancel();
+  }
+
+  get published(): PendingChange | undefined {
+    return this.#deps.hub.latest?.overlay?.change;
+  }
+
+  /** Time until the undo of that change. 0 if it is overdue or has ended. */
+  leftMs(state: MeshState, id: string): number {
+    const pending = pendingOf(state);
+    return pending?.record.id === id ? this.#time.leftMs(pending) : 0;
+  }
+
+  /** Every agent that runs the change sends this query once, so it is served from memory. */
+  timeOf(id: string): StepReportResponse {
+    const pending = this.published;
+    if (pending?.record.id !== id) return { phase: "undone", mayProceed: false };
+    const { phase } = pending.record;
+    const leftMs = phase === "preparing" ? undefined : this.#time.leftMs(pending);
+    return { phase, mayProceed: false, leftMs };
+  }
+
+  /** The reason why no change can start now, if any. */
+  refuseStart(state: MeshState): string | undefined {
+    const pending = pendingOf(state);
+    return pending?.busyMessage(Math.ceil(this.#time.leftMs(pending) / 1_000));
+  }
+
+  /**
+   * `compute` returns the transition of the change `id`, or the reason to reject it. An overdue
+   * change is undone instead, because agents have already dropped it. So is the change of an author
+   * who has lost access.
+   */
+  async commit(
+    author: { readonly user: string; readonly isByWriter?: boolean },
+    id: string,
+    compute: (state: MeshState) => StepChange | string,
+  ): Promise<Result<undefined, StepRefusal>> {
+    const { mesh, store, clock } = this.#deps;
+    const stored = pendingOf(await store.state());
+    const isRevoked = stored?.record.id === id && !(await isAuthorized(stored.record, this.#deps));
+    let refusal: string | undefined;
+    const done = await mesh.change({ ...author, isDryRun: false }, (state) => {
+      const pending = pendingOf(state);
+      const notes = pending?.record.id === id ? this.#undoNotes(pending, isRevoked) : undefined;
+      const change =
+        pending && notes ? pending.end("undone", notes, clock.wallMs()) : compute(state);
+      refusal = typeof change === "string" ? change : undefined;
+      return typeof change === "string" ? NO_CHANGE : change;
+    });
+    if (refusal !== undefined) return err({ message: refusal });
+    return done.ok
+      ? ok(undefined)
+      : err({ message: "the mesh rejected this change", ...done.error });
+  }
+
+  /** Undefined: the change may continue. */
+  #undoNotes(pending: PendingChange, isRevoked: boolean): readonly string[] | undefined {
+    if (this.#time.leftMs(pending) === 0) return pending.overdueNotes();
+    return isRevoked ? [`${pending.record.by} lost its token, session or role`] : undefined;
+  }
+
+  #wait(): Timer {
+    return this.#deps.timers.after(CHECK_MS, () => {
+      this.#timer = this.#wait();
+      const pending = this.published;
+      if (pending === undefined) return;
+      if (this.#time.leftMs(pending) > 0) this.onCheck?.();
+      if (!this.#isChecking) void this.#check(pending);
+    });
+  }
+
+  async #check(pending: PendingChange): Promise<void> {
+    this.#isChecking = true;
+    const reason = await this.#undoIfDue(pending).catch(String);
+    this.#isChecking = false;
+    if (reason !== undefined)
+      this.#deps.log.error("failed to check or undo a pending change; retrying", { reason });
+  }
+
+  /** Resolves to the reason for a failure. */
+  async #undoIfDue(pending: PendingChange): Promise<string | undefined> {
+    const isRevoked = !(await isAuthorized(pending.record, this.#deps));
+    if (this.#undoNotes(pending, isRevoked) === undefined) return undefined;
+    const done = await this.commit({ user: "server" }, pending.record.id, () => NO_CHANGE);
+    return done.ok ? undefined : done.error.message;
+  }
+}

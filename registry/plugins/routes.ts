@@ -1,0 +1,61 @@
+// Sends Wasm modules to agents, in parts. A host receives only the modules of its own resources.
+import { Hono } from "hono";
+import * as z from "zod";
+import {
+  MODULE_PART_BYTES,
+  MODULE_PATH,
+  type ModulePart,
+  SHA256,
+} from "#agent/api/extensions/module-source.ts";
+import { pinnedModules } from "#agent/api/extensions/plugin-resources.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
+import type { Issuer } from "#registry/ca/issuer.ts";
+import { BODY_BYTES_MAX, bounded, readBody, refuse, tooSoon } from "#registry/http/errors.ts";
+import { hostOf } from "#registry/http/host-of.ts";
+import type { Bindings } from "#registry/http/peer.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import type { Store } from "#registry/store/store.ts";
+import { type ModuleLibrary, STORED_BYTES_MAX } from "./module-library.ts";
+
+export interface ModuleRoutesDeps {
+  readonly store: Store;
+  readonly issuer: Issuer;
+  readonly hub: Hub;
+  readonly clock: Clock;
+  readonly library: ModuleLibrary;
+}
+
+/** Per host: the whole store at once, then one part a second. */
+const PARTS = { burst: STORED_BYTES_MAX / MODULE_PART_BYTES, refillMs: 1_000 };
+
+const partBody = z.object({ sha256: z.string().regex(SHA256), offset: z.int().min(0) });
+
+export function moduleRoutes({ store, issuer, hub, clock, library }: ModuleRoutesDeps) {
+  const parts = new KeyedRateLimiter(PARTS, clock);
+  return new Hono<{ Bindings: Bindings }>().post(
+    MODULE_PATH,
+    bounded(BODY_BYTES_MAX),
+    async (c) => {
+      const host = await hostOf(c.env.peer, issuer.trustDomain, store);
+      if (!host.ok) return refuse(c, 401, "not_a_host", host.error);
+      const waitMs = parts.take(host.value.name);
+      if (waitMs > 0) return tooSoon(c, waitMs, "too many module downloads by this host");
+      const body = await readBody(c, partBody);
+      if (!body.ok) return body.error;
+      const { sha256, offset } = body.value;
+      const documents = [hub.latest, hub.latest?.overlay?.stored].flatMap(
+        (one) => one?.documentsFor(host.value.name) ?? [],
+      );
+      if (!documents.some((one) => pinnedModules(one).includes(sha256)))
+        return refuse(c, 404, "not_found", "no resource of this host pins that module");
+      const bytes = await library.readCached(sha256);
+      if (bytes === undefined)
+        return refuse(c, 404, "not_found", "the config server's store has lost the module");
+      const base64 = Buffer.from(bytes.subarray(offset, offset + MODULE_PART_BYTES)).toString(
+        "base64",
+      );
+      return c.json({ size: bytes.length, base64 } satisfies ModulePart);
+    },
+  );
+}

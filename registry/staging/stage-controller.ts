@@ -1,0 +1,146 @@
+// Advances and ends staged changes. Every server evaluates the reports of all hosts, and the first
+// transaction wins. So the change needs neither the CLI nor the server that started it.
+import { isPendingPhase } from "#agent/api/session/adoption.ts";
+import { STATE_OF_PHASE, type StagedView } from "#agent/api/staging/staged-change.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { Result } from "#agent/base/result.ts";
+import { commitPending, NO_CHANGE, type StepChange } from "#registry/pending/pending-change.ts";
+import type { PendingChanges, StepRefusal } from "#registry/pending/pending-changes.ts";
+import type { MeshState, StagedRecord, Store } from "#registry/store/store.ts";
+import { chooseHosts } from "./canaries.ts";
+import { type HostReport, type ReportsDeps, StageReports } from "./reports.ts";
+import {
+  deadlineMsOf,
+  newestFirst,
+  pendingStage,
+  stagedIn,
+  stagedViewOf,
+  updateStaged,
+} from "./staged-changes.ts";
+import { isBaselineOver, verdictOf } from "./verdict.ts";
+
+export interface StageControllerDeps extends ReportsDeps {
+  readonly pending: PendingChanges;
+  readonly store: Pick<Store, "state">;
+  readonly clock: Clock;
+  readonly log: Log;
+}
+
+type Transition = (state: MeshState) => StepChange;
+
+export class StageController {
+  readonly reports: StageReports;
+  readonly #deps: StageControllerDeps;
+  /** When this server first saw the current stage, on the monotonic clock. */
+  #seen = { phaseVersion: -1, atMs: 0 };
+  #isChecking = false;
+
+  constructor(deps: StageControllerDeps) {
+    this.#deps = deps;
+    this.reports = new StageReports(deps);
+    deps.pending.onCheck = () => void this.#check();
+  }
+
+  async views(): Promise<readonly StagedView[]> {
+    const state = await this.#deps.store.state();
+    return newestFirst(state).map((one) =>
+      stagedViewOf(one, this.#deps.pending.leftMs(state, one.id)),
+    );
+  }
+
+  /** Commits or reverts the change at once. The caller has checked the operator's role. */
+  decide(
+    id: string,
+    action: "confirm" | "undo",
+    author: { readonly user: string; readonly isByWriter: boolean },
+  ): Promise<Result<undefined, StepRefusal>> {
+    const { pending, clock } = this.#deps;
+    return pending.commit(author, id, (state) => {
+      const record = state.staged?.find((one) => one.id === id);
+      if (record === undefined) return `there is no staged change ${id}`;
+      if (!isPendingPhase(record.phase))
+        return `too late: the change ${id} is already ${STATE_OF_PHASE[record.phase]}`;
+      const change = pendingStage(state, record);
+      return action === "undo"
+        ? change.end("undone", [`aborted by ${author.user}`], clock.wallMs())
+        : commitPending(state, change, [`confirmed by ${author.user}`], clock.wallMs());
+    });
+  }
+
+  async #check(): Promise<void> {
+    if (this.#isChecking) return;
+    this.#isChecking = true;
+    const failure = await this.#advance().catch(String);
+    this.#isChecking = false;
+    if (failure !== undefined)
+      this.#deps.log.error("failed to advance a staged change; retrying", { reason: failure });
+  }
+
+  /** Resolves to the reason for a failure. */
+  async #advance(): Promise<string | undefined> {
+    const { store, clock, pending } = this.#deps;
+    const state = await store.state();
+    const record = stagedIn(state);
+    if (record === undefined) return undefined;
+    const { id, phaseVersion, by: user, isByWriter } = record;
+    if (this.#seen.phaseVersion !== phaseVersion)
+      this.#seen = { phaseVersion, atMs: clock.nowMs() };
+    const reports = await this.reports.all(id);
+    const elapsedMs = clock.nowMs() - this.#seen.atMs;
+    const transition =
+      record.phase === "preparing"
+        ? this.#afterBaseline(record, reports, elapsedMs, state)
+        : this.#afterStage(record, reports, elapsedMs);
+    if (transition === undefined) return undefined;
+    const done = await pending.commit({ user, isByWriter }, id, (now) =>
+      stagedIn(now)?.phaseVersion === phaseVersion ? transition(now) : NO_CHANGE,
+    );
+    return done.ok ? undefined : (done.error.problems?.[0]?.reason ?? done.error.message);
+  }
+
+  #afterBaseline(
+    record: StagedRecord,
+    reports: readonly HostReport[],
+    elapsedMs: number,
+    { hosts }: MeshState,
+  ): Transition | undefined {
+    if (!isBaselineOver(reports, hosts.length, elapsedMs - record.stageMs)) return undefined;
+    const members = hosts.map(({ name }) => name);
+    const chosen = chooseHosts(record.checks, reports, members);
+    const late = reports.filter(({ overMs }) => overMs.baseline === undefined);
+    const notes = late.map(({ host }) => `warning: ${host} reported no baseline in time`);
+    const next = {
+      ...record,
+      ...chosen,
+      notes,
+      untilMs: this.#deps.clock.wallMs() + deadlineMsOf(record),
+    };
+    const { canaries } = chosen;
+    if (canaries.length > 0)
+      return (state) =>
+        updateStaged(state, { ...next, phase: "applying" }, `sent to ${canaries.join(", ")}`);
+    const why = record.checks.withoutCanaries ?? "no affected host reported traffic";
+    return toAllHosts({ ...next, notes: [...notes, `no canary stage: ${why}`] });
+  }
+
+  #afterStage(
+    record: StagedRecord,
+    reports: readonly HostReport[],
+    elapsedMs: number,
+  ): Transition | undefined {
+    const verdict = verdictOf(record, reports, elapsedMs);
+    const nowMs = this.#deps.clock.wallMs();
+    if (verdict.is === "wait") return undefined;
+    if (verdict.is === "revert")
+      return (state) => pendingStage(state, record).end("undone", verdict.notes, nowMs);
+    if (record.phase === "applying") return toAllHosts(record);
+    const checked = { ...record, isHarmSuspected: verdict.isHarmSuspected === true };
+    return (state) => commitPending(state, pendingStage(state, checked), verdict.notes, nowMs);
+  }
+}
+
+const toAllHosts =
+  (record: StagedRecord): Transition =>
+  (state) =>
+    updateStaged(state, { ...record, phase: "watching" }, "sent to all hosts");
