@@ -15,12 +15,13 @@ import { Notifier, openServiceManager } from "#agent/os/process/sd-notify.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { collectOnGrowth } from "#agent/os/sys/memory.ts";
 import { enableFetchCas } from "#agent/os/tls/trust/fetch-cas.ts";
+import type { RegistryConfig, RegistryDeps } from "./core/config.ts";
 import { VaultClient, VaultRejection } from "./credentials/vault/vault-client.ts";
 import { type VaultOptions, vaultConfigOf } from "./credentials/vault/vault-config.ts";
 import { requestCa, type VaultCaConfig } from "./credentials/vault/vault-pki.ts";
 import { isHost, ServerNames, splitAdvertised } from "./http/server-names.ts";
 import { MESH_SECRET_FILE, openMeshKeys } from "./keys/mesh-secret.ts";
-import { type RegistryConfig, type RegistryDeps, startRegistry } from "./registry.ts";
+import { startRegistry } from "./registry.ts";
 import type { MigrationSummary } from "./store/migrate.ts";
 
 export interface ServerOptions extends VaultOptions {

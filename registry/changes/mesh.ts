@@ -62,15 +62,13 @@ export interface MeshDeps extends PluginDeps, ValidatorDeps {
   predict?(
     change: Versions & Pick<ApplyRequest, "workLimit"> & { roles: readonly Role[] },
   ): Promise<Prediction>;
+  /** Runs after each version is published to agents. */
+  onPublished?(state: MeshState): void;
   readonly log: Log;
 }
 
 export class Mesh {
   readonly settings: MeshSettings;
-  /** Runs after each version is published to agents. */
-  onPublished: (() => Promise<void>) | undefined;
-  /** Like onPublished, but runs first and receives that state. */
-  onState: ((state: MeshState) => void) | undefined;
   readonly #deps: MeshDeps;
   readonly #candidates: Candidates;
   readonly #validator: ChangeValidator;
@@ -392,8 +390,7 @@ export class Mesh {
     this.#deps.hub.isRestorePending =
       (await this.#deps.store.secret(PENDING_RESTORE)) !== undefined;
     this.#deps.hub.publish(publication, await removedForAbsence(publication, this.#deps));
-    this.onState?.(candidate.state);
-    await this.onPublished?.();
+    this.#deps.onPublished?.(candidate.state);
   }
 }
 

@@ -1,5 +1,4 @@
-// Assembles the operator API, and implements its resource and status routes. Every route here
-// requires an operator's token.
+// API routes that apply, validate, list, delete and undo resources.
 
 import { type Context, Hono } from "hono";
 import * as z from "zod";
@@ -8,87 +7,29 @@ import { CHANGE_ID } from "#agent/api/operator/audit.ts";
 import {
   type ApplyResponse,
   type ListResponse,
-  type LoginResponse,
-  type MeshStatus,
   OPERATOR_BODY_BYTES_MAX,
-  type RemoveHostResponse,
-  type SourceStatus,
   type ValidateResponse,
 } from "#agent/api/operator/operator-api.ts";
-import { RESTORE_FIELD, SERVERS_FIELD } from "#agent/api/operator/restore.ts";
 import { isAdmin, type Role, writableNamespaces } from "#agent/api/operator/roles.ts";
-import { type MembersResponse, SERVER_MEMBER } from "#agent/api/session/gossip.ts";
 import { withoutProviderHeaders } from "#agent/api/telemetry/provider-headers.ts";
-import { type AdoptionDeps, adoptionRoutes } from "#registry/adoption/routes.ts";
-import { type AuditRoutesDeps, auditRoutes } from "#registry/audit/routes.ts";
-import { type AccessRoutesDeps, accessRoutes } from "#registry/auth/access-routes.ts";
 import { escalationCheck } from "#registry/auth/escalation-check.ts";
-import { type OidcRoutesDeps, oidcRoutes } from "#registry/auth/oidc-routes.ts";
-import { isUsable } from "#registry/auth/operator-access.ts";
 import { writerCheck } from "#registry/auth/writer-rules.ts";
-import { caWarningsOf } from "#registry/ca/ca-expiry.ts";
-import { type CredentialRoutesDeps, credentialRoutes } from "#registry/credentials/routes.ts";
-import { explainRoutes } from "#registry/diagnose/explain-routes.ts";
+import type { ServerCore } from "#registry/core/core.ts";
 import { hasStatus, statusesOf } from "#registry/diagnose/gateway-api/statuses.ts";
-import { type TapRoutesDeps, tapRoutes } from "#registry/diagnose/tap-routes.ts";
-import { grantRoutes } from "#registry/hosts/grant-routes.ts";
-import { groupWarnings } from "#registry/hosts/group-warnings.ts";
-import { type HostRoutesDeps, hostRoutes } from "#registry/hosts/routes.ts";
-import { tokenRoutes } from "#registry/hosts/token-routes.ts";
-import { type UpgradeRoutesDeps, upgradeRoutes } from "#registry/hosts/upgrade-routes.ts";
+import { errorResponseOf } from "#registry/http/change-errors.ts";
 import { bounded, refuse, tooSoon } from "#registry/http/errors.ts";
-import {
-  type OperatorAuthDeps,
-  type OperatorEnv,
-  onlyOperators,
-  readOperatorsBody,
-} from "#registry/http/require-operator.ts";
+import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
 import type { EditCheck } from "#registry/model/edits.ts";
-import { type TaskReport, withHostProblems } from "#registry/model/task-report.ts";
-import type { OtherServers } from "#registry/peers/other-servers.ts";
-import { type ServerRoutesDeps, serverRoutes } from "#registry/peers/routes.ts";
-import type { HostStatusDeps } from "#registry/push/host-statuses.ts";
-import type { MeshSessions } from "#registry/push/mesh-sessions.ts";
-import { type QuotaRoutesDeps, quotaRoutes } from "#registry/quota/routes.ts";
 import { suggestPolicies } from "#registry/replay/suggest-policy.ts";
-import { type RevocationRoutesDeps, revocationRoutes } from "#registry/revocation/routes.ts";
-import { type RolloutRoutesDeps, rolloutRoutes } from "#registry/rollout/routes.ts";
-import { type RotationRoutesDeps, rotationRoutes } from "#registry/rotation/routes.ts";
-import { type SpiffeRoutesDeps, spiffeOperatorRoutes } from "#registry/spiffe/routes.ts";
-import { stageRoutes, stagingOf } from "#registry/staging/routes.ts";
+import { stagingOf } from "#registry/staging/routes.ts";
 import { applyOrStage, type StagedApplyDeps } from "#registry/staging/staged-apply.ts";
-import type { MeshState, StoreUnavailable } from "#registry/store/store.ts";
-import { type GraphDeps, graphRoutes } from "#registry/traffic/routes.ts";
+import type { MeshState } from "#registry/store/store.ts";
 import { DOCUMENTS_PER_APPLY_MAX } from "./check-documents.ts";
 import type { ApplyRequest, Refusal } from "./plan/change.ts";
 import { readChange, revealsSecrets } from "./undo-log.ts";
 import { WORK_MAX, WorkLimit } from "./work-limit.ts";
 
-export interface OperatorRoutesDeps
-  extends GraphDeps,
-    AccessRoutesDeps,
-    AdoptionDeps,
-    Pick<StagedApplyDeps, "pending" | "stages">,
-    AuditRoutesDeps,
-    OperatorAuthDeps,
-    HostRoutesDeps,
-    RevocationRoutesDeps,
-    OidcRoutesDeps,
-    CredentialRoutesDeps,
-    SpiffeRoutesDeps,
-    TapRoutesDeps,
-    QuotaRoutesDeps,
-    RolloutRoutesDeps,
-    RotationRoutesDeps,
-    UpgradeRoutesDeps,
-    ServerRoutesDeps,
-    HostStatusDeps {
-  readonly meshSessions: MeshSessions;
-  sources(state: MeshState): readonly SourceStatus[];
-  /** Why this server cannot store changes. Undefined: it is ready. */
-  storeFailure(): StoreUnavailable | undefined;
-  readonly others: OtherServers;
-}
+type ResourceRoutesDeps = ServerCore & Pick<StagedApplyDeps, "stages">;
 
 const validateBody = z.strictObject({ documents: z.array(z.unknown()) });
 const [part, flag] = [z.string().max(253), z.boolean().optional()];
@@ -103,44 +44,13 @@ const applyBody = validateBody.extend({
     .optional(),
 });
 
-export function operatorRoutes(deps: OperatorRoutesDeps) {
-  return new Hono<OperatorEnv>()
-    .use("/v1/*", onlyOperators(deps))
-    .use("/v1/*", (c, next) => {
-      c.header(SERVERS_FIELD, deps.servers().join(" "));
-      if (deps.hub.isRestorePending) c.header(RESTORE_FIELD, "pending");
-      return next();
-    })
-    .route("/", resourceRoutes(deps))
-    .route("/", meshRoutes(deps))
-    .route("/", accessRoutes(deps))
-    .route("/", oidcRoutes(deps))
-    .route("/", auditRoutes(deps))
-    .route("/", tokenRoutes(deps))
-    .route("/", grantRoutes(deps))
-    .route("/", revocationRoutes(deps))
-    .route("/", hostRoutes(deps))
-    .route("/", adoptionRoutes(deps))
-    .route("/", stageRoutes(deps))
-    .route("/", credentialRoutes(deps))
-    .route("/", graphRoutes(deps))
-    .route("/", explainRoutes(deps))
-    .route("/", upgradeRoutes(deps))
-    .route("/", serverRoutes(deps))
-    .route("/", spiffeOperatorRoutes(deps))
-    .route("/", tapRoutes(deps))
-    .route("/", quotaRoutes(deps))
-    .route("/", rotationRoutes(deps))
-    .route("/", rolloutRoutes(deps));
-}
-
 /**
  * The edit check for these roles. A writer's change must stay within its role. An admin's change
  * must leave writers' resources within theirs.
  */
 async function checkFor(
   roles: readonly Role[],
-  { store, userSessions }: OperatorRoutesDeps,
+  { store, userSessions }: ResourceRoutesDeps,
 ): Promise<EditCheck | undefined> {
   if (!isAdmin(roles)) return writerCheck(roles);
   const bindings = (await userSessions.provider())?.bindings ?? [];
@@ -170,7 +80,7 @@ const CHARS_PER_TOKEN = 1_000;
  */
 async function withWorkLimit(
   c: Context<OperatorEnv>,
-  { limits }: OperatorRoutesDeps,
+  { limits }: ResourceRoutesDeps,
   run: (workLimit: WorkLimit | undefined) => Promise<Response>,
 ): Promise<Response> {
   if (isAdmin(c.get("roles"))) return run(undefined);
@@ -186,7 +96,7 @@ async function withWorkLimit(
 
 async function applyAs(
   c: Context<OperatorEnv>,
-  deps: OperatorRoutesDeps,
+  deps: ResourceRoutesDeps,
   change: Pick<ApplyRequest, keyof z.infer<typeof applyBody> | "undoes" | "workLimit">,
 ): Promise<Response> {
   const isDryRun = c.req.query("dryRun") === "1";
@@ -221,7 +131,7 @@ async function applyAs(
   return c.json(applied.value satisfies ApplyResponse);
 }
 
-async function undo(c: Context<OperatorEnv>, deps: OperatorRoutesDeps): Promise<Response> {
+async function undo(c: Context<OperatorEnv>, deps: ResourceRoutesDeps): Promise<Response> {
   const [id, version, check] = CHANGE_ID.exec(c.req.param("id") ?? "") ?? [];
   const undoes = version === undefined ? undefined : await readChange(Number(version), deps);
   if (undoes === undefined || (check !== undefined && undoes.id !== id))
@@ -240,7 +150,7 @@ async function undo(c: Context<OperatorEnv>, deps: OperatorRoutesDeps): Promise<
 
 async function suggest(
   c: Context<OperatorEnv>,
-  deps: OperatorRoutesDeps,
+  deps: ResourceRoutesDeps,
   workLimit: WorkLimit | undefined,
 ): Promise<Response> {
   const { namespace = "", workload = "" } = c.req.query();
@@ -252,7 +162,7 @@ async function suggest(
   return refuse(c, 404, "not_found", "no Workload matches: see `meshctl get workloads`");
 }
 
-function resourceRoutes(deps: OperatorRoutesDeps) {
+export function resourceRoutes(deps: ResourceRoutesDeps) {
   const { store, mesh } = deps;
   return new Hono<OperatorEnv>()
     .post("/v1/apply", bounded(OPERATOR_BODY_BYTES_MAX), (c) =>
@@ -305,82 +215,11 @@ function resourceRoutes(deps: OperatorRoutesDeps) {
 async function statusesFor(
   documents: ListResponse["resources"],
   state: MeshState,
-  { hub, meshSessions }: OperatorRoutesDeps,
+  { hub, meshSessions }: ResourceRoutesDeps,
 ): Promise<Pick<ListResponse, "statuses">> {
   if (!documents.some(hasStatus)) return {};
   const { hosts } = await meshSessions.statuses(state);
   return hub.latest ? { statuses: statusesOf(documents, hub.latest.facts, state, hosts) } : {};
-}
-
-function meshRoutes(deps: OperatorRoutesDeps) {
-  const { mesh } = deps;
-  return new Hono<OperatorEnv>()
-    .delete("/v1/hosts/:name", async (c) => {
-      const name = c.req.param("name");
-      const token = await validGroupTokenOf(name, deps);
-      const removed = await mesh.removeHost(name, c.get("operator"));
-      if (removed.ok) {
-        const { epoch, version } = removed.value;
-        return c.json({ epoch, version, ...token } satisfies RemoveHostResponse);
-      }
-      if (removed.error.code !== "not_found") return refuse(c, ...errorResponseOf(removed.error));
-      return refuse(c, 404, "not_found", `no host ${JSON.stringify(name)} has joined`, {
-        hint: "`meshctl host list` lists them",
-      });
-    })
-    .post("/v1/login", (c) => c.json(c.get("self") satisfies LoginResponse))
-    .get("/v1/status", async (c) => c.json(await statusOf(deps)))
-    .get("/v1/members", (c) =>
-      c.json({ observer: SERVER_MEMBER, members: deps.members() } satisfies MembersResponse),
-    );
-}
-
-async function validGroupTokenOf(
-  host: string,
-  { store, clock }: OperatorRoutesDeps,
-): Promise<Pick<RemoveHostResponse, "validGroupToken">> {
-  const id = (await store.host(host))?.group?.tokenId;
-  if (id === undefined) return {};
-  const { tokens } = await store.access();
-  const token = tokens.find(({ secretSha256 }) => secretSha256.startsWith(id));
-  return token !== undefined && isUsable(token, clock.wallMs()) ? { validGroupToken: id } : {};
-}
-
-/** The unprotected tasks, including those that the agents at all servers report. */
-export async function taskReportOf({
-  mesh,
-  meshSessions,
-  hub: { latest },
-}: Pick<OperatorRoutesDeps, "mesh" | "meshSessions" | "hub">): Promise<TaskReport> {
-  const report = mesh.taskReport;
-  if (report.started.size === 0 || latest === undefined) return report;
-  const { hosts } = await meshSessions.statuses({ ...latest.position, hosts: latest.hosts });
-  return withHostProblems(report, hosts);
-}
-
-async function statusOf(deps: OperatorRoutesDeps): Promise<MeshStatus> {
-  const { store } = deps;
-  const state = await store.state();
-  const { epoch, version } = state;
-  const { hosts, missing } = await deps.meshSessions.statuses(state);
-  const [failure, auditFailures] = [deps.storeFailure(), deps.auditFailures()];
-  const [sources, taskProblems] = [
-    deps.sources(state),
-    withHostProblems(deps.mesh.taskReport, hosts).problems,
-  ];
-  return {
-    epoch,
-    version,
-    ...(failure && { storeFailure: { message: failure.message, hint: failure.hint } }),
-    ...(auditFailures.length === 0 ? {} : { auditFailures }),
-    ...(sources.length === 0 ? {} : { sources }),
-    ...(taskProblems.length === 0 ? {} : { taskProblems }),
-    ...caWarningsOf(deps.issuer.expiries, deps.clock.wallMs(), deps.rotation.warnings),
-    ...deps.secrets.expiringSoon(state, deps.clock.wallMs()),
-    ...groupWarnings(state, (await store.access()).tokens, deps),
-    ...(missing.length === 0 ? {} : { missing }),
-    hosts,
-  };
 }
 
 const NOT_KEPT =
@@ -391,42 +230,3 @@ const EXCEEDS = "nothing was changed: resources that writers control depend on i
 const EDIT_OR_FORCE = "change or delete those resources first, or skip this check with --force";
 const UPGRADE_OR_FORCE =
   "upgrade those agents, or store it with `meshctl apply --force`: they then deny the traffic that they cannot check";
-
-function errorResponseOf({
-  code,
-}: Refusal): [status: 400 | 403 | 404 | 409, code: string, message: string] {
-  switch (code) {
-    case "invalid_resource":
-      return [400, code, "nothing was applied: correct the listed problems"];
-    case "agents_cannot_run":
-      return [409, code, "nothing was applied: connected agents cannot enforce all of it"];
-    case "forbidden":
-      return [403, code, "nothing was changed: your roles do not allow all of it"];
-    case "not_found":
-      return [404, code, "there is no such resource: see `meshctl get all`"];
-    case "changed_since":
-      return [409, code, "nothing was undone: undo the later changes first, the newest first"];
-    case "tests_failed":
-      return [
-        409,
-        code,
-        "nothing was changed: a PolicyTest fails. Correct the change, or update the test in the same change",
-      ];
-    case "plan_changed":
-      return [
-        409,
-        code,
-        "nothing was changed: the deletions or the opened workloads differ from the dry run. Run the command again",
-      ];
-    case "change_pending":
-      return [409, code, "nothing was changed: another change is pending. Wait, or use --now"];
-    case "unconfirmed":
-      return [
-        409,
-        code,
-        "nothing was changed: this change breaks live calls. Confirm that with --yes",
-      ];
-    case "conflict":
-      return [409, code, "conflict with concurrent changes to the mesh: try again"];
-  }
-}

@@ -48,6 +48,7 @@ beforeEach(() => {
     isElsewhere: () => Promise.resolve(isElsewhere),
     isSilent: () => isSilent,
   });
+  addresses.start();
 });
 
 async function pass(ms: number): Promise<void> {

@@ -63,7 +63,7 @@ interface PendingMove {
 export class HostAddresses {
   readonly #deps: HostAddressesDeps;
   readonly #moves: KeyedRateLimiter;
-  readonly #startedMs: number;
+  #startedMs = Number.POSITIVE_INFINITY;
   readonly #moving = new Map<string, PendingMove>();
   readonly #flapping = new Map<string, SeenAt>();
   /** When each session was first checked, on the monotonic clock. */
@@ -74,7 +74,10 @@ export class HostAddresses {
   constructor(deps: HostAddressesDeps) {
     this.#deps = deps;
     this.#moves = new KeyedRateLimiter(MOVES, deps.clock);
-    this.#startedMs = deps.clock.nowMs();
+  }
+
+  start(): void {
+    this.#startedMs = this.#deps.clock.nowMs();
     this.#scheduleCheck();
   }
 

@@ -7,13 +7,17 @@ import type {
   HostsResponse,
   HostView,
   PruneResponse,
+  RemoveHostResponse,
 } from "#agent/api/operator/operator-api.ts";
 import { readWorkload } from "#agent/api/resource.ts";
 import { labels as anyLabels } from "#agent/api/schema/schema-parts.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { isUsable } from "#registry/auth/operator-access.ts";
 import { advertisableAddress } from "#registry/catalog/addresses.ts";
 import { forgetAddress } from "#registry/changes/address-claims.ts";
 import { configureHost } from "#registry/changes/host-changes.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
+import { errorResponseOf } from "#registry/http/change-errors.ts";
 import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
 import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
 import { withGroupMembers } from "#registry/model/group-members.ts";
@@ -24,6 +28,7 @@ import type { AbsentHosts } from "./absent-hosts.ts";
 export interface HostRoutesDeps {
   readonly store: Store;
   readonly mesh: Mesh;
+  readonly clock: Clock;
   readonly absent: AbsentHosts;
 }
 
@@ -47,6 +52,19 @@ const settingsBody: z.ZodType<HostSettingsRequest> = z.strictObject({
 
 export function hostRoutes(deps: HostRoutesDeps) {
   return new Hono<OperatorEnv>()
+    .delete("/v1/hosts/:name", async (c) => {
+      const name = c.req.param("name");
+      const token = await validGroupTokenOf(name, deps);
+      const removed = await deps.mesh.removeHost(name, c.get("operator"));
+      if (removed.ok) {
+        const { epoch, version } = removed.value;
+        return c.json({ epoch, version, ...token } satisfies RemoveHostResponse);
+      }
+      if (removed.error.code !== "not_found") return refuse(c, ...errorResponseOf(removed.error));
+      return refuse(c, 404, "not_found", `no host ${JSON.stringify(name)} has joined`, {
+        hint: "`meshctl host list` lists them",
+      });
+    })
     .get("/v1/hosts", async (c) => {
       const state = await deps.store.state();
       const workloads = workloadsByHost(state);
@@ -157,4 +175,15 @@ function viewOf(
     ...(removeAfterMs === undefined ? {} : { removeAfterMs }),
     ...(awayMs === undefined ? {} : { disconnectedMs: awayMs }),
   };
+}
+
+async function validGroupTokenOf(
+  host: string,
+  { store, clock }: HostRoutesDeps,
+): Promise<Pick<RemoveHostResponse, "validGroupToken">> {
+  const id = (await store.host(host))?.group?.tokenId;
+  if (id === undefined) return {};
+  const { tokens } = await store.access();
+  const token = tokens.find(({ secretSha256 }) => secretSha256.startsWith(id));
+  return token !== undefined && isUsable(token, clock.wallMs()) ? { validGroupToken: id } : {};
 }

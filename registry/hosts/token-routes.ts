@@ -8,10 +8,10 @@ import type {
   TokenView,
 } from "#agent/api/operator/operator-api.ts";
 import { cidr, dnsLabel } from "#agent/api/schema/schema-parts.ts";
-import type { AccessRoutesDeps } from "#registry/auth/access-routes.ts";
 import { isUsable, revokeToken } from "#registry/auth/operator-access.ts";
 import { makeJoinToken, TOKEN_TTL_DEFAULT_MS } from "#registry/ca/join-tokens.ts";
 import { removeHostsWhere } from "#registry/changes/host-changes.ts";
+import type { ServerCore } from "#registry/core/core.ts";
 import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
 import {
   type OperatorEnv,
@@ -41,7 +41,7 @@ const tokenBody = z.strictObject({
     .optional(),
 });
 
-export function tokenRoutes(deps: AccessRoutesDeps) {
+export function tokenRoutes(deps: ServerCore) {
   const { store, clock } = deps;
   return new Hono<OperatorEnv>()
     .post("/v1/tokens", bounded(BODY_BYTES_MAX), (c) => create(c, deps))
@@ -54,7 +54,7 @@ export function tokenRoutes(deps: AccessRoutesDeps) {
     .delete("/v1/tokens/:id", (c) => revoke(c, c.req.param("id"), deps));
 }
 
-async function create(c: Context<OperatorEnv>, deps: AccessRoutesDeps): Promise<Response> {
+async function create(c: Context<OperatorEnv>, deps: ServerCore): Promise<Response> {
   const { store, mesh, issuer, clock, servers } = deps;
   const body = await readOperatorsBody(c, tokenBody);
   if (!body.ok) return body.error;
@@ -98,7 +98,7 @@ function createdLine({ host, group, serviceAccounts, secretSha256 }: TokenRecord
 async function revoke(
   c: Context<OperatorEnv>,
   id: string,
-  { store, mesh, clock }: AccessRoutesDeps,
+  { store, mesh, clock }: ServerCore,
 ): Promise<Response> {
   const user = c.get("operator");
   const removesHosts = c.req.query("removeHosts") === "1";

@@ -1,41 +1,31 @@
-// Assembles the server's HTTP API. It has no sockets, files or clock of its own; registry.ts passes
-// in each request with its peer.
+// The middleware and the health checks of the server's HTTP API. features.ts mounts the other routes.
 
 import { Hono } from "hono";
 import { HTTPException } from "hono/http-exception";
 import { matchedRoutes } from "hono/route";
+import type { Clock } from "#agent/base/clock.ts";
 import { stackOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
 import { storageFaultOf } from "#agent/io/state-files.ts";
-import { hostAdoptionRoutes } from "#registry/adoption/routes.ts";
-import { loginRoutes } from "#registry/auth/login-routes.ts";
-import { type OperatorRoutesDeps, operatorRoutes } from "#registry/changes/routes.ts";
-import { issuerKeyRoutes } from "#registry/credentials/jwks-routes.ts";
-import { type AgentRoutesDeps, agentRoutes } from "#registry/hosts/agent-routes.ts";
 import { runAsRequest } from "#registry/peers/query-owner.ts";
-import { type ModuleRoutesDeps, moduleRoutes } from "#registry/plugins/routes.ts";
-import { spiffeRoutes } from "#registry/spiffe/routes.ts";
 import { StoreUnavailable } from "#registry/store/store.ts";
 import { refuse, tooSoon } from "./errors.ts";
+import type { Limits } from "./limits.ts";
 import type { Bindings } from "./peer.ts";
 
-export type AppDeps = AgentRoutesDeps &
-  ModuleRoutesDeps &
-  OperatorRoutesDeps & {
-    readonly log: Log;
-    /** See registry/backup/routes.ts. */
-    readonly backupRoutes: Hono<{ Bindings: Bindings }>;
-    /** Called after each response. `route` is the declared `METHOD /path`, or `none`. */
-    onResponse?(route: string, status: number): void;
-  };
+interface AppDeps {
+  readonly limits: Limits;
+  readonly clock: Clock;
+  readonly log: Log;
+  /** Receives each response's status. `route` is the declared `METHOD /path`, or `none`. */
+  readonly meter: { onResponse(route: string, status: number): void };
+  /** Why this server cannot store changes. Undefined: it is ready. */
+  storeFailure(): StoreUnavailable | undefined;
+}
 
 /** Readiness check: GET for load balancers, POST for the other servers. */
 export const READY_PATH = "/healthz/ready";
 
-/**
- * Agents' routes come first, and authenticate by certificate or join token. The operator routes
- * require an operator's token.
- */
 export function createApp(deps: AppDeps) {
   const app = new Hono<{ Bindings: Bindings }>();
   app.use((_, next) => runAsRequest(next));
@@ -66,7 +56,10 @@ export function createApp(deps: AppDeps) {
     const startMs = deps.clock.nowMs();
     await next();
     const route = matchedRoutes(c).find(({ method }) => method !== "ALL");
-    deps.onResponse?.(route === undefined ? "none" : `${route.method} ${route.path}`, c.res.status);
+    deps.meter.onResponse(
+      route === undefined ? "none" : `${route.method} ${route.path}`,
+      c.res.status,
+    );
     if (!deps.log.isDebug) return;
     const { peer, remoteAddress } = c.env;
     deps.log.debug("request handled", {
@@ -90,15 +83,7 @@ export function createApp(deps: AppDeps) {
       const isReady = deps.storeFailure() === undefined;
       const message = "this server cannot store changes: `meshctl status` shows the reason";
       return isReady ? c.json({ isReady }) : refuse(c, 503, "store_unavailable", message);
-    })
-    .route("/", deps.backupRoutes)
-    .route("/", agentRoutes(deps))
-    .route("/", hostAdoptionRoutes(deps))
-    .route("/", issuerKeyRoutes(deps))
-    .route("/", spiffeRoutes(deps))
-    .route("/", moduleRoutes(deps))
-    .route("/", loginRoutes(deps))
-    .route("/", operatorRoutes(deps));
+    });
 }
 
 /** `METHOD /path` of each route, without middleware. */

@@ -14,8 +14,8 @@ import {
 import { addressBlocks, isBlock } from "#agent/policy/match/address-block.ts";
 import { caWarningsOf } from "#registry/ca/ca-expiry.ts";
 import type { Issuer } from "#registry/ca/issuer.ts";
-import { type OperatorRoutesDeps, taskReportOf } from "#registry/changes/routes.ts";
 import type { SecretCodec } from "#registry/credentials/stored-secrets.ts";
+import { type StatusDeps, taskReportOf } from "#registry/diagnose/status-routes.ts";
 import { refuse } from "#registry/http/errors.ts";
 import {
   type OperatorAuthDeps,
@@ -28,14 +28,12 @@ import { targetsOf } from "./targets.ts";
 
 export interface MetricsRoutesDeps
   extends OperatorAuthDeps,
-    Pick<OperatorRoutesDeps, "mesh" | "meshSessions" | "sources"> {
+    Pick<StatusDeps, "mesh" | "meshSessions" | "sources" | "storeFailure"> {
   readonly hub: Hub;
   readonly issuer: Issuer;
   readonly meter: ServerMeter;
   readonly secrets: SecretCodec;
   readonly version: string;
-  /** Whether this server can reach its store. */
-  isReady(): boolean;
 }
 
 /**
@@ -83,7 +81,7 @@ export function metricsRoutes(deps: MetricsRoutesDeps) {
     });
 }
 
-function hostFamilies({ hub, isReady }: MetricsRoutesDeps): Family[] {
+function hostFamilies({ hub, storeFailure }: MetricsRoutesDeps): Family[] {
   const { latest } = hub;
   const sessions = [...hub.activeSessions];
   const counts = [...Map.groupBy(sessions, ({ agentVersion }) => agentVersion)]
@@ -107,7 +105,7 @@ function hostFamilies({ hub, isReady }: MetricsRoutesDeps): Family[] {
       "Connected agents that do not run the newest version.",
       behind,
     ),
-    gauge("ironmesh_server_ready", "1 if this server can store changes.", Number(isReady())),
+    gauge("ironmesh_server_ready", "1 if this server can store changes.", Number(!storeFailure())),
   ];
 }
 

@@ -98,7 +98,6 @@ export class Hub {
   readonly cloneDetector: CloneDetector;
   /** Called when a session becomes its host's active one. */
   onActivated: ((session: AgentSession) => void) | undefined;
-  onPublished: ((publication: Publication) => void) | undefined;
   readonly #deps: HubDeps;
   readonly #newCapabilities: KeyedRateLimiter;
   /** The active session of each host. */
@@ -226,7 +225,6 @@ export class Hub {
     this.#hosts = new Map(publication.hosts.map((host) => [host.name, host]));
     for (const { name } of gone)
       this.#forget(name, absent?.has(name) ? CLOSE.wasAbsent : CLOSE.notEntitled);
-    this.onPublished?.(publication);
     this.gossip.setHosts(publication.hosts, publication.networks);
     this.#pushes.request();
   }

@@ -1,14 +1,16 @@
 // Tests many concurrent joins, as from an autoscaler, against real config servers on both stores.
+
 import { afterEach, expect, test } from "bun:test";
 import { cpSync, mkdtempSync, rmSync } from "node:fs";
-import { type AddressInfo, connect, createServer } from "node:net";
+import type { AddressInfo } from "node:net";
+import { connect, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
 import { parseJoinToken, writeJoinToken } from "#agent/api/session/join-token.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { joinHost } from "#agent/control/identity/join.ts";
-import type { RegistryConfig } from "#registry/registry.ts";
+import type { RegistryConfig } from "#registry/core/config.ts";
 import { type BulkOutcome, joinInBulk, joinRequests } from "#test/bench/bulk-joins.ts";
 import { fullTierTest } from "#test/support/base/full-tier.ts";
 import { apiRequest, type Credentials } from "#test/support/server/config-server-client.ts";

@@ -1,5 +1,6 @@
 // Tests real servers whose store is restored from a backup: a copy of store.sqlite, or a snapshot
 // of a real Consul. They must reject changes and say why, until an operator starts a new epoch.
+
 import { afterAll, expect, test } from "bun:test";
 import { cpSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -11,7 +12,8 @@ import type { JoinResponse, Manifest } from "#agent/api/session/session.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { createCsr } from "#agent/pki/x509.ts";
-import { type Registry, type RegistryConfig, startRegistry } from "#registry/registry.ts";
+import type { RegistryConfig } from "#registry/core/config.ts";
+import { type Registry, startRegistry } from "#registry/registry.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import {

@@ -1,4 +1,5 @@
 // Tests hosts that return after their certificates have expired, against a real config server.
+
 import { afterEach, beforeEach, expect, spyOn, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
@@ -14,8 +15,9 @@ import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { createCsr } from "#agent/pki/x509.ts";
 import { CaFiles } from "#registry/ca/ca-files.ts";
 import { Issuer } from "#registry/ca/issuer.ts";
+import type { RegistryConfig } from "#registry/core/config.ts";
 import { HOSTS_FIRST_MS } from "#registry/hosts/expired-renewal.ts";
-import { type Registry, type RegistryConfig, startRegistry } from "#registry/registry.ts";
+import { type Registry, startRegistry } from "#registry/registry.ts";
 import { SqliteStore } from "#registry/store/sqlite.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import {

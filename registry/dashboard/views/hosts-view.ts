@@ -9,7 +9,7 @@ import type {
   HostsPage,
 } from "#agent/api/operator/page-views.ts";
 import type { HostReport } from "#agent/api/session/host-report.ts";
-import { type OperatorRoutesDeps, taskReportOf } from "#registry/changes/routes.ts";
+import { type StatusDeps, taskReportOf } from "#registry/diagnose/status-routes.ts";
 import { workloadsByHost } from "#registry/hosts/routes.ts";
 import { withoutUrlSecrets } from "#registry/model/redact.ts";
 import { hostStatuses, withSession } from "#registry/push/host-statuses.ts";
@@ -21,6 +21,7 @@ import {
   type SummedEdge,
   type Window,
 } from "#registry/traffic/edge-record.ts";
+import type { MeshTraffic } from "#registry/traffic/mesh-traffic.ts";
 import type { Reported } from "./agent-reports.ts";
 import { type CertificatesDeps, certificatesOfHost } from "./certificates-view.ts";
 import { type MeshReports, meshReports } from "./host-share.ts";
@@ -31,7 +32,8 @@ const TASK_ERRORS_MAX = 20;
 
 export interface HostsDeps
   extends CertificatesDeps,
-    Pick<OperatorRoutesDeps, "mesh" | "meshSessions" | "traffic" | "members" | "flappingAddress"> {
+    Pick<StatusDeps, "mesh" | "meshSessions" | "members" | "flappingAddress"> {
+  readonly traffic: MeshTraffic;
   /** Hosts with a session at another server. It may reject. */
   seenByOthers(): Promise<Iterable<string>>;
 }

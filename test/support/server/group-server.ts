@@ -1,5 +1,6 @@
 // A real config server whose absence timers a test advances, and hosts that join it with group
 // tokens.
+
 import { readFileSync } from "node:fs";
 import type { HostsResponse, TokenRequest } from "#agent/api/operator/operator-api.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
@@ -9,8 +10,9 @@ import type { Timers } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { createCsr } from "#agent/pki/x509.ts";
+import type { RegistryConfig } from "#registry/core/config.ts";
 import { ABSENCE_CHECK_MS } from "#registry/hosts/absent-hosts.ts";
-import { type Registry, type RegistryConfig, startRegistry } from "#registry/registry.ts";
+import { type Registry, startRegistry } from "#registry/registry.ts";
 import { apiRequest, type Credentials, TestAgent } from "./config-server-client.ts";
 
 export const TRUST_DOMAIN = "mesh.test";

@@ -1,5 +1,6 @@
 // A config server and the control side of real agents, in this process, for tests of root rotation.
 // The server's monotonic clock and its polls of a rotation run faster than real time.
+
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -9,7 +10,8 @@ import { SharedSlots } from "#agent/base/slots.ts";
 import { type Control, startControl } from "#agent/control/control.ts";
 import { joinHost } from "#agent/control/identity/join.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
-import { type Registry, type RegistryConfig, startRegistry } from "#registry/registry.ts";
+import type { RegistryConfig } from "#registry/core/config.ts";
+import { type Registry, startRegistry } from "#registry/registry.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
 import { stateFilesIn } from "#test/support/base/state-files.ts";
 

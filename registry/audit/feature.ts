@@ -1,0 +1,26 @@
+// Wires the signed audit logs and their export into the server.
+
+import { join } from "node:path";
+import type { ServerCore } from "#registry/core/core.ts";
+import { ExportSwitch } from "./export-switch.ts";
+import { auditRoutes } from "./routes.ts";
+import { SignedLogs } from "./signed-logs.ts";
+
+export function auditFeature(core: ServerCore) {
+  const { config } = core;
+  const auditLogs = new SignedLogs(config, core);
+  const exporter = new ExportSwitch(
+    { logDir: config.logDir ?? join(config.stateDir, "log") },
+    { ...core, logs: auditLogs, credentials: () => core.signer.credentials },
+  );
+  core.stack.defer(() => exporter.stop());
+  const auditFailures = () => exporter.failures;
+  return {
+    auditFailures,
+    routes: auditRoutes({ ...core, auditLogs, auditFailures }),
+    async start() {
+      core.events.on("published", (state) => exporter.update(state));
+      exporter.update(await core.state());
+    },
+  };
+}

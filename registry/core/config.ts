@@ -1,0 +1,55 @@
+// The options of a config server, and what it needs from its process.
+
+import type { MeshSettings } from "#agent/api/session/session.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { ConsulAccess } from "#agent/io/consul/access.ts";
+import { hostAddresses } from "#agent/os/host/host-facts.ts";
+import type { BackupConfig } from "#registry/backup/routes.ts";
+import type { VaultCaConfig } from "#registry/credentials/vault/vault-pki.ts";
+import type { SourcesFile } from "#registry/sources/sources-file.ts";
+
+export interface RegistryConfig extends BackupConfig {
+  /** The directory of file sinks for audit records. Default: `log` in the state directory. */
+  readonly logDir?: string | undefined;
+  readonly listen: { readonly address: string; readonly port: number };
+  /**
+   * Names or addresses at which hosts reach this server, each with an optional port (default: the
+   * listener's). Empty: this machine's current addresses.
+   */
+  readonly advertise: readonly string[];
+  readonly trustDomain: string;
+  readonly outboundPolicy?: MeshSettings["outboundPolicy"];
+  /** Lifetime of host, workload and server certificates. Default: one day. */
+  readonly certificateLifetimeMs?: number;
+  /**
+   * How long after expiry a host may still renew with its certificate. Default:
+   * RETURN_GRACE_DEFAULT_MS; 0 disables it.
+   */
+  readonly returnGraceMs?: number;
+  /**
+   * Set once after restoring the state from an older backup. Agents accept a lower config version
+   * only under a newer epoch.
+   */
+  readonly isNewEpoch?: boolean;
+  /** Directory of file:// modules and of pull secrets. Absent: both are rejected. */
+  readonly pluginDir?: string | undefined;
+  /** The Consul that stores the mesh's state. Default: SQLite in the state directory. */
+  readonly consul?: ConsulAccess;
+  /** The Vault that signs and renews the intermediate. */
+  readonly vault?: VaultCaConfig | undefined;
+  /** Discovery sources to watch. A Consul that stores the state is always watched. */
+  readonly sources?: SourcesFile;
+  /**
+   * Undefined: this server does not join the gossip pool. It still sends agents the member list.
+   */
+  readonly gossipPort?: number;
+}
+
+export interface RegistryDeps {
+  readonly clock: Clock;
+  readonly timers: Timers;
+  readonly log: Log;
+  /** This machine's addresses. Default: read from the operating system. */
+  hostAddresses?(): readonly string[];
+}

@@ -1,0 +1,67 @@
+// API routes for the status of the mesh and of its gossip members.
+import { Hono } from "hono";
+import type { LoginResponse, MeshStatus, SourceStatus } from "#agent/api/operator/operator-api.ts";
+import { type MembersResponse, SERVER_MEMBER } from "#agent/api/session/gossip.ts";
+import type { AuditRoutesDeps } from "#registry/audit/routes.ts";
+import { caWarningsOf } from "#registry/ca/ca-expiry.ts";
+import type { ServerCore } from "#registry/core/core.ts";
+import type { SecretCodec } from "#registry/credentials/stored-secrets.ts";
+import type { AbsentHosts } from "#registry/hosts/absent-hosts.ts";
+import { groupWarnings } from "#registry/hosts/group-warnings.ts";
+import type { OperatorEnv } from "#registry/http/require-operator.ts";
+import { type TaskReport, withHostProblems } from "#registry/model/task-report.ts";
+import type { RootRotation } from "#registry/rotation/root-rotation.ts";
+import type { MeshState } from "#registry/store/store.ts";
+
+export interface StatusDeps extends ServerCore, Pick<AuditRoutesDeps, "auditFailures"> {
+  readonly rotation: RootRotation;
+  readonly secrets: SecretCodec;
+  readonly absent: AbsentHosts;
+  sources(state: MeshState): readonly SourceStatus[];
+}
+
+export function statusRoutes(deps: StatusDeps) {
+  return new Hono<OperatorEnv>()
+    .post("/v1/login", (c) => c.json(c.get("self") satisfies LoginResponse))
+    .get("/v1/status", async (c) => c.json(await statusOf(deps)))
+    .get("/v1/members", (c) =>
+      c.json({ observer: SERVER_MEMBER, members: deps.members() } satisfies MembersResponse),
+    );
+}
+
+/** The unprotected tasks, including those that the agents at all servers report. */
+export async function taskReportOf({
+  mesh,
+  meshSessions,
+  hub: { latest },
+}: Pick<StatusDeps, "mesh" | "meshSessions" | "hub">): Promise<TaskReport> {
+  const report = mesh.taskReport;
+  if (report.started.size === 0 || latest === undefined) return report;
+  const { hosts } = await meshSessions.statuses({ ...latest.position, hosts: latest.hosts });
+  return withHostProblems(report, hosts);
+}
+
+async function statusOf(deps: StatusDeps): Promise<MeshStatus> {
+  const { store } = deps;
+  const state = await store.state();
+  const { epoch, version } = state;
+  const { hosts, missing } = await deps.meshSessions.statuses(state);
+  const [failure, auditFailures] = [deps.storeFailure(), deps.auditFailures()];
+  const [sources, taskProblems] = [
+    deps.sources(state),
+    withHostProblems(deps.mesh.taskReport, hosts).problems,
+  ];
+  return {
+    epoch,
+    version,
+    ...(failure && { storeFailure: { message: failure.message, hint: failure.hint } }),
+    ...(auditFailures.length === 0 ? {} : { auditFailures }),
+    ...(sources.length === 0 ? {} : { sources }),
+    ...(taskProblems.length === 0 ? {} : { taskProblems }),
+    ...caWarningsOf(deps.issuer.expiries, deps.clock.wallMs(), deps.rotation.warnings),
+    ...deps.secrets.expiringSoon(state, deps.clock.wallMs()),
+    ...groupWarnings(state, (await store.access()).tokens, deps),
+    ...(missing.length === 0 ? {} : { missing }),
+    hosts,
+  };
+}

@@ -1,0 +1,125 @@
+// Lists the features of a config server, and mounts their routes. A feature creates its components,
+// subscribes to `core.events`, and adds its stop to `core.stack`.
+import { Hono } from "hono";
+import { RESTORE_FIELD, SERVERS_FIELD } from "#agent/api/operator/restore.ts";
+import { adoptionFeature } from "./adoption/feature.ts";
+import { auditFeature } from "./audit/feature.ts";
+import { authFeature } from "./auth/feature.ts";
+import { backupRoutes } from "./backup/routes.ts";
+import { resourceRoutes } from "./changes/routes.ts";
+import type { ServerCore } from "./core/core.ts";
+import { credentialsFeature } from "./credentials/feature.ts";
+import { dashboardFeature } from "./dashboard/feature.ts";
+import { explainRoutes } from "./diagnose/explain-routes.ts";
+import { statusRoutes } from "./diagnose/status-routes.ts";
+import { tapRoutes } from "./diagnose/tap-routes.ts";
+import { hostsFeature } from "./hosts/feature.ts";
+import { createApp } from "./http/app.ts";
+import { shareRoutes } from "./http/peers.ts";
+import { type OperatorEnv, onlyOperators } from "./http/require-operator.ts";
+import { metricsRoutes } from "./metrics/routes.ts";
+import { peersFeature } from "./peers/feature.ts";
+import { moduleRoutes } from "./plugins/routes.ts";
+import { quotaFeature } from "./quota/feature.ts";
+import { revocationFeature } from "./revocation/feature.ts";
+import { rolloutFeature } from "./rollout/feature.ts";
+import { rotationFeature } from "./rotation/feature.ts";
+import { sourcesFeature } from "./sources/feature.ts";
+import { spiffeFeature } from "./spiffe/feature.ts";
+import { stagingFeature } from "./staging/feature.ts";
+import { trafficFeature } from "./traffic/feature.ts";
+
+/** A feature also returns the components that later features use. */
+export interface ServerFeature {
+  /** They require an operator's token, and the role that route-roles.ts lists. */
+  readonly routes?: object;
+  /** They require no operator's token. Each one must authenticate its client itself. */
+  readonly publicRoutes?: object;
+  /** The handlers of other servers' queries. */
+  readonly topics?: Parameters<typeof shareRoutes>[1];
+  /** Runs once the server listens and knows the other servers. A rejection fails the server's start. */
+  start?(): unknown;
+}
+
+type Features = Awaited<ReturnType<typeof createFeatures>>;
+
+/** They start in the returned order, and stop in the reverse order of their creation. */
+export async function createFeatures(core: ServerCore) {
+  const first = {
+    audit: auditFeature(core),
+    revocation: await revocationFeature(core),
+    traffic: trafficFeature(core),
+    sources: sourcesFeature(core),
+    quota: quotaFeature(core),
+    credentials: credentialsFeature(core),
+    rotation: rotationFeature(core),
+    spiffe: spiffeFeature(core),
+    auth: authFeature(core),
+    peers: peersFeature(core),
+    staging: stagingFeature(core),
+    rollout: rolloutFeature(core),
+    adoption: adoptionFeature(core),
+  };
+  const { traffic, quota, credentials, rotation, auth, rollout, adoption } = first;
+  return {
+    ...first,
+    hosts: hostsFeature(core, { ...traffic, ...quota, ...rotation }),
+    dashboard: dashboardFeature(core, {
+      ...traffic,
+      ...quota,
+      ...credentials,
+      ...auth,
+      ...rollout,
+      ...adoption,
+    }),
+  };
+}
+
+/** The order matters: all routes under /v1 after operatorRoutes() require an operator's token. */
+export function createRoutes(core: ServerCore, features: Features) {
+  const topics = Object.values<ServerFeature>(features).map((feature) => feature.topics);
+  const server = { trustDomain: core.issuer.trustDomain, ownId: core.ownId };
+  return createApp(core)
+    .route("/", backupRoutes(core.config, { ...core, ...features.peers, ...features.revocation }))
+    .route("/", features.hosts.publicRoutes)
+    .route("/", features.adoption.publicRoutes)
+    .route("/", features.credentials.publicRoutes)
+    .route("/", features.spiffe.publicRoutes)
+    .route("/", moduleRoutes(core))
+    .route("/", features.auth.publicRoutes)
+    .route("/", operatorRoutes(core, features))
+    .route("/", features.dashboard.publicRoutes)
+    .route("/", metricsRoutes({ ...core, ...features.credentials, ...features.sources }))
+    .route("/", shareRoutes(server, Object.assign({}, ...topics)));
+}
+
+function operatorRoutes(core: ServerCore, features: Features) {
+  const { audit, credentials, hosts, rotation, sources, staging } = features;
+  return new Hono<OperatorEnv>()
+    .use("/v1/*", onlyOperators(core))
+    .use("/v1/*", (c, next) => {
+      c.header(SERVERS_FIELD, core.servers().join(" "));
+      if (core.hub.isRestorePending) c.header(RESTORE_FIELD, "pending");
+      return next();
+    })
+    .route("/", resourceRoutes({ ...core, ...staging }))
+    .route(
+      "/",
+      statusRoutes({ ...core, ...audit, ...credentials, ...hosts, ...rotation, ...sources }),
+    )
+    .route("/", explainRoutes(core))
+    .route("/", tapRoutes(core))
+    .route("/", features.adoption.routes)
+    .route("/", features.audit.routes)
+    .route("/", features.auth.routes)
+    .route("/", features.credentials.routes)
+    .route("/", features.hosts.routes)
+    .route("/", features.peers.routes)
+    .route("/", features.quota.routes)
+    .route("/", features.revocation.routes)
+    .route("/", features.rollout.routes)
+    .route("/", features.rotation.routes)
+    .route("/", features.spiffe.routes)
+    .route("/", features.staging.routes)
+    .route("/", features.traffic.routes);
+}

@@ -1,0 +1,75 @@
+// Wires the life cycle of hosts into the server: joins, sessions, addresses, upgrades and removal.
+
+import { LEAF_LIFETIME_MS } from "#registry/ca/issuer.ts";
+import type { ServerCore } from "#registry/core/core.ts";
+import { topic } from "#registry/http/peers.ts";
+import {
+  capabilitiesShareOf,
+  liveQuery,
+  statusesQuery,
+  statusesShareOf,
+} from "#registry/push/mesh-sessions.ts";
+import type { Quotas } from "#registry/quota/quotas.ts";
+import { callsQuery, callsShareOf } from "#registry/replay/host-records.ts";
+import type { RootRotation } from "#registry/rotation/root-rotation.ts";
+import type { GraphDeps } from "#registry/traffic/routes.ts";
+import { AbsentHosts } from "./absent-hosts.ts";
+import { agentRoutes } from "./agent-routes.ts";
+import { DuplicateSessions } from "./duplicate-sessions.ts";
+import { grantRoutes } from "./grant-routes.ts";
+import { JoinBatches } from "./join-batches.ts";
+import { hostRoutes } from "./routes.ts";
+import { Sessions } from "./sessions.ts";
+import { tokenRoutes } from "./token-routes.ts";
+import { upgradeRoutes } from "./upgrade-routes.ts";
+
+export function hostsFeature(
+  core: ServerCore,
+  uses: Pick<GraphDeps, "edges" | "traffic"> & { rotation: RootRotation; quotas: Quotas },
+) {
+  const { config, hub, mesh, addresses } = core;
+  const absent = new AbsentHosts(
+    { deferMaxMs: (config.certificateLifetimeMs ?? LEAF_LIFETIME_MS) + core.returnGraceMs },
+    {
+      ...core,
+      hosts: () => (hub.isRestorePending ? [] : (hub.latest?.hosts ?? [])),
+      connected: () => hub.connectedHosts,
+      changeHosts: (user, compute) => mesh.changeHosts(user, compute),
+    },
+  );
+  const duplicates = new DuplicateSessions({
+    ...core,
+    connectedHosts: () => hub.connectedHosts,
+    addressOf: (host) => hub.recordOf(host)?.addresses[0],
+    refuse: (copy, first) => hub.refuse(copy, first),
+  });
+  for (const controller of [absent, duplicates, addresses])
+    core.stack.defer(() => controller.stop());
+  const joins = new JoinBatches({
+    ...core,
+    commit: (batch) => mesh.join(...batch),
+    sessionCount: () => hub.sessionCount,
+  });
+  const deps = { ...core, ...uses, absent, joins };
+  return {
+    absent,
+    agentSessions: new Sessions(config, deps),
+    routes: hostRoutes(deps)
+      .route("/", tokenRoutes(deps))
+      .route("/", grantRoutes(deps))
+      .route("/", upgradeRoutes(deps)),
+    publicRoutes: agentRoutes(deps),
+    topics: {
+      statuses: topic(statusesQuery, ({ epoch }) => statusesShareOf(epoch, core)),
+      session: topic(liveQuery, ({ host }) => core.meshSessions.liveHere(host)),
+      capabilities: async () => capabilitiesShareOf(hub),
+      calls: topic(callsQuery, ({ hosts }) => callsShareOf(hub, hosts)),
+    },
+    start() {
+      addresses.start();
+      hub.onActivated = (session) => void addresses.reconcile(session);
+      if (config.consul !== undefined) duplicates.start();
+      absent.start();
+    },
+  };
+}

@@ -1,0 +1,45 @@
+// Wires the traffic graph and its time series into the server.
+
+import { join } from "node:path";
+import type { ServerCore } from "#registry/core/core.ts";
+import { minuteQuery, topic } from "#registry/http/peers.ts";
+import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
+import { breakdownQuery, breakdownShareOf } from "./breakdown-view.ts";
+import { EdgeHistory } from "./edge-history.ts";
+import { MeshTraffic } from "./mesh-traffic.ts";
+import { graphRoutes } from "./routes.ts";
+import { readSeries, writeSeries } from "./series-file.ts";
+import { TrafficSeries } from "./traffic-series.ts";
+import { trafficShareOf, windowShape } from "./traffic-share.ts";
+
+export function trafficFeature(core: ServerCore) {
+  const { hub, others, log } = core;
+  const facts = () => hub.latest?.facts ?? EMPTY_MESH_INDEX;
+  const edges = new EdgeHistory(core);
+  const seriesFile = join(core.config.stateDir, "traffic-series");
+  const series = new TrafficSeries(
+    { ...core, edges, facts, hasOtherServers: () => !others.isAlone },
+    readSeries(seriesFile, log),
+  );
+  const traffic = new MeshTraffic({ ...core, facts, edges, series });
+  core.stack.defer(() => traffic.stop());
+  core.events.on("serversChanged", () => traffic.startFeeding());
+  core.events.on("edgeReport", (host, report) => {
+    series.beforeReport();
+    edges.onReport(host, report, facts());
+    traffic.afterReport();
+  });
+  return {
+    edges,
+    series,
+    traffic,
+    routes: graphRoutes({ ...core, edges, traffic }),
+    topics: {
+      traffic: topic(windowShape, (window) => trafficShareOf(edges, hub.connectedHosts, window)),
+      breakdown: topic(breakdownQuery, (query) => breakdownShareOf(edges.breakdown, query)),
+      minute: topic(minuteQuery, ({ minute }) => traffic.minute(minute)),
+    },
+    // A server that cannot listen must not overwrite the file of the one that has the port.
+    start: () => core.stack.defer(() => writeSeries(seriesFile, series.saved(), log)),
+  };
+}
