@@ -11,7 +11,7 @@ import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { isLoginSecret, PROVIDER } from "#registry/auth/session-store.ts";
 import { openMeshKeys } from "#registry/keys/mesh-secret.ts";
 import { SecretCipher } from "#registry/keys/secret-cipher.ts";
-import { NO_CHANGE } from "#registry/model/pending/pending-change.ts";
+import { NO_CHANGE } from "#registry/pending/pending-change.ts";
 import { dumpStore } from "#registry/store/dump/store-dump.ts";
 import { embeddedFile, openSqlite } from "#registry/store/open-embedded.ts";
 import { SqliteStore } from "#registry/store/sqlite.ts";

@@ -2,8 +2,7 @@
 // read, and removed when it is no longer referenced.
 
 import { ConsulFailure } from "#agent/io/consul/failure.ts";
-import type { ConsulClient } from "#registry/consul/client.ts";
-import { TRANSACTION_OPERATIONS_MAX } from "#registry/consul/client.ts";
+import { type ConsulClient, TRANSACTION_OPERATIONS_MAX } from "#registry/consul/client.ts";
 import {
   type Bucket,
   type Head,

@@ -33,11 +33,17 @@ import { consulModules } from "./modules/consul-modules.ts";
 import type { ModuleStore } from "./modules/module-store.ts";
 import { ConsulQuotas } from "./quota/consul.ts";
 import { isBefore, laterOf, StoreRolledBack } from "./rollback.ts";
-import type { Replica, WritePlan } from "./row-store.ts";
-import { accessOf, RowStore } from "./row-store.ts";
+import { accessOf, type Replica, RowStore, type WritePlan } from "./row-store.ts";
 import { Sealer } from "./seal.ts";
-import type { ExchangeTopic, RowChange, Store } from "./store.ts";
-import { type EditsRewrite, type OnNewEpoch, type Position, StoreUnavailable } from "./store.ts";
+import {
+  type EditsRewrite,
+  type ExchangeTopic,
+  type OnNewEpoch,
+  type Position,
+  type RowChange,
+  type Store,
+  StoreUnavailable,
+} from "./store.ts";
 import { applyRows, buildTables, changedRows } from "./tables.ts";
 
 /** The KV prefix of all data of one mesh. */

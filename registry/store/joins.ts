@@ -2,15 +2,15 @@
 // before it. Pure.
 
 import type { Revocation } from "#agent/api/session/revocations.ts";
-import { revocationsOf } from "./revocation/ended-identities.ts";
+import { revocationsOf } from "#registry/revocation/ended-identities.ts";
 import { findRow } from "./sorted-rows.ts";
-import type { Tables } from "./store.ts";
 import {
   type HostRecord,
   hostOfUse,
   type JoinVerdict,
   joinLine,
   TABLES,
+  type Tables,
   type TokenRecord,
   type TokenUse,
 } from "./store.ts";

@@ -3,31 +3,28 @@
 // test/contract/store.contract.ts tests it on both.
 
 import { err, ok, type Result } from "#agent/base/result.ts";
-import type { AuditDetail, AuditSearch } from "./audit/reader.ts";
-import { auditAfter, searchAudit } from "./audit/reader.ts";
+import { type AuditDetail, type AuditSearch, auditAfter, searchAudit } from "./audit/reader.ts";
 import type { AuditEntry, AuditSegments } from "./audit/segments.ts";
 import { planJoins } from "./joins.ts";
 import { findRow } from "./sorted-rows.ts";
-import type {
-  AccessChange,
-  HostRecord,
-  JoinVerdict,
-  MeshState,
-  OperatorAccess,
-  RowChange,
-  SealedSecret,
-  StoreUnavailable,
-  TableChanges,
-  TokenRecord,
-  TokenUse,
-} from "./store.ts";
 import {
   type Access,
+  type AccessChange,
   type Commit,
   DEAD_TOKEN_RETENTION_MS,
+  type HostRecord,
+  type JoinVerdict,
+  type MeshState,
+  type OperatorAccess,
   type Position,
+  type RowChange,
+  type SealedSecret,
+  type StoreUnavailable,
   TABLES,
+  type TableChanges,
   type Tables,
+  type TokenRecord,
+  type TokenUse,
 } from "./store.ts";
 import { allRows, commitChanges } from "./tables.ts";
 

@@ -21,14 +21,16 @@ import type { ModuleStore } from "./modules/module-store.ts";
 import { MODULE_TABLE, sqliteModules } from "./modules/sqlite-modules.ts";
 import { QUOTA_SCHEMA, SqliteQuotas } from "./quota/sqlite.ts";
 import { isBefore, StoreRolledBack } from "./rollback.ts";
-import type { Replica, WritePlan } from "./row-store.ts";
-import { accessOf, RowStore } from "./row-store.ts";
-import type { Position, RowChange, Store, Table } from "./store.ts";
+import { accessOf, type Replica, RowStore, type WritePlan } from "./row-store.ts";
 import {
   type EditsRewrite,
   type OnNewEpoch,
+  type Position,
+  type RowChange,
+  type Store,
   StoreDiskFault,
   TABLES,
+  type Table,
   UNDO_CHANGES_MAX,
 } from "./store.ts";
 import { applyRows, buildTables, changedRows } from "./tables.ts";

@@ -1,9 +1,10 @@
 // Converts between the tables of store.ts and the rows that a backend stores. Names no table. Pure.
 
 import { withRows } from "./sorted-rows.ts";
-import type { Commit, MeshRows } from "./store.ts";
 import {
+  type Commit,
   keyText,
+  type MeshRows,
   type RowChange,
   TABLES,
   type Table,

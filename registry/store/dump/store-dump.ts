@@ -4,8 +4,12 @@ import { segmentsAt } from "#registry/store/audit/reader.ts";
 import { EMPTY_HEAD, type Segment } from "#registry/store/audit/segments.ts";
 import type { StoredModule } from "#registry/store/modules/module-store.ts";
 import { isBefore } from "#registry/store/rollback.ts";
-import type { RowChange } from "#registry/store/store.ts";
-import { type Position, type Store, StoreUnavailable } from "#registry/store/store.ts";
+import {
+  type Position,
+  type RowChange,
+  type Store,
+  StoreUnavailable,
+} from "#registry/store/store.ts";
 
 const ATTEMPTS_MAX = 100;
 
