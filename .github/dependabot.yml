@@ -1,0 +1,24 @@
+version: 2
+updates:
+  - package-ecosystem: npm
+    directories: [/, /.ci/runtimes/deno]
+    schedule:
+      interval: weekly
+    # Most compromised releases are withdrawn within days.
+    cooldown:
+      default-days: 7
+    groups:
+      # Bun is part of the executable. Its update needs the full tier and `npm run bench`.
+      bun:
+        patterns: [bun, "@types/bun"]
+      commander:
+        patterns: [commander, "@commander-js/*"]
+      peculiar:
+        patterns: ["@peculiar/*"]
+      tools:
+        dependency-type: development
+        exclude-patterns: [bun, "@types/bun"]
+  - package-ecosystem: github-actions
+    directory: /
+    schedule:
+      interval: monthly
