@@ -17,8 +17,11 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "nod
 import { tmpdir } from "node:os";
 import { dirname, join, resolve } from "node:path";
 import { parseArgs } from "node:util";
+import { brotliCompressSync, constants } from "node:zlib";
 import { installCommand } from "./agent/io/distribution.ts";
 import { DENO_FLAGS, packScript } from "./systemd/packages/deno-script.ts";
+import { noticesText } from "./systemd/packages/notices.ts";
+import { type Bundled, bundledPackages } from "./systemd/packages/sbom.ts";
 
 const { values } = parseArgs({
   options: {
@@ -59,7 +62,31 @@ function bundle(...args: readonly string[]): void {
   if (!success) throw new Error("build failed: see the messages above");
 }
 
-function buildForBun(outfile: string, target = values.target, ...more: readonly string[]): void {
+/** Bundles once without an output, because the executable embeds the licences of its own parts. */
+function findBundled(target: "bun" | "node"): readonly Bundled[] {
+  const work = mkdtempSync(join(tmpdir(), "ironmesh-parts-"));
+  try {
+    const outputs = (name: string) => [`--outdir=${work}`, `--metafile=${work}/${name}.json`];
+    bundle(`--target=${target}`, ...outputs("meshctl"));
+    // A macro bundles the dashboard's script, so the first metafile does not list its packages.
+    const page = ["build", "--target=browser", "--minify", "registry/dashboard/page/main.ts"];
+    const { success, stderr } = Bun.spawnSync([process.execPath, ...page, ...outputs("page")]);
+    if (!success) throw new Error(`cannot bundle the dashboard: ${stderr.toString()}`);
+    return bundledPackages(
+      ["meshctl", "page"].map((name) => JSON.parse(readFileSync(`${work}/${name}.json`, "utf8"))),
+    );
+  } finally {
+    rmSync(work, { recursive: true });
+  }
+}
+
+/** The bundler's option for `meshctl licenses`. Compressed, because an argument may have 128 KiB. */
+function defineNotices(text: string): string {
+  const packed = brotliCompressSync(text, { params: { [constants.BROTLI_PARAM_QUALITY]: 9 } });
+  return `--define=process.env.IRONMESH_NOTICES="${packed.toString("base64")}"`;
+}
+
+function buildForBun(outfile: string, target = values.target, bundled = findBundled("bun")): void {
   rmSync(outfile, { force: true });
   bundle(
     "--compile",
@@ -70,7 +97,7 @@ function buildForBun(outfile: string, target = values.target, ...more: readonly 
     "--no-compile-autoload-dotenv",
     ...(target === undefined ? [] : [`--target=bun-${target}`]),
     `--outfile=${outfile}`,
-    ...more,
+    defineNotices(noticesText(bundled, "bun")),
   );
   console.log(`built ${outfile} ${version} (${commit})`);
 }
@@ -82,14 +109,6 @@ function epochOfBuild(): number {
     Bun.spawnSync(["git", "log", "-1", "--format=%ct"]).stdout.toString().trim();
   if (!/^\d+$/.test(given)) throw new Error("set SOURCE_DATE_EPOCH: this is no git checkout");
   return Number(given);
-}
-
-/** The dashboard's script is bundled by a macro, so the executable's own metafile does not list its packages. */
-function writePageMetafile(path: string): void {
-  const args = ["build", "--target=browser", "--minify", "registry/dashboard/page/main.ts"];
-  const outputs = [`--metafile=${path}`, `--outfile=${path}.js`];
-  const { success, stderr } = Bun.spawnSync([process.execPath, ...args, ...outputs]);
-  if (!success) throw new Error(`cannot bundle the dashboard: ${stderr.toString()}`);
 }
 
 async function buildPackages(directory: string): Promise<void> {
@@ -104,7 +123,6 @@ async function buildPackages(directory: string): Promise<void> {
   const { ARCHITECTURES, makePackages, writeChecksums } = await import(
     "./systemd/packages/packages.ts"
   );
-  const { bundledPackages } = await import("./systemd/packages/sbom.ts");
   const wanted = ARCHITECTURES.filter(({ target }) => target === (values.target ?? target));
   if (wanted.length === 0)
     throw new Error(`--target ${values.target}: packages are for linux-x64 and linux-arm64`);
@@ -113,15 +131,11 @@ async function buildPackages(directory: string): Promise<void> {
   rmSync(directory, { recursive: true, force: true });
   const work = join(directory, "work");
   mkdirSync(work, { recursive: true });
-  const metafiles = [join(work, "page.json"), join(work, "meshctl.json")] as const;
-  writePageMetafile(metafiles[0]);
+  const bundled = findBundled("bun");
   const names: string[] = [];
   for (const architecture of wanted) {
     const executable = join(work, "meshctl"); // the executable embeds this name, but not the rest of the path
-    buildForBun(executable, architecture.target, `--metafile=${metafiles[1]}`);
-    const bundled = bundledPackages(
-      metafiles.map((path) => JSON.parse(readFileSync(path, "utf8"))),
-    );
+    buildForBun(executable, architecture.target, bundled);
     const input = {
       executable,
       architecture,
@@ -151,7 +165,8 @@ function buildForDeno(outfile: string): void {
   // Outside the checkout, so that `deno compile` does not embed node_modules.
   const directory = mkdtempSync(join(tmpdir(), "ironmesh-bundle-"));
   try {
-    bundle("--target=node", `--outdir=${directory}`);
+    const notices = defineNotices(noticesText(findBundled("node"), "none"));
+    bundle("--target=node", `--outdir=${directory}`, notices);
     rmSync(outfile, { force: true });
     mkdirSync(dirname(outfile), { recursive: true });
     if (values.compile) compileWithDeno(directory, outfile);

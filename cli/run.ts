@@ -32,6 +32,7 @@ import { addReconnect } from "./commands/host/reconnect.ts";
 import { addRedirect } from "./commands/host/redirect.ts";
 import { addRenew } from "./commands/host/renew.ts";
 import { addUpgrade } from "./commands/host/upgrade.ts";
+import { addLicenses } from "./commands/licenses.ts";
 import { addDashboard } from "./commands/observe/dashboard.ts";
 import { addEdges } from "./commands/observe/edges.ts";
 import { addExplain } from "./commands/observe/explain.ts";
@@ -92,7 +93,7 @@ const GROUPS: Readonly<Record<string, readonly AddCommand[]>> = {
     addSpiffe,
     addAudit,
   ],
-  Other: [addVersion, addCompletion],
+  Other: [addVersion, addLicenses, addCompletion],
 };
 
 /** `args` are the arguments after `meshctl`. Resolves to the exit code. */

@@ -24,7 +24,8 @@ import {
   SELINUX_MODULE,
 } from "#cli/service/unit-files.ts";
 import { manPages } from "./man-pages.ts";
-import { type Bundled, noticesText, sbomText } from "./sbom.ts";
+import { noticesText } from "./notices.ts";
+import { type Bundled, sbomText } from "./sbom.ts";
 
 export interface Architecture {
   /** Bun's name for the architecture. */
@@ -93,7 +94,7 @@ function layOut(input: PackageInput, tree: string, sbom: string): readonly strin
     "/usr/share/ironmesh/sbom.cdx.json": sbom,
     [SELINUX_MODULE]: textOf("../selinux/ironmesh.cil"),
     [LAUNCHER]: textOf("launcher.sh"),
-    [`${DOC}/THIRD-PARTY.gz`]: gzipSync(noticesText(input.bundled), { level: 9 }),
+    [`${DOC}/THIRD-PARTY.gz`]: gzipSync(noticesText(input.bundled, "bun"), { level: 9 }),
     "/etc/needrestart/conf.d/ironmesh.conf": textOf("needrestart.conf"),
     [`${DOC}/copyright`]: readFileSync("LICENSE", "utf8"),
     ...documentation(input.version),

@@ -1,7 +1,6 @@
-// The software bill of materials of one executable (CycloneDX 1.6), and the licence texts of its parts.
+// The software bill of materials of one executable (CycloneDX 1.6).
 // npm packages come from the bundler's metafiles, so the list has only packages with code in the executable.
-import { existsSync, readdirSync, readFileSync } from "node:fs";
-import { join } from "node:path";
+import { readFileSync } from "node:fs";
 
 /** The part of `bun build --metafile` that is read here. */
 export interface Metafile {
@@ -133,22 +132,4 @@ export function sbomText(subject: SbomSubject, packages: readonly Bundled[]): st
     compositions: [{ aggregate: "incomplete", dependencies: [runtime.purl] }],
   };
   return `${JSON.stringify(bom, undefined, 2)}\n`;
-}
-
-/** Bun's own statement of its licences, which names every library that it links. */
-const RUNTIME_LICENSE = "node_modules/bun-types/docs/project/license.mdx";
-
-/** The licence files of the runtime and of each package, as one text. */
-export function noticesText(packages: readonly Bundled[]): string {
-  const section = (title: string, text: string): string => `==== ${title} ====\n\n${text.trim()}\n`;
-  const ofPackages = packages.map(({ name, version, license, directory }) => {
-    const files = readdirSync(directory).filter((file) =>
-      /^(licen[cs]e|notice|copying)/i.test(file),
-    );
-    const texts = files.sort().map((file) => readFileSync(join(directory, file), "utf8"));
-    return section(`${name} ${version}`, texts.join("\n") || `Licence: ${license}`);
-  });
-  if (!existsSync(RUNTIME_LICENSE)) throw new Error(`${RUNTIME_LICENSE} is missing: run npm ci`);
-  const ofRuntime = section(`Bun ${Bun.version}`, readFileSync(RUNTIME_LICENSE, "utf8"));
-  return [ofRuntime, ...ofPackages].join("\n");
 }

@@ -176,3 +176,24 @@ function large(): Stage[] {
 }
 
 export const TIERS = { fast, full, large };
+
+/** The tests that need no root, no Consul and no build. */
+export const UNIT_TEST_FILES: ReadonlySet<string> = new Set(
+  [...UNIT_TESTS, RUNTIME_TESTS].flatMap((job) => ("tests" in job ? job.tests : [])),
+);
+
+/** The jobs of `npm run check`. */
+export function changeStage(changed: readonly string[], tests: readonly string[]): Stage {
+  // The skipped rules scan the whole project. `npm run lint` has them.
+  const biome =
+    "node_modules/.bin/biome check --skip=project --skip=types --diagnostic-level=error --no-errors-on-unmatched";
+  const hasPage = changed.some((path) => path.startsWith("registry/dashboard/page/"));
+  const jobs = [
+    tool("types", "tsc"),
+    ...(hasPage ? [tool("the dashboard's types", "tsc -p registry/dashboard/page")] : []),
+    { name: "format and lint", command: [...biome.split(" "), ...changed] },
+    suite("imports and docs", files("test/architecture", "test/docs/documents")),
+    ...eachFile(tests),
+  ];
+  return [queue(3, jobs)];
+}

@@ -1,10 +1,12 @@
 // Tests that the executable ignores configuration in its working directory, because it runs as root
 // in other users' directories. Also tests its output to pipes.
+
 import { expect, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import { existsSync, mkdtempSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
+import { bunSections } from "#systemd/packages/notices.ts";
 
 const EXECUTABLE = resolve("dist/meshctl");
 const isBuilt = existsSync(EXECUTABLE);
@@ -52,4 +54,21 @@ test.skipIf(!isBuilt)("without executable memory, agent and server name the reme
     expect(stderr).toMatch(/^error: .* executable memory\nunder SELinux, install/);
     expect(status).toBe(1);
   }
+});
+
+test.skipIf(!isBuilt)(
+  "`licenses` has a text for each bundled package, and the LGPL for Bun",
+  () => {
+    const { stdout } = spawnSync(EXECUTABLE, ["licenses"], { encoding: "utf8" });
+    const sections = stdout.split(/^==== /m).slice(1);
+    const names = sections.map((text) => text.split(" ")[0]);
+    expect(names).toEqual(expect.arrayContaining(["Ironmesh", "Bun", "hono", "uplot", "lua"]));
+    expect(sections.filter((text) => text.length < 200)).toEqual([]);
+    expect(stdout).toContain("GNU LIBRARY GENERAL PUBLIC LICENSE");
+    expect(stdout).toContain("GNU LESSER GENERAL PUBLIC LICENSE");
+  },
+);
+
+test("the build fails if Bun links a library under a licence that has no text here", () => {
+  expect(() => bunSections("| [`new`](https://example.com) | EUPL |")).toThrow("BUN_LICENSES");
 });
