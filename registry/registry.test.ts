@@ -13,6 +13,7 @@ import {
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { SUPPORTED_KINDS } from "#agent/api/kinds.ts";
+import { CSRS_PER_REQUEST_MAX } from "#agent/api/messages/host-requests.ts";
 import type { ApplyResponse, MeshStatus } from "#agent/api/operator/operator-api.ts";
 import { hostIdentity, serverIdentity } from "#agent/api/schema/spiffe.ts";
 import { parseJoinToken } from "#agent/api/session/join-token.ts";
@@ -33,7 +34,6 @@ import {
   type Credentials,
   TestAgent,
 } from "#test/support/server/config-server-client.ts";
-import { CSRS_PER_REQUEST_MAX } from "./hosts/agent-routes.ts";
 import { type Registry, startRegistry } from "./registry.ts";
 
 const TRUST_DOMAIN = "mesh.test";

@@ -2,8 +2,8 @@
 // connects to the config server. agent.ts supplies kernel access and the callbacks to the data
 // threads. Nothing here makes traffic decisions.
 
+import type { DecisionResponse } from "#agent/api/messages/decision.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
-import type { DecisionResponse } from "#agent/api/session/decisions.ts";
 import { QUOTA_PATH } from "#agent/api/session/session.ts";
 import type { Clock, Random, Timers } from "#agent/base/clock.ts";
 import { Lazy } from "#agent/base/lazy.ts";

@@ -1,6 +1,7 @@
 // Canary analysis: a sequential likelihood-ratio test of whether the new version is worse than the
 // old one. It compares the counts of two groups that served the same traffic at the same time. It
 // may be re-run after every response. Confidence and detection time are in ADR 62.
+import { ROLLOUT_COUNTERS } from "#agent/api/ironmesh/rollout-status.ts";
 
 /**
  * Request counts by index: failures, rejections (4xx), then one count per latency bucket. The
@@ -16,7 +17,7 @@ const FIRST_BUCKET = 2;
  * Each bucket's upper bound is 1.41 times its lower bound. The first holds everything below 2 ms,
  * and the last everything from 16 s on.
  */
-const LATENCY_BUCKETS = 28;
+const LATENCY_BUCKETS = ROLLOUT_COUNTERS - FIRST_BUCKET;
 export const GROUP_SIZE = FIRST_BUCKET + LATENCY_BUCKETS;
 
 export const NO_REQUESTS: Group = new Array(GROUP_SIZE).fill(0);

@@ -1,11 +1,9 @@
 // Fetches JWT-SVIDs and their public keys from the config server, caches both in memory, and
 // validates tokens. Without a server, a cached token serves until shortly before it expires.
+
+import type { JwtSvidRequest } from "#agent/api/messages/host-requests.ts";
 import { keysFor, type PublicKey } from "#agent/api/security/jwks.ts";
-import {
-  JWT_SVID_LIFETIME_MS,
-  type JwtSvidRequest,
-  type JwtSvidResponse,
-} from "#agent/api/security/svid.ts";
+import { JWT_SVID_LIFETIME_MS, type JwtSvidResponse } from "#agent/api/security/svid.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";

@@ -1,8 +1,9 @@
 // Runs one wave of a canary upgrade: starts the new build, observes it, then confirms or reverts
 // it. If this process exits or loses the server, each host reverts at its own deadline.
+
+import type { HostUpgrade } from "#agent/api/messages/upgrade-report.ts";
 import {
   type HostTraffic,
-  type HostUpgrade,
   TRAFFIC_WINDOW_SECONDS_MAX,
   type UpgradeOrder,
 } from "#agent/api/session/upgrades.ts";

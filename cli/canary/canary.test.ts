@@ -4,12 +4,8 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import {
-  type HostUpgrade,
-  NOT_CONNECTED,
-  type TrafficRow,
-  type UpgradeOrder,
-} from "#agent/api/session/upgrades.ts";
+import type { HostUpgrade } from "#agent/api/messages/upgrade-report.ts";
+import { NOT_CONNECTED, type TrafficRow, type UpgradeOrder } from "#agent/api/session/upgrades.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import { Refusal } from "#cli/client/server-client.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";

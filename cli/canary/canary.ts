@@ -1,10 +1,8 @@
 // Implements `meshctl upgrade --canary`: finds the hosts with an installed build that is not
 // running, and upgrades them in waves (ADR 74).
-import {
-  type HostUpgrade,
-  NOT_CONNECTED,
-  TRAFFIC_WINDOW_SECONDS_MAX,
-} from "#agent/api/session/upgrades.ts";
+
+import type { HostUpgrade } from "#agent/api/messages/upgrade-report.ts";
+import { NOT_CONNECTED, TRAFFIC_WINDOW_SECONDS_MAX } from "#agent/api/session/upgrades.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import { clean, shortDuration } from "#cli/output/output.ts";
 import { type CanaryDeps, type CanaryLimits, CanaryWave } from "./canary-wave.ts";

@@ -1,8 +1,9 @@
 // Lets a canary upgrade treat several config servers of one mesh as one. Each server reaches only
 // its own agents, and has only their traffic.
+
+import type { HostUpgrade } from "#agent/api/messages/upgrade-report.ts";
 import {
   type HostTraffic,
-  type HostUpgrade,
   NOT_CONNECTED,
   type UpgradesRequest,
 } from "#agent/api/session/upgrades.ts";

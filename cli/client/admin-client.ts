@@ -1,5 +1,6 @@
 // Client for the local agent's admin socket. See agent/api/session/admin.ts.
 import { connect, type Socket } from "node:net";
+import type { DecisionResponse } from "#agent/api/messages/decision.ts";
 import {
   ADMIN_PATHS,
   ADMIN_SOCKET,
@@ -7,7 +8,6 @@ import {
   type AgentStatus,
   type DnsNameStatus,
 } from "#agent/api/session/admin.ts";
-import type { DecisionResponse } from "#agent/api/session/decisions.ts";
 import type { MembersResponse } from "#agent/api/session/gossip.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { CommandFailure } from "#cli/base/failure.ts";

@@ -7,6 +7,9 @@ import type {
   RolloutStatus,
   RolloutsResponse,
 } from "#agent/api/ironmesh/rollout-status.ts";
+import type { DecisionResponse, ExplainResponse } from "#agent/api/messages/decision.ts";
+import type { TappedCalls } from "#agent/api/messages/tap-result.ts";
+import type { UpgradesResponse } from "#agent/api/messages/upgrade-report.ts";
 import type {
   AuditFilter,
   AuditLogName,
@@ -86,19 +89,17 @@ import type {
   CredentialsResponse,
   OrderRequest,
 } from "#agent/api/session/credentials.ts";
-import type { DecisionResponse } from "#agent/api/session/decisions.ts";
 import type { GraphView } from "#agent/api/session/edges.ts";
-import type { ExplainQuery, ExplainResponse } from "#agent/api/session/explain.ts";
+import type { ExplainQuery } from "#agent/api/session/explain.ts";
 import type { MembersResponse } from "#agent/api/session/gossip.ts";
 import type { Confirmations, RevocationsResponse } from "#agent/api/session/revocations.ts";
 import { isUrlList } from "#agent/api/session/server-list.ts";
 import type { ApiError } from "#agent/api/session/session.ts";
-import type { TappedCalls, TapRequest, TapResponse } from "#agent/api/session/taps.ts";
+import type { TapRequest, TapResponse } from "#agent/api/session/taps.ts";
 import type {
   HostTraffic,
   HostTrafficRequest,
   UpgradesRequest,
-  UpgradesResponse,
 } from "#agent/api/session/upgrades.ts";
 import {
   STAGES_PATH,

@@ -1,7 +1,8 @@
 // Polls all config servers for the calls of one tap (agent/api/session/taps.ts), and reports which
 // hosts the output does not cover.
 import { randomUUID } from "node:crypto";
-import type { HostCalls, TappedCalls, TapRequest, TapResponse } from "#agent/api/session/taps.ts";
+import type { HostCalls, TappedCalls } from "#agent/api/messages/tap-result.ts";
+import type { TapRequest, TapResponse } from "#agent/api/session/taps.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { AccessRecord } from "#agent/base/format/logged-call.ts";
 import { CommandFailure } from "#cli/base/failure.ts";

@@ -1,6 +1,6 @@
 // Tests the text output of `meshctl explain`.
 import { expect, test } from "bun:test";
-import type { DecisionResponse } from "#agent/api/session/decisions.ts";
+import type { DecisionResponse } from "#agent/api/messages/decision.ts";
 import type { AuthorizationRule } from "#agent/policy/authorization-rules.ts";
 import { explainDecision } from "#agent/policy/explain/explain-decision.ts";
 import { serverWorkload, snapshot } from "#test/support/mesh/mesh-fixture.ts";

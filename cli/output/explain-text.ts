@@ -1,17 +1,17 @@
 // Formats the output of `meshctl explain`: the verdict, the evaluation clause by clause, and the
 // suggested change.
 
-import { groupedResults } from "#agent/api/operator/explain-parts.ts";
-import type { DecisionResponse } from "#agent/api/session/decisions.ts";
 import type {
   CallView,
   ClauseMiss,
+  DecisionResponse,
   ExplainResponse,
   ExplainStep,
   Explanation,
-  PolicyChange,
   RuleTrace,
-} from "#agent/api/session/explain.ts";
+} from "#agent/api/messages/decision.ts";
+import { groupedResults } from "#agent/api/operator/explain-parts.ts";
+import type { PolicyChange } from "#agent/api/session/explain.ts";
 import { clean, shortDuration, yamlText } from "./output.ts";
 
 type Paint = (text: string) => string;

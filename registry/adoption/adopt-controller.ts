@@ -2,13 +2,13 @@
 // deadline.
 
 import { typeOf } from "#agent/api/kinds.ts";
+import type { StepReport } from "#agent/api/messages/host-requests.ts";
 import { applySetOf, withApplySet } from "#agent/api/operator/apply-set.ts";
 import { sourceOf } from "#agent/api/operator/discovered.ts";
 import { refOf, titleOf } from "#agent/api/resource.ts";
 import { DEFAULT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import {
   isPendingPhase,
-  type StepReport,
   type StepReportResponse,
   type StepRequest,
   type StepView,

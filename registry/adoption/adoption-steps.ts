@@ -1,6 +1,7 @@
 // The server's state machine for a step of `meshctl adopt --apply`, which is a pending change
 // (pending-change.ts). A step is stored in its host's record. Pure.
 
+import type { StepReport } from "#agent/api/messages/host-requests.ts";
 import { readWorkload } from "#agent/api/resource.ts";
 import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
@@ -9,7 +10,6 @@ import {
   NOTES_MAX,
   type StepChecks,
   type StepContent,
-  type StepReport,
   type StepView,
   stepTitle,
   undoAfterMs,

@@ -1,20 +1,18 @@
 // API routes for `meshctl adopt`. Hosts send observations and report on steps. Operators read the
 // proposal, and start, confirm and undo steps.
+
 import { type Context, Hono } from "hono";
 import * as z from "zod";
+import { reportBody } from "#agent/api/messages/host-requests.ts";
 import { isHostName, OBSERVATION_PATH, observation } from "#agent/api/operator/observation.ts";
 import { dnsLabel, isAddress, port } from "#agent/api/schema/schema-parts.ts";
 import {
-  NOTE_CHARS_MAX,
-  NOTES_MAX,
   PROBE_KINDS,
   PROBES_MAX,
   ROUTES_MAX,
-  STEP_EVENTS,
   STEP_REPORT_PATH,
   STEP_WITHIN_MAX_MS,
   STEP_WITHIN_MIN_MS,
-  type StepReport,
   type StepRequest,
   type StepsResponse,
   type StepView,
@@ -78,20 +76,6 @@ const stepBody: z.ZodType<StepRequest> = z
     error: "must be at most half of withinMs",
   });
 
-/** Sanitized, because notes reach operators' terminals and the audit log. */
-const note = z
-  .string()
-  .max(NOTE_CHARS_MAX)
-  .transform((text) => text.replaceAll(/[^ -~]/g, "?"));
-const reportBody: z.ZodType<StepReport> = z.object({
-  id: z.string().max(64),
-  event: z.enum(STEP_EVENTS),
-  notes: z.array(note).max(NOTES_MAX),
-  listenAddresses: z
-    .array(z.object({ port, address: z.string().max(64).optional() }))
-    .max(PROBES_MAX)
-    .optional(),
-});
 const decisionBody = z.strictObject({ action: z.enum(["confirm", "undo"]) });
 
 /** The routes for hosts, which authenticate by client certificate. */

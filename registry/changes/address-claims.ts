@@ -1,11 +1,8 @@
 // Computes the changes to host records for a host's report of its addresses (ADR 137). A host keeps
 // its claim on an address that it has lost, so that agents go on requiring mTLS there.
 
-import {
-  type AddressClaim,
-  type AddressesRequest,
-  PORT_CONFLICTS_MAX,
-} from "#agent/api/session/session.ts";
+import type { AddressesRequest } from "#agent/api/messages/host-requests.ts";
+import { type AddressClaim, PORT_CONFLICTS_MAX } from "#agent/api/session/session.ts";
 import { parseListenAddress } from "#agent/base/net/listen-address.ts";
 import { advertisableAddress } from "#registry/catalog/addresses.ts";
 import { claimOf } from "#registry/catalog/catalog.ts";

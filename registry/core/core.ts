@@ -3,11 +3,11 @@
 
 import { randomBytes } from "node:crypto";
 import { EventEmitter } from "node:events";
-import type { RolloutReport } from "#agent/api/ironmesh/rollout-status.ts";
+import type { EdgeReport } from "#agent/api/messages/edge-report.ts";
+import type { RolloutReport } from "#agent/api/messages/rollout-report.ts";
+import type { StageReport } from "#agent/api/messages/stage-report.ts";
 import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
-import type { EdgeReport } from "#agent/api/session/edges.ts";
 import { SERVER_MEMBER } from "#agent/api/session/gossip.ts";
-import type { StageReport } from "#agent/api/staging/stage-report.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { isDemoAddress } from "#agent/base/net/demo-address.ts";
 import { postJson } from "#agent/control/client/server-client.ts";

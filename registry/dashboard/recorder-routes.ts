@@ -5,9 +5,9 @@ import { type Context, Hono } from "hono";
 import { getCookie } from "hono/cookie";
 import { createMiddleware } from "hono/factory";
 import * as z from "zod";
+import type { RecordingPage } from "#agent/api/operator/page-views.ts";
 import { mayTap, type Role, tapperOf } from "#agent/api/operator/roles.ts";
 import {
-  type RecordingPage,
   type RecordingsPage,
   type RefusalPage,
   type RefusalsPage,

@@ -2,7 +2,7 @@
 
 import { beforeAll, expect, test } from "bun:test";
 import { parse } from "yaml";
-import type { DecisionRecord } from "#agent/api/session/decisions.ts";
+import type { DecisionRecord } from "#agent/api/messages/decision.ts";
 import { authorizeRequest } from "#agent/policy/authz/authorize.ts";
 import { headerReader } from "#agent/policy/request-view.ts";
 import { documentOf } from "#test/support/server/pushed-mesh.ts";

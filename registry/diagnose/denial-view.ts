@@ -2,14 +2,14 @@
 // that would allow it. The server computes the edit from its own policies and never accepts one
 // from a host.
 import { stringify } from "yaml";
+import type { DecisionRecord } from "#agent/api/messages/decision.ts";
+import { sanitized } from "#agent/api/messages/failed-call.ts";
 import { mayTap, type Role, tapperOf } from "#agent/api/operator/roles.ts";
-import type { DecisionRecord } from "#agent/api/session/decisions.ts";
 import type { RefusalPage, RefusalRow, RefusedCall } from "#agent/api/session/recordings.ts";
 import { denialMessage } from "#agent/policy/explain/denial-messages.ts";
 import { explainRecord } from "#agent/policy/explain/explain-decision.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 import { kindOf, type Refusal, summed } from "./denials.ts";
-import { sanitized } from "./recall.ts";
 
 /** The namespace whose tap role is required to see the request. `*`: it reached no workload. */
 export const namespaceOf = ({ to }: DecisionRecord): string => to.workload?.split("/")[0] ?? "*";

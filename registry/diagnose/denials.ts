@@ -1,6 +1,6 @@
 // Collects recent denials from all hosts for the dashboard (ADR 93). Hosts are queried only while a
 // dashboard is polling, and all dashboards share one round of queries.
-import type { DecisionRecord } from "#agent/api/session/decisions.ts";
+import type { DecisionRecord } from "#agent/api/messages/decision.ts";
 import { type HostGap, RECORDING_LINES_MAX } from "#agent/api/session/recordings.ts";
 import type { Clock, Timers } from "#agent/base/clock.ts";
 import { interleave } from "#agent/base/interleave.ts";

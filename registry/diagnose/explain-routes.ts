@@ -1,9 +1,10 @@
 // API routes that explain why a request was denied, or would be.
 import { type Context, Hono } from "hono";
 import * as z from "zod";
+import type { DecisionResponse, ExplainResponse } from "#agent/api/messages/decision.ts";
+import { sanitized } from "#agent/api/messages/failed-call.ts";
 import { mayTap, tapperOf } from "#agent/api/operator/roles.ts";
-import type { DecisionResponse } from "#agent/api/session/decisions.ts";
-import type { ExplainError, ExplainQuery, ExplainResponse } from "#agent/api/session/explain.ts";
+import type { ExplainError, ExplainQuery } from "#agent/api/session/explain.ts";
 import { err, type Result } from "#agent/base/result.ts";
 import { explainQuery } from "#agent/policy/explain/query.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
@@ -16,7 +17,6 @@ import type { Hub } from "#registry/push/hub.ts";
 import { namespaceOf } from "./denial-view.ts";
 import { meshDirectory } from "./explain-mesh.ts";
 import { findDecision } from "./find-decision.ts";
-import { sanitized } from "./recall.ts";
 
 export interface ExplainDeps {
   readonly hub: Hub;

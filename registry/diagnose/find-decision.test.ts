@@ -2,12 +2,13 @@
 // back, over real sessions.
 
 import { afterAll, beforeAll, expect, test } from "bun:test";
+import type { DecisionResponse } from "#agent/api/messages/decision.ts";
 import type {
   AuditResponse,
   MeshStatus,
   OperatorResponse,
 } from "#agent/api/operator/operator-api.ts";
-import { type DecisionResponse, hostTag } from "#agent/api/session/decisions.ts";
+import { hostTag } from "#agent/api/session/decisions.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { DenialLog } from "#agent/observe/logs/denial-log.ts";
 import type { Authorization } from "#agent/policy/authorization-rules.ts";

@@ -1,13 +1,13 @@
 // Looks up a decision by id: finds the host that made it and queries that host's agent.
 import * as z from "zod";
-import { type DecisionResponse, hostTag, tagOf } from "#agent/api/session/decisions.ts";
+import { type DecisionResponse, decisionResult } from "#agent/api/messages/decision.ts";
+import { hostTag, tagOf } from "#agent/api/session/decisions.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { explainDecision } from "#agent/policy/explain/explain-decision.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 import type { Publication } from "#registry/model/units.ts";
 import type { OtherServers } from "#registry/peers/other-servers.ts";
-import { decisionResult } from "#registry/push/decision-message.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import type { Position } from "#registry/store/store.ts";
 import { meshDirectory } from "./explain-mesh.ts";

@@ -1,50 +1,18 @@
 // Fetches an agent's recent failed requests or denials (agent/api/session/recordings.ts), and
 // validates each line. The lines are unverified claims of the host, so they are accepted only for
 // its own workloads.
-import * as z from "zod";
-import { type DecisionRecord, hostTag, tagOf } from "#agent/api/session/decisions.ts";
-import {
-  type FailedCall,
-  RECORDED_CHARS_MAX,
-  RECORDED_PATH_CHARS_MAX,
-  type RecordingQuery,
-} from "#agent/api/session/recordings.ts";
+
+import type * as z from "zod";
+import { type DecisionRecord, decisionRecord } from "#agent/api/messages/decision.ts";
+import { type FailedCall, failedCall, sanitized } from "#agent/api/messages/failed-call.ts";
+import { hostTag, tagOf } from "#agent/api/session/decisions.ts";
+import type { RecordingQuery } from "#agent/api/session/recordings.ts";
 import { ipFamily } from "#agent/base/net/ip-text.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
-import { decisionRecord } from "#registry/push/decision-message.ts";
 import type { Hub } from "#registry/push/hub.ts";
 
 export type RecallHub = Pick<Hub, "tap" | "latest">;
-
-/** Replaces control and format characters, such as bidirectional overrides, with U+FFFD. */
-export const sanitized = (text: string): string => text.replace(/[\p{Cc}\p{Cf}]/gu, "\uFFFD");
-
-const text = z.string().max(RECORDED_CHARS_MAX).transform(sanitized);
-const count = z.int().nonnegative();
-
-export const failedCall = z.strictObject({
-  id: text,
-  agoMs: count,
-  protocol: z.enum(["http", "tcp", "udp"]),
-  method: text.optional(),
-  path: z.string().max(RECORDED_PATH_CHARS_MAX).transform(sanitized).optional(),
-  status: count.max(999),
-  grpcStatus: text.optional(),
-  flags: z.string().regex(/^[A-Z,-]{1,32}$/),
-  details: text.optional(),
-  transportFailure: text.optional(),
-  durationMs: count,
-  attempts: count.optional(),
-  route: text.optional(),
-  endpoint: text.optional(),
-  requestId: text.optional(),
-  traceId: z
-    .string()
-    .regex(/^[0-9a-f]{32}$/)
-    .optional(),
-  decision: decisionRecord.optional(),
-});
 
 /**
  * Fetches a host's recent failed requests, skipping malformed lines. The error states why the host

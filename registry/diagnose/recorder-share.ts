@@ -1,12 +1,13 @@
 // Merges the recordings and denials of all config servers (ADR 94). Other servers send them
 // unfiltered, and the reader's server applies the roles.
 import * as z from "zod";
+import { decisionRecord } from "#agent/api/messages/decision.ts";
+import { failedCall, sanitized } from "#agent/api/messages/failed-call.ts";
 import { withoutParameters } from "#agent/api/session/recordings.ts";
 import { fitting, type OtherServers } from "#registry/peers/other-servers.ts";
-import { decisionRecord } from "#registry/push/decision-message.ts";
 import { edgeFacts, hostName, SHARED_HOSTS_MAX } from "#registry/traffic/traffic-share.ts";
 import { GAPS_MAX, mergedRound, REFUSALS_MAX, type Refusal, type Round } from "./denials.ts";
-import { failedCall, isOwnDecision, type RecallHub, sanitized } from "./recall.ts";
+import { isOwnDecision, type RecallHub } from "./recall.ts";
 import {
   ENDS_AFTER_MS,
   FIRST_CALLS,

@@ -1,8 +1,9 @@
 // Tests the automatic recording of failed requests on failing edges of the graph.
 import { expect, test } from "bun:test";
+import type { EdgeSample } from "#agent/api/messages/edge-report.ts";
+import type { FailedCall } from "#agent/api/messages/failed-call.ts";
 import type { Role } from "#agent/api/operator/roles.ts";
-import { EDGES_FORMAT, type EdgeSample } from "#agent/api/session/edges.ts";
-import type { FailedCall } from "#agent/api/session/recordings.ts";
+import { EDGES_FORMAT } from "#agent/api/session/edges.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { recordingPage } from "#registry/dashboard/views/recording-view.ts";
 import { EdgeHistory } from "#registry/traffic/edge-history.ts";

@@ -2,13 +2,10 @@
 // requests from hosts at both ends and stores them in bounded memory. Without failures it costs one
 // comparison per reported edge, and no timer.
 import { randomBytes } from "node:crypto";
-import {
-  DENIAL_STATUSES,
-  EDGE_REPORT_INTERVAL_MS,
-  type EdgeReport,
-  UNKNOWN,
-} from "#agent/api/session/edges.ts";
-import { edgeKeyOf, type FailedCall } from "#agent/api/session/recordings.ts";
+import type { EdgeReport } from "#agent/api/messages/edge-report.ts";
+import type { FailedCall } from "#agent/api/messages/failed-call.ts";
+import { DENIAL_STATUSES, EDGE_REPORT_INTERVAL_MS, UNKNOWN } from "#agent/api/session/edges.ts";
+import { edgeKeyOf } from "#agent/api/session/recordings.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";

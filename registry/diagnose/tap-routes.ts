@@ -4,14 +4,18 @@
 
 import { type Context, Hono } from "hono";
 import * as z from "zod";
+import {
+  charsOf,
+  type HostCalls,
+  parseRecord,
+  type TappedCalls,
+} from "#agent/api/messages/tap-result.ts";
 import { mayTap, tapperOf } from "#agent/api/operator/roles.ts";
 import {
-  type HostCalls,
   TAIL_MAX,
   TAP_CHARS_MAX,
   TAP_RATE_MAX,
   type Tap,
-  type TappedCalls,
   type TapRequest,
   type TapResponse,
 } from "#agent/api/session/taps.ts";
@@ -25,7 +29,6 @@ import type { Limits } from "#registry/http/limits.ts";
 import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
 import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
 import type { Hub } from "#registry/push/hub.ts";
-import { charsOf, parseRecord } from "#registry/push/tap-message.ts";
 import { AUDIT_PREFIX } from "#registry/store/audit-classes.ts";
 import { meshDirectory } from "./explain-mesh.ts";
 import { planTap, type TapPlan } from "./tap-plan.ts";

@@ -2,26 +2,27 @@
 // resulting identity.
 
 import { type Context, Hono } from "hono";
-import * as z from "zod";
+import type * as z from "zod";
+import {
+  addressesBody,
+  type CertificateRequest,
+  certificateBody,
+  joinBody,
+  type ReadinessRequest,
+  readinessBody,
+} from "#agent/api/messages/host-requests.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import {
-  ADDRESSES_MAX,
-  type AddressesRequest,
   type AddressesResponse,
-  type CertificateRequest,
   type CertificateResponse,
-  type JoinRequest,
   type JoinResponse,
   type MembershipResponse,
-  PORT_CONFLICTS_MAX,
   PROCESS_HEADER,
   READY_MAX,
-  type ReadinessRequest,
   type SelfResponse,
 } from "#agent/api/session/session.ts";
 import { ROOTS_PATH, type RootsResponse } from "#agent/api/session/trust.ts";
-import type { Clock, Timers } from "#agent/base/clock.ts";
-import { BACKDATE_MS } from "#agent/base/clock.ts";
+import { BACKDATE_MS, type Clock, type Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import type { CertificateLog } from "#registry/audit/certificate-log.ts";
@@ -51,9 +52,6 @@ import type { JoinBatches } from "./join-batches.ts";
 import { leave } from "./leave.ts";
 import { senderOfReport } from "./report-sender.ts";
 
-/** Limit on the identities that a host requests at once. */
-export const CSRS_PER_REQUEST_MAX = 64;
-
 export interface AgentRoutesDeps
   extends ReturningLimits,
     JoinCheckDeps,
@@ -77,36 +75,6 @@ export interface AgentRoutesDeps
   /** This server's build version. */
   readonly version: string;
 }
-
-const joinBody: z.ZodType<JoinRequest> = z.object({
-  secret: z.string().max(256),
-  host: z.string().max(256),
-  csr: z.string().max(16_384),
-  wallMs: z.number(),
-});
-const certificateBody: z.ZodType<CertificateRequest> = z.object({
-  csrs: z.array(z.string().max(16_384)).min(1).max(CSRS_PER_REQUEST_MAX),
-  joinKeySignature: z.string().max(128).optional(),
-  isForMetrics: z.boolean().optional(),
-});
-
-const ownAddresses = z.array(z.string().max(64)).max(ADDRESSES_MAX);
-const addressesBody: z.ZodType<AddressesRequest> = z.object({
-  addresses: ownAddresses,
-  portConflicts: z
-    .array(z.string().regex(/^[0-9a-f.:]{2,45} [0-9]{1,5}(\/udp)?$/))
-    .max(PORT_CONFLICTS_MAX)
-    .optional(),
-});
-
-const workloadNames = z
-  .array(z.string().regex(/^[a-z0-9-]{1,63}\/[a-z0-9-]{1,63}$/))
-  .max(READY_MAX);
-const readinessBody: z.ZodType<ReadinessRequest> = z.object({
-  ready: workloadNames,
-  unready: workloadNames,
-  addresses: ownAddresses,
-});
 
 export function agentRoutes(deps: AgentRoutesDeps) {
   const { store, mesh, hub, issuer, clock } = deps;

@@ -3,6 +3,7 @@
 import type { IncomingMessage } from "node:http";
 import type { TLSSocket } from "node:tls";
 import { type WebSocket, WebSocketServer } from "ws";
+import { AGENT_MESSAGE_BYTES_MAX } from "#agent/api/messages/agent-messages.ts";
 import { RESTORE_PENDING } from "#agent/api/operator/restore.ts";
 import { RESTORE_CLOSE_CODE } from "#agent/api/session/restore.ts";
 import {
@@ -20,7 +21,6 @@ import { hostOf } from "#registry/http/host-of.ts";
 import type { Limits } from "#registry/http/limits.ts";
 import type { Bindings } from "#registry/http/peer.ts";
 import { textFrame } from "#registry/http/text-frame.ts";
-import { AGENT_MESSAGE_BYTES_MAX } from "#registry/push/agent-messages.ts";
 import type { AgentPeer, AgentSession, SessionSocket } from "#registry/push/agent-session.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import { serveQuota } from "#registry/quota/connection.ts";

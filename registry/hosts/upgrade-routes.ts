@@ -2,21 +2,23 @@
 // agent tracks its own deadline.
 import { Hono } from "hono";
 import * as z from "zod";
+import {
+  buildName,
+  type HostUpgrade,
+  type UpgradesResponse,
+} from "#agent/api/messages/upgrade-report.ts";
 import { isHostName } from "#agent/api/session/join-token.ts";
 import {
   CANARY_SECONDS_MAX,
   CANARY_SECONDS_MIN,
-  type HostUpgrade,
   TRAFFIC_WINDOW_SECONDS_MAX,
   type UpgradesRequest,
-  type UpgradesResponse,
 } from "#agent/api/session/upgrades.ts";
 import { ok } from "#agent/base/result.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
 import { bounded } from "#registry/http/errors.ts";
 import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
 import { type Hub, SESSIONS_MAX } from "#registry/push/hub.ts";
-import { buildName } from "#registry/push/upgrade-message.ts";
 import { hostTraffic } from "#registry/traffic/host-traffic.ts";
 import type { GraphDeps } from "#registry/traffic/routes.ts";
 

@@ -1,9 +1,9 @@
 // Redacts resource values that often hold secrets, for the audit log and the dashboard.
 
 import { MODULE_DIGESTS } from "#agent/api/extensions/module-source.ts";
+import type { ExplainStep } from "#agent/api/messages/decision.ts";
 import { isMapping } from "#agent/api/schema/document.ts";
 import { DRY_RUN } from "#agent/api/schema/policy-values.ts";
-import type { ExplainStep } from "#agent/api/session/explain.ts";
 import { HIDDEN_VALUE } from "#agent/api/telemetry/provider-headers.ts";
 
 export const HIDDEN = HIDDEN_VALUE;

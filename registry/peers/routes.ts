@@ -1,11 +1,12 @@
 // Lists the mesh's config servers, each with the status that it reports to this one.
+
 import { Hono } from "hono";
-import * as z from "zod";
 import {
-  SERVERS_PATH,
+  FAILURE_CHARS_MAX,
   type ServerStatus,
-  type ServersResponse,
-} from "#agent/api/operator/servers.ts";
+  serverStatus,
+} from "#agent/api/messages/server-status.ts";
+import { SERVERS_PATH, type ServersResponse } from "#agent/api/operator/servers.ts";
 import type { ServerList } from "#agent/api/session/server-list.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
@@ -28,16 +29,6 @@ export interface ServerRoutesDeps {
   otherServers(): ServerList["servers"];
   storeFailure(): StoreUnavailable | undefined;
 }
-
-const FAILURE_CHARS_MAX = 1_024;
-
-const serverStatus: z.ZodType<ServerStatus> = z.object({
-  serverVersion: z.string().max(64),
-  configVersion: z.int().nonnegative(),
-  connectedHosts: z.int().nonnegative(),
-  uptimeMs: z.number().nonnegative(),
-  storeFailure: z.string().max(FAILURE_CHARS_MAX).optional(),
-});
 
 export const ownStatusOf = (deps: ServerRoutesDeps): ServerStatus => ({
   serverVersion: deps.version,

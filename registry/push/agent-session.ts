@@ -10,23 +10,30 @@
 // counts as acknowledged. Each message is sent once the socket has accepted the previous one, so a
 // slow agent buffers at most one.
 
-import type { RolloutReport } from "#agent/api/ironmesh/rollout-status.ts";
-import type { DecisionResponse } from "#agent/api/session/decisions.ts";
-import type { EdgeReport } from "#agent/api/session/edges.ts";
-import type { HostReport, TaskProblemsReport } from "#agent/api/session/host-report.ts";
+import {
+  type AgentMessage,
+  parseAgentMessage,
+  type RevocationsReply,
+  type StorageReport,
+} from "#agent/api/messages/agent-messages.ts";
+import type { DecisionResponse } from "#agent/api/messages/decision.ts";
+import type { EdgeReport } from "#agent/api/messages/edge-report.ts";
+import type { HostReport, TaskProblemsReport } from "#agent/api/messages/host-report.ts";
+import type { RolloutReport } from "#agent/api/messages/rollout-report.ts";
+import type { StageReport } from "#agent/api/messages/stage-report.ts";
+import type { TapResult } from "#agent/api/messages/tap-result.ts";
+import type { UpgradeReport } from "#agent/api/messages/upgrade-report.ts";
 import type { RecordingQuery } from "#agent/api/session/recordings.ts";
-import type { RevocationsReply } from "#agent/api/session/revocations.ts";
 import type { ServerList } from "#agent/api/session/server-list.ts";
-import type { AgentMessage, ServerMessage, StorageReport } from "#agent/api/session/session.ts";
 import {
   CLONE_CLOSE_CODE,
   NOT_ENTITLED_CLOSE_CODE,
   SESSION_PROTOCOL,
+  type ServerMessage,
 } from "#agent/api/session/session.ts";
-import type { Tap, TapResult } from "#agent/api/session/taps.ts";
+import type { Tap } from "#agent/api/session/taps.ts";
 import type { TrustUpdate } from "#agent/api/session/trust.ts";
-import type { UpgradeOrder, UpgradeReport } from "#agent/api/session/upgrades.ts";
-import type { StageReport } from "#agent/api/staging/stage-report.ts";
+import type { UpgradeOrder } from "#agent/api/session/upgrades.ts";
 import { CALLS_FEATURE } from "#agent/api/telemetry/recorded-calls.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
@@ -36,7 +43,6 @@ import type { Edit, HostView } from "#registry/model/host-view.ts";
 import type { Publication } from "#registry/model/units.ts";
 import { RevocationFeed, type RevocationFeeds } from "#registry/revocation/revocation-feeds.ts";
 import type { HostRecord, Position, SealedSecret } from "#registry/store/store.ts";
-import { parseAgentMessage } from "./agent-messages.ts";
 import { CredentialOffer } from "./credential-offer.ts";
 import type { GossipPool, MemberFeed } from "./gossip-pool.ts";
 import { type DecisionFound, PendingRequests } from "./pending-requests.ts";

@@ -1,13 +1,14 @@
 // Builds each host's status from this server's sessions, and defines the part of it that servers
 // exchange (ADR 94).
+
 import * as z from "zod";
+import { NACK_REASON_CHARS_MAX, NACK_REASONS_MAX } from "#agent/api/messages/agent-messages.ts";
+import { taskProblemsReport } from "#agent/api/messages/host-report.ts";
 import type { HostStatus, SeenAt } from "#agent/api/operator/operator-api.ts";
 import { type MemberReport, wrongClockOf } from "#agent/api/session/gossip.ts";
 import { STORAGE_PROBLEM_CHARS_MAX } from "#agent/api/session/session.ts";
 import type { MeshState } from "#registry/store/store.ts";
-import { NACK_REASON_CHARS_MAX, NACK_REASONS_MAX } from "./agent-messages.ts";
 import type { Hub } from "./hub.ts";
-import { taskProblems } from "./report-message.ts";
 
 export interface HostStatusDeps {
   readonly hub: Hub;
@@ -70,7 +71,7 @@ export const sessionStatus = z.strictObject({
   ackedVersion: version.optional(),
   unstoredFrom: version.optional(),
   storageProblem: z.string().max(STORAGE_PROBLEM_CHARS_MAX).optional(),
-  taskProblems: taskProblems.optional(),
+  taskProblems: taskProblemsReport.shape.problems.readonly().optional(),
   nack: z.strictObject({ version, reasons: reasons.readonly() }).optional(),
   certificateExpiresAtMs: wallTime.optional(),
   failClosed: z

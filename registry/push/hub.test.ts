@@ -4,7 +4,9 @@
 import { beforeEach, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { inflateRawSync } from "node:zlib";
-import { EDGES_FORMAT, type EdgeReport, FAILURES_PER_EDGE_MAX } from "#agent/api/session/edges.ts";
+import { NACK_REASONS_MAX } from "#agent/api/messages/agent-messages.ts";
+import type { EdgeReport } from "#agent/api/messages/edge-report.ts";
+import { EDGES_FORMAT, FAILURES_PER_EDGE_MAX } from "#agent/api/session/edges.ts";
 import {
   CLONE_CLOSE_CODE,
   SESSION_PROTOCOL,
@@ -15,7 +17,6 @@ import { chunksOf } from "#agent/pki/version-digest.ts";
 import { Publication, sha256Hex } from "#registry/model/units.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { sample } from "#test/support/server/reporting-mesh.ts";
-import { NACK_REASONS_MAX } from "./agent-messages.ts";
 import {
   ACK_TIMEOUT_MS,
   type AgentSession,

@@ -2,23 +2,21 @@
 // pushed at once. Each push is followed by a pause that grows with its cost, and all changes during
 // the pause share the next push.
 
-import type { RolloutReport } from "#agent/api/ironmesh/rollout-status.ts";
+import type { StorageReport } from "#agent/api/messages/agent-messages.ts";
+import type { EdgeReport } from "#agent/api/messages/edge-report.ts";
+import type { RolloutReport } from "#agent/api/messages/rollout-report.ts";
+import type { StageReport } from "#agent/api/messages/stage-report.ts";
+import type { TapResult } from "#agent/api/messages/tap-result.ts";
+import type { UpgradeReport } from "#agent/api/messages/upgrade-report.ts";
 import { RESTORE_PENDING } from "#agent/api/operator/restore.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import type { EdgeReport } from "#agent/api/session/edges.ts";
 import type { RecordingQuery } from "#agent/api/session/recordings.ts";
 import { RESTORE_CLOSE_CODE } from "#agent/api/session/restore.ts";
 import type { ServerList } from "#agent/api/session/server-list.ts";
-import type { StorageReport } from "#agent/api/session/session.ts";
 import { cloneReason } from "#agent/api/session/session.ts";
-import type { Tap, TapResult } from "#agent/api/session/taps.ts";
+import type { Tap } from "#agent/api/session/taps.ts";
 import type { TrustUpdate } from "#agent/api/session/trust.ts";
-import {
-  NOT_CONNECTED,
-  type UpgradeOrder,
-  type UpgradeReport,
-} from "#agent/api/session/upgrades.ts";
-import type { StageReport } from "#agent/api/staging/stage-report.ts";
+import { NOT_CONNECTED, type UpgradeOrder } from "#agent/api/session/upgrades.ts";
 import type { Clock, Timers } from "#agent/base/clock.ts";
 import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import type { Log } from "#agent/base/log.ts";

@@ -1,6 +1,7 @@
 // Gives one view of the agents' sessions at all config servers (ADR 103). The rule: a statement
 // about "all connected agents" covers every server, or names the servers that it lacks.
 import * as z from "zod";
+import { CAPABILITIES_MAX } from "#agent/api/messages/agent-messages.ts";
 import type { HostStatus } from "#agent/api/operator/operator-api.ts";
 import { ADDRESSES_MAX } from "#agent/api/session/session.ts";
 import { HostCapabilities } from "#registry/model/host-capabilities.ts";
@@ -12,7 +13,6 @@ import {
   type Shares,
 } from "#registry/peers/other-servers.ts";
 import type { MeshState } from "#registry/store/store.ts";
-import { CAPABILITIES_MAX } from "./agent-messages.ts";
 import { SILENCE_WHEN_LOST_MAX_MS } from "./clone-detector.ts";
 import {
   connectedHosts,

@@ -1,6 +1,6 @@
 // Tracks the pending requests of one kind to one agent, and matches replies to them. A late or
 // unsolicited reply is dropped.
-import type { DecisionResponse } from "#agent/api/session/decisions.ts";
+import type { DecisionResponse } from "#agent/api/messages/decision.ts";
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 

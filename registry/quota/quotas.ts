@@ -1,7 +1,8 @@
 // Runs the quota server while the mesh has a RateLimit with `scope: MESH`. Without one, its code is
 // not loaded, no timer runs, and the store is not used.
+
 import * as z from "zod";
-import type { QuotasResponse } from "#agent/api/operator/quotas.ts";
+import { type QuotasResponse, quotasResponse } from "#agent/api/operator/quotas.ts";
 import { isRole, type Role } from "#agent/api/operator/roles.ts";
 import { meshLimitCount } from "#agent/api/resource.ts";
 import { stackOf } from "#agent/base/errors.ts";
@@ -18,27 +19,6 @@ export const usageQuery = z.strictObject({
   consumer: filter,
   roles: z.array(z.custom<Role>((role) => typeof role === "string" && isRole(role))),
 });
-
-const figure = z.number().min(0);
-const usageShare: z.ZodType<QuotasResponse | undefined> = z
-  .object({
-    rows: z.array(
-      z.object({
-        limit: z.string(),
-        rate: z.string(),
-        isDryRun: z.boolean(),
-        consumer: z.string(),
-        used: figure,
-        remaining: figure,
-        tokensPerSecond: figure,
-        denied: figure,
-        hosts: figure,
-        fullInMs: figure,
-      }),
-    ),
-    notes: z.array(z.string()),
-  })
-  .optional();
 
 interface QuotasDeps extends LeadershipDeps {
   readonly others: Pick<OtherServers, "query">;
@@ -76,7 +56,7 @@ export class Quotas {
     const { shares } = await this.#deps.others.query({
       topic: "quotas",
       body: query,
-      schema: usageShare,
+      schema: quotasResponse.optional(),
       freshMs: 500,
     });
     return shares.find(({ share }) => share !== undefined)?.share;

@@ -1,7 +1,8 @@
 // Adds up the effects on single calls, by edge and over all hosts.
+
+import type { ConnectionAttributes, RecordedCall } from "#agent/api/messages/call-record.ts";
 import { isBreaking, type PredictedEffect } from "#agent/api/operator/prediction.ts";
 import { UNKNOWN } from "#agent/api/session/edges.ts";
-import type { ConnectionAttributes, RecordedCall } from "#agent/api/telemetry/recorded-calls.ts";
 import type { CallEffect } from "./outcome.ts";
 
 const REQUESTS_LISTED_MAX = 3;

@@ -1,17 +1,10 @@
 // Fetches hosts' call records from their agents, also through other config servers. Hosts are not
 // trusted, so each record is validated, and then reduced to the attributes that the operator may see.
+
 import * as z from "zod";
+import { type CallGroup, parseCallRecord } from "#agent/api/messages/call-record.ts";
 import { mayTap, type Role } from "#agent/api/operator/roles.ts";
 import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
-import {
-  CALL_GROUPS_MAX,
-  type CallGroup,
-  type CallRecord,
-  RECORDED_IDENTITY,
-  RECORDED_METHOD,
-  RECORDED_NAME,
-  RECORDED_REQUESTS_MAX,
-} from "#agent/api/telemetry/recorded-calls.ts";
 import { fitting, type OtherServers } from "#registry/peers/other-servers.ts";
 
 /** Their names fit into one query to another server. */
@@ -22,59 +15,6 @@ const PEER_DEADLINE_MS = 4_000;
 export interface RecordSources {
   readonly hub: { sessionOf(host: string): { callRecord(): Promise<unknown> } | undefined };
   readonly others: Pick<OtherServers, "query">;
-}
-
-const amount = z.number().min(0).max(1e15);
-const name = z.string().regex(RECORDED_NAME).optional();
-const connection = z.strictObject({
-  side: z.enum(["inbound", "outbound", "gateway"]),
-  protocol: z.enum(["http", "tcp", "udp"]),
-  workload: z.string().max(512),
-  caller: z.string().regex(RECORDED_IDENTITY).optional(),
-  port: z.int().min(0).max(65_535),
-  service: z
-    .string()
-    .regex(/^[!-~]{1,300}$/)
-    .optional(),
-  isServiceNamed: z.boolean().optional(),
-  source: name,
-  destination: name,
-  isTls: z.boolean(),
-  serverName: name,
-});
-const request = z.strictObject({
-  method: z.string().regex(RECORDED_METHOD).optional(),
-  path: z
-    .string()
-    .max(2_048)
-    .regex(/^(?:\*|[\w./{}-]*)$/)
-    .optional(),
-  authority: name,
-  scheme: z.enum(["http", "https"]).optional(),
-  hasQuery: z.boolean().optional(),
-  nameBits: z.int32().optional(),
-});
-const call = z.strictObject({
-  request: request.optional(),
-  count: amount,
-  perSecond: amount,
-  idleMs: amount,
-});
-const record = z.strictObject({
-  groups: z.array(z.strictObject({ connection, calls: z.array(call) })),
-  dropped: amount,
-  overMs: amount,
-});
-
-/** Counts the entries first, because the schema would report every one of a million invalid ones. */
-export function parseCallRecord(value: unknown): CallRecord | undefined {
-  const { groups } = (value ?? {}) as Partial<CallRecord>;
-  if (!Array.isArray(groups) || groups.length > CALL_GROUPS_MAX) return undefined;
-  const calls = groups.reduce(
-    (sum, one) => sum + (Array.isArray(one?.calls) ? one.calls.length : 0),
-    0,
-  );
-  return calls > RECORDED_REQUESTS_MAX + CALL_GROUPS_MAX ? undefined : record.safeParse(value).data;
 }
 
 export const callsQuery = z.strictObject({

@@ -1,6 +1,6 @@
 // Replays recorded calls against one host's snapshot: finds the port, gateway server or service of
 // each call as the data path does, and evaluates its policies and routes.
-import type { RequestAttributes } from "#agent/api/telemetry/recorded-calls.ts";
+import type { RequestAttributes } from "#agent/api/messages/call-record.ts";
 import { type GatewayHttp, type GatewayPort, tlsServerFor } from "#agent/policy/gateway-ports.ts";
 import { virtualHostsOf } from "#agent/policy/lookup/gateway-hosts.ts";
 import { portOf, type ServiceAt } from "#agent/policy/lookup/service-names.ts";

@@ -1,9 +1,6 @@
 // A recorded call as the real matchers see it, and three-valued logic for the attributes that the
 // record lacks. A matcher's result counts only if no missing attribute could change it.
-import type {
-  ConnectionAttributes,
-  RequestAttributes,
-} from "#agent/api/telemetry/recorded-calls.ts";
+import type { ConnectionAttributes, RequestAttributes } from "#agent/api/messages/call-record.ts";
 import type { TokenRule } from "#agent/policy/jwt-rules.ts";
 import { ID_SEGMENT, isIdSegment } from "#agent/policy/match/path-template.ts";
 import type { RequestView } from "#agent/policy/request-view.ts";

@@ -1,8 +1,5 @@
 // Builds the narrowest AuthorizationPolicy rules that allow a set of recorded calls.
-import type {
-  ConnectionAttributes,
-  RequestAttributes,
-} from "#agent/api/telemetry/recorded-calls.ts";
+import type { ConnectionAttributes, RequestAttributes } from "#agent/api/messages/call-record.ts";
 import { principalOf } from "#agent/policy/authz/identity-parts.ts";
 import { ID_SEGMENT } from "#agent/policy/match/path-template.ts";
 import { KnownRequest } from "./known-call.ts";

@@ -1,7 +1,8 @@
 // Predicts the effect of a change: replays each affected host's recorded calls against its snapshot
 // before and after the change (ADR 129).
+
+import type { CallGroup, ConnectionAttributes } from "#agent/api/messages/call-record.ts";
 import type { Prediction } from "#agent/api/operator/prediction.ts";
-import type { CallGroup, ConnectionAttributes } from "#agent/api/telemetry/recorded-calls.ts";
 import type { Candidate } from "#registry/changes/compile-hosts.ts";
 import { referencedNames } from "#registry/changes/rule-references.ts";
 import { EffectSums } from "./effect-sums.ts";

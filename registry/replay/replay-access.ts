@@ -1,7 +1,7 @@
 // Replays a recorded call through a port's PeerAuthentication and AuthorizationPolicies. The agent's
 // authorization runs on the best and the worst case of the unknown rules. The outcome is known if
 // both agree.
-import type { RequestAttributes } from "#agent/api/telemetry/recorded-calls.ts";
+import type { RequestAttributes } from "#agent/api/messages/call-record.ts";
 import type { AuthorizationRule, AuthorizationRules } from "#agent/policy/authorization-rules.ts";
 import { decide, needsServerName, violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
 import { type Action, reachedPort } from "#agent/policy/authz/clauses.ts";

@@ -1,7 +1,9 @@
 // One pass over the call records of many hosts. It yields to the event loop, ends at a time limit,
 // and collects the gaps in its data.
+
+import type { CallGroup, RecordedCall } from "#agent/api/messages/call-record.ts";
+import { parseCallRecord } from "#agent/api/messages/call-record.ts";
 import type { Role } from "#agent/api/operator/roles.ts";
-import type { CallGroup, RecordedCall } from "#agent/api/telemetry/recorded-calls.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { WorkExceeded, WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
@@ -12,7 +14,6 @@ import {
   fetchRecords,
   HOSTS_PER_BATCH,
   mayTapGroup,
-  parseCallRecord,
   type RecordSources,
   withoutTapData,
 } from "./host-records.ts";

@@ -1,7 +1,8 @@
 // Tests how config servers that share one store advance Rollouts, based on the figures that hosts
 // report.
 import { beforeEach, describe, expect, test } from "bun:test";
-import type { RolloutFigures, RolloutStatus } from "#agent/api/ironmesh/rollout-status.ts";
+import type { RolloutStatus } from "#agent/api/ironmesh/rollout-status.ts";
+import type { RolloutFigures } from "#agent/api/messages/rollout-report.ts";
 import { readResources } from "#agent/api/read-yaml.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { GROUP_SIZE, latencyIndex } from "#agent/policy/canary-analysis.ts";

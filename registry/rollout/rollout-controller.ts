@@ -3,11 +3,11 @@
 // commit, so only one applies it. Agents resend their counts to a restarted server.
 
 import type {
-  RolloutReport,
   RolloutStatus,
   RolloutView,
   VersionFigures,
 } from "#agent/api/ironmesh/rollout-status.ts";
+import { type RolloutReport, serverNote } from "#agent/api/messages/rollout-report.ts";
 import { readRollout } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
@@ -16,7 +16,6 @@ import { FAILED, type Group, latencyQuantile, requestsOf } from "#agent/policy/c
 import type { Mesh } from "#registry/changes/mesh.ts";
 import type { Publication } from "#registry/model/units.ts";
 import type { Hub } from "#registry/push/hub.ts";
-import { serverNote } from "#registry/push/rollout-message.ts";
 import type { Store } from "#registry/store/store.ts";
 import { advance, waitsFor } from "./rollout-steps.ts";
 import { type RolloutCounts, RolloutSums, type ServerNote } from "./rollout-sums.ts";

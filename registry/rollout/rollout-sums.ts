@@ -1,7 +1,7 @@
 // Sums the Rollout counts that this server's agents and other servers report. It tracks both the
 // totals since a step began and a recent window, so that days of good results cannot mask new
 // failures.
-import type { RolloutFigures } from "#agent/api/ironmesh/rollout-status.ts";
+import type { RolloutFigures } from "#agent/api/messages/rollout-report.ts";
 import { type Group, NO_REQUESTS, requestsOf } from "#agent/policy/canary-analysis.ts";
 
 /** An agent resends all its counts every 10 s, changed or not. */

@@ -1,7 +1,7 @@
 // Authenticates a host whose certificate is under a former root. Such a certificate proves nothing,
 // because that CA may be stolen. The host must also sign with the key that it joined with (ADR 125).
 import { X509Certificate } from "node:crypto";
-import type { CertificateRequest } from "#agent/api/session/session.ts";
+import type { CertificateRequest } from "#agent/api/messages/host-requests.ts";
 import { joinKeyText } from "#agent/api/session/trust.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { sha256OfCertificate } from "#agent/pki/pem.ts";

@@ -10,13 +10,13 @@ import {
   randomUUID,
 } from "node:crypto";
 import { promisify } from "node:util";
+import type { JwtSvidRequest } from "#agent/api/messages/host-requests.ts";
 import type { PublicKey } from "#agent/api/security/jwks.ts";
 import {
   JWT_SVID_ALGORITHM,
   JWT_SVID_LIFETIME_MS,
   type JwtRotationRequest,
   type JwtRotationResponse,
-  type JwtSvidRequest,
 } from "#agent/api/security/svid.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { err, ok } from "#agent/base/result.ts";

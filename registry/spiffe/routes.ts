@@ -1,17 +1,16 @@
 // Routes for identities beyond the mesh: JWT-SVIDs for hosts, OpenID Connect Discovery 1.0, and the
 // bundle endpoint of https://github.com/spiffe/spiffe/blob/main/standards/SPIFFE_Federation.md.
+
 import { X509Certificate } from "node:crypto";
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import type { MeshConfigSpec } from "#agent/api/ironmesh/mesh-config.ts";
+import { svidBody } from "#agent/api/messages/host-requests.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import {
-  AUDIENCES_RULE,
-  areAudiences,
   JWT_SVID_ALGORITHM,
   type JwtKeysResponse,
   type JwtRotationRequest,
-  type JwtSvidRequest,
   type JwtSvidResponse,
   REFRESH_SECONDS,
   SPIFFE_PATHS,
@@ -36,10 +35,6 @@ export interface SpiffeRoutesDeps {
 
 const CACHED = { "cache-control": `public, max-age=${REFRESH_SECONDS}` };
 
-const svidBody: z.ZodType<JwtSvidRequest> = z.object({
-  identity: z.string().max(2_048),
-  audiences: z.array(z.string()).refine(areAudiences, AUDIENCES_RULE),
-});
 const rotationBody: z.ZodType<JwtRotationRequest> = z.strictObject({
   afterMs: z
     .number()

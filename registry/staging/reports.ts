@@ -1,10 +1,9 @@
 // Holds the latest report of each of this server's agents about the staged change, and gathers those
 // of the other servers. Reports are totals, so nothing needs to be stored.
 import * as z from "zod";
-import type { StageReport } from "#agent/api/staging/stage-report.ts";
+import { type StageReport, stageReport } from "#agent/api/messages/stage-report.ts";
 import { fitting, type OtherServers, SHARE_DEADLINE_MS } from "#registry/peers/other-servers.ts";
 import type { Hub } from "#registry/push/hub.ts";
-import { stageReport } from "#registry/push/staging/stage-message.ts";
 
 /** Limit on the retained baselines: of clients, of destinations, and of idle hosts, each. */
 const BASELINES_MAX = 128;

@@ -1,14 +1,9 @@
 // Turns the hosts' reports into comparable samples: for each edge of each host, its counts before
 // the change and now, without the outcomes that the operator expects. Pure.
+
+import type { EdgeName, StageCounts, StageEdge } from "#agent/api/messages/stage-report.ts";
 import { UNKNOWN } from "#agent/api/session/edges.ts";
-import {
-  type EdgeName,
-  isEnforcedByPeers,
-  isEnforcedOn,
-  OUTCOME,
-  type StageCounts,
-  type StageEdge,
-} from "#agent/api/staging/stage-report.ts";
+import { isEnforcedByPeers, isEnforcedOn, OUTCOME } from "#agent/api/staging/stage-report.ts";
 import type { Stage } from "#agent/api/staging/staged-change.ts";
 import type { StageChecks, StagedRecord } from "#registry/store/store.ts";
 import type { HostReport } from "./reports.ts";

@@ -2,8 +2,9 @@
 // routes in virtual time.
 
 import { beforeEach, expect, test } from "bun:test";
+import type { EdgeSample } from "#agent/api/messages/edge-report.ts";
 import { hostIdentity, serverIdentity } from "#agent/api/schema/spiffe.ts";
-import { EDGES_FORMAT, type EdgeSample } from "#agent/api/session/edges.ts";
+import { EDGES_FORMAT } from "#agent/api/session/edges.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import type { Peer } from "#registry/http/peer.ts";
 import { minuteQuery, topic } from "#registry/http/peers.ts";

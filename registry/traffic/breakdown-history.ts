@@ -1,8 +1,10 @@
 // Stores each service's traffic by version, endpoint and route for an hour (ADR 133). A row sums all
 // hosts' reports, so the number of rows does not grow with the number of clients. Hosts are not
 // trusted: a name that the configuration does not explain counts as OTHER.
+
+import type { BreakdownSample } from "#agent/api/messages/edge-report.ts";
 import { LOCAL_REPLY, OTHER } from "#agent/api/session/breakdown.ts";
-import { type BreakdownSample, UNKNOWN } from "#agent/api/session/edges.ts";
+import { UNKNOWN } from "#agent/api/session/edges.ts";
 import type { CatalogEndpoint } from "#agent/api/session/session.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import { MINUTE_MS, MINUTES, TrafficRecord } from "./edge-record.ts";

@@ -1,10 +1,10 @@
 // Builds the figures by version, endpoint and route from the rows of all config servers. An agent
 // sends each increment to one server, so the servers' sums add up.
 import * as z from "zod";
+import { breakdownKey } from "#agent/api/messages/edge-report.ts";
 import type { BreakdownRow, BreakdownView } from "#agent/api/session/breakdown.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import { fitting, type OtherServers } from "#registry/peers/other-servers.ts";
-import { breakdownKey } from "#registry/push/edge-message.ts";
 import { type BreakdownHistory, endpointsByName, ROWS_MAX, rowId } from "./breakdown-history.ts";
 import { callsOf, figuresOf, healthOf } from "./edge-figures.ts";
 import { FIELDS, type Window } from "./edge-record.ts";

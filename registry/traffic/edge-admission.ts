@@ -1,7 +1,9 @@
 // Validates a host's traffic reports. The reporting end of an edge must be one of the host's
 // workloads, or the host itself, under the identity that the server assigns. The other end must be
 // known to the mesh.
-import { type EdgeEnd, type EdgeSample, UNKNOWN } from "#agent/api/session/edges.ts";
+
+import type { EdgeEnd, EdgeSample } from "#agent/api/messages/edge-report.ts";
+import { UNKNOWN } from "#agent/api/session/edges.ts";
 import { taskWorkloadOf } from "#agent/base/task-mark.ts";
 import type { MeshIndex, WorkloadFacts } from "#registry/model/mesh-index.ts";
 

@@ -1,11 +1,8 @@
 // Converts an edge's sums to figures for display: rates, percentiles, health, and a description of
 // its problem.
-import {
-  type FailedResponse,
-  type Figures,
-  type Health,
-  HISTOGRAM_BOUNDS,
-} from "#agent/api/session/edges.ts";
+
+import type { FailedResponse } from "#agent/api/messages/edge-report.ts";
+import { type Figures, type Health, HISTOGRAM_BOUNDS } from "#agent/api/session/edges.ts";
 import { FIELD } from "./edge-record.ts";
 
 /**

@@ -4,11 +4,10 @@
 // requests that never arrived. The destination's is used if the source has no agent. A client is
 // drawn as the first service that it backs, so that chains stay connected.
 
+import type { EdgeEnd, FailedResponse } from "#agent/api/messages/edge-report.ts";
 import {
   EDGE_REPORT_INTERVAL_MS,
-  type EdgeEnd,
   type EdgeView,
-  type FailedResponse,
   type GraphNotes,
   type GraphView,
   type NodeView,

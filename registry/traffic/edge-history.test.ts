@@ -2,14 +2,10 @@
 // retention, and the resulting figures.
 
 import { beforeEach, describe, expect, test } from "bun:test";
+import type { EdgeSample } from "#agent/api/messages/edge-report.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
-import {
-  EDGES_FORMAT,
-  type EdgeSample,
-  type GraphView,
-  UNKNOWN,
-} from "#agent/api/session/edges.ts";
+import { EDGES_FORMAT, type GraphView, UNKNOWN } from "#agent/api/session/edges.ts";
 import type { CatalogEndpoint } from "#agent/api/session/session.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { MeshIndex } from "#registry/model/mesh-index.ts";

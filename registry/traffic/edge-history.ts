@@ -2,11 +2,8 @@
 // own workloads; other samples are rejected and counted by reason. The history is empty after a
 // restart. Agents report increments, so nothing is counted twice.
 
-import {
-  EDGE_REPORT_INTERVAL_MS,
-  type EdgeReport,
-  type EdgeSample,
-} from "#agent/api/session/edges.ts";
+import type { EdgeReport, EdgeSample } from "#agent/api/messages/edge-report.ts";
+import { EDGE_REPORT_INTERVAL_MS } from "#agent/api/session/edges.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";

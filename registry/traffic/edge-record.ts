@@ -1,13 +1,9 @@
 // One edge's traffic of the last hour, in two ring buffers: slots of SLOT_MS for the last minutes,
 // and of one minute for the hour. A report for [from, to) is spread over the slots that it
 // overlaps, so a steady rate appears steady however reports and slots align.
-import {
-  DENIAL_STATUSES,
-  type EdgeSample,
-  type FailedResponse,
-  HISTOGRAM_BOUNDS,
-  type TrafficCounts,
-} from "#agent/api/session/edges.ts";
+
+import type { EdgeSample, FailedResponse, TrafficCounts } from "#agent/api/messages/edge-report.ts";
+import { DENIAL_STATUSES, HISTOGRAM_BOUNDS } from "#agent/api/session/edges.ts";
 
 export const SLOT_MS = 5_000;
 const SLOTS = 64;

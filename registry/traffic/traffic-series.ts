@@ -4,11 +4,11 @@
 // With several servers, mesh-traffic.ts supplies each minute for the whole mesh, which replaces
 // this server's own sums.
 
+import { REPORT_OVER_MAX_MS } from "#agent/api/messages/edge-report.ts";
 import type { Measure, SeriesRange, SeriesView } from "#agent/api/operator/series.ts";
 import { EDGE_REPORT_INTERVAL_MS } from "#agent/api/session/edges.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
-import { REPORT_OVER_MAX_MS } from "#registry/push/edge-message.ts";
 import { figuresOf, isIdle } from "./edge-figures.ts";
 import { addTo, sumsByService } from "./edge-graph.ts";
 import type { EdgeHistory } from "./edge-history.ts";

@@ -2,9 +2,9 @@
 // string, list and number is bounded, and unknown fields are rejected.
 
 import * as z from "zod";
+import { edgeSample } from "#agent/api/messages/edge-report.ts";
 import { interleave } from "#agent/base/interleave.ts";
 import { fitting } from "#registry/peers/other-servers.ts";
-import { edgeSample } from "#registry/push/edge-message.ts";
 import { EDGES_MAX, type EdgeHistory } from "./edge-history.ts";
 import {
   FAILED_RESPONSES_MAX,

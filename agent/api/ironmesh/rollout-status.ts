@@ -18,28 +18,8 @@ export interface RolloutStatus {
   readonly reason: string;
 }
 
-/**
- * A host's counts for each rollout since the current step began. They are totals, so a server that
- * just started has the same counts as its predecessor.
- */
-export interface RolloutReport {
-  readonly type: "rollouts";
-  readonly rollouts: readonly RolloutFigures[];
-}
-export interface RolloutFigures {
-  /** `NAMESPACE/NAME` */
-  readonly name: string;
-  /** Identifies the step. See RolloutStatus. */
-  readonly sinceMs: number;
-  /** The host has stopped sending requests to the new version. */
-  readonly isStopped: boolean;
-  /**
-   * Counters of the old and the new version, in the group layout of
-   * agent/policy/canary-analysis.ts.
-   */
-  readonly before: readonly number[];
-  readonly now: readonly number[];
-}
+/** The counters of one version in a report. agent/policy/canary-analysis.ts has their layout. */
+export const ROLLOUT_COUNTERS = 30;
 export const ROLLOUTS_PER_REPORT_MAX = 256;
 
 /** GET /v1/rollouts */

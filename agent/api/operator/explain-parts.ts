@@ -1,5 +1,5 @@
 // Query parsing and result grouping shared by `meshctl explain` and the dashboard's explain form.
-import type { ExplainResult } from "#agent/api/session/explain.ts";
+import type { ExplainResult } from "#agent/api/messages/decision.ts";
 
 export type Field = readonly [name: string, value: string];
 

@@ -3,8 +3,8 @@
 // (agent/api/session/session.ts).
 
 import type { GatewayApiStatus } from "#agent/api/gateway-api/status.ts";
+import type { TaskProblemsReport } from "#agent/api/messages/host-report.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import type { TaskProblemsReport } from "#agent/api/session/host-report.ts";
 import type { CaWarning, FailClosedResource } from "#agent/api/session/session.ts";
 import type { StagedView } from "#agent/api/staging/staged-change.ts";
 import type { Problem } from "#agent/base/result.ts";

@@ -1,8 +1,12 @@
 // Response types of the dashboard's routes below /dashboard/views/. Times use the server's wall
 // clock, whose current value is `nowMs`.
 
-import type { Explanation, PolicyChange } from "#agent/api/session/explain.ts";
-import type { HostReport } from "#agent/api/session/host-report.ts";
+import type { Explanation } from "#agent/api/messages/decision.ts";
+import type { EdgeSample } from "#agent/api/messages/edge-report.ts";
+import type { FailedCall } from "#agent/api/messages/failed-call.ts";
+import type { HostReport } from "#agent/api/messages/host-report.ts";
+import type { PolicyChange } from "#agent/api/session/explain.ts";
+import type { HostGap, RecordingSummary } from "#agent/api/session/recordings.ts";
 import type { FieldChange } from "./audit.ts";
 
 /** `kind` is the result of kindOf(), so the two kinds of Gateway differ. */
@@ -204,4 +208,27 @@ export interface NamesPage {
   readonly hosts: readonly Pick<HostRow, "name" | "addresses">[];
   /** All resources except Workloads. */
   readonly resources: readonly ResourceName[];
+}
+
+export interface FailedCallView extends Omit<FailedCall, "agoMs" | "decision"> {
+  /** Human-readable meaning of the flags. */
+  readonly meaning: string | undefined;
+  readonly atMs: number;
+  readonly host: string;
+  readonly reporter: EdgeSample["reporter"];
+  /** Absent: the request was not sampled, or the MeshConfig has no trace URL. */
+  readonly traceUrl?: string | undefined;
+  readonly decision?: { readonly id: string; readonly reason: string } | undefined;
+}
+
+/** GET /dashboard/recording?id=ID */
+export interface RecordingPage extends RecordingSummary {
+  readonly atMs: number;
+  /** Newest first. */
+  readonly calls: readonly FailedCallView[];
+  /** With these roles the operator would see more calls. */
+  readonly missingRoles: readonly string[];
+  /** A sentence for each other config server whose data is missing. */
+  readonly missing: readonly string[];
+  readonly gaps: readonly HostGap[];
 }

@@ -1,4 +1,6 @@
 // The use of mesh-wide rate limits, for `meshctl quota` and the dashboard.
+import * as z from "zod";
+import type { Parsed } from "#agent/api/messages/parsed.ts";
 
 /** The query of GET /v1/quotas. Each value is a text that the name must contain. */
 export interface QuotasQuery {
@@ -6,30 +8,35 @@ export interface QuotasQuery {
   readonly consumer?: string | undefined;
 }
 
-export interface QuotaRow {
-  /** `NAMESPACE/RATELIMIT:LIMIT` */
-  readonly limit: string;
-  /** As in the policy: "1000/30d". */
-  readonly rate: string;
-  readonly isDryRun: boolean;
-  /** The bucket's key, with a header's value as its hash. Names in parentheses are not keys. */
-  readonly consumer: string;
-  /** Tokens missing from the full bucket, including those that hosts hold. */
-  readonly used: number;
-  readonly remaining: number;
-  /** The average of the last seconds. */
-  readonly tokensPerSecond: number;
-  /** Requests over the limit, since the current leader has tracked this bucket. */
-  readonly denied: number;
-  /** Hosts that have recently requested tokens. */
-  readonly hosts: number;
-  readonly fullInMs: number;
-}
+const figure = z.number().min(0);
 
-/** The response is 503 `quota_unavailable` while no server leads. */
-export interface QuotasResponse {
+export const quotasResponse = z.object({
   /** By limit, and then the most used first. */
-  readonly rows: readonly QuotaRow[];
+  rows: z.array(
+    z.object({
+      /** `NAMESPACE/RATELIMIT:LIMIT` */
+      limit: z.string(),
+      /** As in the policy: "1000/30d". */
+      rate: z.string(),
+      isDryRun: z.boolean(),
+      /** The bucket's key, with a header's value as its hash. Names in parentheses are not keys. */
+      consumer: z.string(),
+      /** Tokens missing from the full bucket, including those that hosts hold. */
+      used: figure,
+      remaining: figure,
+      /** The average of the last seconds. */
+      tokensPerSecond: figure,
+      /** Requests over the limit, since the current leader has tracked this bucket. */
+      denied: figure,
+      /** Hosts that have recently requested tokens. */
+      hosts: figure,
+      fullInMs: figure,
+    }),
+  ),
   /** Sentences about rows that are omitted or hidden. */
-  readonly notes: readonly string[];
-}
+  notes: z.array(z.string()),
+});
+/** The response is 503 `quota_unavailable` while no server leads. */
+export type QuotasResponse = Parsed<typeof quotasResponse>;
+
+export type QuotaRow = QuotasResponse["rows"][number];

@@ -1,18 +1,7 @@
 // The list of a mesh's config servers, for `meshctl server list` and canary upgrades.
+import type { ServerStatus } from "#agent/api/messages/server-status.ts";
 
 export const SERVERS_PATH = "/v1/servers";
-
-/** A server's report about itself. */
-export interface ServerStatus {
-  /** The release, such as `0.1.0`. */
-  readonly serverVersion: string;
-  /** The last configuration version that it has published to its agents. */
-  readonly configVersion: number;
-  readonly connectedHosts: number;
-  readonly uptimeMs: number;
-  /** The reason why it rejects all changes. Absent: it is ready. */
-  readonly storeFailure?: string | undefined;
-}
 
 export interface ListedServer {
   readonly urls: readonly string[];

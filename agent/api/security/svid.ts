@@ -16,12 +16,6 @@ export const SPIFFE_PATHS = {
   bundle: "/spiffe/bundle",
 } as const;
 
-/** `POST /v1/spiffe/jwt-svids`, by a host. */
-export interface JwtSvidRequest {
-  readonly identity: string;
-  readonly audiences: readonly string[];
-}
-
 /** The response to `POST /v1/spiffe/keys`, by a host. The keys have `use: jwt-svid`. */
 export interface JwtKeysResponse {
   readonly keys: readonly PublicKey[];

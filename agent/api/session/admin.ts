@@ -1,7 +1,8 @@
 // Paths and response types of the agent's admin API: JSON over HTTP on a unix socket that only its
 // group may open. Used by `meshctl status`, `meshctl config` and scripts.
+
+import type { HostBuilds } from "#agent/api/messages/upgrade-report.ts";
 import type { FailClosedResource } from "./session.ts";
-import type { HostBuilds } from "./upgrades.ts";
 
 export const ADMIN_SOCKET = "/run/ironmesh/admin.sock";
 /**

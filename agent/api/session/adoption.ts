@@ -103,15 +103,6 @@ export const STEP_EVENTS = [
 ] as const;
 export const STEP_REPORT_PATH = "/v1/adoption/reports";
 
-/** POST to STEP_REPORT_PATH over the host's own mTLS, always on a new connection. */
-export interface StepReport {
-  readonly id: string;
-  readonly event: (typeof STEP_EVENTS)[number];
-  /** Results of probes, or the reason for a failure. */
-  readonly notes: readonly string[];
-  /** Where the app listens. Sent with the `ready` event of the step's host. */
-  readonly listenAddresses?: readonly Pick<StepPort, "port" | "address">[] | undefined;
-}
 export interface StepReportResponse {
   readonly phase: StepPhase;
   /** After `ready` and `passed`: the server waits for no other host. */

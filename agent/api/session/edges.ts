@@ -1,4 +1,4 @@
-// Types for the service graph: the traffic reports that agents send, and the views that the config
+// Types for the service graph: the limits of the agents' reports, and the views that the config
 // server returns to operators and the dashboard. The file has only types and limits, so a data
 // thread can import the histogram bounds without loading more.
 
@@ -44,77 +44,12 @@ export const GRPC_AS_HTTP: { readonly [status: string]: number } = {
   16: 401, // UNAUTHENTICATED
 };
 
-/** One agent's traffic during the last `overMs`. Counts are deltas, never totals. */
-export interface EdgeReport {
-  readonly type: "edges";
-  readonly format: typeof EDGES_FORMAT;
-  readonly overMs: number;
-  readonly edges: readonly EdgeSample[];
-  /** Busiest first, and at most EDGES_PER_REPORT_MAX. */
-  readonly breakdown?: readonly BreakdownSample[] | undefined;
-  /**
-   * Requests and connections that no listed edge covers: those of edges over the limit, and the
-   * overflow series.
-   */
-  readonly omitted: number;
-}
-
-/** One end of an edge. Any field may be UNKNOWN. */
-export interface EdgeEnd {
-  readonly workload: string;
-  readonly namespace: string;
-  /** SPIFFE ID. */
-  readonly identity: string;
-}
-
 /** For `tcp` and `udp`, connections are counted. A UDP flow counts as one connection. */
 export type EdgeProtocol = "http" | "tcp" | "udp";
-
-export interface EdgeSample extends TrafficCounts {
-  /** The end of the edge that this agent is on. */
-  readonly reporter: "source" | "destination";
-  readonly source: EdgeEnd;
-  readonly destination: EdgeEnd;
-  /** Canonical host of the target service. */
-  readonly service: string;
-  readonly protocol: EdgeProtocol;
-  /** `unknown`: no endpoint was reached. */
-  readonly security: "mutual_tls" | "none" | "unknown";
-}
 
 export const DIMENSIONS = ["version", "endpoint", "route"] as const;
 export type Dimension = (typeof DIMENSIONS)[number];
 export const BREAKDOWN_NAME_CHARS_MAX = 253;
-
-/** The part of a service's traffic that went to one version or endpoint, or through one route. */
-export interface BreakdownSample extends TrafficCounts {
-  readonly service: string;
-  readonly by: Dimension;
-  readonly name: string;
-}
-
-export interface TrafficCounts {
-  readonly requests: number;
-  /** Requests that got a 5xx, or no response although the client waited. */
-  readonly failed: number;
-  /** Responses with status 400 or above, or no response (status 0), with Envoy's response flags. */
-  readonly failedResponses: readonly FailedResponse[];
-  /** [index into HISTOGRAM_BOUNDS, count]; the index after the last bound is +Inf. */
-  readonly latencies: readonly (readonly [bucket: number, count: number])[];
-  /** Opaque connections opened. */
-  readonly opened: number;
-  /** Connections that ended without either side closing them. */
-  readonly broken: number;
-  /** As Istio counts: `received` from downstream, `sent` to it. */
-  readonly sentBytes: number;
-  readonly receivedBytes: number;
-}
-
-export interface FailedResponse {
-  readonly status: number;
-  readonly flags: string;
-  readonly count: number;
-}
 
 /** GET /v1/graph?window=SECONDS&by=service|workload: a window of traffic as nodes and edges. */
 export interface GraphView {

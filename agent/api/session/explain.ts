@@ -1,6 +1,5 @@
-// Query and response types of `meshctl explain`, which shows why a call was or would be denied.
-// Agents and the config server both respond with them. The file has only types and limits, so
-// importing it loads nothing else.
+// The query and limits of `meshctl explain`, which shows why a call was or would be denied. The
+// response is in agent/api/messages/decision.ts.
 
 /** Maximum patterns displayed per list. The rest are counted. */
 export const LISTED_PATTERNS_MAX = 4;
@@ -43,22 +42,6 @@ export interface ExplainQuery {
   readonly isTcp?: boolean | undefined;
 }
 
-export interface ExplainResponse {
-  readonly epoch: number;
-  readonly version: number;
-  /**
-   * One result per workload, because a service may be backed by several workloads with different
-   * policies.
-   */
-  readonly results: readonly ExplainResult[];
-  readonly notes: readonly string[];
-}
-export interface ExplainResult {
-  /** Where the workload runs. */
-  readonly hosts: readonly string[];
-  readonly explanation: Explanation;
-}
-
 /** Why a query could not be evaluated. */
 export interface ExplainError {
   readonly code:
@@ -69,81 +52,6 @@ export interface ExplainError {
     | "invalid_question";
   readonly message: string;
   readonly hint: string;
-}
-
-export interface Explanation {
-  readonly verdict: "allowed" | "denied";
-  /** The deciding factor, in one sentence. */
-  readonly reason: string;
-  readonly query: CallView;
-  /** Every check, in evaluation order. */
-  readonly steps: readonly ExplainStep[];
-  /**
-   * Edits that together would allow the call. Empty if it is already allowed, or if no supported
-   * edit would help.
-   */
-  readonly admit: readonly PolicyChange[];
-  readonly notes: readonly string[];
-}
-
-export interface CallView {
-  readonly from: {
-    /** SPIFFE ID. Absent: an unauthenticated plaintext client. */
-    readonly identity?: string | undefined;
-    readonly address?: string | undefined;
-  };
-  readonly to: {
-    /** `NAMESPACE/NAME` of the workload. */
-    readonly workload: string;
-    readonly identity?: string | undefined;
-    /** The port its app listens on. */
-    readonly port: number;
-    /** Canonical host of the target service. */
-    readonly service?: string | undefined;
-    /** SNI of the ClientHello. Absent: there was none, or it was not inspected. */
-    readonly serverName?: string | undefined;
-  };
-  /** Absent: an opaque connection. */
-  readonly request?:
-    | { readonly method: string; readonly path: string; readonly host: string }
-    | undefined;
-}
-
-export interface ExplainStep {
-  readonly kind: "PeerAuthentication" | "AuthorizationPolicy" | "RateLimit";
-  /** `NAMESPACE/NAME`. Undefined: the default applies, because no policy exists. */
-  readonly name?: string | undefined;
-  /** The mode (STRICT, PERMISSIVE, DISABLE), the action (DENY, ALLOW), or the limit's rate. */
-  readonly says: string;
-  /**
-   * `no_match`: the policy does not affect the call. `counts`: a limit counts the request, and its
-   * remaining capacity changes constantly. `unknown`: the policy depends on a value that is not
-   * available.
-   */
-  readonly outcome: "passes" | "allows" | "refuses" | "no_match" | "counts" | "unknown";
-  readonly rules: readonly RuleTrace[];
-  /** Number of rules omitted. */
-  readonly rulesOmitted: number;
-}
-
-export interface RuleTrace {
-  /** Path in the resource, such as `spec.rules[0]`. */
-  readonly path: string;
-  readonly outcome: "match" | "no_match" | "unknown";
-  /**
-   * The first failing clause, or the first of each alternative (sources, operations). Empty: the
-   * rule matched.
-   */
-  readonly clauses: readonly ClauseMiss[];
-}
-
-export interface ClauseMiss {
-  /** Relative to its rule: `from[0].source.principals`. */
-  readonly path: string;
-  readonly has: readonly string[];
-  readonly omitted: number;
-  /** The call's actual value, or why there is none: `no identity`, `absent`, `not kept`. */
-  readonly actual: string;
 }
 
 /** One edit of a resource. */

@@ -1,8 +1,9 @@
 // Types for the flight recorder and the list of denied calls (ADR 93). Agents keep their latest
 // failed and denied calls in memory. A server reads them with a `watch` message that carries a
 // RecordingQuery. Such a query starts no watch and does not count against the watch limit.
-import type { DecisionCause, DecisionRecord } from "./decisions.ts";
-import type { EdgeEnd, EdgeProtocol, EdgeSample } from "./edges.ts";
+import type { DecisionCause, DecisionRecord } from "#agent/api/messages/decision.ts";
+import type { EdgeEnd, EdgeSample } from "#agent/api/messages/edge-report.ts";
+import type { EdgeProtocol } from "./edges.ts";
 import type { PolicyChange } from "./explain.ts";
 
 /** Maximum number of lines in one response. */
@@ -51,39 +52,6 @@ export function withoutParameters(record: DecisionRecord): DecisionRecord {
   };
 }
 
-/**
- * A request, connection or flow that failed or was denied. It holds no query, no body, and no
- * header except `x-request-id`.
- */
-export interface FailedCall {
-  /** Stable across this host's responses. */
-  readonly id: string;
-  /** Time from the call's end to this response, by the host's monotonic clock. */
-  readonly agoMs: number;
-  readonly protocol: EdgeProtocol;
-  /**
-   * Absent: not HTTP, an unparsable head, or a request that was too large to buffer for a retry.
-   */
-  readonly method?: string | undefined;
-  readonly path?: string | undefined;
-  /** 0: no HTTP, or no response. */
-  readonly status: number;
-  readonly grpcStatus?: string | undefined;
-  /** Envoy's response flags, and its details. */
-  readonly flags: string;
-  readonly details?: string | undefined;
-  readonly transportFailure?: string | undefined;
-  readonly durationMs: number;
-  readonly attempts?: number | undefined;
-  readonly route?: string | undefined;
-  /** `ADDRESS:PORT` of the last endpoint that was tried. */
-  readonly endpoint?: string | undefined;
-  readonly requestId?: string | undefined;
-  /** Set only for a sampled request. */
-  readonly traceId?: string | undefined;
-  readonly decision?: DecisionRecord | undefined;
-}
-
 /** One period in which an edge was unhealthy. Times are Unix milliseconds on the server's clock. */
 export interface RecordingSummary {
   readonly id: string;
@@ -110,33 +78,10 @@ export interface RecordingsPage {
   readonly missing: readonly string[];
 }
 
-export interface FailedCallView extends Omit<FailedCall, "agoMs" | "decision"> {
-  /** Human-readable meaning of the flags. */
-  readonly meaning: string | undefined;
-  readonly atMs: number;
-  readonly host: string;
-  readonly reporter: EdgeSample["reporter"];
-  /** Absent: the request was not sampled, or the MeshConfig has no trace URL. */
-  readonly traceUrl?: string | undefined;
-  readonly decision?: { readonly id: string; readonly reason: string } | undefined;
-}
-
 /** A host whose calls are missing, and why. */
 export interface HostGap {
   readonly host: string;
   readonly error: string;
-}
-
-/** GET /dashboard/recording?id=ID */
-export interface RecordingPage extends RecordingSummary {
-  readonly atMs: number;
-  /** Newest first. */
-  readonly calls: readonly FailedCallView[];
-  /** With these roles the operator would see more calls. */
-  readonly missingRoles: readonly string[];
-  /** A sentence for each other config server whose data is missing. */
-  readonly missing: readonly string[];
-  readonly gaps: readonly HostGap[];
 }
 
 /** Identical denials, aggregated over all hosts. */

@@ -82,13 +82,6 @@ export interface RevocationsMessage {
   readonly summary?: Summary | undefined;
 }
 
-export interface RevocationsReply {
-  readonly type: "revocations";
-  /** All data threads enforce the entries up to this sequence number. */
-  readonly confirmed?: number | undefined;
-  readonly lines?: readonly string[] | undefined;
-}
-
 export function isRevocationsMessage(value: object): value is RevocationsMessage {
   const { signer, hour, lines, sequence = 0, summary = [] } = value as Record<string, unknown>;
   return (

@@ -2,21 +2,15 @@
 // joining and certificate renewal. The server sends source resources and each agent compiles them,
 // so their builds can differ. This file sets all size limits.
 
-import type { RolloutReport } from "#agent/api/ironmesh/rollout-status.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import type { PendingUnit, StageReport } from "#agent/api/staging/stage-report.ts";
-import type { CallsReply } from "#agent/api/telemetry/recorded-calls.ts";
+import type { PendingUnit } from "#agent/api/staging/stage-report.ts";
 import type { AcmeChallenge, HostCredential } from "./credentials.ts";
-import type { DecisionResponse } from "./decisions.ts";
 import type { DeltaMessage, PacksMessage } from "./deltas.ts";
-import type { EdgeReport } from "./edges.ts";
-import type { MemberChange, PoolTags } from "./gossip.ts";
-import type { ReportReply, TaskProblemsReport } from "./host-report.ts";
-import type { RevocationsMessage, RevocationsReply, Summary } from "./revocations.ts";
+import type { MemberChange } from "./gossip.ts";
+import type { RevocationsMessage } from "./revocations.ts";
 import type { ServerList } from "./server-list.ts";
-import type { TapReply } from "./taps.ts";
 import type { TrustUpdate } from "./trust.ts";
-import type { UpgradeOrder, UpgradeReply } from "./upgrades.ts";
+import type { UpgradeOrder } from "./upgrades.ts";
 
 export const SERVER_PORT = 15010;
 export const UNIT_BYTES_MAX = 1_048_576;
@@ -61,31 +55,11 @@ export interface AddressClaim {
   readonly isHeld: boolean;
 }
 
-/** POST /v1/addresses, from each address of the host that others may dial. */
-export interface AddressesRequest {
-  /** All addresses of the host. */
-  readonly addresses: readonly string[];
-  /**
-   * Port conflicts: listen addresses where another program holds a port that a workload declared
-   * (agent/base/net/listen-address.ts). Connections to them are not mesh traffic.
-   */
-  readonly portConflicts?: readonly string[] | undefined;
-}
 export interface AddressesResponse {
   /** The host's addresses as now registered. */
   readonly addresses: readonly string[];
 }
 
-/**
- * POST /v1/readiness, sent on every change. Lists Workloads with a probe, as `NAMESPACE/NAME`.
- * Unlisted ones keep their state.
- */
-export interface ReadinessRequest {
-  readonly ready: readonly string[];
-  readonly unready: readonly string[];
-  /** All addresses of the host, so that the server can distinguish it from a clone. */
-  readonly addresses: readonly string[];
-}
 /** The maximum number of workloads on a host. */
 export const READY_MAX = 99;
 
@@ -228,88 +202,7 @@ export interface Manifest {
   readonly receipt?: string | undefined;
 }
 
-/** The part of an agent's state that would survive a restart (ADR 95). */
-export interface StorageReport {
-  /**
-   * Versions from this number on may be missing on the disk. It is 0 while a failed write is being
-   * retried. Absent: the running version is stored.
-   */
-  readonly unstoredFrom?: number | undefined;
-  /** Why a state file cannot be written. Absent: no write is failing. */
-  readonly problem?: string | undefined;
-  /** Expiry of the host's own certificate on the disk, in Unix milliseconds. */
-  readonly certificateNotAfterMs?: number | undefined;
-  /** The TrustUpdate whose roots and certificates are all in use and on the disk. */
-  readonly trustSequence?: number | undefined;
-}
 export const STORAGE_PROBLEM_CHARS_MAX = 400;
-
-export type AgentMessage =
-  | {
-      readonly type: "hello";
-      readonly agentVersion: string;
-      readonly host: string;
-      /**
-       * The agent's capabilities: `APIVERSION/KIND`, `KIND.FIELD` and `KIND.FIELD=WORD`
-       * (agent/policy/fail-closed/enforced-fields.ts).
-       */
-      readonly capabilities: readonly string[];
-      /**
-       * The protocol versions and extensions that the agent supports, such as SESSION_PROTOCOL. A
-       * newer agent may list several, and the server uses those that it supports.
-       */
-      readonly features: readonly string[];
-      /** The version that the agent already has, so that a resume sends only missing units. */
-      readonly epoch: number;
-      readonly version: number;
-      /** That version's receipt. Absent: the agent has no version. */
-      readonly receipt?: string | undefined;
-      /** That version's units, as chunk names (agent/pki/version-digest.ts). */
-      readonly chunks: readonly string[];
-      /** The gossip member list that the agent already has. Absent: none. */
-      readonly members?: PoolTags | undefined;
-      /** The revocations that the agent already has. Absent: it wants none. */
-      readonly revocations?: Summary | undefined;
-      readonly storage?: StorageReport | undefined;
-    }
-  /** The version is enforced. The agent does not wait for the disk. */
-  | {
-      readonly type: "ack";
-      readonly epoch: number;
-      readonly version: number;
-      readonly storage?: StorageReport | undefined;
-    }
-  /** Sent when the report differs from the last one. */
-  | { readonly type: "storage"; readonly storage: StorageReport }
-  | {
-      readonly type: "nack";
-      readonly epoch: number;
-      readonly version: number;
-      readonly reasons: readonly string[];
-    }
-  | TaskProblemsReport
-  /** Every few seconds while there is traffic; see edges.ts. */
-  | EdgeReport
-  /** Every second or so while a rollout has requests for both versions. */
-  | RolloutReport
-  | StageReport
-  | ReportReply
-  | UpgradeReply
-  | RevocationsReply
-  | TapReply
-  | CallsReply
-  | DecisionReply;
-
-/**
- * The reply to a server's `decision` message, whose request id it echoes. It holds the result or a
- * one-sentence error.
- */
-export interface DecisionReply {
-  readonly type: "decision";
-  readonly requestId: number;
-  readonly result?: DecisionResponse | undefined;
-  readonly error?: string | undefined;
-}
 
 export type ServerMessage =
   /** Missing units are sent first. The delta then activates them. See deltas.ts. */
@@ -345,19 +238,6 @@ export type ServerMessage =
   /** Queries why a call was denied. */
   | { readonly type: "decision"; readonly requestId: number; readonly id: string };
 
-/** POST /v1/join, TLS verified against the CA that the token pins. */
-export interface JoinRequest {
-  /** The token's secret part; see JoinToken. */
-  readonly secret: string;
-  readonly host: string;
-  /** PKCS#10, PEM, for hostIdentity(host). */
-  readonly csr: string;
-  /**
-   * The host's wall clock. The server responds 403 `wrong_clock` if certificates would be invalid
-   * at that time.
-   */
-  readonly wallMs: number;
-}
 export interface JoinResponse {
   readonly host: string;
   readonly trustDomain: string;
@@ -367,14 +247,6 @@ export interface JoinResponse {
   readonly trustBundle: readonly string[];
 }
 
-/** POST /v1/certificates over the host's own mTLS: one CSR for each identity; the host identity may be among them. */
-export interface CertificateRequest {
-  readonly csrs: readonly string[];
-  /** The host's own certificate also gets the DNS name METRICS_SERVER_NAME. */
-  readonly isForMetrics?: boolean | undefined;
-  /** The join key's signature of joinKeyText(). Required with a certificate of a former root. */
-  readonly joinKeySignature?: string | undefined;
-}
 /** Prometheus verifies DNS names and no SPIFFE IDs. RFC 6761 reserves `.invalid`, so no other server has this name. */
 export const METRICS_SERVER_NAME = "ironmesh-agent.invalid";
 export interface CertificateResponse {

@@ -1,7 +1,6 @@
 // Types for live traffic taps: `meshctl tap` and `meshctl logs` (ADR 90). The CLI starts a tap at
 // one server, and then polls every server with its ticket. Each server queries the agents connected
 // to it. Only agents keep state, and only for TAP_LEASE_MS after the last poll.
-import type { AccessRecord } from "#agent/base/format/logged-call.ts";
 
 /** An agent drops a tap that is not polled for this long. */
 export const TAP_LEASE_MS = 15_000;
@@ -56,18 +55,6 @@ export interface TapResponse {
   readonly servers: readonly (readonly string[])[];
 }
 
-/** POST /v1/taps/calls with `{ticket}`: the calls since the last poll. 409 `tap_expired`: start it again. */
-export interface TappedCalls {
-  /** Every host that the tap concerns. */
-  readonly hosts: readonly HostCalls[];
-  readonly servers: TapResponse["servers"];
-}
-
-export type HostCalls =
-  | ({ readonly host: string; readonly calls: readonly AccessRecord[] } & Omit<TapResult, "lines">)
-  /** Without `error`, the host's agent has no session with this server. */
-  | { readonly host: string; readonly error?: string | undefined };
-
 /**
  * A call must meet all conditions. They read only fields that a tap shows, because a condition on a
  * query string or header would reveal it bit by bit.
@@ -93,25 +80,4 @@ export interface Tap {
   /** `NAMESPACE/NAME` of the workloads whose calls it selects. Empty: any workload. */
   readonly workloads: readonly string[];
   readonly direction: "inbound" | "outbound";
-}
-
-export interface TapResult {
-  /** Each is the JSON of an AccessRecord. */
-  readonly lines: readonly string[];
-  /** Matching calls that were dropped because of the rate or size limit. */
-  readonly skipped: number;
-  /** The tap began with this poll, so earlier calls were not collected. */
-  readonly isNew: boolean;
-  /** False: no access log is on for these calls. */
-  readonly isLogged: boolean;
-  /** Connections that stayed in old processes after an upgrade. No tap sees them. */
-  readonly unseenConnections: number;
-}
-
-/** The reply to a server's `tap` message. It echoes that message's request id. */
-export interface TapReply {
-  readonly type: "tap";
-  readonly requestId: number;
-  readonly result?: TapResult | undefined;
-  readonly error?: string | undefined;
 }

@@ -21,54 +21,14 @@ export type UpgradeOrder =
   /** Ends a canary and starts the pinned build. Does nothing if no canary is running. */
   | { readonly action: "revert" };
 
-/** The builds of a host whose agent was installed from a package. */
-export interface HostBuilds {
-  readonly running: string;
-  /** The build of the package that was installed last. */
-  readonly installed: string;
-  /** The build that `meshctl upgrade --rollback` starts. */
-  readonly previous?: string | undefined;
-  /** Present during a canary: the time until the agent reverts. */
-  readonly canarySecondsLeft?: number | undefined;
-  /** The agent is starting another build. */
-  readonly isSwitching?: boolean | undefined;
-  /** Why the last order did not start its build. */
-  readonly failure?: string | undefined;
-}
-
-export interface UpgradeReport extends HostBuilds {
-  /** Why this agent is unhealthy. Absent: it is healthy. */
-  readonly trouble?: string | undefined;
-}
-
-/** The reply to a server's `upgrade` message. It echoes that message's request id. */
-export interface UpgradeReply {
-  readonly type: "upgrade";
-  readonly requestId: number;
-  readonly result?: UpgradeReport | undefined;
-  readonly error?: string | undefined;
-}
-
 /** POST /v1/upgrades. GET /v1/upgrades sends `report` to every host. */
 export interface UpgradesRequest {
   readonly orders: readonly { readonly host: string; readonly order: UpgradeOrder }[];
-}
-export interface UpgradesResponse {
-  readonly hosts: readonly HostUpgrade[];
 }
 /**
  * The `error` of a host that has no session with the queried server.
  */
 export const NOT_CONNECTED = "not connected to a config server";
-
-/** Has either `report` or `error`. */
-export interface HostUpgrade {
-  readonly host: string;
-  /** Canonical names of the services with an endpoint on this host. */
-  readonly services: readonly string[];
-  readonly report?: UpgradeReport;
-  readonly error?: string;
-}
 
 export const TRAFFIC_WINDOW_SECONDS_MAX = 300;
 

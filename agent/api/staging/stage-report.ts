@@ -1,11 +1,10 @@
 // The messages between servers and agents during a staged change: the config unit that names the
 // affected traffic, and the agents' counts of that traffic.
+import type { EdgeName } from "#agent/api/messages/stage-report.ts";
 import type { PendingStep } from "#agent/api/session/adoption.ts";
 import type { Stage } from "./staged-change.ts";
 
 export const SAMPLE_INTERVAL_MS = 500;
-export const STAGE_EDGES_MAX = 64;
-export const OUTCOMES_MAX = 16;
 
 /** The traffic that a change can affect. Workloads are `NAMESPACE/NAME`, and `*` matches all. */
 export interface ChangeScope {
@@ -39,34 +38,6 @@ export const OUTCOME = {
   /** Followed by the name of the workload that received the call. */
   to: "to ",
 } as const;
-
-export interface StageCounts {
-  /** Requests, connections and UDP flows. */
-  readonly calls: number;
-  /** `samples` is the number of sample intervals in which the outcome occurred. */
-  readonly outcomes: { readonly [outcome: string]: readonly [count: number, samples: number] };
-}
-
-export interface EdgeName {
-  readonly reporter: "source" | "destination";
-  /** The workload at the reporter's end. */
-  readonly workload: string;
-  /** SPIFFE ID, or UNKNOWN. */
-  readonly caller: string;
-  readonly service: string;
-}
-export interface StageEdge extends EdgeName {
-  readonly counts: Readonly<Partial<Record<Stage, StageCounts>>>;
-}
-
-/** Counts are totals for each stage, so one report is enough for a server that has just started. */
-export interface StageReport {
-  readonly type: "stage";
-  readonly id: string;
-  /** How long the host has counted in each stage. */
-  readonly overMs: Readonly<Partial<Record<Stage, number>>>;
-  readonly edges: readonly StageEdge[];
-}
 
 const has = (names: readonly string[], name: string): boolean =>
   names.includes(name) || names.includes("*");

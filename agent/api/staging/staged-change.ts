@@ -49,3 +49,7 @@ export interface StagedChanges {
 
 export const hasEnded = ({ state }: StagedView): boolean =>
   state === "committed" || state === "reverted";
+
+export const STAGE_EDGES_MAX = 64;
+
+export const OUTCOMES_MAX = 16;

@@ -1,6 +1,8 @@
 // Handles `meshctl explain` for this host's decisions, on the admin socket and for the config
 // server. The explaining code is loaded on first use.
-import { type DecisionResponse, tagOf } from "#agent/api/session/decisions.ts";
+
+import type { DecisionResponse } from "#agent/api/messages/decision.ts";
+import { tagOf } from "#agent/api/session/decisions.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import type { Recorded } from "#agent/policy/explain/explain-decision.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";

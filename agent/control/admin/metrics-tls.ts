@@ -4,13 +4,10 @@
 import { constants, X509Certificate } from "node:crypto";
 import type { Socket } from "node:net";
 import { createSecureContext, createServer, type Server, TLSSocket } from "node:tls";
+import type { CertificateRequest } from "#agent/api/messages/host-requests.ts";
 import { accountOf } from "#agent/api/schema/spiffe.ts";
 import { ADMIN_PATHS, type AgentWarning } from "#agent/api/session/admin.ts";
-import {
-  type CertificateRequest,
-  type CertificateResponse,
-  METRICS_SERVER_NAME,
-} from "#agent/api/session/session.ts";
+import { type CertificateResponse, METRICS_SERVER_NAME } from "#agent/api/session/session.ts";
 import type { Clock, Timers } from "#agent/base/clock.ts";
 import { FairSet } from "#agent/base/fair-set.ts";
 import type { Log } from "#agent/base/log.ts";

@@ -1,8 +1,8 @@
 // Builds this agent's HostReport. Loaded when a server first requests one.
 import { availableParallelism, loadavg } from "node:os";
+import type { HostReport } from "#agent/api/messages/host-report.ts";
 import type { AgentCertificate, AgentStatus } from "#agent/api/session/admin.ts";
 import {
-  type HostReport,
   REPORT_CERTIFICATES_MAX,
   REPORT_PROBLEMS_MAX,
   REPORT_TEXT_CHARS_MAX,

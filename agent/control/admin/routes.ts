@@ -1,9 +1,9 @@
 // HTTP routes of the admin socket (for operators on the host) and the metrics port (for Prometheus
 // and health checks). The main thread, which carries no traffic, serves both.
 
+import type { DecisionResponse } from "#agent/api/messages/decision.ts";
 import type { AgentCertificate, AgentStatus, DnsNameStatus } from "#agent/api/session/admin.ts";
 import { ADMIN_PATHS, ISTIO_METRICS_PATH } from "#agent/api/session/admin.ts";
-import type { DecisionResponse } from "#agent/api/session/decisions.ts";
 import type { MembersResponse } from "#agent/api/session/gossip.ts";
 import { isUrlList } from "#agent/api/session/server-list.ts";
 import { isLogLevel, type LogLevel } from "#agent/base/log.ts";

@@ -1,6 +1,7 @@
 // Handles the server's requests for `meshctl tap`, `meshctl logs` and the flight recorder by
 // querying all data threads. The agent enforces its own limits, regardless of the request.
 
+import type { TapResult } from "#agent/api/messages/tap-result.ts";
 import { RECORDING_LINES_MAX, type RecordingQuery } from "#agent/api/session/recordings.ts";
 import {
   TAIL_MAX,
@@ -11,7 +12,6 @@ import {
   TAPS_MAX,
   type Tap,
   type TapFilter,
-  type TapResult,
 } from "#agent/api/session/taps.ts";
 import type { Clock, Timers } from "#agent/base/clock.ts";
 import { interleave } from "#agent/base/interleave.ts";

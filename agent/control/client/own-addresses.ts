@@ -1,11 +1,9 @@
 // Reports this host's addresses and port conflicts to the config server. The server accepts an
 // address when a request with the host's certificate comes from it, so the agent sends one request
 // from each. The requests are independent, because some addresses never reach the server.
-import {
-  ADDRESSES_MAX,
-  type AddressesRequest,
-  PORT_CONFLICTS_MAX,
-} from "#agent/api/session/session.ts";
+
+import type { AddressesRequest } from "#agent/api/messages/host-requests.ts";
+import { ADDRESSES_MAX, PORT_CONFLICTS_MAX } from "#agent/api/session/session.ts";
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { parseListenAddress } from "#agent/base/net/listen-address.ts";

@@ -1,7 +1,9 @@
 // Lazy wrapper: loads readiness.ts and run-probe.ts when a local workload first has a readiness
 // probe.
+
+import type { ReadinessRequest } from "#agent/api/messages/host-requests.ts";
 import type { AgentWarning } from "#agent/api/session/admin.ts";
-import { ADDRESSES_MAX, type ReadinessRequest } from "#agent/api/session/session.ts";
+import { ADDRESSES_MAX } from "#agent/api/session/session.ts";
 import type { Timers } from "#agent/base/clock.ts";
 import { Lazy } from "#agent/base/lazy.ts";
 import type { Log } from "#agent/base/log.ts";

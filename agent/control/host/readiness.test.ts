@@ -1,7 +1,7 @@
 // Tests the scheduling of readiness probes and their reports to the server.
 import { expect, test } from "bun:test";
+import type { ReadinessRequest } from "#agent/api/messages/host-requests.ts";
 import type { ReadinessProbe } from "#agent/api/schema/probe.ts";
-import type { ReadinessRequest } from "#agent/api/session/session.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { err, ok } from "#agent/base/result.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";

@@ -1,9 +1,9 @@
 // Runs the readiness probes of this host's workloads, and reports changes to the config server.
 // Clients then skip endpoints that are not ready.
 
+import type { ReadinessRequest } from "#agent/api/messages/host-requests.ts";
 import type { ReadinessProbe } from "#agent/api/schema/probe.ts";
 import type { AgentWarning } from "#agent/api/session/admin.ts";
-import type { ReadinessRequest } from "#agent/api/session/session.ts";
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import type { Result } from "#agent/base/result.ts";

@@ -1,6 +1,8 @@
 // Tells the config server about tasks whose processes or ports the redirect cannot match. Only the
 // task's own host can see that. See ADR 144.
-import { REPORT_TEXT_CHARS_MAX, type TaskProblemsReport } from "#agent/api/session/host-report.ts";
+
+import type { TaskProblemsReport } from "#agent/api/messages/host-report.ts";
+import { REPORT_TEXT_CHARS_MAX } from "#agent/api/session/host-report.ts";
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 

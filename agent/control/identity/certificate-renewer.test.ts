@@ -1,6 +1,6 @@
 // Tests requesting, storing and renewing workload certificates.
 import { beforeEach, expect, test } from "bun:test";
-import type { CertificateRequest } from "#agent/api/session/session.ts";
+import type { CertificateRequest } from "#agent/api/messages/host-requests.ts";
 import { BACKDATE_MS, SeededRandom } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";

@@ -12,8 +12,9 @@
 // certificates with the clock, and retries use monotonic time. The previous certificate is kept,
 // and is used while only it is valid.
 
+import type { CertificateRequest } from "#agent/api/messages/host-requests.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
-import type { CertificateRequest, CertificateResponse } from "#agent/api/session/session.ts";
+import type { CertificateResponse } from "#agent/api/session/session.ts";
 import { parseTrustUpdate, type Successor, type TrustUpdate } from "#agent/api/session/trust.ts";
 import { Backoff } from "#agent/base/backoff.ts";
 import {

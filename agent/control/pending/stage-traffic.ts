@@ -1,18 +1,16 @@
 // Counts the traffic that a staged change can affect, for each stage, from the agent's metrics. The
 // servers compare the counts (registry/staging/harm.ts).
+
+import type { EdgeName, StageCounts, StageEdge } from "#agent/api/messages/stage-report.ts";
 import { GRPC_AS_HTTP, HISTOGRAM_BOUNDS, UNKNOWN } from "#agent/api/session/edges.ts";
 import {
   type ChangeScope,
-  type EdgeName,
   isEnforcedByPeers,
   isEnforcedOn,
   OUTCOME,
-  OUTCOMES_MAX,
-  STAGE_EDGES_MAX,
-  type StageCounts,
-  type StageEdge,
 } from "#agent/api/staging/stage-report.ts";
 import type { Stage } from "#agent/api/staging/staged-change.ts";
+import { OUTCOMES_MAX, STAGE_EDGES_MAX } from "#agent/api/staging/staged-change.ts";
 import { isOverflow, isTagged, type SeriesLabels } from "#agent/observe/metrics/series.ts";
 import type { GrownSeries } from "#agent/observe/metrics/series-growth.ts";
 

@@ -1,15 +1,17 @@
 // Shared parts of a pending change: the host's dependencies, and the state of one running
 // step with its reports to the server.
+
+import type { StepReport } from "#agent/api/messages/host-requests.ts";
+import type { StageReport } from "#agent/api/messages/stage-report.ts";
 import type { AgentStatus } from "#agent/api/session/admin.ts";
 import {
   NOTE_CHARS_MAX,
   NOTES_MAX,
   type PendingStep,
   STEP_REPORT_PATH,
-  type StepReport,
   type StepReportResponse,
 } from "#agent/api/session/adoption.ts";
-import type { PendingUnit, StageReport } from "#agent/api/staging/stage-report.ts";
+import type { PendingUnit } from "#agent/api/staging/stage-report.ts";
 import type { Clock, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import type { ServerClient } from "#agent/control/client/server-client.ts";

@@ -1,10 +1,8 @@
 // Reports traffic per edge of the service graph to the config server every few seconds. Traffic
 // during a server outage is never reported. The history then has a gap rather than a false spike.
-import {
-  EDGE_REPORT_INTERVAL_MS,
-  EDGES_FORMAT,
-  type EdgeReport,
-} from "#agent/api/session/edges.ts";
+
+import type { EdgeReport } from "#agent/api/messages/edge-report.ts";
+import { EDGE_REPORT_INTERVAL_MS, EDGES_FORMAT } from "#agent/api/session/edges.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
 import { EdgeSummary } from "#agent/observe/metrics/edges.ts";
 import type { TableView } from "#agent/observe/metrics/prometheus.ts";

@@ -1,6 +1,6 @@
 // Tests when an agent reports rollout counters to the server.
 import { expect, test } from "bun:test";
-import type { RolloutReport } from "#agent/api/ironmesh/rollout-status.ts";
+import type { RolloutReport } from "#agent/api/messages/rollout-report.ts";
 import { SharedSlots } from "#agent/base/slots.ts";
 import { latencyIndex } from "#agent/policy/canary-analysis.ts";
 import { COUNTER, ROLLOUT_COUNTERS } from "#agent/policy/rollout-counters.ts";

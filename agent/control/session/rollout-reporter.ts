@@ -1,6 +1,7 @@
 // Reports this host's rollout counters to the config server: soon after a change, and periodically
 // because the server may have been replaced.
-import { ROLLOUTS_PER_REPORT_MAX, type RolloutReport } from "#agent/api/ironmesh/rollout-status.ts";
+import { ROLLOUTS_PER_REPORT_MAX } from "#agent/api/ironmesh/rollout-status.ts";
+import type { RolloutReport } from "#agent/api/messages/rollout-report.ts";
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import type { Slots } from "#agent/base/slots.ts";
 import { countsOf } from "#agent/policy/rollout-counters.ts";

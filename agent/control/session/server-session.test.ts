@@ -2,8 +2,8 @@
 import { beforeEach, expect, spyOn, test } from "bun:test";
 import { createHash } from "node:crypto";
 import { deflateRawSync } from "node:zlib";
+import type { AgentMessage } from "#agent/api/messages/agent-messages.ts";
 import {
-  type AgentMessage,
   CLONE_CLOSE_CODE,
   type ConfigUnit,
   cloneReason,

@@ -8,28 +8,29 @@
 // go to the ConfigApplier in order: a delta is verified and compiled before the next message is
 // handled.
 
-import type { RolloutReport } from "#agent/api/ironmesh/rollout-status.ts";
+import type { AgentMessage, StorageReport } from "#agent/api/messages/agent-messages.ts";
+import type { CallRecord } from "#agent/api/messages/call-record.ts";
+import type { DecisionResponse } from "#agent/api/messages/decision.ts";
+import type { EdgeReport } from "#agent/api/messages/edge-report.ts";
+import type { HostReport, TaskProblemsReport } from "#agent/api/messages/host-report.ts";
+import type { RolloutReport } from "#agent/api/messages/rollout-report.ts";
+import type { StageReport } from "#agent/api/messages/stage-report.ts";
+import type { TapResult } from "#agent/api/messages/tap-result.ts";
+import type { UpgradeReport } from "#agent/api/messages/upgrade-report.ts";
 import type { AgentWarning } from "#agent/api/session/admin.ts";
-import type { DecisionResponse } from "#agent/api/session/decisions.ts";
 import type { DeltaMessage } from "#agent/api/session/deltas.ts";
-import type { EdgeReport } from "#agent/api/session/edges.ts";
 import type { MemberChange } from "#agent/api/session/gossip.ts";
-import type { HostReport, TaskProblemsReport } from "#agent/api/session/host-report.ts";
 import { RESTORE_CLOSE_CODE } from "#agent/api/session/restore.ts";
 import {
-  type AgentMessage,
   CLONE_CLOSE_CODE,
   NOT_ENTITLED_CLOSE_CODE,
   originalInCloneReason,
   SESSION_PROTOCOL,
   type ServerMessage,
-  type StorageReport,
 } from "#agent/api/session/session.ts";
-import type { TapResult } from "#agent/api/session/taps.ts";
 import type { TrustUpdate } from "#agent/api/session/trust.ts";
-import type { UpgradeOrder, UpgradeReport } from "#agent/api/session/upgrades.ts";
-import type { StageReport } from "#agent/api/staging/stage-report.ts";
-import { CALLS_FEATURE, type CallRecord } from "#agent/api/telemetry/recorded-calls.ts";
+import type { UpgradeOrder } from "#agent/api/session/upgrades.ts";
+import { CALLS_FEATURE } from "#agent/api/telemetry/recorded-calls.ts";
 import { type Clock, type Random, SLACK_MS, type Timer, type Timers } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";

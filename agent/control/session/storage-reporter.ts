@@ -1,5 +1,7 @@
 // Tracks which part of the agent's state is on disk, for the config server (ADR 95).
-import { STORAGE_PROBLEM_CHARS_MAX, type StorageReport } from "#agent/api/session/session.ts";
+
+import type { StorageReport } from "#agent/api/messages/agent-messages.ts";
+import { STORAGE_PROBLEM_CHARS_MAX } from "#agent/api/session/session.ts";
 import {
   IDENTITIES_DIRECTORY,
   identityPath,

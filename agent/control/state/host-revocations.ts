@@ -1,12 +1,13 @@
 // This host's revocation list. It merges entries from servers and peers, has them enforced, and
 // stores them. Each day of expiry has its own file, so a new entry rewrites only part of the list.
+
+import type { RevocationsReply } from "#agent/api/messages/agent-messages.ts";
 import {
   areLines,
   HOUR_MS,
   isSigner,
   LINES_PER_MESSAGE_MAX,
   type RevocationsMessage,
-  type RevocationsReply,
   type Summary,
 } from "#agent/api/session/revocations.ts";
 import type { Clock } from "#agent/base/clock.ts";

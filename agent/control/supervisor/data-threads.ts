@@ -2,7 +2,7 @@
 // collects their series and log lines, and replaces dead ones. The other side is
 // agent/thread/worker.ts.
 
-import type { CallRecord } from "#agent/api/telemetry/recorded-calls.ts";
+import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import { SLACK_MS, type Timer } from "#agent/base/clock.ts";
 import type { LinkHolder } from "#agent/base/net/relay-state.ts";
 import { releaseThreadSlots } from "#agent/base/slots.ts";

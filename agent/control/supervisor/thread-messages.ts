@@ -1,9 +1,9 @@
 // The messages between the main thread and a data thread, and a data thread's startup
 // configuration.
 
+import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import type { RecordingQuery } from "#agent/api/session/recordings.ts";
 import type { Tap } from "#agent/api/session/taps.ts";
-import type { CallRecord } from "#agent/api/telemetry/recorded-calls.ts";
 import type { LogFields } from "#agent/base/log.ts";
 import type { SessionRekey } from "#agent/base/net/datagrams.ts";
 import type { DemoHostConfig } from "#agent/base/net/demo-address.ts";

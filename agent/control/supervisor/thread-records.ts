@@ -1,5 +1,5 @@
 // Reads the call records of all data threads, and stores those of the threads that have ended.
-import type { CallRecord } from "#agent/api/telemetry/recorded-calls.ts";
+import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import type { Clock, Timers } from "#agent/base/clock.ts";
 import { agedRecord, mergeRecords } from "#agent/observe/calls/merge-records.ts";
 import type { ThreadHandle } from "./thread-messages.ts";

@@ -11,13 +11,10 @@
 // If the pinned build fails to start, the canary continues to serve, because killing it could leave
 // the host without an agent. A build pinned without a canary is unproven at first. An unproven
 // build never becomes the previous build, so bad builds cannot evict a good one.
+
+import type { HostBuilds, UpgradeReport } from "#agent/api/messages/upgrade-report.ts";
 import type { AgentStatus } from "#agent/api/session/admin.ts";
-import {
-  type HostBuilds,
-  UPGRADE_TEXT_CHARS_MAX,
-  type UpgradeOrder,
-  type UpgradeReport,
-} from "#agent/api/session/upgrades.ts";
+import { UPGRADE_TEXT_CHARS_MAX, type UpgradeOrder } from "#agent/api/session/upgrades.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";

@@ -1,16 +1,19 @@
 // Counts the distinct calls of one data thread (ADR 129). Entries leave only by age, and each client
 // may use as many as are still free, so no client can evict another's. A repeated request allocates
 // nothing.
+
+import type {
+  CallRecord,
+  ConnectionAttributes,
+  RecordedCall,
+  RequestAttributes,
+} from "#agent/api/messages/call-record.ts";
 import {
   CALL_GROUPS_MAX,
   CALL_RETENTION_MS,
-  type CallRecord,
-  type ConnectionAttributes,
   RECORDED_IDENTITY,
   RECORDED_NAME,
   RECORDED_REQUESTS_MAX,
-  type RecordedCall,
-  type RequestAttributes,
 } from "#agent/api/telemetry/recorded-calls.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { DynamicQuota } from "#agent/base/dynamic-quota.ts";

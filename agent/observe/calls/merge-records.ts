@@ -1,11 +1,10 @@
 // Merges the call records of an agent's threads into one that fits a session message.
+
+import type { CallGroup, CallRecord, RecordedCall } from "#agent/api/messages/call-record.ts";
 import {
   CALL_GROUPS_MAX,
   CALL_RETENTION_MS,
-  type CallGroup,
-  type CallRecord,
   RECORDED_REQUESTS_MAX,
-  type RecordedCall,
 } from "#agent/api/telemetry/recorded-calls.ts";
 import { interleave } from "#agent/base/interleave.ts";
 

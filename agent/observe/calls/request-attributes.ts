@@ -1,9 +1,7 @@
 // Reads the recorded attributes of a request from its head, as a hash and as values.
-import {
-  RECORDED_METHOD,
-  RECORDED_NAME,
-  type RequestAttributes,
-} from "#agent/api/telemetry/recorded-calls.ts";
+
+import type { RequestAttributes } from "#agent/api/messages/call-record.ts";
+import { RECORDED_METHOD, RECORDED_NAME } from "#agent/api/telemetry/recorded-calls.ts";
 import {
   mixed,
   pathTemplate,

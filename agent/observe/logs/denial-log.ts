@@ -4,12 +4,9 @@
 // A repeated denial increments the existing record and shares its id. A new one goes into a
 // partition chosen by the hash of its client, so a flood evicts its own records and those of few
 // others. Authenticated and unauthenticated clients never share a partition.
-import {
-  base32,
-  type DecisionCause,
-  type DecisionRecord,
-  hostTag,
-} from "#agent/api/session/decisions.ts";
+
+import type { DecisionCause, DecisionRecord } from "#agent/api/messages/decision.ts";
+import { base32, hostTag } from "#agent/api/session/decisions.ts";
 import { bytesOf, readText } from "#agent/base/bytes.ts";
 import { interleave } from "#agent/base/interleave.ts";
 import type { Log } from "#agent/base/log.ts";

@@ -1,6 +1,7 @@
 // Tests the flight recorder of failed and denied requests.
 import { expect, test } from "bun:test";
-import { edgeKeyOf, type FailedCall, type RecordingQuery } from "#agent/api/session/recordings.ts";
+import type { FailedCall } from "#agent/api/messages/failed-call.ts";
+import { edgeKeyOf, type RecordingQuery } from "#agent/api/session/recordings.ts";
 import { recordedCall } from "#agent/base/format/logged-call.ts";
 import { UNKNOWN_PARTY } from "#agent/observe/metrics/request-metrics.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";

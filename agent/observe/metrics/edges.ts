@@ -1,13 +1,12 @@
 // Derives the edges of the service graph from the existing counters. The main thread reads the
 // tables of all threads and reports their growth since the last read, per edge. This adds no work
 // to the data path. The number of edges is bounded by the number of series.
+
+import type { BreakdownSample, EdgeEnd, EdgeSample } from "#agent/api/messages/edge-report.ts";
 import { OTHER } from "#agent/api/session/breakdown.ts";
 import {
   BREAKDOWN_NAME_CHARS_MAX,
-  type BreakdownSample,
   DIMENSIONS,
-  type EdgeEnd,
-  type EdgeSample,
   GRPC_AS_HTTP,
   UNKNOWN,
 } from "#agent/api/session/edges.ts";

@@ -1,10 +1,10 @@
 // Accumulates the growth of series between two edge reports.
+
+import type { FailedResponse, TrafficCounts } from "#agent/api/messages/edge-report.ts";
 import {
   EDGES_PER_REPORT_MAX,
   FAILURES_PER_EDGE_MAX,
-  type FailedResponse,
   HISTOGRAM_BOUNDS,
-  type TrafficCounts,
 } from "#agent/api/session/edges.ts";
 import { outcomeOf } from "./breakdown.ts";
 

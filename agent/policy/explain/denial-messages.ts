@@ -1,5 +1,5 @@
 // Explanations and suggested actions for denials that no policy made, keyed by reason code.
-import type { DecisionResponse } from "#agent/api/session/decisions.ts";
+import type { DecisionResponse } from "#agent/api/messages/decision.ts";
 
 type DenialMessage = Pick<DecisionResponse, "reason" | "hint">;
 

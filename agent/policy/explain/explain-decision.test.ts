@@ -1,6 +1,7 @@
 // Tests explaining a recorded denial.
 import { expect, test } from "bun:test";
-import { DECISION_RESPONSE_CHARS_MAX, type DecisionRecord } from "#agent/api/session/decisions.ts";
+import type { DecisionRecord } from "#agent/api/messages/decision.ts";
+import { DECISION_RESPONSE_CHARS_MAX } from "#agent/api/session/decisions.ts";
 import type { AuthorizationRule } from "#agent/policy/authorization-rules.ts";
 import { serverWorkload, snapshot } from "#test/support/mesh/mesh-fixture.ts";
 import { explainDecision } from "./explain-decision.ts";

@@ -1,11 +1,11 @@
 // Explains a recorded denial, under the policies that made it and under the current ones.
 
-import {
-  DECISION_RESPONSE_CHARS_MAX,
-  type DecisionRecord,
-  type DecisionResponse,
-} from "#agent/api/session/decisions.ts";
-import type { Explanation } from "#agent/api/session/explain.ts";
+import type {
+  DecisionRecord,
+  DecisionResponse,
+  Explanation,
+} from "#agent/api/messages/decision.ts";
+import { DECISION_RESPONSE_CHARS_MAX } from "#agent/api/session/decisions.ts";
 import { reachedPort } from "#agent/policy/authz/clauses.ts";
 import { userIn } from "#agent/policy/authz/recorded-claims.ts";
 import { portOf } from "#agent/policy/gateway-ports.ts";

@@ -1,13 +1,9 @@
 // Explains the authorization of an inbound connection or request clause by clause, using the
 // enforcement code (clauses.ts). The order is peer authentication, DENY, ALLOW, then rate limits.
 // It is pure and total, and never runs on the data path.
-import {
-  type CallView,
-  type ExplainStep,
-  type Explanation,
-  LISTED_POLICIES_MAX,
-  LISTED_RULES_MAX,
-} from "#agent/api/session/explain.ts";
+
+import type { CallView, ExplainStep, Explanation } from "#agent/api/messages/decision.ts";
+import { LISTED_POLICIES_MAX, LISTED_RULES_MAX } from "#agent/api/session/explain.ts";
 import type { Authorization, AuthorizationRules } from "#agent/policy/authorization-rules.ts";
 import { authorizationFor } from "#agent/policy/authz/authorize.ts";
 import { type Action, barePath, operationMiss } from "#agent/policy/authz/clauses.ts";

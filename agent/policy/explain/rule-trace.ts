@@ -1,11 +1,11 @@
 // Traces one rule for display: the first clause that failed, its patterns, and the call's actual
 // value. The output is bounded, because policies may be of any size.
+
+import type { ClauseMiss, RuleTrace } from "#agent/api/messages/decision.ts";
 import {
-  type ClauseMiss,
   DISPLAY_CHARS_MAX,
   LISTED_ALTERNATIVES_MAX,
   LISTED_PATTERNS_MAX,
-  type RuleTrace,
 } from "#agent/api/session/explain.ts";
 import { unreachable } from "#agent/base/assert.ts";
 import type {

@@ -1,10 +1,11 @@
 // Implements `meshctl explain`: shows why a recorded call was denied, or whether a hypothetical
 // call would be allowed.
 import { Option } from "commander";
+import type { DecisionResponse, ExplainResponse } from "#agent/api/messages/decision.ts";
 import { claimFields, readClaim, readHeader } from "#agent/api/operator/explain-parts.ts";
 import { ADMIN_SOCKET } from "#agent/api/session/admin.ts";
-import { type DecisionResponse, hostTag, tagOf } from "#agent/api/session/decisions.ts";
-import type { ExplainQuery, ExplainResponse } from "#agent/api/session/explain.ts";
+import { hostTag, tagOf } from "#agent/api/session/decisions.ts";
+import type { ExplainQuery } from "#agent/api/session/explain.ts";
 import { CommandFailure, EXIT_FAILED, usage } from "#cli/base/failure.ts";
 import type { AdminClient } from "#cli/client/admin-client.ts";
 import {

@@ -3,7 +3,7 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { ExplainResponse } from "#agent/api/session/explain.ts";
+import type { ExplainResponse } from "#agent/api/messages/decision.ts";
 import { meshctl as runMeshctl } from "#test/support/base/cli-terminal.ts";
 import { apiRequest } from "#test/support/server/config-server-client.ts";
 import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";

@@ -1,5 +1,6 @@
 // The data of the views of hosts, certificates, policies and `explain`, from a real server. cli/commands/tests/undo.test.ts covers the changes.
 import { afterAll, beforeAll, expect, test } from "bun:test";
+import type { ExplainResponse } from "#agent/api/messages/decision.ts";
 import type {
   CertificatesPage,
   ExplainPage,
@@ -10,7 +11,6 @@ import type {
 } from "#agent/api/operator/page-views.ts";
 import { readResources } from "#agent/api/read-yaml.ts";
 import type { ServiceView } from "#agent/api/session/edges.ts";
-import type { ExplainResponse } from "#agent/api/session/explain.ts";
 import { REPORT_FRESH_MS } from "#registry/dashboard/views/agent-reports.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import { openViews, policy, reportOf, viewedMesh } from "#test/support/server/dashboard-mesh.ts";

@@ -1,6 +1,6 @@
 // Caches the agents' status reports. The server requests them when a view needs them, shares them
 // among all open dashboards, and drops them a minute after the last read.
-import type { HostReport } from "#agent/api/session/host-report.ts";
+import type { HostReport } from "#agent/api/messages/host-report.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
 import { err, type Result } from "#agent/base/result.ts";
 

@@ -1,6 +1,7 @@
 // Server side of the `explain` form. The query uses the CLI's option names, and the result comes
 // from the code behind POST /v1/explain.
 
+import type { ExplainResponse } from "#agent/api/messages/decision.ts";
 import {
   claimFields,
   type Field,
@@ -9,7 +10,6 @@ import {
   readHeader,
 } from "#agent/api/operator/explain-parts.ts";
 import type { ExplainPage } from "#agent/api/operator/page-views.ts";
-import type { ExplainResponse } from "#agent/api/session/explain.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { withoutHeaderValues } from "#registry/model/redact.ts";
 import { yamlOf } from "./resource-text.ts";

@@ -2,6 +2,7 @@
 // server with a host's session has (ADR 94).
 
 import * as z from "zod";
+import { hostReport } from "#agent/api/messages/host-report.ts";
 import { err, ok } from "#agent/base/result.ts";
 import {
   AGENTS_WITHIN_MS,
@@ -15,7 +16,6 @@ import {
   sessionStatus,
   wallTime,
 } from "#registry/push/host-statuses.ts";
-import { hostReport } from "#registry/push/report-message.ts";
 import { hostName, SHARED_HOSTS_MAX } from "#registry/traffic/traffic-share.ts";
 import type { AgentReports, Reported } from "./agent-reports.ts";
 

@@ -1,6 +1,7 @@
 // Builds the dashboard's host data: the facts of `meshctl status` and `meshctl host list`, each
 // agent's own report, and its traffic.
 
+import type { HostReport } from "#agent/api/messages/host-report.ts";
 import type { HostStatus } from "#agent/api/operator/operator-api.ts";
 import type {
   CertificateRow,
@@ -8,7 +9,6 @@ import type {
   HostRow,
   HostsPage,
 } from "#agent/api/operator/page-views.ts";
-import type { HostReport } from "#agent/api/session/host-report.ts";
 import { type StatusDeps, taskReportOf } from "#registry/diagnose/status-routes.ts";
 import { workloadsByHost } from "#registry/hosts/routes.ts";
 import { withoutUrlSecrets } from "#registry/model/redact.ts";

@@ -1,14 +1,11 @@
 // Filters a recording for one operator. Each recorded request requires the same role as `meshctl
 // tap` would.
 
+import type { FailedCallView, RecordingPage } from "#agent/api/operator/page-views.ts";
 import { mayTap, type Role, tapperOf } from "#agent/api/operator/roles.ts";
 import { TRACE_URL, traceUrlOf } from "#agent/api/schema/trace-url.ts";
 import { UNKNOWN } from "#agent/api/session/edges.ts";
-import type {
-  FailedCallView,
-  RecordingPage,
-  RecordingSummary,
-} from "#agent/api/session/recordings.ts";
+import type { RecordingSummary } from "#agent/api/session/recordings.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
 import { reasonOf } from "#registry/diagnose/denial-view.ts";
 import { meshDirectory } from "#registry/diagnose/explain-mesh.ts";

@@ -1,13 +1,9 @@
 // The measured mesh. Twenty teams have a namespace and a scaling group each. Every service runs on two hosts of its team, and each team's
 // `web` runs on all of them. One service in ten has a route and a destination rule, and one in four has a policy.
 
+import type { EdgeReport, EdgeSample } from "#agent/api/messages/edge-report.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import {
-  EDGE_REPORT_INTERVAL_MS,
-  EDGES_FORMAT,
-  type EdgeReport,
-  type EdgeSample,
-} from "#agent/api/session/edges.ts";
+import { EDGE_REPORT_INTERVAL_MS, EDGES_FORMAT } from "#agent/api/session/edges.ts";
 import { TRUST_DOMAIN_DEFAULT } from "#registry/main.ts";
 
 export interface Sizes {

@@ -1,7 +1,8 @@
 // A light stand-in for one agent: a real session with the host's own certificate and address. It acknowledges each version at once.
 // After goLive() it also pings, reports traffic, gives up on a silent server and reconnects, all with the agent's own timing.
 import { createSecureContext, type SecureContext } from "node:tls";
-import { EDGE_REPORT_INTERVAL_MS, type EdgeReport } from "#agent/api/session/edges.ts";
+import type { EdgeReport } from "#agent/api/messages/edge-report.ts";
+import { EDGE_REPORT_INTERVAL_MS } from "#agent/api/session/edges.ts";
 import type { MemberChange, PoolTags } from "#agent/api/session/gossip.ts";
 import { SESSION_PROTOCOL } from "#agent/api/session/session.ts";
 import { SeededRandom } from "#agent/base/clock.ts";

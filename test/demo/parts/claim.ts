@@ -5,8 +5,9 @@ import { createSign, generateKeyPairSync } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { request } from "node:https";
 import { join } from "node:path";
+import type { CertificateRequest } from "#agent/api/messages/host-requests.ts";
 import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
-import type { ApiError, CertificateRequest } from "#agent/api/session/session.ts";
+import type { ApiError } from "#agent/api/session/session.ts";
 
 export interface ClaimJob {
   readonly stateDir: string;

@@ -6,13 +6,9 @@ import type {
   ChangePage,
   ChangesPage,
   HostsPage,
-} from "#agent/api/operator/page-views.ts";
-import type {
   RecordingPage,
-  RecordingsPage,
-  RefusalPage,
-  RefusalsPage,
-} from "#agent/api/session/recordings.ts";
+} from "#agent/api/operator/page-views.ts";
+import type { RecordingsPage, RefusalPage, RefusalsPage } from "#agent/api/session/recordings.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
 import {

@@ -1,7 +1,7 @@
 // Finds the entry of a data plane's call record that counted the latest call.
-import type { CallGroup } from "#agent/api/telemetry/recorded-calls.ts";
+import type { CallGroup } from "#agent/api/messages/call-record.ts";
+import { parseCallRecord } from "#agent/api/messages/call-record.ts";
 import type { DataPlane } from "#agent/proxy/data-plane.ts";
-import { parseCallRecord } from "#registry/replay/host-records.ts";
 import { HostReplay } from "#registry/replay/host-replay.ts";
 import { alwaysFails } from "#registry/replay/outcome.ts";
 

@@ -1,11 +1,12 @@
 // Call records and resources for the tests and the benchmark of replay.
+
+import type {
+  CallGroup,
+  CallRecord,
+  ConnectionAttributes,
+} from "#agent/api/messages/call-record.ts";
 import { SESSION_PROTOCOL } from "#agent/api/session/session.ts";
-import {
-  CALLS_FEATURE,
-  type CallGroup,
-  type CallRecord,
-  type ConnectionAttributes,
-} from "#agent/api/telemetry/recorded-calls.ts";
+import { CALLS_FEATURE } from "#agent/api/telemetry/recorded-calls.ts";
 import { HEAD_LIMITS, RequestHead } from "#agent/protocol/http1/head.ts";
 import { readRequestHead } from "#agent/protocol/http1/read-request.ts";
 

@@ -3,8 +3,8 @@ import type { IncomingHttpHeaders } from "node:http";
 import { type Agent, request } from "node:https";
 import { WebSocket } from "ws";
 import { SUPPORTED_KINDS } from "#agent/api/kinds.ts";
+import type { AgentMessage } from "#agent/api/messages/agent-messages.ts";
 import {
-  type AgentMessage,
   type ApiError,
   type Manifest,
   SESSION_PROTOCOL,

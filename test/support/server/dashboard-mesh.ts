@@ -2,8 +2,8 @@
 // a gateway's certificate and changes.
 import { request } from "node:https";
 import { dirname } from "node:path";
+import type { HostReport } from "#agent/api/messages/host-report.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
-import type { HostReport } from "#agent/api/session/host-report.ts";
 import type { ApiError } from "#agent/api/session/session.ts";
 import { embeddedFile } from "#registry/store/open-embedded.ts";
 import { SqliteStore } from "#registry/store/sqlite.ts";

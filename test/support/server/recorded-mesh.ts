@@ -1,6 +1,8 @@
 // A config server's mesh in memory, where the test supplies the agents' replies to a Recall.
 // `shop/cart` runs on vm1, and `bank/pay` on vm2.
-import { type DecisionRecord, hostTag } from "#agent/api/session/decisions.ts";
+
+import type { DecisionRecord } from "#agent/api/messages/decision.ts";
+import { hostTag } from "#agent/api/session/decisions.ts";
 import type { RecordingQuery } from "#agent/api/session/recordings.ts";
 import { err, ok } from "#agent/base/result.ts";
 import { SqliteStore } from "#registry/store/sqlite.ts";

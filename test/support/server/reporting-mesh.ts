@@ -3,17 +3,12 @@
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import type { BreakdownSample, EdgeReport, EdgeSample } from "#agent/api/messages/edge-report.ts";
+import type { HostReport } from "#agent/api/messages/host-report.ts";
 import type { DiscoveredService, DiscoveredTask } from "#agent/api/operator/discovered.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
-import {
-  type BreakdownSample,
-  EDGES_FORMAT,
-  type EdgeReport,
-  type EdgeSample,
-  UNKNOWN,
-} from "#agent/api/session/edges.ts";
-import type { HostReport } from "#agent/api/session/host-report.ts";
+import { EDGES_FORMAT, UNKNOWN } from "#agent/api/session/edges.ts";
 import { parseJoinToken } from "#agent/api/session/join-token.ts";
 import type { JoinResponse, ServerMessage } from "#agent/api/session/session.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";

@@ -1,8 +1,12 @@
 // Meshes for the browser tests and the documentation's pictures: a shop of 5 services, a company of 300, and a slow canary.
 // The server is real; the traffic is made up and reported over real sessions.
-import { type DecisionRecord, hostTag } from "#agent/api/session/decisions.ts";
-import { EDGE_REPORT_INTERVAL_MS, type EdgeSample } from "#agent/api/session/edges.ts";
-import { edgeKeyOf, type FailedCall, type RecordingQuery } from "#agent/api/session/recordings.ts";
+
+import type { DecisionRecord } from "#agent/api/messages/decision.ts";
+import type { EdgeSample } from "#agent/api/messages/edge-report.ts";
+import type { FailedCall } from "#agent/api/messages/failed-call.ts";
+import { hostTag } from "#agent/api/session/decisions.ts";
+import { EDGE_REPORT_INTERVAL_MS } from "#agent/api/session/edges.ts";
+import { edgeKeyOf, type RecordingQuery } from "#agent/api/session/recordings.ts";
 import type { ServerMessage } from "#agent/api/session/session.ts";
 import {
   ReportingMesh,

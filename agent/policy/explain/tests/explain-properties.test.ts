@@ -2,9 +2,9 @@
 // edits admit the call.
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
+import type { ExplainStep } from "#agent/api/messages/decision.ts";
 import { checkResource } from "#agent/api/parse-resource.ts";
 import type { AuthorizationPolicySpec } from "#agent/api/security/security.ts";
-import type { ExplainStep } from "#agent/api/session/explain.ts";
 import type { AuthorizationRule } from "#agent/policy/authorization-rules.ts";
 import { dryRunVerdict } from "#agent/policy/authz/authorize.ts";
 import { type Action, AUTHORITY, ruleMiss } from "#agent/policy/authz/clauses.ts";

@@ -1,6 +1,6 @@
 // Tests that the decision id in a response or a log leads to the explanation of a denial.
 import { describe, expect, test } from "bun:test";
-import type { DecisionResponse } from "#agent/api/session/decisions.ts";
+import type { DecisionResponse } from "#agent/api/messages/decision.ts";
 import type { Authorization } from "#agent/policy/authorization-rules.ts";
 import { explainDecision } from "#agent/policy/explain/explain-decision.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";

@@ -1,7 +1,8 @@
 // Explains why an edge's requests are denied. The explanation is fetched on demand and cached while
 // the panel is open.
+
+import type { ExplainResponse } from "#agent/api/messages/decision.ts";
 import type { EdgeView } from "#agent/api/session/edges.ts";
-import type { ExplainResponse } from "#agent/api/session/explain.ts";
 import { h } from "#registry/dashboard/page/ui/dom.ts";
 import { explain } from "#registry/dashboard/page/ui/server.ts";
 

@@ -1,7 +1,8 @@
 // The dashboard's API client: session, data requests, and the live WebSocket, which reconnects
 // automatically.
+
+import type { ExplainResponse } from "#agent/api/messages/decision.ts";
 import type { EdgeView, LiveView, ServiceView } from "#agent/api/session/edges.ts";
-import type { ExplainResponse } from "#agent/api/session/explain.ts";
 
 export interface Session {
   readonly operator: string;

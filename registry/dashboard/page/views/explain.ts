@@ -1,7 +1,7 @@
 // `meshctl explain` as a form. The URL holds the query, under the names of the command's options.
 
+import type { ExplainStep, RuleTrace } from "#agent/api/messages/decision.ts";
 import type { ExplainPage } from "#agent/api/operator/page-views.ts";
-import type { ExplainStep, RuleTrace } from "#agent/api/session/explain.ts";
 import { addressOf, currentAddress, go } from "#registry/dashboard/page/ui/address.ts";
 import { type Child, h, setText } from "#registry/dashboard/page/ui/dom.ts";
 import {

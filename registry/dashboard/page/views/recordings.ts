@@ -1,12 +1,9 @@
 // The flight recorder view: the periods in which an edge was red, and one period's recorded
 // requests (by `id`, or the newest for `edge`).
+
+import type { FailedCallView, RecordingPage } from "#agent/api/operator/page-views.ts";
 import type { EdgeView } from "#agent/api/session/edges.ts";
-import type {
-  FailedCallView,
-  RecordingPage,
-  RecordingSummary,
-  RecordingsPage,
-} from "#agent/api/session/recordings.ts";
+import type { RecordingSummary, RecordingsPage } from "#agent/api/session/recordings.ts";
 import { addressOf, link } from "#registry/dashboard/page/ui/address.ts";
 import {
   facts,

@@ -1,5 +1,6 @@
 // Schema of an agent's traffic report. Every string, list and number is bounded, and unknown fields
 // are rejected.
+
 import * as z from "zod";
 import {
   BREAKDOWN_NAME_CHARS_MAX,
@@ -9,6 +10,7 @@ import {
   FAILURES_PER_EDGE_MAX,
   HISTOGRAM_BOUNDS,
 } from "#agent/api/session/edges.ts";
+import type { Parsed } from "./parsed.ts";
 
 /**
  * The longest period that a report may cover. A longer one, from an agent that was paused, is
@@ -25,18 +27,17 @@ const name = z.string().min(1).max(253);
 const end = z.strictObject({
   workload: name,
   namespace: name,
+  /** SPIFFE ID. */
   identity: z.string().min(1).max(1_024),
 });
+/** One end of an edge. Any field may be UNKNOWN. */
+export type EdgeEnd = Parsed<typeof end>;
 
-export const edgeSample = z.strictObject({
-  reporter: z.enum(["source", "destination"]),
-  source: end,
-  destination: end,
-  service: name,
-  protocol: z.enum(["http", "tcp", "udp"]),
-  security: z.enum(["mutual_tls", "none", "unknown"]),
+const trafficCounts = z.strictObject({
   requests: count,
+  /** Requests that got a 5xx, or no response although the client waited. */
   failed: count,
+  /** Responses with status 400 or above, or no response (status 0), with Envoy's response flags. */
   failedResponses: z
     .array(
       z.strictObject({
@@ -47,23 +48,43 @@ export const edgeSample = z.strictObject({
       }),
     )
     .max(FAILURES_PER_EDGE_MAX),
+  /** [index into HISTOGRAM_BOUNDS, count]; the index after the last bound is +Inf. */
   latencies: z
     .array(z.tuple([z.int().min(0).max(HISTOGRAM_BOUNDS.length), count]))
     .max(HISTOGRAM_BOUNDS.length + 1),
+  /** Opaque connections opened. */
   opened: count,
+  /** Connections that ended without either side closing them. */
   broken: count,
+  /** As Istio counts: `received` from downstream, `sent` to it. */
   sentBytes: bytes,
   receivedBytes: bytes,
 });
+export type TrafficCounts = Parsed<typeof trafficCounts>;
+
+export type FailedResponse = TrafficCounts["failedResponses"][number];
+
+export const edgeSample = trafficCounts.extend({
+  /** The end of the edge that this agent is on. */
+  reporter: z.enum(["source", "destination"]),
+  source: end,
+  destination: end,
+  /** Canonical host of the target service. */
+  service: name,
+  protocol: z.enum(["http", "tcp", "udp"]),
+  /** `unknown`: no endpoint was reached. */
+  security: z.enum(["mutual_tls", "none", "unknown"]),
+});
+export type EdgeSample = Parsed<typeof edgeSample>;
 
 export const breakdownKey = z.strictObject({
   service: name,
   by: z.enum(DIMENSIONS),
   name: z.string().min(1).max(BREAKDOWN_NAME_CHARS_MAX),
 });
-const breakdownSample = edgeSample
-  .omit({ reporter: true, source: true, destination: true, protocol: true, security: true })
-  .extend(breakdownKey.shape);
+const breakdownSample = trafficCounts.extend(breakdownKey.shape);
+/** The part of a service's traffic that went to one version or endpoint, or through one route. */
+export type BreakdownSample = Parsed<typeof breakdownSample>;
 
 export const edgeReport = z.strictObject({
   type: z.literal("edges"),
@@ -73,6 +94,13 @@ export const edgeReport = z.strictObject({
     .min(1)
     .transform((ms) => Math.min(ms, REPORT_OVER_MAX_MS)),
   edges: z.array(edgeSample).max(EDGES_PER_REPORT_MAX),
+  /** Busiest first, and at most EDGES_PER_REPORT_MAX. */
   breakdown: z.array(breakdownSample).max(EDGES_PER_REPORT_MAX).optional(),
+  /**
+   * Requests and connections that no listed edge covers: those of edges over the limit, and the
+   * overflow series.
+   */
   omitted: count,
 });
+/** One agent's traffic during the last `overMs`. Counts are deltas, never totals. */
+export type EdgeReport = Parsed<typeof edgeReport>;

@@ -1,8 +1,9 @@
 // Schema of an agent's Rollout report. Every string, list and number is bounded, and unknown fields
 // are rejected.
+
 import * as z from "zod";
-import { ROLLOUTS_PER_REPORT_MAX } from "#agent/api/ironmesh/rollout-status.ts";
-import { GROUP_SIZE } from "#agent/policy/canary-analysis.ts";
+import { ROLLOUT_COUNTERS, ROLLOUTS_PER_REPORT_MAX } from "#agent/api/ironmesh/rollout-status.ts";
+import type { Parsed } from "./parsed.ts";
 
 /** Agents' counters have 32 bits. */
 const group = z
@@ -12,22 +13,36 @@ const group = z
       .min(0)
       .max(2 ** 31),
   )
-  .length(GROUP_SIZE);
+  .length(ROLLOUT_COUNTERS);
 
 export const rolloutReport = z.strictObject({
   type: z.literal("rollouts"),
   rollouts: z
     .array(
       z.strictObject({
+        /** `NAMESPACE/NAME` */
         name: z.string().min(3).max(512),
+        /** Identifies the step. See RolloutStatus. */
         sinceMs: z.int().min(0),
+        /** The host has stopped sending requests to the new version. */
         isStopped: z.boolean(),
+        /**
+         * Counters of the old and the new version, in the group layout of
+         * agent/policy/canary-analysis.ts.
+         */
         before: group,
         now: group,
       }),
     )
     .max(ROLLOUTS_PER_REPORT_MAX),
 });
+/**
+ * A host's counts for each rollout since the current step began. They are totals, so a server that
+ * just started has the same counts as its predecessor.
+ */
+export type RolloutReport = Parsed<typeof rolloutReport>;
+
+export type RolloutFigures = RolloutReport["rollouts"][number];
 
 const sum = z.object({
   name: z.string(),

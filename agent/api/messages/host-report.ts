@@ -1,5 +1,6 @@
 // Schema of an agent's status report. Unknown fields are dropped, because the agent may be newer
 // than the server.
+
 import * as z from "zod";
 import {
   REPORT_CERTIFICATES_MAX,
@@ -7,6 +8,7 @@ import {
   REPORT_TEXT_CHARS_MAX,
   TASK_PROBLEMS_MAX,
 } from "#agent/api/session/host-report.ts";
+import type { Parsed } from "./parsed.ts";
 
 /** The bound also keeps a time within the range of a Date. */
 const amount = z.number().min(0).max(1e15);
@@ -15,22 +17,34 @@ const text = z.string().max(REPORT_TEXT_CHARS_MAX);
 
 export const hostReport = z.object({
   uptimeSeconds: amount,
+  /** The host's one-minute load average. */
   loadAverage: amount,
   cores: amount,
+  /** The agent's resident memory. */
   residentBytes: amount,
   openConnections: amount,
   threads: amount,
+  /** `backend` is `none` if the agent was started without a redirect. */
   redirect: z.object({ backend: word, mode: word, isApplied: z.boolean() }),
+  /** As `meshctl status --agent` prints them. */
   problems: z.array(text).max(REPORT_PROBLEMS_MAX),
+  /** The certificates in use. */
   certificates: z
     .array(z.object({ identity: z.string().max(1_024), notAfterMs: amount }))
     .max(REPORT_CERTIFICATES_MAX),
 });
+/** Self-reported data, which the server cannot verify. */
+export type HostReport = Parsed<typeof hostReport>;
 
-export const taskProblems = z
-  .array(z.strictObject({ workload: z.string().max(128), reason: text }))
-  .max(TASK_PROBLEMS_MAX)
-  .readonly();
+export const taskProblemsReport = z.strictObject({
+  type: z.literal("tasks"),
+  /** `workload` is `NAMESPACE/NAME`. */
+  problems: z
+    .array(z.strictObject({ workload: z.string().max(128), reason: text }))
+    .max(TASK_PROBLEMS_MAX),
+});
+/** The host's tasks that the redirect cannot match. It replaces the session's previous report. */
+export type TaskProblemsReport = Parsed<typeof taskProblemsReport>;
 
 export const reportReply = z.strictObject({
   type: z.literal("report"),

@@ -5,15 +5,16 @@ import * as z from "zod";
 import { RECEIPT_CHARS_MAX } from "#agent/api/session/deltas.ts";
 import { isPoolTag } from "#agent/api/session/gossip.ts";
 import { areLines, isSummary, type Summary } from "#agent/api/session/revocations.ts";
-import { type AgentMessage, STORAGE_PROBLEM_CHARS_MAX } from "#agent/api/session/session.ts";
+import { STORAGE_PROBLEM_CHARS_MAX } from "#agent/api/session/session.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { decisionReply } from "./decision-message.ts";
-import { edgeReport } from "./edge-message.ts";
-import { reportReply, taskProblems } from "./report-message.ts";
-import { rolloutReport } from "./rollout-message.ts";
-import { stageReport } from "./staging/stage-message.ts";
-import { tapReply } from "./tap-message.ts";
-import { upgradeReply } from "./upgrade-message.ts";
+import { decisionReply } from "./decision.ts";
+import { edgeReport } from "./edge-report.ts";
+import { reportReply, taskProblemsReport } from "./host-report.ts";
+import type { Parsed } from "./parsed.ts";
+import { rolloutReport } from "./rollout-report.ts";
+import { stageReport } from "./stage-report.ts";
+import { tapReply } from "./tap-result.ts";
+import { upgradeReply } from "./upgrade-report.ts";
 
 /** Large enough for a hello with UNITS_KNOWN_MAX chunks. */
 export const AGENT_MESSAGE_BYTES_MAX = 2_097_152;
@@ -28,33 +29,59 @@ export const NACK_REASON_CHARS_MAX = 1024;
 const poolTag = z.string().refine(isPoolTag);
 const position = { epoch: z.int().nonnegative(), version: z.int().nonnegative() };
 const storage = z.strictObject({
+  /**
+   * Versions from this number on may be missing on the disk. It is 0 while a failed write is being
+   * retried. Absent: the running version is stored.
+   */
   unstoredFrom: z.int().nonnegative().optional(),
+  /** Why a state file cannot be written. Absent: no write is failing. */
   problem: z.string().max(STORAGE_PROBLEM_CHARS_MAX).optional(),
+  /** The TrustUpdate whose roots and certificates are all in use and on the disk. */
   trustSequence: z.int().nonnegative().optional(),
+  /** Expiry of the host's own certificate on the disk, in Unix milliseconds. */
   certificateNotAfterMs: z.int().nonnegative().optional(),
 });
+/** The part of an agent's state that would survive a restart (ADR 95). */
+export type StorageReport = Parsed<typeof storage>;
+
 const message = z.discriminatedUnion("type", [
   z.strictObject({
     type: z.literal("hello"),
     agentVersion: z.string().regex(/^[\w.+-]{0,64}$/),
     host: z.string().max(128),
+    /**
+     * The agent's capabilities: `APIVERSION/KIND`, `KIND.FIELD` and `KIND.FIELD=WORD`
+     * (agent/policy/fail-closed/enforced-fields.ts).
+     */
     capabilities: z.array(z.string().max(128)).max(CAPABILITIES_MAX),
+    // The version that the agent already has, so that a resume sends only missing units.
     ...position,
+    /** That version's receipt. Absent: the agent has no version. */
     receipt: z.string().max(RECEIPT_CHARS_MAX).optional(),
+    /** That version's units, as chunk names (agent/pki/version-digest.ts). */
     chunks: z.array(z.string().length(64)).max(UNITS_KNOWN_MAX),
+    /**
+     * The protocol versions and extensions that the agent supports, such as SESSION_PROTOCOL. A
+     * newer agent may list several, and the server uses those that it supports.
+     */
     features: z.array(z.string().max(64)).max(FEATURES_MAX),
+    /** The gossip member list that the agent already has. Absent: none. */
     members: z.strictObject({ list: poolTag, access: poolTag }).optional(),
+    /** The revocations that the agent already has. Absent: it wants none. */
     revocations: z.custom<Summary>(isSummary).optional(),
     storage: storage.optional(),
   }),
   z.strictObject({
     type: z.literal("revocations"),
+    /** All data threads enforce the entries up to this sequence number. */
     confirmed: z.int().nonnegative().optional(),
     lines: z.custom<readonly string[]>((value) => areLines(value)).optional(),
   }),
+  // The version is enforced. The agent does not wait for the disk.
   z.strictObject({ type: z.literal("ack"), ...position, storage: storage.optional() }),
+  // Sent when the report differs from the last one.
   z.strictObject({ type: z.literal("storage"), storage }),
-  z.strictObject({ type: z.literal("tasks"), problems: taskProblems }),
+  taskProblemsReport,
   edgeReport,
   reportReply,
   rolloutReport,
@@ -69,6 +96,9 @@ const message = z.discriminatedUnion("type", [
   }),
   z.strictObject({ type: z.literal("nack"), ...position, reasons: z.array(z.string()) }),
 ]);
+export type AgentMessage = Parsed<typeof message>;
+
+export type RevocationsReply = Extract<AgentMessage, { type: "revocations" }>;
 
 export function parseAgentMessage(text: string): Result<AgentMessage, string> {
   if (text.length > AGENT_MESSAGE_BYTES_MAX) return err("message too large");

@@ -1,0 +1,49 @@
+// Schema of an agent's reply to an upgrade order. Unknown fields are dropped, because a canary
+// agent may be newer than the server.
+
+import * as z from "zod";
+import { isBuildName, UPGRADE_TEXT_CHARS_MAX } from "#agent/api/session/upgrades.ts";
+import type { Parsed } from "./parsed.ts";
+
+export const buildName = z.string().refine(isBuildName, "must be the name of a build");
+const text = z.string().max(UPGRADE_TEXT_CHARS_MAX);
+
+export const upgradeReport = z.object({
+  running: buildName,
+  /** The build of the package that was installed last. */
+  installed: buildName,
+  /** The build that `meshctl upgrade --rollback` starts. */
+  previous: buildName.optional(),
+  /** Present during a canary: the time until the agent reverts. */
+  canarySecondsLeft: z.int().nonnegative().optional(),
+  /** The agent is starting another build. */
+  isSwitching: z.boolean().optional(),
+  /** Why the last order did not start its build. */
+  failure: text.optional(),
+  /** Why this agent is unhealthy. Absent: it is healthy. */
+  trouble: text.optional(),
+});
+export type UpgradeReport = Parsed<typeof upgradeReport>;
+
+/** The builds of a host whose agent was installed from a package. */
+export type HostBuilds = Omit<UpgradeReport, "trouble">;
+
+export const upgradeReply = z.strictObject({
+  type: z.literal("upgrade"),
+  requestId: z.int().nonnegative(),
+  result: upgradeReport.optional(),
+  error: text.optional(),
+});
+
+export interface UpgradesResponse {
+  readonly hosts: readonly HostUpgrade[];
+}
+
+/** Has either `report` or `error`. */
+export interface HostUpgrade {
+  readonly host: string;
+  /** Canonical names of the services with an endpoint on this host. */
+  readonly services: readonly string[];
+  readonly report?: UpgradeReport;
+  readonly error?: string;
+}
