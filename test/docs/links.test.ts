@@ -69,6 +69,19 @@ test("every page and section that code, units or examples name exists", () => {
   expect(broken).toEqual([]);
 });
 
+test("every decision record that a page or a comment cites exists", () => {
+  const numbers = PAGES.flatMap((page) => /^docs\/decisions\/0*(\d+)/.exec(page)?.[1] ?? []);
+  const citations = [...PAGES, ...FILES.filter((file) => file.endsWith(".ts"))].flatMap((file) => {
+    const text = textOf(file);
+    const prose = file.endsWith(".ts") ? (text.match(/(\/\/|\*) .*/g) ?? []).join("\n") : text;
+    return (prose.match(/\b(?:records?|ADR) \d+(?:(?:, | and | to )\d+)*/gi) ?? [])
+      .flatMap((citation) => citation.match(/\d+/g) ?? [])
+      .map((number) => ({ file, number }));
+  });
+  expect(citations.length).toBeGreaterThan(100);
+  expect(citations.filter(({ number }) => !numbers.includes(number))).toEqual([]);
+});
+
 test("an index links to every page", () => {
   const indexed = ["docs/README.md", "docs/decisions/README.md"].flatMap(linksOf);
   const pages = PAGES.filter((page) => page.startsWith("docs/") && page !== "docs/README.md");

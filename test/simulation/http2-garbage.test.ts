@@ -1,6 +1,6 @@
 // Tests that an HTTP/2 request allocates almost no objects in steady state. At tens of thousands of
 // requests a second, the garbage collector's threads once caused a third of the cost per request
-// (ADR 33).
+// (docs/design/threads.md).
 import { heapStats } from "bun:jsc";
 import { expect, test } from "bun:test";
 import { edgeTurns, REQUESTS_A_TURN } from "#test/bench/micro/gateway-driver.ts";

@@ -1,4 +1,4 @@
-// Port, ALPN and SNI conventions of the agent-to-agent protocol (ADR 2). It is TLS 1.3, with both
+// Port, ALPN and SNI conventions of the agent-to-agent protocol (docs/design/mesh-protocol.md). It is TLS 1.3, with both
 // ends authenticated by SPIFFE X.509-SVIDs. The SNI names the target, and the ALPN names the inner
 // protocol and its version. Peers without a common ALPN fail the handshake.
 import { hostTag } from "./decisions.ts";
@@ -8,7 +8,7 @@ export type MeshAlpn = "ironmesh/3+streams" | "ironmesh/1+datagrams" | "h2";
 /** Multiplexed streams, for HTTP, TCP and connect checks (ADR 119). */
 export const MESH_ALPN_STREAMS: MeshAlpn = "ironmesh/3+streams";
 /**
- * Key exchange and liveness for datagrams, which travel over UDP on the same port number (ADR 25).
+ * Key exchange and liveness for datagrams, which travel over UDP on the same port number (docs/design/mesh-protocol.md).
  */
 export const MESH_ALPN_DATAGRAMS: MeshAlpn = "ironmesh/1+datagrams";
 /** HBONE, from and to peers that are not agents (ADR 30). */

@@ -1,5 +1,5 @@
 // Serializable state of a relayed TCP connection, so that another thread or process can continue it
-// (ADR 73). Sockets move as descriptors. TLS connections cannot move, so a link (a mux stream
+// (docs/design/upgrade.md). Sockets move as descriptors. TLS connections cannot move, so a link (a mux stream
 // between two agents) moves as an id and two offsets.
 import type { MeshPeer, MeshTarget, OriginalDestination, Stream } from "./net.ts";
 

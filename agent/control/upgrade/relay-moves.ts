@@ -1,4 +1,4 @@
-// Hands relays over between processes, on the main thread (ADR 73). In an upgrade they pass through
+// Hands relays over between processes, on the main thread (docs/design/upgrade.md). In an upgrade they pass through
 // a mailbox socket that the successor inherits. In a restart they wait in systemd's file descriptor
 // store.
 import { type Clock, SLACK_MS, type Timer, type Timers } from "#agent/base/clock.ts";

@@ -2,7 +2,7 @@
 // selected by SNI when accepting and by the client's identity when dialling. The peer's SPIFFE ID
 // is verified before the data path gets the stream, so no request byte is sent earlier. SPIFFE
 // certificates have no host names, so the runtime always reports "altname invalid". Only that
-// error, or none, is accepted, and the URI SAN then decides (BUN.md, "SPIFFE peers").
+// error, or none, is accepted, and the URI SAN then decides.
 
 import tls from "node:tls";
 import { FairSet } from "#agent/base/fair-set.ts";

@@ -1,4 +1,4 @@
-// Encrypts and authenticates the datagrams of one mesh session (ADR 25):
+// Encrypts and authenticates the datagrams of one mesh session (docs/design/mesh-protocol.md):
 //
 //   | key phase, 1 bit | counter, 63 bits | AEAD( flow, 4 bytes | payload ) | tag, 16 bytes |
 //

@@ -1,4 +1,4 @@
-// Reports a connect() that failed because no endpoint of a service listens (ADR 50). The agent
+// Reports a connect() that failed because no endpoint of a service listens (docs/design/redirect.md). The agent
 // accepts no connection in that case. Without this report, the client's edge in the graph would
 // appear idle instead of failing.
 

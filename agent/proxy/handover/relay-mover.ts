@@ -1,4 +1,4 @@
-// A data thread's part in moving relays between processes (ADR 73). Relays leave as records sent to
+// A data thread's part in moving relays between processes (docs/design/upgrade.md). Relays leave as records sent to
 // the main thread (agent/control/upgrade/parked-relays.ts). The main thread sends them back, either
 // on its own or when the peer's agent requests to resume one.
 import type { Timer } from "#agent/base/clock.ts";

@@ -1,5 +1,5 @@
 // Queues a connection's SYN until the agent has checked that a server listens at its destination
-// (ADR 50). connect() therefore fails when and how it would without a mesh. No result is
+// (docs/design/redirect.md). connect() therefore fails when and how it would without a mesh. No result is
 // cached, because a server may stop listening after any connection (ADR 136).
 //   nfqueue_{out,in}    SYNs to the mesh -> nfqueue; containers use nfqueue_containers
 //   nfqueue             -> the agent's queue (agent/os/netlink/nfqueue.ts); without an agent the packet passes

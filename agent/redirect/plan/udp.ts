@@ -32,7 +32,7 @@ export function broadcastPortsOf({ workloads }: RedirectInput): number[] {
 /**
  * Uses a mark and TPROXY rather than REDIRECT, so that no conntrack translation outlives the agent,
  * and the socket learns each datagram's original destination. The owner is known only on output,
- * and TPROXY works only on input, so the mark carries the owner across (ADR 25).
+ * and TPROXY works only on input, so the mark carries the owner across (docs/design/redirect.md).
  *
  * `withUdp` is false if no UDP port is declared. Only virtual IPs are then redirected. They are
  * routed to loopback, so datagrams to and from other hosts enter no chain.

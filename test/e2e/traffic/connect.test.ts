@@ -1,5 +1,5 @@
 // Tests that connect() to a server that is down fails at the same time and with the same error as
-// without a mesh (ADR 50).
+// without a mesh (docs/design/redirect.md).
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
 import { Mesh } from "#test/e2e/support/mesh.ts";
