@@ -54,23 +54,26 @@ export function markdownTable(
   );
 }
 
-export function resultTable(rows: readonly Row[]): string {
-  const cells = rows.map((row) => [
-    row.name,
-    row.measure,
-    shown(row.ours),
-    row.peer === undefined ? "" : `${shown(row.peer)} ${row.peerName ?? "haproxy"}`,
-    row.ratio === undefined ? "" : row.ratio.toFixed(2),
-    rangeOf(row.ratios),
-    shown(row.must),
-    shown(row.goal),
-    verdict(row),
-  ]);
-  return markdownTable(
-    ["case", "measure", "ironmesh", "peer", "ratio", "range", "must", "goal", "holds"],
-    cells,
+const FIGURE_COLUMNS = ["case", "measure", "ironmesh", "peer", "ratio", "range"];
+
+const figureCells = (row: Row): string[] => [
+  row.name,
+  row.measure,
+  shown(row.ours),
+  row.peer === undefined ? "" : `${shown(row.peer)} ${row.peerName ?? "haproxy"}`,
+  row.ratio === undefined ? "" : row.ratio.toFixed(2),
+  rangeOf(row.ratios),
+];
+
+/** The figures without their targets, for users. */
+export const figureTable = (rows: readonly Row[]): string =>
+  markdownTable(FIGURE_COLUMNS, rows.map(figureCells));
+
+export const resultTable = (rows: readonly Row[]): string =>
+  markdownTable(
+    [...FIGURE_COLUMNS, "must", "goal", "holds"],
+    rows.map((row) => [...figureCells(row), shown(row.must), shown(row.goal), verdict(row)]),
   );
-}
 
 export function detailTable(rows: readonly Row[]): string {
   const cells = rows

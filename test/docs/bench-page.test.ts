@@ -3,7 +3,6 @@ import { readFileSync } from "node:fs";
 import { withCase } from "#test/bench/control/figures.ts";
 import { render } from "#test/bench/report/page.ts";
 import { readResults } from "#test/bench/report/results.ts";
-import { summaryOf } from "#test/bench/report/summary.ts";
 
 test("separate runs add up in the page, in its order, and a repeated case replaces its part", () => {
   const layout = { intro: "Intro.", titles: ["A", "B"] };
@@ -18,16 +17,24 @@ test("the benchmark page and its chart match the saved results (npm run bench --
     expect(readFileSync(path, "utf8")).toBe(text);
 });
 
-test("the summary reports a loss exactly if the results have one", () => {
-  const summaryAt = (ratio: number): string => {
+test("the pages report a loss exactly if the results have one", () => {
+  const pageAt = (ratio: number, path: string) => {
     const row = { name: "upload", measure: "CPU", ours: ratio, peer: 1, ratio };
     const iperf = [row, { ...row, peerName: "baseline", must: 1 }];
-    return summaryOf({ ...readResults(), cases: { iperf } }).join("\n");
+    return render({ ...readResults(), cases: { iperf } })[path];
   };
-  expect(summaryAt(2)).toContain("than HAProxy for TCP upload (2.00 times). It misses 1 of");
-  expect(summaryAt(2)).toContain("costs more for TCP upload");
-  expect(summaryAt(0.5)).toContain("loses:** It misses 0 of");
-  expect(summaryAt(0.5)).toContain("costs less for TCP upload");
+  expect(pageAt(2, "docs/benchmarks.md")).toContain("than HAProxy for TCP upload (2.00 times).");
+  expect(pageAt(0.5, "docs/benchmarks.md")).not.toContain("loses");
+  const targets = "docs/development/benchmark-targets.md";
+  expect(pageAt(2, targets)).toContain("misses 1 of");
+  expect(pageAt(2, targets)).toMatch(/TCP upload .*\| more/);
+  expect(pageAt(0.5, targets)).toContain("misses 0 of");
+  expect(pageAt(0.5, targets)).toMatch(/TCP upload .*\| less/);
+});
+
+test("the users' benchmark page has no targets and no baseline", () => {
+  const page = readFileSync("docs/benchmarks.md", "utf8");
+  expect(page.match(/\b(must|goal|target|baseline)s?\b/gi)).toBeNull();
 });
 
 test("the benchmark page names a failed case", () => {

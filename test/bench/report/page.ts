@@ -1,14 +1,17 @@
-// Renders docs/benchmarks.md and its chart from the saved results.
-import { detailTable, resultTable } from "#test/bench/table.ts";
+// Renders the benchmark pages and the chart from the saved results.
+import { figureTable } from "#test/bench/table.ts";
 import { chart } from "./chart.ts";
 import type { Results } from "./results.ts";
-import { barsOf, summaryOf, ztunnelTable } from "./summary.ts";
+import { PRODUCTION_SECTION, ZTUNNEL_SECTION } from "./separate-runs.ts";
+import { barsOf, summaryOf } from "./summary.ts";
+import { targetsPage } from "./targets-page.ts";
 
-const TITLE = "CPU of two Ironmesh agents, relative to two HAProxy processes with mTLS";
+const TITLE = "Bare traffic: CPU of two agents, relative to two HAProxy processes with mTLS";
 
 /** Returns the text of each file, by its path. */
 export const render = (results: Results): { readonly [path: string]: string } => ({
   "docs/benchmarks.md": page(results),
+  "docs/development/benchmark-targets.md": targetsPage(results),
   "docs/images/benchmarks.svg": chart(TITLE, barsOf(results)),
 });
 
@@ -27,13 +30,19 @@ function page(results: Results): string {
   const lines = summaryOf(results).map((line) => `- ${line}`);
   return `# Benchmarks
 
+The cost of a request depends on the features that it uses. [Sizing](operations/sizing.md) has the figures of the config server.
+
+${PRODUCTION_SECTION}
+
+## Bare traffic
+Unless a row says otherwise, **all further figures are for bare traffic**: one route, and no access log, token or policy.
+
 ![${TITLE}](images/benchmarks.svg)
 
 ${lines.join("\n")}
 
 ## Method
-\`npm run bench\` generated this page on ${date}, from [these results](development/benchmark-results.json).
-The config server has [its own benchmarks](development/control-plane-benchmarks.md).${caveatsOf(results)}
+\`npm run bench\` measured the bare traffic on ${date}.${caveatsOf(results)}
 
 - **Machine:** ${machine}. The load average before the run was ${loadAverage.toFixed(1)}. Ratios carry over to other machines better than absolute figures do.
 - **Versions:** ${versions}.
@@ -48,28 +57,16 @@ The config server has [its own benchmarks](development/control-plane-benchmarks.
 - **Transfers over 40 ms** open a new connection, and carry 50 MB or last 2 s. Agents can exceed the speed without a mesh, because their own connection has finished slow start.
 
 In the tables, \`ratio\` is Ironmesh's figure divided by the peer's. Where \`range\` shows the rounds' lowest and highest ratio, \`ratio\` is their median.
-\`must\` and \`goal\` are our own targets for the ratio, or for the figure if the row has no ratio. "c64" means 64 connections.
+"c64" means 64 connections.
 
 ## Against other proxies, and without a mesh
-${resultTable(rows.filter(({ peerName }) => peerName !== "baseline"))}
+${figureTable(rows.filter(({ peerName }) => peerName !== "baseline"))}
 
-## Against the baseline
-The baseline is a fixed build of Ironmesh that opens a TLS connection for each TCP connection. It gives separate runs a common scale.
-
-${resultTable(rows.filter(({ peerName }) => peerName === "baseline"))}
-
-## ztunnel
-**ztunnel was not part of this run.** Its figures come from an earlier measurement: two runs in turns with the baseline, with mTLS and one thread each.
-Both columns are CPU or memory relative to the baseline, so the comparison is an estimate. Differences within 10 % count as the same.
-
-${ztunnelTable(results)}
-
-## Under load
-${detailTable(rows)}
+${ZTUNNEL_SECTION}
 
 ## Under Deno
 A mesh [under Deno](operations/deno.md) takes turns with a mesh of the standard executable, which uses Bun.
 
-${resultTable(deno)}
+${figureTable(deno)}
 `;
 }
