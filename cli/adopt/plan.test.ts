@@ -4,7 +4,7 @@ import { readResources } from "#agent/api/read-yaml.ts";
 import { canonicalJson, refOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { type StepRequest, stepTitle } from "#agent/api/session/adoption.ts";
-import { README_WALK } from "#test/docs/readme.ts";
+import { WALK_THROUGH } from "#test/docs/walk-through.ts";
 import { editedSince } from "./content.ts";
 import { planSteps } from "./plan.ts";
 
@@ -90,8 +90,8 @@ test("a stored resource with other content is not overwritten", () => {
   expect(() => plan(edited)).toThrow("AuthorizationPolicy default/db exists with other content");
 });
 
-/** The README's Workloads, and the same ones as a proposal lists them when they are clients. */
-const README: readonly ResourceDocument[] = README_WALK.flatMap(({ commands }) => commands)
+/** The guide's Workloads, and the same ones as a proposal lists them when they are clients. */
+const GUIDE: readonly ResourceDocument[] = WALK_THROUGH.flatMap(({ commands }) => commands)
   .flatMap((command) => /<<'END'\n(.*)\nEND/s.exec(command)?.[1] ?? [])
   .flatMap(read);
 const client = (name: string, hosts: string): string => `
@@ -100,24 +100,24 @@ kind: Workload
 metadata: { name: ${name}, labels: { app: ${name} } }
 spec: { hosts: [${hosts}], serviceAccount: ${name}, process: { user: ${name} } }`;
 const VMS = new Map([...HOSTS, ["vm1", "10.0.1.1"], ["vm2", "10.0.1.2"]]);
-const afterReadme = (text: string, stored = README) => planSteps(read(text), stored, VMS, TIMING);
+const afterGuide = (text: string, stored = GUIDE) => planSteps(read(text), stored, VMS, TIMING);
 
-test("after the README's walk, a step adds the proposal's label to the stored client", () => {
-  const steps = afterReadme(client("shop", "vm2"));
+test("after the guide's walk, a step adds the proposal's label to the stored client", () => {
+  const steps = afterGuide(client("shop", "vm2"));
   expect(steps).toMatchObject([
     { host: "vm2", isNewCaller: false, put: [{ metadata: { labels: { app: "shop" } } }] },
   ]);
-  expect(afterReadme(client("shop", "vm2"), after(steps))).toEqual([]);
-  expect(afterReadme(client("shop", "vm2, a")).map(stepTitle)).toEqual(["the identity shop on a"]);
+  expect(afterGuide(client("shop", "vm2"), after(steps))).toEqual([]);
+  expect(afterGuide(client("shop", "vm2, a")).map(stepTitle)).toEqual(["the identity shop on a"]);
 });
 
 test("a stored Workload that the proposal lists only as a client keeps its services", () => {
-  expect(afterReadme(client("hello", "vm1"))).toEqual([]);
+  expect(afterGuide(client("hello", "vm1"))).toEqual([]);
 });
 
 test("a step neither changes a label nor adds one to a Workload with services", () => {
   const relabelled = read(client("shop", "vm2").replace("app: shop", "app: store"));
-  expect(() => afterReadme(client("shop", "vm2"), relabelled)).toThrow("exists with other content");
+  expect(() => afterGuide(client("shop", "vm2"), relabelled)).toThrow("exists with other content");
   const unlabelled = read(TEXT.replace(", labels: { app: db } }", " }")).slice(0, 1);
   expect(() => plan(unlabelled)).toThrow("Workload default/db exists with other content");
 });

@@ -37,11 +37,33 @@ const inCode = (entries: readonly HelpEntry[]): HelpEntry[] =>
 const links = (commands: readonly CommandHelp[]): HelpEntry[] =>
   commands.map(({ name, summary }) => [`[${name}](#${name.replaceAll(" ", "-")})`, summary]);
 
-const sectionOf = (help: CommandHelp): string[] => [
+/** An option that this many commands share is described only under the first of them. */
+const SHARED_COMMANDS_MIN = 4;
+
+function describeOptions(help: CommandHelp, all: readonly CommandHelp[]): string[] {
+  const byCommand = Map.groupBy(help.options, (option) => {
+    const sharing = all.filter(({ options }) =>
+      options.some((other) => Bun.deepEquals(other, option)),
+    );
+    return sharing.length < SHARED_COMMANDS_MIN ? help : (sharing[0] ?? help);
+  });
+  const references = [...byCommand]
+    .filter(([command]) => command !== help)
+    .map(([{ name }, options]) => {
+      const flags = options.map(([term]) => `\`${/--[\w-]+/.exec(term)?.[0]}\``);
+      return `${flags.join(", ")} ([details](#${name.replaceAll(" ", "-")}))`;
+    });
+  return [
+    ...table("Option", inCode(byCommand.get(help) ?? [])),
+    ...(references.length === 0 ? [] : [`Shared options: ${references.join("; ")}.`]),
+  ];
+}
+
+const sectionOf = (help: CommandHelp, all: readonly CommandHelp[]): string[] => [
   `${help.group === "" ? "###" : "##"} ${help.name}\n${prose(help.description)}`,
   `\`\`\`text\n${help.usage}\n\`\`\``,
   ...table("Argument", inCode(help.args)),
-  ...table("Option", inCode(help.options)),
+  ...describeOptions(help, all),
   ...table("Command", links(help.commands)),
   ...(help.examples.length === 0 ? [] : [["```sh", ...help.examples, "```"].join("\n")]),
 ];
@@ -51,6 +73,7 @@ export function commandDocs(): string {
   const index = [...Map.groupBy(commands, ({ group }) => group)].flatMap(([group, members]) =>
     table(group, links(members)),
   );
-  const sections = commands.flatMap(allCommands).flatMap(sectionOf);
+  const all = commands.flatMap(allCommands);
+  const sections = all.flatMap((help) => sectionOf(help, all));
   return `${[INTRODUCTION, ...index, ...sections].join("\n\n")}\n`;
 }

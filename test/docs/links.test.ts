@@ -1,9 +1,7 @@
 // Checks the links between pages, the pages that the code names, and the indexes.
 import { expect, test } from "bun:test";
-import { dirname, join } from "node:path";
-import { FILES, PAGES, textOf } from "./pages.ts";
-
-const withoutCodeBlocks = (text: string): string => text.replace(/^ *```[\s\S]*?^ *```/gm, "");
+import { join } from "node:path";
+import { FILES, linksOf, PAGES, textOf, withoutCodeBlocks } from "./pages.ts";
 
 const headingsOf = (page: string): string[] =>
   [...withoutCodeBlocks(textOf(page)).matchAll(/^#+ (.+)$/gm)].map(([, heading = ""]) => heading);
@@ -28,15 +26,6 @@ function exists(target: string): boolean {
   if (anchor !== undefined) return FILES.includes(path) && anchorsOf(path).includes(anchor);
   const folder = join(path, "/");
   return FILES.some((file) => file === path || file.startsWith(folder));
-}
-
-/** The targets of a page's links and images, from the repository's root. Omits URLs. */
-function linksOf(page: string): string[] {
-  const prose = withoutCodeBlocks(textOf(page)).replace(/`[^`\n]*`/g, "");
-  return [...prose.matchAll(/\]\(([^)\s]+)\)/g)]
-    .map(([, link = ""]) => link)
-    .filter((link) => !/^[a-z]+:/.test(link))
-    .map((link) => (link.startsWith("#") ? page + link : join(dirname(page), link)));
 }
 
 test("every link in a page leads to an existing file and heading", () => {

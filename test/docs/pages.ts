@@ -1,5 +1,6 @@
 // Lists the repository's files and documentation pages, for the tests of the docs.
 import { readFileSync } from "node:fs";
+import { dirname, join } from "node:path";
 
 const ROOT = new URL("../../", import.meta.url).pathname;
 
@@ -25,4 +26,16 @@ export function snippetOf(page: string, text: string): string {
   if (found === undefined || other !== undefined)
     throw new Error(`${page} must have exactly one code block with ${text}`);
   return found;
+}
+
+export const withoutCodeBlocks = (text: string): string =>
+  text.replace(/^ *```[\s\S]*?^ *```/gm, "");
+
+/** The targets of a page's links and images, from the repository's root. Omits URLs. */
+export function linksOf(page: string): string[] {
+  const prose = withoutCodeBlocks(textOf(page)).replace(/`[^`\n]*`/g, "");
+  return [...prose.matchAll(/\]\(([^)\s]+)\)/g)]
+    .map(([, link = ""]) => link)
+    .filter((link) => !/^[a-z]+:/.test(link))
+    .map((link) => (link.startsWith("#") ? page + link : join(dirname(page), link)));
 }

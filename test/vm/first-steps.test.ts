@@ -1,10 +1,10 @@
-// Runs every command of the README's section "On hosts of your own" on booted machines, as a
+// Runs every command of docs/guide/install.md on booted machines, as a
 // newcomer would. Then tests the config server as a systemd service.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { copyFileSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { README_WALK } from "#test/docs/readme.ts";
+import { WALK_THROUGH } from "#test/docs/walk-through.ts";
 import { eventually, type HostName, Hosts } from "#test/support/hosts/hosts.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { slowNetwork } from "./support/mesh.ts";
@@ -13,7 +13,7 @@ import { testPackages } from "./support/test-packages.ts";
 setDefaultTimeout(900_000); // the first hook may build the base image
 const isHere = canBoot("first steps", ["dpkg-deb", "rpmbuild"]);
 const MACHINES: Readonly<Record<string, HostName>> = { "the server": "c", vm1: "a", vm2: "b" };
-const BLOCKS = README_WALK.flatMap(({ machine, commands }) =>
+const BLOCKS = WALK_THROUGH.flatMap(({ machine, commands }) =>
   (machine === "each machine" ? Object.keys(MACHINES) : [machine]).map(
     (one) => [one, commands] as const,
   ),
@@ -54,7 +54,7 @@ function filledIn(script: string, label: string): string {
     .replace("meshctl join -", `echo ${token} | meshctl join -`);
 }
 
-test.skipIf(!isHere)("every command of the README's first steps works", async () => {
+test.skipIf(!isHere)("every command of the guide's first steps works", async () => {
   const outcomes: string[] = [];
   for (const [label, commands] of BLOCKS) {
     const machine = machines.get(MACHINES[label] as HostName) as Machine;

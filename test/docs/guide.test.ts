@@ -1,4 +1,4 @@
-// Runs the README's server commands through a shell, against a real config server on loopback.
+// Runs the guide's server commands through a shell, against a real config server on loopback.
 // test/vm/first-steps.test.ts runs the whole walk-through on booted machines, in the full tier.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -8,10 +8,11 @@ import { SILENT_LOG } from "#agent/base/log.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { TRUST_DOMAIN_DEFAULT } from "#registry/main.ts";
 import { type Registry, startRegistry } from "#registry/registry.ts";
-import { README_BLOCKS, README_WALK } from "./readme.ts";
+import { linksOf, PAGES, textOf } from "./pages.ts";
+import { readShellBlocks, WALK_THROUGH } from "./walk-through.ts";
 
 const MAIN = new URL("../../cli/main.ts", import.meta.url).pathname;
-const directory = mkdtempSync(join(tmpdir(), "ironmesh-readme-"));
+const directory = mkdtempSync(join(tmpdir(), "ironmesh-guide-"));
 let server: Registry;
 
 beforeAll(async () => {
@@ -44,18 +45,26 @@ async function shell(command: string) {
   return { command, out, err, code };
 }
 
-test("the README's only commands outside the walk-through are npm start and npm test", () => {
-  const commands = README_BLOCKS.filter(({ machine }) => machine === undefined).flatMap(
-    (block) => block.commands,
-  );
+test("the guide has five pages of at most 5,000 words, and both indexes lead with them", () => {
+  const guide = PAGES.filter((page) => page.startsWith("docs/guide/"));
+  expect(guide).toHaveLength(5);
+  expect(guide.map(textOf).join("\n").match(/\S+/g)?.length).toBeLessThanOrEqual(5_000);
+  for (const index of ["README.md", "docs/README.md"]) {
+    const linked = linksOf(index).filter((target) => target.endsWith(".md"));
+    expect(linked.slice(0, 5).sort()).toEqual(guide.toSorted());
+  }
+});
+
+test("the README's only commands are npm start and npm test", () => {
+  const commands = readShellBlocks("README.md").flatMap((block) => block.commands);
   expect(commands.map((command) => command.replace(/#.*/, "").trim())).toEqual([
     "npm start",
     "npm test",
   ]);
 });
 
-test("the README's server commands succeed, and its policy allows only shop", async () => {
-  const commands = README_WALK.filter(({ machine }) => machine === "the server")
+test("the guide's server commands succeed, and its policy allows only shop", async () => {
+  const commands = WALK_THROUGH.filter(({ machine }) => machine === "the server")
     .flatMap((block) => block.commands)
     // This one needs root and systemd. The server above replaces it.
     .filter((command) => !command.startsWith("meshctl server install"));
