@@ -108,18 +108,21 @@ function layOut(input: PackageInput, tree: string, sbom: string): readonly strin
   return ["/usr/bin/meshctl", ...Object.keys(texts)].sort();
 }
 
+const FOR_CONTRIBUTORS = /^docs\/(decisions\/|design\/|development\/|architecture\.md|next\.md)/;
+
 /**
- * The man pages, the shell completions, the JSON Schema and all of docs/, by installed path. The pages stay
- * uncompressed, because messages name their paths.
+ * The man pages, the shell completions, the JSON Schema and the users' pages, by installed path. The
+ * pages stay uncompressed, because messages name their paths.
  */
 export function documentation(version: string): Record<string, string | Uint8Array> {
   const help = meshctlHelp();
   const pages = readdirSync("docs", { recursive: true, withFileTypes: true })
     .filter((entry) => entry.isFile())
-    .map((entry) => join(entry.parentPath, entry.name));
+    .map((entry) => join(entry.parentPath, entry.name))
+    .filter((page) => !FOR_CONTRIBUTORS.test(page));
   const zsh = completionScript(help, "zsh");
   return Object.fromEntries([
-    ...["README.md", "SECURITY.md", ...pages].map((page) => [`${DOC}/${page}`, readFileSync(page)]),
+    ...["SECURITY.md", ...pages].map((page) => [`${DOC}/${page}`, readFileSync(page)]),
     ...Object.entries(manPages(help, version)).map(([name, text]) => [
       `/usr/share/man/man1/${name}.gz`,
       gzipSync(text, { level: 9 }),

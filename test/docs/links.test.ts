@@ -72,8 +72,10 @@ test("every decision record that a page or a comment cites exists", () => {
 });
 
 test("an index links to every page", () => {
-  const indexed = ["docs/README.md", "docs/decisions/README.md"].flatMap(linksOf);
-  const pages = PAGES.filter((page) => page.startsWith("docs/") && page !== "docs/README.md");
+  const indexes = ["docs/README.md", "docs/development/README.md", "docs/decisions/README.md"];
+  expect(linksOf("CONTRIBUTING.md")).toEqual(expect.arrayContaining(indexes.slice(1)));
+  const indexed = [...indexes, ...indexes.flatMap(linksOf)];
+  const pages = PAGES.filter((page) => page.startsWith("docs/"));
   expect(pages.filter((page) => !indexed.includes(page))).toEqual([]);
 });
 

@@ -9,9 +9,26 @@ import { installCommand } from "#agent/io/distribution.ts";
 import { allCommands } from "#cli/help/help.ts";
 import { meshctlHelp } from "#cli/run.ts";
 import { documentation } from "#systemd/packages/packages.ts";
-import { FILES, textOf } from "./pages.ts";
+import { FILES, linksOf, PAGES, textOf } from "./pages.ts";
 
 const INSTALLED = documentation("1.0");
+
+const isShipped = (file: string): boolean => `/usr/share/doc/ironmesh/${file}` in INSTALLED;
+
+test("the packages install exactly the pages of the users' index", () => {
+  const indexed = new Set(["SECURITY.md", "docs/README.md", ...linksOf("docs/README.md")]);
+  expect(new Set(PAGES.filter(isShipped))).toEqual(indexed);
+  const forContributors = /^docs\/(decisions|design|development|architecture|next)\b/;
+  expect(FILES.filter((file) => forContributors.test(file) && isShipped(file))).toEqual([]);
+});
+
+test("every link in an installed page leads to an installed file", () => {
+  const links = PAGES.filter(isShipped).flatMap((page) =>
+    linksOf(page).map((target) => ({ page, file: target.replace(/#.*/, "") })),
+  );
+  expect(links.length).toBeGreaterThan(300);
+  expect(links.filter(({ file }) => !isShipped(file))).toEqual([]);
+});
 
 test("every page that a message names is installed at the path that the message gives", () => {
   // The descriptions of resources are not messages: only the reference page shows them.
