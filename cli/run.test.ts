@@ -15,7 +15,7 @@ spec: ${spec}
 `;
 
 test("the help of leave lists only the agent options that apply to it", async () => {
-  const { out } = await meshctl(["leave", "--help"]);
+  const { out } = await meshctl(["host", "leave", "--help"]);
   expect(out.match(/^ {2}--\S+/gm)).toEqual([
     "  --purge",
     "  --config",
@@ -35,17 +35,17 @@ test("a usage error exits with 2 and suggests the correct usage", async () => {
     [["delete"], "KIND NAME"],
     [["delete", "vs"], "give its name"],
     [["completion", "fish"], "bash, zsh"],
-    [["token", "create"], "--host"],
-    [["token", "create", "--host", "A_B"], "not a valid host name"],
-    [["token", "create", "--host", "a", "--ttl", "soon"], "--ttl must be a duration"],
-    [["operator", "create", "a/b"], "invalid operator name"],
-    [["operator", "create", "ann", "--ttl", "500d"], "366d"],
-    [["audit", "--limit", "0"], "from 1 to 1000"],
-    [["login", "http://mesh:15010", "--ca-sha256", "0"], "https"],
-    [["login", "https://mesh:15010", "--ca-sha256", "00"], "64 hex digits"],
+    [["host", "token", "create"], "--host"],
+    [["host", "token", "create", "--host", "A_B"], "not a valid host name"],
+    [["host", "token", "create", "--host", "a", "--ttl", "soon"], "--ttl must be a duration"],
+    [["auth", "operator", "create", "a/b"], "invalid operator name"],
+    [["auth", "operator", "create", "ann", "--ttl", "500d"], "366d"],
+    [["auth", "audit", "--limit", "0"], "from 1 to 1000"],
+    [["auth", "login", "http://mesh:15010", "--ca-sha256", "0"], "https"],
+    [["auth", "login", "https://mesh:15010", "--ca-sha256", "00"], "64 hex digits"],
     [["agent", "--workers", "many"], "--workers must be a whole number"],
     [["agent", "--sate-dir", "x"], "agent --help"],
-    [["redirect", "plan", "--redirect", "none"], "nothing to do"],
+    [["host", "redirect", "plan", "--redirect", "none"], "nothing to do"],
     [["server", "--outbound-policy", "closed"], "allow_any"],
   ];
   for (const [words, message] of wrong) {
@@ -61,18 +61,18 @@ test("a usage error exits with 2 and suggests the correct usage", async () => {
 test("without a context, a command explains how to log in", async () => {
   const { exitCode, err } = await meshctl(["status"], { env });
   expect(exitCode).toBe(1);
-  expect(err).toContain("meshctl login https://SERVER:15010 --ca-sha256 HASH");
+  expect(err).toContain("meshctl auth login https://SERVER:15010 --ca-sha256 HASH");
 });
 
 test("validate reads directories and standard input, and reports every problem with its line", async () => {
   writeFileSync(join(directory, "a.yaml"), policy("a"));
   writeFileSync(join(directory, "b.yml"), policy("b"));
   writeFileSync(join(directory, "README.md"), "not yaml: [");
-  const good = await meshctl(["validate", "-f", directory]);
+  const good = await meshctl(["resource", "validate", "-f", directory]);
   expect(good).toEqual({ exitCode: 0, out: "2 resources are valid", err: "" });
 
   const stdin = `${policy("c", "{mtls: {mode: LAX}, slector: {}}")}---\n${policy("d", "[]")}`;
-  const bad = await meshctl(["validate", "-f", "-"], { stdin });
+  const bad = await meshctl(["resource", "validate", "-f", "-"], { stdin });
   expect(bad.exitCode).toBe(1);
   expect(bad.err.split("\n")).toEqual([
     'stdin:4: error: document 1, PeerAuthentication default/c: spec.mtls.mode must be UNSET or DISABLE or PERMISSIVE or STRICT, not "LAX"',
@@ -80,7 +80,7 @@ test("validate reads directories and standard input, and reports every problem w
     "stdin:9: error: document 2, PeerAuthentication default/d: spec must be a mapping, not a list",
   ]);
 
-  const json = await meshctl(["validate", "-f", "-", "-o", "json"], { stdin });
+  const json = await meshctl(["resource", "validate", "-f", "-", "-o", "json"], { stdin });
   expect(json.exitCode).toBe(1);
   expect(JSON.parse(json.out)).toMatchObject({ isValid: false, problems: { length: 3 } });
 });
@@ -95,10 +95,10 @@ test("validate reports a duplicate resource and a missing file", async () => {
       spec: {},
     }),
   );
-  const twice = await meshctl(["validate", "-f", directory]);
+  const twice = await meshctl(["resource", "validate", "-f", directory]);
   expect(twice.exitCode).toBe(1);
   expect(twice.err).toContain("PeerAuthentication default/a stands twice");
-  const gone = await meshctl(["validate", "-f", join(directory, "gone.yaml")]);
+  const gone = await meshctl(["resource", "validate", "-f", join(directory, "gone.yaml")]);
   expect(gone).toMatchObject({
     exitCode: 1,
     err: expect.stringContaining("there is no such file"),
@@ -130,7 +130,7 @@ test("bash completion offers commands, subcommands, options and kinds", async ()
   expect(complete("app")).toEqual(["apply"]);
   expect(complete("config", "r")).toEqual(["routes"]);
   expect(complete("get", "virt")).toEqual(["virtualservices"]);
-  expect(complete("token", "create", "--ho")).toEqual(["--host"]);
+  expect(complete("host", "token", "create", "--ho")).toEqual(["--host"]);
   expect(complete("apply", "--w")).toEqual(["--wait"]);
   expect(complete("get", "vs", "-o", "y")).toEqual(["yaml"]);
   const zsh = await meshctl(["completion", "zsh"]);
@@ -216,12 +216,12 @@ test("redirect status exits with 1 when the host differs from the plan", async (
         ? ({ is: "differences", lines: ["a rule is missing"] } as const)
         : ({ is: "failed", reason: "no iptables" } as const),
     );
-  expect(await meshctl(["redirect", "status"], { programs: { redirect } })).toEqual({
+  expect(await meshctl(["host", "redirect", "status"], { programs: { redirect } })).toEqual({
     exitCode: 1,
     out: "a rule is missing",
     err: "",
   });
-  expect(await meshctl(["redirect", "plan"], { programs: { redirect } })).toMatchObject({
+  expect(await meshctl(["host", "redirect", "plan"], { programs: { redirect } })).toMatchObject({
     exitCode: 1,
     err: "error: no iptables",
   });

@@ -10,12 +10,11 @@ import type { AddCommand, CommandContext } from "./client/command-context.ts";
 import { addCa } from "./commands/admin/ca.ts";
 import { addContext } from "./commands/admin/context.ts";
 import { addGrant } from "./commands/admin/grant.ts";
-import { addHost } from "./commands/admin/host.ts";
+import { addHostCommands } from "./commands/admin/host.ts";
 import { addLogin } from "./commands/admin/login.ts";
 import { addOidc } from "./commands/admin/oidc.ts";
 import { addOperator } from "./commands/admin/operator.ts";
 import { addServer } from "./commands/admin/server.ts";
-import { addSpiffe } from "./commands/admin/spiffe.ts";
 import { addToken } from "./commands/admin/token.ts";
 import { addLogout, addWhoami } from "./commands/admin/whoami.ts";
 import { addAudit } from "./commands/audit/audit.ts";
@@ -48,11 +47,11 @@ import { addDiff } from "./commands/resources/diff.ts";
 import { addGet } from "./commands/resources/get.ts";
 import { addImport } from "./commands/resources/import.ts";
 import { addPlugin } from "./commands/resources/plugin.ts";
-import { addPolicy } from "./commands/resources/policy.ts";
+import { addPolicySuggest } from "./commands/resources/policy-suggest.ts";
+import { addPolicyTest } from "./commands/resources/policy-test.ts";
 import { addRollout } from "./commands/resources/rollout.ts";
 import { addSchema } from "./commands/resources/schema.ts";
 import { addSecret } from "./commands/resources/secret.ts";
-import { addStage } from "./commands/resources/stage.ts";
 import { addUndo } from "./commands/resources/undo.ts";
 import { addValidate } from "./commands/resources/validate.ts";
 import { addVersion } from "./commands/version.ts";
@@ -60,38 +59,54 @@ import { type CommandHelp, examples, helpOf, styleHelp } from "./help/help.ts";
 import type { Programs } from "./options/programs.ts";
 import { cleanLines, colours } from "./output/output.ts";
 
-/** The commands by task, in the order of `meshctl --help`. */
-const GROUPS: Readonly<Record<string, readonly AddCommand[]>> = {
-  "Get started": [addDemo, addServer, addLogin, addToken, addJoin, addAdopt, addImport],
+/** A command that only has subcommands. */
+const noun =
+  (name: string, summary: string, groups: CommandGroups): AddCommand =>
+  (program, cli) =>
+    addGroups(program.command(name).summary(summary), groups, cli);
+
+/** Commands by their heading in the help. */
+type CommandGroups = Readonly<Record<string, readonly AddCommand[]>>;
+
+function addGroups(parent: Command, groups: CommandGroups, cli: CommandContext): void {
+  for (const [heading, commands] of Object.entries(groups)) {
+    parent.commandsGroup(`${heading}:`);
+    for (const add of commands) add(parent, cli);
+  }
+}
+
+const addAuth = noun("auth", "log in, manage operators, and read the audit log", {
+  "Your login": [addLogin, addWhoami, addContext, addLogout],
+  "All operators": [addOperator, addOidc, addAudit],
+});
+const addHost = noun("host", "manage hosts, their join tokens and their grants", {
+  "With your login": [addHostCommands, addToken, addGrant, addMembers],
+  "On the host, as root": [addRedirect, addRenew, addReconnect, addLeave],
+});
+const addResource = noun("resource", "validate, import or undo resources, and manage secrets", {
+  Files: [addValidate, addSchema, addImport, addPlugin],
+  "Stored resources": [addUndo, addSecret],
+});
+const addPolicy = noun("policy", "propose and test policies, and show the use of quotas", {
+  Commands: [addPolicySuggest, addPolicyTest, addQuota],
+});
+
+/** In the order of `meshctl --help`, which lists at most 30. Put a new command under a noun. */
+const GROUPS: CommandGroups = {
+  "Get started": [addDemo, addServer, addJoin, addAdopt],
   "Manage resources": [
     addApply,
     addGet,
     addDescribe,
     addDelete,
     addDiff,
-    addValidate,
-    addSchema,
-    addUndo,
-    addPolicy,
-    addStage,
     addRollout,
-    addSecret,
-    addPlugin,
+    addPolicy,
+    addResource,
   ],
-  "Observe traffic": [addDashboard, addStat, addEdges, addQuota, addTop, addTap, addLogs],
-  Troubleshoot: [addStatus, addCheck, addExplain, addConfig, addMembers],
-  "Manage hosts": [addHost, addGrant, addUpgrade],
-  "Run this host": [addAgent, addRedirect, addRenew, addReconnect, addContainers, addLeave],
-  "Manage access": [
-    addContext,
-    addWhoami,
-    addLogout,
-    addOperator,
-    addOidc,
-    addCa,
-    addSpiffe,
-    addAudit,
-  ],
+  "Observe traffic": [addDashboard, addStat, addEdges, addTop, addTap, addLogs],
+  Troubleshoot: [addStatus, addCheck, addExplain, addConfig],
+  "Operate the mesh": [addAuth, addHost, addCa, addUpgrade, addAgent, addContainers],
   Other: [addVersion, addCompletion],
 };
 
@@ -135,11 +150,7 @@ function programOf(cli: CommandContext): Command {
     "meshctl status",
     "meshctl host list",
   );
-  for (const [heading, commands] of Object.entries(GROUPS)) {
-    program.commandsGroup(`${heading}:`);
-    for (const add of commands) add(program, cli);
-  }
-  program.helpCommand("help [command]", "show the help of a command");
+  addGroups(program, GROUPS, cli);
   for (const command of treeOf(program)) {
     styleHelp(command);
     command.exitOverride().configureOutput({

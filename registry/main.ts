@@ -74,7 +74,7 @@ export async function runServer(options: ServerOptions): Promise<number> {
   // systemd does not restart after code 2. Each restart would sign a CA, or fail another login.
   if (registry === undefined) return 2;
   const collections = collectOnGrowth(systemTimers());
-  const newOperator = `none here; as root: meshctl operator create NAME --state-dir ${options.stateDir}`;
+  const newOperator = `none here; as root: meshctl auth operator create NAME --state-dir ${options.stateDir}`;
   process.stdout.write(
     [
       `config server   ${registry.url}`,
@@ -82,8 +82,8 @@ export async function runServer(options: ServerOptions): Promise<number> {
       `operator token  ${existsSync(registry.operatorTokenFile) ? registry.operatorTokenFile : newOperator}`,
       "",
       "Next, on this machine or yours:",
-      `  meshctl login ${registry.url} --ca-sha256 ${registry.caSha256} --token-file ${registry.operatorTokenFile}`,
-      "  meshctl token create --host HOST --service-account NAMESPACE/ACCOUNT",
+      `  meshctl auth login ${registry.url} --ca-sha256 ${registry.caSha256} --token-file ${registry.operatorTokenFile}`,
+      "  meshctl host token create --host HOST --service-account NAMESPACE/ACCOUNT",
       "",
     ].join("\n"),
   );

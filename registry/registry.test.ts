@@ -254,7 +254,7 @@ test("a reused token, another host's token and a wrong identity are rejected", a
     wallMs: Date.now(),
   });
   expect([twice.status, twice.body.error.code]).toEqual([403, "token_used"]);
-  expect(twice.body.error.hint).toContain("meshctl token create");
+  expect(twice.body.error.hint).toContain("meshctl host token create");
 });
 
 test("a CSR is denied outside the host's grant, or without the host's own certificate", async () => {

@@ -123,7 +123,7 @@ function kindNamed(apiVersion: string, kind: string): Kind | undefined {
 }
 
 const skippedText = (apiVersion: string, kind: string): string =>
-  `${apiVersion} ${kind} is a Kubernetes kind and is skipped${kind === "Secret" ? ": import certificates with `meshctl secret create -f`" : ""}`;
+  `${apiVersion} ${kind} is a Kubernetes kind and is skipped${kind === "Secret" ? ": import certificates with `meshctl resource secret create -f`" : ""}`;
 
 /** Matches the core group (`v1`), undotted groups such as `apps/v1`, and `*.k8s.io`. */
 const isKubernetes = (group: string): boolean =>

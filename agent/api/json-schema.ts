@@ -1,6 +1,6 @@
 // Generates the JSON Schema of resource files for editors, from the schemas that validate them.
 // It has the fields, types and enumerations. Value formats and rules across fields are code, which
-// only `meshctl validate` runs. Draft 7 is the version that all common editors support.
+// only `meshctl resource validate` runs. Draft 7 is the version that all common editors support.
 import * as z from "zod";
 import { KIND_SCHEMAS } from "./kind-schemas.ts";
 import { apiVersionsOf, KIND_NAMES, type Kind, typeOf } from "./kinds.ts";

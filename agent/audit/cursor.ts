@@ -1,4 +1,4 @@
-// Reads the server's logs from a cursor on, for sinks and for `meshctl audit export`. A cursor has
+// Reads the server's logs from a cursor on, for sinks and for `meshctl auth audit export`. A cursor has
 // each log's size and root, so the reader notices dropped records and a restored store.
 import {
   AUDIT_LOGS,

@@ -368,6 +368,6 @@ async function openHost(stateDir: string): Promise<HostState> {
   const host = await readHostState(stateDir);
   if (host !== undefined) return host;
   throw new Error(
-    `this host has not joined a mesh (no host.json in ${stateDir}): run \`meshctl join - --state-dir ${stateDir}\` first and give it a token; an operator makes that with \`meshctl token create --host HOST\``,
+    `this host has not joined a mesh (no host.json in ${stateDir}): run \`meshctl join - --state-dir ${stateDir}\` first and give it a token; an operator makes that with \`meshctl host token create --host HOST\``,
   );
 }

@@ -1,4 +1,4 @@
-// `meshctl redirect` with automatic revert: apply --confirm-within, confirm, undo, and the
+// `meshctl host redirect` with automatic revert: apply --confirm-within, confirm, undo, and the
 // watchdog. An undo reads only local files: the stored snapshot, which never holds an unconfirmed
 // step, and the undo record (agent/redirect/undo-records.ts).
 import { dirname } from "node:path";
@@ -28,7 +28,7 @@ const RETRY_MS = 1_000;
 /** After this many failures to restore the earlier rules, the undo of a `redirect apply` removes all rules. */
 const RESTORES_MAX = 3;
 const CANNOT_UNDO =
-  "this host's rules differ from their last plan, so an undo would remove them all and open the ports that policies close; nothing was changed. Repair them with `meshctl redirect apply`, or run `meshctl redirect remove` first";
+  "this host's rules differ from their last plan, so an undo would remove them all and open the ports that policies close; nothing was changed. Repair them with `meshctl host redirect apply`, or run `meshctl host redirect remove` first";
 
 type Verb = "plan" | "apply" | "status" | "remove" | "confirm" | "undo" | "watchdog";
 
@@ -165,7 +165,7 @@ export class RedirectCommand {
       [
         outcome.text,
         `In ${seconds} s, or at a reboot, this host ${undo}.`,
-        "To keep the new rules, open a NEW connection to this host and run: meshctl redirect confirm",
+        "To keep the new rules, open a NEW connection to this host and run: meshctl host redirect confirm",
       ].join("\n"),
     );
   }

@@ -1,4 +1,4 @@
-// Tests the `meshctl redirect` command, without changing the host.
+// Tests the `meshctl host redirect` command, without changing the host.
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { hostRunner } from "#agent/os/process/exec.ts";

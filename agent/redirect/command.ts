@@ -1,4 +1,4 @@
-// Implements `meshctl redirect`: a single manual run of RedirectReconciler's work. It uses the last
+// Implements `meshctl host redirect`: a single manual run of RedirectReconciler's work. It uses the last
 // good snapshot on disk, so it also works while the agent is down.
 
 import { statSync } from "node:fs";

@@ -290,7 +290,9 @@ test("rules that the operator removed stay removed until the next version", asyn
   const { kernel, seconds, watch } = world();
   kernel.isRemoved = true;
   kernel.uses = undefined;
-  expect((await seconds(5)).map((line) => line.slice(0, 24))).toEqual(["`meshctl redirect remove"]);
+  expect((await seconds(5)).map((line) => line.slice(0, 24))).toEqual([
+    "`meshctl host redirect remove",
+  ]);
   kernel.isRemoved = false;
   kernel.uses = 3;
   watch.start(plan, undefined);

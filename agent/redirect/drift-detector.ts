@@ -31,7 +31,7 @@ export interface DriftDetectorDeps {
   /** Lists the clients that the guard rejected recently. */
   listRefused(withinSeconds: number): Promise<readonly string[]>;
   /**
-   * The operator removed the rules (`meshctl redirect remove`). They return with the next config
+   * The operator removed the rules (`meshctl host redirect remove`). They return with the next config
    * version.
    */
   isRemoved(): boolean;
@@ -99,7 +99,7 @@ type SyncState =
   | "verifying"
   /** A change was detected, and is not repaired yet. */
   | "drifted"
-  /** The operator removed the rules (`meshctl redirect remove`). */
+  /** The operator removed the rules (`meshctl host redirect remove`). */
   | "removed";
 
 export class DriftDetector {
@@ -357,7 +357,7 @@ export class DriftDetector {
     if (!isRemoved && !wasRemoved) return await this.#checkRules();
     this.#state = isRemoved ? "removed" : "in_sync";
     if (!isRemoved) {
-      // `meshctl redirect apply` may not have finished, so compare at the next check.
+      // `meshctl host redirect apply` may not have finished, so compare at the next check.
       this.#deps.log.info("the redirect is applied again");
       this.#needsCompare = true;
       this.#scheduleCheck();
@@ -366,7 +366,7 @@ export class DriftDetector {
     await this.#deps.remove();
     if (!wasRemoved)
       this.#deps.log.warn(
-        "`meshctl redirect remove` removed the redirect; it returns with the next version or `meshctl redirect apply`",
+        "`meshctl host redirect remove` removed the redirect; it returns with the next version or `meshctl host redirect apply`",
       );
     this.#scheduleCheck();
   }

@@ -1,6 +1,6 @@
 // A lock that lets only one process change the host's redirect: the agent, its successor or
-// `meshctl redirect`. Otherwise an agent that repairs the rules could restore them while `meshctl
-// redirect remove` deletes them. No process installs a new plan without the lock. Only a way back
+// `meshctl host redirect`. Otherwise an agent that repairs the rules could restore them while `meshctl
+// host redirect remove` deletes them. No process installs a new plan without the lock. Only a way back
 // (remove, undo) may overrule a process that hangs.
 import { dirname } from "node:path";
 import { errnoReader, mapArena } from "#agent/os/sys/ffi.ts";

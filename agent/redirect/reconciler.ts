@@ -147,16 +147,16 @@ export class RedirectReconciler {
     return this.#applied !== undefined;
   }
   /**
-   * `meshctl redirect remove` was run. There is no redirect or guard until the next config version.
+   * `meshctl host redirect remove` was run. There is no redirect or guard until the next config version.
    */
   get isRemoved(): boolean {
     return isRemoved(this.#guardOwner);
   }
-  /** A `meshctl redirect apply` was undone. New config versions do not install rules either. */
+  /** A `meshctl host redirect apply` was undone. New config versions do not install rules either. */
   get isWithheld(): boolean {
     return isWithheld(this.#stateDir);
   }
-  /** The settings in effect. An undone `meshctl redirect apply` overrides the agent's options. */
+  /** The settings in effect. An undone `meshctl host redirect apply` overrides the agent's options. */
   get settings(): RedirectSettings {
     return optionsInForce(this.#stateDir, this.#settings);
   }

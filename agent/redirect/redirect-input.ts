@@ -30,7 +30,7 @@ export const VIP6_RANGE = "2001:2::/48";
 
 /** See isWithheld(). */
 export const WITHHELD =
-  "no rules are installed, because `meshctl redirect apply --confirm-within` was undone; `meshctl redirect apply` installs them";
+  "no rules are installed, because `meshctl host redirect apply --confirm-within` was undone; `meshctl host redirect apply` installs them";
 
 export interface RedirectSettings {
   readonly backend: "auto" | "iptables" | "nft";

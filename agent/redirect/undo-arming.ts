@@ -69,7 +69,7 @@ async function untilClaimed(stateDir: string, record: UndoRecord): Promise<UndoR
 }
 
 export const pendingText = (record: UndoRecord): string =>
-  `${record.kind === "step" ? "a step of `meshctl adopt`" : "an earlier `meshctl redirect apply`"} is unconfirmed, with ${Math.ceil(leftMs(record) / 1_000)} s left; run \`meshctl redirect confirm\` or \`meshctl redirect undo\` first`;
+  `${record.kind === "step" ? "a step of `meshctl adopt`" : "an earlier `meshctl host redirect apply`"} is unconfirmed, with ${Math.ceil(leftMs(record) / 1_000)} s left; run \`meshctl host redirect confirm\` or \`meshctl host redirect undo\` first`;
 
 /** A child of the agent's unit would be killed with it, so there the unit is required even if it is not installed. */
 async function hasUnit(stateDir: string, runner: Runner): Promise<boolean> {
@@ -86,6 +86,6 @@ function watchdogCommand({ stateDir, uid }: StateDirOwner): readonly string[] {
     ...["setpriv", `--reuid=${uid}`, `--regid=${uid}`, "--clear-groups"],
     ...[`--inh-caps=${caps}`, `--ambient-caps=${caps}`],
   ];
-  const command = [...ownCommand(), "redirect", "watchdog", "--state-dir", stateDir];
+  const command = [...ownCommand(), "host", "redirect", "watchdog", "--state-dir", stateDir];
   return process.getuid?.() === uid ? command : [...asAgent, ...command];
 }

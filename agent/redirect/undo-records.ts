@@ -32,7 +32,7 @@ export interface RuleOptions {
   readonly resolvers: readonly string[];
 }
 
-/** `redirect`: by `meshctl redirect apply --confirm-within`. `step`: by `meshctl adopt --apply`. */
+/** `redirect`: by `meshctl host redirect apply --confirm-within`. `step`: by `meshctl adopt --apply`. */
 export type UndoKind = "redirect" | "step";
 export type UndoState = "requested" | "armed" | "confirmed" | "undoing" | "undone";
 

@@ -183,7 +183,7 @@ async function awaitStep(
     if (response !== undefined && (found === undefined || terminal.nowMs() > untilMs))
       throw new CommandFailure(
         `the outcome of ${started.title} is unknown`,
-        "`meshctl audit` shows it; run this command again to resume",
+        "`meshctl auth audit` shows it; run this command again to resume",
       );
     step = found ?? step;
     if (step.phase === "undone") return step;

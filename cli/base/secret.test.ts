@@ -1,4 +1,4 @@
-// Tests `meshctl secret` against a real server. Only the hosts that need a certificate receive its
+// Tests `meshctl resource secret` against a real server. Only the hosts that need a certificate receive its
 // private key.
 import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -55,7 +55,7 @@ const received = new Map<string, readonly HostCredential[]>();
 beforeAll(async () => {
   mesh = await ReportingMesh.start();
   const { url, caSha256, operatorTokenFile } = mesh.registry;
-  await meshctl("login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile);
+  await meshctl("auth", "login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile);
   for (const [host, address, account] of [
     ["edge-1", "10.0.0.1", "edge"],
     ["ungranted", "10.0.0.2", "web"],
@@ -82,14 +82,14 @@ const namesAt = async (host: string): Promise<string[] | undefined> => {
 };
 
 test("only hosts that serve a Gateway naming the secret receive it and its replacement", async () => {
-  const created = await meshctl("secret", "create", "shop", ...files);
+  const created = await meshctl("resource", "secret", "create", "shop", ...files);
   expect(created.out).toBe("secret shop is created, for edge-1");
   await eventually("it has come", async () => (await namesAt("edge-1"))?.length === 1);
   expect(await namesAt("edge-1")).toEqual(["shop"]);
   expect(received.get("edge-1")?.[0]?.pair).toContain(secretKey);
   for (const host of ["ungranted", "inner"]) expect(await namesAt(host)).toBeUndefined();
   received.clear();
-  const replaced = await meshctl("secret", "create", "shop", ...files);
+  const replaced = await meshctl("resource", "secret", "create", "shop", ...files);
   expect(replaced.out).toBe("secret shop is replaced, for edge-1");
   await eventually("its successor has come", async () => (await namesAt("edge-1"))?.length === 1);
   expect(await namesAt("edge-1")).toEqual(["shop"]);
@@ -110,7 +110,7 @@ test("Kubernetes Secrets are imported as printed, including Istio's -cacert secr
       secret("shop-cacert", { cacert: base64(ca.pem) }),
     ],
   };
-  const { exitCode, out } = await runMeshctl(["secret", "create", "-f", "-"], {
+  const { exitCode, out } = await runMeshctl(["resource", "secret", "create", "-f", "-"], {
     env,
     stdin: JSON.stringify(list),
   });
@@ -119,7 +119,7 @@ test("Kubernetes Secrets are imported as printed, including Istio's -cacert secr
   await eventually("both have come", async () => (await namesAt("edge-1"))?.length === 2);
   expect(await namesAt("edge-1")).toEqual(["shop", "shop-cacert"]);
   const revoked = secret("shop", { ...list.items[0]?.data, "ca.crl": "" });
-  const refused = await runMeshctl(["secret", "create", "-f", "-"], {
+  const refused = await runMeshctl(["resource", "secret", "create", "-f", "-"], {
     env,
     stdin: JSON.stringify(revoked),
   });
@@ -134,7 +134,7 @@ test("CA certificates are imported from a Kubernetes ConfigMap in plain text", a
     data,
   });
   const create = (...items: readonly object[]) =>
-    runMeshctl(["secret", "create", "-f", "-"], {
+    runMeshctl(["resource", "secret", "create", "-f", "-"], {
       env,
       stdin: JSON.stringify({ kind: "List", items }),
     });
@@ -148,13 +148,13 @@ test("CA certificates are imported from a Kubernetes ConfigMap in plain text", a
 });
 
 test("no listing, resource, audit entry or server database contains a private key", async () => {
-  await meshctl("secret", "create", "shop", ...files);
-  const listed = await meshctl("secret", "list");
+  await meshctl("resource", "secret", "create", "shop", ...files);
+  const listed = await meshctl("resource", "secret", "list");
   expect(listed.out).toMatch(/^shop +shop\.example\.com +test root +60d +edge-1 +/m);
-  const audit = await meshctl("audit");
+  const audit = await meshctl("auth", "audit");
   expect(audit.out).toMatch(/replace secret shop/);
   const outputs = [
-    await meshctl("secret", "list", "-o", "json"),
+    await meshctl("resource", "secret", "list", "-o", "json"),
     await meshctl("get", "all", "-o", "json"),
     await meshctl("status", "-o", "json"),
     audit,
@@ -173,14 +173,14 @@ test("status warns of a certificate that expires within two weeks, unless no hos
     ...["--cert", file("soon.pem", short.certificates.join(""))],
     ...["--key", file("soon.key", short.keyPem)],
   ];
-  await meshctl("secret", "create", "unused", ...soon);
+  await meshctl("resource", "secret", "create", "unused", ...soon);
   expect((await meshctl("status")).err).toBe("");
-  await meshctl("secret", "create", "shop", ...soon);
+  await meshctl("resource", "secret", "create", "shop", ...soon);
   expect((await meshctl("status")).err).toContain("the certificate of secret shop ends in 9d");
 });
 
 test("hosts drop a secret that is deleted or that no Gateway names any more", async () => {
-  await meshctl("secret", "create", "shop", ...files);
+  await meshctl("resource", "secret", "create", "shop", ...files);
   // The server sends credentials after the version that needs them.
   const untilIt = (has: boolean): Promise<true> =>
     eventually(
@@ -191,8 +191,11 @@ test("hosts drop a secret that is deleted or that no Gateway names any more", as
   await untilIt(false);
   await mesh.apply([gateway("shop")]);
   await untilIt(true);
-  expect((await meshctl("secret", "delete", "shop")).exitCode).toBe(0);
+  expect((await meshctl("resource", "secret", "delete", "shop")).exitCode).toBe(0);
   await untilIt(false);
-  const again = await meshctl("secret", "delete", "shop");
-  expect([again.exitCode, again.err]).toEqual([1, expect.stringContaining("meshctl secret list")]);
+  const again = await meshctl("resource", "secret", "delete", "shop");
+  expect([again.exitCode, again.err]).toEqual([
+    1,
+    expect.stringContaining("meshctl resource secret list"),
+  ]);
 });

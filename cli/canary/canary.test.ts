@@ -252,7 +252,10 @@ test("an upgrade with one server uses the context's URL", async () => {
   const [mesh, directory] = [await ReportingMesh.start(), mkdtempSync(join(tmpdir(), "im-one-"))];
   const how = { env: { IRONMESH_CONFIG: join(directory, "contexts.json") } };
   const { url, caSha256, operatorTokenFile } = mesh.registry;
-  await meshctl(["login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile], how);
+  await meshctl(
+    ["auth", "login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile],
+    how,
+  );
   const done = await meshctl(["upgrade", "--canary"], how);
   await mesh.close();
   rmSync(directory, { recursive: true });

@@ -32,7 +32,7 @@ test("-R follows links once, ignores .git, and warns of other skipped entries", 
     repo.write(file, {});
   symlinkSync(repo.root, join(repo.root, "teams/loop"));
   symlinkSync("hello.yaml", join(repo.root, "same.yaml"));
-  const { out, err } = await repo.admin("validate -f REPO -R");
+  const { out, err } = await repo.admin("resource validate -f REPO -R");
   expect(out).toBe("3 resources are valid");
   expect(err.match(/repo\/\S+/g)).toEqual(["repo/.github", "repo/strict.yaml.bak"]);
   expect(await repo.admin("apply -f REPO")).toMatchObject(ending(0, "teams is a subdirectory"));
@@ -55,14 +55,16 @@ test("a prune renames a policy in one version, spares other resources, and can b
   repo.write("teams/a/policies.yaml", policy("renamed", admitting("shop")));
   expect(await repo.admin(`apply ${SET}`)).toMatchObject(ending(0, "default/old will be deleted"));
   expect(await repo.names()).toEqual(["hello", "manual", "renamed"]);
-  await repo.admin(`undo ${before.version + 1}`);
+  await repo.admin(`resource undo ${before.version + 1}`);
   expect((await repo.stored()).resources).toEqual(before.resources);
 });
 
 test("a prune that is too large to undo warns of that", async () => {
   const metadata = { name: "large", annotations: { noise: randomBytes(50_000).toString("hex") } };
   await repo.admin("apply -f - --applyset mesh", input({ ...deny("large"), metadata }));
-  expect(await repo.admin(`diff ${SET}`)).toMatchObject(ending(1, "too large for `meshctl undo`"));
+  expect(await repo.admin(`diff ${SET}`)).toMatchObject(
+    ending(1, "too large for `meshctl resource undo`"),
+  );
 });
 
 test("a prune deletes nothing if the set grows while the operator reads the prompt", async () => {

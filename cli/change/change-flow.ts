@@ -36,7 +36,7 @@ export async function runChange(
   const isForced = options.force === true;
   const isStaged = options.now ? false : options.staged;
   // A prediction waits for agents, so a hostile host could delay an urgent change.
-  const skipsPrediction = options.now && options.yes && !options.dryRun;
+  const skipsPrediction = !options.prediction;
   const plan = await dryRunChange(terminal, change, { isForced, isStaged, skipsPrediction });
   if (options.dryRun === true) {
     await print(terminal, options.output, plan, () => tableOf(plan, " (dry run)"));

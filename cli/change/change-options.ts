@@ -10,6 +10,7 @@ export interface ChangeOptions extends OutputOptions, ServerOptions {
   readonly yes?: true;
   readonly force?: true;
   readonly staged?: true;
+  readonly prediction: boolean;
   readonly now?: true;
   /** In milliseconds. */
   readonly stageDuration?: number;
@@ -17,13 +18,13 @@ export interface ChangeOptions extends OutputOptions, ServerOptions {
   readonly wait?: number | true;
 }
 
+/** Replies to a prompt in advance. It never overrides a check: that is `--force`. */
+export const withYes = (command: Command): Command =>
+  command.option("-y, --yes", "confirm the change without a prompt");
+
 export const withChangeOptions = (command: Command): Command =>
-  command
+  withYes(command)
     .option("--dry-run", "validate on the server and show the changes, without storing them")
-    .option(
-      "-y, --yes",
-      "confirm a change that prunes resources, opens workloads or breaks live calls",
-    )
     .option(
       "--force",
       "store the change even if it breaks a PolicyTest, a writer's resource would exceed its role, or an agent cannot enforce it and would deny more traffic",
@@ -43,9 +44,10 @@ export const withChangeOptions = (command: Command): Command =>
     .addOption(
       new Option(
         "--now",
-        "store the change at once, even if the MeshConfig stages changes; with --yes, skip the prediction too",
+        "store the change at once, even if the MeshConfig stages changes",
       ).conflicts("staged"),
     )
+    .option("--no-prediction", "do not wait for the predicted effect on recorded calls")
     .option(
       "--wait [duration]",
       "wait until all connected agents have applied the change, for at most this long (default: 30s)",

@@ -127,7 +127,7 @@ test("a stored test blocks apply, a staged apply, delete, prune and undo, even w
     ["delete -f -", readers],
     ["delete -f -", app("visitor")],
     ["apply -f - --applyset mesh --prune", access],
-    [`undo ${version - 1}`, {}],
+    [`resource undo ${version - 1}`, {}],
   ] as const)
     expect(await repo.admin(`${command} --yes`, input(document))).toMatchObject(BLOCKED);
   const { body } = await repo.mesh.request("POST", "/v1/apply?staged=1", { documents: [typo] });

@@ -1,4 +1,4 @@
-// Tests `meshctl apply --staged` and `meshctl stage` with a real config server and a stub host.
+// Tests `meshctl apply --staged` and `meshctl rollout stage` with a real config server and a stub host.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { from, getting, istio, RECORDING_HELLO, recordOf } from "#test/support/replay/records.ts";
 import { admitting, app, input, openRepository } from "#test/support/server/resource-repository.ts";
@@ -14,10 +14,10 @@ afterAll(() => repo.close());
 
 const BREAKING = input(istio("security", "AuthorizationPolicy", admitting("other")));
 
-/** Runs `meshctl stage VERB ID` while the apply waits. */
+/** Runs `meshctl rollout stage VERB ID` while the apply waits. */
 function stageAnd(verb: string) {
   const wait = async (printed: string) => {
-    const command = `stage ${verb} ${/staged change (\w+)/.exec(printed)?.[1]}`;
+    const command = `rollout stage ${verb} ${/staged change (\w+)/.exec(printed)?.[1]}`;
     expect((await repo.writer(command)).err).toContain("or an admin may end this change");
     expect((await repo.admin(command)).exitCode).toBe(0);
   };
@@ -30,7 +30,7 @@ function stageAnd(verb: string) {
 test("a change that breaks live calls does not start without a confirmation", async () => {
   const { exitCode, err } = await repo.admin("apply --staged -f -", BREAKING);
   expect([exitCode, err]).toEqual([1, expect.stringContaining("Confirm that with --yes")]);
-  expect((await repo.admin("stage watch")).err).toContain("no such staged change");
+  expect((await repo.admin("rollout stage watch")).err).toContain("no such staged change");
 });
 
 test.each([
@@ -39,7 +39,7 @@ test.each([
 ])("`stage %s` makes apply and watch exit with %d", async (verb, exitCode, note, count) => {
   const result = { exitCode, err: expect.stringContaining(note) };
   expect(await stageAnd(verb)).toMatchObject(result);
-  expect(await repo.writer("stage watch")).toMatchObject(result);
-  expect((await repo.admin("stage abort")).err).toContain("too late");
+  expect(await repo.writer("rollout stage watch")).toMatchObject(result);
+  expect((await repo.admin("rollout stage abort")).err).toContain("too late");
   expect(await repo.names()).toHaveLength(count);
 });

@@ -22,7 +22,9 @@ export async function inTurn<T>(terminal: Terminal, request: () => Promise<T>): 
       const isBusy = error instanceof Refusal && error.code === "change_pending";
       if (!isBusy || waitedMs >= TURN_WAIT_MS) throw error;
       if (waitedMs === 0)
-        terminal.err("waiting for another pending change: see `meshctl stage list`, or use --now");
+        terminal.err(
+          "waiting for another pending change: see `meshctl rollout stage list`, or use --now",
+        );
     }
     await terminal.sleep(TURN_POLL_MS);
   }
@@ -42,7 +44,7 @@ export async function followStages(
     if (next === undefined && terminal.nowMs() - readAtMs > view.leftMs + UNREADABLE_MS)
       throw new CommandFailure(
         `no config server reports the result of the change ${clean(view.id)}`,
-        "agents revert it unless a server has committed it: check `meshctl stage list` later",
+        "agents revert it unless a server has committed it: check `meshctl rollout stage list` later",
       );
     if (next === undefined) continue;
     if (next.state !== view.state) terminal.err(lineOf(next));
@@ -67,7 +69,7 @@ export function throwIfFailed(view: StagedView | undefined): void {
   if (view?.isHarmSuspected === true)
     throw new CommandFailure(
       "the change is stored, but it may harm traffic",
-      `check the calls in the warning, and run \`meshctl undo ${view.version}\` if that effect is not intended`,
+      `check the calls in the warning, and run \`meshctl resource undo ${view.version}\` if that effect is not intended`,
       EXIT_HARM_SUSPECTED,
     );
   if (view?.state !== "reverted") return;

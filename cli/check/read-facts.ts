@@ -228,7 +228,7 @@ function parseToken(text: string | undefined): JoinToken | undefined {
   if (text === undefined) return undefined;
   const token = parseJoinToken(text);
   if (token.ok) return token.value;
-  throw usage(token.error, "ask an operator: meshctl token create --host HOST");
+  throw usage(token.error, "ask an operator: meshctl host token create --host HOST");
 }
 
 async function readServers(

@@ -37,7 +37,7 @@ export function contextOf({ terminal }: CommandContext, { context }: ServerOptio
       replaceRoot(contextsFile(terminal.env), chosen.caPem, caPem);
     } catch (error) {
       terminal.err(
-        `warning: cannot store the mesh's new root (${messageOf(error)}): run \`meshctl login\` again`,
+        `warning: cannot store the mesh's new root (${messageOf(error)}): run \`meshctl auth login\` again`,
       );
     }
   };

@@ -60,7 +60,7 @@ export function readContexts(file: string): Contexts {
   }
   const parsed = parseContexts(text);
   if (parsed === undefined)
-    throw new CommandFailure(`${file} is damaged`, "remove it and run `meshctl login` again");
+    throw new CommandFailure(`${file} is damaged`, "remove it and run `meshctl auth login` again");
   return parsed;
 }
 
@@ -155,7 +155,7 @@ export const contextName = (env: Env, requested?: string): string | undefined =>
   requested ?? env["IRONMESH_CONTEXT"] ?? readContexts(contextsFile(env)).current;
 
 export const LOGIN_HINT =
-  "log in with `meshctl login https://SERVER:15010 --ca-sha256 HASH`, or run the command on an operator's machine";
+  "log in with `meshctl auth login https://SERVER:15010 --ca-sha256 HASH`, or run the command on an operator's machine";
 
 /** Returns the context that contextName() selects. Throws if there is none. */
 export function chooseContext(env: Env, requested: string | undefined): Context {
@@ -168,13 +168,13 @@ export function chooseContext(env: Env, requested: string | undefined): Context 
       ? new CommandFailure(`not logged in to a config server: no context in ${file}`, LOGIN_HINT)
       : new CommandFailure(
           `no context is current; the contexts are ${known}`,
-          "select one with `meshctl context use NAME`",
+          "select one with `meshctl auth context use NAME`",
         );
   const found = Object.hasOwn(contexts, name) ? contexts[name] : undefined;
   if (found === undefined)
     throw usage(
       `there is no context ${JSON.stringify(name)}; known are ${known || "none"}`,
-      "create it with `meshctl login https://SERVER:15010 --ca-sha256 HASH --context NAME`",
+      "create it with `meshctl auth login https://SERVER:15010 --ca-sha256 HASH --context NAME`",
     );
   return found;
 }

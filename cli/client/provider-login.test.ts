@@ -1,4 +1,4 @@
-// `meshctl login --oidc` against a real config server and the real oidc-provider, which serves HTTPS with a CA of its own.
+// `meshctl auth login --oidc` against a real config server and the real oidc-provider, which serves HTTPS with a CA of its own.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -31,6 +31,7 @@ let known: string[];
 const setProvider = (...more: string[]) =>
   meshctl(
     [
+      "auth",
       "oidc",
       "set",
       "--issuer",
@@ -44,14 +45,14 @@ const setProvider = (...more: string[]) =>
 const CONFIDENTIAL = ["--client-id", CLIENT.id, "--client-secret-file", "-"];
 
 /**
- * Runs `meshctl login`. The user opens the printed URL during the CLI's second wait, or when the
+ * Runs `meshctl auth login`. The user opens the printed URL during the CLI's second wait, or when the
  * CLI prompts for the pasted response.
  */
 function logIn(name: string, ...words: string[]) {
   let waits = 0;
   const visit = (printed: string) =>
     browse(/^ +(https:\S+)$/m.exec(printed)?.[1] ?? "", name, issuer.settings.caPem);
-  return meshctl(["login", ...words], {
+  return meshctl(["auth", "login", ...words], {
     env: envOf(name),
     user: {
       type: visit,
@@ -75,7 +76,7 @@ beforeAll(async () => {
   known = [url, "--ca-sha256", caSha256];
   issuer = await startLoginIssuer([url], USERS, true);
   writeFileSync(join(directory, "ca.pem"), issuer.settings.caPem ?? "");
-  await as("admin", "login", ...known, "--token-file", operatorTokenFile);
+  await as("admin", "auth", "login", ...known, "--token-file", operatorTokenFile);
 });
 afterAll(async () => {
   await Promise.all([mesh.close(), issuer.stop()]);
@@ -83,7 +84,7 @@ afterAll(async () => {
 });
 
 test("a provider is stored only if its certificate is trusted and its issuer URL matches", async () => {
-  expect((await logIn("ann", ...known, "--oidc")).err).toContain("meshctl oidc set");
+  expect((await logIn("ann", ...known, "--oidc")).err).toContain("meshctl auth oidc set");
   const refusalOf = async (more: object) =>
     (await mesh.request("PUT", "/v1/oidc", { ...issuer.settings, ...more })).body.error;
   expect((await refusalOf({ caPem: undefined })).message).toMatch(/certificate/i);
@@ -93,9 +94,9 @@ test("a provider is stored only if its certificate is trusted and its issuer URL
   expect((await refusalOf({ issuer: "http://id.example.com" })).code).toBe("invalid_body");
   const set = await setProvider(...CONFIDENTIAL);
   expect(set.out).toContain(`${mesh.registry.url}/dashboard/oidc/callback`);
-  await as("admin", "oidc", "bind", "group:shop-team", "write:shop");
-  await as("admin", "oidc", "bind", "email:Boss@example.com", "admin");
-  const settingsJson = (await as("admin", "oidc", "show", "-o", "json")).out;
+  await as("admin", "auth", "oidc", "bind", "group:shop-team", "write:shop");
+  await as("admin", "auth", "oidc", "bind", "email:Boss@example.com", "admin");
+  const settingsJson = (await as("admin", "auth", "oidc", "show", "-o", "json")).out;
   expect(settingsJson).toContain("email:boss@example.com");
   expect(settingsJson).not.toContain(CLIENT.secret);
 });
@@ -104,7 +105,7 @@ test("the device flow logs in without a local browser, the group gives the role,
   const loggedIn = await logIn("ann", ...known, "--oidc");
   expect(loggedIn.err).toMatch(/confirm the code [A-Z]{4}-[A-Z]{4}/);
   expect(loggedIn.out).toMatch(/as oidc:ann@example\.com;.*\nroles: write:shop$/);
-  expect((await as("ann", "whoami")).out).toMatch(/^subject +group:shop-team$/m);
+  expect((await as("ann", "auth", "whoami")).out).toMatch(/^subject +group:shop-team$/m);
   expect(await as("ann", "dashboard", "--token")).toMatchObject({ exitCode: 1, out: "" });
   const apply = (namespace: string) =>
     meshctl(["apply", "-f", "-"], {
@@ -113,7 +114,7 @@ test("the device flow logs in without a local browser, the group gives the role,
     });
   expect((await apply("shop")).exitCode).toBe(0);
   expect((await apply("bank")).err).toContain("needs the role write:bank or admin");
-  const audit = (await as("ann", "audit", "--user", "oidc:ann@example.com")).out;
+  const audit = (await as("ann", "auth", "audit", "--user", "oidc:ann@example.com")).out;
   expect(audit).toContain("apply AuthorizationPolicy shop/a");
   expect(audit).toContain(
     `log in to the CLI from loopback as sub:ann of ${issuer.settings.issuer}`,
@@ -199,20 +200,22 @@ test("a null counts as absent in discovery, keys and claims, and the ID token st
 });
 
 test("binding changes apply to an open session, and revoke and logout end it", async () => {
-  await as("admin", "oidc", "unbind", "group:shop-team");
-  expect((await as("ann", "whoami")).err).toContain("you no longer have a role binding");
-  await as("admin", "oidc", "bind", "group:shop-team", "admin");
-  expect((await as("ann", "token", "create", "--host", "vm-9")).exitCode).toBe(0);
-  expect((await as("ann", "operator", "create", "spare")).exitCode).toBe(0);
-  expect((await as("admin", "oidc", "sessions")).out).toMatch(
+  await as("admin", "auth", "oidc", "unbind", "group:shop-team");
+  expect((await as("ann", "auth", "whoami")).err).toContain("you no longer have a role binding");
+  await as("admin", "auth", "oidc", "bind", "group:shop-team", "admin");
+  expect((await as("ann", "host", "token", "create", "--host", "vm-9")).exitCode).toBe(0);
+  expect((await as("ann", "auth", "operator", "create", "spare")).exitCode).toBe(0);
+  expect((await as("admin", "auth", "oidc", "sessions")).out).toMatch(
     /^oidc:ann@example\.com +admin +CLI/m,
   );
-  expect((await as("admin", "oidc", "revoke", "oidc:ann@example.com")).err).toContain("spare");
-  expect((await as("ann", "whoami")).err).toContain("meshctl login --oidc");
-  expect((await as("admin", "token", "list")).out).not.toContain("vm-9");
+  expect((await as("admin", "auth", "oidc", "revoke", "oidc:ann@example.com")).err).toContain(
+    "spare",
+  );
+  expect((await as("ann", "auth", "whoami")).err).toContain("meshctl auth login --oidc");
+  expect((await as("admin", "host", "token", "list")).out).not.toContain("vm-9");
   expect((await logIn("ann", "--paste")).out).toContain("roles: admin");
-  expect((await as("ann", "logout")).out).toBe("logged out");
-  expect((await as("admin", "oidc", "sessions")).out).toBe("no person is logged in");
+  expect((await as("ann", "auth", "logout")).out).toBe("logged out");
+  expect((await as("admin", "auth", "oidc", "sessions")).out).toBe("no person is logged in");
 });
 
 test("a public client without the device flow falls back to pasting, and groups may be a nested claim", async () => {
@@ -224,9 +227,11 @@ test("a public client without the device flow falls back to pasting, and groups 
     "--groups-claim",
     "realm_access.roles",
   );
-  expect((await as("ann", "whoami")).exitCode).toBe(1);
-  await as("admin", "oidc", "bind", "group:platform", "read");
-  expect((await as("bob", "login", ...known, "--oidc")).err).toContain("no answer was pasted");
+  expect((await as("ann", "auth", "whoami")).exitCode).toBe(1);
+  await as("admin", "auth", "oidc", "bind", "group:platform", "read");
+  expect((await as("bob", "auth", "login", ...known, "--oidc")).err).toContain(
+    "no answer was pasted",
+  );
   expect((await logIn("bob", ...known, "--oidc")).out).toMatch(
     /as oidc:bob~\w{12};.*\nroles: read$/,
   );
@@ -237,12 +242,12 @@ test("with the provider down, the server starts and sessions and tokens work; se
   await issuer.stop();
   await mesh.registry.close();
   await mesh.restart();
-  expect((await as("bob", "whoami")).exitCode).toBe(0);
-  expect((await as("bob", "login", "--oidc")).err).toContain(
+  expect((await as("bob", "auth", "whoami")).exitCode).toBe(0);
+  expect((await as("bob", "auth", "login", "--oidc")).err).toContain(
     "operator tokens work without the provider",
   );
   mesh.pass(8 * 3_600_000);
-  expect((await as("bob", "whoami")).err).toContain("your session has expired");
+  expect((await as("bob", "auth", "whoami")).err).toContain("your session has expired");
   expect((await finish(late)).body.error.code).toBe("login_over");
-  expect((await as("admin", "oidc", "remove")).exitCode).toBe(0);
+  expect((await as("admin", "auth", "oidc", "remove")).exitCode).toBe(0);
 });

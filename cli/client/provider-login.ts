@@ -32,7 +32,7 @@ export async function logInByProvider(
   if (finished?.is === "done") return finished;
   throw new CommandFailure(
     "no answer was pasted",
-    "scripts log in with an operator token: `meshctl operator create NAME --role ROLE`",
+    "scripts log in with an operator token: `meshctl auth operator create NAME --role ROLE`",
   );
 }
 

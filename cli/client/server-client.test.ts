@@ -37,6 +37,7 @@ beforeAll(async () => {
   server = await start("server");
   const { url, caSha256, operatorTokenFile } = server;
   const words = [
+    "auth",
     "login",
     url,
     "--ca-sha256",
@@ -63,6 +64,7 @@ test("login stores the context with mode 0600, and rejects a wrong CA hash", asy
   expect(before).toContain("BEGIN CERTIFICATE");
   const hash = "00".repeat(32);
   const ran = await meshctl(
+    "auth",
     "login",
     server.url,
     "--ca-sha256",
@@ -81,6 +83,7 @@ test("login with a wrong operator token fails and stores nothing", async () => {
   const file = join(directory, "wrong-token");
   writeFileSync(file, "not-the-operators-token", { mode: 0o600 });
   const words = [
+    "auth",
     "login",
     server.url,
     "--ca-sha256",
@@ -176,12 +179,13 @@ spec:
     exitCode: 1,
     err: expect.stringMatching(/stdin:4: error: .*write the same protocol in both/),
   });
-  const valid = await meshctl("validate", "-f", examples, "--server");
+  const valid = await meshctl("resource", "validate", "-f", examples, "--server");
   expect(valid.err).not.toContain("bug:");
 });
 
 test("token create prints only the join token on standard output", async () => {
   const words = [
+    "host",
     "token",
     "create",
     "--host",
@@ -202,7 +206,7 @@ test("token create prints only the join token on standard output", async () => {
 });
 
 test("status of an empty mesh suggests the next step, and prints JSON on request", async () => {
-  expect((await meshctl("status")).out).toContain("meshctl token create");
+  expect((await meshctl("status")).out).toContain("meshctl host token create");
   expect(JSON.parse((await meshctl("status", "-o", "json")).out)).toMatchObject({ hosts: [] });
 });
 
@@ -221,7 +225,15 @@ test("an unreachable server is reported with its address", async () => {
 
 /** Joins a test agent for the host and acknowledges the newest configuration version. */
 async function joinedAgent(host: string, hello: object = {}): Promise<TestAgent> {
-  const made = await meshctl("token", "create", "--host", host, "--service-account", "reviews");
+  const made = await meshctl(
+    "host",
+    "token",
+    "create",
+    "--host",
+    host,
+    "--service-account",
+    "reviews",
+  );
   const token = parseJoinToken(made.out);
   if (!token.ok) throw new Error(token.error);
   const { csrPem, keyPem } = await createCsr(hostIdentity("mesh.test", host));
@@ -312,49 +324,49 @@ test("apply --wait returns when connected agents acknowledge, and fails on a rej
 
 test("an operator is created, logs in from standard input, is warned before expiry, and is revoked locally by root", async () => {
   const ann = { IRONMESH_CONFIG: join(directory, "ann.json") };
-  const made = await meshctl("operator", "create", "ann", "--ttl", "10d");
+  const made = await meshctl("auth", "operator", "create", "ann", "--ttl", "10d");
   expect(made.out).toMatch(/^[A-Za-z0-9_-]{43}$/);
   expect(made.err).toContain("ann's token, valid until");
-  const login = ["login", server.url, "--ca-sha256", server.caSha256];
+  const login = ["auth", "login", server.url, "--ca-sha256", server.caSha256];
   const loggedIn = await runMeshctl(login, { env: ann, stdin: `${made.out}\n` });
   expect(loggedIn.out).toContain("as ann;");
   const asAnn = await runMeshctl(["get", "virtualservices"], { env: ann });
   expect(asAnn.err).toMatch(/^warning: the token of operator ann ends on .*operator extend ann/);
-  expect((await runMeshctl(["operator", "extend", "ann"], { env: ann })).exitCode).toBe(0);
+  expect((await runMeshctl(["auth", "operator", "extend", "ann"], { env: ann })).exitCode).toBe(0);
   expect((await runMeshctl(["get", "virtualservices"], { env: ann })).err).not.toContain("ends on");
 
   const local = ["--state-dir", join(directory, "server")];
-  expect((await meshctl("operator", "list", ...local)).out).toMatch(/^ann +admin +admin /m);
-  expect((await meshctl("operator", "revoke", "ann", ...local)).out).toContain(
+  expect((await meshctl("auth", "operator", "list", ...local)).out).toMatch(/^ann +admin +admin /m);
+  expect((await meshctl("auth", "operator", "revoke", "ann", ...local)).out).toContain(
     "no longer an operator",
   );
   const refused = await runMeshctl(["status"], { env: ann });
   expect(refused.exitCode).toBe(1);
   expect(refused.err).toContain("unknown or revoked");
-  expect(refused.err).toContain("meshctl operator create NAME");
-  expect((await meshctl("audit")).out).toMatch(/ server\/root +revoke operator ann$/m);
+  expect(refused.err).toContain("meshctl auth operator create NAME");
+  expect((await meshctl("auth", "audit")).out).toMatch(/ server\/root +revoke operator ann$/m);
 });
 
 test("revoking the last operator explains how to create another", async () => {
   const local = ["--state-dir", join(directory, "server")];
-  const last = await meshctl("operator", "revoke", "admin");
-  expect(last.err).toContain("meshctl operator create NAME --state-dir");
+  const last = await meshctl("auth", "operator", "revoke", "admin");
+  expect(last.err).toContain("meshctl auth operator create NAME --state-dir");
   expect((await meshctl("status")).exitCode).toBe(1);
-  const made = await meshctl("operator", "create", "admin", ...local);
-  const login = ["login", server.url, "--ca-sha256", server.caSha256, "--context", "test"];
+  const made = await meshctl("auth", "operator", "create", "admin", ...local);
+  const login = ["auth", "login", server.url, "--ca-sha256", server.caSha256, "--context", "test"];
   expect((await runMeshctl(login, { env, stdin: made.out })).exitCode).toBe(0);
-  const gone = await meshctl("operator", "list", "--state-dir", join(directory, "nowhere"));
+  const gone = await meshctl("auth", "operator", "list", "--state-dir", join(directory, "nowhere"));
   expect(gone).toMatchObject({ exitCode: 1, err: expect.stringContaining("start it") });
 });
 
 test("join tokens are listed, and revoked by their id alone", async () => {
-  const { out: token } = await meshctl("token", "create", "--host", "vm-9");
-  const listed = await meshctl("token", "list");
+  const { out: token } = await meshctl("host", "token", "create", "--host", "vm-9");
+  const listed = await meshctl("host", "token", "list");
   expect(listed.out).not.toContain(token);
   const [, id = ""] = /^([0-9a-f]{12}) +vm-9 /m.exec(listed.out) ?? [];
-  expect((await meshctl("token", "revoke", id)).exitCode).toBe(0);
-  expect((await meshctl("token", "list")).out).not.toContain("vm-9");
-  const mistaken = await meshctl("token", "revoke", token);
+  expect((await meshctl("host", "token", "revoke", id)).exitCode).toBe(0);
+  expect((await meshctl("host", "token", "list")).out).not.toContain("vm-9");
+  const mistaken = await meshctl("host", "token", "revoke", token);
   expect(mistaken.exitCode).toBe(2);
   expect(mistaken.err).not.toContain(token);
 });

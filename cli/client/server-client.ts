@@ -138,7 +138,9 @@ export class Refusal extends CommandFailure {
 }
 
 const nextFor = (code: string): string | undefined =>
-  code === "unauthorized" ? "run `meshctl login` again with a valid operator token" : undefined;
+  code === "unauthorized"
+    ? "run `meshctl auth login` again with a valid operator token"
+    : undefined;
 
 export interface ResourceFilter {
   readonly kind?: string;
@@ -488,7 +490,7 @@ export class ServerClient {
     const [name = "", time = ""] = expires.split(" ");
     if (isOperatorName(name) && Number.isFinite(Date.parse(time)))
       this.#warn?.(
-        `warning: the token of operator ${name} ends on ${time.slice(0, 16).replace("T", " ")} UTC: an admin extends it with \`meshctl operator extend ${name}\``,
+        `warning: the token of operator ${name} ends on ${time.slice(0, 16).replace("T", " ")} UTC: an admin extends it with \`meshctl auth operator extend ${name}\``,
       );
     this.#warn = undefined;
   }
@@ -538,7 +540,7 @@ export class ServerClient {
         const why = messageOf(error);
         throw new CommandFailure(
           `${method} ${path} at ${this.#url.host}: ${why}`,
-          "try again; if it was a change, `meshctl audit` shows whether it was stored",
+          "try again; if it was a change, `meshctl auth audit` shows whether it was stored",
         );
       },
     );

@@ -34,7 +34,7 @@ export class ServerNotTrusted extends CommandFailure {
     if (from === undefined)
       super(
         `${url.host} is not the config server this context trusts: ${why}`,
-        "if the mesh has a new CA, run `meshctl login` with its --ca-sha256 again",
+        "if the mesh has a new CA, run `meshctl auth login` with its --ca-sha256 again",
       );
     else
       super(

@@ -25,9 +25,12 @@ const ELSEWHERE: readonly (readonly [words: readonly string[], hint: string])[] 
     "`meshctl get workloads` lists the programs in the mesh",
   ],
   [["endpoints", "ep"], "`meshctl config endpoints` on a host lists the endpoints"],
-  [["serviceaccounts", "serviceaccount", "sa"], "`meshctl grant list` lists the service accounts"],
-  [["secrets", "secret"], "`meshctl secret list` lists the secrets"],
-  [["events", "event", "ev"], "`meshctl audit` lists the changes"],
+  [
+    ["serviceaccounts", "serviceaccount", "sa"],
+    "`meshctl host grant list` lists the service accounts",
+  ],
+  [["secrets", "secret"], "`meshctl resource secret list` lists the secrets"],
+  [["events", "event", "ev"], "`meshctl auth audit` lists the changes"],
   [["ingresses", "ingress", "ing"], "`meshctl get gateways` lists the gateways"],
 ];
 

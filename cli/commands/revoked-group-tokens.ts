@@ -6,6 +6,6 @@ import { clean } from "#cli/output/output.ts";
 export function warnOfRevokedGroupTokens(terminal: Terminal, response: RevokedGroupTokens): void {
   for (const group of (response.groupsThatLostTokens ?? []).map(clean))
     terminal.err(
-      `warning: this revoked a token of group ${group}, so new hosts with that token cannot join. Run \`meshctl token create --group ${group}\` and update the launch template`,
+      `warning: this revoked a token of group ${group}, so new hosts with that token cannot join. Run \`meshctl host token create --group ${group}\` and update the launch template`,
     );
 }

@@ -85,7 +85,7 @@ const SUGGESTIONS: readonly (readonly [command: string, description: string])[] 
   [`apply -f ${EXAMPLES}/header-jason.yaml`, "only user jason sees v3 (red stars)"],
   [`apply -f ${EXAMPLES}/plugin-maintenance.yaml`, "a Lua plug-in replies to user mallory"],
   [`apply -f ${EXAMPLES}/quota.yaml`, "one quota for ratings on both its hosts"],
-  ["quota", "each client's used and remaining requests"],
+  ["policy quota", "each client's used and remaining requests"],
   [`apply -f ${EXAMPLES}/reviews-only-productpage.yaml`, "only productpage may read reviews"],
   [
     "explain --from visitor --to reviews",

@@ -23,13 +23,29 @@ test("meshctl --help lists every command under the heading of its task", async (
   expect(exitCode).toBe(0);
   expect(out).not.toContain("Commands:");
   const sections = out.split("\n\n");
-  expect(ROOT.commands.length).toBeGreaterThan(40);
+  expect(ROOT.commands.length).toBeGreaterThan(20);
+  expect(out.match(/^ {2}[a-z]+ {2}/gm)).toHaveLength(ROOT.commands.length);
   for (const { name, group } of ROOT.commands)
     expect(sections.find((one) => one.startsWith(`${group}:\n`))).toContain(
       `\n  ${name.slice("meshctl ".length)} `,
     );
   expect(out.split("\n").filter((line) => line.length > 80)).toEqual([]);
 });
+
+test("meshctl --help lists at most 30 commands", () => {
+  expect(ROOT.commands.length).toBeLessThanOrEqual(30);
+});
+
+test.each(["--yes", "--now", "--force", "--force-conflicts"])(
+  "%s has one meaning in all commands, which depends on no other option",
+  (flag) => {
+    const uses = COMMANDS.flatMap(({ options }) => options).filter(([flags]) =>
+      flags.split(" ").includes(flag),
+    );
+    expect(new Set(uses.map(String)).size).toBe(1);
+    expect(uses[0]?.[1]).not.toContain("--");
+  },
+);
 
 test("every command prints its help with all options, and with examples unless it is a group", async () => {
   for (const { name, options, commands } of COMMANDS) {

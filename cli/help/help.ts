@@ -50,7 +50,7 @@ export function styleHelp(command: Command): void {
   if (command.description() === "")
     command.description(`${summary.charAt(0).toUpperCase()}${summary.slice(1)}.`);
   command.helpOption(...HELP_OPTION);
-  if (command.parent !== null) command.helpCommand(false);
+  command.helpCommand(false);
   command.configureHelp({
     ...command.configureHelp(),
     subcommandTerm: (one) => one.name(),
@@ -76,7 +76,7 @@ export function helpOf(command: Command): CommandHelp {
   const help = command.createHelp();
   return {
     name: nameOf(command),
-    group: command.helpGroup().replace(/:$/, ""),
+    group: command.parent?.parent ? "" : command.helpGroup().replace(/:$/, ""),
     summary: command.summary(),
     description: command.description(),
     usage: help.commandUsage(command),
@@ -88,7 +88,7 @@ export function helpOf(command: Command): CommandHelp {
       .filter(({ long }) => long !== "--help")
       .map((one) => [one.flags, help.optionDescription(one)]),
     examples: EXAMPLES.get(command) ?? [],
-    commands: command.commands.map(helpOf),
+    commands: help.visibleCommands(command).map(helpOf),
   };
 }
 

@@ -110,7 +110,7 @@ export function credentialOf(fields: Fields, path: string, written: string): str
   fields.lose(path, [
     "todo",
     "certificates and keys are not copied",
-    `run \`meshctl secret create ${name}\` with the certificate and its key`,
+    `run \`meshctl resource secret create ${name}\` with the certificate and its key`,
   ]);
   return name;
 }

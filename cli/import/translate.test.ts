@@ -34,7 +34,9 @@ const [allow, deny] = ["allow", "deny"].map((Action) => (Name: string, more = {}
 type Source = (name: string, more?: object) => object;
 const get = (path: string, headers = {}): Call => ({ method: "GET", path, headers });
 const fromText = (stdin: string, ...words: string[]) =>
-  meshctl(["import", "consul", "-f", "-", "--default-policy", "deny", ...words], { stdin });
+  meshctl(["resource", "import", "consul", "-f", "-", "--default-policy", "deny", ...words], {
+    stdin,
+  });
 const importAuthorizer = async (entries: object[], verdict = "deny", ...words: string[]) =>
   authorizerOf((await importEntries(entries, verdict, ...words)).resources, ["db", "later"]);
 
@@ -280,7 +282,7 @@ test("the YAML is valid, is the same in any order of the entries, and no name br
   const { out, err } = await fromText(JSON.stringify(entries));
   expect((await fromText(JSON.stringify(entries.toReversed()))).out).toBe(out);
   expect(out + err).not.toContain("\u001b");
-  const validated = await meshctl(["validate", "-f", "-"], { stdin: out });
+  const validated = await meshctl(["resource", "validate", "-f", "-"], { stdin: out });
   expect([validated.exitCode, validated.err]).toEqual([0, ""]);
 });
 
@@ -334,7 +336,7 @@ test.each([
 });
 
 test("an import from files requires --default-policy", async () => {
-  const { exitCode, err } = await meshctl(["import", "consul", "-f", "-"]);
+  const { exitCode, err } = await meshctl(["resource", "import", "consul", "-f", "-"]);
   expect([exitCode, err.includes("--default-policy")]).toEqual([2, true]);
 });
 
@@ -350,9 +352,12 @@ if (isFull)
     try {
       const env = { IRONMESH_CONFIG: join(directory, "contexts.json") };
       const { url, caSha256, operatorTokenFile } = mesh.registry;
-      await meshctl(["login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile], {
-        env,
-      });
+      await meshctl(
+        ["auth", "login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile],
+        {
+          env,
+        },
+      );
       await mesh.declare("vm", "db", "wiki");
       const first = await fromText(JSON.stringify([...MANY, intentions("old", allow("web"))]));
       const applied = await meshctl(["apply", "-f", "-"], { env, stdin: first.out });

@@ -1,4 +1,4 @@
-// Formats the output of `meshctl import consul`: the resources as YAML, and the settings that could
+// Formats the output of `meshctl resource import consul`: the resources as YAML, and the settings that could
 // not be translated, each with its remedy.
 import { clean, cleanLines } from "#cli/output/output.ts";
 import { stringify } from "#cli/output/yaml-package.ts";
@@ -14,7 +14,7 @@ export function lossLines({ effect, location, entry, path, reason, hint }: Loss)
 /** Comments at the top list the expected Workloads and the losses, so that a review of the file shows them. */
 export function yamlOf({ resources, losses, services }: Imported, defaultVerdict: string): string {
   const head = [
-    `Written by \`meshctl import consul\`. Consul's default policy for intentions: ${defaultVerdict}.`,
+    `Written by \`meshctl resource import consul\`. Consul's default policy for intentions: ${defaultVerdict}.`,
     ...(services.length === 0 ? [] : ["", "These resources expect Workloads with:"]),
     ...services.map(serviceLine),
     ...(losses.length === 0 ? [] : ["", "Not translated:"]),

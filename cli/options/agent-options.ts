@@ -1,4 +1,4 @@
-// Parses the arguments of `meshctl agent`, and of `meshctl redirect`, which must see the host as
+// Parses the arguments of `meshctl agent`, and of `meshctl host redirect`, which must see the host as
 // the agent does. Uses the runtime's own parseArgs, so that an agent does not load the CLI's
 // packages.
 

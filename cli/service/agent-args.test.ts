@@ -5,10 +5,10 @@ import { isSkipped, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
 const MAIN = new URL("../main.ts", import.meta.url).pathname;
 
 test.skipIf(isSkipped("the installed agent's options", NEEDS_PRIVILEGES))(
-  "a bare `meshctl redirect status`, as check suggests it, uses the installed agent's options",
+  "a bare `meshctl host redirect status`, as check suggests it, uses the installed agent's options",
   () => {
     const script = `mount -t tmpfs none /etc && mkdir /etc/ironmesh &&
-      echo 'redirect none' > /etc/ironmesh/agent.conf && exec "$@" redirect status`;
+      echo 'redirect none' > /etc/ironmesh/agent.conf && exec "$@" host redirect status`;
     const inNamespaces = ["unshare", "--mount", "--net", "sh", "-c", script, "sh"];
     const { stderr } = Bun.spawnSync([...inNamespaces, process.execPath, MAIN]);
     expect(stderr.toString()).toContain("--redirect none: there is nothing to do");

@@ -1,4 +1,4 @@
-// Tests how `meshctl leave` deregisters a host, against a real config server on loopback.
+// Tests how `meshctl host leave` deregisters a host, against a real config server on loopback.
 import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
 import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -55,7 +55,7 @@ const members = async (): Promise<readonly string[]> =>
 const leave = (stateDir: string, ...words: readonly string[]) => {
   const redirect = () => Promise.resolve({ is: "done", text: "" } as const);
   const pathOptions = ["--state-dir", stateDir, "--admin-socket", `${stateDir}/admin.sock`];
-  return meshctl(["leave", ...words, ...pathOptions], { programs: { redirect } });
+  return meshctl(["host", "leave", ...words, ...pathOptions], { programs: { redirect } });
 };
 
 test("leave removes the host from its server and reports that", async () => {

@@ -122,13 +122,13 @@ async function needOf({ stateDir, prepare }: FirstBoot): Promise<Need | undefine
     case "removed_by_operator":
       throw new CommandFailure(
         `an operator removed ${clean(membership.host)}, so it does not join again by itself`,
-        "`meshctl join --token-file FILE` joins it again; `meshctl leave` ends these checks",
+        "`meshctl join --token-file FILE` joins it again; `meshctl host leave` ends these checks",
       );
   }
 }
 
 /**
- * True if an admin has stopped the agent. After `meshctl leave` it is inactive too, but then none
+ * True if an admin has stopped the agent. After `meshctl host leave` it is inactive too, but then none
  * of the units is enabled.
  */
 const isAgentKeptStopped = (): boolean =>

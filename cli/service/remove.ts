@@ -1,4 +1,4 @@
-// Stops the agent and removes its files for `meshctl leave`. On a systemd host that includes the
+// Stops the agent and removes its files for `meshctl host leave`. On a systemd host that includes the
 // units. Elsewhere the process is found through its admin socket.
 
 import { existsSync, readdirSync, rmdirSync, rmSync, statSync } from "node:fs";

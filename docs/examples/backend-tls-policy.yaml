@@ -1,5 +1,5 @@
 # Extends gateway-api.yaml: the gateway connects to an external server by TLS, and trusts only the CAs in `partner-ca`.
-# Create that secret first: `meshctl secret create partner-ca --ca partner-root.pem`.
+# Create that secret first: `meshctl resource secret create partner-ca --ca partner-root.pem`.
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
 metadata:

@@ -1,6 +1,6 @@
 # The Gateway API form of gateway.yaml. Host edge-1 accepts external clients on port 80.
 # It sends 90 % of the requests for shop.example.com to the service web, and 10 % to web-next.
-# Grant the service account first: `meshctl grant add edge-1 istio-system/edge`.
+# Grant the service account first: `meshctl host grant add edge-1 istio-system/edge`.
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata:

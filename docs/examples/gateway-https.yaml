@@ -1,5 +1,5 @@
-# The HTTPS form of gateway.yaml. Upload the certificate with `meshctl secret create shop --cert fullchain.pem --key privkey.pem`,
-# or order it by ACME with `meshctl secret order shop --agree-to-terms`.
+# The HTTPS form of gateway.yaml. Upload the certificate with `meshctl resource secret create shop --cert fullchain.pem --key privkey.pem`,
+# or order it by ACME with `meshctl resource secret order shop --agree-to-terms`.
 apiVersion: networking.istio.io/v1
 kind: Gateway
 metadata:

@@ -1,5 +1,5 @@
 # An ingress gateway: host edge-1 accepts external clients on port 80, and routes shop.example.com to the service web.
-# Grant the service account first: `meshctl grant add edge-1 istio-system/edge`.
+# Grant the service account first: `meshctl host grant add edge-1 istio-system/edge`.
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata:

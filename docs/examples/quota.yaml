@@ -1,5 +1,5 @@
 # Quotas for all hosts of api together. Each API key has 100,000 requests in 30 days, and api calls its vendor at most 100 times a second.
-# `meshctl quota` shows each key's use.
+# `meshctl policy quota` shows each key's use.
 apiVersion: ironmesh.dev/v1
 kind: RateLimit
 metadata:

@@ -1,5 +1,5 @@
 # Two sites behind a firewall or NAT. Hosts reach the other site through its gateway, gate-south or gate-north, on port 15443.
-# Grant the service account to both gateways first: `meshctl grant add gate-south istio-system/east-west`.
+# Grant the service account to both gateways first: `meshctl host grant add gate-south istio-system/east-west`.
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata:

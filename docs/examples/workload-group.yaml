@@ -1,5 +1,5 @@
 # Every host that joins with the service account `default/reviews` serves reviews.example.com once its readiness probe passes:
-#   meshctl token create --host vm-7 --service-account default/reviews
+#   meshctl host token create --host vm-7 --service-account default/reviews
 apiVersion: networking.istio.io/v1
 kind: WorkloadGroup
 metadata:

@@ -209,7 +209,7 @@ tests:
         alertname: IronmeshScrapeTokenExpiring
         exp_alerts:
           - exp_labels: { severity: warning }
-            exp_annotations: { summary: "Prometheus' token expires within 14 days. Run `meshctl operator extend prometheus`." }
+            exp_annotations: { summary: "Prometheus' token expires within 14 days. Run `meshctl auth operator extend prometheus`." }
   - name: problems of tasks fire only if they last
     interval: 1m
     input_series:

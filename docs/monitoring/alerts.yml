@@ -142,4 +142,4 @@ groups:
         expr: min(ironmesh_server_scrape_token_expiry_timestamp_seconds) - time() < 14 * 86400
         labels: { severity: warning }
         annotations:
-          summary: Prometheus' token expires within 14 days. Run `meshctl operator extend prometheus`.
+          summary: Prometheus' token expires within 14 days. Run `meshctl auth operator extend prometheus`.

@@ -53,7 +53,7 @@ export const NO_PROVIDER: LoginFailure = {
   status: 404,
   code: "no_provider",
   message: "login by OpenID Connect is not set up",
-  hint: "an admin sets it up with `meshctl oidc set`; operator tokens work without it",
+  hint: "an admin sets it up with `meshctl auth oidc set`; operator tokens work without it",
 };
 const STALE: LoginFailure = {
   status: 400,
@@ -85,7 +85,7 @@ export class Logins {
       return err({
         status: 400,
         code: "other_origin",
-        hint: "or add this address with `meshctl oidc set --url`",
+        hint: "or add this address with `meshctl auth oidc set --url`",
         message: `the provider redirects to ${first}: open the dashboard there`,
       });
     const untilMs = this.#deps.clock.wallMs() + LOGIN_LIFETIME_MS;
@@ -173,7 +173,7 @@ export class Logins {
       status: 409,
       code: "too_many_sessions",
       message: "too many users are logged in",
-      hint: "an admin ends sessions with `meshctl oidc revoke`",
+      hint: "an admin ends sessions with `meshctl auth oidc revoke`",
     });
   }
 
@@ -194,7 +194,7 @@ export class Logins {
         status: 502,
         code: "provider_failed",
         message: `${settings.issuer}: ${reason}`,
-        hint: "try again, or compare `meshctl oidc show` with the provider's settings; operator tokens work without the provider",
+        hint: "try again, or compare `meshctl auth oidc show` with the provider's settings; operator tokens work without the provider",
       });
     }
   }
@@ -218,6 +218,6 @@ function noRoleFailure(
     status: 403,
     code: "no_role",
     message: `${name} has no role in this mesh. The provider sent ${listed}${hasGroups ? "" : why}`,
-    hint: "an admin gives one with `meshctl oidc bind SUBJECT ROLE`",
+    hint: "an admin gives one with `meshctl auth oidc bind SUBJECT ROLE`",
   };
 }

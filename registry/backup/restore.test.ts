@@ -60,14 +60,14 @@ async function start(name: string): Promise<void> {
     { clock: systemClock(), timers: systemTimers(), log: SILENT_LOG },
   );
   await cli(
-    `login ${server.url} --ca-sha256 ${server.caSha256} --token-file ${server.operatorTokenFile}`,
+    `auth login ${server.url} --ca-sha256 ${server.caSha256} --token-file ${server.operatorTokenFile}`,
   );
 }
 
 let addresses = 0;
 const tokenFor = (host: string) =>
   cli(
-    `token create --host ${host} --service-account default/app --service-account default/db --address 10.0.0.${++addresses}`,
+    `host token create --host ${host} --service-account default/app --service-account default/db --address 10.0.0.${++addresses}`,
   );
 
 async function joinHost(host: string, text: string) {
@@ -124,25 +124,25 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
       await start("first");
       admin = readFileSync(server.operatorTokenFile, "utf8").trim();
       recipient = await cli(`server backup-key ${at("key")}`);
-      fired = await cli("operator create fired");
+      fired = await cli("auth operator create fired");
       const first = await joinHost("old", await tokenFor("old"));
       stolen = await connect("stolen", await joinHost("stolen", await tokenFor("stolen")));
       lateToken = await tokenFor("late");
-      groupToken = await cli("token create --group web --names web-* --max-hosts 3 --ttl 1h");
+      groupToken = await cli("host token create --group web --names web-* --max-hosts 3 --ttl 1h");
       for (const one of [WORKLOAD, policy("edited", "ALLOW"), policy("dropped", "ALLOW")])
         await cli("apply -f -", one);
       mkdirSync(at("first/ca/more"));
       writeFileSync(at("first/ca/more/file"), "any file");
       await local(`backup ${at("backup")} --recipient ${recipient}`);
 
-      await cli("operator revoke fired");
+      await cli("auth operator revoke fired");
       for (const one of [policy("edited"), policy("added")]) await cli("apply -f -", one);
       await cli("delete authorizationpolicy dropped");
       late = await connect("late", await joinHost("late", lateToken));
-      await cli("grant remove old default/db");
+      await cli("host grant remove old default/db");
       brief = await connect("brief", await joinHost("brief", await tokenFor("brief")));
       for (const name of ["stolen", "brief"]) await cli(`host remove ${name}`);
-      await cli("grant remove late default/db");
+      await cli("host grant remove late default/db");
       old = await connect("old", first);
     });
     afterAll(async () => {
@@ -267,7 +267,7 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
       expect((await joinHost("web-1", groupToken)).status).toBe(403);
       await local(`confirm --reinstate ${/token\/\w+/.exec(await local("review"))}`);
       expect((await joinHost("web-1", groupToken)).status).toBe(200);
-      expect(await cli("audit")).toContain("confirm the restore");
+      expect(await cli("auth audit")).toContain("confirm the restore");
     });
   },
 );

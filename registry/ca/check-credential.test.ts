@@ -1,4 +1,4 @@
-// Tests the validation of the certificates and keys that users pass to `meshctl secret create`.
+// Tests the validation of the certificates and keys that users pass to `meshctl resource secret create`.
 import "reflect-metadata";
 import { expect, test } from "bun:test";
 import { generateKeyPairSync } from "node:crypto";

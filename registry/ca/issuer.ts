@@ -222,7 +222,7 @@ export class Issuer {
     };
   }
 
-  /** Hex SHA-256 of the trust anchor. Join tokens and `meshctl login` pin it. */
+  /** Hex SHA-256 of the trust anchor. Join tokens and `meshctl auth login` pin it. */
   get caSha256(): string {
     return sha256OfAnchor(this.anchor) ?? "";
   }

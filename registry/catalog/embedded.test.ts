@@ -57,8 +57,8 @@ test("a host that has not joined, or whose grant lacks the account, gives no end
   expect(found.value.endpoints.get("reviews.default.mesh")).toEqual([]);
   expect(found.value.services).toHaveLength(1);
   const [first, second] = found.value.warnings;
-  expect(first?.reason).toContain("meshctl token create --host a");
-  expect(second?.reason).toContain("meshctl grant add b default/reviews");
+  expect(first?.reason).toContain("meshctl host token create --host a");
+  expect(second?.reason).toContain("meshctl host grant add b default/reviews");
 });
 
 test("a ServiceEntry's hosts get virtual addresses and their ports", () => {

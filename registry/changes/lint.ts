@@ -150,7 +150,7 @@ function memberless(document: ResourceDocument, workloads: readonly ResourceDocu
     return [];
   const reason =
     same === undefined
-      ? `has no member yet: add a new host with \`meshctl token create --host HOST --service-account ${account}\`, or a joined one with \`meshctl grant add HOST ${account}\``
+      ? `has no member yet: add a new host with \`meshctl host token create --host HOST --service-account ${account}\`, or a joined one with \`meshctl host grant add HOST ${account}\``
       : `has no members: Workload ${namespace}/${name} has the same name`;
   return [{ document: titleOf(document), path: "spec.template", reason, severity: "warning" }];
 }

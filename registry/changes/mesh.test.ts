@@ -560,7 +560,9 @@ test("a WorkloadGroup without members is accepted with a hint on how hosts join 
     spec: { template: { serviceAccount: "vm" } },
   };
   const reasons = async () => (await mesh.validate([group])).map(({ reason }) => reason);
-  expect(await reasons()).toEqual([expect.stringContaining("meshctl grant add HOST default/vm")]);
+  expect(await reasons()).toEqual([
+    expect.stringContaining("meshctl host grant add HOST default/vm"),
+  ]);
   await join("vm-1", ["default/vm"]);
   expect(await reasons()).toEqual([]);
   expect((await apply([group])).ok).toBe(true);

@@ -1,4 +1,4 @@
-// Records the resources before and after each change, for diffs and `meshctl undo` (ADR 92). They
+// Records the resources before and after each change, for diffs and `meshctl resource undo` (ADR 92). They
 // are compressed, encrypted and stored with the audit record in the change's transaction.
 import { deflateRawSync, inflateRawSync } from "node:zlib";
 import type { LoggedRecord } from "#agent/api/operator/audit.ts";
@@ -23,7 +23,8 @@ export const OWN_SECRETS_MS = 3_600_000;
 
 export const NOT_UNDOABLE: Problem = {
   path: "",
-  reason: "this change is too large for `meshctl undo`: keep the files of the deleted resources",
+  reason:
+    "this change is too large for `meshctl resource undo`: keep the files of the deleted resources",
   severity: "warning",
 };
 

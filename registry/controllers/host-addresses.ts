@@ -175,7 +175,7 @@ export class HostAddresses {
         host: session.host,
         kept: stored,
         seen: to,
-        hint: "check its network, or pin its address: `meshctl token create --address`",
+        hint: "check its network, or pin its address: `meshctl host token create --address`",
       });
     }
     const sinceMs = before?.sinceMs ?? this.#deps.clock.wallMs();

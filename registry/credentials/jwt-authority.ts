@@ -131,7 +131,7 @@ export class JwtAuthority {
     if (text !== undefined) return JSON.parse(text) as StoredKey[];
     throw new StoreUnavailable(
       "the JWT-SVID keys cannot be decrypted",
-      "replace them: meshctl spiffe rotate --compromised",
+      "replace them: meshctl ca spiffe rotate --compromised",
     );
   }
 }

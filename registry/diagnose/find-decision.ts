@@ -171,7 +171,7 @@ const NO_ID: NotFound = {
 const NO_SUCH_HOST: NotFound = {
   code: "unknown_decision",
   message: "no host of this mesh has made that decision",
-  hint: "if the id is from another mesh, select that with `meshctl context use NAME`",
+  hint: "if the id is from another mesh, select that with `meshctl auth context use NAME`",
 };
 
 const hostDisconnected = (host: string): NotFound => ({

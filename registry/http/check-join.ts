@@ -98,7 +98,7 @@ async function isReserved({ use }: GroupJoin, store: Store): Promise<boolean> {
 }
 
 export const NEW_TOKEN = {
-  hint: "ask an operator for a new token: meshctl token create --host HOST",
+  hint: "ask an operator for a new token: meshctl host token create --host HOST",
 };
 
 export function refuseJoin(c: Context, refusal: JoinRefusal, host: string): Response {
@@ -122,7 +122,7 @@ function nextAfter(refusal: JoinRefusal, host: string): string {
     case "token_used": // The party that used the token now holds the host's certificate.
       return `${NEW_TOKEN.hint}. If ${host} did not use this one, another machine did: first run \`meshctl host remove ${host}\``;
     case "token_wrong_address":
-      return "`meshctl token list` shows the address blocks that the token admits";
+      return "`meshctl host token list` shows the address blocks that the token admits";
     case "name_taken":
       return "join with another --name, or without one; `meshctl host remove HOST` frees a name";
     case "group_full":

@@ -41,7 +41,7 @@ const SESSION_REFUSALS: Readonly<Record<SessionRefusal, string>> = {
   session_over: "your session has expired",
   unbound: "you no longer have a role binding",
 };
-const LOG_IN_AGAIN = `with an OpenID provider: \`meshctl login --oidc\`. With a token: ${NEW_OPERATOR_TOKEN}`;
+const LOG_IN_AGAIN = `with an OpenID provider: \`meshctl auth login --oidc\`. With a token: ${NEW_OPERATOR_TOKEN}`;
 const AFTER_RESTORE =
   "a restore suspends all earlier tokens: `meshctl server review` on the server lists them. `meshctl ca rotate --compromised` revokes them";
 
@@ -159,7 +159,7 @@ async function identify(
   { store, userSessions, clock, localSha256 }: OperatorAuthDeps,
 ): Promise<Result<Self, string>> {
   const secret = bearerOf(c);
-  if (secret === undefined) return err("this needs an operator's token: run `meshctl login`");
+  if (secret === undefined) return err("this needs an operator's token: run `meshctl auth login`");
   if (LOCAL_PATHS.test(c.req.path) && areEqualHashes(localSha256(), hashOfSecret(secret)))
     return ok({ operator: LOCAL_OPERATOR, roles: ["admin"] });
   const operator = await operatorOf(store, secret, clock.wallMs());

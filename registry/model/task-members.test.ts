@@ -139,7 +139,7 @@ test("a task on a host without the grant, or without an agent, is not an endpoin
   );
   expect(endpoints).toEqual([]);
   expect(reasons).toEqual([
-    "task f/1 has no identity: host vm2 is not granted default/api: run `meshctl grant add vm2 default/api`",
+    "task f/1 has no identity: host vm2 is not granted default/api: run `meshctl host grant add vm2 default/api`",
     "task f/2 has no identity: no joined host has the address 10.0.0.3",
   ]);
 });

@@ -246,7 +246,7 @@ class Members {
     if (other !== undefined)
       return `hosts ${host.name} and ${other.name} both have the address ${task.address}`;
     if (!host.serviceAccounts.includes(account))
-      return `host ${host.name} is not granted ${account}: run \`meshctl grant add ${host.name} ${account}\``;
+      return `host ${host.name} is not granted ${account}: run \`meshctl host grant add ${host.name} ${account}\``;
     const hasCapacity = (this.#occupiedOn(host.name).capacity.get(rule) ?? 0) > 0;
     return hasCapacity
       ? undefined

@@ -1,4 +1,4 @@
-// Admits plug-ins as `apply` does, but without a server or a store: for `meshctl plugin test` and
+// Admits plug-ins as `apply` does, but without a server or a store: for `meshctl resource plugin test` and
 // `npm run local`.
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { ok, type Result } from "#agent/base/result.ts";

@@ -1,5 +1,5 @@
 // The config server's Wasm modules: verified reads for agents, and a bounded store. A module that
-// no resource pins stays for `meshctl undo` until a new module needs its space.
+// no resource pins stays for `meshctl resource undo` until a new module needs its space.
 import { pinnedModules } from "#agent/api/extensions/plugin-resources.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
 import { Serial } from "#agent/base/serial.ts";

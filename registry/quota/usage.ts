@@ -32,7 +32,7 @@ export function usageOf(
     const found = (byLimit.get(name) ?? []).filter((one) => nameOf(one).includes(consumer));
     if (found.length > rowsMax)
       notes.add(
-        `${name} has ${found.length - rowsMax} more consumers: find one with \`meshctl quota --consumer\`.`,
+        `${name} has ${found.length - rowsMax} more consumers: find one with \`meshctl policy quota --consumer\`.`,
       );
     const about = { limit: name, rate: limit.rate, isDryRun: limit.isDryRun };
     if (found.length === 0 && consumer === "")

@@ -7,7 +7,7 @@
 //   PREFIX/page/SEQUENCE-ATTEMPT-BUCKET-PART      a piece of a bucket's records, JSON
 //   PREFIX/audit/LOG/head                         the newest audit records, sealed; see consul-audit.ts
 //   PREFIX/audit/LOG/INDEX                        older records, sealed; PREFIX/audit-part/... if they are long
-//   PREFIX/undo-edits/VERSION                     the resources of a change for `meshctl undo`, encrypted and sealed
+//   PREFIX/undo-edits/VERSION                     the resources of a change for `meshctl resource undo`, encrypted and sealed
 //
 // SEQUENCE counts heads. An unreferenced page whose sequence the head has reached can never be
 // referenced again. That makes sweeping safe while other servers write.

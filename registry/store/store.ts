@@ -55,7 +55,7 @@ export interface HostSettings {
 /** How a host joined with a group token. */
 export interface HostGroup {
   readonly name: string;
-  /** As `meshctl token list` shows it. */
+  /** As `meshctl host token list` shows it. */
   readonly tokenId: string;
   /**
    * Distinguishes this member from earlier and later hosts of the same name. It is a prefix of its
@@ -262,7 +262,7 @@ export interface Allocation {
   readonly source?: string;
 }
 
-/** A store retains the resources of this many changes for `meshctl undo`, at up to 64 KB each. */
+/** A store retains the resources of this many changes for `meshctl resource undo`, at up to 64 KB each. */
 export const UNDO_CHANGES_MAX = 1_000;
 
 /** An encrypted secret, such as a gateway's key. The store cannot read it: see keys/secret-cipher.ts. */
@@ -512,7 +512,7 @@ const isRepeat = (
   before?.joinedAtMs === usedAtMs;
 
 /**
- * Length of the hash prefix that is a token's id in `meshctl token list`. It reveals nothing about
+ * Length of the hash prefix that is a token's id in `meshctl host token list`. It reveals nothing about
  * the secret.
  */
 export const TOKEN_ID_CHARS = 12;

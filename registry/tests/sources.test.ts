@@ -99,9 +99,12 @@ test("unavailable sources change nothing, also across a restart, and `meshctl st
   expect((await status()).version).toBe(version);
   const env = { IRONMESH_CONFIG: `${directory}/contexts` };
   const { url = "", caSha256 = "", operatorTokenFile = "" } = registry ?? {};
-  await meshctl(["login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile], {
-    env,
-  });
+  await meshctl(
+    ["auth", "login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile],
+    {
+      env,
+    },
+  );
   const { out } = await meshctl(["status"], { env });
   expect(out).toMatch(/^legacy +file +UNREACHABLE for \d+s +1 +1 +0$/m);
   expect(out).toMatch(/^mesos +mesos +UNREACHABLE for \d+s +1 +1 +1$/m);

@@ -191,7 +191,7 @@ before_removal() {
   systemctl stop $units
   systemctl stop ironmesh-undo.path ironmesh-undo.service 2>/dev/null || :
   # Falls back to the pinned build if the installed one is broken.
-  if /usr/bin/meshctl redirect remove >/dev/null || "$libexec/meshctl" redirect remove >/dev/null; then
+  if /usr/bin/meshctl host redirect remove >/dev/null || "$libexec/meshctl" host redirect remove >/dev/null; then
     remove_builds
     return 0
   fi

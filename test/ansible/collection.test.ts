@@ -131,7 +131,15 @@ describe.each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => {
       await eventually("the server starts", () => existsSync(access), 60_000);
       const hash = readFileSync(join(state, "ca-sha256"), "utf8").trim();
       const url = JSON.parse(readFileSync(access, "utf8")).server;
-      await meshctl(["login", url, "--ca-sha256", hash, "--token-file", `${state}/operator-token`]);
+      await meshctl([
+        "auth",
+        "login",
+        url,
+        "--ca-sha256",
+        hash,
+        "--token-file",
+        `${state}/operator-token`,
+      ]);
       await meshctl(["apply", "-f", "-"], policies("manual"));
       write("a/mesh.yaml", `# {{ not a template }}\n${policies("a1", "a2")}`);
       write("b/mesh.yaml", policies("b1", "b2"));

@@ -171,14 +171,23 @@ async function startServer(site: Site): Promise<number> {
   await until("the config server", () => /^config server /m.test(readFileSync(log, "utf8")));
   const caSha256 = readFileSync(`${state}/ca-sha256`, "utf8").trim();
   const token = ["--token-file", `${state}/operator-token`, "--context", "bench"];
-  meshctlOf(site, "login", `https://${address}:15010`, "--ca-sha256", caSha256, ...token);
+  meshctlOf(site, "auth", "login", `https://${address}:15010`, "--ca-sha256", caSha256, ...token);
   return pid;
 }
 
 export function join(host: string): void {
   const site = siteOf(host);
   const account = host === site.b ? "default/backend" : "default/client";
-  const shown = meshctlOf(site, "token", "create", "--host", host, "--service-account", account);
+  const shown = meshctlOf(
+    site,
+    "host",
+    "token",
+    "create",
+    "--host",
+    host,
+    "--service-account",
+    account,
+  );
   const token = /im1\.[A-Za-z0-9_-]+/.exec(shown)?.[0] ?? "";
   const state = directoryFor(host, AGENT_UID);
   const command = [programOf(host), "join", "-", "--no-check", "--state-dir", state];

@@ -173,7 +173,16 @@ test.skipIf(!can)(
     const { page } = browser;
     const paths = [`/dashboard/recording?id=${recordingId}`, "/dashboard/refusals"];
     const refusal = `/dashboard/refusal?id=${decisionId}`;
-    const made = await mesh.meshctl("operator", "create", "rita", "--role", "read", "-o", "json");
+    const made = await mesh.meshctl(
+      "auth",
+      "operator",
+      "create",
+      "rita",
+      "--role",
+      "read",
+      "-o",
+      "json",
+    );
     await page.getByText("Log out").click();
     await page.waitForSelector("#token");
     for (const path of [...paths, refusal, "/dashboard/recordings"])
@@ -182,11 +191,11 @@ test.skipIf(!can)(
     await page.getByText("this needs the role tap:default").waitFor();
     for (const path of paths)
       expect(await fetched(path)).toMatch(/^200 (?!.*\/status\/).*tap:default/);
-    expect(await mesh.meshctl("audit")).not.toMatch(/rita +read/);
-    await mesh.meshctl("operator", "roles", "rita", "tap:default");
+    expect(await mesh.meshctl("auth", "audit")).not.toMatch(/rita +read/);
+    await mesh.meshctl("auth", "operator", "roles", "rita", "tap:default");
     await Promise.all([mesh.kill("a"), mesh.kill("b")]);
     for (const path of [paths[0] ?? "", refusal])
       expect(await fetched(path)).toContain("/status/201");
-    expect(await mesh.meshctl("audit")).toMatch(/rita +read recorded and refused calls/);
+    expect(await mesh.meshctl("auth", "audit")).toMatch(/rita +read recorded and refused calls/);
   },
 );

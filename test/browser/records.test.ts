@@ -27,7 +27,7 @@ beforeAll(async () => {
   mesh = await viewedMesh();
   await mesh.steady({ vm1: [sample("cart", "orders")] });
   const { url, caSha256, operatorTokenFile } = mesh.registry;
-  await run(`meshctl login ${url} --ca-sha256 ${caSha256} --token-file ${operatorTokenFile}`);
+  await run(`meshctl auth login ${url} --ca-sha256 ${caSha256} --token-file ${operatorTokenFile}`);
   browser = await openBrowser(mesh.registry);
   ({ page } = browser);
   page.setDefaultTimeout(60_000);
@@ -236,6 +236,6 @@ test("quotas: the page shows each consumer, the most used first", async () => {
   }
   await shows("84 % used");
   expect(await column(1)).toEqual([...keys.slice(1), "<img src=x>", "(unused)"]);
-  expect((await run("meshctl quota")).out).toMatch(/ba7816\w+ +42,?(100|09\d) /);
+  expect((await run("meshctl policy quota")).out).toMatch(/ba7816\w+ +42,?(100|09\d) /);
   await checkView("quotas");
 });

@@ -129,7 +129,7 @@ describe("a slow canary", () => {
       await page.locator("caption:text-is('Routes')").scrollIntoViewIfNeeded();
       expect([...faults, ...(await faultsOf("canary-breakdown"))]).toEqual([]);
       await page.click(".marked tr:has-text('reviews-v2') a");
-      await page.waitForSelector("text=meshctl undo");
+      await page.waitForSelector("text=meshctl resource undo");
     },
     TIMEOUT_MS,
   );

@@ -226,7 +226,7 @@ function underDeno(deno: string): void {
     const first = await serve();
     const caSha256 = readFileSync(join(state, "ca-sha256"), "utf8").trim();
     const known = ["--ca-sha256", caSha256, "--token-file", join(state, "operator-token")];
-    meshctl("login", first.url, ...known);
+    meshctl("auth", "login", first.url, ...known);
     meshctl("apply", "-f", "cli/demo/examples/canary-90-10.yaml");
     expect(meshctl("get", "virtualservices")).toMatch(/^VirtualService +default +reviews/m);
     const files = ["workloads", "policy-test", "authorize-reviews"].map(
@@ -237,16 +237,18 @@ function underDeno(deno: string): void {
     meshctl(...prune, ...files);
     expect(meshctl(...prune, ...files.slice(0, 1))).toMatch(/reviews-readers +deleted/);
     expect(
-      meshctl("token", "create", "--host", "vm1", "--service-account", "default/reviews"),
+      meshctl("host", "token", "create", "--host", "vm1", "--service-account", "default/reviews"),
     ).toMatch(/im1\.\S{100}/);
-    meshctl("audit", "export", "--append-to", join(directory, "audit"));
-    expect(meshctl("audit", "verify", join(directory, "audit"))).toContain("certificates: ok: 1 ");
+    meshctl("auth", "audit", "export", "--append-to", join(directory, "audit"));
+    expect(meshctl("auth", "audit", "verify", join(directory, "audit"))).toContain(
+      "certificates: ok: 1 ",
+    );
     // Deno treats a resumed session as authorized, even if its certificate was invalid.
     const [refusal, afterResuming] = await requestAsImpostor(new URL(first.url));
     expect([refusal.slice(0, 12), afterResuming]).toEqual(["HTTP/1.1 401", ""]);
     expect(await first.stop()).toBe(0);
     const second = await serve();
-    meshctl("login", second.url, ...known);
+    meshctl("auth", "login", second.url, ...known);
     expect(meshctl("get", "virtualservices")).toMatch(/^VirtualService +default +reviews/m);
     expect(await second.stop()).toBe(0);
   });

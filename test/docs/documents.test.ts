@@ -161,15 +161,16 @@ async function helpOf(path: readonly string[]): Promise<string> {
 }
 
 async function whatIsMissing(words: readonly string[]): Promise<string | undefined> {
-  const [name = "", below = ""] = words;
-  if (!/^[a-z]+$/.test(name)) return undefined;
-  let help = await helpOf([name]);
-  if (help === "") return name;
-  if (/^Commands:/m.test(help) && /^[a-z]+$/.test(below)) {
-    const more = await helpOf([name, below]);
-    if (more === "") return `${name} ${below}`;
-    help += more;
+  let help = "";
+  for (const [index, word] of words.entries()) {
+    if (!/^[a-z][a-z-]*$/.test(word)) break;
+    const path = words.slice(0, index + 1);
+    const own = await helpOf(path);
+    if (own === "") return path.join(" ");
+    help += own;
+    if (!/^Usage: .*\[command\]/.test(own)) break;
   }
+  if (help === "") return undefined;
   return words.find((word) => {
     const [option] = /^--[a-z][a-z0-9-]*/.exec(word) ?? [];
     return option !== undefined && !new RegExp(`${option}\\b(?!-)`).test(help);

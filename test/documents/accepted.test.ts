@@ -1,4 +1,4 @@
-// Tests that `meshctl validate` accepts real-world Istio documents, unless Istio or Kubernetes
+// Tests that `meshctl resource validate` accepts real-world Istio documents, unless Istio or Kubernetes
 // rejects them too. Agents must be able to compile every accepted document.
 import { expect, test } from "bun:test";
 import type { Problem } from "#agent/base/result.ts";
@@ -97,7 +97,9 @@ interface Validated {
 
 /** [path, reason] of each problem. */
 async function validate(text: string): Promise<readonly (readonly [string, string])[]> {
-  const { exitCode, out } = await meshctl(["validate", "-f", "-", "-o", "json"], { stdin: text });
+  const { exitCode, out } = await meshctl(["resource", "validate", "-f", "-", "-o", "json"], {
+    stdin: text,
+  });
   const { isValid, problems }: Validated = JSON.parse(out);
   expect(isValid).toBe(exitCode === 0);
   expect(problems.some(({ severity }) => severity === "error")).toBe(!isValid);

@@ -110,7 +110,7 @@ describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
   test("finds leftover mesh rules on a host that is not a member", async () => {
     await applyRedirect(planned(BACKENDS[0]), lab.runner);
     const { problems } = await check();
-    expect(problems).toMatchObject([{ check: "own-rules", hint: "meshctl redirect remove" }]);
+    expect(problems).toMatchObject([{ check: "own-rules", hint: "meshctl host redirect remove" }]);
     await removeRedirect(lab.runner);
   });
 

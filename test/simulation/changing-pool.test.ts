@@ -75,7 +75,7 @@ class LoneMember {
     this.swim.receive(encodePacket({ message: { is: "gossip", from: claim.by }, claims: [claim] }));
   }
 
-  /** The members that `meshctl members` would show as down. */
+  /** The members that `meshctl host members` would show as down. */
   get down(): Set<string> {
     return new Set(this.swim.members.flatMap(({ name, isDown }) => (isDown ? name : [])));
   }

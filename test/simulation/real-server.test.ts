@@ -269,7 +269,7 @@ test("a reused join token is rejected with token_used and a hint", async () => {
   if (twice.ok) throw new Error("joined twice");
   expect(twice.error.code).toBe("refused");
   expect(twice.error.message).toContain("token_used");
-  expect(twice.error.hint).toContain("meshctl token create");
+  expect(twice.error.hint).toContain("meshctl host token create");
 });
 
 test("a join token with another CA's hash is rejected before anything is sent", async () => {

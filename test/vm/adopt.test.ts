@@ -128,7 +128,7 @@ test.skipIf(!isHere)(
 );
 
 test.skipIf(!isHere)("an unconfirmed redirect does not come back after a power cut", async () => {
-  await b.sh("meshctl redirect remove; meshctl redirect apply --confirm-within 10m");
+  await b.sh("meshctl host redirect remove; meshctl host redirect apply --confirm-within 10m");
   expect([await hasRules(), await b.sh("systemctl is-active ironmesh-undo.service")]).toEqual([
     true,
     "active",
@@ -139,7 +139,7 @@ test.skipIf(!isHere)("an unconfirmed redirect does not come back after a power c
     (await b.exec("meshctl", "status", "--agent")).stdout.includes("was undone"),
   );
   expect(await hasRules()).toBe(false);
-  await b.sh("meshctl redirect apply --confirm-within 60s; meshctl redirect confirm");
+  await b.sh("meshctl host redirect apply --confirm-within 60s; meshctl host redirect confirm");
   await eventually("the watchdog exits", async () =>
     (await b.exec("systemctl", "is-active", "ironmesh-undo.service")).stdout.startsWith("inactive"),
   );

@@ -121,7 +121,7 @@ describe.skipIf(!isHere).each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => 
     expect(await b.sh(hash)).toBe(await a.sh(hash));
     for (const server of [a, b]) {
       expect(await policiesOn(server)).toEqual(["one", "two"]);
-      expect(await server.sh(`${MESHCTL} grant list`)).toMatch(
+      expect(await server.sh(`${MESHCTL} host grant list`)).toMatch(
         /^web-1 +default\/details, default\/productpage/m,
       );
     }

@@ -111,11 +111,11 @@ test.skipIf(!isHere)("the second run changes nothing", async () => {
 test.skipIf(!isHere)("the role replaces its operator token two weeks before expiry", async () => {
   const meshctl = "IRONMESH_CONFIG=/etc/ironmesh/operator.json meshctl";
   const self = async (): Promise<LoginResponse> =>
-    JSON.parse(await machine("a").sh(`${meshctl} whoami -o json`));
+    JSON.parse(await machine("a").sh(`${meshctl} auth whoami -o json`));
   const daysLeft = async () => (((await self()).expiresAtMs ?? 0) - Date.now()) / 86_400_000;
   const state = "/var/lib/ironmesh/server";
   await machine("a").sh(
-    `${meshctl} operator create ${(await self()).operator} --replace --ttl 13d --state-dir ${state} | ${meshctl} login "$(grep -o 'https://[^"]*' ${state}/local-access.json)" --ca-sha256 "$(cat ${state}/ca-sha256)"`,
+    `${meshctl} auth operator create ${(await self()).operator} --replace --ttl 13d --state-dir ${state} | ${meshctl} auth login "$(grep -o 'https://[^"]*' ${state}/local-access.json)" --ca-sha256 "$(cat ${state}/ca-sha256)"`,
   );
   expect(await daysLeft()).toBeLessThan(14);
   expect((await play(SITE, "--limit", "store-1")).code).toBe(0);
@@ -132,7 +132,7 @@ test.skipIf(!isHere)(
       expect(changesOf(recap)).toEqual(NAMES.map(() => changes));
     }
     const listed = await machine("a").sh(
-      "IRONMESH_CONFIG=/etc/ironmesh/operator.json meshctl grant list",
+      "IRONMESH_CONFIG=/etc/ironmesh/operator.json meshctl host grant list",
     );
     expect(listed).toMatch(
       /^store-1 +default\/.+default\/extra|^store-1 +default\/extra, default\//m,

@@ -73,7 +73,7 @@ async function confirm(server: Machine, review: string, address: string): Promis
   await run(server, "restore", "confirm ID", /server confirm ([0-9a-f]+)/.exec(review)?.[1]);
   await run(server, "restore", "--reinstate");
   for (const host of [a, b]) await untilConnected(host, address);
-  await b.sh("meshctl renew");
+  await b.sh("meshctl host renew");
 }
 
 async function withoutFailures(act: () => Promise<void>): Promise<void> {
@@ -123,11 +123,11 @@ describe.skipIf(!canBoot("backup, restore and move", ["age"]))("a config server"
       expect(review).toMatch(/host stolen +membership revoked/);
       expect(review).toMatch(/host b +joined after the backup/);
       expect(await statusOf("secret")).toBe("403");
-      await c.sh(/meshctl login .*/.exec(review)?.[0] ?? "false");
+      await c.sh(/meshctl auth login .*/.exec(review)?.[0] ?? "false");
       const second = await run(c, "restore", "--resources");
       expect(second).not.toContain("on hosts");
       c.write("root/.config/ironmesh/contexts.json", contexts, 0o600);
-      expect((await c.exec("meshctl", "whoami")).stderr).toContain("a restore suspends");
+      expect((await c.exec("meshctl", "auth", "whoami")).stderr).toContain("a restore suspends");
       await confirm(c, second, ADDRESS.c);
     });
   });
@@ -148,7 +148,9 @@ describe.skipIf(!canBoot("backup, restore and move", ["age"]))("a config server"
       const review = await run(a, "moving", "--advertise mesh-2");
       expect(review).toContain("no differences");
       await confirm(a, review, "mesh-2");
-      expect(await c.sh("meshctl status >/dev/null; meshctl context list")).toContain("mesh-2");
+      expect(await c.sh("meshctl status >/dev/null; meshctl auth context list")).toContain(
+        "mesh-2",
+      );
     }));
 
   test("moves to an address that no host knows", async () => {

@@ -99,7 +99,7 @@ test.skipIf(!isHere)("the Ansible roles install server and agent from a package"
       await machine.sh("ls /etc/systemd/system/ironmesh* /usr/local/bin/* 2>/dev/null || :"),
     ).toBe("");
   await c.sh(
-    "meshctl operator create me --state-dir /var/lib/ironmesh/server | meshctl login https://127.0.0.1:15010 --ca-sha256 $(cat /var/lib/ironmesh/server/ca-sha256)",
+    "meshctl auth operator create me --state-dir /var/lib/ironmesh/server | meshctl auth login https://127.0.0.1:15010 --ca-sha256 $(cat /var/lib/ironmesh/server/ca-sha256)",
   );
   c.write("root/r.yaml", REVIEWS_AND_CALLER);
   await c.sh("meshctl apply -f /root/r.yaml");
@@ -142,7 +142,7 @@ test.skipIf(!isHere)(
     expect(new Set(statuses)).toEqual(new Set(["200", "500"])); // neither handover lost a request
     expect(await running(a)).toBe("1.0");
     expect(await b.sh("systemctl show -P MainPID ironmesh-agent")).toBe(pid);
-    expect(await c.sh("meshctl audit")).toMatch(/upgrade: try on a \(2\.0-/);
+    expect(await c.sh("meshctl auth audit")).toMatch(/upgrade: try on a \(2\.0-/);
   },
 );
 

@@ -39,7 +39,7 @@ beforeAll(async () => {
   machines.push(await Machine.boot("b", hosts.namespaceOf("b")));
   [server, a, b] = machines as [Machine, Machine, Machine];
   token = await server.sh(
-    "meshctl token create --group web --label role=web --service-account web --max-hosts 3 --ttl 30d --remove-after 1h",
+    "meshctl host token create --group web --label role=web --service-account web --max-hosts 3 --ttl 30d --remove-after 1h",
   );
   server.write("root/web.yaml", readFileSync("docs/examples/scaling-group.yaml", "utf8"));
   await server.sh("meshctl apply -f /root/web.yaml");
@@ -160,7 +160,7 @@ test.skipIf(!isHere)(
       await server.sh(`meshctl host set ${name} --remove-after 10s`);
     await eventually(
       "the server's gossip sees both hosts alive",
-      async () => (await server.sh("meshctl members | grep -c alive || true")) === "2",
+      async () => (await server.sh("meshctl host members | grep -c alive || true")) === "2",
       60_000,
     );
     await Promise.all([a, b].map((machine) => machine.sh("systemctl stop ironmesh-agent")));
@@ -200,7 +200,7 @@ test.skipIf(!isHere)(
     await server.sh("meshctl host remove web-b");
     await untilJournalHas(b, "an operator removed web-b", 90_000);
     expect(await members()).not.toContain("web-b");
-    await b.sh("meshctl leave --purge");
+    await b.sh("meshctl host leave --purge");
     expect(
       await b.sh(
         "systemctl list-units --all --plain --no-legend 'ironmesh-*'; find /etc /var/lib -name '*ironmesh*'",

@@ -46,11 +46,12 @@ afterAll(async () => {
 /** The output so far. The reader copies the printed login command and each host's token from it. */
 const outputs: string[] = [];
 function filledIn(script: string, label: string): string {
-  const login = outputs.flatMap((text) => /^ +(meshctl login .*)$/m.exec(text)?.[1] ?? [])[0] ?? "";
+  const login =
+    outputs.flatMap((text) => /^ +(meshctl auth login .*)$/m.exec(text)?.[1] ?? [])[0] ?? "";
   const tokens = outputs.flatMap((text) => text.match(/^im1\.\S+$/gm) ?? []);
   const token = tokens[label === "vm1" ? 0 : 1] ?? "";
   return script
-    .replace(/^meshctl login .*$/m, login)
+    .replace(/^meshctl auth login .*$/m, login)
     .replace("meshctl join -", `echo ${token} | meshctl join -`);
 }
 

@@ -44,8 +44,8 @@ step check cat /run/check
 
 meshctl server --state-dir $state/server --advertise 192.0.2.1 >/run/server.log 2>&1 &
 wait_for test -e $state/server/local-access.json
-meshctl login https://192.0.2.1:15010 --ca-sha256 "$(cat $state/server/ca-sha256)" <$state/server/operator-token
-token=$(meshctl token create --host old --service-account=default/{reviews,productpage,sliced} 2>&1 | grep -o 'im1\.[A-Za-z0-9_-]*')
+meshctl auth login https://192.0.2.1:15010 --ca-sha256 "$(cat $state/server/ca-sha256)" <$state/server/operator-token
+token=$(meshctl host token create --host old --service-account=default/{reviews,productpage,sliced} 2>&1 | grep -o 'im1\.[A-Za-z0-9_-]*')
 step join meshctl join - --no-service --no-check <<<"$token"
 meshctl apply -f /resources.yaml
 chown -R 990:990 $state/agent
@@ -64,7 +64,7 @@ wait $agent
 iptables -t nat -F
 step guard from_outside
 rm /etc/modprobe.d/old.conf
-step stock sh -c 'meshctl redirect apply --no-dns; nft list tables; iptables-save | grep -ci refuse_in'
+step stock sh -c 'meshctl host redirect apply --no-dns; nft list tables; iptables-save | grep -ci refuse_in'
 iptables -t nat -F
 step stock-guard from_outside
 step log tail -n 20 /run/agent.log

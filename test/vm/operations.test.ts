@@ -15,7 +15,7 @@ setDefaultTimeout(900_000);
 const isHere = canBoot("the operations pages", ["rpmbuild"]);
 const STATE = "/var/lib/ironmesh/server";
 const CONFIG = "/etc/ironmesh/server.conf";
-const LOGIN = `meshctl login https://${ADDRESS.c}:15010 --ca-sha256 $(cat ${STATE}/ca-sha256)`;
+const LOGIN = `meshctl auth login https://${ADDRESS.c}:15010 --ca-sha256 $(cat ${STATE}/ca-sha256)`;
 const CURL = "curl -s -m 5 -o /dev/null -w %{http_code}";
 const CALL = `runuser -u productpage -- ${CURL} http://reviews:9080/`;
 const PLAINTEXT = `${CURL} http://${ADDRESS.a}:9080/`;
@@ -86,7 +86,7 @@ describe.skipIf(!isHere)("docs/operations", () => {
     const labelled = REVIEWS_AND_CALLER.replace("namespace: default", "labels: { app: reviews }");
     await c.sh(`meshctl apply --wait -f - <<<'${labelled}'`);
     await expectTraffic();
-    await until(a, "meshctl members --agent", /^b .*alive/m);
+    await until(a, "meshctl host members --agent", /^b .*alive/m);
     await until(a, `${CURL} 127.0.0.1:15020/healthz/ready`, /200/);
   });
 
@@ -128,7 +128,7 @@ describe.skipIf(!isHere)("docs/operations", () => {
       await runScript(line.includes("on the host") ? a : c, command);
     }
     const configs = ["endpoints", "policies", "routes"].map((name) => `meshctl config ${name}`);
-    await runCode(a, "troubleshooting", ...configs, "meshctl renew", "agent --check-config");
+    await runCode(a, "troubleshooting", ...configs, "meshctl host renew", "agent --check-config");
     await runCode(b, "production-checklist", "meshctl check");
     a.write("etc/systemd/system/ironmesh-agent.service.d/low.conf", "[Service]\nLimitNOFILE=9000");
     await a.sh("systemctl daemon-reload");
@@ -142,12 +142,12 @@ describe.skipIf(!isHere)("docs/operations", () => {
     await c.sh(`${codeOf("operators", "create ann")} | ${LOGIN} --context staging`);
     await c.sh(`${LOGIN} --context prod <${STATE}/operator-token`);
     await run("shop-ci", "grafana", "roles ann", "operator list", "extend ann", "token list");
-    expect(await c.sh("meshctl whoami --context staging")).toContain("write:search");
+    expect(await c.sh("meshctl auth whoami --context staging")).toContain("write:search");
     await run("context list", "ann --replace", "revoke ann", "ann --state-dir", "audit --match");
     expect(await c.sh("cat /root/audit.csv")).toContain("grafana");
     await c.sh("meshctl delete -f /root/strict.yaml");
     await until(c, PLAINTEXT, /200/);
-    const version = /(\d+) +admin +delete/.exec(await c.sh("meshctl audit"))?.[1];
+    const version = /(\d+) +admin +delete/.exec(await c.sh("meshctl auth audit"))?.[1];
     await runScript(c, codeOf("operators", "undo 42").replaceAll("42", `${version}`));
     await until(c, PLAINTEXT, /000/);
   });
@@ -159,7 +159,7 @@ describe.skipIf(!isHere)("docs/operations", () => {
     await expectTraffic();
     await revoke("default/cache");
     await until(b, CALL, /000|503/);
-    await c.sh("meshctl grant add a default/reviews");
+    await c.sh("meshctl host grant add a default/reviews");
     await expectTraffic();
     await revoke("revoke vm1");
     await until(b, CALL, /000|503/);
@@ -226,7 +226,7 @@ describe.skipIf(!isHere)("docs/operations", () => {
     await b.sh("systemctl start ironmesh-server");
     await expectConnected();
     await runCode(c, "root-rotation", "rotate --compromised");
-    expect((await c.exec("meshctl", "whoami")).code).toBe(1);
+    expect((await c.exec("meshctl", "auth", "whoami")).code).toBe(1);
     await c.sh(`${LOGIN} <${STATE}/operator-token`);
     await expectConnected();
     await expectTraffic();

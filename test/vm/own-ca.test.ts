@@ -49,7 +49,7 @@ test.skipIf(!isHere)("a server starts with an imported CA, and renews it by a CS
   const home = c.path("root");
   const issuer = opensslCa(home, opensslCa(home, undefined, { key: "RSA" }));
   renameSync(opensslCa(home, issuer), `${home}/cacerts`);
-  await c.sh(/meshctl login .*/.exec(await runBlock(c, "ca import"))?.[0] ?? "false");
+  await c.sh(/meshctl auth login .*/.exec(await runBlock(c, "ca import"))?.[0] ?? "false");
   await runBlock(c, "ca csr");
   renameSync(opensslCa(home, issuer, { csr: await c.sh("cat /root/ca.csr") }), `${home}/next`);
   await c.sh("meshctl ca import /root/next");

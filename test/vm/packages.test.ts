@@ -118,7 +118,7 @@ test.skipIf(!isHere)("server install and join use the package's files", async ()
   await install(c, deb);
   const { code, stderr } = await c.exec("meshctl", "server", "install");
   expect({ code, stderr }).toMatchObject({ code: 0 });
-  await c.sh(/^ +(meshctl login .*)$/m.exec(stderr)?.[1] ?? "false");
+  await c.sh(/^ +(meshctl auth login .*)$/m.exec(stderr)?.[1] ?? "false");
   await operator(
     c,
     `cat > /root/r.yaml <<'EOF'\n${REVIEWS_AND_CALLER}\nEOF\nmeshctl apply -f /root/r.yaml`,
@@ -227,7 +227,7 @@ test.skipIf(!isHere)(
 );
 
 test.skipIf(!isHere)("after leave and purge nothing is left", async () => {
-  await b.sh("meshctl leave --purge");
+  await b.sh("meshctl host leave --purge");
   expect(await statusOf(b)).toBe("installed");
   for (const machine of [a, b]) {
     await machine.sh("apt-get purge -y ironmesh 2>&1");

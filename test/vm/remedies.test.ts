@@ -56,7 +56,7 @@ async function carryOut({ message: found, hint: next = "" }: Finding): Promise<v
   console.log(`${found}\n  ${command}`);
   if (command.startsWith("meshctl join -"))
     await a.sh(`echo ${await joinToken(c, "a", [])} | ${command} 2>&1`);
-  else if (command.startsWith("meshctl grant")) await c.sh(command);
+  else if (command.startsWith("meshctl host grant")) await c.sh(command);
   else await a.sh(command);
 }
 

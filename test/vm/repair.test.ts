@@ -103,7 +103,9 @@ for (const [what, script] of Object.entries(CHANGES))
   test.skipIf(!isHere)(`${what}: the agent restores its rules`, async () => {
     await a.sh(script);
     await eventually("the rules are as planned", async () =>
-      (await a.exec("meshctl", "redirect", "status")).stdout.includes("the rules are as planned"),
+      (await a.exec("meshctl", "host", "redirect", "status")).stdout.includes(
+        "the rules are as planned",
+      ),
     );
     await untilReachable();
     await untilSettled(a);

@@ -49,9 +49,9 @@ installed() {
   meshctl server install --advertise 192.0.2.1
   local state=/var/lib/ironmesh/server
   wait_for test -e $state/local-access.json
-  meshctl login https://192.0.2.1:15010 --ca-sha256 "$(cat $state/ca-sha256)" <$state/operator-token
+  meshctl auth login https://192.0.2.1:15010 --ca-sha256 "$(cat $state/ca-sha256)" <$state/operator-token
   meshctl apply -f /srv/resources.yaml
-  meshctl token create --host a --service-account=default/{reviews,productpage,stranger} 2>&1 |
+  meshctl host token create --host a --service-account=default/{reviews,productpage,stranger} 2>&1 |
     grep -o 'im1\.[A-Za-z0-9_-]*' | head -n 1 | meshctl join - --no-check
   wait_for is_in_mesh
   domains
@@ -88,7 +88,7 @@ upgraded() {
 # Starts the units as a boot does, with the other back end. Then upgrades in place.
 restarted() {
   systemctl stop ironmesh-agent ironmesh-redirect
-  meshctl redirect remove
+  meshctl host redirect remove
   echo 'redirect nft' >>/etc/ironmesh/agent.conf
   systemctl start ironmesh-agent
   systemctl reload ironmesh-agent

@@ -146,7 +146,7 @@ test.skipIf(!isHere)(
       (await problems(b)).some((text) => text.includes("this host has no slice batch.slice")),
     );
     await eventually("the redirect matches the plan without the slice", async () => {
-      const { stdout } = await b.exec("meshctl", "redirect", "status");
+      const { stdout } = await b.exec("meshctl", "host", "redirect", "status");
       return stdout.includes("the rules are as planned; workload");
     });
     await b.sh("systemctl start batch.slice");
@@ -274,7 +274,7 @@ test.skipIf(!isHere)(
     expect(await a.sh("nft list tables")).toContain("table inet ironmesh_guard");
     await untilRestarted(a, count);
     expect(await held()).toBe(pid);
-    expect(await a.sh("meshctl redirect status")).toContain("the rules are as planned");
+    expect(await a.sh("meshctl host redirect status")).toContain("the rules are as planned");
     await untilSettled(a);
   },
 );
@@ -450,7 +450,7 @@ test.skipIf(!isHere)(
   async () => {
     for (const machine of [a, b]) {
       await machine.sh(
-        "rm -f /tmp/stop; cp /usr/local/bin/meshctl /root/.meshctl; meshctl leave --purge",
+        "rm -f /tmp/stop; cp /usr/local/bin/meshctl /root/.meshctl; meshctl host leave --purge",
       );
       expect(
         (await filesOf(machine)).filter((path) => before.get(machine)?.includes(path) !== true),
@@ -469,7 +469,7 @@ test.skipIf(!isHere)(
         ),
       ).toBe("");
       // A second leave works too.
-      expect(await machine.sh("/root/.meshctl leave --purge")).toContain("no agent runs here");
+      expect(await machine.sh("/root/.meshctl host leave --purge")).toContain("no agent runs here");
     }
   },
 );

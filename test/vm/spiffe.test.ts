@@ -69,7 +69,7 @@ test.skipIf(!isHere)("a client with a bind mount survives an upgrade and a resta
 });
 
 test.skipIf(!isHere)("a web server's user can read the exported documents", async () => {
-  await a.sh("umask 022; meshctl spiffe export /srv/www");
+  await a.sh("umask 022; meshctl ca spiffe export /srv/www");
   const read = (path: string) =>
     a.sh(`setpriv --reuid daemon cat /srv/www/${path}`).then(JSON.parse);
   expect(await read(".well-known/openid-configuration")).toMatchObject({

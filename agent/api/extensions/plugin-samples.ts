@@ -1,4 +1,4 @@
-// The input and the output of `meshctl plugin test`.
+// The input and the output of `meshctl resource plugin test`.
 import * as z from "zod";
 import { fields, nonEmptyList } from "#agent/api/schema/schema-parts.ts";
 

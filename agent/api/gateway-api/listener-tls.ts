@@ -31,7 +31,7 @@ export const caCertificateRef = {
   group,
   kind: z.enum(["ConfigMap", "Secret"]).describe("Both refer to a credential."),
   name: resourceName.describe(
-    "Credential that holds the CA certificates as `ca.crt`: `meshctl secret create NAME --ca FILE`.",
+    "Credential that holds the CA certificates as `ca.crt`: `meshctl resource secret create NAME --ca FILE`.",
   ),
 };
 const caCertificateRefs = nonEmptyList(

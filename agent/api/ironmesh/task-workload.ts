@@ -70,7 +70,7 @@ export const taskWorkloadSpec = fields({
     .optional()
     .describe("Narrows the selection to tasks with these labels (Marathon) or `meta` (Nomad)."),
   serviceAccount: dnsLabel.describe(
-    "The identity of the selected tasks. A task gets it only on a host that is granted it (`meshctl grant`).",
+    "The identity of the selected tasks. A task gets it only on a host that is granted it (`meshctl host grant`).",
   ),
   workloadApi,
   services: servicesWith(servicePort, {})

@@ -154,7 +154,7 @@ export const workloadSpec = fields({
       "The workload also runs on every host with these labels, including hosts that join later. Operators set host labels in a join token or with `meshctl host set`. See docs/tasks/scaling-groups.md.",
     ),
   serviceAccount: dnsLabel.describe(
-    "Sets the workload's identity: spiffe://TRUST_DOMAIN/ns/NAMESPACE/sa/SERVICE_ACCOUNT. The hosts must be granted the account (`meshctl grant`).",
+    "Sets the workload's identity: spiffe://TRUST_DOMAIN/ns/NAMESPACE/sa/SERVICE_ACCOUNT. The hosts must be granted the account (`meshctl host grant`).",
   ),
   process: processes.describe(
     "Selects the workload's processes on those hosts. Set exactly one field.",

@@ -69,7 +69,7 @@ export const clientTls = fields(
       .regex(CREDENTIAL_NAME, { error: "must be a credential's name: a-z, 0-9, `-` and `.`" })
       .optional()
       .describe(
-        "Alternative to the file fields. Reads `ca.crt`, and for MUTUAL `tls.crt` and `tls.key`, from `/etc/ironmesh/credentials/NAME` on the clients' hosts. `meshctl secret create NAME` distributes them to hosts that serve Gateways, and to hosts of Workloads that the rule's workloadSelector selects.",
+        "Alternative to the file fields. Reads `ca.crt`, and for MUTUAL `tls.crt` and `tls.key`, from `/etc/ironmesh/credentials/NAME` on the clients' hosts. `meshctl resource secret create NAME` distributes them to hosts that serve Gateways, and to hosts of Workloads that the rule's workloadSelector selects.",
       ),
     sni: nonEmpty
       .optional()

@@ -48,7 +48,7 @@ export const gatewayTls = fields({
   credentialName: credential
     .optional()
     .describe(
-      "Name of the certificate. `meshctl secret create NAME` stores it on the config server, which sends it to the serving hosts. Files in `/etc/ironmesh/credentials/NAME` on those hosts take precedence: `tls.crt`, `tls.key`, and `ca.crt` for MUTUAL. Changes apply to new connections.",
+      "Name of the certificate. `meshctl resource secret create NAME` stores it on the config server, which sends it to the serving hosts. Files in `/etc/ironmesh/credentials/NAME` on those hosts take precedence: `tls.crt`, `tls.key`, and `ca.crt` for MUTUAL. Changes apply to new connections.",
     ),
   credentialNames: nonEmptyList(credential)
     .max(4)

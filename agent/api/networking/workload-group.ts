@@ -41,6 +41,6 @@ export type WorkloadGroupSpec = z.infer<typeof workloadGroupSpec>;
 export const workloadGroupSchema = {
   spec: workloadGroupSpec,
   description:
-    "Declares a group of machines that run one app. Each host that is granted the group's service account (`meshctl token create --host HOST --service-account NAMESPACE/ACCOUNT`) is a member. Its programs form the workload, as with a Workload that has `process: {others: true}`. ServiceEntries select the members by their labels. A host is not a member if a Workload on it has that account. A host that qualifies for several groups joins the oldest.",
+    "Declares a group of machines that run one app. Each host that is granted the group's service account (`meshctl host token create --host HOST --service-account NAMESPACE/ACCOUNT`) is a member. Its programs form the workload, as with a Workload that has `process: {others: true}`. ServiceEntries select the members by their labels. A host is not a member if a Workload on it has that account. A host that qualifies for several groups joins the oldest.",
   example: "workload-group.yaml",
 };

@@ -1,4 +1,4 @@
-// The use of mesh-wide rate limits, for `meshctl quota` and the dashboard.
+// The use of mesh-wide rate limits, for `meshctl policy quota` and the dashboard.
 
 /** The query of GET /v1/quotas. Each value is a text that the name must contain. */
 export interface QuotasQuery {

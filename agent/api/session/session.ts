@@ -432,7 +432,7 @@ export interface ApiError {
 }
 
 /**
- * The content of a join token. `meshctl token create` prints it as `im1.` + base64url JSON. The
+ * The content of a join token. `meshctl host token create` prints it as `im1.` + base64url JSON. The
  * server stores only the secret's SHA-256.
  */
 export interface JoinToken {

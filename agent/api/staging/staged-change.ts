@@ -37,7 +37,7 @@ export interface StagedView {
   readonly isHarmSuspected: boolean;
   readonly startedAtMs: number;
   readonly endedAtMs?: number | undefined;
-  /** The version in which this state began. `meshctl undo` takes that of a committed change. */
+  /** The version in which this state began. `meshctl resource undo` takes that of a committed change. */
   readonly version: number;
   /** Time until servers and agents revert the change. 0 once it has ended. */
   readonly leftMs: number;

@@ -1,4 +1,4 @@
-// Reads the last good version from outside the agent, mainly for `meshctl redirect` at boot. If
+// Reads the last good version from outside the agent, mainly for `meshctl host redirect` at boot. If
 // another build compiled the stored snapshot, the sources are compiled again. Otherwise an upgraded
 // and rebooted host would have no rules, and open ports, until its agent serves. Never writes,
 // because the files belong to the agent.

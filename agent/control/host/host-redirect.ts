@@ -34,7 +34,7 @@ export interface HostRedirectFacts {
 }
 
 const REMOVED =
-  "removed by `meshctl redirect remove`; it returns with the next version or `meshctl redirect apply`";
+  "removed by `meshctl host redirect remove`; it returns with the next version or `meshctl host redirect apply`";
 
 const SNAPSHOT_LOST: AgentWarning = {
   code: "snapshot_lost",

@@ -72,7 +72,7 @@ export interface NameChoice {
   readonly previous?: string | undefined;
 }
 
-const NEW_TOKEN = "ask an operator for a new token: meshctl token create --host HOST";
+const NEW_TOKEN = "ask an operator for a new token: meshctl host token create --host HOST";
 const PEEK_TIMEOUT_MS = 5_000;
 /** An autoscaler starts hundreds of hosts at once, so a busy server is retried. */
 const BUSY_TRIES = 6;

@@ -138,7 +138,7 @@ export class StepVerification {
   async #watchUndoRecord(): Promise<readonly string[]> {
     while (this.state === "armed") {
       const record = this.#record && reread(this.#deps.stateDir, this.#record);
-      if (record?.state === "confirmed") return ["confirmed by `meshctl redirect confirm`"];
+      if (record?.state === "confirmed") return ["confirmed by `meshctl host redirect confirm`"];
       if (record !== undefined && leftMs(record) === 0)
         throw new StepFailed(["the step was not confirmed in time"]);
       if (record?.state !== "armed") throw new StepFailed(["undone by root on the host"]);

@@ -190,7 +190,7 @@ export class PluginModules {
       this.#deps.clock.nowMs() < failure.atMs + FAILURE_SHOWN_MS
       ? warning(
           failure.reason,
-          "read the agent's log, and reproduce the failure with `meshctl plugin test`",
+          "read the agent's log, and reproduce the failure with `meshctl resource plugin test`",
         )
       : undefined;
   }

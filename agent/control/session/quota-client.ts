@@ -85,7 +85,7 @@ export class QuotaClient {
     return {
       code: "quota_unavailable",
       message: `no config server grants tokens, so mesh-wide rate limits spend their leases and then follow their failureMode (${failure})`,
-      hint: "check that this host can reach every config server, and run `meshctl quota`",
+      hint: "check that this host can reach every config server, and run `meshctl policy quota`",
     };
   }
 }

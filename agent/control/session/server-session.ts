@@ -535,5 +535,5 @@ export class ServerSession {
 const cloneWarning = (host: string, first: string): AgentWarning => ({
   code: "host_is_clone",
   message: `another machine is connected as ${host}, from ${first}: this one is treated as its clone, and gets no configuration and no new certificates`,
-  hint: "join this machine with its own token: `meshctl token create --host NAME`, then `meshctl join`",
+  hint: "join this machine with its own token: `meshctl host token create --host NAME`, then `meshctl join`",
 });

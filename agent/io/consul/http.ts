@@ -1,4 +1,4 @@
-// Sends requests to Consul's HTTP API, for the config server and for `meshctl import consul`.
+// Sends requests to Consul's HTTP API, for the config server and for `meshctl resource import consul`.
 import { Agent as HttpAgent } from "node:http";
 import { Agent as HttpsAgent } from "node:https";
 import { isIP } from "node:net";

@@ -1,6 +1,6 @@
 // Persists the cgroups of named containers without an address of their own, as reported by `meshctl
 // containers`. Each path contains its container's id, so it stays valid while the cgroup exists.
-// The file lets the next agent and `meshctl redirect` plan the same rules.
+// The file lets the next agent and `meshctl host redirect` plan the same rules.
 import { existsSync } from "node:fs";
 import { isCgroupPath } from "#agent/base/net/cgroup-path.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";

@@ -1,5 +1,5 @@
 // Runs one request and its response through a list of plug-ins, without I/O. The proxy and
-// `meshctl plugin test` feed it the parts of each message, call advance(), and take its output.
+// `meshctl resource plugin test` feed it the parts of each message, call advance(), and take its output.
 //
 //   request:  input -> stage 0 -> stage 1 -> ... -> output
 //   response: output <- stage 0 <- stage 1 <- ... <- input

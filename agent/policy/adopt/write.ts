@@ -45,7 +45,7 @@ function grantsOf(workloads: readonly ProposedWorkload[]): readonly string[] {
     for (const host of hosts) accounts.set(host, (accounts.get(host) ?? new Set()).add(account));
   return [...accounts].map(
     ([host, hostAccounts]) =>
-      `meshctl grant add ${host} ${[...hostAccounts].map((one) => `default/${one}`).join(" ")}`,
+      `meshctl host grant add ${host} ${[...hostAccounts].map((one) => `default/${one}`).join(" ")}`,
   );
 }
 

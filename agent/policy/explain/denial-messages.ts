@@ -35,7 +35,7 @@ export function denialMessage(code: string): DenialMessage {
   if (kind === "quota_unavailable")
     return {
       reason: `no config server granted tokens in time for RateLimit ${name}, and its failureMode is DENY`,
-      hint: "run `meshctl quota`, and `meshctl status --agent` on that host; or change the limit's `timeout` or `failureMode`",
+      hint: "run `meshctl policy quota`, and `meshctl status --agent` on that host; or change the limit's `timeout` or `failureMode`",
     };
   const found = DENIAL_MESSAGES.get(code);
   if (found !== undefined) return found;
@@ -212,7 +212,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     "no_healthy_upstream",
     {
       reason: "no healthy endpoint was available",
-      hint: "`meshctl config endpoints` on the client's host, and `meshctl members`",
+      hint: "`meshctl config endpoints` on the client's host, and `meshctl host members`",
     },
   ],
   [
@@ -247,7 +247,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     "expired",
     {
       reason: "the client's certificate has expired, or is not valid yet",
-      hint: "`meshctl check` on the client's host tests its clock and its connection to the config server; then run `meshctl renew` there",
+      hint: "`meshctl check` on the client's host tests its clock and its connection to the config server; then run `meshctl host renew` there",
     },
   ],
   [
@@ -354,7 +354,7 @@ const PLUGIN_MESSAGES = new Map<string, DenialMessage>(
   Object.entries({
     plugin_response: {
       reason: "answered the request itself",
-      hint: "run `meshctl plugin test` with such a request, to see the plug-in's reply and logs",
+      hint: "run `meshctl resource plugin test` with such a request, to see the plug-in's reply and logs",
     },
     plugin_failed: {
       reason: "failed or could not run, and it does not fail open",

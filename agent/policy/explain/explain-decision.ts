@@ -123,7 +123,7 @@ function asRateLimited(
     notes: [
       ...explanation.notes,
       `wait as \`retry-after\` says, or raise \`requests\` or \`burst\` in RateLimit ${policy} at ${path}`,
-      ...(limit.mesh ? [`\`meshctl quota ${by}\` shows each consumer's use`] : []),
+      ...(limit.mesh ? [`\`meshctl policy quota ${by}\` shows each consumer's use`] : []),
     ],
   };
 }

@@ -89,7 +89,7 @@ function isAllowed(allow: readonly AuthorizationRules[], input: ExplainInput): b
 // PeerAuthentication edits.
 
 const BETTER =
-  "safer than allowing plaintext: give the client an identity, with a Workload for its process on a host that has joined (`meshctl token create`)";
+  "safer than allowing plaintext: give the client an identity, with a Workload for its process on a host that has joined (`meshctl host token create`)";
 
 function allowPlaintext({ name, namespace, labels }: CalledWorkload, port: InboundPort): Part {
   const { mtlsBy, appPort } = port;

@@ -179,7 +179,7 @@ export async function redirectStatus(
   ]);
 }
 
-/** The plan as text, for `meshctl redirect plan`. */
+/** The plan as text, for `meshctl host redirect plan`. */
 export function describePlan(plan: RedirectPlan): string {
   const routes = plannedRoutes(plan).map((line) => `# ${line}`);
   return `${FIREWALL_BACKENDS[plan.backend].describe(plan)}\n${routes.join("\n")}\n`;

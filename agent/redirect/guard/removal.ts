@@ -1,4 +1,4 @@
-// A marker file by which `meshctl redirect remove` informs a running agent. Otherwise the agent
+// A marker file by which `meshctl host redirect remove` informs a running agent. Otherwise the agent
 // would treat the removal as drift and restore the rules.
 import { closeSync, existsSync, openSync, rmSync } from "node:fs";
 import type { GuardOwnerConfig } from "./owner-process.ts";

@@ -1,4 +1,4 @@
-// Wires the sandbox for `meshctl plugin test`: the limits of a data thread, with samples in place of
+// Wires the sandbox for `meshctl resource plugin test`: the limits of a data thread, with samples in place of
 // a network. All plug-ins of the documents run in chain order, regardless of their selectors.
 import type { PluginTestReport, Sample } from "#agent/api/extensions/plugin-samples.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";

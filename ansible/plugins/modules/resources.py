@@ -33,7 +33,7 @@ options:
     type: bool
     default: false
   context_file:
-    description: The file in which C(meshctl login) stored the operator's context.
+    description: The file in which C(meshctl auth login) stored the operator's context.
     type: path
     required: true
   executable:

@@ -90,7 +90,7 @@ test("clients on observed hosts are allowed by service account, and others by ad
   expect(open).toHaveProperty("rules", [{ to: [{ operation: { ports: ["80"] } }] }]);
   expect(text).toContain("- name: postgresql # unit postgresql@15-main.service");
   expect(text).toContain("# 12 calls by www-data on web");
-  expect(text).toContain("#   meshctl grant add db default/postgres");
+  expect(text).toContain("#   meshctl host grant add db default/postgres");
 });
 
 test("system, loopback-only, idle and already declared listeners are excluded, each with a reason", () => {

@@ -50,7 +50,7 @@ export function checkGossip(facts: Facts): readonly Finding[] {
           warning(
             "down",
             `these hosts are down and get no traffic from this host: ${named(down)}`,
-            "meshctl members --agent # then run `meshctl check` on those hosts",
+            "meshctl host members --agent # then run `meshctl check` on those hosts",
           ),
         ]
       : []),

@@ -75,7 +75,7 @@ function own(facts: Facts): readonly Finding[] {
         error(
           "own-rules",
           "this host has not joined, but old Ironmesh rules are still installed, so redirected connections are refused",
-          "meshctl redirect remove",
+          "meshctl host redirect remove",
         ),
       ]
     : [];

@@ -79,12 +79,12 @@ function mesh({ name, expected, result }: MeshLookup): Finding {
     return error(
       "mesh-name",
       `${name} gets no answer: ${result.why}`,
-      "meshctl redirect status # the agent's log shows whether its DNS sockets are open",
+      "meshctl host redirect status # the agent's log shows whether its DNS sockets are open",
     );
   if (result.addresses.includes(expected)) return ok("mesh-name", `${name} is ${expected}`);
   return error(
     "mesh-name",
     `${name} is ${result.addresses.join(", ") || result.code} and should be ${expected}: the query did not reach the agent`,
-    "meshctl redirect status # the rules that capture DNS",
+    "meshctl host redirect status # the rules that capture DNS",
   );
 }

@@ -36,7 +36,7 @@ function state({ redirect }: Facts): readonly Finding[] {
         error(
           "rules",
           value.reason,
-          "fix the cause; the agent retries with the next version, or run `meshctl redirect apply`",
+          "fix the cause; the agent retries with the next version, or run `meshctl host redirect apply`",
         ),
       ];
     case "differences": {
@@ -46,7 +46,7 @@ function state({ redirect }: Facts): readonly Finding[] {
         error(
           "rules",
           `the rules differ from the plan: ${lines}${more > 0 ? `; and ${more} more` : ""}`,
-          "meshctl redirect apply",
+          "meshctl host redirect apply",
         ),
       ];
     }

@@ -43,7 +43,7 @@ function token({ token, nowMs }: Facts): readonly Finding[] {
         error(
           "token",
           "the token has expired",
-          `meshctl token create ${target} # an operator makes a new one`,
+          `meshctl host token create ${target} # an operator makes a new one`,
         ),
       ];
 }
@@ -87,7 +87,7 @@ function checkOneServer(
         error(
           "accepted",
           `${url} does not accept this host as a member: ${refusal}`,
-          "meshctl join - # with a new token: meshctl token create --host HOST",
+          "meshctl join - # with a new token: meshctl host token create --host HOST",
         ),
       ];
     }

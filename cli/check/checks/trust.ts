@@ -10,7 +10,7 @@ const OTHERS = 0o077;
 const ROOT_WARN_MS = 180 * 86_400_000;
 /** Renewal starts at half the lifetime. With less than this share left, renewal is failing. */
 const LATE_SHARE = 0.3;
-const JOIN = "meshctl join - # with a new token: meshctl token create --host HOST";
+const JOIN = "meshctl join - # with a new token: meshctl host token create --host HOST";
 
 export function checkTrust(facts: Facts): readonly Finding[] {
   const { files, nowMs } = facts;
@@ -82,7 +82,7 @@ function checkCertificate(
     return error(
       "certificate",
       `${identity}: ${flaw}`,
-      "meshctl renew # or join again with a new token",
+      "meshctl host renew # or join again with a new token",
     );
   if (nowMs < notBeforeMs)
     return error(
@@ -95,13 +95,13 @@ function checkCertificate(
     return error(
       "certificate",
       `${identity} expired on ${date(notAfterMs)}: peers reject it`,
-      `meshctl renew # if the server refuses: ${JOIN}`,
+      `meshctl host renew # if the server refuses: ${JOIN}`,
     );
   if (left < (notAfterMs - notBeforeMs) * LATE_SHARE)
     return warning(
       "certificate",
       `${identity} should have been renewed by now, and expires on ${date(notAfterMs)}`,
-      "meshctl renew # the agent's log shows why the renewal failed",
+      "meshctl host renew # the agent's log shows why the renewal failed",
     );
   return ok("certificate", `${identity}, until ${date(notAfterMs)}`);
 }
@@ -116,8 +116,8 @@ function missing(facts: Facts, { certificates }: HostFiles): readonly Finding[] 
       "missing",
       `there is no certificate for ${identity}: its workload cannot use mTLS`,
       isGranted(facts, `${namespace}/${serviceAccount}`)
-        ? "meshctl renew # the account is granted; the agent's log shows why the request failed"
-        : `meshctl grant add ${filesHost(facts)} ${namespace}/${serviceAccount} # on an operator's machine`,
+        ? "meshctl host renew # the account is granted; the agent's log shows why the request failed"
+        : `meshctl host grant add ${filesHost(facts)} ${namespace}/${serviceAccount} # on an operator's machine`,
     ),
   );
 }

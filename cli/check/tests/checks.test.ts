@@ -277,7 +277,7 @@ test("before joining, the token's server is checked and an expired token is repo
   } as const;
   expect(problems(bareFacts({ token, servers: [reachable] }))).toEqual([]);
   const late = bareFacts({ token: { ...token, expiresAtMs: NOW_MS - 1 }, servers: [reachable] });
-  expect(only(late).hint).toContain("meshctl token create --host vm9");
+  expect(only(late).hint).toContain("meshctl host token create --host vm9");
 });
 
 test("clock checks: small skew, skew beyond the certificates' tolerance, skew that fails TLS", () => {
@@ -326,7 +326,7 @@ test("trust checks: modes, owners, damaged files, roots, and expiring, invalid o
   expect(only(changed({ notBeforeMs: NOW_MS + HOUR_MS })).message).toContain("valid only from");
   expect(only(changed({ flaw: "its key is another one's" })).level).toBe("error");
   expect(only(withFiles({ certificates: certificates.slice(0, 1) })).hint).toContain(
-    "meshctl grant add vm1 default/reviews",
+    "meshctl host grant add vm1 default/reviews",
   );
 });
 
@@ -393,7 +393,7 @@ test("redirect checks: drifted, failed, disabled, and the dry run before joining
     only(healthyFacts({ redirect: { ok: true, value } }));
   expect(redirect({ is: "differences", lines: ["chain out is missing"] })).toMatchObject({
     level: "error",
-    hint: "meshctl redirect apply",
+    hint: "meshctl host redirect apply",
   });
   expect(redirect({ is: "failed", reason: "no such user" }).message).toContain("no such user");
   const fails = { ok: true, value: { is: "fails", reason: "no nft" } } as const;
@@ -474,7 +474,7 @@ test("leftover checks: other meshes' rules and programs, and our rules without a
   const orphan = bareFacts({
     firewall: { ok: true, value: { iptables: [natOf([ours], { IRONMESH_OUT: [] })], nft: [] } },
   });
-  expect(only(orphan).hint).toBe("meshctl redirect remove");
+  expect(only(orphan).hint).toBe("meshctl host redirect remove");
   expect(only(withHost({ namespaces: ["im-demo-web", "mine"] })).message).toEndWith(
     "namespaces: im-demo-web",
   );

@@ -64,7 +64,7 @@ async function revoke(
   if (unknown.length > 0)
     throw new CommandFailure(
       `nothing was revoked, because ${host} is not granted ${unknown.join(", ")}`,
-      "`meshctl grant list` shows the grants",
+      "`meshctl host grant list` shows the grants",
     );
   await client.changeGrant(host, {
     change: options.reissue ? "reissue" : "remove",

@@ -126,7 +126,7 @@ function reportEnd(
     (first.phase === "distribute" || first.phase === "renew") &&
     last.caSha256 !== first.nextSha256
   )
-    throw new CommandFailure("the rotation was aborted or replaced", "see `meshctl audit`");
+    throw new CommandFailure("the rotation was aborted or replaced", "see `meshctl auth audit`");
 }
 
 async function startRequest(
@@ -154,7 +154,7 @@ async function startRequest(
 
 const AFTER_COMPROMISE = `next:
   - Run \`meshctl ca rotate --status\`. Each host that it lists may still trust the old root.
-  - Run \`meshctl login\` with the new --ca-sha256 and this server's new operator-token file.
+  - Run \`meshctl auth login\` with the new --ca-sha256 and this server's new operator-token file.
     All other tokens are revoked. \`meshctl server review\` shows a suspended OpenID login.
   - A thief with the mesh secret and access to the store can read the new CA. If so, remove that
     access, run \`meshctl server rotate-secret\`, and repeat this command.`;

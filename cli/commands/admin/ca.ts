@@ -1,4 +1,5 @@
 // Implements `meshctl ca`: imports an operator's CA, and takes the built-in root key offline.
+
 import { existsSync } from "node:fs";
 import { Command } from "commander";
 import type { Terminal } from "#cli/base/terminal.ts";
@@ -10,16 +11,18 @@ import { clean } from "#cli/output/output.ts";
 import { SERVER_CONFIG } from "#cli/service/unit-files.ts";
 import { addRevoke } from "./ca-revoke.ts";
 import { defineRotate } from "./ca-rotate.ts";
+import { addSpiffe } from "./spiffe.ts";
 
 export const addCa: AddCommand = (program, cli) => {
   const ca = program
     .command("ca")
     .summary("manage the certificate authority of a config server")
     .description(
-      "Changes the certificate authority (CA) in a config server's state directory. Run `rotate` on one config server and the other commands on each, as root or as the server's user. A running server uses the change within 5 seconds. `revoke` and `revocations` use your login instead, on any machine.",
+      "Changes the certificate authority (CA) in a config server's state directory. Run `rotate` on one config server and the other commands on each, as root or as the server's user. A running server uses the change within 5 seconds. `revoke`, `revocations` and `spiffe` use your login instead, on any machine.",
     );
   examples(ca, "meshctl ca import ./cacerts", "meshctl ca move-root-key /mnt/usb/root-key.pem");
-  for (const add of [addImport, addCsr, addMoveRootKey, addRenew, addRevoke]) add(ca, cli);
+  for (const add of [addImport, addCsr, addMoveRootKey, addRenew, addRevoke, addSpiffe])
+    add(ca, cli);
   defineRotate(withServerOptions(ca.command("rotate"), "advertise"), cli, (own) =>
     optionsOf(own, cli.programs, cli.terminal),
   );

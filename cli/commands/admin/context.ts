@@ -1,4 +1,4 @@
-// Implements `meshctl context`: lists, switches and removes the logins stored on this machine.
+// Implements `meshctl auth context`: lists, switches and removes the logins stored on this machine.
 import {
   type AddCommand,
   type OutputOptions,
@@ -24,7 +24,7 @@ export const addContext: AddCommand = (program, cli) => {
     .command("context")
     .summary("list and switch the config servers that you are logged in to")
     .description(
-      "A context stores a config server's address, its CA and your token. `meshctl login` creates one. Commands use the context named by --context, then by IRONMESH_CONTEXT, then the current one.",
+      "A context stores a config server's address, its CA and your token. `meshctl auth login` creates one. Commands use the context named by --context, then by IRONMESH_CONTEXT, then the current one.",
     );
   for (const add of [addList, addUse, addSetServer, addRemove]) add(context, cli);
 };
@@ -54,7 +54,7 @@ const addList: AddCommand = (context, { terminal }) => {
         empty: `no contexts; ${LOGIN_HINT}`,
       }));
     });
-  examples(withOutput(command), "meshctl context list");
+  examples(withOutput(command), "meshctl auth context list");
 };
 
 const addUse: AddCommand = (context, { terminal }) => {
@@ -73,7 +73,7 @@ const addUse: AddCommand = (context, { terminal }) => {
           "warning: IRONMESH_CONTEXT overrides it in this shell: unset IRONMESH_CONTEXT",
         );
     });
-  examples(command, "meshctl context use prod");
+  examples(command, "meshctl auth context use prod");
 };
 
 const addSetServer: AddCommand = (context, { terminal }) => {
@@ -91,7 +91,7 @@ const addSetServer: AddCommand = (context, { terminal }) => {
       updateContext(contextsFile(env), name, { server: url.origin });
       terminal.out(`context ${name} now uses ${url.origin}`);
     });
-  examples(command, "meshctl context set-server https://mesh-2.example.com:15010");
+  examples(command, "meshctl auth context set-server https://mesh-2.example.com:15010");
 };
 
 const addRemove: AddCommand = (context, { terminal }) => {
@@ -99,7 +99,7 @@ const addRemove: AddCommand = (context, { terminal }) => {
     .command("remove")
     .summary("remove a context from this machine")
     .description(
-      "Removes a context and its token from this machine, without contacting the server. The token stays valid: `meshctl logout` ends a session, and `meshctl operator revoke` revokes an operator token.",
+      "Removes a context and its token from this machine, without contacting the server. The token stays valid: `meshctl auth logout` ends a session, and `meshctl auth operator revoke` revokes an operator token.",
     )
     .argument("<name>", "name of the context")
     .action((name: string) => {
@@ -111,5 +111,5 @@ const addRemove: AddCommand = (context, { terminal }) => {
       writeContexts(file, { current: current === name ? undefined : current, contexts: others });
       terminal.out(`removed context ${name}`);
     });
-  examples(command, "meshctl context remove staging");
+  examples(command, "meshctl auth context remove staging");
 };

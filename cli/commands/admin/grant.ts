@@ -1,4 +1,4 @@
-// Implements `meshctl grant`: lists and changes the service accounts that each host may hold.
+// Implements `meshctl host grant`: lists and changes the service accounts that each host may hold.
 import type { GrantRequest } from "#agent/api/operator/operator-api.ts";
 import { isHostName } from "#agent/api/session/join-token.ts";
 import { usage } from "#cli/base/failure.ts";
@@ -37,7 +37,7 @@ export const addGrant: AddCommand = (program, cli) => {
     .argument("[host]", "show only this host")
     .action((host: string | undefined, options: GrantOptions) => listGrants(cli, host, options));
   withServer(withOutput(list));
-  examples(list, "meshctl grant list", "meshctl grant list db-1 -o json");
+  examples(list, "meshctl host grant list", "meshctl host grant list db-1 -o json");
   for (const change of ["add", "remove", "set"] as const) {
     const command = grant
       .command(change)
@@ -51,7 +51,7 @@ export const addGrant: AddCommand = (program, cli) => {
         changeGrant(cli, host, { change, serviceAccounts: accounts.map(parseAccount) }, options),
       );
     withServer(withOutput(command));
-    examples(command, `meshctl grant ${change} db-1 default/ratings`);
+    examples(command, `meshctl host grant ${change} db-1 default/ratings`);
   }
 };
 
@@ -67,7 +67,7 @@ async function listGrants(
     rows: selected.map((one) => [one.host, one.serviceAccounts.join(", ") || "-"]),
     empty:
       host === undefined
-        ? "no host has joined yet; `meshctl token create --host NAME` invites one"
+        ? "no host has joined yet; `meshctl host token create --host NAME` invites one"
         : `no host ${JSON.stringify(host)} has joined`,
   }));
 }

@@ -35,8 +35,7 @@ interface WaitOptions {
 
 const WAIT_POLL_MS = 250;
 
-export const addHost: AddCommand = (program, cli) => {
-  const host = program.command("host").summary("list, describe, label and remove hosts");
+export const addHostCommands: AddCommand = (host, cli) => {
   const list = host
     .command("list")
     .summary("list the hosts with their addresses, labels and Workloads")
@@ -87,7 +86,7 @@ const addRemove: AddCommand = (host, cli) => {
     .command("remove")
     .summary("remove an unreachable or compromised host from the mesh")
     .description(
-      "Ends the host's session, removes its endpoints and frees its name. Its certificates are revoked, and other hosts reset their connections with it. Its agent keeps running. On a host that you can reach, run `meshctl leave` instead.",
+      "Ends the host's session, removes its endpoints and frees its name. Its certificates are revoked, and other hosts reset their connections with it. Its agent keeps running. On a host that you can reach, run `meshctl host leave` instead.",
     )
     .argument("<host>", "name of the host")
     .action((name: string, options: Options) => removeHost(cli, name, options));
@@ -119,7 +118,7 @@ const tableOf = (hosts: readonly HostView[]): Table => ({
     removalText(removeAfterMs),
     absentMs === undefined ? "-" : shortDuration(absentMs),
   ]),
-  empty: "no host has joined yet; create a join token with `meshctl token create --host NAME`",
+  empty: "no host has joined yet; create a join token with `meshctl host token create --host NAME`",
 });
 
 async function listHosts(cli: CommandContext, options: Options): Promise<void> {
@@ -181,7 +180,7 @@ export async function removeHost(
   }));
   if (validGroupToken !== undefined)
     cli.terminal.err(
-      `warning: ${host} can join again with its group token. To prevent that: meshctl token revoke ${validGroupToken}`,
+      `warning: ${host} can join again with its group token. To prevent that: meshctl host token revoke ${validGroupToken}`,
     );
 }
 

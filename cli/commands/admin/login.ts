@@ -1,4 +1,4 @@
-// Implements `meshctl login`: verifies the server's CA, authenticates by token or OpenID Connect,
+// Implements `meshctl auth login`: verifies the server's CA, authenticates by token or OpenID Connect,
 // and stores a context.
 import { Option } from "commander";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
@@ -69,10 +69,10 @@ export const addLogin: AddCommand = (program, cli) => {
     .action((server: string | undefined, options: LoginOptions) => login(cli, server, options));
   examples(
     command,
-    "meshctl login https://mesh-1:15010 --ca-sha256 5e0f... --token-file /var/lib/ironmesh/server/operator-token",
-    "pass mesh/operator | meshctl login https://mesh-1:15010 --ca-sha256 5e0f... --context prod",
-    "meshctl login https://mesh-1:15010 --ca-sha256 5e0f... --oidc",
-    "meshctl login --oidc   # after the session has expired",
+    "meshctl auth login https://mesh-1:15010 --ca-sha256 5e0f... --token-file /var/lib/ironmesh/server/operator-token",
+    "pass mesh/operator | meshctl auth login https://mesh-1:15010 --ca-sha256 5e0f... --context prod",
+    "meshctl auth login https://mesh-1:15010 --ca-sha256 5e0f... --oidc",
+    "meshctl auth login --oidc   # after the session has expired",
   );
 };
 
@@ -119,7 +119,7 @@ function knownTarget({ env }: Terminal, options: LoginOptions): Target {
   if (name === undefined || options.caSha256 !== undefined)
     throw usage(
       "the server is missing",
-      "run `meshctl login https://SERVER:15010 --ca-sha256 HASH`",
+      "run `meshctl auth login https://SERVER:15010 --ca-sha256 HASH`",
     );
   const { server, caPem, advertised } = chooseContext(env, name);
   return { name, url: parseServerUrl(server), advertised, trust: () => Promise.resolve(caPem) };

@@ -1,4 +1,4 @@
-// Implements `meshctl oidc`: configures the OpenID provider for user logins, and the roles of its
+// Implements `meshctl auth oidc`: configures the OpenID provider for user logins, and the roles of its
 // groups.
 
 import { readFileSync } from "node:fs";
@@ -47,7 +47,7 @@ export const addOidc: AddCommand = (program, cli) => {
     .command("oidc")
     .summary("configure login through an OpenID Connect provider")
     .description(
-      "Configures the provider for `meshctl login --oidc` and the dashboard, and binds roles to its groups and users. A user without a binding has no access.",
+      "Configures the provider for `meshctl auth login --oidc` and the dashboard, and binds roles to its groups and users. A user without a binding has no access.",
     );
   for (const add of [addSet, addShow, addBindings, addSessions, addRemove]) add(oidc, cli);
 };
@@ -91,7 +91,7 @@ const addSet: AddCommand = (oidc, cli) => {
   withServer(withOutput(command));
   examples(
     command,
-    "meshctl oidc set --issuer https://id.example.com/realms/staff --client-id ironmesh --client-secret-file -",
+    "meshctl auth oidc set --issuer https://id.example.com/realms/staff --client-id ironmesh --client-secret-file -",
   );
 };
 
@@ -116,7 +116,7 @@ async function set(cli: CommandContext, options: SetOptions): Promise<void> {
   await show(cli, options, view);
   cli.terminal.err("Register each redirect URI at the provider.");
   if (view.bindings.length === 0)
-    cli.terminal.err("No person has a role yet. Next: meshctl oidc bind group:NAME admin");
+    cli.terminal.err("No person has a role yet. Next: meshctl auth oidc bind group:NAME admin");
 }
 
 const addShow: AddCommand = (oidc, cli) => {
@@ -127,7 +127,7 @@ const addShow: AddCommand = (oidc, cli) => {
       show(cli, options, await clientOf(cli, options).provider()),
     );
   withServer(withOutput(command));
-  examples(command, "meshctl oidc show");
+  examples(command, "meshctl auth oidc show");
 };
 
 const show = (
@@ -175,15 +175,15 @@ const addBindings: AddCommand = (oidc, cli) => {
     .action(change);
   examples(
     withServer(bind),
-    "meshctl oidc bind group:platform admin",
-    "meshctl oidc bind group:shop-team write:shop",
+    "meshctl auth oidc bind group:platform admin",
+    "meshctl auth oidc bind group:shop-team write:shop",
   );
   const unbind = oidc
     .command("unbind")
     .summary("remove the roles of a group or a user")
-    .argument("<subject>", "subject, as listed by `meshctl oidc show`", parseSubject)
+    .argument("<subject>", "subject, as listed by `meshctl auth oidc show`", parseSubject)
     .action((subject: string, options: ServerOptions) => change(subject, [], options));
-  examples(withServer(unbind), "meshctl oidc unbind group:shop-team");
+  examples(withServer(unbind), "meshctl auth oidc unbind group:shop-team");
 };
 
 const addSessions: AddCommand = (oidc, cli) => {
@@ -202,11 +202,11 @@ const addSessions: AddCommand = (oidc, cli) => {
         empty: "no person is logged in",
       }));
     });
-  examples(withServer(withOutput(list)), "meshctl oidc sessions");
+  examples(withServer(withOutput(list)), "meshctl auth oidc sessions");
   const revoke = oidc
     .command("revoke")
     .summary("revoke a user's sessions and unused join tokens")
-    .argument("<operator>", "name of the user, as listed by `meshctl oidc sessions`")
+    .argument("<operator>", "name of the user, as listed by `meshctl auth oidc sessions`")
     .action(async (name: string, options: ServerOptions) => {
       const response = await clientOf(cli, options).endSessions(name);
       const { ended, made } = response;
@@ -219,7 +219,7 @@ const addSessions: AddCommand = (oidc, cli) => {
           `the person made these operators, whose tokens stay valid: ${made.join(", ")}`,
         );
     });
-  examples(withServer(revoke), "meshctl oidc revoke oidc:ann@example.com");
+  examples(withServer(revoke), "meshctl auth oidc revoke oidc:ann@example.com");
 };
 
 const addRemove: AddCommand = (oidc, cli) => {
@@ -233,5 +233,5 @@ const addRemove: AddCommand = (oidc, cli) => {
       await clientOf(cli, options).removeProvider();
       cli.terminal.out("removed the provider, its bindings and all sessions");
     });
-  examples(withServer(command), "meshctl oidc remove");
+  examples(withServer(command), "meshctl auth oidc remove");
 };

@@ -1,4 +1,4 @@
-// Implements `meshctl operator`: creates, lists, extends and revokes operators' tokens, and sets
+// Implements `meshctl auth operator`: creates, lists, extends and revokes operators' tokens, and sets
 // their roles.
 import { Option } from "commander";
 import { isOperatorName, type OperatorView } from "#agent/api/operator/operator-api.ts";
@@ -63,10 +63,10 @@ const addCreate: AddCommand = (operator, cli) => {
   withTarget(withOutput(command));
   examples(
     command,
-    "meshctl operator create ann",
-    "meshctl operator create shop-ci --role write:shop",
-    "meshctl operator create grafana --read-only --ttl 366d",
-    "sudo meshctl operator create ann --replace --state-dir /var/lib/ironmesh/server   # without any token",
+    "meshctl auth operator create ann",
+    "meshctl auth operator create shop-ci --role write:shop",
+    "meshctl auth operator create grafana --read-only --ttl 366d",
+    "sudo meshctl auth operator create ann --replace --state-dir /var/lib/ironmesh/server   # without any token",
   );
 };
 
@@ -76,7 +76,7 @@ const addList: AddCommand = (operator, cli) => {
     .summary("list the operators, their roles and their expiry dates")
     .action((options: TargetOptions & OutputOptions) => list(cli, options));
   withTarget(withOutput(command));
-  examples(command, "meshctl operator list");
+  examples(command, "meshctl auth operator list");
 };
 
 const addRoles: AddCommand = (operator, cli) => {
@@ -91,7 +91,7 @@ const addRoles: AddCommand = (operator, cli) => {
       warnOfRevokedGroupTokens(cli.terminal, response);
     });
   withTarget(command);
-  examples(command, "meshctl operator roles ann write:shop write:search");
+  examples(command, "meshctl auth operator roles ann write:shop write:search");
 };
 
 /** commander parser for a repeated role argument. */
@@ -110,7 +110,7 @@ const addExtend: AddCommand = (operator, cli) => {
       extend(cli, name, options),
     );
   withTarget(command);
-  examples(command, "meshctl operator extend ann --ttl 180d");
+  examples(command, "meshctl auth operator extend ann --ttl 180d");
 };
 
 const addRevoke: AddCommand = (operator, cli) => {
@@ -122,8 +122,8 @@ const addRevoke: AddCommand = (operator, cli) => {
   withTarget(command);
   examples(
     command,
-    "meshctl operator revoke ann",
-    "sudo meshctl operator revoke admin --state-dir /var/lib/ironmesh/server",
+    "meshctl auth operator revoke ann",
+    "sudo meshctl auth operator revoke admin --state-dir /var/lib/ironmesh/server",
   );
 };
 
@@ -174,7 +174,7 @@ async function create(cli: CommandContext, name: string, options: CreateOptions)
   warnOfRevokedGroupTokens(terminal, made);
   if (made.remainingGroupTokens !== undefined)
     terminal.err(
-      `${name}'s group tokens stay valid: ${made.remainingGroupTokens.join(", ")}. If the old token has leaked, run \`meshctl token revoke ID\` for each`,
+      `${name}'s group tokens stay valid: ${made.remainingGroupTokens.join(", ")}. If the old token has leaked, run \`meshctl host token revoke ID\` for each`,
     );
   if (options.output !== "table") return;
   const context = contextFor(cli, options);
@@ -182,7 +182,7 @@ async function create(cli: CommandContext, name: string, options: CreateOptions)
     [
       `${name} has the roles ${made.roles.join(", ")}`,
       `${name}'s token, valid until ${day(made.expiresAtMs)}; it is not shown again. Next, then paste it:`,
-      `  meshctl login ${context.server} --ca-sha256 ${caSha256Of(context)}`,
+      `  meshctl auth login ${context.server} --ca-sha256 ${caSha256Of(context)}`,
     ].join("\n"),
   );
 }
@@ -230,11 +230,11 @@ async function revoke(cli: CommandContext, name: string, options: TargetOptions)
   warnOfRevokedGroupTokens(terminal, response);
   if (made.length > 0)
     terminal.err(
-      `${name} created the operators ${made.join(", ")}, which are still valid; if the token leaked, review \`meshctl audit\``,
+      `${name} created the operators ${made.join(", ")}, which are still valid; if the token leaked, review \`meshctl auth audit\``,
     );
   if (left === 0)
     terminal.err(
-      "no operator's token is valid any more. Make one as root on the server's machine: meshctl operator create NAME --state-dir /var/lib/ironmesh/server",
+      "no operator's token is valid any more. Make one as root on the server's machine: meshctl auth operator create NAME --state-dir /var/lib/ironmesh/server",
     );
 }
 

@@ -41,7 +41,7 @@ export const addServerInstall: AddCommand = (server, { programs, terminal }) => 
       terminal.err(
         [
           "next, here as root:",
-          `  meshctl login ${url} --ca-sha256 ${hash} --token-file ${token}`,
+          `  meshctl auth login ${url} --ca-sha256 ${hash} --token-file ${token}`,
         ].join("\n"),
       );
     });

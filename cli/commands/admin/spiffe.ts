@@ -1,4 +1,4 @@
-// Implements `meshctl spiffe`: exports the documents for external verifiers, and rotates the key
+// Implements `meshctl ca spiffe`: exports the documents for external verifiers, and rotates the key
 // that signs JWT-SVIDs.
 import { mkdirSync } from "node:fs";
 import { dirname, join } from "node:path";
@@ -42,7 +42,7 @@ const addExport: AddCommand = (spiffe, cli) => {
         cli.terminal.out(file);
       }
     });
-  examples(withServer(command), "meshctl spiffe export /var/www/identity");
+  examples(withServer(command), "meshctl ca spiffe export /var/www/identity");
 };
 
 const addRotate: AddCommand = (spiffe, cli) => {
@@ -64,7 +64,13 @@ const addRotate: AddCommand = (spiffe, cli) => {
       const request = { afterMs: after.value, isCompromised: options.compromised === true };
       const { keyId, signsFromMs } = await clientOf(cli, options).rotateJwtKey(request);
       cli.terminal.out(`key ${keyId} signs from ${new Date(signsFromMs).toISOString()}`);
-      cli.terminal.err("If a web server has exported keys, run `meshctl spiffe export` again now.");
+      cli.terminal.err(
+        "If a web server has exported keys, run `meshctl ca spiffe export` again now.",
+      );
     });
-  examples(withServer(command), "meshctl spiffe rotate", "meshctl spiffe rotate --compromised");
+  examples(
+    withServer(command),
+    "meshctl ca spiffe rotate",
+    "meshctl ca spiffe rotate --compromised",
+  );
 };

@@ -1,4 +1,4 @@
-// Implements `meshctl token create`: issues a join token for one host or for a scaling group.
+// Implements `meshctl host token create`: issues a join token for one host or for a scaling group.
 import { Option } from "commander";
 import type { TokenRequest } from "#agent/api/operator/operator-api.ts";
 import { DEFAULT_NAMESPACE } from "#agent/api/schema/constants.ts";
@@ -87,9 +87,9 @@ export const addTokenCreate: AddCommand = (token, cli) => {
   withServer(withOutput(create));
   examples(
     create,
-    "meshctl token create --host db-1 --service-account default/ratings",
-    "meshctl token create --host db-1 --service-account ratings | ssh root@db-1 meshctl join -",
-    "meshctl token create --group web --label role=web --service-account web --max-hosts 40 --ttl 90d --remove-after 15m",
+    "meshctl host token create --host db-1 --service-account default/ratings",
+    "meshctl host token create --host db-1 --service-account ratings | ssh root@db-1 meshctl join -",
+    "meshctl host token create --group web --label role=web --service-account web --max-hosts 40 --ttl 90d --remove-after 15m",
   );
 };
 

@@ -1,4 +1,4 @@
-// Implements `meshctl token`: lists and revokes join tokens.
+// Implements `meshctl host token`: lists and revokes join tokens.
 import type { TokenView } from "#agent/api/operator/operator-api.ts";
 import { labelsText } from "#agent/api/summary.ts";
 import { usage } from "#cli/base/failure.ts";
@@ -30,7 +30,7 @@ const addList: AddCommand = (token, cli) => {
     .summary("list the valid join tokens")
     .action((options: OutputOptions & ServerOptions) => listTokens(cli, options));
   withServer(withOutput(command));
-  examples(command, "meshctl token list");
+  examples(command, "meshctl host token list");
 };
 
 interface RevokeOptions extends ServerOptions {
@@ -41,7 +41,7 @@ const addRevoke: AddCommand = (token, cli) => {
   const command = token
     .command("revoke")
     .summary("revoke a group token or an unused host token")
-    .argument("<id>", "id from `meshctl token list`, not the token itself")
+    .argument("<id>", "id from `meshctl host token list`, not the token itself")
     .option(
       "--remove-hosts",
       "also remove all hosts that joined with this group token, even if it has expired",
@@ -50,8 +50,8 @@ const addRevoke: AddCommand = (token, cli) => {
   withServer(command);
   examples(
     command,
-    "meshctl token revoke 5e0f9a3b1c2d",
-    "meshctl token revoke 5e0f9a3b1c2d --remove-hosts",
+    "meshctl host token revoke 5e0f9a3b1c2d",
+    "meshctl host token revoke 5e0f9a3b1c2d --remove-hosts",
   );
 };
 
@@ -86,7 +86,7 @@ function groupText({ group }: TokenView): string {
 
 async function revokeToken(cli: CommandContext, id: string, options: RevokeOptions) {
   if (!/^[0-9a-f]{12}$/.test(id))
-    throw usage("that is not the id of a join token", "`meshctl token list` shows them");
+    throw usage("that is not the id of a join token", "`meshctl host token list` shows them");
   const client = clientOf(cli, options);
   const { remaining = [], removed = [] } = await client.revokeJoinToken(
     id,
@@ -98,6 +98,6 @@ async function revokeToken(cli: CommandContext, id: string, options: RevokeOptio
   if (removed.length > 0) await reportConfirmations(client, terminal);
   if (remaining.length > 0)
     terminal.err(
-      `hosts that joined with it remain members (${remaining.length}). To remove them: meshctl token revoke ${id} --remove-hosts`,
+      `hosts that joined with it remain members (${remaining.length}). To remove them: meshctl host token revoke ${id} --remove-hosts`,
     );
 }

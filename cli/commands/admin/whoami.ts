@@ -1,4 +1,4 @@
-// Implements `meshctl whoami` and `meshctl logout`.
+// Implements `meshctl auth whoami` and `meshctl auth logout`.
 import {
   type AddCommand,
   type CommandContext,
@@ -20,7 +20,7 @@ export const addWhoami: AddCommand = (program, cli) => {
     .summary("show your operator name, roles and groups")
     .action((options: ServerOptions & OutputOptions) => whoami(cli, options));
   withServer(withOutput(command));
-  examples(command, "meshctl whoami");
+  examples(command, "meshctl auth whoami");
 };
 
 export const addLogout: AddCommand = (program, cli) => {
@@ -28,11 +28,11 @@ export const addLogout: AddCommand = (program, cli) => {
     .command("logout")
     .summary("log out of a config server")
     .description(
-      "Removes the token from the context, and ends an OpenID Connect session at the server. An operator token stays valid until `meshctl operator revoke` revokes it.",
+      "Removes the token from the context, and ends an OpenID Connect session at the server. An operator token stays valid until `meshctl auth operator revoke` revokes it.",
     )
     .action((options: ServerOptions) => logout(cli, options));
   withServer(command);
-  examples(command, "meshctl logout");
+  examples(command, "meshctl auth logout");
 };
 
 async function whoami(cli: CommandContext, options: ServerOptions & OutputOptions): Promise<void> {
@@ -69,6 +69,6 @@ async function logout(cli: CommandContext, options: ServerOptions): Promise<void
   terminal.out(
     hasEnded
       ? "logged out"
-      : "logged out; the operator token stays valid until `meshctl operator revoke` ends it",
+      : "logged out; the operator token stays valid until `meshctl auth operator revoke` ends it",
   );
 }

@@ -1,4 +1,4 @@
-// `meshctl audit`: prints the config server's audit log.
+// `meshctl auth audit`: prints the config server's audit log.
 import { InvalidArgumentError, Option } from "commander";
 import { AUDIT_LOGS, type AuditLogName, type FieldChange } from "#agent/api/operator/audit.ts";
 import { parseDuration } from "#agent/api/schema/duration.ts";
@@ -53,9 +53,9 @@ export const addAudit: AddCommand = (program, cli) => {
   withServer(withOutput(command));
   examples(
     command,
-    "meshctl audit",
-    "meshctl audit --match shop/ --since 24h --changes",
-    "meshctl audit export > audit.jsonl",
+    "meshctl auth audit",
+    "meshctl auth audit --match shop/ --since 24h --changes",
+    "meshctl auth audit export > audit.jsonl",
   );
 };
 

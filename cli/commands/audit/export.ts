@@ -1,4 +1,4 @@
-// Implements `meshctl audit export`: writes the whole audit log, or the records since the last
+// Implements `meshctl auth audit export`: writes the whole audit log, or the records since the last
 // export, for a SIEM or a spreadsheet.
 import {
   closeSync,
@@ -56,8 +56,8 @@ export const addAuditExport: AddCommand = (audit, cli) => {
   withServer(command);
   examples(
     command,
-    "meshctl audit export --format csv > audit.csv",
-    "meshctl audit export --append-to /var/log/ironmesh/audit.jsonl   # from a timer",
+    "meshctl auth audit export --format csv > audit.csv",
+    "meshctl auth audit export --append-to /var/log/ironmesh/audit.jsonl   # from a timer",
   );
 };
 

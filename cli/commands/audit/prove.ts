@@ -1,4 +1,4 @@
-// Implements `meshctl audit prove`: prints a proof of RFC 9162 2.1, which other tools can verify
+// Implements `meshctl auth audit prove`: prints a proof of RFC 9162 2.1, which other tools can verify
 // without the other records.
 import { Argument, InvalidArgumentError, Option } from "commander";
 import { AUDIT_LOGS, type AuditLogName } from "#agent/api/operator/audit.ts";
@@ -40,8 +40,8 @@ export const addAuditProve: AddCommand = (audit, cli) => {
     );
   examples(
     withServer(command),
-    "meshctl audit prove operators --index 41",
-    "meshctl audit prove operators --size 30",
+    "meshctl auth audit prove operators --index 41",
+    "meshctl auth audit prove operators --size 30",
   );
 };
 
@@ -56,7 +56,7 @@ async function prove(cli: CommandContext, log: AuditLogName, options: ProveOptio
   if (at === undefined) throw usage("pass --index or --size");
   const client = clientOf(cli, options);
   const invalid = (problem: string) =>
-    new CommandFailure(`the log ${log} is invalid: ${problem}`, "run `meshctl audit verify`");
+    new CommandFailure(`the log ${log} is invalid: ${problem}`, "run `meshctl auth audit verify`");
   const checkpoint = (await client.auditCheckpoints())
     .map(openCheckpoint)
     .find((one) => one?.log === log);

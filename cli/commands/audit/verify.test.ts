@@ -1,4 +1,4 @@
-// `meshctl audit verify` against root on a real server. The attacker edits the database, can
+// `meshctl auth audit verify` against root on a real server. The attacker edits the database, can
 // recompute every hash, and lets the server sign the result. The full tier runs 100 attacks.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { copyFileSync, readFileSync, writeFileSync } from "node:fs";
@@ -17,7 +17,7 @@ const at = (name: string): string => join(mesh.stateDir, name);
 const meshctl = (...words: string[]) =>
   runMeshctl(words, { env: { IRONMESH_CONFIG: at("contexts") } });
 const verify = (...more: string[]) =>
-  meshctl("audit", "verify", "--log", "operators", at("checkpoint"), ...more);
+  meshctl("auth", "audit", "verify", "--log", "operators", at("checkpoint"), ...more);
 
 beforeAll(async () => {
   mesh = await ReportingMesh.start();
@@ -25,9 +25,9 @@ beforeAll(async () => {
   await mesh.changeStore(4, (i) => new Array(SIZE / 4).fill(`apply ${i}`));
   await mesh.restart();
   const { url, caSha256, operatorTokenFile } = mesh.registry;
-  await meshctl("login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile);
-  writeFileSync(at("checkpoint"), (await meshctl("audit", "checkpoint")).out);
-  await meshctl("audit", "export", "--append-to", at("export"));
+  await meshctl("auth", "login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile);
+  writeFileSync(at("checkpoint"), (await meshctl("auth", "audit", "checkpoint")).out);
+  await meshctl("auth", "audit", "export", "--append-to", at("export"));
   original = readFileSync(at("export"), "utf8").split("\n").slice(0, SIZE);
   await mesh.registry.close();
   copyFileSync(at("store.sqlite"), at("backup"));
@@ -112,7 +112,7 @@ for (const [number, [name, attack, reason]] of ATTACKS.entries())
 
 test("verification accepts growth and a restore that lost nothing, and reports the restore", async () => {
   await forge({ lines: padded(original, 3), isRestore: true });
-  expect(await meshctl("audit", "verify", at("checkpoint"))).toMatchObject({
+  expect(await meshctl("auth", "audit", "verify", at("checkpoint"))).toMatchObject({
     exitCode: 0,
     out: expect.stringMatching(/ok: 100 records verified, 6 newer.*\n.*records a restore/),
   });
@@ -127,7 +127,7 @@ test("verification accepts retention with an export of the dropped records, or o
 test("an export names the edited record, and a resumed export records the fork", async () => {
   await forge({ lines: original.with(7, other(7)) });
   expect((await verify(at("export"))).out).toContain("record 7 differs");
-  expect((await meshctl("audit", "export", "--append-to", at("export"))).exitCode).toBe(1);
+  expect((await meshctl("auth", "audit", "export", "--append-to", at("export"))).exitCode).toBe(1);
   expect(readFileSync(at("export"), "utf8")).toContain("differs from its 100 exported records");
 });
 
@@ -136,5 +136,7 @@ test("verification fails without a checkpoint", async () => {
     ["ca-sha256", 1],
     ["missing", 2],
   ] as const)
-    expect((await meshctl("audit", "verify", "--log", "hosts", at(file))).exitCode).toBe(exitCode);
+    expect((await meshctl("auth", "audit", "verify", "--log", "hosts", at(file))).exitCode).toBe(
+      exitCode,
+    );
 });

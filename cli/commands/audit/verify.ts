@@ -1,4 +1,4 @@
-// Implements `meshctl audit checkpoint` and `meshctl audit verify`.
+// Implements `meshctl auth audit checkpoint` and `meshctl auth audit verify`.
 import { createReadStream } from "node:fs";
 import { createInterface } from "node:readline";
 import { Option } from "commander";
@@ -34,20 +34,23 @@ export const addAuditVerify: AddCommand = (audit, cli) => {
     .command("checkpoint")
     .summary("print a signed checkpoint of each log")
     .description(
-      "Store the output on another machine. `meshctl audit verify` compares the server with it.",
+      "Store the output on another machine. `meshctl auth audit verify` compares the server with it.",
     )
     .action(async (options: ServerOptions) => {
       const client = clientOf(cli, { ...audit.opts<ServerOptions>(), ...options });
       cli.terminal.out((await client.auditCheckpoints()).map(auditJson).join("\n"));
     });
-  examples(withServer(checkpoint), "meshctl audit checkpoint > checkpoint.jsonl");
+  examples(withServer(checkpoint), "meshctl auth audit checkpoint > checkpoint.jsonl");
   const command = audit
     .command("verify")
     .summary("compare the audit logs with stored checkpoints")
     .description(
       "Hashes every record of the server, and compares the result with all checkpoints and records in the files. Exits with 1 unless the server's logs extend them.",
     )
-    .argument("<file...>", "output of `meshctl audit checkpoint` or `export`, or a sink's file")
+    .argument(
+      "<file...>",
+      "output of `meshctl auth audit checkpoint` or `export`, or a sink's file",
+    )
     .addOption(new Option("--log <name>", "verify only this log").choices(AUDIT_LOGS))
     .option("--allow-dropped", "accept that retention has dropped records that the files lack")
     .action((files: string[], options: VerifyOptions) =>
@@ -55,8 +58,8 @@ export const addAuditVerify: AddCommand = (audit, cli) => {
     );
   examples(
     withServer(command),
-    "meshctl audit verify checkpoint.jsonl",
-    "meshctl audit verify --log operators /var/log/ironmesh-audit.log",
+    "meshctl auth audit verify checkpoint.jsonl",
+    "meshctl auth audit verify --log operators /var/log/ironmesh-audit.log",
   );
 };
 

@@ -73,7 +73,7 @@ export async function printReview(terminal: Terminal, stateDir: string): Promise
       "",
       "Hosts keep their configuration, and renew no certificate until you confirm.",
       "To repeat lost changes first, log in with the new token:",
-      `  meshctl login ${access.server} --ca-sha256 ${caSha256Of(access)} --token-file ${join(stateDir, "operator-token")}`,
+      `  meshctl auth login ${access.server} --ca-sha256 ${caSha256Of(access)} --token-file ${join(stateDir, "operator-token")}`,
       "To accept these findings:",
       `  meshctl server confirm ${id}${where}`,
     ].join("\n"),

@@ -42,7 +42,7 @@ export const addJoin: AddCommand = (program, cli) => {
     .command("join")
     .summary("join this host to the mesh")
     .description(
-      "Joins the mesh with a token from `meshctl token create`. It verifies the server, generates the host's key and requests its first certificate. As root on a systemd host, it then installs and starts the agent's service. Elsewhere, run `meshctl agent` afterwards.",
+      "Joins the mesh with a token from `meshctl host token create`. It verifies the server, generates the host's key and requests its first certificate. As root on a systemd host, it then installs and starts the agent's service. Elsewhere, run `meshctl agent` afterwards.",
     )
     .argument(
       "[token]",
@@ -95,7 +95,8 @@ async function join(
   const token = await readToken(terminal, arg, given.tokenFile);
   if (installs) {
     const parsed = parseJoinToken(token);
-    if (!parsed.ok) throw usage(parsed.error, "ask an operator: meshctl token create --host HOST");
+    if (!parsed.ok)
+      throw usage(parsed.error, "ask an operator: meshctl host token create --host HOST");
     installService();
   }
   terminal.out(await useToken(cli, token, given));
@@ -131,7 +132,7 @@ async function useToken(
   const isGroupToken = parsed.ok && isNamePattern(parsed.value.host);
   const membership = isGroupToken ? await readMembership(stateDir) : undefined;
   if (membership?.is === "member")
-    return `${membership.host} is a member already, so the token was not used; to join anew, run \`meshctl leave\` first`;
+    return `${membership.host} is a member already, so the token was not used; to join anew, run \`meshctl host leave\` first`;
   const joined = await programs.join(token, stateDir, { name });
   if (!joined.ok) throw new CommandFailure(joined.error.message, joined.error.hint || undefined);
   return `${joined.value.host} has joined ${joined.value.trustDomain}`;

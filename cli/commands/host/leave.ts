@@ -1,4 +1,4 @@
-// Implements `meshctl leave`: stops the agent, removes the redirect, deregisters the host and
+// Implements `meshctl host leave`: stops the agent, removes the redirect, deregisters the host and
 // uninstalls the service.
 import { existsSync } from "node:fs";
 import { CommandFailure } from "#cli/base/failure.ts";
@@ -25,9 +25,9 @@ export const addLeave: AddCommand = (program, cli) => {
   ]);
   examples(
     command,
-    "meshctl leave",
-    "meshctl leave --purge",
-    "meshctl leave --purge --state-dir /srv/ironmesh --admin-socket /srv/ironmesh/admin.sock",
+    "meshctl host leave",
+    "meshctl host leave --purge",
+    "meshctl host leave --purge --state-dir /srv/ironmesh --admin-socket /srv/ironmesh/admin.sock",
   );
 };
 
@@ -44,7 +44,7 @@ async function leave(
   if (outcome.is === "failed")
     throw new CommandFailure(
       `the redirect is still there: ${outcome.reason}`,
-      "fix the cause, then run `meshctl leave` again; nothing else was removed",
+      "fix the cause, then run `meshctl host leave` again; nothing else was removed",
     );
   terminal.out("the redirect is cleared");
   await deregister(terminal, options.stateDir);

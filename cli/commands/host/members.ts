@@ -1,4 +1,4 @@
-// Implements `meshctl members`: lists the gossip pool as the config server or the local agent sees
+// Implements `meshctl host members`: lists the gossip pool as the config server or the local agent sees
 // it.
 import { ADMIN_SOCKET } from "#agent/api/session/admin.ts";
 import {
@@ -36,7 +36,12 @@ export const addMembers: AddCommand = (program, cli) => {
     .option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`)
     .action((options: MembersOptions) => members(cli, options));
   withServer(withOutput(command));
-  examples(command, "meshctl members", "meshctl members -o json", "meshctl members --agent");
+  examples(
+    command,
+    "meshctl host members",
+    "meshctl host members -o json",
+    "meshctl host members --agent",
+  );
 };
 
 async function members(cli: CommandContext, options: MembersOptions): Promise<void> {
@@ -49,7 +54,7 @@ async function members(cli: CommandContext, options: MembersOptions): Promise<vo
   );
   if (response.unlisted !== undefined)
     cli.terminal.err(
-      `${response.unlisted} more members are not shown: in a large pool an agent talks to only a few. On an operator's machine, \`meshctl members\` lists all.`,
+      `${response.unlisted} more members are not shown: in a large pool an agent talks to only a few. On an operator's machine, \`meshctl host members\` lists all.`,
     );
 }
 

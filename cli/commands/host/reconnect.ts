@@ -1,4 +1,4 @@
-// `meshctl reconnect`: points the local agent at the new address of its config server.
+// `meshctl host reconnect`: points the local agent at the new address of its config server.
 import { ADMIN_SOCKET } from "#agent/api/session/admin.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { AddCommand } from "#cli/client/command-context.ts";
@@ -34,5 +34,5 @@ export const addReconnect: AddCommand = (program, cli) => {
         "a restored server first needs `meshctl server confirm`; otherwise run `meshctl check`",
       );
     });
-  examples(command, "meshctl reconnect https://mesh-2.example.com:15010");
+  examples(command, "meshctl host reconnect https://mesh-2.example.com:15010");
 };

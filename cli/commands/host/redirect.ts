@@ -1,4 +1,4 @@
-// Implements `meshctl redirect`: plans, applies, compares and removes this host's redirect rules.
+// Implements `meshctl host redirect`: plans, applies, compares and removes this host's redirect rules.
 import { parseDuration } from "#agent/api/schema/duration.ts";
 import { CommandFailure, EXIT_FAILED, usage } from "#cli/base/failure.ts";
 import type { AddCommand, CommandContext } from "#cli/client/command-context.ts";
@@ -32,7 +32,7 @@ export const addRedirect: AddCommand = (program, cli) => {
     );
   for (const { verb, prose } of VERBS) {
     const command = redirect
-      .command(verb)
+      .command(verb, { hidden: verb === "watchdog" })
       .summary(prose)
       .action((args: string[]) => run(cli, verb, args));
     withRawOptions(command, [
@@ -41,8 +41,8 @@ export const addRedirect: AddCommand = (program, cli) => {
     ]);
     examples(
       command,
-      `meshctl redirect ${verb}`,
-      ...(verb === "apply" ? [`meshctl redirect apply ${CONFIRM_WITHIN} 60s`] : []),
+      `meshctl host redirect ${verb}`,
+      ...(verb === "apply" ? [`meshctl host redirect apply ${CONFIRM_WITHIN} 60s`] : []),
     );
   }
 };
@@ -62,7 +62,7 @@ const APPLY_OPTIONS = [
   ["--boot", "run before the network is up, and expect IPv6 addresses to appear later"],
   [
     `${CONFIRM_WITHIN} <duration>`,
-    "revert the change after this time (5s to 1h) or at a reboot, unless you run `meshctl redirect confirm`",
+    "revert the change after this time (5s to 1h) or at a reboot, unless you run `meshctl host redirect confirm`",
   ],
 ] as const;
 

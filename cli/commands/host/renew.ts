@@ -1,4 +1,4 @@
-// `meshctl renew`: makes the local agent renew its keys and certificates now.
+// `meshctl host renew`: makes the local agent renew its keys and certificates now.
 import { ADMIN_SOCKET, type AgentCertificate } from "#agent/api/session/admin.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { AddCommand } from "#cli/client/command-context.ts";
@@ -9,7 +9,7 @@ const WITHIN_MS = 15_000;
 const POLL_INTERVAL_MS = 50;
 
 /**
- * `meshctl renew`: renews the keys and certificates of this host and its workloads ahead of
+ * `meshctl host renew`: renews the keys and certificates of this host and its workloads ahead of
  * schedule.
  */
 export const addRenew: AddCommand = (program, cli) => {
@@ -41,7 +41,7 @@ export const addRenew: AddCommand = (program, cli) => {
         await new Promise((resolve) => setTimeout(resolve, POLL_INTERVAL_MS));
       }
     });
-  examples(command, "meshctl renew", "meshctl renew --admin /srv/ironmesh/admin.sock");
+  examples(command, "meshctl host renew", "meshctl host renew --admin /srv/ironmesh/admin.sock");
 };
 
 const keyed = (one: AgentCertificate): readonly [string, number] => [one.identity, one.issuedAtMs];

@@ -1,4 +1,4 @@
-// Implements `meshctl quota`: lists the used and remaining tokens of mesh-wide rate limits.
+// Implements `meshctl policy quota`: lists the used and remaining tokens of mesh-wide rate limits.
 import type { QuotaRow } from "#agent/api/operator/quotas.ts";
 import {
   type AddCommand,
@@ -29,9 +29,9 @@ export const addQuota: AddCommand = (program, cli) => {
   withServer(withOutput(command));
   examples(
     command,
-    "meshctl quota",
-    "meshctl quota shop/api --consumer alice",
-    "meshctl quota -o json",
+    "meshctl policy quota",
+    "meshctl policy quota shop/api --consumer alice",
+    "meshctl policy quota -o json",
   );
 };
 

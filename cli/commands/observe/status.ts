@@ -68,7 +68,7 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
   for (const { name, notAfterMs } of status.credentialsEnding ?? []) {
     const until = notAfterMs > nowMs ? `ends in ${shortDuration(notAfterMs - nowMs)}` : "has ended";
     cli.terminal.err(
-      `warning: the certificate of secret ${name} ${until}: \`meshctl secret create ${name} --cert FILE --key FILE\` replaces it`,
+      `warning: the certificate of secret ${name} ${until}: \`meshctl resource secret create ${name} --cert FILE --key FILE\` replaces it`,
     );
   }
   for (const text of [...(status.missing ?? []), ...(status.groupWarnings ?? [])])
@@ -88,7 +88,7 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
       certificateText(host, nowMs),
       ...(hasWarnings ? [hostWarnings(host, nowMs).join("; ") || "-"] : []),
     ]),
-    empty: "no host has joined yet; `meshctl token create --host NAME` invites one",
+    empty: "no host has joined yet; `meshctl host token create --host NAME` invites one",
   }));
   if (options.output !== "table") return;
   for (const host of status.hosts)

@@ -1,5 +1,6 @@
 // Implements `meshctl adopt`: parses the mode (observe, propose, apply, confirm, undo, status) and
 // dispatches to cli/adopt/.
+
 import { readFileSync } from "node:fs";
 import { Option } from "commander";
 import type { Observation } from "#agent/api/operator/observation.ts";
@@ -8,6 +9,7 @@ import { ADMIN_SOCKET } from "#agent/api/session/admin.ts";
 import { STEP_WITHIN_MAX_MS, STEP_WITHIN_MIN_MS } from "#agent/api/session/adoption.ts";
 import type { WatchOptions } from "#cli/adopt/watch.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
+import { withYes } from "#cli/change/change-options.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -77,7 +79,7 @@ export const addAdopt: AddCommand = (program, cli) => {
     )
     .option("--state-dir <dir>", "with --observe: state directory of the agent", STATE_DIR)
     .option("--apply", "apply the server's proposal, or the file given with -f, in steps");
-  withServer(withFiles(command))
+  withYes(withServer(withFiles(command)))
     .addOption(
       new Option(
         "--confirm-within <duration>",
@@ -93,7 +95,6 @@ export const addAdopt: AddCommand = (program, cli) => {
     )
     .option("--ignore-traffic", "with --apply: keep a step even if real clients are denied or fail")
     .option("--dry-run", "with --apply: list the steps and change nothing")
-    .option("--yes", "with --apply: do not prompt for approval")
     .option(
       "--share-accounts <names>",
       "comma-separated users or containers that get one service account on all hosts, even if the mesh already uses it",

@@ -1,4 +1,4 @@
-// Implements `meshctl import consul`: translates Consul's config entries and intentions into
+// Implements `meshctl resource import consul`: translates Consul's config entries and intentions into
 // resources, and lists the losses.
 import { Option } from "commander";
 import { EXIT_FAILED, usage } from "#cli/base/failure.ts";
@@ -69,9 +69,9 @@ export const addImport: AddCommand = (program, cli) => {
   withServer(withFilenames(command));
   examples(
     command,
-    "meshctl import consul --server > from-consul.yaml",
-    "meshctl import consul -f config-entries/ --default-policy deny > from-consul.yaml",
-    "meshctl import consul -o json | jq .losses",
+    "meshctl resource import consul --server > from-consul.yaml",
+    "meshctl resource import consul -f config-entries/ --default-policy deny > from-consul.yaml",
+    "meshctl resource import consul -o json | jq .losses",
   );
 };
 

@@ -1,4 +1,4 @@
-// Tests `meshctl plugin test`, and with it the plug-ins in docs/examples.
+// Tests `meshctl resource plugin test`, and with it the plug-ins in docs/examples.
 import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -14,7 +14,7 @@ function file(name: string, content: string | Uint8Array): string {
   writeFileSync(join(directory, name), content);
   return join(directory, name);
 }
-const run = (...args: string[]) => meshctl(["plugin", "test", ...args]);
+const run = (...args: string[]) => meshctl(["resource", "plugin", "test", ...args]);
 async function resultsOf(plugin: string, ...samples: Sample[]) {
   const { out, err } = await run(
     plugin,

@@ -1,4 +1,4 @@
-// Implements `meshctl plugin test`: runs plug-ins against sample requests, without a server or an agent.
+// Implements `meshctl resource plugin test`: runs plug-ins against sample requests, without a server or an agent.
 import { basename } from "node:path";
 import { pathToFileURL } from "node:url";
 import type { PluginTestReport, Sample } from "#agent/api/extensions/plugin-samples.ts";
@@ -62,8 +62,8 @@ export const addPlugin: AddCommand = (program, cli) => {
   withOutput(command);
   examples(
     command,
-    "meshctl plugin test api-key.yaml -H 'x-api-key: guess'",
-    "meshctl plugin test auth.wasm --samples samples.yaml",
+    "meshctl resource plugin test api-key.yaml -H 'x-api-key: guess'",
+    "meshctl resource plugin test auth.wasm --samples samples.yaml",
   );
 };
 

@@ -1,4 +1,5 @@
 // Implements `meshctl rollout`: shows, pauses, promotes and aborts progressive rollouts.
+
 import type {
   RolloutAction,
   RolloutView,
@@ -18,6 +19,7 @@ import {
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { print, shortDuration } from "#cli/output/output.ts";
+import { addStage } from "./stage.ts";
 
 interface RolloutOptions extends OutputOptions, ServerOptions {
   readonly namespace?: string;
@@ -32,7 +34,7 @@ const VERBS: Readonly<Record<RolloutAction, string>> = {
 export const addRollout: AddCommand = (program, cli) => {
   const rollout = program
     .command("rollout")
-    .summary("show and control canary rollouts")
+    .summary("show and control canary rollouts and staged changes")
     .description(
       "A Rollout resource shifts traffic from one version of a service to the next in steps. Create one with `meshctl apply`.",
     );
@@ -54,6 +56,7 @@ export const addRollout: AddCommand = (program, cli) => {
     withServer(withOutput(command));
     examples(command, `meshctl rollout ${action} reviews`);
   }
+  addStage(rollout, cli);
 };
 
 async function show(

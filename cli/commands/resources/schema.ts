@@ -1,4 +1,4 @@
-// Implements `meshctl schema`: prints the JSON Schema of resource files.
+// Implements `meshctl resource schema`: prints the JSON Schema of resource files.
 import type { AddCommand } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 
@@ -13,5 +13,5 @@ export const addSchema: AddCommand = (program, cli) => {
       const { resourceSchemaText } = await import("#agent/api/json-schema.ts");
       cli.terminal.out(resourceSchemaText());
     });
-  examples(command, "meshctl schema > resources.schema.json");
+  examples(command, "meshctl resource schema > resources.schema.json");
 };

@@ -1,4 +1,4 @@
-// Implements `meshctl secret order`: the config server obtains a certificate by ACME, and renews
+// Implements `meshctl resource secret order`: the config server obtains a certificate by ACME, and renews
 // it.
 import {
   type CredentialView,
@@ -55,8 +55,8 @@ export const addOrder: AddCommand = (secret, cli) => {
   withServer(withOutput(command));
   examples(
     command,
-    "meshctl secret order shop --agree-to-terms",
-    "meshctl secret order shop --host shop.example.com --host www.example.com --agree-to-terms",
+    "meshctl resource secret order shop --agree-to-terms",
+    "meshctl resource secret order shop --host shop.example.com --host www.example.com --agree-to-terms",
   );
 };
 
@@ -98,13 +98,13 @@ async function awaitCertificate(
     if (now.order.problem !== undefined)
       throw new CommandFailure(
         `the authority gave no certificate: ${now.order.problem}`,
-        "check that each name resolves to hosts that serve the Gateway, and that port 80 is open. The server retries; see `meshctl secret list`",
+        "check that each name resolves to hosts that serve the Gateway, and that port 80 is open. The server retries; see `meshctl resource secret list`",
       );
     if (now.certificate !== undefined && now.order.isDue !== true) return now;
     await terminal.sleep(POLL_INTERVAL_MS);
   }
   throw new CommandFailure(
     `secret ${name} has no certificate yet`,
-    "the server keeps retrying; `meshctl secret list` shows the state",
+    "the server keeps retrying; `meshctl resource secret list` shows the state",
   );
 }

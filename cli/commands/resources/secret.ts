@@ -1,4 +1,4 @@
-// Implements `meshctl secret`: creates, lists and deletes the gateway certificates that the config
+// Implements `meshctl resource secret`: creates, lists and deletes the gateway certificates that the config
 // server distributes.
 import type { CredentialView } from "#agent/api/session/credentials.ts";
 import { CREDENTIAL_NAME } from "#agent/api/session/credentials.ts";
@@ -38,7 +38,7 @@ export const addSecret: AddCommand = (program, cli) => {
     .summary("list the secrets, their expiry times and their hosts")
     .action((options: OutputOptions & ServerOptions) => listSecrets(cli, options));
   withServer(withOutput(list));
-  examples(list, "meshctl secret list");
+  examples(list, "meshctl resource secret list");
   const remove = secret
     .command("delete")
     .summary("delete a secret from the server and from all hosts")
@@ -48,7 +48,7 @@ export const addSecret: AddCommand = (program, cli) => {
       cli.terminal.out(`secret ${name} is deleted; hosts remove it within a minute or two`);
     });
   withServer(remove);
-  examples(remove, "meshctl secret delete shop");
+  examples(remove, "meshctl resource secret delete shop");
 };
 
 const addCreate: AddCommand = (secret, cli) => {
@@ -73,8 +73,8 @@ const addCreate: AddCommand = (secret, cli) => {
   withServer(withOutput(command));
   examples(
     command,
-    "meshctl secret create shop --cert fullchain.pem --key privkey.pem",
-    "kubectl get secret -n istio-system shop -o yaml | meshctl secret create -f -",
+    "meshctl resource secret create shop --cert fullchain.pem --key privkey.pem",
+    "kubectl get secret -n istio-system shop -o yaml | meshctl resource secret create -f -",
   );
 };
 
@@ -144,7 +144,7 @@ async function listSecrets(cli: CommandContext, options: OutputOptions & ServerO
       hosts.join(", ") || "-",
       changedBy,
     ]),
-    empty: "the config server keeps no secrets; `meshctl secret create` gives it one",
+    empty: "the config server keeps no secrets; `meshctl resource secret create` gives it one",
   }));
   for (const { name, order } of credentials)
     if (order?.problem !== undefined)

@@ -1,4 +1,4 @@
-// Implements `meshctl stage`: lists, watches, confirms and aborts the changes of `apply --staged`.
+// Implements `meshctl rollout stage`: lists, watches, confirms and aborts the changes of `apply --staged`.
 import type { StagedView } from "#agent/api/staging/staged-change.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import { followStages, throwIfFailed } from "#cli/change/staged-change.ts";
@@ -38,7 +38,7 @@ export const addStage: AddCommand = (program, cli) => {
       await print(cli.terminal, options.output, changes, () => tableOf(changes));
     });
   withServer(withOutput(list));
-  examples(list, "meshctl stage list");
+  examples(list, "meshctl rollout stage list");
   for (const verb of Object.keys(VERBS) as Verb[]) {
     // A confirmation skips the checks, so it must never reach another operator's newer change.
     const [name, usual] = verb === "confirm" ? ["<id>", ""] : ["[id]", " (default: the latest)"];
@@ -48,7 +48,7 @@ export const addStage: AddCommand = (program, cli) => {
       .argument(name, `id of the change${usual}`)
       .action((id: string | undefined, options: StageOptions) => run(cli, verb, id, options));
     withServer(withOutput(command));
-    examples(command, `meshctl stage ${verb} 3f9c01ab`);
+    examples(command, `meshctl rollout stage ${verb} 3f9c01ab`);
   }
 };
 
@@ -56,7 +56,7 @@ async function run(cli: CommandContext, verb: Verb, id: string | undefined, opti
   const client = clientOf(cli, options);
   const found = (await client.stages()).changes.find((one) => one.id === (id ?? one.id));
   if (found === undefined)
-    throw new CommandFailure("there is no such staged change", "see `meshctl stage list`");
+    throw new CommandFailure("there is no such staged change", "see `meshctl rollout stage list`");
   const view = await (verb === "watch"
     ? followStages(cli.terminal, client, found)
     : client.decideStage(found.id, verb === "abort" ? "undo" : verb));

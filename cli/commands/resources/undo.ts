@@ -1,4 +1,4 @@
-// Implements `meshctl undo`: reverts the resources of one audited change.
+// Implements `meshctl resource undo`: reverts the resources of one audited change.
 import { CHANGE_ID } from "#agent/api/operator/audit.ts";
 import { usage } from "#cli/base/failure.ts";
 import { type Change, runChange } from "#cli/change/change-flow.ts";
@@ -13,14 +13,17 @@ export const addUndo: AddCommand = (program, cli) => {
     .description(
       "Atomically restores the resources that one change created, updated or deleted. It fails if one of them has changed again since. An undo is a new change, and needs the same role as `meshctl apply`. Only an admin can restore hidden values, such as headers, that another operator or an older change removed.",
     )
-    .argument("<version>", "version from `meshctl audit`, or the id that the dashboard shows")
+    .argument("<version>", "version from `meshctl auth audit`, or the id that the dashboard shows")
     .action(async (id: string, options: ChangeOptions) => {
       if (!CHANGE_ID.test(id))
-        throw usage(`${JSON.stringify(id)} is not a version`, "`meshctl audit` lists the versions");
+        throw usage(
+          `${JSON.stringify(id)} is not a version`,
+          "`meshctl auth audit` lists the versions",
+        );
       const client = clientOf(cli, options);
       const change: Change = { is: "undo", send: (how) => client.undo(id, how) };
       await runChange(cli.terminal, client, change, options);
     });
   withServer(withOutput(withChangeOptions(command)));
-  examples(command, "meshctl undo 42 --dry-run", "meshctl undo 42 --wait");
+  examples(command, "meshctl resource undo 42 --dry-run", "meshctl resource undo 42 --wait");
 };

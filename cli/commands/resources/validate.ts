@@ -1,4 +1,4 @@
-// Implements `meshctl validate`: checks resource files locally, and optionally against the config
+// Implements `meshctl resource validate`: checks resource files locally, and optionally against the config
 // server.
 import type { Problem } from "#agent/base/result.ts";
 import { EXIT_FAILED } from "#cli/base/failure.ts";
@@ -34,7 +34,11 @@ export const addValidate: AddCommand = (program, cli) => {
     )
     .action((options: ValidateOptions) => validate(cli, options));
   withServer(withOutput(withFiles(command)));
-  examples(command, "meshctl validate -f mesh/", "meshctl validate -f canary.yaml --server");
+  examples(
+    command,
+    "meshctl resource validate -f mesh/",
+    "meshctl resource validate -f canary.yaml --server",
+  );
 };
 
 async function validate(cli: CommandContext, options: ValidateOptions): Promise<void> {

@@ -99,7 +99,7 @@ test("a host, a join token and a login from before two rotations still work", as
   await until("1 of 1 hosts");
   expect(agent.trust.roots).toEqual(mesh.registry.trustBundle);
   expect(await mesh.join("late", token)).toMatchObject({ ok: true });
-  const { out } = await mesh.run("audit");
+  const { out } = await mesh.run("auth", "audit");
   for (const step of ["phase distribute", "skip off", "phase renew", "phase retire", "completed"])
     expect(out).toContain(`rotate root CA: ${step}`);
   expect(mesh.read("contexts")).toContain(JSON.stringify(mesh.registry.trustBundle[0]));
@@ -169,9 +169,9 @@ test("after --compromised, only the join key renews a certificate of the old roo
   expect(await mesh.join("late", token)).toMatchObject({
     error: { message: expect.stringContaining("compromise") },
   });
-  expect((await mesh.run("status")).err).toMatch(/compromised root.*meshctl login/s);
+  expect((await mesh.run("status")).err).toMatch(/compromised root.*meshctl auth login/s);
   expect(await mesh.login()).toMatchObject(OK);
-  expect((await mesh.run("token", "list")).out).not.toContain("late");
+  expect((await mesh.run("host", "token", "list")).out).not.toContain("late");
 });
 
 test("--compromised replaces the JWT-SVID key, and a removed host stays out", async () => {
@@ -200,13 +200,13 @@ test("--compromised ends the credentials on a stolen disk, and those that they c
           (await apiRequest(mesh.registry, "GET", "/v1/operators", undefined, { operator })).status,
       ),
     );
-  expect(await mesh.run("operator", "create", "thief")).toMatchObject(OK);
+  expect(await mesh.run("auth", "operator", "create", "thief")).toMatchObject(OK);
   expect(await statuses()).toEqual([200, 200]);
   await rotate("--compromised");
   await until("no rotation");
   expect(await statuses()).toEqual([401, 401]);
   expect(await mesh.login()).toMatchObject(OK);
-  expect((await mesh.run("operator", "list")).out).not.toContain("thief");
+  expect((await mesh.run("auth", "operator", "list")).out).not.toContain("thief");
 });
 
 test("a server that adopts the new CA a year later renews its intermediate first", async () => {
@@ -251,7 +251,7 @@ test.skipIf(lacksOpenssl())(
     expect(await rotate("--root-key-out", next)).toMatchObject(OK);
     await untilStored();
     expect(mesh.read("server/ca/root-private.pem")).not.toContain("PRIVATE");
-    expect((await mesh.run("audit")).out).toContain("remove the root key from the store");
+    expect((await mesh.run("auth", "audit")).out).toContain("remove the root key from the store");
     expect(await mesh.ca("renew", "--root-key", next)).toMatchObject(OK);
 
     const root = opensslCa(mesh.directory);

@@ -88,7 +88,7 @@ test("config reports that the agent has no snapshot yet", async () => {
 });
 
 test("members --agent reports how many members of a large pool it omits", async () => {
-  const { err } = await meshctl(["members", "--admin", admin]);
+  const { err } = await meshctl(["host", "members", "--admin", admin]);
   expect(err).toContain("9000 more members are not shown");
 });
 

@@ -17,7 +17,7 @@ let mesh: ReportingMesh;
 beforeAll(async () => {
   mesh = await ReportingMesh.start();
   const { url, caSha256, operatorTokenFile } = mesh.registry;
-  await run(`login ${url} --ca-sha256 ${caSha256} --token-file ${operatorTokenFile}`);
+  await run(`auth login ${url} --ca-sha256 ${caSha256} --token-file ${operatorTokenFile}`);
   await mesh.declare("vm1", "web2");
   await mesh.declare("vm1", "web");
   await mesh.declare("vm2", "shop");
@@ -111,8 +111,8 @@ test("kubectl's names for other objects lead to a command that works", async () 
 
 test("an operator with the role read can describe resources and hosts", async () => {
   const { url, caSha256 } = mesh.registry;
-  const token = (await run("operator create viewer --role read")).out;
-  await run(`login ${url} --ca-sha256 ${caSha256} --context viewer`, token);
+  const token = (await run("auth operator create viewer --role read")).out;
+  await run(`auth login ${url} --ca-sha256 ${caSha256} --context viewer`, token);
   for (const command of ["describe wl web", "describe svc web", "host describe vm1", "host list"])
     expect(await run(`${command} --context viewer`)).toMatchObject({ exitCode: 0 });
 });

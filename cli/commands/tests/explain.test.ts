@@ -24,7 +24,7 @@ beforeAll(async () => {
   mesh = await ReportingMesh.start();
   const { url, caSha256, operatorTokenFile } = mesh.registry;
   const known = ["--ca-sha256", caSha256, "--token-file", operatorTokenFile];
-  await runMeshctl(["login", url, ...known], { env });
+  await runMeshctl(["auth", "login", url, ...known], { env });
   await mesh.declare("vm1", "web", "batch");
   await mesh.declare("vm2", "shop");
   await mesh.join("vm1", "10.0.0.1", "web", "batch");

@@ -1,4 +1,4 @@
-// Tests `meshctl host` and `meshctl context` against a real config server.
+// Tests `meshctl host` and `meshctl auth context` against a real config server.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -16,7 +16,9 @@ let mesh: ReportingMesh;
 beforeAll(async () => {
   mesh = await ReportingMesh.start();
   const { url, caSha256, operatorTokenFile } = mesh.registry;
-  await run(`login ${url} --ca-sha256 ${caSha256} --token-file ${operatorTokenFile} --context a`);
+  await run(
+    `auth login ${url} --ca-sha256 ${caSha256} --token-file ${operatorTokenFile} --context a`,
+  );
   await mesh.declare("vm1", "web");
   await mesh.join("vm1", "10.0.0.1", "web");
   await mesh.join("vm2", "10.0.0.2");
@@ -60,17 +62,21 @@ test("context use selects the server of later commands, and context list prints 
     server: "https://127.0.0.1:1",
     advertised: [],
   });
-  expect((await run("context list")).out).toMatch(/^ +a +https:.*\n\* +b +https:/m);
-  expect((await run("context list -o json")).out).not.toContain(real.token);
-  expect((await run("whoami")).exitCode).toBe(1);
-  expect((await run("context use c")).exitCode).toBe(2);
-  expect(await run("context use a")).toMatchObject({ exitCode: 0, err: "" });
-  expect((await run("whoami")).exitCode).toBe(0);
-  expect((await run("context use a", { IRONMESH_CONTEXT: "b" })).err).toContain("overrides it");
+  expect((await run("auth context list")).out).toMatch(/^ +a +https:.*\n\* +b +https:/m);
+  expect((await run("auth context list -o json")).out).not.toContain(real.token);
+  expect((await run("auth whoami")).exitCode).toBe(1);
+  expect((await run("auth context use c")).exitCode).toBe(2);
+  expect(await run("auth context use a")).toMatchObject({ exitCode: 0, err: "" });
+  expect((await run("auth whoami")).exitCode).toBe(0);
+  expect((await run("auth context use a", { IRONMESH_CONTEXT: "b" })).err).toContain(
+    "overrides it",
+  );
 });
 
 test("no other context becomes current when the current one is removed", async () => {
   writeContext(env.IRONMESH_CONFIG, "c", chooseContext(env, "a"));
-  expect((await run("context remove c")).exitCode).toBe(0);
-  expect((await run("whoami")).err).toMatch(/the contexts are a\b.*\n.*meshctl context use NAME/);
+  expect((await run("auth context remove c")).exitCode).toBe(0);
+  expect((await run("auth whoami")).err).toMatch(
+    /the contexts are a\b.*\n.*meshctl auth context use NAME/,
+  );
 });

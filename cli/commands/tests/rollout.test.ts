@@ -20,7 +20,7 @@ let mesh: ReportingMesh;
 beforeAll(async () => {
   mesh = await ReportingMesh.start();
   const { url, caSha256, operatorTokenFile } = mesh.registry;
-  await meshctl("login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile);
+  await meshctl("auth", "login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile);
   await mesh.declare("web", "page", "next");
 });
 afterAll(async () => {

@@ -60,8 +60,8 @@ beforeAll(async () => {
   server = await GroupServer.start(join(root, "server"));
   server.logIn();
   const { url, caSha256, operatorTokenFile } = server.registry;
-  await run(`login ${url} --ca-sha256 ${caSha256} --token-file ${operatorTokenFile}`);
-  const create = "token create --group web --label role=web --service-account web";
+  await run(`auth login ${url} --ca-sha256 ${caSha256} --token-file ${operatorTokenFile}`);
+  const create = "host token create --group web --label role=web --service-account web";
   token = (await run(`${create} --max-hosts 2 --ttl 90d --remove-after 15m`)).out;
 });
 afterAll(async () => {
@@ -70,14 +70,14 @@ afterAll(async () => {
 });
 
 test.each([
-  ["token create --group web --ttl 1d", "needs --max-hosts and --ttl"],
-  ["token create --group web --max-hosts 2", "needs --max-hosts and --ttl"],
-  ["token create --group web --names * --max-hosts 2 --ttl 1d", "not a valid name pattern"],
-  ["token create --group web --max-hosts 2 --ttl 400d", "ttlMs"],
-  ["token create --host vm1 --max-hosts 2", "cannot be used with"],
-  ["token create --host vm1 --label role", "NAME=VALUE"],
-  ["token create --host vm1 --label role=*", "must be a label value"],
-  ["token create --host vm1 --remove-after 2s", "at least 10 s"],
+  ["host token create --group web --ttl 1d", "needs --max-hosts and --ttl"],
+  ["host token create --group web --max-hosts 2", "needs --max-hosts and --ttl"],
+  ["host token create --group web --names * --max-hosts 2 --ttl 1d", "not a valid name pattern"],
+  ["host token create --group web --max-hosts 2 --ttl 400d", "ttlMs"],
+  ["host token create --host vm1 --max-hosts 2", "cannot be used with"],
+  ["host token create --host vm1 --label role", "NAME=VALUE"],
+  ["host token create --host vm1 --label role=*", "must be a label value"],
+  ["host token create --host vm1 --remove-after 2s", "at least 10 s"],
   ["join --wait", "--token-file"],
 ])("`%s` is rejected with `%s`", async (line, said) => {
   const { exitCode, err } = await run(line);
@@ -102,7 +102,7 @@ test("a member does not join twice, a duplicate hostname gets another name, and 
   expect((await run(`${joinLine("b")} --name ${await nameOf("a")}`)).err).toContain("name_taken");
   expect((await run(joinLine("b"))).exitCode).toBe(0);
   expect(await nameOf("b")).toMatch(/^web-.*-[0-9a-f]{6}$/);
-  expect((await run("token list")).out).toMatch(/web-\*.*web: 2 of 2 hosts +role=web +15m/);
+  expect((await run("host token list")).out).toMatch(/web-\*.*web: 2 of 2 hosts +role=web +15m/);
   const third = await wait("c", async () => run(`host remove ${await nameOf("b")}`));
   expect(third).toMatchObject({ code: 0, said: expect.stringContaining("maximum number") });
 });
@@ -139,7 +139,7 @@ test("the join unit reads no symlink or FIFO that the agent's user has planted",
   expect(await membership()).toBe("removed");
 });
 
-test("the join unit waits while an admin keeps the agent stopped, but joins after `meshctl leave`", async () => {
+test("the join unit waits while an admin keeps the agent stopped, but joins after `meshctl host leave`", async () => {
   const [bin, path] = [join(root, "bin"), process.env["PATH"]];
   mkdirSync(bin);
   const context = { terminal: processTerminal(), programs } as CommandContext;
@@ -178,12 +178,12 @@ test("host set shows which Workloads a host gains and loses, and --dry-run chang
 });
 
 test("a revoked token admits no host and leaves its members, until --remove-hosts", async () => {
-  const [{ id }] = JSON.parse((await run("token list -o json")).out) as [TokenView];
-  expect((await run(`token revoke ${id}`)).err).toContain("remain members (1)");
+  const [{ id }] = JSON.parse((await run("host token list -o json")).out) as [TokenView];
+  expect((await run(`host token revoke ${id}`)).err).toContain("remain members (1)");
   expect(await wait("d")).toMatchObject({ code: 1, said: expect.stringContaining("revoked") });
   expect(await wait("a")).toEqual({ code: 0, said: "" });
   expect((await run("status")).err).toContain("group web has no valid token");
-  expect((await run(`token revoke ${id} --remove-hosts`)).out).toContain(
+  expect((await run(`host token revoke ${id} --remove-hosts`)).out).toContain(
     `removed ${await nameOf("a")}`,
   );
   expect(await server.names()).toEqual([]);
@@ -194,17 +194,17 @@ test("a revoked token admits no host and leaves its members, until --remove-host
 test("a group token outlives the rotation of its creator's token, and each command that revokes it warns", async () => {
   const admin = server.operator;
   const invite = async (): Promise<string> => {
-    server.operator = (await run("operator create ci --replace --role admin")).out.trim();
+    server.operator = (await run("auth operator create ci --replace --role admin")).out.trim();
     const made = await server.token({ host: "ci-*", group: { name: "fleet", hostsMax: 3 } });
     server.operator = admin;
     return made;
   };
   const kept = await invite();
-  expect((await run("operator create ci --replace")).err).toContain("group tokens stay valid");
+  expect((await run("auth operator create ci --replace")).err).toContain("group tokens stay valid");
   expect((await server.join(kept, "ci-1")).outcome).toBe("ok");
   for (const line of ["create ci --replace --role read", "roles ci read", "revoke ci"]) {
     const revoked = await invite();
-    expect((await run(`operator ${line}`)).err).toContain("revoked a token of group fleet");
+    expect((await run(`auth operator ${line}`)).err).toContain("revoked a token of group fleet");
     expect((await server.join(revoked, "ci-2")).outcome).toBe("token_unknown");
   }
 });

@@ -11,7 +11,7 @@ const meshctl = (...words: string[]) =>
 beforeAll(async () => {
   showcase = await slowCanary();
   const { url, caSha256, operatorTokenFile } = showcase.mesh.registry;
-  await meshctl("login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile);
+  await meshctl("auth", "login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile);
 });
 afterAll(() => showcase.close());
 

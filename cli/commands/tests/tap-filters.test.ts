@@ -84,7 +84,7 @@ async function join(name: string, address: string, account: string, host: Host):
 beforeAll(async () => {
   control = await ReportingMesh.start();
   const { url, caSha256, operatorTokenFile } = control.registry;
-  await meshctl("login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile);
+  await meshctl("auth", "login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile);
   await control.declare("server-vm", "server");
   const spec = { hosts: ["client-vm"], serviceAccount: "client", process: { uid: 7_000 } };
   const metadata = { name: "client", namespace: "default" };

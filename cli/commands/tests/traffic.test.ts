@@ -18,7 +18,7 @@ let mesh: ReportingMesh;
 beforeAll(async () => {
   mesh = await ReportingMesh.start();
   const { url, caSha256, operatorTokenFile } = mesh.registry;
-  await meshctl("login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile);
+  await meshctl("auth", "login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile);
   await mesh.declare("vm1", "web");
   await mesh.declare("vm2", "shop", "ledger");
   await mesh.join("vm1", "10.0.0.1", "web");

@@ -26,7 +26,7 @@ const change = async (version?: number) =>
 beforeAll(async () => {
   mesh = await ReportingMesh.start();
   const { url, caSha256, operatorTokenFile } = mesh.registry;
-  await run(`meshctl login ${url} --ca-sha256 ${caSha256} --token-file ${operatorTokenFile}`);
+  await run(`meshctl auth login ${url} --ca-sha256 ${caSha256} --token-file ${operatorTokenFile}`);
   await mesh.declare("vm1", "orders");
   await mesh.apply([route("1s"), policy("nothing", {})]);
   view = await openViews(mesh.registry, mesh.operatorToken);
@@ -80,7 +80,9 @@ test("a diff marks a changed secret, and a stale or foreign command changes noth
   expect((await run(first.undo)).err).toContain(
     `was changed again, last in version ${second.version}`,
   );
-  expect((await run(`meshctl undo ${second.version}-other`)).err).toContain("has no such change");
+  expect((await run(`meshctl resource undo ${second.version}-other`)).err).toContain(
+    "has no such change",
+  );
   expect((await run(`${second.undo} --dry-run`)).out).toContain("configured (dry run)");
   expect(await stored()).toEqual(before);
   await mesh.registry.close();
@@ -153,7 +155,7 @@ test("a change that is too large to store is marked as such and cannot be undone
     expect.stringContaining("too large"),
     1,
   ]);
-  expect((await run(`meshctl undo ${page.version}`)).err).toContain("cannot be undone");
+  expect((await run(`meshctl resource undo ${page.version}`)).err).toContain("cannot be undone");
 });
 
 test("the list finds operators' changes behind hosts' churn, and pages by version", async () => {

@@ -1,5 +1,5 @@
 # Each client may send 60 requests a day to ratings, on both of its hosts together. Further requests
-# get 429. `meshctl quota` shows each client's use, and `meshctl delete ratelimit ratings` ends it.
+# get 429. `meshctl policy quota` shows each client's use, and `meshctl delete ratelimit ratings` ends it.
 apiVersion: ironmesh.dev/v1
 kind: RateLimit
 metadata:

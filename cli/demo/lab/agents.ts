@@ -160,5 +160,5 @@ export async function logInAsOperator(operator: Operator, port: number): Promise
   const caSha256 = readFileSync(join(serverStateOf(), "ca-sha256"), "utf8").trim();
   const token = join(serverStateOf(), "operator-token");
   const known = ["--ca-sha256", caSha256, "--token-file", token, "--context", CONTEXT];
-  await operator.runOrThrow("login", `https://127.0.0.1:${port}`, ...known);
+  await operator.runOrThrow("auth", "login", `https://127.0.0.1:${port}`, ...known);
 }

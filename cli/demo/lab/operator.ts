@@ -67,9 +67,9 @@ export class Operator {
   ): Promise<string> {
     const grants = serviceAccounts.flatMap((account) => ["--service-account", account]);
     if (address !== undefined) grants.push("--address", address);
-    const stdout = await this.runOrThrow("token", "create", "--host", host, ...grants);
+    const stdout = await this.runOrThrow("host", "token", "create", "--host", host, ...grants);
     const token = /im1\.[A-Za-z0-9_-]+/.exec(stdout)?.[0];
-    if (token === undefined) throw new Error("meshctl token create printed no token");
+    if (token === undefined) throw new Error("meshctl host token create printed no token");
     return token;
   }
 

@@ -89,7 +89,9 @@ if (isFull)
     const probe = 'service_prefix "ironmesh-import" { policy = "read" }';
     const weak = await guarded.tokenFor("weak", `${rules} ${probe}`);
     const run = (token: string) =>
-      meshctl(["import", "consul"], { env: { ...envOf(guarded), CONSUL_HTTP_TOKEN: token } });
+      meshctl(["resource", "import", "consul"], {
+        env: { ...envOf(guarded), CONSUL_HTTP_TOKEN: token },
+      });
     const hidden = await run(weak);
     expect([hidden.exitCode, hidden.err]).toEqual([
       1,
@@ -101,7 +103,7 @@ if (isFull)
       expect(err).toContain("set CONSUL_HTTP_TOKEN");
       expect(err).not.toContain("11111111");
     }
-    const lie = await meshctl(["import", "consul", "--default-policy", "allow"], {
+    const lie = await meshctl(["resource", "import", "consul", "--default-policy", "allow"], {
       env: envOf(guarded),
     });
     expect(lie.err).toContain("this Consul denies by default");
@@ -116,7 +118,8 @@ if (isFull)
       CONSUL_CACERT: join(directory, "tls.crt"),
       CONSUL_TLS_SERVER_NAME: "consul.test",
     };
-    const run = (changes: object) => meshctl(["import", "consul"], { env: { ...env, ...changes } });
+    const run = (changes: object) =>
+      meshctl(["resource", "import", "consul"], { env: { ...env, ...changes } });
     expect((await run({})).out).toContain("name: consul.default");
     expect((await run({ CONSUL_CACERT: "" })).err).toMatch(/not trusted.*\nset CONSUL_CACERT/);
     expect((await run({ CONSUL_TLS_SERVER_NAME: "other.test" })).err).toContain("for another name");

@@ -124,7 +124,7 @@ export class ChangeValidator {
     return { ...computed, change: withRevocations(state, computed.change, context) };
   }
 
-  /** The record for `meshctl undo`. Undefined: the change cannot be undone. */
+  /** The record for `meshctl resource undo`. Undefined: the change cannot be undone. */
   sealedEdits(state: MeshState, { put, remove }: Change, atMs: number): string | undefined {
     const { cipher } = this.#deps;
     if (cipher === undefined || put.length + remove.length === 0) return undefined;

@@ -54,7 +54,7 @@ export function finishLogin(callbackUrl: URL): Promise<Session | string> {
   return post<Session>("/dashboard/oidc/finish", { handle, redirectUrl: callbackUrl.href });
 }
 
-/** The page that shows the callback URL for pasting into `meshctl login`. */
+/** The page that shows the callback URL for pasting into `meshctl auth login`. */
 export function pasteCard(callbackUrl: URL): HTMLElement {
   const text = h("input", { id: "answer", readonly: true, value: callbackUrl.href });
   const copy = h("button", { type: "button", class: "primary" }, "Copy");
@@ -73,13 +73,13 @@ export function pasteCard(callbackUrl: URL): HTMLElement {
       { class: "login" },
       h("img", { src: "/dashboard/icon.svg", alt: "", width: 48, height: 48 }),
       h("h1", {}, "Back to your terminal"),
-      h("label", { for: "answer" }, "Paste this into meshctl login"),
+      h("label", { for: "answer" }, "Paste this into meshctl auth login"),
       text,
       copy,
       h(
         "p",
         { class: "login-error" },
-        "This text logs a terminal in as you. If you did not run meshctl login yourself, close this tab and do not share the text.",
+        "This text logs a terminal in as you. If you did not run meshctl auth login yourself, close this tab and do not share the text.",
       ),
     ),
   );

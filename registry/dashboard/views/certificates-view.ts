@@ -127,7 +127,7 @@ function gatewayRows(state: MeshState, { secrets, clock }: CertificatesDeps): Ce
       add(
         what,
         expiryOf(notAfterMs, nowMs, "soon", EXPIRES_SOON_MS),
-        `\`meshctl secret create ${name}\` replaces it.`,
+        `\`meshctl resource secret create ${name}\` replaces it.`,
       );
     const ca = caExpiries.get(name);
     if (ca !== undefined) addManual(`authority ${ca.subject}`, ca.notAfterMs);

@@ -150,7 +150,7 @@ function undoOf(change: RecordedChange, state: MeshState): Pick<ChangePage, "und
   if (edits.length === 0) {
     const reason = records.some(({ action }) => RESOURCE_LINE.test(action))
       ? "The server has not kept the resources of this change: it is too large or too old. Apply your earlier files."
-      : "`meshctl undo` restores resources, and this change wrote none.";
+      : "`meshctl resource undo` restores resources, and this change wrote none.";
     return { notes: [reason] };
   }
   const { pending, conflicts } = undoStatus(edits, state);
@@ -174,5 +174,5 @@ function undoOf(change: RecordedChange, state: MeshState): Pick<ChangePage, "und
       ? ["A restored Rollout starts again at its first step."]
       : []),
   ];
-  return { undo: `meshctl undo ${id}`, notes };
+  return { undo: `meshctl resource undo ${id}`, notes };
 }

@@ -109,7 +109,7 @@ export async function resourcePage(
   const { document } = found;
   const warnings = (await deps.mesh.validate([document])).map(({ path, reason }) =>
     isSecretPath(path)
-      ? `${path}: \`meshctl validate\` shows a warning`
+      ? `${path}: \`meshctl resource validate\` shows a warning`
       : withoutUrlSecrets(`${path} ${reason}`),
   );
   const stored = {

@@ -51,7 +51,7 @@ export function listenerStatus(
 /** The server does not see a host's own files, which can replace a secret. */
 export const missingSecret = (reason: string, name: string): Cause => ({
   reason,
-  message: `the server has no secret ${name}: create it with \`meshctl secret create\`, unless the gateway's hosts have its files`,
+  message: `the server has no secret ${name}: create it with \`meshctl resource secret create\`, unless the gateway's hosts have its files`,
 });
 
 /** `lacks`: the listener has no usable certificate, or no usable CA for its clients. */

@@ -118,7 +118,7 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
       }
       if (created.error === "too_many_operators")
         return refuse(c, 409, created.error, `there are ${OPERATORS_MAX} operators already`, {
-          hint: "revoke some: `meshctl operator list`",
+          hint: "revoke some: `meshctl auth operator list`",
         });
       return refuse(c, 409, created.error, `operator ${wanted.name} already exists`, {
         hint: "choose another name, or give this one a new token with --replace",
@@ -171,7 +171,7 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
 
 const noOperator = (name: string): [message: string, more: { readonly hint: string }] => [
   `there is no operator ${JSON.stringify(name)}`,
-  { hint: "`meshctl operator list` shows them" },
+  { hint: "`meshctl auth operator list` shows them" },
 ];
 
 const viewOf = ({

@@ -406,7 +406,7 @@ async function issueAll(
     if (!one.ok) {
       const reason = CSR_REFUSALS[one.error];
       const problems = [{ path: `csrs[${i}]`, reason, severity: "error" as const }];
-      const hint = `an operator grants it: meshctl grant add ${host.name} NAMESPACE/ACCOUNT`;
+      const hint = `an operator grants it: meshctl host grant add ${host.name} NAMESPACE/ACCOUNT`;
       return refuse(c, 403, one.error, `csrs[${i}]: ${reason}`, { hint, problems });
     }
     const { identity, notAfterMs } = one.value;

@@ -97,7 +97,7 @@ export function credentialRoutes(deps: CredentialRoutesDeps) {
       });
       if (deleted.ok) return c.json({});
       return refuse(c, 404, "not_found", `there is no secret ${JSON.stringify(name)}`, {
-        hint: "`meshctl secret list` shows them",
+        hint: "`meshctl resource secret list` shows them",
       });
     });
 }
@@ -105,7 +105,7 @@ export function credentialRoutes(deps: CredentialRoutesDeps) {
 const BAD_NAME = ["invalid_name", "the name may contain only a-z, 0-9, `-` and `.`"] as const;
 const TOO_MANY = [
   "too_many",
-  `there are ${CREDENTIALS_MAX} secrets already: \`meshctl secret list\` shows those that no host needs`,
+  `there are ${CREDENTIALS_MAX} secrets already: \`meshctl resource secret list\` shows those that no host needs`,
 ] as const;
 const DELETED = ["conflict", "another operator deleted it meanwhile"] as const;
 

@@ -62,7 +62,7 @@ export function grantRoutes({ store, mesh }: GrantRoutesDeps) {
       }
       if (changed.error.code === "not_found")
         return refuse(c, 404, "not_found", `no host ${JSON.stringify(host)} has joined`, {
-          hint: "`meshctl grant list` shows those that have; `meshctl token create --host NAME` invites one",
+          hint: "`meshctl host grant list` shows those that have; `meshctl host token create --host NAME` invites one",
         });
       return refuse(c, 409, changed.error.code, "the mesh rejected this change", {
         hint: "try again",

@@ -47,7 +47,7 @@ function aboutGroup(
   hosts: readonly HostRecord[],
   nowMs: number,
 ): string[] {
-  const create = `\`meshctl token create --group ${name}\` makes a new one`;
+  const create = `\`meshctl host token create --group ${name}\` makes a new one`;
   const [last] = [...tokens].sort((a, b) => b.expiresAtMs - a.expiresAtMs);
   if (last === undefined) return [`group ${name} has no valid token, so it cannot grow: ${create}`];
   const { expiresAtMs, createdAtMs } = last;

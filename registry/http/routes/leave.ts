@@ -22,7 +22,7 @@ interface LeaveDeps {
 }
 
 /**
- * Removes the sender's host, unless the sender may be a clone of it. `meshctl leave` stops the agent
+ * Removes the sender's host, unless the sender may be a clone of it. `meshctl host leave` stops the agent
  * first, so a session that responds to a ping belongs to another machine, whatever its address.
  */
 export async function leave(
@@ -55,7 +55,7 @@ export async function leave(
       "serves_elsewhere",
       `${name} is connected from ${servesAt}, not from this machine`,
       {
-        hint: `run \`meshctl leave\` there, or let an operator run \`meshctl host remove ${name}\``,
+        hint: `run \`meshctl host leave\` there, or let an operator run \`meshctl host remove ${name}\``,
       },
     );
   if (!elsewhere.isComplete && !isStored(remoteAddress))

@@ -153,7 +153,7 @@ async function setProvider(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promi
   deps.accessEnded();
   if (stored.ok) return c.json(viewOf(provider));
   return refuse(c, 409, stored.error, "the bindings name groups and users of another issuer", {
-    hint: "note them (`meshctl oidc show`), run `meshctl oidc remove`, then set the new provider and bind again",
+    hint: "note them (`meshctl auth oidc show`), run `meshctl auth oidc remove`, then set the new provider and bind again",
   });
 }
 
@@ -186,7 +186,7 @@ async function bind(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promise<Resp
   deps.accessEnded();
   if (stored.ok) return c.json({ subject, roles });
   if (stored.error === "none") return refuseLogin(c, NO_PROVIDER);
-  const hint = "`meshctl oidc show` lists the bindings";
+  const hint = "`meshctl auth oidc show` lists the bindings";
   return stored.error === "not_found"
     ? refuse(c, 404, stored.error, `${subject} has no binding`, { hint })
     : refuse(c, 409, stored.error, `there are ${BINDINGS_MAX} bindings already`, { hint });
@@ -237,6 +237,6 @@ async function endSessions(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promi
       made,
     } satisfies EndSessionsResponse);
   return refuse(c, 404, "not_found", `${JSON.stringify(name)} has no session`, {
-    hint: "`meshctl oidc sessions` lists them",
+    hint: "`meshctl auth oidc sessions` lists them",
   });
 }

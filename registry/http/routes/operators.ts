@@ -226,7 +226,7 @@ async function undo(c: Context<OperatorEnv>, deps: OperatorRoutesDeps): Promise<
   const undoes = version === undefined ? undefined : await readChange(Number(version), deps);
   if (undoes === undefined || (check !== undefined && undoes.id !== id))
     return refuse(c, 404, "not_found", "the audit of this mesh has no such change", {
-      hint: "check the mesh with `meshctl whoami`, and the version with `meshctl audit`",
+      hint: "check the mesh with `meshctl auth whoami`, and the version with `meshctl auth audit`",
     });
   if (undoes.edits.length === 0)
     return refuse(c, 409, "not_undoable", `version ${version} cannot be undone`, {
@@ -384,7 +384,7 @@ async function statusOf(deps: OperatorRoutesDeps): Promise<MeshStatus> {
 }
 
 const NOT_KEPT =
-  "it changed no resource, or is too large or too old: see `meshctl audit --changes`";
+  "it changed no resource, or is too large or too old: see `meshctl auth audit --changes`";
 const REVEALS =
   "nothing was undone: it would restore values that the audit hides, such as headers. A writer may do that only for its own changes of the last hour";
 const EXCEEDS = "nothing was changed: resources that writers control depend on it";

@@ -107,7 +107,7 @@ async function revoke(
   const names = (await store.state()).hosts.filter(isMember).map(({ name }) => name);
   if (!revoked.ok && !(removesHosts && names.length > 0))
     return refuse(c, 404, "not_found", "no unused join token has this id", {
-      hint: "`meshctl token list` shows them; remove a host that already joined with `meshctl host remove`",
+      hint: "`meshctl host token list` shows them; remove a host that already joined with `meshctl host remove`",
     });
   if (!removesHosts) return c.json({ remaining: names } satisfies RevokeTokenResponse);
   const reasonOf = (host: HostRecord) => (isMember(host) ? `token ${id} is revoked` : undefined);

@@ -50,7 +50,7 @@ export function stageRoutes({ stages }: Pick<StagedApplyDeps, "stages">) {
           c,
           404,
           "not_found",
-          "there is no such staged change: see `meshctl stage list`",
+          "there is no such staged change: see `meshctl rollout stage list`",
         );
       if (author.isByWriter && found.by !== author.user)
         return refuse(c, 403, "forbidden", `only ${found.by} or an admin may end this change`);

@@ -68,7 +68,7 @@ export function pendingStage(state: MeshState, record: StagedRecord): PendingCha
     title: `the staged change ${id}`,
     deadlineMs: deadlineMsOf(record),
     busyMessage: (seconds) =>
-      `${by} is staging the change ${id}, with up to ${seconds} s left: wait, or run \`meshctl stage abort\``,
+      `${by} is staging the change ${id}, with up to ${seconds} s left: wait, or run \`meshctl rollout stage abort\``,
     overdueNotes: () => [
       "the deadline passed, because servers or agents were unavailable: check `meshctl status`",
     ],

@@ -51,7 +51,9 @@ test("a mistyped account is named, with the calls that it refuses", async () => 
   expect(await dryRun(policy(admitting("shop")))).toStartWith("no recorded call changes");
   await repo.mesh.apply([typo]);
   const { version } = await repo.stored();
-  expect((await repo.admin(`undo ${version} --dry-run`)).err).toContain("admits shop -> hello");
+  expect((await repo.admin(`resource undo ${version} --dry-run`)).err).toContain(
+    "admits shop -> hello",
+  );
   expect((await repo.admin("delete workload hello --dry-run")).err).toContain(
     "fails 100 % of shop -> hello",
   );
@@ -156,10 +158,10 @@ test("a client cannot gain every path by calling many, or by `OPTIONS *`", async
   expect(policies[0].spec.rules[0].to[0].operation.paths).toHaveLength(70);
 });
 
-test("--now --yes skips the replay, except in a dry run", async () => {
+test("only --no-prediction skips the replay", async () => {
   const apply = (flags: string) => repo.admin(`apply -f - ${flags}`, input(denying("/BSD")));
   expect((await apply("--now --yes --dry-run")).err).toContain("refuses shop");
-  expect(await apply("--now --yes")).toMatchObject({ exitCode: 0, err: "" });
+  expect(await apply("--no-prediction --yes")).toMatchObject({ exitCode: 0, err: "" });
 });
 
 test("a host's invalid record does not displace the others in a reply to another server", async () => {

@@ -102,7 +102,7 @@ function startEdgeEnvoy(program: string): number {
 /** Makes host a a gateway. */
 export async function declareEdge(mesh: Mesh): Promise<Contender> {
   keepCredential();
-  meshctl("grant", "add", "a", "default/edge");
+  meshctl("host", "grant", "add", "a", "default/edge");
   await declare("edge", RESOURCES);
   const [address, port] = [addressOf("a"), EDGE_PORT.ironmesh];
   await until("HTTPS by the edge", () => answers("a", `https://${address}:${port}/100`));

@@ -28,6 +28,7 @@ export async function measureDelay(
     JSON.parse(readFileSync(`${programs.directory}/${name}/gossip.json`, "utf8"));
   const pin = readFileSync(`${stateDir}/ca-sha256`, "utf8").trim();
   await meshctl(
+    "auth",
     "login",
     server.url,
     "--ca-sha256",

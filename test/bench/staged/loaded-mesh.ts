@@ -51,7 +51,7 @@ export class LoadedMesh {
     const server = await this.#server.start();
     const pin = readFileSync(`${this.#stateDir}/ca-sha256`, "utf8").trim();
     await this.#meshctl(
-      `login ${server.url} --ca-sha256 ${pin} --token-file ${this.#stateDir}/operator-token`,
+      `auth login ${server.url} --ca-sha256 ${pin} --token-file ${this.#stateDir}/operator-token`,
     );
     await server.operate("POST", "/v1/apply", { documents: BASELINE });
     const hosts: RealHost[] = [];

@@ -1,5 +1,5 @@
-// Step 11: clean removal. `meshctl redirect remove` leaves no rule, set or route of ours, and the
-// app responds as it did without the mesh. A restarted agent restores the redirect. `meshctl leave
+// Step 11: clean removal. `meshctl host redirect remove` leaves no rule, set or route of ours, and the
+// app responds as it did without the mesh. A restarted agent restores the redirect. `meshctl host leave
 // --purge` also removes files and processes, and deregisters the host.
 import { existsSync, statSync } from "node:fs";
 import { adminSocketOf, isAgentReady, stateOf } from "#cli/demo/lab/agents.ts";
@@ -47,8 +47,8 @@ export const removal: Step = {
       (refused["200"] ?? 0) === 0,
       () => `with the agent stopped: ${formatOutcomes(refused)}`,
     );
-    log("meshctl redirect remove");
-    await meshctl(context, "redirect", "remove");
+    log("meshctl host redirect remove");
+    await meshctl(context, "host", "redirect", "remove");
     const left = await leftOn(context, south);
     assertThat(left.length === 0, () => `left behind: ${left.slice(0, 5).join("; ")}`);
     const plain = await requestInPlaintext(context);
@@ -72,8 +72,8 @@ export const removal: Step = {
 async function leave(context: CheckContext): Promise<string> {
   if (isPackaged() || AGENT_FILES.some(({ path }) => existsSync(path)))
     return "leave not tried, since this machine has an agent of its own";
-  context.log("meshctl leave --purge");
-  await meshctl(context, "leave", "--purge");
+  context.log("meshctl host leave --purge");
+  await meshctl(context, "host", "leave", "--purge");
   const left = await leftOn(context, south);
   assertThat(left.length === 0, () => `leave left behind: ${left.slice(0, 5).join("; ")}`);
   const processes = await agentsOn();

@@ -45,9 +45,9 @@ async function restartServer(
   await untilConnected(true);
   await Promise.all(
     HOSTS.map(async (host) => {
-      const command = demo.lab.meshctl(host, "renew", "--admin", adminSocketOf(host));
+      const command = demo.lab.meshctl(host, "host", "renew", "--admin", adminSocketOf(host));
       const { code, stderr } = await demo.lab.run(namespaceOf(host), command, { uid: UID.agent });
-      assertThat(code === 0, () => `meshctl renew on ${host.name}: ${stderr}`);
+      assertThat(code === 0, () => `meshctl host renew on ${host.name}: ${stderr}`);
     }),
   );
 }

@@ -146,7 +146,7 @@ describe.skipIf(!can)("a Gateway of the Gateway API", () => {
     await serve("tls-backend", `${SECURE.one}`, "vault", ...vault);
     await serve("tls-backend", `${SECURE.two}`, "h2", ...vault, "h2");
     const files = ["--cert", certificate, "--key", file("shop.key", keyPem)];
-    await mesh.meshctl("secret", "create", "shop", ...files);
+    await mesh.meshctl("resource", "secret", "create", "shop", ...files);
     await mesh.apply(`${RESOURCES}---${GATEWAY}`);
   });
   afterAll(() => mesh?.down());
@@ -198,7 +198,7 @@ describe.skipIf(!can)("a Gateway of the Gateway API", () => {
   });
 
   test("runs the TLS of a BackendTLSPolicy inside mesh mTLS, under STRICT", async () => {
-    await mesh.meshctl("secret", "create", "vault-ca", "--ca", authority);
+    await mesh.meshctl("resource", "secret", "create", "vault-ca", "--ca", authority);
     await mesh.apply(backendTls("b.vault.test"));
     await eventually("the HTTPS server responds", async () => {
       return (await get("http://secured.test/")) === "vault b.vault.test\n 200";

@@ -59,7 +59,16 @@ async function renew(): Promise<string> {
   const [cert, key] = ["cert", "key"].map((name) => `${mesh.hosts.directory}/${name}.pem`);
   writeFileSync(`${cert}`, [authority.pem, ...certificates, ...certificates].join("\n")); // out of order
   writeFileSync(`${key}`, keyPem);
-  await mesh.meshctl("secret", "create", "shop", "--cert", `${cert}`, "--key", `${key}`);
+  await mesh.meshctl(
+    "resource",
+    "secret",
+    "create",
+    "shop",
+    "--cert",
+    `${cert}`,
+    "--key",
+    `${key}`,
+  );
   return new X509Certificate(certificates[0] ?? "").fingerprint256;
 }
 
@@ -117,7 +126,7 @@ async function expectNothingLost(
 let runs = 0;
 
 describe.skipIf(!can)("gateway certificate rotation", () => {
-  test("rotation by `meshctl secret` loses no request", async () => {
+  test("rotation by `meshctl resource secret` loses no request", async () => {
     const first = await renew();
     await untilPresented(first);
     await expectNothingLost(first, renew, 3);
@@ -205,13 +214,13 @@ fullTierTest(
     await mesh.kill("server");
     mesh.startServer(); // the previous test may have stopped it
     await eventually("the config server responds", () =>
-      mesh.meshctl("secret", "list").then(
+      mesh.meshctl("resource", "secret", "list").then(
         () => true,
         () => false,
       ),
     );
     const directory = await startPebble();
-    const order = ["secret", "order", "shop", "--acme-server", directory];
+    const order = ["resource", "secret", "order", "shop", "--acme-server", directory];
     const known = [...order, "--acme-ca", `${mesh.hosts.directory}/authority.pem`];
     const refused = await mesh.meshctl(...known).catch(String);
     expect(refused).toContain("terms of service");
@@ -220,7 +229,9 @@ fullTierTest(
     await eventually("the gateway presents the ACME certificate", async () =>
       (await presented())?.issuer.includes("Pebble Intermediate"),
     );
-    expect(await mesh.meshctl("secret", "list")).toMatch(/^shop +shop\.example\.com +Pebble/m);
+    expect(await mesh.meshctl("resource", "secret", "list")).toMatch(
+      /^shop +shop\.example\.com +Pebble/m,
+    );
     const { stdout: root } = await mesh.hosts.run(
       "c",
       ["curl", "-sk", `https://${ADDRESS.c}:15000/roots/0`],

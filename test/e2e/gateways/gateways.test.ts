@@ -319,7 +319,7 @@ describe.skipIf(!can)("an agent at the edge", () => {
   });
 
   test("forwards egress requests of the clients that its policy allows", async () => {
-    await mesh.meshctl("grant", "add", "b", "default/egress");
+    await mesh.meshctl("host", "grant", "add", "b", "default/egress");
     const program = `require("node:http").createServer((q, r) => r.end([q.socket.remoteAddress, q.headers.host, q.headers["x-envoy-mine"]].join(" "))).listen(${EXTERNAL_PORT})`;
     mesh.hosts.spawn("c", ["node", "-e", program], { uid: UID.outside, log: "far" });
     await mesh.apply(`${RESOURCES}---${EGRESS}`);
@@ -379,7 +379,7 @@ describe.skipIf(!can)("an agent at the edge", () => {
         ],
         { uid: 0 },
       );
-    await mesh.meshctl("grant", "add", "b", "default/egress");
+    await mesh.meshctl("host", "grant", "add", "b", "default/egress");
     expect((await wall("-I")).code).toBe(0);
     await mesh.apply(`${RESOURCES}---${SITES}`);
     const response = await mesh.curl("http://web/status/203");

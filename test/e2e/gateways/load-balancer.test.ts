@@ -55,7 +55,8 @@ fullTierTest(await canRun("gateways behind a load balancer"))(
   async () => {
     const mesh = await Mesh.up([], ["--metrics", "0.0.0.0:15020"]);
     try {
-      for (const host of ["a", "b"]) await mesh.meshctl("grant", "add", host, "default/edge");
+      for (const host of ["a", "b"])
+        await mesh.meshctl("host", "grant", "add", host, "default/edge");
       await mesh.apply(GATEWAYS);
       const outside = await mesh.remote("c", UID.outside);
       await outside.run(async (kit, port) => {

@@ -96,7 +96,7 @@ async function expectUndone(): Promise<void> {
   await eventually("the step is undone", async () => !(await takesShop()) && !(await knowsShop()));
   expect(await status("a", UID.unmanaged, SHOP)).toBe("200");
   expect(await mesh.meshctl("get", "workloads")).not.toContain("shop");
-  expect(await mesh.meshctl("grant", "list")).not.toContain("shop");
+  expect(await mesh.meshctl("host", "grant", "list")).not.toContain("shop");
 }
 
 /** Runs a step, sabotages it, and expects it to be undone. Returns the command's stderr. */

@@ -47,10 +47,12 @@ test.skipIf(!can)(
     expect([await tables("a"), await tables("b")]).toEqual([0, 0]); // the observation tables are removed
 
     const { stdout: yaml } = await mesh.adopt("a", file("a"), file("b"));
-    const grants = [...yaml.matchAll(/^# +meshctl (grant add .*)$/gm)].map(([, args = ""]) => args);
+    const grants = [...yaml.matchAll(/^# +meshctl (host grant add .*)$/gm)].map(
+      ([, args = ""]) => args,
+    );
     expect(grants.toSorted()).toEqual([
-      `grant add a default/uid-${UID.versionTwo}`,
-      `grant add b default/uid-${UID.versionOne}`,
+      `host grant add a default/uid-${UID.versionTwo}`,
+      `host grant add b default/uid-${UID.versionOne}`,
     ]);
     for (const args of grants) await mesh.meshctl(...args.split(" "));
     await mesh.apply(yaml);

@@ -1,4 +1,4 @@
-// `meshctl redirect apply --confirm-within`: the dead-man's switch of one host. test/vm/adopt.test.ts has its systemd units and a real reboot.
+// `meshctl host redirect apply --confirm-within`: the dead-man's switch of one host. test/vm/adopt.test.ts has its systemd units and a real reboot.
 
 import { afterAll, beforeAll, expect } from "bun:test";
 import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
@@ -42,7 +42,7 @@ test("an unconfirmed apply is undone, and neither a restart nor a new config ver
     "the agent connects to the config server",
     async () => (await mesh.status("a"))?.server.isConnected,
   );
-  await mesh.meshctl("grant", "add", "a", "default/other");
+  await mesh.meshctl("host", "grant", "add", "a", "default/other");
   const { version } = JSON.parse(await mesh.meshctl("status", "-o", "json")) as MeshStatus;
   await eventually(
     "the agent applies the config version",

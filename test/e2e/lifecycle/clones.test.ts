@@ -48,7 +48,7 @@ describe.skipIf(!can)("a clone of a serving machine", () => {
     const there = await mesh.statusOfCopy();
     expect(there.code).toBe(1);
     expect(there.stdout).toContain(`another machine is connected as b, from ${ADDRESS.b}`);
-    expect(mesh.log("copy")).toContain("meshctl token create");
+    expect(mesh.log("copy")).toContain("meshctl host token create");
   });
 
   fullTierTest(
@@ -102,7 +102,8 @@ describe.skipIf(!can)("a host with a second address", () => {
   test("keeps its address when its agent connects from the second, moves once the first is removed, and serves all requests", async () => {
     // Counts only moves. The additional address makes its own config version, at an unpredictable
     // time.
-    const moves = async () => (await mesh.meshctl("audit")).match(/host b is at \S+/g) ?? [];
+    const moves = async () =>
+      (await mesh.meshctl("auth", "audit")).match(/host b is at \S+/g) ?? [];
     const before = await moves();
     await ip("addr", "add", `${SECOND}/24`, "dev", "eth0");
     await ip("route", "replace", "10.79.1.0/24", "dev", "eth0", "src", SECOND);

@@ -33,7 +33,7 @@ test.skipIf(!isBuilt)("output larger than the pipe buffer reaches a slow reader 
   const wrong =
     'apiVersion: networking.istio.io/v1\nkind: VirtualService\nmetadata: { name: "?" }\n';
   writeFileSync(join(cwd, "wrong.yaml"), Array(2_000).fill(wrong).join("---\n"));
-  const script = `"${EXECUTABLE}" validate -f wrong.yaml -o json | (sleep 1; cat)`;
+  const script = `"${EXECUTABLE}" resource validate -f wrong.yaml -o json | (sleep 1; cat)`;
   const { stdout } = spawnSync("sh", ["-c", script], { cwd, encoding: "utf8", maxBuffer: 1 << 26 });
   expect(stdout.length).toBeGreaterThan(200_000);
   expect((JSON.parse(stdout) as { problems: unknown[] }).problems.length).toBeGreaterThan(2_000);

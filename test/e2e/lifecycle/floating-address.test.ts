@@ -77,7 +77,15 @@ async function addHost(host: keyof typeof ADDED, account: string): Promise<void>
     `ip link add to-${host} type veth peer name eth0 netns ${namespaceOf(host)}; ip link set to-${host} master eth0 up`,
   );
   await sh(host, `ip link set lo up; ip addr add ${ADDED[host]}/24 dev eth0; ip link set eth0 up`);
-  const input = await mesh.meshctl("token", "create", "--host", host, "--service-account", account);
+  const input = await mesh.meshctl(
+    "host",
+    "token",
+    "create",
+    "--host",
+    host,
+    "--service-account",
+    account,
+  );
   const [meshctl = "", state] = [mesh.executable, mesh.stateOf(host)];
   mkdirSync(state, { mode: 0o700 });
   chownSync(state, UID.agent, UID.agent);

@@ -88,7 +88,7 @@ if (can)
     mesh.hosts.spawn("b", ["node", peer, "serve", `${PEERS.grpc}`], { uid: UID.grpc, log: "grpc" });
     const credentialDir = `${mesh.stateOf("agent-a")}/credentials`;
     await writeCredential(credentialDir, "shop", await testCa(), ["shop.example.com"]);
-    await mesh.meshctl("grant", "add", "a", "default/edge");
+    await mesh.meshctl("host", "grant", "add", "a", "default/edge");
     await mesh.apply(GATEWAYS + peerWorkload("calls", UID.grpc, 80, PEERS.grpc, "GRPC"));
     await eventually("the gRPC server starts", () => mesh.log("grpc").includes("serving"), 30_000);
   });

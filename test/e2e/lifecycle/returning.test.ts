@@ -39,6 +39,6 @@ if (isFull)
         },
         30_000,
       );
-      expect(await mesh.meshctl("audit")).toContain("host b came back");
+      expect(await mesh.meshctl("auth", "audit")).toContain("host b came back");
     });
   });

@@ -64,7 +64,7 @@ const result = () =>
   eventually(
     "the change ends",
     async () => {
-      const { stdout } = await mesh.operate("stage", "list", "-o", "json");
+      const { stdout } = await mesh.operate("rollout", "stage", "list", "-o", "json");
       const [latest]: StagedView[] = JSON.parse(stdout || "[]");
       return latest !== undefined && hasEnded(latest) && latest;
     },
@@ -95,7 +95,12 @@ describe.skipIf(!can)("with one server", () => {
   test("a tightening that harms one client host is stored, and the command names its undo", async () => {
     const { code, stderr } = await mesh.operate(...applyArgs(FAILS, POLICY));
     expect(code, stderr).toBe(4);
-    await mesh.meshctl("undo", /meshctl undo (\d+)/.exec(stderr)?.[1] ?? "", "--wait");
+    await mesh.meshctl(
+      "resource",
+      "undo",
+      /meshctl resource undo (\d+)/.exec(stderr)?.[1] ?? "",
+      "--wait",
+    );
     expect(await markNow()).toBe("first");
   });
 
@@ -103,7 +108,7 @@ describe.skipIf(!can)("with one server", () => {
     const rejects = "fault: { abort: { httpStatus: 429, percentage: { value: 50 } } }";
     const { staged } = JSON.parse(await mesh.meshctl(...applyArgs(rejects), "--yes"));
     expect(staged.state).toBe("committed");
-    await mesh.meshctl("undo", `${staged.version}`, "--wait");
+    await mesh.meshctl("resource", "undo", `${staged.version}`, "--wait");
   });
 
   test("agents revert at the deadline without any server", async () => {

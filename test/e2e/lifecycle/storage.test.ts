@@ -116,7 +116,7 @@ test("a server with a full disk reports it, restarts, and readmits hosts whose c
   await untilServed();
   free();
   await eventually("the audit has the return", async () =>
-    (await mesh.meshctl("audit")).includes("host a came back"),
+    (await mesh.meshctl("auth", "audit")).includes("host a came back"),
   );
   await mesh.apply(deny("/other"));
 });

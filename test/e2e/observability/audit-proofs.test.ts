@@ -49,11 +49,13 @@ test("Go accepts every proof of trees with up to 33 leaves, after any number of 
   expect(acceptedByGo(claims).filter(Boolean)).toHaveLength(13_618);
 });
 
-test("Go accepts the proofs of `meshctl audit prove` after retention, and rejects changed ones", async () => {
+test("Go accepts the proofs of `meshctl auth audit prove` after retention, and rejects changed ones", async () => {
   const mesh = await ReportingMesh.start();
   const env = { IRONMESH_CONFIG: `${mesh.stateDir}/contexts` };
   const audit = async (words: string) =>
-    JSON.parse((await meshctl(["audit", ...words.split(" ")], { env })).out.split("\n")[0] ?? "");
+    JSON.parse(
+      (await meshctl(["auth", "audit", ...words.split(" ")], { env })).out.split("\n")[0] ?? "",
+    );
   const grow = async (): Promise<void> => {
     await mesh.registry.close();
     await mesh.changeStore(7, () => new Array(999).fill("apply ä"));
@@ -61,7 +63,7 @@ test("Go accepts the proofs of `meshctl audit prove` after retention, and reject
   };
   try {
     const { url, caSha256, operatorTokenFile: file } = mesh.registry;
-    await meshctl(["login", url, "--ca-sha256", caSha256, "--token-file", file], { env });
+    await meshctl(["auth", "login", url, "--ca-sha256", caSha256, "--token-file", file], { env });
     await grow();
     const old = (await audit("checkpoint")).details.note;
     await grow();

@@ -145,7 +145,7 @@ test("an outage of the collectors loses nothing, across an upgrade and restarts"
     await Bun.sleep(1_500);
   }
   startCollectors("cert"); // these reject the senders' certificates after the handshake
-  await mesh.meshctl("operator", "create", "during-outage", "--role", "read");
+  await mesh.meshctl("auth", "operator", "create", "during-outage", "--role", "read");
   await call();
   await mesh.kill("b", "SIGTERM");
   mesh.startAgent("b");
@@ -178,7 +178,7 @@ test("an outage of the collectors loses nothing, across an upgrade and restarts"
 test("each collector's file verifies the servers' logs", async () => {
   for (const file of COLLECTORS)
     expect(
-      (await mesh.meshctl("audit", "verify", `${directory}/${file}`)).match(/: ok/g),
+      (await mesh.meshctl("auth", "audit", "verify", `${directory}/${file}`)).match(/: ok/g),
     ).toHaveLength(7);
 });
 

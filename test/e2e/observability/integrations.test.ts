@@ -63,7 +63,7 @@ beforeAll(async () => {
   for (const [log, command] of Object.entries(commands))
     mesh.hosts.spawn("c", command, { uid: 0, log });
   await eventually("OPA", () => mesh.log("opa").includes("Starting gRPC server"));
-  writeFileSync(`${directory}/checkpoint`, await mesh.meshctl("audit", "checkpoint"));
+  writeFileSync(`${directory}/checkpoint`, await mesh.meshctl("auth", "audit", "checkpoint"));
   for (const resources of blocks("yaml")) await mesh.apply(resources);
 });
 afterAll(async () => {
@@ -92,7 +92,7 @@ test("the quota stops one consumer after 100 requests, and no other", async () =
   expect(body.match(/HTTP\/1\.1 429/g)).toHaveLength(5);
   expect(body.match(/^x-ratelimit-remaining/gm)).toHaveLength(105);
   expect((await mesh.curl("http://web/", ...KEY)).code).toBe("200");
-  expect(await mesh.meshctl("quota")).toContain("default/consumers:daily");
+  expect(await mesh.meshctl("policy", "quota")).toContain("default/consumers:daily");
 });
 
 test("Prometheus counts the responses by status", async () => {
@@ -106,7 +106,7 @@ test("Prometheus counts the responses by status", async () => {
 test("the audit file has a POST, and the server's log extends its checkpoint", async () => {
   expect((await mesh.curl("http://web/orders", ...KEY, "-d", "x")).code).toBe("200");
   await eventually("the record", () => read("audit-local.jsonl").includes("POST /orders"));
-  expect(await mesh.meshctl("audit", "verify", `${directory}/checkpoint`)).toContain(
+  expect(await mesh.meshctl("auth", "audit", "verify", `${directory}/checkpoint`)).toContain(
     "operators: ok",
   );
 });

@@ -81,6 +81,7 @@ test("a tap through one server covers an agent connected to the other", async ()
   const state = mesh.stateOf("server");
   const caSha256 = readFileSync(`${state}/ca-sha256`, "utf8").trim();
   await mesh.meshctl(
+    "auth",
     "login",
     second,
     "--ca-sha256",

@@ -136,7 +136,7 @@ if (can)
     files = `${mesh.hosts.directory}/prometheus`;
     mkdirSync(files);
     chownSync(files, UID.outside, UID.outside);
-    const made = await mesh.meshctl("operator", "create", "prometheus", "--role", "read");
+    const made = await mesh.meshctl("auth", "operator", "create", "prometheus", "--role", "read");
     writeFileSync(`${files}/token`, made.trim());
     writeFileSync(`${files}/ca.pem`, await mesh.meshctl("dashboard", "--ca"));
     writeFileSync(`${files}/prometheus.yml`, configuration());

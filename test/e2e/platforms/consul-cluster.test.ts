@@ -191,7 +191,7 @@ if (isFull)
           CONSUL_HTTP_TOKEN_FILE: "",
           CONSUL_HTTP_TOKEN: cluster.client.managementToken,
         };
-        expect(await meshctl("import consul", { ...env, ...admin })).toContain(
+        expect(await meshctl("resource import consul", { ...env, ...admin })).toContain(
           "name: consul.default",
         );
       });

@@ -177,11 +177,11 @@ async function expectFilteringStops(consul: TestConsul, env: Record<string, stri
     const others =
       'agent_prefix "" { policy = "read" } node_prefix "" { policy = "read" } operator = "read"';
     const CONSUL_HTTP_TOKEN = await consul.tokenFor(name, `${rules} ${others}`);
-    return meshctl(["import", "consul"], { env: { ...env, CONSUL_HTTP_TOKEN } });
+    return meshctl(["resource", "import", "consul"], { env: { ...env, CONSUL_HTTP_TOKEN } });
   };
   const weak = await run("weak", 'service "web" { policy = "read" }');
   expect([weak.exitCode, weak.out]).toEqual([1, ""]);
   expect(weak.err).toContain("hides a part of");
   const enough = await run("reader", 'service_prefix "" { policy = "read" intentions = "read" }');
-  expect(enough.out).toBe((await meshctl(["import", "consul"], { env })).out);
+  expect(enough.out).toBe((await meshctl(["resource", "import", "consul"], { env })).out);
 }

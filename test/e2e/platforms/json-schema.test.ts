@@ -1,4 +1,4 @@
-// Checks the output of `meshctl schema` with an independent validator, Debian's python3-jsonschema.
+// Checks the output of `meshctl resource schema` with an independent validator, Debian's python3-jsonschema.
 import { expect, test } from "bun:test";
 import { execFileSync } from "node:child_process";
 import { globSync, readFileSync } from "node:fs";
@@ -16,7 +16,7 @@ json.dump([[error.message for error in validator.iter_errors(one)] for one in do
 `;
 
 async function errorsOf(documents: readonly unknown[]): Promise<string[][]> {
-  const input = `[${(await meshctl(["schema"])).out}, ${JSON.stringify(documents)}]`;
+  const input = `[${(await meshctl(["resource", "schema"])).out}, ${JSON.stringify(documents)}]`;
   return JSON.parse(
     execFileSync("/usr/bin/python3", ["-c", VALIDATE], { input, encoding: "utf8" }),
   );

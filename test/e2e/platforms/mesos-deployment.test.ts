@@ -60,7 +60,7 @@ suite("a rolling deployment on Mesos", () => {
       mesos = await new Mesos(hosts, "b").start();
       marathon = await new Marathon(mesos).subscribe();
     });
-    await mesh.meshctl("grant", "add", "b", "default/shop-api", "default/shop-web");
+    await mesh.meshctl("host", "grant", "add", "b", "default/shop-api", "default/shop-web");
     const policies = fromGuide("STRICT").replace("serviceAccounts: [", "$&default/client, ");
     await mesh.apply(`${fromGuide("TaskWorkload")}---\n${policies}`);
   });

@@ -129,8 +129,8 @@ suite("Mesos tasks", () => {
   });
 
   test("send and receive requests over mTLS, each with the identity of its cgroup", async () => {
-    await mesh.meshctl("grant", "add", "a", "default/front");
-    await mesh.meshctl("grant", "add", "b", "default/api");
+    await mesh.meshctl("host", "grant", "add", "a", "default/front");
+    await mesh.meshctl("host", "grant", "add", "b", "default/api");
     await untilText("200 api.1 called by front", () => callFrom("front.1", "api"));
     await untilText("200 front.1 called by api", () => callFrom("api.1", "front"));
     await untilText("403", () => asClient(mesh, "http://api/"));
@@ -154,7 +154,7 @@ suite("Mesos tasks", () => {
   });
 
   test("of a pod or of a similar id do not get the identity of an app's name", async () => {
-    await mesh.meshctl("grant", "add", "b", "default/admin", "default/db");
+    await mesh.meshctl("host", "grant", "add", "b", "default/admin", "default/db");
     await mesh.apply(rule("admin", "b", "name: admin") + rule("db", "b", "name: db.prod"));
     await launch("admin", "b", 31_010, { pod: "/tenant/pod" });
     await launch("similar", "b", 31_011, { app: "/db.prod" });
@@ -169,7 +169,7 @@ suite("Mesos tasks", () => {
   });
 
   test("of a pod share one identity, and the executor's port rejects plaintext", async () => {
-    await mesh.meshctl("grant", "add", "b", "default/cart");
+    await mesh.meshctl("host", "grant", "add", "b", "default/cart");
     await mesh.apply(rule("cart", "b", "pod: /prod/cart") + onlyCallers("cart", "front", "cart"));
     await launch("main", "b", 31_013, { pod: "/prod/cart" });
     await untilText("200 main called by front", () => callFrom("front.1", "cart"));

@@ -168,7 +168,13 @@ suite("Nomad tasks", () => {
       const agent = ["agent", "-config", files.write(`${host}.hcl`, nomadConfig(host))];
       hosts.spawn(host, [`${PLATFORMS}/bin/nomad`, ...agent], { ...as, log: `nomad-${host}` });
       const accounts = Object.entries(JOBS).filter(([, form]) => form.host === host);
-      await mesh.meshctl("grant", "add", host, ...accounts.map(([name]) => `default/${name}`));
+      await mesh.meshctl(
+        "host",
+        "grant",
+        "add",
+        host,
+        ...accounts.map(([name]) => `default/${name}`),
+      );
     }
     await mesh.apply(
       NAMES.map((name) => nomadRule(name) + onlyCallers(name, "client", ...NAMES)).join(""),

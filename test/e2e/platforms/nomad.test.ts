@@ -175,7 +175,7 @@ suite("Nomad allocations", () => {
   });
 
   test("send and receive requests over mTLS, each with the identity of its cgroup", async () => {
-    await mesh.meshctl("grant", "add", "b", "default/api", "default/front");
+    await mesh.meshctl("host", "grant", "add", "b", "default/api", "default/front");
     await mesh.apply(
       nomadRule("api") +
         nomadRule("front") +
@@ -234,7 +234,7 @@ suite("Nomad allocations", () => {
   });
 
   test("are protected on a port that a task's resources request", async () => {
-    await mesh.meshctl("grant", "add", "b", "default/old");
+    await mesh.meshctl("host", "grant", "add", "b", "default/old");
     await mesh.apply(nomadRule("old") + onlyCallers("old", "client"));
     const Networks = [{ ReservedPorts: [{ Label: "http", Value: 27_018 }] }];
     await submit("old", {
@@ -271,7 +271,7 @@ suite("Nomad allocations", () => {
   });
 
   test("that are not selected get the identity of the parent cgroup's Workload", async () => {
-    await mesh.meshctl("grant", "add", "b", "default/unknown");
+    await mesh.meshctl("host", "grant", "add", "b", "default/unknown");
     await mesh.apply(`{ apiVersion: ironmesh.dev/v1, kind: Workload, metadata: { name: unknown },
       spec: { hosts: [b], serviceAccount: unknown, process: { cgroups: [${ROOT}] } } }${onlyCallers("api", "front", "unknown")}`);
     await untilText("200 api called by unknown", () => at("rival", "/call/api"));
@@ -282,7 +282,7 @@ suite("Nomad allocations", () => {
     await mesh.apply(nomadRule("odd"));
     await submit("odd", { task: { Name: "my app" } });
     await untilUnprotected(mesh, 1, "host b is not granted default/odd");
-    await mesh.meshctl("grant", "add", "b", "default/odd");
+    await mesh.meshctl("host", "grant", "add", "b", "default/odd");
     await untilUnprotected(mesh, 1, "a task's name is not usable in firewall rules");
     await request("DELETE", "/v1/job/odd");
     await untilUnprotected(mesh, 0);

@@ -58,7 +58,7 @@ const untilStatus = (what: string) =>
 describe.skipIf(!can)("a WorkloadGroup", () => {
   test("includes a host once it is granted the service account and its app is ready", async () => {
     expect(await request()).toBe("503");
-    await mesh.meshctl("grant", "add", "b", "default/vm");
+    await mesh.meshctl("host", "grant", "add", "b", "default/vm");
     await untilStatus("200");
     expect(await request()).toContain("By=spiffe://");
     expect(await request()).toContain("/ns/default/sa/client");

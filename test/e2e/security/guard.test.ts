@@ -82,7 +82,15 @@ describe.skipIf(!can)("a host that boots", () => {
     const state = mesh.stateOf("agent-b");
     const asUnit = `mount --bind "$0" "$0" && mount -o remount,bind,ro "$0" &&
       exec setpriv --reuid ${UID.agent} --regid ${UID.agent} --clear-groups --inh-caps +net_admin,+net_raw --ambient-caps +net_admin,+net_raw "$@"`;
-    const boot = [mesh.executable ?? "", "redirect", "apply", "--boot", "--state-dir", state];
+    const boot = [
+      mesh.executable ?? "",
+      "host",
+      "redirect",
+      "apply",
+      "--boot",
+      "--state-dir",
+      state,
+    ];
     expect(await onB("sh", "-c", asUnit, state, ...boot)).toContain("applied");
     expect(await getPlain(ADDRESS.b)).toBe("");
     mesh.startAgent("b");
@@ -146,12 +154,12 @@ describe.skipIf(!can)("a host whose firewall was flushed", () => {
     expect((await mesh.redirect("b", "remove")).stderr).toBe("");
     expect(await onB("nft", "list", "tables")).not.toContain("ironmesh");
     await eventually("the agent logs the removal of the redirect", () =>
-      mesh.log("agent-b").includes("`meshctl redirect remove` removed"),
+      mesh.log("agent-b").includes("`meshctl host redirect remove` removed"),
     );
     expect(await onB("nft", "list", "tables")).not.toContain("ironmesh");
     expect((await mesh.status("b"))?.redirect).toMatchObject({
       isApplied: false,
-      problem: expect.stringContaining("removed by `meshctl redirect remove`"),
+      problem: expect.stringContaining("removed by `meshctl host redirect remove`"),
     });
     expect(await getPlain(ADDRESS.b)).toContain("200");
     expect((await mesh.redirect("b", "apply")).stdout).toContain("applied");

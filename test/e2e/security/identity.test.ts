@@ -217,7 +217,7 @@ describe.skipIf(!can)("meshctl explain", () => {
     const onClient = await mesh.withoutContext("a", ...args);
     expect(onClient.stderr).toContain(`run \`meshctl ${args.join(" ")}\` as root on b`);
     expect((await mesh.withoutContext("a", "status")).stdout).toMatch(/^host +a$/m);
-    expect((await mesh.withoutContext("a", "members")).stdout).toMatch(/^b +\S+ +alive/m);
+    expect((await mesh.withoutContext("a", "host", "members")).stdout).toMatch(/^b +\S+ +alive/m);
   });
 
   test("explains a denied connection by the id in the log", async () => {

@@ -204,7 +204,7 @@ describe.skipIf(!can)("plug-ins", () => {
   test("that loop or allocate without end follow their failStrategy, and a neighbour loses no request", async () => {
     const app = `require("http").createServer((_, response) => response.end()).listen(${VERSIONS.one})`;
     mesh.hosts.spawn("b", ["node", "-e", app], { uid: UID.versionOne, log: "neighbour" });
-    await mesh.meshctl("grant", "add", "b", "other/neighbour");
+    await mesh.meshctl("host", "grant", "add", "b", "other/neighbour");
     await mesh.apply(NEIGHBOUR);
     await eventually(
       "the neighbour responds",

@@ -44,6 +44,7 @@ test("each server predicts the refusals of HTTP/1.1, HTTP/2 and TCP calls", asyn
   const caSha256 = readFileSync(`${state}/ca-sha256`, "utf8").trim();
   const known = ["--ca-sha256", caSha256, "--token-file", `${state}/operator-token`];
   await mesh.meshctl(
+    "auth",
     "login",
     `https://${ADDRESS.c}:${SECOND_PORT}`,
     ...known,

@@ -46,7 +46,7 @@ if (can)
     mesh.hosts.spawn("b", ["node", peer, "serve", `${PEERS.grpc}`], { uid: UID.grpc, log: "grpc" });
     const echo = `net.createServer((s) => s.on("error", () => {}).pipe(s)).listen(${LOCAL_PORT})`;
     mesh.hosts.spawn("a", ["node", "-e", echo], { uid: UID.versionOne, log: "local" });
-    await mesh.meshctl("grant", "add", "a", "local");
+    await mesh.meshctl("host", "grant", "add", "a", "local");
     await mesh.apply(LOCAL_APP + peerWorkload("calls", UID.grpc, 80, PEERS.grpc, "GRPC"));
     await eventually("the gRPC server starts", () => mesh.log("grpc").includes("serving"), 30_000);
   });
@@ -95,7 +95,7 @@ test("a withdrawn grant ends its remote and local connections, and spares the ho
     hold("a", UID.client, all),
     hold("a", UID.versionOne, all),
   ]);
-  const { stderr } = await mesh.operate("grant", "remove", "a", "client");
+  const { stderr } = await mesh.operate("host", "grant", "remove", "a", "client");
   expect(stderr).toContain("confirmed by 2 of 2 hosts: a, b");
   expect(stderr).toContain("on a lose their policies");
   expect(await isServed()).toBe(false);
@@ -110,7 +110,7 @@ test("a withdrawn grant ends its remote and local connections, and spares the ho
 });
 
 test("a grant that is given again works with a new certificate", async () => {
-  await mesh.meshctl("grant", "add", "a", "client");
+  await mesh.meshctl("host", "grant", "add", "a", "client");
   await eventually("the client is served", isServed);
 });
 

@@ -35,7 +35,7 @@ async function up(isOnConsul: boolean): Promise<void> {
   const [client, app] = [await mesh.remote("a", UID.client), await mesh.remote("b", UID.datagrams)];
   await app.run((kit, port) => kit.echoDatagrams(port), DATAGRAMS.echo);
   // With a second identity, the mesh listener of b has no default certificate to renew.
-  await mesh.meshctl("grant", "add", "b", "default/calls");
+  await mesh.meshctl("host", "grant", "add", "b", "default/calls");
   const grpc = peerWorkload("calls", UID.grpc, 80, PEERS.grpc, "GRPC").replace(
     "serviceAccount: backend",
     "serviceAccount: calls",
@@ -202,7 +202,7 @@ describe.skipIf(!can)("on SQLite", () => {
     expect(endsAtRoot(mesh.clientKey().certificates, root)).toBe(true);
     // Each of the four threads has its own ticket key.
     for (let i = 0; i < 24; i++) expect(await isAccepted(oldKey, i < 20)).toBe(false);
-    expect(await mesh.meshctl("audit")).toContain("rotate root CA: completed");
+    expect(await mesh.meshctl("auth", "audit")).toContain("rotate root CA: completed");
   });
 
   test("a host restarts without a server afterwards", async () => {

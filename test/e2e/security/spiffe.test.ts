@@ -59,7 +59,7 @@ beforeAll(async () => {
     "spiffe",
   );
   expect(await call("x509")).toContain("no such file");
-  await mesh.meshctl("grant", "add", "a", "default/other");
+  await mesh.meshctl("host", "grant", "add", "a", "default/other");
   await declare("client", `uid: ${UID.client}`);
   await untilServed();
   // On a busy machine, the first RSA key can take longer than one request may.
@@ -229,7 +229,7 @@ describe.skipIf(!can)("a stream", () => {
 
   test("follows the rotation of a compromised key, whose tokens become invalid", async () => {
     const old = await call("jwt", "vault");
-    const key = /key \S+/.exec(await mesh.meshctl("spiffe", "rotate", "--compromised"))?.[0];
+    const key = /key \S+/.exec(await mesh.meshctl("ca", "spiffe", "rotate", "--compromised"))?.[0];
     await expectWatched(`${key}`, () => call("jwt", "new"));
     expect(await call("validate", old, "vault")).toContain("verification fails");
     expect(await call("validate", await call("jwt", "vault"), "vault")).toBe(CLIENT);
@@ -248,6 +248,7 @@ describe.skipIf(!can)("a stream", () => {
     const state = mesh.stateOf("server");
     const hash = readFileSync(`${state}/ca-sha256`, "utf8").trim();
     await mesh.meshctl(
+      "auth",
       "login",
       `https://${ADDRESS.c}:15010`,
       "--ca-sha256",
@@ -275,7 +276,8 @@ describe.skipIf(!can)("a stream", () => {
   });
 
   test("ends with the grant, and with the host's membership", async () => {
-    const grant = (verb: string) => () => mesh.meshctl("grant", verb, "a", "default/client");
+    const grant = (verb: string) => () =>
+      mesh.meshctl("host", "grant", verb, "a", "default/client");
     await expectWatched("PermissionDenied", grant("remove"));
     expect(await call("jwt", "vault")).toContain("PermissionDenied");
     await expectWatched("serial", grant("add"));

@@ -13,7 +13,7 @@ spec: { hosts: [a], serviceAccount: edge, process: { agent: true } }
 
 export async function gatewayMesh(): Promise<Mesh> {
   const mesh = await Mesh.up();
-  await mesh.meshctl("grant", "add", "a", "default/edge");
+  await mesh.meshctl("host", "grant", "add", "a", "default/edge");
   return mesh;
 }
 

@@ -107,7 +107,7 @@ export class Mesh {
     const state = this.stateOf("server");
     const caSha256 = readFileSync(`${state}/ca-sha256`, "utf8").trim();
     const known = ["--ca-sha256", caSha256, "--token-file", `${state}/operator-token`];
-    await this.meshctl("login", `https://${ADDRESS.c}:15010`, ...known, "--context", "e2e");
+    await this.meshctl("auth", "login", `https://${ADDRESS.c}:15010`, ...known, "--context", "e2e");
     await this.apply(RESOURCES);
     await Promise.all((["a", "b"] as const).map((host) => this.#join(host)));
     for (const host of ["a", "b"] as const) await this.untilServing(host);
@@ -116,6 +116,7 @@ export class Mesh {
   async #join(host: Member): Promise<void> {
     const account = host === "a" ? "default/client" : "default/backend";
     const output = await this.meshctl(
+      "host",
       "token",
       "create",
       "--host",
@@ -174,17 +175,17 @@ export class Mesh {
     this.hosts.spawn("c", command, { uid: UID.agent, capabilities: CAPABILITIES, log: "copy" });
   }
 
-  /** Runs `meshctl leave` on the clone. */
+  /** Runs `meshctl host leave` on the clone. */
   leaveFromCopy() {
     const directory = this.stateOf("copy");
     const files = ["--state-dir", directory, "--admin-socket", `${directory}/admin.sock`];
-    const command = [...this.#meshctl, "leave", ...files, "--redirect", "none"];
+    const command = [...this.#meshctl, "host", "leave", ...files, "--redirect", "none"];
     return this.hosts.run("c", command, { uid: 0, capabilities: CAPABILITIES });
   }
 
   /** Runs `meshctl join` on another machine, c, with a token for that host. */
   async joinAs(of: Member) {
-    const output = await this.meshctl("token", "create", "--host", of);
+    const output = await this.meshctl("host", "token", "create", "--host", of);
     const directory = this.#directoryFor("intruder", UID.agent);
     const command = [...this.#meshctl, "join", "-", "--no-check", "--state-dir", directory];
     return this.hosts.run("c", command, { uid: UID.agent, input: output });
@@ -247,9 +248,9 @@ export class Mesh {
     return (await this.hosts.run(host, command, { uid: UID.agent })).stdout;
   }
 
-  /** Runs `meshctl redirect` on that host, with the agent's user, capabilities and paths. */
+  /** Runs `meshctl host redirect` on that host, with the agent's user, capabilities and paths. */
   redirect(host: Member, verb: string, ...args: readonly string[]) {
-    const command = [...this.#meshctl, "redirect", verb, ...this.#filesOf(host), ...args];
+    const command = [...this.#meshctl, "host", "redirect", verb, ...this.#filesOf(host), ...args];
     return this.hosts.run(host, command, { uid: UID.agent, capabilities: CAPABILITIES });
   }
 
@@ -298,7 +299,7 @@ export class Mesh {
 
   /** Resolves when the agent has renewed all its certificates. */
   renew(host: Member) {
-    const command = [...this.#meshctl, "renew", "--admin", this.#socketOf(host)];
+    const command = [...this.#meshctl, "host", "renew", "--admin", this.#socketOf(host)];
     return this.hosts.run(host, command, { uid: UID.agent }, 60_000);
   }
 

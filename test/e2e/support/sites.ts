@@ -71,7 +71,7 @@ export class Sites {
     await eventually("the config server starts", () => /^config server /m.test(this.log("server")));
     const caSha256 = readFileSync(`${state}/ca-sha256`, "utf8").trim();
     const known = ["--ca-sha256", caSha256, "--token-file", `${state}/operator-token`];
-    await this.meshctl("login", `https://${SERVER}:15010`, ...known, "--context", "e2e");
+    await this.meshctl("auth", "login", `https://${SERVER}:15010`, ...known, "--context", "e2e");
     for (const host of SITE_HOSTS) await this.#join(host, accounts[host]);
     await this.apply(resources);
     for (const host of SITE_HOSTS)
@@ -81,7 +81,7 @@ export class Sites {
   }
 
   async #join(host: SiteHost, account: string): Promise<void> {
-    const createArgs = ["token", "create", "--host", host, "--service-account", account];
+    const createArgs = ["host", "token", "create", "--host", host, "--service-account", account];
     const token = /im1\.[A-Za-z0-9_-]+/.exec(await this.meshctl(...createArgs))?.[0] ?? "";
     const directory = this.#directoryFor(host, UID.agent);
     const command = [...this.#meshctl, "join", "-", "--no-check", "--state-dir", directory];
@@ -126,7 +126,7 @@ export class Sites {
     return (await this.#agent(host, "config", "endpoints")).stdout;
   }
   async membersAt(host: SiteHost): Promise<string> {
-    return (await this.#agent(host, "members")).stdout;
+    return (await this.#agent(host, "host", "members")).stdout;
   }
 
   async meshctl(...args: readonly string[]): Promise<string> {

@@ -37,7 +37,7 @@ describe.each(can ? ["IPv4", "IPv6"] : [])("a UDP program between %s hosts", (fa
       mesh.hosts.spawn(host, [...observer, "serve", `${PORT[log]}`], { uid: UID.datagrams, log });
       await eventually("the server listens", () => mesh.log(log).includes("listening"));
     }
-    await mesh.meshctl("grant", "add", "a", "default/edge");
+    await mesh.meshctl("host", "grant", "add", "a", "default/edge");
     await mesh.apply(resources(address.c));
     await eventually(
       "the gateway serves",

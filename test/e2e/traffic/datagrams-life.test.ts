@@ -88,7 +88,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
     });
 
     test("an upgrade of a gateway's agent loses no client datagram, and changes the source port once", async () => {
-      await on.mesh.meshctl("grant", "add", "a", "default/edge");
+      await on.mesh.meshctl("host", "grant", "add", "a", "default/edge");
       await on.mesh.apply(GATEWAY);
       const at = { host: ADDRESS.a, port: 5353, socket: "through the gateway" };
       await on.untilEchoed(on.outside, at);

@@ -71,7 +71,7 @@ if (can)
         "-cp",
         jars.join(":"),
       ];
-      for (const host of MEMBERS) await mesh.meshctl("grant", "add", host, "default/zk");
+      for (const host of MEMBERS) await mesh.meshctl("host", "grant", "add", host, "default/zk");
       await mesh.apply(RESOURCES);
     });
     afterAll(() => mesh?.down());

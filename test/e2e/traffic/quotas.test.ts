@@ -82,10 +82,12 @@ test.if(can)(
     expect(await codes(4, "/monthly")).toBe("200 200 200 429");
     const consumer = sha256Hex(API_KEY).slice(0, 12);
     const { rows }: QuotasResponse = JSON.parse(
-      await mesh.meshctl("quota", "--consumer", consumer, "-o", "json"),
+      await mesh.meshctl("policy", "quota", "--consumer", consumer, "-o", "json"),
     );
     expect(rows).toMatchObject([{ limit: "default/quota:monthly", used: 5, remaining: 0 }]);
-    expect(await mesh.meshctl("quota")).toMatch(/quota:monthly +5\/30d +header=sha256:\w+ +5 +0 /);
+    expect(await mesh.meshctl("policy", "quota")).toMatch(
+      /quota:monthly +5\/30d +header=sha256:\w+ +5 +0 /,
+    );
     const stored = (text: string) =>
       spawnSync("grep", ["-rq", text, mesh.stateOf("server")]).status === 0;
     expect([stored(consumer), stored(API_KEY)]).toEqual([true, false]);
@@ -97,7 +99,7 @@ test.if(can)("an agent that upgrades or stops returns its lease", async () => {
   await mesh.apply(policy(1_000).replace("name: monthly", "name: leased"));
   const used = async (): Promise<number | undefined> => {
     const { rows }: QuotasResponse = JSON.parse(
-      await mesh.meshctl("quota", "leased", "-o", "json"),
+      await mesh.meshctl("policy", "quota", "leased", "-o", "json"),
     );
     return rows[0]?.used;
   };

@@ -43,7 +43,7 @@ step "plaintext before" plaintext
 
 on a 0 meshctl server --state-dir /run/server --advertise 192.0.2.1 >server.log 2>&1 &
 wait_for grep -q '^config server ' server.log
-on a 0 meshctl login https://192.0.2.1:15010 --ca-sha256 "$(cat server/ca-sha256)" <server/operator-token
+on a 0 meshctl auth login https://192.0.2.1:15010 --ca-sha256 "$(cat server/ca-sha256)" <server/operator-token
 on a 0 meshctl apply -f - <<'YAML'
 apiVersion: ironmesh.dev/v1
 kind: Workload
@@ -67,7 +67,7 @@ YAML
 caps=+net_admin,+net_raw,+net_bind_service
 for host in b a; do
   install -d -o 990 -g 990 $host $host-api
-  token=$(on a 0 meshctl token create --host $host --service-account default/$host 2>&1 | grep -om 1 'im1\.[A-Za-z0-9_-]*')
+  token=$(on a 0 meshctl host token create --host $host --service-account default/$host 2>&1 | grep -om 1 'im1\.[A-Za-z0-9_-]*')
   # A token in the arguments makes meshctl restart itself with a memfd.
   step "join $host" on $host 990 meshctl join "$token" --no-service --no-check --state-dir /run/$host
   [ -e $host/host.json ] || finish

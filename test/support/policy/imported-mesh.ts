@@ -1,4 +1,4 @@
-// Runs `meshctl import consul`, and authorizes requests against the result with the agent's own
+// Runs `meshctl resource import consul`, and authorizes requests against the result with the agent's own
 // compiler and policy engine.
 
 import fc from "fast-check";
@@ -22,7 +22,7 @@ export async function runImport(
   flags: readonly string[],
   given: { env?: Record<string, string>; stdin?: string },
 ): Promise<Import> {
-  const ran = await meshctl(["import", "consul", "-o", "json", ...flags], given);
+  const ran = await meshctl(["resource", "import", "consul", "-o", "json", ...flags], given);
   if (ran.out === "") throw new Error(ran.err);
   const { losses } = JSON.parse(ran.out) as { losses: Loss[] };
   const lost = losses.map(({ effect, entry, path }) => `${effect} ${entry} ${path}`.trim());

@@ -23,7 +23,7 @@ export async function openRepository() {
   const [admin, writer] = [runAs("admin"), runAs("writer")];
   const roles = { name: "team", roles: ["write:team"] };
   const { token } = (await mesh.request<OperatorResponse>("POST", "/v1/operators", roles)).body;
-  const login = `login ${mesh.registry.url} --ca-sha256 ${mesh.registry.caSha256}`;
+  const login = `auth login ${mesh.registry.url} --ca-sha256 ${mesh.registry.caSha256}`;
   await admin(login, { stdin: mesh.operatorToken });
   await writer(login, { stdin: token });
   const stored = async () => (await mesh.request<ListResponse>("GET", "/v1/resources")).body;

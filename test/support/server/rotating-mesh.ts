@@ -71,11 +71,21 @@ export class RotatingMesh {
 
   login(caSha256 = this.registry.caSha256) {
     const { url, operatorTokenFile } = this.registry;
-    return this.run("login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile);
+    return this.run(
+      "auth",
+      "login",
+      url,
+      "--ca-sha256",
+      caSha256,
+      "--token-file",
+      operatorTokenFile,
+    );
   }
 
   async token(host: string): Promise<string> {
-    return /im1\.\S+/.exec((await this.run("token", "create", "--host", host)).out)?.[0] ?? "";
+    return (
+      /im1\.\S+/.exec((await this.run("host", "token", "create", "--host", host)).out)?.[0] ?? ""
+    );
   }
 
   async join(host: string, token?: string) {

@@ -52,7 +52,7 @@ export async function slowNetwork(machine: Machine): Promise<void> {
 export async function installServer(machine: Machine, meshctl = "dist/meshctl"): Promise<void> {
   shareRuntime(machine, "/root/meshctl", meshctl);
   const { code, stderr } = await machine.exec("/root/meshctl", "server", "install");
-  const login = /^ +(meshctl login .*)$/m.exec(stderr)?.[1];
+  const login = /^ +(meshctl auth login .*)$/m.exec(stderr)?.[1];
   if (code !== 0 || login === undefined) throw new Error(`the server is not installed: ${stderr}`);
   await machine.sh(login);
 }
@@ -65,7 +65,7 @@ export async function joinToken(
   accounts: readonly string[],
 ): Promise<string> {
   const granted = accounts.map((account) => `--service-account default/${account}`).join(" ");
-  const output = await server.sh(`meshctl token create --host ${host} ${granted}`);
+  const output = await server.sh(`meshctl host token create --host ${host} ${granted}`);
   const token = /im1\.[A-Za-z0-9_-]+/.exec(output)?.[0];
   if (token === undefined) throw new Error(`no token in ${output}`);
   return token;

@@ -56,7 +56,7 @@ const OF_MESSAGES: Readonly<Record<string, (facts: Messages) => PropertyValue | 
   "response.grpc_status": (facts) => numberOf(responseHeader(facts, "grpc-status")),
 };
 
-/** The attributes that need no connection, for `meshctl plugin test`. */
+/** The attributes that need no connection, for `meshctl resource plugin test`. */
 export const messageProperty = (name: string, pipeline: Pipeline) =>
   Object.hasOwn(OF_MESSAGES, name) ? OF_MESSAGES[name]?.({ pipeline }) : undefined;
 

@@ -199,7 +199,7 @@ describe("a refused connection", () => {
     ]);
     const { reason, hint } = explained(mesh.server, String(refusals[0]?.["decision"]), {});
     expect(reason).toContain("has expired");
-    expect(hint).toContain("meshctl renew");
+    expect(hint).toContain("meshctl host renew");
   });
 
   test("from a local process to an external address under registry_only has a decision id too", () => {

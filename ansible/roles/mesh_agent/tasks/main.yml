@@ -214,7 +214,7 @@
       ansible.builtin.command:
         argv: >-
           {{
-            ['meshctl', 'token', 'create', '-o', 'json', '--ttl', '10m', '--host', mesh_agent_host]
+            ['meshctl', 'host', 'token', 'create', '-o', 'json', '--ttl', '10m', '--host', mesh_agent_host]
             + (['--service-account'] | product(mesh_agent_service_accounts) | list | flatten)
             + (['--address', mesh_agent_address] if mesh_agent_address else [])
           }}
@@ -248,7 +248,7 @@
   ansible.builtin.command:
     argv: >-
       {{
-        ['meshctl', 'grant', 'set' if mesh_agent_exclusive_service_accounts | bool else 'add', '-o', 'json', mesh_agent_host]
+        ['meshctl', 'host', 'grant', 'set' if mesh_agent_exclusive_service_accounts | bool else 'add', '-o', 'json', mesh_agent_host]
         + mesh_agent_service_accounts
       }}
   environment:

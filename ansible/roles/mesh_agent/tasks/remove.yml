@@ -12,7 +12,7 @@
 
 - name: Leave the mesh
   ansible.builtin.command:
-    cmd: meshctl leave --purge
+    cmd: meshctl host leave --purge
     removes: "{{ '/var/lib/ironmesh/agent/host.json' if mesh_agent_package.stat.exists else '/etc/systemd/system/ironmesh-agent.service' }}"
   environment:
     PATH: "{{ mesh_agent_path }}"

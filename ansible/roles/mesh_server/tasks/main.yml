@@ -180,7 +180,7 @@
 # The command fails if the token is expired or revoked.
 - name: Check whether the operator's token is valid
   ansible.builtin.command:
-    cmd: "{{ mesh_server_executable }} whoami -o json"
+    cmd: "{{ mesh_server_executable }} auth whoami -o json"
   environment:
     IRONMESH_CONFIG: "{{ mesh_server_contexts }}"
   register: mesh_server_login
@@ -193,8 +193,8 @@
   ansible.builtin.shell:
     cmd: >-
       set -o pipefail &&
-      {{ mesh_server_executable }} operator create {{ mesh_server_operator }} --replace --ttl 366d --state-dir {{ mesh_server_state }}
-      | {{ mesh_server_executable }} login "$(grep -o 'https://[^"]*' {{ mesh_server_state }}/local-access.json)"
+      {{ mesh_server_executable }} auth operator create {{ mesh_server_operator }} --replace --ttl 366d --state-dir {{ mesh_server_state }}
+      | {{ mesh_server_executable }} auth login "$(grep -o 'https://[^"]*' {{ mesh_server_state }}/local-access.json)"
       --ca-sha256 "$(cat {{ mesh_server_state }}/ca-sha256)"
     executable: /bin/bash
   environment:

@@ -122,7 +122,7 @@ const changeDetail = (): Source<ChangePage> => ({
     records.length === 0 ? undefined : h("h2", {}, "Audit"),
     remarks([
       ...records.map(({ action, changes }) => [action, ...changes.map(fieldText)].join("\n")),
-      omitted > 0 ? `${omitted} more lines: see \`meshctl audit\`.` : undefined,
+      omitted > 0 ? `${omitted} more lines: see \`meshctl auth audit\`.` : undefined,
     ]),
   ],
 });

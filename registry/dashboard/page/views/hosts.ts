@@ -141,7 +141,7 @@ function hostList(): Source<HostsPage> {
         .flat()
         .join(" "),
     healthOf: ({ health }) => health,
-    empty: "No host has joined yet. The command meshctl token create invites one.",
+    empty: "No host has joined yet. The command meshctl host token create invites one.",
   });
   const summary = h("div", { class: "choices" });
   return {
