@@ -10,7 +10,7 @@ import type { AddCommand, CommandContext } from "./client/command-context.ts";
 import { addCa } from "./commands/admin/ca.ts";
 import { addContext } from "./commands/admin/context.ts";
 import { addGrant } from "./commands/admin/grant.ts";
-import { addHostCommands } from "./commands/admin/host.ts";
+import { addHostCommands, addHost } from "./commands/admin/host.ts";
 import { addLogin } from "./commands/admin/login.ts";
 import { addOidc } from "./commands/admin/oidc.ts";
 import { addOperator } from "./commands/admin/operator.ts";
@@ -58,6 +58,8 @@ import { addVersion } from "./commands/version.ts";
 import { type CommandHelp, examples, helpOf, styleHelp } from "./help/help.ts";
 import type { Programs } from "./options/programs.ts";
 import { cleanLines, colours } from "./output/output.ts";
+import { addLicenses } from "./commands/licenses.ts";
+import { addPolicy } from "./commands/resources/policy.ts";
 
 /** A command that only has subcommands. */
 const noun =
@@ -107,7 +109,7 @@ const GROUPS: CommandGroups = {
   "Observe traffic": [addDashboard, addStat, addEdges, addTop, addTap, addLogs],
   Troubleshoot: [addStatus, addCheck, addExplain, addConfig],
   "Operate the mesh": [addAuth, addHost, addCa, addUpgrade, addAgent, addContainers],
-  Other: [addVersion, addCompletion],
+  Other: [addVersion, addLicenses, addCompletion],
 };
 
 /** `args` are the arguments after `meshctl`. Resolves to the exit code. */
