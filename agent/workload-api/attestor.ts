@@ -5,7 +5,7 @@
 import { join } from "node:path";
 import type { Clock } from "#agent/base/clock.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { cgroupMounts, classIdOf, type Owner } from "#agent/os/host/cgroup.ts";
+import { type CgroupMounts, cgroupMounts, classIdOf, type Owner } from "#agent/os/host/cgroup.ts";
 import { NetworkNamespaces } from "#agent/os/host/network-namespaces.ts";
 import { findCgroup, isInCgroup } from "#agent/os/host/process-cgroup.ts";
 import { slicePath } from "#agent/os/host/slice.ts";
@@ -27,13 +27,14 @@ const OWNERS_FRESH_MS = 100;
 /** The size of a range in /etc/subuid, all of which belongs to one user. */
 const SUBORDINATE_UIDS = 65_536;
 
+type Namespaces = Pick<NetworkNamespaces, "idOf" | "addressesOn" | "neighboursOf">;
 type Match = Result<LocalWorkload | undefined, string>;
 
 export class Attestor {
   readonly #deps: AttestorDeps;
   readonly #agentUid = process.getuid?.() ?? 0;
-  readonly #mounts = cgroupMounts();
-  readonly #namespaces = new NetworkNamespaces();
+  readonly #mounts: CgroupMounts;
+  readonly #namespaces: Namespaces;
   /** By hierarchy. A search is slow, so each connection gets only one. */
   readonly #cgroups = new WeakMap<UnixPeer, Map<string, string | undefined>>();
   /** Addresses and names at the last search for duplicates, which is too slow for each call. */
@@ -42,7 +43,13 @@ export class Attestor {
     | { snapshot: Snapshot; atMs: number; owners: ReturnType<typeof ownersInOrder> }
     | undefined;
 
-  constructor(deps: AttestorDeps) {
+  constructor(
+    deps: AttestorDeps,
+    mounts = cgroupMounts(),
+    namespaces: Namespaces = new NetworkNamespaces(),
+  ) {
+    this.#mounts = mounts;
+    this.#namespaces = namespaces;
     this.#deps = deps;
   }
 

@@ -110,33 +110,39 @@ test("revoking an operator takes effect at once, revokes its unused join tokens,
   ]);
 });
 
-test("a request whose body arrives after its operator was revoked is denied", async () => {
-  const admin = fileToken();
-  const ann = await make(admin, "ann");
-  const { promise, resolve, reject } = Promise.withResolvers<number>();
-  const body = JSON.stringify({ name: "mallory" });
-  const slow = request(
-    `${server.url}/v1/operators`,
-    {
-      method: "POST",
-      agent: false,
-      ca: [...server.trustBundle],
-      headers: {
-        authorization: `Bearer ${ann}`,
-        "content-type": "application/json",
-        "content-length": String(body.length),
+test.each([
+  ["/v1/operators", { name: "mallory" }],
+  ["/v1/apply", { documents: [] }],
+])(
+  "a request to %s whose body arrives after its operator was revoked is denied",
+  async (path, content) => {
+    const admin = fileToken();
+    const ann = await make(admin, "ann");
+    const { promise, resolve, reject } = Promise.withResolvers<number>();
+    const body = JSON.stringify(content);
+    const slow = request(
+      `${server.url}${path}`,
+      {
+        method: "POST",
+        agent: false,
+        ca: [...server.trustBundle],
+        headers: {
+          authorization: `Bearer ${ann}`,
+          "content-type": "application/json",
+          "content-length": String(body.length),
+        },
       },
-    },
-    (response) => resolve(response.resume().statusCode ?? 0),
-  );
-  slow.on("error", reject);
-  await new Promise((sent) => slow.write(body.slice(0, 5), sent));
-  await as(admin, "DELETE", "/v1/operators/ann");
-  slow.end(body.slice(5));
-  expect(await promise).toBe(401);
-  const { body: left } = await as<OperatorsResponse>(admin, "GET", "/v1/operators");
-  expect(left.operators.map(({ name }) => name)).toEqual(["admin"]);
-});
+      (response) => resolve(response.resume().statusCode ?? 0),
+    );
+    slow.on("error", reject);
+    await new Promise((sent) => slow.write(body.slice(0, 5), sent));
+    await as(admin, "DELETE", "/v1/operators/ann");
+    slow.end(body.slice(5));
+    expect(await promise).toBe(401);
+    const { body: left } = await as<OperatorsResponse>(admin, "GET", "/v1/operators");
+    expect(left.operators.map(({ name }) => name)).toEqual(["admin"]);
+  },
+);
 
 test("an operator token expires, and can be extended before that", async () => {
   const admin = fileToken();

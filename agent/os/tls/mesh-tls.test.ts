@@ -241,6 +241,21 @@ test("a server of another CA is refused by the client", async () => {
   server.stop();
 });
 
+test("a dial in progress fails when all its roots are withdrawn, and a later dial succeeds", async () => {
+  const next = await testCa("next");
+  const renewed = await testLeaf(next, [A]);
+  const oldServer = serve();
+  const newServer = serve(echo, await testLeaf(next, [B]), [next.pem]);
+  const mesh = new MeshTls(loop, MESH_ALPNS);
+  mesh.setKeys({ identities: [a], trustBundle: [root.pem] });
+  const dialling = dialBy(mesh, oldServer.port, { as: A });
+  mesh.setKeys({ identities: [renewed], trustBundle: [next.pem] });
+  expect((await dialling).reason).toEqual({ is: "connect_failed", code: "untrusted_issuer" });
+  expect((await dialBy(mesh, newServer.port, { as: A })).text).toBe("hello");
+  oldServer.stop();
+  newServer.stop();
+});
+
 async function refusedBy(
   make: (server: Server) => Promise<unknown> | unknown,
 ): Promise<MeshRefusal[]> {

@@ -3,6 +3,7 @@
 import { describe, expect, test } from "bun:test";
 import type { Authorization, AuthorizationRule } from "#agent/policy/authorization-rules.ts";
 import { isOpen } from "#agent/policy/authorization-rules.ts";
+import type { ExtAuthzProvider } from "#agent/policy/ext-authz-provider.ts";
 import type { Caller, RequestView } from "#agent/policy/request-view.ts";
 import { headerReader } from "#agent/policy/request-view.ts";
 import { authorizeConnection, authorizeRequest } from "./authorize.ts";
@@ -227,6 +228,19 @@ describe("opaque TCP", () => {
     expect(connects(allow(rule({ to: [{ ports: [9080] }] })), PAGE)).toBe(true);
     const when = [{ key: { is: "header", name: "x" }, notValues: ["y"] }] as const;
     expect(connects(allow(rule({ when })), PAGE)).toBe(false);
+  });
+
+  test("CUSTOM denies opaque TCP that it matches, even if its provider fails open", () => {
+    const provider = { name: "gate", failsOpen: true } as ExtAuthzProvider;
+    const policies = [{ policy: "default/custom", rules: [readers] }];
+    const custom = { deny: [], allow: [], extAuthz: [{ provider, policies }] };
+    expect(authorizeConnection(custom, PAGE, AT)).toEqual({
+      allowed: false,
+      policy: "default/custom",
+      reason: "ext_authz provider gate checks only HTTP, and this traffic is not HTTP",
+    });
+    expect(connects(custom, CURL)).toBe(true);
+    expect(allows(custom, PAGE)).toBe(true);
   });
 
   test("a DENY rule is matched without its HTTP parts", () => {

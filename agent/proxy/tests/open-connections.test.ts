@@ -154,3 +154,20 @@ test("an outbound WebSocket is reset when its service is hidden under REGISTRY_O
   settle(mesh);
   expect(isClosed(client)).toBe(true);
 });
+
+test("an inbound plaintext WebSocket is closed when its port becomes STRICT", () => {
+  const mesh = new MeshFixture();
+  const upgrade = "connection: upgrade\r\nupgrade: chat\r\n\r\n";
+  app(mesh, () => `HTTP/1.1 101 Switching Protocols\r\n${upgrade}`);
+  const client = new TextEnd();
+  const from = { address: "10.0.0.7", to: { address: "10.0.0.2", port: 8080 } };
+  client.attach(mesh.server.arrive(client, from));
+  client.send(`GET / HTTP/1.1\r\nhost: server\r\n${upgrade}`);
+  settle(mesh);
+  mesh.swapServer(serverWith({ mtls: "permissive" }));
+  settle(mesh);
+  expect([client.text.slice(9, 12), isClosed(client)]).toEqual(["101", false]);
+  mesh.swapServer(serverWith({ mtls: "strict" }));
+  settle(mesh);
+  expect(isClosed(client)).toBe(true);
+});
