@@ -42,7 +42,7 @@ AuthorizationPolicy default/p does not allow it: no rule matches
 
   PeerAuthentication (none: the default) PERMISSIVE: passes
   AuthorizationPolicy default/p ALLOW: does not match
-    spec.rules[0].from[0].source.principals: has mesh/ns/default/sa/other; asked mesh/ns/default/sa/client`;
+    spec.rules[0].from[0].source.principals: the policy lists mesh/ns/default/sa/other; the call has mesh/ns/default/sa/client`;
 const ADMIT = `
 to admit it:
   in AuthorizationPolicy default/p, at spec.rules[0].from[0].source.principals, add
@@ -62,7 +62,7 @@ test("a denial that still applies is printed with the line that would allow it",
 
 test("a denial that no longer applies names the rule that now allows the request", async () => {
   const now =
-    "ALLOWED by the policies that hold now: AuthorizationPolicy default/p allows it: spec.rules[0] matches";
+    "ALLOWED by the current policies: AuthorizationPolicy default/p allows it: spec.rules[0] matches";
   expect(await textOf(2, rule("*/sa/client"))).toBe(`${HEAD}\n\n${DENIED}\n\n${now}`);
 });
 
@@ -70,8 +70,8 @@ test("if different rules deny the request now, the suggested line is for the cur
   const text = await textOf(2, rule("x"), rule("y"));
   expect(text.match(/to admit it:/g)).toHaveLength(1);
   expect(text.slice(0, `${HEAD}\n\n${DENIED}`.length)).toBe(`${HEAD}\n\n${DENIED}`);
-  expect(text).toContain("by the policies that hold now:\nDENIED");
-  expect(text).toContain("    spec.rules[1].from[0].source.principals: has y;");
+  expect(text).toContain("by the current policies:\nDENIED");
+  expect(text).toContain("    spec.rules[1].from[0].source.principals: the policy lists y;");
 });
 
 test("a denial without a policy is printed with its cause and the next step", async () => {

@@ -1,16 +1,20 @@
 // Formats the output of `meshctl explain`: the verdict, the evaluation clause by clause, and the
 // suggested change.
 
-import { groupedResults } from "#agent/api/operator/explain-parts.ts";
+import {
+  callText,
+  groupedResults,
+  OUTCOME_LABELS,
+  requestText,
+  ruleLines,
+  VERDICT_HEALTH,
+} from "#agent/api/operator/explain-parts.ts";
 import type { DecisionResponse } from "#agent/api/session/decisions.ts";
 import type {
-  CallView,
-  ClauseMiss,
   ExplainResponse,
   ExplainStep,
   Explanation,
   PolicyChange,
-  RuleTrace,
 } from "#agent/api/session/explain.ts";
 import { clean, shortDuration, yamlText } from "./output.ts";
 
@@ -64,9 +68,9 @@ export async function decisionText(
     ...(hint === undefined ? [] : [clean(hint)]),
   ];
   if (now?.verdict === "allowed")
-    parts.push(`${bold(green("ALLOWED"))} by the policies that hold now: ${clean(now.reason)}`);
+    parts.push(`${bold(green("ALLOWED"))} by the current policies: ${clean(now.reason)}`);
   else if (now !== undefined)
-    parts.push(`by the policies that hold now:\n${await explanationText(now, [], colours)}`);
+    parts.push(`by the current policies:\n${await explanationText(now, [], colours)}`);
   return [head, ...parts].join("\n\n");
 }
 
@@ -77,15 +81,10 @@ const withoutSuggestions = (explanation: Explanation): Explanation => ({
 });
 
 function recordText({ from, to, request }: DecisionResponse["record"]): string {
-  const caller = from.identity ?? (from.address === "" ? "a process there" : from.address);
-  const called = to.workload ?? (to.address === "" ? "nothing that is known" : to.address);
+  const caller = from.identity ?? (from.address === "" ? "a local process" : from.address);
+  const called = to.workload ?? (to.address === "" ? "an unknown destination" : to.address);
   const port = to.port === 0 ? "" : ` port ${to.port}`;
   return `${caller} -> ${called}${port}: ${requestText(request, to.serverName)}`;
-}
-
-function requestText(request: CallView["request"], serverName: string | undefined): string {
-  if (request !== undefined) return `${request.method} ${request.path} (${request.host})`;
-  return serverName === undefined ? "a connection" : `TLS for ${serverName}`;
 }
 
 export async function explanationText(
@@ -94,9 +93,13 @@ export async function explanationText(
   colours: ExplainColours,
 ): Promise<string> {
   const { verdict, reason, query, steps, admit, notes } = explanation;
-  const { red, green, bold } = colours;
-  const word = verdict === "denied" ? red("DENIED") : green("ALLOWED");
-  const lines = [`${bold(word)}  ${clean(callText(query, also))}`, clean(reason), ""];
+  const { bold } = colours;
+  const word = colours[COLOURS[VERDICT_HEALTH[verdict]]](verdict.toUpperCase());
+  const lines = [
+    `${bold(word)}  ${clean(callText(query, [query.to.workload, ...also], "->"))}`,
+    clean(reason),
+    "",
+  ];
   for (const step of steps) lines.push(...stepLines(step, colours));
   if (admit.length > 0) lines.push("", bold("to admit it:"));
   for (const change of admit) lines.push(...(await changeLines(change, colours)));
@@ -104,42 +107,13 @@ export async function explanationText(
   return lines.join("\n");
 }
 
-function callText({ from, to, request }: CallView, also: readonly string[]): string {
-  const caller = from.identity ?? `plaintext from ${from.address ?? "somewhere"}`;
-  const called = [to.workload, ...also].join(", ");
-  return `${caller} -> ${called} port ${to.port}: ${requestText(request, to.serverName)}`;
-}
+const COLOURS = { ok: "green", failing: "red", degraded: "yellow", idle: "dim" } as const;
 
-function stepLines(
-  { kind, name, says: summary, outcome, rules, rulesOmitted }: ExplainStep,
-  colours: ExplainColours,
-): string[] {
-  const { dim } = colours;
-  const title = clean(`${kind} ${name ?? "(none: the default)"} ${summary}`);
-  const head = `  ${title}: ${OUTCOMES[outcome](colours)}`;
-  const lines = rules.flatMap((rule) => ruleLines(rule, colours));
-  const more = rulesOmitted > 0 ? [dim(`      and ${rulesOmitted} further rules`)] : [];
-  return [head, ...lines, ...more];
-}
-
-const OUTCOMES: Readonly<Record<ExplainStep["outcome"], (colours: ExplainColours) => string>> = {
-  passes: ({ green }) => green("passes"),
-  allows: ({ green }) => green("allows it"),
-  refuses: ({ red }) => red("refuses it"),
-  no_match: ({ dim }) => dim("does not match"),
-  counts: ({ yellow }) => yellow("counts it, and lets it pass while there is room"),
-  unknown: ({ yellow }) => yellow("not known"),
-};
-
-function ruleLines({ path, outcome, clauses }: RuleTrace, { dim, bold }: ExplainColours): string[] {
-  if (outcome === "match" && clauses.length === 0) return [`    ${bold(path)} matches`];
-  return clauses.map((clause) => `    ${path}${clauseText(clause, dim)}`);
-}
-
-function clauseText({ path, has, omitted, actual: query }: ClauseMiss, dim: Paint): string {
-  const listed = has.map(clean).join(", ") || "nothing";
-  const more = omitted > 0 ? dim(` and ${omitted} more`) : "";
-  return `${path === "" ? "" : `.${clean(path)}`}: has ${listed}${more}; asked ${clean(query)}`;
+function stepLines(step: ExplainStep, colours: ExplainColours): string[] {
+  const title = clean(`${step.kind} ${step.name ?? "(none: the default)"} ${step.setting}`);
+  const [text, health] = OUTCOME_LABELS[step.outcome];
+  const rules = ruleLines(step).map((line) => `    ${clean(line)}`);
+  return [`  ${title}: ${colours[COLOURS[health]](text)}`, ...rules];
 }
 
 async function changeLines(change: PolicyChange, colours: ExplainColours): Promise<string[]> {

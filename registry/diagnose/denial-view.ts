@@ -37,16 +37,15 @@ export function refusalPage(
     return { ...known, notes: [denialMessage(record.by).hint ?? []].flat() };
   const now = workload && explainRecord(record, workload, true);
   if (now === undefined) return { ...known, notes: ["the workload or its port is gone"] };
-  if (now.verdict === "allowed" && now.steps.some(({ outcome }) => outcome === "unknown"))
-    return { ...known, notes: ["the decision depends on a value that the agent did not record"] };
+  const isKnown = now.verdict !== "unknown";
   return {
     ...known,
-    now: { isAdmitted: now.verdict === "allowed", reason: now.reason },
+    ...(isKnown && { now: { isAdmitted: now.verdict === "allowed", reason: now.reason } }),
     edits: now.admit.map(({ value, ...edit }) => ({
       ...edit,
       yaml: stringify(edit.edit === "add" ? [value] : value, { compat: "yaml-1.1", lineWidth: 0 }),
     })),
-    notes: now.notes,
+    notes: isKnown ? now.notes : [now.reason, ...now.notes],
   };
 }
 

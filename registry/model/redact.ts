@@ -92,7 +92,7 @@ export const withoutHeaderValues = (step: ExplainStep): ExplainStep => ({
     ...rule,
     clauses: rule.clauses.map((clause) =>
       clause.path.includes("request.headers[")
-        ? { ...clause, has: clause.has.map(() => HIDDEN) }
+        ? { ...clause, patterns: clause.patterns.map(() => HIDDEN) }
         : clause,
     ),
   })),

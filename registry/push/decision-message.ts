@@ -21,7 +21,7 @@ const count = z.int().nonnegative();
 
 const clause = z.strictObject({
   path: name,
-  has: z.array(text).max(LISTED_PATTERNS_MAX),
+  patterns: z.array(text).max(LISTED_PATTERNS_MAX),
   omitted: count,
   actual: text,
 });
@@ -37,8 +37,8 @@ const rule = z.strictObject({
 const step = z.strictObject({
   kind: z.enum(["PeerAuthentication", "AuthorizationPolicy", "RateLimit"]),
   name: name.optional(),
-  says: name,
-  outcome: z.enum(["passes", "allows", "refuses", "no_match", "counts", "unknown"]),
+  setting: name,
+  outcome: z.enum(["passes", "allows", "denies", "no_match", "counts", "unknown"]),
   rules: z.array(rule).max(LISTED_RULES_MAX),
   rulesOmitted: count,
 });
@@ -56,7 +56,7 @@ const changes = z
 const request = { method: name, path: text, host: name };
 
 const explanation = z.strictObject({
-  verdict: z.enum(["allowed", "denied"]),
+  verdict: z.enum(["allowed", "denied", "unknown"]),
   reason: text,
   query: z.strictObject({
     from: z.strictObject({ identity: identity.optional(), address: name.optional() }),
@@ -104,6 +104,10 @@ export const decisionRecord = z.strictObject({
       ...request,
       headers: z.array(z.tuple([name, name])).max(NOTES_MAX),
       notRecorded: z.array(name).max(NOTES_MAX * 2),
+      inspected: z
+        .array(name)
+        .max(NOTES_MAX * 2)
+        .optional(),
     })
     .optional(),
 });

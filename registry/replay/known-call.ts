@@ -1,35 +1,15 @@
-// A recorded call as the real matchers see it, and three-valued logic for the attributes that the
-// record lacks. A matcher's result counts only if no missing attribute could change it.
+// A recorded call as the real matchers see it. A matcher's result counts only if no missing
+// attribute could change it.
+
 import type {
   ConnectionAttributes,
   RequestAttributes,
 } from "#agent/api/telemetry/recorded-calls.ts";
+import type { Truth } from "#agent/policy/authz/truth.ts";
 import type { TokenRule } from "#agent/policy/jwt-rules.ts";
 import { ID_SEGMENT, isIdSegment } from "#agent/policy/match/path-template.ts";
 import type { RequestView } from "#agent/policy/request-view.ts";
 import { nameBitOf } from "#agent/protocol/http1/head.ts";
-
-/** A string means unknown, and names the missing attribute, such as `the path`. */
-export type Truth = boolean | string;
-
-export const not = (a: Truth): Truth => (typeof a === "string" ? a : !a);
-export const and = (a: Truth, b: Truth): Truth => (a === true || b === false ? b : a);
-
-export function some<T>(items: readonly T[], test: (item: T) => Truth): Truth {
-  let found: Truth = false;
-  for (const item of items) {
-    const truth = test(item);
-    if (truth === true) return true;
-    found ||= truth;
-  }
-  return found;
-}
-
-export function every<T>(items: readonly T[], test: (item: T) => Truth): Truth {
-  let found: Truth = true;
-  for (let i = 0; i < items.length && found !== false; i++) found = and(found, test(items[i] as T));
-  return found;
-}
 
 export interface KnownConnection extends ConnectionAttributes {
   /** The change may give the client another identity, or none. */

@@ -7,7 +7,7 @@ import { principalOf } from "#agent/policy/authz/identity-parts.ts";
 import { ID_SEGMENT } from "#agent/policy/match/path-template.ts";
 import { KnownRequest } from "./known-call.ts";
 import { type CalledPort, inputOf } from "./replay-access.ts";
-import type { ReplayInput } from "./rule-truth.ts";
+import type { ReplayInput } from "./replay-input.ts";
 
 const ANY = "*";
 

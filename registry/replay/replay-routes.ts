@@ -1,13 +1,14 @@
 // Replays a recorded call through a list of routes, with the agent's own matchers. The outcome is
 // known if all routes that may take the call lead to the same destinations.
 import { isSameJson } from "#agent/base/same-json.ts";
+import { every, some, type Truth } from "#agent/policy/authz/truth.ts";
 import { routeIn, tcpRouteIn } from "#agent/policy/lookup/match-route.ts";
 import { RouteIndex } from "#agent/policy/lookup/route-index.ts";
 import { ID_SEGMENT } from "#agent/policy/match/path-template.ts";
 import { headerReader, type RequestView } from "#agent/policy/request-view.ts";
 import type { Destination, HttpMatch, HttpRoute, TcpRoute } from "#agent/policy/routing.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
-import { every, type KnownConnection, type KnownRequest, some, type Truth } from "./known-call.ts";
+import type { KnownConnection, KnownRequest } from "./known-call.ts";
 import { certain, dependsOn, isSameTarget, type Outcome, type OutcomePart } from "./outcome.ts";
 
 export const NO_ROUTE = certain("unroutable", "no route matches");

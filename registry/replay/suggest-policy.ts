@@ -1,19 +1,27 @@
 // Suggests the least ALLOW policies for the recorded calls, and finds the rules that no call used.
 // A call that the current policies deny never becomes part of a suggestion. ALLOW policies add up, so
 // a rule is suggested only if the current ones allow every call that it matches.
+
 import type { PolicySuggestion, UnusedRule } from "#agent/api/operator/policy-suggestion.ts";
 import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Authorization } from "#agent/policy/authorization-rules.ts";
+import {
+  decideCase,
+  evaluatePolicies,
+  findUnknown,
+  ruleTruth,
+  scopeTruth,
+} from "#agent/policy/authz/partial-call.ts";
+import type { Truth } from "#agent/policy/authz/truth.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { Candidate } from "#registry/changes/compile-hosts.ts";
 import type { WorkloadFacts } from "#registry/model/mesh-index.ts";
-import { and, some, type Truth } from "./known-call.ts";
 import { allowedByRuleFor, LeastRules } from "./least-rules.ts";
 import { alwaysFails } from "./outcome.ts";
-import { afterExtAuthz, appliesTo, type CalledPort, inputOf } from "./replay-access.ts";
+import { afterExtAuthz, type CalledPort, inputOf } from "./replay-access.ts";
+import type { ReplayInput } from "./replay-input.ts";
 import { type ReplayDeps, ReplayRun, type Requester } from "./replay-run.ts";
-import { type ReplayInput, ruleTruth } from "./rule-truth.ts";
 
 /** An empty name selects all. */
 export interface SuggestionQuery extends Requester {
@@ -101,16 +109,9 @@ function addRule(rules: LeastRules, called: CalledPort, call: ReplayInput): stri
 }
 
 function allows({ allow }: Authorization, input: ReplayInput): Truth {
-  const policies = allow.filter((one) => appliesTo(one, input) !== false);
-  return (
-    policies.length === 0 ||
-    some(policies, (one) =>
-      and(
-        appliesTo(one, input),
-        some(one.rules, (rule) => ruleTruth(rule, input, "allow")),
-      ),
-    )
-  );
+  const policies = { deny: [], allow: evaluatePolicies(allow, input, "allow"), extAuthz: [] };
+  if (decideCase(policies, input, "worst").allowed) return true;
+  return findUnknown(policies) ?? false;
 }
 
 function selectorProblem(
@@ -153,7 +154,7 @@ class RuleUsage {
   /** Marks every rule that may match the call. */
   mark(authorization: Authorization, input: ReplayInput): void {
     for (const action of ACTIONS)
-      for (const one of authorization[action].filter((it) => appliesTo(it, input) !== false))
+      for (const one of authorization[action].filter((it) => scopeTruth(it, input) !== false))
         one.rules.forEach((rule, i) => {
           if (ruleTruth(rule, input, action) !== false) this.#used.add(`${one.policy} ${i}`);
         });

@@ -1,5 +1,5 @@
-// Query parsing and result grouping shared by `meshctl explain` and the dashboard's explain form.
-import type { ExplainResult } from "#agent/api/session/explain.ts";
+// Query parsing and result texts shared by `meshctl explain` and the dashboard's explain form.
+import type { CallView, ExplainResult, ExplainStep } from "#agent/api/session/explain.ts";
 
 export type Field = readonly [name: string, value: string];
 
@@ -29,4 +29,40 @@ export function groupedResults(results: readonly ExplainResult[]): ExplainResult
     JSON.stringify([verdict, reason, steps, admit]),
   );
   return [...groups.values()];
+}
+
+export function requestText(request: CallView["request"], serverName: string | undefined): string {
+  if (request !== undefined) return `${request.method} ${request.path} (${request.host})`;
+  return serverName === undefined ? "a connection" : `TLS for ${serverName}`;
+}
+
+export function callText(
+  { from, to, request }: CallView,
+  workloads: readonly string[],
+  arrow: string,
+): string {
+  const caller = from.identity ?? `plaintext from ${from.address ?? "any address"}`;
+  return `${caller} ${arrow} ${workloads.join(", ")} port ${to.port}: ${requestText(request, to.serverName)}`;
+}
+
+export const VERDICT_HEALTH = { allowed: "ok", denied: "failing", unknown: "degraded" } as const;
+
+export const OUTCOME_LABELS = {
+  passes: ["passes", "ok"],
+  allows: ["allows it", "ok"],
+  denies: ["denies it", "failing"],
+  no_match: ["does not match", "idle"],
+  counts: ["counts it", "degraded"],
+  unknown: ["unknown", "degraded"],
+} as const;
+
+export function ruleLines({ rules, rulesOmitted }: ExplainStep): string[] {
+  const lines = rules.flatMap(({ path, outcome, clauses }) => {
+    if (outcome === "match" && clauses.length === 0) return `${path} matches`;
+    return clauses.map(({ path: inner, patterns, omitted, actual }) => {
+      const listed = `${patterns.join(", ") || "nothing"}${omitted > 0 ? ` and ${omitted} more` : ""}`;
+      return `${path}${inner && `.${inner}`}: the policy lists ${listed}; the call has ${actual}`;
+    });
+  });
+  return rulesOmitted > 0 ? [...lines, `and ${rulesOmitted} more rules`] : lines;
 }

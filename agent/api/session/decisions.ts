@@ -66,6 +66,8 @@ export interface DecisionRecord {
          * long, or named like a secret.
          */
         readonly notRecorded: readonly string[];
+        /** The headers and claims that the agent looked for. Any other one is unknown, not absent. */
+        readonly inspected?: readonly string[] | undefined;
       }
     | undefined;
 }

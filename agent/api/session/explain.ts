@@ -72,7 +72,8 @@ export interface ExplainError {
 }
 
 export interface Explanation {
-  readonly verdict: "allowed" | "denied";
+  /** `unknown`: it depends on a value that a recorded call lacks. */
+  readonly verdict: "allowed" | "denied" | "unknown";
   /** The deciding factor, in one sentence. */
   readonly reason: string;
   readonly query: CallView;
@@ -114,13 +115,13 @@ export interface ExplainStep {
   /** `NAMESPACE/NAME`. Undefined: the default applies, because no policy exists. */
   readonly name?: string | undefined;
   /** The mode (STRICT, PERMISSIVE, DISABLE), the action (DENY, ALLOW), or the limit's rate. */
-  readonly says: string;
+  readonly setting: string;
   /**
    * `no_match`: the policy does not affect the call. `counts`: a limit counts the request, and its
    * remaining capacity changes constantly. `unknown`: the policy depends on a value that is not
    * available.
    */
-  readonly outcome: "passes" | "allows" | "refuses" | "no_match" | "counts" | "unknown";
+  readonly outcome: "passes" | "allows" | "denies" | "no_match" | "counts" | "unknown";
   readonly rules: readonly RuleTrace[];
   /** Number of rules omitted. */
   readonly rulesOmitted: number;
@@ -140,9 +141,9 @@ export interface RuleTrace {
 export interface ClauseMiss {
   /** Relative to its rule: `from[0].source.principals`. */
   readonly path: string;
-  readonly has: readonly string[];
+  readonly patterns: readonly string[];
   readonly omitted: number;
-  /** The call's actual value, or why there is none: `no identity`, `absent`, `not kept`. */
+  /** The call's actual value, or why there is none: `no identity`, `no such header`. */
   readonly actual: string;
 }
 

@@ -16,7 +16,7 @@ import type { Log } from "#agent/base/log.ts";
 import { networkOf } from "#agent/base/net/ip-text.ts";
 import type { AuthorizationRule } from "#agent/policy/authorization-rules.ts";
 import { FORWARDED_FOR } from "#agent/policy/authz/client-address.ts";
-import { claimsToRecord } from "#agent/policy/authz/recorded-claims.ts";
+import { claimName, claimPaths, claimsToRecord } from "#agent/policy/authz/recorded-claims.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 import type { Caller, RequestView } from "#agent/policy/request-view.ts";
 
@@ -116,7 +116,7 @@ export class DenialLog {
   readonly #hashSeed: number;
   readonly #nonce: string;
   readonly #partitions: (Partition | undefined)[] = [];
-  readonly #policyHeaders = new WeakMap<LocalWorkload, readonly string[]>();
+  readonly #policyNames = new WeakMap<LocalWorkload, PolicyNames>();
   #prefix = "";
   #count = 0;
   #generation = 0;
@@ -215,7 +215,8 @@ export class DenialLog {
     if (length > PATH_CHARS_MAX) notRecorded.push(":path");
     if (authority.length > HOST_CHARS_MAX) notRecorded.push(":authority");
     const headers: [string, string][] = [];
-    for (const name of workload === undefined ? [] : this.#policyHeadersOf(workload)) {
+    const names = workload && this.#policyNamesOf(workload);
+    for (const name of names?.headers ?? []) {
       const lines = request.headerValues(name);
       if (lines.length === 0) continue;
       const isKept =
@@ -232,17 +233,21 @@ export class DenialLog {
       host: truncated(authority, HOST_CHARS_MAX),
       headers,
       notRecorded,
+      inspected: names?.inspected,
     };
   }
 
-  /** Names of the headers that the workload's policies match on. Usually empty. */
-  #policyHeadersOf(workload: LocalWorkload): readonly string[] {
-    const known = this.#policyHeaders.get(workload);
+  #policyNamesOf(workload: LocalWorkload): PolicyNames {
+    const known = this.#policyNames.get(workload);
     if (known !== undefined) return known;
     const { deny, allow } = workload.authorization;
     const names = [...deny, ...allow].flatMap(({ rules }) => rules.flatMap(headersMatchedBy));
-    const named = [...new Set(names)].slice(0, NAMED_MAX);
-    this.#policyHeaders.set(workload, named);
+    const headers = [...new Set(names)].slice(0, NAMED_MAX);
+    const claims = [...new Set(claimPaths(workload.authorization).map(claimName))];
+    const all = [...headers, ...claims.slice(0, CLAIMS_MAX)];
+    const inspected = all.filter((name) => name.length <= VALUE_CHARS_MAX);
+    const named = inspected.length === 0 ? { headers } : { headers, inspected };
+    this.#policyNames.set(workload, named);
     return named;
   }
 
@@ -277,6 +282,9 @@ export class DenialLog {
     this.#unlogged = 0;
   }
 }
+
+/** The headers and claims that a workload's policies match on. Usually there are none. */
+type PolicyNames = { readonly headers: readonly string[] } & Pick<RecordedRequest, "inspected">;
 
 function recordClaims(
   { user }: RequestView,

@@ -116,8 +116,7 @@ function fitted(original: DecisionRecord, wrap: (record: DecisionRecord) => obje
   const whole = JSON.stringify(wrap(record));
   const { request } = record;
   if (isShort(whole) || request === undefined) return [whole].filter(isShort);
-  const notRecorded = [...request.notRecorded, ...request.headers.map(([name]) => name)];
-  const less = { ...record, request: { ...request, headers: [], notRecorded } };
+  const less = { ...record, request: { ...request, headers: [], inspected: undefined } };
   return [JSON.stringify(wrap(less))].filter(isShort);
 }
 

@@ -117,20 +117,6 @@ const appliesTo = (
   { destination, request, serverName }: AuthzInput,
 ): boolean => isInScope(policy, destination, request?.authority ?? serverName);
 
-/** Returns the policies whose scope includes the call, regardless of their rules. */
-export function authorizationFor(authorization: Authorization, input: AuthzInput): Authorization {
-  const { deny, allow, extAuthz, audit, dryRun } = authorization;
-  const some = (policies: readonly AuthorizationRules[]): readonly AuthorizationRules[] =>
-    policies.filter((policy) => appliesTo(policy, input));
-  return {
-    deny: some(deny),
-    allow: some(allow),
-    extAuthz: extAuthz?.map((one) => ({ ...one, policies: some(one.policies) })),
-    audit: audit && some(audit),
-    dryRun: dryRun && authorizationFor(dryRun, input),
-  };
-}
-
 /**
  * ext_authz works only for HTTP requests, so other traffic that a CUSTOM policy matches is denied.
  */

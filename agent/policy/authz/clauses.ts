@@ -1,5 +1,5 @@
 // Evaluates the clauses of an AuthorizationPolicy rule and returns the first that fails.
-// Enforcement (authorize.ts) and explanations (explain.ts) share this code, so they always agree.
+// Enforcement (authorize.ts) and partial-call.ts share this code, so they always agree.
 // Results need no allocation.
 // https://istio.io/latest/docs/reference/config/security/authorization-policy/
 import { unreachable } from "#agent/base/assert.ts";
@@ -62,7 +62,7 @@ export function ruleMiss(
 ): RulePart | undefined {
   const { from, to, when } = rule;
   matchingSteps.total += 1 + from.length + when.length;
-  if (action === "allow" && input.request === undefined && needsHttp(rule)) return "http";
+  if (isDropped(rule, input, action)) return "http";
   if (from.length > 0 && !isAnySource(from, input)) return "from";
   if (to.length > 0 && !isAnyOperation(to, input)) return "to";
   for (const condition of when)
@@ -71,7 +71,10 @@ export function ruleMiss(
 }
 
 /** Istio drops a whole ALLOW rule for TCP if any part of it needs HTTP. */
-export const needsHttp = (rule: AuthorizationRule): boolean =>
+export const isDropped = (rule: AuthorizationRule, input: AuthzInput, action: Action): boolean =>
+  action === "allow" && input.request === undefined && needsHttp(rule);
+
+const needsHttp = (rule: AuthorizationRule): boolean =>
   needsUser(rule) ||
   rule.to.some(
     (o) => o.hosts ?? o.notHosts ?? o.methods ?? o.notMethods ?? o.paths ?? o.notPaths,

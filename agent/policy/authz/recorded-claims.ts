@@ -21,17 +21,16 @@ function claimsReadBy({ from, when }: AuthorizationRule): readonly (readonly str
   return needsPrincipal || claims.length > 0 ? [ISSUER, SUBJECT, ...claims] : [];
 }
 
+export const claimPaths = ({ deny, allow }: Authorization) =>
+  [...deny, ...allow].flatMap(({ rules }) => rules.flatMap(claimsReadBy));
+
 /**
  * Returns the claims that policies read, by name and with JSON values. Empty if no policy depends
  * on the user.
  */
-export function claimsToRecord(
-  { deny, allow }: Authorization,
-  { claims }: EndUser,
-): RecordedField[] {
-  const paths = [...deny, ...allow].flatMap(({ rules }) => rules.flatMap(claimsReadBy));
+export function claimsToRecord(authorization: Authorization, { claims }: EndUser): RecordedField[] {
   const found = new Map<string, string>();
-  for (const path of paths) {
+  for (const path of claimPaths(authorization)) {
     const value = claimAt(claims, path);
     if (value !== undefined) found.set(claimName(path), JSON.stringify(value));
   }

@@ -16,7 +16,7 @@ import { headerReader } from "#agent/policy/request-view.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { denialMessage } from "./denial-messages.ts";
 import { explain, limitPath } from "./explain.ts";
-import type { ExplainInput } from "./explain-input.ts";
+import { type ExplainInput, findUnrecorded } from "./explain-input.ts";
 
 export interface Recorded {
   readonly record: DecisionRecord;
@@ -38,7 +38,8 @@ export function explainDecision(
     return { host, record, ...denialMessage(record.by) };
   if (record.cause === "rate_limit" && record.to.workload === undefined)
     return { host, record, ...outboundLimited(record, now) };
-  const then = workload && explainRecord(record, workload);
+  const replayed = workload && explainRecord(record, workload);
+  const then = replayed && asDenied(replayed, record);
   const current = now.workloads.find(
     (one) => `${one.namespace}/${one.name}` === record.to.workload,
   );
@@ -47,9 +48,7 @@ export function explainDecision(
   const response: DecisionResponse = {
     host,
     record,
-    ...(then === undefined
-      ? forgotten(record)
-      : { reason: then.reason, explanation: asDenied(then) }),
+    ...(then === undefined ? forgotten(record) : { reason: then.reason, explanation: then }),
     ...(later === undefined ? {} : { now: later }),
   };
   return bounded(response);
@@ -73,13 +72,14 @@ export function explainRecord(
 }
 
 function inputOf({ from, to, request }: DecisionRecord, port: InboundPort): ExplainInput {
+  const destination = reachedPort(port, to.address, to.service);
   return {
     caller: { identity: from.identity, address: from.address },
-    destination: reachedPort(port, to.address, to.service),
+    destination,
     request: request && viewOf(request),
     service: to.service,
     serverName: to.serverName,
-    notRecorded: new Set(request?.notRecorded ?? []),
+    missing: (attribute) => request && findUnrecorded(attribute, request, destination),
   };
 }
 
@@ -90,9 +90,17 @@ function viewOf(request: NonNullable<DecisionRecord["request"]>): RequestView {
 }
 
 /** Unrecorded values may leave the matching rule uncertain, but the denial itself is certain. */
-function asDenied(explanation: Explanation): Explanation {
-  if (explanation.verdict === "denied") return explanation;
-  return { ...explanation, verdict: "denied" };
+function asDenied(explanation: Explanation, { cause, by }: DecisionRecord): Explanation {
+  const { verdict, reason, steps } = explanation;
+  const isUncertain = steps.some(({ name, outcome }) => name === by && outcome === "unknown");
+  if (cause !== "authorization" || (verdict === "denied" && !isUncertain))
+    return { ...explanation, verdict: "denied" };
+  const detail = verdict === "unknown" ? reason : "the deciding value was not recorded";
+  return {
+    ...explanation,
+    verdict: "denied",
+    reason: `AuthorizationPolicy ${by} denied it: ${detail}`,
+  };
 }
 
 function asRateLimited(
@@ -114,10 +122,11 @@ function asRateLimited(
   return {
     ...explanation,
     verdict: "denied",
+    admit: [],
     reason: `RateLimit ${policy} was exceeded: ${path} allows ${rate}${each === "" ? "" : ` for each ${each}`}`,
     steps: explanation.steps.map((step) =>
       step.kind === "RateLimit" && step.name === policy && step.rules[0]?.path === path
-        ? { ...step, outcome: "refuses" }
+        ? { ...step, outcome: "denies" }
         : step,
     ),
     notes: [
@@ -152,6 +161,7 @@ function asConcurrencyLimited(
   return {
     ...explanation,
     verdict: "denied",
+    admit: [],
     reason: `ConcurrencyLimit ${by}: the app handles ${most} at once, and this client had used its share; ${queueRequests} of its requests may wait, for ${queueMs} ms`,
     notes: [
       ...explanation.notes,

@@ -45,7 +45,7 @@ describe("the first failing clause and the suggested edit", () => {
         clauses: [
           {
             path: "from[0].source.principals",
-            has: ["*/sa/productpage"],
+            patterns: ["*/sa/productpage"],
             omitted: 0,
             actual: "lab/ns/shop/sa/curl",
           },
@@ -71,7 +71,7 @@ describe("the first failing clause and the suggested edit", () => {
       explainQuery(PAGE, request({ method: "POST" })),
     );
     expect(found.steps[1]?.rules[0]?.clauses).toEqual([
-      { path: "to[0].operation.methods", has: ["GET"], omitted: 0, actual: "POST" },
+      { path: "to[0].operation.methods", patterns: ["GET"], omitted: 0, actual: "POST" },
     ]);
     expect(found.admit.map(({ path, value }) => [path, value])).toEqual([
       ["spec.rules[0].to[0].operation.methods", "POST"],
@@ -121,7 +121,7 @@ describe("the first failing clause and the suggested edit", () => {
     expect(found.reason).toBe(
       "PeerAuthentication istio-system/default is STRICT, and the client uses plaintext",
     );
-    expect(found.steps[0]).toMatchObject({ says: "STRICT", outcome: "refuses" });
+    expect(found.steps[0]).toMatchObject({ setting: "STRICT", outcome: "denies" });
     const [change] = found.admit;
     expect(change).toMatchObject({ edit: "create", name: "default/reviews-v1-permissive" });
     expect(checkResource(change?.value).problems).toEqual([]);
@@ -143,7 +143,7 @@ describe("the first failing clause and the suggested edit", () => {
     expect(red.steps[1]?.rules[0]?.clauses).toEqual([
       {
         path: "when[0].values of request.headers[x-team]",
-        has: ["blue"],
+        patterns: ["blue"],
         omitted: 0,
         actual: "red",
       },
@@ -152,7 +152,7 @@ describe("the first failing clause and the suggested edit", () => {
       ["spec.rules[0].when[0].values", "red"],
     ]);
     const none = explain(workloadWith(policies), PORT, explainQuery(PAGE));
-    expect(none.steps[1]?.rules[0]?.clauses[0]?.actual).toBe("absent");
+    expect(none.steps[1]?.rules[0]?.clauses[0]?.actual).toBe("no such header");
     expect(none.admit[0]?.path).toBe("spec.rules");
   });
 
@@ -162,7 +162,7 @@ describe("the first failing clause and the suggested edit", () => {
         rules: [{ when: [{ key: "request.headers[x-token]", values: ["s3cret"] }] }],
       },
     };
-    const input = explainQuery(PAGE, request(), new Set(["x-token"]));
+    const input = explainQuery(PAGE, request(), ["x-token"]);
     const found = explain(workloadWith(policies), PORT, input);
     expect(found.steps[1]).toMatchObject({ outcome: "unknown" });
     expect(found.steps[1]?.rules[0]?.clauses[0]?.actual).toBe("a value that was not recorded");
@@ -195,7 +195,7 @@ describe("the first failing clause and the suggested edit", () => {
       explainQuery(CURL),
     );
     expect(reason).toBe("AuthorizationPolicy default/p199 denies it: spec.rules[0] matches");
-    expect(steps.at(-1)).toMatchObject({ name: "default/p199", outcome: "refuses" });
+    expect(steps.at(-1)).toMatchObject({ name: "default/p199", outcome: "denies" });
     expect(steps.at(-1)?.rules).toHaveLength(1);
     expect(notes).toContain("136 further policies are not shown");
   });
@@ -207,7 +207,12 @@ describe("the first failing clause and the suggested edit", () => {
     const found = explain(workloadWith(named), PORT, explainQuery(PAGE, OPAQUE));
     expect(found.verdict).toBe("denied");
     expect(found.steps[1]?.rules[0]?.clauses).toEqual([
-      { path: "when[0].values of connection.sni", has: ["a.example"], omitted: 0, actual: "blue" },
+      {
+        path: "when[0].values of connection.sni",
+        patterns: ["a.example"],
+        omitted: 0,
+        actual: "blue",
+      },
     ]);
     expect(found.admit.map(({ path, value }) => [path, value])).toEqual([
       ["spec.rules[0].when[0].values", "blue"],

@@ -1,5 +1,5 @@
 // Explains the authorization of an inbound connection or request clause by clause, using the
-// enforcement code (clauses.ts). The order is peer authentication, DENY, ALLOW, then rate limits.
+// enforcement code (partial-call.ts). The order is peer authentication, DENY, ALLOW, then limits.
 // It is pure and total, and never runs on the data path.
 import {
   type CallView,
@@ -8,75 +8,69 @@ import {
   LISTED_POLICIES_MAX,
   LISTED_RULES_MAX,
 } from "#agent/api/session/explain.ts";
-import type { Authorization, AuthorizationRules } from "#agent/policy/authorization-rules.ts";
-import { authorizationFor } from "#agent/policy/authz/authorize.ts";
-import { type Action, barePath, operationMiss } from "#agent/policy/authz/clauses.ts";
+import type { Authorization } from "#agent/policy/authorization-rules.ts";
+import { violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
+import { type Action, barePath } from "#agent/policy/authz/clauses.ts";
+import {
+  anyMatches,
+  decideCase,
+  type EvaluatedPolicies,
+  type EvaluatedPolicy,
+  evaluatePolicies,
+  findUnknown,
+  ruleTruth,
+} from "#agent/policy/authz/partial-call.ts";
 import type { ExtAuthzProvider } from "#agent/policy/ext-authz-provider.ts";
 import type { InboundPort, RateLimit } from "#agent/policy/local-workload.ts";
 import { rateText } from "#agent/policy/lookup/rate-limits.ts";
-import {
-  type CalledWorkload,
-  type ExplainInput,
-  type RuleOutcome,
-  ruleOutcome,
-} from "./explain-input.ts";
-import { operationMisses, traceRule } from "./rule-trace.ts";
+import type { CalledWorkload, ExplainInput } from "./explain-input.ts";
+import { outcomeOf, traceRule } from "./rule-trace.ts";
 import { suggestEdits } from "./suggest-edit.ts";
 
 export function explain(
-  called: CalledWorkload,
+  workload: CalledWorkload,
   port: InboundPort,
   input: ExplainInput,
 ): Explanation {
-  const authorization = authorizationFor(called.authorization, {
-    ...input,
-    destination: { ...input.destination, port: port.appPort },
-  });
-  const workload = { ...called, authorization };
-  const { rateLimits = [] } = called;
+  const { authorization, rateLimits = [] } = workload;
+  const { dryRun, extAuthz, audit = [] } = authorization;
+  const isRequest = input.request !== undefined;
   const peer = peerStep(port, input);
-  const customPolicies = customPoliciesOf(authorization, input);
-  const deniedByCustom =
-    input.request === undefined ? customPolicies.map(({ evaluated }) => evaluated) : [];
-  const deny = [
-    ...deniedByCustom,
-    ...authorization.deny.map((policy) => evaluate(policy, "deny", input)),
+  const enforced = evaluate(authorization, input);
+  const withDryRuns = dryRun === undefined ? enforced : evaluate({ ...dryRun, extAuthz }, input);
+  const { verdict, reason } = describeVerdict(peer, enforced, input);
+  const would = dryRun && describeVerdict(peer, withDryRuns, input);
+  const dryRuns = (action: Action): EvaluatedPolicy[] => {
+    const names = new Set(authorization[action].map(({ policy }) => policy));
+    return withDryRuns[action].filter(({ policy }) => !names.has(policy.policy));
+  };
+  const listed = [
+    // Only requests go to the provider. A connection that a CUSTOM policy matches is denied.
+    ...enforced.extAuthz.flatMap(({ provider, policies }) =>
+      list(policies, "deny", isRequest ? `CUSTOM, checked by ${provider.name}` : undefined),
+    ),
+    ...list(evaluatePolicies(audit, input, "deny"), "deny", "AUDIT"),
+    ...list(enforced.deny, "deny"),
+    ...list(enforced.allow, "allow"),
+    ...list(dryRuns("deny"), "deny", "DENY as a dry run"),
+    ...list(dryRuns("allow"), "allow", "ALLOW as a dry run"),
   ];
-  const allow = authorization.allow.map((policy) => evaluate(policy, "allow", input));
-  const { verdict, reason } = verdictOf(peer, deny, allow);
-  const isAllowed = verdict === "allowed";
-  const limits = isAllowed && input.request !== undefined ? rateLimits : [];
-  const admit = isAllowed ? NO_CHANGE : suggestEdits(workload, port, input);
-  const dryRuns = dryRunOf(authorization, input);
-  const checkedByCustom =
-    input.request === undefined ? [] : customPolicies.map(({ evaluated }) => evaluated);
-  const evaluated = [
-    ...checkedByCustom,
-    ...audits(authorization, input),
-    ...deny,
-    ...allow,
-    ...dryRuns,
-  ];
-  const policies = policySteps(evaluated, input);
+  const policies = policySteps(listed, input);
+  const limits = verdict !== "denied" && isRequest ? rateLimits : [];
   const listedLimits = limitSteps(limits, input).slice(0, LISTED_POLICIES_MAX);
-  const omitted = evaluated.length - policies.length + limits.length - listedLimits.length;
-  const by = (action: Action): EvaluatedPolicy[] => dryRuns.filter((one) => one.action === action);
-  const would = verdictOf(peer, [...deny, ...by("deny")], [...allow, ...by("allow")]);
-  const matchingCustom = customPolicies.filter(
-    ({ evaluated: { outcome } }) => outcome !== "no_match",
-  );
+  const omitted = listed.length - policies.length + limits.length - listedLimits.length;
+  const admit = verdict === "allowed" ? NO_CHANGE : suggestEdits(workload, enforced, port, input);
+  const checks = enforced.extAuthz.filter((check) => anyMatches(check.policies) !== false);
   const mayNeedProviderHeaders =
-    !isAllowed &&
-    peer.outcome !== "refuses" &&
-    input.request !== undefined &&
-    matchingCustom.length > 0;
+    verdict !== "allowed" && peer.outcome !== "denies" && isRequest && checks.length > 0;
   const notes = [
     ...admit.notes,
-    // Several policies may use the same provider.
-    ...new Set(matchingCustom.map(({ provider }) => extAuthzNote(provider, input))),
+    ...checks.map(({ provider }) => extAuthzNote(provider, input)),
     ...(mayNeedProviderHeaders ? [PROVIDER_HEADERS_NOTE] : []),
-    ...deny.flatMap(missingProviderNote),
-    ...(would.verdict === verdict ? [] : [`if the dry runs were enforced: ${would.reason}`]),
+    ...enforced.deny.flatMap(missingProviderNote),
+    ...(would && would.verdict !== verdict
+      ? [`if the dry runs were enforced: ${would.reason}`]
+      : []),
     ...(omitted > 0 ? [`${omitted} further policies are not shown`] : []),
   ];
   return {
@@ -89,22 +83,14 @@ export function explain(
   };
 }
 
-/**
- * Evaluates the CUSTOM policies. Only requests go to the provider. A connection that they match is
- * denied.
- */
-const customPoliciesOf = ({ extAuthz = [] }: Authorization, input: ExplainInput) =>
-  extAuthz.flatMap(({ provider, policies }) =>
-    policies.map((policy) => ({
-      provider,
-      evaluated: evaluate(
-        policy,
-        "deny",
-        input,
-        input.request && `CUSTOM, checked by ${provider.name}`,
-      ),
-    })),
-  );
+const evaluate = ({ deny, allow, extAuthz = [] }: Authorization, input: ExplainInput) => ({
+  deny: evaluatePolicies(deny, input, "deny"),
+  allow: evaluatePolicies(allow, input, "allow"),
+  extAuthz: extAuthz.map(({ provider, policies }) => ({
+    provider,
+    policies: evaluatePolicies(policies, input, "deny"),
+  })),
+});
 
 function extAuthzNote({ name, failsOpen }: ExtAuthzProvider, { request }: ExplainInput): string {
   if (request === undefined)
@@ -116,31 +102,11 @@ function extAuthzNote({ name, failsOpen }: ExtAuthzProvider, { request }: Explai
 const PROVIDER_HEADERS_NOTE =
   "DENY and ALLOW see the headers and the token that an ext_authz provider adds: simulate them with --header and --claim";
 
-const missingProviderNote = ({ policy: { policy, lacks }, outcome }: EvaluatedPolicy): string[] =>
-  lacks === undefined || outcome !== "refuses"
+const missingProviderNote = ({ policy: { policy, lacks }, truth }: EvaluatedPolicy): string[] =>
+  lacks === undefined || truth !== true
     ? []
     : [
         `${policy} names the ext_authz provider ${lacks}, which is unavailable: check extensionProviders in the MeshConfig`,
-      ];
-
-/** Evaluates the AUDIT policies, which never deny. */
-const audits = ({ audit = [] }: Authorization, input: ExplainInput): EvaluatedPolicy[] =>
-  audit.map((policy) => evaluate(policy, "deny", input, "AUDIT"));
-
-/** Evaluates the dry-run policies. */
-const dryRunOf = (
-  { deny, allow, dryRun }: Authorization,
-  input: ExplainInput,
-): EvaluatedPolicy[] =>
-  dryRun === undefined
-    ? []
-    : [
-        ...dryRun.deny
-          .filter(({ policy }) => !deny.some((one) => one.policy === policy))
-          .map((policy) => evaluate(policy, "deny", input, "DENY as a dry run")),
-        ...dryRun.allow
-          .filter(({ policy }) => !allow.some((one) => one.policy === policy))
-          .map((policy) => evaluate(policy, "allow", input, "ALLOW as a dry run")),
       ];
 
 const NO_CHANGE = { changes: [], notes: [] };
@@ -172,36 +138,37 @@ export const callView = (
 /** Maximum number of policies named in one sentence. */
 const NAMED_MAX = 8;
 
-/**
- * DENY first, then ALLOW. Without any ALLOW policy, the call is allowed. authorize.ts uses the same
- * order, and a test checks that they agree.
- */
-function verdictOf(
+function describeVerdict(
   peer: ExplainStep,
-  deny: readonly EvaluatedPolicy[],
-  allow: readonly EvaluatedPolicy[],
+  policies: EvaluatedPolicies,
+  input: ExplainInput,
 ): Pick<Explanation, "verdict" | "reason"> {
-  if (peer.outcome === "refuses") {
+  if (peer.outcome === "denies") {
     const by = peer.name === undefined ? "PeerAuthentication" : `PeerAuthentication ${peer.name}`;
     return { verdict: "denied", reason: `${by} is STRICT, and the client uses plaintext` };
   }
-  const denies = deny.find(({ outcome }) => outcome === "refuses");
-  if (denies !== undefined)
-    return { verdict: "denied", reason: `${nameOf(denies)} denies it: ${matchOf(denies)}` };
-  if (allow.length === 0)
-    return {
-      verdict: "allowed",
-      reason: "no ALLOW policy applies to the workload, so all clients are allowed",
-    };
-  const allows = allow.find(({ outcome }) => outcome === "allows");
-  if (allows !== undefined)
-    return { verdict: "allowed", reason: `${nameOf(allows)} allows it: ${matchOf(allows)}` };
-  return { verdict: "denied", reason: noneOf(allow.map(({ policy }) => policy.policy)) };
+  const best = decideCase(policies, input, "best");
+  const decided = best.allowed ? decideCase(policies, input, "worst") : best;
+  if (decided.allowed !== best.allowed) {
+    const reason = `the verdict depends on ${findUnknown(policies)}, which was not recorded`;
+    return { verdict: "unknown", reason };
+  }
+  const verdict = decided.allowed ? "allowed" : "denied";
+  if (decided.policy === undefined)
+    return { verdict, reason: "no DENY policy matches, and no ALLOW policy applies" };
+  const names = new Set(decided.policy.split(", "));
+  const action = decided.allowed ? "allow" : "deny";
+  const matched = [
+    ...policies[action],
+    ...policies.extAuthz.flatMap((check) => check.policies),
+  ].find(({ policy, truth }) => truth === true && names.has(policy.policy))?.policy;
+  if (matched === undefined) return { verdict, reason: noneOf([...names]) };
+  const at = matched.rules.findIndex((rule) => ruleTruth(rule, input, action) === true);
+  const reason = `AuthorizationPolicy ${matched.policy} ${EFFECTS[action]} it: spec.rules[${at}] matches`;
+  return { verdict, reason };
 }
 
-const nameOf = ({ policy }: EvaluatedPolicy): string => `AuthorizationPolicy ${policy.policy}`;
-const matchOf = ({ outcomes }: EvaluatedPolicy): string =>
-  `spec.rules[${outcomes.findIndex(({ is }) => is === "match")}] matches`;
+const EFFECTS = { allow: "allows", deny: "denies" } as const;
 
 function noneOf(names: readonly string[]): string {
   const more = names.length > NAMED_MAX ? ` and ${names.length - NAMED_MAX} more` : "";
@@ -211,19 +178,20 @@ function noneOf(names: readonly string[]): string {
     : `AuthorizationPolicies ${named} do not allow it: no rule matches`;
 }
 
-function peerStep({ mtls, mtlsBy }: InboundPort, { caller }: ExplainInput): ExplainStep {
-  const isRefused = mtls === "strict" && caller.identity === undefined;
+function peerStep(port: InboundPort, { caller }: ExplainInput): ExplainStep {
+  const { mtls, mtlsBy } = port;
+  const isDenied = violatesStrictMtls(caller, port);
   return {
     kind: "PeerAuthentication",
     name: mtlsBy?.policy,
-    says: mtls.toUpperCase(),
-    outcome: isRefused ? "refuses" : "passes",
-    rules: isRefused
+    setting: mtls.toUpperCase(),
+    outcome: isDenied ? "denies" : "passes",
+    rules: isDenied
       ? [
           {
             path: mtlsBy?.path ?? "spec.mtls.mode",
             outcome: "match",
-            clauses: [{ path: "", has: ["STRICT"], omitted: 0, actual: "plaintext" }],
+            clauses: [{ path: "", patterns: ["STRICT"], omitted: 0, actual: "no mTLS" }],
           },
         ]
       : [],
@@ -231,70 +199,50 @@ function peerStep({ mtls, mtlsBy }: InboundPort, { caller }: ExplainInput): Expl
   };
 }
 
-/** A policy with the outcome of each of its rules. */
-interface EvaluatedPolicy {
-  readonly policy: AuthorizationRules;
-  readonly action: Action;
-  readonly says: string;
-  readonly outcomes: readonly RuleOutcome[];
-  readonly outcome: ExplainStep["outcome"];
-}
-
-function evaluate(
-  policy: AuthorizationRules,
-  action: Action,
-  input: ExplainInput,
-  says: string = action.toUpperCase(),
-): EvaluatedPolicy {
-  const outcomes = policy.rules.map((rule) => ruleOutcome(rule, input, action));
-  const has = (is: RuleOutcome["is"]): boolean => outcomes.some((one) => one.is === is);
-  const decides = action === "deny" ? "refuses" : "allows";
-  const outcome = has("match") ? decides : has("unknown") ? "unknown" : "no_match";
-  return { policy, action, says, outcomes, outcome };
-}
+/** `label` describes a policy that does not decide, such as AUDIT. */
+const list = (policies: readonly EvaluatedPolicy[], action: Action, label?: string) =>
+  policies.map((evaluated) => ({ ...evaluated, action, label }));
+type ListedPolicy = ReturnType<typeof list>[number];
 
 /**
  * Returns the steps in evaluation order. If there are too many to display, deciding policies and
  * matching rules get priority.
  */
-function policySteps(evaluated: readonly EvaluatedPolicy[], input: ExplainInput): ExplainStep[] {
-  const decided = evaluated.filter(({ outcome }) => outcome !== "no_match");
-  const others = evaluated.filter(({ outcome }) => outcome === "no_match");
-  const steps = new Map<EvaluatedPolicy, ExplainStep>();
+function policySteps(listed: readonly ListedPolicy[], input: ExplainInput): ExplainStep[] {
+  const decided = listed.filter(({ truth }) => truth !== false);
+  const others = listed.filter(({ truth }) => truth === false);
+  const steps = new Map<ListedPolicy, ExplainStep>();
   let rulesLeft = LISTED_RULES_MAX;
-  for (const one of [...decided, ...others].slice(0, LISTED_POLICIES_MAX)) {
-    const step = policyStep(one, input, rulesLeft);
+  for (const policy of [...decided, ...others].slice(0, LISTED_POLICIES_MAX)) {
+    const step = policyStep(policy, input, rulesLeft);
     rulesLeft -= step.rules.length;
-    steps.set(one, step);
+    steps.set(policy, step);
   }
-  return evaluated.flatMap((one) => steps.get(one) ?? []);
+  return listed.flatMap((policy) => steps.get(policy) ?? []);
 }
 
 function policyStep(
-  { policy, action, says, outcomes, outcome }: EvaluatedPolicy,
+  { policy, truth, action, label }: ListedPolicy,
   input: ExplainInput,
   rulesMax: number,
 ): ExplainStep {
-  const indices = [...outcomes.keys()];
-  const isMatch = (i: number): boolean => outcomes[i]?.is === "match";
-  const ordered = [...indices.filter(isMatch), ...indices.filter((i) => !isMatch(i))];
-  const rules = ordered.slice(0, rulesMax).flatMap((i) => {
-    const [rule, found] = [policy.rules[i], outcomes[i]];
-    return rule && found ? traceRule(rule, `spec.rules[${i}]`, found, input, action) : [];
-  });
+  const { matching = [], others = [] } = Object.groupBy(policy.rules.entries(), ([, rule]) =>
+    truth !== false && ruleTruth(rule, input, action) === true ? "matching" : "others",
+  );
+  const rules = [...matching, ...others]
+    .slice(0, rulesMax)
+    .map(([i, rule]) => traceRule(rule, `spec.rules[${i}]`, input, action));
+  const outcome = outcomeOf(truth);
+  const effect = label === undefined ? EFFECTS[action] : "passes";
   return {
     kind: "AuthorizationPolicy",
     name: policy.policy,
-    says,
-    // A policy that is not enforced lets everything pass.
-    outcome: says === action.toUpperCase() || !isDecided(outcome) ? outcome : "passes",
+    setting: label ?? action.toUpperCase(),
+    outcome: outcome === "match" ? effect : outcome,
     rules,
-    rulesOmitted: outcomes.length - rules.length,
+    rulesOmitted: policy.rules.length - rules.length,
   };
 }
-
-const isDecided = (outcome: ExplainStep["outcome"]): boolean =>
-  outcome === "refuses" || outcome === "allows";
 
 /**
  * Reports which limits count the request. Remaining capacity is not checked, because that would
@@ -304,21 +252,14 @@ const limitSteps = (limits: readonly RateLimit[], input: ExplainInput): ExplainS
   limits
     .filter(({ outboundHosts }) => outboundHosts === undefined)
     .map((limit): ExplainStep => {
-      const { name, to } = limit;
-      const counts = to.length === 0 || to.some((one) => operationMiss(one, input) === undefined);
-      const { policy, path } = limitPath(limits, name);
+      const { policy, path } = limitPath(limits, limit.name);
+      const rule = traceRule({ from: [], to: limit.to, when: [] }, path, input, "deny");
       return {
         kind: "RateLimit",
         name: policy,
-        says: rateText(limit),
-        outcome: counts ? "counts" : "no_match",
-        rules: [
-          {
-            path,
-            outcome: counts ? "match" : "no_match",
-            clauses: counts ? [] : operationMisses(to, input),
-          },
-        ],
+        setting: rateText(limit),
+        outcome: rule.outcome === "match" ? "counts" : rule.outcome,
+        rules: [rule],
         rulesOmitted: 0,
       };
     });

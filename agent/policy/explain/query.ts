@@ -28,7 +28,6 @@ import {
   type KnownWorkload,
 } from "./directory.ts";
 import { explain } from "./explain.ts";
-import { ALL_IS_KNOWN } from "./explain-input.ts";
 import { pluginNotes } from "./plugin-notes.ts";
 
 /** Maximum workloads explained per service, because each may need a compile of its host. */
@@ -73,7 +72,6 @@ export function explainQuery(
       request: request.value && { ...request.value, authority },
       service,
       serverName: nameIn(query),
-      notRecorded: ALL_IS_KNOWN,
     };
     const { workload } = candidate.compiled;
     const explanation = explain(workload, found, input);

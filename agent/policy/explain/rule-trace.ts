@@ -7,148 +7,80 @@ import {
   LISTED_PATTERNS_MAX,
   type RuleTrace,
 } from "#agent/api/session/explain.ts";
-import { unreachable } from "#agent/base/assert.ts";
-import type {
-  AuthorizationRule,
-  ConditionMatch,
-  OperationMatch,
-  SourceMatch,
-} from "#agent/policy/authorization-rules.ts";
+import type { AuthorizationRule, ConditionMatch } from "#agent/policy/authorization-rules.ts";
 import {
   type Action,
   barePath,
   conditionMiss,
   conditionValue,
-  operationMiss,
-  type RulePart,
-  type SourceClause,
-  sourceMiss,
+  isDropped,
 } from "#agent/policy/authz/clauses.ts";
 import {
-  type ExplainInput,
-  isUnrecorded,
-  type RuleOutcome,
-  unrecordedField,
-} from "./explain-input.ts";
+  type Alternative,
+  type Attribute,
+  alternativesTruth,
+  clauseTruth,
+  conditionTruth,
+  ruleTruth,
+  splitClauses,
+} from "#agent/policy/authz/partial-call.ts";
+import type { Truth } from "#agent/policy/authz/truth.ts";
+import type { ExplainInput } from "./explain-input.ts";
 
-/**
- * Reports the part that ruleMiss() found. For sources and operations, it reports the first failing
- * clause of each.
- */
+type Outcome = RuleTrace["outcome"];
+
+export function outcomeOf(truth: Truth): Outcome {
+  if (typeof truth === "string") return "unknown";
+  return truth ? "match" : "no_match";
+}
+
+/** Reports the first part of the rule that fails, or else the first that is unknown. */
 export function traceRule(
   rule: AuthorizationRule,
   path: string,
-  outcome: RuleOutcome,
   input: ExplainInput,
   action: Action,
 ): RuleTrace {
-  switch (outcome.is) {
-    case "match":
-      return { path, outcome: "match", clauses: [] };
-    case "unknown":
-      return { path, outcome: "unknown", clauses: unrecordedClauses(rule, input) };
-    case "no_match":
-      return { path, outcome: "no_match", clauses: missesOf(rule, outcome.part, input, action) };
-    default:
-      return unreachable(outcome);
-  }
-}
-
-function missesOf(
-  rule: AuthorizationRule,
-  part: RulePart,
-  input: ExplainInput,
-  action: Action,
-): ClauseMiss[] {
-  switch (part) {
-    case "http":
-      return [HTTP_ONLY];
-    case "from":
-      return sourceMisses(rule.from, input);
-    case "to":
-      return operationMisses(rule.to, input);
-    case "when":
-      return firstCondition(rule.when, input, action);
-    default:
-      return unreachable(part);
-  }
+  const outcome = outcomeOf(ruleTruth(rule, input, action));
+  if (outcome === "match") return { path, outcome, clauses: [] };
+  if (isDropped(rule, input, action)) return { path, outcome, clauses: [HTTP_ONLY] };
+  for (const part of ["from", "to"] as const)
+    if (outcomeOf(alternativesTruth(rule[part], input)) === outcome)
+      return { path, outcome, clauses: traceAlternatives(part, rule[part], input) };
+  return { path, outcome, clauses: traceConditions(rule.when, outcome, input, action) };
 }
 
 const HTTP_ONLY: ClauseMiss = {
   path: "",
-  has: ["a rule about HTTP requests"],
+  patterns: ["HTTP conditions"],
   omitted: 0,
-  actual: "an opaque connection",
+  actual: "no HTTP",
 };
 
-const NOT_KEPT = "a value that was not recorded";
-
-/** The clauses that depend on unrecorded values. */
-function unrecordedClauses(rule: AuthorizationRule, { notRecorded }: ExplainInput): ClauseMiss[] {
-  const operations = rule.to.flatMap((operation, i) => {
-    const name = unrecordedField(operation, notRecorded);
-    return name === undefined
-      ? []
-      : clauseMiss(`to[${i}].operation.${name}`, operation[name] ?? [], NOT_KEPT);
-  });
-  const conditions = rule.when.flatMap((condition, i) => {
-    if (!isUnrecorded(condition, notRecorded)) return [];
-    const name = condition.values === undefined ? "notValues" : "values";
-    const path = `when[${i}].${name} of ${keyText(condition.key)}`;
-    return clauseMiss(path, condition[name] ?? [], NOT_KEPT);
-  });
-  return [...operations, ...conditions].slice(0, LISTED_ALTERNATIVES_MAX);
-}
-
-const sourceMisses = (from: readonly SourceMatch[], input: ExplainInput): ClauseMiss[] =>
-  from.slice(0, LISTED_ALTERNATIVES_MAX).flatMap((source, i) => {
-    const clause = sourceMiss(source, input);
-    if (clause === undefined) return [];
-    const actual = actualValueOf({ is: SOURCE_KEYS[clause] }, input);
-    return clauseMiss(`from[${i}].source.${clause}`, source[clause] ?? [], actual);
+/** For each source or operation, reports the first clause that fails, or else is unknown. */
+const traceAlternatives = (
+  part: "from" | "to",
+  alternatives: readonly Alternative[],
+  input: ExplainInput,
+): ClauseMiss[] =>
+  alternatives.slice(0, LISTED_ALTERNATIVES_MAX).flatMap((match, i) => {
+    const open = splitClauses(match).filter((clause) => clauseTruth(clause, input) !== true);
+    const first = open.find((clause) => clauseTruth(clause, input) === false) ?? open[0];
+    if (first === undefined) return [];
+    const path = `${part}[${i}].${part === "from" ? "source" : "operation"}.${first.name}`;
+    return clauseMiss(path, match[first.name] ?? [], actualValueOf(first.reads, input));
   });
 
-/** The condition key that corresponds to each source field. */
-const SOURCE_KEYS = {
-  principals: "source.principal",
-  notPrincipals: "source.principal",
-  namespaces: "source.namespace",
-  notNamespaces: "source.namespace",
-  serviceAccounts: "source.serviceAccount",
-  notServiceAccounts: "source.serviceAccount",
-  trustDomains: "source.trustDomain",
-  notTrustDomains: "source.trustDomain",
-  ipBlocks: "source.ip",
-  notIpBlocks: "source.ip",
-  requestPrincipals: "request.auth.principal",
-  notRequestPrincipals: "request.auth.principal",
-  remoteIpBlocks: "remote.ip",
-  notRemoteIpBlocks: "remote.ip",
-} as const satisfies Record<SourceClause, string>;
-
-export const operationMisses = (to: readonly OperationMatch[], input: ExplainInput): ClauseMiss[] =>
-  to.slice(0, LISTED_ALTERNATIVES_MAX).flatMap((operation, i) => {
-    const clause = operationMiss(operation, input);
-    if (clause === undefined) return [];
-    const { request, destination } = input;
-    const actual = {
-      ports: String(destination.port),
-      methods: request?.method ?? "",
-      paths: barePath(request?.path ?? ""),
-      hosts: request?.authority ?? "",
-    }[positive(clause)];
-    return clauseMiss(`to[${i}].operation.${clause}`, operation[clause] ?? [], actual);
-  });
-
-function firstCondition(
+function traceConditions(
   when: readonly ConditionMatch[],
+  outcome: Outcome,
   input: ExplainInput,
   action: Action,
 ): ClauseMiss[] {
   for (const [i, condition] of when.entries()) {
-    const clause = conditionMiss(condition, input, action);
-    if (clause === undefined) continue;
-    if (isUnrecorded(condition, input.notRecorded)) continue;
+    if (outcomeOf(conditionTruth(condition, input, action)) !== outcome) continue;
+    const clause =
+      conditionMiss(condition, input, action) ?? (condition.values ? "values" : "notValues");
     const path = `when[${i}].${clause} of ${keyText(condition.key)}`;
     return [clauseMiss(path, condition[clause] ?? [], actualValueOf(condition.key, input))];
   }
@@ -160,7 +92,10 @@ function keyText(key: ConditionMatch["key"]): string {
   return key.is === "header" ? `request.headers[${key.name}]` : key.is;
 }
 
-function actualValueOf(key: ConditionMatch["key"], input: ExplainInput): string {
+function actualValueOf(key: Attribute, input: ExplainInput): string {
+  if (input.missing?.(key) !== undefined) return "a value that was not recorded";
+  if (key.is === "method") return input.request?.method ?? "";
+  if (key.is === "path") return barePath(input.request?.path ?? "");
   const lines = key.is === "header" ? (input.request?.headerValues(key.name) ?? []) : [];
   if (lines.length > 1) return `${lines.length} lines: ${lines.join(" and ")}`;
   const value = conditionValue(key, input);
@@ -173,7 +108,7 @@ function actualValueOf(key: ConditionMatch["key"], input: ExplainInput): string 
 
 /** Placeholder texts for a value that the call does not have. */
 const ABSENT_TEXTS: Readonly<Record<ConditionMatch["key"]["is"], string>> = {
-  header: "absent",
+  header: "no such header",
   "source.ip": "no known address",
   "remote.ip": "no known address",
   "source.principal": "no identity",
@@ -184,30 +119,17 @@ const ABSENT_TEXTS: Readonly<Record<ConditionMatch["key"]["is"], string>> = {
   "destination.port": "no port",
   "connection.sni": "no server name",
   "request.auth.principal": "no valid token",
-  claim: "absent",
+  claim: "no such claim",
 };
-
-const POSITIVE = {
-  ports: "ports",
-  notPorts: "ports",
-  methods: "methods",
-  notMethods: "methods",
-  paths: "paths",
-  notPaths: "paths",
-  hosts: "hosts",
-  notHosts: "hosts",
-} as const;
-const positive = <C extends keyof typeof POSITIVE>(clause: C): (typeof POSITIVE)[C] =>
-  POSITIVE[clause];
 
 const clauseMiss = (
   path: string,
-  has: readonly (string | number)[],
+  patterns: readonly (string | number)[],
   actual: string,
 ): ClauseMiss => ({
   path,
-  has: has.slice(0, LISTED_PATTERNS_MAX).map((one) => clipped(String(one))),
-  omitted: Math.max(0, has.length - LISTED_PATTERNS_MAX),
+  patterns: patterns.slice(0, LISTED_PATTERNS_MAX).map((pattern) => clipped(String(pattern))),
+  omitted: Math.max(0, patterns.length - LISTED_PATTERNS_MAX),
   actual: clipped(actual),
 });
 

@@ -11,25 +11,25 @@ import type {
   ConditionMatch,
   OperationMatch,
 } from "#agent/policy/authorization-rules.ts";
+import { violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
 import {
   barePath,
   conditionMiss,
   conditionValue,
   operationMiss,
   ruleMiss,
-  sourceMiss,
 } from "#agent/policy/authz/clauses.ts";
 import { namespaceOf, principalOf } from "#agent/policy/authz/identity-parts.ts";
+import {
+  alternativesTruth,
+  decideCase,
+  type EvaluatedPolicies,
+  ruleTruth,
+  splitClauses,
+} from "#agent/policy/authz/partial-call.ts";
 import type { InboundPort } from "#agent/policy/local-workload.ts";
 import type { Caller } from "#agent/policy/request-view.ts";
-import {
-  type CalledWorkload,
-  type ExplainInput,
-  isUnrecorded,
-  PATH,
-  ruleOutcome,
-  unrecordedField,
-} from "./explain-input.ts";
+import type { CalledWorkload, ExplainInput } from "./explain-input.ts";
 
 export interface Suggestion {
   /** All of these edits are needed together. */
@@ -37,22 +37,22 @@ export interface Suggestion {
   readonly notes: readonly string[];
 }
 
-/** Expects a call that is denied. */
+/** Expects a call that may be denied. */
 export function suggestEdits(
   workload: CalledWorkload,
+  { deny, allow, extAuthz }: EvaluatedPolicies,
   port: InboundPort,
   input: ExplainInput,
 ): Suggestion {
-  const { deny, allow, extAuthz = [] } = workload.authorization;
+  const isAllowed = decideCase({ deny: [], allow, extAuthz: [] }, input, "worst").allowed;
+  const allowPolicies = allow.map(({ policy }) => policy);
   // ext_authz checks only requests, so CUSTOM policies act as DENY for a connection.
   const customPolicies =
     input.request === undefined ? extAuthz.flatMap(({ policies }) => policies) : [];
   const parts = [
-    port.mtls === "strict" && input.caller.identity === undefined
-      ? allowPlaintext(workload, port)
-      : NOTHING,
-    ...[...customPolicies, ...deny].flatMap((policy) => exclusions(policy, input)),
-    isAllowed(allow, input) ? NOTHING : allowance(workload, input),
+    violatesStrictMtls(input.caller, port) ? allowPlaintext(workload, port) : NOTHING,
+    ...[...customPolicies, ...deny].flatMap(({ policy }) => exclusions(policy, input)),
+    isAllowed ? NOTHING : allowance(workload.namespace, allowPolicies, input),
   ];
   if (parts.some(({ isImpossible }) => isImpossible))
     return { changes: [], notes: parts.flatMap(({ notes = [] }) => notes) };
@@ -72,6 +72,8 @@ const hostNotes = ({ identity }: Caller): string[] =>
       ]
     : [];
 
+type Policies = readonly AuthorizationRules[];
+
 interface Part {
   readonly changes?: readonly PolicyChange[];
   readonly notes?: readonly string[];
@@ -79,12 +81,6 @@ interface Part {
 }
 const NOTHING: Part = {};
 const impossible = (note: string): Part => ({ notes: [note], isImpossible: true });
-
-function isAllowed(allow: readonly AuthorizationRules[], input: ExplainInput): boolean {
-  const matches = (rule: AuthorizationRule): boolean =>
-    ruleOutcome(rule, input, "allow").is === "match";
-  return allow.length === 0 || allow.some(({ rules }) => rules.some(matches));
-}
 
 // PeerAuthentication edits.
 
@@ -134,7 +130,7 @@ function allowPlaintext({ name, namespace, labels }: CalledWorkload, port: Inbou
 
 function exclusions({ policy, rules }: AuthorizationRules, input: ExplainInput): Part[] {
   return rules.flatMap((rule, i) => {
-    if (ruleOutcome(rule, input, "deny").is === "no_match") return [];
+    if (ruleTruth(rule, input, "deny") === false) return [];
     const excluded = exclusionOf(input.caller);
     if (excluded === undefined)
       return [
@@ -151,7 +147,7 @@ function exclusions({ policy, rules }: AuthorizationRules, input: ExplainInput):
       return [{ changes: [{ ...base, edit: "add", path, value: source, widens } as const] }];
     }
     const changes = rule.from.flatMap((source, j) =>
-      sourceMiss(source, input) === undefined
+      alternativesTruth([source], input) !== false
         ? [{ ...base, edit: "add", path: `${path}[${j}].source.${clause}`, value, widens } as const]
         : [],
     );
@@ -170,9 +166,8 @@ function exclusionOf(
 
 // ALLOW edits: extend a rule that misses by one clause, or else add a new rule.
 
-function allowance(workload: CalledWorkload, input: ExplainInput): Part {
-  if (input.wantsOwnRule === true) return ownRule(workload, input);
-  const { allow } = workload.authorization;
+function allowance(namespace: string, allow: Policies, input: ExplainInput): Part {
+  if (input.wantsOwnRule === true) return ownRule(namespace, allow, input);
   for (const find of [byCaller, byOperation, byCondition]) {
     for (const { policy, rules } of allow) {
       for (const [i, rule] of rules.entries()) {
@@ -187,7 +182,7 @@ function allowance(workload: CalledWorkload, input: ExplainInput): Part {
       }
     }
   }
-  return ownRule(workload, input);
+  return ownRule(namespace, allow, input);
 }
 
 interface Found {
@@ -198,14 +193,14 @@ interface Found {
 
 /** Finds an edit if the rule matches in everything but the source. */
 function byCaller(rule: AuthorizationRule, input: ExplainInput): Found | undefined {
-  const isNear = ruleOutcome({ ...rule, from: [] }, input, "allow").is === "match";
+  const isNear = ruleTruth({ ...rule, from: [] }, input, "allow") === true;
   const sourceClause = sourceOf(input.caller);
   if (!isNear || sourceClause === undefined) return undefined;
   const [clause, value] = sourceClause;
   const at = rule.from.findIndex(
     (source) =>
       source[clause] !== undefined &&
-      sourceMiss({ ...source, [clause]: undefined }, input) === undefined,
+      alternativesTruth([{ ...source, [clause]: undefined }], input) === true,
   );
   const widens = (path: string): string => `this client, to everything that ${path} allows`;
   return at < 0
@@ -221,13 +216,13 @@ function sourceOf(caller: Caller): readonly ["principals" | "ipBlocks", string] 
 
 /** Finds an edit if the rule matches in everything but one list of one operation. */
 function byOperation(rule: AuthorizationRule, input: ExplainInput): Found | undefined {
-  if (ruleOutcome({ ...rule, to: [] }, input, "allow").is !== "match") return undefined;
+  if (ruleTruth({ ...rule, to: [] }, input, "allow") !== true) return undefined;
   for (const [i, operation] of rule.to.entries()) {
     const clause = operationMiss(operation, input);
     if (clause === undefined || !isAdditive(clause)) continue;
     if (operationMiss({ ...operation, [clause]: undefined }, input) !== undefined) continue;
     const value = valueFor(clause, input);
-    if (value === undefined || unrecordedField(operation, input.notRecorded) !== undefined)
+    if (value === undefined || splitClauses(operation).some(({ reads }) => input.missing?.(reads)))
       continue;
     const widens = (path: string): string =>
       `all clients that ${path} names, to the same operation`;
@@ -241,17 +236,17 @@ type Additive = (typeof ADDITIVE)[number];
 const isAdditive = (clause: keyof OperationMatch): clause is Additive =>
   ADDITIVE.some((one) => one === clause);
 
-function valueFor(
-  clause: Additive,
-  { destination, request, notRecorded }: ExplainInput,
-): string | undefined {
+function valueFor(clause: Additive, input: ExplainInput): string | undefined {
+  const { destination, request } = input;
   switch (clause) {
     case "ports":
       return String(destination.port);
     case "methods":
       return literal(request?.method);
     case "paths":
-      return notRecorded.has(PATH) ? undefined : literal(request && barePath(request.path));
+      return input.missing?.({ is: "path" })
+        ? undefined
+        : literal(request && barePath(request.path));
     case "hosts":
       return literal(request?.authority);
   }
@@ -259,14 +254,14 @@ function valueFor(
 
 /** Finds an edit if the rule matches in everything but the values of one condition. */
 function byCondition(rule: AuthorizationRule, input: ExplainInput): Found | undefined {
-  if (ruleOutcome({ ...rule, when: [] }, input, "allow").is !== "match") return undefined;
+  if (ruleTruth({ ...rule, when: [] }, input, "allow") !== true) return undefined;
   const missing = rule.when.flatMap((one, i) =>
     conditionMiss(one, input, "allow") === undefined ? [] : [[one, i] as const],
   );
   const [first, ...more] = missing;
   if (first === undefined || more.length > 0) return undefined;
   const [condition, i] = first;
-  if (rule.when.some((one) => isUnrecorded(one, input.notRecorded))) return undefined;
+  if (rule.when.some(({ key }) => input.missing?.(key))) return undefined;
   if (conditionMiss(condition, input, "allow") !== "values") return undefined;
   if (conditionMiss({ ...condition, values: undefined }, input, "allow") !== undefined)
     return undefined;
@@ -286,8 +281,7 @@ function literalConditionValue({ key }: ConditionMatch, input: ExplainInput): st
 }
 
 /** Builds a new rule that allows only this call. */
-function ownRule({ namespace, authorization }: CalledWorkload, input: ExplainInput): Part {
-  const { allow } = authorization;
+function ownRule(namespace: string, allow: Policies, input: ExplainInput): Part {
   const policy = (allow.find((one) => one.policy.startsWith(`${namespace}/`)) ?? allow[0])?.policy;
   const sourceClause = sourceOf(input.caller);
   if (policy === undefined || sourceClause === undefined)

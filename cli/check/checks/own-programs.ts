@@ -3,7 +3,7 @@
 // users.
 
 import type { AuthzInput } from "#agent/policy/authz/attributes.ts";
-import { ruleMiss } from "#agent/policy/authz/clauses.ts";
+import { isAllowed } from "#agent/policy/authz/authorize.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 import { agentOf, type Facts } from "#cli/check/facts.ts";
 import { type Finding, findingsFor } from "#cli/host/finding.ts";
@@ -24,10 +24,11 @@ export function checkOwnPrograms(facts: Facts): readonly Finding[] {
 function deniesHost({ ports, authorization: { allow } }: LocalWorkload, identity: string): boolean {
   const caller = { identity, address: "127.0.0.1" };
   const query: AuthzInput = { caller, destination: { port: 0, address: "" }, request: undefined };
-  const names = allow.some(({ rules }) =>
-    rules.some(({ from }) => ruleMiss({ from, to: [], when: [] }, query, "allow") === undefined),
-  );
-  return ports.length > 0 && allow.length > 0 && !names;
+  const bySource = allow.map(({ policy, rules }) => ({
+    policy,
+    rules: rules.map(({ from }) => ({ from, to: [], when: [] })),
+  }));
+  return ports.length > 0 && !isAllowed({ deny: [], allow: bySource }, query);
 }
 
 function refused(

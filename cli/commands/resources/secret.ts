@@ -121,7 +121,8 @@ async function readGiven(
     if (secrets.length > 1) throw usage(`${filename} has several Secrets: leave out the name`);
     return [{ ...first, name }];
   }
-  if (name === undefined) throw usage("which name?", "as the Gateway's `credentialName` has it");
+  if (name === undefined)
+    throw usage("the secret's name is missing", "use the Gateway's `credentialName`");
   if (parts.length === 0) throw usage("which certificate?", "give --cert FILE and --key FILE");
   if (parts.filter((one) => one === "-").length > 1)
     throw usage("only one of the files can be standard input");

@@ -55,7 +55,7 @@ describe("explain of a denied request", () => {
       "",
       "  PeerAuthentication (none: the default) PERMISSIVE: passes",
       "  AuthorizationPolicy default/shop-readers ALLOW: does not match",
-      "    spec.rules[0].from[0].source.principals: has */ns/default/sa/web; asked mesh.test/ns/default/sa/batch",
+      "    spec.rules[0].from[0].source.principals: the policy lists */ns/default/sa/web; the call has mesh.test/ns/default/sa/batch",
       "",
       "to admit it:",
       "  in AuthorizationPolicy default/shop-readers, at spec.rules[0].from[0].source.principals, add",
@@ -104,11 +104,11 @@ test("explain of an allowed request exits with 0 and names the rule", async () =
 
 test("--from HOST uses the host's identity, and --from plaintext uses none", async () => {
   const host = await explain("--from", "vm1", "--to", "shop");
-  expect(host.out).toContain("asked mesh.test/ns/ironmesh-system/sa/host.vm1");
+  expect(host.out).toContain("the call has mesh.test/ns/ironmesh-system/sa/host.vm1");
   expect(host.out).toContain("every process there that no Workload selects");
   const plaintext = await explain("--from", "plaintext", "--to", "shop", "--address", "10.9.9.9");
   expect(plaintext.out).toContain("plaintext from 10.9.9.9");
-  expect(plaintext.out).toContain("asked no identity");
+  expect(plaintext.out).toContain("the call has no identity");
   expect(plaintext.out).toContain("        ipBlocks:\n          - 10.9.9.9");
 });
 
@@ -197,6 +197,6 @@ test("explain evaluates a TLS client by its SNI", async () => {
   const denied = await explain(...args);
   expect(denied.exitCode).toBe(1);
   expect(denied.out).toContain(
-    "when[0].values of connection.sni: has *.vault.test; asked no server name",
+    "when[0].values of connection.sni: the policy lists *.vault.test; the call has no server name",
   );
 });

@@ -3,9 +3,10 @@
 import type { OpenedWorkload } from "#agent/api/operator/operator-api.ts";
 import { titleOf } from "#agent/api/resource.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
+import type { ReachedPort } from "#agent/policy/authz/attributes.ts";
+import { authorizeConnection } from "#agent/policy/authz/authorize.ts";
 import { compileAuthorization } from "#agent/policy/compile/workloads/authorization.ts";
 import { policyScopeOf } from "#agent/policy/compile/workloads/policy-targets.ts";
-import { isInScope } from "#agent/policy/policy-scope.ts";
 import { timeSlices } from "#registry/changes/check-documents.ts";
 import { WORK_MAX, type WorkLimit } from "#registry/changes/work-limit.ts";
 import type { Edit } from "#registry/model/edits.ts";
@@ -96,10 +97,11 @@ function accessOf(
 ): Access[] {
   if (workload === undefined) return [];
   const { allow } = compileAuthorization(index(workload), workload, mesh);
-  const at = (called: Parameters<typeof isInScope>[1], host: string): Access => {
-    const scoped = allow.filter((policy) => isInScope(policy, called, host));
-    const isOpen = scoped.length === 0 || scoped.some(({ rules }) => rules.length > 0);
-    return { port: called.port, host, isOpen };
+  const anyClient = { identity: undefined, address: "" };
+  const at = (called: Omit<ReachedPort, "address">, host: string): Access => {
+    const destination = { ...called, address: "" };
+    const { allowed } = authorizeConnection({ deny: [], allow }, anyClient, destination, host);
+    return { port: called.port, host, isOpen: allowed };
   };
   return [
     ...workload.backs.flatMap(({ ports, hosts }) =>

@@ -7,9 +7,9 @@ import { authorizeConnection, authorizeRequest } from "#agent/policy/authz/autho
 import { reachedPort } from "#agent/policy/authz/clauses.ts";
 import { compileAuthorization } from "#agent/policy/compile/workloads/authorization.ts";
 import {
-  ALL_IS_KNOWN,
   type CalledWorkload,
   type ExplainInput,
+  findUnrecorded,
 } from "#agent/policy/explain/explain-input.ts";
 import type { ExtAuthzProvider } from "#agent/policy/ext-authz-provider.ts";
 import type { InboundPort } from "#agent/policy/local-workload.ts";
@@ -102,13 +102,21 @@ export const OPAQUE = "an opaque connection";
 export const explainQuery = (
   caller: Caller,
   view: RequestView | typeof OPAQUE = request(),
-  notRecorded: ReadonlySet<string> = ALL_IS_KNOWN,
+  notRecorded?: readonly string[],
 ): ExplainInput => ({
   caller,
   destination: reachedPort(PORT),
   request: view === OPAQUE ? undefined : view,
   serverName: view === OPAQUE ? "blue" : undefined,
-  notRecorded,
+  ...(notRecorded &&
+    view !== OPAQUE && {
+      missing: (attribute) =>
+        findUnrecorded(
+          attribute,
+          { inspected: ["x-team", "x-forwarded-for"], notRecorded },
+          reachedPort(PORT),
+        ),
+    }),
 });
 
 const some = <T>(value: fc.Arbitrary<T>) => fc.option(value, { nil: undefined });

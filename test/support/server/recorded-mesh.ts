@@ -69,6 +69,6 @@ export const refusalOf = (
   version: 1,
   from: { identity: identityOf("shop/cart"), address: "10.0.0.1" },
   to: { workload: "bank/pay", service: "pay.bank.mesh", address: "10.0.0.2", port: 8_080 },
-  request: { method, path, host: "pay", headers: [], notRecorded: [] },
+  request: { method, path, host: "pay", headers: [], notRecorded: [], inspected: ["x-team"] },
   ...changes,
 });

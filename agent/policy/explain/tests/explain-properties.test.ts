@@ -1,5 +1,6 @@
 // Property tests: for any policies and call, the explanation matches enforcement, and its suggested
 // edits admit the call.
+
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
 import { checkResource } from "#agent/api/parse-resource.ts";
@@ -8,13 +9,14 @@ import type { ExplainStep } from "#agent/api/session/explain.ts";
 import type { AuthorizationRule } from "#agent/policy/authorization-rules.ts";
 import { dryRunVerdict } from "#agent/policy/authz/authorize.ts";
 import { type Action, AUTHORITY, ruleMiss } from "#agent/policy/authz/clauses.ts";
+import { ruleTruth } from "#agent/policy/authz/partial-call.ts";
 import { explain } from "#agent/policy/explain/explain.ts";
 import {
   type CalledWorkload,
   type ExplainInput,
   PATH,
-  ruleOutcome,
 } from "#agent/policy/explain/explain-input.ts";
+import { outcomeOf } from "#agent/policy/explain/rule-trace.ts";
 import type { Caller, RequestView } from "#agent/policy/request-view.ts";
 import { propertyRuns, sampleSize } from "#test/support/base/full-tier.ts";
 import {
@@ -42,7 +44,7 @@ function ruleMatches(
   call: ExplainInput,
 ): boolean {
   const { deny, allow, extAuthz = [], audit = [], dryRun } = workload.authorization;
-  const isAllow = step.says.startsWith("ALLOW");
+  const isAllow = step.setting.startsWith("ALLOW");
   const all = isAllow
     ? [...allow, ...(dryRun?.allow ?? [])]
     : [...extAuthz.flatMap(({ policies }) => policies), ...deny, ...audit, ...(dryRun?.deny ?? [])];
@@ -70,7 +72,7 @@ function checkRules(workload: CalledWorkload, step: ExplainStep, call: ExplainIn
 
 describe("for any policies and call", () => {
   test("the explained verdict equals the enforced one, overall and for each rule", () => {
-    const seen = { allowed: 0, denied: 0, changed: 0, extAuthz: 0 };
+    const seen = { allowed: 0, denied: 0, unknown: 0, changed: 0, extAuthz: 0 };
     const holds = (specs: Policies, peer: Caller, view: RequestView | typeof OPAQUE) => {
       const [workload, call] = [workloadWith(specs), explainQuery(peer, view)];
       const found = explain(workload, PORT, call);
@@ -123,7 +125,7 @@ describe("for any policies and call", () => {
   });
 });
 
-test("with some values withheld, a rule's outcome is either correct or unknown", () => {
+test("with some values withheld, the verdict and each rule's outcome are either correct or unknown", () => {
   const seen = { unknown: 0, known: 0 };
   const holds = (
     specs: Policies,
@@ -131,9 +133,17 @@ test("with some values withheld, a rule's outcome is either correct or unknown",
     view: RequestView | typeof OPAQUE,
     notRecorded: readonly string[],
   ) => {
-    const withheld = explainQuery(peer, hidden(view, notRecorded), new Set(notRecorded));
+    const withheld = explainQuery(peer, hidden(view, notRecorded), notRecorded);
+    const workload = workloadWith(specs);
+    const { verdict, admit } = explain(workload, PORT, withheld);
+    const { allowed } = engineDecision(workload.authorization, explainQuery(peer, view));
+    expect(verdict).not.toBe(allowed ? "denied" : "allowed");
+    if (admit.length > 0)
+      expect(
+        engineDecision(compiled(afterChanges(specs, admit)), explainQuery(peer, view)).allowed,
+      ).toBe(true);
     for (const [rule, action] of rulesOf(specs)) {
-      const { is } = ruleOutcome(rule, withheld, action);
+      const is = outcomeOf(ruleTruth(rule, withheld, action));
       seen[is === "unknown" ? "unknown" : "known"]++;
       if (is === "unknown") continue;
       const isTrue = ruleMiss(rule, explainQuery(peer, view), action) === undefined;

@@ -1,4 +1,5 @@
 // Tests that the decision id in a response or a log leads to the explanation of a denial.
+
 import { describe, expect, test } from "bun:test";
 import type { DecisionResponse } from "#agent/api/session/decisions.ts";
 import type { Authorization } from "#agent/policy/authorization-rules.ts";
@@ -17,6 +18,7 @@ import {
   VIP,
   workload,
 } from "#test/support/mesh/mesh-fixture.ts";
+import { compiled } from "#test/support/policy/policy-calls.ts";
 
 const ONLY_OTHER: Authorization = {
   deny: [],
@@ -112,7 +114,7 @@ describe("a request", () => {
     expect(explanation?.reason).toBe(
       "RateLimit default/server was exceeded: spec.limits[0] allows 1 requests in 10000 ms, 1 at once for each identity",
     );
-    expect(explanation?.steps.at(-1)).toMatchObject({ kind: "RateLimit", outcome: "refuses" });
+    expect(explanation?.steps.at(-1)).toMatchObject({ kind: "RateLimit", outcome: "denies" });
   });
 
   test("that passes is not recorded, and gets no decision header", () => {
@@ -163,7 +165,7 @@ describe("a refused connection", () => {
       ports: strictPorts,
     });
     expect(record).toMatchObject({ cause: "peer_authentication", from: { address: "10.9.9.9" } });
-    expect(explanation?.steps[0]).toMatchObject({ says: "STRICT", outcome: "refuses" });
+    expect(explanation?.steps[0]).toMatchObject({ setting: "STRICT", outcome: "denies" });
   });
 
   test("to an undeclared port or to the agent's listener is explained, with a hint", () => {
@@ -214,4 +216,50 @@ describe("a refused connection", () => {
     expect(record).toMatchObject({ by: "registry_only", request: { host: "example.com" } });
     expect(reason).toContain("registry_only");
   });
+});
+
+describe("a denial that depends on an unrecorded value", () => {
+  const policyOn = (action: "ALLOW" | "DENY", key: string): Authorization =>
+    compiled({ "default/keys": { action, rules: [{ when: [{ key, values: ["old"] }] }] } });
+  const DENY_KEY = policyOn("DENY", "request.headers[x-api-key]");
+
+  function explainLater(then: Authorization, authorization: Authorization): DecisionResponse {
+    const mesh = serving({ authorization: then });
+    const request = "GET / HTTP/1.1\r\nhost: server\r\nx-api-key: old\r\nx-team: old\r\n\r\n";
+    const found = mesh.server.decisions.find(idIn(sendRequest(mesh, request)));
+    if (found === undefined) throw new Error("the request was not denied");
+    const workloads = [serverWorkload({ authorization })];
+    return explainDecision(found, snapshot("10.0.0.2", { version: 9, workloads }));
+  }
+
+  test("names the DENY policy on x-api-key, and is unknown under the same policy later", () => {
+    const { reason, explanation, now } = explainLater(DENY_KEY, DENY_KEY);
+    const unknown = "the verdict depends on the header x-api-key, which was not recorded";
+    expect(reason).toBe(`AuthorizationPolicy default/keys denied it: ${unknown}`);
+    expect(explanation).toMatchObject({ verdict: "denied", reason });
+    expect(now).toMatchObject({ verdict: "unknown", reason: unknown });
+  });
+
+  test("names that policy even if no ALLOW policy matches either", () => {
+    const both = { deny: DENY_KEY.deny, allow: ONLY_OTHER.allow };
+    const { reason, now } = explainLater(both, both);
+    expect(reason).toStartWith("AuthorizationPolicy default/keys denied it");
+    expect(now?.verdict).toBe("denied");
+  });
+
+  test.each(["request.headers[x-team]", "request.auth.claims[team]", "request.auth.principal"])(
+    "is unknown under a later policy on %s, which no policy read at the time",
+    (key) => {
+      for (const action of ["ALLOW", "DENY"] as const)
+        expect(explainLater(ONLY_OTHER, policyOn(action, key)).now?.verdict).toBe("unknown");
+    },
+  );
+
+  test.each(["request.headers[x-absent]", "request.auth.claims[team]"])(
+    "is known if the agent looked for %s and found none",
+    (key) => {
+      const { now } = explainLater(policyOn("ALLOW", key), policyOn("DENY", key));
+      expect(now?.verdict).toBe("allowed");
+    },
+  );
 });

@@ -1,7 +1,13 @@
 // `meshctl explain` as a form. The URL holds the query, under the names of the command's options.
 
+import {
+  callText,
+  OUTCOME_LABELS,
+  ruleLines,
+  VERDICT_HEALTH,
+} from "#agent/api/operator/explain-parts.ts";
 import type { ExplainPage } from "#agent/api/operator/page-views.ts";
-import type { ExplainStep, RuleTrace } from "#agent/api/session/explain.ts";
+import type { ExplainStep } from "#agent/api/session/explain.ts";
 import { addressOf, currentAddress, go } from "#registry/dashboard/page/ui/address.ts";
 import { type Child, h, setText } from "#registry/dashboard/page/ui/dom.ts";
 import {
@@ -171,21 +177,17 @@ function queryForm(closed: AbortSignal) {
 function verdictSection({
   verdict,
   reason,
-  query: asked,
+  query,
   workloads,
   steps,
   admit,
   notes,
 }: Verdict): HTMLElement {
-  const { from, to, request } = asked;
-  const caller = from.identity ?? `plaintext from ${from.address ?? "any address"}`;
-  const connection = to.serverName === undefined ? "a connection" : `TLS for ${to.serverName}`;
-  const call = request ? `${request.method} ${request.path} (${request.host})` : connection;
   return h(
     "section",
     { class: "verdict" },
-    h("h2", { class: "titled" }, badge(verdict, verdict === "denied" ? "failing" : "ok"), reason),
-    h("p", { class: "asked" }, `${caller} → ${workloads.join(", ")} port ${to.port}: ${call}`),
+    h("h2", { class: "titled" }, badge(verdict, VERDICT_HEALTH[verdict]), reason),
+    h("p", { class: "asked" }, callText(query, workloads, "→")),
     h("ol", {}, ...steps.map(stepItem)),
     admit.length === 0 ? undefined : h("h3", {}, "To admit it"),
     ...admit.flatMap(admitParts),
@@ -193,21 +195,9 @@ function verdictSection({
   );
 }
 
-const OUTCOMES = {
-  passes: ["passes", "ok"],
-  allows: ["allows it", "ok"],
-  refuses: ["refuses it", "failing"],
-  no_match: ["does not match", "idle"],
-  counts: ["counts it", "degraded"],
-  unknown: ["not known", "degraded"],
-} as const;
-
-function stepItem({ kind, name, says, outcome, rules, rulesOmitted }: ExplainStep): HTMLElement {
-  const [text, health] = OUTCOMES[outcome];
-  const lines = [
-    ...rules.flatMap(ruleLines),
-    ...(rulesOmitted > 0 ? [`and ${rulesOmitted} more rules`] : []),
-  ];
+function stepItem(step: ExplainStep): HTMLElement {
+  const { kind, name, setting } = step;
+  const [text, health] = OUTCOME_LABELS[step.outcome];
   return h(
     "li",
     {},
@@ -216,19 +206,11 @@ function stepItem({ kind, name, says, outcome, rules, rulesOmitted }: ExplainSte
       {},
       `${kind} `,
       name ? namedResourceLink(kind, name) : "(the default)",
-      ` ${says} `,
+      ` ${setting} `,
       badge(text, health),
     ),
-    ...lines.map((line) => h("code", {}, line)),
+    ...ruleLines(step).map((line) => h("code", {}, line)),
   );
-}
-
-function ruleLines({ path, outcome, clauses }: RuleTrace): string[] {
-  if (outcome === "match" && clauses.length === 0) return [`${path} matches`];
-  return clauses.map(({ path: inner, has, omitted, actual }) => {
-    const listed = `${has.join(", ") || "nothing"}${omitted > 0 ? ` and ${omitted} more` : ""}`;
-    return `${path}${inner && `.${inner}`}: has ${listed}; asked ${actual}`;
-  });
 }
 
 function admitParts({ kind, name, edit, path, yaml, widens }: Verdict["admit"][number]): Child[] {
