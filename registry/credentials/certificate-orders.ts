@@ -10,8 +10,13 @@
 
 import type { HostStatus } from "#agent/api/operator/operator-api.ts";
 import type { CertificateView } from "#agent/api/session/credentials.ts";
-import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
-import { BACKDATE_MS } from "#agent/base/clock.ts";
+import {
+  BACKDATE_MS,
+  type Clock,
+  type Random,
+  type Timer,
+  type Timers,
+} from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
@@ -271,9 +276,6 @@ function flawOf(got: CertificateView, hosts: readonly string[], nowMs: number): 
 }
 
 const changeOf = (parts: Partial<AccessChange>, atMs: number): AccessChange => ({
-  putOperators: [],
-  removeOperators: [],
-  removeTokens: [],
   actions: [],
   user: AUTHOR,
   atMs,
