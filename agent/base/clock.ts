@@ -33,6 +33,16 @@ export interface Timers {
   after(afterMs: number, task: () => void, slackMs?: number): Timer;
 }
 
+export const sleep = (timers: Timers, ms: number): Promise<void> =>
+  new Promise((resolve) => timers.after(ms, resolve));
+
+/** Settles like `work`, or resolves to undefined after `ms`. The work is not cancelled. */
+export function within<T>(timers: Timers, ms: number, work: Promise<T>): Promise<T | undefined> {
+  const timeout = Promise.withResolvers<undefined>();
+  const timer = timers.after(ms, () => timeout.resolve(undefined));
+  return Promise.race([work, timeout.promise]).finally(() => timer.cancel());
+}
+
 /**
  * The agent wakes up this often to probe another member, so a timer with this slack needs no
  * wake-up of its own.

@@ -5,6 +5,7 @@ export class Lazy<T> {
   readonly #load: () => Promise<T>;
   #loading: Promise<T> | undefined;
   #value: T | undefined;
+  isLoaded = false;
 
   constructor(load: () => Promise<T>) {
     this.#load = load;
@@ -24,17 +25,9 @@ export class Lazy<T> {
   load(): Promise<T> {
     this.#loading ??= this.#load().then((value) => {
       this.#value = value;
+      this.isLoaded = true;
       return value;
     });
     return this.#loading;
-  }
-
-  /**
-   * Runs `task` now, unless a load is in progress. Then it runs after the load, in call order, and
-   * `onError` receives an error of the load or the task.
-   */
-  afterLoad(task: () => void, onError: (error: unknown) => void): void {
-    if (this.#loading === undefined || this.#value !== undefined) task();
-    else this.#loading.then(task).catch(onError);
   }
 }

@@ -1,6 +1,7 @@
 // Activates a compiled snapshot in this order: modules, keys, data threads, firewall rules. No rule then
 // points to a closed listener, and no listener lacks its key.
 
+import type { Lazy } from "#agent/base/lazy.ts";
 import type { Log } from "#agent/base/log.ts";
 import { FIRST_RULES_SLOT, type Slots } from "#agent/base/slots.ts";
 import type { MemoryTrimmer } from "#agent/os/sys/memory.ts";
@@ -8,8 +9,8 @@ import { Waiters } from "#agent/os/sys/waiters.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { Control } from "./control.ts";
 import type { HostComponents } from "./host/host-components.ts";
-import type { LazyPlugins } from "./plugins/lazy-plugins.ts";
-import type { LazyQuotas } from "./session/lazy-quotas.ts";
+import type { PluginModules } from "./plugins/plugin-modules.ts";
+import type { QuotaClient } from "./session/quota-client.ts";
 import type { Subsystems } from "./state/subsystem.ts";
 import type { DataThreads } from "./supervisor/data-threads.ts";
 import type { ThreadCount } from "./supervisor/thread-count.ts";
@@ -19,8 +20,8 @@ import type { UpgradeCoordinator } from "./upgrade/coordinator.ts";
 export interface ActivatorDeps {
   readonly subsystems: Subsystems;
   readonly threads: DataThreads;
-  readonly plugins: LazyPlugins;
-  readonly quotas: LazyQuotas;
+  readonly plugins: Lazy<PluginModules>;
+  readonly quotas: Lazy<QuotaClient>;
   readonly threadCount: ThreadCount;
   readonly host: Pick<HostComponents, "redirect" | "portConflicts">;
   readonly upgrade: UpgradeCoordinator;
@@ -47,6 +48,7 @@ export class SnapshotActivator {
   #keyedIdentities = new Set<string>();
   #serving: Pick<Snapshot, "epoch" | "version"> | undefined;
   #hasServerVersion = false;
+  #isAborted = false;
 
   constructor(deps: ActivatorDeps) {
     this.#deps = deps;
@@ -66,6 +68,11 @@ export class SnapshotActivator {
   get isReady(): boolean {
     const { threads, host } = this.#deps;
     return this.#serving !== undefined && threads.allServe && host.redirect.isReady;
+  }
+
+  /** The start failed. An activation in progress must not change the firewall or take over. */
+  abort(): void {
+    this.#isAborted = true;
   }
 
   /** Records that all data threads serve this version. */
@@ -91,16 +98,17 @@ export class SnapshotActivator {
     const { epoch, version, workloads, services, endpoints } = snapshot;
     this.#scheduleTrim(snapshot);
     upgrade.generations.older.publish();
-    const modules = this.#deps.plugins.loadModules(snapshot);
-    if (modules !== undefined) await modules;
+    await subsystems.load(snapshot);
+    await this.#deps.plugins.value?.load(snapshot);
     if (upgrade.isReplaced) return this.#publish(snapshot);
     await this.#waiters.until(KEYS_WAIT_MS, () =>
-      workloads.every((one) => this.#keyedIdentities.has(one.identity)),
+      workloads.every(({ identity }) => this.#keyedIdentities.has(identity)),
     );
-    await this.#deps.quotas.connect(
+    await this.#deps.quotas.value?.connect(
       snapshot,
       upgrade.isSuccessor ? SUCCESSOR_QUOTA_WAIT_MS : QUOTA_WAIT_MS,
     );
+    if (this.#isAborted) return;
     threadCount.write(snapshot.dataThreads);
     subsystems.prepare(snapshot);
     if (this.#serving === undefined && redirect.isAbsent) slots.write(FIRST_RULES_SLOT, 1);
@@ -109,6 +117,7 @@ export class SnapshotActivator {
       THREADS_WAIT_MS,
       () => this.#serving?.epoch === epoch && this.#serving.version === version,
     );
+    if (this.#isAborted) return;
     upgrade.moves.serve();
     log.debug("data threads serve a version", {
       version,
@@ -118,6 +127,7 @@ export class SnapshotActivator {
     });
     this.#hasServerVersion = this.#deps.control() !== undefined;
     await portConflicts.apply();
+    if (this.#isAborted) return;
     slots.write(FIRST_RULES_SLOT, 0);
     if (!upgrade.isReplaced) subsystems.activated(snapshot);
     systemd.status(

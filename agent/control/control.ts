@@ -18,7 +18,7 @@ import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { OwnAddresses } from "./client/own-addresses.ts";
 import { type ClientConfig, HttpsServerClient, type ServerClient } from "./client/server-client.ts";
 import { type ServerTlsOptions, serverTls } from "./client/server-tls.ts";
-import { ConfigApplier, loadCompiler, type StepGate } from "./config/applier.ts";
+import { ConfigApplier, loadCompiler } from "./config/applier.ts";
 import { CompilerThreads } from "./config/compiler-threads.ts";
 import { readClosedSnapshot } from "./config/guarded-ports.ts";
 import { DiskSnapshotStore } from "./config/snapshot-store.ts";
@@ -27,7 +27,7 @@ import { CertificateRenewer } from "./identity/certificate-renewer.ts";
 import { PkiCertificateMaker } from "./identity/csr.ts";
 import { GatewaySecrets } from "./identity/gateway-secrets.ts";
 import { DiskIdentityFiles } from "./identity/identity-files.ts";
-import type { RedirectView, StepDeps } from "./pending/step-run.ts";
+import type { RedirectView } from "./pending/step-run.ts";
 import { Announcements } from "./session/announcements.ts";
 import { EdgeReporter } from "./session/edge-reporter.ts";
 import type { QuotaAccess } from "./session/quota-client.ts";
@@ -45,6 +45,8 @@ import {
   storeTrust,
 } from "./state/host-state.ts";
 import { AGENT_BUILD } from "./state/options.ts";
+import type { ServerChoice } from "./state/server-choice.ts";
+import type { Subsystem } from "./state/subsystem.ts";
 import type { ThreadKeys } from "./supervisor/thread-messages.ts";
 
 export interface ControlConfig {
@@ -95,8 +97,27 @@ export interface ControlDeps {
   onKeys(keys: ThreadKeys): void;
 }
 
-export interface Control {
-  readonly addresses: Pick<OwnAddresses, "check">;
+/**
+ * Throws if this host has not joined or its state is corrupt; the message includes the remedy.
+ * Resolves once the last good version, if any, has been delivered. The server session starts
+ * afterwards. `unwind` receives the stop before anything runs.
+ */
+export async function startControl(
+  config: ControlConfig,
+  deps: ControlDeps,
+  unwind?: AsyncDisposableStack,
+): Promise<Control> {
+  const host = await openHost(deps.files.directory);
+  const trust = await openTrust(deps.files);
+  const choice = await openServerChoice(deps.files, host, deps);
+  const control = new Control(config, deps, { host, trust, choice });
+  unwind?.defer(() => control.stop());
+  await control.boot();
+  return control;
+}
+
+export class Control implements Subsystem {
+  readonly addresses: OwnAddresses;
   readonly host: HostState;
   readonly identities: CertificateRenewer;
   readonly applier: ConfigApplier;
@@ -105,218 +126,244 @@ export interface Control {
   /** For one-off requests to the config server. */
   readonly client: ServerClient;
   readonly trust: TrustBundle;
-  /** Resolves after an attempt to store all state. */
-  stop(): Promise<void>;
-  /** Restarts after stop(), when the successor process failed to take over. */
-  resume(): void;
-  /** Switches an old process to the serving agent's keys and roots. Call after stop(). */
-  useKeys(keys: ThreadKeys): void;
-}
+  readonly #deps: ControlDeps;
+  readonly #storage: StorageReporter;
+  readonly #credentials: GatewaySecrets;
+  readonly #edges: EdgeReporter;
+  readonly #rollouts: RolloutReporter;
+  /** Loaded when the server first sends a pending change. */
+  readonly #steps = new Lazy(() => this.#loadSteps());
+  #roots: TrustBundle["roots"];
+  #successorKeys: ThreadKeys | undefined;
+  #capabilities: readonly string[] = [];
+  #isStopped = false;
 
-/**
- * Throws if this host has not joined or its state is corrupt; the message includes the remedy.
- * Resolves once the last good version, if any, has been delivered. The server session starts
- * afterwards.
- */
-export async function startControl(config: ControlConfig, deps: ControlDeps): Promise<Control> {
-  const { files } = deps;
-  const host = await openHost(files.directory);
-  const trust = await openTrust(files);
-  const choice = await openServerChoice(files, host, deps);
-  const onKeys = (keys: ThreadKeys): void => {
-    deps.onKeys(keys);
-    // An open session may be with the thief of a removed root.
-    const isReplaced = !keys.trustBundle.some((root) => roots.includes(root));
-    roots = keys.trustBundle;
-    if (isReplaced && session.status.state !== "waiting") session.reconnect();
-  };
-  let { roots } = trust;
-  const identities: CertificateRenewer = makeIdentities({ ...deps, choice, onKeys }, host, trust);
-  let successorKeys: ThreadKeys | undefined;
-  const tls = (): ServerTlsOptions =>
-    serverTls(trust, successorKeys?.identities[0] ?? identities.own);
-  const onSnapshot: ControlDeps["onSnapshot"] = (snapshot) => {
-    if (!isStopped) {
-      // The agent waits for the snapshot's keys, which arrive through onKeys.
-      void identities.setIdentities(snapshot.workloads.map(({ identity }) => identity));
-      rollouts.start();
-    }
-    return deps.onSnapshot(snapshot);
-  };
-  let isStopped = false;
-  const client = new HttpsServerClient(choice, { tls });
-  deps.onQuotaAccess?.({
-    transport: new WebSocketTransport({ ...deps, tls, path: QUOTA_PATH }),
-    servers: () => choice.servers,
-  });
-  const stepDeps: StepDeps = {
-    ...deps,
-    host: host.host,
-    stateDir: files.directory,
-    trust,
-    client,
-    identities: () => identities.identities,
-    reportStage: (report) => void session.report(report),
-    persist: () => applier.persist(),
-    fallBack: async () => {
-      if (isStopped) return false;
-      if (await applier.fallBack()) session.reconnect(); // report the running version to the server
-      return true;
-    },
-  };
-  // Loaded when the server first sends a pending change.
-  const pendingSteps = new Lazy(
-    async () => new (await import("./pending/steps.ts")).Steps(stepDeps),
-  );
-  const steps: StepGate = {
-    evaluate: async (step) => (await pendingSteps.load()).evaluate(step),
-    update: (step) => pendingSteps.value?.update(step),
-  };
-  const reportStorage = (): void => session.reportStorage();
-  const applier: ConfigApplier = makeConfigApplier(
-    config,
-    { ...deps, onSnapshot, steps, onWritten: reportStorage },
-    host,
-  );
-  const storage = new StorageReporter(hostIdentity(host.trustDomain, host.host), {
-    files,
-    unstoredFrom: () => applier.unstoredFrom,
-    trustSequence: () => identities.trustSequence,
-    onChange: reportStorage,
-  });
-  const credentials = new GatewaySecrets(deps);
-  let capabilities: readonly string[] = []; // loaded below, before the session starts
-  // Loaded lazily, to keep ASN.1 out of startup.
-  const verifySigned: SessionDeps["verifySigned"] = async (signed) =>
-    (await import("#agent/pki/server-signature.ts")).verifySigned(
-      signed,
-      trust,
-      deps.clock.wallMs(),
-    );
-  const updateRoots = (server: string): Promise<void> =>
-    import("./identity/root-recovery.ts")
-      .then(({ recoverRoots }) =>
-        recoverRoots(server, { ...deps, trust, identities, isStopped: () => isStopped }),
-      )
-      .catch((cause: unknown) =>
-        deps.log.error("cannot update the roots", { cause: String(cause) }),
-      );
-  const session: ServerSession = new ServerSession(
-    {
-      host: host.host,
-      agentVersion: config.agentVersion,
-      capabilities: () => capabilities,
-      servers: host.servers,
-    },
-    {
-      ...deps,
-      transport: new WebSocketTransport({ ...deps, tls }),
-      applier,
-      credentials,
-      storage,
-      choice,
-      onTrustUpdate: (update) => {
-        identities.useTrust(update);
-        reportStorage();
-      },
-      onConnectFailure: (server) => void updateRoots(server),
-      onRemoved: () => {
-        recordRemoval(files, host);
-        deps.onRemoved?.();
-      },
-      verifySigned,
-      onRestorePending: (server) =>
-        void import("./session/restore-evidence.ts")
-          .then(({ sendEvidence }) => sendEvidence(server, { ...deps, applier, tls }))
-          .catch((cause: unknown) =>
-            deps.log.warn("cannot send evidence to the restored server; will retry", {
-              server,
-              cause: String(cause),
-            }),
-          ),
-    },
-  );
-  const addresses = new OwnAddresses({
-    ...deps,
-    snapshot: () => applier.snapshot,
-    clientFrom: (localAddress) =>
-      new HttpsServerClient({ servers: choice.servers, localAddress }, { tls }),
-  });
-  const reporter = new EdgeReporter({ ...deps, report: (report) => session.report(report) });
-  const rollouts = new RolloutReporter({
-    ...deps,
-    snapshot: () => applier.snapshot,
-    report: (report) => session.report(report),
-  });
-  await Promise.all([identities.boot(), storage.load()]);
-  identities.start();
-  reporter.start();
-  await applier.bootCompiled();
-  // Only the hello needs them, and hashing all fields would delay the first request by 5 ms.
-  capabilities = (await import("#agent/policy/fail-closed/enforced-fields.ts")).ANNOUNCED;
-  // Load the stored sources first, because the server does not resend units that the hello lists.
-  applier
-    .bootSources()
-    .catch((cause: unknown) =>
-      deps.log.error("cannot load the stored configuration", { cause: String(cause) }),
-    )
-    .then(async () => {
-      const closed = applier.snapshot === undefined ? await readClosedSnapshot(files) : undefined;
-      if (closed !== undefined && !isStopped) deps.onSnapshotLost?.(closed);
-    })
-    .catch((cause: unknown) =>
-      deps.log.error("cannot read the guarded ports", { cause: String(cause) }),
-    )
-    .finally(() => {
-      if (isStopped) return;
-      session.start();
-      addresses.start();
+  constructor(
+    config: ControlConfig,
+    deps: ControlDeps,
+    { host, trust, choice }: { host: HostState; trust: TrustBundle; choice: ServerChoice },
+  ) {
+    const tls = this.#tls;
+    this.#deps = deps;
+    this.host = host;
+    this.trust = trust;
+    this.#roots = trust.roots;
+    this.identities = makeIdentities({ ...deps, choice, onKeys: this.#onKeys }, host, trust);
+    this.client = new HttpsServerClient(choice, { tls });
+    deps.onQuotaAccess?.({
+      transport: new WebSocketTransport({ ...deps, tls, path: QUOTA_PATH }),
+      servers: () => choice.servers,
     });
-  return {
-    host,
-    identities,
-    applier,
-    session,
-    announcements: new Announcements({
+    this.applier = this.#makeApplier(config);
+    this.#storage = new StorageReporter(hostIdentity(host.trustDomain, host.host), {
+      files: deps.files,
+      unstoredFrom: () => this.applier.unstoredFrom,
+      trustSequence: () => this.identities.trustSequence,
+      onChange: () => this.session.reportStorage(),
+    });
+    this.#credentials = new GatewaySecrets(deps);
+    this.session = this.#makeSession(config, choice);
+    const snapshot = () => this.applier.snapshot;
+    const report = this.session.report.bind(this.session);
+    this.addresses = new OwnAddresses({
       ...deps,
-      session,
+      snapshot,
+      clientFrom: (localAddress) =>
+        new HttpsServerClient({ servers: choice.servers, localAddress }, { tls }),
+    });
+    this.#edges = new EdgeReporter({ ...deps, report });
+    this.#rollouts = new RolloutReporter({ ...deps, snapshot, report });
+    this.announcements = new Announcements({
+      ...deps,
+      session: this.session,
       choice,
       trust,
-      verifySigned,
-      updateRoots,
-    }),
-    client,
-    addresses,
-    trust,
-    stop: async () => {
-      isStopped = true;
-      pendingSteps.value?.stop();
-      addresses.stop();
-      reporter.stop();
-      rollouts.stop();
-      session.stop();
-      credentials.stop();
-      identities.stop();
-      await applier.flush();
-      await files.flush();
-    },
-    resume: () => {
-      isStopped = false;
-      applier.resume();
-      identities.start();
-      if (applier.snapshot !== undefined)
-        void identities.setIdentities(applier.snapshot.workloads.map(({ identity }) => identity));
-      reporter.start();
-      rollouts.start();
-      session.start();
-      addresses.start();
-    },
-    useKeys: (keys) => {
-      successorKeys = keys;
-      trust.replace(keys.trustBundle);
-      deps.onKeys(keys);
-    },
+      verifySigned: this.#verifySigned,
+      updateRoots: this.#updateRoots,
+    });
+  }
+
+  get warning() {
+    return this.session.warning;
+  }
+
+  /** See startControl(). */
+  async boot(): Promise<void> {
+    const deps = this.#deps;
+    const { applier, identities } = this;
+    await Promise.all([identities.boot(), this.#storage.load()]);
+    if (this.#isStopped) return;
+    identities.start();
+    this.#edges.start();
+    await applier.bootCompiled();
+    // Only the hello needs them, and hashing all fields would delay the first request by 5 ms.
+    this.#capabilities = (await import("#agent/policy/fail-closed/enforced-fields.ts")).ANNOUNCED;
+    // Load the stored sources first, because the server does not resend units that the hello lists.
+    applier
+      .bootSources()
+      .catch((cause: unknown) =>
+        deps.log.error("cannot load the stored configuration", { cause: String(cause) }),
+      )
+      .then(async () => {
+        const closed =
+          applier.snapshot === undefined ? await readClosedSnapshot(deps.files) : undefined;
+        if (closed !== undefined && !this.#isStopped) deps.onSnapshotLost?.(closed);
+      })
+      .catch((cause: unknown) =>
+        deps.log.error("cannot read the guarded ports", { cause: String(cause) }),
+      )
+      .finally(() => {
+        if (this.#isStopped) return;
+        this.session.start();
+        this.addresses.start();
+      });
+  }
+
+  /** Resolves after an attempt to store all state. */
+  async stop(): Promise<void> {
+    this.#isStopped = true;
+    this.#steps.value?.stop();
+    this.addresses.stop();
+    this.#edges.stop();
+    this.#rollouts.stop();
+    this.session.stop();
+    this.#credentials.stop();
+    this.identities.stop();
+    await this.applier.flush();
+    await this.#deps.files.flush();
+  }
+  readonly pause = this.stop;
+
+  resume(): void {
+    this.#isStopped = false;
+    this.applier.resume();
+    this.identities.start();
+    if (this.applier.snapshot !== undefined) this.#follow(this.applier.snapshot);
+    this.#edges.start();
+    this.session.start();
+    this.addresses.start();
+  }
+
+  /** Switches an old process to the serving agent's keys and roots. Call after stop(). */
+  useKeys(keys: ThreadKeys): void {
+    this.#successorKeys = keys;
+    this.trust.replace(keys.trustBundle);
+    this.#deps.onKeys(keys);
+  }
+
+  #follow({ workloads }: Snapshot): void {
+    // The agent waits for the snapshot's keys, which arrive through onKeys.
+    void this.identities.setIdentities(workloads.map(({ identity }) => identity));
+    this.#rollouts.start();
+  }
+
+  readonly #tls = (): ServerTlsOptions =>
+    serverTls(this.trust, this.#successorKeys?.identities[0] ?? this.identities.own);
+
+  readonly #onKeys = (keys: ThreadKeys): void => {
+    this.#deps.onKeys(keys);
+    // An open session may be with the thief of a removed root.
+    const isReplaced = !keys.trustBundle.some((root) => this.#roots.includes(root));
+    this.#roots = keys.trustBundle;
+    if (isReplaced && this.session.status.state !== "waiting") this.session.reconnect();
   };
+
+  /** Loaded lazily, to keep ASN.1 out of startup. */
+  readonly #verifySigned: SessionDeps["verifySigned"] = async (signed) => {
+    const { verifySigned } = await import("#agent/pki/server-signature.ts");
+    return verifySigned(signed, this.trust, this.#deps.clock.wallMs());
+  };
+
+  readonly #updateRoots = (server: string): Promise<void> => {
+    const { trust, identities } = this;
+    const deps = { ...this.#deps, trust, identities, isStopped: () => this.#isStopped };
+    return import("./identity/root-recovery.ts")
+      .then(({ recoverRoots }) => recoverRoots(server, deps))
+      .catch((cause) => deps.log.error("cannot update the roots", { cause: String(cause) }));
+  };
+
+  #makeApplier({ slotFirst, slotCapacity }: ControlConfig): ConfigApplier {
+    const deps = this.#deps;
+    return new ConfigApplier(
+      { host: this.host.host, slotFirst, slotCapacity },
+      {
+        ...deps,
+        store: new DiskSnapshotStore({ build: AGENT_BUILD }, deps),
+        compile: loadCompiler,
+        threadCompiler: new CompilerThreads({ log: deps.log, start: startCompilerThread }),
+        steps: {
+          evaluate: async (step) => (await this.#steps.load()).evaluate(step),
+          update: (step) => this.#steps.value?.update(step),
+        },
+        onWritten: () => this.session.reportStorage(),
+        onSnapshot: (snapshot) => {
+          if (!this.#isStopped) this.#follow(snapshot);
+          return deps.onSnapshot(snapshot);
+        },
+      },
+    );
+  }
+
+  #makeSession(config: ControlConfig, choice: ServerChoice): ServerSession {
+    const deps = this.#deps;
+    const tls = this.#tls;
+    const { host, applier, identities } = this;
+    return new ServerSession(
+      {
+        host: host.host,
+        agentVersion: config.agentVersion,
+        capabilities: () => this.#capabilities,
+        servers: host.servers,
+      },
+      {
+        ...deps,
+        transport: new WebSocketTransport({ ...deps, tls }),
+        applier,
+        credentials: this.#credentials,
+        storage: this.#storage,
+        choice,
+        onTrustUpdate: (update) => {
+          identities.useTrust(update);
+          this.session.reportStorage();
+        },
+        onConnectFailure: (server) => void this.#updateRoots(server),
+        onRemoved: () => {
+          recordRemoval(deps.files, host);
+          deps.onRemoved?.();
+        },
+        verifySigned: this.#verifySigned,
+        onRestorePending: (server) =>
+          void import("./session/restore-evidence.ts")
+            .then(({ sendEvidence }) => sendEvidence(server, { ...deps, applier, tls }))
+            .catch((cause: unknown) =>
+              deps.log.warn("cannot send evidence to the restored server; will retry", {
+                server,
+                cause: String(cause),
+              }),
+            ),
+      },
+    );
+  }
+
+  async #loadSteps() {
+    const { Steps } = await import("./pending/steps.ts");
+    const { applier, session } = this;
+    return new Steps({
+      ...this.#deps,
+      host: this.host.host,
+      stateDir: this.#deps.files.directory,
+      trust: this.trust,
+      client: this.client,
+      identities: () => this.identities.identities,
+      reportStage: (report) => void session.report(report),
+      persist: () => applier.persist(),
+      fallBack: async () => {
+        if (this.#isStopped) return false;
+        if (await applier.fallBack()) session.reconnect(); // report the running version to the server
+        return true;
+      },
+    });
+  }
 }
 
 function makeIdentities(
@@ -345,23 +392,6 @@ function makeIdentities(
     },
   );
   return renewer;
-}
-
-function makeConfigApplier(
-  config: ControlConfig,
-  deps: ControlDeps & { readonly steps: StepGate; onWritten(): void },
-  host: HostState,
-): ConfigApplier {
-  const { slotFirst, slotCapacity } = config;
-  return new ConfigApplier(
-    { host: host.host, slotFirst, slotCapacity },
-    {
-      ...deps,
-      store: new DiskSnapshotStore({ build: AGENT_BUILD }, deps),
-      compile: loadCompiler,
-      threadCompiler: new CompilerThreads({ log: deps.log, start: startCompilerThread }),
-    },
-  );
 }
 
 async function openHost(stateDir: string): Promise<HostState> {

@@ -42,7 +42,8 @@ export async function shutDown(options: AgentOptions, deps: ShutdownDeps): Promi
   deps.adminListeners.close();
   await generations.own.close();
   await threads.stop();
-  await Promise.all([deps.pool.stop(), deps.audit.close(), deps.logs.flush()]);
+  deps.pool.close();
+  await Promise.all([deps.audit.close(), deps.logs.flush()]);
   await deps.files.pause();
 }
 

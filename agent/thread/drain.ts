@@ -1,41 +1,13 @@
 // Drains a data thread for a stop or an upgrade: closes its listeners, lets open connections finish,
 // and reports to the main thread when none is left.
-import type { Lazy } from "#agent/base/lazy.ts";
-import type { FromThread } from "#agent/control/supervisor/thread-messages.ts";
-import type { Loop } from "#agent/os/loop/loop.ts";
 import { threadResources } from "#agent/os/sys/ffi.ts";
-import type { MeshTls } from "#agent/os/tls/mesh-tls.ts";
-import type { MuxPool } from "#agent/protocol/mesh/mux/pool.ts";
-import type { DataPlane } from "#agent/proxy/data-plane.ts";
-import type { RelayMover } from "#agent/proxy/handover/relay-mover.ts";
-import type { ThreadConnectCheck } from "./connect-check.ts";
-import type { DemoPorts } from "./demo-ports.ts";
-import type { ThreadDns } from "./dns.ts";
-import type { LazyDatagrams } from "./lazy-datagrams.ts";
-import type { LazyTelemetry } from "./lazy-telemetry.ts";
-import type { ListenerSets } from "./listener-sets.ts";
-
-export interface DrainDeps {
-  readonly loop: Loop;
-  readonly plane: DataPlane;
-  readonly streams: MuxPool;
-  readonly meshTls: MeshTls;
-  readonly mover: RelayMover;
-  readonly sets: ListenerSets;
-  readonly names: ThreadDns | undefined;
-  readonly datagrams: LazyDatagrams;
-  readonly telemetry: LazyTelemetry;
-  readonly demoPorts: DemoPorts | undefined;
-  readonly connectCheck: Lazy<ThreadConnectCheck>;
-  send(message: FromThread): void;
-  bug(error: unknown): void;
-}
+import type { ListeningThread } from "./listeners.ts";
 
 export class Drain {
-  readonly #deps: DrainDeps;
+  readonly #deps: ListeningThread;
   #state: "serving" | "draining" | "drained" = "serving";
 
-  constructor(deps: DrainDeps) {
+  constructor(deps: ListeningThread) {
     this.#deps = deps;
   }
 
@@ -46,7 +18,7 @@ export class Drain {
     streams.drain(); // first, so that peers asked to close their streams do so themselves
     plane.drain(sparesMovable);
     sets.close();
-    datagrams.close();
+    datagrams.end("close");
     if (sparesMovable) mover.whenOnlyMovable(() => send({ type: "only_movable" }));
   }
 
@@ -57,7 +29,7 @@ export class Drain {
     plane.handOver(limitMs);
     streams.drain();
     sets.handOver();
-    datagrams.handOver();
+    datagrams.end("handOver");
     names?.handOver();
   }
 

@@ -2,32 +2,36 @@
 // identified by that thread's index. An exiting thread passes its set to the first thread, and gets
 // it back when restarted. No listener closes while the agent runs, because the kernel would reset
 // the connections in its backlog.
-import type { Log } from "#agent/base/log.ts";
+import { LazySubsystem } from "#agent/control/state/subsystem.ts";
 import { CannotListen } from "#agent/os/loop/listen-error.ts";
-import type { Loop } from "#agent/os/loop/loop.ts";
 import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
 import { ListenerStore } from "#agent/os/tcp/listener-store.ts";
 import type { TcpStream } from "#agent/os/tcp/tcp.ts";
 import type { ThreadListeners, WorkloadListener } from "#agent/os/thread-listeners.ts";
 import type { MeshKeys } from "#agent/os/tls/mesh-tls.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
-import type { LazyGateways } from "./gateway/lazy-gateways.ts";
+import type { GatewaysDeps, ThreadGateways } from "./gateway/gateways.ts";
 
 interface ListenerSet {
   readonly listeners: ThreadListeners;
-  readonly gateways: LazyGateways;
+  readonly store: ListenerStore;
+  gateways?: ThreadGateways | undefined;
 }
 
-export interface ListenerSetsDeps {
-  readonly loop: Loop;
+export interface ListenerSetsDeps extends Omit<GatewaysDeps, "store"> {
   readonly notifySocket: string | undefined;
-  readonly log: Log;
-  open(store: ListenerStore): ListenerSet;
+  open(store: ListenerStore): ThreadListeners;
 }
 
 export class ListenerSets {
+  readonly gatewayCode = new LazySubsystem(
+    ({ gateways = [], workloads }) =>
+      gateways.length > 0 ||
+      workloads.some(({ ports }) => ports.some((port) => port.endsTls !== undefined)),
+    () => import("./gateway/gateways.ts"),
+  );
   readonly #deps: ListenerSetsDeps;
-  readonly #sets = new Map<number, ListenerSet & { readonly store: ListenerStore }>();
+  readonly #sets = new Map<number, ListenerSet>();
   #keys: MeshKeys | undefined;
   #served: readonly [snapshot: Snapshot, workloads: readonly WorkloadListener[]] | undefined;
   #isClosed = false;
@@ -38,7 +42,7 @@ export class ListenerSets {
 
   /** Throws CannotListen. */
   begin(set: number, store: ListenerStore): void {
-    this.#sets.set(set, { ...this.#deps.open(store), store });
+    this.#sets.set(set, { listeners: this.#deps.open(store), store });
   }
 
   /** Starts accepting on these sockets, and opens the missing ones. */
@@ -55,10 +59,7 @@ export class ListenerSets {
       );
       const opened = this.#sets.get(set);
       if (this.#keys !== undefined) opened?.listeners.openMesh(this.#keys);
-      if (this.#served === undefined) return;
-      const [snapshot, workloads] = this.#served;
-      opened?.listeners.update(workloads);
-      opened?.gateways.update(snapshot, () => {});
+      if (opened && this.#served) this.#updateSet(opened, ...this.#served);
     } catch (error) {
       if (!(error instanceof CannotListen)) throw error;
       // Not fatal: other threads listen on the same ports, and the sockets opened so far are
@@ -84,7 +85,7 @@ export class ListenerSets {
     const sockets = fds.map((fd) => given.store.describe(fd));
     this.#sets.delete(set);
     given.listeners.handOver();
-    given.gateways.handOver();
+    given.gateways?.end("handOver");
     return sockets;
   }
 
@@ -100,17 +101,18 @@ export class ListenerSets {
     for (const { listeners } of this.#sets.values()) listeners.openMesh(keys);
   }
 
-  /** Calls `onApplied` in snapshot order. */
-  update(snapshot: Snapshot, workloads: readonly WorkloadListener[], onApplied: () => void): void {
+  /** Throws CannotListen. */
+  update(snapshot: Snapshot, workloads: readonly WorkloadListener[]): void {
     this.#served = [snapshot, workloads];
-    let left = this.#sets.size;
-    if (left === 0) onApplied();
-    for (const { listeners, gateways } of [...this.#sets.values()]) {
-      listeners.update(workloads);
-      gateways.update(snapshot, () => {
-        if (--left === 0) onApplied();
-      });
-    }
+    for (const set of this.#sets.values()) this.#updateSet(set, snapshot, workloads);
+  }
+
+  #updateSet(set: ListenerSet, snapshot: Snapshot, workloads: readonly WorkloadListener[]): void {
+    const code = this.gatewayCode.value;
+    set.listeners.update(workloads);
+    set.gateways ??= code && new code.ThreadGateways({ ...this.#deps, store: set.store });
+    if (!this.#isClosed) set.gateways?.update(snapshot.gateways ?? []);
+    set.store.retireRest("gateways");
   }
 
   /** The sockets to pass to a successor. */
@@ -130,12 +132,12 @@ export class ListenerSets {
     this.#isClosed = true;
     for (const { listeners, gateways } of this.#sets.values()) {
       listeners[how]();
-      gateways[how]();
+      gateways?.end(how);
     }
   }
 }
 
 const socketsOf = ({ listeners, gateways }: ListenerSet): readonly NamedDescriptor[] => [
   ...listeners.sockets,
-  ...gateways.sockets(),
+  ...(gateways?.sockets ?? []),
 ];

@@ -1,30 +1,20 @@
 // Dispatches the messages that a data thread receives from the main thread.
 
 import type { Lazy } from "#agent/base/lazy.ts";
-import type { ThreadConfig, ToThread } from "#agent/control/supervisor/thread-messages.ts";
-import type { DenialLog } from "#agent/observe/logs/denial-log.ts";
-import type { SeriesTable } from "#agent/observe/metrics/series.ts";
-import type { threadCalls } from "#agent/os/thread-listeners.ts";
+import type { ToThread } from "#agent/control/supervisor/thread-messages.ts";
 import { useUnstoredFiles } from "#agent/os/tls/credential-files.ts";
 import type { SnapshotPiece } from "#agent/policy/lookup/snapshot-chunks.ts";
-import type { HboneDialer } from "#agent/protocol/http2/pools/hbone-dialer.ts";
 import type { DnsRefresher } from "#agent/proxy/dns/refresher.ts";
 import { jwtAuthenticators } from "#agent/proxy/filters/jwt.ts";
 import type { ThreadTokens } from "#agent/quota/thread-tokens.ts";
-import type { Drain, DrainDeps } from "./drain.ts";
+import type { Drain } from "./drain.ts";
 import type { HeartbeatSender } from "./heartbeats.ts";
+import type { ListeningThread } from "./listeners.ts";
 import type { Rebalancer } from "./rebalance.ts";
 import type { RelayHandover } from "./relay-handover.ts";
 import { injectFault } from "./test-faults.ts";
-import type { ThreadLogs } from "./thread-logs.ts";
 
-export interface MessageDeps extends DrainDeps {
-  readonly config: ThreadConfig;
-  readonly tunnels: HboneDialer;
-  readonly metrics: SeriesTable;
-  readonly logs: ThreadLogs;
-  readonly decisions: DenialLog;
-  readonly calls: ReturnType<typeof threadCalls>;
+export interface MessageDeps extends ListeningThread {
   readonly lookups: Lazy<DnsRefresher>;
   readonly quotaTokens: Lazy<ThreadTokens>;
   readonly heartbeatSender: HeartbeatSender;
@@ -46,7 +36,7 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
         streams.renewed(renewed);
         tunnels.renewed(renewed);
         plane.onCertificatesRenewed(renewed);
-        datagrams.renewed(renewed);
+        datagrams.proxy.value?.onCertificatesRenewed(renewed);
         const revoked = message.keys.identities.filter(({ isRevoked }) => isRevoked);
         plane.localCallers.setRevoked(new Set(revoked.map(({ identity }) => identity)));
         if (!plane.isReplaced) sets.openMesh(message.keys);
@@ -65,13 +55,13 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
         return;
       case "hosts":
         plane.hostsChanged();
-        datagrams.hostsChanged();
+        datagrams.proxy.value?.hostsChanged();
         return;
       case "shed":
         plane.shed();
         return;
       case "udp_rekey":
-        datagrams.rekey(message.rekey);
+        datagrams.proxy.value?.rekey(message.rekey);
         return;
       case "free_series":
         metrics.free(message.dropped);

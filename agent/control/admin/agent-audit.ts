@@ -53,7 +53,7 @@ export class AgentAudit implements Subsystem {
     this.#update(true);
   }
 
-  warnings(): AgentWarning[] {
+  get warnings(): AgentWarning[] {
     return (this.#export?.failures ?? []).map((message) => ({
       code: "audit_sink_failed",
       message,

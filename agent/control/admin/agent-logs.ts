@@ -5,6 +5,7 @@ import type { AgentWarning } from "#agent/api/session/admin.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
 import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import { LineLog, type LineWriter, type LogFields, type LogLevel } from "#agent/base/log.ts";
+import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import { LineQueue } from "#agent/observe/logs/line-queue.ts";
 import type { TableView } from "#agent/observe/metrics/prometheus.ts";
 import { GrownTable } from "#agent/observe/metrics/series-growth.ts";
@@ -41,7 +42,7 @@ interface Sink {
   isUsed: boolean;
 }
 
-export class AgentLogs {
+export class AgentLogs implements Subsystem {
   readonly log: LineLog;
   readonly #config: AgentLogsConfig;
   readonly #deps: AgentLogsDeps;

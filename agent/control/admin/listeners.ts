@@ -4,6 +4,7 @@ import { rmSync } from "node:fs";
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err } from "#agent/base/result.ts";
+import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { BuildSwitch } from "#agent/control/upgrade/build-switch.ts";
 import { readSocketTable } from "#agent/io/socket-table.ts";
 import { setGroupOfFile } from "#agent/os/files/file-group.ts";
@@ -39,7 +40,7 @@ type Name = "metrics" | "admin";
 const NAMES: readonly string[] = ["metrics", "admin"] satisfies readonly Name[];
 export const isAdminListener = ({ name }: NamedDescriptor): boolean => NAMES.includes(name);
 
-export class AdminListeners {
+export class AdminListeners implements Subsystem {
   readonly #config: AdminListenersConfig;
   readonly #source: AdminSource;
   readonly #builds: BuildSwitch;

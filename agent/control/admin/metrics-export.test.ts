@@ -97,7 +97,7 @@ function agent(cells = 8_192) {
   /** Returns the warnings of the compiler. The agent's one workload is default/client. */
   const declare = async (documents: string) => {
     const { client, problems } = compileDocuments(providerDocuments() + documents);
-    await metrics.update(client);
+    await metrics.apply(client);
     tags.update(client);
     return problems.map(({ reason }) => reason);
   };

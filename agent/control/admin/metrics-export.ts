@@ -8,6 +8,7 @@ import type { Control } from "#agent/control/control.ts";
 import type { OutputCerts } from "#agent/control/identity/output-certs.ts";
 import type { HostRevocations } from "#agent/control/state/host-revocations.ts";
 import type { AgentOptions } from "#agent/control/state/options.ts";
+import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { ThreadKeys } from "#agent/control/supervisor/thread-messages.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
 import type { AgentFacts } from "#agent/observe/metrics/agent-metrics.ts";
@@ -62,7 +63,7 @@ const OVERFLOW: AgentWarning = {
 const SWEEP_FROM_CELLS = SERIES_TABLE_DEFAULTS.cells / 2;
 export const SWEEP_EVERY_MS = 3_600_000;
 
-export class MetricsExport {
+export class MetricsExport implements Subsystem {
   readonly #config: MetricsConfig;
   readonly #deps: MetricsExportDeps;
   readonly #rules = new MetricRules();
@@ -117,7 +118,7 @@ export class MetricsExport {
     return [...summed, ...(this.#rules.getsAgentMetrics(collector) ? stateFamilies(facts) : [])];
   }
 
-  update(snapshot: Snapshot): Promise<void> {
+  apply(snapshot: Snapshot): Promise<void> {
     this.#rules.update(snapshot);
     return this.#updateTargets();
   }
@@ -230,6 +231,7 @@ export class MetricsExport {
     this.#tls?.stop();
     this.#outputCerts?.stop();
   }
+  readonly pause = this.stop;
 
   resume(): void {
     this.#isStopped = false;

@@ -2,6 +2,7 @@
 // feeds the watchdog only if every data thread's loop has run since the last time. An agent that
 // cannot carry traffic therefore counts as dead.
 import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { Subsystem } from "#agent/control/state/subsystem.ts";
 
 export interface SystemdStatusDeps {
   /** Sends one message to systemd. See agent/os/process/sd-notify.ts. */
@@ -19,7 +20,7 @@ export interface SystemdStatusDeps {
 const PINGS_PER_PERIOD = 4;
 const STATUS_LENGTH_MAX = 200;
 
-export class SystemdStatus {
+export class SystemdStatus implements Subsystem {
   readonly #everyMs: number | undefined;
   readonly #deps: SystemdStatusDeps;
   #timer: Timer | undefined;
@@ -57,6 +58,11 @@ export class SystemdStatus {
    */
   stopping(withinMs: number): void {
     this.#deps.notify(["STOPPING=1", `EXTEND_TIMEOUT_USEC=${Math.ceil(withinMs) * 1_000}`]);
+  }
+
+  handOver(pid: number): void {
+    this.end();
+    this.#deps.notify([`MAINPID=${pid}`]);
   }
 
   end(): void {

@@ -6,6 +6,7 @@ import { type MembersResponse, SERVER_MEMBER } from "#agent/api/session/gossip.t
 import type { Clock, Random, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import type { Slots } from "#agent/base/slots.ts";
+import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { HeartbeatEvent } from "#agent/control/supervisor/thread-messages.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
 import type { HeartbeatPlan } from "#agent/membership/heartbeats.ts";
@@ -39,7 +40,7 @@ export interface GossipPoolDeps
   onChange(): void;
 }
 
-export class GossipPool {
+export class GossipPool implements Subsystem {
   readonly list: PoolList;
   readonly #config: GossipPoolConfig;
   readonly #deps: GossipPoolDeps;
@@ -75,8 +76,7 @@ export class GossipPool {
     return this.#session?.warning;
   }
 
-  /** Call before the threads receive the snapshot. */
-  useSnapshot(snapshot: Snapshot): void {
+  apply(snapshot: Snapshot): void {
     this.#hosts.useSnapshot(snapshot);
     this.#session?.callsChanged();
   }
@@ -135,6 +135,14 @@ export class GossipPool {
   }
 
   /**
+   * Gossip continues until the successor serves. A gateway between networks would reset the
+   * connections of a silent host.
+   */
+  pause(): void {
+    this.list.flush();
+  }
+
+  /**
    * Stops gossiping without announcing a leave, because a successor continues as the same member.
    */
   handOver(): void {
@@ -145,14 +153,15 @@ export class GossipPool {
   }
 
   /** Announces to the other members that they should stop sending traffic. */
-  leave(): void {
+  stop(): void {
     this.#hasLeft = true;
     this.#hosts.stop();
     this.#crossNetworkHosts.stop();
     this.#session?.leave();
   }
 
-  async stop(): Promise<void> {
+  /** Call it after the drain. */
+  close(): void {
     this.#session?.stop();
     this.list.flush();
   }

@@ -42,20 +42,20 @@ function watch() {
 
 test("containers are watched only while a Workload names one", () => {
   const { subscriptions, updates, watched, open } = watch();
-  watched.update(workloads({ is: "network", network: "172.18.0.0/16" }));
+  watched.prepare(workloads({ is: "network", network: "172.18.0.0/16" }));
   expect(subscriptions).toEqual([]);
-  watched.update(JOBS);
-  watched.update(JOBS);
+  watched.prepare(JOBS);
+  watched.prepare(JOBS);
   expect([subscriptions.length, open()]).toEqual([1, 1]);
   subscriptions[0]?.onReport({ runtimes: ["Docker"], containers: [["jobs", "172.17.0.2"]] });
-  watched.update(workloads());
+  watched.prepare(workloads());
   expect(open()).toBe(0);
   expect(updates.at(-1)).toEqual({ containers: [], isLive: true });
 });
 
 test("a container that is not running and a runtime that does not respond are reported", () => {
   const { subscriptions, updates, watched } = watch();
-  watched.update(JOBS);
+  watched.prepare(JOBS);
   expect([watched.missing, watched.warning]).toEqual([[], undefined]);
   subscriptions[0]?.onReport({ runtimes: ["Docker"], containers: [["web", "172.17.0.2"]] });
   expect(watched.missing).toEqual(["workload default/w0: this host has no container jobs"]);
@@ -67,7 +67,7 @@ test("a container that is not running and a runtime that does not respond are re
 
 test("container names are cleared when their source ends, and the watch reconnects", () => {
   const { clock, subscriptions, updates, watched } = watch();
-  watched.update(JOBS);
+  watched.prepare(JOBS);
   subscriptions[0]?.onReport({ runtimes: ["Docker"], containers: [["jobs", "172.17.0.2"]] });
   subscriptions[0]?.onEnd(undefined);
   expect(updates.at(-1)).toEqual({ containers: [], isLive: true });

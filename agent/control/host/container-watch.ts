@@ -4,6 +4,7 @@
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import type { ContainersLine } from "#agent/base/net/containers-line.ts";
+import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { ContainerCgroups } from "#agent/os/host/container-cgroups.ts";
 import type { ContainerEvents } from "#agent/os/host/container-names.ts";
 import type { ContainerNames } from "#agent/policy/lookup/container-networks.ts";
@@ -22,7 +23,7 @@ export interface ContainerWatchDeps {
   publish(names: ContainerNames): void;
 }
 
-export class ContainerWatch {
+export class ContainerWatch implements Subsystem {
   readonly #deps: ContainerWatchDeps;
   /** Containers that workloads name. */
   #wanted: readonly string[] = [];
@@ -41,7 +42,7 @@ export class ContainerWatch {
     this.#deps = deps;
   }
 
-  update({ workloads }: Pick<Snapshot, "workloads">): void {
+  prepare({ workloads }: Pick<Snapshot, "workloads">): void {
     this.#wanted = workloads.flatMap(containersOf);
     this.#needed = new Map(
       workloads.flatMap(({ selector, namespace, name }) =>
@@ -63,6 +64,7 @@ export class ContainerWatch {
     this.#lastReport = undefined;
     this.#code = undefined;
   }
+  readonly shrink = this.stop;
 
   #connect(): void {
     this.#reconnectTimer = undefined;

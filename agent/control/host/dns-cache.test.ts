@@ -33,7 +33,7 @@ function setUp(lookup: NameLookup = LOOKUP) {
     drop: (name) => requests.push(`drop ${name}`),
     publish: (names) => updates.push(...names),
   });
-  cache.update({
+  cache.apply({
     services: [],
     endpoints: [endpoint(0, { id: `${NAME}:8080`, address: NAME, lookup })],
   });
@@ -119,7 +119,7 @@ test("a name that is unused or has no endpoint is removed everywhere", () => {
   for (const forget of [
     ({ cache }: ReturnType<typeof setUp>) => cache.onLookupEvent({ is: "unused", name: NAME }),
     ({ cache }: ReturnType<typeof setUp>) =>
-      cache.update({ services: [], endpoints: [endpoint(0)] }),
+      cache.apply({ services: [], endpoints: [endpoint(0)] }),
   ]) {
     const one = setUp();
     one.cache.used(NAME);
@@ -149,14 +149,14 @@ test("names under a wildcard are resolved on demand, up to a limit", () => {
   const { cache, requests, updates } = setUp();
   const wild = endpoint(1, { address: "*.example", lookup: { takes: "first" } });
   const named = endpoint(0, { address: NAME, lookup: LOOKUP });
-  cache.update({ services: [], endpoints: [wild, named] });
+  cache.apply({ services: [], endpoints: [wild, named] });
   for (const name of ["a.example", "example", "a..example", "a.other"]) cache.used(name);
   expect(requests).toEqual(["want a.example"]);
   for (let i = 0; i < WILDCARD_NAMES_MAX + 10; i++) cache.used(`n${i}.example`);
   expect(cache.wanted).toHaveLength(WILDCARD_NAMES_MAX);
   cache.used(NAME);
   expect(cache.wanted).toContain(NAME);
-  cache.update({ services: [], endpoints: [named] });
+  cache.apply({ services: [], endpoints: [named] });
   expect(cache.wanted).toEqual([NAME]);
   expect(updates.at(-1)?.positions).toBeUndefined();
 });
@@ -168,7 +168,7 @@ test("the host of a service whose undeclared ports pass through is resolved, als
   const table = withRows(undefined, [], [{ id: 0, keys: keysOf(part), value: part }]);
   const parts = { table, viewers: [], limited: [], httpPorts: [], tlsPorts: [], names: 0 };
   const services = [passing("core.example"), service({ host: "closed.example" })];
-  cache.update({ services, endpoints: [], parts });
+  cache.apply({ services, endpoints: [], parts });
   for (const name of ["core", "packed", "closed"]) cache.used(`${name}.example`);
   expect(requests).toEqual(["want core.example", "want packed.example"]);
 });

@@ -4,6 +4,7 @@
 import type { DnsNameStatus } from "#agent/api/session/admin.ts";
 import type { Log } from "#agent/base/log.ts";
 import type { Slots } from "#agent/base/slots.ts";
+import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import { ADDRESSES_PER_NAME_MAX, type Endpoint, slotsFrom } from "#agent/policy/clusters.ts";
 import { labelOf, PART_KEYS, type Part } from "#agent/policy/lookup/snapshot-parts.ts";
 import { isNameBelow } from "#agent/policy/match/hosts.ts";
@@ -44,7 +45,7 @@ export interface DnsCacheDeps {
   publish(names: readonly ResolvedHost[]): void;
 }
 
-export class DnsCache {
+export class DnsCache implements Subsystem {
   readonly #deps: DnsCacheDeps;
   readonly #entries = new Map<string, CacheEntry>();
   /** The snapshot's endpoints, keyed by host name. */
@@ -62,7 +63,7 @@ export class DnsCache {
   /**
    * Call before the threads receive the snapshot, so that the names they request are already known.
    */
-  update({ services, endpoints, parts }: Pick<Snapshot, "services" | "endpoints" | "parts">): void {
+  apply({ services, endpoints, parts }: Pick<Snapshot, "services" | "endpoints" | "parts">): void {
     this.#passing = new Set(passingHosts(services));
     this.#packed = parts?.table;
     const byName = new Map<string, Endpoint[]>();

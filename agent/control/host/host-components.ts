@@ -1,9 +1,12 @@
 // Wires the components that watch and configure the host: resolvers, the redirect, port conflicts,
 // containers, task networks and readiness probes.
 
+import type { ReadinessRequest } from "#agent/api/session/session.ts";
+import { ADDRESSES_MAX } from "#agent/api/session/session.ts";
 import type { Clock, Random, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import type { AgentOptions } from "#agent/control/state/options.ts";
+import { LazySubsystem } from "#agent/control/state/subsystem.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
 import { ContainerCgroups } from "#agent/os/host/container-cgroups.ts";
 import { watchContainers } from "#agent/os/host/container-names.ts";
@@ -18,7 +21,7 @@ import { PortConflictWatcher, thisHost } from "#agent/redirect/port-conflict-wat
 import type { HostOwners } from "#agent/redirect/redirect-input.ts";
 import { ContainerWatch } from "./container-watch.ts";
 import { HostRedirect } from "./host-redirect.ts";
-import { LazyProbes, type ProbesDeps } from "./lazy-probes.ts";
+import type { Readiness, ReadinessDeps } from "./readiness.ts";
 import { type HostDns, ResolverWatcher } from "./resolver-watcher.ts";
 import { SelectorPublisher } from "./selector-publisher.ts";
 import { TaskNetworks } from "./task-networks.ts";
@@ -41,10 +44,14 @@ export interface HostDeps {
   /** Of this process and of all old processes. */
   readonly redirectedCalls: ConstructorParameters<typeof HostRedirect>[2]["redirectedCalls"];
   onResolvers(names: HostDns): void;
-  readonly reportReadiness: ProbesDeps["report"];
+  reportReadiness(request: ReadinessRequest): ReturnType<ReadinessDeps["report"]>;
+  /** The snapshot that the data threads serve. */
+  snapshot(): Snapshot | undefined;
   readonly reportTasks: TaskProblemsDeps["send"];
   /** True in an old process, which must leave the firewall to its successor. */
   isReplaced(): boolean;
+  /** False before this process has taken over, and after it has handed over. */
+  isServingAgent(): boolean;
 }
 
 export interface HostComponents {
@@ -56,7 +63,7 @@ export interface HostComponents {
   readonly containers: ContainerWatch;
   readonly taskNetworks: TaskNetworks;
   readonly taskProblems: TaskProblems;
-  readonly probes: LazyProbes;
+  readonly probes: LazySubsystem<Readiness>;
   /** Call it when the kernel reports a change of the host's network. */
   onChanged(): void;
 }
@@ -90,9 +97,7 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
     options,
     { hasIpv6, resolvers: resolvers.names.captured, isSupervised: deps.isSupervised },
     {
-      ...common,
-      files: deps.files,
-      redirectedCalls: deps.redirectedCalls,
+      ...deps,
       onApplied: (snapshot) => selectors.update(snapshot),
       owners: {
         ...owners,
@@ -129,11 +134,6 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
     },
     send: deps.reportTasks,
   });
-  const probes = new LazyProbes(options.execProbes, {
-    ...common,
-    hostAddresses,
-    report: deps.reportReadiness,
-  });
   const onChanged = (): void => {
     if (!isReplaced()) {
       taskNetworks.poll();
@@ -151,7 +151,26 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
     containers,
     taskNetworks,
     taskProblems,
-    probes,
+    probes: lazyProbes(options.execProbes, deps),
     onChanged,
   };
+}
+
+function lazyProbes(mayExec: boolean, deps: HostDeps): LazySubsystem<Readiness> {
+  return new LazySubsystem(
+    ({ workloads }) => workloads.some(({ probe }) => probe !== undefined),
+    async () =>
+      new (await import("./readiness.ts")).Readiness({
+        ...deps,
+        report: (request) =>
+          deps.reportReadiness({ ...request, addresses: hostAddresses().slice(0, ADDRESSES_MAX) }),
+        runProbe: async (probe, timeoutMs) => {
+          const { runProbe } = await import("./run-probe.ts"); // must not delay the first snapshot
+          return runProbe(probe, timeoutMs, {
+            address: deps.snapshot()?.host.addresses[0],
+            mayExec,
+          });
+        },
+      }),
+  );
 }

@@ -13,6 +13,7 @@ import {
   HOST_LISTENER_PORT,
   INBOUND_PORT,
 } from "#agent/control/state/options.ts";
+import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import { hostAddresses } from "#agent/os/host/host-facts.ts";
 import { ConntrackSocket } from "#agent/os/netlink/conntrack-socket.ts";
 import { KernelRules } from "#agent/os/netlink/kernel-rules.ts";
@@ -45,11 +46,11 @@ const SNAPSHOT_LOST: AgentWarning = {
 const RULES_CHECK_MS = 1_000;
 const GUARD_INPUT_CHAIN = { family: "inet", table: "ironmesh_guard", name: "hook_in" } as const;
 
-export class HostRedirect {
+export class HostRedirect implements Subsystem {
   readonly #options: AgentOptions;
   readonly #isSupervised: boolean;
   #resolvers: readonly string[];
-  readonly #deps: { readonly timers: Timers; readonly log: Log };
+  readonly #deps: { readonly timers: Timers; readonly log: Log; isServingAgent(): boolean };
   readonly #reconciler: RedirectReconciler;
   readonly #kernel = new KernelRules();
   readonly #resolved = new ResolvedCache(hostRunner());
@@ -67,7 +68,7 @@ export class HostRedirect {
     deps: Pick<
       RedirectReconcilerDeps,
       "timers" | "log" | "files" | "redirectedCalls" | "owners" | "onApplied"
-    >,
+    > & { isServingAgent(): boolean },
   ) {
     const { redirect, mode, excludeUids, excludeCidrs, excludePorts } = options;
     this.#options = options;
@@ -238,7 +239,9 @@ export class HostRedirect {
   stop(): void {
     this.pause();
     this.#conntrackRefresh.stop();
-    if (this.#isSupervised) this.#lease?.shorten();
+    if (!this.#deps.isServingAgent())
+      this.#lease?.release(); // another process renews it
+    else if (this.#isSupervised) this.#lease?.shorten();
     else this.#lease?.stop();
   }
 

@@ -28,7 +28,7 @@ function appWith(probe: ReadinessProbe) {
     },
   });
   const update = (...workloads: object[]) =>
-    readiness.update({ workloads: workloads as unknown as Snapshot["workloads"] });
+    readiness.activated({ workloads: workloads as unknown as Snapshot["workloads"] });
   /** Advances the clock and lets promises settle in between. */
   const pass = async (seconds: number) => {
     for (let i = 0; i < seconds * 10; i++) {

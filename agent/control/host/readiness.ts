@@ -8,6 +8,7 @@ import type { Timer, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import type { Result } from "#agent/base/result.ts";
 import type { RequestFailure } from "#agent/control/client/server-client.ts";
+import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { RunProbe } from "./run-probe.ts";
 
@@ -22,12 +23,13 @@ export interface ReadinessDeps {
   report(request: Omit<ReadinessRequest, "addresses">): Promise<Result<unknown, RequestFailure>>;
 }
 
-export class Readiness {
+export class Readiness implements Subsystem {
   readonly #deps: ReadinessDeps;
   readonly #probers = new Map<string, AppProber>();
   /** Workloads that left this host and are not yet reported to the server. */
   readonly #gone = new Set<string>();
   #timer: Timer | undefined;
+  #workloads: Snapshot["workloads"] = [];
   #isReporting = false;
   #hasChanges = false;
 
@@ -47,7 +49,13 @@ export class Readiness {
     );
   }
 
-  update({ workloads }: Pick<Snapshot, "workloads">): void {
+  resume(): void {
+    this.activated({ workloads: this.#workloads });
+  }
+
+  /** A ready app attracts requests, and the agent cannot reach it before the rules are applied. */
+  activated({ workloads }: Pick<Snapshot, "workloads">): void {
+    this.#workloads = workloads;
     const wanted = new Map(
       workloads.flatMap(({ namespace, name, probe }) =>
         probe === undefined ? [] : [[`${namespace}/${name}`, probe]],
@@ -74,6 +82,7 @@ export class Readiness {
     for (const prober of this.#probers.values()) prober.stop();
     this.#probers.clear();
   }
+  readonly pause = this.stop;
 
   #onChange(): void {
     this.#hasChanges = true;

@@ -16,7 +16,7 @@ function setUp(kernel: OwnNetwork[], containers: 0 | 1 = 0) {
     cgroupOfContainer: () => undefined,
     publish: (names) => updates.push(names),
   });
-  networks.update({
+  networks.prepare({
     workloads: kernel.map((_, i) => ({
       name: `w${i}`,
       namespace: "shop",

@@ -3,6 +3,7 @@
 // from the kernel (agent/os/host/network-namespaces.ts). An address is removed when its veth
 // disappears, regardless of the server's configuration.
 import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { NetworkOwner, OwnNetwork } from "#agent/os/host/network-namespaces.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 import type { ContainerNames } from "#agent/policy/lookup/container-networks.ts";
@@ -30,7 +31,7 @@ export interface TaskNetworksDeps {
 
 type Found = OwnNetwork & { readonly name: string };
 
-export class TaskNetworks {
+export class TaskNetworks implements Subsystem {
   readonly #deps: TaskNetworksDeps;
   #workloads: readonly LocalWorkload[] = [];
   #ofRuntimes: ContainerNames = { containers: [], isLive: true };
@@ -49,7 +50,7 @@ export class TaskNetworks {
     this.#deps = deps;
   }
 
-  update({ workloads }: Pick<Snapshot, "workloads">): void {
+  prepare({ workloads }: Pick<Snapshot, "workloads">): void {
     this.#workloads = workloads.filter(mayHaveNetwork);
     this.poll();
   }
@@ -63,6 +64,7 @@ export class TaskNetworks {
     this.#isStopped = true;
     this.#timer?.cancel();
   }
+  readonly shrink = this.stop;
 
   /** Reads the networks and publishes changes. Also call it when the host's links change. */
   poll(): void {

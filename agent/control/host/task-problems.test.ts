@@ -17,13 +17,15 @@ test("only a task's lasting problem is reported, then repeated, and withdrawn wi
     for (let i = 0; i < seconds; i++) timers.pass(1_000);
     return sent.splice(0);
   };
-  problems.update([
-    { namespace: "shop", name: "api", task: {} },
-    { namespace: "shop", name: "db" },
-  ]);
+  problems.activated({
+    workloads: [
+      { namespace: "shop", name: "api", task: {} },
+      { namespace: "shop", name: "db" },
+    ],
+  });
   expect([sentWithin(9, "api"), sentWithin(20, "db"), sentWithin(9, "api")]).toEqual([[], [], []]);
   const report = [{ workload: "shop/api", reason: "no cgroup" }];
   expect(sentWithin(11, "api")).toEqual([report, report]);
-  problems.update([]);
+  problems.activated({ workloads: [] });
   expect(sentWithin(30)).toEqual([[]]);
 });

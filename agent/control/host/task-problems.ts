@@ -2,6 +2,7 @@
 // task's own host can see that. See ADR 144.
 import { REPORT_TEXT_CHARS_MAX, type TaskProblemsReport } from "#agent/api/session/host-report.ts";
 import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 
 const POLL_INTERVAL_MS = 1_000;
@@ -16,7 +17,7 @@ export interface TaskProblemsDeps {
   send(report: TaskProblemsReport): void;
 }
 
-export class TaskProblems {
+export class TaskProblems implements Subsystem {
   readonly #deps: TaskProblemsDeps;
   #workloads: readonly string[] = [];
   /** The number of consecutive polls with a problem, by workload. */
@@ -30,7 +31,11 @@ export class TaskProblems {
   }
 
   /** Polls while the host has tasks. */
-  update(workloads: readonly Pick<LocalWorkload, "namespace" | "name" | "task">[]): void {
+  activated({
+    workloads,
+  }: {
+    workloads: readonly Pick<LocalWorkload, "namespace" | "name" | "task">[];
+  }): void {
     this.#workloads = workloads.flatMap(({ namespace, name, task }) =>
       task === undefined ? [] : `${namespace}/${name}`,
     );
@@ -40,6 +45,7 @@ export class TaskProblems {
   stop(): void {
     this.#timer?.cancel();
   }
+  readonly shrink = this.stop;
 
   #schedule(): void {
     if (this.#workloads.length > 0)

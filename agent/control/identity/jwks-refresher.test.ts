@@ -62,26 +62,26 @@ async function pass(ms: number): Promise<void> {
 }
 
 test("a host without issuers fetches no keys", async () => {
-  refresher.update(using());
+  refresher.apply(using());
   await pass(REFRESH_MS);
   expect([fetched, published, refresher.warning]).toEqual([[], [], undefined]);
 });
 
 test("keys are fetched at once, published, stored, and refreshed every few minutes", async () => {
-  refresher.update(using(URL, URL));
+  refresher.apply(using(URL, URL));
   await settle();
   expect([fetched, published, stored]).toEqual([[URL], ["a"], { [URL]: [A] }]);
   response = ok([A, B]);
   await pass(REFRESH_MS);
   expect([fetched.length, published.at(-1), stored]).toEqual([2, "a,b", { [URL]: [A, B] }]);
-  refresher.update(using());
+  refresher.apply(using());
   await pass(3 * REFRESH_MS);
   expect(fetched.length).toBe(2);
 });
 
 describe("an unreachable issuer", () => {
   test("keeps its keys in use, and is retried soon", async () => {
-    refresher.update(using(URL));
+    refresher.apply(using(URL));
     await settle();
     response = DOWN;
     await pass(REFRESH_MS);
@@ -97,7 +97,7 @@ describe("an unreachable issuer", () => {
   test("keeps its stored keys across a restart", async () => {
     stored = { [URL]: [A] };
     response = DOWN;
-    refresher.update(using(URL));
+    refresher.apply(using(URL));
     await settle();
     expect([published, refresher.keySets]).toEqual([["a", "a"], [{ url: URL, keys: [A] }]]);
   });
@@ -105,7 +105,7 @@ describe("an unreachable issuer", () => {
 
 describe("a request for an unknown key", () => {
   test("triggers a fetch at once, with backoff if the key never appears", async () => {
-    refresher.update(using(URL));
+    refresher.apply(using(URL));
     await settle();
     await pass(1_000);
     for (let i = 0; i < 600; i++) {

@@ -7,6 +7,7 @@ import type { AgentWarning } from "#agent/api/session/admin.ts";
 import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import type { Result } from "#agent/base/result.ts";
+import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { JwksUpdate } from "#agent/policy/jwt/jwks-cache.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
@@ -49,7 +50,7 @@ interface Source {
   timer: Timer | undefined;
 }
 
-export class JwksRefresher {
+export class JwksRefresher implements Subsystem {
   readonly #deps: JwksRefresherDeps;
   readonly #sources = new Map<string, Source>();
   #stored: Promise<Readonly<Record<string, readonly PublicKey[]>>> | undefined;
@@ -61,7 +62,7 @@ export class JwksRefresher {
   /**
    * Call before the threads receive the snapshot, so that the URLs they request are already known.
    */
-  update({ workloads }: Pick<Snapshot, "workloads">): void {
+  apply({ workloads }: Pick<Snapshot, "workloads">): void {
     const wanted = sourcesOf(workloads);
     for (const [url, { timer }] of this.#sources) {
       if (wanted.has(url)) continue;

@@ -10,6 +10,7 @@ import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err } from "#agent/base/result.ts";
+import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type {
   PluginUnavailable,
   ThreadSnapshot,
@@ -50,7 +51,7 @@ const pluginsOf = (snapshot: Snapshot | undefined): PluginConfig[] =>
 const keysOf = (plugins: readonly PluginConfig[]) =>
   new Set(plugins.map(({ code }) => moduleKey(code)));
 
-export class PluginModules {
+export class PluginModules implements Subsystem {
   readonly #deps: ModulesDeps;
   readonly #entries = new Map<string, Entry>();
   /** By plug-in name. */

@@ -1,10 +1,12 @@
 // Connects a host's prepaid tokens (agent/quota/) to its snapshots, data threads and config servers.
+// It keeps running in an old process and during the drain, because both still serve requests.
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import type { Clock, Random, Timers } from "#agent/base/clock.ts";
+import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { ThreadHandle } from "#agent/control/supervisor/thread-messages.ts";
 import { sha256Hex } from "#agent/pki/sha256.ts";
-import type { RateLimit } from "#agent/policy/local-workload.ts";
 import { KEY_PARTS } from "#agent/policy/lookup/rate-limits.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { HostTokens } from "#agent/quota/host-tokens.ts";
 import { KEY_CHARS_MAX, type QuotaFromThread } from "#agent/quota/messages.ts";
 import type { Transport } from "./server-session.ts";
@@ -27,9 +29,10 @@ export interface QuotaClientDeps {
   readonly random: Random;
 }
 
-export class QuotaClient {
+export class QuotaClient implements Subsystem {
   readonly #tokens: HostTokens;
   readonly #timers: Timers;
+  #hasLimits = false;
 
   constructor(deps: QuotaClientDeps & QuotaAccess) {
     this.#timers = deps.timers;
@@ -44,7 +47,8 @@ export class QuotaClient {
     );
   }
 
-  configure(limits: readonly RateLimit[]): void {
+  apply({ workloads }: Pick<Snapshot, "workloads">): void {
+    const limits = workloads.flatMap(({ rateLimits = [] }) => rateLimits);
     const settings = limits.flatMap((limit) => {
       const { name, mesh, requests, perMs, burst } = limit;
       const isKeyed = Boolean(
@@ -54,18 +58,24 @@ export class QuotaClient {
         ? []
         : [[name, { ...mesh, tokensPerMs: requests / perMs, burst, isKeyed }] as const];
     });
+    this.#hasLimits = settings.length > 0;
     this.#tokens.configure(new Map(settings));
   }
 
-  /** Resolves when the leader has responded, or has been unreachable for `outageMaxMs`. */
-  async untilConnected(outageMaxMs: number): Promise<void> {
+  /**
+   * For the first snapshot with a mesh-wide limit, waits until the leader has responded, or has been
+   * unreachable for `outageMaxMs`. Requests would otherwise follow the failure mode meanwhile.
+   */
+  async connect(snapshot: Snapshot, outageMaxMs: number): Promise<void> {
+    if (this.#hasLimits) return;
+    this.apply(snapshot);
     const { link } = this.#tokens;
     while (link.isDown && link.outageMs < outageMaxMs)
       await new Promise<void>((resolve) => this.#timers.after(CONNECTED_POLL_MS, resolve));
   }
 
   /** Resolves when the leader has the leased tokens back, or after RETURN_WAIT_MS. */
-  async endLeases(): Promise<void> {
+  async stop(): Promise<void> {
     this.#tokens.endLeases();
     for (
       let waitedMs = 0;
@@ -73,6 +83,10 @@ export class QuotaClient {
       waitedMs += CONNECTED_POLL_MS
     )
       await new Promise<void>((resolve) => this.#timers.after(CONNECTED_POLL_MS, resolve));
+  }
+
+  handOver(): void {
+    void this.stop();
   }
 
   onMessage(thread: Pick<ThreadHandle, "send">, message: QuotaFromThread): void {

@@ -1,6 +1,7 @@
 // Tests the order in which subsystems pass through a phase.
 import { expect, test } from "bun:test";
-import { Subsystems } from "./subsystem.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { LazySubsystem, loadNeeded, Subsystems } from "./subsystem.ts";
 
 test("pause and stop run in reverse order, and resume and handOver in list order", async () => {
   const calls: string[] = [];
@@ -40,3 +41,25 @@ test.each(["pause", "stop"] as const)(
     expect(events).toEqual(["other", "flushed", "done"]);
   },
 );
+
+test("a lazy subsystem joins the phases from the first snapshot that needs it", async () => {
+  const applied: number[] = [];
+  const subsystems = new Subsystems();
+  const load = async () => ({ apply: ({ version }: Snapshot) => void applied.push(version) });
+  subsystems.add(new LazySubsystem(({ version }) => version % 2 === 0, load));
+  for (const version of [1, 2, 3, 4]) {
+    const loading = subsystems.load({ version } as Snapshot);
+    expect(loading !== undefined).toBe(version === 2);
+    await loading;
+    subsystems.apply({ version } as Snapshot);
+  }
+  expect(applied).toEqual([2, 3, 4]);
+});
+
+test("a failed load rejects, so that no snapshot is served without its code", async () => {
+  const broken = new LazySubsystem(
+    () => true,
+    () => Promise.reject(new Error("no such module")),
+  );
+  await expect(loadNeeded([broken], {} as Snapshot)).rejects.toThrow("no such module");
+});

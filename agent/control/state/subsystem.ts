@@ -1,6 +1,7 @@
 // The lifecycle of the components on the agent's main thread. agent/control/subsystems.ts has the
 // list of them.
 import type { AgentWarning } from "#agent/api/session/admin.ts";
+import { Lazy } from "#agent/base/lazy.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 
 /** One component's part in each phase. Every hook is optional. */
@@ -21,8 +22,28 @@ export interface Subsystem {
   shrink?(): void;
   /** The agent stops. Connections drain afterwards. */
   stop?(): Promise<void> | void;
-  /** The current warnings, for `meshctl status`. */
-  warnings?(): readonly (AgentWarning | undefined)[];
+  /** For `meshctl status`, from a component that has at most one. */
+  readonly warning?: AgentWarning | undefined;
+  readonly warnings?: readonly (AgentWarning | undefined)[];
+}
+
+/** A component of either kind of thread whose code is loaded for the first snapshot that needs it. */
+export class LazySubsystem<T> extends Lazy<T> {
+  readonly isNeeded: (snapshot: Snapshot) => boolean;
+
+  constructor(isNeeded: (snapshot: Snapshot) => boolean, load: () => Promise<T>) {
+    super(load);
+    this.isNeeded = isNeeded;
+  }
+}
+
+/** Loads the components that the snapshot needs. Returns undefined if none is missing. */
+export function loadNeeded(
+  components: readonly LazySubsystem<unknown>[],
+  snapshot: Snapshot,
+): Promise<unknown> | undefined {
+  const missing = components.filter((lazy) => !lazy.isLoaded && lazy.isNeeded(snapshot));
+  return missing.length === 0 ? undefined : Promise.all(missing.map((lazy) => lazy.load()));
 }
 
 /**
@@ -32,37 +53,52 @@ export interface Subsystem {
 export class Subsystems {
   /** True from the signal on. `stop` may run some seconds later. */
   isStopping = false;
-  readonly #all: Subsystem[] = [];
+  readonly #entries: (Subsystem | Lazy<Subsystem>)[] = [];
 
-  add(...subsystems: readonly Subsystem[]): void {
-    this.#all.push(...subsystems);
+  /** A lazy subsystem takes part in the phases once it is loaded. */
+  add(...subsystems: readonly (Subsystem | Lazy<Subsystem>)[]): void {
+    this.#entries.push(...subsystems);
+  }
+
+  get #all(): Subsystem[] {
+    return this.#entries.flatMap((entry) => (entry instanceof Lazy ? (entry.value ?? []) : entry));
+  }
+
+  /** Call it before a snapshot's other phases. */
+  load(snapshot: Snapshot): Promise<unknown> | undefined {
+    return loadNeeded(
+      this.#entries.filter((entry) => entry instanceof LazySubsystem),
+      snapshot,
+    );
   }
 
   prepare(snapshot: Snapshot): void {
-    for (const one of this.#all) one.prepare?.(snapshot);
+    for (const subsystem of this.#all) subsystem.prepare?.(snapshot);
   }
   apply(snapshot: Snapshot): void {
-    for (const one of this.#all) one.apply?.(snapshot);
+    for (const subsystem of this.#all) subsystem.apply?.(snapshot);
   }
   activated(snapshot: Snapshot): void {
-    for (const one of this.#all) one.activated?.(snapshot);
+    for (const subsystem of this.#all) subsystem.activated?.(snapshot);
   }
   async pause(): Promise<void> {
-    await Promise.all(this.#all.toReversed().map((one) => one.pause?.()));
+    await Promise.all(this.#all.toReversed().map((subsystem) => subsystem.pause?.()));
   }
   resume(): void {
-    for (const one of this.#all) one.resume?.();
+    for (const subsystem of this.#all) subsystem.resume?.();
   }
   handOver(pid: number): void {
-    for (const one of this.#all) one.handOver?.(pid);
+    for (const subsystem of this.#all) subsystem.handOver?.(pid);
   }
   shrink(): void {
-    for (const one of this.#all) one.shrink?.();
+    for (const subsystem of this.#all) subsystem.shrink?.();
   }
   async stop(): Promise<void> {
-    await Promise.all(this.#all.toReversed().map((one) => one.stop?.()));
+    await Promise.all(this.#all.toReversed().map((subsystem) => subsystem.stop?.()));
   }
   get warnings(): AgentWarning[] {
-    return this.#all.flatMap((one) => one.warnings?.() ?? []).filter((one) => one !== undefined);
+    return this.#all
+      .flatMap(({ warning, warnings = [] }) => [warning, ...warnings])
+      .filter((warning) => warning !== undefined);
   }
 }

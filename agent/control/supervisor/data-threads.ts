@@ -604,6 +604,15 @@ export class DataThreads {
     for (const { handle } of threads) handle.stop();
   }
 
+  /** Terminates the threads at once. No socket is shut down, because other processes may share it. */
+  abort(): void {
+    this.#pollTimer?.cancel();
+    for (const { handle } of this.#threads.splice(0)) handle.stop();
+  }
+
+  get snapshot(): Snapshot | undefined {
+    return this.#snapshot;
+  }
   get keys(): ThreadKeys | undefined {
     return this.#keys;
   }

@@ -6,7 +6,7 @@ import { err } from "#agent/base/result.ts";
 import type { SharedSlots } from "#agent/base/slots.ts";
 import type { GossipPool } from "#agent/control/gossip/gossip-pool.ts";
 import { AGENT_VERSION, type AgentOptions } from "#agent/control/state/options.ts";
-import type { Subsystems } from "#agent/control/state/subsystem.ts";
+import type { Subsystem, Subsystems } from "#agent/control/state/subsystem.ts";
 import { OWN_FILE } from "#agent/io/own-command.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
 import { findBuilds, signalProcess } from "#agent/os/process/builds.ts";
@@ -46,7 +46,7 @@ export interface CoordinatorDeps extends Omit<GenerationsDeps, "build" | "isMana
   status(): AgentStatus;
 }
 
-export class UpgradeCoordinator {
+export class UpgradeCoordinator implements Subsystem {
   readonly moves: RelayMoves;
   readonly generations: Generations;
   readonly builds: BuildSwitch;
@@ -78,10 +78,14 @@ export class UpgradeCoordinator {
         start: (...args) => this.#startSuccessor(...args),
         sockets: async () => [...deps.adminListeners().sockets, ...(await threads.sockets())],
         pause: () => subsystems.pause().then(() => deps.files.pause()),
-        resume: () => subsystems.resume(),
+        resume: () => {
+          deps.files.resume();
+          subsystems.resume();
+        },
         release: (pid) => subsystems.handOver(pid),
         drain: (limitMs) => this.moves.handOver(() => threads.handOver(limitMs)),
         shrink: () => {
+          threads.shrink();
           subsystems.shrink();
           offerToOomKiller();
         },
@@ -112,6 +116,21 @@ export class UpgradeCoordinator {
   /** True once a successor is the host's agent. This process then only serves its connections. */
   get isReplaced(): boolean {
     return this.#upgrade.isDone;
+  }
+
+  pause(): void {
+    this.generations.own.open();
+  }
+
+  resume(): void {
+    void this.generations.own.close();
+    this.generations.older.attach();
+    this.#deps.threads.resume();
+  }
+
+  handOver(): void {
+    this.generations.older.detach("replaced");
+    this.generations.own.begin();
   }
 
   /** Resolves when a successor has taken over and this process's last connection has ended. */

@@ -70,10 +70,7 @@ function closeSockets({ epoll: known, ring }: LoopDescriptors): number {
   memory ??= mapArena(4_096);
   memory.words.set([1, 0]); // SO_LINGER with a zero timeout: close() sends a reset
   let closed = 0;
-  const entries = readFileSync(`/proc/self/fdinfo/${epoll}`, "utf8");
-  for (const [, number, inodeHex] of entries.matchAll(TARGET)) {
-    const fd = Number(number);
-    if (!isOurs(fd, inodeHex)) continue;
+  for (const fd of socketsIn(epoll)) {
     libc.setsockopt(fd, SOL_SOCKET, SO_LINGER, memory.base, 8);
     // Shut down, because the service manager may hold a copy of a listener. A connection gets no
     // FIN, which would make its stream look complete.
@@ -84,6 +81,20 @@ function closeSockets({ epoll: known, ring }: LoopDescriptors): number {
   libc.close(epoll);
   if (ring !== undefined) libc.close(ring);
   return closed;
+}
+
+/**
+ * Closes the sockets of a thread that failed to start. It shuts none down, because a predecessor
+ * may still accept on its copies.
+ */
+export function releaseSockets({ epoll }: LoopDescriptors): void {
+  for (const fd of socketsIn(epoll)) openLibc().close(fd);
+}
+
+function* socketsIn(epoll: number): Generator<number> {
+  const entries = readFileSync(`/proc/self/fdinfo/${epoll}`, "utf8");
+  for (const [, fd, inodeHex] of entries.matchAll(TARGET))
+    if (isOurs(Number(fd), inodeHex)) yield Number(fd);
 }
 
 /** Much longer than a transfer between threads can take. */

@@ -27,7 +27,7 @@ export interface FilterFactory {
 
 /**
  * The position in the chain of a filter whose code is loaded only if a policy needs it.
- * agent/thread/lazy-filters.ts installs the factory before the first such snapshot.
+ * agent/thread/snapshots.ts installs the factory before the first such snapshot.
  */
 export class LazyFilter {
   readonly #isUsedBy: (workload: LocalWorkload) => boolean;

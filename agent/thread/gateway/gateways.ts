@@ -74,5 +74,4 @@ export interface GatewaysDeps {
   readonly listensIpv6: boolean;
   /** Directories that hold credentials by name. */
   readonly credentialDirs: readonly string[];
-  fail(error: unknown): void;
 }

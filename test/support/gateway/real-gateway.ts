@@ -45,7 +45,6 @@ export class RealGateway {
       log: SILENT_LOG,
       listensIpv6: true,
       credentialDirs: [this.directory],
-      fail: bug,
     });
   }
 

@@ -43,7 +43,7 @@ function limited(text: string) {
       plane,
       (one) => void clock.after(0, () => client.onMessage(thread, one)),
     );
-    client.configure(compileDocuments(text).server.workloads[0]?.rateLimits ?? []);
+    client.apply(compileDocuments(text).server);
   }
   mesh.apply(text);
   app(

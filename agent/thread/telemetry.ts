@@ -1,14 +1,14 @@
-// Lazy wrapper: loads a data thread's OTLP exporter and tracer when a snapshot first configures
+// Loads a data thread's OTLP exporter and tracer when a snapshot first configures
 // them. Until then they cost neither code nor timers.
 
 import { Lazy } from "#agent/base/lazy.ts";
+import { LazySubsystem } from "#agent/control/state/subsystem.ts";
 import type { ToThread } from "#agent/control/supervisor/thread-messages.ts";
 import type { OpenLogExport } from "#agent/observe/logs/access-outputs.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
-import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 
-export class LazyTelemetry {
+export class ThreadTelemetry {
   readonly #loop: Loop;
   readonly #plane: ProxyContext;
   /** The thread's only exporter, for all signals. */
@@ -18,7 +18,10 @@ export class LazyTelemetry {
     );
     return new OtlpExporter(this.#plane);
   });
-  #tracing: Promise<void> | undefined;
+  readonly tracer = new LazySubsystem(
+    ({ host, workloads }) => [host, ...workloads].some(({ telemetry }) => telemetry?.tracing),
+    () => this.#startTracer(),
+  );
 
   constructor(loop: Loop, plane: ProxyContext) {
     this.#loop = loop;
@@ -32,18 +35,10 @@ export class LazyTelemetry {
     return logExports(this.#plane, await this.#exporter.load());
   }
 
-  /** Requests are not traced during the few milliseconds that the first load takes. */
-  update({ host, workloads }: Snapshot): void {
-    if ([host, ...workloads].some(({ telemetry }) => telemetry?.tracing !== undefined))
-      this.#tracing ??= this.#startTracer().catch(this.#plane.deps.bug);
-  }
-
   async #startTracer(): Promise<void> {
-    const { Tracer } = await this.#loop.waitFor(import("#agent/proxy/telemetry/tracer.ts"));
-    const { SystemRandom } = await this.#loop.waitFor(import("#agent/os/sys/system-random.ts"));
-    const { ExternalTraceLimiter } = await this.#loop.waitFor(
-      import("#agent/proxy/telemetry/external-traces.ts"),
-    );
+    const { Tracer } = await import("#agent/proxy/telemetry/tracer.ts");
+    const { SystemRandom } = await import("#agent/os/sys/system-random.ts");
+    const { ExternalTraceLimiter } = await import("#agent/proxy/telemetry/external-traces.ts");
     this.#plane.context.traceGate = new ExternalTraceLimiter(this.#plane.deps);
     this.#plane.context.tracer = new Tracer({
       proxy: this.#plane,

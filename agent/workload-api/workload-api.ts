@@ -11,7 +11,7 @@ const REMOVED_FILE = "removed-certificate.pem";
 const FILE_BYTES_MAX = 65_536;
 const NO_KEYS: ThreadKeys = { identities: [], trustBundle: [] };
 
-export class LazyWorkloadApi implements Subsystem {
+export class WorkloadApi implements Subsystem {
   readonly #listen: RetriedTask;
   readonly #files: StateFiles;
   #server: WorkloadApiServer | undefined;
@@ -94,7 +94,7 @@ export class LazyWorkloadApi implements Subsystem {
     this.#server?.close();
   }
 
-  warnings() {
-    return [this.#listen.warning];
+  get warning() {
+    return this.#listen.warning;
   }
 }

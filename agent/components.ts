@@ -1,0 +1,297 @@
+// Creates the components of the agent's main thread in four layers: core, traffic, host and admin.
+// A layer uses the earlier ones directly. It sends events to later ones through `agent()`, which
+// no constructor may call. Nothing here listens or starts a thread: agent.ts does that.
+import { SeededRandom } from "./base/clock.ts";
+import { Lazy } from "./base/lazy.ts";
+import { err } from "./base/result.ts";
+import { SnapshotActivator } from "./control/activate.ts";
+import { AgentAudit } from "./control/admin/agent-audit.ts";
+import { AgentLogs } from "./control/admin/agent-logs.ts";
+import { ExplainHandler } from "./control/admin/explain.ts";
+import { AdminListeners, isAdminListener } from "./control/admin/listeners.ts";
+import { MetricsExport } from "./control/admin/metrics-export.ts";
+import type { AdminSource } from "./control/admin/routes.ts";
+import { adminSource, unpackedSnapshot } from "./control/admin/status.ts";
+import { SystemdStatus } from "./control/admin/systemd-status.ts";
+import type { TapHandler } from "./control/admin/tap.ts";
+import type { Control } from "./control/control.ts";
+import { GossipPool } from "./control/gossip/gossip-pool.ts";
+import { DnsCache } from "./control/host/dns-cache.ts";
+import type { HostComponents } from "./control/host/host-components.ts";
+import { makeHostComponents } from "./control/host/host-components.ts";
+import { watchUnstoredSecrets } from "./control/identity/gateway-secrets.ts";
+import { JwksRefresher } from "./control/identity/jwks-refresher.ts";
+import { issuerKeyStore } from "./control/identity/jwks-store.ts";
+import type { QuotaAccess } from "./control/session/quota-client.ts";
+import { HostRevocations } from "./control/state/host-revocations.ts";
+import type { AgentOptions } from "./control/state/options.ts";
+import { LazySubsystem, Subsystems } from "./control/state/subsystem.ts";
+import type { Components } from "./control/subsystems.ts";
+import { DataThreads } from "./control/supervisor/data-threads.ts";
+import { ThreadCount } from "./control/supervisor/thread-count.ts";
+import type { FromThread, ToThread } from "./control/supervisor/thread-messages.ts";
+import { UpgradeCoordinator } from "./control/upgrade/coordinator.ts";
+import { StateFiles } from "./io/state-files.ts";
+import { listensIpv6 } from "./os/host/host-facts.ts";
+import { closeLeftBehind } from "./os/loop/leaked-fds.ts";
+import type { ServiceManager } from "./os/process/sd-notify.ts";
+import { Notifier } from "./os/process/sd-notify.ts";
+import { findPredecessor } from "./os/process/successor.ts";
+import { systemClock, systemTimers } from "./os/sys/clock.ts";
+import { FilePages, filePagesKib } from "./os/sys/file-pages.ts";
+import { collectGarbage, MemoryTrimmer, shrinkHeap } from "./os/sys/memory.ts";
+import { startThread } from "./os/sys/thread.ts";
+import { storedName } from "./os/tcp/listener-names.ts";
+import { CALLER_SLOTS, namesConfig, ThreadSetup } from "./thread/thread-setup.ts";
+import { WorkloadApi } from "./workload-api/workload-api.ts";
+
+type Core = ReturnType<typeof makeCore>;
+type Traffic = ReturnType<typeof addTraffic>;
+type Host = ReturnType<typeof addHost>;
+export type AgentComponents = ReturnType<typeof addAdmin>;
+
+/** The components that receive events from an earlier layer. */
+type Later = () => Pick<Components, "threads" | "pool" | "host" | "upgrade" | "adminListeners"> & {
+  readonly activator: SnapshotActivator;
+  readonly metrics: MetricsExport;
+  readonly source: AdminSource;
+  readonly taps: Lazy<TapHandler>;
+};
+
+/** `control` returns undefined while the agent starts. */
+export function makeComponents(
+  options: AgentOptions,
+  manager: ServiceManager,
+  control: () => Control | undefined,
+): AgentComponents {
+  const agent: Later = () => all;
+  const core = makeCore(options, manager, control, agent);
+  const all = addAdmin(options, addHost(options, addTraffic(core, agent), agent));
+  return all;
+}
+
+/** The process's own resources: time, logs, files, shared memory and inherited sockets. */
+function makeCore(
+  options: AgentOptions,
+  manager: ServiceManager,
+  control: () => Control | undefined,
+  agent: Later,
+) {
+  const { notifySocket } = manager;
+  const clock = systemClock();
+  const timers = systemTimers();
+  const random = new SeededRandom(crypto.getRandomValues(new Int32Array(1))[0] as number);
+  const predecessor = findPredecessor();
+  const setup = new ThreadSetup(options, random, predecessor?.seed);
+  const onLevel = () => agent().threads.syncLogLevel();
+  const logs = new AgentLogs(options, { clock, timers, onLevel });
+  const { log } = logs;
+  const files = new StateFiles(options.stateDir, { timers, log }, predecessor?.unstored);
+  const common = { clock, timers, random, log, files };
+  let filePages: FilePages | undefined;
+  return {
+    ...common,
+    manager,
+    control,
+    predecessor,
+    setup,
+    logs,
+    startedMs: clock.nowMs(),
+    slots: setup.slots,
+    /** Descriptors that systemd stored, or that a predecessor passed and still accepts on. */
+    inherited: [
+      ...manager.stored,
+      ...(predecessor?.sockets ?? []).filter((socket) => !isAdminListener(socket)),
+    ],
+    hasIpv6: options.demo === undefined && listensIpv6(),
+    notifier: notifySocket === undefined ? undefined : new Notifier(notifySocket),
+    subsystems: new Subsystems(),
+    fatalError: Promise.withResolvers<never>(),
+    threadCount: new ThreadCount(files),
+    audit: new AgentAudit(options, {
+      ...common,
+      writeStdout: (lines) => logs.writeAccess(lines, 0),
+      onLost: (sink, count) => logs.countDropped(`audit/${sink}`, count),
+    }),
+    memoryTrimmer: new MemoryTrimmer({
+      timers,
+      shrinkHeap,
+      collectGarbage,
+      filePagesKib,
+      dropCleanPages: () => {
+        filePages ??= new FilePages();
+        filePages.drop();
+      },
+    }),
+  };
+}
+
+/** The data threads, and the services that they share. */
+function addTraffic(core: Core, agent: Later) {
+  const { slots, log, clock, files, control, notifier } = core;
+  const names = new DnsCache({
+    slots,
+    log,
+    nowMs: () => clock.nowMs(),
+    want: (name) => threads.lookUp([name], []),
+    drop: (name) => threads.lookUp([], [name]),
+    publish: (resolved) => threads.publishNames(resolved),
+  });
+  const plugins = new LazySubsystem(
+    ({ workloads }) => workloads.some(({ plugins }) => plugins !== undefined),
+    async () => {
+      const { PluginModules } = await import("./control/plugins/plugin-modules.ts");
+      const { ModuleLoader } = await import("./control/plugins/module-loader.ts");
+      return new PluginModules({
+        ...core,
+        loader: new ModuleLoader({ ...core, client: () => control()?.client }),
+        isSnapshotStored: () => control()?.applier.unstoredFrom === undefined,
+        republish: (snapshot) => threads.setSnapshot(snapshot),
+      });
+    },
+  );
+  const issuerKeys = new JwksRefresher({
+    ...core,
+    store: issuerKeyStore(files),
+    fetch: async (url, timeoutMs) => {
+      const { fetchIssuerKeys } = await import("./control/identity/jwks-fetch.ts"); // few hosts need it
+      const { applier, client } = control() ?? {};
+      return fetchIssuerKeys(url, timeoutMs, { snapshot: applier?.snapshot, client });
+    },
+    publish: (keys) => threads.publishIssuerKeys(keys),
+  });
+  const quotaAccess = Promise.withResolvers<QuotaAccess>();
+  const quotas = new LazySubsystem(
+    ({ workloads }) => workloads.some(({ rateLimits }) => rateLimits?.some(({ mesh }) => mesh)),
+    async () => {
+      const { QuotaClient } = await import("./control/session/quota-client.ts");
+      return new QuotaClient({ ...core, ...(await quotaAccess.promise) });
+    },
+  );
+  const threads: DataThreads = new DataThreads({
+    ...core,
+    plugins,
+    names,
+    issuerKeys,
+    spawn: (events) => startThread<FromThread, ToThread>(events),
+    closeLeftBehind: (left, sets) => {
+      // systemd's copies of a dead thread's listeners must close too, or connections would hang.
+      // After an upgrade, these listeners belong to the successor.
+      for (const set of agent().upgrade.isReplaced ? [] : sets)
+        notifier?.notify(["FDSTOREREMOVE=1", `FDNAME=${storedName(set)}`]);
+      closeLeftBehind(left);
+    },
+    writeAccess: (...batch) => core.logs.writeAccess(...batch),
+    writeAudit: (owner, lines) => core.audit.write(owner, lines),
+    onTapReply: (requestId, calls) => agent().taps.value?.onReply(requestId, calls),
+    onScaledDown: () => core.memoryTrimmer.soon(), // frees the thread's leftovers on this heap
+    onHostLost: (lost) => agent().pool.markUnreachable(lost),
+    onHeartbeatEvent: (event) => agent().pool.onHeartbeatEvent(event),
+    onHostChanged: () => {
+      agent().host.onChanged();
+      control()?.addresses.check();
+    },
+    onServing: (epoch, version) => agent().activator.onServing(epoch, version),
+    onMoving: (thread, message) => agent().upgrade.moves.onMessage(thread, message),
+    onQuota: ({ handle }, message) => quotas.value?.onMessage(handle, message),
+    onSeries: (series) => agent().metrics.onSeries(series),
+    onFatal: core.fatalError.reject,
+  });
+  watchUnstoredSecrets(files, (unstored) => threads.publishUnstoredFiles(unstored));
+  return { ...core, names, plugins, issuerKeys, quotaAccess, quotas, threads };
+}
+
+/** The state that only one process of a host may own, and its handover in an upgrade. */
+function addHost(options: AgentOptions, core: Traffic, agent: Later) {
+  const { control, threads, hasIpv6, notifier, setup } = core;
+  const revocations = new HostRevocations({
+    ...core,
+    enforce: (ids) => {
+      control()?.identities.renewRevoked(); // first, so that the confirmation covers local clients
+      const enforced = threads.setRevoked(ids);
+      upgrade.generations.older.publish();
+      workloadApi.update();
+      return enforced;
+    },
+  });
+  const pool: GossipPool = new GossipPool(
+    { hasIpv6, address: options.demo?.address },
+    {
+      ...core,
+      revocations,
+      sendHeartbeats: (plan) => threads.sendHeartbeats(plan),
+      onChange: () => threads.hostsChanged(),
+      onAnnouncement: (...args) => control()?.announcements.receive(...args),
+    },
+  );
+  const host: HostComponents = makeHostComponents(options, {
+    ...core,
+    isSupervised: notifier !== undefined,
+    redirectedCalls: () => upgrade.generations.older.withRedirectedCalls(threads.redirectedCalls()),
+    onResolvers: (resolvers) => threads.useHostNames(namesConfig(resolvers)),
+    reportReadiness: async (request) =>
+      (await control()?.client.post("/v1/readiness", request)) ??
+      err({ is: "unreachable", reason: "this agent has just started" }),
+    reportTasks: (report) => control()?.session.report(report),
+    isReplaced: () => upgrade.isReplaced,
+    isServingAgent: () => !upgrade.isReplaced && !upgrade.isSuccessor,
+    snapshot: () => threads.snapshot,
+  });
+  const workloadApi: WorkloadApi = new WorkloadApi(options, {
+    ...core,
+    revocations,
+    owners: host.owners,
+    containers: () => host.taskNetworks.names,
+    client: () => control()?.client,
+  });
+  const upgrade: UpgradeCoordinator = new UpgradeCoordinator(options, {
+    ...core,
+    seed: setup.seed,
+    callerSlots: CALLER_SLOTS,
+    pool,
+    adminListeners: () => agent().adminListeners,
+    status: () => agent().source.status(),
+  });
+  return { ...core, revocations, pool, host, workloadApi, upgrade };
+}
+
+/** The activation of snapshots, and everything that reports to operators and to systemd. */
+function addAdmin(options: AgentOptions, core: Host) {
+  const { notifier, manager, timers, threads, logs, upgrade } = core;
+  const { older } = upgrade.generations;
+  const systemd = new SystemdStatus(
+    { watchdogMs: notifier && manager.watchdogMs },
+    { notify: (assignments) => void notifier?.notify(assignments), timers, threads },
+  );
+  const metrics: MetricsExport = new MetricsExport(options, {
+    ...core,
+    series: () => [...threads.series, ...older.series, ...logs.series],
+    status: () => source.status(),
+    isReady: () => source.notReadyReason() === undefined,
+    encode: async (...all) => (await import("./protocol/otlp/metric-items.ts")).metricItems(...all),
+    send: (collector, [item, points]) =>
+      threads.exportMetric({ type: "metric", collector, item, points }),
+  });
+  const activator = new SnapshotActivator({ ...core, metrics, systemd });
+  const source: AdminSource = adminSource(options, { ...core, metrics, activator });
+  const explainHandler = new ExplainHandler({
+    find: (id) => threads.decision(id),
+    snapshot: () => unpackedSnapshot(core),
+  });
+  const taps = new Lazy<TapHandler>(async () => {
+    const { TapHandler } = await import("./control/admin/tap.ts");
+    return new TapHandler({
+      ...core,
+      threads: () => threads.all.filter(({ isDrained }) => !isDrained).map(({ handle }) => handle),
+      unseenConnections: () => older.status.reduce((sum, old) => sum + old.connections, 0),
+    });
+  });
+  const adminListeners: AdminListeners = new AdminListeners(options, {
+    ...core,
+    metrics,
+    source,
+    builds: upgrade.builds,
+    explainHandler,
+  });
+  return { ...core, systemd, metrics, activator, source, explainHandler, taps, adminListeners };
+}

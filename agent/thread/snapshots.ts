@@ -1,0 +1,70 @@
+// Assembles a data thread's snapshots, loads the code that each needs, and serves it. They stay in
+// order, because the main thread sends the next piece only after the acknowledgement.
+import { LazySubsystem, loadNeeded } from "#agent/control/state/subsystem.ts";
+import type { SnapshotPiece } from "#agent/policy/lookup/snapshot-chunks.ts";
+import { SnapshotAssembly } from "#agent/policy/lookup/snapshot-chunks.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { namesOf } from "#agent/proxy/dns/server.ts";
+import { plugins, quota, rls } from "#agent/proxy/filters/chain.ts";
+import type { LazyFilter } from "#agent/proxy/filters/factory.ts";
+import type { ListeningThread } from "./listeners.ts";
+import { ThreadModules } from "./plugins/thread-modules.ts";
+
+export function snapshotReceiver(thread: ListeningThread) {
+  const { config, loop, plane, logs, telemetry, send, bug, fail } = thread;
+  const { names, sets, datagrams, connectCheck, demoPorts } = thread;
+  const assembly = new SnapshotAssembly();
+  const modules = new ThreadModules();
+  const lazyFilter = <T>(filter: LazyFilter, install: () => Promise<T>) =>
+    new LazySubsystem((snapshot) => filter.isMissing(snapshot, plane), install);
+  const quotaTokens = lazyFilter(quota, async () => {
+    const { installQuota } = await import("#agent/proxy/filters/quota/filter.ts");
+    return installQuota(plane, (message) => send({ type: "quota", quota: message }));
+  });
+  const lazySubsystems = [
+    lazyFilter(plugins, async () =>
+      (await import("./plugins/start-plugins.ts")).startPlugins(plane, modules, send),
+    ),
+    lazyFilter(rls, async () =>
+      rls.install(plane, (await import("#agent/proxy/filters/rls/filter.ts")).rlsFilter),
+    ),
+    quotaTokens,
+    telemetry.tracer,
+    sets.gatewayCode,
+    datagrams.proxy,
+  ];
+  const serve = (snapshot: Snapshot): void => {
+    loop.events = Number.POSITIVE_INFINITY; // triggers a collection: the previous snapshot is garbage now
+    loop.keepalive = snapshot.keepalive;
+    modules.update(snapshot);
+    plane.swap(snapshot);
+    if (plane.isReplaced) return; // its listeners belong to the successor
+    names?.update(namesOf(snapshot));
+    const workloads = snapshot.workloads.map(({ outboundPort: port, namespace, name }) => ({
+      port,
+      workload: `${namespace}/${name}`,
+    }));
+    if (config.checksConnects) connectCheck.load().catch(bug);
+    demoPorts?.open();
+    sets.update(snapshot, workloads);
+    datagrams.update(snapshot, workloads);
+    send({ type: "serving", epoch: snapshot.epoch, version: snapshot.version });
+  };
+  const logExports = () => telemetry.logExports();
+  const loadAndServe = (snapshot: Snapshot): void => {
+    const next = (): void =>
+      logs.update(snapshot, logExports, () => {
+        serve(snapshot);
+        send({ type: "chunk_ack" });
+      });
+    const loading = loadNeeded(lazySubsystems, snapshot);
+    if (loading === undefined) next();
+    else loop.waitFor(loading).then(next).catch(fail);
+  };
+  const onSnapshotPiece = (piece: SnapshotPiece): void => {
+    const whole = assembly.add(piece);
+    if (whole === undefined) send({ type: "chunk_ack" });
+    else loadAndServe(whole);
+  };
+  return { onSnapshotPiece, quotaTokens };
+}
