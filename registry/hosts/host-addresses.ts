@@ -1,0 +1,212 @@
+// Updates each host's stored address from the source address of its active session. It rechecks
+// periodically, so that neither a lost store reply nor a short-lived machine leaves a wrong address
+// behind.
+//
+//   stable --session from another address--> moving --host is gone from the old address--> moved
+//                                              \--moved too often (flapping): the old address stays until it settles
+//                                              \--another server has its session at the old address: it stays (duplicate-sessions.ts)
+import type { SeenAt } from "#agent/api/operator/operator-api.ts";
+import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
+import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
+import type { Log } from "#agent/base/log.ts";
+import type { Candidate } from "#registry/push/clone-detector.ts";
+import type { HostRecord } from "#registry/store/store.ts";
+
+/**
+ * Rate limit on moves, because each is a config version that every agent receives. A failover or
+ * new lease needs only a few.
+ */
+export const MOVES: Budget = { burst: 4, refillMs: 120_000 };
+/** A host that exhausted its moves must stay at an address this long before it is stored. */
+export const SETTLED_MS = 30_000;
+export const CHECK_EVERY_MS = 2_000;
+/**
+ * After startup, each host gets this long to reconnect from its stored address, because a clone may
+ * connect first.
+ */
+export const RETURN_MS = 15_000;
+/**
+ * A new agent appears in the gossip pool only after its session starts. For this long, gossip
+ * silence may still concern its predecessor.
+ */
+export const POOLED_MS = 10_000;
+
+export interface ActiveSession extends Candidate {
+  /** The addresses that the machine reports as its own. */
+  readonly ownAddresses: readonly string[];
+}
+
+export interface HostAddressesDeps {
+  readonly clock: Clock;
+  readonly timers: Timers;
+  readonly log: Log;
+  /** The sessions that currently represent their hosts. */
+  activeSessions(): Iterable<ActiveSession>;
+  recordOf(host: string): Pick<HostRecord, "addresses" | "areAddressesPinned"> | undefined;
+  /** Stores the new address. Rejects if the store is unavailable. */
+  move(host: string, address: string): Promise<void>;
+  /** Whether another server has a session with the host. */
+  isElsewhere(host: string): Promise<boolean>;
+  /** Whether gossip probes to the host's stored address get no reply. */
+  isSilent(host: string): boolean;
+}
+
+interface PendingMove {
+  readonly session: ActiveSession;
+  readonly to: string;
+  /** Monotonic. */
+  readonly sinceMs: number;
+  isFailureLogged: boolean;
+}
+
+export class HostAddresses {
+  readonly #deps: HostAddressesDeps;
+  readonly #moves: KeyedRateLimiter;
+  #startedMs = Number.POSITIVE_INFINITY;
+  readonly #moving = new Map<string, PendingMove>();
+  readonly #flapping = new Map<string, SeenAt>();
+  /** When each session was first checked, on the monotonic clock. */
+  readonly #sinceMs = new WeakMap<ActiveSession, number>();
+  #timer: Timer | undefined;
+  #isStopped = false;
+
+  constructor(deps: HostAddressesDeps) {
+    this.#deps = deps;
+    this.#moves = new KeyedRateLimiter(MOVES, deps.clock);
+  }
+
+  start(): void {
+    this.#startedMs = this.#deps.clock.nowMs();
+    this.#scheduleCheck();
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+    this.#timer?.cancel();
+  }
+
+  /** The last seen address of a host whose address is flapping. */
+  flappingAddress(host: string): SeenAt | undefined {
+    return this.#flapping.get(host);
+  }
+
+  /** Reconciles the stored address with an active session. Never rejects. */
+  async reconcile(session: ActiveSession): Promise<void> {
+    const moving = this.#movingOf(session);
+    if (moving === undefined) return;
+    try {
+      await this.#settle(moving);
+    } catch (cause) {
+      // The next check retries, and shows whether the write took effect.
+      if (!moving.isFailureLogged)
+        this.#deps.log.warn("failed to store a host's new address; will retry", {
+          host: session.host,
+          address: moving.to,
+          cause: messageOf(cause),
+        });
+      moving.isFailureLogged = true;
+    }
+  }
+
+  /** The pending move of the session's host. Undefined: the stored address is correct. */
+  #movingOf(session: ActiveSession): PendingMove | undefined {
+    const { host, remoteAddress } = session;
+    const record = this.#deps.recordOf(host);
+    const [stored = ""] = record?.addresses ?? [];
+    const isUnchanged =
+      remoteAddress === undefined ||
+      record === undefined ||
+      record.areAddressesPinned ||
+      stored === remoteAddress ||
+      // The host connected from another of its own addresses. That one is used only if the stored
+      // address is unreachable.
+      (session.ownAddresses.includes(stored) && !this.#isUnreachable(session));
+    if (isUnchanged) {
+      this.#moving.delete(host);
+      if (this.#flapping.size > 0 && this.#moves.isFull(host)) this.#flapping.delete(host);
+      return undefined;
+    }
+    const before = this.#moving.get(host);
+    if (before?.session === session) return before;
+    const moving = { session, to: remoteAddress, sinceMs: this.#nowMs, isFailureLogged: false };
+    this.#moving.set(host, moving);
+    return moving;
+  }
+
+  /**
+   * Whether the stored address is unreachable by gossip, although this session's agent has had time
+   * to join the pool.
+   */
+  #isUnreachable(session: ActiveSession): boolean {
+    const sinceMs = this.#sinceMs.get(session) ?? this.#nowMs;
+    this.#sinceMs.set(session, sinceMs);
+    return this.#nowMs - sinceMs >= POOLED_MS && this.#deps.isSilent(session.host);
+  }
+
+  async #settle(moving: PendingMove): Promise<void> {
+    const { host } = moving.session;
+    const stored = this.#storedAddress(host);
+    if (stored !== undefined && !(await this.#hasLeft(moving))) return;
+    // The state may have changed during the await.
+    if (this.#moving.get(host) !== moving || this.#storedAddress(host) !== stored) return;
+    const flappingAddress = this.#flapping.get(host);
+    const isSettled = flappingAddress === undefined || this.#nowMs - moving.sinceMs >= SETTLED_MS;
+    if (!isSettled || this.#moves.take(host) > 0) {
+      this.#markFlapping(moving, stored, flappingAddress);
+      return;
+    }
+    await this.#deps.move(host, moving.to);
+    this.#moving.delete(host);
+    this.#flapping.delete(host);
+  }
+
+  /** Whether no other machine is running as this host at the stored address. */
+  async #hasLeft({ session }: PendingMove): Promise<boolean> {
+    if (this.#deps.isSilent(session.host)) return true;
+    if (this.#nowMs - this.#startedMs < RETURN_MS) return false;
+    return !(await this.#deps.isElsewhere(session.host));
+  }
+
+  #markFlapping(
+    { session, to }: PendingMove,
+    stored: string | undefined,
+    before: SeenAt | undefined,
+  ): void {
+    if (before === undefined) {
+      this.#deps.log.warn("host address is flapping; keeping the old address", {
+        host: session.host,
+        kept: stored,
+        seen: to,
+        hint: "check its network, or pin its address: `meshctl host token create --address`",
+      });
+    }
+    const sinceMs = before?.sinceMs ?? this.#deps.clock.wallMs();
+    this.#flapping.set(session.host, { address: to, sinceMs });
+  }
+
+  #storedAddress(host: string): string | undefined {
+    return this.#deps.recordOf(host)?.addresses[0];
+  }
+
+  #scheduleCheck(): void {
+    this.#timer = this.#deps.timers.after(CHECK_EVERY_MS, () => void this.#check());
+  }
+
+  async #check(): Promise<void> {
+    const activeSessions = new Map(
+      [...this.#deps.activeSessions()].map((session) => [session.host, session]),
+    );
+    for (const host of this.#moving.keys())
+      if (!activeSessions.has(host)) this.#moving.delete(host);
+    for (const host of this.#flapping.keys())
+      if (!activeSessions.has(host) && this.#moves.isFull(host)) this.#flapping.delete(host);
+    for (const session of activeSessions.values())
+      if (this.#movingOf(session) !== undefined) await this.reconcile(session);
+    if (!this.#isStopped) this.#scheduleCheck();
+  }
+
+  get #nowMs(): number {
+    return this.#deps.clock.nowMs();
+  }
+}
