@@ -5,6 +5,7 @@
 // and only then connect to the config server. The first three steps work without any server.
 
 import { availableParallelism } from "node:os";
+import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { SeededRandom } from "./base/clock.ts";
 import { Lazy } from "./base/lazy.ts";
 import { err } from "./base/result.ts";
@@ -29,7 +30,7 @@ import { LazyPlugins } from "./control/plugins/lazy-plugins.ts";
 import { LazyQuotas } from "./control/session/lazy-quotas.ts";
 import { shutDown } from "./control/shutdown.ts";
 import { HostRevocations } from "./control/state/host-revocations.ts";
-import { AGENT_VERSION, type AgentOptions } from "./control/state/options.ts";
+import { AGENT_VERSION } from "./control/state/options.ts";
 import { Subsystems } from "./control/state/subsystem.ts";
 import { subsystemsOf } from "./control/subsystems.ts";
 import { DataThreads } from "./control/supervisor/data-threads.ts";

@@ -2,8 +2,8 @@
 // loaded only when it runs, so that `meshctl agent` and operator commands do not pay for each
 // other's code.
 
+import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { processTerminal } from "./base/terminal.ts";
-import type { AgentOptions } from "./options/agent-options.ts";
 import type { ApplyOptions, Programs, RedirectVerb } from "./options/programs.ts";
 import { TOKEN_MEMFD_NAME, withoutToken } from "./token-argument.ts";
 

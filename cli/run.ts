@@ -1,7 +1,7 @@
 // The command table of `meshctl`, and the one place that turns errors into messages and exit codes:
 // 0 for success, 1 for a failure or differences found, 2 for a usage error or a failed `diff`.
 
-import { Command, CommanderError } from "commander";
+import { Command, CommanderError, type CommandUnknownOpts } from "commander";
 import { stackOf } from "#agent/base/errors.ts";
 import { CommandFailure, EXIT_FAILED, EXIT_USAGE } from "./base/failure.ts";
 import type { Terminal } from "./base/terminal.ts";
@@ -166,7 +166,10 @@ function programOf(cli: CommandContext): Command {
 /** The help of all commands, for generated documents. No command runs, so none needs a context. */
 export const meshctlHelp = (): CommandHelp => helpOf(programOf({} as CommandContext));
 
-const treeOf = (command: Command): Command[] => [command, ...command.commands.flatMap(treeOf)];
+const treeOf = (command: CommandUnknownOpts): CommandUnknownOpts[] => [
+  command,
+  ...command.commands.flatMap(treeOf),
+];
 
 /** The top-level error handler: prints the error and resolves to the exit code. */
 export async function reportFailure(error: unknown, terminal: Terminal): Promise<number> {

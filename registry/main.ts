@@ -3,10 +3,12 @@
 
 import { existsSync } from "node:fs";
 import { resolve } from "node:path";
+import type { OptionValues } from "#agent/api/options/option-table.ts";
+import { type SERVER_OPTIONS, TRUST_DOMAIN_DEFAULT } from "#agent/api/options/server-options.ts";
 import { isTrustDomain } from "#agent/api/schema/spiffe.ts";
 import { SERVER_GOSSIP_PORT } from "#agent/api/session/gossip.ts";
 import { SERVER_PORT } from "#agent/api/session/session.ts";
-import { LineLog, type LogLevel } from "#agent/base/log.ts";
+import { LineLog } from "#agent/base/log.ts";
 import { SystemdStatus } from "#agent/control/admin/systemd-status.ts";
 import type { ConsulAccess } from "#agent/io/consul/access.ts";
 import { hostAddresses } from "#agent/os/host/host-facts.ts";
@@ -17,36 +19,20 @@ import { collectOnGrowth } from "#agent/os/sys/memory.ts";
 import { enableFetchCas } from "#agent/os/tls/trust/fetch-cas.ts";
 import type { RegistryConfig, RegistryDeps } from "./core/config.ts";
 import { VaultClient, VaultRejection } from "./credentials/vault/vault-client.ts";
-import { type VaultOptions, vaultConfigOf } from "./credentials/vault/vault-config.ts";
+import { vaultConfigOf } from "./credentials/vault/vault-config.ts";
 import { requestCa, type VaultCaConfig } from "./credentials/vault/vault-pki.ts";
 import { isHost, ServerNames, splitAdvertised } from "./http/server-names.ts";
 import { MESH_SECRET_FILE, openMeshKeys } from "./keys/mesh-secret.ts";
 import { startRegistry } from "./registry.ts";
 import type { MigrationSummary } from "./store/migrate.ts";
 
-export interface ServerOptions extends VaultOptions {
-  readonly stateDir: string;
-  /** ADDRESS:PORT or [ADDRESS6]:PORT; default every address, port 15010. */
-  readonly listen?: string;
-  /** Default: this host's addresses, or its name if it has none. */
-  readonly advertise?: readonly string[];
-  readonly trustDomain?: string;
-  readonly outboundPolicy?: "allow_any" | "registry_only";
-  readonly isNewEpoch?: boolean;
-  readonly certificateLifetimeMs?: number;
-  readonly returnGraceMs?: number;
-  /** Directory of file:// modules and of pull secrets. Absent: both are rejected. */
-  readonly pluginDir?: string | undefined;
+export interface ServerOptions extends OptionValues<typeof SERVER_OPTIONS> {
   /** The Consul that stores the mesh's state. Default: the embedded store. */
   readonly consul?: ConsulAccess | undefined;
-  /** YAML file that lists the discovery sources (platforms) to watch. */
-  readonly sources?: string;
   /** All given options, as the lines of an options file. A backup stores them. */
   readonly optionLines?: readonly string[];
-  readonly logLevel?: LogLevel;
 }
 
-export const TRUST_DOMAIN_DEFAULT = "mesh.local";
 /** Time allowed at shutdown to close sessions and flush the store. */
 const STOP_MAX_MS = 10_000;
 
@@ -57,7 +43,7 @@ const STOP_MAX_MS = 10_000;
 export async function runServer(options: ServerOptions): Promise<number> {
   enableFetchCas();
   const clock = systemClock();
-  const log = new LineLog(options.logLevel ?? "info", {
+  const log = new LineLog(options.logLevel, {
     write: (line) => process.stderr.write(line),
     wallMs: () => clock.wallMs(),
   });
@@ -106,8 +92,8 @@ export async function runServer(options: ServerOptions): Promise<number> {
  * It opens no socket and does not touch the state directory. Rejects with an error that names the option.
  */
 export async function loadServerConfig(options: ServerOptions): Promise<RegistryConfig> {
-  const { advertise = [], trustDomain = TRUST_DOMAIN_DEFAULT, sources } = options;
-  const listen = parseListen(options.listen ?? `[::]:${SERVER_PORT}`);
+  const { advertise, trustDomain = TRUST_DOMAIN_DEFAULT, sources } = options;
+  const listen = parseListen(options.listen);
   for (const name of advertise) splitAdvertised(name);
   if (!isTrustDomain(trustDomain))
     throw new Error(`--trust-domain ${trustDomain}: use only a-z, 0-9, ".", "-" and "_"`);
@@ -123,11 +109,11 @@ export async function loadServerConfig(options: ServerOptions): Promise<Registry
     advertise,
     trustDomain,
     ...(options.outboundPolicy === undefined ? {} : { outboundPolicy: options.outboundPolicy }),
-    isNewEpoch: options.isNewEpoch ?? false,
+    isNewEpoch: options.isNewEpoch,
     ...(options.certificateLifetimeMs === undefined
       ? {}
       : { certificateLifetimeMs: options.certificateLifetimeMs }),
-    ...(options.returnGraceMs === undefined ? {} : { returnGraceMs: options.returnGraceMs }),
+    returnGraceMs: options.returnGraceMs,
     ...(consul === undefined ? {} : { consul }),
     ...(sources === undefined ? {} : { sources: await readSources(sources) }),
     vault: vaultOf(options, trustDomain),
@@ -189,7 +175,7 @@ function commandDeps(): RegistryDeps {
 
 /** The commands of `meshctl ca`, for the server that runs with these options. */
 export async function openCa(options: ServerOptions) {
-  const { stateDir, trustDomain, advertise = [] } = options;
+  const { stateDir, trustDomain, advertise } = options;
   const { CaCommands } = await import("./ca/ca-commands.ts");
   return new CaCommands({
     switchToOwnerOf,
@@ -215,7 +201,7 @@ export async function openCa(options: ServerOptions) {
 function vaultOf(options: ServerOptions, trustDomain: string): VaultCaConfig | undefined {
   const vault = vaultConfigOf(options);
   if (vault === undefined) return undefined;
-  const names = new ServerNames(options.advertise ?? [], hostAddresses).certify();
+  const names = new ServerNames(options.advertise, hostAddresses).certify();
   return { ...vault, trustDomain, names };
 }
 

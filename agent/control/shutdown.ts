@@ -1,13 +1,14 @@
 // The agent's graceful shutdown: fails readiness, keeps serving for the shutdown delay, stops the
 // subsystems, drains the connections, and then closes the admin listeners and threads. Before a
 // restart, systemd stores the relays.
+
+import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { GATEWAY_SHUTDOWN_DELAY_MS } from "#agent/api/session/admin.ts";
 import type { Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { OPEN_CONNECTIONS_SLOT, type Slots } from "#agent/base/slots.ts";
 import type { Notifier } from "#agent/os/process/sd-notify.ts";
 import { isUnitStopping } from "#agent/os/process/unit-job.ts";
-import type { AgentOptions } from "./state/options.ts";
 import type { Subsystems } from "./state/subsystem.ts";
 import type { Components } from "./subsystems.ts";
 import { MOVE_LIMIT_MS } from "./upgrade/relay-moves.ts";

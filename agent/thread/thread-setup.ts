@@ -1,11 +1,12 @@
 // Allocates the memory that the data threads share, and builds each thread's startup configuration.
+
+import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { MESH_PORT } from "#agent/api/schema/constants.ts";
 import type { Random } from "#agent/base/clock.ts";
 import { SharedSlots } from "#agent/base/slots.ts";
 import type { HostDns } from "#agent/control/host/resolver-watcher.ts";
 import { GIVEN_CHALLENGES, GIVEN_CREDENTIALS } from "#agent/control/identity/gateway-secrets.ts";
 import {
-  type AgentOptions,
   CONTAINER_PORT,
   DNS_PORT,
   HOST_LISTENER_PORT,

@@ -1,4 +1,5 @@
 // The error that ends a command, with a remedy and an exit code. cli/run.ts prints it.
+import type { Result } from "#agent/base/result.ts";
 
 export const EXIT_FAILED = 1;
 export const EXIT_USAGE = 2;
@@ -17,3 +18,9 @@ export class CommandFailure extends Error {
 
 export const usage = (message: string, hint?: string): CommandFailure =>
   new CommandFailure(message, hint, EXIT_USAGE);
+
+/** Returns the value, or throws the error as a usage error. */
+export function orUsage<T>(result: Result<T, string>): T {
+  if (result.ok) return result.value;
+  throw usage(result.error);
+}

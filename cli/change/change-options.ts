@@ -3,27 +3,17 @@ import { type Command, Option } from "commander";
 import { parseDuration } from "#agent/api/schema/duration.ts";
 import { isStageDuration, STAGE_RANGE } from "#agent/api/staging/staged-change.ts";
 import { usage } from "#cli/base/failure.ts";
-import type { OutputOptions, ServerOptions } from "#cli/client/command-context.ts";
+import { contextOption, type OptionsOf, outputOption } from "#cli/client/command-context.ts";
 
-export interface ChangeOptions extends OutputOptions, ServerOptions {
-  readonly dryRun?: true;
-  readonly yes?: true;
-  readonly force?: true;
-  readonly staged?: true;
-  readonly prediction: boolean;
-  readonly now?: true;
-  /** In milliseconds. */
-  readonly stageDuration?: number;
-  /** Timeout in milliseconds, or true for the default. */
-  readonly wait?: number | true;
-}
+/** `stageDuration` and `wait` are in milliseconds. */
+export type ChangeOptions = OptionsOf<typeof withChangeOptions>;
 
 /** Replies to a prompt in advance. It never overrides a check: that is `--force`. */
-export const withYes = (command: Command): Command =>
-  command.option("-y, --yes", "confirm the change without a prompt");
+export const yesOption = () => new Option("-y, --yes", "confirm the change without a prompt");
 
-export const withChangeOptions = (command: Command): Command =>
-  withYes(command)
+export const withChangeOptions = (command: Command) =>
+  command
+    .addOption(yesOption())
     .option("--dry-run", "validate on the server and show the changes, without storing them")
     .option(
       "--force",
@@ -52,7 +42,9 @@ export const withChangeOptions = (command: Command): Command =>
       "--wait [duration]",
       "wait until all connected agents have applied the change, for at most this long (default: 30s)",
       parseWait,
-    );
+    )
+    .addOption(outputOption())
+    .addOption(contextOption());
 
 function parseWait(text: string): number {
   const parsed = parseDuration(text);

@@ -1,26 +1,25 @@
 // Builds the change of `apply` and `diff` from files, with kubectl's options for an ApplySet.
-import type { Command } from "commander";
+import type { Command, OptionValues } from "commander";
 import { APPLY_SET_NAME } from "#agent/api/operator/apply-set.ts";
 import type { ApplySetRequest } from "#agent/api/operator/operator-api.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import {
   type CommandContext,
   clientOf,
-  type FileOptions,
+  filenameOption,
+  type OptionsOf,
+  recursiveOption,
   type ServerOptions,
-  withFiles,
 } from "#cli/client/command-context.ts";
 import { readValidFiles } from "#cli/commands/resource-files.ts";
 import type { Change } from "./change-flow.ts";
 
-export interface FileChangeOptions extends FileOptions, ServerOptions {
-  readonly applyset?: string;
-  readonly prune?: true;
-  readonly forceConflicts?: true;
-}
+type FileChangeOptions = OptionsOf<typeof withFileChange<Record<never, never>>> & ServerOptions;
 
-export const withFileChange = (command: Command): Command =>
-  withFiles(command)
+export const withFileChange = <Options extends OptionValues>(command: Command<[], Options>) =>
+  command
+    .addOption(filenameOption())
+    .addOption(recursiveOption())
     .option("--applyset <name>", "make the resources members of this named set")
     .option("--prune", "delete the members of the set that the files no longer contain")
     .option("--force-conflicts", "take over resources that belong to another set");

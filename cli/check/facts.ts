@@ -1,5 +1,7 @@
 // The inputs of `meshctl check`, all read at one time (read-facts.ts). A fact that could not be
 // read carries the reason, which a check reports instead of skipping it.
+
+import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import type { AgentCertificate, AgentStatus } from "#agent/api/session/admin.ts";
 import type { MembersResponse } from "#agent/api/session/gossip.ts";
 import type { JoinToken } from "#agent/api/session/session.ts";
@@ -7,7 +9,6 @@ import type { Result } from "#agent/base/result.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { AS_ROOT, type NotChecked } from "#cli/host/finding.ts";
 import type { HostFiles } from "#cli/host/state.ts";
-import type { AgentOptions } from "#cli/options/agent-options.ts";
 import type { KernelGap, RedirectDryRun, RedirectOutcome } from "#cli/options/programs.ts";
 import type { CallerFacts } from "./reading/callers.ts";
 import type { Firewall } from "./reading/firewall.ts";

@@ -2,6 +2,7 @@
 // as not checked, and delays nothing.
 import { existsSync } from "node:fs";
 import { join } from "node:path";
+import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { parseJoinToken } from "#agent/api/session/join-token.ts";
 import type { JoinToken } from "#agent/api/session/session.ts";
 import { messageOf } from "#agent/base/errors.ts";
@@ -11,10 +12,9 @@ import { CommandFailure, usage } from "#cli/base/failure.ts";
 import { VERSION } from "#cli/base/version.ts";
 import { AdminClient, StaleAdminSocket } from "#cli/client/admin-client.ts";
 import type { CommandContext } from "#cli/client/command-context.ts";
-import type { NotChecked } from "#cli/host/finding.ts";
-import { AS_ROOT } from "#cli/host/finding.ts";
+import { AS_ROOT, type NotChecked } from "#cli/host/finding.ts";
 import { type HostFiles, readHostFiles } from "#cli/host/state.ts";
-import { type AgentOptions, parseAgentOptions } from "#cli/options/agent-options.ts";
+import { parseAgentOptions } from "#cli/options/agent-options.ts";
 import type { RedirectOutcome } from "#cli/options/programs.ts";
 import { isRoot, usesNssResolve } from "#cli/service/system.ts";
 import type { AgentFacts, Facts, Probed } from "./facts.ts";

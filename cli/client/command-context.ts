@@ -25,11 +25,17 @@ export interface CommandContext {
 
 export type AddCommand = (program: Command, cli: CommandContext) => void;
 
+/** The options of the command that `Define` returns. */
+export type OptionsOf<Define extends (parent: never) => { opts(): unknown }> = ReturnType<
+  ReturnType<Define>["opts"]
+>;
+
 export interface ServerOptions {
   readonly context?: string;
 }
-export const withServer = (command: Command): Command =>
-  command.option("--context <name>", "context to use (default: the current context)");
+export const contextOption = () =>
+  new Option("--context <name>", "context to use (default: the current context)");
+
 export function contextOf({ terminal }: CommandContext, { context }: ServerOptions): Context {
   const chosen = chooseContext(terminal.env, context);
   const storeRoot = (caPem: string): void => {
@@ -71,28 +77,25 @@ export function clientOf(cli: CommandContext, options: ServerOptions): ServerCli
 export interface OutputOptions {
   readonly output: Format;
 }
-export const withOutput = (command: Command): Command =>
-  command.addOption(
-    new Option("-o, --output <format>", `output format: ${alternatives(FORMATS)}`)
-      .argParser(parseFormat)
-      .default("table"),
-  );
+export const outputOption = () =>
+  new Option("-o, --output <format>", `output format: ${alternatives(FORMATS)}`)
+    .argParser(parseFormat)
+    .default<Format>("table");
 
 export interface FileOptions {
   readonly filename: readonly string[];
   readonly recursive?: true | undefined;
 }
-export const withFiles = (command: Command): Command =>
-  withFilenames(command).option(
-    "-R, --recursive",
-    "also read the subdirectories of each directory",
-  );
-export const withFilenames = (command: Command): Command =>
-  command.addOption(
-    new Option(
-      "-f, --filename <path>",
-      "file or directory to read, or - for standard input; repeatable",
-    )
-      .argParser<readonly string[]>((path, before) => [...(before ?? []), path])
-      .default([]),
-  );
+export const recursiveOption = () =>
+  new Option("-R, --recursive", "also read the subdirectories of each directory");
+export const filenameOption = () =>
+  new Option(
+    "-f, --filename <path>",
+    "file or directory to read, or - for standard input; repeatable",
+  )
+    .argParser(collect)
+    .default<readonly string[]>([]);
+
+/** The parser of a repeatable option. */
+export const collect = (text: string, before: readonly string[] = []): readonly string[] =>
+  before.concat(text);

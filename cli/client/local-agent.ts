@@ -1,9 +1,16 @@
 // Decides whether a command queries this host's agent or the config server.
+
 import { existsSync } from "node:fs";
+import { Option } from "commander";
 import { ADMIN_SOCKET } from "#agent/api/session/admin.ts";
 import { AdminClient } from "./admin-client.ts";
 import type { CommandContext, ServerOptions } from "./command-context.ts";
 import { contextName } from "./contexts.ts";
+
+export const adminOption = () =>
+  new Option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`);
+export const agentOption = () =>
+  new Option("--agent", "query this host's agent instead of the config server");
 
 export interface AdminOptions {
   readonly admin?: string;

@@ -14,7 +14,7 @@ export const addCompletion: AddCommand = (program, { terminal }) => {
       "Prints a script that completes meshctl's commands and options. The .deb and .rpm packages already install it for bash and zsh.",
     )
     .argument("<shell>", "name of the shell: bash or zsh")
-    .action((shell: string) => terminal.out(completionScript(helpOf(program), shell)));
+    .action((shell) => terminal.out(completionScript(helpOf(program), shell)));
   examples(
     command,
     "source <(meshctl completion bash)",

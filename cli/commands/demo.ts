@@ -9,11 +9,7 @@ export const addDemo: AddCommand = (program, { setExitCode }) => {
     .summary("run a demo mesh on this machine")
     .description(
       "Runs a config server, five hosts and a bookstore app on this Linux machine, until Ctrl-C. Without root, the hosts are loopback addresses.",
-    )
-    .action(async (args: string[]) => {
-      const { demo } = await import("#cli/demo/command.ts");
-      setExitCode(await demo(args));
-    });
+    );
   withRawOptions(command, [
     ["--registry <where>", "store for the mesh's state: embedded or consul (default: embedded)"],
     [
@@ -21,6 +17,9 @@ export const addDemo: AddCommand = (program, { setExitCode }) => {
       "runtime of the config server and the agents: bun, deno or mixed (default: bun)",
     ],
     ["--keep", "after a failure, leave everything running until Ctrl-C"],
-  ]);
+  ]).action(async (args) => {
+    const { demo } = await import("#cli/demo/command.ts");
+    setExitCode(await demo(args));
+  });
   examples(command, "meshctl demo", "meshctl demo --registry consul");
 };

@@ -1,6 +1,6 @@
 // `meshctl version`: prints the version of this executable.
 import { COMMIT, VERSION } from "#cli/base/version.ts";
-import { type AddCommand, type OutputOptions, withOutput } from "#cli/client/command-context.ts";
+import { type AddCommand, outputOption } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { print } from "#cli/output/output.ts";
 
@@ -8,13 +8,13 @@ export const addVersion: AddCommand = (program, { terminal }) => {
   const command = program
     .command("version")
     .summary("print the version and the commit")
-    .action(({ output }: OutputOptions) =>
+    .addOption(outputOption())
+    .action(({ output }) =>
       print(terminal, output, { version: VERSION, commit: COMMIT }, () => ({
         columns: [],
         rows: [],
         empty: `meshctl ${VERSION} (${COMMIT})`,
       })),
     );
-  withOutput(command);
   examples(command, "meshctl version", "meshctl version -o json");
 };

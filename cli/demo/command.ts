@@ -2,17 +2,11 @@
 import { Command, Option } from "commander";
 import { ownCommand } from "#agent/io/own-command.ts";
 import { servePart } from "./parts/parts.ts";
-import { runSession, type SessionOptions } from "./session.ts";
+import { runSession } from "./session.ts";
 import { tour } from "./tour.ts";
 
-export interface DemoOptions {
-  readonly keep?: boolean;
-  readonly registry: SessionOptions["registry"];
-  readonly runtime: SessionOptions["runtime"];
-}
-
 /** Adds the options that `meshctl demo` shares with the check in test/demo/. */
-export const addDemoOptions = (command: Command): Command =>
+export const addDemoOptions = (command: Command) =>
   command
     .addOption(
       new Option("--registry <where>", "the store for the mesh's state")
@@ -34,7 +28,7 @@ export async function demo(args: readonly string[]): Promise<number> {
       "Run five hosts, a bookstore and a mesh on this machine (Linux), until Ctrl-C. Without root the hosts are loopback addresses.",
     )
     .addHelpText("after", "\nExamples:\n  meshctl demo\n  meshctl demo --registry consul")
-    .action(async ({ keep = false, registry, runtime }: DemoOptions) => {
+    .action(async ({ keep = false, registry, runtime }) => {
       code = await runSession({
         meshctl: ownCommand(),
         isCheck: false,
@@ -47,7 +41,7 @@ export async function demo(args: readonly string[]): Promise<number> {
     });
   command
     .command("part <name> <input>", { hidden: true })
-    .action((name: string, input: string) => servePart(name, input));
+    .action((name, input) => servePart(name, input));
   await command.parseAsync([...args], { from: "user" });
   return code;
 }

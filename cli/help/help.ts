@@ -1,6 +1,6 @@
 // Gives every command's `--help` one style, and exposes the same texts as data. The man pages, the
 // shell completions and the command reference are generated from that data.
-import { type Command, Option } from "commander";
+import { type Command, type CommandUnknownOpts, Option } from "commander";
 
 /** An argument or option as the help shows it, such as `--ttl <duration>`, and its description. */
 export type HelpEntry = readonly [term: string, text: string];
@@ -21,10 +21,13 @@ export interface CommandHelp {
   readonly commands: readonly CommandHelp[];
 }
 
-const EXAMPLES = new WeakMap<Command, readonly string[]>();
+const EXAMPLES = new WeakMap<CommandUnknownOpts, readonly string[]>();
 
 /** Adds examples to the command's help. */
-export function examples(command: Command, ...lines: readonly string[]): Command {
+export function examples(
+  command: CommandUnknownOpts,
+  ...lines: readonly string[]
+): CommandUnknownOpts {
   EXAMPLES.set(command, lines);
   return command.addHelpText("after", `\nExamples:\n${lines.map((l) => `  ${l}`).join("\n")}`);
 }
@@ -33,7 +36,7 @@ export function examples(command: Command, ...lines: readonly string[]): Command
  * For a command with its own parser. The action receives the raw arguments, and the help lists
  * `options`.
  */
-export const withRawOptions = (command: Command, options: readonly HelpEntry[]): Command =>
+export const withRawOptions = (command: Command, options: readonly HelpEntry[]) =>
   command
     .allowUnknownOption()
     .argument("[options...]")
@@ -45,7 +48,7 @@ export const withRawOptions = (command: Command, options: readonly HelpEntry[]):
 const HELP_OPTION = ["-h, --help", "show this help"] as const;
 
 /** Applies the common style. Call it after the command's subcommands were added. */
-export function styleHelp(command: Command): void {
+export function styleHelp(command: CommandUnknownOpts): void {
   const summary = command.summary();
   if (command.description() === "")
     command.description(`${summary.charAt(0).toUpperCase()}${summary.slice(1)}.`);
@@ -72,7 +75,7 @@ export const alternatives = (words: readonly string[]): string =>
   words.join(", ").replace(/, (?=[^,]*$)/, " or ");
 
 /** The help of a command and of all its subcommands. */
-export function helpOf(command: Command): CommandHelp {
+export function helpOf(command: CommandUnknownOpts): CommandHelp {
   const help = command.createHelp();
   return {
     name: nameOf(command),
@@ -92,7 +95,7 @@ export function helpOf(command: Command): CommandHelp {
   };
 }
 
-const nameOf = (command: Command): string =>
+const nameOf = (command: CommandUnknownOpts): string =>
   command.parent === null ? command.name() : `${nameOf(command.parent)} ${command.name()}`;
 
 /** The command, followed by all its subcommands, depth first. */

@@ -3,9 +3,9 @@ import { afterAll, expect, test } from "bun:test";
 import { chmodSync, existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import type { ServerOptions } from "#registry/main.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
 import { parseAgentOptions } from "./agent-options.ts";
-import type { ServerOptions } from "./programs.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "im-config-"));
 afterAll(() => rmSync(directory, { recursive: true }));
@@ -21,8 +21,7 @@ test("an option file sets the same options as the command line, and the command 
   );
   const options = parseAgentOptions(["--config", path, "--metrics", "127.0.0.1:1"]);
   expect(options).toMatchObject({
-    metricsAddress: "127.0.0.1",
-    metricsPort: 1,
+    metricsListener: { address: "127.0.0.1", port: 1 },
     dns: false,
     mode: "all",
     excludePorts: [22, 23],
@@ -154,11 +153,24 @@ test("the server's command line overrides its option file, option by option", as
     advertise,
     logLevel: "warn" as const,
     isNewEpoch: false,
+    listen: "[::]:15010",
+    returnGraceMs: 7 * 86_400_000,
     optionLines: expect.arrayContaining(["advertise b.example", "log-level warn"]),
     registry: "embedded" as const,
   };
-  expect(seen).toEqual([
+  expect<unknown>(seen).toEqual([
     { ...both, stateDir: "/srv/a" },
     { ...both, stateDir: "/srv/b" },
   ]);
+});
+
+test("the command line extends a list of the file, for the agent and the server", async () => {
+  const args = ["--config", file("default-deny-ports 1-2"), "--default-deny-ports", "3-4"];
+  expect(parseAgentOptions(args).defaultDenyPorts.join(" ")).toBe("3,4 1,2");
+  const seen: ServerOptions[] = [];
+  const programs = { server: (options: ServerOptions) => Promise.resolve(seen.push(options)) };
+  await meshctl(["server", "--config", file("advertise a"), "--advertise", "b", "--new-epoch"], {
+    programs,
+  });
+  expect(seen).toMatchObject([{ advertise: ["b", "a"], isNewEpoch: true }]);
 });

@@ -5,36 +5,72 @@
 //   # /etc/ironmesh/agent.conf
 //   metrics 10.0.0.5:15020
 //   no-dns
+
 import { readFileSync, statSync } from "node:fs";
+import {
+  type GivenOptions,
+  isSwitch,
+  type OptionRow,
+  optionName,
+} from "#agent/api/options/option-table.ts";
 import { usage } from "#cli/base/failure.ts";
 
 const FILE_BYTES_MAX = 65_536;
 const LINE = /^([a-z][a-z0-9-]*)(?:\s+(\S.*))?$/;
 
-/** Converts the file to command-line arguments. Throws with the line number for an invalid line. */
-export function argsOfConfigFile(path: string): string[] {
-  return read(path)
-    .split("\n")
-    .flatMap((text, index) => {
-      const line = text.trim();
-      if (line === "" || line.startsWith("#")) return [];
-      const [, name, value] = LINE.exec(line) ?? [];
-      if (name === undefined)
-        throw usage(
-          `${path}:${index + 1}: ${JSON.stringify(line.slice(0, 80))} is not an option`,
-          "write `name value`, as on the command line without the dashes, or `# a comment`",
-        );
-      // A template that fails to expand its line breaks would otherwise hide options inside a path or a name.
-      if (line.includes("\\n"))
-        throw usage(
-          `${path}:${index + 1}: the line contains a literal \\n`,
-          "write each option on its own line",
-        );
-      if (name === "config" || name === "check-config")
-        throw usage(`${path}:${index + 1}: a file of options cannot name another one`);
-      return value === undefined ? [`--${name}`] : [`--${name}=${value}`];
-    });
+/** Adds the options of the file, if there is one. `typed` overrides a value, and leads a list. */
+export function withConfigFile(
+  rows: readonly OptionRow[],
+  typed: GivenOptions,
+  path: string | undefined,
+): GivenOptions {
+  if (path === undefined) return typed;
+  const merged = { ...splitLines(rows, read(path).split("\n"), path) };
+  for (const [name, texts] of Object.entries(typed)) {
+    const stored = merged[name] ?? [];
+    merged[name] = rowOf(rows, name)?.isRepeatable ? [...texts, ...stored] : [...stored, ...texts];
+  }
+  return merged;
 }
+
+/** Throws a usage error with `origin` and the line number, for a line that is not in `rows`. */
+export function splitLines(
+  rows: readonly OptionRow[],
+  lines: readonly string[],
+  origin: string,
+): GivenOptions {
+  const given: Record<string, readonly string[]> = {};
+  for (const [index, text] of lines.entries()) {
+    const line = text.trim();
+    if (line === "" || line.startsWith("#")) continue;
+    const place = `${origin}:${index + 1}`;
+    const [, name = "", value] = LINE.exec(line) ?? [];
+    // A template that fails to expand its line breaks would otherwise hide options inside a path or a name.
+    if (line.includes("\\n"))
+      throw usage(`${place}: the line contains a literal \\n`, "write each option on its own line");
+    if (name === "config" || name === "check-config")
+      throw usage(`${place}: a file of options cannot name another one`);
+    const row = rowOf(rows, name);
+    if (row === undefined)
+      throw usage(
+        `${place}: ${JSON.stringify(name || line.slice(0, 80))} is not an option`,
+        "write `name value`, as --help lists it but without the dashes, or `# a comment`",
+      );
+    if (isSwitch(row) !== (value === undefined))
+      throw usage(`${place}: write \`${row.flags.slice(2)}\``);
+    given[name] = (given[name] ?? []).concat(value ?? []);
+  }
+  return given;
+}
+
+/** The reverse of splitLines(). */
+export const optionLines = (given: GivenOptions): string[] =>
+  Object.entries(given).flatMap(([name, texts]) =>
+    texts.length === 0 ? name : texts.map((text) => `${name} ${text}`),
+  );
+
+const rowOf = (rows: readonly OptionRow[], name: string) =>
+  rows.find((row) => optionName(row) === name);
 
 function read(path: string): string {
   try {

@@ -1,4 +1,6 @@
 // The options of `meshctl server` for Consul. Consul's environment variables give their defaults.
+import type { OptionValues } from "#agent/api/options/option-table.ts";
+import type { STORE_OPTIONS } from "#agent/api/options/server-options.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import {
   CONSUL_OPTIONS,
@@ -9,15 +11,7 @@ import {
 } from "#agent/io/consul/access.ts";
 import { usage } from "#cli/base/failure.ts";
 
-export interface ConsulOptions {
-  readonly registry?: "embedded" | "consul";
-  readonly consulAddress?: string;
-  readonly consulTokenFile?: string;
-  readonly consulCaFile?: string;
-  readonly consulCertFile?: string;
-  readonly consulKeyFile?: string;
-  readonly consulTlsServerName?: string;
-}
+type ConsulOptions = Partial<OptionValues<typeof STORE_OPTIONS>>;
 
 /** Undefined for the embedded store, which ignores the environment. Throws a usage error. */
 export function consulOf(options: ConsulOptions, env: Environment): ConsulAccess | undefined {

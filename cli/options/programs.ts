@@ -1,83 +1,14 @@
 // The interface from the CLI to the agent, the server and the redirect. cli/main.ts wires them in,
-// and each is loaded only when it runs. The types are declared here, because cli/ may not import
-// the agent's or the registry's wiring.
+// and each is loaded only when it runs. Other files of cli/ may import only the server's types.
+
 import type { PluginTestReport, Sample } from "#agent/api/extensions/plugin-samples.ts";
-import type { BackupSummary } from "#agent/api/operator/restore.ts";
-import type { NewCa } from "#agent/api/operator/rotation.ts";
+import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Problem, Result } from "#agent/base/result.ts";
-import type { ConsulAccess } from "#agent/io/consul/access.ts";
-import type { AgentOptions } from "./agent-options.ts";
+import type * as server from "#registry/main.ts";
+import type { ServerOptions } from "#registry/main.ts";
 
-export interface ServerOptions {
-  readonly stateDir: string;
-  readonly listen?: string;
-  readonly advertise?: readonly string[];
-  readonly trustDomain?: string;
-  readonly outboundPolicy?: "allow_any" | "registry_only";
-  readonly isNewEpoch?: boolean;
-  readonly certificateLifetimeMs?: number;
-  readonly returnGraceMs?: number;
-  readonly pluginDir?: string;
-  /** Undefined: the embedded store. */
-  readonly consul?: ConsulAccess | undefined;
-  readonly vaultAddress?: string;
-  readonly vaultCaFile?: string;
-  readonly vaultNamespace?: string;
-  readonly vaultPkiMount?: string;
-  readonly vaultTtl?: string;
-  readonly vaultTokenFile?: string;
-  readonly vaultRoleId?: string;
-  readonly vaultSecretIdFile?: string;
-  readonly vaultApproleMount?: string;
-  readonly sources?: string;
-  /** All given options, as the lines of an options file. A backup stores them. */
-  readonly optionLines?: readonly string[];
-  readonly logLevel?: "error" | "warn" | "info" | "debug";
-}
-
-export interface MigrationResult {
-  readonly version: number;
-  readonly resources: number;
-  readonly hosts: number;
-}
-
-export interface InstalledIntermediate {
-  readonly isChanged: boolean;
-  readonly subject: string;
-  readonly trustDomain: string;
-  readonly notAfterMs: number;
-  readonly warnings: readonly string[];
-}
-
-interface CheckedCa {
-  readonly ca: NewCa;
-  readonly warnings: readonly string[];
-}
-
-/** See registry/ca/ca-commands.ts. */
-interface CaCommands {
-  csr(): Promise<string>;
-  import(directory: string): Promise<InstalledIntermediate>;
-  readNewCa(directory: string): Promise<CheckedCa>;
-  requestNewCa(): Promise<CheckedCa>;
-  createNewCa(rootKeyFile: string | undefined, isRootKeyOnline: boolean): Promise<CheckedCa>;
-  moveRootKey(file: string): void;
-  renew(rootKeyFile: string): Promise<InstalledIntermediate>;
-}
-
-/** See registry/backup/backup-file.ts and restore-state.ts. */
-interface Backups {
-  createKey(): Promise<{ readonly recipient: string; readonly identityText: string }>;
-  write(file: string, recipients: readonly string[], archive: Uint8Array): Promise<BackupSummary>;
-  read(
-    file: string,
-    identityFile: string,
-  ): Promise<{
-    readonly summary: BackupSummary;
-    restore(options: ServerOptions): Promise<boolean>;
-  }>;
-}
+type Server = typeof server;
 
 export type JoinOutcome =
   | { readonly ok: true; readonly value: { readonly host: string; readonly trustDomain: string } }
@@ -130,9 +61,9 @@ export interface Programs {
   /** Replaces the mesh secret, and resolves with its file. */
   rotateSecret(options: ServerOptions): Promise<string>;
   /** Moves the mesh's state from the embedded store to Consul. */
-  migrate(options: ServerOptions): Promise<MigrationResult>;
-  backups(): Promise<Backups>;
-  ca(options: ServerOptions): Promise<CaCommands>;
+  migrate(options: ServerOptions): ReturnType<Server["migrateServer"]>;
+  backups(): ReturnType<Server["openBackups"]>;
+  ca(options: ServerOptions): ReturnType<Server["openCa"]>;
   /** `choice` is for group tokens: see NameChoice in agent/control/identity/join.ts. */
   join(
     token: string,

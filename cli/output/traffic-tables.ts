@@ -31,7 +31,7 @@ function parseWindow(text: string): number {
   return Number(digits) * SECONDS[(unit ?? "s") as keyof typeof SECONDS];
 }
 
-export const windowOption = (seconds: number): Option =>
+export const windowOption = (seconds: number) =>
   new Option("-w, --window <time>", "time window of the figures, from 10s to 1h")
     .argParser(parseWindow)
     .default(seconds, `${seconds}s`);

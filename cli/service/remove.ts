@@ -3,12 +3,12 @@
 
 import { existsSync, readdirSync, rmdirSync, rmSync, statSync } from "node:fs";
 import { dirname } from "node:path";
+import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { WORKLOAD_API_DIR } from "#agent/api/security/svid.ts";
 import { GATEWAY_SHUTDOWN_DELAY_MS, LOG_DIR } from "#agent/api/session/admin.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { AdminClient, StaleAdminSocket } from "#cli/client/admin-client.ts";
-import type { AgentOptions } from "#cli/options/agent-options.ts";
 import { stagingOf } from "./first-boot.ts";
 import { isPackaged } from "./packaged.ts";
 import { isSystemdHost, restartResolved, run, runOrFail } from "./system.ts";

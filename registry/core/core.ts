@@ -230,7 +230,7 @@ const pluginAdmission =
     }).run();
   };
 
-/** Joins the gossip pool as a member. `meshctl members` shows this member's view. */
+/** Joins the gossip pool as a member. `meshctl host members` shows this member's view. */
 async function joinPool(
   { gossipPort: port, listen }: RegistryConfig,
   hub: Hub,

@@ -20,8 +20,7 @@ import {
   type SelfResponse,
 } from "#agent/api/session/session.ts";
 import { ROOTS_PATH, type RootsResponse } from "#agent/api/session/trust.ts";
-import type { Clock, Timers } from "#agent/base/clock.ts";
-import { BACKDATE_MS } from "#agent/base/clock.ts";
+import { BACKDATE_MS, type Clock, type Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import type { CertificateLog } from "#registry/audit/certificate-log.ts";

@@ -2,6 +2,9 @@
 // powered off (ADR 55). The certificate proves which host it was. The checks on whether it may be
 // that host again are stricter than for a valid certificate. A certificate that a wrong clock dated
 // in the future is treated alike (ADR 96).
+
+import { SERVER_OPTIONS } from "#agent/api/options/server-options.ts";
+import { durationMs } from "#agent/api/schema/duration.ts";
 import { BACKDATE_MS, type Clock } from "#agent/base/clock.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { type CertificateFacts, readCertificate, verifyChain } from "#agent/pki/verify-chain.ts";
@@ -12,7 +15,7 @@ import type { Peer } from "#registry/http/peer.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import { type HostRecord, memberSince, type Store } from "#registry/store/store.ts";
 
-export const RETURN_GRACE_DEFAULT_MS = 7 * 86_400_000;
+export const RETURN_GRACE_DEFAULT_MS = durationMs(SERVER_OPTIONS.returnGraceMs.default);
 /**
  * After startup, running hosts get this long to reconnect first, so that a clone cannot beat them.
  */

@@ -2,7 +2,6 @@
 // machine (ADR 43). A clone can report before its session exposes it, from another of its
 // addresses, or to another server. So the sender must show a link to the host.
 import type { Clock, Timers } from "#agent/base/clock.ts";
-import { ipFamily } from "#agent/base/net/ip-text.ts";
 import type { Candidate, CloneDetector } from "#registry/push/clone-detector.ts";
 import type { HostRecord } from "#registry/store/store.ts";
 import { RETURN_MS } from "./host-addresses.ts";

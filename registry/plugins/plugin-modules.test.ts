@@ -25,6 +25,7 @@ import { testServerPem } from "#test/support/security/test-pki.ts";
 import { apiRequest, type Credentials } from "#test/support/server/config-server-client.ts";
 import { TestConsul } from "#test/support/server/consul.ts";
 import { GroupServer } from "#test/support/server/group-server.ts";
+import { serverOptions } from "#test/support/server/server-options.ts";
 
 const root = mkdtempSync(join(tmpdir(), "ironmesh-modules-"));
 const [stateDir, pluginDir] = [join(root, "state"), join(root, "plugins")];
@@ -229,11 +230,13 @@ fullTierTest()(
     const consul = await TestConsul.start();
     const more = { consul: { url: consul.url } };
     await server.close();
-    await migrateServer({
-      stateDir,
-      consul: { url: consul.url },
-      trustDomain: "mesh.test",
-    });
+    await migrateServer(
+      serverOptions({
+        stateDir,
+        consul: { url: consul.url },
+        trustDomain: "mesh.test",
+      }),
+    );
     await start(more);
     cpSync(join(stateDir, "ca"), join(root, "two/ca"), { recursive: true });
     const other = await GroupServer.start(join(root, "two"), more);

@@ -17,11 +17,13 @@ import type { HostReport, TaskProblemsReport } from "#agent/api/session/host-rep
 import type { RecordingQuery } from "#agent/api/session/recordings.ts";
 import type { RevocationsReply } from "#agent/api/session/revocations.ts";
 import type { ServerList } from "#agent/api/session/server-list.ts";
-import type { AgentMessage, ServerMessage, StorageReport } from "#agent/api/session/session.ts";
 import {
+  type AgentMessage,
   CLONE_CLOSE_CODE,
   NOT_ENTITLED_CLOSE_CODE,
   SESSION_PROTOCOL,
+  type ServerMessage,
+  type StorageReport,
 } from "#agent/api/session/session.ts";
 import type { Tap, TapResult } from "#agent/api/session/taps.ts";
 import type { TrustUpdate } from "#agent/api/session/trust.ts";

@@ -9,8 +9,7 @@ import type { EdgeReport } from "#agent/api/session/edges.ts";
 import type { RecordingQuery } from "#agent/api/session/recordings.ts";
 import { RESTORE_CLOSE_CODE } from "#agent/api/session/restore.ts";
 import type { ServerList } from "#agent/api/session/server-list.ts";
-import type { StorageReport } from "#agent/api/session/session.ts";
-import { cloneReason } from "#agent/api/session/session.ts";
+import { cloneReason, type StorageReport } from "#agent/api/session/session.ts";
 import type { Tap, TapResult } from "#agent/api/session/taps.ts";
 import type { TrustUpdate } from "#agent/api/session/trust.ts";
 import {

@@ -1,4 +1,5 @@
 // Tests the migration of a mesh from the embedded store to a real Consul.
+
 import { expect } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -10,6 +11,7 @@ import { type Registry, startRegistry } from "#registry/registry.ts";
 import { skipFileIf } from "#test/support/base/skip-file.ts";
 import { apiRequest } from "#test/support/server/config-server-client.ts";
 import { lacksConsul, TestConsul } from "#test/support/server/consul.ts";
+import { serverOptions } from "#test/support/server/server-options.ts";
 
 const { afterAll, beforeAll, test } = skipFileIf(lacksConsul());
 const TRUST_DOMAIN = "mesh.test";
@@ -64,7 +66,9 @@ const contents = (registry: Registry, operator: string) =>
     }),
   );
 const migrate = () =>
-  migrateServer({ stateDir, trustDomain: TRUST_DOMAIN, consul: { url: consul.url } });
+  migrateServer(
+    serverOptions({ stateDir, trustDomain: TRUST_DOMAIN, consul: { url: consul.url } }),
+  );
 
 test("a mesh migrates to Consul completely, and neither store starts an empty mesh beside it", async () => {
   await expect(migrate()).rejects.toThrow("no mesh to move");

@@ -26,33 +26,31 @@ import { MODULE_TABLE, sqliteModules } from "./modules/sqlite-modules.ts";
 import { QUOTA_SCHEMA, SqliteQuotas } from "./quota/sqlite.ts";
 import { isBefore, StoreRolledBack } from "./rollback.ts";
 import { SqliteState } from "./sqlite-state.ts";
-import type {
-  Access,
-  AccessChange,
-  Allocation,
-  Commit,
-  HostRecord,
-  JoinVerdict,
-  MeshState,
-  OperatorRecord,
-  Position,
-  RevocationChange,
-  SealedSecret,
-  Store,
-  TokenRecord,
-  TokenRefusal,
-  TokenUse,
-} from "./store.ts";
 import {
+  type Access,
+  type AccessChange,
   type AccessRows,
+  type Allocation,
+  type Commit,
   DEAD_TOKEN_RETENTION_MS,
   type EditsRewrite,
+  type HostRecord,
   hostOfUse,
+  type JoinVerdict,
   keyOf,
   keyText,
+  type MeshState,
   type OnNewEpoch,
   type OperatorAccess,
+  type OperatorRecord,
+  type Position,
+  type RevocationChange,
+  type SealedSecret,
+  type Store,
   StoreDiskFault,
+  type TokenRecord,
+  type TokenRefusal,
+  type TokenUse,
   UNDO_CHANGES_MAX,
 } from "./store.ts";
 

@@ -43,6 +43,7 @@ import {
 import { lacksConsul, TestConsul } from "#test/support/server/consul.ts";
 import { type StoreConsul, startStoreConsul } from "#test/support/server/consul-cluster.ts";
 import { sample } from "#test/support/server/reporting-mesh.ts";
+import { serverOptions } from "#test/support/server/server-options.ts";
 
 const { afterAll, beforeAll, test } = skipFileIf(lacksConsul());
 const TRUST_DOMAIN = "mesh.test";
@@ -71,7 +72,7 @@ beforeAll(async () => {
   mkdirSync(join(root, "two"), { mode: 0o700 });
   cpSync(join(root, "one/ca"), join(root, "two/ca"), { recursive: true });
   // It then has its own intermediate, and no root key.
-  const ca = await openCa({ stateDir: join(root, "two") });
+  const ca = await openCa(serverOptions({ stateDir: join(root, "two") }));
   ca.moveRootKey(join(root, "root-key.pem"));
   await ca.renew(join(root, "root-key.pem"));
   second = await start(join(root, "two"));

@@ -1,15 +1,9 @@
 // `npm start -- --check`: starts the demo from dist/meshctl and runs its end-to-end check. The executable does not contain the check.
 import { resolve } from "node:path";
 import { Command, InvalidArgumentError, Option } from "commander";
-import { addDemoOptions, type DemoOptions } from "#cli/demo/command.ts";
+import { addDemoOptions } from "#cli/demo/command.ts";
 import { runSession } from "#cli/demo/session.ts";
 import { runChecks, STEP_NUMBERS } from "./checks/run-checks.ts";
-
-interface CheckArgs extends DemoOptions {
-  readonly part?: readonly number[];
-  readonly powerLosses: number;
-  readonly consulAway: number;
-}
 
 function parseParts(text: string): readonly number[] {
   const parts = text.split(",").map(Number);
@@ -44,7 +38,7 @@ const command = addDemoOptions(new Command("npm start -- --check"))
       .argParser(parseUpTo(600))
       .default(1),
   );
-const args = command.parse().opts<CheckArgs>();
+const args = command.parse().opts();
 const { registry, runtime } = args;
 const effort = { powerLosses: args.powerLosses, consulOutageSeconds: args.consulAway };
 const parts =

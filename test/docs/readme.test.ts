@@ -4,9 +4,9 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { TRUST_DOMAIN_DEFAULT } from "#agent/api/options/server-options.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
-import { TRUST_DOMAIN_DEFAULT } from "#registry/main.ts";
 import { type Registry, startRegistry } from "#registry/registry.ts";
 import { README_BLOCKS, README_WALK } from "./readme.ts";
 

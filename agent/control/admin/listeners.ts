@@ -29,8 +29,7 @@ export interface AdminListenersConfig {
   readonly adminSocket: string;
   /** Group that may use the admin socket. Default: the agent's own group. */
   readonly adminGroup: string | undefined;
-  readonly metricsAddress: string;
-  readonly metricsPort: number;
+  readonly metricsListener: { readonly address: string; readonly port: number };
 }
 
 const RETRY_MS = 5_000;
@@ -106,14 +105,14 @@ export class AdminListeners {
    * unaffected.
    */
   #listenForMetrics(tries = 0): void {
-    const { metricsAddress, metricsPort } = this.#config;
+    const { address, port } = this.#config.metricsListener;
     try {
-      this.#listening.set("metrics", listenOn(metricsAddress, metricsPort));
+      this.#listening.set("metrics", listenOn(address, port));
       if (tries > 0) void this.serve();
     } catch (error) {
       if (tries === 0) {
         const isInUse = error instanceof CannotListen && error.code === "EADDRINUSE";
-        if (!isInUse || isListenerOf(process.getuid?.() ?? 0, metricsPort)) throw error;
+        if (!isInUse || isListenerOf(process.getuid?.() ?? 0, port)) throw error;
         this.#deps.log.error("metrics port is in use; retrying", { reason: error.message });
       }
       this.#retry = this.#deps.timers.after(RETRY_MS, () => this.#listenForMetrics(tries + 1));

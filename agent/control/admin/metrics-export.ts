@@ -1,5 +1,7 @@
 // Exports an agent's metrics by Prometheus scrape and OTLP push. Each path loads its code on first
 // use, so unused ones cost nothing.
+
+import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import type { AgentStatus, AgentWarning } from "#agent/api/session/admin.ts";
 import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
@@ -7,7 +9,6 @@ import { Serial } from "#agent/base/serial.ts";
 import type { Control } from "#agent/control/control.ts";
 import type { OutputCerts } from "#agent/control/identity/output-certs.ts";
 import type { HostRevocations } from "#agent/control/state/host-revocations.ts";
-import type { AgentOptions } from "#agent/control/state/options.ts";
 import type { ThreadKeys } from "#agent/control/supervisor/thread-messages.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
 import type { AgentFacts } from "#agent/observe/metrics/agent-metrics.ts";

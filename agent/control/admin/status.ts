@@ -1,4 +1,6 @@
 // Collects the agent's status from its components, and provides the data behind the admin API.
+
+import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import type { AgentStatus } from "#agent/api/session/admin.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { OPEN_CONNECTIONS_SLOT, type Slots } from "#agent/base/slots.ts";
@@ -7,7 +9,7 @@ import type { Control } from "#agent/control/control.ts";
 import type { GossipPool } from "#agent/control/gossip/gossip-pool.ts";
 import type { DnsCache } from "#agent/control/host/dns-cache.ts";
 import type { HostComponents } from "#agent/control/host/host-components.ts";
-import { AGENT_VERSION, type AgentOptions } from "#agent/control/state/options.ts";
+import { AGENT_VERSION } from "#agent/control/state/options.ts";
 import type { Subsystems } from "#agent/control/state/subsystem.ts";
 import type { DataThreads } from "#agent/control/supervisor/data-threads.ts";
 import type { UpgradeCoordinator } from "#agent/control/upgrade/coordinator.ts";

@@ -1,9 +1,9 @@
 // Wires the components that watch and configure the host: resolvers, the redirect, port conflicts,
 // containers, task networks and readiness probes.
 
+import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import type { Clock, Random, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
-import type { AgentOptions } from "#agent/control/state/options.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
 import { ContainerCgroups } from "#agent/os/host/container-cgroups.ts";
 import { watchContainers } from "#agent/os/host/container-names.ts";

@@ -1,12 +1,12 @@
 // Manages the host's redirect in the agent: applies the rules of each version, and renews the lease
 // that captures DNS only while the agent is alive.
 
+import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { MESH_PORT } from "#agent/api/schema/constants.ts";
 import type { AgentStatus, AgentWarning } from "#agent/api/session/admin.ts";
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import {
-  type AgentOptions,
   CONTAINER_PORT,
   DNS_PORT,
   guardPipe,

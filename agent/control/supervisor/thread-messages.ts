@@ -1,6 +1,7 @@
 // The messages between the main thread and a data thread, and a data thread's startup
 // configuration.
 
+import type { HttpOptions } from "#agent/api/options/agent-options.ts";
 import type { RecordingQuery } from "#agent/api/session/recordings.ts";
 import type { Tap } from "#agent/api/session/taps.ts";
 import type { CallRecord } from "#agent/api/telemetry/recorded-calls.ts";
@@ -8,7 +9,6 @@ import type { LogFields } from "#agent/base/log.ts";
 import type { SessionRekey } from "#agent/base/net/datagrams.ts";
 import type { DemoHostConfig } from "#agent/base/net/demo-address.ts";
 import type { OriginalDestination } from "#agent/base/net/net.ts";
-import type { HttpOptions } from "#agent/control/state/options.ts";
 import type { FileContent } from "#agent/io/state-files.ts";
 import type { HeartbeatPlan } from "#agent/membership/heartbeats.ts";
 import type { AccessLogMode } from "#agent/observe/logs/access-log.ts";

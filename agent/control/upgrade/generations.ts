@@ -1,11 +1,12 @@
 // Wires both sides of the old-process protocol (ADR 80). An agent first supervises older processes.
 // After its own upgrade, it takes its configuration from its successor.
+
+import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import type { Clock, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err, ok } from "#agent/base/result.ts";
 import { reasonsOf } from "#agent/control/config/applier.ts";
 import type { Control } from "#agent/control/control.ts";
-import type { AgentOptions } from "#agent/control/state/options.ts";
 import type { DataThreads } from "#agent/control/supervisor/data-threads.ts";
 import { connectForLines, listenForLines, socketsIn } from "#agent/os/files/line-socket.ts";
 import { signalProcess } from "#agent/os/process/builds.ts";

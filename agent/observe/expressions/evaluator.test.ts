@@ -2,9 +2,9 @@
 // compares their results with Envoy's.
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
+import { TRUST_DOMAIN_DEFAULT } from "#agent/api/options/server-options.ts";
 import { recordedCall } from "#agent/base/format/logged-call.ts";
 import { UNKNOWN_PARTY } from "#agent/observe/metrics/request-metrics.ts";
-import { TRUST_DOMAIN_DEFAULT } from "#registry/main.ts";
 import { Evaluator } from "./evaluator.ts";
 
 const from = (account: string) => ({

@@ -16,7 +16,7 @@ const CONTAINERS = 15_007;
 const DNS = 15_053;
 
 export function agentPorts(facts: Facts): readonly AgentPort[] {
-  const { dns, redirect, metricsPort, metricsAddress } = facts.options;
+  const { dns, redirect, metricsListener: metrics } = facts.options;
   const tcp = (purpose: string, port: number, on: AgentPort["on"]): AgentPort => ({
     purpose,
     port,
@@ -27,7 +27,7 @@ export function agentPorts(facts: Facts): readonly AgentPort[] {
   const certificates = filesOf(facts)?.certificates;
   const isCertified = ({ identity }: { readonly identity: string }): boolean =>
     certificates === undefined || certificates.some((one) => one.identity === identity);
-  const isLoopback = metricsAddress.startsWith("127.") || metricsAddress === "::1";
+  const isLoopback = metrics.address.startsWith("127.") || metrics.address === "::1";
   return [
     tcp("outbound", HOST_LISTENER, "loopback"),
     tcp("inbound", INBOUND, "all"),
@@ -36,7 +36,7 @@ export function agentPorts(facts: Facts): readonly AgentPort[] {
     ...(dns && redirect !== "none" ? [tcp("DNS", DNS, "loopback")] : []),
     tcp("gossip", GOSSIP_PORT, "all"),
     { purpose: "gossip", protocol: "udp", port: GOSSIP_PORT, on: "all" },
-    ...(metricsPort === 0 ? [] : [tcp("metrics", metricsPort, isLoopback ? "loopback" : "all")]),
+    ...(metrics.port === 0 ? [] : [tcp("metrics", metrics.port, isLoopback ? "loopback" : "all")]),
     ...(agentOf(facts)?.snapshot?.workloads ?? [])
       .filter(isCertified)
       .map((workload) =>

@@ -5,10 +5,10 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
+  contextOption,
   type OutputOptions,
+  outputOption,
   type ServerOptions,
-  withOutput,
-  withServer,
 } from "#cli/client/command-context.ts";
 import { reportConfirmations, withdrawnGrantWarning } from "#cli/client/confirmations.ts";
 import { examples } from "#cli/help/help.ts";
@@ -31,19 +31,35 @@ export const addRevoke: AddCommand = (ca, cli) => {
       "--reissue",
       "keep the grants, so that the host gets new certificates; for a leaked key",
     )
-    .action((host: string, accounts: readonly string[], options: Options) =>
-      revoke(cli, host, accounts.map(parseAccount), options),
-    );
-  examples(
-    withServer(withOutput(command)),
-    "meshctl ca revoke vm1",
-    "meshctl ca revoke vm1 default/ratings --reissue",
-  );
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action((host, accounts, options) => revoke(cli, host, accounts.map(parseAccount), options));
+  examples(command, "meshctl ca revoke vm1", "meshctl ca revoke vm1 default/ratings --reissue");
   const list = ca
     .command("revocations")
     .summary("list the revocations, and the hosts that enforce them")
-    .action((options: Options) => listRevocations(cli, options));
-  examples(withServer(withOutput(list)), "meshctl ca revocations");
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action(async (options) => {
+      const client = clientOf(cli, options);
+      const { revocations } = await client.revocations();
+      const hosts = await reportConfirmations(client, cli.terminal);
+      await print(cli.terminal, options.output, { revocations, ...hosts }, () => ({
+        columns: ["host", "service account", "reason", "revoked", "listed until", "returned by"],
+        rows: revocations.map(
+          ({ host, account = "all", reason, atMs, expiresHour, returnedBy = "-" }) => [
+            host,
+            account,
+            reason,
+            new Date(atMs).toISOString(),
+            new Date(expiresHour * HOUR_MS).toISOString(),
+            returnedBy,
+          ],
+        ),
+        empty: "no certificate is revoked",
+      }));
+    });
+  examples(list, "meshctl ca revocations");
 };
 
 async function revoke(
@@ -76,25 +92,5 @@ async function revoke(
     columns: [],
     rows: [],
     empty: `revoked ${serviceAccounts.join(", ")} on ${host}`,
-  }));
-}
-
-async function listRevocations(cli: CommandContext, options: Options): Promise<void> {
-  const client = clientOf(cli, options);
-  const { revocations } = await client.revocations();
-  const hosts = await reportConfirmations(client, cli.terminal);
-  await print(cli.terminal, options.output, { revocations, ...hosts }, () => ({
-    columns: ["host", "service account", "reason", "revoked", "listed until", "returned by"],
-    rows: revocations.map(
-      ({ host, account = "all", reason, atMs, expiresHour, returnedBy = "-" }) => [
-        host,
-        account,
-        reason,
-        new Date(atMs).toISOString(),
-        new Date(expiresHour * HOUR_MS).toISOString(),
-        returnedBy,
-      ],
-    ),
-    empty: "no certificate is revoked",
   }));
 }

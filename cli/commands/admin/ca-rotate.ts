@@ -1,18 +1,21 @@
 // Implements `meshctl ca rotate`. The servers drive the rotation: this command starts and watches it.
+
 import { type Command, Option } from "commander";
 import {
   ROTATION_PHASES,
   type RotationRequest,
   type RotationStatus,
 } from "#agent/api/operator/rotation.ts";
+import { SERVER_OPTIONS } from "#agent/api/options/server-options.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
-import type { CommandContext } from "#cli/client/command-context.ts";
+import type { AddCommand, CommandContext, OptionsOf } from "#cli/client/command-context.ts";
 import { localAccess } from "#cli/client/contexts.ts";
 import { ServerClient } from "#cli/client/server-client.ts";
 import { examples } from "#cli/help/help.ts";
-import type { ServerOptions } from "#cli/options/programs.ts";
 import { clean } from "#cli/output/output.ts";
+import type { ServerOptions } from "#registry/main.ts";
+import { caCommand, readCaOptions } from "./ca-command.ts";
 
 const POLL_MS = 500;
 /** The command stops watching after its server has been unavailable for this long. */
@@ -22,73 +25,76 @@ const NAMES_MAX = 10;
 const START = ["cacerts", "vault", "rootKeyOut", "builtIn", "compromised", "pause"];
 const RESUME = "the servers continue the rotation: watch it with `meshctl ca rotate --resume`";
 
-interface RotateOptions {
-  readonly cacerts?: string;
-  readonly vault?: boolean;
-  readonly rootKeyOut?: string;
-  readonly builtIn?: boolean;
-  readonly compromised?: boolean;
-  readonly pause?: boolean;
-  readonly resume?: boolean;
-  readonly abort?: boolean;
-  readonly status?: boolean;
-  readonly skip?: readonly string[];
-}
-
 type Call = (request?: RotationRequest) => Promise<RotationStatus>;
 
-export function defineRotate(
-  command: Command,
-  cli: CommandContext,
-  serverOf: (command: Command) => Promise<ServerOptions>,
-): void {
-  const options: readonly (readonly [flags: string, help: string, conflicts: string[]])[] = [
-    ["--cacerts <dir>", "rotate to your own CA, from a directory as for `meshctl ca import`", []],
-    [
-      "--vault",
-      "rotate to the root of the Vault in the server's options",
-      ["cacerts", "rootKeyOut", "builtIn"],
-    ],
-    [
-      "--root-key-out <file>",
-      "create a built-in root, and write its key only to this new file",
-      ["cacerts"],
-    ],
-    [
-      "--built-in",
-      "create a built-in root whose key stays on the servers (default, if this server has a root key)",
-      ["cacerts", "rootKeyOut"],
-    ],
-    [
-      "--compromised",
-      "distrust the old root at once, which interrupts traffic and revokes all tokens and sessions",
-      [],
-    ],
-    ["--pause", "print the new root, and only distribute it until --resume", ["compromised"]],
-    ["--resume", "continue and watch the running rotation", START],
-    ["--skip <host...>", "continue the running rotation without these hosts", START],
-    ["--abort", "return to the old root, unless it is already retired", [...START, "resume"]],
-    [
-      "--status",
-      "print the phase and all hosts that lag, and exit",
-      [...START, "resume", "skip", "abort"],
-    ],
-  ];
-  for (const [flags, help, conflicts] of options)
-    command.addOption(new Option(flags, help).conflicts(conflicts));
-  command
+const defineRotate = (ca: Command) =>
+  caCommand(ca, "rotate", SERVER_OPTIONS.advertise)
     .summary("move the mesh to a new root")
     .description(
       "Distributes a new root, renews all certificates under it, and retires the old root. Each phase waits for all hosts. Run it on one running config server. The servers continue if you interrupt the command.",
     )
-    .action(async (given: RotateOptions, own: Command) => rotate(cli, await serverOf(own), given));
+    .option("--cacerts <dir>", "rotate to your own CA, from a directory as for `meshctl ca import`")
+    .addOption(
+      new Option("--vault", "rotate to the root of the Vault in the server's options").conflicts([
+        "cacerts",
+        "rootKeyOut",
+        "builtIn",
+      ]),
+    )
+    .addOption(
+      new Option(
+        "--root-key-out <file>",
+        "create a built-in root, and write its key only to this new file",
+      ).conflicts(["cacerts"]),
+    )
+    .addOption(
+      new Option(
+        "--built-in",
+        "create a built-in root whose key stays on the servers (default, if this server has a root key)",
+      ).conflicts(["cacerts", "rootKeyOut"]),
+    )
+    .option(
+      "--compromised",
+      "distrust the old root at once, which interrupts traffic and revokes all tokens and sessions",
+    )
+    .addOption(
+      new Option("--pause", "print the new root, and only distribute it until --resume").conflicts([
+        "compromised",
+      ]),
+    )
+    .addOption(new Option("--resume", "continue and watch the running rotation").conflicts(START))
+    .addOption(
+      new Option("--skip <host...>", "continue the running rotation without these hosts").conflicts(
+        START,
+      ),
+    )
+    .addOption(
+      new Option("--abort", "return to the old root, unless it is already retired").conflicts([
+        ...START,
+        "resume",
+      ]),
+    )
+    .addOption(
+      new Option("--status", "print the phase and all hosts that lag, and exit").conflicts([
+        ...START,
+        "resume",
+        "skip",
+        "abort",
+      ]),
+    );
+type RotateOptions = OptionsOf<typeof defineRotate>;
+
+export const addRotate: AddCommand = (ca, cli) => {
+  const command = defineRotate(ca).action(async (given, own) =>
+    rotate(cli, await readCaOptions(cli, own), given),
+  );
   examples(
     command,
     "meshctl ca rotate",
     "meshctl ca rotate --cacerts ./cacerts",
     "meshctl ca rotate --skip vm-7",
   );
-}
+};
 
 async function rotate(
   cli: CommandContext,

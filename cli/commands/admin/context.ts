@@ -1,11 +1,5 @@
 // Implements `meshctl auth context`: lists, switches and removes the logins stored on this machine.
-import {
-  type AddCommand,
-  type OutputOptions,
-  type ServerOptions,
-  withOutput,
-  withServer,
-} from "#cli/client/command-context.ts";
+import { type AddCommand, contextOption, outputOption } from "#cli/client/command-context.ts";
 import {
   chooseContext,
   contextName,
@@ -33,7 +27,8 @@ const addList: AddCommand = (context, { terminal }) => {
   const command = context
     .command("list")
     .summary("list the contexts, and mark the one in use")
-    .action(({ output }: OutputOptions) => {
+    .addOption(outputOption())
+    .action(({ output }) => {
       const inUse = contextName(terminal.env);
       const all = Object.entries(readContexts(contextsFile(terminal.env)).contexts).map(
         ([name, { server, token }]) => ({
@@ -54,7 +49,7 @@ const addList: AddCommand = (context, { terminal }) => {
         empty: `no contexts; ${LOGIN_HINT}`,
       }));
     });
-  examples(withOutput(command), "meshctl auth context list");
+  examples(command, "meshctl auth context list");
 };
 
 const addUse: AddCommand = (context, { terminal }) => {
@@ -62,7 +57,7 @@ const addUse: AddCommand = (context, { terminal }) => {
     .command("use")
     .summary("make a context the current one")
     .argument("<name>", "name of the context")
-    .action((name: string) => {
+    .action((name) => {
       const { env } = terminal;
       const { server } = chooseContext(env, name);
       const file = contextsFile(env);
@@ -77,13 +72,15 @@ const addUse: AddCommand = (context, { terminal }) => {
 };
 
 const addSetServer: AddCommand = (context, { terminal }) => {
-  const command = withServer(context.command("set-server"))
+  const command = context
+    .command("set-server")
+    .addOption(contextOption())
     .summary("set a new address of a context's config server")
     .description(
       "Verifies that the server at the URL has the context's CA. The token stays the same.",
     )
     .argument("<url>", "https URL of the config server")
-    .action(async (text: string, options: ServerOptions) => {
+    .action(async (text, options) => {
       const { env } = terminal;
       const url = parseServerUrl(text);
       (await dialServer(url, chooseContext(env, options.context).caPem)).destroy();
@@ -102,7 +99,7 @@ const addRemove: AddCommand = (context, { terminal }) => {
       "Removes a context and its token from this machine, without contacting the server. The token stays valid: `meshctl auth logout` ends a session, and `meshctl auth operator revoke` revokes an operator token.",
     )
     .argument("<name>", "name of the context")
-    .action((name: string) => {
+    .action((name) => {
       chooseContext(terminal.env, name);
       const file = contextsFile(terminal.env);
       const { current, contexts } = readContexts(file);

@@ -6,10 +6,10 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
+  contextOption,
   type OutputOptions,
+  outputOption,
   type ServerOptions,
-  withOutput,
-  withServer,
 } from "#cli/client/command-context.ts";
 import { reportConfirmations, withdrawnGrantWarning } from "#cli/client/confirmations.ts";
 import { examples } from "#cli/help/help.ts";
@@ -35,8 +35,20 @@ export const addGrant: AddCommand = (program, cli) => {
     .command("list")
     .summary("list the service accounts of each host")
     .argument("[host]", "show only this host")
-    .action((host: string | undefined, options: GrantOptions) => listGrants(cli, host, options));
-  withServer(withOutput(list));
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action(async (host, options) => {
+      const { hosts } = await clientOf(cli, options).grants();
+      const selected = hosts.filter((one) => host === undefined || one.host === host);
+      await print(cli.terminal, options.output, selected, () => ({
+        columns: ["host", "service accounts"],
+        rows: selected.map((one) => [one.host, one.serviceAccounts.join(", ") || "-"]),
+        empty:
+          host === undefined
+            ? "no host has joined yet; `meshctl host token create --host NAME` invites one"
+            : `no host ${JSON.stringify(host)} has joined`,
+      }));
+    });
   examples(list, "meshctl host grant list", "meshctl host grant list db-1 -o json");
   for (const change of ["add", "remove", "set"] as const) {
     const command = grant
@@ -47,30 +59,14 @@ export const addGrant: AddCommand = (program, cli) => {
         change === "set" ? "[accounts...]" : "<accounts...>",
         "service accounts, as NAMESPACE/ACCOUNT, or ACCOUNT for the namespace `default`",
       )
-      .action((host: string, accounts: readonly string[], options: GrantOptions) =>
+      .addOption(outputOption())
+      .addOption(contextOption())
+      .action((host, accounts, options) =>
         changeGrant(cli, host, { change, serviceAccounts: accounts.map(parseAccount) }, options),
       );
-    withServer(withOutput(command));
     examples(command, `meshctl host grant ${change} db-1 default/ratings`);
   }
 };
-
-async function listGrants(
-  cli: CommandContext,
-  host: string | undefined,
-  options: GrantOptions,
-): Promise<void> {
-  const { hosts } = await clientOf(cli, options).grants();
-  const selected = hosts.filter((one) => host === undefined || one.host === host);
-  await print(cli.terminal, options.output, selected, () => ({
-    columns: ["host", "service accounts"],
-    rows: selected.map((one) => [one.host, one.serviceAccounts.join(", ") || "-"]),
-    empty:
-      host === undefined
-        ? "no host has joined yet; `meshctl host token create --host NAME` invites one"
-        : `no host ${JSON.stringify(host)} has joined`,
-  }));
-}
 
 async function changeGrant(
   cli: CommandContext,

@@ -3,12 +3,9 @@ import { labelsText } from "#agent/api/summary.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import {
   type AddCommand,
-  type CommandContext,
   clientOf,
-  type OutputOptions,
-  type ServerOptions,
-  withOutput,
-  withServer,
+  contextOption,
+  outputOption,
 } from "#cli/client/command-context.ts";
 import { removalText } from "#cli/commands/host-settings.ts";
 import { examples } from "#cli/help/help.ts";
@@ -20,58 +17,56 @@ import {
 } from "#cli/output/host-text.ts";
 import { print, shortDuration } from "#cli/output/output.ts";
 
-type Options = OutputOptions & ServerOptions;
-
 export const addHostDescribe: AddCommand = (host, cli) => {
   const command = host
     .command("describe")
     .summary("show one host's state, Workloads and service accounts")
     .argument("<host>", "name of the host")
-    .action((name: string, options: Options) => describeHost(cli, name, options));
-  examples(withServer(withOutput(command)), "meshctl host describe vm1");
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action(async (name, options) => {
+      const client = clientOf(cli, options);
+      const [{ hosts }, mesh, grants, { members }] = await Promise.all([
+        client.hosts(),
+        client.status(),
+        client.grants(),
+        client.members(),
+      ]);
+      const [view, status] = [
+        hosts.find((one) => one.name === name),
+        mesh.hosts.find((one) => one.name === name),
+      ];
+      if (view === undefined || status === undefined)
+        throw new CommandFailure(
+          `there is no host ${JSON.stringify(name)}`,
+          "`meshctl host list` shows all hosts",
+        );
+      const serviceAccounts = grants.hosts.find((one) => one.host === name)?.serviceAccounts ?? [];
+      const gossip = members.find((one) => one.name === name)?.status;
+      const { labels, workloads, group, removeAfterMs, disconnectedMs } = view;
+      const absence = disconnectedMs === undefined ? "" : `, for ${shortDuration(disconnectedMs)}`;
+      const nowMs = cli.terminal.nowMs();
+      const value = { ...status, ...view, serviceAccounts, gossip };
+      await print(cli.terminal, options.output, value, () => ({
+        columns: [],
+        rows: [
+          ["name", name],
+          ["address", status.address ?? "-"],
+          ["connected", status.isConnected ? "yes" : `no${absence}`],
+          ["gossip", gossip ?? "-"],
+          ["agent", status.agentVersion ?? "-"],
+          ["config version", configVersionText(status, mesh)],
+          ["certificate", certificateText(status, nowMs)],
+          ["labels", labelsText(labels)],
+          ["workloads", workloads.join(", ") || "-"],
+          ["service accounts", serviceAccounts.join(", ") || "-"],
+          ["group", group === undefined ? "-" : `${group.name} (token ${group.tokenId})`],
+          ["remove after", removalText(removeAfterMs)],
+          ...configProblems(status).map((text) => ["problem", text]),
+          ...hostWarnings(status, nowMs).map((text) => ["warning", text]),
+        ],
+        empty: "",
+      }));
+    });
+  examples(command, "meshctl host describe vm1");
 };
-
-async function describeHost(cli: CommandContext, name: string, options: Options): Promise<void> {
-  const client = clientOf(cli, options);
-  const [{ hosts }, mesh, grants, { members }] = await Promise.all([
-    client.hosts(),
-    client.status(),
-    client.grants(),
-    client.members(),
-  ]);
-  const [view, status] = [
-    hosts.find((one) => one.name === name),
-    mesh.hosts.find((one) => one.name === name),
-  ];
-  if (view === undefined || status === undefined)
-    throw new CommandFailure(
-      `there is no host ${JSON.stringify(name)}`,
-      "`meshctl host list` shows all hosts",
-    );
-  const serviceAccounts = grants.hosts.find((one) => one.host === name)?.serviceAccounts ?? [];
-  const gossip = members.find((one) => one.name === name)?.status;
-  const { labels, workloads, group, removeAfterMs, disconnectedMs } = view;
-  const absence = disconnectedMs === undefined ? "" : `, for ${shortDuration(disconnectedMs)}`;
-  const nowMs = cli.terminal.nowMs();
-  const value = { ...status, ...view, serviceAccounts, gossip };
-  await print(cli.terminal, options.output, value, () => ({
-    columns: [],
-    rows: [
-      ["name", name],
-      ["address", status.address ?? "-"],
-      ["connected", status.isConnected ? "yes" : `no${absence}`],
-      ["gossip", gossip ?? "-"],
-      ["agent", status.agentVersion ?? "-"],
-      ["config version", configVersionText(status, mesh)],
-      ["certificate", certificateText(status, nowMs)],
-      ["labels", labelsText(labels)],
-      ["workloads", workloads.join(", ") || "-"],
-      ["service accounts", serviceAccounts.join(", ") || "-"],
-      ["group", group === undefined ? "-" : `${group.name} (token ${group.tokenId})`],
-      ["remove after", removalText(removeAfterMs)],
-      ...configProblems(status).map((text) => ["problem", text]),
-      ...hostWarnings(status, nowMs).map((text) => ["warning", text]),
-    ],
-    empty: "",
-  }));
-}

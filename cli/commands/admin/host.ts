@@ -1,6 +1,6 @@
 // Implements `meshctl host`: lists, labels and removes hosts, and waits for the local agent.
+import type { Command } from "commander";
 import type { HostView } from "#agent/api/operator/operator-api.ts";
-import { ADMIN_SOCKET } from "#agent/api/session/admin.ts";
 import { isHostName } from "#agent/api/session/join-token.ts";
 import { labelsText } from "#agent/api/summary.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
@@ -8,57 +8,52 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
+  collect,
+  contextOption,
+  type OptionsOf,
   type OutputOptions,
+  outputOption,
   type ServerOptions,
-  withOutput,
-  withServer,
 } from "#cli/client/command-context.ts";
 import { reportConfirmations } from "#cli/client/confirmations.ts";
-import { adminOf } from "#cli/client/local-agent.ts";
-import { addLabel, type Labels, parseSeconds, removalText } from "#cli/commands/host-settings.ts";
+import { adminOf, adminOption } from "#cli/client/local-agent.ts";
+import { addLabel, parseSeconds, removalText } from "#cli/commands/host-settings.ts";
 import { examples } from "#cli/help/help.ts";
 import { clean, print, shortDuration, type Table } from "#cli/output/output.ts";
 import { whyNotServing } from "#cli/service/membership.ts";
 import { addHostDescribe } from "./host-describe.ts";
 
 type Options = OutputOptions & ServerOptions;
-interface SetOptions extends Options {
-  readonly label?: Labels;
-  readonly unlabel?: readonly string[];
-  readonly removeAfter?: string;
-  readonly dryRun?: true;
-}
-interface WaitOptions {
-  readonly timeout: string;
-  readonly admin?: string;
-}
 
 const WAIT_POLL_MS = 250;
 
-export const addHostCommands: AddCommand = (host, cli) => {
-  const list = host
-    .command("list")
-    .summary("list the hosts with their addresses, labels and Workloads")
-    .action((options: Options) => listHosts(cli, options));
-  examples(withServer(withOutput(list)), "meshctl host list");
-  addHostDescribe(host, cli);
-  const set = host
+const defineSet = (host: Command) =>
+  host
     .command("set")
     .summary("change a host's labels or removal time")
     .argument("<host>", "name of the host")
     .option("--label <name=value>", "add or change a label; repeatable", addLabel)
-    .option<readonly string[]>(
-      "--unlabel <name>",
-      "remove a label; repeatable",
-      (name, before = []) => [...before, name],
-    )
+    .option("--unlabel <name>", "remove a label; repeatable", collect)
     .option(
       "--remove-after <duration>",
       "remove the host after it has been disconnected for this long, or `never`",
     )
     .option("--dry-run", "show which Workloads the host would gain and lose, and change nothing")
-    .action((name: string, options: SetOptions) => setHost(cli, name, options));
-  examples(withServer(withOutput(set)), "meshctl host set vm1 --label role=web --remove-after 1h");
+    .addOption(outputOption())
+    .addOption(contextOption());
+type SetOptions = OptionsOf<typeof defineSet>;
+
+export const addHostCommands: AddCommand = (host, cli) => {
+  const list = host
+    .command("list")
+    .summary("list the hosts with their addresses, labels and Workloads")
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action((options) => listHosts(cli, options));
+  examples(list, "meshctl host list");
+  addHostDescribe(host, cli);
+  const set = defineSet(host).action((name, options) => setHost(cli, name, options));
+  examples(set, "meshctl host set vm1 --label role=web --remove-after 1h");
   addRemove(host, cli);
   addForgetAddress(host, cli);
   const prune = host
@@ -67,8 +62,17 @@ export const addHostCommands: AddCommand = (host, cli) => {
     .description(
       "Removes all hosts that have been disconnected for longer than their --remove-after time. The server normally does this itself, but pauses when most hosts are disconnected.",
     )
-    .action((options: Options) => pruneHosts(cli, options));
-  examples(withServer(withOutput(prune)), "meshctl host prune");
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action(async (options) => {
+      const { removed } = await clientOf(cli, options).pruneHosts();
+      await print(cli.terminal, options.output, { removed }, () => ({
+        columns: ["removed"],
+        rows: removed.map((name) => [name]),
+        empty: "no host is past its removal time",
+      }));
+    });
+  examples(prune, "meshctl host prune");
   const wait = host
     .command("wait")
     .summary("wait until this host's agent is ready")
@@ -76,8 +80,26 @@ export const addHostCommands: AddCommand = (host, cli) => {
       "Exits with 0 when this host's agent has a configuration and its redirect rules are installed, or with 1 after the timeout. It queries only the local agent.",
     )
     .option("--timeout <duration>", "how long to wait", "5m")
-    .option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`)
-    .action((options: WaitOptions) => waitForAgent(cli, options));
+    .addOption(adminOption())
+    .action(async (options) => {
+      const { terminal } = cli;
+      const pollsMax = (parseSeconds("--timeout", options.timeout) * 1_000) / WAIT_POLL_MS;
+      const admin = adminOf(cli, options);
+      // Counts polls instead of reading the clock, because NTP may step it during a first boot.
+      for (let polls = 0; ; polls++) {
+        const why = await admin.status().then(whyNotServing, (cause: unknown) => {
+          if (cause instanceof CommandFailure) return cause.message;
+          throw cause;
+        });
+        if (why === undefined) return terminal.out("this host's agent serves");
+        if (polls >= pollsMax)
+          throw new CommandFailure(
+            `this host's agent does not serve after ${options.timeout}: ${why}`,
+            "`journalctl -u ironmesh-join -u ironmesh-agent` shows the reason",
+          );
+        await terminal.sleep(WAIT_POLL_MS);
+      }
+    });
   examples(wait, "meshctl host wait --timeout 2m");
 };
 
@@ -89,8 +111,10 @@ const addRemove: AddCommand = (host, cli) => {
       "Ends the host's session, removes its endpoints and frees its name. Its certificates are revoked, and other hosts reset their connections with it. Its agent keeps running. On a host that you can reach, run `meshctl host leave` instead.",
     )
     .argument("<host>", "name of the host")
-    .action((name: string, options: Options) => removeHost(cli, name, options));
-  examples(withServer(withOutput(command)), "meshctl host remove vm1");
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action((name, options) => removeHost(cli, name, options));
+  examples(command, "meshctl host remove vm1");
 };
 
 const addForgetAddress: AddCommand = (host, cli) => {
@@ -101,11 +125,12 @@ const addForgetAddress: AddCommand = (host, cli) => {
       "Members keep requiring a workload's identity at an address that its host has lost, because the address may be floating. Run this after you give the address to another service, or to a machine without an agent. Members then send plaintext to it, until a host reports it again.",
     )
     .argument("<address>", "an IP address that is not a host's primary address")
-    .action(async (address: string, options: ServerOptions) => {
+    .addOption(contextOption())
+    .action(async (address, options) => {
       await clientOf(cli, options).forgetAddress(address);
       cli.terminal.err(`forgot address ${clean(address)}`);
     });
-  examples(withServer(command), "meshctl host forget-address 10.0.0.100");
+  examples(command, "meshctl host forget-address 10.0.0.100");
 };
 
 const tableOf = (hosts: readonly HostView[]): Table => ({
@@ -182,33 +207,4 @@ export async function removeHost(
     cli.terminal.err(
       `warning: ${host} can join again with its group token. To prevent that: meshctl host token revoke ${validGroupToken}`,
     );
-}
-
-async function pruneHosts(cli: CommandContext, options: Options): Promise<void> {
-  const { removed } = await clientOf(cli, options).pruneHosts();
-  await print(cli.terminal, options.output, { removed }, () => ({
-    columns: ["removed"],
-    rows: removed.map((name) => [name]),
-    empty: "no host is past its removal time",
-  }));
-}
-
-async function waitForAgent(cli: CommandContext, options: WaitOptions): Promise<void> {
-  const { terminal } = cli;
-  const pollsMax = (parseSeconds("--timeout", options.timeout) * 1_000) / WAIT_POLL_MS;
-  const admin = adminOf(cli, options);
-  // Counts polls instead of reading the clock, because NTP may step it during a first boot.
-  for (let polls = 0; ; polls++) {
-    const why = await admin.status().then(whyNotServing, (cause: unknown) => {
-      if (cause instanceof CommandFailure) return cause.message;
-      throw cause;
-    });
-    if (why === undefined) return terminal.out("this host's agent serves");
-    if (polls >= pollsMax)
-      throw new CommandFailure(
-        `this host's agent does not serve after ${options.timeout}: ${why}`,
-        "`journalctl -u ironmesh-join -u ironmesh-agent` shows the reason",
-      );
-    await terminal.sleep(WAIT_POLL_MS);
-  }
 }

@@ -1,10 +1,10 @@
 // Implements `meshctl auth login`: verifies the server's CA, authenticates by token or OpenID Connect,
 // and stores a context.
-import { Option } from "commander";
+import { type Command, Option } from "commander";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import { readSecret } from "#cli/base/secret.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
-import type { AddCommand, CommandContext } from "#cli/client/command-context.ts";
+import type { AddCommand, CommandContext, OptionsOf } from "#cli/client/command-context.ts";
 import {
   type Context,
   chooseContext,
@@ -17,14 +17,6 @@ import { ServerClient } from "#cli/client/server-client.ts";
 import { fetchRoot, parseServerUrl } from "#cli/client/server-connection.ts";
 import { examples } from "#cli/help/help.ts";
 
-interface LoginOptions {
-  readonly caSha256?: string;
-  readonly tokenFile: string;
-  readonly oidc?: true;
-  readonly paste?: true;
-  readonly context?: string;
-}
-
 /** The server to log in to, and the context's name. */
 interface Target {
   readonly name: string;
@@ -34,8 +26,8 @@ interface Target {
   trust(): Promise<string>;
 }
 
-export const addLogin: AddCommand = (program, cli) => {
-  const command = program
+const defineLogin = (program: Command) =>
+  program
     .command("login")
     .summary("log in to a config server")
     .description(
@@ -65,8 +57,11 @@ export const addLogin: AddCommand = (program, cli) => {
         .implies({ oidc: true })
         .conflicts("tokenFile"),
     )
-    .option("--context <name>", "name of the context (default: the server's host name)")
-    .action((server: string | undefined, options: LoginOptions) => login(cli, server, options));
+    .option("--context <name>", "name of the context (default: the server's host name)");
+type LoginOptions = OptionsOf<typeof defineLogin>;
+
+export const addLogin: AddCommand = (program, cli) => {
+  const command = defineLogin(program).action((server, options) => login(cli, server, options));
   examples(
     command,
     "meshctl auth login https://mesh-1:15010 --ca-sha256 5e0f... --token-file /var/lib/ironmesh/server/operator-token",

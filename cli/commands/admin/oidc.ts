@@ -2,7 +2,7 @@
 // groups.
 
 import { readFileSync } from "node:fs";
-import { Option } from "commander";
+import { type Command, Option } from "commander";
 import {
   CALLBACK_PATH,
   isSubject,
@@ -18,10 +18,11 @@ import {
   type CommandContext,
   clientOf,
   contextOf,
+  contextOption,
+  type OptionsOf,
   type OutputOptions,
+  outputOption,
   type ServerOptions,
-  withOutput,
-  withServer,
 } from "#cli/client/command-context.ts";
 import { warnOfRevokedGroupTokens } from "#cli/commands/revoked-group-tokens.ts";
 import { examples } from "#cli/help/help.ts";
@@ -29,18 +30,6 @@ import { clean, print, shortDuration } from "#cli/output/output.ts";
 import { addRole } from "./operator.ts";
 
 type CommonOptions = ServerOptions & OutputOptions;
-interface SetOptions extends CommonOptions {
-  readonly issuer: string;
-  readonly clientId: string;
-  readonly clientSecretFile?: string;
-  readonly publicClient?: true;
-  readonly caFile?: string;
-  readonly url?: readonly string[];
-  readonly scopes: string;
-  readonly groupsClaim: string;
-  readonly session: string;
-  readonly deviceFlow: boolean;
-}
 
 export const addOidc: AddCommand = (program, cli) => {
   const oidc = program
@@ -52,8 +41,8 @@ export const addOidc: AddCommand = (program, cli) => {
   for (const add of [addSet, addShow, addBindings, addSessions, addRemove]) add(oidc, cli);
 };
 
-const addSet: AddCommand = (oidc, cli) => {
-  const command = oidc
+const defineSet = (oidc: Command) =>
+  oidc
     .command("set")
     .summary("configure the provider")
     .description("Replaces all settings of the provider. The role bindings stay.")
@@ -87,8 +76,12 @@ const addSet: AddCommand = (oidc, cli) => {
       "--no-device-flow",
       "disable the device flow, so that users always paste the browser's response",
     )
-    .action((options: SetOptions) => set(cli, options));
-  withServer(withOutput(command));
+    .addOption(outputOption())
+    .addOption(contextOption());
+type SetOptions = OptionsOf<typeof defineSet>;
+
+const addSet: AddCommand = (oidc, cli) => {
+  const command = defineSet(oidc).action((options) => set(cli, options));
   examples(
     command,
     "meshctl auth oidc set --issuer https://id.example.com/realms/staff --client-id ironmesh --client-secret-file -",
@@ -123,10 +116,9 @@ const addShow: AddCommand = (oidc, cli) => {
   const command = oidc
     .command("show")
     .summary("show the provider's settings and the role bindings")
-    .action(async (options: CommonOptions) =>
-      show(cli, options, await clientOf(cli, options).provider()),
-    );
-  withServer(withOutput(command));
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action(async (options) => show(cli, options, await clientOf(cli, options).provider()));
   examples(command, "meshctl auth oidc show");
 };
 
@@ -172,9 +164,10 @@ const addBindings: AddCommand = (oidc, cli) => {
       parseSubject,
     )
     .argument("<role...>", "read, write:NAMESPACE, tap:NAMESPACE or admin", addRole)
+    .addOption(contextOption())
     .action(change);
   examples(
-    withServer(bind),
+    bind,
     "meshctl auth oidc bind group:platform admin",
     "meshctl auth oidc bind group:shop-team write:shop",
   );
@@ -182,8 +175,9 @@ const addBindings: AddCommand = (oidc, cli) => {
     .command("unbind")
     .summary("remove the roles of a group or a user")
     .argument("<subject>", "subject, as listed by `meshctl auth oidc show`", parseSubject)
-    .action((subject: string, options: ServerOptions) => change(subject, [], options));
-  examples(withServer(unbind), "meshctl auth oidc unbind group:shop-team");
+    .addOption(contextOption())
+    .action((subject, options) => change(subject, [], options));
+  examples(unbind, "meshctl auth oidc unbind group:shop-team");
 };
 
 const addSessions: AddCommand = (oidc, cli) => {
@@ -191,7 +185,9 @@ const addSessions: AddCommand = (oidc, cli) => {
   const list = oidc
     .command("sessions")
     .summary("list the open sessions")
-    .action(async (options: CommonOptions) => {
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action(async (options) => {
       const { sessions } = await clientOf(cli, options).sessions();
       await print(terminal, options.output, sessions, () => ({
         columns: ["operator", "roles", "in", "ends in"],
@@ -202,12 +198,13 @@ const addSessions: AddCommand = (oidc, cli) => {
         empty: "no person is logged in",
       }));
     });
-  examples(withServer(withOutput(list)), "meshctl auth oidc sessions");
+  examples(list, "meshctl auth oidc sessions");
   const revoke = oidc
     .command("revoke")
     .summary("revoke a user's sessions and unused join tokens")
     .argument("<operator>", "name of the user, as listed by `meshctl auth oidc sessions`")
-    .action(async (name: string, options: ServerOptions) => {
+    .addOption(contextOption())
+    .action(async (name, options) => {
       const response = await clientOf(cli, options).endSessions(name);
       const { ended, made } = response;
       terminal.out(
@@ -219,7 +216,7 @@ const addSessions: AddCommand = (oidc, cli) => {
           `the person made these operators, whose tokens stay valid: ${made.join(", ")}`,
         );
     });
-  examples(withServer(revoke), "meshctl auth oidc revoke oidc:ann@example.com");
+  examples(revoke, "meshctl auth oidc revoke oidc:ann@example.com");
 };
 
 const addRemove: AddCommand = (oidc, cli) => {
@@ -229,9 +226,10 @@ const addRemove: AddCommand = (oidc, cli) => {
     .description(
       "Removes the provider, its role bindings and all sessions. Operator tokens stay valid.",
     )
-    .action(async (options: ServerOptions) => {
+    .addOption(contextOption())
+    .action(async (options) => {
       await clientOf(cli, options).removeProvider();
       cli.terminal.out("removed the provider, its bindings and all sessions");
     });
-  examples(withServer(command), "meshctl auth oidc remove");
+  examples(command, "meshctl auth oidc remove");
 };

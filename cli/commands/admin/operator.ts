@@ -2,17 +2,16 @@
 // their roles.
 import { Option } from "commander";
 import { isOperatorName, type OperatorView } from "#agent/api/operator/operator-api.ts";
-import { isRole, type Role, roleProblem, tapperOf, writerOf } from "#agent/api/operator/roles.ts";
+import { isRole, type Role, roleProblem } from "#agent/api/operator/roles.ts";
 import { parseDuration } from "#agent/api/schema/duration.ts";
 import { usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
   contextOf,
-  type OutputOptions,
+  contextOption,
+  outputOption,
   type ServerOptions,
-  withOutput,
-  withServer,
 } from "#cli/client/command-context.ts";
 import { type Context, caSha256Of, localAccess } from "#cli/client/contexts.ts";
 import { ServerClient } from "#cli/client/server-client.ts";
@@ -24,12 +23,6 @@ const DAY_MS = 86_400_000;
 
 interface TargetOptions extends ServerOptions {
   readonly stateDir?: string;
-}
-interface CreateOptions extends TargetOptions, OutputOptions {
-  readonly ttl: number;
-  readonly role?: readonly Role[];
-  readonly readOnly?: true;
-  readonly replace?: true;
 }
 
 export const addOperator: AddCommand = (program, cli) => {
@@ -59,8 +52,36 @@ const addCreate: AddCommand = (operator, cli) => {
     )
     .addOption(new Option("--read-only", "same as --role read").conflicts("role"))
     .option("--replace", "issue a new token for an existing operator, and revoke the old one")
-    .action((name: string, options: CreateOptions) => create(cli, name, options));
-  withTarget(withOutput(command));
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .addOption(stateDirOption())
+    .action(async (name, options) => {
+      const { terminal } = cli;
+      const request = {
+        name: checked(name),
+        ttlSeconds: Math.floor(options.ttl / 1000),
+        ...(options.role === undefined ? {} : { roles: options.role }),
+        isReadOnly: options.readOnly === true,
+        replaces: options.replace === true,
+      };
+      const made = await clientFor(cli, options).createOperator(request);
+      const table = () => ({ columns: [], rows: [], empty: made.token });
+      await print(terminal, options.output, { name, ...made }, table);
+      warnOfRevokedGroupTokens(terminal, made);
+      if (made.remainingGroupTokens !== undefined)
+        terminal.err(
+          `${name}'s group tokens stay valid: ${made.remainingGroupTokens.join(", ")}. If the old token has leaked, run \`meshctl host token revoke ID\` for each`,
+        );
+      if (options.output !== "table") return;
+      const context = contextFor(cli, options);
+      terminal.err(
+        [
+          `${name} has the roles ${made.roles.join(", ")}`,
+          `${name}'s token, valid until ${day(made.expiresAtMs)}; it is not shown again. Next, then paste it:`,
+          `  meshctl auth login ${context.server} --ca-sha256 ${caSha256Of(context)}`,
+        ].join("\n"),
+      );
+    });
   examples(
     command,
     "meshctl auth operator create ann",
@@ -74,8 +95,24 @@ const addList: AddCommand = (operator, cli) => {
   const command = operator
     .command("list")
     .summary("list the operators, their roles and their expiry dates")
-    .action((options: TargetOptions & OutputOptions) => list(cli, options));
-  withTarget(withOutput(command));
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .addOption(stateDirOption())
+    .action(async (options) => {
+      const { operators } = await clientFor(cli, options).operators();
+      const nowMs = cli.terminal.nowMs();
+      await print(cli.terminal, options.output, operators, () => ({
+        columns: ["name", "roles", "made by", "made", "token ends"],
+        rows: operators.map((one) => [
+          one.name,
+          one.roles.join(", "),
+          one.createdBy ?? "server",
+          day(one.createdAtMs),
+          endOf(one, nowMs),
+        ]),
+        empty: "there is no operator",
+      }));
+    });
   examples(command, "meshctl auth operator list");
 };
 
@@ -85,12 +122,13 @@ const addRoles: AddCommand = (operator, cli) => {
     .summary("replace an operator's roles")
     .argument("<name>", "name of the operator")
     .argument("<role...>", "read, write:NAMESPACE, tap:NAMESPACE or admin", addRole)
-    .action(async (name: string, wanted: readonly Role[], options: TargetOptions) => {
+    .addOption(contextOption())
+    .addOption(stateDirOption())
+    .action(async (name, wanted, options) => {
       const response = await clientFor(cli, options).setRoles(checked(name), wanted);
       cli.terminal.out(`${name} has the roles ${response.roles.join(", ")}`);
       warnOfRevokedGroupTokens(cli.terminal, response);
     });
-  withTarget(command);
   examples(command, "meshctl auth operator roles ann write:shop write:search");
 };
 
@@ -106,10 +144,16 @@ const addExtend: AddCommand = (operator, cli) => {
     .summary("extend the lifetime of an operator's token")
     .argument("<name>", "name of the operator")
     .addOption(ttlOption("new lifetime, counted from now; it never shortens the token's life"))
-    .action((name: string, options: TargetOptions & { readonly ttl: number }) =>
-      extend(cli, name, options),
-    );
-  withTarget(command);
+    .addOption(contextOption())
+    .addOption(stateDirOption())
+    .action(async (name, options) => {
+      const ttlSeconds = Math.floor(options.ttl / 1000);
+      const { expiresAtMs } = await clientFor(cli, options).extendOperator(
+        checked(name),
+        ttlSeconds,
+      );
+      cli.terminal.out(`${name}'s token is valid until ${day(expiresAtMs)}`);
+    });
   examples(command, "meshctl auth operator extend ann --ttl 180d");
 };
 
@@ -118,8 +162,9 @@ const addRevoke: AddCommand = (operator, cli) => {
     .command("revoke")
     .summary("revoke an operator's token, sessions and unused join tokens")
     .argument("<name>", "name of the operator")
-    .action((name: string, options: TargetOptions) => revoke(cli, name, options));
-  withTarget(command);
+    .addOption(contextOption())
+    .addOption(stateDirOption())
+    .action((name, options) => revoke(cli, name, options));
   examples(
     command,
     "meshctl auth operator revoke ann",
@@ -127,8 +172,8 @@ const addRevoke: AddCommand = (operator, cli) => {
   );
 };
 
-const withTarget: typeof withServer = (command) =>
-  withServer(command).option(
+const stateDirOption = () =>
+  new Option(
     "--state-dir <dir>",
     "state directory of the server on this machine; lets root work without a token",
   );
@@ -151,7 +196,7 @@ function parseTtl(text: string): number {
   if (ms < 1000 || ms > 366 * DAY_MS) throw usage("--ttl must be from 1s to 366d");
   return ms;
 }
-const ttlOption = (prose: string): Option =>
+const ttlOption = (prose: string) =>
   new Option("--ttl <duration>", prose).argParser(parseTtl).default(90 * DAY_MS, "90d");
 
 const checked = (name: string): string => {
@@ -159,63 +204,9 @@ const checked = (name: string): string => {
   throw usage("invalid operator name", "use 1 to 64 letters, digits, `.`, `_`, `@` or `-`");
 };
 
-async function create(cli: CommandContext, name: string, options: CreateOptions): Promise<void> {
-  const { terminal } = cli;
-  const request = {
-    name: checked(name),
-    ttlSeconds: Math.floor(options.ttl / 1000),
-    ...(options.role === undefined ? {} : { roles: options.role }),
-    isReadOnly: options.readOnly === true,
-    replaces: options.replace === true,
-  };
-  const made = await clientFor(cli, options).createOperator(request);
-  const table = () => ({ columns: [], rows: [], empty: made.token });
-  await print(terminal, options.output, { name, ...made }, table);
-  warnOfRevokedGroupTokens(terminal, made);
-  if (made.remainingGroupTokens !== undefined)
-    terminal.err(
-      `${name}'s group tokens stay valid: ${made.remainingGroupTokens.join(", ")}. If the old token has leaked, run \`meshctl host token revoke ID\` for each`,
-    );
-  if (options.output !== "table") return;
-  const context = contextFor(cli, options);
-  terminal.err(
-    [
-      `${name} has the roles ${made.roles.join(", ")}`,
-      `${name}'s token, valid until ${day(made.expiresAtMs)}; it is not shown again. Next, then paste it:`,
-      `  meshctl auth login ${context.server} --ca-sha256 ${caSha256Of(context)}`,
-    ].join("\n"),
-  );
-}
-
-async function list(cli: CommandContext, options: TargetOptions & OutputOptions): Promise<void> {
-  const { operators } = await clientFor(cli, options).operators();
-  const nowMs = cli.terminal.nowMs();
-  await print(cli.terminal, options.output, operators, () => ({
-    columns: ["name", "roles", "made by", "made", "token ends"],
-    rows: operators.map((one) => [
-      one.name,
-      one.roles.join(", "),
-      one.createdBy ?? "server",
-      day(one.createdAtMs),
-      endOf(one, nowMs),
-    ]),
-    empty: "there is no operator",
-  }));
-}
-
 function endOf({ expiresAtMs }: OperatorView, nowMs: number): string {
   if (expiresAtMs <= nowMs) return `has ended on ${day(expiresAtMs)}`;
   return `${day(expiresAtMs)} (in ${shortDuration(expiresAtMs - nowMs)})`;
-}
-
-async function extend(
-  cli: CommandContext,
-  name: string,
-  options: TargetOptions & { readonly ttl: number },
-): Promise<void> {
-  const ttlSeconds = Math.floor(options.ttl / 1000);
-  const { expiresAtMs } = await clientFor(cli, options).extendOperator(checked(name), ttlSeconds);
-  cli.terminal.out(`${name}'s token is valid until ${day(expiresAtMs)}`);
 }
 
 async function revoke(cli: CommandContext, name: string, options: TargetOptions): Promise<void> {

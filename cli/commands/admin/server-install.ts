@@ -1,28 +1,28 @@
 // Implements `meshctl server install`: installs and starts the config server as a systemd service.
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import type { Command } from "commander";
+import { SERVER_STATE_DIR } from "#agent/api/options/server-options.ts";
 import { usage } from "#cli/base/failure.ts";
 import type { AddCommand } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
-import { withConsulLines } from "#cli/options/consul-options.ts";
-import {
-  addServerOptions,
-  SERVER_STATE_DIR,
-  serverOptionsOf,
-  typedLines,
-} from "#cli/options/server-options.ts";
+import { addServerOptions, readServerOptions, typedOptions } from "#cli/options/server-options.ts";
 import { installServer } from "#cli/service/install-server.ts";
 import { SERVER_CONFIG } from "#cli/service/unit-files.ts";
 
-export const addServerInstall: AddCommand = (server, { programs, terminal }) => {
+export const addServerInstall: AddCommand = (server, cli) => {
+  const { terminal } = cli;
   const command = addServerOptions(server.command("install"))
     .summary("install and start the config server as a systemd service")
     .description(
       `Installs this executable, the server's unit and its user, writes the given options to ${SERVER_CONFIG}, and starts the server. It needs root and systemd. Run it again after an upgrade.`,
     )
-    .action(async (_, own: Command) => {
-      const { stateDir, isNewEpoch, consul } = await serverOptionsOf(own, programs, terminal.env);
+    .action(async (_, own) => {
+      const {
+        stateDir,
+        isNewEpoch,
+        consul,
+        optionLines = [],
+      } = await readServerOptions(cli, typedOptions(own));
       if (stateDir !== SERVER_STATE_DIR)
         throw usage(
           `the service keeps its state in ${SERVER_STATE_DIR}`,
@@ -33,7 +33,7 @@ export const addServerInstall: AddCommand = (server, { programs, terminal }) => 
           "--new-epoch is for one start, not for a service",
           `stop the service, run \`meshctl server --config ${SERVER_CONFIG} --new-epoch\` until it has started, then start the service`,
         );
-      const url = installServer(withConsulLines(typedLines(own), consul), consul);
+      const url = installServer(optionLines, consul);
       terminal.out(`the config server runs at ${url}, and starts at every boot`);
       const token = join(SERVER_STATE_DIR, "operator-token");
       if (!existsSync(token)) return; // operators have tokens of their own by now

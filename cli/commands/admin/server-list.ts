@@ -3,12 +3,9 @@ import type { ListedServer } from "#agent/api/operator/servers.ts";
 import { EXIT_FAILED } from "#cli/base/failure.ts";
 import {
   type AddCommand,
-  type CommandContext,
   clientOf,
-  type OutputOptions,
-  type ServerOptions,
-  withOutput,
-  withServer,
+  contextOption,
+  outputOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { clean, print, shortDuration } from "#cli/output/output.ts";
@@ -20,24 +17,23 @@ export const addServerList: AddCommand = (server, cli) => {
     .description(
       "Lists the running config servers, with their releases, configuration versions and numbers of connected hosts. A crashed server stays listed for up to 30 s. Exits with 1 if a listed server does not respond, or cannot store changes.",
     )
-    .action((options: ServerOptions & OutputOptions) => list(cli, options));
-  withServer(withOutput(command));
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action(async (options) => {
+      const { servers, missing } = await clientOf(cli, options).servers();
+      await print(cli.terminal, options.output, { servers, missing }, () => ({
+        columns: ["server", "state", "release", "version", "hosts", "uptime"],
+        rows: servers.map(rowOf),
+        empty: "",
+      }));
+      const failures = servers.flatMap(({ urls, status }) =>
+        status?.storeFailure === undefined ? [] : `${urls[0]}: ${status.storeFailure}`,
+      );
+      for (const text of [...failures, ...missing]) cli.terminal.err(`warning: ${clean(text)}`);
+      if (failures.length + missing.length > 0) cli.setExitCode(EXIT_FAILED);
+    });
   examples(command, "meshctl server list", "meshctl server list -o json");
 };
-
-async function list(cli: CommandContext, options: ServerOptions & OutputOptions): Promise<void> {
-  const { servers, missing } = await clientOf(cli, options).servers();
-  await print(cli.terminal, options.output, { servers, missing }, () => ({
-    columns: ["server", "state", "release", "version", "hosts", "uptime"],
-    rows: servers.map(rowOf),
-    empty: "",
-  }));
-  const failures = servers.flatMap(({ urls, status }) =>
-    status?.storeFailure === undefined ? [] : `${urls[0]}: ${status.storeFailure}`,
-  );
-  for (const text of [...failures, ...missing]) cli.terminal.err(`warning: ${clean(text)}`);
-  if (failures.length + missing.length > 0) cli.setExitCode(EXIT_FAILED);
-}
 
 function rowOf({ urls: [url = "-"], status }: ListedServer): string[] {
   if (status === undefined) return [url, "unknown", "-", "-", "-", "-"];

@@ -1,21 +1,20 @@
 // Implements `meshctl server migrate`: moves the mesh's state from the embedded store to Consul.
 import { existsSync } from "node:fs";
 import type { Command } from "commander";
-import type { Environment } from "#agent/io/consul/access.ts";
-import type { AddCommand } from "#cli/client/command-context.ts";
+import type { AddCommand, CommandContext } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
-import type { Programs } from "#cli/options/programs.ts";
-import { addServerOptions, serverOptionsOf, typedLines } from "#cli/options/server-options.ts";
+import { addServerOptions, readServerOptions, typedOptions } from "#cli/options/server-options.ts";
 import { SERVER_CONFIG, SERVER_UNIT } from "#cli/service/unit-files.ts";
 
-export const addServerMigrate: AddCommand = (server, { programs, terminal }) => {
+export const addServerMigrate: AddCommand = (server, cli) => {
+  const { programs, terminal } = cli;
   const command = addStoppedServerOptions(server.command("migrate"))
     .summary("move the mesh's state from the embedded store to Consul")
     .description(
       "Copies resources, hosts, operators, tokens and the audit log to Consul atomically. Stop the server first, and pass the options that it will run with. Tokens and certificates stay valid.",
     )
-    .action(async (_, own: Command) => {
-      const options = await stoppedServerOptionsOf(own, programs, terminal.env);
+    .action(async (_, own) => {
+      const options = await readStoppedServerOptions(cli, own);
       const { version, resources, hosts } = await programs.migrate(options);
       terminal.out(
         `moved to Consul: version ${version} with ${resources} resources and ${hosts} hosts`,
@@ -32,14 +31,21 @@ export const addServerMigrate: AddCommand = (server, { programs, terminal }) => 
 };
 
 /** Adds the options of a command that opens the store of a stopped server. */
-export const addStoppedServerOptions = (command: Command): Command =>
+export const addStoppedServerOptions = (command: Command) =>
   addServerOptions(command).option(
     "--config <file>",
     `read options from this file (default: ${SERVER_CONFIG}, if no options are given)`,
   );
 
-export function stoppedServerOptionsOf(own: Command, programs: Programs, env: Environment) {
-  if (typedLines(own).length === 0 && existsSync(SERVER_CONFIG))
-    own.setOptionValueWithSource("config", SERVER_CONFIG, "cli");
-  return serverOptionsOf(own, programs, env);
+export function readStoppedServerOptions(
+  cli: CommandContext,
+  own: Command<[], { config?: string }>,
+) {
+  const typed = typedOptions(own);
+  const isService = Object.keys(typed).length === 0 && existsSync(SERVER_CONFIG);
+  return readServerOptions(
+    cli,
+    typed,
+    own.opts().config ?? (isService ? SERVER_CONFIG : undefined),
+  );
 }

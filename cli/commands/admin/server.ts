@@ -1,11 +1,13 @@
 // Implements `meshctl server`: runs the config server, or validates its options file.
-import { type Command, Option } from "commander";
+
+import { Option } from "commander";
+import { CONFIG_OPTION } from "#agent/api/options/option-table.ts";
 import type { AddCommand } from "#cli/client/command-context.ts";
 import { addServerBackup, addServerBackupKey } from "#cli/commands/backup/server-backup.ts";
 import { addServerRestore } from "#cli/commands/backup/server-restore.ts";
 import { addServerConfirm, addServerReview } from "#cli/commands/backup/server-review.ts";
 import { examples } from "#cli/help/help.ts";
-import { addServerOptions, serverOptionsOf } from "#cli/options/server-options.ts";
+import { addServerOptions, readServerOptions, typedOptions } from "#cli/options/server-options.ts";
 import { addServerInstall } from "./server-install.ts";
 import { addServerList } from "./server-list.ts";
 import { addServerMigrate } from "./server-migrate.ts";
@@ -18,10 +20,7 @@ export const addServer: AddCommand = (program, cli) => {
     .description(
       "Runs the config server in the foreground until it receives SIGTERM or SIGINT. At its first start, it creates the mesh's CA and the first operator token, and prints the login command.",
     )
-    .option(
-      "--config <file>",
-      "read options from this file, one per line without the dashes; the command line overrides them",
-    )
+    .option(CONFIG_OPTION.flags, CONFIG_OPTION.help)
     .addOption(
       new Option("--check-config <file>", "validate a configuration file, then exit").conflicts(
         "config",
@@ -29,8 +28,8 @@ export const addServer: AddCommand = (program, cli) => {
     )
     // Options after the name of a subcommand belong to the subcommand.
     .enablePositionalOptions()
-    .action(async ({ checkConfig }: { readonly checkConfig?: string }, own: Command) => {
-      const options = await serverOptionsOf(own, programs, terminal.env);
+    .action(async ({ config, checkConfig }, own) => {
+      const options = await readServerOptions(cli, typedOptions(own), config ?? checkConfig);
       if (checkConfig === undefined) setExitCode(await programs.server(options));
       else terminal.out(`${checkConfig} is a valid file of options`);
     });

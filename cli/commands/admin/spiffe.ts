@@ -7,12 +7,7 @@ import { parseDuration } from "#agent/api/schema/duration.ts";
 import { SPIFFE_PATHS } from "#agent/api/security/svid.ts";
 import { writeDurably } from "#agent/io/atomic-file.ts";
 import { usage } from "#cli/base/failure.ts";
-import {
-  type AddCommand,
-  clientOf,
-  type ServerOptions,
-  withServer,
-} from "#cli/client/command-context.ts";
+import { type AddCommand, clientOf, contextOption } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 
 export const addSpiffe: AddCommand = (program, cli) => {
@@ -33,7 +28,8 @@ const addExport: AddCommand = (spiffe, cli) => {
       "Writes the OpenID discovery document, its keys and the SPIFFE bundle. Serve the directory at the MeshConfig's `jwtIssuer`. The files contain no secret.",
     )
     .argument("<dir>", "directory for the files")
-    .action(async (directory: string, options: ServerOptions) => {
+    .addOption(contextOption())
+    .action(async (directory, options) => {
       const client = clientOf(cli, options);
       for (const path of Object.values(SPIFFE_PATHS)) {
         const [file, document] = [join(directory, path), await client.spiffeDocument(path)];
@@ -42,7 +38,7 @@ const addExport: AddCommand = (spiffe, cli) => {
         cli.terminal.out(file);
       }
     });
-  examples(withServer(command), "meshctl ca spiffe export /var/www/identity");
+  examples(command, "meshctl ca spiffe export /var/www/identity");
 };
 
 const addRotate: AddCommand = (spiffe, cli) => {
@@ -58,7 +54,8 @@ const addRotate: AddCommand = (spiffe, cli) => {
         "after",
       ),
     )
-    .action(async (options: ServerOptions & { after: string; compromised?: true }) => {
+    .addOption(contextOption())
+    .action(async (options) => {
       const after = parseDuration(options.after);
       if (!after.ok) throw usage(`--after ${after.error}`);
       const request = { afterMs: after.value, isCompromised: options.compromised === true };
@@ -68,9 +65,5 @@ const addRotate: AddCommand = (spiffe, cli) => {
         "If a web server has exported keys, run `meshctl ca spiffe export` again now.",
       );
     });
-  examples(
-    withServer(command),
-    "meshctl ca spiffe rotate",
-    "meshctl ca spiffe rotate --compromised",
-  );
+  examples(command, "meshctl ca spiffe rotate", "meshctl ca spiffe rotate --compromised");
 };

@@ -1,5 +1,5 @@
 // Implements `meshctl host token create`: issues a join token for one host or for a scaling group.
-import { Option } from "commander";
+import { type Command, Option } from "commander";
 import type { TokenRequest } from "#agent/api/operator/operator-api.ts";
 import { DEFAULT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import { isGrantableAccount, isHostName, isNamePattern } from "#agent/api/session/join-token.ts";
@@ -8,35 +8,22 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  type OutputOptions,
-  type ServerOptions,
-  withOutput,
-  withServer,
+  collect,
+  contextOption,
+  type OptionsOf,
+  outputOption,
 } from "#cli/client/command-context.ts";
-import { addLabel, type Labels, parseSeconds } from "#cli/commands/host-settings.ts";
+import { addLabel, parseSeconds } from "#cli/commands/host-settings.ts";
 import { examples } from "#cli/help/help.ts";
 import { print } from "#cli/output/output.ts";
 
-interface CreateOptions extends OutputOptions, ServerOptions {
-  readonly host?: string;
-  readonly group?: string;
-  readonly names?: string;
-  readonly maxHosts?: number;
-  readonly from?: readonly string[];
-  readonly serviceAccount: readonly string[];
-  readonly label?: Labels;
-  /** `ttl` and `removeAfter` are in seconds. */
-  readonly ttl?: number;
-  readonly removeAfter?: number;
-  readonly address?: string;
-}
-
 const HOST_TTL_SECONDS = 3_600;
 
-export const addTokenCreate: AddCommand = (token, cli) => {
-  const forGroup = (flags: string, prose: string): Option =>
-    new Option(flags, `with --group: ${prose}`).conflicts("host");
-  const create = token
+const groupOption = <Flags extends string>(flags: Flags, prose: string) =>
+  new Option(flags, `with --group: ${prose}`).conflicts("host");
+
+const defineCreate = (token: Command) =>
+  token
     .command("create")
     .summary("create a join token for a host or a scaling group")
     .description(
@@ -50,15 +37,16 @@ export const addTokenCreate: AddCommand = (token, cli) => {
       ).conflicts(["host", "address"]),
     )
     .addOption(
-      forGroup("--names <pattern>", "pattern for the host names, with one * (default: GROUP-*)"),
+      groupOption("--names <pattern>", "pattern for the host names, with one * (default: GROUP-*)"),
     )
     .addOption(
-      forGroup("--max-hosts <count>", "maximum number of hosts at a time").argParser(parseCount),
+      groupOption("--max-hosts <count>", "maximum number of hosts at a time").argParser(parseCount),
     )
     .addOption(
-      forGroup("--from <cidr>", "accept only hosts from this address range; repeatable").argParser<
-        readonly string[]
-      >((text, before = []) => [...before, text]),
+      groupOption(
+        "--from <cidr>",
+        "accept only hosts from this address range; repeatable",
+      ).argParser(collect),
     )
     .addOption(
       new Option(
@@ -83,8 +71,12 @@ export const addTokenCreate: AddCommand = (token, cli) => {
       "--address <ip>",
       "address at which other hosts reach this host (default: the address that it joins from)",
     )
-    .action((options: CreateOptions) => createToken(cli, options));
-  withServer(withOutput(create));
+    .addOption(outputOption())
+    .addOption(contextOption());
+type CreateOptions = OptionsOf<typeof defineCreate>;
+
+export const addTokenCreate: AddCommand = (token, cli) => {
+  const create = defineCreate(token).action((options) => createToken(cli, options));
   examples(
     create,
     "meshctl host token create --host db-1 --service-account default/ratings",

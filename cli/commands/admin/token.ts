@@ -4,12 +4,9 @@ import { labelsText } from "#agent/api/summary.ts";
 import { usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
-  type CommandContext,
   clientOf,
-  type OutputOptions,
-  type ServerOptions,
-  withOutput,
-  withServer,
+  contextOption,
+  outputOption,
 } from "#cli/client/command-context.ts";
 import { reportConfirmations } from "#cli/client/confirmations.ts";
 import { removalText } from "#cli/commands/host-settings.ts";
@@ -28,14 +25,34 @@ const addList: AddCommand = (token, cli) => {
   const command = token
     .command("list")
     .summary("list the valid join tokens")
-    .action((options: OutputOptions & ServerOptions) => listTokens(cli, options));
-  withServer(withOutput(command));
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action(async (options) => {
+      const { tokens } = await clientOf(cli, options).joinTokens();
+      const nowMs = cli.terminal.nowMs();
+      const hasMore = tokens.some(
+        (one) => (one.group ?? one.labels ?? one.removeAfterMs) !== undefined,
+      );
+      await print(cli.terminal, options.output, tokens, () => ({
+        columns: [
+          ...["id", "host", "service accounts", "made by", "ends in"],
+          ...(hasMore ? ["group", "labels", "remove after"] : []),
+        ],
+        rows: tokens.map((one) => [
+          one.id,
+          one.host,
+          one.serviceAccounts.join(", "),
+          one.createdBy,
+          shortDuration(one.expiresAtMs - nowMs),
+          ...(hasMore
+            ? [groupText(one), labelsText(one.labels), removalText(one.removeAfterMs)]
+            : []),
+        ]),
+        empty: "no join token can be used now",
+      }));
+    });
   examples(command, "meshctl host token list");
 };
-
-interface RevokeOptions extends ServerOptions {
-  readonly removeHosts?: true;
-}
 
 const addRevoke: AddCommand = (token, cli) => {
   const command = token
@@ -46,8 +63,24 @@ const addRevoke: AddCommand = (token, cli) => {
       "--remove-hosts",
       "also remove all hosts that joined with this group token, even if it has expired",
     )
-    .action((id: string, options: RevokeOptions) => revokeToken(cli, id, options));
-  withServer(command);
+    .addOption(contextOption())
+    .action(async (id, options) => {
+      if (!/^[0-9a-f]{12}$/.test(id))
+        throw usage("that is not the id of a join token", "`meshctl host token list` shows them");
+      const client = clientOf(cli, options);
+      const { remaining = [], removed = [] } = await client.revokeJoinToken(
+        id,
+        options.removeHosts === true,
+      );
+      const { terminal } = cli;
+      terminal.out("the join token has ended: no host can join by it");
+      for (const host of removed) terminal.out(`removed ${clean(host)}`);
+      if (removed.length > 0) await reportConfirmations(client, terminal);
+      if (remaining.length > 0)
+        terminal.err(
+          `hosts that joined with it remain members (${remaining.length}). To remove them: meshctl host token revoke ${id} --remove-hosts`,
+        );
+    });
   examples(
     command,
     "meshctl host token revoke 5e0f9a3b1c2d",
@@ -55,49 +88,8 @@ const addRevoke: AddCommand = (token, cli) => {
   );
 };
 
-async function listTokens(cli: CommandContext, options: OutputOptions & ServerOptions) {
-  const { tokens } = await clientOf(cli, options).joinTokens();
-  const nowMs = cli.terminal.nowMs();
-  const hasMore = tokens.some(
-    (one) => (one.group ?? one.labels ?? one.removeAfterMs) !== undefined,
-  );
-  await print(cli.terminal, options.output, tokens, () => ({
-    columns: [
-      ...["id", "host", "service accounts", "made by", "ends in"],
-      ...(hasMore ? ["group", "labels", "remove after"] : []),
-    ],
-    rows: tokens.map((one) => [
-      one.id,
-      one.host,
-      one.serviceAccounts.join(", "),
-      one.createdBy,
-      shortDuration(one.expiresAtMs - nowMs),
-      ...(hasMore ? [groupText(one), labelsText(one.labels), removalText(one.removeAfterMs)] : []),
-    ]),
-    empty: "no join token can be used now",
-  }));
-}
-
 function groupText({ group }: TokenView): string {
   if (group === undefined) return "-";
   const from = group.from === undefined ? "" : `, from ${group.from.join(" ")}`;
   return `${group.name}: ${group.hosts} of ${group.hostsMax} hosts${from}`;
-}
-
-async function revokeToken(cli: CommandContext, id: string, options: RevokeOptions) {
-  if (!/^[0-9a-f]{12}$/.test(id))
-    throw usage("that is not the id of a join token", "`meshctl host token list` shows them");
-  const client = clientOf(cli, options);
-  const { remaining = [], removed = [] } = await client.revokeJoinToken(
-    id,
-    options.removeHosts === true,
-  );
-  const { terminal } = cli;
-  terminal.out("the join token has ended: no host can join by it");
-  for (const host of removed) terminal.out(`removed ${clean(host)}`);
-  if (removed.length > 0) await reportConfirmations(client, terminal);
-  if (remaining.length > 0)
-    terminal.err(
-      `hosts that joined with it remain members (${remaining.length}). To remove them: meshctl host token revoke ${id} --remove-hosts`,
-    );
 }

@@ -4,10 +4,9 @@ import {
   type CommandContext,
   clientOf,
   contextOf,
-  type OutputOptions,
+  contextOption,
+  outputOption,
   type ServerOptions,
-  withOutput,
-  withServer,
 } from "#cli/client/command-context.ts";
 import { contextsFile, readContexts, writeContexts } from "#cli/client/contexts.ts";
 import { Refusal } from "#cli/client/server-client.ts";
@@ -18,8 +17,22 @@ export const addWhoami: AddCommand = (program, cli) => {
   const command = program
     .command("whoami")
     .summary("show your operator name, roles and groups")
-    .action((options: ServerOptions & OutputOptions) => whoami(cli, options));
-  withServer(withOutput(command));
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action(async (options) => {
+      const self = await clientOf(cli, options).login();
+      const { operator, roles, expiresAtMs, subjects = [] } = self;
+      await print(cli.terminal, options.output, self, () => ({
+        columns: [],
+        rows: [
+          ["operator", operator],
+          ["roles", roles.join(", ") || "none"],
+          ...(expiresAtMs === undefined ? [] : [["until", new Date(expiresAtMs).toISOString()]]),
+          ...subjects.map((subject) => ["subject", subject]),
+        ],
+        empty: "",
+      }));
+    });
   examples(command, "meshctl auth whoami");
 };
 
@@ -30,25 +43,10 @@ export const addLogout: AddCommand = (program, cli) => {
     .description(
       "Removes the token from the context, and ends an OpenID Connect session at the server. An operator token stays valid until `meshctl auth operator revoke` revokes it.",
     )
-    .action((options: ServerOptions) => logout(cli, options));
-  withServer(command);
+    .addOption(contextOption())
+    .action((options) => logout(cli, options));
   examples(command, "meshctl auth logout");
 };
-
-async function whoami(cli: CommandContext, options: ServerOptions & OutputOptions): Promise<void> {
-  const self = await clientOf(cli, options).login();
-  const { operator, roles, expiresAtMs, subjects = [] } = self;
-  await print(cli.terminal, options.output, self, () => ({
-    columns: [],
-    rows: [
-      ["operator", operator],
-      ["roles", roles.join(", ") || "none"],
-      ...(expiresAtMs === undefined ? [] : [["until", new Date(expiresAtMs).toISOString()]]),
-      ...subjects.map((subject) => ["subject", subject]),
-    ],
-    empty: "",
-  }));
-}
 
 /** The context keeps its server and CA, so that the next login needs neither. */
 async function logout(cli: CommandContext, options: ServerOptions): Promise<void> {

@@ -1,16 +1,13 @@
 // `meshctl auth audit`: prints the config server's audit log.
 import { InvalidArgumentError, Option } from "commander";
-import { AUDIT_LOGS, type AuditLogName, type FieldChange } from "#agent/api/operator/audit.ts";
+import { AUDIT_LOGS, type FieldChange } from "#agent/api/operator/audit.ts";
 import { parseDuration } from "#agent/api/schema/duration.ts";
 import { usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
-  type CommandContext,
   clientOf,
-  type OutputOptions,
-  type ServerOptions,
-  withOutput,
-  withServer,
+  contextOption,
+  outputOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { print } from "#cli/output/output.ts";
@@ -20,15 +17,6 @@ import { addAuditVerify } from "./verify.ts";
 
 /** The server's limit per request. */
 const LIMIT_MAX = 1_000;
-
-interface AuditOptions extends OutputOptions, ServerOptions {
-  readonly limit: number;
-  readonly log?: AuditLogName;
-  readonly user?: string;
-  readonly match?: string;
-  readonly since?: string;
-  readonly changes?: true;
-}
 
 export const addAudit: AddCommand = (program, cli) => {
   const command = program
@@ -48,9 +36,27 @@ export const addAudit: AddCommand = (program, cli) => {
       "show only entries since this time, such as 90m, 24h or 2026-01-31T12:00Z",
     )
     .option("--changes", "show the changed fields below each resource")
-    .action((options: AuditOptions) => audit(cli, options));
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action(async (options) => {
+      const { log, user, match: text, since } = options;
+      const sinceMs = since === undefined ? undefined : parseSince(since, cli.terminal.nowMs());
+      const filter = { log, user, text, sinceMs };
+      const response = await clientOf(cli, options).audit(options.limit, filter);
+      const { records } = response;
+      await print(cli.terminal, options.output, records, () => ({
+        columns: ["time", "version", "user", "action"],
+        rows: records.flatMap(({ time, version, user, action, changes = [] }) => [
+          [time.slice(0, 19), String(version), user, action],
+          ...(options.changes === true ? changes.map((one) => ["", "", "", changeText(one)]) : []),
+        ]),
+        empty:
+          (log ?? user ?? text ?? since) === undefined
+            ? "nothing was changed yet"
+            : "no record matches",
+      }));
+    });
   for (const add of [addAuditExport, addAuditVerify, addAuditProve]) add(command, cli);
-  withServer(withOutput(command));
   examples(
     command,
     "meshctl auth audit",
@@ -71,25 +77,6 @@ function parseLimit(text: string): number {
   const limit = Number(text);
   if (/^\d+$/.test(text) && limit >= 1 && limit <= LIMIT_MAX) return limit;
   throw new InvalidArgumentError(`Expected a whole number from 1 to ${LIMIT_MAX}.`);
-}
-
-async function audit(cli: CommandContext, options: AuditOptions): Promise<void> {
-  const { log, user, match: text, since } = options;
-  const sinceMs = since === undefined ? undefined : parseSince(since, cli.terminal.nowMs());
-  const filter = { log, user, text, sinceMs };
-  const response = await clientOf(cli, options).audit(options.limit, filter);
-  const { records } = response;
-  await print(cli.terminal, options.output, records, () => ({
-    columns: ["time", "version", "user", "action"],
-    rows: records.flatMap(({ time, version, user, action, changes = [] }) => [
-      [time.slice(0, 19), String(version), user, action],
-      ...(options.changes === true ? changes.map((one) => ["", "", "", changeText(one)]) : []),
-    ]),
-    empty:
-      (log ?? user ?? text ?? since) === undefined
-        ? "nothing was changed yet"
-        : "no record matches",
-  }));
 }
 
 const changeText = ({ path, before, after }: FieldChange): string =>

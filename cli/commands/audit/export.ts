@@ -10,7 +10,7 @@ import {
   readSync,
   writeFileSync,
 } from "node:fs";
-import { Option } from "commander";
+import { type Command, Option } from "commander";
 import { asciiJson, type LoggedRecord, parseAuditJson } from "#agent/api/operator/audit.ts";
 import { AUDIT_CURSOR, batchesAfter } from "#agent/audit/cursor.ts";
 import { writeAtomicSync } from "#agent/io/atomic-file.ts";
@@ -19,22 +19,16 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  type ServerOptions,
-  withServer,
+  contextOption,
+  type OptionsOf,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { clean, jsonText } from "#cli/output/output.ts";
 
-interface ExportOptions extends ServerOptions {
-  readonly format: "jsonl" | "csv";
-  readonly after?: string;
-  readonly appendTo?: string;
-}
-
 const CSV_HEAD = "id,time,version,user,action,changes,event,details";
 
-export const addAuditExport: AddCommand = (audit, cli) => {
-  const command = audit
+const defineExport = (audit: Command) =>
+  audit
     .command("export")
     .summary("export the audit log as JSON Lines or CSV")
     .description(
@@ -50,10 +44,13 @@ export const addAuditExport: AddCommand = (audit, cli) => {
         "append new entries to this file, and store the cursor in FILE.cursor",
       ).conflicts("after"),
     )
-    .action((options: ExportOptions) =>
-      exportAudit(cli, { ...audit.opts<ServerOptions>(), ...options }),
-    );
-  withServer(command);
+    .addOption(contextOption());
+type ExportOptions = OptionsOf<typeof defineExport>;
+
+export const addAuditExport: AddCommand = (audit, cli) => {
+  const command = defineExport(audit).action((options) =>
+    exportAudit(cli, { ...audit.opts(), ...options }),
+  );
   examples(
     command,
     "meshctl auth audit export --format csv > audit.csv",

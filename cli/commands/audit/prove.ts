@@ -1,6 +1,6 @@
 // Implements `meshctl auth audit prove`: prints a proof of RFC 9162 2.1, which other tools can verify
 // without the other records.
-import { Argument, InvalidArgumentError, Option } from "commander";
+import { Argument, type Command, InvalidArgumentError, Option } from "commander";
 import { AUDIT_LOGS, type AuditLogName } from "#agent/api/operator/audit.ts";
 import { openCheckpoint } from "#agent/audit/checkpoint.ts";
 import { consistencyProof, inclusionProof } from "#agent/audit/tree.ts";
@@ -10,19 +10,14 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  type ServerOptions,
-  withServer,
+  contextOption,
+  type OptionsOf,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { jsonText } from "#cli/output/output.ts";
 
-interface ProveOptions extends ServerOptions {
-  readonly index?: number;
-  readonly size?: number;
-}
-
-export const addAuditProve: AddCommand = (audit, cli) => {
-  const command = audit
+const defineProve = (audit: Command) =>
+  audit
     .command("prove")
     .summary("print an inclusion or consistency proof")
     .description(
@@ -35,11 +30,15 @@ export const addAuditProve: AddCommand = (audit, cli) => {
         .argParser(parseCount)
         .conflicts("index"),
     )
-    .action((log: AuditLogName, options: ProveOptions) =>
-      prove(cli, log, { ...audit.opts<ServerOptions>(), ...options }),
-    );
+    .addOption(contextOption());
+type ProveOptions = OptionsOf<typeof defineProve>;
+
+export const addAuditProve: AddCommand = (audit, cli) => {
+  const command = defineProve(audit).action((log, options) =>
+    prove(cli, log, { ...audit.opts(), ...options }),
+  );
   examples(
-    withServer(command),
+    command,
     "meshctl auth audit prove operators --index 41",
     "meshctl auth audit prove operators --size 30",
   );

@@ -1,7 +1,7 @@
 // Implements `meshctl auth audit checkpoint` and `meshctl auth audit verify`.
 import { createReadStream } from "node:fs";
 import { createInterface } from "node:readline";
-import { Option } from "commander";
+import { type Command, Option } from "commander";
 import {
   AUDIT_LOGS,
   type AuditLogName,
@@ -18,30 +18,14 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  type ServerOptions,
-  withServer,
+  contextOption,
+  type OptionsOf,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { clean } from "#cli/output/output.ts";
 
-interface VerifyOptions extends ServerOptions {
-  readonly log?: AuditLogName;
-  readonly allowDropped?: true;
-}
-
-export const addAuditVerify: AddCommand = (audit, cli) => {
-  const checkpoint = audit
-    .command("checkpoint")
-    .summary("print a signed checkpoint of each log")
-    .description(
-      "Store the output on another machine. `meshctl auth audit verify` compares the server with it.",
-    )
-    .action(async (options: ServerOptions) => {
-      const client = clientOf(cli, { ...audit.opts<ServerOptions>(), ...options });
-      cli.terminal.out((await client.auditCheckpoints()).map(auditJson).join("\n"));
-    });
-  examples(withServer(checkpoint), "meshctl auth audit checkpoint > checkpoint.jsonl");
-  const command = audit
+const defineVerify = (audit: Command) =>
+  audit
     .command("verify")
     .summary("compare the audit logs with stored checkpoints")
     .description(
@@ -53,11 +37,27 @@ export const addAuditVerify: AddCommand = (audit, cli) => {
     )
     .addOption(new Option("--log <name>", "verify only this log").choices(AUDIT_LOGS))
     .option("--allow-dropped", "accept that retention has dropped records that the files lack")
-    .action((files: string[], options: VerifyOptions) =>
-      verify(cli, files, { ...audit.opts<VerifyOptions>(), ...options }),
-    );
+    .addOption(contextOption());
+type VerifyOptions = OptionsOf<typeof defineVerify>;
+
+export const addAuditVerify: AddCommand = (audit, cli) => {
+  const checkpoint = audit
+    .command("checkpoint")
+    .summary("print a signed checkpoint of each log")
+    .description(
+      "Store the output on another machine. `meshctl auth audit verify` compares the server with it.",
+    )
+    .addOption(contextOption())
+    .action(async (options) => {
+      const client = clientOf(cli, { ...audit.opts(), ...options });
+      cli.terminal.out((await client.auditCheckpoints()).map(auditJson).join("\n"));
+    });
+  examples(checkpoint, "meshctl auth audit checkpoint > checkpoint.jsonl");
+  const command = defineVerify(audit).action((files, options) =>
+    verify(cli, files, { ...audit.opts(), ...options }),
+  );
   examples(
-    withServer(command),
+    command,
     "meshctl auth audit verify checkpoint.jsonl",
     "meshctl auth audit verify --log operators /var/log/ironmesh-audit.log",
   );

@@ -1,15 +1,15 @@
 // Implements `meshctl server backup` and `backup-key`.
 import { existsSync, writeFileSync } from "node:fs";
 import type { Command } from "commander";
+import { SERVER_STATE_DIR } from "#agent/api/options/server-options.ts";
 import { flushSync } from "#agent/io/atomic-file.ts";
 import { usage } from "#cli/base/failure.ts";
-import type { AddCommand } from "#cli/client/command-context.ts";
+import { type AddCommand, collect } from "#cli/client/command-context.ts";
 import { localAccess } from "#cli/client/contexts.ts";
 import { ServerClient } from "#cli/client/server-client.ts";
 import { examples } from "#cli/help/help.ts";
-import { SERVER_STATE_DIR } from "#cli/options/server-options.ts";
 
-export const withStateDir = (command: Command): Command =>
+export const withStateDir = (command: Command) =>
   command.option("--state-dir <dir>", "state directory of the running server", SERVER_STATE_DIR);
 
 export const addServerBackupKey: AddCommand = (server, { programs, terminal }) => {
@@ -20,7 +20,7 @@ export const addServerBackupKey: AddCommand = (server, { programs, terminal }) =
       "Writes a private key in the format of age-keygen, and prints its public key. A backup needs only the public key. Store the private key on another machine.",
     )
     .argument("<file>", "new file for the private key")
-    .action(async (file: string) => {
+    .action(async (file) => {
       if (existsSync(file)) throw usage(`${file} already exists`, "name a new file");
       const { recipient, identityText } = await (await programs.backups()).createKey();
       writeFileSync(file, identityText, { flag: "wx", mode: 0o600 });
@@ -37,12 +37,12 @@ export const addServerBackup: AddCommand = (server, { programs, terminal }) => {
       "Writes the CA, the mesh secret, the store and the server's options to one file, encrypted with age. Run it on a config server, as root or as the server's user.",
     )
     .argument("<file>", "file to write or replace")
-    .requiredOption<readonly string[]>(
+    .requiredOption(
       "--recipient <key>",
       "age public key that can decrypt the backup; repeatable",
-      (key, before = []) => [...before, key],
+      collect,
     )
-    .action(async (file: string, options: { stateDir: string; recipient: readonly string[] }) => {
+    .action(async (file, options) => {
       const archive = await new ServerClient(localAccess(options.stateDir)).backup();
       const backups = await programs.backups();
       const { version } = await backups.write(file, options.recipient, archive);

@@ -1,17 +1,26 @@
 // Implements `meshctl server restore`: restores a backup, starts the server, and prints the review.
+
 import { existsSync, readFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { Command } from "commander";
+import {
+  type GivenOptions,
+  type OptionRow,
+  optionName,
+  parseOptions,
+} from "#agent/api/options/option-table.ts";
+import { SERVER_OPTIONS, SERVER_STATE_DIR } from "#agent/api/options/server-options.ts";
 import { writeAtomicSync } from "#agent/io/atomic-file.ts";
-import { usage } from "#cli/base/failure.ts";
-import type { AddCommand, CommandContext } from "#cli/client/command-context.ts";
+import { orUsage } from "#cli/base/failure.ts";
+import type { AddCommand, CommandContext, OptionsOf } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
+import { optionLines, splitLines } from "#cli/options/config-file.ts";
 import { withConsulLines } from "#cli/options/consul-options.ts";
 import {
   addServerOptions,
-  SERVER_STATE_DIR,
-  serverOptionsOf,
-  typedLines,
+  readServerOptions,
+  SERVER_ROWS,
+  typedOptions,
 } from "#cli/options/server-options.ts";
 import { clean } from "#cli/output/output.ts";
 import { installServer, prepareServer, replaceServerConfig } from "#cli/service/install-server.ts";
@@ -21,13 +30,8 @@ import { printReview } from "./server-review.ts";
 /** Agents retry every 10 s, and a dead address takes 5 s more. The number of hosts is unknown. */
 const HOSTS_WAIT_MS = 15_000;
 
-interface RestoreOptions {
-  readonly identity: string;
-  readonly dryRun?: true;
-}
-
-export const addServerRestore: AddCommand = (server, cli) => {
-  const command = server
+const defineRestore = (server: Command) =>
+  server
     .command("restore")
     .summary("install a config server from a backup")
     .description(
@@ -35,10 +39,18 @@ export const addServerRestore: AddCommand = (server, cli) => {
     )
     .argument("<file>", "file from `meshctl server backup`")
     .requiredOption("--identity <file>", "file with the backup's private key")
-    .option("--dry-run", "validate the backup, and change nothing")
-    .action((file: string, _, own: Command) => restore(file, own, cli));
-  for (const option of addServerOptions(new Command()).options)
-    if (!["new-epoch", "trust-domain"].includes(option.name())) command.addOption(option);
+    .option("--dry-run", "validate the backup, and change nothing");
+type RestoreOptions = OptionsOf<typeof defineRestore>;
+
+export const addServerRestore: AddCommand = (server, cli) => {
+  const command = defineRestore(server).action((file, options, own) =>
+    restore(cli, file, options, typedOptions(own)),
+  );
+  const isFixed = (row: OptionRow) => ["new-epoch", "trust-domain"].includes(optionName(row));
+  addServerOptions(
+    command,
+    SERVER_ROWS.filter((row) => !isFixed(row)),
+  );
   examples(
     command,
     "meshctl server restore mesh.backup --identity backup.key",
@@ -46,21 +58,25 @@ export const addServerRestore: AddCommand = (server, cli) => {
   );
 };
 
-async function restore(file: string, own: Command, cli: CommandContext): Promise<void> {
+async function restore(
+  cli: CommandContext,
+  file: string,
+  { identity, dryRun }: RestoreOptions,
+  typed: GivenOptions,
+): Promise<void> {
   const { programs, terminal } = cli;
-  const { identity, dryRun } = own.opts<RestoreOptions>();
   const backup = await (await programs.backups()).read(file, identity);
   const { version, createdAtMs, caSha256, options: saved } = backup.summary;
   terminal.out(`backup of version ${version}, from ${new Date(createdAtMs).toISOString()}`);
   terminal.out(`CA SHA-256 ${caSha256}`);
-  const stateDir = resolve(own.getOptionValue("stateDir"));
+  const stateDir = resolve(orUsage(parseOptions(SERVER_OPTIONS, typed)).stateDir);
   const isService = stateDir === SERVER_STATE_DIR;
   const local = isService && existsSync(SERVER_CONFIG) ? readFileSync(SERVER_CONFIG, "utf8") : "";
-  const lines = mergeLines(saved, local.match(/^[ \t]*[a-z].*/gm) ?? [], typedLines(own));
+  const lines = mergeLines(saved, local.match(/^[ \t]*[a-z].*/gm) ?? [], optionLines(typed));
   for (const line of lines) terminal.out(`option ${clean(line)}`);
   if (dryRun) return;
   const ownLines = [...lines, `state-dir ${stateDir}`];
-  const options = await serverOptionsOf(parseLines(ownLines), programs, terminal.env);
+  const options = await readServerOptions(cli, splitLines(SERVER_ROWS, ownLines, "options"));
   if (isService) prepareServer([], options.consul);
   const hasNewEpoch = await backup.restore(options);
   if (!hasNewEpoch) terminal.out("Consul still holds the mesh: restored only the server's files");
@@ -92,16 +108,5 @@ function mergeLines(...lists: readonly (readonly string[])[]): string[] {
       (name.startsWith("consul-") && lines.includes("registry embedded"));
     merged = [...merged.filter((line) => !isReplaced(nameOf(line))), ...lines];
   }
-  return merged.filter((line) => !/^(identity|dry-run|state-dir|new-epoch)$/.test(nameOf(line)));
+  return merged.filter((line) => !/^(state-dir|new-epoch)$/.test(nameOf(line)));
 }
-
-const parseLines = (lines: readonly string[]): Command =>
-  addServerOptions(new Command())
-    .configureOutput({ writeErr() {} })
-    .exitOverride(({ message }) => {
-      throw usage(`the server's options are invalid: ${message}`, "override the option");
-    })
-    .parse(
-      lines.map((line) => `--${line.replace(/\s+/, "=")}`),
-      { from: "user" },
-    );

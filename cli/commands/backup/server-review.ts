@@ -1,13 +1,13 @@
 // Implements `meshctl server review` and `confirm`, which end a restore.
 import { join } from "node:path";
 import type { RestoreReview } from "#agent/api/operator/restore.ts";
+import { SERVER_STATE_DIR } from "#agent/api/options/server-options.ts";
 import { usage } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import type { AddCommand } from "#cli/client/command-context.ts";
 import { caSha256Of, localAccess } from "#cli/client/contexts.ts";
 import { ServerClient } from "#cli/client/server-client.ts";
 import { examples } from "#cli/help/help.ts";
-import { SERVER_STATE_DIR } from "#cli/options/server-options.ts";
 import { tableText, yamlText } from "#cli/output/output.ts";
 import { withStateDir } from "./server-backup.ts";
 
@@ -18,7 +18,7 @@ export const addServerReview: AddCommand = (server, { terminal }) => {
       "Compares the restored store with the evidence of the hosts, and lists the suspended credentials. Run it on the config server, as root or as the server's user.",
     )
     .option("--resources", "print the hosts' newer resources as YAML, for `meshctl apply`")
-    .action(async ({ stateDir, resources }: { stateDir: string; resources?: true }) => {
+    .action(async ({ stateDir, resources }) => {
       if (!resources) return printReview(terminal, stateDir);
       const { pending } = await new ServerClient(localAccess(stateDir)).restoreReview();
       for (const { document } of pending?.findings ?? [])
@@ -35,7 +35,7 @@ export const addServerConfirm: AddCommand = (server, { terminal }) => {
     )
     .argument("[id]", "id that the review printed")
     .option("--reinstate <credential...>", "suspended credentials to make valid again")
-    .action(async (id: string | undefined, options: { stateDir: string; reinstate?: string[] }) => {
+    .action(async (id, options) => {
       const { stateDir, reinstate = [] } = options;
       if (id === undefined && reinstate.length === 0)
         throw usage("name an id or --reinstate", "`meshctl server review` lists both");

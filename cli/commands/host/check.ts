@@ -11,8 +11,8 @@ import { reportText } from "#cli/check/report.ts";
 import {
   type AddCommand,
   type CommandContext,
-  type OutputOptions,
-  withOutput,
+  type OptionsOf,
+  outputOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { countsOf, type Finding } from "#cli/host/finding.ts";
@@ -21,17 +21,8 @@ import { orInstalledConfig } from "#cli/service/agent-args.ts";
 import { AGENT_CONFIG } from "#cli/service/unit-files.ts";
 import { warningFor } from "#cli/token-argument.ts";
 
-interface CheckOptions extends OutputOptions {
-  readonly stateDir?: string;
-  readonly adminSocket?: string;
-  readonly config?: string;
-  readonly token?: string;
-  readonly tokenFile?: string;
-  readonly problems?: true;
-}
-
-export const addCheck: AddCommand = (program, cli) => {
-  const command: Command = program
+const defineCheck = (program: Command) =>
+  program
     .command("check")
     .summary("diagnose this host and suggest fixes")
     .description(
@@ -52,8 +43,11 @@ export const addCheck: AddCommand = (program, cli) => {
       "--config <file>",
       `configuration file of the agent (default: the running agent's options, or ${AGENT_CONFIG})`,
     )
-    .action((options: CheckOptions) => check(cli, options));
-  withOutput(command);
+    .addOption(outputOption());
+type CheckOptions = OptionsOf<typeof defineCheck>;
+
+export const addCheck: AddCommand = (program, cli) => {
+  const command = defineCheck(program).action((options) => check(cli, options));
   examples(
     command,
     "meshctl check",

@@ -1,13 +1,14 @@
 // Implements `meshctl config`: shows the compiled configuration that this host's agent is using.
-import { ADMIN_SOCKET, type DnsNameStatus } from "#agent/api/session/admin.ts";
+import type { Command } from "commander";
+import type { DnsNameStatus } from "#agent/api/session/admin.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import {
   type AddCommand,
   type CommandContext,
-  type OutputOptions,
-  withOutput,
+  type OptionsOf,
+  outputOption,
 } from "#cli/client/command-context.ts";
-import { adminOf } from "#cli/client/local-agent.ts";
+import { adminOf, adminOption } from "#cli/client/local-agent.ts";
 import { examples } from "#cli/help/help.ts";
 import { print, shortDuration, type Table } from "#cli/output/output.ts";
 import {
@@ -17,9 +18,7 @@ import {
   servicesTable,
 } from "#cli/output/snapshot-tables.ts";
 
-interface ConfigOptions extends OutputOptions {
-  readonly admin?: string;
-}
+type ConfigOptions = OptionsOf<typeof viewCommand>;
 
 interface View {
   readonly name: string;
@@ -61,22 +60,32 @@ export const addConfig: AddCommand = (program, cli) => {
     .command("config")
     .summary("show the compiled configuration of this host's agent");
   for (const view of VIEWS) {
-    const command = viewCommand(config.command(view.name).summary(view.prose)).action(
-      (options: ConfigOptions) => show(cli, view, options),
+    const command = viewCommand(config.command(view.name).summary(view.prose)).action((options) =>
+      show(cli, view, options),
     );
     examples(command, `meshctl config ${view.name}`, `meshctl config ${view.name} -o json`);
   }
   const certs = viewCommand(config.command("certs"))
     .summary("list the agent's certificates and their expiry times")
-    .action((options: ConfigOptions) => showCertificates(cli, options));
+    .action(async (options) => {
+      const certificates = await adminOf(cli, options).certificates();
+      const nowMs = cli.terminal.nowMs();
+      await print(cli.terminal, options.output, certificates, () => ({
+        columns: ["identity", "valid", "renews"],
+        rows: certificates.map(({ identity, issuedAtMs, notAfterMs }) => [
+          identity,
+          notAfterMs > nowMs ? `${shortDuration(notAfterMs - nowMs)} left` : "EXPIRED",
+          // Renewal starts at half the lifetime, with jitter.
+          `in about ${shortDuration((issuedAtMs + notAfterMs) / 2 - nowMs)}`,
+        ]),
+        empty: "no certificates yet",
+      }));
+    });
   examples(certs, "meshctl config certs");
 };
 
-const viewCommand = (command: ReturnType<Parameters<AddCommand>[0]["command"]>) =>
-  withOutput(command).option(
-    "--admin <path>",
-    `path of the agent's admin socket (default: ${ADMIN_SOCKET})`,
-  );
+const viewCommand = (command: Command) =>
+  command.addOption(outputOption()).addOption(adminOption());
 
 async function show(cli: CommandContext, view: View, options: ConfigOptions): Promise<void> {
   const admin = adminOf(cli, options);
@@ -85,19 +94,4 @@ async function show(cli: CommandContext, view: View, options: ConfigOptions): Pr
   await print(cli.terminal, options.output, view.pick(snapshot, names), () =>
     view.draw(snapshot, names),
   );
-}
-
-async function showCertificates(cli: CommandContext, options: ConfigOptions): Promise<void> {
-  const certificates = await adminOf(cli, options).certificates();
-  const nowMs = cli.terminal.nowMs();
-  await print(cli.terminal, options.output, certificates, () => ({
-    columns: ["identity", "valid", "renews"],
-    rows: certificates.map(({ identity, issuedAtMs, notAfterMs }) => [
-      identity,
-      notAfterMs > nowMs ? `${shortDuration(notAfterMs - nowMs)} left` : "EXPIRED",
-      // Renewal starts at half the lifetime, with jitter.
-      `in about ${shortDuration((issuedAtMs + notAfterMs) / 2 - nowMs)}`,
-    ]),
-    empty: "no certificates yet",
-  }));
 }

@@ -1,14 +1,15 @@
 // Implements `meshctl join`: makes this host a member of the mesh, and installs and starts the
 // agent's service.
-import { Option } from "commander";
+import { type Command, Option } from "commander";
+import { STATE_DIR } from "#agent/api/options/agent-options.ts";
 import { isNamePattern, parseJoinToken } from "#agent/api/session/join-token.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import { readSecret } from "#cli/base/secret.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { AdminClient } from "#cli/client/admin-client.ts";
-import type { AddCommand, CommandContext } from "#cli/client/command-context.ts";
+import type { AddCommand, CommandContext, OptionsOf } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
-import { parseAgentOptions, STATE_DIR } from "#cli/options/agent-options.ts";
+import { parseAgentOptions } from "#cli/options/agent-options.ts";
 import { orInstalledConfig } from "#cli/service/agent-args.ts";
 import { joinWhenReady } from "#cli/service/first-boot.ts";
 import {
@@ -23,22 +24,11 @@ import { AGENT_CONFIG, AGENT_UNIT, JOIN_TOKEN_FILE, JOIN_UNIT } from "#cli/servi
 import { warningFor } from "#cli/token-argument.ts";
 import { printHostProblems } from "./check.ts";
 
-interface JoinOptions {
-  readonly stateDir: string;
-  readonly run?: true;
-  readonly service: boolean;
-  readonly check: boolean;
-  readonly tokenFile?: string;
-  readonly name?: string;
-  readonly wait?: true;
-  readonly atBoot?: true;
-}
-
 /** Timeout from the start of the service to its first served version. */
 const SERVING_MAX_MS = 15_000;
 
-export const addJoin: AddCommand = (program, cli) => {
-  const command = program
+const defineJoin = (program: Command) =>
+  program
     .command("join")
     .summary("join this host to the mesh")
     .description(
@@ -68,8 +58,11 @@ export const addJoin: AddCommand = (program, cli) => {
         "--at-boot",
         `install and start ${JOIN_UNIT}, which joins as soon as ${JOIN_TOKEN_FILE} exists`,
       ).conflicts(["run", "wait", "name", "tokenFile"]),
-    )
-    .action((arg: string | undefined, given: JoinOptions) => join(cli, arg, given));
+    );
+type JoinOptions = OptionsOf<typeof defineJoin>;
+
+export const addJoin: AddCommand = (program, cli) => {
+  const command = defineJoin(program).action((arg, given) => join(cli, arg, given));
   examples(
     command,
     "meshctl join -",

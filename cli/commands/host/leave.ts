@@ -17,12 +17,11 @@ export const addLeave: AddCommand = (program, cli) => {
     .summary("remove this host from the mesh")
     .description(
       "Stops the agent, removes the redirect rules, and deregisters the host from the config server. On a systemd host, it also removes the units. The agent's configuration file stays, for a later join. All options of `meshctl agent` are accepted.",
-    )
-    .action((args: string[]) => leave(cli, args));
+    );
   withRawOptions(command, [
     ["--purge", "also remove keys, configuration, logs, the agent's user and the executable"],
     ...agentOptionHelp(["config", "state-dir", "admin-socket"]),
-  ]);
+  ]).action((args) => leave(cli, args));
   examples(
     command,
     "meshctl host leave",

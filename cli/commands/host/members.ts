@@ -1,6 +1,5 @@
 // Implements `meshctl host members`: lists the gossip pool as the config server or the local agent sees
 // it.
-import { ADMIN_SOCKET } from "#agent/api/session/admin.ts";
 import {
   type MemberReport,
   type MembersResponse,
@@ -9,21 +8,13 @@ import {
 import { EXIT_FAILED } from "#cli/base/failure.ts";
 import {
   type AddCommand,
-  type CommandContext,
   clientOf,
-  type OutputOptions,
-  type ServerOptions,
-  withOutput,
-  withServer,
+  contextOption,
+  outputOption,
 } from "#cli/client/command-context.ts";
-import { adminOf, usesAgent } from "#cli/client/local-agent.ts";
+import { adminOf, adminOption, agentOption, usesAgent } from "#cli/client/local-agent.ts";
 import { examples } from "#cli/help/help.ts";
 import { clockSkewText, print, shortDuration, type Table } from "#cli/output/output.ts";
-
-interface MembersOptions extends OutputOptions, ServerOptions {
-  readonly agent?: true;
-  readonly admin?: string;
-}
 
 export const addMembers: AddCommand = (program, cli) => {
   const command = program
@@ -32,10 +23,23 @@ export const addMembers: AddCommand = (program, cli) => {
     .description(
       "Lists the gossip members as the config server sees them. With --agent, it shows the view of this host's agent, which its load balancers use. That is also the default on a meshed host without a context. Exits with 1 if a member is down.",
     )
-    .option("--agent", "query this host's agent instead of the config server")
-    .option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`)
-    .action((options: MembersOptions) => members(cli, options));
-  withServer(withOutput(command));
+    .addOption(agentOption())
+    .addOption(adminOption())
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action(async (options) => {
+      const response = usesAgent(cli, options)
+        ? await adminOf(cli, options).members()
+        : await clientOf(cli, options).members();
+      if (response.members.some(({ isDown }) => isDown)) cli.setExitCode(EXIT_FAILED);
+      await print(cli.terminal, options.output, response, () =>
+        membersTable(response, cli.terminal.nowMs()),
+      );
+      if (response.unlisted !== undefined)
+        cli.terminal.err(
+          `${response.unlisted} more members are not shown: in a large pool an agent talks to only a few. On an operator's machine, \`meshctl host members\` lists all.`,
+        );
+    });
   examples(
     command,
     "meshctl host members",
@@ -43,20 +47,6 @@ export const addMembers: AddCommand = (program, cli) => {
     "meshctl host members --agent",
   );
 };
-
-async function members(cli: CommandContext, options: MembersOptions): Promise<void> {
-  const response = usesAgent(cli, options)
-    ? await adminOf(cli, options).members()
-    : await clientOf(cli, options).members();
-  if (response.members.some(({ isDown }) => isDown)) cli.setExitCode(EXIT_FAILED);
-  await print(cli.terminal, options.output, response, () =>
-    membersTable(response, cli.terminal.nowMs()),
-  );
-  if (response.unlisted !== undefined)
-    cli.terminal.err(
-      `${response.unlisted} more members are not shown: in a large pool an agent talks to only a few. On an operator's machine, \`meshctl host members\` lists all.`,
-    );
-}
 
 function membersTable({ observer, members }: MembersResponse, nowMs: number): Table {
   return {

@@ -1,8 +1,7 @@
 // `meshctl host reconnect`: points the local agent at the new address of its config server.
-import { ADMIN_SOCKET } from "#agent/api/session/admin.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { AddCommand } from "#cli/client/command-context.ts";
-import { type AdminOptions, adminOf } from "#cli/client/local-agent.ts";
+import { adminOf, adminOption } from "#cli/client/local-agent.ts";
 import { parseServerUrl } from "#cli/client/server-connection.ts";
 import { examples } from "#cli/help/help.ts";
 
@@ -18,8 +17,8 @@ export const addReconnect: AddCommand = (program, cli) => {
       "Makes the agent store this address and connect to it. The server must belong to the same mesh. The host keeps its identity and its connections.",
     )
     .argument("<url>", "https URL of the config server")
-    .option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`)
-    .action(async (text: string, options: AdminOptions) => {
+    .addOption(adminOption())
+    .action(async (text, options) => {
       const { origin } = parseServerUrl(text);
       const agent = adminOf(cli, options);
       await agent.reconnect(origin);

@@ -31,14 +31,11 @@ export const addRedirect: AddCommand = (program, cli) => {
       `The redirect rules send the workloads' traffic to the agent. The agent maintains them, so you need these commands only for inspection and repair. Without options of the agent, plan, apply and status read them from ${AGENT_CONFIG}.`,
     );
   for (const { verb, prose } of VERBS) {
-    const command = redirect
-      .command(verb, { hidden: verb === "watchdog" })
-      .summary(prose)
-      .action((args: string[]) => run(cli, verb, args));
+    const command = redirect.command(verb, { hidden: verb === "watchdog" }).summary(prose);
     withRawOptions(command, [
       ...(verb === "apply" ? APPLY_OPTIONS : []),
       ...agentOptionHelp(USES_PLAN.includes(verb) ? SHAPES_RULES : FINDS_AGENT),
-    ]);
+    ]).action((args) => run(cli, verb, args));
     examples(
       command,
       `meshctl host redirect ${verb}`,

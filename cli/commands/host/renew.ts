@@ -1,8 +1,8 @@
 // `meshctl host renew`: makes the local agent renew its keys and certificates now.
-import { ADMIN_SOCKET, type AgentCertificate } from "#agent/api/session/admin.ts";
+import type { AgentCertificate } from "#agent/api/session/admin.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { AddCommand } from "#cli/client/command-context.ts";
-import { type AdminOptions, adminOf } from "#cli/client/local-agent.ts";
+import { adminOf, adminOption } from "#cli/client/local-agent.ts";
 import { examples } from "#cli/help/help.ts";
 
 const WITHIN_MS = 15_000;
@@ -20,8 +20,8 @@ export const addRenew: AddCommand = (program, cli) => {
     .description(
       "Renews the certificates of this host and its workloads, with new keys. Use it after a suspected key leak, or after restoring the server. The agent otherwise renews each certificate at half its lifetime. Open connections stay open.",
     )
-    .option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`)
-    .action(async (options: AdminOptions) => {
+    .addOption(adminOption())
+    .action(async (options) => {
       const agent = adminOf(cli, options);
       const before = new Map((await agent.certificates()).map(keyed));
       await agent.renew();

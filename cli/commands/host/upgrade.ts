@@ -1,8 +1,8 @@
 // Implements `meshctl upgrade`: upgrades or rolls back the local agent in place, or runs a canary
 // upgrade of the fleet.
-import type { Command } from "commander";
+import type { Command, CommandUnknownOpts } from "commander";
 import { parseDuration } from "#agent/api/schema/duration.ts";
-import { ADMIN_SOCKET, type AgentStatus } from "#agent/api/session/admin.ts";
+import type { AgentStatus } from "#agent/api/session/admin.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import { type CanaryPlan, runCanary } from "#cli/canary/canary.ts";
@@ -12,40 +12,26 @@ import {
   type CommandContext,
   clientOf,
   contextOf,
-  type ServerOptions,
-  withServer,
+  contextOption,
+  type OptionsOf,
 } from "#cli/client/command-context.ts";
-import { adminOf } from "#cli/client/local-agent.ts";
+import { adminOf, adminOption } from "#cli/client/local-agent.ts";
 import { ServerClient } from "#cli/client/server-client.ts";
 import { examples } from "#cli/help/help.ts";
-
-interface UpgradeOptions extends ServerOptions {
-  readonly admin?: string;
-  readonly rollback?: true;
-  readonly canary?: true;
-  readonly hosts?: string;
-  readonly percent: string;
-  readonly batchPercent: string;
-  readonly observe: string;
-  readonly maxErrorIncrease: string;
-  readonly minCalls: string;
-  readonly onlyCanaries?: true;
-  readonly dryRun?: true;
-}
 
 /** Shorter observations see no traffic of the new build, because agents report every 5 s. */
 const OBSERVE_MIN_MS = 20_000;
 const OBSERVE_MAX_MS = 86_400_000;
 const LOCAL_OPTIONS = ["admin", "rollback"];
 
-export const addUpgrade: AddCommand = (program, cli) => {
-  const command: Command = program
+const defineUpgrade = (program: Command) =>
+  program
     .command("upgrade")
     .summary("upgrade this host's agent, or all hosts with --canary")
     .description(
       "Restarts this host's agent from the installed executable, with the same options. The new process takes over the listening sockets and TCP connections. Other connections, such as gRPC streams, stay in the old process until they close. If the new process fails, the old one keeps serving.",
     )
-    .option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`)
+    .addOption(adminOption())
     .option("--rollback", "return to the previous build, which the package keeps")
     .option(
       "--canary",
@@ -74,18 +60,21 @@ export const addUpgrade: AddCommand = (program, cli) => {
     )
     .option("--only-canaries", "with --canary: stop after the first wave")
     .option("--dry-run", "with --canary: print the waves and change nothing")
-    .action(async (options: UpgradeOptions) => {
-      refuseMixed(command, options.canary === true);
-      if (options.canary !== true) return upgradeHere(cli, options);
-      const plan = planOf(options);
-      // Servers of one mesh share the CA and the operators' tokens.
-      const client = await allServers(
-        clientOf(cli, options),
-        (server) => new ServerClient({ ...contextOf(cli, options), server }),
-      );
-      return runCanary(plan, { terminal: cli.terminal, client });
-    });
-  withServer(command);
+    .addOption(contextOption());
+type UpgradeOptions = OptionsOf<typeof defineUpgrade>;
+
+export const addUpgrade: AddCommand = (program, cli) => {
+  const command = defineUpgrade(program).action(async (options, own) => {
+    refuseMixed(own, options.canary === true);
+    if (options.canary !== true) return upgradeHere(cli, options);
+    const plan = planOf(options);
+    // Servers of one mesh share the CA and the operators' tokens.
+    const client = await allServers(
+      clientOf(cli, options),
+      (server) => new ServerClient({ ...contextOf(cli, options), server }),
+    );
+    return runCanary(plan, { terminal: cli.terminal, client });
+  });
   examples(
     command,
     "meshctl upgrade",
@@ -99,7 +88,7 @@ export const addUpgrade: AddCommand = (program, cli) => {
  * Rejects options of the other mode. Ignoring one could upgrade a host that the operator wanted to
  * leave alone.
  */
-function refuseMixed(command: Command, isCanary: boolean): void {
+function refuseMixed(command: CommandUnknownOpts, isCanary: boolean): void {
   for (const option of command.options) {
     const name = option.attributeName();
     if (command.getOptionValueSource(name) !== "cli") continue;

@@ -1,6 +1,7 @@
 // Implements `meshctl dashboard`: prints the dashboard's URL, the CA to trust, or the token to log
 // in with.
 
+import type { Command } from "commander";
 import { rootOf, splitAnchors } from "#agent/io/trust-anchor.ts";
 import { sha256OfCertificate } from "#agent/pki/pem.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
@@ -9,21 +10,15 @@ import {
   type CommandContext,
   clientOf,
   contextOf,
-  type OutputOptions,
-  type ServerOptions,
-  withOutput,
-  withServer,
+  contextOption,
+  type OptionsOf,
+  outputOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { print } from "#cli/output/output.ts";
 
-interface DashboardOptions extends OutputOptions, ServerOptions {
-  readonly token?: true;
-  readonly ca?: true;
-}
-
-export const addDashboard: AddCommand = (program, cli) => {
-  const command = program
+const defineDashboard = (program: Command) =>
+  program
     .command("dashboard")
     .summary("print the dashboard's address and how to log in")
     .description(
@@ -31,8 +26,12 @@ export const addDashboard: AddCommand = (program, cli) => {
     )
     .option("--token", "print the context's operator token, to paste into the dashboard")
     .option("--ca", "print the CA's certificate, to import into a browser")
-    .action((options: DashboardOptions) => dashboard(cli, options));
-  withServer(withOutput(command));
+    .addOption(outputOption())
+    .addOption(contextOption());
+type DashboardOptions = OptionsOf<typeof defineDashboard>;
+
+export const addDashboard: AddCommand = (program, cli) => {
+  const command = defineDashboard(program).action((options) => dashboard(cli, options));
   examples(
     command,
     "meshctl dashboard",

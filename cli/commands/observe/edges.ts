@@ -2,12 +2,9 @@
 import { EXIT_FAILED } from "#cli/base/failure.ts";
 import {
   type AddCommand,
-  type CommandContext,
   clientOf,
-  type OutputOptions,
-  type ServerOptions,
-  withOutput,
-  withServer,
+  contextOption,
+  outputOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { colours, print } from "#cli/output/output.ts";
@@ -19,12 +16,6 @@ import {
   windowOption,
 } from "#cli/output/traffic-tables.ts";
 
-interface EdgesOptions extends OutputOptions, ServerOptions {
-  readonly window: number;
-  readonly namespace?: string;
-  readonly workloads?: true;
-}
-
 export const addEdges: AddCommand = (program, cli) => {
   const command = program
     .command("edges")
@@ -35,18 +26,17 @@ export const addEdges: AddCommand = (program, cli) => {
     .addOption(windowOption(60))
     .option("-n, --namespace <name>", "show only edges from or to this namespace (default: all)")
     .option("--workloads", "group by workload instead of by service")
-    .action((options: EdgesOptions) => edges(cli, options));
-  withServer(withOutput(command));
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action(async (options) => {
+      const by = options.workloads === true ? "workload" : "service";
+      const all = await clientOf(cli, options).graph(options.window, by);
+      const graph = ofNamespace(all, options.namespace);
+      if (graph.edges.some(({ health }) => health === "failing")) cli.setExitCode(EXIT_FAILED);
+      const paint = await colours(cli.terminal.isColour);
+      await print(cli.terminal, options.output, graph, () => edgesTable(graph, paint));
+      if (options.output === "table")
+        for (const line of [...whyRefused(graph), ...notesOf(graph)]) cli.terminal.err(line);
+    });
   examples(command, "meshctl edges", "meshctl edges -w 1h --workloads", "meshctl edges -o json");
 };
-
-async function edges(cli: CommandContext, options: EdgesOptions): Promise<void> {
-  const by = options.workloads === true ? "workload" : "service";
-  const all = await clientOf(cli, options).graph(options.window, by);
-  const graph = ofNamespace(all, options.namespace);
-  if (graph.edges.some(({ health }) => health === "failing")) cli.setExitCode(EXIT_FAILED);
-  const paint = await colours(cli.terminal.isColour);
-  await print(cli.terminal, options.output, graph, () => edgesTable(graph, paint));
-  if (options.output === "table")
-    for (const line of [...whyRefused(graph), ...notesOf(graph)]) cli.terminal.err(line);
-}

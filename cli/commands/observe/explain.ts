@@ -1,8 +1,7 @@
 // Implements `meshctl explain`: shows why a recorded call was denied, or whether a hypothetical
 // call would be allowed.
-import { Option } from "commander";
+import { type Command, Option } from "commander";
 import { claimFields, readClaim, readHeader } from "#agent/api/operator/explain-parts.ts";
-import { ADMIN_SOCKET } from "#agent/api/session/admin.ts";
 import { type DecisionResponse, hostTag, tagOf } from "#agent/api/session/decisions.ts";
 import type { ExplainQuery, ExplainResponse } from "#agent/api/session/explain.ts";
 import { CommandFailure, EXIT_FAILED, usage } from "#cli/base/failure.ts";
@@ -11,34 +10,19 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  type OutputOptions,
-  type ServerOptions,
-  withOutput,
-  withServer,
+  contextOption,
+  type OptionsOf,
+  outputOption,
 } from "#cli/client/command-context.ts";
-import { adminOf, usesAgent } from "#cli/client/local-agent.ts";
+import { adminOf, adminOption, agentOption, usesAgent } from "#cli/client/local-agent.ts";
 import { examples } from "#cli/help/help.ts";
 import { decisionText, explainResponseText } from "#cli/output/explain-text.ts";
 import { colours, print } from "#cli/output/output.ts";
 
-interface ExplainOptions extends OutputOptions, ServerOptions {
-  readonly from?: string;
-  readonly to?: string;
-  readonly port?: number;
-  readonly method?: string;
-  readonly path?: string;
-  readonly host?: string;
-  readonly header: readonly (readonly [name: string, value: string])[];
-  readonly claim: readonly (readonly [name: string, value: string])[];
-  readonly address?: string;
-  readonly sni?: string;
-  readonly tcp?: true;
-  readonly agent?: true;
-  readonly admin?: string;
-}
+type Pairs = readonly (readonly [name: string, value: string])[];
 
-export const addExplain: AddCommand = (program, cli) => {
-  const command = program
+const defineExplain = (program: Command) =>
+  program
     .command("explain")
     .argument(
       "[id]",
@@ -83,12 +67,16 @@ export const addExplain: AddCommand = (program, cli) => {
     )
     .option("--sni <name>", "server name in the TLS ClientHello, if the app terminates TLS")
     .option("--tcp", "evaluate a TCP connection instead of an HTTP request")
-    .option("--agent", "query this host's agent instead of the config server")
-    .option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`)
-    .action((id: string | undefined, options: ExplainOptions) =>
-      id === undefined ? explain(cli, options) : explainDecision(cli, id, options),
-    );
-  withServer(withOutput(command));
+    .addOption(agentOption())
+    .addOption(adminOption())
+    .addOption(outputOption())
+    .addOption(contextOption());
+type ExplainOptions = OptionsOf<typeof defineExplain>;
+
+export const addExplain: AddCommand = (program, cli) => {
+  const command = defineExplain(program).action((id, options) =>
+    id === undefined ? explain(cli, options) : explainDecision(cli, id, options),
+  );
   examples(
     command,
     "meshctl explain 3h7k2q-0a1b2-c",
@@ -183,13 +171,13 @@ function parsePort(text: string): number {
   return port;
 }
 
-function addHeader(text: string, before: ExplainOptions["header"]): ExplainOptions["header"] {
+function addHeader(text: string, before: Pairs): Pairs {
   const header = readHeader(text);
   if (header === undefined) throw usage(`--header ${JSON.stringify(text)}: write NAME=VALUE`);
   return [...before, header];
 }
 
-function addClaim(text: string, before: ExplainOptions["claim"]): ExplainOptions["claim"] {
+function addClaim(text: string, before: Pairs): Pairs {
   const claim = readClaim(text);
   if (claim === undefined) throw usage(`--claim ${JSON.stringify(text)}: write NAME=VALUE`);
   return [...before, claim];

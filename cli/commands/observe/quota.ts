@@ -2,19 +2,12 @@
 import type { QuotaRow } from "#agent/api/operator/quotas.ts";
 import {
   type AddCommand,
-  type CommandContext,
   clientOf,
-  type OutputOptions,
-  type ServerOptions,
-  withOutput,
-  withServer,
+  contextOption,
+  outputOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { clean, print, shortDuration } from "#cli/output/output.ts";
-
-interface QuotaOptions extends OutputOptions, ServerOptions {
-  readonly consumer?: string;
-}
 
 export const addQuota: AddCommand = (program, cli) => {
   const command = program
@@ -25,8 +18,30 @@ export const addQuota: AddCommand = (program, cli) => {
     )
     .argument("[limit]", "show only limits whose name contains this text")
     .option("--consumer <text>", "show only consumers whose name contains this text")
-    .action((limit: string | undefined, options: QuotaOptions) => quota(cli, limit, options));
-  withServer(withOutput(command));
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action(async (limit, options) => {
+      const { consumer } = options;
+      const usage = await clientOf(cli, options).quotas({ limit, consumer });
+      await print(cli.terminal, options.output, usage, () => ({
+        columns: [
+          "limit",
+          "rate",
+          "consumer",
+          "used",
+          "remaining",
+          "per second",
+          "denied",
+          "full in",
+        ],
+        rows: usage.rows.map(cellsOf),
+        empty:
+          (limit ?? consumer) === undefined
+            ? "No RateLimit has `scope: MESH`."
+            : "No limit or consumer matches.",
+      }));
+      if (options.output === "table") for (const note of usage.notes) cli.terminal.err(clean(note));
+    });
   examples(
     command,
     "meshctl policy quota",
@@ -34,24 +49,6 @@ export const addQuota: AddCommand = (program, cli) => {
     "meshctl policy quota -o json",
   );
 };
-
-async function quota(
-  cli: CommandContext,
-  limit: string | undefined,
-  options: QuotaOptions,
-): Promise<void> {
-  const { consumer } = options;
-  const usage = await clientOf(cli, options).quotas({ limit, consumer });
-  await print(cli.terminal, options.output, usage, () => ({
-    columns: ["limit", "rate", "consumer", "used", "remaining", "per second", "denied", "full in"],
-    rows: usage.rows.map(cellsOf),
-    empty:
-      (limit ?? consumer) === undefined
-        ? "No RateLimit has `scope: MESH`."
-        : "No limit or consumer matches.",
-  }));
-  if (options.output === "table") for (const note of usage.notes) cli.terminal.err(clean(note));
-}
 
 const cellsOf = (row: QuotaRow): string[] => [
   clean(row.limit),

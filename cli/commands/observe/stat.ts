@@ -3,12 +3,9 @@ import { DIMENSIONS, type GraphView } from "#agent/api/session/edges.ts";
 import { usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
-  type CommandContext,
   clientOf,
-  type OutputOptions,
-  type ServerOptions,
-  withOutput,
-  withServer,
+  contextOption,
+  outputOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { clean, colours, print, tableText } from "#cli/output/output.ts";
@@ -22,11 +19,6 @@ import {
   windowOption,
 } from "#cli/output/traffic-tables.ts";
 
-interface StatOptions extends OutputOptions, ServerOptions {
-  readonly window: number;
-  readonly namespace?: string;
-}
-
 export const addStat: AddCommand = (program, cli) => {
   const command = program
     .command("stat")
@@ -37,8 +29,39 @@ export const addStat: AddCommand = (program, cli) => {
     .argument("[service]", "show only this service, by version, endpoint and route")
     .addOption(windowOption(60))
     .option("-n, --namespace <name>", "show only this namespace (default: all)")
-    .action((service: string | undefined, options: StatOptions) => stat(cli, service, options));
-  withServer(withOutput(command));
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action(async (name, options) => {
+      const { terminal } = cli;
+      const client = clientOf(cli, options);
+      const all = await client.graph(options.window, "service");
+      const service = name === undefined ? undefined : findService(all, name, options.namespace);
+      const graph =
+        service === undefined ? ofNamespace(all, options.namespace) : ofService(all, service);
+      const { atMs, windowSeconds, nodes, notes } = graph;
+      const { rows, missing } = await client.breakdown(options.window, service);
+      const ids = new Set(nodes.map(({ id }) => id));
+      const breakdown = rows.filter((row) => ids.has(`service/${row.service}`));
+      const slowEdges = graph.edges.filter(({ slow }) => slow !== undefined);
+      const paint = await colours(terminal.isColour);
+      const value = { atMs, windowSeconds, nodes, breakdown, slowEdges, notes };
+      await print(terminal, options.output, value, () => statTable(graph, paint));
+      for (const line of missing) if (!notes.missing?.includes(line)) terminal.err(clean(line));
+      if (options.output !== "table") return;
+      const isOneOfSeveral = (row: (typeof rows)[number]): boolean =>
+        breakdown.some((one) => one !== row && one.service === row.service && one.by === row.by);
+      for (const by of DIMENSIONS) {
+        const shown = breakdown.filter(
+          (row) => row.by === by && (service !== undefined || isOneOfSeveral(row)),
+        );
+        if (shown.length > 0)
+          terminal.out(
+            `\n${await tableText(breakdownTable(graph, by, shown, paint), terminal.isColour)}`,
+          );
+      }
+      for (const line of [...slowLines(all, slowEdges), ...whyRefused(graph), ...notesOf(graph)])
+        terminal.err(clean(line));
+    });
   examples(
     command,
     "meshctl stat",
@@ -47,42 +70,6 @@ export const addStat: AddCommand = (program, cli) => {
     "meshctl stat -o yaml",
   );
 };
-
-async function stat(
-  cli: CommandContext,
-  name: string | undefined,
-  options: StatOptions,
-): Promise<void> {
-  const { terminal } = cli;
-  const client = clientOf(cli, options);
-  const all = await client.graph(options.window, "service");
-  const service = name === undefined ? undefined : findService(all, name, options.namespace);
-  const graph =
-    service === undefined ? ofNamespace(all, options.namespace) : ofService(all, service);
-  const { atMs, windowSeconds, nodes, notes } = graph;
-  const { rows, missing } = await client.breakdown(options.window, service);
-  const ids = new Set(nodes.map(({ id }) => id));
-  const breakdown = rows.filter((row) => ids.has(`service/${row.service}`));
-  const slowEdges = graph.edges.filter(({ slow }) => slow !== undefined);
-  const paint = await colours(terminal.isColour);
-  const value = { atMs, windowSeconds, nodes, breakdown, slowEdges, notes };
-  await print(terminal, options.output, value, () => statTable(graph, paint));
-  for (const line of missing) if (!notes.missing?.includes(line)) terminal.err(clean(line));
-  if (options.output !== "table") return;
-  const isOneOfSeveral = (row: (typeof rows)[number]): boolean =>
-    breakdown.some((one) => one !== row && one.service === row.service && one.by === row.by);
-  for (const by of DIMENSIONS) {
-    const shown = breakdown.filter(
-      (row) => row.by === by && (service !== undefined || isOneOfSeveral(row)),
-    );
-    if (shown.length > 0)
-      terminal.out(
-        `\n${await tableText(breakdownTable(graph, by, shown, paint), terminal.isColour)}`,
-      );
-  }
-  for (const line of [...slowLines(all, slowEdges), ...whyRefused(graph), ...notesOf(graph)])
-    terminal.err(clean(line));
-}
 
 /** Resolves NAME, NAME.NAMESPACE or a host to a canonical host. */
 function findService({ nodes }: GraphView, name: string, namespace = "default"): string {

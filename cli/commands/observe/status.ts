@@ -1,19 +1,18 @@
 // Implements `meshctl status`: shows all hosts and sources as the config server sees them, or the
 // local agent's status.
-import type { HostStatus, MeshStatus, SourceStatus } from "#agent/api/operator/operator-api.ts";
+import type { Command } from "commander";
+import type { MeshStatus, SourceStatus } from "#agent/api/operator/operator-api.ts";
 import type { AgentStatus } from "#agent/api/session/admin.ts";
-import { ADMIN_SOCKET } from "#agent/api/session/admin.ts";
 import { EXIT_FAILED } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  type OutputOptions,
-  type ServerOptions,
-  withOutput,
-  withServer,
+  contextOption,
+  type OptionsOf,
+  outputOption,
 } from "#cli/client/command-context.ts";
-import { adminOf, usesAgent } from "#cli/client/local-agent.ts";
+import { adminOf, adminOption, agentOption, usesAgent } from "#cli/client/local-agent.ts";
 import { examples } from "#cli/help/help.ts";
 import {
   certificateText,
@@ -21,33 +20,25 @@ import {
   configVersionText,
   hostWarnings,
 } from "#cli/output/host-text.ts";
-import {
-  clean,
-  clockSkewText,
-  print,
-  shortDuration,
-  type Table,
-  tableText,
-} from "#cli/output/output.ts";
+import { clean, print, shortDuration, type Table, tableText } from "#cli/output/output.ts";
 
-interface StatusOptions extends OutputOptions, ServerOptions {
-  readonly agent?: true;
-  readonly admin?: string;
-}
-
-export const addStatus: AddCommand = (program, cli) => {
-  const command = program
+const defineStatus = (program: Command) =>
+  program
     .command("status")
     .summary("show the status of the mesh, or of this host's agent")
     .description(
       "Shows each host's connection, configuration version and certificate, and the state of each service discovery source. FAIL-CLOSED marks resources that an agent cannot fully enforce, so that it denies more traffic. Exits with 1 if the server cannot store changes, a connected agent rejected the configuration, or a task that a TaskWorkload selects is not protected. With --agent, it shows this host's agent, and exits with 1 if that reports a problem. That is also the default on a meshed host without a context.",
     )
-    .option("--agent", "query this host's agent instead of the config server")
-    .option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`)
-    .action((options: StatusOptions) =>
-      usesAgent(cli, options) ? agentStatus(cli, options) : meshStatus(cli, options),
-    );
-  withServer(withOutput(command));
+    .addOption(agentOption())
+    .addOption(adminOption())
+    .addOption(outputOption())
+    .addOption(contextOption());
+type StatusOptions = OptionsOf<typeof defineStatus>;
+
+export const addStatus: AddCommand = (program, cli) => {
+  const command = defineStatus(program).action((options) =>
+    usesAgent(cli, options) ? agentStatus(cli, options) : meshStatus(cli, options),
+  );
   examples(command, "meshctl status", "meshctl status -o json", "meshctl status --agent");
 };
 

@@ -12,45 +12,30 @@ import {
   type CommandContext,
   clientOf,
   contextOf,
-  type ServerOptions,
-  withServer,
+  contextOption,
+  type OptionsOf,
 } from "#cli/client/command-context.ts";
 import { TapRounds } from "#cli/client/tap-rounds.ts";
 import { examples } from "#cli/help/help.ts";
 import { clean, jsonText } from "#cli/output/output.ts";
 
-interface TapOptions extends ServerOptions {
-  readonly output: "text" | "json";
-  readonly outbound?: true;
-  readonly callers?: true;
-  readonly status?: readonly string[];
-  readonly failed?: true;
-  readonly minDuration?: number;
-  readonly from?: string;
-  readonly method?: string;
-  readonly path?: string;
-  readonly rate: number;
-  readonly count?: number;
-  readonly for?: number;
+type TapOptions = OptionsOf<typeof withFilters> & {
   readonly follow?: true;
   readonly tail?: number;
-}
+};
 
 const POLL_MS = 500;
 const NEEDS = "It needs the role tap:NAMESPACE or admin, and is recorded in the audit log.";
 
 export const addTap: AddCommand = (program, cli) => {
-  const command = program
-    .command("tap")
+  const command = withFilters(program.command("tap"))
     .summary("stream a service's requests from all hosts")
     .description(
       `Prints each request or connection when it ends: time, host, both identities, method, path without query, status and duration. The duration is split into queue, connect, plugins, network, app, retry and transfer. The network phase needs --callers or --outbound. It works without an access log. ${NEEDS}`,
     )
-    .action((target: string, options: TapOptions) =>
-      tap(cli, "tap", target, { ...options, follow: true }),
-    );
+    .action((target, options) => tap(cli, "tap", target, { ...options, follow: true }));
   examples(
-    withFilters(command),
+    command,
     "meshctl tap reviews",
     "meshctl tap reviews --status 5xx --from productpage",
     "meshctl tap reviews --callers --failed -o json --count 10",
@@ -58,8 +43,7 @@ export const addTap: AddCommand = (program, cli) => {
 };
 
 export const addLogs: AddCommand = (program, cli) => {
-  const command = program
-    .command("logs")
+  const command = withFilters(program.command("logs"))
     .summary("show a service's access log from all hosts")
     .description(
       `Prints the latest access log entries of a service. Without -f, it exits with 1 if a host's entries are missing. ${NEEDS}`,
@@ -71,16 +55,13 @@ export const addLogs: AddCommand = (program, cli) => {
       whole(0, TAIL_MAX),
       20,
     )
-    .action((target: string, options: TapOptions) => tap(cli, "logs", target, options));
-  examples(
-    withFilters(command),
-    "meshctl logs reviews",
-    "meshctl logs reviews -f --min-duration 500ms -o json",
-  );
+    .action((target, options) => tap(cli, "logs", target, options));
+  examples(command, "meshctl logs reviews", "meshctl logs reviews -f --min-duration 500ms -o json");
 };
 
-const withFilters = (command: Command): Command =>
-  withServer(command)
+const withFilters = (command: Command) =>
+  command
+    .addOption(contextOption())
     .argument("<service>", "name of a service or a workload")
     .addOption(
       new Option(

@@ -4,23 +4,13 @@
 import { usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
-  type CommandContext,
   clientOf,
-  type OutputOptions,
-  type ServerOptions,
-  withOutput,
-  withServer,
+  contextOption,
+  outputOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { colours, jsonText, print, tableText } from "#cli/output/output.ts";
 import { edgesTable, ofNamespace, windowOption } from "#cli/output/traffic-tables.ts";
-
-interface TopOptions extends OutputOptions, ServerOptions {
-  readonly window: number;
-  readonly namespace?: string;
-  readonly every: number;
-  readonly rounds?: number;
-}
 
 const HOME_AND_CLEAR = "\x1b[H\x1b[J";
 
@@ -35,8 +25,29 @@ export const addTop: AddCommand = (program, cli) => {
     .option("-n, --namespace <name>", "show only edges from or to this namespace (default: all)")
     .option("--every <seconds>", "refresh interval in seconds", positive, 2)
     .option("--rounds <count>", "exit after this many refreshes (default: never)", positive)
-    .action((options: TopOptions) => top(cli, options));
-  withServer(withOutput(command));
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action(async (options) => {
+      const { terminal } = cli;
+      const client = clientOf(cli, options);
+      const paint = await colours(terminal.isColour);
+      for (let round = 1; ; round++) {
+        const all = await client.graph(options.window, "service");
+        const graph = ofNamespace(all, options.namespace);
+        if (options.output === "json") terminal.out(jsonText(graph));
+        else if (options.output === "yaml")
+          await print(terminal, "yaml", graph, () => edgesTable(graph));
+        else {
+          const table = await tableText(edgesTable(graph, paint), terminal.isColour);
+          const time = new Date(graph.atMs).toISOString().slice(11, 19);
+          const title = `${time} UTC   last ${graph.windowSeconds} s   ${client.server}`;
+          const head = [title, ...(graph.notes.missing ?? [])].join("\n");
+          terminal.out(`${terminal.isColour ? HOME_AND_CLEAR : ""}${head}\n${table}`);
+        }
+        if (options.rounds !== undefined && round >= options.rounds) return;
+        await terminal.sleep(options.every * 1_000);
+      }
+    });
   examples(
     command,
     "meshctl top",
@@ -50,26 +61,4 @@ function positive(text: string): number {
   if (!Number.isInteger(value) || value < 1 || value > 86_400)
     throw usage(`${JSON.stringify(text)} must be a whole number from 1`);
   return value;
-}
-
-async function top(cli: CommandContext, options: TopOptions): Promise<void> {
-  const { terminal } = cli;
-  const client = clientOf(cli, options);
-  const paint = await colours(terminal.isColour);
-  for (let round = 1; ; round++) {
-    const all = await client.graph(options.window, "service");
-    const graph = ofNamespace(all, options.namespace);
-    if (options.output === "json") terminal.out(jsonText(graph));
-    else if (options.output === "yaml")
-      await print(terminal, "yaml", graph, () => edgesTable(graph));
-    else {
-      const table = await tableText(edgesTable(graph, paint), terminal.isColour);
-      const time = new Date(graph.atMs).toISOString().slice(11, 19);
-      const title = `${time} UTC   last ${graph.windowSeconds} s   ${client.server}`;
-      const head = [title, ...(graph.notes.missing ?? [])].join("\n");
-      terminal.out(`${terminal.isColour ? HOME_AND_CLEAR : ""}${head}\n${table}`);
-    }
-    if (options.rounds !== undefined && round >= options.rounds) return;
-    await terminal.sleep(options.every * 1_000);
-  }
 }

@@ -2,35 +2,25 @@
 // dispatches to cli/adopt/.
 
 import { readFileSync } from "node:fs";
-import { Option } from "commander";
+import { type Command, Option } from "commander";
 import type { Observation } from "#agent/api/operator/observation.ts";
+import { STATE_DIR } from "#agent/api/options/agent-options.ts";
 import { parseDuration } from "#agent/api/schema/duration.ts";
 import { ADMIN_SOCKET } from "#agent/api/session/admin.ts";
 import { STEP_WITHIN_MAX_MS, STEP_WITHIN_MIN_MS } from "#agent/api/session/adoption.ts";
-import type { WatchOptions } from "#cli/adopt/watch.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
-import { withYes } from "#cli/change/change-options.ts";
+import { yesOption } from "#cli/change/change-options.ts";
 import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  type FileOptions,
-  type ServerOptions,
-  withFiles,
-  withServer,
+  contextOption,
+  filenameOption,
+  type OptionsOf,
+  recursiveOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
-import { STATE_DIR } from "#cli/options/agent-options.ts";
 import { print } from "#cli/output/output.ts";
-
-interface AdoptOptions extends WatchOptions, ServerOptions, FileOptions {
-  readonly confirmWithin: number;
-  readonly watch?: number;
-  readonly ignoreTraffic?: true;
-  readonly dryRun?: true;
-  readonly yes?: true;
-  readonly shareAccounts?: string;
-}
 
 /** Each mode is selected by an option, and accepts these other options. */
 const MODES = {
@@ -54,8 +44,8 @@ type Mode = keyof typeof MODES;
 
 const WATCH_MS = 10_000;
 
-export const addAdopt: AddCommand = (program, cli) => {
-  const command = program
+const defineAdopt = (program: Command) =>
+  program
     .command("adopt")
     .summary("propose and apply resources for services that already run")
     .description(
@@ -78,8 +68,11 @@ export const addAdopt: AddCommand = (program, cli) => {
       `with --observe: path of the agent's admin socket (default: ${ADMIN_SOCKET})`,
     )
     .option("--state-dir <dir>", "with --observe: state directory of the agent", STATE_DIR)
-    .option("--apply", "apply the server's proposal, or the file given with -f, in steps");
-  withYes(withServer(withFiles(command)))
+    .option("--apply", "apply the server's proposal, or the file given with -f, in steps")
+    .addOption(filenameOption())
+    .addOption(recursiveOption())
+    .addOption(contextOption())
+    .addOption(yesOption())
     .addOption(
       new Option(
         "--confirm-within <duration>",
@@ -101,11 +94,14 @@ export const addAdopt: AddCommand = (program, cli) => {
     )
     .option("--confirm", "keep the pending step now, regardless of its checks")
     .option("--undo", "undo the pending step now")
-    .option("--status", "show each host's latest step")
-    .action((files: readonly string[], given: AdoptOptions) => {
-      const named = Object.keys(given).filter((key) => command.getOptionValueSource(key) === "cli");
-      return adopt(cli, modeOf(named, files), files, given);
-    });
+    .option("--status", "show each host's latest step");
+type AdoptOptions = OptionsOf<typeof defineAdopt>;
+
+export const addAdopt: AddCommand = (program, cli) => {
+  const command = defineAdopt(program).action((files, given, own) => {
+    const named = Object.keys(given).filter((key) => own.getOptionValueSource(key) === "cli");
+    return adopt(cli, modeOf(named, files), files, given);
+  });
   examples(
     command,
     "meshctl adopt --observe --for 24h",

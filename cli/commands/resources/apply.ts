@@ -1,23 +1,21 @@
 // Implements `meshctl apply`: validates resource files and stores them atomically on the config
 // server.
 import { runChange } from "#cli/change/change-flow.ts";
-import { type ChangeOptions, withChangeOptions } from "#cli/change/change-options.ts";
-import { type FileChangeOptions, readChange, withFileChange } from "#cli/change/file-change.ts";
-import { type AddCommand, withOutput, withServer } from "#cli/client/command-context.ts";
+import { withChangeOptions } from "#cli/change/change-options.ts";
+import { readChange, withFileChange } from "#cli/change/file-change.ts";
+import type { AddCommand } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 
 export const addApply: AddCommand = (program, cli) => {
-  const command = program
-    .command("apply")
+  const command = withFileChange(withChangeOptions(program.command("apply")))
     .summary("create or update resources from files")
     .description(
       "Creates or updates all resources in the files atomically. It validates them first, and reports each problem with its file and line. On a terminal, it prompts before it prunes resources, opens a workload or breaks live calls.",
     )
-    .action(async (options: ChangeOptions & FileChangeOptions) => {
+    .action(async (options) => {
       const { client, change } = await readChange(cli, options);
       await runChange(cli.terminal, client, change, options);
     });
-  withServer(withOutput(withFileChange(withChangeOptions(command))));
   examples(
     command,
     "meshctl apply -f canary.yaml --wait",

@@ -1,33 +1,28 @@
 // Implements `meshctl delete`: removes resources by name or by file.
+import type { Command } from "commander";
 import { namespaceFor, typeOf } from "#agent/api/kinds.ts";
 import { refOf, titleOf } from "#agent/api/resource.ts";
 import { DEFAULT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { usage } from "#cli/base/failure.ts";
 import { type Change, runChange } from "#cli/change/change-flow.ts";
-import { type ChangeOptions, withChangeOptions } from "#cli/change/change-options.ts";
+import { withChangeOptions } from "#cli/change/change-options.ts";
 import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  type FileOptions,
-  withFiles,
-  withOutput,
-  withServer,
+  filenameOption,
+  type OptionsOf,
+  recursiveOption,
 } from "#cli/client/command-context.ts";
 import { parseKind, splitTarget } from "#cli/commands/kinds.ts";
 import { readValidFiles } from "#cli/commands/resource-files.ts";
 import { examples } from "#cli/help/help.ts";
 
-interface DeleteOptions extends FileOptions, ChangeOptions {
-  readonly namespace: string;
-  readonly ignoreNotFound?: true;
-}
 type Target = Omit<ResourceDocument, "spec">;
 
-export const addDelete: AddCommand = (program, cli) => {
-  const command = program
-    .command("delete")
+const defineDelete = (program: Command) =>
+  withChangeOptions(program.command("delete"))
     .summary("delete resources")
     .description(
       "Deletes one resource by kind and name, or all resources in the given files atomically. A deletion that opens a workload to all clients needs confirmation: at the prompt, or with --yes.",
@@ -36,10 +31,14 @@ export const addDelete: AddCommand = (program, cli) => {
     .argument("[name]", "name of the resource")
     .option("-n, --namespace <name>", "namespace of the resource", DEFAULT_NAMESPACE)
     .option("--ignore-not-found", "succeed even if a resource does not exist")
-    .action((kind: string | undefined, name: string | undefined, options: DeleteOptions) =>
-      remove(cli, kind, name, options),
-    );
-  withServer(withOutput(withFiles(withChangeOptions(command))));
+    .addOption(filenameOption())
+    .addOption(recursiveOption());
+type DeleteOptions = OptionsOf<typeof defineDelete>;
+
+export const addDelete: AddCommand = (program, cli) => {
+  const command = defineDelete(program).action((kind, name, options) =>
+    remove(cli, kind, name, options),
+  );
   examples(command, "meshctl delete vs reviews", "meshctl delete -f canary.yaml");
 };
 

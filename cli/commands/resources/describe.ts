@@ -1,4 +1,5 @@
 // Implements `meshctl describe`: shows one resource with its current warnings and recent changes.
+import type { Command } from "commander";
 import type { GatewayApiStatus } from "#agent/api/gateway-api/status.ts";
 import { kindOf, namespaceFor, typeOf } from "#agent/api/kinds.ts";
 import type { LoggedRecord } from "#agent/api/operator/audit.ts";
@@ -12,10 +13,9 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  type OutputOptions,
-  type ServerOptions,
-  withOutput,
-  withServer,
+  contextOption,
+  type OptionsOf,
+  outputOption,
 } from "#cli/client/command-context.ts";
 import { isServiceWord, parseKind, splitTarget } from "#cli/commands/kinds.ts";
 import { examples } from "#cli/help/help.ts";
@@ -23,16 +23,12 @@ import { conditionTable, statusIn } from "#cli/output/gateway-api-status.ts";
 import { clean, cleanLines, print, tableText, yamlText } from "#cli/output/output.ts";
 import { describeService } from "./services.ts";
 
-interface DescribeOptions extends OutputOptions, ServerOptions {
-  readonly namespace: string;
-}
-
 /** The server matches the audit log by substring, so its response also has similar names. */
 const AUDIT_READ_MAX = 1_000;
 const CHANGES_MAX = 10;
 
-export const addDescribe: AddCommand = (program, cli) => {
-  const command = program
+const defineDescribe = (program: Command) =>
+  program
     .command("describe")
     .summary("show a resource with its warnings and recent changes")
     .description(
@@ -41,18 +37,23 @@ export const addDescribe: AddCommand = (program, cli) => {
     .argument("<kind>", "kind of the resource, or KIND/NAME")
     .argument("[name]", "name of the resource")
     .option("-n, --namespace <name>", "namespace of the resource", DEFAULT_NAMESPACE)
-    .action((first: string, second: string | undefined, options: DescribeOptions) => {
-      const [word, name] = splitTarget(first, second);
-      if (name === undefined) {
-        if (!isServiceWord(word)) parseKind(word);
-        throw usage("the name is missing", `\`meshctl get ${word}\` lists the names`);
-      }
-      return isServiceWord(word)
-        ? describeService(cli, name, options)
-        : describeResource(cli, word, name, options);
-    });
+    .addOption(outputOption())
+    .addOption(contextOption());
+type DescribeOptions = OptionsOf<typeof defineDescribe>;
+
+export const addDescribe: AddCommand = (program, cli) => {
+  const command = defineDescribe(program).action((first, second, options) => {
+    const [word, name] = splitTarget(first, second);
+    if (name === undefined) {
+      if (!isServiceWord(word)) parseKind(word);
+      throw usage("the name is missing", `\`meshctl get ${word}\` lists the names`);
+    }
+    return isServiceWord(word)
+      ? describeService(cli, name, options)
+      : describeResource(cli, word, name, options);
+  });
   examples(
-    withServer(withOutput(command)),
+    command,
     "meshctl describe workload reviews",
     "meshctl describe vs/reviews -n shop",
     "meshctl describe svc reviews",

@@ -1,4 +1,5 @@
 // Implements `meshctl diff`: shows the result of a dry run of `meshctl apply`, line by line.
+import type { Command } from "commander";
 import { withModuleDigests } from "#agent/api/extensions/plugin-resources.ts";
 import { applySetOf, withApplySet } from "#agent/api/operator/apply-set.ts";
 import { canonicalJson, refOf } from "#agent/api/resource.ts";
@@ -6,18 +7,16 @@ import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { lineDiff } from "#agent/base/format/line-diff.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { dryRunChange, printEffects, titleOfRef } from "#cli/change/change-flow.ts";
-import { type FileChangeOptions, readChange, withFileChange } from "#cli/change/file-change.ts";
+import { readChange, withFileChange } from "#cli/change/file-change.ts";
 import {
   type AddCommand,
   type CommandContext,
-  type OutputOptions,
-  withOutput,
-  withServer,
+  contextOption,
+  type OptionsOf,
+  outputOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { cleanLines, colours, print, yamlText } from "#cli/output/output.ts";
-
-type DiffOptions = FileChangeOptions & OutputOptions;
 
 interface ResourceDiff {
   readonly ref: string;
@@ -29,15 +28,18 @@ interface ResourceDiff {
 const EXIT = { same: 0, different: 1, failed: 2 };
 const SUFFIXES = { created: " (new)", deleted: " (deleted)", configured: "" };
 
-export const addDiff: AddCommand = (program, cli) => {
-  const command = program
-    .command("diff")
+const defineDiff = (program: Command) =>
+  withFileChange(program.command("diff"))
     .summary("compare files with the stored resources")
     .description(
       "Shows the changes that `meshctl apply` would make, and their effects. Exits with 0 if there are none, and with 1 if there are changes. Exits with 2 if the command fails or the change is invalid.",
     )
-    .action((options: DiffOptions) => diff(cli, options));
-  withServer(withOutput(withFileChange(command)));
+    .addOption(outputOption())
+    .addOption(contextOption());
+type DiffOptions = OptionsOf<typeof defineDiff>;
+
+export const addDiff: AddCommand = (program, cli) => {
+  const command = defineDiff(program).action((options) => diff(cli, options));
   examples(
     command,
     "meshctl diff -f canary.yaml && echo up to date",

@@ -1,4 +1,5 @@
 // Implements `meshctl get`: lists stored resources.
+import type { Command } from "commander";
 import { type Kind, kindOf, typeOf } from "#agent/api/kinds.ts";
 import type { ListResponse } from "#agent/api/operator/operator-api.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
@@ -8,10 +9,9 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  type OutputOptions,
-  type ServerOptions,
-  withOutput,
-  withServer,
+  contextOption,
+  type OptionsOf,
+  outputOption,
 } from "#cli/client/command-context.ts";
 import type { ResourceFilter } from "#cli/client/server-client.ts";
 import { isServiceWord, KINDS_TEXT, parseKind, splitTarget } from "#cli/commands/kinds.ts";
@@ -20,12 +20,8 @@ import { statusIn, statusText, withStatus } from "#cli/output/gateway-api-status
 import { print, yamlText } from "#cli/output/output.ts";
 import { getServices } from "./services.ts";
 
-interface GetOptions extends OutputOptions, ServerOptions {
-  readonly namespace?: string;
-}
-
-export const addGet: AddCommand = (program, cli) => {
-  const command = program
+const defineGet = (program: Command) =>
+  program
     .command("get")
     .summary("list resources")
     .description(
@@ -34,10 +30,12 @@ export const addGet: AddCommand = (program, cli) => {
     .argument("<kind>", "kind of the resources, KIND/NAME or `all`")
     .argument("[name]", "show only the resource with this name")
     .option("-n, --namespace <name>", "show only this namespace (default: all)")
-    .action((kind: string, name: string | undefined, options: GetOptions) =>
-      get(cli, kind, name, options),
-    );
-  withServer(withOutput(command));
+    .addOption(outputOption())
+    .addOption(contextOption());
+type GetOptions = OptionsOf<typeof defineGet>;
+
+export const addGet: AddCommand = (program, cli) => {
+  const command = defineGet(program).action((kind, name, options) => get(cli, kind, name, options));
   examples(
     command,
     "meshctl get all",

@@ -1,38 +1,26 @@
 // Implements `meshctl resource import consul`: translates Consul's config entries and intentions into
 // resources, and lists the losses.
-import { Option } from "commander";
+import { type Command, Option } from "commander";
 import { EXIT_FAILED, usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  type FileOptions,
-  type ServerOptions,
-  withFilenames,
-  withServer,
+  contextOption,
+  filenameOption,
+  type OptionsOf,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
-import type { ConsulInput, Verdict } from "#cli/import/consul/input.ts";
+import type { ConsulInput } from "#cli/import/consul/input.ts";
 import { changesTraffic, inOrder } from "#cli/import/consul/losses.ts";
-import type { ImportOptions } from "#cli/import/draft.ts";
 import { jsonText } from "#cli/output/output.ts";
 
-interface CommandOptions extends FileOptions, ServerOptions, Omit<ImportOptions, "renames"> {
-  readonly defaultPolicy?: Verdict;
-  readonly datacenter?: string;
-  readonly rename?: readonly (readonly [string, string])[];
-  readonly server?: true;
-  readonly acceptLosses?: true;
-  readonly output: "yaml" | "json";
-}
+type Rename = readonly [old: string, name: string];
 
 const LABEL = /^[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?$/;
 
-export const addImport: AddCommand = (program, cli) => {
-  const parent = program
-    .command("import")
-    .summary("translate another mesh's configuration into resources");
-  const command = parent
+const defineConsul = (parent: Command) =>
+  parent
     .command("consul")
     .summary("translate Consul's config entries and intentions")
     .description(
@@ -65,8 +53,15 @@ export const addImport: AddCommand = (program, cli) => {
         .choices(["yaml", "json"])
         .default("yaml"),
     )
-    .action((given: CommandOptions) => importConsul(cli, given));
-  withServer(withFilenames(command));
+    .addOption(filenameOption())
+    .addOption(contextOption());
+type CommandOptions = OptionsOf<typeof defineConsul>;
+
+export const addImport: AddCommand = (program, cli) => {
+  const parent = program
+    .command("import")
+    .summary("translate another mesh's configuration into resources");
+  const command = defineConsul(parent).action((given) => importConsul(cli, given));
   examples(
     command,
     "meshctl resource import consul --server > from-consul.yaml",
@@ -80,10 +75,7 @@ function namespaceOf(text: string): string {
   return text;
 }
 
-function renameOf(
-  text: string,
-  before: CommandOptions["rename"] = [],
-): NonNullable<CommandOptions["rename"]> {
+function renameOf(text: string, before: readonly Rename[] = []): readonly Rename[] {
   const [, old, name = ""] = /^(.+)=([^=]*)$/.exec(text) ?? [];
   if (old === undefined || !LABEL.test(name))
     throw usage("--rename must be OLD=NEW, where NEW is a DNS label in lower case");

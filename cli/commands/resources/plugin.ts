@@ -1,6 +1,8 @@
 // Implements `meshctl resource plugin test`: runs plug-ins against sample requests, without a server or an agent.
+
 import { basename } from "node:path";
 import { pathToFileURL } from "node:url";
+import type { Command } from "commander";
 import type { PluginTestReport, Sample } from "#agent/api/extensions/plugin-samples.ts";
 import { typeOf } from "#agent/api/kinds.ts";
 import { messageOf } from "#agent/base/errors.ts";
@@ -10,8 +12,9 @@ import type { Terminal } from "#cli/base/terminal.ts";
 import {
   type AddCommand,
   type CommandContext,
-  type OutputOptions,
-  withOutput,
+  collect,
+  type OptionsOf,
+  outputOption,
 } from "#cli/client/command-context.ts";
 import {
   type FromFiles,
@@ -22,16 +25,8 @@ import {
 import { examples } from "#cli/help/help.ts";
 import { clean, colours, print } from "#cli/output/output.ts";
 
-interface TestOptions extends OutputOptions {
-  readonly samples?: string;
-  readonly path?: string;
-  readonly header?: readonly string[];
-  readonly pluginConfig?: string;
-  readonly pluginDir?: string;
-}
-
-export const addPlugin: AddCommand = (program, cli) => {
-  const command = program
+const defineTest = (program: Command) =>
+  program
     .command("plugin")
     .summary("run Lua and Wasm plug-ins on this machine")
     .description(
@@ -48,18 +43,17 @@ export const addPlugin: AddCommand = (program, cli) => {
       "sample requests and responses, in YAML; see /usr/share/doc/ironmesh/docs/tasks/plugins.md",
     )
     .option("--path <path>", "without --samples: path of the one GET request (default: /)")
-    .option<readonly string[]>(
-      "-H, --header <name:value>",
-      "without --samples: a request header; repeatable",
-      (text, before = []) => [...before, text],
-    )
+    .option("-H, --header <name:value>", "without --samples: a request header; repeatable", collect)
     .option("--plugin-config <json>", "for a .wasm file: its pluginConfig")
     .option(
       "--plugin-dir <dir>",
       "directory with modules and pull secrets, as for `meshctl server`",
     )
-    .action((file: string, options: TestOptions) => test(cli, file, options));
-  withOutput(command);
+    .addOption(outputOption());
+type TestOptions = OptionsOf<typeof defineTest>;
+
+export const addPlugin: AddCommand = (program, cli) => {
+  const command = defineTest(program).action((file, options) => test(cli, file, options));
   examples(
     command,
     "meshctl resource plugin test api-key.yaml -H 'x-api-key: guess'",

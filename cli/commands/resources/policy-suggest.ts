@@ -2,20 +2,13 @@
 import type { PolicySuggestion } from "#agent/api/operator/policy-suggestion.ts";
 import {
   type AddCommand,
-  type CommandContext,
   clientOf,
-  type OutputOptions,
-  type ServerOptions,
-  withOutput,
-  withServer,
+  contextOption,
+  outputOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { clean } from "#cli/output/output.ts";
 import { period } from "#cli/output/prediction-text.ts";
-
-interface SuggestOptions extends OutputOptions, ServerOptions {
-  readonly namespace?: string;
-}
 
 export const addPolicySuggest: AddCommand = (policy, cli) => {
   const command = policy
@@ -26,26 +19,19 @@ export const addPolicySuggest: AddCommand = (policy, cli) => {
     )
     .argument("[workload]", "show only workloads with this name")
     .option("-n, --namespace <name>", "show only workloads of this namespace")
-    .action((workload: string | undefined, options: SuggestOptions) =>
-      suggest(cli, workload, options),
-    );
-  withServer(withOutput(command));
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action(async (workload, options) => {
+      const { terminal } = cli;
+      const suggestion = await clientOf(cli, options).suggestPolicies(options.namespace, workload);
+      for (const warning of suggestion.warnings) terminal.err(`warning: ${clean(warning)}`);
+      if (options.output === "json") return terminal.out(JSON.stringify(suggestion, null, 2));
+      const { stringify } = await import("#cli/output/yaml-package.ts");
+      for (const line of commentsOf(suggestion)) terminal.out(`# ${clean(line)}`);
+      for (const policy of suggestion.policies) terminal.out(`---\n${stringify(policy).trimEnd()}`);
+    });
   examples(command, "meshctl policy suggest", "meshctl policy suggest hello -n default");
 };
-
-async function suggest(
-  cli: CommandContext,
-  workload: string | undefined,
-  options: SuggestOptions,
-): Promise<void> {
-  const { terminal } = cli;
-  const suggestion = await clientOf(cli, options).suggestPolicies(options.namespace, workload);
-  for (const warning of suggestion.warnings) terminal.err(`warning: ${clean(warning)}`);
-  if (options.output === "json") return terminal.out(JSON.stringify(suggestion, null, 2));
-  const { stringify } = await import("#cli/output/yaml-package.ts");
-  for (const line of commentsOf(suggestion)) terminal.out(`# ${clean(line)}`);
-  for (const policy of suggestion.policies) terminal.out(`---\n${stringify(policy).trimEnd()}`);
-}
 
 const commentsOf = ({ overMs, unusedRules }: PolicySuggestion): string[] => [
   overMs === undefined

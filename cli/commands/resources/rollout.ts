@@ -12,10 +12,10 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
+  contextOption,
   type OutputOptions,
+  outputOption,
   type ServerOptions,
-  withOutput,
-  withServer,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { print, shortDuration } from "#cli/output/output.ts";
@@ -43,8 +43,9 @@ export const addRollout: AddCommand = (program, cli) => {
     .summary("show each rollout's progress and the metrics of both versions")
     .argument("[name]", "show only this Rollout")
     .option("-n, --namespace <name>", "show only this namespace (default: all)")
-    .action((name: string | undefined, options: RolloutOptions) => show(cli, name, options));
-  withServer(withOutput(status));
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action((name, options) => show(cli, name, options));
   examples(status, "meshctl rollout status", "meshctl rollout status reviews -o json");
   for (const action of ["pause", "promote", "abort"] as const) {
     const command = rollout
@@ -52,8 +53,9 @@ export const addRollout: AddCommand = (program, cli) => {
       .summary(VERBS[action])
       .argument("<name>", "name of the Rollout")
       .option("-n, --namespace <name>", "namespace of the Rollout", DEFAULT_NAMESPACE)
-      .action((name: string, options: RolloutOptions) => steer(cli, name, action, options));
-    withServer(withOutput(command));
+      .addOption(outputOption())
+      .addOption(contextOption())
+      .action((name, options) => steer(cli, name, action, options));
     examples(command, `meshctl rollout ${action} reviews`);
   }
   addStage(rollout, cli);

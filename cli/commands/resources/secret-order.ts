@@ -10,23 +10,13 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  type OutputOptions,
-  type ServerOptions,
-  withOutput,
-  withServer,
+  contextOption,
+  outputOption,
 } from "#cli/client/command-context.ts";
 import type { ServerClient } from "#cli/client/server-client.ts";
 import { readPart } from "#cli/commands/secret-files.ts";
 import { examples } from "#cli/help/help.ts";
 import { print } from "#cli/output/output.ts";
-
-interface OrderOptions extends OutputOptions, ServerOptions {
-  readonly host?: readonly string[];
-  readonly email?: string;
-  readonly acmeServer?: string;
-  readonly acmeCa?: string;
-  readonly agreeToTerms?: true;
-}
 
 const POLL_INTERVAL_MS = 500;
 const WAIT_MAX_MS = 120_000;
@@ -51,36 +41,35 @@ export const addOrder: AddCommand = (secret, cli) => {
       "--acme-ca <file>",
       "file with the PEM CA certificates that verify a private ACME server",
     )
-    .action((name: string, options: OrderOptions) => order(cli, name, options));
-  withServer(withOutput(command));
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action(async (name, options) => {
+      const { terminal } = cli;
+      const { host: hosts, email, acmeServer: directory, acmeCa, agreeToTerms } = options;
+      const roots = acmeCa === undefined ? undefined : await readPart(acmeCa, terminal);
+      const request: OrderRequest = {
+        hosts,
+        email,
+        directory,
+        roots,
+        agreesToTerms: agreeToTerms === true,
+      };
+      const client = clientOf(cli, options);
+      const { credential: before, warnings } = await client.orderCredential(name, request);
+      for (const warning of warnings) terminal.err(`warning: ${warning}`);
+      const got = await awaitCertificate(cli, client, before);
+      await print(terminal, options.output, got, () => ({
+        columns: [],
+        rows: [],
+        empty: `secret ${name} has a certificate for ${got.certificate?.names.join(", ")}, and is renewed by itself`,
+      }));
+    });
   examples(
     command,
     "meshctl resource secret order shop --agree-to-terms",
     "meshctl resource secret order shop --host shop.example.com --host www.example.com --agree-to-terms",
   );
 };
-
-async function order(cli: CommandContext, name: string, options: OrderOptions): Promise<void> {
-  const { terminal } = cli;
-  const { host: hosts, email, acmeServer: directory, acmeCa, agreeToTerms } = options;
-  const roots = acmeCa === undefined ? undefined : await readPart(acmeCa, terminal);
-  const request: OrderRequest = {
-    hosts,
-    email,
-    directory,
-    roots,
-    agreesToTerms: agreeToTerms === true,
-  };
-  const client = clientOf(cli, options);
-  const { credential: before, warnings } = await client.orderCredential(name, request);
-  for (const warning of warnings) terminal.err(`warning: ${warning}`);
-  const got = await awaitCertificate(cli, client, before);
-  await print(terminal, options.output, got, () => ({
-    columns: [],
-    rows: [],
-    empty: `secret ${name} has a certificate for ${got.certificate?.names.join(", ")}, and is renewed by itself`,
-  }));
-}
 
 /** Polls until the certificate is issued. The server continues to retry after this gives up. */
 async function awaitCertificate(

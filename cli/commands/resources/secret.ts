@@ -1,28 +1,20 @@
 // Implements `meshctl resource secret`: creates, lists and deletes the gateway certificates that the config
 // server distributes.
-import type { CredentialView } from "#agent/api/session/credentials.ts";
-import { CREDENTIAL_NAME } from "#agent/api/session/credentials.ts";
+import type { Command } from "commander";
+import { CREDENTIAL_NAME, type CredentialView } from "#agent/api/session/credentials.ts";
 import { usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  type OutputOptions,
-  type ServerOptions,
-  withOutput,
-  withServer,
+  contextOption,
+  type OptionsOf,
+  outputOption,
 } from "#cli/client/command-context.ts";
 import { type NamedCredential, readPart, readSecrets } from "#cli/commands/secret-files.ts";
 import { examples } from "#cli/help/help.ts";
 import { print, shortDuration } from "#cli/output/output.ts";
 import { addOrder } from "./secret-order.ts";
-
-interface CreateOptions extends OutputOptions, ServerOptions {
-  readonly cert?: string;
-  readonly key?: string;
-  readonly ca?: string;
-  readonly filename?: string;
-}
 
 export const addSecret: AddCommand = (program, cli) => {
   const secret = program
@@ -36,23 +28,44 @@ export const addSecret: AddCommand = (program, cli) => {
   const list = secret
     .command("list")
     .summary("list the secrets, their expiry times and their hosts")
-    .action((options: OutputOptions & ServerOptions) => listSecrets(cli, options));
-  withServer(withOutput(list));
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action(async (options) => {
+      const { credentials } = await clientOf(cli, options).credentials();
+      const nowMs = cli.terminal.nowMs();
+      await print(cli.terminal, options.output, credentials, () => ({
+        columns: ["name", "for", "issuer", "ends in", "hosts", "changed by"],
+        rows: credentials.map(({ name, certificate, order, hosts, changedBy }) => [
+          name,
+          certificate?.names.join(", ") ?? (order ? "ordered" : "authorities of clients"),
+          certificate?.issuer ?? "-",
+          certificate === undefined ? "-" : endsIn(certificate.notAfterMs - nowMs),
+          hosts.join(", ") || "-",
+          changedBy,
+        ]),
+        empty: "the config server keeps no secrets; `meshctl resource secret create` gives it one",
+      }));
+      for (const { name, order } of credentials)
+        if (order?.problem !== undefined)
+          cli.terminal.err(
+            `warning: ${name}: no certificate by ACME: ${order.problem}; next try in ${shortDuration((order.nextMs ?? nowMs) - nowMs)}`,
+          );
+    });
   examples(list, "meshctl resource secret list");
   const remove = secret
     .command("delete")
     .summary("delete a secret from the server and from all hosts")
     .argument("<name>", "name of the secret")
-    .action(async (name: string, options: ServerOptions) => {
+    .addOption(contextOption())
+    .action(async (name, options) => {
       await clientOf(cli, options).deleteCredential(name);
       cli.terminal.out(`secret ${name} is deleted; hosts remove it within a minute or two`);
     });
-  withServer(remove);
   examples(remove, "meshctl resource secret delete shop");
 };
 
-const addCreate: AddCommand = (secret, cli) => {
-  const command = secret
+const defineCreate = (secret: Command) =>
+  secret
     .command("create")
     .summary("upload or replace a certificate and its key")
     .description(
@@ -69,8 +82,12 @@ const addCreate: AddCommand = (secret, cli) => {
       "-f, --filename <file>",
       "read Kubernetes Secrets from this YAML file instead, or - for standard input",
     )
-    .action((name: string | undefined, options: CreateOptions) => create(cli, name, options));
-  withServer(withOutput(command));
+    .addOption(outputOption())
+    .addOption(contextOption());
+type CreateOptions = OptionsOf<typeof defineCreate>;
+
+const addCreate: AddCommand = (secret, cli) => {
+  const command = defineCreate(secret).action((name, options) => create(cli, name, options));
   examples(
     command,
     "meshctl resource secret create shop --cert fullchain.pem --key privkey.pem",
@@ -129,28 +146,6 @@ async function readGiven(
     file === undefined ? undefined : await readPart(file, terminal);
   const [certificate, keyText] = [await read(cert), await read(key)];
   return [{ name, certificate, key: keyText, authorities: await read(ca) }];
-}
-
-async function listSecrets(cli: CommandContext, options: OutputOptions & ServerOptions) {
-  const { credentials } = await clientOf(cli, options).credentials();
-  const nowMs = cli.terminal.nowMs();
-  await print(cli.terminal, options.output, credentials, () => ({
-    columns: ["name", "for", "issuer", "ends in", "hosts", "changed by"],
-    rows: credentials.map(({ name, certificate, order, hosts, changedBy }) => [
-      name,
-      certificate?.names.join(", ") ?? (order ? "ordered" : "authorities of clients"),
-      certificate?.issuer ?? "-",
-      certificate === undefined ? "-" : endsIn(certificate.notAfterMs - nowMs),
-      hosts.join(", ") || "-",
-      changedBy,
-    ]),
-    empty: "the config server keeps no secrets; `meshctl resource secret create` gives it one",
-  }));
-  for (const { name, order } of credentials)
-    if (order?.problem !== undefined)
-      cli.terminal.err(
-        `warning: ${name}: no certificate by ACME: ${order.problem}; next try in ${shortDuration((order.nextMs ?? nowMs) - nowMs)}`,
-      );
 }
 
 export const endsIn = (leftMs: number): string => (leftMs > 0 ? shortDuration(leftMs) : "ENDED");

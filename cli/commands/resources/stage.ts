@@ -6,10 +6,10 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
+  contextOption,
   type OutputOptions,
+  outputOption,
   type ServerOptions,
-  withOutput,
-  withServer,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { print, shortDuration, type Table } from "#cli/output/output.ts";
@@ -33,11 +33,12 @@ export const addStage: AddCommand = (program, cli) => {
   const list = stage
     .command("list")
     .summary("list the latest staged changes and their results")
-    .action(async (options: StageOptions) => {
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action(async (options) => {
       const { changes } = await clientOf(cli, options).stages();
       await print(cli.terminal, options.output, changes, () => tableOf(changes));
     });
-  withServer(withOutput(list));
   examples(list, "meshctl rollout stage list");
   for (const verb of Object.keys(VERBS) as Verb[]) {
     // A confirmation skips the checks, so it must never reach another operator's newer change.
@@ -46,8 +47,9 @@ export const addStage: AddCommand = (program, cli) => {
       .command(verb)
       .summary(VERBS[verb])
       .argument(name, `id of the change${usual}`)
-      .action((id: string | undefined, options: StageOptions) => run(cli, verb, id, options));
-    withServer(withOutput(command));
+      .addOption(outputOption())
+      .addOption(contextOption())
+      .action((id, options) => run(cli, verb, id, options));
     examples(command, `meshctl rollout stage ${verb} 3f9c01ab`);
   }
 };

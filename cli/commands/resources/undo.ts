@@ -2,19 +2,18 @@
 import { CHANGE_ID } from "#agent/api/operator/audit.ts";
 import { usage } from "#cli/base/failure.ts";
 import { type Change, runChange } from "#cli/change/change-flow.ts";
-import { type ChangeOptions, withChangeOptions } from "#cli/change/change-options.ts";
-import { type AddCommand, clientOf, withOutput, withServer } from "#cli/client/command-context.ts";
+import { withChangeOptions } from "#cli/change/change-options.ts";
+import { type AddCommand, clientOf } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 
 export const addUndo: AddCommand = (program, cli) => {
-  const command = program
-    .command("undo")
+  const command = withChangeOptions(program.command("undo"))
     .summary("revert one change of resources")
     .description(
       "Atomically restores the resources that one change created, updated or deleted. It fails if one of them has changed again since. An undo is a new change, and needs the same role as `meshctl apply`. Only an admin can restore hidden values, such as headers, that another operator or an older change removed.",
     )
     .argument("<version>", "version from `meshctl auth audit`, or the id that the dashboard shows")
-    .action(async (id: string, options: ChangeOptions) => {
+    .action(async (id, options) => {
       if (!CHANGE_ID.test(id))
         throw usage(
           `${JSON.stringify(id)} is not a version`,
@@ -24,6 +23,5 @@ export const addUndo: AddCommand = (program, cli) => {
       const change: Change = { is: "undo", send: (how) => client.undo(id, how) };
       await runChange(cli.terminal, client, change, options);
     });
-  withServer(withOutput(withChangeOptions(command)));
   examples(command, "meshctl resource undo 42 --dry-run", "meshctl resource undo 42 --wait");
 };

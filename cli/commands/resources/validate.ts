@@ -4,22 +4,15 @@ import type { Problem } from "#agent/base/result.ts";
 import { EXIT_FAILED } from "#cli/base/failure.ts";
 import {
   type AddCommand,
-  type CommandContext,
   clientOf,
-  type FileOptions,
-  type OutputOptions,
-  type ServerOptions,
-  withFiles,
-  withOutput,
-  withServer,
+  contextOption,
+  filenameOption,
+  outputOption,
+  recursiveOption,
 } from "#cli/client/command-context.ts";
 import { printProblems, readFiles } from "#cli/commands/resource-files.ts";
 import { examples } from "#cli/help/help.ts";
 import { print } from "#cli/output/output.ts";
-
-interface ValidateOptions extends FileOptions, OutputOptions, ServerOptions {
-  readonly server?: true;
-}
 
 export const addValidate: AddCommand = (program, cli) => {
   const command = program
@@ -32,32 +25,33 @@ export const addValidate: AddCommand = (program, cli) => {
       "--server",
       "also compile them on the config server, together with the stored resources",
     )
-    .action((options: ValidateOptions) => validate(cli, options));
-  withServer(withOutput(withFiles(command)));
+    .addOption(filenameOption())
+    .addOption(recursiveOption())
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action(async (options) => {
+      const { terminal } = cli;
+      const { resources, problems: local, locate } = await readFiles(options, terminal);
+      const problems: Problem[] = [...local];
+      if (options.server === true && !hasErrors(problems))
+        problems.push(...(await clientOf(cli, options).validate(resources)).problems.map(locate));
+      if (hasErrors(problems)) cli.setExitCode(EXIT_FAILED);
+      if (options.output === "table") await printProblems(problems, terminal);
+      const isValid = !hasErrors(problems);
+      await print(terminal, options.output, { isValid, problems }, () => ({
+        columns: [],
+        rows: [],
+        empty: isValid
+          ? `${resources.length} ${resources.length === 1 ? "resource is" : "resources are"} valid`
+          : "not valid",
+      }));
+    });
   examples(
     command,
     "meshctl resource validate -f mesh/",
     "meshctl resource validate -f canary.yaml --server",
   );
 };
-
-async function validate(cli: CommandContext, options: ValidateOptions): Promise<void> {
-  const { terminal } = cli;
-  const { resources, problems: local, locate } = await readFiles(options, terminal);
-  const problems: Problem[] = [...local];
-  if (options.server === true && !hasErrors(problems))
-    problems.push(...(await clientOf(cli, options).validate(resources)).problems.map(locate));
-  if (hasErrors(problems)) cli.setExitCode(EXIT_FAILED);
-  if (options.output === "table") await printProblems(problems, terminal);
-  const isValid = !hasErrors(problems);
-  await print(terminal, options.output, { isValid, problems }, () => ({
-    columns: [],
-    rows: [],
-    empty: isValid
-      ? `${resources.length} ${resources.length === 1 ? "resource is" : "resources are"} valid`
-      : "not valid",
-  }));
-}
 
 const hasErrors = (problems: readonly Problem[]): boolean =>
   problems.some((p) => p.severity === "error");

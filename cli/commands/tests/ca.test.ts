@@ -1,4 +1,5 @@
 // Tests `meshctl ca` with CAs from openssl, and the issuer that reads its files.
+
 import { expect, setSystemTime } from "bun:test";
 import {
   cpSync,
@@ -25,6 +26,7 @@ import {
   type OpensslCaOptions,
   opensslCa,
 } from "#test/support/security/openssl-ca.ts";
+import { serverOptions } from "#test/support/server/server-options.ts";
 
 const DAY_MS = 86_400_000;
 const { afterAll, beforeAll, beforeEach, test } = skipFileIf(lacksOpenssl());
@@ -194,7 +196,7 @@ test("an import keeps a root that a server has created meanwhile", async () => {
   await open();
   renameSync(state, `${state}-started`);
   const cacerts = under(root);
-  const importing = (await openCa({ stateDir: state })).import(cacerts);
+  const importing = (await openCa(serverOptions({ stateDir: state }))).import(cacerts);
   renameSync(`${state}-started`, state);
   await expect(importing).rejects.toThrow("changed during the import");
   expect(read(state, "ca/root-private.pem")).toContain("PRIVATE KEY");

@@ -13,8 +13,7 @@ import { editsOf, refusedEdits, storedAs } from "#registry/model/edits.ts";
 import { asSentToAgents } from "#registry/model/selected-hosts.ts";
 import { deletedWithPending } from "#registry/pending/other-changes.ts";
 import { withStatuses } from "#registry/rollout/rollout-steps.ts";
-import type { MeshState } from "#registry/store/store.ts";
-import { keyOf } from "#registry/store/store.ts";
+import { keyOf, type MeshState } from "#registry/store/store.ts";
 import type { ApplyRequest, Computed, Refusal, Versions } from "./change.ts";
 
 export interface ApplyInput {

@@ -27,8 +27,7 @@ import { revocationKey } from "#registry/revocation/ended-identities.ts";
 import { withRevocations } from "#registry/revocation/revocation-changes.ts";
 import { auditClassOf } from "#registry/store/audit-classes.ts";
 import { withRows } from "#registry/store/sorted-rows.ts";
-import type { MeshState, StoredResource } from "#registry/store/store.ts";
-import { keyOf, keyText } from "#registry/store/store.ts";
+import { keyOf, keyText, type MeshState, type StoredResource } from "#registry/store/store.ts";
 import type { Author, Change, Computed, Refusal, Stage } from "./change.ts";
 
 export interface ValidatorDeps {

@@ -1,5 +1,7 @@
 // Validates the `--vault-*` options. It reads no file: a server that has an intermediate must start
 // even if a credential is missing, as after a reboot while Vault is unavailable.
+import type { OptionValues } from "#agent/api/options/option-table.ts";
+import { VAULT_DEFAULTS, VAULT_OPTIONS } from "#agent/api/options/server-options.ts";
 import { isSafeUrl } from "#registry/auth/provider-fetch.ts";
 
 const TTL_MIN_MS = 60_000;
@@ -13,18 +15,7 @@ const UNIT_MS: Readonly<Record<string, number>> = {
 };
 const PATH = /^[\w-][\w.-]*(\/[\w-][\w.-]*)*$/;
 
-/** See `meshctl server --help`. */
-export interface VaultOptions {
-  readonly vaultAddress?: string;
-  readonly vaultCaFile?: string;
-  readonly vaultNamespace?: string;
-  readonly vaultPkiMount?: string;
-  readonly vaultTtl?: string;
-  readonly vaultTokenFile?: string;
-  readonly vaultRoleId?: string;
-  readonly vaultSecretIdFile?: string;
-  readonly vaultApproleMount?: string;
-}
+export type VaultOptions = Partial<OptionValues<typeof VAULT_OPTIONS>>;
 
 export interface VaultConfig {
   readonly origin: string;
@@ -41,9 +32,12 @@ export interface VaultConfig {
 
 /** Returns undefined if no option names Vault. Throws an error that names the invalid option. */
 export function vaultConfigOf(options: VaultOptions): VaultConfig | undefined {
-  const { vaultAddress, vaultCaFile: caFile, vaultNamespace, vaultTtl = "720h" } = options;
+  const { vaultAddress, vaultCaFile: caFile, vaultNamespace } = options;
   if (vaultAddress === undefined) {
-    if (!Object.keys(options).some((name) => name.startsWith("vault"))) return undefined;
+    if (
+      !Object.entries(options).some(([key, value]) => key in VAULT_OPTIONS && value !== undefined)
+    )
+      return undefined;
     throw new Error("--vault-* options need --vault-address: add it, or leave them out");
   }
   const url = URL.parse(vaultAddress);
@@ -53,7 +47,7 @@ export function vaultConfigOf(options: VaultOptions): VaultConfig | undefined {
     throw new Error(
       "--vault-ca-file is for an https Vault: write --vault-address https://HOST:PORT",
     );
-  const [, count = 0, unit = ""] = TTL.exec(vaultTtl) ?? [];
+  const [, count = 0, unit = ""] = TTL.exec(options.vaultTtl ?? VAULT_DEFAULTS.ttl) ?? [];
   const ttlMs = Number(count) * (UNIT_MS[unit] ?? 0);
   if (ttlMs < TTL_MIN_MS)
     throw new Error("--vault-ttl: write at least 1m, with one unit, such as 720h");
@@ -61,7 +55,7 @@ export function vaultConfigOf(options: VaultOptions): VaultConfig | undefined {
     origin: url.origin,
     caFile,
     namespace: vaultNamespace === undefined ? undefined : pathOf("namespace", vaultNamespace),
-    pkiMount: pathOf("pki-mount", options.vaultPkiMount ?? "pki"),
+    pkiMount: pathOf("pki-mount", options.vaultPkiMount ?? VAULT_DEFAULTS.pkiMount),
     ttlMs,
     ...loginOf(options),
   };
@@ -75,7 +69,7 @@ function loginOf(options: VaultOptions): Pick<VaultConfig, "credentialFile" | "a
     throw new Error(
       "--vault-address needs one login: give either --vault-token-file, or --vault-role-id and --vault-secret-id-file",
     );
-  const mount = pathOf("approle-mount", vaultApproleMount ?? "approle");
+  const mount = pathOf("approle-mount", vaultApproleMount ?? VAULT_DEFAULTS.approleMount);
   return { credentialFile: vaultSecretIdFile, appRole: { mount, roleId } };
 }
 

@@ -1,6 +1,7 @@
 // The measured mesh. Twenty teams have a namespace and a scaling group each. Every service runs on two hosts of its team, and each team's
 // `web` runs on all of them. One service in ten has a route and a destination rule, and one in four has a policy.
 
+import { TRUST_DOMAIN_DEFAULT } from "#agent/api/options/server-options.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import {
   EDGE_REPORT_INTERVAL_MS,
@@ -8,7 +9,6 @@ import {
   type EdgeReport,
   type EdgeSample,
 } from "#agent/api/session/edges.ts";
-import { TRUST_DOMAIN_DEFAULT } from "#registry/main.ts";
 
 export interface Sizes {
   readonly agents: number;

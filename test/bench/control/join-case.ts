@@ -1,6 +1,6 @@
 // Measures bulk joins: as many hosts as the mesh already has join at 100 a second. Each becomes an
 // endpoint, while the server serves its agents.
-import { TRUST_DOMAIN_DEFAULT } from "#registry/main.ts";
+import { TRUST_DOMAIN_DEFAULT } from "#agent/api/options/server-options.ts";
 import { joinInBulk, joinRequests } from "#test/bench/bulk-joins.ts";
 import { TEAMS, teamOf } from "./documents.ts";
 import type { Figure } from "./figures.ts";

@@ -3,11 +3,11 @@
 // executable.
 import { cpSync, existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { Agent } from "node:https";
+import { TRUST_DOMAIN_DEFAULT } from "#agent/api/options/server-options.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import { parseJoinToken } from "#agent/api/session/join-token.ts";
 import type { JoinResponse } from "#agent/api/session/session.ts";
 import { createCsr } from "#agent/pki/x509.ts";
-import { TRUST_DOMAIN_DEFAULT } from "#registry/main.ts";
 import { apiRequest, type Credentials } from "#test/support/server/config-server-client.ts";
 import { hostName, meshDocuments, type Sizes, TEAMS, teamOf } from "./documents.ts";
 import { addressOfHost } from "./network.ts";

@@ -1,4 +1,5 @@
 // Tests the renewal of the intermediate against a real Vault. The tests trigger each check themselves.
+
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "bun:test";
 import { cpSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -25,6 +26,7 @@ import {
   write,
 } from "#test/support/security/vault-pki.ts";
 import { apiRequest } from "#test/support/server/config-server-client.ts";
+import { serverOptions } from "#test/support/server/server-options.ts";
 
 const can = await canRun("renewal through Vault");
 const clock = systemClock();
@@ -37,13 +39,15 @@ const setPolicy = (policy: string) => write(vault, "sys/policy/ironmesh", { poli
 const keysOf = async (path: string) =>
   (await vault.request<{ data: { keys: string[] } }>("GET", `${path}?list=true`)).data.keys;
 const configOf = (options: VaultOptions, stateDir = mkdtempSync(`${directory}/state-`)) =>
-  loadServerConfig({
-    stateDir,
-    listen: "127.0.0.1:0",
-    vaultAddress: vault.url,
-    ...(options.vaultRoleId ? { vaultSecretIdFile: file } : { vaultTokenFile: file }),
-    ...options,
-  });
+  loadServerConfig(
+    serverOptions({
+      stateDir,
+      listen: "127.0.0.1:0",
+      vaultAddress: vault.url,
+      ...(options.vaultRoleId ? { vaultSecretIdFile: file } : { vaultTokenFile: file }),
+      ...options,
+    }),
+  );
 
 async function open(options: VaultOptions = {}, stateDir?: string) {
   const config = await configOf(options, stateDir);
