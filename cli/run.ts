@@ -10,7 +10,7 @@ import type { AddCommand, CommandContext } from "./client/command-context.ts";
 import { addCa } from "./commands/admin/ca.ts";
 import { addContext } from "./commands/admin/context.ts";
 import { addGrant } from "./commands/admin/grant.ts";
-import { addHostCommands, addHost } from "./commands/admin/host.ts";
+import { addHostCommands } from "./commands/admin/host.ts";
 import { addLogin } from "./commands/admin/login.ts";
 import { addOidc } from "./commands/admin/oidc.ts";
 import { addOperator } from "./commands/admin/operator.ts";
@@ -31,6 +31,7 @@ import { addReconnect } from "./commands/host/reconnect.ts";
 import { addRedirect } from "./commands/host/redirect.ts";
 import { addRenew } from "./commands/host/renew.ts";
 import { addUpgrade } from "./commands/host/upgrade.ts";
+import { addLicenses } from "./commands/licenses.ts";
 import { addDashboard } from "./commands/observe/dashboard.ts";
 import { addEdges } from "./commands/observe/edges.ts";
 import { addExplain } from "./commands/observe/explain.ts";
@@ -58,8 +59,6 @@ import { addVersion } from "./commands/version.ts";
 import { type CommandHelp, examples, helpOf, styleHelp } from "./help/help.ts";
 import type { Programs } from "./options/programs.ts";
 import { cleanLines, colours } from "./output/output.ts";
-import { addLicenses } from "./commands/licenses.ts";
-import { addPolicy } from "./commands/resources/policy.ts";
 
 /** A command that only has subcommands. */
 const noun =
