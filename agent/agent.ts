@@ -5,14 +5,14 @@
 // and only then connect to the config server. The first three steps work without any server.
 
 import { availableParallelism } from "node:os";
+import type { AgentOptions } from "./api/options/agent-options.ts";
 import { within } from "./base/clock.ts";
 import { stackOf } from "./base/errors.ts";
 import { Lazy } from "./base/lazy.ts";
 import { type AgentComponents, makeComponents } from "./components.ts";
-import { type ControlDeps, type Control, startControl } from "./control/control.ts";
+import { type Control, type ControlDeps, startControl } from "./control/control.ts";
 import { shutDown } from "./control/shutdown.ts";
 import { AGENT_VERSION } from "./control/state/options.ts";
-import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { listSubsystems } from "./control/subsystems.ts";
 import { holdsRelays } from "./control/upgrade/relay-moves.ts";
 import { hostAddresses, listensIpv6 } from "./os/host/host-facts.ts";

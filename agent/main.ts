@@ -1,7 +1,7 @@
 // Implements `meshctl agent`: runs the agent until it is stopped or replaced.
 import { statSync } from "node:fs";
-import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { startAgent } from "./agent.ts";
+import type { AgentOptions } from "./api/options/agent-options.ts";
 import { openServiceManager } from "./os/process/sd-notify.ts";
 
 export async function runAgent(options: AgentOptions): Promise<void> {

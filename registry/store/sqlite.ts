@@ -6,14 +6,33 @@ import { DatabaseSync, type SQLInputValue, type StatementSync } from "node:sqlit
 import type { AuditLogName } from "#agent/api/operator/audit.ts";
 import { assert } from "#agent/base/assert.ts";
 import { ok, type Result } from "#agent/base/result.ts";
-import { type AuditAppend, type AuditSegments, appendOfChange, appendOfRestore, appendTo, droppedBy, EMPTY_HEAD, type Segment } from "./audit/segments.ts";
+import {
+  type AuditAppend,
+  type AuditSegments,
+  appendOfChange,
+  appendOfRestore,
+  appendTo,
+  droppedBy,
+  EMPTY_HEAD,
+  type Segment,
+} from "./audit/segments.ts";
 import type { StoreDump } from "./dump/store-dump.ts";
 import type { ModuleStore } from "./modules/module-store.ts";
 import { MODULE_TABLE, sqliteModules } from "./modules/sqlite-modules.ts";
 import { QUOTA_SCHEMA, SqliteQuotas } from "./quota/sqlite.ts";
 import { isBefore, StoreRolledBack } from "./rollback.ts";
 import { accessOf, type Replica, RowStore, type WritePlan } from "./row-store.ts";
-import { type EditsRewrite, type OnNewEpoch, type Position, type RowChange, type Store, StoreDiskFault, TABLES, type Table, UNDO_CHANGES_MAX } from "./store.ts";
+import {
+  type EditsRewrite,
+  type OnNewEpoch,
+  type Position,
+  type RowChange,
+  type Store,
+  StoreDiskFault,
+  TABLES,
+  type Table,
+  UNDO_CHANGES_MAX,
+} from "./store.ts";
 import { applyRows, buildTables, changedRows } from "./tables.ts";
 
 const SCHEMA_VERSION = 9;

@@ -1,6 +1,7 @@
 // Exports an agent's metrics by Prometheus scrape and OTLP push. Each path loads its code on first
 // use, so unused ones cost nothing.
 
+import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import type { AgentStatus, AgentWarning } from "#agent/api/session/admin.ts";
 import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
@@ -8,15 +9,24 @@ import { Serial } from "#agent/base/serial.ts";
 import type { Control } from "#agent/control/control.ts";
 import type { OutputCerts } from "#agent/control/identity/output-certs.ts";
 import type { HostRevocations } from "#agent/control/state/host-revocations.ts";
-import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { ThreadKeys } from "#agent/control/supervisor/thread-messages.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
 import type { AgentFacts } from "#agent/observe/metrics/agent-metrics.ts";
 import type { IdleSeries } from "#agent/observe/metrics/idle-series.ts";
 import { MetricRules } from "#agent/observe/metrics/metric-rules.ts";
-import { type Family, prometheusPieces, type TableView } from "#agent/observe/metrics/prometheus.ts";
-import { isBreakdown, isOverflow, isTagged, SERIES_TABLE_DEFAULTS, type SeriesAnnouncement } from "#agent/observe/metrics/series.ts";
+import {
+  type Family,
+  prometheusPieces,
+  type TableView,
+} from "#agent/observe/metrics/prometheus.ts";
+import {
+  isBreakdown,
+  isOverflow,
+  isTagged,
+  SERIES_TABLE_DEFAULTS,
+  type SeriesAnnouncement,
+} from "#agent/observe/metrics/series.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { MetricItem, MetricsPusher, MetricsPusherDeps } from "./metrics-pusher.ts";
 import type { MetricsTls } from "./metrics-tls.ts";

@@ -1,10 +1,10 @@
 // Wires the components that watch and configure the host: resolvers, the redirect, port conflicts,
 // containers, task networks and readiness probes.
 
-import { type ReadinessRequest, ADDRESSES_MAX } from "#agent/api/session/session.ts";
+import type { AgentOptions } from "#agent/api/options/agent-options.ts";
+import { ADDRESSES_MAX, type ReadinessRequest } from "#agent/api/session/session.ts";
 import type { Clock, Random, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
-import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { LazySubsystem } from "#agent/control/state/subsystem.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
 import { ContainerCgroups } from "#agent/os/host/container-cgroups.ts";

@@ -1,18 +1,26 @@
 // Coordinates both sides of an in-place upgrade. A process takes over from its predecessor, serves
 // as the host's agent, and later hands over to its successor. upgrade.ts has the handover's states.
 
+import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import type { AgentStatus } from "#agent/api/session/admin.ts";
 import { err } from "#agent/base/result.ts";
 import type { SharedSlots } from "#agent/base/slots.ts";
 import type { GossipPool } from "#agent/control/gossip/gossip-pool.ts";
 import { AGENT_VERSION } from "#agent/control/state/options.ts";
-import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import type { Subsystem, Subsystems } from "#agent/control/state/subsystem.ts";
 import { OWN_FILE } from "#agent/io/own-command.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
 import { findBuilds, signalProcess } from "#agent/os/process/builds.ts";
-import { managerEnv, type NamedDescriptor, type ServiceManager } from "#agent/os/process/sd-notify.ts";
-import { type Predecessor, type SuccessorTarget, startSuccessor } from "#agent/os/process/successor.ts";
+import {
+  managerEnv,
+  type NamedDescriptor,
+  type ServiceManager,
+} from "#agent/os/process/sd-notify.ts";
+import {
+  type Predecessor,
+  type SuccessorTarget,
+  startSuccessor,
+} from "#agent/os/process/successor.ts";
 import { offerToOomKiller } from "#agent/os/sys/memory.ts";
 import { BuildSwitch, healthProblemOf } from "./build-switch.ts";
 import { type Generations, type GenerationsDeps, makeGenerations } from "./generations.ts";

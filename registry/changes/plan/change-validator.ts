@@ -15,7 +15,13 @@ import { unknownAccounts } from "#registry/changes/review/unknown-accounts.ts";
 import { NOT_UNDOABLE, type Sealing, sealEdits } from "#registry/changes/undo-log.ts";
 import { editsOf } from "#registry/model/edits.ts";
 import { selectionProblems } from "#registry/model/selected-hosts.ts";
-import { needsPending, pendingBeside, refusedWithPending, undoIn, withUndo } from "#registry/pending/other-changes.ts";
+import {
+  needsPending,
+  pendingBeside,
+  refusedWithPending,
+  undoIn,
+  withUndo,
+} from "#registry/pending/other-changes.ts";
 import { conflictWith } from "#registry/pending/pending-change.ts";
 import { withRevocations } from "#registry/revocation/revocation-changes.ts";
 import { auditClassOf } from "#registry/store/audit-classes.ts";

@@ -2,7 +2,7 @@
 // test/support/server/config-server-child.ts STATE_DIR [CONSUL_URL]
 
 import { runServer } from "#registry/main.ts";
-import { serverOptions } from "#test/support/server/server-options.ts";
+import { serverOptions } from "./server-options.ts";
 
 const [, , stateDir = "", consulAddress] = process.argv;
 process.exitCode = await runServer(
