@@ -1,6 +1,8 @@
 // Creates the components of the agent's main thread in four layers: core, traffic, host and admin.
 // A layer uses the earlier ones directly. It sends events to later ones through `agent()`, which
 // no constructor may call. Nothing here listens or starts a thread: agent.ts does that.
+
+import type { AgentOptions } from "./api/options/agent-options.ts";
 import { SeededRandom } from "./base/clock.ts";
 import { Lazy } from "./base/lazy.ts";
 import { err } from "./base/result.ts";
@@ -24,7 +26,6 @@ import { JwksRefresher } from "./control/identity/jwks-refresher.ts";
 import { issuerKeyStore } from "./control/identity/jwks-store.ts";
 import type { QuotaAccess } from "./control/session/quota-client.ts";
 import { HostRevocations } from "./control/state/host-revocations.ts";
-import type { AgentOptions } from "./control/state/options.ts";
 import { LazySubsystem, Subsystems } from "./control/state/subsystem.ts";
 import type { Components } from "./control/subsystems.ts";
 import { DataThreads } from "./control/supervisor/data-threads.ts";
