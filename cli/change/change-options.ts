@@ -3,27 +3,18 @@ import { type Command, Option } from "commander";
 import { parseDuration } from "#agent/api/schema/duration.ts";
 import { isStageDuration, STAGE_RANGE } from "#agent/api/staging/staged-change.ts";
 import { usage } from "#cli/base/failure.ts";
-import type { OutputOptions, ServerOptions } from "#cli/client/command-context.ts";
+import { contextOption, type OptionsOf, outputOption } from "#cli/client/command-context.ts";
 
-export interface ChangeOptions extends OutputOptions, ServerOptions {
-  readonly dryRun?: true;
-  readonly yes?: true;
-  readonly force?: true;
-  readonly staged?: true;
-  readonly now?: true;
-  /** In milliseconds. */
-  readonly stageDuration?: number;
-  /** Timeout in milliseconds, or true for the default. */
-  readonly wait?: number | true;
-}
+/** `stageDuration` and `wait` are in milliseconds. */
+export type ChangeOptions = OptionsOf<typeof withChangeOptions>;
 
-export const withChangeOptions = (command: Command): Command =>
+/** Replies to a prompt in advance. It never overrides a check: that is `--force`. */
+export const yesOption = () => new Option("-y, --yes", "confirm the change without a prompt");
+
+export const withChangeOptions = (command: Command) =>
   command
+    .addOption(yesOption())
     .option("--dry-run", "validate on the server and show the changes, without storing them")
-    .option(
-      "-y, --yes",
-      "confirm a change that prunes resources, opens workloads or breaks live calls",
-    )
     .option(
       "--force",
       "store the change even if it breaks a PolicyTest, a writer's resource would exceed its role, or an agent cannot enforce it and would deny more traffic",
@@ -43,14 +34,17 @@ export const withChangeOptions = (command: Command): Command =>
     .addOption(
       new Option(
         "--now",
-        "store the change at once, even if the MeshConfig stages changes; with --yes, skip the prediction too",
+        "store the change at once, even if the MeshConfig stages changes",
       ).conflicts("staged"),
     )
+    .option("--no-prediction", "do not wait for the predicted effect on recorded calls")
     .option(
       "--wait [duration]",
       "wait until all connected agents have applied the change, for at most this long (default: 30s)",
       parseWait,
-    );
+    )
+    .addOption(outputOption())
+    .addOption(contextOption());
 
 function parseWait(text: string): number {
   const parsed = parseDuration(text);

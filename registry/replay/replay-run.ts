@@ -1,8 +1,11 @@
 // One pass over the call records of many hosts. It yields to the event loop, ends at a time limit,
 // and collects the gaps in its data.
 
-import type { CallGroup, RecordedCall } from "#agent/api/messages/call-record.ts";
-import { parseCallRecord } from "#agent/api/messages/call-record.ts";
+import {
+  type CallGroup,
+  parseCallRecord,
+  type RecordedCall,
+} from "#agent/api/messages/call-record.ts";
 import type { Role } from "#agent/api/operator/roles.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import type { Clock } from "#agent/base/clock.ts";

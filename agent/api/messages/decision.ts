@@ -24,9 +24,9 @@ const count = z.int().nonnegative();
 const clause = z.strictObject({
   /** Relative to its rule: `from[0].source.principals`. */
   path: name,
-  has: z.array(text).max(LISTED_PATTERNS_MAX),
+  patterns: z.array(text).max(LISTED_PATTERNS_MAX),
   omitted: count,
-  /** The call's actual value, or why there is none: `no identity`, `absent`, `not kept`. */
+  /** The call's actual value, or why there is none: `no identity`, `no such header`. */
   actual: text,
 });
 export type ClauseMiss = Parsed<typeof clause>;
@@ -50,13 +50,13 @@ const step = z.strictObject({
   /** `NAMESPACE/NAME`. Undefined: the default applies, because no policy exists. */
   name: name.optional(),
   /** The mode (STRICT, PERMISSIVE, DISABLE), the action (DENY, ALLOW), or the limit's rate. */
-  says: name,
+  setting: name,
   /**
    * `no_match`: the policy does not affect the call. `counts`: a limit counts the request, and its
    * remaining capacity changes constantly. `unknown`: the policy depends on a value that is not
    * available.
    */
-  outcome: z.enum(["passes", "allows", "refuses", "no_match", "counts", "unknown"]),
+  outcome: z.enum(["passes", "allows", "denies", "no_match", "counts", "unknown"]),
   rules: z.array(rule).max(LISTED_RULES_MAX),
   /** Number of rules omitted. */
   rulesOmitted: count,
@@ -76,7 +76,8 @@ const changes = z
 const request = { method: name, path: text, host: name };
 
 const explanation = z.strictObject({
-  verdict: z.enum(["allowed", "denied"]),
+  /** `unknown`: it depends on a value that a recorded call lacks. */
+  verdict: z.enum(["allowed", "denied", "unknown"]),
   /** The deciding factor, in one sentence. */
   reason: text,
   query: z.strictObject({
@@ -160,6 +161,11 @@ export const decisionRecord = z.strictObject({
        * long, or named like a secret.
        */
       notRecorded: z.array(name).max(NOTES_MAX * 2),
+      /** The headers and claims that the agent looked for. Any other one is unknown, not absent. */
+      inspected: z
+        .array(name)
+        .max(NOTES_MAX * 2)
+        .optional(),
     })
     .optional(),
 });

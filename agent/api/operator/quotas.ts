@@ -1,4 +1,4 @@
-// The use of mesh-wide rate limits, for `meshctl quota` and the dashboard.
+// The use of mesh-wide rate limits, for `meshctl policy quota` and the dashboard.
 import * as z from "zod";
 import type { Parsed } from "#agent/api/messages/parsed.ts";
 

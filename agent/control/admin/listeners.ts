@@ -4,6 +4,7 @@ import { rmSync } from "node:fs";
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err } from "#agent/base/result.ts";
+import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { BuildSwitch } from "#agent/control/upgrade/build-switch.ts";
 import { readSocketTable } from "#agent/io/socket-table.ts";
 import { setGroupOfFile } from "#agent/os/files/file-group.ts";
@@ -29,8 +30,7 @@ export interface AdminListenersConfig {
   readonly adminSocket: string;
   /** Group that may use the admin socket. Default: the agent's own group. */
   readonly adminGroup: string | undefined;
-  readonly metricsAddress: string;
-  readonly metricsPort: number;
+  readonly metricsListener: { readonly address: string; readonly port: number };
 }
 
 const RETRY_MS = 5_000;
@@ -39,7 +39,7 @@ type Name = "metrics" | "admin";
 const NAMES: readonly string[] = ["metrics", "admin"] satisfies readonly Name[];
 export const isAdminListener = ({ name }: NamedDescriptor): boolean => NAMES.includes(name);
 
-export class AdminListeners {
+export class AdminListeners implements Subsystem {
   readonly #config: AdminListenersConfig;
   readonly #source: AdminSource;
   readonly #builds: BuildSwitch;
@@ -106,14 +106,14 @@ export class AdminListeners {
    * unaffected.
    */
   #listenForMetrics(tries = 0): void {
-    const { metricsAddress, metricsPort } = this.#config;
+    const { address, port } = this.#config.metricsListener;
     try {
-      this.#listening.set("metrics", listenOn(metricsAddress, metricsPort));
+      this.#listening.set("metrics", listenOn(address, port));
       if (tries > 0) void this.serve();
     } catch (error) {
       if (tries === 0) {
         const isInUse = error instanceof CannotListen && error.code === "EADDRINUSE";
-        if (!isInUse || isListenerOf(process.getuid?.() ?? 0, metricsPort)) throw error;
+        if (!isInUse || isListenerOf(process.getuid?.() ?? 0, port)) throw error;
         this.#deps.log.error("metrics port is in use; retrying", { reason: error.message });
       }
       this.#retry = this.#deps.timers.after(RETRY_MS, () => this.#listenForMetrics(tries + 1));

@@ -2,8 +2,13 @@
 // and health checks). The main thread, which carries no traffic, serves both.
 
 import type { DecisionResponse } from "#agent/api/messages/decision.ts";
-import type { AgentCertificate, AgentStatus, DnsNameStatus } from "#agent/api/session/admin.ts";
-import { ADMIN_PATHS, ISTIO_METRICS_PATH } from "#agent/api/session/admin.ts";
+import {
+  ADMIN_PATHS,
+  type AgentCertificate,
+  type AgentStatus,
+  type DnsNameStatus,
+  ISTIO_METRICS_PATH,
+} from "#agent/api/session/admin.ts";
 import type { MembersResponse } from "#agent/api/session/gossip.ts";
 import { isUrlList } from "#agent/api/session/server-list.ts";
 import { isLogLevel, type LogLevel } from "#agent/base/log.ts";

@@ -9,8 +9,7 @@ import {
   isEnforcedOn,
   OUTCOME,
 } from "#agent/api/staging/stage-report.ts";
-import type { Stage } from "#agent/api/staging/staged-change.ts";
-import { OUTCOMES_MAX, STAGE_EDGES_MAX } from "#agent/api/staging/staged-change.ts";
+import { OUTCOMES_MAX, STAGE_EDGES_MAX, type Stage } from "#agent/api/staging/staged-change.ts";
 import { isOverflow, isTagged, type SeriesLabels } from "#agent/observe/metrics/series.ts";
 import type { GrownSeries } from "#agent/observe/metrics/series-growth.ts";
 

@@ -11,12 +11,11 @@ import { userIn } from "#agent/policy/authz/recorded-claims.ts";
 import { portOf } from "#agent/policy/gateway-ports.ts";
 import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
 import { rateText } from "#agent/policy/lookup/rate-limits.ts";
-import type { RequestView } from "#agent/policy/request-view.ts";
-import { headerReader } from "#agent/policy/request-view.ts";
+import { headerReader, type RequestView } from "#agent/policy/request-view.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { denialMessage } from "./denial-messages.ts";
 import { explain, limitPath } from "./explain.ts";
-import type { ExplainInput } from "./explain-input.ts";
+import { type ExplainInput, findUnrecorded } from "./explain-input.ts";
 
 export interface Recorded {
   readonly record: DecisionRecord;
@@ -38,7 +37,8 @@ export function explainDecision(
     return { host, record, ...denialMessage(record.by) };
   if (record.cause === "rate_limit" && record.to.workload === undefined)
     return { host, record, ...outboundLimited(record, now) };
-  const then = workload && explainRecord(record, workload);
+  const replayed = workload && explainRecord(record, workload);
+  const then = replayed && asDenied(replayed, record);
   const current = now.workloads.find(
     (one) => `${one.namespace}/${one.name}` === record.to.workload,
   );
@@ -47,9 +47,7 @@ export function explainDecision(
   const response: DecisionResponse = {
     host,
     record,
-    ...(then === undefined
-      ? forgotten(record)
-      : { reason: then.reason, explanation: asDenied(then) }),
+    ...(then === undefined ? forgotten(record) : { reason: then.reason, explanation: then }),
     ...(later === undefined ? {} : { now: later }),
   };
   return bounded(response);
@@ -73,13 +71,14 @@ export function explainRecord(
 }
 
 function inputOf({ from, to, request }: DecisionRecord, port: InboundPort): ExplainInput {
+  const destination = reachedPort(port, to.address, to.service);
   return {
     caller: { identity: from.identity, address: from.address },
-    destination: reachedPort(port, to.address, to.service),
+    destination,
     request: request && viewOf(request),
     service: to.service,
     serverName: to.serverName,
-    notRecorded: new Set(request?.notRecorded ?? []),
+    missing: (attribute) => request && findUnrecorded(attribute, request, destination),
   };
 }
 
@@ -90,9 +89,17 @@ function viewOf(request: NonNullable<DecisionRecord["request"]>): RequestView {
 }
 
 /** Unrecorded values may leave the matching rule uncertain, but the denial itself is certain. */
-function asDenied(explanation: Explanation): Explanation {
-  if (explanation.verdict === "denied") return explanation;
-  return { ...explanation, verdict: "denied" };
+function asDenied(explanation: Explanation, { cause, by }: DecisionRecord): Explanation {
+  const { verdict, reason, steps } = explanation;
+  const isUncertain = steps.some(({ name, outcome }) => name === by && outcome === "unknown");
+  if (cause !== "authorization" || (verdict === "denied" && !isUncertain))
+    return { ...explanation, verdict: "denied" };
+  const detail = verdict === "unknown" ? reason : "the deciding value was not recorded";
+  return {
+    ...explanation,
+    verdict: "denied",
+    reason: `AuthorizationPolicy ${by} denied it: ${detail}`,
+  };
 }
 
 function asRateLimited(
@@ -114,16 +121,17 @@ function asRateLimited(
   return {
     ...explanation,
     verdict: "denied",
+    admit: [],
     reason: `RateLimit ${policy} was exceeded: ${path} allows ${rate}${each === "" ? "" : ` for each ${each}`}`,
     steps: explanation.steps.map((step) =>
       step.kind === "RateLimit" && step.name === policy && step.rules[0]?.path === path
-        ? { ...step, outcome: "refuses" }
+        ? { ...step, outcome: "denies" }
         : step,
     ),
     notes: [
       ...explanation.notes,
       `wait as \`retry-after\` says, or raise \`requests\` or \`burst\` in RateLimit ${policy} at ${path}`,
-      ...(limit.mesh ? [`\`meshctl quota ${by}\` shows each consumer's use`] : []),
+      ...(limit.mesh ? [`\`meshctl policy quota ${by}\` shows each consumer's use`] : []),
     ],
   };
 }
@@ -152,6 +160,7 @@ function asConcurrencyLimited(
   return {
     ...explanation,
     verdict: "denied",
+    admit: [],
     reason: `ConcurrencyLimit ${by}: the app handles ${most} at once, and this client had used its share; ${queueRequests} of its requests may wait, for ${queueMs} ms`,
     notes: [
       ...explanation.notes,

@@ -11,20 +11,18 @@ import { portOf } from "#agent/policy/gateway-ports.ts";
 import type { InboundPort } from "#agent/policy/local-workload.ts";
 import { canonicalAddress } from "#agent/policy/match/address-block.ts";
 import { isMeshHost } from "#agent/policy/match/hosts.ts";
-import type { Caller, RequestView } from "#agent/policy/request-view.ts";
-import { headerReader } from "#agent/policy/request-view.ts";
-import type { KnownCaller } from "./directory.ts";
+import { type Caller, headerReader, type RequestView } from "#agent/policy/request-view.ts";
 import {
   type CompiledWorkload,
   type Directory,
   findCaller,
   findTarget,
+  type KnownCaller,
   type KnownService,
   type KnownTarget,
   type KnownWorkload,
 } from "./directory.ts";
 import { explain } from "./explain.ts";
-import { ALL_IS_KNOWN } from "./explain-input.ts";
 import { pluginNotes } from "./plugin-notes.ts";
 
 /** Maximum workloads explained per service, because each may need a compile of its host. */
@@ -69,7 +67,6 @@ export function explainQuery(
       request: request.value && { ...request.value, authority },
       service,
       serverName: nameIn(query),
-      notRecorded: ALL_IS_KNOWN,
     };
     const { workload } = candidate.compiled;
     const explanation = explain(workload, found, input);

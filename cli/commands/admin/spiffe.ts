@@ -1,4 +1,4 @@
-// Implements `meshctl spiffe`: exports the documents for external verifiers, and rotates the key
+// Implements `meshctl ca spiffe`: exports the documents for external verifiers, and rotates the key
 // that signs JWT-SVIDs.
 import { mkdirSync } from "node:fs";
 import { dirname, join } from "node:path";
@@ -7,12 +7,7 @@ import { parseDuration } from "#agent/api/schema/duration.ts";
 import { SPIFFE_PATHS } from "#agent/api/security/svid.ts";
 import { writeDurably } from "#agent/io/atomic-file.ts";
 import { usage } from "#cli/base/failure.ts";
-import {
-  type AddCommand,
-  clientOf,
-  type ServerOptions,
-  withServer,
-} from "#cli/client/command-context.ts";
+import { type AddCommand, clientOf, contextOption } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 
 export const addSpiffe: AddCommand = (program, cli) => {
@@ -33,7 +28,8 @@ const addExport: AddCommand = (spiffe, cli) => {
       "Writes the OpenID discovery document, its keys and the SPIFFE bundle. Serve the directory at the MeshConfig's `jwtIssuer`. The files contain no secret.",
     )
     .argument("<dir>", "directory for the files")
-    .action(async (directory: string, options: ServerOptions) => {
+    .addOption(contextOption())
+    .action(async (directory, options) => {
       const client = clientOf(cli, options);
       for (const path of Object.values(SPIFFE_PATHS)) {
         const [file, document] = [join(directory, path), await client.spiffeDocument(path)];
@@ -42,7 +38,7 @@ const addExport: AddCommand = (spiffe, cli) => {
         cli.terminal.out(file);
       }
     });
-  examples(withServer(command), "meshctl spiffe export /var/www/identity");
+  examples(command, "meshctl ca spiffe export /var/www/identity");
 };
 
 const addRotate: AddCommand = (spiffe, cli) => {
@@ -58,13 +54,16 @@ const addRotate: AddCommand = (spiffe, cli) => {
         "after",
       ),
     )
-    .action(async (options: ServerOptions & { after: string; compromised?: true }) => {
+    .addOption(contextOption())
+    .action(async (options) => {
       const after = parseDuration(options.after);
       if (!after.ok) throw usage(`--after ${after.error}`);
       const request = { afterMs: after.value, isCompromised: options.compromised === true };
       const { keyId, signsFromMs } = await clientOf(cli, options).rotateJwtKey(request);
       cli.terminal.out(`key ${keyId} signs from ${new Date(signsFromMs).toISOString()}`);
-      cli.terminal.err("If a web server has exported keys, run `meshctl spiffe export` again now.");
+      cli.terminal.err(
+        "If a web server has exported keys, run `meshctl ca spiffe export` again now.",
+      );
     });
-  examples(withServer(command), "meshctl spiffe rotate", "meshctl spiffe rotate --compromised");
+  examples(command, "meshctl ca spiffe rotate", "meshctl ca spiffe rotate --compromised");
 };

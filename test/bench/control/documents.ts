@@ -2,9 +2,9 @@
 // `web` runs on all of them. One service in ten has a route and a destination rule, and one in four has a policy.
 
 import type { EdgeReport, EdgeSample } from "#agent/api/messages/edge-report.ts";
+import { TRUST_DOMAIN_DEFAULT } from "#agent/api/options/server-options.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { EDGE_REPORT_INTERVAL_MS, EDGES_FORMAT } from "#agent/api/session/edges.ts";
-import { TRUST_DOMAIN_DEFAULT } from "#registry/main.ts";
 
 export interface Sizes {
   readonly agents: number;
