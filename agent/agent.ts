@@ -106,7 +106,7 @@ async function startThreads({ workers }: AgentOptions, agent: AgentComponents): 
 /** Connects the config server's messages and queries to the components. */
 function controlDeps({ demo }: AgentOptions, agent: AgentComponents): ControlDeps {
   const { clock, timers, random, log, files, slots, threads, host, pool, revocations } = agent;
-  const { upgrade, explainHandler, taps, source, audit, workloadApi, activator } = agent;
+  const { upgrade, queries, audit, workloadApi, activator } = agent;
   return {
     clock,
     timers,
@@ -123,14 +123,7 @@ function controlDeps({ demo }: AgentOptions, agent: AgentComponents): ControlDep
     slots,
     pool: pool.list,
     revocations,
-    explain: (id) => explainHandler.explain(id),
-    callRecord: () => threads.callRecord(),
-    tap: async (tap) => (await taps.load()).read(tap),
-    upgrade: (order) => upgrade.builds.order(order),
-    ownReport: async () => {
-      const { ownReport } = await import("./control/admin/own-report.ts");
-      return ownReport(source.status(), source.certificates());
-    },
+    queries,
     onKeys: (keys) => {
       audit.credentials = keys.identities[0];
       workloadApi.useKeys(keys);

@@ -4,7 +4,6 @@
 
 import type { AgentOptions } from "./api/options/agent-options.ts";
 import { SeededRandom } from "./base/clock.ts";
-import { Lazy } from "./base/lazy.ts";
 import { err } from "./base/result.ts";
 import { SnapshotActivator } from "./control/activate.ts";
 import { AgentAudit } from "./control/admin/agent-audit.ts";
@@ -13,14 +12,13 @@ import { ExplainHandler } from "./control/admin/explain.ts";
 import { AdminListeners, isAdminListener } from "./control/admin/listeners.ts";
 import { MetricsExport } from "./control/admin/metrics-export.ts";
 import type { AdminSource } from "./control/admin/routes.ts";
+import { serverQueries } from "./control/admin/server-queries.ts";
 import { adminSource, unpackedSnapshot } from "./control/admin/status.ts";
 import { SystemdStatus } from "./control/admin/systemd-status.ts";
-import type { TapHandler } from "./control/admin/tap.ts";
 import type { Control } from "./control/control.ts";
 import { GossipPool } from "./control/gossip/gossip-pool.ts";
 import { DnsCache } from "./control/host/dns-cache.ts";
-import type { HostComponents } from "./control/host/host-components.ts";
-import { makeHostComponents } from "./control/host/host-components.ts";
+import { type HostComponents, makeHostComponents } from "./control/host/host-components.ts";
 import { watchUnstoredSecrets } from "./control/identity/gateway-secrets.ts";
 import { JwksRefresher } from "./control/identity/jwks-refresher.ts";
 import { issuerKeyStore } from "./control/identity/jwks-store.ts";
@@ -35,8 +33,7 @@ import { UpgradeCoordinator } from "./control/upgrade/coordinator.ts";
 import { StateFiles } from "./io/state-files.ts";
 import { listensIpv6 } from "./os/host/host-facts.ts";
 import { closeLeftBehind } from "./os/loop/leaked-fds.ts";
-import type { ServiceManager } from "./os/process/sd-notify.ts";
-import { Notifier } from "./os/process/sd-notify.ts";
+import { Notifier, type ServiceManager } from "./os/process/sd-notify.ts";
 import { findPredecessor } from "./os/process/successor.ts";
 import { systemClock, systemTimers } from "./os/sys/clock.ts";
 import { FilePages, filePagesKib } from "./os/sys/file-pages.ts";
@@ -56,7 +53,6 @@ type Later = () => Pick<Components, "threads" | "pool" | "host" | "upgrade" | "a
   readonly activator: SnapshotActivator;
   readonly metrics: MetricsExport;
   readonly source: AdminSource;
-  readonly taps: Lazy<TapHandler>;
 };
 
 /** `control` returns undefined while the agent starts. */
@@ -184,7 +180,6 @@ function addTraffic(core: Core, agent: Later) {
     },
     writeAccess: (...batch) => core.logs.writeAccess(...batch),
     writeAudit: (owner, lines) => core.audit.write(owner, lines),
-    onTapReply: (requestId, calls) => agent().taps.value?.onReply(requestId, calls),
     onScaledDown: () => core.memoryTrimmer.soon(), // frees the thread's leftovers on this heap
     onHostLost: (lost) => agent().pool.markUnreachable(lost),
     onHeartbeatEvent: (event) => agent().pool.onHeartbeatEvent(event),
@@ -275,17 +270,13 @@ function addAdmin(options: AgentOptions, core: Host) {
   });
   const activator = new SnapshotActivator({ ...core, metrics, systemd });
   const source: AdminSource = adminSource(options, { ...core, metrics, activator });
-  const explainHandler = new ExplainHandler({
-    find: (id) => threads.decision(id),
-    snapshot: () => unpackedSnapshot(core),
-  });
-  const taps = new Lazy<TapHandler>(async () => {
-    const { TapHandler } = await import("./control/admin/tap.ts");
-    return new TapHandler({
-      ...core,
-      threads: () => threads.all.filter(({ isDrained }) => !isDrained).map(({ handle }) => handle),
-      unseenConnections: () => older.status.reduce((sum, old) => sum + old.connections, 0),
-    });
+  const explainHandler = new ExplainHandler({ threads, snapshot: () => unpackedSnapshot(core) });
+  const queries = serverQueries({
+    ...core,
+    source,
+    explainHandler,
+    builds: upgrade.builds,
+    unseenConnections: () => older.status.reduce((sum, old) => sum + old.connections, 0),
   });
   const adminListeners: AdminListeners = new AdminListeners(options, {
     ...core,
@@ -294,5 +285,5 @@ function addAdmin(options: AgentOptions, core: Host) {
     builds: upgrade.builds,
     explainHandler,
   });
-  return { ...core, systemd, metrics, activator, source, explainHandler, taps, adminListeners };
+  return { ...core, systemd, metrics, activator, source, queries, adminListeners };
 }

@@ -2,13 +2,11 @@
 // connects to the config server. agent.ts supplies kernel access and the callbacks to the data
 // threads. Nothing here makes traffic decisions.
 
-import type { DecisionResponse } from "#agent/api/messages/decision.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import { QUOTA_PATH } from "#agent/api/session/session.ts";
 import type { Clock, Random, Timers } from "#agent/base/clock.ts";
 import { Lazy } from "#agent/base/lazy.ts";
 import type { Log } from "#agent/base/log.ts";
-import type { Result } from "#agent/base/result.ts";
 import type { Slots } from "#agent/base/slots.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
 import type { TableView } from "#agent/observe/metrics/prometheus.ts";
@@ -82,15 +80,10 @@ export interface ControlDeps {
   readonly pool?: PoolList | undefined;
   /** Already loaded. */
   readonly revocations?: HostRevocations | undefined;
-  /** Explains one of this host's denials to the server. Undefined if unsupported. */
-  readonly explain?: ((id: string) => Promise<Result<DecisionResponse, string>>) | undefined;
   /** Absent if this host cannot run steps of `meshctl adopt`. */
   readonly redirect?: RedirectView | undefined;
   readonly onRemoved?: SessionDeps["onRemoved"];
-  readonly ownReport?: SessionDeps["ownReport"];
-  readonly upgrade?: SessionDeps["upgrade"];
-  readonly callRecord?: SessionDeps["callRecord"];
-  readonly tap?: SessionDeps["tap"];
+  readonly queries?: SessionDeps["queries"];
   /** Called before the first snapshot. The access stays usable after stop(). */
   onQuotaAccess?(access: QuotaAccess): void;
   /** Receives the complete new set of keys. The host's own identity is first. */

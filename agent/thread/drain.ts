@@ -44,8 +44,7 @@ export class Drain {
     if (loop.lingeringStreams > 0 || !mover.isDrained || !streams.pollDrained()) return;
     if (meshTls.handshakes > 0 && !streams.hasWaited) return;
     this.#state = "drained";
-    send({ type: "calls", record: plane.calls.read(), isLast: true });
-    send({ type: "drained", resources: threadResources() });
+    send({ type: "drained", resources: threadResources(), calls: plane.calls.read() });
   }
 
   #enterDraining(): void {

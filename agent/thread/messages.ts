@@ -10,6 +10,7 @@ import type { ThreadTokens } from "#agent/quota/thread-tokens.ts";
 import type { Drain } from "./drain.ts";
 import type { HeartbeatSender } from "./heartbeats.ts";
 import type { ListeningThread } from "./listeners.ts";
+import { queryHandler } from "./queries.ts";
 import type { Rebalancer } from "./rebalance.ts";
 import type { RelayHandover } from "./relay-handover.ts";
 import { injectFault } from "./test-faults.ts";
@@ -25,10 +26,10 @@ export interface MessageDeps extends ListeningThread {
 }
 
 export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
-  const { config, loop, plane, meshTls, streams, tunnels, sets, datagrams, names, calls } = deps;
-  const { metrics, telemetry, logs, decisions, connectCheck, heartbeatSender } = deps;
+  const { config, loop, plane, meshTls, streams, tunnels, sets, datagrams, calls } = deps;
+  const { metrics, telemetry, logs, connectCheck, heartbeatSender } = deps;
   const { handover, rebalancer, drain, send, bug } = deps;
-  const readCalls = callReader(deps);
+  const serveQuery = queryHandler(deps);
   return (message) => {
     switch (message.type) {
       case "keys": {
@@ -113,24 +114,8 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
       case "debug":
         logs.log.isDebug = message.isOn;
         return;
-      case "tap":
-        logs.read(message.requestId, message.tap);
-        return;
-      case "recall": {
-        const lines = logs.recorder.recall(message.recall, decisions);
-        const calls = { earlier: [], lines, skipped: 0, isLogged: false };
-        send({ type: "tap", requestId: message.requestId, calls });
-        return;
-      }
-      case "name_sockets":
-        rebalancer.pause();
-        send({
-          type: "sockets",
-          sockets: [...sets.sockets, ...datagrams.sockets(), ...(names?.sockets() ?? [])],
-        });
-        return;
-      case "list_redirected":
-        send({ type: "redirected_calls", calls: calls.redirected.list() });
+      case "query":
+        serveQuery(message);
         return;
       case "hand_over":
         drain.handOver(message.limitMs);
@@ -150,18 +135,6 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
       case "lost":
         handover.handle(message);
         return;
-      case "end":
-        names?.handOver();
-        send({ type: "ended" });
-        return;
-      case "decision": {
-        const { requestId, id } = message;
-        send({ type: "decision", requestId, found: decisions.find(id) });
-        return;
-      }
-      case "calls":
-        send({ type: "calls", record: readCalls(), isLast: false });
-        return;
       case "fault":
         if (config.allowsTestFaults) injectFault(loop, message.fault);
         return;
@@ -170,21 +143,6 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
       default:
         rebalancer.handle(message);
     }
-  };
-}
-
-/** Bounds the scans of all open connections that operators' dry runs can cause. */
-const OPEN_SCAN_INTERVAL_MS = 60_000;
-
-/** An open connection counts as seen now, however long ago it began. */
-function callReader({ loop, plane }: MessageDeps) {
-  let scannedMs = loop.nowMs();
-  return () => {
-    if (loop.nowMs() - scannedMs >= OPEN_SCAN_INTERVAL_MS) {
-      scannedMs = loop.nowMs();
-      for (const connection of plane.context.open.all()) connection.recordOpen?.();
-    }
-    return plane.calls.read();
   };
 }
 

@@ -1,6 +1,5 @@
 // A data thread's logs, which it sends to the main thread for writing. The code for formats,
 // taps and expressions is loaded on demand.
-import type { Tap } from "#agent/api/session/taps.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import { Lazy } from "#agent/base/lazy.ts";
@@ -66,7 +65,7 @@ export class ThreadLogs {
   /** An enabled log also retains its last lines for `meshctl logs`. */
   setMode(mode: AccessLogMode): void {
     this.access.mode = mode;
-    if (mode !== "off") this.#withOutputs(() => {});
+    if (mode !== "off") this.withOutputs(() => {});
   }
 
   /** Calls `serve` once the snapshot's logs and tags are set up, so that they see its first call. */
@@ -91,20 +90,15 @@ export class ThreadLogs {
     if (this.#expressions.value === undefined && (hasTags || rules.some(({ filter }) => filter)))
       loads.push(this.#expressions.load());
     if (rules.length === 0 && !hasTags) update(this.#outputs);
-    else if (loads.length === 0) this.#withOutputs(update);
+    else if (loads.length === 0) this.withOutputs(update);
     else
       Promise.all(loads)
-        .then(() => this.#withOutputs(update))
+        .then(() => this.withOutputs(update))
         .catch(this.#deps.fail);
   }
 
-  read(requestId: number, tap: Tap): void {
-    this.#withOutputs((outputs) =>
-      this.#deps.send({ type: "tap", requestId, calls: outputs.read(tap) }),
-    );
-  }
-
-  #withOutputs(use: (outputs: AccessOutputs) => void): void {
+  /** Calls `use` at once if the code is loaded, and otherwise after loading it. */
+  withOutputs(use: (outputs: AccessOutputs) => void): void {
     if (this.#outputs !== undefined) {
       use(this.#outputs);
       return;

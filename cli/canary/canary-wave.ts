@@ -1,12 +1,8 @@
 // Runs one wave of a canary upgrade: starts the new build, observes it, then confirms or reverts
 // it. If this process exits or loses the server, each host reverts at its own deadline.
 
-import type { HostUpgrade } from "#agent/api/messages/upgrade-report.ts";
-import {
-  type HostTraffic,
-  TRAFFIC_WINDOW_SECONDS_MAX,
-  type UpgradeOrder,
-} from "#agent/api/session/upgrades.ts";
+import type { HostTraffic, HostUpgrade } from "#agent/api/messages/upgrade-report.ts";
+import { TRAFFIC_WINDOW_SECONDS_MAX, type UpgradeOrder } from "#agent/api/session/upgrades.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { Refusal, type ServerClient } from "#cli/client/server-client.ts";
@@ -106,6 +102,8 @@ export class CanaryWave {
         textOf,
       );
       if (typeof during === "string") return [`cannot read the traffic: ${during}`];
+      if ((during.otherServers ?? 0) < (before.otherServers ?? 0))
+        return ["a config server has stopped, and the traffic of its hosts is lost"];
       const rises = findRegressions({ wave: this.#wave, before, during, increasePercentMax });
       if (rises.length > 0) return rises;
       calls = Math.max(calls, Math.round(callsOfWave(during)));

@@ -4,15 +4,13 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { HostUpgrade } from "#agent/api/messages/upgrade-report.ts";
-import { NOT_CONNECTED, type TrafficRow, type UpgradeOrder } from "#agent/api/session/upgrades.ts";
-import { CommandFailure } from "#cli/base/failure.ts";
+import type { HostUpgrade, TrafficRow } from "#agent/api/messages/upgrade-report.ts";
+import { NOT_CONNECTED, type UpgradeOrder } from "#agent/api/session/upgrades.ts";
 import { Refusal } from "#cli/client/server-client.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
 import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 import { type CanaryPlan, runCanary } from "./canary.ts";
 import type { CanaryDeps } from "./canary-wave.ts";
-import { allServers, severalServers } from "./several-servers.ts";
 import { findRegressions } from "./verdict.ts";
 import { planWaves } from "./waves.ts";
 
@@ -86,13 +84,12 @@ type Behaviour =
 
 /**
  * Runs the command on hosts a, b and c, whose new build behaves as given. Returns its failure and
- * each host's state. `servers` lists the servers to query. Hosts b and c connect to server 1. Host
- * a connects to server 0, and moves to 1 with its new build.
+ * each host's state.
  */
 async function upgrade(
   behaviours: Record<string, Behaviour>,
   more: Partial<CanaryPlan> = {},
-  servers?: readonly number[],
+  overrides: Partial<CanaryDeps["client"]> = {},
 ) {
   const states: Record<string, "old" | "canary" | "kept"> = { a: "old", b: "old", c: "old" };
   const triedAtMs = new Map<string, number>();
@@ -140,22 +137,19 @@ async function upgrade(
   };
   const isAbsent = (host: string): boolean =>
     behaviours[host] === "offline" || (behaviours[host] === "reconnecting" && nowMs < 5_000);
-  const clientOf = (server?: number): CanaryDeps["client"] => {
-    const has = (host: string): boolean =>
-      !isAbsent(host) &&
-      [undefined, host === "a" && states[host] === "old" ? 0 : 1].includes(server);
-    const sendOrder = (host: string, order: UpgradeOrder = { action: "report" }): HostUpgrade =>
-      has(host) ? obey(host, order) : { host, services: [], error: NOT_CONNECTED };
-    return {
-      upgrades: async () => ({ hosts: ["a", "b", "c"].map((host) => sendOrder(host)) }),
-      orderUpgrades: async ({ orders }) => ({
-        hosts: orders.map((o) => sendOrder(o.host, o.order)),
-      }),
-      hostTraffic: async ({ hosts, windowSeconds }) => ({
-        windowSeconds,
-        rows: hosts.filter(has).map(rowOf),
-      }),
-    };
+  const has = (host: string): boolean => !isAbsent(host);
+  const sendOrder = (host: string, order: UpgradeOrder = { action: "report" }): HostUpgrade =>
+    has(host) ? obey(host, order) : { host, services: [], error: NOT_CONNECTED };
+  const client: CanaryDeps["client"] = {
+    upgrades: async () => ({ hosts: ["a", "b", "c"].map((host) => sendOrder(host)) }),
+    orderUpgrades: async ({ orders }) => ({
+      hosts: orders.map((o) => sendOrder(o.host, o.order)),
+    }),
+    hostTraffic: async ({ hosts, windowSeconds }) => ({
+      windowSeconds,
+      rows: hosts.filter(has).map(rowOf),
+    }),
+    ...overrides,
   };
   let lastLine = "";
   const failure = await runCanary(plan, {
@@ -168,7 +162,7 @@ async function upgrade(
         nowMs += ms;
       },
     },
-    client: servers === undefined ? clientOf() : severalServers(servers.map(clientOf)),
+    client,
   }).catch((cause: Error & { hint: string }) => `${lastLine}\n${cause.message}\n${cause.hint}`);
   return [failure, Object.values(states).join()];
 }
@@ -191,21 +185,24 @@ test.each<[Record<string, Behaviour>, string | undefined, string]>([
   expect(await upgrade(behaviours)).toEqual([failure && expect.stringContaining(failure), states]);
 });
 
-test("an upgrade reaches and evaluates hosts on several servers, including one that changes server", async () => {
-  expect(await upgrade({}, {}, [0, 1])).toEqual([undefined, "kept,kept,kept"]);
-  const failed = await upgrade({ b: "failing" }, {}, [0, 1]);
-  expect(failed).toEqual([expect.stringContaining("b: inbound calls"), "kept,old,old"]);
+test("a wave reverts if a server stops, and none starts while a server is missing", async () => {
+  let otherServers = 9;
+  const stopping = async () => ({ windowSeconds: 5, rows: [], otherServers: otherServers-- });
+  expect(await upgrade({}, {}, { hostTraffic: stopping })).toEqual([
+    expect.stringContaining("a config server has stopped"),
+    "old,old,old",
+  ]);
+  const refusal = new Refusal({ code: "server_missing", message: "b is missing" });
+  expect(await upgrade({}, {}, { hostTraffic: () => Promise.reject(refusal) })).toEqual([
+    expect.stringContaining(refusal.message),
+    "old,old,old",
+  ]);
 });
 
-test("an upgrade order that every server denies fails with that error", async () => {
+test("an upgrade order that the server denies fails with that error", async () => {
   const refusal = new Refusal({ code: "forbidden", message: "this needs the role admin" });
-  const server = {
-    orderUpgrades: () => Promise.reject(refusal),
-  } as unknown as CanaryDeps["client"];
-  const send = (order: UpgradeOrder) =>
-    severalServers([server, server]).orderUpgrades({ orders: [{ host: "a", order }] });
-  await expect(send({ action: "try", build: "2", canarySeconds: 60 })).rejects.toBe(refusal);
-  expect((await send({ action: "revert" })).hosts).toMatchObject([{ error: refusal.message }]);
+  const [failure] = await upgrade({}, {}, { orderUpgrades: () => Promise.reject(refusal) });
+  expect(failure?.split("\n")[1]).toBe(refusal.message);
 });
 
 test("--dry-run changes nothing, and --only-canaries stops after one wave", async () => {
@@ -221,27 +218,6 @@ test.each([
 ])("upgrade %s is rejected", async (words, message) => {
   const { exitCode, err } = await meshctl(["upgrade", ...words.split(" ")]);
   expect([exitCode, err]).toEqual([2, expect.stringContaining(message)]);
-});
-
-test("an upgrade finds every server at one of its URLs, and does not start if one is down", async () => {
-  const asked: string[] = [];
-  const find = (servers: string[][]) => {
-    const at = (url: string) =>
-      ({
-        async servers() {
-          if (url.endsWith("down")) throw new CommandFailure("connection refused", "");
-          return { server: url[0], servers: servers.map((urls) => ({ urls })) };
-        },
-        async upgrades() {
-          asked.push(url);
-          return { hosts: [] };
-        },
-      }) as never;
-    return allServers(at("balancer"), at);
-  };
-  await (await find([["a1"], ["b-down", "b2"], ["a1"]])).upgrades();
-  expect(asked).toEqual(["a1", "b2"]);
-  await expect(find([["a1"], ["b-down"]])).rejects.toThrow("b-down does not respond");
 });
 
 test("an upgrade with one server uses the context's URL", async () => {

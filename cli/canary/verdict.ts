@@ -2,7 +2,7 @@
 // higher of two error rates: the same host's before the upgrade, and the other hosts' at the same
 // time. Neither a host that always had errors nor an app that fails everywhere then counts against
 // the new build.
-import type { HostTraffic, TrafficRow } from "#agent/api/session/upgrades.ts";
+import type { HostTraffic, TrafficRow } from "#agent/api/messages/upgrade-report.ts";
 
 export interface Comparison {
   readonly wave: readonly { readonly host: string; readonly services: readonly string[] }[];

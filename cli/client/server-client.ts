@@ -9,7 +9,7 @@ import type {
 } from "#agent/api/ironmesh/rollout-status.ts";
 import type { DecisionResponse, ExplainResponse } from "#agent/api/messages/decision.ts";
 import type { TappedCalls } from "#agent/api/messages/tap-result.ts";
-import type { UpgradesResponse } from "#agent/api/messages/upgrade-report.ts";
+import type { HostTraffic, UpgradesResponse } from "#agent/api/messages/upgrade-report.ts";
 import type {
   AuditFilter,
   AuditLogName,
@@ -96,11 +96,7 @@ import type { Confirmations, RevocationsResponse } from "#agent/api/session/revo
 import { isUrlList } from "#agent/api/session/server-list.ts";
 import type { ApiError } from "#agent/api/session/session.ts";
 import type { TapRequest, TapResponse } from "#agent/api/session/taps.ts";
-import type {
-  HostTraffic,
-  HostTrafficRequest,
-  UpgradesRequest,
-} from "#agent/api/session/upgrades.ts";
+import type { HostTrafficRequest, UpgradesRequest } from "#agent/api/session/upgrades.ts";
 import {
   STAGES_PATH,
   type StagedChanges,

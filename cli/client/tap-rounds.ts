@@ -1,4 +1,4 @@
-// Polls all config servers for the calls of one tap (agent/api/session/taps.ts), and reports which
+// Polls a config server for the calls of one tap (agent/api/session/taps.ts), and reports which
 // hosts the output does not cover.
 import { randomUUID } from "node:crypto";
 import type { HostCalls, TappedCalls } from "#agent/api/messages/tap-result.ts";
@@ -9,23 +9,11 @@ import { CommandFailure } from "#cli/base/failure.ts";
 import type { Context } from "./contexts.ts";
 import { Refusal, ServerClient } from "./server-client.ts";
 
-/**
- * Shorter than the agents' lease, so that an unresponsive server does not end the tap on other
- * servers' agents.
- */
-const TIMEOUT_MS = 5_000;
+/** Longer than a server waits for other servers, and shorter than the agents' lease. */
+const TIMEOUT_MS = 7_000;
 /** The command fails when no server has responded for this long. */
 const SILENCE_MS_MAX = 60_000;
 const HOSTS_NAMED_MAX = 10;
-
-interface Server {
-  /** Tried in rotation. */
-  readonly urls: readonly string[];
-  failures: number;
-  /** The error of the last poll. Undefined if it succeeded, or there was none yet. */
-  failure: string | undefined;
-  isPolling: boolean;
-}
 
 export interface Round {
   /** Each record has a `host` field. */
@@ -40,10 +28,9 @@ export class TapRounds {
   readonly #context: Context;
   readonly #request: TapRequest;
   readonly #nowMs: () => number;
-  readonly #servers = new Map<string, Server>();
+  /** The URLs of all servers. The first is polled, and moves to the end if it fails. */
+  #urls: readonly string[];
   #ticket = "";
-  #responses: TappedCalls[] = [];
-  #refusal: Refusal | undefined;
   #respondedAtMs: number;
   /** Hosts that have responded at least once. */
   readonly #seen = new Set<string>();
@@ -51,6 +38,7 @@ export class TapRounds {
 
   constructor(context: Context, request: Omit<TapRequest, "nonce">, nowMs: () => number) {
     this.#context = context;
+    this.#urls = [context.server];
     this.#request = { ...request, nonce: randomUUID() };
     this.#nowMs = nowMs;
     this.#respondedAtMs = nowMs();
@@ -59,35 +47,20 @@ export class TapRounds {
   async start(client = new ServerClient(this.#context)): Promise<TapResponse> {
     const started = await client.startTap(this.#request);
     this.#ticket = started.ticket;
-    this.#learn([[this.#context.server], ...started.servers]);
+    this.#learn(started.servers);
     return started;
   }
 
   #learn(servers: TapResponse["servers"]): void {
-    const known = new Set([...this.#servers.values()].flatMap(({ urls }) => urls));
-    for (const urls of servers.filter((one) => !one.some((url) => known.has(url))))
-      this.#servers.set(urls.join(), { urls, failures: 0, failure: undefined, isPolling: false });
+    this.#urls = [...new Set([...this.#urls, ...servers.flat()])];
   }
 
-  /**
-   * Waits only for servers that responded last time. A failed server is retried in the background,
-   * and its response counts in a later round.
-   */
   async next(): Promise<Round> {
-    const idle = [...this.#servers.values()].filter(({ isPolling }) => !isPolling);
-    const polls = idle.map((server) => ({ isAwaited: !server.failure, done: this.#poll(server) }));
-    await Promise.all(polls.filter((one) => one.isAwaited).map((one) => one.done));
-    if (this.#refusal !== undefined) throw this.#refusal;
-    const hosts = this.#responses.splice(0).flatMap((response) => response.hosts);
-    if (this.#nowMs() - this.#respondedAtMs > SILENCE_MS_MAX)
-      throw new CommandFailure(
-        "no config server has answered for a minute",
-        this.#failures().join("\n"),
-      );
-    const responding = hosts.filter((one) => "calls" in one);
-    const events = responding.flatMap((one) => this.#eventsOf(one));
+    const { hosts, missing } = await this.#poll();
+    const responding = hosts.filter((reply) => "calls" in reply);
+    const events = responding.flatMap((reply) => this.#eventsOf(reply));
     for (const { host } of responding) this.#seen.add(host);
-    const { states, isComplete } = this.#coverage(hosts);
+    const { states, isComplete } = this.#coverage(hosts, missing);
     const notes = [...states.filter((state) => !this.#noted.includes(state)), ...events];
     this.#noted = states;
     const calls = responding.flatMap(({ host, calls }) =>
@@ -97,35 +70,25 @@ export class TapRounds {
     return { calls: calls.sort((a, b) => timeOf(a).localeCompare(timeOf(b))), notes, isComplete };
   }
 
-  /** Never rejects. */
-  async #poll(server: Server): Promise<void> {
-    const url = server.urls[server.failures % server.urls.length] ?? "";
-    server.isPolling = true;
+  async #poll(): Promise<Omit<TappedCalls, "servers">> {
+    const [url = "", ...others] = this.#urls;
     try {
       const client = new ServerClient({ ...this.#context, server: url }, undefined, TIMEOUT_MS);
       const response = await client.tappedCalls(this.#ticket).catch(async (cause: unknown) => {
         if (!(cause instanceof Refusal) || cause.code !== "tap_expired") throw cause;
         return client.tappedCalls((await this.start(client)).ticket);
       });
-      this.#responses.push(response);
       this.#respondedAtMs = this.#nowMs();
       this.#learn(response.servers);
-      server.failure = undefined;
+      return response;
     } catch (cause) {
-      // Another server may not have a new token or service yet, so its first rejections are not
-      // final.
-      const isFinal = url === this.#context.server || server.failures > 2;
-      if (isFinal && cause instanceof Refusal && FINAL.includes(cause.code)) this.#refusal = cause;
-      server.failure = messageOf(cause);
-      server.failures++;
+      if (cause instanceof Refusal && FINAL.includes(cause.code)) throw cause;
+      const failure = `the config server ${url} does not answer: ${messageOf(cause)}`;
+      if (this.#nowMs() - this.#respondedAtMs > SILENCE_MS_MAX)
+        throw new CommandFailure("no config server has answered for a minute", failure);
+      this.#urls = [...others, url];
+      return { hosts: [], missing: [failure] };
     }
-    server.isPolling = false;
-  }
-
-  #failures(): string[] {
-    return [...this.#servers.values()].flatMap(({ urls, failure }) =>
-      failure === undefined ? [] : `the config server ${urls[0]} does not answer: ${failure}`,
-    );
   }
 
   #eventsOf({ host, isNew, skipped }: Extract<HostCalls, { calls: unknown }>): string[] {
@@ -140,32 +103,24 @@ export class TapRounds {
     ];
   }
 
-  #coverage(hosts: readonly HostCalls[]): { states: string[]; isComplete: boolean } {
-    const byHost = Map.groupBy(hosts, ({ host }) => host);
-    const reports = [...byHost].map(([host, results]) => ({
-      host,
-      ...reportOf(results, this.#request),
-    }));
+  #coverage(hosts: readonly HostCalls[], failures: readonly string[]) {
+    const reports = hosts.map((calls) => ({ host: calls.host, ...reportOf(calls, this.#request) }));
     const covered = reports.filter(({ isCovered }) => isCovered).length;
     const problems = [...Map.groupBy(reports, ({ problem }) => problem)].flatMap(
       ([problem, some]) =>
         problem === undefined ? [] : `${named(some.map(({ host }) => host))}: ${problem}`,
     );
-    const failures = this.#failures();
-    const isComplete = covered === byHost.size && (covered > 0 || failures.length === 0);
-    const summary = `covering ${covered} of ${byHost.size} hosts`;
+    const isComplete = covered === hosts.length && (covered > 0 || failures.length === 0);
+    const summary = `covering ${covered} of ${hosts.length} hosts`;
     return { states: [summary, ...problems, ...(isComplete ? [] : failures)], isComplete };
   }
 }
 
 const FINAL = ["unauthorized", "forbidden", "read_only", "unknown_name"];
 
-/** `results` holds all servers' results for one host. */
-function reportOf(results: readonly HostCalls[], { kind }: TapRequest) {
-  const response = results.find((one) => "calls" in one);
-  if (response === undefined) {
-    const [error] = results.flatMap((one) => ("error" in one && one.error) || []);
-    const reason = error ?? "its agent has no session with a reachable server";
+function reportOf(response: HostCalls, { kind }: TapRequest) {
+  if (!("calls" in response)) {
+    const reason = response.error ?? "its agent has no session with a reachable server";
     return { isCovered: false, problem: `not covered: ${reason}` };
   }
   if (kind === "logs" && !response.isLogged)

@@ -194,8 +194,8 @@ function createPeers(
     ...deps,
     ownId,
     servers: () => presence.peers,
-    post: (url, body, signal) =>
-      postJson(url, body, { ...serverTls(trust(), signer.credentials), signal }),
+    post: (url, body, signal, bytesMax) =>
+      postJson(url, body, { ...serverTls(trust(), signer.credentials), signal, bytesMax }),
   });
   stack.defer(() => others.stop());
   const seenByOthers = async () => (await catalog?.seenByOthers()) ?? new Set<string>();

@@ -18,7 +18,7 @@ import { err, ok, type Result } from "#agent/base/result.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
 import { namespaceOf, refusalPage, refusalRows } from "#registry/diagnose/denial-view.ts";
 import type { DenialCollector, Refusal } from "#registry/diagnose/denials.ts";
-import { compiledOn, decisionShareOf, findDecision } from "#registry/diagnose/find-decision.ts";
+import { compiledOn, findDecision } from "#registry/diagnose/find-decision.ts";
 import { isOwnDecision } from "#registry/diagnose/recall.ts";
 import {
   meshRecording,
@@ -108,7 +108,6 @@ export const recorderTopics = (deps: RecorderDeps) => ({
   refusals: topic(z.strictObject({}), async () =>
     roundShareOf(await deps.refusals.readWithin(AGENTS_WITHIN_MS, deps.timers)),
   ),
-  decision: topic(refusalQuery, ({ id }) => decisionShareOf(deps.hub, id)),
   refusal: topic(refusalQuery, async ({ id }) => {
     const found = await findRefusal(deps, deps.refusals, id);
     return found.ok ? [found.value] : [];

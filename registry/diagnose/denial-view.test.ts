@@ -98,7 +98,7 @@ test("a scanner hides no other denial, forged denials are dropped, and paths nee
   const real = refusalOf("GET", "/real", { times: 2 });
   mesh.reply = (host) => (host === "vm1" ? [real] : [block, ...scans, real, real]);
   const { hub, clock } = mesh;
-  const hubView = { latest: hub.latest, tap: hub.tap, connectedHosts: ["vm1", "vm2"] };
+  const hubView = { latest: hub.latest, sessionOf: hub.sessionOf, connectedHosts: ["vm1", "vm2"] };
   const gathered = new DenialCollector(hubView, clock);
   const [{ refusals, isCut }] = await Promise.all([gathered.read(), gathered.read()]);
   expect([isCut, mesh.queried]).toEqual([true, ["vm1", "vm2"]]);

@@ -61,7 +61,7 @@ const webPorts = serverWorkload().ports.map((port) => ({ ...port, appPort: 20_00
 async function lookUpWith(reply: DecisionResponse) {
   const pending = decision(idOf("vm1"));
   const { requestId } = await mesh.nextDecisionQuery("vm1");
-  mesh.agent("vm1").send({ type: "decision", requestId, result: reply });
+  mesh.agent("vm1").send({ type: "reply", name: "decision", requestId, result: reply });
   return (await pending).body;
 }
 
@@ -149,14 +149,16 @@ test("a reply for another decision is rejected", async () => {
   const pending = decision(idOf("vm1"));
   const { requestId } = await mesh.nextDecisionQuery("vm1");
   const record = { ...reply.record, id: `${reply.record.id}d` };
-  mesh.agent("vm1").send({ type: "decision", requestId, result: { ...reply, record } });
+  mesh
+    .agent("vm1")
+    .send({ type: "reply", name: "decision", requestId, result: { ...reply, record } });
   expect((await pending).body.error.hint).toContain("a different decision");
 });
 
 test("the host's error for an expired decision is passed on, attributed to its agent", async () => {
   const pending = decision(idOf("vm1"));
   const { requestId } = await mesh.nextDecisionQuery("vm1");
-  mesh.agent("vm1").send({ type: "decision", requestId, error: "gone: ask anew" });
+  mesh.agent("vm1").send({ type: "reply", name: "decision", requestId, error: "gone: ask anew" });
   expect(await pending).toMatchObject({
     status: 404,
     body: { error: { code: "unknown_decision", hint: "its agent says: gone: ask anew" } },
@@ -186,7 +188,9 @@ test("a decision needs the tap role of the destination's namespace, and the audi
       const path = `/v1/decisions/${idOf("vm1")}`;
       const pending = apiRequest(mesh.registry, "GET", path, undefined, { operator: token });
       const { requestId } = await mesh.nextDecisionQuery("vm1");
-      mesh.agent("vm1").send({ type: "decision", requestId, result: { ...reply, record } });
+      mesh
+        .agent("vm1")
+        .send({ type: "reply", name: "decision", requestId, result: { ...reply, record } });
       const { status, body } = await pending;
       return [status, JSON.stringify(body).includes('"/a"')];
     };
@@ -208,7 +212,8 @@ test("a malformed reply ends the session and the pending query, and the host is 
   const pending = decision(idOf("vm1"));
   const { requestId } = await mesh.nextDecisionQuery("vm1");
   mesh.agent("vm1").send({
-    type: "decision",
+    type: "reply",
+    name: "decision",
     requestId,
     result: { ...replyOf("vm1", { epoch: 1, version: 1 }), extra: 1 },
   });

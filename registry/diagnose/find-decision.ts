@@ -1,6 +1,6 @@
 // Looks up a decision by id: finds the host that made it and queries that host's agent.
-import * as z from "zod";
-import { type DecisionResponse, decisionResult } from "#agent/api/messages/decision.ts";
+
+import type { DecisionResponse } from "#agent/api/messages/decision.ts";
 import { hostTag, tagOf } from "#agent/api/session/decisions.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
@@ -8,6 +8,7 @@ import { explainDecision } from "#agent/policy/explain/explain-decision.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 import type { Publication } from "#registry/model/units.ts";
 import type { OtherServers } from "#registry/peers/other-servers.ts";
+import { queryHosts } from "#registry/push/host-queries.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import type { Position } from "#registry/store/store.ts";
 import { meshDirectory } from "./explain-mesh.ts";
@@ -25,65 +26,33 @@ export interface FindDeps {
   readonly others?: OtherServers;
 }
 
-/** Limit on hosts whose names hash to the same tag. */
-const NAMESAKES_MAX = 8;
-const advice = z.string().max(8_192);
-const count = z.int().nonnegative();
-const decisionShare = z
-  .array(
-    z.union([
-      z.strictObject({
-        decision: decisionResult,
-        current: z.strictObject({ epoch: count, version: count }).optional(),
-      }),
-      z.strictObject({
-        code: z.enum(["unknown_decision", "host_disconnected"]),
-        message: advice,
-        hint: advice,
-      }),
-    ]),
-  )
-  .max(NAMESAKES_MAX);
-
 export async function findDecision(
-  { hub, mesh, others }: FindDeps,
+  deps: FindDeps,
   id: string,
 ): Promise<Result<DecisionResponse, NotFound>> {
   if (tagOf(id) === undefined) return err(NO_ID);
-  const hosts = hostsOf(hub, id);
+  const hosts = hostsOf(deps.hub, id);
   const [first] = hosts;
   if (first === undefined) return err(NO_SUCH_HOST);
-  const own = await decisionShareOf(hub, id);
-  const isSettled = own.length === hosts.length || own.some((one) => "decision" in one);
-  const query = { topic: "decision", body: { id }, schema: decisionShare };
-  const { shares = [], missing = [] } = (isSettled ? undefined : await others?.query(query)) ?? {};
-  const all = [...own, ...shares.flatMap(({ share }) => share)];
-  for (const one of all)
-    if ("decision" in one && one.decision.record.id === id && hosts.includes(one.decision.host))
-      return ok(byOwnPolicies(one.decision, one.current, { hub, mesh }));
+  const requests = hosts.map((host) => ({ host, body: id }));
+  const { replies, missing } = await queryHosts(deps, "decision", requests);
+  let failure: NotFound | undefined;
+  for (const host of hosts) {
+    const reply = replies.get(host);
+    if (reply === undefined) continue;
+    // The host name comes from the session's certificate, not from the reply.
+    if (reply.ok && reply.value.record.id === id)
+      return ok(byOwnPolicies({ ...reply.value, host }, reply.current, deps));
+    failure ??= {
+      code: "unknown_decision",
+      message: `host ${host} made that decision and cannot explain it`,
+      hint: reply.ok
+        ? "its agent returned a different decision: report this as a bug"
+        : reply.error,
+    };
+  }
   const absent = hostDisconnected(first);
-  const message = [absent.message, ...missing].join(". ");
-  return err(all.find((one) => "code" in one) ?? { ...absent, message });
-}
-
-/**
- * The replies of the matching hosts connected to this server, with each host's current config
- * version. The requesting server computes the explanation.
- */
-export async function decisionShareOf(hub: Hub, id: string) {
-  const queries = hostsOf(hub, id).map(async (host) => {
-    const reply = await queryHost(hub, host, id);
-    if (reply === undefined) return [];
-    if (!reply.ok) return [reply.error];
-    const number = hub.currentNumberOf(host);
-    return [
-      {
-        decision: reply.value,
-        current: number && { epoch: number.epoch, version: number.version },
-      },
-    ];
-  });
-  return (await Promise.all(queries)).flat().slice(0, NAMESAKES_MAX);
+  return err(failure ?? { ...absent, message: [absent.message, ...missing].join(". ") });
 }
 
 const hostsOf = ({ latest }: Hub, id: string): string[] =>
@@ -142,24 +111,6 @@ export function compiledOn(
   const known = latest.facts.workload(namespace, name);
   if (known?.hosts.has(host) !== true) return undefined;
   return meshDirectory(latest, mesh).compiled(host, { ...known, hosts: [host] })?.workload;
-}
-
-/** Undefined: the host has no session on this server. */
-async function queryHost(
-  hub: Hub,
-  host: string,
-  id: string,
-): Promise<Result<DecisionResponse, NotFound> | undefined> {
-  const pending = hub.explain(host, id);
-  if (pending === undefined) return undefined;
-  const found = await pending;
-  // The host name comes from the session's certificate, not from the reply.
-  if (found.ok && found.value.record.id === id) return ok({ ...found.value, host });
-  return err({
-    code: "unknown_decision",
-    message: `host ${host} made that decision and cannot explain it`,
-    hint: found.ok ? "its agent returned a different decision: report this as a bug" : found.error,
-  });
 }
 
 const NO_ID: NotFound = {

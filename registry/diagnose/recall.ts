@@ -12,7 +12,7 @@ import { err, ok, type Result } from "#agent/base/result.ts";
 import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
 import type { Hub } from "#registry/push/hub.ts";
 
-export type RecallHub = Pick<Hub, "tap" | "latest">;
+export type RecallHub = Pick<Hub, "sessionOf" | "latest">;
 
 /**
  * Fetches a host's recent failed requests, skipping malformed lines. The error states why the host
@@ -45,7 +45,7 @@ async function query<T>(
   recall: RecordingQuery,
   schema: z.ZodType<T>,
 ): Promise<Result<T[], string>> {
-  const reply = await hub.tap(host, recall);
+  const reply = await hub.sessionOf(host)?.query("recall", recall);
   if (reply === undefined) return err("its agent has no session with this server");
   if (!reply.ok) return err(sanitized(reply.error));
   const parse = (line: string): T[] => {

@@ -4,6 +4,7 @@
 
 import { type Context, Hono } from "hono";
 import * as z from "zod";
+import type { QueryResult } from "#agent/api/messages/queries.ts";
 import {
   charsOf,
   type HostCalls,
@@ -28,6 +29,8 @@ import { bounded, refuse, tooSoon } from "#registry/http/errors.ts";
 import type { Limits } from "#registry/http/limits.ts";
 import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
 import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
+import type { OtherServers } from "#registry/peers/other-servers.ts";
+import { queryHosts } from "#registry/push/host-queries.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import { AUDIT_PREFIX } from "#registry/store/audit-classes.ts";
 import { meshDirectory } from "./explain-mesh.ts";
@@ -35,6 +38,7 @@ import { planTap, type TapPlan } from "./tap-plan.ts";
 
 export interface TapRoutesDeps {
   readonly hub: Hub;
+  readonly others: OtherServers;
   readonly mesh: Mesh;
   readonly cipher: SecretCipher;
   readonly limits: Limits;
@@ -83,7 +87,7 @@ interface Ticket {
 const sealOf = (c: Context<OperatorEnv>): string => `tap of ${c.get("operator")}`;
 
 export function tapRoutes(deps: TapRoutesDeps) {
-  const { hub, mesh, cipher, limits, clock, otherServers } = deps;
+  const { mesh, cipher, limits, clock, otherServers } = deps;
   return new Hono<OperatorEnv>()
     .post("/v1/taps", bounded(BODY_BYTES_MAX), async (c) => {
       const body = await readOperatorsBody(c, startBody);
@@ -120,13 +124,13 @@ export function tapRoutes(deps: TapRoutesDeps) {
       const share = Math.floor(RESPONSE_CHARS_MAX / plan.value.hosts.size);
       const charsMax = Math.max(LINE_BYTES_MAX, Math.min(TAP_CHARS_MAX, share));
       const { kind, rate, tail } = request;
-      const polls = [...plan.value.hosts].map(([host, own]) =>
-        pollHost(hub, host, { ...own, id, holder, kind, rate, tail, charsMax }),
-      );
-      return c.json({
-        hosts: await Promise.all(polls),
-        servers: otherServers(),
-      } satisfies TappedCalls);
+      const polls = [...plan.value.hosts].map(([host, own]) => ({
+        host,
+        body: { ...own, id, holder, kind, rate, tail, charsMax },
+      }));
+      const { replies, missing } = await queryHosts(deps, "tap", polls);
+      const hosts = polls.map(({ host, body }) => acceptCalls(host, body, replies.get(host)));
+      return c.json({ hosts, missing, servers: otherServers() } satisfies TappedCalls);
     });
 }
 
@@ -159,12 +163,8 @@ function auditLine(target: string, request: TapRequest): string {
   return `${verb}${target} (${side}) for up to an hour: ${JSON.stringify(options)}`;
 }
 
-/**
- * Polls one host. Its name comes from its session. Its records are unverified, so only those of the
- * requested workloads are accepted.
- */
-async function pollHost(hub: Hub, host: string, tap: Tap): Promise<HostCalls> {
-  const response = await hub.tap(host, tap);
+/** A host's records are unverified, so only those of the requested workloads are accepted. */
+function acceptCalls(host: string, tap: Tap, response: QueryResult<"tap"> | undefined): HostCalls {
   if (response?.ok !== true) return { host, error: response?.error };
   const { lines, ...rest } = response.value;
   if (charsOf(lines) > tap.charsMax) return { host, error: "its agent sent too much" };

@@ -2,7 +2,7 @@
 
 import { LEAF_LIFETIME_MS } from "#registry/ca/issuer.ts";
 import type { ServerCore } from "#registry/core/core.ts";
-import { topic } from "#registry/http/peers.ts";
+import { hostQueryTopics, topic } from "#registry/http/peers.ts";
 import {
   capabilitiesShareOf,
   liveQuery,
@@ -10,7 +10,6 @@ import {
   statusesShareOf,
 } from "#registry/push/mesh-sessions.ts";
 import type { Quotas } from "#registry/quota/quotas.ts";
-import { callsQuery, callsShareOf } from "#registry/replay/host-records.ts";
 import type { RootRotation } from "#registry/rotation/root-rotation.ts";
 import type { GraphDeps } from "#registry/traffic/routes.ts";
 import { AbsentHosts } from "./absent-hosts.ts";
@@ -21,7 +20,7 @@ import { JoinBatches } from "./join-batches.ts";
 import { hostRoutes } from "./routes.ts";
 import { Sessions } from "./sessions.ts";
 import { tokenRoutes } from "./token-routes.ts";
-import { upgradeRoutes } from "./upgrade-routes.ts";
+import { upgradeRoutes, upgradeTopics } from "./upgrade-routes.ts";
 
 export function hostsFeature(
   core: ServerCore,
@@ -63,7 +62,8 @@ export function hostsFeature(
       statuses: topic(statusesQuery, ({ epoch }) => statusesShareOf(epoch, core)),
       session: topic(liveQuery, ({ host }) => core.meshSessions.liveHere(host)),
       capabilities: async () => capabilitiesShareOf(hub),
-      calls: topic(callsQuery, ({ hosts }) => callsShareOf(hub, hosts)),
+      ...hostQueryTopics(hub),
+      ...upgradeTopics(deps),
     },
     start() {
       addresses.start();

@@ -209,10 +209,10 @@ export class Sessions {
   /** Handles a message. An exception ends only this session. */
   #receive(session: AgentSession, data: Buffer): void {
     try {
-      const repliesBefore = session.tapReplyCount;
+      const repliesBefore = session.refundedReplies;
       session.receive(String(data));
-      if (session.tapReplyCount > repliesBefore)
-        this.#deps.limits.refundTapReply(session.host, session.remoteAddress, data.length);
+      if (session.refundedReplies > repliesBefore)
+        this.#deps.limits.refundReply(session.host, session.remoteAddress, data.length);
     } catch (cause) {
       const { host } = session;
       this.#deps.log.error("internal error while handling an agent's message", {

@@ -1,5 +1,6 @@
 // Relays an operator's upgrade orders to agents (ADR 74). The server stores no upgrade state; each
 // agent tracks its own deadline.
+
 import { Hono } from "hono";
 import * as z from "zod";
 import {
@@ -11,19 +12,24 @@ import { isHostName } from "#agent/api/session/join-token.ts";
 import {
   CANARY_SECONDS_MAX,
   CANARY_SECONDS_MIN,
+  NOT_CONNECTED,
   TRAFFIC_WINDOW_SECONDS_MAX,
   type UpgradesRequest,
 } from "#agent/api/session/upgrades.ts";
-import { ok } from "#agent/base/result.ts";
+import { err, ok } from "#agent/base/result.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
-import { bounded } from "#registry/http/errors.ts";
+import { bounded, refuse } from "#registry/http/errors.ts";
+import { bulkTopic } from "#registry/http/peers.ts";
 import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
-import { type Hub, SESSIONS_MAX } from "#registry/push/hub.ts";
-import { hostTraffic } from "#registry/traffic/host-traffic.ts";
+import type { OtherServers } from "#registry/peers/other-servers.ts";
+import { queryHosts } from "#registry/push/host-queries.ts";
+import { SESSIONS_MAX } from "#registry/push/hub.ts";
+import { hostTraffic, meshHostTraffic } from "#registry/traffic/host-traffic.ts";
 import type { GraphDeps } from "#registry/traffic/routes.ts";
 
 export interface UpgradeRoutesDeps extends GraphDeps {
   readonly mesh: Mesh;
+  readonly others: OtherServers;
 }
 
 /** Large enough for an order for each of SESSIONS_MAX hosts. */
@@ -53,12 +59,12 @@ const trafficBody = z.strictObject({
 type Orders = UpgradesRequest["orders"];
 
 export function upgradeRoutes(deps: UpgradeRoutesDeps) {
-  const { hub, mesh, edges, clock } = deps;
+  const { hub, mesh, clock } = deps;
   return new Hono<OperatorEnv>()
     .get("/v1/upgrades", async (c) => {
       const hosts = hub.latest?.hosts ?? [];
       const orders: Orders = hosts.map(({ name }) => ({ host: name, order: { action: "report" } }));
-      return c.json(await relay(hub, orders));
+      return c.json(await relay(deps, orders));
     })
     .post("/v1/upgrades", bounded(BODY_BYTES_MAX), async (c) => {
       const body = await readOperatorsBody(c, ordersBody);
@@ -68,25 +74,36 @@ export function upgradeRoutes(deps: UpgradeRoutesDeps) {
         await mesh.changeAccess(() =>
           ok({ actions, user: c.get("operator"), atMs: clock.wallMs() }),
         );
-      return c.json(await relay(hub, body.value.orders));
+      return c.json(await relay(deps, body.value.orders));
     })
     .post("/v1/upgrades/traffic", bounded(BODY_BYTES_MAX), async (c) => {
       const body = await readOperatorsBody(c, trafficBody);
-      return body.ok ? c.json(hostTraffic(edges.records, body.value, clock.wallMs())) : body.error;
+      if (!body.ok) return body.error;
+      const traffic = await meshHostTraffic(deps, body.value);
+      if (traffic.ok) return c.json(traffic.value);
+      return refuse(c, 503, "server_missing", traffic.error, {
+        hint: "an upgrade needs the traffic of every config server; see `meshctl server list`. A crashed server is listed for up to 30 s",
+      });
     });
 }
 
-async function relay(hub: Hub, orders: Orders): Promise<UpgradesResponse> {
+export const upgradeTopics = (deps: UpgradeRoutesDeps) => ({
+  "host-traffic": bulkTopic(trafficBody, (request) => hostTraffic(deps, request)),
+});
+
+async function relay(deps: UpgradeRoutesDeps, orders: Orders): Promise<UpgradesResponse> {
   const services = new Map<string, Set<string>>();
-  for (const [service, endpoints] of hub.latest?.facts.endpoints ?? [])
+  for (const [service, endpoints] of deps.hub.latest?.facts.endpoints ?? [])
     for (const { host } of endpoints.filter(({ isUnready }) => !isUnready))
       services.set(host, (services.get(host) ?? new Set<string>()).add(service));
-  const send = async ({ host, order }: Orders[number]): Promise<HostUpgrade> => {
-    const reply = await hub.upgrade(host, order);
+  const requests = orders.map(({ host, order }) => ({ host, body: order }));
+  const { replies } = await queryHosts(deps, "upgrade", requests);
+  const hosts = orders.map(({ host }): HostUpgrade => {
+    const reply = replies.get(host) ?? err(NOT_CONNECTED);
     const outcome = reply.ok ? { report: reply.value } : { error: reply.error };
     return { host, services: [...(services.get(host) ?? [])], ...outcome };
-  };
-  return { hosts: await Promise.all(orders.map(send)) };
+  });
+  return { hosts };
 }
 
 function auditLines(orders: Orders): string[] {

@@ -222,7 +222,7 @@ export class Limits {
   /**
    * Refunds sessionMessage() for a reply to an operator's tap, so that a tap cannot end a session.
    */
-  refundTapReply(host: string, remoteAddress: string | undefined, bytes: number): void {
+  refundReply(host: string, remoteAddress: string | undefined, bytes: number): void {
     this.#sessionKib.refund(`${host} ${networkOf(remoteAddress ?? "")}`, messageCost(bytes));
   }
 

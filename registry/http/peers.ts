@@ -1,8 +1,17 @@
-// Routes for queries between config servers (ADR 94). They require the servers' identity and are
-// all read-only.
+// Routes for queries between config servers (ADR 94). They require the servers' identity. The
+// requesting server has checked the roles of its operator.
+
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import { serverIdentity } from "#agent/api/schema/spiffe.ts";
+import { BULK_BYTES_MAX } from "#registry/peers/other-servers.ts";
+import {
+  forwardedQuery,
+  type HostQueryDeps,
+  locateHere,
+  locateQuery,
+  serveForwarded,
+} from "#registry/push/host-queries.ts";
 import { bounded, readBody, refuse } from "./errors.ts";
 import type { Bindings } from "./peer.ts";
 
@@ -10,7 +19,7 @@ const BODY_BYTES_MAX = 4_096;
 
 type Env = { Bindings: Bindings };
 /** Handles one query. Resolves with this server's data, or with an error Response. */
-type Topic = (c: Context<Env>) => Promise<unknown>;
+type Topic = ((c: Context<Env>) => Promise<unknown>) & { readonly bytesMax?: number };
 
 export const topic =
   <T>(schema: z.ZodType<T>, handler: (schema: T) => unknown): Topic =>
@@ -18,6 +27,15 @@ export const topic =
     const body = await readBody(c, schema);
     return body.ok ? handler(body.value) : body.error;
   };
+
+/** A topic whose query lists hosts. */
+export const bulkTopic: typeof topic = (schema, handler) =>
+  Object.assign(topic(schema, handler), { bytesMax: BULK_BYTES_MAX });
+
+export const hostQueryTopics = (hub: HostQueryDeps["hub"]) => ({
+  locate: bulkTopic(locateQuery, ({ hosts }) => locateHere(hub, hosts)),
+  agents: bulkTopic(forwardedQuery, (query) => serveForwarded(hub, query)),
+});
 
 export const minuteQuery = z.strictObject({ minute: z.int().min(0).max(1e9) });
 
@@ -32,7 +50,7 @@ export function shareRoutes(
       : refuse(c, 403, "forbidden", "only a config server of this mesh may send this request");
   });
   for (const [name, handler] of Object.entries(topics))
-    routes.post(`/servers/${name}`, bounded(BODY_BYTES_MAX), async (c) => {
+    routes.post(`/servers/${name}`, bounded(handler.bytesMax ?? BODY_BYTES_MAX), async (c) => {
       if (c.req.query("from") === ownId) return c.json({ server: ownId });
       const share = await handler(c);
       return share instanceof Response ? share : c.json({ server: ownId, share });

@@ -26,6 +26,8 @@ export const QUERIES_MAX = 32;
 const ALL_QUERIES_MAX = 2 * (QUERIES_MAX - 1);
 /** Size limit of the list in one response. The client accepts 4 MiB. */
 const SHARE_BYTES_MAX = 3_500_000;
+/** Size limit of a request or response that has data for each of many hosts. */
+export const BULK_BYTES_MAX = 33_554_432;
 /**
  * A server is queried at least once a minute, so it may have run this long after its last response.
  */
@@ -43,12 +45,14 @@ export interface PeerQuery<T> {
    */
   readonly sinceMs?: number;
   /**
-   * Only for the server's own queries, which no reader waits for. They are exempt from
+   * Only for the server's own queries, and within withinQuota(). They are exempt from
    * QUERIES_MAX, so that readers cannot cause a gap in the time series or hide a clone.
    */
   readonly deadlineMs?: number;
   /** How long the responses are cached. Default: SHARE_FRESH_MS. */
   readonly freshMs?: number;
+  /** Size limit of a response. Default: 4 MiB. */
+  readonly bytesMax?: number;
 }
 
 export interface Shares<T> {
@@ -67,7 +71,12 @@ export interface OtherServersDeps {
   servers(): ServerList["servers"];
   ownUrls(): readonly string[];
   /** Sends a request over mutual TLS between servers. */
-  post(url: URL, body: object, signal: AbortSignal): Promise<Result<unknown, Failure>>;
+  post(
+    url: URL,
+    body: object,
+    signal: AbortSignal,
+    bytesMax?: number,
+  ): Promise<Result<unknown, Failure>>;
 }
 
 /** `status` is set if the server responded with an HTTP error. */
@@ -92,6 +101,7 @@ export class OtherServers {
   readonly #deps: OtherServersDeps;
   readonly #cache = new Map<string, Promise<Shares<unknown>>>();
   readonly #quota = new DynamicQuota(ALL_QUERIES_MAX);
+  readonly #uncachedQuota = new DynamicQuota(ALL_QUERIES_MAX);
   /** By server id, in the order of their last responses. */
   readonly #lastSeen = new Map<string, { readonly url: string; readonly atMs: number }>();
   /** The URL that last worked, by the server's list of URLs. */
@@ -126,6 +136,19 @@ export class OtherServers {
     return (await this.#shared(query, [first])).shares[0]?.share;
   }
 
+  /** Sends the query once, and caches nothing. Never rejects. */
+  queryAt<T>(url: string, query: PeerQuery<T>): Promise<Shares<T>> {
+    return this.#gather(query, [[url]]);
+  }
+
+  /** Limits each operator to QUERIES_MAX concurrent runs of queries that have their own deadlines. */
+  async withinQuota<T>(run: () => Promise<Shares<T>>): Promise<Shares<T>> {
+    const owner = queryOwner();
+    if (!this.#uncachedQuota.hasCapacityFor(owner)) return overQuota(this.#deps.servers());
+    this.#uncachedQuota.take(owner, 1);
+    return run().finally(() => this.#uncachedQuota.take(owner, -1));
+  }
+
   stop(): void {
     this.#isStopped = true;
     for (const timer of this.#expiries) timer.cancel();
@@ -138,12 +161,8 @@ export class OtherServers {
     const known = this.#cache.get(key);
     if (known !== undefined) return known as Promise<Shares<T>>;
     const owner = query.deadlineMs === undefined ? queryOwner() : undefined;
-    if (owner !== undefined && !this.#quota.hasCapacityFor(owner)) {
-      const missing = servers.map((urls) =>
-        missingDataMessage(urls[0], "too many concurrent queries"),
-      );
-      return Promise.resolve({ shares: [], missing });
-    }
+    if (owner !== undefined && !this.#quota.hasCapacityFor(owner))
+      return Promise.resolve(overQuota(servers));
     const pending = this.#gather(query, servers);
     this.#cache.set(key, pending);
     if (owner !== undefined) this.#quota.take(owner, 1);
@@ -236,13 +255,13 @@ export class OtherServers {
 
   /** The error text is always local, never taken from the other server. */
   async #post<T>(
-    { topic, body, schema }: PeerQuery<T>,
+    { topic, body, schema, bytesMax }: PeerQuery<T>,
     url: string,
     signal: AbortSignal,
   ): Promise<Result<PeerResponse<T>, string>> {
     const { post, ownId } = this.#deps;
     const target = new URL(`/servers/${topic}?from=${ownId}`, url);
-    const response = await post(target, body, signal).catch(() => undefined);
+    const response = await post(target, body, signal, bytesMax).catch(() => undefined);
     if (response?.ok !== true) {
       if (response?.error.status === undefined) return err("it cannot be reached, or is busy");
       return err(
@@ -256,6 +275,11 @@ export class OtherServers {
     return ok({ url, server: outer.data.server, share: share.data });
   }
 }
+
+const overQuota = (servers: ServerList["servers"]): Shares<never> => ({
+  shares: [],
+  missing: servers.map((urls) => missingDataMessage(urls[0], "too many concurrent queries")),
+});
 
 export const missingDataMessage = (url: string | undefined, reason: string): string =>
   `Data of the config server ${url} is missing: ${reason}.`;

@@ -19,8 +19,6 @@ export interface ServerRoutesDeps {
   readonly hub: Hub;
   readonly others: OtherServers;
   readonly clock: Clock;
-  /** Random for each server process. */
-  readonly ownId: string;
   readonly version: string;
   /** On the monotonic clock. */
   readonly startedMs: number;
@@ -48,10 +46,6 @@ export function serverRoutes(deps: ServerRoutesDeps) {
       .map((urls) => ({ urls, status: shares.find(({ url }) => urls.includes(url))?.share }))
       // After a crash and a restart, the store lists this server's earlier process for a while.
       .filter(({ urls, status }) => status !== undefined || urls.join() !== own.urls.join());
-    return c.json({
-      server: deps.ownId,
-      servers: [own, ...others],
-      missing,
-    } satisfies ServersResponse);
+    return c.json({ servers: [own, ...others], missing } satisfies ServersResponse);
   });
 }

@@ -16,14 +16,17 @@ import {
   type RevocationsReply,
   type StorageReport,
 } from "#agent/api/messages/agent-messages.ts";
-import type { DecisionResponse } from "#agent/api/messages/decision.ts";
 import type { EdgeReport } from "#agent/api/messages/edge-report.ts";
-import type { HostReport, TaskProblemsReport } from "#agent/api/messages/host-report.ts";
+import type { TaskProblemsReport } from "#agent/api/messages/host-report.ts";
+import {
+  QUERY_NAMES,
+  type QueryBodies,
+  type QueryName,
+  type QueryResult,
+  specOf,
+} from "#agent/api/messages/queries.ts";
 import type { RolloutReport } from "#agent/api/messages/rollout-report.ts";
 import type { StageReport } from "#agent/api/messages/stage-report.ts";
-import type { TapResult } from "#agent/api/messages/tap-result.ts";
-import type { UpgradeReport } from "#agent/api/messages/upgrade-report.ts";
-import type { RecordingQuery } from "#agent/api/session/recordings.ts";
 import type { ServerList } from "#agent/api/session/server-list.ts";
 import {
   CLONE_CLOSE_CODE,
@@ -31,21 +34,18 @@ import {
   SESSION_PROTOCOL,
   type ServerMessage,
 } from "#agent/api/session/session.ts";
-import type { Tap } from "#agent/api/session/taps.ts";
 import type { TrustUpdate } from "#agent/api/session/trust.ts";
-import type { UpgradeOrder } from "#agent/api/session/upgrades.ts";
-import { CALLS_FEATURE } from "#agent/api/telemetry/recorded-calls.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
-import type { Result } from "#agent/base/result.ts";
+import { PendingQueries, type QueryFailure, type Reply } from "#agent/base/pending-queries.ts";
+import { err, ok } from "#agent/base/result.ts";
 import type { Edit, HostView } from "#registry/model/host-view.ts";
 import type { Publication } from "#registry/model/units.ts";
 import { RevocationFeed, type RevocationFeeds } from "#registry/revocation/revocation-feeds.ts";
 import type { HostRecord, Position, SealedSecret } from "#registry/store/store.ts";
 import { CredentialOffer } from "./credential-offer.ts";
 import type { GossipPool, MemberFeed } from "./gossip-pool.ts";
-import { type DecisionFound, PendingRequests } from "./pending-requests.ts";
 import { PushThrottle } from "./push-throttle.ts";
 import { type FeedDeps, VersionFeed } from "./version-feed.ts";
 
@@ -72,6 +72,12 @@ export const CLOSE = {
   replaced: 4409,
   clone: CLONE_CLOSE_CODE,
 } as const;
+
+const QUERY_FAILURES: Readonly<Record<QueryFailure, string>> = {
+  busy: "its agent has too many pending requests: try again",
+  timeout: "its agent did not answer in time: try again",
+  cancelled: "its agent disconnected meanwhile: try again",
+};
 
 const UNSUPPORTED_PROTOCOL = `unsupported session protocol: this server supports only ${SESSION_PROTOCOL}; upgrade the server`;
 
@@ -194,16 +200,14 @@ export class AgentSession {
   #agentVersion = "";
   #members: MemberFeed | undefined;
   readonly #credentials = new CredentialOffer();
-  readonly #decisions: PendingRequests<DecisionResponse>;
-  /** Created at the first query. */
-  #reports: PendingRequests<HostReport> | undefined;
-  /** Undefined: the agent has no call record. */
-  #calls: PendingRequests<unknown> | undefined;
+  readonly #queries: PendingQueries<QueryName>;
+  /** The queries that the agent's hello announced. */
+  #queryNames: readonly QueryName[] = [];
+  /** The number of solicited replies with QuerySpec.isRefunded. */
+  refundedReplies = 0;
   #isCatchingUp = false;
   readonly #throttle = new PushThrottle();
   #isThrottled = false;
-  readonly #upgrades: PendingRequests<UpgradeReport>;
-  readonly #taps: PendingRequests<TapResult>;
 
   constructor(peer: AgentPeer, deps: SessionDeps) {
     this.host = peer.host;
@@ -213,9 +217,7 @@ export class AgentSession {
     this.processId = peer.processId;
     this.sinceMs = deps.clock.wallMs();
     this.#deps = deps;
-    this.#decisions = new PendingRequests(deps.timers);
-    this.#upgrades = new PendingRequests(deps.timers);
-    this.#taps = new PendingRequests(deps.timers);
+    this.#queries = new PendingQueries(deps.timers, (query) => this.#post(query));
     this.#deadline = deps.timers.after(HELLO_TIMEOUT_MS, () =>
       this.close(CLOSE.tooSlow, "no hello in time"),
     );
@@ -258,11 +260,7 @@ export class AgentSession {
       message.value.type === "stage"
     )
       this.#onReport(message.value);
-    else if (message.value.type === "decision") this.#decisions.onReply(message.value);
-    else if (message.value.type === "report") this.#reports?.onReply(message.value);
-    else if (message.value.type === "upgrade") this.#upgrades.onReply(message.value);
-    else if (message.value.type === "tap") this.#taps.onReply(message.value);
-    else if (message.value.type === "calls") this.#calls?.onReply(message.value);
+    else if (message.value.type === "reply") this.#onReply(message.value);
     else if (message.value.type === "storage") this.#onStorage();
     else if (message.value.type === "revocations") this.#onRevocations(message.value);
     else this.#onAckOrNack(message.value);
@@ -404,45 +402,26 @@ export class AgentSession {
     if (this.#state === "closed") return;
     this.#state = "closed";
     this.#deadline.cancel();
-    this.#decisions.end();
-    this.#reports?.end();
-    this.#upgrades.end();
-    this.#taps.end();
-    this.#calls?.end();
+    this.#queries.cancel();
     this.#deps.log.debug("agent session ended", { host: this.host });
     this.#deps.changed(this);
   }
 
-  /** Queries the agent for a decision. Undefined: the session is closed. */
-  explain(id: string): Promise<DecisionFound> | undefined {
-    if (this.#state === "closed") return undefined;
-    return this.#decisions.request((requestId) => this.#post({ type: "decision", requestId, id }));
+  /** Resolves within the query's timeout, and never rejects. */
+  async query<Name extends QueryName>(
+    name: Name,
+    body: QueryBodies[Name],
+  ): Promise<QueryResult<Name>> {
+    if (!this.#queryNames.includes(name)) return err("its agent lacks this feature: upgrade it");
+    const reply = await this.#queries.query(name, body, specOf(name));
+    if (!reply.ok) return err(QUERY_FAILURES[reply.error]);
+    const { result, error = "nothing" } = reply.value;
+    if (result === undefined) return err(`its agent says: ${error}`);
+    return ok(result) as QueryResult<Name>; // parseAgentMessage() has validated it
   }
 
-  async report(): Promise<Result<HostReport, string>> {
-    this.#reports ??= new PendingRequests(this.#deps.timers);
-    return this.#reports.request((requestId) => this.#post({ type: "report", requestId }));
-  }
-
-  async upgrade(order: UpgradeOrder): Promise<Result<UpgradeReport, string>> {
-    return this.#upgrades.request((requestId) => this.#post({ type: "upgrade", requestId, order }));
-  }
-
-  async tap(tap: Tap | RecordingQuery): Promise<Result<TapResult, string>> {
-    return this.#taps.request((requestId) => this.#post({ type: "tap", requestId, tap }));
-  }
-
-  /** Resolves with the agent's unvalidated CallRecord, or with undefined. */
-  async callRecord(): Promise<unknown> {
-    const reply = await this.#calls?.request((requestId) =>
-      this.#post({ type: "calls", requestId }),
-    );
-    return reply?.ok ? reply.value : undefined;
-  }
-
-  /** Includes call records, which an operator's requests cause too. */
-  get tapReplyCount(): number {
-    return this.#taps.replyCount + (this.#calls?.replyCount ?? 0);
+  #onReply(reply: Reply<QueryName>): void {
+    if (this.#queries.onReply(reply) && specOf(reply.name).isRefunded) this.refundedReplies++;
   }
 
   #greet(hello: Extract<AgentMessage, { type: "hello" }>): void {
@@ -459,8 +438,7 @@ export class AgentSession {
       return;
     }
     this.#capabilities = hello.capabilities;
-    if (hello.features.includes(CALLS_FEATURE))
-      this.#calls = new PendingRequests(this.#deps.timers);
+    this.#queryNames = QUERY_NAMES.filter((name) => hello.features.includes(name));
     this.#agentVersion = hello.agentVersion;
     this.#members = this.#deps.gossip.feedFor(this.host, this.#localAddress, hello.members);
     this.revocations =

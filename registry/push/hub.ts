@@ -6,21 +6,15 @@ import type { StorageReport } from "#agent/api/messages/agent-messages.ts";
 import type { EdgeReport } from "#agent/api/messages/edge-report.ts";
 import type { RolloutReport } from "#agent/api/messages/rollout-report.ts";
 import type { StageReport } from "#agent/api/messages/stage-report.ts";
-import type { TapResult } from "#agent/api/messages/tap-result.ts";
-import type { UpgradeReport } from "#agent/api/messages/upgrade-report.ts";
 import { RESTORE_PENDING } from "#agent/api/operator/restore.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import type { RecordingQuery } from "#agent/api/session/recordings.ts";
 import { RESTORE_CLOSE_CODE } from "#agent/api/session/restore.ts";
 import type { ServerList } from "#agent/api/session/server-list.ts";
 import { cloneReason } from "#agent/api/session/session.ts";
-import type { Tap } from "#agent/api/session/taps.ts";
 import type { TrustUpdate } from "#agent/api/session/trust.ts";
-import { NOT_CONNECTED, type UpgradeOrder } from "#agent/api/session/upgrades.ts";
 import type { Clock, Timers } from "#agent/base/clock.ts";
 import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import type { Log } from "#agent/base/log.ts";
-import { err, type Result } from "#agent/base/result.ts";
 import { HostCapabilities } from "#registry/model/host-capabilities.ts";
 import type { Publication } from "#registry/model/units.ts";
 import { RevocationFeeds } from "#registry/revocation/revocation-feeds.ts";
@@ -36,7 +30,6 @@ import { BatchSigner, type ManifestSigner } from "./batch-signer.ts";
 import { type Candidate, CloneDetector, type Verdict } from "./clone-detector.ts";
 import { Debouncer } from "./debouncer.ts";
 import { GossipPool } from "./gossip-pool.ts";
-import type { DecisionFound } from "./pending-requests.ts";
 
 /** The shortest pause between two pushes. */
 export const COALESCE_MS = 10;
@@ -327,13 +320,6 @@ export class Hub {
     return hosts.filter(isGreeted).sort();
   }
 
-  /** Queries a host's agent for a decision. Undefined: it is not connected. */
-  explain(host: string, id: string): Promise<DecisionFound> | undefined {
-    const session = this.#sessions.get(host);
-    if (session === undefined || session.state === "awaiting_hello") return undefined;
-    return session.explain(id);
-  }
-
   /**
    * The version number under which the host's agent runs the newest configuration. Undefined: it is
    * disconnected or behind.
@@ -342,21 +328,6 @@ export class Hub {
     const session = this.#sessions.get(host);
     const isCurrent = session?.acked !== undefined && session.acked === this.#latest?.position;
     return isCurrent ? session.running : undefined;
-  }
-
-  /**
-   * Relays an upgrade order. The error states why the agent did not reply, or why it rejected the
-   * order.
-   */
-  async upgrade(host: string, order: UpgradeOrder): Promise<Result<UpgradeReport, string>> {
-    return this.#sessions.get(host)?.upgrade(order) ?? err(NOT_CONNECTED);
-  }
-
-  /**
-   * Polls a tap or fetches recorded requests. Undefined: the host has no session on this server.
-   */
-  tap(host: string, tap: Tap | RecordingQuery): Promise<Result<TapResult, string>> | undefined {
-    return this.#sessions.get(host)?.tap(tap);
   }
 
   get sessionCount(): number {

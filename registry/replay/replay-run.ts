@@ -13,16 +13,13 @@ import { WorkExceeded, WorkMeter } from "#agent/policy/compile/inputs/work-meter
 import { type Candidate, dryCompileHost } from "#registry/changes/compile-hosts.ts";
 import { labelOf, referencedNames } from "#registry/changes/rule-references.ts";
 import { WORK_MAX, type WorkLimit } from "#registry/changes/work-limit.ts";
-import {
-  fetchRecords,
-  HOSTS_PER_BATCH,
-  mayTapGroup,
-  type RecordSources,
-  withoutTapData,
-} from "./host-records.ts";
+import { type HostQueryDeps, type HostReplies, queryHosts } from "#registry/push/host-queries.ts";
+import { mayTapGroup, withoutTapData } from "./host-records.ts";
 import { HostReplay } from "./host-replay.ts";
 
-export interface ReplayDeps extends RecordSources {
+/** Bounds the memory of the call records that wait for their replay. */
+const HOSTS_PER_BATCH = 24;
+export interface ReplayDeps extends HostQueryDeps {
   readonly clock: Pick<Clock, "nowMs">;
 }
 
@@ -77,14 +74,15 @@ export class ReplayRun {
     hosts: readonly string[],
     visit: (host: string, groups: readonly CallGroup[]) => Promise<void>,
   ): Promise<void> {
-    let records = new Map<string, unknown>();
+    let batch: HostReplies<"calls"> | undefined;
     for (const [i, host] of hosts.entries()) {
       try {
-        if (i % HOSTS_PER_BATCH === 0)
-          records = await this.#pause(() =>
-            fetchRecords(this.#deps, hosts.slice(i, i + HOSTS_PER_BATCH)),
-          );
-        const groups = this.#groupsOf(host, records.get(host));
+        if (i % HOSTS_PER_BATCH === 0) {
+          const requests = hosts.slice(i, i + HOSTS_PER_BATCH).map((host) => ({ host }));
+          batch = await this.#pause(() => queryHosts(this.#deps, "calls", requests));
+        }
+        const reply = batch?.replies.get(host);
+        const groups = this.#groupsOf(host, reply?.ok ? reply.value : undefined);
         if (groups !== undefined) await visit(host, groups);
         if (this.#isDue) await this.#pause(nextIteration);
       } catch (error) {

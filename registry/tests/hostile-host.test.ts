@@ -70,7 +70,8 @@ const nested = (depth: number): string => "[".repeat(depth) + "]".repeat(depth);
 /** A well-formed decision reply with `value` as the value of an edit, which may be any JSON. */
 const replyWith = (value: string): string =>
   JSON.stringify({
-    type: "decision",
+    type: "reply",
+    name: "decision",
     requestId: 1,
     result: {
       host: "vm-1",

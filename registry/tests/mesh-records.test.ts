@@ -1,5 +1,6 @@
 // Tests how several servers merge hosts' reports, recordings and denials, through their real routes
 // in virtual time.
+
 import { beforeAll, beforeEach, expect, test } from "bun:test";
 import * as z from "zod";
 import type { Role } from "#agent/api/operator/roles.ts";
@@ -21,7 +22,7 @@ import {
   roundShareOf,
 } from "#registry/diagnose/recorder-share.ts";
 import { ENDS_AFTER_MS, type Recording } from "#registry/diagnose/recordings.ts";
-import { topic } from "#registry/http/peers.ts";
+import { hostQueryTopics, topic } from "#registry/http/peers.ts";
 import { AGENTS_WITHIN_MS } from "#registry/peers/other-servers.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import { LinkedServers } from "#test/support/server/linked-servers.ts";
@@ -56,8 +57,8 @@ test("for a host with two sessions, this server's own report wins, or else the n
 
 test("a frozen agent does not block the other agents' reports", async () => {
   const active = [
-    { host: "vm1", report: () => new Promise<never>(() => undefined) },
-    { host: "vm2", report: async () => ok({} as never) },
+    { host: "vm1", query: () => new Promise<never>(() => undefined) },
+    { host: "vm2", query: async () => ok({} as never) },
   ];
   const { clock } = link;
   const read = new AgentReports({ hub: { activeSessions: active }, clock, timers: clock }).read(
@@ -174,15 +175,17 @@ function serveAgents(name: string, agents: Partial<Hub>): void {
   const { clock } = link;
   const hub = { latest: mesh.latest, ...agents } as Hub;
   const deps = { hub, refusals: new DenialCollector(hub, clock), timers: clock };
-  link.serve(name, recorderTopics(deps as unknown as RecorderDeps));
+  link.serve(name, { ...recorderTopics(deps as unknown as RecorderDeps), ...hostQueryTopics(hub) });
 }
 
 test("a frozen agent does not block the other denials of its server", async () => {
   const lines = [JSON.stringify(refusalOf("GET", "/real"))];
   serveAgents("b", {
     connectedHosts: ["vm1", "vm2"],
-    tap: (host) =>
-      host === "vm1" ? new Promise(() => undefined) : Promise.resolve(ok({ lines } as never)),
+    sessionOf: (host) =>
+      ({
+        query: async () => (host === "vm1" ? new Promise(() => undefined) : ok({ lines })),
+      }) as never,
   });
   const none = { refusals: [], isCut: false, hostsResponded: 0, gaps: [] };
   const pending = meshRefusals(Promise.resolve(none), link.othersOf("a"), mesh.hub);
@@ -201,12 +204,14 @@ test("a frozen agent does not block the other denials of its server", async () =
 
 test("a decision is found at the server that has its host's session", async () => {
   const record = refusalOf("GET", "/real");
+  const query = async (_: string, id: string) =>
+    id === record.id ? ok({ host: "somebody-else", record, reason: "no" }) : err("it is gone");
   serveAgents("b", {
     currentNumberOf: () => undefined,
-    explain: async (_, id) =>
-      id === record.id ? ok({ host: "somebody-else", record, reason: "no" }) : err("it is gone"),
+    sessionOf: () => ({ sinceMs: 1, query }) as never,
   });
-  const deps = { hub: mesh.hub, mesh: mesh.mesh.settings, others: link.othersOf("a") };
+  const hub = { latest: mesh.latest, sessionOf: (_host) => undefined } as Hub;
+  const deps = { hub, mesh: mesh.mesh.settings, others: link.othersOf("a") };
   expect(await findDecision(deps, record.id)).toMatchObject({ value: { host: "vm2", record } });
   const older = await findDecision(deps, `${record.id}0`);
   expect(older).toMatchObject({ error: { code: "unknown_decision", hint: "it is gone" } });

@@ -239,6 +239,51 @@ test("the CLI lists all servers, and fails over from the one that it has just lo
     });
 });
 
+test("taps and upgrade orders reach the other server's agent, within the operator's roles", async () => {
+  const agent = await connected(first, "vm-far", await joined(first, first, "vm-far"));
+  const received: unknown[] = [];
+  const report = { running: "1", installed: "2" };
+  const lines = ["default/tapped", "other/secret"].map((workload) => JSON.stringify({ workload }));
+  const tapped = { lines, skipped: 0, isNew: true, isLogged: true, unseenConnections: 0 };
+  agent.serve("tap", ({ workloads }) => {
+    received.push(workloads);
+    return { result: tapped };
+  });
+  agent.serve("upgrade", (order) => {
+    received.push(order);
+    return { result: report };
+  });
+  const declared = workload("tapped");
+  const documents = [{ ...declared, spec: { ...declared.spec, hosts: ["vm-far"] } }];
+  expect((await operate(second, "POST", "/v1/apply", { documents })).status).toBe(200);
+  const tara = { name: "tara", roles: ["tap:default"] };
+  const { token } = (await operate<{ token: string }>(second, "POST", "/v1/operators", tara)).body;
+  const post = (path: string, body: object) =>
+    apiRequest<{ ticket: string }>(second, "POST", path, body, { operator: token });
+
+  const start = { kind: "tap", target: "tapped", nonce: "n", rate: 1, tail: 0 };
+  const { ticket } = (await post("/v1/taps", start)).body;
+  expect((await post("/v1/taps/calls", { ticket })).body).toMatchObject({
+    hosts: [{ host: "vm-far", calls: [{ workload: "default/tapped" }] }],
+    missing: [],
+  });
+  await operate(second, "PUT", "/v1/operators/tara/roles", { roles: ["tap:other"] });
+  expect((await post("/v1/taps/calls", { ticket })).status).toBe(403);
+
+  const orders = [{ host: "vm-far", order: { action: "revert" } }];
+  expect((await post("/v1/upgrades", { orders })).status).toBe(403);
+  expect((await operate(second, "POST", "/v1/upgrades", { orders })).body).toMatchObject({
+    hosts: [{ report }],
+  });
+  expect(received).toEqual([["default/tapped"], { action: "revert" }]);
+  const traffic = await operate(second, "POST", "/v1/upgrades/traffic", {
+    hosts: [],
+    windowSeconds: 5,
+  });
+  expect(traffic.body).toMatchObject({ otherServers: 1 });
+  agent.socket.close();
+});
+
 test("a server shows the traffic of the other's agent, and hosts and operators cannot use the peer routes", async () => {
   const credentials = await joined(first, first, "vm-teller");
   const agent = await connected(first, "vm-teller", credentials);

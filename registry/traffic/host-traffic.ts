@@ -1,29 +1,66 @@
 // Sums the edge history by reporting host and service, so that a canary upgrade can compare some hosts with the others.
+
+import * as z from "zod";
+import {
+  type HostTraffic,
+  type TrafficRow,
+  trafficRow,
+} from "#agent/api/messages/upgrade-report.ts";
 import { EDGE_REPORT_INTERVAL_MS } from "#agent/api/session/edges.ts";
-import type { HostTraffic, HostTrafficRequest, TrafficRow } from "#agent/api/session/upgrades.ts";
+import type { HostTrafficRequest } from "#agent/api/session/upgrades.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { BULK_BYTES_MAX, type OtherServers } from "#registry/peers/other-servers.ts";
 import { type EdgeRecord, FIELD, FIELDS, windowBefore } from "./edge-record.ts";
 
-/** Returns at most one row for each record. Rows without calls and errors are left out. */
+/** A wave reverts if a server misses it, so it is longer than a dashboard's. */
+const DEADLINE_MS = 5_000;
+
+interface HostTrafficDeps {
+  readonly edges: { readonly records: Iterable<EdgeRecord> };
+  readonly others: OtherServers;
+  readonly clock: Clock;
+}
+
+/** The traffic at all servers. Fails if one is missing, so that no wave passes unobserved. */
+export async function meshHostTraffic(
+  deps: HostTrafficDeps,
+  body: HostTrafficRequest,
+): Promise<Result<HostTraffic, string>> {
+  const query = { topic: "host-traffic", body, schema: z.array(trafficRow), freshMs: 0 };
+  const { shares, missing } = await deps.others.withinQuota(() =>
+    deps.others.query({ ...query, deadlineMs: DEADLINE_MS, bytesMax: BULK_BYTES_MAX }),
+  );
+  if (missing.length > 0) return err(missing.join(" "));
+  const rows = sumRows([...hostTraffic(deps, body), ...shares.flatMap(({ share }) => share)]);
+  return ok({ windowSeconds: body.windowSeconds, rows, otherServers: shares.length });
+}
+
+/** This server's traffic, in at most one row for each record. Omits rows without calls and errors. */
 export function hostTraffic(
-  records: Iterable<EdgeRecord>,
+  { edges, clock }: HostTrafficDeps,
   { hosts, windowSeconds }: HostTrafficRequest,
-  nowMs: number,
-): HostTraffic {
+): TrafficRow[] {
   const named = new Set(hosts);
-  const window = windowBefore(nowMs, windowSeconds * 1_000, EDGE_REPORT_INTERVAL_MS);
-  const rows = new Map<string, TrafficRow>();
+  const window = windowBefore(clock.wallMs(), windowSeconds * 1_000, EDGE_REPORT_INTERVAL_MS);
+  const rows: TrafficRow[] = [];
   const sum = new Float64Array(FIELDS);
   const field = (name: keyof typeof FIELD): number => sum[FIELD[name]] ?? 0;
-  for (const record of records) {
+  for (const record of edges.records) {
     record.sum(sum.fill(0), window);
     const calls = field("requests") + field("opened");
     const errors = field("failed") + field("refused") + field("broken");
     if (calls + errors === 0) continue;
     const { reporter, service } = record.facts;
-    const of = { ...(named.has(record.host) ? { host: record.host } : {}), reporter, service };
-    const key = JSON.stringify(of);
-    const before = rows.get(key) ?? { calls: 0, errors: 0 };
-    rows.set(key, { ...of, calls: before.calls + calls, errors: before.errors + errors });
+    const host = named.has(record.host) ? { host: record.host } : {};
+    rows.push({ ...host, reporter, service, calls, errors });
   }
-  return { windowSeconds, rows: [...rows.values()] };
+  return sumRows(rows);
+}
+
+function sumRows(rows: readonly TrafficRow[]): TrafficRow[] {
+  const alike = Map.groupBy(rows, (row) => JSON.stringify([row.host, row.reporter, row.service]));
+  return [...alike.values()].map((some) =>
+    some.reduce((a, b) => ({ ...a, calls: a.calls + b.calls, errors: a.errors + b.errors })),
+  );
 }

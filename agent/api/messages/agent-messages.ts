@@ -7,14 +7,12 @@ import { isPoolTag } from "#agent/api/session/gossip.ts";
 import { areLines, isSummary, type Summary } from "#agent/api/session/revocations.ts";
 import { STORAGE_PROBLEM_CHARS_MAX } from "#agent/api/session/session.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { decisionReply } from "./decision.ts";
 import { edgeReport } from "./edge-report.ts";
-import { reportReply, taskProblemsReport } from "./host-report.ts";
+import { taskProblemsReport } from "./host-report.ts";
 import type { Parsed } from "./parsed.ts";
+import { queryReply } from "./queries.ts";
 import { rolloutReport } from "./rollout-report.ts";
 import { stageReport } from "./stage-report.ts";
-import { tapReply } from "./tap-result.ts";
-import { upgradeReply } from "./upgrade-report.ts";
 
 /** Large enough for a hello with UNITS_KNOWN_MAX chunks. */
 export const AGENT_MESSAGE_BYTES_MAX = 2_097_152;
@@ -61,7 +59,7 @@ const message = z.discriminatedUnion("type", [
     /** That version's units, as chunk names (agent/pki/version-digest.ts). */
     chunks: z.array(z.string().length(64)).max(UNITS_KNOWN_MAX),
     /**
-     * The protocol versions and extensions that the agent supports, such as SESSION_PROTOCOL. A
+     * The protocol versions and query names that the agent supports, such as SESSION_PROTOCOL. A
      * newer agent may list several, and the server uses those that it supports.
      */
     features: z.array(z.string().max(64)).max(FEATURES_MAX),
@@ -83,17 +81,9 @@ const message = z.discriminatedUnion("type", [
   z.strictObject({ type: z.literal("storage"), storage }),
   taskProblemsReport,
   edgeReport,
-  reportReply,
   rolloutReport,
   stageReport,
-  decisionReply,
-  upgradeReply,
-  tapReply,
-  z.strictObject({
-    type: z.literal("calls"),
-    requestId: z.int().nonnegative(),
-    result: z.unknown().optional(),
-  }),
+  queryReply,
   z.strictObject({ type: z.literal("nack"), ...position, reasons: z.array(z.string()) }),
 ]);
 export type AgentMessage = Parsed<typeof message>;

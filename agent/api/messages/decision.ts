@@ -204,14 +204,6 @@ export const decisionResult = z.strictObject({
 /** GET /decisions/ID on an agent's admin socket, GET /v1/decisions/ID on the server. */
 export type DecisionResponse = Parsed<typeof decisionResult>;
 
-export const decisionReply = z.strictObject({
-  type: z.literal("decision"),
-  requestId: count,
-  result: decisionResult.optional(),
-  /** Why there is no result, with a hint. */
-  error: text.optional(),
-});
-
 export interface ExplainResponse {
   readonly epoch: number;
   readonly version: number;

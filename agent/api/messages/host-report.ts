@@ -45,10 +45,3 @@ export const taskProblemsReport = z.strictObject({
 });
 /** The host's tasks that the redirect cannot match. It replaces the session's previous report. */
 export type TaskProblemsReport = Parsed<typeof taskProblemsReport>;
-
-export const reportReply = z.strictObject({
-  type: z.literal("report"),
-  requestId: z.int().nonnegative(),
-  result: hostReport.optional(),
-  error: text.optional(),
-});

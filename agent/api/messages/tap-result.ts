@@ -22,13 +22,6 @@ export const tapResult = z.strictObject({
 });
 export type TapResult = Parsed<typeof tapResult>;
 
-export const tapReply = z.strictObject({
-  type: z.literal("tap"),
-  requestId: z.int().nonnegative(),
-  result: tapResult.optional(),
-  error: z.string().max(256).optional(),
-});
-
 export const charsOf = (lines: readonly string[]): number =>
   lines.reduce((sum, line) => sum + line.length, 0);
 
@@ -47,10 +40,12 @@ export function parseRecord(line: string): AccessRecord | undefined {
 export interface TappedCalls {
   /** Every host that the tap concerns. */
   readonly hosts: readonly HostCalls[];
+  /** A sentence for each other config server whose hosts may be missing. */
+  readonly missing: readonly string[];
   readonly servers: TapResponse["servers"];
 }
 
 export type HostCalls =
   | ({ readonly host: string; readonly calls: readonly AccessRecord[] } & Omit<TapResult, "lines">)
-  /** Without `error`, the host's agent has no session with this server. */
+  /** Without `error`, the host's agent has no session with a reachable server. */
   | { readonly host: string; readonly error?: string | undefined };

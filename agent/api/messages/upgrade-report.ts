@@ -28,13 +28,6 @@ export type UpgradeReport = Parsed<typeof upgradeReport>;
 /** The builds of a host whose agent was installed from a package. */
 export type HostBuilds = Omit<UpgradeReport, "trouble">;
 
-export const upgradeReply = z.strictObject({
-  type: z.literal("upgrade"),
-  requestId: z.int().nonnegative(),
-  result: upgradeReport.optional(),
-  error: text.optional(),
-});
-
 export interface UpgradesResponse {
   readonly hosts: readonly HostUpgrade[];
 }
@@ -46,4 +39,23 @@ export interface HostUpgrade {
   readonly services: readonly string[];
   readonly report?: UpgradeReport;
   readonly error?: string;
+}
+
+export const trafficRow = z.object({
+  /** The reporting host. Absent: the sum of all hosts that the request did not name. */
+  host: z.string().exactOptional(),
+  reporter: z.enum(["source", "destination"]),
+  service: z.string(),
+  /** Requests and opaque connections. Fractional, because a report is spread over the time that it covers. */
+  calls: z.number(),
+  /** Calls that ended with 5xx, 401, 403 or 429, got no response, or were reset. */
+  errors: z.number(),
+});
+export type TrafficRow = Parsed<typeof trafficRow>;
+
+export interface HostTraffic {
+  readonly windowSeconds: number;
+  readonly rows: readonly TrafficRow[];
+  /** The number of other config servers whose agents are included. Absent: none. */
+  readonly otherServers?: number;
 }

@@ -1,4 +1,4 @@
-// The list of a mesh's config servers, for `meshctl server list` and canary upgrades.
+// The list of a mesh's config servers, for `meshctl server list`.
 import type { ServerStatus } from "#agent/api/messages/server-status.ts";
 
 export const SERVERS_PATH = "/v1/servers";
@@ -11,8 +11,6 @@ export interface ListedServer {
 
 /** GET /v1/servers */
 export interface ServersResponse {
-  /** Identifies the responding process, so that a server with several URLs counts once. */
-  readonly server: string;
   /** The responding server comes first. A crashed one stays listed for up to 30 s. */
   readonly servers: readonly ListedServer[];
   /** A sentence for each server without a status. */

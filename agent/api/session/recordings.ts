@@ -1,6 +1,6 @@
 // Types for the flight recorder and the list of denied calls (ADR 93). Agents keep their latest
-// failed and denied calls in memory. A server reads them with a `watch` message that carries a
-// RecordingQuery. Such a query starts no watch and does not count against the watch limit.
+// failed and denied calls in memory. A server reads them with the query `recall`.
+
 import type { DecisionCause, DecisionRecord } from "#agent/api/messages/decision.ts";
 import type { EdgeEnd, EdgeSample } from "#agent/api/messages/edge-report.ts";
 import type { EdgeProtocol } from "./edges.ts";

@@ -4,13 +4,13 @@
 
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { PendingUnit } from "#agent/api/staging/stage-report.ts";
+import type { Query } from "#agent/base/pending-queries.ts";
 import type { AcmeChallenge, HostCredential } from "./credentials.ts";
 import type { DeltaMessage, PacksMessage } from "./deltas.ts";
 import type { MemberChange } from "./gossip.ts";
 import type { RevocationsMessage } from "./revocations.ts";
 import type { ServerList } from "./server-list.ts";
 import type { TrustUpdate } from "./trust.ts";
-import type { UpgradeOrder } from "./upgrades.ts";
 
 export const SERVER_PORT = 15010;
 export const UNIT_BYTES_MAX = 1_048_576;
@@ -224,19 +224,8 @@ export type ServerMessage =
   | ServerList
   | TrustUpdate
   | RevocationsMessage
-  /** See host-report.ts. */
-  | { readonly type: "report"; readonly requestId: number }
-  /** See upgrades.ts. */
-  | { readonly type: "upgrade"; readonly requestId: number; readonly order: UpgradeOrder }
-  /**
-   * Carries a Tap (taps.ts) or a RecordingQuery
-   * (recordings.ts), which the agent validates when it replies.
-   */
-  | { readonly type: "tap"; readonly requestId: number; readonly tap: unknown }
-  /** See agent/api/telemetry/recorded-calls.ts. */
-  | { readonly type: "calls"; readonly requestId: number }
-  /** Queries why a call was denied. */
-  | { readonly type: "decision"; readonly requestId: number; readonly id: string };
+  /** See agent/api/messages/queries.ts. */
+  | Query;
 
 export interface JoinResponse {
   readonly host: string;

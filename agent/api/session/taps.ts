@@ -1,6 +1,6 @@
-// Types for live traffic taps: `meshctl tap` and `meshctl logs` (ADR 90). The CLI starts a tap at
-// one server, and then polls every server with its ticket. Each server queries the agents connected
-// to it. Only agents keep state, and only for TAP_LEASE_MS after the last poll.
+// Types for live traffic taps: `meshctl tap` and `meshctl logs` (ADR 90). The CLI starts a tap,
+// and then polls any one server with its ticket. That server queries the agents of all servers.
+// Only agents keep state, and only for TAP_LEASE_MS after the last poll.
 
 /** An agent drops a tap that is not polled for this long. */
 export const TAP_LEASE_MS = 15_000;
@@ -51,7 +51,7 @@ export interface TapResponse {
   readonly side: TapSide;
   /** Probable mistakes in the filters. */
   readonly warnings: readonly string[];
-  /** The URLs of each other server. */
+  /** The URLs of each other server, in case this one fails. */
   readonly servers: readonly (readonly string[])[];
 }
 

@@ -25,9 +25,7 @@ export type UpgradeOrder =
 export interface UpgradesRequest {
   readonly orders: readonly { readonly host: string; readonly order: UpgradeOrder }[];
 }
-/**
- * The `error` of a host that has no session with the queried server.
- */
+/** The `error` of a host that has no session with a reachable server. */
 export const NOT_CONNECTED = "not connected to a config server";
 
 export const TRAFFIC_WINDOW_SECONDS_MAX = 300;
@@ -37,18 +35,4 @@ export interface HostTrafficRequest {
   readonly hosts: readonly string[];
   /** 5 to TRAFFIC_WINDOW_SECONDS_MAX. The window ends 5 to 10 s ago, because agents report every 5 s. */
   readonly windowSeconds: number;
-}
-export interface HostTraffic {
-  readonly windowSeconds: number;
-  readonly rows: readonly TrafficRow[];
-}
-export interface TrafficRow {
-  /** The reporting host. Absent: the sum of all hosts that the request did not name. */
-  readonly host?: string;
-  readonly reporter: "source" | "destination";
-  readonly service: string;
-  /** Requests and opaque connections. Fractional, because a report is spread over the time that it covers. */
-  readonly calls: number;
-  /** Calls that ended with 5xx, 401, 403 or 429, got no response, or were reset. */
-  readonly errors: number;
 }

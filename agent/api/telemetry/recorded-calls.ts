@@ -1,8 +1,6 @@
 // An agent's record of distinct calls, which the config server replays to predict the effect of a
 // change (ADR 129). It holds no query, no body, and no header value except the host.
 
-/** In the hello of an agent that replies to `calls`. */
-export const CALLS_FEATURE = "calls";
 /** Limits of one data thread, and of an agent's reply. */
 export const CALL_GROUPS_MAX = 1_024;
 export const RECORDED_REQUESTS_MAX = 4_096;

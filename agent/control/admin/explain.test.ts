@@ -1,8 +1,10 @@
 // Tests explaining a recorded denial, and finding it across the data threads.
+
 import { expect, test } from "bun:test";
 import { SILENT_LOG } from "#agent/base/log.ts";
-import { DecisionSearch } from "#agent/control/supervisor/decision-search.ts";
-import { type Decision, DenialLog } from "#agent/observe/logs/denial-log.ts";
+import type { QueriedThread } from "#agent/control/supervisor/thread-queries.ts";
+import { DenialLog } from "#agent/observe/logs/denial-log.ts";
+import { queriedThread } from "#test/support/base/queried-thread.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { serverWorkload, snapshot } from "#test/support/mesh/mesh-fixture.ts";
 import { ExplainHandler } from "./explain.ts";
@@ -22,11 +24,16 @@ const id = denials.record({
   request: undefined,
 });
 
-test("a recorded decision is explained, and an unknown or invalid id gives a clear error", async () => {
-  const handler = new ExplainHandler({
-    find: async (queried) => denials.find(queried),
+const timers = new VirtualClock();
+const owner = queriedThread(timers, (queried) => denials.find(String(queried)));
+const handlerFor = (...all: QueriedThread[]) =>
+  new ExplainHandler({
+    threads: { all },
     snapshot: () => snapshot("north", { workloads: [serverWorkload(denyAll)] }),
   });
+
+test("a recorded decision is explained, and an unknown or invalid id gives a clear error", async () => {
+  const handler = handlerFor(owner);
   expect(await handler.explain(id)).toMatchObject({
     ok: true,
     value: { host: "north", record: { id }, explanation: { verdict: "denied" } },
@@ -43,34 +50,16 @@ test("a recorded decision is explained, and an unknown or invalid id gives a cle
     });
 });
 
-class Threads {
-  readonly clock = new VirtualClock();
-  readonly search = new DecisionSearch(this.clock);
-  readonly queried: number[] = [];
-  readonly all = [0, 1].map(() => ({
-    send: ({ requestId }: { requestId: number }) => void this.queried.push(requestId),
-  }));
-}
-
 test("a lookup queries all threads and returns the first decision found", async () => {
-  const { search, all, queried } = new Threads();
-  const found = search.find(all, id);
-  const none = search.find(all, id);
-  expect(queried).toEqual([1, 1, 2, 2]);
-  const decision = denials.find(id) as Decision;
-  search.onReply(1, undefined);
-  search.onReply(1, decision);
-  search.onReply(1, undefined); // Arrives too late.
-  search.onReply(2, undefined);
-  search.onReply(2, undefined);
-  expect(await found).toBe(decision);
-  expect(await none).toBeUndefined();
+  const other = queriedThread(timers, () => undefined);
+  const found = await handlerFor(other, queriedThread(timers), owner).explain(id);
+  expect(found).toMatchObject({ value: { record: { id } } });
+  expect((await handlerFor(other, other).explain(id)).ok).toBe(false);
 });
 
 test("a lookup waits at most one second for an unresponsive thread", async () => {
-  const { search, all, clock } = new Threads();
-  const found = search.find(all, id);
-  clock.pass(1_000);
-  expect(await found).toBeUndefined();
-  expect(await search.find([], id)).toBeUndefined();
+  const found = handlerFor(queriedThread(timers)).explain(id);
+  timers.pass(1_000);
+  expect((await found).ok).toBe(false);
+  expect((await handlerFor().explain(id)).ok).toBe(false);
 });

@@ -4,12 +4,11 @@
 import type { DecisionResponse } from "#agent/api/messages/decision.ts";
 import { tagOf } from "#agent/api/session/decisions.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import type { Recorded } from "#agent/policy/explain/explain-decision.ts";
+import { type QueriedThreads, queryThread } from "#agent/control/supervisor/thread-queries.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 
 export interface ExplainHandlerDeps {
-  /** Looks the decision up in the data threads. Undefined if none has it. */
-  find(id: string): Promise<Recorded | undefined>;
+  readonly threads: QueriedThreads;
   snapshot(): Snapshot | undefined;
 }
 
@@ -24,12 +23,16 @@ export class ExplainHandler {
   }
 
   /** The error is one sentence that includes the remedy. */
-  async explain(id: string): Promise<Result<DecisionResponse, string>> {
-    if (tagOf(id) === undefined)
+  async explain(id: unknown): Promise<Result<DecisionResponse, string>> {
+    if (typeof id !== "string" || tagOf(id) === undefined)
       return err(
         "that is not a valid decision id: copy it from the header x-ironmesh-decision, or from the log",
       );
-    const recorded = await this.#deps.find(id);
+    // The id does not identify the thread, so the first one that has the decision wins.
+    const lookups = this.#deps.threads.all.map(
+      async (thread) => (await queryThread(thread, "decision", id)) ?? Promise.reject(),
+    );
+    const recorded = await Promise.any(lookups).catch(() => undefined);
     const snapshot = this.#deps.snapshot();
     if (recorded === undefined || snapshot === undefined) return err(UNKNOWN_DECISION);
     const { explainDecision } = await import("#agent/policy/explain/explain-decision.ts");

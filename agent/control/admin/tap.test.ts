@@ -1,7 +1,9 @@
 // Tests that operators share the limited number of taps fairly.
+
 import { expect, test } from "bun:test";
 import { TAPS_MAX } from "#agent/api/session/taps.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
+import { queriedThread } from "#test/support/base/queried-thread.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { TapHandler } from "./tap.ts";
 
@@ -10,12 +12,9 @@ test("an operator that holds all taps yields to others, down to an equal share",
   const calls = { earlier: [], lines: [], skipped: 0, isLogged: false };
   const handler: TapHandler = new TapHandler({
     clock,
-    timers: clock,
     log: SILENT_LOG,
     unseenConnections: () => 0,
-    threads: () => [
-      { send: (one) => void (one.type === "tap" && handler.onReply(one.requestId, calls)) },
-    ],
+    threads: { all: [queriedThread(clock, () => calls)] },
   });
   const fixed = { kind: "tap", direction: "inbound", filter: {}, workloads: [] };
   /** Polls more taps than the limit allows, and returns how many were served. */

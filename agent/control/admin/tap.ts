@@ -1,6 +1,7 @@
 // Handles the server's requests for `meshctl tap`, `meshctl logs` and the flight recorder by
 // querying all data threads. The agent enforces its own limits, regardless of the request.
 
+import type { QueryResult } from "#agent/api/messages/queries.ts";
 import type { TapResult } from "#agent/api/messages/tap-result.ts";
 import { RECORDING_LINES_MAX, type RecordingQuery } from "#agent/api/session/recordings.ts";
 import {
@@ -13,35 +14,25 @@ import {
   type Tap,
   type TapFilter,
 } from "#agent/api/session/taps.ts";
-import type { Clock, Timers } from "#agent/base/clock.ts";
+import type { Clock } from "#agent/base/clock.ts";
 import { interleave } from "#agent/base/interleave.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import type { ThreadHandle } from "#agent/control/supervisor/thread-messages.ts";
-import { type ThreadCalls, tapRateLimiter } from "#agent/observe/logs/taps.ts";
+import { type QueriedThreads, queryThreads } from "#agent/control/supervisor/thread-queries.ts";
+import { tapRateLimiter } from "#agent/observe/logs/taps.ts";
 
 export interface TapHandlerDeps {
-  threads(): readonly Pick<ThreadHandle, "send">[];
+  readonly threads: QueriedThreads;
   unseenConnections(): number;
   readonly clock: Clock;
-  readonly timers: Timers;
   readonly log: Log;
 }
-
-/** Shorter than the server's timeout of 3 s. */
-const REPLY_TIMEOUT_MS = 2_000;
-
-type ThreadQuery =
-  | { readonly type: "tap"; readonly tap: Tap }
-  | { readonly type: "recall"; readonly recall: RecordingQuery };
 
 export class TapHandler {
   readonly #deps: TapHandlerDeps;
   readonly #isWithinRate: (tap: Tap) => boolean;
   /** Keyed by tap id, oldest first. */
   readonly #leases = new Map<string, { readonly holder: string; readonly readMs: number }>();
-  readonly #pending = new Map<number, (calls: ThreadCalls) => void>();
-  #requestId = 0;
 
   constructor(deps: TapHandlerDeps) {
     this.#deps = deps;
@@ -50,7 +41,6 @@ export class TapHandler {
 
   /** `request` is unvalidated input from the server. The error is a sentence for the operator. */
   async read(request: unknown): Promise<Result<TapResult, string>> {
-    if (isRecall(request)) return this.#recall(request);
     const tap = parseTap(request);
     if (tap === undefined) return err("it does not support this tap request: upgrade it");
     const nowMs = this.#deps.clock.nowMs();
@@ -62,17 +52,14 @@ export class TapHandler {
       return err(`it is at its limit of ${TAPS_MAX} taps; each ends 15 s after its command`);
     if (isNew) this.#deps.log.info("operator started a tap or log stream", { kind: tap.kind });
     this.#leases.set(tap.id, { holder, readMs: nowMs });
-    const replies = await this.#queryThreads({
-      type: "tap",
-      tap: isNew ? tap : { ...tap, tail: 0 },
-    });
+    const { replies } = await queryThreads(this.#threads, "tap", isNew ? tap : { ...tap, tail: 0 });
     if (replies.length === 0) return err("its data threads did not answer");
     // Each line begins with its start time.
     const earlier = replies
-      .flatMap((one) => one.earlier)
+      .flatMap((reply) => reply.earlier)
       .sort()
       .slice(-tap.tail);
-    const fresh = replies.flatMap((one) => one.lines).sort();
+    const fresh = replies.flatMap((reply) => reply.lines).sort();
     let chars = 0;
     const lines = [...earlier, ...fresh.filter(() => this.#isWithinRate(tap))].filter((line) => {
       chars += line.length;
@@ -83,8 +70,8 @@ export class TapHandler {
       lines,
       isNew,
       unseenConnections: this.#deps.unseenConnections(),
-      skipped: replies.reduce((sum, one) => sum + one.skipped, left),
-      isLogged: replies.some((one) => one.isLogged),
+      skipped: replies.reduce((sum, reply) => sum + reply.skipped, left),
+      isLogged: replies.some((reply) => reply.isLogged),
     });
   }
 
@@ -100,32 +87,16 @@ export class TapHandler {
     return most.length > own + 1 && this.#leases.delete(most[0] ?? "");
   }
 
-  async #recall(recall: RecordingQuery): Promise<Result<TapResult, string>> {
-    const replies = await this.#queryThreads({ type: "recall", recall });
+  /** Like read(), for a RecordingQuery. It starts no tap. */
+  async recall(request: unknown): Promise<QueryResult<"recall">> {
+    if (!isRecall(request)) return err("it does not support this request: upgrade it");
+    const { replies } = await queryThreads(this.#threads, "recall", request);
     if (replies.length === 0) return err("its data threads did not answer");
-    const lines = interleave(replies.map((one) => one.lines)).slice(0, recall.linesMax);
-    return ok({ lines, skipped: 0, isNew: false, isLogged: false, unseenConnections: 0 });
+    return ok({ lines: interleave(replies).slice(0, request.linesMax) });
   }
 
-  onReply(requestId: number, calls: ThreadCalls): void {
-    this.#pending.get(requestId)?.(calls);
-  }
-
-  #queryThreads(query: ThreadQuery): Promise<readonly ThreadCalls[]> {
-    const [threads, requestId] = [this.#deps.threads(), ++this.#requestId];
-    const replies: ThreadCalls[] = [];
-    return new Promise((resolve) => {
-      const end = (): void => {
-        timeout.cancel();
-        this.#pending.delete(requestId);
-        resolve(replies);
-      };
-      const timeout = this.#deps.timers.after(REPLY_TIMEOUT_MS, end);
-      this.#pending.set(requestId, (calls) => {
-        if (replies.push(calls) === threads.length) end();
-      });
-      for (const thread of threads) thread.send({ ...query, requestId });
-    });
+  get #threads() {
+    return this.#deps.threads.all.filter(({ isDrained }) => !isDrained);
   }
 }
 

@@ -74,9 +74,11 @@ export async function postJson(
   tls: ServerTlsOptions & {
     readonly localAddress?: string | undefined;
     readonly signal?: AbortSignal;
+    /** Size limit of the response. */
+    readonly bytesMax?: number | undefined;
   },
 ): Promise<Result<unknown, RequestFailure>> {
-  const { localAddress, signal, ...checks } = tls;
+  const { localAddress, signal, bytesMax = RESPONSE_BYTES_MAX, ...checks } = tls;
   try {
     const { peer, path } = targetOf(url);
     const response = await httpRequest(
@@ -88,7 +90,7 @@ export async function postJson(
         body: JSON.stringify(body),
         signal,
       },
-      { timeoutMs: REQUEST_TIMEOUT_MS, bytesMax: RESPONSE_BYTES_MAX },
+      { timeoutMs: REQUEST_TIMEOUT_MS, bytesMax },
     );
     return response.status === 429
       ? err(tooSoon(response.headers["retry-after"]))

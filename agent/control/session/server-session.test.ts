@@ -94,9 +94,11 @@ class World {
       },
       verifySigned: async ({ payload }) =>
         this.isSigned ? ok(payload) : err("the signature does not hold"),
-      explain: async (id) => {
-        if (id === "bug") throw new Error("a bug");
-        return err(`gone: ${id}`);
+      queries: {
+        decision: async (id) => {
+          if (id === "bug") throw new Error("a bug");
+          return err(`gone: ${id}`);
+        },
       },
       clock: this.clock,
       timers: this.clock,
@@ -145,7 +147,7 @@ test("a session sends a hello with its capabilities, and acks an accepted versio
   await world.receiveDelta(4, [MESH.hash]);
   expect(world.last.sent).toEqual([
     {
-      features: [SESSION_PROTOCOL],
+      features: [SESSION_PROTOCOL, "decision"],
       type: "hello",
       agentVersion: "1",
       host: "vm-1",
@@ -215,19 +217,23 @@ test("a manifest with a bad signature closes the connection and changes nothing"
 
 test("a decision query gets a reply with its request id, even if the lookup fails", async () => {
   world.last.events.onOpen(Number.POSITIVE_INFINITY);
-  expect(world.last.sent[0]).toMatchObject({ type: "hello", features: [SESSION_PROTOCOL] });
-  await world.receive({ type: "decision", requestId: 7, id: "3h7k2q-0a1b2-c" });
-  await world.receive({ type: "decision", requestId: 8, id: "bug" });
+  expect(world.last.sent[0]).toMatchObject({
+    type: "hello",
+    features: [SESSION_PROTOCOL, "decision"],
+  });
+  await world.receive({ type: "query", name: "decision", requestId: 7, body: "3h7k2q-0a1b2-c" });
+  await world.receive({ type: "query", name: "decision", requestId: 8, body: "bug" });
   expect(world.last.sent.slice(1)).toEqual([
-    { type: "decision", requestId: 7, error: "gone: 3h7k2q-0a1b2-c" },
-    { type: "decision", requestId: 8, error: "internal error in the agent: see its log" },
+    { type: "reply", name: "decision", requestId: 7, error: "gone: 3h7k2q-0a1b2-c" },
+    {
+      type: "reply",
+      name: "decision",
+      requestId: 8,
+      error: "internal error in the agent: see its log",
+    },
   ]);
-  for (const invalid of [
-    { requestId: -1, id: "a" },
-    { requestId: 1 },
-    { requestId: 1, id: "a".repeat(65) },
-  ])
-    expect(parseServerMessage(JSON.stringify({ type: "decision", ...invalid })).ok).toBe(false);
+  for (const invalid of [{ requestId: -1, name: "decision" }, { requestId: 1 }])
+    expect(parseServerMessage(JSON.stringify({ type: "query", ...invalid })).ok).toBe(false);
 });
 
 test("a silent server is dropped within 3 s, and one that replies to pings is kept", () => {

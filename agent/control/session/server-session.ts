@@ -9,14 +9,11 @@
 // handled.
 
 import type { AgentMessage, StorageReport } from "#agent/api/messages/agent-messages.ts";
-import type { CallRecord } from "#agent/api/messages/call-record.ts";
-import type { DecisionResponse } from "#agent/api/messages/decision.ts";
 import type { EdgeReport } from "#agent/api/messages/edge-report.ts";
-import type { HostReport, TaskProblemsReport } from "#agent/api/messages/host-report.ts";
+import type { TaskProblemsReport } from "#agent/api/messages/host-report.ts";
+import type { QueryHandlers, QueryName } from "#agent/api/messages/queries.ts";
 import type { RolloutReport } from "#agent/api/messages/rollout-report.ts";
 import type { StageReport } from "#agent/api/messages/stage-report.ts";
-import type { TapResult } from "#agent/api/messages/tap-result.ts";
-import type { UpgradeReport } from "#agent/api/messages/upgrade-report.ts";
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import type { DeltaMessage } from "#agent/api/session/deltas.ts";
 import type { MemberChange } from "#agent/api/session/gossip.ts";
@@ -29,12 +26,11 @@ import {
   type ServerMessage,
 } from "#agent/api/session/session.ts";
 import type { TrustUpdate } from "#agent/api/session/trust.ts";
-import type { UpgradeOrder } from "#agent/api/session/upgrades.ts";
-import { CALLS_FEATURE } from "#agent/api/telemetry/recorded-calls.ts";
 import { type Clock, type Random, SLACK_MS, type Timer, type Timers } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
-import type { Result } from "#agent/base/result.ts";
+import type { Query } from "#agent/base/pending-queries.ts";
+import { err, type Result } from "#agent/base/result.ts";
 import { Serial } from "#agent/base/serial.ts";
 import { type ConfigApplier, isAbandoned, reasonsOf } from "#agent/control/config/applier.ts";
 import type { PoolList } from "#agent/control/gossip/member-list.ts";
@@ -85,16 +81,8 @@ export interface SessionDeps {
   /** If undefined, this agent ignores gossip member lists. */
   readonly pool?: Pick<PoolList, "tags" | "apply"> | undefined;
   readonly revocations?: HostRevocations | undefined;
-  /** Explains one of this host's denials. */
-  explain?: ((id: string) => Promise<Result<DecisionResponse, string>>) | undefined;
-  /** Never rejects. Resolves with undefined if the record cannot be read. */
-  callRecord?: (() => Promise<CallRecord | undefined>) | undefined;
-  /** Serves `meshctl tap` and `meshctl logs`. If undefined, they are unsupported. */
-  tap?: ((tap: unknown) => Promise<Result<TapResult, string>>) | undefined;
-  /** Builds the host report for the dashboard. If undefined, reports are unsupported. */
-  ownReport?: (() => Promise<HostReport>) | undefined;
-  /** If undefined, this agent accepts no upgrade orders. */
-  upgrade?: ((order: UpgradeOrder) => Result<UpgradeReport, string>) | undefined;
+  /** The hello announces their names, and the server sends no other query. */
+  readonly queries?: Partial<QueryHandlers> | undefined;
   /** If undefined, this agent reports nothing about its disk. */
   readonly storage?: { readonly report: StorageReport } | undefined;
   /** Stores gateway secrets. */
@@ -122,6 +110,8 @@ export const PING_INTERVAL_MS = 1_000;
 export const SILENCE_MAX_MS = 2_000;
 /** Keeps acks and storage reports together below the server's limit of 100 messages a second. */
 const STORAGE_REPORT_DELAY_MS = 25;
+/** These wait for the versions that arrived before them. */
+const ORDERED_QUERIES: readonly string[] = ["upgrade", "decision"] satisfies QueryName[];
 const NACK_REASONS_MAX = 32;
 const NACK_REASON_CHARS_MAX = 1_024;
 
@@ -287,7 +277,7 @@ export class ServerSession {
       agentVersion,
       host,
       capabilities: capabilities(),
-      features: [SESSION_PROTOCOL, ...(this.#deps.callRecord ? [CALLS_FEATURE] : [])],
+      features: [SESSION_PROTOCOL, ...Object.keys(this.#deps.queries ?? {})],
       ...applier.position,
       receipt: applier.receipt,
       chunks: this.#deltas.startSession(applier.unitHashes),
@@ -339,21 +329,12 @@ export class ServerSession {
       this.#fail(attempt, `the server sent an invalid message: ${message.error}`);
       return;
     }
-    if (message.value.type === "report") {
-      void this.#reportOwn(attempt, message.value.requestId);
+    if (message.value.type === "query" && !ORDERED_QUERIES.includes(message.value.name)) {
+      void this.#reply(attempt, message.value);
       return;
     }
     if (message.value.type === "revocations") {
       this.#deps.revocations?.receive(message.value, (reply) => this.#send(attempt, reply));
-      return;
-    }
-    if (message.value.type === "calls") {
-      const query = message.value;
-      void this.#deps.callRecord?.().then((result) => this.#send(attempt, { ...query, result }));
-      return;
-    }
-    if (message.value.type === "tap") {
-      void this.#tap(attempt, message.value.requestId, message.value.tap);
       return;
     }
     this.#deps.log.debug("message from the config server", {
@@ -378,10 +359,8 @@ export class ServerSession {
     else if (message.type === "trust") this.#deps.onTrustUpdate?.(message);
     else if (message.type === "servers") this.#choice.update(message);
     else if (message.type === "credentials") await this.#deps.credentials?.receive(message);
-    else if (message.type === "upgrade") this.#upgrade(attempt, message.requestId, message.order);
-    // Not awaited, so that versions do not wait for an explanation.
-    else if (message.type === "decision")
-      void this.#explain(attempt, message.requestId, message.id);
+    // Not awaited, so that versions do not wait for a reply.
+    else if (message.type === "query") void this.#reply(attempt, message);
   }
 
   /** After a failure, the next hello has no list tag, so the server sends the full list. */
@@ -390,52 +369,17 @@ export class ServerSession {
     if (applied?.ok === false) this.#fail(attempt, applied.error);
   }
 
-  async #reportOwn(attempt: Attempt, requestId: number): Promise<void> {
-    const hostReport = await this.#deps.ownReport?.().catch((cause: unknown) => {
-      this.#deps.log.error("internal error while building the host report", {
-        cause: String(cause),
-      });
-      return undefined;
+  async #reply(attempt: Attempt, query: Query): Promise<void> {
+    const { queries = {}, log } = this.#deps;
+    const name = query.name as QueryName;
+    const handler = Object.hasOwn(queries, name) ? queries[name] : undefined;
+    if (handler === undefined) return this.#fail(attempt, "the server sent an unknown query");
+    const outcome = await handler(query.body).catch((cause: unknown) => {
+      log.error("internal error while serving a query", { query: name, cause: String(cause) });
+      return err("internal error in the agent: see its log");
     });
-    this.#send(attempt, {
-      type: "report",
-      requestId,
-      ...(hostReport ? { result: hostReport } : { error: "see its log" }),
-    });
-  }
-
-  #upgrade(attempt: Attempt, requestId: number, order: UpgradeOrder): void {
-    const done = this.#deps.upgrade?.(order);
-    if (done === undefined) return;
-    const reply = done.ok ? { result: done.value } : { error: done.error };
-    this.#send(attempt, { type: "upgrade", requestId, ...reply });
-  }
-
-  /** Runs independently of the queue of versions. */
-  async #tap(attempt: Attempt, requestId: number, tap: unknown): Promise<void> {
-    const read = await this.#deps.tap?.(tap).catch((cause: unknown) => {
-      this.#deps.log.error("internal error while serving a tap", { cause: String(cause) });
-      return undefined;
-    });
-    const reply = read?.ok ? { result: read.value } : { error: read?.error ?? "see its log" };
-    this.#send(attempt, { type: "tap", requestId, ...reply });
-  }
-
-  async #explain(attempt: Attempt, requestId: number, id: string): Promise<void> {
-    const { explain, log } = this.#deps;
-    if (explain === undefined) return;
-    try {
-      const found = await explain(id);
-      const reply = found.ok ? { result: found.value } : { error: found.error };
-      this.#send(attempt, { type: "decision", requestId, ...reply });
-    } catch (cause) {
-      log.error("internal error while explaining a decision", { cause: String(cause) });
-      this.#send(attempt, {
-        type: "decision",
-        requestId,
-        error: "internal error in the agent: see its log",
-      });
-    }
+    const reply = outcome.ok ? { result: outcome.value } : { error: outcome.error };
+    this.#send(attempt, { type: "reply", name, requestId: query.requestId, ...reply });
   }
 
   #gatherPacks(attempt: Attempt, packs: readonly string[]): void {

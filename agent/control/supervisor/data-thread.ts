@@ -2,12 +2,10 @@
 
 import type { Clock, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
-import type { ThreadCalls } from "#agent/observe/logs/taps.ts";
+import { PendingQueries } from "#agent/base/pending-queries.ts";
 import type { TableView } from "#agent/observe/metrics/prometheus.ts";
 import type { SeriesAnnouncement } from "#agent/observe/metrics/series.ts";
 import type { LeftBehind } from "#agent/os/loop/leaked-fds.ts";
-import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
-import type { RedirectedCall } from "#agent/os/tcp/original-destinations.ts";
 import type { JwksUpdate } from "#agent/policy/jwt/jwks-cache.ts";
 import type { ResolutionEvent, ResolvedHost } from "#agent/policy/resolved-hosts.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
@@ -25,13 +23,12 @@ import type {
   ThreadHandle,
   ThreadSnapshot,
 } from "./thread-messages.ts";
+import type { QueriedThread } from "./thread-queries.ts";
 
 export interface DataThreadsDeps {
   spawn(events: ThreadEvents): ThreadHandle;
   writeAccess(lines: string, dropped: number, to: LogDestination | undefined): void;
   writeAudit(owner: string, lines: string): void;
-  /** See agent/control/admin/tap.ts. */
-  onTapReply?(requestId: number, calls: ThreadCalls): void;
   /** See FromThread. */
   onHostLost(host: string): void;
   readonly clock: Pick<Clock, "nowMs">;
@@ -91,24 +88,17 @@ export interface Autoscaling {
   configOf(index: number): ThreadConfig;
 }
 
-export interface Thread extends ScaledThread {
+export interface Thread extends ScaledThread, QueriedThread {
   readonly handle: ThreadHandle;
   readonly feed: SnapshotFeed;
   config: ThreadConfig;
   series: ThreadSeries | undefined;
   serving: { epoch: number; version: number };
-  isDrained: boolean;
   /** The `requestId` of the last `revoked` message that it has applied. */
   revokedId?: number;
   tid: number | undefined;
   descriptors: LeftBehind["descriptors"] | undefined;
   resources: LeftBehind["resources"];
-  /** Resolves the pending request for its sockets. */
-  resolveSockets: ((sockets: readonly NamedDescriptor[]) => void) | undefined;
-  /** Resolves the pending request for its redirected connections. */
-  resolveCalls: ((calls: readonly RedirectedCall[]) => void) | undefined;
-  /** Resolves the wait until the thread has stopped accepting work. */
-  resolveEnded: (() => void) | undefined;
   /** True once the thread was asked to exit. */
   isEnding: boolean;
   /** Its heartbeat counter at the last ping. */
@@ -119,7 +109,12 @@ export interface Thread extends ScaledThread {
 export const beatOf = ({ beat }: ThreadConfig): number => Atomics.load(new Int32Array(beat), 0);
 
 /** The record of a thread that has just been spawned and has received no message. */
-export const newThread = (serial: number, config: ThreadConfig, handle: ThreadHandle): Thread => ({
+export const newThread = (
+  serial: number,
+  config: ThreadConfig,
+  handle: ThreadHandle,
+  timers: Timers,
+): Thread => ({
   serial,
   tid: undefined,
   stage: config.opensListeners ? "serves" : "loads",
@@ -131,9 +126,7 @@ export const newThread = (serial: number, config: ThreadConfig, handle: ThreadHa
   isDrained: false,
   descriptors: undefined,
   resources: { mappings: [], descriptors: [] },
-  resolveSockets: undefined,
-  resolveCalls: undefined,
-  resolveEnded: undefined,
+  queries: new PendingQueries(timers, (query) => handle.send(query)),
   isEnding: false,
   beatAtPing: undefined,
   stallDetector: new StallDetector(config.beat),

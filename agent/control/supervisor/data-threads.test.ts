@@ -1,4 +1,5 @@
 // Tests supervision of data threads: snapshot delivery, replacement, stall detection and draining.
+
 import { expect, spyOn, test } from "bun:test";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { SharedSlots } from "#agent/base/slots.ts";
@@ -9,6 +10,7 @@ import type { Endpoint } from "#agent/policy/clusters.ts";
 import { PIECE_ITEMS_MAX, SnapshotAssembly } from "#agent/policy/lookup/snapshot-chunks.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { recordOf } from "#test/support/replay/records.ts";
 import { DEATHS_WINDOW_MS } from "./crash-loop.ts";
 import type { Autoscaling, DataThreadsDeps } from "./data-thread.ts";
 import { DataThreads } from "./data-threads.ts";
@@ -183,6 +185,12 @@ function start(count: number, names = NO_NAMES, growth?: Autoscaling, log = SILE
   return { threads, spawned, served, unable, closed, fewer, clock, later, thread };
 }
 
+/** Replies to the thread's last query. */
+function reply(thread: { received: ToThread[]; events: ThreadEvents }, result?: unknown): void {
+  const query = thread.received.findLast((message) => message.type === "query");
+  if (query !== undefined) thread.events.onMessage({ ...query, type: "reply", result });
+}
+
 test("a version is served only when all threads serve it, one that fell behind included", () => {
   const { threads, served, thread } = start(2);
   threads.setSnapshot(snapshot(7));
@@ -215,12 +223,12 @@ test("redirected connections are collected from all threads, and a missing reply
   };
   const all = threads.redirectedCalls();
   for (const index of [0, 1]) {
-    expect(thread(index).received.at(-1)).toEqual({ type: "list_redirected" });
-    thread(index).events.onMessage({ type: "redirected_calls", calls: [call] });
+    expect(thread(index).received.at(-1)).toMatchObject({ type: "query", name: "redirected" });
+    reply(thread(index), [call]);
   }
   expect(await all).toEqual({ calls: [call, call], isWhole: true });
   const some = threads.redirectedCalls();
-  thread(1).events.onMessage({ type: "redirected_calls", calls: [call] });
+  reply(thread(1), [call]);
   clock.pass(1_000);
   expect(await some).toEqual({ calls: [call], isWhole: false });
 });
@@ -314,8 +322,11 @@ test("threads are stopped once all have ended, or after half a second", async ()
   const { threads, clock, thread } = start(2);
   const stopped = threads.stop();
   const all = [thread(0), thread(1)];
-  expect(all.map(({ received }) => received.at(-1)?.type)).toEqual(["end", "end"]);
-  thread(0).events.onMessage({ type: "ended" });
+  expect(all.map(({ received }) => received.at(-1))).toMatchObject([
+    { name: "end" },
+    { name: "end" },
+  ]);
+  reply(thread(0));
   clock.pass(499);
   await Promise.resolve();
   expect(all.map((one) => one.isStopped)).toEqual([false, false]);
@@ -330,7 +341,7 @@ test("a thread that was stopped, or was replaced before, is not replaced when it
   thread(0).events.onExit("gone again");
   expect(spawned).toHaveLength(2);
   const stopped = threads.stop();
-  thread(1).events.onMessage({ type: "ended" });
+  reply(thread(1));
   await stopped;
   thread(1).events.onExit("stopped");
   expect([spawned.length, thread(1).isStopped]).toEqual([2, true]);
@@ -446,11 +457,11 @@ test("draining ends when every thread has drained or died, and dead threads are 
     isOver = true;
   });
   for (const one of spawned) expect(one.received.at(-1)).toEqual({ type: "drain" });
-  thread(0).events.onMessage({ type: "drained", resources: NOTHING });
+  thread(0).events.onMessage({ type: "drained", calls: recordOf(), resources: NOTHING });
   thread(1).events.onExit("gone");
   await Promise.resolve();
   expect(isOver).toBe(false);
-  thread(2).events.onMessage({ type: "drained", resources: NOTHING });
+  thread(2).events.onMessage({ type: "drained", calls: recordOf(), resources: NOTHING });
   await over;
   expect(spawned).toHaveLength(3);
 });
@@ -483,7 +494,8 @@ test.each([
 
 test("a drained thread ends, is not replaced, and does not count as a restart", () => {
   const { threads, spawned, fewer, unable, thread } = start(2);
-  for (let i = 0; i < 2; i++) thread(1).events.onMessage({ type: "drained", resources: NOTHING });
+  for (let i = 0; i < 2; i++)
+    thread(1).events.onMessage({ type: "drained", calls: recordOf(), resources: NOTHING });
   expect([thread(1).ended, thread(0).ended]).toEqual(["it has nothing left to do", undefined]);
   thread(1).events.onExit("it has nothing left to do");
   expect([threads.count, spawned.length, threads.restarts, fewer.length]).toEqual([1, 2, 0, 1]);

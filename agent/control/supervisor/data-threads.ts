@@ -2,20 +2,19 @@
 // collects their series and log lines, and replaces dead ones. The other side is
 // agent/thread/worker.ts.
 
-import type { CallRecord } from "#agent/api/messages/call-record.ts";
+import { assert } from "#agent/base/assert.ts";
 import { SLACK_MS, type Timer } from "#agent/base/clock.ts";
 import type { LinkHolder } from "#agent/base/net/relay-state.ts";
 import { releaseThreadSlots } from "#agent/base/slots.ts";
 import type { FileContent } from "#agent/io/state-files.ts";
 import type { HeartbeatPlan } from "#agent/membership/heartbeats.ts";
 import type { AccessLogMode } from "#agent/observe/logs/access-log.ts";
-import type { Decision } from "#agent/observe/logs/denial-log.ts";
 import type { TableView } from "#agent/observe/metrics/prometheus.ts";
 import { RetiredTables } from "#agent/observe/metrics/retired-tables.ts";
 import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
 import { threadActivity, threadTimeMs } from "#agent/os/sys/thread-time.ts";
 import { threadOf } from "#agent/os/tcp/listener-names.ts";
-import type { RedirectedCall, ReportedCalls } from "#agent/os/tcp/original-destinations.ts";
+import type { ReportedCalls } from "#agent/os/tcp/original-destinations.ts";
 import type { JwksUpdate } from "#agent/policy/jwt/jwks-cache.ts";
 import type { AppliedSelectors } from "#agent/policy/lookup/applied-selectors.ts";
 import type { ContainerNames } from "#agent/policy/lookup/container-networks.ts";
@@ -31,7 +30,6 @@ import {
   newThread,
   type Thread,
 } from "./data-thread.ts";
-import { DecisionSearch } from "./decision-search.ts";
 import { POLL_INTERVAL_MS, STALLED_POLLS_MAX } from "./stall-detector.ts";
 import type {
   FromThread,
@@ -41,6 +39,7 @@ import type {
   ThreadNamesConfig,
   ToThread,
 } from "./thread-messages.ts";
+import { queryThreads } from "./thread-queries.ts";
 import { ThreadRecords } from "./thread-records.ts";
 
 /** Index of the thread that resolves host names and sends heartbeats. */
@@ -52,8 +51,6 @@ const END_WITHIN_MS = 2_000;
  * queued.
  */
 const FINAL_CHECK_MS = 50;
-const STOP_WITHIN_MS = 500;
-const REPLY_TIMEOUT_MS = 1_000;
 const CANNOT_TERMINATE =
   "a data thread stalled and cannot be terminated, so the agent exits: that is a bug, report it with this log";
 
@@ -62,6 +59,7 @@ const activityOf = ({ tid }: Thread) => threadActivity(tid ?? 0);
 
 export class DataThreads {
   readonly blackHoles: BlackHoleReport;
+  readonly records: ThreadRecords;
   readonly #deps: DataThreadsDeps;
   readonly #threads: Thread[] = [];
   #accessLog: AccessLogMode | undefined;
@@ -75,8 +73,6 @@ export class DataThreads {
   #heartbeats: HeartbeatPlan | undefined;
   readonly #retired = new RetiredTables();
   readonly #deaths = new CrashLoopDetector();
-  readonly #decisions: DecisionSearch;
-  readonly #records: ThreadRecords;
   #whenDrained: (() => void) | undefined;
   #pollTimer: Timer | undefined;
   #autoscaler: ThreadAutoscaler | undefined;
@@ -89,8 +85,7 @@ export class DataThreads {
   constructor(deps: DataThreadsDeps) {
     this.#deps = deps;
     this.blackHoles = new BlackHoleReport(deps);
-    this.#decisions = new DecisionSearch(deps.timers);
-    this.#records = new ThreadRecords(deps);
+    this.records = new ThreadRecords({ clock: deps.clock, threads: () => this.#accepting });
   }
 
   /** Without `autoscaling`, the number of threads is fixed. */
@@ -178,7 +173,7 @@ export class DataThreads {
       onExit: (reason) => this.#replace(thread, reason),
       tid: () => thread.tid,
     });
-    const thread: Thread = newThread(this.#nextSerial++, config, handle);
+    const thread: Thread = newThread(this.#nextSerial++, config, handle, this.#deps.timers);
     const accessLog = this.#accessLog ?? config.accessLog;
     handle.send({ type: "start", config: { ...config, accessLog } });
     if (this.#deps.log.isDebug) handle.send({ type: "debug", isOn: true });
@@ -315,17 +310,12 @@ export class DataThreads {
       case "unable":
         this.#deps.onFatal(new Error(message.reason));
         return;
-      case "sockets":
-        thread.resolveSockets?.(message.sockets);
-        return;
-      case "redirected_calls":
-        thread.resolveCalls?.(message.calls);
-        return;
-      case "ended":
-        thread.resolveEnded?.();
+      case "reply":
+        thread.queries.onReply(message);
         return;
       case "drained":
         thread.isDrained = true;
+        this.records.onDrained(thread, message.calls);
         this.#notifyRevoked();
         thread.resources = message.resources;
         if (this.#whenDrained === undefined) {
@@ -358,20 +348,11 @@ export class DataThreads {
       case "access":
         this.#deps.writeAccess(message.lines, message.dropped, message.to);
         return;
-      case "tap":
-        this.#deps.onTapReply?.(message.requestId, message.calls);
-        return;
       case "log":
         this.#deps.log[message.level](message.message, {
           ...message.fields,
           thread: thread.config.index,
         });
-        return;
-      case "decision":
-        this.#decisions.onReply(message.requestId, message.found);
-        return;
-      case "calls":
-        this.#records.onRecord(thread.handle, message.record, message.isLast);
         return;
       case "bug":
         this.bugs++;
@@ -505,14 +486,9 @@ export class DataThreads {
    */
   async sockets(): Promise<readonly NamedDescriptor[]> {
     await this.#autoscaler?.pause();
-    const all = this.#threads.map(
-      (thread) =>
-        new Promise<readonly NamedDescriptor[]>((resolve) => {
-          thread.resolveSockets = resolve;
-          thread.handle.send({ type: "name_sockets" });
-        }),
-    );
-    return (await Promise.all(all)).flat();
+    const { replies, missing } = await queryThreads(this.#threads, "sockets");
+    assert(missing === 0, "a thread that leaves many queries pending is replaced as stalled");
+    return replies.flat();
   }
   #recall(thread: Thread, holder: LinkHolder): LinkHolder {
     return holder === "unreachable" && this.#autoscaler?.recall(thread) ? "other_thread" : holder;
@@ -522,36 +498,10 @@ export class DataThreads {
   resume(): void {
     if (this.#whenDrained === undefined) this.#autoscaler?.resume();
   }
-  /**
-   * The original destinations of local programs' redirected connections. Supports one request at a
-   * time.
-   */
+  /** The original destinations of local programs' redirected connections. */
   async redirectedCalls(): Promise<ReportedCalls> {
-    const all = this.#threads.map(
-      (thread) =>
-        new Promise<readonly RedirectedCall[] | undefined>((resolve) => {
-          const timeout = this.#deps.timers.after(REPLY_TIMEOUT_MS, () => resolve(undefined));
-          thread.resolveCalls = (calls) => {
-            timeout.cancel();
-            resolve(calls);
-          };
-          thread.handle.send({ type: "list_redirected" });
-        }),
-    );
-    const replies = await Promise.all(all);
-    return {
-      calls: replies.flatMap((calls) => calls ?? []),
-      isWhole: !replies.includes(undefined),
-    };
-  }
-  /** See ThreadRecords.read(). */
-  callRecord(): Promise<CallRecord | undefined> {
-    return this.#records.read(this.#accepting.flatMap((one) => (one.isDrained ? [] : one.handle)));
-  }
-  /** Looks up a denial in all threads. Resolves to undefined if none has it. */
-  decision(id: string): Promise<Decision | undefined> {
-    const handles = this.#threads.map(({ handle }) => handle);
-    return this.#decisions.find(handles, id);
+    const { replies, missing } = await queryThreads(this.#threads, "redirected");
+    return { calls: replies.flat(), isWhole: missing === 0 };
   }
   /**
    * Like drain(), but a successor has the sockets, and no connection is closed before it is used
@@ -584,23 +534,13 @@ export class DataThreads {
     if (this.#threads.every((thread) => thread.isDrained)) this.#whenDrained?.();
   }
   /**
-   * Lets each thread finish the responses that it has started, for at most STOP_WITHIN_MS, then
+   * Lets each thread finish the responses that it has started, for at most half a second, then
    * terminates it.
    */
   async stop(): Promise<void> {
     this.#pollTimer?.cancel();
     const threads = this.#threads.splice(0);
-    const ended = threads.map(
-      (thread) =>
-        new Promise<void>((resolve) => {
-          thread.resolveEnded = resolve;
-          thread.handle.send({ type: "end" });
-        }),
-    );
-    const timeout = new Promise<void>((resolve) => {
-      this.#deps.timers.after(STOP_WITHIN_MS, resolve);
-    });
-    await Promise.race([Promise.all(ended), timeout]);
+    await queryThreads(threads, "end");
     for (const { handle } of threads) handle.stop();
   }
 

@@ -3,23 +3,18 @@
 
 import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import type { HttpOptions } from "#agent/api/options/agent-options.ts";
-import type { RecordingQuery } from "#agent/api/session/recordings.ts";
-import type { Tap } from "#agent/api/session/taps.ts";
 import type { LogFields } from "#agent/base/log.ts";
 import type { SessionRekey } from "#agent/base/net/datagrams.ts";
 import type { DemoHostConfig } from "#agent/base/net/demo-address.ts";
 import type { OriginalDestination } from "#agent/base/net/net.ts";
+import type { Query, Reply } from "#agent/base/pending-queries.ts";
 import type { FileContent } from "#agent/io/state-files.ts";
 import type { HeartbeatPlan } from "#agent/membership/heartbeats.ts";
 import type { AccessLogMode } from "#agent/observe/logs/access-log.ts";
-import type { Decision } from "#agent/observe/logs/denial-log.ts";
-import type { ThreadCalls } from "#agent/observe/logs/taps.ts";
 import type { DroppedSeries, SeriesAnnouncement } from "#agent/observe/metrics/series.ts";
 import type { CallEnds, FlowOwnership } from "#agent/os/container-conntrack.ts";
 import type { LoopDescriptors } from "#agent/os/loop/leaked-fds.ts";
-import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
 import type { ThreadResources } from "#agent/os/sys/ffi.ts";
-import type { RedirectedCall } from "#agent/os/tcp/original-destinations.ts";
 import type { HeartbeatPorts } from "#agent/os/udp/heartbeat-sockets.ts";
 import type { PreparedModule } from "#agent/plugin/sandbox/module.ts";
 import type { JwksUpdate } from "#agent/policy/jwt/jwks-cache.ts";
@@ -32,6 +27,7 @@ import type { Collector, LogDestination } from "#agent/policy/telemetry.ts";
 import type { QuotaFromThread, QuotaToThread } from "#agent/quota/messages.ts";
 import type { HandoverFromThread, HandoverToThread } from "./handover-messages.ts";
 import type { RebalanceFromThread, RebalanceToThread } from "./rebalance-messages.ts";
+import type { ThreadQueryName } from "./thread-queries.ts";
 
 /** PEM; see agent/os/tls/mesh-tls.ts. */
 export interface ThreadKeys {
@@ -176,6 +172,7 @@ export type HeartbeatEvent =
 export type ToThread =
   | RebalanceToThread
   | HandoverToThread
+  | Query<ThreadQueryName>
   | { readonly type: "quota"; readonly quota: QuotaToThread }
   | { readonly type: "start"; readonly config: ThreadConfig }
   | { readonly type: "keys"; readonly keys: ThreadKeys }
@@ -186,11 +183,7 @@ export type ToThread =
   | { readonly type: "access_log"; readonly mode: AccessLogMode }
   /** Whether the agent logs at level debug. */
   | { readonly type: "debug"; readonly isOn: boolean }
-  /** The reply is `tap`. */
-  | { readonly type: "tap"; readonly requestId: number; readonly tap: Tap }
   | { readonly type: "free_series"; readonly dropped: DroppedSeries }
-  /** The reply is `tap`. */
-  | { readonly type: "recall"; readonly requestId: number; readonly recall: RecordingQuery }
   /** First thread only: an encoded OTLP Metric and its number of data points. */
   | {
       readonly type: "metric";
@@ -235,8 +228,6 @@ export type ToThread =
    * With `sparesMovable`, the next process takes over the relays, and the reply is `only_movable`.
    */
   | { readonly type: "drain"; readonly sparesMovable?: true }
-  /** The reply is `sockets`. */
-  | { readonly type: "name_sockets" }
   /**
    * A successor now accepts on all listeners. Drain slowly, for at most `limitMs`, which may be
    * Infinity.
@@ -244,20 +235,13 @@ export type ToThread =
   | { readonly type: "hand_over"; readonly limitMs: number }
   /** After `hand_over`: reset all connections now. */
   | { readonly type: "cut" }
-  /** The process is about to exit: leave new requests for the next one. The reply is `ended`. */
-  | { readonly type: "end" }
-  /** The reply is `calls`. */
-  | { readonly type: "calls" }
-  /** The reply is `decision`. */
-  | { readonly type: "decision"; readonly requestId: number; readonly id: string }
-  /** The reply is `redirected_calls`. */
-  | { readonly type: "list_redirected" }
   /** For tests. */
   | { readonly type: "fault"; readonly fault: ThreadFault };
 
 export type FromThread =
   | RebalanceFromThread
   | HandoverFromThread
+  | Reply<ThreadQueryName>
   | { readonly type: "quota"; readonly quota: QuotaFromThread }
   | {
       readonly type: "started";
@@ -298,11 +282,8 @@ export type FromThread =
    * the operator.
    */
   | { readonly type: "unable"; readonly reason: string }
-  | { readonly type: "sockets"; readonly sockets: readonly NamedDescriptor[] }
-  | { readonly type: "redirected_calls"; readonly calls: readonly RedirectedCall[] }
   /** After `drain` or `hand_over`: all connections are closed, and the last log lines are sent. */
-  | { readonly type: "drained"; readonly resources: ThreadResources }
-  | { readonly type: "ended" }
+  | { readonly type: "drained"; readonly resources: ThreadResources; readonly calls: CallRecord }
   /** The snapshot is in use and all its listeners are open. */
   | { readonly type: "serving"; readonly epoch: number; readonly version: number }
   /** Without `to`, the lines go to standard output. */
@@ -314,17 +295,12 @@ export type FromThread =
     }
   /** See AccessLog.addAudit(). */
   | { readonly type: "audit"; readonly owner: string; readonly lines: string }
-  | { readonly type: "tap"; readonly requestId: number; readonly calls: ThreadCalls }
   | {
       readonly type: "log";
       readonly level: "error" | "warn" | "info" | "debug";
       readonly message: string;
       readonly fields?: LogFields | undefined;
     }
-  /** `found` is undefined if this thread has no such decision. */
-  | { readonly type: "decision"; readonly requestId: number; readonly found: Decision | undefined }
-  /** `isLast`: sent without a request, before `drained`. */
-  | { readonly type: "calls"; readonly record: CallRecord; readonly isLast: boolean }
   | { readonly type: "bug"; readonly message: string };
 
 /** The part of a Worker that is used here. */

@@ -1,51 +1,45 @@
 // Reads the call records of all data threads, and stores those of the threads that have ended.
+
 import type { CallRecord } from "#agent/api/messages/call-record.ts";
-import type { Clock, Timers } from "#agent/base/clock.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import { agedRecord, mergeRecords } from "#agent/observe/calls/merge-records.ts";
-import type { ThreadHandle } from "./thread-messages.ts";
+import { type QueriedThread, queryThread } from "./thread-queries.ts";
 
-/** Shorter than the server's timeout of 3 s. */
-const REPLY_TIMEOUT_MS = 2_000;
-
-type Thread = Pick<ThreadHandle, "send">;
+interface RecordsDeps {
+  readonly clock: Pick<Clock, "nowMs">;
+  threads(): readonly QueriedThread[];
+}
 
 export class ThreadRecords {
-  readonly #deps: { readonly clock: Pick<Clock, "nowMs">; readonly timers: Timers };
+  readonly #deps: RecordsDeps;
   #ended: { readonly record: CallRecord; readonly atMs: number } | undefined;
-  #reading: Promise<CallRecord | undefined> | undefined;
-  #onReply: ((thread: Thread, record?: CallRecord) => void) | undefined;
+  #reading: Promise<Result<CallRecord, string>> | undefined;
 
-  constructor(deps: { readonly clock: Pick<Clock, "nowMs">; readonly timers: Timers }) {
+  constructor(deps: RecordsDeps) {
     this.#deps = deps;
   }
 
-  /** Concurrent reads share one result. Undefined: a thread did not reply, so calls would be missing. */
-  read(threads: readonly Thread[]): Promise<CallRecord | undefined> {
-    this.#reading ??= this.#query(threads).finally(() => {
+  /** Concurrent reads share one result. Fails if a thread does not reply, because calls would be missing. */
+  read(): Promise<Result<CallRecord, string>> {
+    this.#reading ??= this.#query().finally(() => {
       this.#reading = undefined;
-      this.#onReply = undefined;
     });
     return this.#reading;
   }
 
-  /** `isLast`: the thread has drained. */
-  onRecord(thread: Thread, record: CallRecord, isLast: boolean): void {
-    if (isLast) this.#ended = { record: this.#withEnded([record]), atMs: this.#deps.clock.nowMs() };
-    this.#onReply?.(thread, isLast ? undefined : record);
+  /** The last record of a thread replaces its reply to a pending read. */
+  onDrained(thread: QueriedThread, record: CallRecord): void {
+    this.#ended = { record: this.#withEnded([record]), atMs: this.#deps.clock.nowMs() };
+    thread.queries.cancel(["calls"]);
   }
 
-  #query(threads: readonly Thread[]): Promise<CallRecord | undefined> {
-    const replies = new Map<Thread, CallRecord | undefined>();
-    return new Promise((resolve) => {
-      const timer = this.#deps.timers.after(REPLY_TIMEOUT_MS, () => resolve(undefined));
-      this.#onReply = (thread, record) => {
-        replies.set(thread, record);
-        if (!threads.every((one) => replies.has(one))) return;
-        timer.cancel();
-        resolve(this.#withEnded([...replies.values()].flatMap((one) => one ?? [])));
-      };
-      for (const thread of threads) thread.send({ type: "calls" });
-    });
+  async #query(): Promise<Result<CallRecord, string>> {
+    const threads = this.#deps.threads().filter(({ isDrained }) => !isDrained);
+    const replies = await Promise.all(threads.map((thread) => queryThread(thread, "calls")));
+    const records = replies.filter((_, i) => !threads[i]?.isDrained);
+    if (records.every((record) => record !== undefined)) return ok(this.#withEnded(records));
+    return err("its data threads did not answer");
   }
 
   #withEnded(records: readonly CallRecord[]): CallRecord {

@@ -1,12 +1,13 @@
 // Tests canary upgrades, pinning and rollback of builds. Each BuildSwitch represents one process of
 // a host. They share real links in a temporary directory.
+
 import { afterAll, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { err, ok } from "#agent/base/result.ts";
-import { parseServerMessage } from "#agent/control/session/server-messages.ts";
+import { parseOrder } from "#agent/control/admin/server-queries.ts";
 import { findBuilds } from "#agent/os/process/builds.ts";
 import { agentFacts } from "#test/support/base/check-facts.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
@@ -200,8 +201,7 @@ test("a server can neither start another build than the installed one nor undo a
   host.agent.order({ action: "revert" });
   await host.wait(1_000);
   expect([host.agent.status?.running, host.pinned]).toEqual(["2.0", "2.0"]);
-  const parses = (order: object): boolean =>
-    parseServerMessage(JSON.stringify({ type: "upgrade", requestId: 1, order })).ok;
+  const parses = (order: object): boolean => parseOrder(order) !== undefined;
   expect(parses({ action: "try", build: "2.0", canarySeconds: 10 })).toBe(true);
   expect(parses({ action: "try", build: "2/../../../tmp", canarySeconds: 10 })).toBe(false);
   expect(parses({ action: "try", build: "2.0", canarySeconds: 1e12 })).toBe(false);

@@ -1,9 +1,11 @@
 // Tests the record of distinct calls: its templates, its limits, and the merge of several threads.
+
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { CALL_RETENTION_MS, RECORDED_REQUESTS_MAX } from "#agent/api/telemetry/recorded-calls.ts";
 import { ThreadRecords } from "#agent/control/supervisor/thread-records.ts";
 import { pathTemplate } from "#agent/policy/match/path-template.ts";
+import { queriedThread } from "#test/support/base/queried-thread.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { from, headOf } from "#test/support/replay/records.ts";
 import { CallRecorder } from "./call-recorder.ts";
@@ -88,13 +90,13 @@ test("the rate follows recent calls, and only an open connection outlasts the re
 
 test("the calls of an ended thread stay, and a silent thread voids the record", async () => {
   const { clock, recorder, send } = thread();
-  const records = new ThreadRecords({ clock, timers: clock });
-  const live = { send: () => records.onRecord(live, recorder.read(), false) };
-  const silent = { send() {} };
+  const threads = [queriedThread(clock, () => recorder.read())];
+  const records = new ThreadRecords({ clock, threads: () => threads });
   send("shop", "/");
-  records.onRecord(silent, recorder.read(), true);
-  expect((await records.read([live]))?.groups).toMatchObject([{ calls: [{ count: 2 }] }]);
-  const partial = records.read([live, silent]);
+  records.onDrained(queriedThread(clock), recorder.read());
+  expect(await records.read()).toMatchObject({ value: { groups: [{ calls: [{ count: 2 }] }] } });
+  threads.push(queriedThread(clock));
+  const partial = records.read();
   clock.pass(3_000);
-  expect(await partial).toBeUndefined();
+  expect((await partial).ok).toBe(false);
 });

@@ -6,17 +6,14 @@ import type { AgentStatus } from "#agent/api/session/admin.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import { type CanaryPlan, runCanary } from "#cli/canary/canary.ts";
-import { allServers } from "#cli/canary/several-servers.ts";
 import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  contextOf,
   contextOption,
   type OptionsOf,
 } from "#cli/client/command-context.ts";
 import { adminOf, adminOption } from "#cli/client/local-agent.ts";
-import { ServerClient } from "#cli/client/server-client.ts";
 import { examples } from "#cli/help/help.ts";
 
 /** Shorter observations see no traffic of the new build, because agents report every 5 s. */
@@ -68,12 +65,7 @@ export const addUpgrade: AddCommand = (program, cli) => {
     refuseMixed(own, options.canary === true);
     if (options.canary !== true) return upgradeHere(cli, options);
     const plan = planOf(options);
-    // Servers of one mesh share the CA and the operators' tokens.
-    const client = await allServers(
-      clientOf(cli, options),
-      (server) => new ServerClient({ ...contextOf(cli, options), server }),
-    );
-    return runCanary(plan, { terminal: cli.terminal, client });
+    return runCanary(plan, { terminal: cli.terminal, client: clientOf(cli, options) });
   });
   examples(
     command,

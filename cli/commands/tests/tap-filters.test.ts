@@ -69,15 +69,15 @@ async function join(name: string, address: string, account: string, host: Host):
   agent.socket.on("message", (data) => {
     // The data planes' trust domain is `mesh`.
     const message = JSON.parse(String(data).replaceAll(`//${TRUST_DOMAIN}/`, "//mesh/"));
-    if (message.type !== "tap") return;
-    const tap: Tap = message.tap;
+    if (message.name !== "tap") return;
+    const tap: Tap = message.body;
     const isNew = !polled.has(tap.id);
     polled.add(tap.id);
     outputs.read(tap);
     if (isNew) makeCalls();
     const { lines, skipped, isLogged } = outputs.read(tap);
     const reply = { lines, skipped, isLogged, isNew, unseenConnections: 0 };
-    agent.send({ type: "tap", requestId: message.requestId, result: reply });
+    agent.send({ type: "reply", name: "tap", requestId: message.requestId, result: reply });
   });
 }
 

@@ -34,19 +34,12 @@ beforeAll(async () => {
   await mesh.declare("vm2", "old");
   await mesh.join("vm1", "10.0.0.1", "web");
   await mesh.join("vm2", "10.0.0.2", "old");
-  const failing = mesh.agent("vm2");
-  failing.socket.on("message", (data) => {
-    const { type, requestId } = JSON.parse(String(data));
-    if (type === "tap") failing.send({ type, requestId, error: "see its log" });
-  });
-  const agent = mesh.agent("vm1");
-  agent.socket.on("message", (data) => {
-    const { type, requestId, tap } = JSON.parse(String(data));
-    if (type !== "tap") return;
+  mesh.agent("vm2").serve("tap", () => ({ error: "see its log" }));
+  mesh.agent("vm1").serve("tap", (tap) => {
     taps.push(tap);
     const lines = records.map((one) => JSON.stringify(one));
     const reply = { lines, skipped: 7, isNew: true, isLogged: true, unseenConnections: 0 };
-    agent.send({ type, requestId, result: reply });
+    return { result: reply };
   });
 });
 afterAll(async () => {

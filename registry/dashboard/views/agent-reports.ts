@@ -14,7 +14,7 @@ export type Reported = Result<HostReport, string>;
 interface Reporter {
   readonly host: string;
   /** Resolves within 3 s, and never rejects. */
-  report(): Promise<Reported>;
+  query(name: "report", body: undefined): Promise<Reported>;
 }
 interface CachedReport {
   readonly atMs: number;
@@ -54,7 +54,10 @@ export class AgentReports {
         ? undefined
         : timers.after(withinMs, () => late.resolve(err("its agent has not answered yet")));
     const entries = sessions.map(async (session) => {
-      const cached = this.#cache.get(session) ?? { atMs: nowMs, report: session.report() };
+      const cached = this.#cache.get(session) ?? {
+        atMs: nowMs,
+        report: session.query("report", undefined),
+      };
       this.#cache.set(session, cached);
       return [session.host, await Promise.race([cached.report, late.promise])] as const;
     });

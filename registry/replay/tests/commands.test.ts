@@ -1,6 +1,5 @@
 // Tests predictions, warnings and `policy suggest` through the CLI and a real config server.
 import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
-import { callsShareOf } from "#registry/replay/host-records.ts";
 import { from, getting, istio, RECORDING_HELLO, recordOf } from "#test/support/replay/records.ts";
 import { admitting, app, input, openRepository } from "#test/support/server/resource-repository.ts";
 
@@ -162,14 +161,4 @@ test("only --no-prediction skips the replay", async () => {
   const apply = (flags: string) => repo.admin(`apply -f - ${flags}`, input(denying("/BSD")));
   expect((await apply("--now --yes --dry-run")).err).toContain("refuses shop");
   expect(await apply("--no-prediction --yes")).toMatchObject({ exitCode: 0, err: "" });
-});
-
-test("a host's invalid record does not displace the others in a reply to another server", async () => {
-  // As `1e20`, these numbers fit into a session message.
-  const records: Record<string, unknown> = { bad: Array(200_000).fill(1e20), good: recordOf() };
-  const sessionOf = (host: string) => ({ callRecord: () => Promise.resolve(records[host]) });
-  expect(await callsShareOf({ sessionOf }, ["bad", "good"])).toEqual([
-    { host: "bad", record: undefined },
-    { host: "good", record: recordOf() },
-  ]);
 });

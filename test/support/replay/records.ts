@@ -5,12 +5,12 @@ import type {
   CallRecord,
   ConnectionAttributes,
 } from "#agent/api/messages/call-record.ts";
+import { QUERY_NAMES } from "#agent/api/messages/queries.ts";
 import { SESSION_PROTOCOL } from "#agent/api/session/session.ts";
-import { CALLS_FEATURE } from "#agent/api/telemetry/recorded-calls.ts";
 import { HEAD_LIMITS, RequestHead } from "#agent/protocol/http1/head.ts";
 import { readRequestHead } from "#agent/protocol/http1/read-request.ts";
 
-export const RECORDING_HELLO = { features: [SESSION_PROTOCOL, CALLS_FEATURE] };
+export const RECORDING_HELLO = { features: [SESSION_PROTOCOL, ...QUERY_NAMES] };
 
 /** A connection from an account to port 8080 of the workload `hello`. */
 export const from = (

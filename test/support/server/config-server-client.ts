@@ -1,9 +1,11 @@
 // Test clients of a config server: API requests as an operator or a host, and an agent's session.
+
 import type { IncomingHttpHeaders } from "node:http";
 import { type Agent, request } from "node:https";
 import { WebSocket } from "ws";
 import { SUPPORTED_KINDS } from "#agent/api/kinds.ts";
 import type { AgentMessage } from "#agent/api/messages/agent-messages.ts";
+import { QUERY_NAMES, type QueryBodies, type QueryName } from "#agent/api/messages/queries.ts";
 import {
   type ApiError,
   type Manifest,
@@ -11,6 +13,7 @@ import {
   type ServerMessage,
   type SignedManifest,
 } from "#agent/api/session/session.ts";
+import type { Reply } from "#agent/base/pending-queries.ts";
 import { ok } from "#agent/base/result.ts";
 import { DeltaReader } from "#agent/control/session/delta-reader.ts";
 
@@ -123,7 +126,8 @@ export class TestAgent {
       agentVersion: "0.1.0",
       host,
       capabilities: SUPPORTED_KINDS,
-      features: [SESSION_PROTOCOL],
+      // Without `calls`, predictions do not wait for this agent.
+      features: [SESSION_PROTOCOL, ...QUERY_NAMES.filter((name) => name !== "calls")],
       epoch: 0,
       version: 0,
       chunks: this.#reader.startSession(units),
@@ -134,6 +138,18 @@ export class TestAgent {
   send(message: object): void {
     if ("type" in message && message.type === "ack") this.#base = this.#received;
     this.socket.send(JSON.stringify(message));
+  }
+
+  /** Replies to each query of this name. */
+  serve<Name extends QueryName>(
+    name: Name,
+    handler: (body: QueryBodies[Name]) => Pick<Reply, "result" | "error">,
+  ): void {
+    this.socket.on("message", (data) => {
+      const { body, ...query } = JSON.parse(String(data));
+      if (query.type === "query" && query.name === name)
+        this.send({ ...query, type: "reply", ...handler(body) });
+    });
   }
 
   async next(): Promise<ServerMessage | undefined> {

@@ -34,12 +34,14 @@ export class RecordedMesh extends PushedMesh {
     await made.join("vm1", ["shop/cart"], "10.0.0.1");
     await made.join("vm2", ["bank/pay"], "10.0.0.2");
     await made.put(workloadOf("shop/cart", "vm1"), workloadOf("bank/pay", "vm2"));
-    made.hub.tap = async (host, recall) => {
-      made.queried.push(host);
-      const lines = made.reply(host, recall as RecordingQuery);
-      if (typeof lines === "string") return err(lines);
-      const rest = { skipped: 0, isNew: false, isLogged: false, unseenConnections: 0 };
-      return ok({ ...rest, lines: lines.map((line) => JSON.stringify(line)) });
+    made.hub.sessionOf = (host) => {
+      const query = async (_: "recall", recall: RecordingQuery) => {
+        made.queried.push(host);
+        const lines = made.reply(host, recall);
+        if (typeof lines === "string") return err(lines);
+        return ok({ lines: lines.map((line) => JSON.stringify(line)) });
+      };
+      return { query } as never;
     };
     return made;
   }

@@ -1,5 +1,6 @@
 // A real config server with member hosts that report traffic over real sessions, for tests of
 // operators' views. A test can advance its clock, so it need not wait for a window to fill.
+
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -10,8 +11,9 @@ import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import { EDGES_FORMAT, UNKNOWN } from "#agent/api/session/edges.ts";
 import { parseJoinToken } from "#agent/api/session/join-token.ts";
-import type { JoinResponse, ServerMessage } from "#agent/api/session/session.ts";
+import type { JoinResponse } from "#agent/api/session/session.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
+import type { Query } from "#agent/base/pending-queries.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { createCsr } from "#agent/pki/x509.ts";
 import { type Registry, startRegistry } from "#registry/registry.ts";
@@ -30,18 +32,16 @@ interface Offsets {
   stoppedAtMs?: number | undefined;
 }
 
-type DecisionQuery = Extract<ServerMessage, { type: "decision" }>;
-
 export class ReportingMesh {
   readonly #directory: string;
   readonly #agents = new Map<string, TestAgent>();
   readonly #credentials = new Map<string, Credentials>();
-  readonly #decisionWaiters = new Map<string, (nextDecisionQuery: DecisionQuery) => void>();
+  readonly #decisionWaiters = new Map<string, (nextDecisionQuery: Query) => void>();
   readonly #clock: Offsets;
   #nextUid = 20_000;
   /** Each host's reply to the server's request for a report. */
   readonly reports = new Map<string, HostReport>();
-  /** The same for its call record. The host's hello needs CALLS_FEATURE. */
+  /** The same for its call record. The host's hello must announce `calls`. */
   readonly callRecords = new Map<string, unknown>();
   registry: Registry;
   readonly operatorToken: string;
@@ -239,11 +239,12 @@ export class ReportingMesh {
    * Acknowledges every version, so that the session stays open, and handles the server's requests.
    */
   async #acknowledge(host: string, agent: TestAgent): Promise<void> {
+    agent.serve("report", () => ({ result: this.reports.get(host) }));
+    agent.serve("calls", () => ({ result: this.callRecords.get(host) }));
     while (agent.closed === undefined) {
       const message = await agent.next();
-      if (message?.type === "decision") this.#decisionWaiters.get(host)?.(message);
-      if (message?.type === "report") agent.send({ ...message, result: this.reports.get(host) });
-      if (message?.type === "calls") agent.send({ ...message, result: this.callRecords.get(host) });
+      if (message?.type === "query" && message.name === "decision")
+        this.#decisionWaiters.get(host)?.(message);
       if (message?.type !== "delta") continue;
       const { epoch, version } = message;
       agent.send({ type: "ack", epoch, version });
@@ -251,7 +252,7 @@ export class ReportingMesh {
   }
 
   /** Resolves to the server's next decision query to this host. */
-  nextDecisionQuery(host: string): Promise<DecisionQuery> {
+  nextDecisionQuery(host: string): Promise<Query> {
     return new Promise((resolve) => this.#decisionWaiters.set(host, resolve));
   }
 

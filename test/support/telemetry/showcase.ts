@@ -7,7 +7,6 @@ import type { FailedCall } from "#agent/api/messages/failed-call.ts";
 import { hostTag } from "#agent/api/session/decisions.ts";
 import { EDGE_REPORT_INTERVAL_MS } from "#agent/api/session/edges.ts";
 import { edgeKeyOf, type RecordingQuery } from "#agent/api/session/recordings.ts";
-import type { ServerMessage } from "#agent/api/session/session.ts";
 import {
   ReportingMesh,
   rowSample,
@@ -122,14 +121,10 @@ async function start(calls: readonly Call[], minutes: number): Promise<Showcase>
   for (const [i, [host, own]] of [...hosts].entries()) {
     await mesh.join(host, `10.0.0.${i + 1}`, ...own);
     const agent = mesh.agent(host);
-    agent.socket.on("message", (data) => {
-      const message = JSON.parse(String(data)) as ServerMessage;
-      if (message.type !== "tap") return;
+    agent.serve("recall", (query) => {
       const nowMs = Date.now() + minutes * MINUTE_MS;
-      const found = recalled(message.tap as RecordingQuery, calls, names, host, nowMs);
-      const rest = { skipped: 0, isNew: false, isLogged: false, unseenConnections: 0 };
-      const reply = { ...rest, lines: found.map((one) => JSON.stringify(one)) };
-      agent.send({ type: "tap", requestId: message.requestId, result: reply });
+      const found = recalled(query, calls, names, host, nowMs);
+      return { result: { lines: found.map((call) => JSON.stringify(call)) } };
     });
   }
   const report = async (minutesAgo: number, overMs: number): Promise<void> => {

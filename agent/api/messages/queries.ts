@@ -1,0 +1,75 @@
+// The queries that a server sends to agents. See docs/development/adding-a-query.md.
+
+import * as z from "zod";
+import { REPORT_TEXT_CHARS_MAX } from "#agent/api/session/host-report.ts";
+import type { RecordingQuery } from "#agent/api/session/recordings.ts";
+import type { Tap } from "#agent/api/session/taps.ts";
+import { UPGRADE_TEXT_CHARS_MAX, type UpgradeOrder } from "#agent/api/session/upgrades.ts";
+import type { QueryLimits } from "#agent/base/pending-queries.ts";
+import type { Result } from "#agent/base/result.ts";
+import { parseCallRecord } from "./call-record.ts";
+import { decisionResult } from "./decision.ts";
+import { hostReport } from "./host-report.ts";
+import type { Parsed } from "./parsed.ts";
+import { tapResult } from "./tap-result.ts";
+import { upgradeReport } from "./upgrade-report.ts";
+
+/** The agent's handlers validate the bodies, without zod. */
+export interface QueryBodies {
+  /** A decision id. */
+  readonly decision: string;
+  readonly report: undefined;
+  readonly upgrade: UpgradeOrder;
+  readonly tap: Tap;
+  readonly recall: RecordingQuery;
+  readonly calls: undefined;
+}
+
+export interface QuerySpec extends QueryLimits {
+  /** A reply that violates it ends the session. */
+  readonly result: z.ZodType;
+  readonly errorCharsMax: number;
+  /** Operators can cause many or large replies, so those do not count against the host's rate limit. */
+  readonly isRefunded?: boolean;
+  /** Validates an unvalidated result, which could grow when it is serialized for another server. */
+  beforeForward?(result: unknown): unknown;
+}
+
+/** Longer than an agent waits for its data threads. */
+const DEFAULTS = { timeoutMs: 3_000, concurrentMax: 16, errorCharsMax: 256 };
+
+export const AGENT_QUERIES = {
+  decision: { ...DEFAULTS, result: decisionResult, errorCharsMax: 8_192 },
+  report: { ...DEFAULTS, result: hostReport, errorCharsMax: REPORT_TEXT_CHARS_MAX },
+  upgrade: { ...DEFAULTS, result: upgradeReport, errorCharsMax: UPGRADE_TEXT_CHARS_MAX },
+  tap: { ...DEFAULTS, result: tapResult, isRefunded: true },
+  recall: { ...DEFAULTS, result: tapResult.pick({ lines: true }), isRefunded: true },
+  /** A CallRecord. The replay validates it, within its own time limit. */
+  calls: { ...DEFAULTS, result: z.unknown(), isRefunded: true, beforeForward: parseCallRecord },
+} satisfies Record<QueryName, QuerySpec>;
+
+export type QueryName = keyof QueryBodies;
+export const QUERY_NAMES = Object.keys(AGENT_QUERIES) as QueryName[];
+export const specOf = (name: QueryName): QuerySpec => AGENT_QUERIES[name];
+
+/** The error is a sentence for the operator. */
+export type QueryResult<Name extends QueryName> = Result<
+  Parsed<(typeof AGENT_QUERIES)[Name]["result"]>,
+  string
+>;
+export type QueryHandlers = {
+  readonly [Name in QueryName]: (body: unknown) => Promise<QueryResult<Name>>;
+};
+
+const replyTo = (name: QueryName) =>
+  z.strictObject({
+    type: z.literal("reply"),
+    name: z.literal(name),
+    requestId: z.int().nonnegative(),
+    result: specOf(name).result.optional(),
+    error: z.string().max(specOf(name).errorCharsMax).optional(),
+  });
+export const queryReply = z.discriminatedUnion(
+  "name",
+  QUERY_NAMES.map(replyTo) as [ReturnType<typeof replyTo>],
+);

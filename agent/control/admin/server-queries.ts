@@ -1,0 +1,53 @@
+// The agent's handlers of the config server's queries (agent/api/messages/queries.ts). Each
+// validates its body. Their code is loaded on first use.
+
+import type { QueryHandlers } from "#agent/api/messages/queries.ts";
+import {
+  CANARY_SECONDS_MAX,
+  CANARY_SECONDS_MIN,
+  isBuildName,
+  type UpgradeOrder,
+} from "#agent/api/session/upgrades.ts";
+import { Lazy } from "#agent/base/lazy.ts";
+import { err, ok } from "#agent/base/result.ts";
+import type { DataThreads } from "#agent/control/supervisor/data-threads.ts";
+import type { BuildSwitch } from "#agent/control/upgrade/build-switch.ts";
+import type { ExplainHandler } from "./explain.ts";
+import type { AdminSource } from "./routes.ts";
+import type { TapHandlerDeps } from "./tap.ts";
+
+interface ServerQueriesDeps extends TapHandlerDeps {
+  readonly threads: DataThreads;
+  readonly explainHandler: ExplainHandler;
+  readonly builds: Pick<BuildSwitch, "order">;
+  readonly source: Pick<AdminSource, "status" | "certificates">;
+}
+
+export function serverQueries(deps: ServerQueriesDeps): QueryHandlers {
+  const { threads, explainHandler, builds, source } = deps;
+  const taps = new Lazy(async () => new (await import("./tap.ts")).TapHandler(deps));
+  return {
+    decision: (id) => explainHandler.explain(id),
+    async report() {
+      const { ownReport } = await import("./own-report.ts");
+      return ok(ownReport(source.status(), source.certificates()));
+    },
+    async upgrade(body) {
+      const order = parseOrder(body);
+      return order === undefined ? err("the upgrade order is malformed") : builds.order(order);
+    },
+    tap: async (body) => (await taps.load()).read(body),
+    recall: async (body) => (await taps.load()).recall(body),
+    calls: () => threads.records.read(),
+  };
+}
+
+export function parseOrder(value: unknown): UpgradeOrder | undefined {
+  const { action, build, canarySeconds } = (value ?? {}) as { readonly [name: string]: unknown };
+  if (action === "report" || action === "revert") return { action };
+  if (typeof build !== "string" || !isBuildName(build)) return undefined;
+  if (action === "keep") return { action, build };
+  if (action !== "try" || typeof canarySeconds !== "number") return undefined;
+  const isBounded = canarySeconds >= CANARY_SECONDS_MIN && canarySeconds <= CANARY_SECONDS_MAX;
+  return isBounded ? { action, build, canarySeconds } : undefined;
+}

@@ -1,0 +1,65 @@
+// The queries that the main thread sends to data threads. agent/thread/queries.ts has their handlers.
+import type { CallRecord } from "#agent/api/messages/call-record.ts";
+import type { RecordingQuery } from "#agent/api/session/recordings.ts";
+import type { Tap } from "#agent/api/session/taps.ts";
+import type { PendingQueries } from "#agent/base/pending-queries.ts";
+import type { Decision } from "#agent/observe/logs/denial-log.ts";
+import type { ThreadCalls } from "#agent/observe/logs/taps.ts";
+import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
+import type { RedirectedCall } from "#agent/os/tcp/original-destinations.ts";
+
+export interface ThreadQueries {
+  decision(id: string): Decision | undefined;
+  tap(tap: Tap): ThreadCalls;
+  /** Each line is JSON. */
+  recall(query: RecordingQuery): readonly string[];
+  calls(): CallRecord;
+  /** The listening sockets, for a successor. */
+  sockets(): readonly NamedDescriptor[];
+  redirected(): readonly RedirectedCall[];
+  /** The process is about to exit: leave new requests for the next one. */
+  end(): undefined;
+}
+
+/** A query on behalf of a server ends before that server's timeout of 3 s. */
+const TIMEOUTS_MS: Readonly<Record<ThreadQueryName, number>> = {
+  decision: 1_000,
+  tap: 2_000,
+  recall: 2_000,
+  calls: 2_000,
+  /** A successor needs all of them, so the upgrade's own timeout applies. */
+  sockets: Number.POSITIVE_INFINITY,
+  redirected: 1_000,
+  end: 500,
+};
+const CONCURRENT_MAX = 64;
+
+export type ThreadQueryName = keyof ThreadQueries;
+
+export interface QueriedThread {
+  readonly queries: PendingQueries<ThreadQueryName>;
+  isDrained: boolean;
+}
+export type QueriedThreads = { readonly all: readonly QueriedThread[] };
+
+/** Undefined: the thread did not reply in time, or has too many pending queries. */
+export async function queryThread<Name extends ThreadQueryName>(
+  thread: QueriedThread,
+  name: Name,
+  ...[body]: Parameters<ThreadQueries[Name]>
+) {
+  const limits = { timeoutMs: TIMEOUTS_MS[name], concurrentMax: CONCURRENT_MAX };
+  const reply = await thread.queries.query(name, body, limits);
+  return reply.ok ? (reply.value.result as ReturnType<ThreadQueries[Name]>) : undefined;
+}
+
+/** `missing` counts the threads without a result. */
+export async function queryThreads<Name extends ThreadQueryName>(
+  threads: readonly QueriedThread[],
+  name: Name,
+  ...body: Parameters<ThreadQueries[Name]>
+) {
+  const results = await Promise.all(threads.map((thread) => queryThread(thread, name, ...body)));
+  const replies = results.filter((result) => result !== undefined);
+  return { replies, missing: threads.length - replies.length };
+}

@@ -1,0 +1,56 @@
+// A data thread's handlers of the main thread's queries (agent/control/supervisor/thread-queries.ts).
+
+import type { Query } from "#agent/base/pending-queries.ts";
+import type { ThreadQueries, ThreadQueryName } from "#agent/control/supervisor/thread-queries.ts";
+import type { ListeningThread } from "./listeners.ts";
+import type { Rebalancer } from "./rebalance.ts";
+
+type QueryDeps = ListeningThread & { readonly rebalancer: Rebalancer };
+
+/** They take a callback, so that a reply is sent in order with the thread's other messages. */
+type Handlers = {
+  readonly [Name in ThreadQueryName]: (
+    reply: (result: ReturnType<ThreadQueries[Name]>) => void,
+    ...body: Parameters<ThreadQueries[Name]>
+  ) => void;
+};
+
+export function queryHandler(deps: QueryDeps): (query: Query<ThreadQueryName>) => void {
+  const { logs, decisions, calls, rebalancer, sets, datagrams, names, send } = deps;
+  const readCalls = callReader(deps);
+  const handlers: Handlers = {
+    decision: (reply, id) => reply(decisions.find(id)),
+    tap: (reply, tap) => logs.withOutputs((outputs) => reply(outputs.read(tap))),
+    recall: (reply, query) => reply(logs.recorder.recall(query, decisions)),
+    calls: (reply) => reply(readCalls()),
+    redirected: (reply) => reply(calls.redirected.list()),
+    sockets(reply) {
+      rebalancer.pause();
+      reply([...sets.sockets, ...datagrams.sockets(), ...(names?.sockets() ?? [])]);
+    },
+    end(reply) {
+      names?.handOver();
+      reply(undefined);
+    },
+  };
+  return ({ name, requestId, body }) =>
+    handlers[name](
+      (result: unknown) => send({ type: "reply", name, requestId, result }),
+      body as never,
+    );
+}
+
+/** Bounds the scans of all open connections that operators' dry runs can cause. */
+const OPEN_SCAN_INTERVAL_MS = 60_000;
+
+/** An open connection counts as seen now, however long ago it began. */
+function callReader({ loop, plane }: QueryDeps) {
+  let scannedMs = loop.nowMs();
+  return () => {
+    if (loop.nowMs() - scannedMs >= OPEN_SCAN_INTERVAL_MS) {
+      scannedMs = loop.nowMs();
+      for (const connection of plane.context.open.all()) connection.recordOpen?.();
+    }
+    return plane.calls.read();
+  };
+}
