@@ -48,28 +48,23 @@ const group = (requests: number, failed = 0, ms = 20): Group => {
 };
 
 test.each<[string, Group, Group, unknown]>([
-  ["enough successful responses", group(900), group(100), { is: "go_on" }],
-  ["too few responses", group(900), group(99), { is: "pause", because: "few_requests" }],
-  [
-    "no old version to compare with",
-    group(0),
-    group(500),
-    { is: "pause", because: "few_requests" },
-  ],
-  ["slightly more failures", group(900), group(100, 5), { is: "pause", because: "doubt" }],
+  ["enough successful responses", group(900), group(100), { is: "promote" }],
+  ["too few responses", group(900), group(99), { is: "wait", because: "few_requests" }],
+  ["no old version to compare with", group(0), group(500), { is: "wait", because: "few_requests" }],
+  ["slightly more failures", group(900), group(100, 5), { is: "wait", because: "inconclusive" }],
   [
     "four failures of four, which is not significant",
     group(900),
     group(4, 4),
-    { is: "pause", because: "few_requests" },
+    { is: "wait", because: "few_requests" },
   ],
-  ["five failures of five", group(900), group(5, 5), { is: "return", because: "failures" }],
-  ["as many failures on both sides", group(900, 450), group(100, 50), { is: "go_on" }],
-  ["fewer failures", group(900, 450), group(100), { is: "go_on" }],
-  ["1.3 times the latency", group(900, 0, 23), group(100, 0, 30), { is: "go_on" }],
-  ["twice the latency", group(900), group(100, 0, 40), { is: "return", because: "latency" }],
-  ["a tenth of the latency", group(900), group(100, 0, 2), { is: "go_on" }],
-  ["latencies too small to compare", group(900, 0, 0.1), group(100, 0, 1.9), { is: "go_on" }],
+  ["five failures of five", group(900), group(5, 5), { is: "roll_back", because: "failures" }],
+  ["as many failures on both sides", group(900, 450), group(100, 50), { is: "promote" }],
+  ["fewer failures", group(900, 450), group(100), { is: "promote" }],
+  ["1.3 times the latency", group(900, 0, 23), group(100, 0, 30), { is: "promote" }],
+  ["twice the latency", group(900), group(100, 0, 40), { is: "roll_back", because: "latency" }],
+  ["a tenth of the latency", group(900), group(100, 0, 2), { is: "promote" }],
+  ["latencies too small to compare", group(900, 0, 0.1), group(100, 0, 1.9), { is: "promote" }],
 ])("the verdict on %s", (_what, before, now, expected) => {
   expect(evaluateCanary(before, now, 100)).toEqual(expected as ReturnType<typeof evaluateCanary>);
 });

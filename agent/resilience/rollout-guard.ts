@@ -76,7 +76,7 @@ export class RolloutGuard {
       before[i] = this.#since(COUNTER.before, i);
       now[i] = this.#since(COUNTER.now, i);
     }
-    if (evaluateCanary(before, now, 0).is === "return") this.#write(COUNTER.stopped, 1);
+    if (evaluateCanary(before, now, 0).is === "roll_back") this.#write(COUNTER.stopped, 1);
     else if (requestsOf(now) >= WINDOW_REQUESTS) this.#resetWindow();
   }
 

@@ -2,7 +2,14 @@
 // higher of two error rates: the same host's before the upgrade, and the other hosts' at the same
 // time. Neither a host that always had errors nor an app that fails everywhere then counts against
 // the new build.
+
 import type { HostTraffic, TrafficRow } from "#agent/api/session/upgrades.ts";
+import {
+  ASSUMED_BASELINE,
+  type CallCounts,
+  compareSamples,
+  DEFAULT_CRITERIA,
+} from "#agent/base/statistics/compare-samples.ts";
 
 export interface Comparison {
   readonly wave: readonly { readonly host: string; readonly services: readonly string[] }[];
@@ -12,17 +19,10 @@ export interface Comparison {
   readonly increasePercentMax: number;
 }
 
-interface Counts {
-  readonly calls: number;
-  readonly errors: number;
-}
-
-/** Fewer errors can be chance. */
-const ERRORS_MIN = 3;
 /** Fewer calls give no usable rate. */
 const CALLS_MIN = 20;
-/** Errors must also exceed the expected number by this many standard deviations (Poisson). */
-const DEVIATIONS = 3;
+/** Chance reaches it in 1 of 250 tests. A wave often has few calls, and is cheap to repeat. */
+const WAVE_CONFIDENCE = 7;
 
 /** Returns one sentence per regression. Empty if the wave is as healthy as before. */
 export const findRegressions = (comparison: Comparison): readonly string[] => [
@@ -41,7 +41,11 @@ function ownRegressions({ before, during, increasePercentMax }: Comparison): str
     const of = (host: string | undefined) => (other: TrafficRow) =>
       other.host === host && other.reporter === row.reporter && other.service === row.service;
     const references = [sum(before.rows, of(row.host)), sum(during.rows, of(undefined))];
-    const rise = regressionOf(row, references, increasePercentMax);
+    const rise = describeRegression(
+      { calls: row.calls, bad: row.errors },
+      references,
+      increasePercentMax,
+    );
     const calls = row.reporter === "source" ? "outbound calls" : "inbound calls";
     return rise === undefined ? [] : [`${row.host}: ${calls} to ${row.service}: ${rise}`];
   });
@@ -60,7 +64,7 @@ function clientRegressions({ wave, before, during, increasePercentMax }: Compari
       (row) => row.service === service && row.reporter === "destination" && row.host === undefined,
     );
     const references = [sum(before.rows, isCall), elsewhere];
-    const rise = regressionOf(sum(during.rows, isCall), references, increasePercentMax);
+    const rise = describeRegression(sum(during.rows, isCall), references, increasePercentMax);
     return rise === undefined ? [] : [`callers of ${service}: ${rise}`];
   });
 }
@@ -82,34 +86,37 @@ function hostsWithoutTraffic({ before, during }: Comparison): string[] {
   });
 }
 
-function regressionOf(
-  now: Counts,
-  references: readonly Counts[],
+function describeRegression(
+  during: CallCounts,
+  references: readonly CallCounts[],
   percentMax: number,
 ): string | undefined {
+  // A connection that was opened before the window can fail within it, so errors can exceed calls.
+  const now = { ...during, calls: Math.max(during.calls, during.bad) };
   const usable = references.filter(({ calls }) => calls >= CALLS_MIN);
   const reference = Math.max(0, ...usable.map(rateOf));
-  const expected = reference * now.calls;
-  const hasRisen =
-    now.errors >= ERRORS_MIN &&
-    rateOf(now) > reference + percentMax / 100 &&
-    now.errors > expected + DEVIATIONS * Math.sqrt(expected);
-  if (!hasRisen) return undefined;
-  const errors = `${Math.round(now.errors)} errors`;
+  const calls = usable.reduce((total, counts) => total + counts.calls, 0);
+  const baseline = calls === 0 ? ASSUMED_BASELINE : { calls, bad: reference * calls };
+  const criteria = {
+    ...DEFAULT_CRITERIA,
+    tolerance: percentMax / 100,
+    confidence: WAVE_CONFIDENCE,
+  };
+  if (compareSamples(baseline, now, criteria) !== "worse") return undefined;
+  const errors = `${Math.round(now.bad)} errors`;
   return `error rate rose from ${percent(reference)} to ${percent(rateOf(now))} (${errors})`;
 }
 
-/** A connection that was opened before the window can fail within it, so errors can exceed calls. */
-const rateOf = ({ calls, errors }: Counts): number => errors / Math.max(calls, errors, 1);
+const rateOf = ({ calls, bad }: CallCounts): number => bad / calls;
 
 const percent = (rate: number): string => `${(rate * 100).toFixed(1)}%`;
 
-function sum(rows: readonly TrafficRow[], isWanted: (row: TrafficRow) => boolean): Counts {
-  const counts = { calls: 0, errors: 0 };
+function sum(rows: readonly TrafficRow[], isWanted: (row: TrafficRow) => boolean): CallCounts {
+  const counts = { calls: 0, bad: 0 };
   for (const row of rows) {
     if (!isWanted(row)) continue;
     counts.calls += row.calls;
-    counts.errors += row.errors;
+    counts.bad += row.errors;
   }
   return counts;
 }

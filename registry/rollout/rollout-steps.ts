@@ -7,6 +7,7 @@ import { canonicalJson, readRollout, refOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { parseDuration } from "#agent/api/schema/duration.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { DEFAULT_CRITERIA } from "#agent/base/statistics/compare-samples.ts";
 import {
   evaluateCanary,
   FAILED,
@@ -94,15 +95,19 @@ export function advance(
   { nowMs, lastedMs, isComplete }: Moment,
 ): RolloutStatus | undefined {
   if (status.phase !== "running" && status.phase !== "paused") return undefined;
-  const verdict = verdictOn(spec, seen);
+  const duration = parseDuration(spec.stepDuration ?? "");
+  const isOver = lastedMs >= (duration.ok ? duration.value : STEP_MS);
+  const ongoing = verdictOn(spec, seen);
+  const hasEnough = ongoing.is === "promote" || ongoing.because === "inconclusive";
+  const isDue = status.phase === "running" && isOver && isComplete && hasEnough;
+  // A step ends only once, so that check needs less evidence than the ongoing one.
+  const verdict = isDue ? evaluateCanary(seen.before, seen.now, 0, DEFAULT_CRITERIA) : ongoing;
   const reason = rollbackReason(verdict, seen);
   if (reason !== undefined)
     return rolledBack(status, nowMs, `${reason} at ${status.weight} %: ${figuresOf(seen)}`);
-  const duration = parseDuration(spec.stepDuration ?? "");
-  const isOver = lastedMs >= (duration.ok ? duration.value : STEP_MS);
-  if (status.phase === "paused" || !isOver || !isComplete || verdict.is === "pause")
-    return undefined;
-  return atStep(spec, status.step + 1, nowMs, status);
+  return isDue && ongoing.is === "promote"
+    ? atStep(spec, status.step + 1, nowMs, status)
+    : undefined;
 }
 
 const ROLLBACK_REASONS = {
@@ -112,7 +117,7 @@ const ROLLBACK_REASONS = {
 };
 
 function rollbackReason(verdict: Verdict, { stoppedAt }: RolloutCounts): string | undefined {
-  if (verdict.is === "return") return ROLLBACK_REASONS[verdict.because];
+  if (verdict.is === "roll_back") return ROLLBACK_REASONS[verdict.because];
   return stoppedAt && `the agent of ${stoppedAt} measured worse results than for the old version`;
 }
 
@@ -134,8 +139,8 @@ export function waitsFor(
 ): string | undefined {
   if (phase !== "running") return undefined;
   const verdict = verdictOn(spec, seen);
-  if (verdict.is === "go_on") return "the end of its step";
-  if (verdict.is === "pause" && verdict.because === "doubt") return "a clearer difference";
+  if (verdict.is === "promote") return "the end of its step";
+  if (verdict.is === "wait" && verdict.because === "inconclusive") return "a clearer difference";
   if (seen.agents === 0) return "requests: no agent has reported any";
   const { stepRequests = STEP_REQUESTS } = spec;
   const requestCount = requestsOf(seen.now);
@@ -146,7 +151,7 @@ export function waitsFor(
 /** Either the recent counts or the totals since the step began can trigger a rollback. */
 function verdictOn({ stepRequests = STEP_REQUESTS }: RolloutSpec, seen: RolloutCounts): Verdict {
   const recent = evaluateCanary(seen.recent.before, seen.recent.now, 0);
-  return recent.is === "return" ? recent : evaluateCanary(seen.before, seen.now, stepRequests);
+  return recent.is === "roll_back" ? recent : evaluateCanary(seen.before, seen.now, stepRequests);
 }
 
 /** Applies an operator's command. The error states why it is not possible. */

@@ -1,18 +1,18 @@
 // Finds the outcomes that a staged change has made more frequent. A rise is harm if it is large,
 // is unlikely by chance, persists, and is absent on the hosts without the change. Pure.
+
 import { OUTCOME } from "#agent/api/staging/stage-report.ts";
+import {
+  type CallCounts,
+  CONFIDENCE,
+  compareSamples,
+  DEFAULT_CRITERIA,
+} from "#agent/base/statistics/compare-samples.ts";
 import { isError, type Period, type Sample, type Samples } from "./samples.ts";
 
-/**
- * The least G statistic. Chance reaches 20 in 4 of a million tests, and one change causes up to a
- * few thousand correlated tests.
- */
-export const CERTAIN = 20;
-/** Chance reaches it in 8 of 10,000 tests. */
-export const LIKELY = 10;
 /** For each class of outcome: the least rise of its share, and the least number of samples with it. */
 const LEAST = {
-  error: { rise: 0.01, samples: 3 },
+  error: { rise: DEFAULT_CRITERIA.tolerance, samples: 3 },
   slow: { rise: 0.2, samples: 5 },
   moved: { rise: 0.3, samples: 3 },
 };
@@ -49,7 +49,7 @@ export function findHarm({ exposed, controls }: Samples, gMin: number): Iterator
 
 /**
  * The persistent rises of errors that chance would cause in less than `risk` of all changes. It is for
- * a single evaluation, so with few edges it needs fewer calls than CERTAIN does. Slowness is left out,
+ * a single evaluation, so with few edges it needs fewer calls than CONFIDENCE.certain does. Slowness is left out,
  * because one stall of a machine delays many requests.
  */
 export function findErrors(samples: Samples, risk: number): Harm[] {
@@ -58,7 +58,7 @@ export function findErrors(samples: Samples, risk: number): Harm[] {
     .map((some) => sum(some, ({ now }) => Object.keys(now.outcomes).filter(isError).length))
     .reduce((total, count) => total + Math.min(count, TESTS_PER_HOST_MAX), 0);
   // Bonferroni's correction. From G = 3 on, the one-sided tail is below exp(-G/2) / 5.
-  const gMin = Math.min(CERTAIN, Math.max(3, 2 * Math.log(tests / (5 * risk))));
+  const gMin = Math.min(CONFIDENCE.certain, Math.max(3, 2 * Math.log(tests / (5 * risk))));
   return [...findHarm(samples, gMin)].filter((one) => one.isPersistent && isError(one.outcome));
 }
 
@@ -73,7 +73,13 @@ function harmOf(
   const countOf = ({ outcomes, calls }: Period) => Math.min(calls, outcomes[outcome]?.[0] ?? 0);
   const { share, usual, rise, calls, earlier } = compare(group, countOf);
   const allowed = isMove ? Math.max(...group.map(({ mayMove }) => mayMove)) : 0;
-  if (!(rise >= least.rise + allowed)) return undefined;
+  // `isPersistent` takes the place of `badMin`.
+  const criteria = { ...DEFAULT_CRITERIA, tolerance: least.rise + allowed, badMin: 0 };
+  const isWorse = (reference: CallCounts, confidence: number): boolean =>
+    compareSamples(reference, { calls, bad: share * calls }, { ...criteria, confidence }) ===
+    "worse";
+  const baseline = { calls: earlier, bad: usual * earlier };
+  if (!isWorse(baseline, 0)) return undefined;
   // An error that only replaces another one is no harm.
   if (isError(outcome) && compare(group, ({ errors }) => errors).rise < rise / 2) return undefined;
   const seen = group.filter(({ now }) => countOf(now) > 0);
@@ -91,14 +97,12 @@ function harmOf(
       one.caller === seen[0].caller,
   );
   const wide = earlier + sum(twins, ({ before, now }) => before.calls + now.calls);
-  const found = usual * earlier + sum(twins, ({ before, now }) => countOf(before) + countOf(now));
-  const g = Math.max(
-    gOf(share, calls, usual, earlier),
-    gOf(share, calls, Math.max(usual, found / wide), wide),
-  );
+  const found = baseline.bad + sum(twins, ({ before, now }) => countOf(before) + countOf(now));
   // A few calls are enough if most of them fail, and none failed before.
   const isOutage = isError(outcome) && share >= 0.5 && usual === 0;
-  if (g < (isOutage ? Math.min(gMin, LIKELY) : gMin)) return undefined;
+  const confidence = isOutage ? Math.min(gMin, CONFIDENCE.likely) : gMin;
+  const widened = { calls: wide, bad: Math.max(usual * wide, found) };
+  if (!isWorse(baseline, confidence) && !isWorse(widened, confidence)) return undefined;
   const hosts = [...new Set(seen.map(({ host }) => host))];
   const callers = seen.map(({ caller }) => caller.replace(/^.*\/ns\/(.*)\/sa\//, "$1/"));
   const rateOf = (period: "before" | "now") =>
@@ -124,16 +128,6 @@ function compare(group: readonly Sample[], countOf: (period: Period) => number) 
   const share = sum(group, ({ now }) => countOf(now)) / calls;
   return { calls, earlier, share, usual, rise: share - usual };
 }
-
-/** The one-sided G-test of two proportions (Sokal and Rohlf, Biometry, chapter 17). */
-function gOf(share: number, calls: number, usual: number, earlier: number): number {
-  if (share <= usual) return 0;
-  const both = (share * calls + usual * earlier) / (calls + earlier);
-  return 2 * (calls * divergence(share, both) + earlier * divergence(usual, both));
-}
-
-const term = (p: number, q: number): number => (p > 0 ? p * Math.log(p / q) : 0);
-const divergence = (p: number, q: number): number => term(p, q) + term(1 - p, 1 - q);
 
 const sum = (group: readonly Sample[], of: (one: Sample) => number): number =>
   group.reduce((total, one) => total + of(one), 0);

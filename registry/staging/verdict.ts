@@ -1,6 +1,7 @@
 // Decides whether a staged change waits, proceeds or is reverted. Pure.
+import { CONFIDENCE } from "#agent/base/statistics/compare-samples.ts";
 import type { StageChecks, StagedRecord } from "#registry/store/store.ts";
-import { CERTAIN, findErrors, findHarm, type Harm, LIKELY, listed } from "./harm.ts";
+import { findErrors, findHarm, type Harm, listed } from "./harm.ts";
 import type { HostReport } from "./reports.ts";
 import { type Samples, samplesOf } from "./samples.ts";
 
@@ -46,7 +47,8 @@ export function verdictOf(
   const { checks, awaited, stageMs } = staged;
   const stage = staged.phase === "watching" ? "all" : "canary";
   const samples = samplesOf(staged, reports);
-  const harm = findHarm(samples, CERTAIN).filter(({ isPersistent }) => isPersistent);
+  // One change causes up to a few thousand correlated tests.
+  const harm = findHarm(samples, CONFIDENCE.certain).filter(({ isPersistent }) => isPersistent);
   const rejections = reports.flatMap(({ host, rejection }) =>
     rejection === undefined ? [] : `the agent of ${host} rejected the change: ${rejection}`,
   );
@@ -60,7 +62,7 @@ export function verdictOf(
   if (!isStageOver(staged, silent.length, elapsedMs)) return { is: "wait" };
   if (stage === "canary") return { is: "proceed", notes: [] };
   const [doubt] = findErrors(samples, RISK.warning);
-  const isSuspicious = doubt !== undefined || findHarm(samples, LIKELY).some(() => true);
+  const isSuspicious = doubt !== undefined || findHarm(samples, CONFIDENCE.likely).some(() => true);
   if (isSuspicious && elapsedMs < 2 * stageMs) return { is: "wait" };
   const found =
     reasons.length > 0 ? reasons : textsOf(findErrors(samples, RISK.revert)).slice(0, REASONS_MAX);
@@ -99,7 +101,7 @@ function isCorroborated({ exposed, controls }: Samples, checks: StageChecks): bo
     const at = (end: string, samples = exposed) => {
       const some = samples.filter(({ host, reporter }) => host !== excluded && reporter === end);
       const others = controls.filter(({ host }) => host !== excluded);
-      return findHarm({ exposed: some, controls: others }, LIKELY).filter(
+      return findHarm({ exposed: some, controls: others }, CONFIDENCE.likely).filter(
         (one) => one.isPersistent,
       );
     };

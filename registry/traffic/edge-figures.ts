@@ -1,11 +1,13 @@
 // Converts an edge's sums to figures for display: rates, percentiles, health, and a description of
 // its problem.
+
 import {
   type FailedResponse,
   type Figures,
   type Health,
   HISTOGRAM_BOUNDS,
 } from "#agent/api/session/edges.ts";
+import { histogramQuantile } from "#agent/base/statistics/quantile.ts";
 import { FIELD } from "./edge-record.ts";
 
 /**
@@ -66,27 +68,9 @@ export function refusedRatioOf(sum: Float64Array): number | undefined {
   return all < EPSILON ? undefined : Math.min(1, at(sum, FIELD.refused) / all);
 }
 
-/**
- * A latency quantile in milliseconds, interpolated within its bucket like Prometheus'
- * histogram_quantile. Capped at the last bound.
- */
-export function quantileOf(sum: Float64Array, q: number): number | undefined {
-  let all = 0;
-  for (let i = 0; i <= HISTOGRAM_BOUNDS.length; i++) all += at(sum, FIELD.latencies + i);
-  if (all < EPSILON) return undefined;
-  const rank = q * all;
-  let below = 0;
-  let lower = 0;
-  for (const [i, upper] of HISTOGRAM_BOUNDS.entries()) {
-    const inside = at(sum, FIELD.latencies + i);
-    if (inside > 0 && below + inside >= rank) {
-      return lower + ((upper - lower) * (rank - below)) / inside;
-    }
-    below += inside;
-    lower = upper;
-  }
-  return lower;
-}
+/** A latency quantile in milliseconds. */
+export const quantileOf = (sum: Float64Array, q: number): number | undefined =>
+  histogramQuantile(HISTOGRAM_BOUNDS, sum.subarray(FIELD.latencies), q);
 
 export function healthOf(sum: Float64Array): Health {
   if (isIdle(sum)) return "idle";

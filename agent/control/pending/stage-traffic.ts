@@ -1,5 +1,6 @@
 // Counts the traffic that a staged change can affect, for each stage, from the agent's metrics. The
 // servers compare the counts (registry/staging/harm.ts).
+
 import { GRPC_AS_HTTP, HISTOGRAM_BOUNDS, UNKNOWN } from "#agent/api/session/edges.ts";
 import {
   type ChangeScope,
@@ -13,6 +14,7 @@ import {
   type StageEdge,
 } from "#agent/api/staging/stage-report.ts";
 import type { Stage } from "#agent/api/staging/staged-change.ts";
+import { histogramQuantile } from "#agent/base/statistics/quantile.ts";
 import { isOverflow, isTagged, type SeriesLabels } from "#agent/observe/metrics/series.ts";
 import type { GrownSeries } from "#agent/observe/metrics/series-growth.ts";
 
@@ -152,10 +154,6 @@ function addInto(totals: number[], counts: readonly number[]): void {
 
 /** The upper bound of the bucket with the 90th percentile. */
 function p90Of(latencies: readonly number[]): number {
-  let left = 0.9 * sum(latencies);
-  for (const [at, bound] of HISTOGRAM_BOUNDS.entries()) {
-    left -= latencies[at] ?? 0;
-    if (left <= 0) return bound;
-  }
-  return Number.POSITIVE_INFINITY;
+  const ms = histogramQuantile(HISTOGRAM_BOUNDS, latencies, 0.9) ?? 0;
+  return HISTOGRAM_BOUNDS.find((bound) => bound >= ms) ?? ms;
 }

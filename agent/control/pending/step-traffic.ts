@@ -1,15 +1,12 @@
 // Evaluates a step of `meshctl adopt` against real traffic, using the agent's counters. This covers
-// clients without an agent, which no probe can simulate.
+// clients without an agent, which no probe can simulate. The agent saw none of it before the step.
+
 import type { PendingStep } from "#agent/api/session/adoption.ts";
 import { type EdgeSample, UNKNOWN } from "#agent/api/session/edges.ts";
+import { ASSUMED_BASELINE, compareSamples } from "#agent/base/statistics/compare-samples.ts";
 import { EdgeSummary } from "#agent/observe/metrics/edges.ts";
 import type { TableView } from "#agent/observe/metrics/prometheus.ts";
 import type { SeriesAnnouncement } from "#agent/observe/metrics/series.ts";
-
-/**
- * A step is undone if one client has at least this many failures, and they are most of its calls.
- */
-const FAILURES_MIN = 3;
 
 export class StepTraffic {
   readonly #step: PendingStep;
@@ -39,12 +36,15 @@ export class StepTraffic {
     const denied = this.#deniedConnections + this.#deniedOthers() - this.#deniedBefore;
     const refusal = `the policy refused ${denied} calls that were served before: the agent's log names the callers`;
     const failing = [...this.#edges].filter(
-      ([, { calls, failures }]) => failures >= FAILURES_MIN && failures * 2 > calls,
+      ([, { calls, failures }]) =>
+        compareSamples(ASSUMED_BASELINE, { calls: Math.max(calls, failures), bad: failures }) ===
+        "worse",
     );
     return [
       ...(denied > 0 ? [refusal] : []),
       ...failing.map(
-        ([name, { calls, failures }]) => `${failures} of ${calls} calls ${name} failed`,
+        ([name, { calls, failures }]) =>
+          `${failures} of ${calls} calls ${name} failed (use --ignore-traffic if that is usual)`,
       ),
     ];
   }

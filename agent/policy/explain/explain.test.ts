@@ -224,7 +224,7 @@ describe("the first failing clause and the suggested edit", () => {
 
   test("for an opaque connection, the clause that needs HTTP is named", () => {
     const found = explain(workloadWith(ONLY_PAGE), PORT, explainQuery(PAGE, OPAQUE));
-    expect(found.steps[1]?.rules[0]?.clauses[0]?.actual).toBe(OPAQUE);
+    expect(found.steps[1]?.rules[0]?.clauses[0]?.actual).toBe("no HTTP");
     expect(found.admit[0]?.value).toEqual({
       from: [{ source: { principals: ["lab/ns/default/sa/productpage"] } }],
       to: [{ operation: { ports: ["9080"] } }],

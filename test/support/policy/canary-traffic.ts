@@ -42,7 +42,7 @@ export function stoppedAfter(
     if (!isNew) continue;
     requests++;
     if (hasFailed) failed++;
-    if (evaluateCanary(before, now, 0).is === "return") return { requests, failed };
+    if (evaluateCanary(before, now, 0).is === "roll_back") return { requests, failed };
     if (requests % REQUESTS_KEPT === 0) groups = [noRequests(), noRequests()];
   }
   return undefined;
