@@ -1,4 +1,5 @@
 // Admin API routes for the OpenID provider, its role bindings and user sessions.
+
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import {
@@ -26,7 +27,6 @@ import { isSafeUrl } from "./provider-fetch.ts";
 import {
   haveSameSubjects,
   isLoginSecret,
-  NO_CHANGE,
   type Provider,
   type SessionStore,
 } from "./session-store.ts";
@@ -94,7 +94,6 @@ export function oidcRoutes(deps: OidcRoutesDeps) {
         if (removeSecrets.length === 0) return err("none");
         const actions = ["remove the OpenID provider with its bindings and sessions"];
         return ok({
-          ...NO_CHANGE,
           removeSecrets,
           user: c.get("operator"),
           actions,
@@ -140,7 +139,6 @@ async function setProvider(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promi
     const ended =
       before && haveSameSubjects(before, wanted) ? [] : userSessions.sessionsIn(secrets);
     return ok({
-      ...NO_CHANGE,
       putSecrets: [userSessions.sealProvider(provider)],
       removeSecrets: ended.map(({ key }) => key),
       user: c.get("operator"),
@@ -175,7 +173,6 @@ async function bind(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promise<Resp
       const verb =
         roles.length === 0 ? `unbind ${subject}` : `bind ${subject} to ${roles.join(", ")}`;
       return ok({
-        ...NO_CHANGE,
         putSecrets: [userSessions.sealProvider({ ...before, bindings })],
         user: c.get("operator"),
         actions: [old === undefined ? verb : `${verb} (was ${old.join(", ")})`],
@@ -221,7 +218,6 @@ async function endSessions(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promi
     if (!name.startsWith("oidc:") || ended.length + removeTokens.length + made.length === 0)
       return err("not_found");
     return ok({
-      ...NO_CHANGE,
       removeTokens,
       removeSecrets: ended.map(({ key }) => key),
       user: c.get("operator"),

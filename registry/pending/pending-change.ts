@@ -2,6 +2,7 @@
 // resources are stored outside the configuration and overlay it. They enter the configuration only
 // at the commit, so an undo deletes no resource and overwrites no operator's edit. Pure: Mesh
 // computes each change inside its transaction.
+
 import { titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { PendingUnit } from "#agent/api/staging/stage-report.ts";
@@ -15,11 +16,11 @@ import {
   type MeshState,
   type PendingRecord,
   type ResourceKey,
-  type StagedRows,
   type StoredResource,
+  type TableChanges,
 } from "#registry/store/store.ts";
 
-export interface StepChange extends StagedRows {
+export interface StepChange extends TableChanges<"staged"> {
   readonly put: readonly ResourceDocument[];
   readonly remove: readonly ResourceKey[];
   readonly putHosts: readonly HostRecord[];

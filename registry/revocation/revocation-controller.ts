@@ -6,6 +6,7 @@ import {
   HOUR_MS,
   LINES_PER_MESSAGE_MAX,
   type Revocation,
+  revocationKey,
   statementOf,
 } from "#agent/api/session/revocations.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
@@ -24,7 +25,6 @@ import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import { isBefore } from "#registry/store/rollback.ts";
 import type { MeshState, Position } from "#registry/store/store.ts";
-import { revocationKey } from "./ended-identities.ts";
 import { restoreRevocations } from "./revocation-changes.ts";
 
 /** Removing this secret replaces the key, all signatures and the gossip key. */
@@ -197,10 +197,9 @@ export class RevocationController {
         `${name} cannot be decrypted: restore ca/ and the store from the same backup`,
       );
     const putSecrets = [{ name, sealed: cipher.seal(name, text) }];
-    const rest = { putOperators: [], removeOperators: [], removeTokens: [], actions: [] };
     await mesh.changeAccess((access) =>
       sealedIn(access, name) === before
-        ? ok({ ...rest, putSecrets, user: USER, atMs: clock.wallMs() })
+        ? ok({ actions: [], putSecrets, user: USER, atMs: clock.wallMs() })
         : err("changed"),
     );
   }
