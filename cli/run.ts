@@ -31,6 +31,7 @@ import { addReconnect } from "./commands/host/reconnect.ts";
 import { addRedirect } from "./commands/host/redirect.ts";
 import { addRenew } from "./commands/host/renew.ts";
 import { addUpgrade } from "./commands/host/upgrade.ts";
+import { addLicenses } from "./commands/licenses.ts";
 import { addDashboard } from "./commands/observe/dashboard.ts";
 import { addEdges } from "./commands/observe/edges.ts";
 import { addExplain } from "./commands/observe/explain.ts";
@@ -107,7 +108,7 @@ const GROUPS: CommandGroups = {
   "Observe traffic": [addDashboard, addStat, addEdges, addTop, addTap, addLogs],
   Troubleshoot: [addStatus, addCheck, addExplain, addConfig],
   "Operate the mesh": [addAuth, addHost, addCa, addUpgrade, addAgent, addContainers],
-  Other: [addVersion, addCompletion],
+  Other: [addVersion, addLicenses, addCompletion],
 };
 
 /** `args` are the arguments after `meshctl`. Resolves to the exit code. */
