@@ -45,7 +45,13 @@ import {
 } from "./request/traffic-plan.ts";
 import type { RequestContext } from "./request-context.ts";
 import { type ResponseSink, ResponseWriter } from "./response-writer.ts";
-import type { FilteredExchange, StreamFilter } from "./stream-filter.ts";
+import type {
+  FilteredExchange,
+  RequestReceiver,
+  ResponseReceiver,
+  StreamFilter,
+} from "./stream-filter.ts";
+import { NO_FILTERS } from "./stream-filter.ts";
 import { isForwardableStatus, isValidUpgrade, type Upgrade } from "./tunnel.ts";
 
 /** When a request without a response counts in `ironmesh_request_stalls_total`. */
@@ -88,7 +94,9 @@ export interface Downstream extends Requester, ResponseSink {
   runProtected(task: () => void): void;
 }
 
-export class Exchange implements Due, UpstreamListener, FilteredExchange {
+export class Exchange
+  implements Due, UpstreamListener, FilteredExchange, RequestReceiver, ResponseReceiver
+{
   readonly #context: RequestContext;
   /**
    * Only ever moved earlier, and left set between requests. When it fires, the handler checks what
@@ -105,8 +113,11 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
   plan: ForwardPlan | undefined;
   /** Set if the request was paused and goes through the filter chain again. */
   paused: PausedRequest | undefined;
-  /** If it is set, the request's body and the whole response pass through it. */
-  filter: StreamFilter | undefined;
+  /** The request's body passes them from first to last, and the response in reverse. */
+  filters = NO_FILTERS;
+  /** The first step of each direction. Without filters, it is also the last. */
+  #toUpstream: RequestReceiver = this;
+  #toClient: ResponseReceiver = this;
   /** Scans the body that the upstream gets. With a filter, that is not the client's. */
   #sentBody = this.requestBody;
   #filteredBody: BodyReader | undefined;
@@ -172,7 +183,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
    * alive.
    */
   leave(): void {
-    if (this.filter !== undefined) this.#closeFilter(this.filter);
+    if (this.#isFiltered) this.#closeFilters();
     this.#downstream = undefined;
     this.#headDueMs = NEVER;
     this.pace.end();
@@ -271,7 +282,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
   reply(reply: LocalReply, head?: RequestHead): void {
     if (reply.status >= 400 || reply.grpcStatus) this.line = head ? lineOfHead(head) : {};
     this.#ignoreRest();
-    if (this.filter !== undefined) {
+    if (this.#isFiltered) {
       this.interrupt(reply);
       return;
     }
@@ -305,14 +316,23 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
     limit: number,
   ): void {
     const { sender, headView } = this.#context;
-    const { filter } = this;
-    if (filter !== undefined && !this.#beginFiltered(filter, head)) return;
-    this.upgrade = head.isUpgrade ? (filter?.authorized ?? storedView(headView)) : undefined;
+    let fields = this.#isFiltered ? this.#filterHead(head, identityFields) : identityFields;
+    if (fields === undefined) {
+      this.connection.refuse(FAILURES.head_too_long);
+      return;
+    }
+    this.upgrade = head.isUpgrade
+      ? (this.filters.find(({ authorized }) => authorized)?.authorized ?? storedView(headView))
+      : undefined;
     this.attempts.readHead(plan, head, this.connection.from);
     const room = headEnd === end && head.bytes === bytes ? limit : 0; // a filter may have moved it
-    const { web } = this.grpc;
-    const fields = web === undefined ? identityFields : web.fieldsWith(identityFields, head);
-    const until = web?.isText === true || filter !== undefined ? headEnd : stop; // its body is re-encoded
+    // The translation comes last, because routes and plug-ins see and change the client's request.
+    if (this.grpc.web !== undefined) {
+      this.filters = [...this.filters, this.grpc.web];
+      fields = this.grpc.web.onForward(head, fields);
+    }
+    if (this.#isFiltered) this.#beginFilteredBody(head);
+    const until = this.#isFiltered ? headEnd : stop; // filters re-encode the body
     const all = this.grpc.isGrpc ? this.grpc.fieldsWithTimeout(fields, head, plan) : fields;
     const cut = sender.writeRequest(head, all, plan, bytes, headEnd, until, room, this.trace);
     if (cut < 0) {
@@ -338,7 +358,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
     // The exchange may have finished by now, and may even be back in the pool.
     if (this.plan !== plan || this.state === "over" || this.state === "responding") return;
     this.#send(sender.bytes, sender.start, sender.end);
-    if (cut < stop || this.filter !== undefined) this.sendBody(bytes, cut, stop);
+    if (cut < stop || this.#isFiltered) this.sendBody(bytes, cut, stop);
     if (this.plan !== plan) return;
     this.arm(Math.min(this.dueMs, this.#context.streamIdleDeadline(this.startMs)));
   }
@@ -365,24 +385,16 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
 
   /** Forwards further body bytes, which requestBody has already scanned. */
   sendBody(bytes: Uint8Array, start: number, end: number): void {
-    const { filter } = this;
-    if (filter === undefined) this.#encodeBody(bytes, start, end);
-    else {
-      filter.onRequestBody(bytes, start, end);
-      filter.flush();
-    }
+    const { filters } = this;
+    this.#toUpstream.onRequestBody(bytes, start, end);
+    this.#flush(filters);
     if (this.isUploading && this.isRequestSent) this.#onUploadSent();
   }
 
-  #encodeBody(bytes: Uint8Array, start: number, end: number): void {
-    const { web } = this.grpc;
-    if (web?.isText !== true) {
-      this.#send(bytes, start, end);
-      return;
-    }
-    const content = web.takeRequest(this.#sentBody.isDone);
-    if (content === undefined) this.giveUp(FAILURES.no_base64);
-    else this.#send(content, 0, content.length);
+  onRequestBody(bytes: Uint8Array, start: number, end: number): void {
+    if (this.#isFiltered && this.#sentBody.scan(bytes, start, end) < NEED_MORE)
+      this.giveUp(FAILURES.plugin_invalid_message);
+    else this.#send(bytes, start, end);
   }
 
   #send(bytes: Uint8Array, start: number, end: number): void {
@@ -456,13 +468,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
    * response, and nothing followed. Returns false if the response was discarded, for example for a
    * retry.
    */
-  forwardResponse(
-    bytes: Uint8Array,
-    headEnd: number,
-    stop: number,
-    limit: number,
-    isReusable: boolean,
-  ): boolean {
+  forwardResponse(stop: number, limit: number, isReusable: boolean): boolean {
     const head = this.#context.responseHead;
     this.grpc.onResponseHead(head);
     if (head.status === UNAUTHORIZED && offersLogin(head)) this.isLogin = true;
@@ -480,13 +486,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
       if (this.#context.deps.accessLog.readsResponses) this.entry.keepResponse(head);
     }
     if (!this.isRequestSent) this.#onEarlyResponse(head);
-    const plan = this.#responseFields(head);
-    const { web } = this.grpc;
-    const sent =
-      web?.isTranslated === true
-        ? this.#sendHead(head, web.responsePlan(head, plan), bytes, headEnd, headEnd, 0)
-        : this.#sendHead(head, plan, bytes, headEnd, stop, limit);
-    if (sent < 0) {
+    if (!this.#toClient.onResponseHead(head, this.#responseFields(head), stop, limit)) {
       this.onInvalidResponse();
       return false;
     }
@@ -496,13 +496,8 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
     this.state = "responding";
     this.pace.end();
     this.status = head.status;
-    this.responseBytes += sent;
-    if (web?.isTranslated === true) this.#sendTranslated(web.takeResponse());
     this.#countMessages();
-    const { filter } = this;
-    if (filter === undefined) return true;
-    filter.flush();
-    return this.filter === filter;
+    return this.#flush(this.filters);
   }
 
   #onEarlyResponse(head: ResponseHead): void {
@@ -511,7 +506,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
     // A gRPC status ends the call in both directions.
     if (this.grpc.isGrpc || this.upgrade !== undefined) return;
     // For this client, only a close ends a chunked response. A filter can make any response chunked.
-    if (this.response.isHttp10 && (head.isChunked || this.filter !== undefined)) return;
+    if (this.response.isHttp10 && (head.isChunked || this.#isFiltered)) return;
     this.isFullDuplex = true;
     const { from } = this.connection;
     from.enableFullDuplex?.();
@@ -520,21 +515,26 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
       this.response.keepsAlive = false;
   }
 
-  /** See ResponseWriter.sendHead(). A filter counts the bytes when it sends them. */
-  #sendHead(
+  /** The end of the response's path. */
+  onResponseHead(
     head: ResponseHead,
     plan: FieldPlan | undefined,
-    bytes: Uint8Array,
-    headEnd: number,
     stop: number,
     limit: number,
-  ): number {
-    const { filter } = this;
-    if (filter === undefined)
-      return this.response.sendHead(head, plan, bytes, headEnd, stop, limit);
-    filter.onResponseHead(head, plan);
-    filter.onResponseBody(bytes, headEnd, stop);
-    return 0;
+  ): boolean {
+    const sent = this.response.sendHead(head, plan, head.bytes, head.headEnd, stop, limit);
+    if (sent >= 0) this.responseBytes += sent;
+    return sent >= 0;
+  }
+
+  onResponseBody(bytes: Uint8Array, start: number, end: number): void {
+    this.responseBytes += end - start;
+    this.response.sendBody(bytes, start, end);
+  }
+
+  onResponseEnd(): void {
+    this.#finish();
+    this.connection.responseDone();
   }
 
   /** Returns the header edits of the route, followed by those of the filters and the affinity cookie. */
@@ -549,19 +549,6 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
     return newCookie === undefined ? filtered : withField(filtered, newCookie);
   }
 
-  /** Sends bytes of a re-encoded response body. */
-  #sendTranslated(bytes: Uint8Array): void {
-    if (bytes.length > 0) this.#sendResponseBody(bytes, 0, bytes.length);
-  }
-
-  #sendResponseBody(bytes: Uint8Array, start: number, end: number): void {
-    if (this.filter !== undefined) this.filter.onResponseBody(bytes, start, end);
-    else {
-      this.responseBytes += end - start;
-      this.response.sendBody(bytes, start, end);
-    }
-  }
-
   #responseInfo(status: number): ResponseInfo {
     const { flags, details, attempts } = this;
     const afterMs = this.#context.nowMs() - this.startMs;
@@ -571,10 +558,8 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
 
   forwardBody(bytes: Uint8Array, start: number, end: number): void {
     this.#countMessages();
-    const { web } = this.grpc;
-    if (web?.isTranslated === true) this.#sendTranslated(web.takeResponse());
-    else this.#sendResponseBody(bytes, start, end);
-    this.filter?.flush();
+    this.#toClient.onResponseBody(bytes, start, end);
+    this.#flush(this.filters);
   }
 
   /** Counts gRPC messages as they pass, because a stream may last for days. */
@@ -587,15 +572,11 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
       this.isUploading = true;
       return;
     }
-    const { web } = this.grpc;
-    if (web?.isTranslated === true) this.#sendTranslated(web.takeEnd());
     this.attempts.drop(isReusable && this.isRequestSent, true);
-    const { filter } = this;
-    if (filter === undefined) this.complete();
-    else {
-      filter.onResponseEnd();
-      this.#awaitFilter(filter);
-    }
+    const { filters } = this;
+    if (this.#isFiltered) this.#awaitFilters();
+    this.#toClient.onResponseEnd();
+    this.#flush(filters);
   }
 
   onInvalidResponse(): void {
@@ -621,11 +602,14 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
     this.status = 101;
     this.state = "responding";
     const head = this.#context.responseHead;
-    const edits = this.#responseFields(head);
-    const fields = this.filter === undefined ? edits : this.filter.onUpgrade(head, edits);
-    if (fields !== undefined && "is" in fields) {
-      this.interrupt(fields);
-      return;
+    let fields = this.#responseFields(head);
+    for (const filter of this.filters.toReversed()) {
+      const edited = filter.onUpgrade?.(head, fields) ?? fields;
+      if (edited !== undefined && "is" in edited) {
+        this.interrupt(edited);
+        return;
+      }
+      fields = edited;
     }
     this.timing?.reportTo(this.connection.from);
     this.attempts.handOver();
@@ -649,29 +633,52 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
     this.attempts.resumeResponse();
   }
 
-  // ---- the stream filter
+  // ---- stream filters
 
-  /** Reads the head again, because the filter may have changed it. Returns false after a reply. */
-  #beginFiltered(filter: StreamFilter, head: RequestHead): boolean {
-    if (!filter.onForward(this, head)) {
-      this.connection.refuse(FAILURES.head_too_long);
-      return false;
-    }
+  get #isFiltered(): boolean {
+    return this.filters !== NO_FILTERS;
+  }
+
+  get #isResponseHeld(): boolean {
+    return this.filters.some((filter) => filter.holdsResponseHead);
+  }
+
+  /** See StreamFilter.onForward(). Reads the head again, because the filters may have changed it. */
+  #filterHead(head: RequestHead, given: Uint8Array): Uint8Array | undefined {
+    let fields: Uint8Array | undefined = given;
+    for (const filter of this.filters) fields &&= filter.onForward(head, fields);
     this.isHead = head.isHead;
     this.isIdempotent = isIdempotent(head.method);
     this.isLogin = requestsLogin(head);
+    this.grpc.begin(head, this.requestBody, this.grpc.web !== undefined);
+    return fields;
+  }
+
+  #beginFilteredBody(head: RequestHead): void {
+    this.#linkFilters();
     this.requestBody.watcher = undefined;
     this.#filteredBody ??= new BodyReader();
     this.#sentBody = this.#filteredBody;
     this.#sentBody.begin(head);
-    this.grpc.begin(head, this.#sentBody, this.grpc.web !== undefined);
-    return true;
+    this.grpc.watchRequest(this.#sentBody);
   }
 
-  sendFilteredBody(bytes: Uint8Array, start: number, end: number): void {
-    if (this.#sentBody.scan(bytes, start, end) < NEED_MORE)
-      this.giveUp(FAILURES.plugin_invalid_message);
-    else this.#encodeBody(bytes, start, end);
+  #linkFilters(): void {
+    this.#toUpstream = this.filters[0] ?? this;
+    this.#toClient = this;
+    let next = 1;
+    for (const filter of this.filters) {
+      filter.exchange = this;
+      filter.upstream = this.filters[next++] ?? this;
+      filter.downstream = this.#toClient;
+      this.#toClient = filter;
+    }
+  }
+
+  /** Returns false if their request has ended. The exchange may then serve another one. */
+  #flush(filters: readonly StreamFilter[]): boolean {
+    for (let i = 0; i < filters.length && this.filters === filters; i++) filters[i]?.flush?.();
+    return this.filters === filters;
   }
 
   throttleRequest(isWaiting: boolean): void {
@@ -683,7 +690,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
   }
 
   interrupt(reply: LocalReply): void {
-    const hasBegun = this.state === "responding" && this.filter?.holdsResponseHead !== true;
+    const hasBegun = this.state === "responding" && !this.#isResponseHeld;
     this.attempts.drop();
     this.flags = reply.flag;
     this.details = reply.details;
@@ -696,19 +703,20 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
     }
   }
 
-  /** The filter has the whole response, and completes the exchange now or later. */
-  #awaitFilter(filter: StreamFilter): void {
+  /** The filters have the whole response, and complete the exchange now or later. */
+  #awaitFilters(): void {
     this.state = "responding";
     this.#totalDueMs = NEVER;
     this.pace.end();
     this.attempts.stopTimers();
-    filter.flush();
   }
 
-  #closeFilter(filter: StreamFilter): void {
-    this.filter = undefined;
+  #closeFilters(): void {
+    const { filters } = this;
+    this.filters = NO_FILTERS;
     this.#isFilterBlocked = false;
-    filter.close();
+    this.#linkFilters();
+    for (const filter of filters) filter.close?.();
   }
 
   // ---- timeouts
@@ -794,19 +802,15 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
   #completeWith(given: LocalReply): void {
     this.timing?.onResponse();
     const reply = this.plan?.filterReply?.(given) ?? given;
-    const { filter } = this;
-    if (filter?.onLocalReply(this, this.grpc.asGrpc(reply)) === true) {
+    this.#linkFilters();
+    if (this.filters.findLast((filter) => filter.onLocalReply?.(this.grpc.asGrpc(reply)))) {
       this.status = reply.status;
-      this.#awaitFilter(filter);
+      this.#awaitFilters();
+      this.#flush(this.filters);
     } else {
       this.#sendReply(reply);
-      this.complete();
+      this.onResponseEnd();
     }
-  }
-
-  complete(): void {
-    this.#finish();
-    this.connection.responseDone();
   }
 
   /**
@@ -814,7 +818,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
    * If a filter still holds all of the response, the client gets `failure` instead.
    */
   cut(failure: Failure, flag: string = FAILURES.upstream_cut.flag): void {
-    if (this.filter?.holdsResponseHead === true) {
+    if (this.#isResponseHeld) {
       this.fail(failure);
       return;
     }
@@ -829,8 +833,8 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
    * fewer than responseBytes, because chunk framing is removed.
    */
   get writtenBytesMin(): number {
-    const { isHttp10: speaksOld, unsentBytes } = this.response;
-    return speaksOld ? 0 : Math.max(0, this.responseBytes - unsentBytes);
+    const { isHttp10, unsentBytes } = this.response;
+    return isHttp10 ? 0 : Math.max(0, this.responseBytes - unsentBytes);
   }
 
   /**
@@ -869,7 +873,7 @@ export class Exchange implements Due, UpstreamListener, FilteredExchange {
       for (const copy of this.plan.copies) copy.abort();
     if (this.plan?.version !== undefined) this.#counted.ended(this, this.#context.recentMs);
     this.#countMessages();
-    if (this.filter !== undefined) this.#closeFilter(this.filter);
+    if (this.#isFiltered) this.#closeFilters();
     this.connection.record(this);
   }
 }

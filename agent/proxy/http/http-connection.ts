@@ -33,6 +33,7 @@ import { type Pause, PausedRequest, sendContinue } from "./paused-request.ts";
 import { localReply } from "./request/traffic-plan.ts";
 import { countMessages, countRetry, countStall, endRequest } from "./request-end.ts";
 import { QueuedRouting } from "./routing-queue.ts";
+import { NO_FILTERS } from "./stream-filter.ts";
 import { openTunnel, type Upgrade } from "./tunnel.ts";
 
 type State = "head" | "paused" | "body" | "responding" | "closed";
@@ -197,10 +198,10 @@ export class HttpConnection
     }
     this.#state = body.isDone ? "responding" : "body";
     const { start, droppedCount } = head; // a filter may move the head
-    this.context.streamFilter = exchange.filter;
+    this.context.streamFilters = exchange.filters;
     this.context.timing = exchange.timing;
     const decision = this.#decisionFor(head, exchange);
-    exchange.filter = this.context.streamFilter;
+    exchange.filters = this.context.streamFilters;
     exchange.entry?.update(head, bytes, droppedCount);
     const { client, tracing } = this.#handler;
     if (tracing !== undefined && decision.is !== "paused")
@@ -265,8 +266,8 @@ export class HttpConnection
     request.add(received, 0, received.length);
     request.timing = exchange.timing;
     request.timing?.enter(decision.phase ?? "queue");
-    request.filter = exchange.filter;
-    exchange.filter = undefined;
+    request.filters = exchange.filters;
+    exchange.filters = NO_FILTERS;
     this.#requests--;
     this.#buffered = request;
     this.#state = "paused";
@@ -285,8 +286,8 @@ export class HttpConnection
     exchange.paused = request;
     exchange.timing = request.timing;
     exchange.timing?.enter("queue");
-    exchange.filter = request.filter;
-    request.filter = undefined;
+    exchange.filters = request.filters;
+    request.filters = NO_FILTERS;
     this.#continue();
   }
 

@@ -9,7 +9,7 @@ import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
 import { ByteBuffer } from "#agent/proxy/buffers/byte-buffer.ts";
 import type { RequestTiming } from "./request/request-timing.ts";
 import type { RequestContext } from "./request-context.ts";
-import type { StreamFilter } from "./stream-filter.ts";
+import { NO_FILTERS } from "./stream-filter.ts";
 
 /**
  * Returned by a handler that cannot decide yet. The handler gets the same object back on the next
@@ -51,7 +51,7 @@ export class PausedRequest extends ByteBuffer implements Due {
   /** True if reading continues, because the decision needs more of the body. */
   takesBody = false;
   /** Closed with the pause, unless an exchange has taken it back. */
-  filter: StreamFilter | undefined;
+  filters = NO_FILTERS;
   timing: RequestTiming | undefined;
   readonly #context: RequestContext;
   readonly #caller: string;
@@ -120,7 +120,7 @@ export class PausedRequest extends ByteBuffer implements Due {
     this.#context.pausedRequestQuota.take(this.#caller, -1, this.#namespace);
     this.#deadline.cancel();
     this.decision.cancel();
-    this.filter?.close();
+    for (const filter of this.filters) filter.close?.();
   }
 }
 

@@ -11,7 +11,7 @@ import { HeadSender } from "./request/head-sender.ts";
 import { HeadView } from "./request/head-view.ts";
 import type { RequestTiming } from "./request/request-timing.ts";
 import type { RequestTracer, TraceGate } from "./request/request-trace.ts";
-import type { StreamFilter } from "./stream-filter.ts";
+import { NO_FILTERS } from "./stream-filter.ts";
 
 const PAUSED_BYTES_MAX = 67_108_864;
 
@@ -19,8 +19,8 @@ export class RequestContext extends ThreadContext {
   readonly sender: HeadSender;
   /** The current request head, as policies see it. */
   readonly headView: HeadView;
-  /** The filter of the current request, while the filter chain runs. An HttpFilter can set it. */
-  streamFilter: StreamFilter | undefined;
+  /** The filters of the current request, while the filter chain runs. An HttpFilter can add one. */
+  streamFilters = NO_FILTERS;
   /** The timing of that request, if it has one. */
   timing: RequestTiming | undefined;
   readonly requestIds: RequestIds;

@@ -97,13 +97,7 @@ export interface UpstreamListener {
   };
   forwardInterim(bytes: Uint8Array, headEnd: number): void;
   /** Returns false if the response was discarded for a retry. */
-  forwardResponse(
-    bytes: Uint8Array,
-    headEnd: number,
-    stop: number,
-    limit: number,
-    isReusable: boolean,
-  ): boolean;
+  forwardResponse(stop: number, limit: number, isReusable: boolean): boolean;
   forwardBody(bytes: Uint8Array, start: number, end: number): void;
   /** `isOpen`: the server has not closed, and has sent nothing after the response. */
   responseDone(isReusable: boolean, isOpen?: boolean): void;
@@ -408,7 +402,7 @@ export class HttpUpstream extends ErrorBoundary {
     }
     const isDone = this.#body.isDone;
     const isReusable = isDone && head.keepAlive && this.#endsAt(stop, end);
-    if (!exchange.forwardResponse(bytes, headEnd, stop, limit, isReusable)) return;
+    if (!exchange.forwardResponse(stop, limit, isReusable)) return;
     if (isDone) this.#done(exchange, isReusable, stop === end);
     else this.#keepAlive = head.keepAlive;
   }

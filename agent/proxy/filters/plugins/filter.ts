@@ -9,6 +9,7 @@ import type { HttpFilter } from "#agent/proxy/context/http-filter.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { PLUGIN_PHASES, plugins } from "#agent/proxy/filters/chain.ts";
 import type { FilterFactory } from "#agent/proxy/filters/factory.ts";
+import type { StreamFilter } from "#agent/proxy/http/stream-filter.ts";
 import { PluginInstances } from "./instances.ts";
 import { runPhase } from "./phases.ts";
 import { PHASES, PluginChain, type PluginRequest } from "./plugin-chain.ts";
@@ -26,8 +27,8 @@ export function installPlugins(proxy: ProxyContext, runtime: PluginRuntime): voi
   for (const [index, phase] of PHASES.entries()) {
     const filter: PluginFilter = {
       onRequest(request) {
-        const exchange = proxy.context.streamFilter;
-        return exchange instanceof PluginExchange ? runPhase(exchange, request, index) : undefined;
+        const exchange = proxy.context.streamFilters.find(isPluginExchange);
+        return exchange && runPhase(exchange, request, index);
       },
     };
     // The AUTHZ step also matches the changes of AUTHN plug-ins against the DENY policies.
@@ -70,9 +71,10 @@ class AttachFilter implements PluginFilter {
 
   onRequest(request: PluginRequest): undefined {
     const { context } = this.#proxy;
-    if (context.streamFilter !== undefined) return;
+    if (context.streamFilters.some(isPluginExchange)) return;
     const chain = this.#onlyChain ?? this.#chainFor(request);
-    if (chain.plugins.length > 0) context.streamFilter = new PluginExchange(chain, request);
+    if (chain.plugins.length > 0)
+      context.streamFilters = [...context.streamFilters, new PluginExchange(chain, request)];
   }
 
   #chainFor(request: PluginRequest): PluginChain {
@@ -100,3 +102,5 @@ function appliesTo(config: PluginConfig, request: PluginRequest): boolean {
   if (!matchesListener(config, isGatewayPort ? "gateway" : "inbound", reached.port)) return false;
   return config.scope === undefined || isInScope(config.scope, reached, request.head.authority);
 }
+
+const isPluginExchange = (filter: StreamFilter) => filter instanceof PluginExchange;

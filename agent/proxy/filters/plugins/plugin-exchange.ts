@@ -19,7 +19,12 @@ import {
   type LocalReply,
   localReply,
 } from "#agent/proxy/http/request/traffic-plan.ts";
-import type { FilteredExchange, StreamFilter } from "#agent/proxy/http/stream-filter.ts";
+import type {
+  FilteredExchange,
+  RequestReceiver,
+  ResponseReceiver,
+  StreamFilter,
+} from "#agent/proxy/http/stream-filter.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import type { PluginChain, PluginRequest } from "./plugin-chain.ts";
 import { type RequestFacts, requestProperty } from "./properties.ts";
@@ -53,6 +58,8 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
   onProgress: (() => void) | undefined;
   /** Undefined while the request is in the filter chain, and after its end. */
   exchange: FilteredExchange | undefined;
+  upstream: RequestReceiver | undefined;
+  downstream: ResponseReceiver | undefined;
   readonly #clientKey: string;
   readonly #isHead: boolean;
   readonly #timing: RequestTiming | undefined;
@@ -182,13 +189,12 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
     return this.#response?.isHeadSent === false;
   }
 
-  onForward(exchange: FilteredExchange, head: RequestHead): boolean {
+  onForward(head: RequestHead, fields: Uint8Array): Uint8Array | undefined {
     const framing = frameRequest(head, this.pipeline.request);
-    this.exchange = exchange;
     if (framing !== undefined && framing.bodyKind !== "none")
       this.#encoder = new BodyEncoder(framing);
     this.rewind();
-    return framing !== undefined;
+    return framing && fields;
   }
 
   onRequestBody(bytes: Uint8Array, start: number, end: number): void {
@@ -198,8 +204,10 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
     this.decoder?.read(bytes, start + skipped, end);
   }
 
-  onResponseHead(head: ResponseHead, plan: FieldPlan | undefined): void {
+  onResponseHead(head: ResponseHead, plan: FieldPlan | undefined, stop: number): boolean {
     this.#response = new FilteredResponse(this.pipeline, head, plan, this.chain.heads);
+    this.onResponseBody(head.bytes, head.headEnd, stop);
+    return true;
   }
 
   onResponseBody(bytes: Uint8Array, start: number, end: number): void {
@@ -211,14 +219,13 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
     this.#isResponseEnded = true;
   }
 
-  onLocalReply(exchange: FilteredExchange, reply: LocalReply): boolean {
+  onLocalReply(reply: LocalReply): boolean {
     if (this.#response !== undefined) return false;
     const { scratch } = this.chain;
     const { status, fields, bytes: body = reply.body } = reply;
     const bytes = encodeReply({ status, fields, body, isHead: this.#isHead });
     const headEnd = scratch.parse(bytes, bytes.length, this.#isHead);
     if (headEnd < 0) return false;
-    this.exchange = exchange;
     this.#encoder = undefined;
     this.pipeline.stopRequest();
     this.#response = new FilteredResponse(this.pipeline, scratch.head, undefined, this.chain.heads);
@@ -229,21 +236,21 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
   }
 
   onUpgrade(head: ResponseHead, plan: FieldPlan | undefined): FieldPlan | LocalReply {
-    this.onResponseHead(head, plan);
+    this.onResponseHead(head, plan, head.headEnd);
     this.advance();
     const holder = this.pipeline.waitingStage("response")?.config;
     return this.takeInterruption() ?? this.#response?.upgradeEdits() ?? this.#invalid(holder);
   }
 
   flush(): void {
-    const { exchange, pipeline } = this;
-    if (exchange === undefined) return;
+    const { exchange, downstream, pipeline } = this;
+    if (exchange === undefined || downstream === undefined) return;
     const hasMemory = (!pipeline.hasWork && this.#chargedBytes === 0) || this.advance();
     const reply = hasMemory ? this.takeInterruption() : localReply(FAILURES.too_many_paused);
     if (reply !== undefined) exchange.interrupt(reply);
-    else if (this.#response?.send(exchange, this.chain.scratch, this.#isHead) === false)
+    else if (this.#response?.send(exchange, downstream, this.chain.scratch, this.#isHead) === false)
       exchange.interrupt(this.#invalid(pipeline.response.resizedBy));
-    else if (this.#isResponseEnded && this.#response?.isSent === true) exchange.complete();
+    else if (this.#isResponseEnded && this.#response?.isSent === true) downstream.onResponseEnd();
     else {
       this.#sendRequest(exchange);
       if (!this.#isClosed && this.#response !== undefined) this.#throttleResponse(exchange);
@@ -256,7 +263,7 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
     if (encoder === undefined || encoder.isDone) return;
     const body = encoder.take(pipeline.request);
     if (body === "mismatch") exchange.interrupt(this.#invalid(pipeline.request.resizedBy));
-    else if (body !== undefined) exchange.sendFilteredBody(body.bytes, body.start, body.end);
+    else if (body !== undefined) this.upstream?.onRequestBody(body.bytes, body.start, body.end);
     if (this.#encoder !== undefined)
       exchange.throttleRequest(pipeline.waitingStage("request") !== undefined);
   }

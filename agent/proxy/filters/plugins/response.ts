@@ -23,7 +23,7 @@ import {
 import { reasonOf } from "#agent/protocol/http1/local-reply.ts";
 import { readResponseHead } from "#agent/protocol/http1/read-response.ts";
 import type { FieldPlan, LocalReply } from "#agent/proxy/http/request/traffic-plan.ts";
-import type { FilteredExchange } from "#agent/proxy/http/stream-filter.ts";
+import type { FilteredExchange, ResponseReceiver } from "#agent/proxy/http/stream-filter.ts";
 import type { HeadPool, StoredHead } from "./stored-head.ts";
 import {
   addedLines,
@@ -109,21 +109,30 @@ export class FilteredResponse {
   }
 
   /** Writes the pipeline's output. Returns false if the plug-ins have made it invalid. */
-  send(exchange: FilteredExchange, scratch: ResponseScratch, isHead: boolean): boolean {
+  send(
+    exchange: FilteredExchange,
+    to: ResponseReceiver,
+    scratch: ResponseScratch,
+    isHead: boolean,
+  ): boolean {
     const message = this.#pipeline.response;
     if (this.#encoder === undefined) {
-      const isValid = !message.hasHead || this.#sendHead(exchange, scratch, isHead);
+      const isValid = !message.hasHead || this.#sendHead(exchange, to, scratch, isHead);
       this.#original = undefined;
       return isValid;
     }
     const body = this.#encoder.take(message);
     if (body === undefined || body === "mismatch") return body === undefined;
-    exchange.responseBytes += body.length;
-    exchange.response.sendBody(body.bytes, body.start, body.end);
+    to.onResponseBody(body.bytes, body.start, body.end);
     return true;
   }
 
-  #sendHead(exchange: FilteredExchange, scratch: ResponseScratch, isHead: boolean): boolean {
+  #sendHead(
+    exchange: FilteredExchange,
+    to: ResponseReceiver,
+    scratch: ResponseScratch,
+    isHead: boolean,
+  ): boolean {
     const message = this.#pipeline.response;
     const wanted = this.#numberOf(":status", this.#status) ?? this.#status;
     const status = this.denial === undefined ? wanted : this.#keepDenied(wanted);
@@ -135,13 +144,12 @@ export class FilteredResponse {
     if (body === "mismatch") return false;
     const keepsFraming = this.#keepsFraming(framing, declared, status);
     const isEditable = keepsFraming && status === this.#status;
-    const sent =
-      (isEditable ? this.#sendEdited(exchange, body) : undefined) ??
-      sendText(exchange, this.#headText(status, keepsFraming, framing), body, scratch, isHead);
-    if (sent < 0) return false;
+    const isSent =
+      (isEditable ? this.#sendEdited(to, body) : undefined) ??
+      sendText(to, this.#headText(status, keepsFraming, framing), body, scratch, isHead);
+    if (!isSent) return false;
     this.#encoder = encoder;
     exchange.status = status;
-    exchange.responseBytes += sent;
     return true;
   }
 
@@ -161,14 +169,14 @@ export class FilteredResponse {
     return wanted < 300 ? this.#status : wanted;
   }
 
-  /** Edits the received bytes, if the body is still in them. Returns the number sent, or -1. */
-  #sendEdited({ response }: FilteredExchange, body: BodyBuffer | undefined): number | undefined {
+  /** Edits the received bytes, if the body is still in them. Returns false on failure. */
+  #sendEdited(to: ResponseReceiver, body: BodyBuffer | undefined): boolean | undefined {
     const head = this.#original;
     if (head === undefined) return undefined;
     const { bytes, headEnd } = head;
     if (body !== undefined && (body.bytes !== bytes || body.start !== headEnd)) return undefined;
     const plan = { drops: this.#headers.removed, tail: addedLines(this.#headers) };
-    return response.sendHead(head, plan, bytes, headEnd, body?.end ?? headEnd, 0);
+    return to.onResponseHead(head, plan, body?.end ?? headEnd, 0);
   }
 
   /** True if the headers already state this framing. */
@@ -202,23 +210,22 @@ export class FilteredResponse {
   }
 }
 
-/** Sends a new head, which passes the strict parser first. Returns the number of bytes, or -1. */
+/** Sends a new head, which passes the strict parser first. Returns false on failure. */
 function sendText(
-  { response }: FilteredExchange,
+  to: ResponseReceiver,
   text: string,
   body: BodyBuffer | undefined,
   scratch: ResponseScratch,
   isHead: boolean,
-): number {
+): boolean {
   const { bytes, head } = scratch;
   const headEnd = scratch.buffer.write(text, "latin1");
-  if (scratch.parse(bytes, headEnd, isHead) !== text.length) return -1;
+  if (scratch.parse(bytes, headEnd, isHead) !== text.length) return false;
   // One write carries the head and a small body.
   const isSmall = body !== undefined && headEnd + body.length <= bytes.length;
   if (isSmall) copyBytes(body.bytes, body.start, body.end, bytes, headEnd);
   const stop = isSmall ? headEnd + body.length : headEnd;
-  const sent = response.sendHead(head, undefined, bytes, headEnd, stop, 0);
-  if (sent < 0 || body === undefined || isSmall) return sent;
-  response.sendBody(body.bytes, body.start, body.end);
-  return sent + body.length;
+  if (!to.onResponseHead(head, undefined, stop, 0)) return false;
+  if (body !== undefined && !isSmall) to.onResponseBody(body.bytes, body.start, body.end);
+  return true;
 }

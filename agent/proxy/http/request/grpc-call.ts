@@ -54,13 +54,17 @@ export class GrpcCall {
     const type = grpcTypeOf(head);
     this.hasStatus = type !== undefined;
     this.isGrpc = this.web !== undefined || type === "grpc";
-    body.watcher = this.isGrpc ? this.#requests : undefined;
+    this.watchRequest(body);
     if (!this.isGrpc) return;
-    if (this.web !== undefined) body.watcher = this.web.watchRequest(this.#requests);
-    this.#requests.begin();
     this.#responses.begin();
     const timeout = head.find("grpc-timeout");
     if (timeout >= 0) this.timeoutMs = parseGrpcTimeout(head.value(timeout)) ?? NEVER;
+  }
+
+  /** Counts the request's messages from the start of this body. */
+  watchRequest(body: BodyReader): void {
+    body.watcher = this.isGrpc ? this.#requests : undefined;
+    if (this.isGrpc) this.#requests.begin();
   }
 
   /** Replaces the call's grpc-timeout if the route allows an attempt less time, as Envoy does. */
@@ -81,8 +85,7 @@ export class GrpcCall {
     body.watcher = undefined;
     if (!this.isGrpc) return;
     this.#responses.begin();
-    if (this.web !== undefined) this.web.isTranslated = false;
-    if (isGrpc(head)) body.watcher = this.web?.watchResponse(this.#responses) ?? this.#responses;
+    if (isGrpc(head)) body.watcher = this.#responses;
   }
 
   /** Reads the status from a response head, for trailers-only responses. */
@@ -102,7 +105,6 @@ export class GrpcCall {
   /** Reads the status from the trailers of a finished response. */
   ended({ trailers, trailerBytes }: BodyReader): void {
     if (!this.isGrpc || trailerBytes === 0) return;
-    this.web?.setTrailers(trailers, trailerBytes);
     this.status = statusInTrailers(trailers, trailerBytes) ?? this.status;
   }
 

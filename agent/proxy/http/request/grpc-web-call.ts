@@ -2,6 +2,7 @@
 // decodes base64 text, and moves the response's trailers into the body. A trailers-only response
 // keeps them in the head.
 import { bytesOf, concat } from "#agent/base/bytes.ts";
+import { isGrpc } from "#agent/protocol/grpc.ts";
 import {
   Base64Decoder,
   textOf,
@@ -10,8 +11,15 @@ import {
   type WebForm,
   webFormOf,
 } from "#agent/protocol/grpc-web.ts";
-import type { ContentWatcher } from "#agent/protocol/http1/body.ts";
+import { BodyReader } from "#agent/protocol/http1/body.ts";
 import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
+import type {
+  FilteredExchange,
+  RequestReceiver,
+  ResponseReceiver,
+  StreamFilter,
+} from "#agent/proxy/http/stream-filter.ts";
+import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import type { FieldPlan } from "./traffic-plan.ts";
 
 const NOTHING = new Uint8Array(0);
@@ -32,114 +40,103 @@ export function webCallOf(head: RequestHead): WebCall | undefined {
   return new WebCall(form === "text" && head.bodyKind !== "none", webFormOf(head, "accept"));
 }
 
-export class WebCall {
-  /** True if the request body is base64 and must be re-encoded. */
-  readonly isText: boolean;
+export class WebCall implements StreamFilter {
+  exchange: FilteredExchange | undefined;
+  upstream: RequestReceiver | undefined;
+  downstream: ResponseReceiver | undefined;
   readonly #responseForm: WebForm;
-  readonly #decoding = new Base64Decoder();
-  #isBase64 = true;
-  /** Re-encoded bytes that have not been collected yet. */
-  #request: Uint8Array[] = [];
-  #response: Uint8Array[] = [];
-  /** True if the current response is gRPC and is being translated. */
-  isTranslated = false;
-  #hasBody = false;
-  #trailers: Uint8Array = NOTHING;
+  readonly #decoder = new Base64Decoder();
+  /** Undefined unless the request's body is base64. */
+  readonly #request: BodyReader | undefined;
+  /** Undefined unless the response is gRPC and has a body. */
+  #response: BodyReader | undefined;
 
   constructor(isText: boolean, responseForm: WebForm = "binary") {
-    this.isText = isText;
+    if (isText) this.#request = new BodyReader();
     this.#responseForm = responseForm;
   }
 
-  /**
-   * Returns a watcher for the request's content. It passes the content on to `messages` with base64
-   * decoded.
-   */
-  watchRequest(messages: ContentWatcher): ContentWatcher {
-    if (!this.isText) return messages;
-    return {
-      onContent: (bytes, start, end) => {
-        const content = this.#isBase64 ? this.#decoding.read(bytes, start, end) : undefined;
-        this.#isBase64 = content !== undefined;
-        if (content === undefined) return;
-        messages.onContent(content, 0, content.length);
-        this.#request.push(...chunkOf(content));
-      },
-    };
-  }
-
-  /**
-   * Returns `fields` plus the headers that gRPC requires, and drops the client's versions of them.
-   */
-  fieldsWith(fields: Uint8Array, head: RequestHead): Uint8Array {
+  /** Adds the headers that gRPC requires, and drops the client's versions of them. */
+  onForward(head: RequestHead, fields: Uint8Array): Uint8Array {
     head.drop("content-type");
     head.acceptsTrailers = true;
     const te = head.find("te") < 0 ? "te: trailers\r\n" : "";
-    if (this.isText) {
+    if (this.#request !== undefined) {
+      this.#request.begin(head);
       head.drop("content-length");
       head.drop("transfer-encoding");
+      head.bodyKind = "chunked";
     }
-    const own = `content-type: application/grpc\r\n${te}${this.isText ? CHUNKED : ""}`;
+    const own = `content-type: application/grpc\r\n${te}${this.#request ? CHUNKED : ""}`;
     return concat([fields, bytesOf(own)]);
   }
 
-  /**
-   * Returns the request bytes decoded since the last call, or undefined if they are not valid
-   * base64.
-   */
-  takeRequest(isDone: boolean): Uint8Array | undefined {
-    if (!this.#isBase64 || (isDone && !this.#decoding.isWhole)) return undefined;
-    const bytes = concat(isDone ? [...this.#request, LAST_CHUNK] : this.#request);
-    this.#request = [];
-    return bytes;
+  onRequestBody(bytes: Uint8Array, start: number, end: number): void {
+    const reader = this.#request;
+    if (start === end) return;
+    if (reader === undefined) {
+      this.upstream?.onRequestBody(bytes, start, end);
+      return;
+    }
+    const text = readContent(reader, bytes, start, end);
+    const content = this.#decoder.read(text, 0, text.length);
+    if (content === undefined || (reader.isDone && !this.#decoder.isWhole))
+      this.exchange?.giveUp(FAILURES.no_base64);
+    else {
+      const chunks = concat([...chunkOf(content), reader.isDone ? LAST_CHUNK : NOTHING]);
+      this.upstream?.onRequestBody(chunks, 0, chunks.length);
+    }
   }
 
-  /** Starts translating a gRPC response, possibly after an earlier one was discarded. */
-  watchResponse(messages: ContentWatcher): ContentWatcher {
-    this.isTranslated = true;
-    this.#response = [];
-    return {
-      onContent: (bytes, start, end) => {
-        messages.onContent(bytes, start, end);
-        this.#add(bytes, start, end);
-      },
-    };
-  }
-
-  #add(bytes: Uint8Array, start: number, end: number): void {
-    const isText = this.#responseForm === "text";
-    this.#response.push(...chunkOf(isText ? textOf(bytes, start, end) : bytes.slice(start, end)));
+  onResponseHead(
+    head: ResponseHead,
+    plan: FieldPlan | undefined,
+    stop: number,
+    limit: number,
+  ): boolean {
+    if (!isGrpc(head)) return this.downstream?.onResponseHead(head, plan, stop, limit) === true;
+    const { bytes, headEnd } = head;
+    if (head.bodyKind !== "none") this.#response = new BodyReader(true);
+    this.#response?.begin(head);
+    const content = this.#response && readContent(this.#response, bytes, headEnd, stop);
+    if (!this.downstream?.onResponseHead(head, this.#editHead(head, plan), headEnd, 0))
+      return false;
+    if (content !== undefined) this.#send(content);
+    return true;
   }
 
   /** Adds the gRPC-Web headers to the response's plan. The route's own edits take precedence. */
-  responsePlan(head: ResponseHead, plan: FieldPlan | undefined): FieldPlan {
+  #editHead(head: ResponseHead, plan: FieldPlan | undefined): FieldPlan {
     const { drops = [], tail = NOTHING } = plan ?? {};
-    this.#hasBody = head.bodyKind !== "none";
+    const hasBody = head.bodyKind !== "none";
     const type = drops.includes("content-type")
       ? ""
       : `content-type: ${WEB_TYPES[this.#responseForm]}\r\n`;
-    const framing = this.#hasBody && !head.isChunked ? CHUNKED : "";
-    const own = this.#hasBody ? ["content-type", "trailer", "content-length"] : ["content-type"];
+    const framing = hasBody && !head.isChunked ? CHUNKED : "";
+    const own = hasBody ? ["content-type", "trailer", "content-length"] : ["content-type"];
     return { drops: [...drops, ...own], tail: concat([tail, bytesOf(type + framing)]) };
   }
 
-  /** Returns the response bytes translated since the last call. */
-  takeResponse(): Uint8Array {
-    const bytes = concat(this.#response);
-    this.#response = [];
-    return bytes;
+  onResponseBody(bytes: Uint8Array, start: number, end: number): void {
+    if (this.#response === undefined) this.downstream?.onResponseBody(bytes, start, end);
+    else this.#send(readContent(this.#response, bytes, start, end));
   }
 
-  /** `lines` is in BodyReader's trailer format. */
-  setTrailers(lines: Uint8Array, length: number): void {
-    if (length > 1) this.#trailers = trailersMessage(lines, length);
+  onResponseEnd(): void {
+    if (this.#response !== undefined) {
+      const { trailers, trailerBytes } = this.#response;
+      this.#send(trailerBytes > 1 ? trailersMessage(trailers, trailerBytes) : NOTHING, LAST_CHUNK);
+    }
+    this.downstream?.onResponseEnd();
   }
 
-  /** Returns the end of the response body, with the trailers. */
-  takeEnd(): Uint8Array {
-    if (!this.#hasBody) return NOTHING;
-    this.#add(this.#trailers, 0, this.#trailers.length);
-    return concat([this.takeResponse(), LAST_CHUNK]);
+  #send(content: Uint8Array, last: Uint8Array = NOTHING): void {
+    const chunks = concat([...chunkOf(this.#encode(content)), last]);
+    if (chunks.length > 0) this.downstream?.onResponseBody(chunks, 0, chunks.length);
+  }
+
+  #encode(content: Uint8Array): Uint8Array {
+    return this.#responseForm === "text" ? textOf(content, 0, content.length) : content;
   }
 
   /**
@@ -151,9 +148,21 @@ export class WebCall {
     readonly bytes: Uint8Array;
   } {
     const lines = bytesOf(fields.map(([name, value]) => `${name}:${value}\r`).join(""));
-    const message = trailersMessage(lines, lines.length);
-    const isText = this.#responseForm === "text";
-    const bytes = isText ? textOf(message, 0, message.length) : message;
+    const bytes = this.#encode(trailersMessage(lines, lines.length));
     return { type: WEB_TYPES[this.#responseForm], bytes };
   }
+}
+
+/** Copies the content without its framing, which the connection has already validated. */
+function readContent(
+  reader: BodyReader,
+  bytes: Uint8Array,
+  start: number,
+  end: number,
+): Uint8Array {
+  const runs: Uint8Array[] = [];
+  reader.watcher = { onContent: (_, from, to) => runs.push(bytes.subarray(from, to)) };
+  if (start < end) reader.scan(bytes, start, end);
+  reader.watcher = undefined;
+  return concat(runs);
 }

@@ -17,8 +17,12 @@ spec: ${spec}`);
   return mesh.client.plane.view?.snapshot.workloads[0] as LocalWorkload;
 }
 
-async function gatewayWith(script: string, changes: Partial<LocalWorkload> = {}) {
-  const hop = new Hop(undefined, { way: "gateway" });
+async function gatewayWith(
+  script: string,
+  changes: Partial<LocalWorkload> = {},
+  app?: () => undefined,
+) {
+  const hop = new Hop(app, { way: "gateway" });
   const { plane } = hop.mesh.client;
   const gateways = (GATEWAY.gateways ?? []).map((one) => ({
     ...one,
@@ -72,4 +76,37 @@ test("a gRPC-Web text request ends if a plug-in empties its body", async () => {
   const fields = "content-type: application/grpc-web-text\r\ncontent-length: 8\r\n";
   hop.send(`POST / HTTP/1.1\r\nhost: a\r\n${fields}\r\nAAAAAAA=`, hop.dial());
   expect(hop.seen).toMatch(/content-length: 0\r\n.*application\/grpc\r\n/s);
+});
+
+const TEXT_CALL =
+  "POST / HTTP/1.1\r\nhost: a\r\ncontent-type: application/grpc-web-text\r\naccept: application/grpc-web-text\r\ncontent-length: 8\r\n\r\nAAAAAAA=";
+/** Replaces the request's body, and copies the whole response body into a header. */
+const replacingWith = (text: string): string => `handle:body():setBytes("${text}") end
+  function envoy_on_response(handle)
+    local body = handle:body()
+    handle:headers():add("x-body", body:getBytes(0, body:length()))`;
+
+test("a plug-in sees gRPC-Web in both directions, and the app sees gRPC", async () => {
+  const hop = await gatewayWith(replacingWith(btoa("\0\0\0\0\x02hi")), {}, () => undefined);
+  const client = hop.dial();
+  hop.send(TEXT_CALL, client);
+  expect(hop.seen).toEndWith("\r\n\r\n7\r\n\0\0\0\0\x02hi\r\n0\r\n\r\n");
+  hop.apps[0]?.send(
+    "HTTP/1.1 200 OK\r\ncontent-type: application/grpc\r\ntransfer-encoding: chunked\r\n\r\n6\r\n\0\0\0\0\x01x\r\n",
+  );
+  hop.pass();
+  expect(client.text).toBe("");
+  hop.apps[0]?.send("0\r\ngrpc-status: 0\r\n\r\n");
+  hop.pass();
+  const body = btoa("\0\0\0\0\x01x") + btoa("\x80\0\0\0\x0fgrpc-status:0\r\n");
+  expect(client.text).toContain(`x-body: ${body}\r\n`);
+  expect(client.text).toEndWith(`\r\n${body}\r\n0\r\n\r\n`);
+});
+
+test("if a plug-in writes invalid base64, the gRPC-Web error passes the plug-in too", async () => {
+  const hop = await gatewayWith(replacingWith("!!!!"));
+  const client = hop.dial();
+  hop.send(TEXT_CALL, client);
+  expect(hop.seen).not.toContain("!!!!");
+  expect(atob(/x-body: (\S+)/.exec(client.text)?.[1] ?? "")).toContain("grpc-status:13");
 });
