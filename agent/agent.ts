@@ -5,18 +5,17 @@
 // and only then connect to the config server. The first three steps work without any server.
 
 import { availableParallelism } from "node:os";
+import type { AgentOptions } from "./api/options/agent-options.ts";
 import { within } from "./base/clock.ts";
 import { stackOf } from "./base/errors.ts";
 import { Lazy } from "./base/lazy.ts";
-import type { AgentComponents } from "./components.ts";
-import { makeComponents } from "./components.ts";
-import type { ControlDeps } from "./control/control.ts";
-import { type Control, startControl } from "./control/control.ts";
+import { type AgentComponents, makeComponents } from "./components.ts";
+import { type Control, type ControlDeps, startControl } from "./control/control.ts";
 import { shutDown } from "./control/shutdown.ts";
-import { AGENT_VERSION, type AgentOptions } from "./control/state/options.ts";
+import { AGENT_VERSION } from "./control/state/options.ts";
 import { listSubsystems } from "./control/subsystems.ts";
 import { holdsRelays } from "./control/upgrade/relay-moves.ts";
-import { hostAddresses } from "./os/host/host-facts.ts";
+import { hostAddresses, listensIpv6 } from "./os/host/host-facts.ts";
 import type { ServiceManager } from "./os/process/sd-notify.ts";
 import { SLOT_FIRST, SLOTS } from "./thread/thread-setup.ts";
 

@@ -113,12 +113,12 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
           ...(surviving.length === 0 ? {} : { remainingGroupTokens: surviving }),
           token,
           expiresAtMs,
-          roles: created.value.putOperators.flatMap(({ roles }) => roles),
+          roles: created.value.putOperators?.[0]?.roles ?? [],
         } satisfies OperatorResponse);
       }
       if (created.error === "too_many_operators")
         return refuse(c, 409, created.error, `there are ${OPERATORS_MAX} operators already`, {
-          hint: "revoke some: `meshctl operator list`",
+          hint: "revoke some: `meshctl auth operator list`",
         });
       return refuse(c, 409, created.error, `operator ${wanted.name} already exists`, {
         hint: "choose another name, or give this one a new token with --replace",
@@ -133,7 +133,7 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
         withCredential(c, extendOperator(name, ttlMs, byOf(c.get("operator")))),
       );
       if (!extended.ok) return refuse(c, 404, extended.error, ...noOperator(name));
-      const expiresAtMs = extended.value.putOperators[0]?.expiresAtMs ?? 0;
+      const expiresAtMs = extended.value.putOperators?.[0]?.expiresAtMs ?? 0;
       return c.json({ expiresAtMs } satisfies ExtendResponse);
     })
     .put("/v1/operators/:name/roles", bounded(BODY_BYTES_MAX), async (c) => {
@@ -171,7 +171,7 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
 
 const noOperator = (name: string): [message: string, more: { readonly hint: string }] => [
   `there is no operator ${JSON.stringify(name)}`,
-  { hint: "`meshctl operator list` shows them" },
+  { hint: "`meshctl auth operator list` shows them" },
 ];
 
 const viewOf = ({

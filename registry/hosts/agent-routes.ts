@@ -20,8 +20,7 @@ import {
   type SelfResponse,
 } from "#agent/api/session/session.ts";
 import { ROOTS_PATH, type RootsResponse } from "#agent/api/session/trust.ts";
-import type { Clock, Timers } from "#agent/base/clock.ts";
-import { BACKDATE_MS } from "#agent/base/clock.ts";
+import { BACKDATE_MS, type Clock, type Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import type { CertificateLog } from "#registry/audit/certificate-log.ts";
@@ -398,7 +397,7 @@ async function issueAll(
     if (!one.ok) {
       const reason = CSR_REFUSALS[one.error];
       const problems = [{ path: `csrs[${i}]`, reason, severity: "error" as const }];
-      const hint = `an operator grants it: meshctl grant add ${host.name} NAMESPACE/ACCOUNT`;
+      const hint = `an operator grants it: meshctl host grant add ${host.name} NAMESPACE/ACCOUNT`;
       return refuse(c, 403, one.error, `csrs[${i}]: ${reason}`, { hint, problems });
     }
     const { identity, notAfterMs } = one.value;

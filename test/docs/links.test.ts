@@ -1,9 +1,7 @@
 // Checks the links between pages, the pages that the code names, and the indexes.
 import { expect, test } from "bun:test";
-import { dirname, join } from "node:path";
-import { FILES, PAGES, textOf } from "./pages.ts";
-
-const withoutCodeBlocks = (text: string): string => text.replace(/^ *```[\s\S]*?^ *```/gm, "");
+import { join } from "node:path";
+import { FILES, linksOf, PAGES, textOf, withoutCodeBlocks } from "./pages.ts";
 
 const headingsOf = (page: string): string[] =>
   [...withoutCodeBlocks(textOf(page)).matchAll(/^#+ (.+)$/gm)].map(([, heading = ""]) => heading);
@@ -28,15 +26,6 @@ function exists(target: string): boolean {
   if (anchor !== undefined) return FILES.includes(path) && anchorsOf(path).includes(anchor);
   const folder = join(path, "/");
   return FILES.some((file) => file === path || file.startsWith(folder));
-}
-
-/** The targets of a page's links and images, from the repository's root. Omits URLs. */
-function linksOf(page: string): string[] {
-  const prose = withoutCodeBlocks(textOf(page)).replace(/`[^`\n]*`/g, "");
-  return [...prose.matchAll(/\]\(([^)\s]+)\)/g)]
-    .map(([, link = ""]) => link)
-    .filter((link) => !/^[a-z]+:/.test(link))
-    .map((link) => (link.startsWith("#") ? page + link : join(dirname(page), link)));
 }
 
 test("every link in a page leads to an existing file and heading", () => {
@@ -69,9 +58,24 @@ test("every page and section that code, units or examples name exists", () => {
   expect(broken).toEqual([]);
 });
 
+test("every decision record that a page or a comment cites exists", () => {
+  const numbers = PAGES.flatMap((page) => /^docs\/decisions\/0*(\d+)/.exec(page)?.[1] ?? []);
+  const citations = [...PAGES, ...FILES.filter((file) => file.endsWith(".ts"))].flatMap((file) => {
+    const text = textOf(file);
+    const prose = file.endsWith(".ts") ? (text.match(/(\/\/|\*) .*/g) ?? []).join("\n") : text;
+    return (prose.match(/\b(?:records?|ADR) \d+(?:(?:, | and | to )\d+)*/gi) ?? [])
+      .flatMap((citation) => citation.match(/\d+/g) ?? [])
+      .map((number) => ({ file, number }));
+  });
+  expect(citations.length).toBeGreaterThan(100);
+  expect(citations.filter(({ number }) => !numbers.includes(number))).toEqual([]);
+});
+
 test("an index links to every page", () => {
-  const indexed = ["docs/README.md", "docs/decisions/README.md"].flatMap(linksOf);
-  const pages = PAGES.filter((page) => page.startsWith("docs/") && page !== "docs/README.md");
+  const indexes = ["docs/README.md", "docs/development/README.md", "docs/decisions/README.md"];
+  expect(linksOf("CONTRIBUTING.md")).toEqual(expect.arrayContaining(indexes.slice(1)));
+  const indexed = [...indexes, ...indexes.flatMap(linksOf)];
+  const pages = PAGES.filter((page) => page.startsWith("docs/"));
   expect(pages.filter((page) => !indexed.includes(page))).toEqual([]);
 });
 

@@ -1,11 +1,5 @@
-// Implements `meshctl context`: lists, switches and removes the logins stored on this machine.
-import {
-  type AddCommand,
-  type OutputOptions,
-  type ServerOptions,
-  withOutput,
-  withServer,
-} from "#cli/client/command-context.ts";
+// Implements `meshctl auth context`: lists, switches and removes the logins stored on this machine.
+import { type AddCommand, contextOption, outputOption } from "#cli/client/command-context.ts";
 import {
   chooseContext,
   contextName,
@@ -24,7 +18,7 @@ export const addContext: AddCommand = (program, cli) => {
     .command("context")
     .summary("list and switch the config servers that you are logged in to")
     .description(
-      "A context stores a config server's address, its CA and your token. `meshctl login` creates one. Commands use the context named by --context, then by IRONMESH_CONTEXT, then the current one.",
+      "A context stores a config server's address, its CA and your token. `meshctl auth login` creates one. Commands use the context named by --context, then by IRONMESH_CONTEXT, then the current one.",
     );
   for (const add of [addList, addUse, addSetServer, addRemove]) add(context, cli);
 };
@@ -33,7 +27,8 @@ const addList: AddCommand = (context, { terminal }) => {
   const command = context
     .command("list")
     .summary("list the contexts, and mark the one in use")
-    .action(({ output }: OutputOptions) => {
+    .addOption(outputOption())
+    .action(({ output }) => {
       const inUse = contextName(terminal.env);
       const all = Object.entries(readContexts(contextsFile(terminal.env)).contexts).map(
         ([name, { server, token }]) => ({
@@ -54,7 +49,7 @@ const addList: AddCommand = (context, { terminal }) => {
         empty: `no contexts; ${LOGIN_HINT}`,
       }));
     });
-  examples(withOutput(command), "meshctl context list");
+  examples(command, "meshctl auth context list");
 };
 
 const addUse: AddCommand = (context, { terminal }) => {
@@ -62,7 +57,7 @@ const addUse: AddCommand = (context, { terminal }) => {
     .command("use")
     .summary("make a context the current one")
     .argument("<name>", "name of the context")
-    .action((name: string) => {
+    .action((name) => {
       const { env } = terminal;
       const { server } = chooseContext(env, name);
       const file = contextsFile(env);
@@ -73,17 +68,19 @@ const addUse: AddCommand = (context, { terminal }) => {
           "warning: IRONMESH_CONTEXT overrides it in this shell: unset IRONMESH_CONTEXT",
         );
     });
-  examples(command, "meshctl context use prod");
+  examples(command, "meshctl auth context use prod");
 };
 
 const addSetServer: AddCommand = (context, { terminal }) => {
-  const command = withServer(context.command("set-server"))
+  const command = context
+    .command("set-server")
+    .addOption(contextOption())
     .summary("set a new address of a context's config server")
     .description(
       "Verifies that the server at the URL has the context's CA. The token stays the same.",
     )
     .argument("<url>", "https URL of the config server")
-    .action(async (text: string, options: ServerOptions) => {
+    .action(async (text, options) => {
       const { env } = terminal;
       const url = parseServerUrl(text);
       (await dialServer(url, chooseContext(env, options.context).caPem)).destroy();
@@ -91,7 +88,7 @@ const addSetServer: AddCommand = (context, { terminal }) => {
       updateContext(contextsFile(env), name, { server: url.origin });
       terminal.out(`context ${name} now uses ${url.origin}`);
     });
-  examples(command, "meshctl context set-server https://mesh-2.example.com:15010");
+  examples(command, "meshctl auth context set-server https://mesh-2.example.com:15010");
 };
 
 const addRemove: AddCommand = (context, { terminal }) => {
@@ -99,10 +96,10 @@ const addRemove: AddCommand = (context, { terminal }) => {
     .command("remove")
     .summary("remove a context from this machine")
     .description(
-      "Removes a context and its token from this machine, without contacting the server. The token stays valid: `meshctl logout` ends a session, and `meshctl operator revoke` revokes an operator token.",
+      "Removes a context and its token from this machine, without contacting the server. The token stays valid: `meshctl auth logout` ends a session, and `meshctl auth operator revoke` revokes an operator token.",
     )
     .argument("<name>", "name of the context")
-    .action((name: string) => {
+    .action((name) => {
       chooseContext(terminal.env, name);
       const file = contextsFile(terminal.env);
       const { current, contexts } = readContexts(file);
@@ -111,5 +108,5 @@ const addRemove: AddCommand = (context, { terminal }) => {
       writeContexts(file, { current: current === name ? undefined : current, contexts: others });
       terminal.out(`removed context ${name}`);
     });
-  examples(command, "meshctl context remove staging");
+  examples(command, "meshctl auth context remove staging");
 };

@@ -1,15 +1,12 @@
-// Implements `meshctl token`: lists and revokes join tokens.
+// Implements `meshctl host token`: lists and revokes join tokens.
 import type { TokenView } from "#agent/api/operator/operator-api.ts";
 import { labelsText } from "#agent/api/summary.ts";
 import { usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
-  type CommandContext,
   clientOf,
-  type OutputOptions,
-  type ServerOptions,
-  withOutput,
-  withServer,
+  contextOption,
+  outputOption,
 } from "#cli/client/command-context.ts";
 import { reportConfirmations } from "#cli/client/confirmations.ts";
 import { removalText } from "#cli/commands/host-settings.ts";
@@ -28,76 +25,71 @@ const addList: AddCommand = (token, cli) => {
   const command = token
     .command("list")
     .summary("list the valid join tokens")
-    .action((options: OutputOptions & ServerOptions) => listTokens(cli, options));
-  withServer(withOutput(command));
-  examples(command, "meshctl token list");
+    .addOption(outputOption())
+    .addOption(contextOption())
+    .action(async (options) => {
+      const { tokens } = await clientOf(cli, options).joinTokens();
+      const nowMs = cli.terminal.nowMs();
+      const hasMore = tokens.some(
+        (one) => (one.group ?? one.labels ?? one.removeAfterMs) !== undefined,
+      );
+      await print(cli.terminal, options.output, tokens, () => ({
+        columns: [
+          ...["id", "host", "service accounts", "made by", "ends in"],
+          ...(hasMore ? ["group", "labels", "remove after"] : []),
+        ],
+        rows: tokens.map((one) => [
+          one.id,
+          one.host,
+          one.serviceAccounts.join(", "),
+          one.createdBy,
+          shortDuration(one.expiresAtMs - nowMs),
+          ...(hasMore
+            ? [groupText(one), labelsText(one.labels), removalText(one.removeAfterMs)]
+            : []),
+        ]),
+        empty: "no join token can be used now",
+      }));
+    });
+  examples(command, "meshctl host token list");
 };
-
-interface RevokeOptions extends ServerOptions {
-  readonly removeHosts?: true;
-}
 
 const addRevoke: AddCommand = (token, cli) => {
   const command = token
     .command("revoke")
     .summary("revoke a group token or an unused host token")
-    .argument("<id>", "id from `meshctl token list`, not the token itself")
+    .argument("<id>", "id from `meshctl host token list`, not the token itself")
     .option(
       "--remove-hosts",
       "also remove all hosts that joined with this group token, even if it has expired",
     )
-    .action((id: string, options: RevokeOptions) => revokeToken(cli, id, options));
-  withServer(command);
+    .addOption(contextOption())
+    .action(async (id, options) => {
+      if (!/^[0-9a-f]{12}$/.test(id))
+        throw usage("that is not the id of a join token", "`meshctl host token list` shows them");
+      const client = clientOf(cli, options);
+      const { remaining = [], removed = [] } = await client.revokeJoinToken(
+        id,
+        options.removeHosts === true,
+      );
+      const { terminal } = cli;
+      terminal.out("the join token has ended: no host can join by it");
+      for (const host of removed) terminal.out(`removed ${clean(host)}`);
+      if (removed.length > 0) await reportConfirmations(client, terminal);
+      if (remaining.length > 0)
+        terminal.err(
+          `hosts that joined with it remain members (${remaining.length}). To remove them: meshctl host token revoke ${id} --remove-hosts`,
+        );
+    });
   examples(
     command,
-    "meshctl token revoke 5e0f9a3b1c2d",
-    "meshctl token revoke 5e0f9a3b1c2d --remove-hosts",
+    "meshctl host token revoke 5e0f9a3b1c2d",
+    "meshctl host token revoke 5e0f9a3b1c2d --remove-hosts",
   );
 };
-
-async function listTokens(cli: CommandContext, options: OutputOptions & ServerOptions) {
-  const { tokens } = await clientOf(cli, options).joinTokens();
-  const nowMs = cli.terminal.nowMs();
-  const hasMore = tokens.some(
-    (one) => (one.group ?? one.labels ?? one.removeAfterMs) !== undefined,
-  );
-  await print(cli.terminal, options.output, tokens, () => ({
-    columns: [
-      ...["id", "host", "service accounts", "made by", "ends in"],
-      ...(hasMore ? ["group", "labels", "remove after"] : []),
-    ],
-    rows: tokens.map((one) => [
-      one.id,
-      one.host,
-      one.serviceAccounts.join(", "),
-      one.createdBy,
-      shortDuration(one.expiresAtMs - nowMs),
-      ...(hasMore ? [groupText(one), labelsText(one.labels), removalText(one.removeAfterMs)] : []),
-    ]),
-    empty: "no join token can be used now",
-  }));
-}
 
 function groupText({ group }: TokenView): string {
   if (group === undefined) return "-";
   const from = group.from === undefined ? "" : `, from ${group.from.join(" ")}`;
   return `${group.name}: ${group.hosts} of ${group.hostsMax} hosts${from}`;
-}
-
-async function revokeToken(cli: CommandContext, id: string, options: RevokeOptions) {
-  if (!/^[0-9a-f]{12}$/.test(id))
-    throw usage("that is not the id of a join token", "`meshctl token list` shows them");
-  const client = clientOf(cli, options);
-  const { remaining = [], removed = [] } = await client.revokeJoinToken(
-    id,
-    options.removeHosts === true,
-  );
-  const { terminal } = cli;
-  terminal.out("the join token has ended: no host can join by it");
-  for (const host of removed) terminal.out(`removed ${clean(host)}`);
-  if (removed.length > 0) await reportConfirmations(client, terminal);
-  if (remaining.length > 0)
-    terminal.err(
-      `hosts that joined with it remain members (${remaining.length}). To remove them: meshctl token revoke ${id} --remove-hosts`,
-    );
 }

@@ -1,4 +1,4 @@
-// Implements `meshctl redirect`: plans, applies, compares and removes this host's redirect rules.
+// Implements `meshctl host redirect`: plans, applies, compares and removes this host's redirect rules.
 import { parseDuration } from "#agent/api/schema/duration.ts";
 import { CommandFailure, EXIT_FAILED, usage } from "#cli/base/failure.ts";
 import type { AddCommand, CommandContext } from "#cli/client/command-context.ts";
@@ -31,18 +31,15 @@ export const addRedirect: AddCommand = (program, cli) => {
       `The redirect rules send the workloads' traffic to the agent. The agent maintains them, so you need these commands only for inspection and repair. Without options of the agent, plan, apply and status read them from ${AGENT_CONFIG}.`,
     );
   for (const { verb, prose } of VERBS) {
-    const command = redirect
-      .command(verb)
-      .summary(prose)
-      .action((args: string[]) => run(cli, verb, args));
+    const command = redirect.command(verb, { hidden: verb === "watchdog" }).summary(prose);
     withRawOptions(command, [
       ...(verb === "apply" ? APPLY_OPTIONS : []),
       ...agentOptionHelp(USES_PLAN.includes(verb) ? SHAPES_RULES : FINDS_AGENT),
-    ]);
+    ]).action((args) => run(cli, verb, args));
     examples(
       command,
-      `meshctl redirect ${verb}`,
-      ...(verb === "apply" ? [`meshctl redirect apply ${CONFIRM_WITHIN} 60s`] : []),
+      `meshctl host redirect ${verb}`,
+      ...(verb === "apply" ? [`meshctl host redirect apply ${CONFIRM_WITHIN} 60s`] : []),
     );
   }
 };
@@ -62,7 +59,7 @@ const APPLY_OPTIONS = [
   ["--boot", "run before the network is up, and expect IPv6 addresses to appear later"],
   [
     `${CONFIRM_WITHIN} <duration>`,
-    "revert the change after this time (5s to 1h) or at a reboot, unless you run `meshctl redirect confirm`",
+    "revert the change after this time (5s to 1h) or at a reboot, unless you run `meshctl host redirect confirm`",
   ],
 ] as const;
 

@@ -1,12 +1,12 @@
 // Validates a computed change before its commit: builds the resulting configuration, compiles it as
 // agents would, and runs the PolicyTests. It writes nothing.
+
 import { UNITS_MAX } from "#agent/api/session/deltas.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import type { Candidates } from "#registry/changes/candidates.ts";
 import type { Candidate } from "#registry/changes/compile-hosts.ts";
-import { afterDiscovered } from "#registry/changes/discovered-change.ts";
 import { DryCompiler } from "#registry/changes/dry-compile.ts";
 import { lint } from "#registry/changes/lint.ts";
 import { withNameAdvice } from "#registry/changes/review/name-advice.ts";
@@ -23,12 +23,10 @@ import {
   withUndo,
 } from "#registry/pending/other-changes.ts";
 import { conflictWith } from "#registry/pending/pending-change.ts";
-import { revocationKey } from "#registry/revocation/ended-identities.ts";
 import { withRevocations } from "#registry/revocation/revocation-changes.ts";
 import { auditClassOf } from "#registry/store/audit-classes.ts";
-import { withRows } from "#registry/store/sorted-rows.ts";
-import type { MeshState, StoredResource } from "#registry/store/store.ts";
-import { keyOf, keyText } from "#registry/store/store.ts";
+import type { MeshState } from "#registry/store/store.ts";
+import { applyRows, changedRows, commitChanges } from "#registry/store/tables.ts";
 import type { Author, Change, Computed, Refusal, Stage } from "./change.ts";
 
 export interface ValidatorDeps {
@@ -124,7 +122,7 @@ export class ChangeValidator {
     return { ...computed, change: withRevocations(state, computed.change, context) };
   }
 
-  /** The record for `meshctl undo`. Undefined: the change cannot be undone. */
+  /** The record for `meshctl resource undo`. Undefined: the change cannot be undone. */
   sealedEdits(state: MeshState, { put, remove }: Change, atMs: number): string | undefined {
     const { cipher } = this.#deps;
     if (cipher === undefined || put.length + remove.length === 0) return undefined;
@@ -181,26 +179,6 @@ export class ChangeValidator {
 /** The state as it will be once the change is committed. */
 function stateAfter(state: MeshState, change: Change): MeshState {
   const version = state.version + 1;
-  const put = change.put.map((document) => ({ document, revision: version }));
-  const keyOfRow = ({ document }: StoredResource): string => keyText(keyOf(document));
   // In the store's order, so that a version is the same before and after a restart.
-  return {
-    ...state,
-    version,
-    resources: withRows(state.resources, keyOfRow, put, change.remove.map(keyText)),
-    hosts: withRows(state.hosts, ({ name }) => name, change.putHosts, change.removeHosts),
-    revocations: withRows(
-      state.revocations ?? [],
-      revocationKey,
-      change.putRevocations ?? [],
-      change.removeRevocations,
-    ),
-    staged: withRows(
-      state.staged ?? [],
-      ({ id }) => id,
-      change.putStaged ?? [],
-      change.removeStaged,
-    ),
-    ...afterDiscovered(state, change),
-  };
+  return applyRows({ ...state, version }, changedRows(commitChanges(change, version)));
 }
