@@ -209,6 +209,7 @@ test("the CLI lists all servers, and fails over from the one that it has just lo
   for (const context of ["used", "unused"])
     await cli(
       context,
+      "auth",
       "login",
       brief.url,
       "--ca-sha256",
