@@ -4,7 +4,12 @@
 // the new build.
 
 import type { HostTraffic, TrafficRow } from "#agent/api/messages/upgrade-report.ts";
-import { ASSUMED_BASELINE, type CallCounts, compareSamples, DEFAULT_CRITERIA } from "#agent/base/statistics/compare-samples.ts";
+import {
+  ASSUMED_BASELINE,
+  type CallCounts,
+  compareSamples,
+  DEFAULT_CRITERIA,
+} from "#agent/base/statistics/compare-samples.ts";
 
 export interface Comparison {
   readonly wave: readonly { readonly host: string; readonly services: readonly string[] }[];

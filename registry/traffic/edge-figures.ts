@@ -3,8 +3,8 @@
 
 import type { FailedResponse } from "#agent/api/messages/edge-report.ts";
 import { type Figures, type Health, HISTOGRAM_BOUNDS } from "#agent/api/session/edges.ts";
-import { FIELD } from "./edge-record.ts";
 import { histogramQuantile } from "#agent/base/statistics/quantile.ts";
+import { FIELD } from "./edge-record.ts";
 
 /**
  * The shares of failed requests or broken connections at which an edge is failing, and degraded.

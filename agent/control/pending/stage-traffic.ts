@@ -3,11 +3,16 @@
 
 import type { EdgeName, StageCounts, StageEdge } from "#agent/api/messages/stage-report.ts";
 import { GRPC_AS_HTTP, HISTOGRAM_BOUNDS, UNKNOWN } from "#agent/api/session/edges.ts";
-import { type ChangeScope, isEnforcedByPeers, isEnforcedOn, OUTCOME } from "#agent/api/staging/stage-report.ts";
+import {
+  type ChangeScope,
+  isEnforcedByPeers,
+  isEnforcedOn,
+  OUTCOME,
+} from "#agent/api/staging/stage-report.ts";
 import { OUTCOMES_MAX, STAGE_EDGES_MAX, type Stage } from "#agent/api/staging/staged-change.ts";
+import { histogramQuantile } from "#agent/base/statistics/quantile.ts";
 import { isOverflow, isTagged, type SeriesLabels } from "#agent/observe/metrics/series.ts";
 import type { GrownSeries } from "#agent/observe/metrics/series-growth.ts";
-import { histogramQuantile } from "#agent/base/statistics/quantile.ts";
 
 /** A request is slow from this multiple of the baseline's 90th percentile, and from SLOW_MIN_MS. */
 const SLOW_FACTOR = 2.5;
