@@ -1,6 +1,8 @@
 // Lists the features of a config server, and mounts their routes. A feature creates its components,
 // subscribes to `core.events`, and adds its stop to `core.stack`.
+
 import { Hono } from "hono";
+import type { ExtractSchema } from "hono/types";
 import { RESTORE_FIELD, SERVERS_FIELD } from "#agent/api/operator/restore.ts";
 import { adoptionFeature } from "./adoption/feature.ts";
 import { auditFeature } from "./audit/feature.ts";
@@ -16,6 +18,7 @@ import { tapRoutes } from "./diagnose/tap-routes.ts";
 import { hostsFeature } from "./hosts/feature.ts";
 import { createApp } from "./http/app.ts";
 import { shareRoutes } from "./http/peers.ts";
+import { reply } from "./http/reply.ts";
 import { type OperatorEnv, onlyOperators } from "./http/require-operator.ts";
 import { metricsRoutes } from "./metrics/routes.ts";
 import { peersFeature } from "./peers/feature.ts";
@@ -42,6 +45,13 @@ export interface ServerFeature {
 }
 
 type Features = Awaited<ReturnType<typeof createFeatures>>;
+
+/** The routes of the OpenAPI document. */
+export type OperatorApi = ExtractSchema<
+  ReturnType<typeof operatorRoutes> | Features["auth"]["publicRoutes"]
+>;
+/** The routes that the CLI calls. */
+export type CliApi = OperatorApi & ExtractSchema<ReturnType<typeof backupRoutes>>;
 
 /** They start in the returned order, and stop in the reverse order of their creation. */
 export async function createFeatures(core: ServerCore) {
@@ -79,6 +89,8 @@ export async function createFeatures(core: ServerCore) {
 export function createRoutes(core: ServerCore, features: Features) {
   const topics = Object.values<ServerFeature>(features).map((feature) => feature.topics);
   const server = { trustDomain: core.issuer.trustDomain, ownId: core.ownId };
+  const operator = operatorRoutes(core, features);
+  let openApi: object | undefined;
   return createApp(core)
     .route("/", backupRoutes(core.config, { ...core, ...features.peers, ...features.revocation }))
     .route("/", features.hosts.publicRoutes)
@@ -87,7 +99,12 @@ export function createRoutes(core: ServerCore, features: Features) {
     .route("/", features.spiffe.publicRoutes)
     .route("/", moduleRoutes(core))
     .route("/", features.auth.publicRoutes)
-    .route("/", operatorRoutes(core, features))
+    .route("/", operator)
+    .get("/v1/openapi.json", async (c) => {
+      const { buildOpenApi } = await import("./http/openapi.ts");
+      openApi ??= buildOpenApi(core.version, operator.routes, features.auth.publicRoutes.routes);
+      return reply(c, openApi);
+    })
     .route("/", features.dashboard.publicRoutes)
     .route("/", metricsRoutes({ ...core, ...features.credentials, ...features.sources }))
     .route("/", shareRoutes(server, Object.assign({}, ...topics)));

@@ -1,7 +1,9 @@
 // Tests how `meshctl adopt --apply` handles service accounts that other hosts already use.
+
 import { expect, test } from "bun:test";
 import type { Terminal } from "#cli/base/terminal.ts";
 import type { ServerClient } from "#cli/client/server-client.ts";
+import { typedRoutes } from "#cli/client/typed-routes.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
 import { applySteps } from "./apply.ts";
 
@@ -12,18 +14,23 @@ metadata: { name: vault }
 spec: { hosts: [new], serviceAccount: vault, process: { user: vault } }`;
 
 test("--yes grants an account that another host holds only if the operator names it", async () => {
-  const client = {
-    proposal: async () => ({
+  const responses: Record<string, () => Promise<object>> = {
+    "GET /v1/adoption/proposal": async () => ({
       workloads: [{ account: "vault" }, { account: "other" }],
       separated: [],
       observed: [],
       yaml,
     }),
-    list: async () => ({ resources: [] }),
-    status: async () => ({ hosts: [{ name: "new", isConnected: true }] }),
-    grants: async () => ({ hosts: [{ host: "old", serviceAccounts: ["default/vault"] }] }),
-    startStep: () => Promise.reject(new Error("the step begins")),
-  } as unknown as ServerClient;
+    "GET /v1/resources": async () => ({ resources: [] }),
+    "GET /v1/status": async () => ({ hosts: [{ name: "new", isConnected: true }] }),
+    "GET /v1/grants": async () => ({
+      hosts: [{ host: "old", serviceAccounts: ["default/vault"] }],
+    }),
+    "POST /v1/adoption/steps": () => Promise.reject(new Error("the step begins")),
+  };
+  const client = typedRoutes(async (method, path) =>
+    responses[`${method} ${path.split("?")[0]}`]?.(),
+  ) as ServerClient;
   const errorLines: string[] = [];
   const terminal = {
     out() {},

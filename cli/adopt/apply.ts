@@ -45,9 +45,9 @@ export async function applySteps(
       ? (await readValidFiles({ filename: files, recursive }, terminal)).resources
       : await proposed(client, terminal, sharedAccounts);
   const [{ resources }, { hosts }, grants] = await Promise.all([
-    client.list({}),
-    client.status(),
-    client.grants(),
+    client.v1.resources.$get({ query: {} }),
+    client.v1.status.$get(),
+    client.v1.grants.$get(),
   ]);
   const connected = hosts.filter(({ isConnected }) => isConnected);
   const addresses = new Map(connected.map(({ name, address }) => [name, address]));
@@ -63,13 +63,17 @@ export async function applySteps(
     `A step is undone within ${timing.withinMs / 1_000} s unless its checks pass, even if this command ends. \`meshctl adopt --confirm\` or \`--undo\` decides sooner.`,
   );
   for (const [i, step] of steps.entries()) {
-    const edited = editedSince(resources, steps.slice(0, i + 1), (await client.list({})).resources);
+    const edited = editedSince(
+      resources,
+      steps.slice(0, i + 1),
+      (await client.v1.resources.$get({ query: {} })).resources,
+    );
     if (edited !== undefined)
       throw new CommandFailure(
         `${titleOf(edited)} has changed since the steps were planned`,
         "run this command again: it plans the remaining steps anew",
       );
-    const started = await client.startStep(step);
+    const started = await client.v1.adoption.steps.$post({ json: step });
     terminal.out(`[${i + 1}/${steps.length}] ${started.title}`);
     const ended = await awaitStep(client, terminal, started);
     if (ended.phase === "undone")
@@ -87,7 +91,9 @@ async function proposed(
   terminal: Terminal,
   sharedAccounts: readonly string[],
 ): Promise<readonly ResourceDocument[]> {
-  const { workloads, observed, separated, yaml } = await client.proposal(sharedAccounts);
+  const { workloads, observed, separated, yaml } = await client.v1.adoption.proposal.$get({
+    query: { shared: sharedAccounts.join() },
+  });
   refuseUnusedNames(sharedAccounts, workloads);
   if (workloads.length === 0)
     throw new CommandFailure(
@@ -175,7 +181,7 @@ async function awaitStep(
   let untilMs = deadlineOf(started);
   let printed = 0;
   for (let step = started; ; await terminal.sleep(POLL_INTERVAL_MS)) {
-    const response = await client.steps().catch((error: unknown) => {
+    const response = await client.v1.adoption.steps.$get().catch((error: unknown) => {
       if (terminal.nowMs() > untilMs || !(error instanceof CommandFailure)) throw error;
     });
     const found = response?.steps.find(({ id }) => id === started.id);
@@ -199,13 +205,18 @@ export async function decideStep(
   terminal: Terminal,
   action: "confirm" | "undo",
 ): Promise<void> {
-  const pending = (await client.steps()).steps.find(({ phase }) => isPendingPhase(phase));
+  const pending = (await client.v1.adoption.steps.$get()).steps.find(({ phase }) =>
+    isPendingPhase(phase),
+  );
   if (pending === undefined)
     throw new CommandFailure(
       "no step is pending",
       "`meshctl adopt --status` shows how the last steps ended",
     );
-  const decided = await client.decideStep(pending.id, action);
+  const decided = await client.v1.adoption.steps[":id"].$post({
+    param: { id: pending.id },
+    json: { action },
+  });
   const { title, phase, notes } = await awaitStep(client, terminal, decided);
   if (action === "confirm" && phase === "undone")
     throw new CommandFailure(`${title} was undone: ${notes.join("; ")}`);

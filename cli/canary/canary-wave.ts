@@ -1,5 +1,6 @@
 // Runs one wave of a canary upgrade: starts the new build, observes it, then confirms or reverts
 // it. If this process exits or loses the server, each host reverts at its own deadline.
+
 import {
   type HostTraffic,
   type HostUpgrade,
@@ -8,8 +9,9 @@ import {
 } from "#agent/api/session/upgrades.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
-import { Refusal, type ServerClient } from "#cli/client/server-client.ts";
+import { Refusal } from "#cli/client/server-client.ts";
 import { clean, shortDuration } from "#cli/output/output.ts";
+import type { UpgradeClient } from "./upgrade-client.ts";
 import { callsOfWave, findRegressions } from "./verdict.ts";
 import type { Candidate } from "./waves.ts";
 
@@ -21,7 +23,7 @@ export interface CanaryLimits {
 }
 
 export interface CanaryDeps {
-  readonly client: Pick<ServerClient, "upgrades" | "orderUpgrades" | "hostTraffic">;
+  readonly client: UpgradeClient;
   readonly terminal: Pick<Terminal, "out" | "nowMs" | "sleep">;
 }
 

@@ -1,5 +1,6 @@
 // Lets a canary upgrade treat several config servers of one mesh as one. Each server reaches only
 // its own agents, and has only their traffic.
+import type { ServersResponse } from "#agent/api/operator/servers.ts";
 import {
   type HostTraffic,
   type HostUpgrade,
@@ -7,7 +8,7 @@ import {
   type UpgradesRequest,
 } from "#agent/api/session/upgrades.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
-import { Refusal, type ServerClient } from "#cli/client/server-client.ts";
+import { Refusal } from "#cli/client/server-client.ts";
 import type { CanaryDeps } from "./canary-wave.ts";
 
 type Client = CanaryDeps["client"];
@@ -17,7 +18,7 @@ interface Located {
   readonly server: Client;
 }
 
-type Server = Client & Pick<ServerClient, "servers">;
+type Server = Client & { servers(): Promise<ServersResponse> };
 
 /**
  * Returns a client for all servers that `first` lists. Throws a CommandFailure if one of them does

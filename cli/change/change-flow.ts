@@ -1,15 +1,18 @@
 // The flow that `apply`, `delete`, `undo` and `diff` share: dry-run the change on the server, print
 // its effects, prompt for confirmation, then commit. `diff` stops after the dry run.
+
 import type { ApplyResponse, OpenedWorkload } from "#agent/api/operator/operator-api.ts";
 import { breaksLiveCalls } from "#agent/api/operator/prediction.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
-import { type ApplyOptions, Refusal, type ServerClient } from "#cli/client/server-client.ts";
+import { Refusal, type ServerClient } from "#cli/client/server-client.ts";
+import { flag } from "#cli/client/typed-routes.ts";
 import { DISCONNECTED_TEXT, waitForAgents } from "#cli/client/wait-for-agents.ts";
 import { printProblems } from "#cli/commands/resource-files.ts";
 import { clean, print, type Table } from "#cli/output/output.ts";
 import { predictionLines } from "#cli/output/prediction-text.ts";
+import type { ChangeQuery } from "#registry/changes/routes.ts";
 import type { ChangeOptions } from "./change-options.ts";
 import { followStages, inTurn, throwIfFailed } from "./staged-change.ts";
 
@@ -19,7 +22,7 @@ export interface Change {
   /** `delete` and `prune` open no workload without confirmation. `prune` also lists its deletions. */
   readonly is: "apply" | "undo" | "delete" | "prune";
   /** Sends the request: once as a dry run, and once to commit it. */
-  send(how: ApplyOptions): Promise<ApplyResponse>;
+  send(how: ChangeQuery): Promise<ApplyResponse>;
   /** Adds file and line to a problem. */
   locate?(problem: Problem): Problem;
   /** Default: one row for each resource. */
@@ -33,24 +36,28 @@ export async function runChange(
   change: Change,
   options: ChangeOptions,
 ): Promise<void> {
-  const isForced = options.force === true;
-  const isStaged = options.now ? false : options.staged;
+  const common: ChangeQuery = {
+    force: flag(options.force),
+    staged: flag(options.now ? false : options.staged),
+  };
   // A prediction waits for agents, so a hostile host could delay an urgent change.
-  const skipsPrediction = !options.prediction;
-  const plan = await dryRunChange(terminal, change, { isForced, isStaged, skipsPrediction });
+  const plan = await dryRunChange(terminal, change, {
+    ...common,
+    predict: flag(options.prediction),
+  });
   if (options.dryRun === true) {
     await print(terminal, options.output, plan, () => tableOf(plan, " (dry run)"));
     return printEffects(terminal, plan);
   }
   await confirmChange(terminal, change, plan, options);
-  const how: ApplyOptions = {
-    isForced,
+  const how: ChangeQuery = {
+    ...common,
     planId: plan.planId,
-    isStaged,
     stageMs: options.stageDuration,
     // On a terminal, confirmChange() has asked about each predicted breakage.
-    isConfirmed:
+    confirmed: flag(
       options.yes ?? (terminal.confirm !== undefined && breaksLiveCalls(plan.prediction)),
+    ),
   };
   const started = await inTurn(terminal, () => send(terminal, change, how, plan.warnings));
   const staged = started.staged && (await followStages(terminal, client, started.staged));
@@ -70,8 +77,8 @@ export async function runChange(
 }
 
 /** Runs the change on the server without storing it, and prints its warnings. */
-export const dryRunChange = (terminal: Terminal, change: Change, how: ApplyOptions = {}) =>
-  send(terminal, change, { ...how, isDryRun: true }, []);
+export const dryRunChange = (terminal: Terminal, change: Change, how: ChangeQuery = {}) =>
+  send(terminal, change, { ...how, dryRun: "1" }, []);
 
 /** Prints the predicted effect on traffic, and the workloads that become open, to standard error. */
 export function printEffects(terminal: Terminal, { prediction, opened = [] }: ApplyResponse): void {
@@ -89,7 +96,7 @@ function openedText({ workload, ports, isUndeclared }: OpenedWorkload): string {
 async function send(
   terminal: Terminal,
   { send: request, locate = (problem) => problem }: Change,
-  how: ApplyOptions,
+  how: ChangeQuery,
   printed: readonly Problem[],
 ): Promise<ApplyResponse> {
   const response = await request(how).catch((error: unknown) => {
@@ -139,7 +146,7 @@ async function awaitAgents(
 ): Promise<void> {
   const timeoutMs = wait === true ? DEFAULT_WAIT_MS : wait;
   const { agents, tookMs, disconnected, missing } = await waitForAgents(
-    client,
+    { status: client.v1.status.$get },
     version,
     timeoutMs,
     terminal,

@@ -54,6 +54,6 @@ function parseWait(text: string): number {
 
 function parseStageDuration(text: string): number {
   const parsed = parseDuration(text);
-  if (parsed.ok && isStageDuration(parsed.value)) return parsed.value;
+  if (parsed.ok && isStageDuration(parsed.value)) return Math.round(parsed.value);
   throw usage(`--stage-duration ${parsed.ok ? STAGE_RANGE : parsed.error}`);
 }

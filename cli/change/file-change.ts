@@ -36,7 +36,7 @@ export async function readChange(cli: CommandContext, options: FileChangeOptions
   const client = clientOf(cli, options);
   const change: Change = {
     is: options.prune === true ? "prune" : "apply",
-    send: (how) => client.apply({ documents: resources, applySet }, how),
+    send: (how) => client.v1.apply.$post({ json: { documents: resources, applySet }, query: how }),
     locate,
   };
   return { client, change, resources };

@@ -57,7 +57,7 @@ export async function followStages(
 /** Undefined: the server is unavailable, or cannot end the overdue change. */
 async function readChange(client: ServerClient, id: string): Promise<StagedView | undefined> {
   try {
-    const { changes } = await client.stages();
+    const { changes } = await client.v1.stages.$get();
     return changes.find((one) => one.id === id && (hasEnded(one) || one.leftMs > 0));
   } catch (error) {
     if (error instanceof CommandFailure) return undefined;

@@ -10,14 +10,14 @@ const NAMES_MAX = 40;
 
 /** Waits for about 5 s at most. The report goes to stderr, so that stdout keeps its format. */
 export async function reportConfirmations(
-  client: Pick<ServerClient, "confirmations">,
+  client: ServerClient,
   terminal: Terminal,
 ): Promise<Confirmations> {
   // A host stays confirmed, even if a later revocation is still on its way to it.
   const confirmed = new Set<string>();
   const isOpen = (host: string): boolean => !confirmed.has(host);
   for (let polls = 0; ; polls++) {
-    const now = await client.confirmations();
+    const now = await client.v1.revocations.hosts.$get();
     for (const host of now.confirmed) confirmed.add(host);
     const [lagging, disconnected] = [now.lagging.filter(isOpen), now.disconnected.filter(isOpen)];
     if (lagging.length === 0 || polls >= POLLS_MAX) {

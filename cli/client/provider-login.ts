@@ -17,7 +17,7 @@ export async function logInByProvider(
   client: ServerClient,
   isPasted: boolean,
 ): Promise<LoggedIn> {
-  const started = await client.startLogin({ isPasted });
+  const started = await client.v1.oidc.start.$post({ json: { isPasted } });
   terminal.err(`Open this in a browser, on any machine:\n\n  ${clean(started.url)}\n`);
   if (started.device !== undefined)
     return confirmed(terminal, client, started.handle, started.device);
@@ -28,7 +28,9 @@ export async function logInByProvider(
   const finished =
     pasted === ""
       ? undefined
-      : await client.finishLogin({ handle: started.handle, redirectUrl: pasted });
+      : await client.v1.oidc.finish.$post({
+          json: { handle: started.handle, redirectUrl: pasted },
+        });
   if (finished?.is === "done") return finished;
   throw new CommandFailure(
     "no answer was pasted",
@@ -51,10 +53,12 @@ async function confirmed(
   );
   for (let intervalMs = Math.max(1, intervalSeconds) * 1000; ; ) {
     await terminal.sleep(Math.min(intervalMs, INTERVAL_MAX_MS));
-    const finished = await client.finishLogin({ handle }).catch((error: unknown) => {
-      if (!(error instanceof Refusal) || error.code !== "too_many_requests") throw error;
-      return { is: "slow_down" } as const;
-    });
+    const finished = await client.v1.oidc.finish
+      .$post({ json: { handle } })
+      .catch((error: unknown) => {
+        if (!(error instanceof Refusal) || error.code !== "too_many_requests") throw error;
+        return { is: "slow_down" } as const;
+      });
     if (finished.is === "done") return finished;
     if (finished.is === "slow_down") intervalMs += SLOW_DOWN_MS;
   }

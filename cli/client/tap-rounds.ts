@@ -56,7 +56,7 @@ export class TapRounds {
   }
 
   async start(client = new ServerClient(this.#context)): Promise<TapResponse> {
-    const started = await client.startTap(this.#request);
+    const started = await client.v1.taps.$post({ json: this.#request });
     this.#ticket = started.ticket;
     this.#learn([[this.#context.server], ...started.servers]);
     return started;
@@ -102,10 +102,14 @@ export class TapRounds {
     server.isPolling = true;
     try {
       const client = new ServerClient({ ...this.#context, server: url }, undefined, TIMEOUT_MS);
-      const response = await client.tappedCalls(this.#ticket).catch(async (cause: unknown) => {
-        if (!(cause instanceof Refusal) || cause.code !== "tap_expired") throw cause;
-        return client.tappedCalls((await this.start(client)).ticket);
-      });
+      const response = await client.v1.taps.calls
+        .$post({ json: { ticket: this.#ticket } })
+        .catch(async (cause: unknown) => {
+          if (!(cause instanceof Refusal) || cause.code !== "tap_expired") throw cause;
+          return client.v1.taps.calls.$post({
+            json: { ticket: (await this.start(client)).ticket },
+          });
+        });
       this.#responses.push(response);
       this.#respondedAtMs = this.#nowMs();
       this.#learn(response.servers);

@@ -1,11 +1,10 @@
 // Implements `apply --wait`: polls until every connected agent runs the applied version and has
 // stored it. It fails if an agent rejects the version or cannot store it. While a config server does
 // not respond, a host without a known session may be connected to it, and counts as late.
-import type { HostStatus } from "#agent/api/operator/operator-api.ts";
+import type { HostStatus, MeshStatus } from "#agent/api/operator/operator-api.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { clean } from "#cli/output/output.ts";
-import type { ServerClient } from "./server-client.ts";
 
 const POLL_MS = 50;
 /** Agents replace their sessions routinely, so a host counts as disconnected only after this time. */
@@ -21,7 +20,7 @@ export interface Arrival {
 }
 
 export async function waitForAgents(
-  client: Pick<ServerClient, "status">,
+  client: { status(): Promise<MeshStatus> },
   version: number,
   timeoutMs: number,
   terminal: Pick<Terminal, "nowMs" | "sleep">,

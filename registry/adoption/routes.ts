@@ -1,6 +1,8 @@
 // API routes for `meshctl adopt`. Hosts send observations and report on steps. Operators read the
 // proposal, and start, confirm and undo steps.
+
 import { type Context, Hono } from "hono";
+import { createMiddleware } from "hono/factory";
 import * as z from "zod";
 import { isHostName, OBSERVATION_PATH, observation } from "#agent/api/operator/observation.ts";
 import { dnsLabel, isAddress, port } from "#agent/api/schema/schema-parts.ts";
@@ -19,21 +21,18 @@ import {
   type StepsResponse,
   type StepView,
 } from "#agent/api/session/adoption.ts";
-import { err, type Result } from "#agent/base/result.ts";
+import type { Result } from "#agent/base/result.ts";
 import type { Issuer } from "#registry/ca/issuer.ts";
 import { problemsOfAccounts } from "#registry/ca/join-tokens.ts";
-import { BODY_BYTES_MAX, bounded, readBody, refuse, tooSoon } from "#registry/http/errors.ts";
-import { hostOf } from "#registry/http/host-of.ts";
+import { refuse, tooSoon } from "#registry/http/errors.ts";
 import type { Limits } from "#registry/http/limits.ts";
-import type { Bindings } from "#registry/http/peer.ts";
-import {
-  credentialOf,
-  type OperatorEnv,
-  readOperatorsBody,
-} from "#registry/http/require-operator.ts";
+import { type HostEnv, onlyHosts } from "#registry/http/only-hosts.ts";
+import { reply } from "#registry/http/reply.ts";
+import { credentialOf, type OperatorEnv } from "#registry/http/require-operator.ts";
+import { jsonBody, queryParams } from "#registry/http/validation.ts";
 import type { StepRefusal } from "#registry/pending/pending-changes.ts";
 import type { Hub } from "#registry/push/hub.ts";
-import type { HostRecord, Store } from "#registry/store/store.ts";
+import type { Store } from "#registry/store/store.ts";
 import type { AdoptController } from "./adopt-controller.ts";
 import type { Observations } from "./observations.ts";
 
@@ -92,53 +91,41 @@ const reportBody: z.ZodType<StepReport> = z.object({
     .max(PROBES_MAX)
     .optional(),
 });
+const proposalQuery = z.object({ shared: z.string().optional() });
 const decisionBody = z.strictObject({ action: z.enum(["confirm", "undo"]) });
 
 /** The routes for hosts, which authenticate by client certificate. */
 export function hostAdoptionRoutes(deps: HostDeps) {
-  return new Hono<{ Bindings: Bindings }>()
-    .post(STEP_REPORT_PATH, bounded(REPORT_BYTES_MAX), async (c) => {
-      const host = await senderOf(c, deps);
-      if (!host.ok) return host.error;
-      const body = await readBody(c, reportBody);
-      return body.ok ? c.json(await deps.steps.onReport(host.value.name, body.value)) : body.error;
-    })
-    .put(OBSERVATION_PATH, bounded(BODY_BYTES_MAX), async (c) => {
-      const host = await senderOf(c, deps);
-      if (!host.ok) return host.error;
-      const { name } = host.value;
-      const waitMs = deps.limits.observation(name, c.env.remoteAddress);
-      if (waitMs > 0) return tooSoon(c, waitMs, `${name} sends observations too often`);
-      const body = await readBody(c, observation);
-      if (!body.ok) return body.error;
-      deps.observations.save(host.value, body.value, (await deps.store.state()).hosts);
-      return c.json({ host: name });
+  const member = onlyHosts(deps.issuer, deps.store);
+  const original = createMiddleware<HostEnv>(async (c, next) =>
+    deps.hub.cloneDetector.isCopy({ host: c.var.host.name, remoteAddress: c.env.remoteAddress })
+      ? refuse(c, 403, "host_is_clone", "another machine is connected as this host")
+      : next(),
+  );
+  const withinRate = createMiddleware<HostEnv>(async (c, next) => {
+    const { name } = c.var.host;
+    const waitMs = deps.limits.observation(name, c.env.remoteAddress);
+    return waitMs > 0 ? tooSoon(c, waitMs, `${name} sends observations too often`) : next();
+  });
+  return new Hono<HostEnv>()
+    .post(STEP_REPORT_PATH, member, original, jsonBody(reportBody, REPORT_BYTES_MAX), async (c) =>
+      reply(c, await deps.steps.onReport(c.var.host.name, c.req.valid("json"))),
+    )
+    .put(OBSERVATION_PATH, member, original, withinRate, jsonBody(observation), async (c) => {
+      deps.observations.save(c.var.host, c.req.valid("json"), (await deps.store.state()).hosts);
+      return reply(c, { host: c.var.host.name });
     });
-}
-
-async function senderOf(
-  c: Context<{ Bindings: Bindings }>,
-  { issuer, store, hub }: HostDeps,
-): Promise<Result<HostRecord, Response>> {
-  const host = await hostOf(c.env.peer, issuer.trustDomain, store);
-  if (!host.ok) return err(refuse(c, 401, "not_a_host", host.error));
-  return hub.cloneDetector.isCopy({ host: host.value.name, remoteAddress: c.env.remoteAddress })
-    ? err(refuse(c, 403, "host_is_clone", "another machine is connected as this host"))
-    : host;
 }
 
 export function adoptionRoutes({ store, steps, observations }: AdoptionDeps) {
   return new Hono<OperatorEnv>()
-    .get("/v1/adoption/proposal", async (c) =>
-      c.json(observations.proposal(await store.state(), c.req.query("shared")?.split(","))),
+    .get("/v1/adoption/proposal", queryParams(proposalQuery), async (c) =>
+      reply(c, observations.proposal(await store.state(), c.req.valid("query").shared?.split(","))),
     )
-    .get("/v1/adoption/steps", async (c) =>
-      c.json({ steps: await steps.views() } satisfies StepsResponse),
-    )
-    .post("/v1/adoption/steps", bounded(BODY_BYTES_MAX), async (c) => {
-      const body = await readOperatorsBody(c, stepBody);
-      if (!body.ok) return body.error;
-      const { host, workload } = body.value;
+    .get("/v1/adoption/steps", async (c) => reply<StepsResponse>(c, { steps: await steps.views() }))
+    .post("/v1/adoption/steps", jsonBody(stepBody), async (c) => {
+      const body = c.req.valid("json");
+      const { host, workload } = body;
       const existingAccounts = (await store.host(host))?.serviceAccounts ?? [];
       const problems = problemsOfAccounts(
         [`${workload.namespace}/${workload.serviceAccount}`],
@@ -147,20 +134,18 @@ export function adoptionRoutes({ store, steps, observations }: AdoptionDeps) {
       if (problems.length > 0)
         return refuse(c, 400, "invalid_grant", "the step's grant is invalid", { problems });
       const author = { by: c.get("operator"), credential: credentialOf(c) };
-      return respond(c, await steps.start(body.value, author));
+      return respond(c, await steps.start(body, author));
     })
-    .post("/v1/adoption/steps/:id", bounded(REPORT_BYTES_MAX), async (c) => {
-      const body = await readOperatorsBody(c, decisionBody);
-      if (!body.ok) return body.error;
+    .post("/v1/adoption/steps/:id", jsonBody(decisionBody, REPORT_BYTES_MAX), async (c) => {
       return respond(
         c,
-        await steps.decide(c.req.param("id"), body.value.action, c.get("operator")),
+        await steps.decide(c.req.param("id"), c.req.valid("json").action, c.get("operator")),
       );
     });
 }
 
-function respond(c: Context, outcome: Result<StepView, StepRefusal>): Response {
-  if (outcome.ok) return c.json(outcome.value);
+function respond(c: Context, outcome: Result<StepView, StepRefusal>) {
+  if (outcome.ok) return reply(c, outcome.value);
   const { message, problems = [] } = outcome.error;
   return refuse(c, 409, "step_refused", message, { problems });
 }

@@ -1,16 +1,25 @@
 // API routes for the audit logs: the newest records that match a filter, the signed checkpoints,
 // and the records of one log from an index on.
+
 import { Hono } from "hono";
-import { AUDIT_LOGS, isAuditLog } from "#agent/api/operator/audit.ts";
+import { z } from "zod";
+import { AUDIT_LOGS } from "#agent/api/operator/audit.ts";
 import type { AuditResponse } from "#agent/api/operator/operator-api.ts";
 import type { AuditSource } from "#agent/audit/cursor.ts";
-import { refuse } from "#registry/http/errors.ts";
+import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
+import { queryNumber, queryParams } from "#registry/http/validation.ts";
 import type { Store } from "#registry/store/store.ts";
 
 const AUDIT_LIMIT_MAX = 1_000;
-const NUMBER = /^\d{1,15}$/;
-const UNKNOWN_LOG = `log must be one of ${AUDIT_LOGS.join(", ")}`;
+const searchQuery = z.object({
+  limit: queryNumber.min(1).max(AUDIT_LIMIT_MAX).default(100),
+  log: z.enum(AUDIT_LOGS).optional(),
+  user: z.string().optional(),
+  text: z.string().optional(),
+  sinceMs: queryNumber.default(0),
+});
+const pageQuery = z.object({ log: z.enum(AUDIT_LOGS), from: queryNumber.default(0) });
 
 export interface AuditRoutesDeps {
   readonly store: Store;
@@ -21,25 +30,16 @@ export interface AuditRoutesDeps {
 
 export function auditRoutes({ store, auditLogs }: AuditRoutesDeps) {
   return new Hono<OperatorEnv>()
-    .get("/v1/audit", async (c) => {
-      const { limit: limitText = "100", log, user, text, sinceMs = "0" } = c.req.query();
-      const limit = Number(limitText);
-      if (!Number.isInteger(limit) || limit < 1 || limit > AUDIT_LIMIT_MAX)
-        return refuse(c, 400, "invalid_limit", `limit must be from 1 to ${AUDIT_LIMIT_MAX}`);
-      if (!NUMBER.test(sinceMs))
-        return refuse(c, 400, "invalid_since", "sinceMs must be milliseconds since 1970");
-      if (log !== undefined && !isAuditLog(log)) return refuse(c, 400, "invalid_log", UNKNOWN_LOG);
-      const search = { log, user, text, sinceMs: Number(sinceMs), hasChanges: true };
-      return c.json({ records: await store.audit(limit, search) } satisfies AuditResponse);
+    .get("/v1/audit", queryParams(searchQuery), async (c) => {
+      const { limit, ...filter } = c.req.valid("query");
+      const search = { ...filter, hasChanges: true };
+      return reply<AuditResponse>(c, { records: await store.audit(limit, search) });
     })
     .get("/v1/audit/checkpoints", async (c) =>
-      c.json({ records: await auditLogs.auditCheckpoints() }),
+      reply(c, { records: await auditLogs.auditCheckpoints() }),
     )
-    .get("/v1/audit/records", async (c) => {
-      const { log, from = "0" } = c.req.query();
-      if (!isAuditLog(log)) return refuse(c, 400, "invalid_log", UNKNOWN_LOG);
-      if (!NUMBER.test(from))
-        return refuse(c, 400, "invalid_index", "from must be a record's index");
-      return c.json(await auditLogs.auditPage(log, Number(from)));
+    .get("/v1/audit/records", queryParams(pageQuery), async (c) => {
+      const { log, from } = c.req.valid("query");
+      return reply(c, await auditLogs.auditPage(log, from));
     });
 }

@@ -22,12 +22,10 @@ import type { Clock } from "#agent/base/clock.ts";
 import type { Issuer } from "#registry/ca/issuer.ts";
 import { hashOfSecret, makeSecret } from "#registry/ca/secrets.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
-import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
-import {
-  type OperatorEnv,
-  readOperatorsBody,
-  withCredential,
-} from "#registry/http/require-operator.ts";
+import { refuse } from "#registry/http/errors.ts";
+import { reply } from "#registry/http/reply.ts";
+import { type OperatorEnv, withCredential } from "#registry/http/require-operator.ts";
+import { jsonBody } from "#registry/http/validation.ts";
 import type { OperatorRecord, Store } from "#registry/store/store.ts";
 import {
   createOperator,
@@ -87,12 +85,10 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
   return new Hono<OperatorEnv>()
     .get("/v1/operators", async (c) => {
       const operators = (await store.operators()).map(viewOf);
-      return c.json({ operators } satisfies OperatorsResponse);
+      return reply<OperatorsResponse>(c, { operators });
     })
-    .post("/v1/operators", bounded(BODY_BYTES_MAX), async (c) => {
-      const body = await readOperatorsBody(c, operatorBody);
-      if (!body.ok) return body.error;
-      const { ttlSeconds: seconds, isReadOnly, roles, ...wanted } = body.value;
+    .post("/v1/operators", jsonBody(operatorBody), async (c) => {
+      const { ttlSeconds: seconds, isReadOnly, roles, ...wanted } = c.req.valid("json");
       const token = makeSecret();
       const secretSha256 = hashOfSecret(token);
       const by = byOf(c.get("operator"));
@@ -108,13 +104,13 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
         accessEnded();
         const expiresAtMs = by.atMs + operator.ttlMs;
         const surviving = groupTokensOf(wanted.name, (await store.access()).tokens, by.atMs);
-        return c.json({
+        return reply<OperatorResponse>(c, {
           ...revokedGroupTokens(tokens, created.value),
           ...(surviving.length === 0 ? {} : { remainingGroupTokens: surviving }),
           token,
           expiresAtMs,
           roles: created.value.putOperators.flatMap(({ roles }) => roles),
-        } satisfies OperatorResponse);
+        });
       }
       if (created.error === "too_many_operators")
         return refuse(c, 409, created.error, `there are ${OPERATORS_MAX} operators already`, {
@@ -124,32 +120,28 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
         hint: "choose another name, or give this one a new token with --replace",
       });
     })
-    .post("/v1/operators/:name/extend", bounded(BODY_BYTES_MAX), async (c) => {
-      const body = await readOperatorsBody(c, extendBody);
-      if (!body.ok) return body.error;
+    .post("/v1/operators/:name/extend", jsonBody(extendBody), async (c) => {
       const name = c.req.param("name");
-      const ttlMs = body.value.ttlSeconds * 1000;
+      const ttlMs = c.req.valid("json").ttlSeconds * 1000;
       const extended = await mesh.changeAccess(
         withCredential(c, extendOperator(name, ttlMs, byOf(c.get("operator")))),
       );
       if (!extended.ok) return refuse(c, 404, extended.error, ...noOperator(name));
       const expiresAtMs = extended.value.putOperators[0]?.expiresAtMs ?? 0;
-      return c.json({ expiresAtMs } satisfies ExtendResponse);
+      return reply<ExtendResponse>(c, { expiresAtMs });
     })
-    .put("/v1/operators/:name/roles", bounded(BODY_BYTES_MAX), async (c) => {
-      const body = await readOperatorsBody(c, rolesBody);
-      if (!body.ok) return body.error;
+    .put("/v1/operators/:name/roles", jsonBody(rolesBody), async (c) => {
       const name = c.req.param("name");
-      const { roles } = body.value;
+      const { roles } = c.req.valid("json");
       const { tokens } = await store.access();
       const changed = await mesh.changeAccess(
         withCredential(c, setRoles(name, roles, byOf(c.get("operator")))),
       );
       if (!changed.ok) return refuse(c, 404, changed.error, ...noOperator(name));
-      return c.json({
+      return reply<RolesResponse>(c, {
         roles,
         ...revokedGroupTokens(tokens, changed.value),
-      } satisfies RolesResponse);
+      });
     })
     .delete("/v1/operators/:name", async (c) => {
       const name = c.req.param("name");
@@ -160,12 +152,12 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
       accessEnded();
       const gone = new Set(revoked.value.removeTokens);
       const left = before.filter((one) => one.name !== name && !isExpired(one, by.atMs));
-      return c.json({
+      return reply<RevokeResponse>(c, {
         ...revokedGroupTokens(tokens, revoked.value),
         uninvited: tokens.filter((one) => gone.has(one.secretSha256)).map(({ host }) => host),
         made: left.filter(({ createdBy }) => createdBy === name).map((one) => one.name),
         left: left.filter(({ roles }) => isAdmin(roles)).length,
-      } satisfies RevokeResponse);
+      });
     });
 }
 

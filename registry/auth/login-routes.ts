@@ -1,12 +1,15 @@
 // The two steps of the CLI's OpenID Connect login. Both are rate limited, because they need no
 // token and make the server call the provider.
+
 import { type Context, Hono } from "hono";
 import { createMiddleware } from "hono/factory";
 import * as z from "zod";
 import type { FinishRequest, StartRequest } from "#agent/api/operator/oidc.ts";
-import { bounded, readBody, refuse, tooSoon } from "#registry/http/errors.ts";
+import { refuse, tooSoon } from "#registry/http/errors.ts";
 import type { Limits } from "#registry/http/limits.ts";
 import type { Bindings } from "#registry/http/peer.ts";
+import { reply } from "#registry/http/reply.ts";
+import { jsonBody } from "#registry/http/validation.ts";
 import type { LoginFailure, Logins } from "./logins.ts";
 
 export interface LoginRoutesDeps {
@@ -28,22 +31,18 @@ export const withinLoginBudget = (limits: Limits) =>
     return waitMs > 0 ? tooSoon(c, waitMs, "too many logins") : next();
   });
 
-export const refuseLogin = (c: Context, { status, code, message, hint }: LoginFailure): Response =>
+export const refuseLogin = (c: Context, { status, code, message, hint }: LoginFailure) =>
   refuse(c, status, code, message, { hint });
 
 export function loginRoutes({ logins, limits }: LoginRoutesDeps) {
   const budget = withinLoginBudget(limits);
   return new Hono<{ Bindings: Bindings }>()
-    .post("/v1/oidc/start", budget, bounded(OIDC_BODY_BYTES_MAX), async (c) => {
-      const body = await readBody(c, startBody);
-      if (!body.ok) return body.error;
-      const started = await logins.start(body.value);
-      return started.ok ? c.json(started.value) : refuseLogin(c, started.error);
+    .post("/v1/oidc/start", budget, jsonBody(startBody, OIDC_BODY_BYTES_MAX), async (c) => {
+      const started = await logins.start(c.req.valid("json"));
+      return started.ok ? reply(c, started.value) : refuseLogin(c, started.error);
     })
-    .post("/v1/oidc/finish", budget, bounded(OIDC_BODY_BYTES_MAX), async (c) => {
-      const body = await readBody(c, finishBody);
-      if (!body.ok) return body.error;
-      const finished = await logins.finish(body.value, false, c.env.remoteAddress);
-      return finished.ok ? c.json(finished.value) : refuseLogin(c, finished.error);
+    .post("/v1/oidc/finish", budget, jsonBody(finishBody, OIDC_BODY_BYTES_MAX), async (c) => {
+      const finished = await logins.finish(c.req.valid("json"), false, c.env.remoteAddress);
+      return finished.ok ? reply(c, finished.value) : refuseLogin(c, finished.error);
     });
 }

@@ -1,4 +1,5 @@
 // Admin API routes for the OpenID provider, its role bindings and user sessions.
+
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import {
@@ -10,13 +11,10 @@ import {
   SUBJECT_FORMS,
 } from "#agent/api/operator/oidc.ts";
 import { err, ok } from "#agent/base/result.ts";
-import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
-import {
-  bearerOf,
-  type OperatorEnv,
-  readOperatorsBody,
-  requireCredential,
-} from "#registry/http/require-operator.ts";
+import { refuse } from "#registry/http/errors.ts";
+import { reply } from "#registry/http/reply.ts";
+import { bearerOf, type OperatorEnv, requireCredential } from "#registry/http/require-operator.ts";
+import { jsonBody } from "#registry/http/validation.ts";
 import { type AccessRoutesDeps, rolesField } from "./access-routes.ts";
 import { refuseLogin } from "./login-routes.ts";
 import { type Logins, NO_PROVIDER } from "./logins.ts";
@@ -84,10 +82,10 @@ export function oidcRoutes(deps: OidcRoutesDeps) {
   return new Hono<OperatorEnv>()
     .get("/v1/oidc", async (c) => {
       const provider = await userSessions.provider();
-      return provider === undefined ? refuseLogin(c, NO_PROVIDER) : c.json(viewOf(provider));
+      return provider === undefined ? refuseLogin(c, NO_PROVIDER) : reply(c, viewOf(provider));
     })
-    .put("/v1/oidc", bounded(BODY_BYTES_MAX), (c) => setProvider(c, deps))
-    .put("/v1/oidc/bindings", bounded(BODY_BYTES_MAX), (c) => bind(c, deps))
+    .put("/v1/oidc", jsonBody(providerBody), (c) => setProvider(c, c.req.valid("json"), deps))
+    .put("/v1/oidc/bindings", jsonBody(bindingBody), (c) => bind(c, c.req.valid("json"), deps))
     .delete("/v1/oidc", async (c) => {
       const removed = await mesh.changeAccess<"none">(({ secrets }) => {
         const removeSecrets = secrets.filter(isLoginSecret).map(({ name }) => name);
@@ -102,12 +100,12 @@ export function oidcRoutes(deps: OidcRoutesDeps) {
         });
       });
       accessEnded();
-      return removed.ok ? c.json({}) : refuseLogin(c, NO_PROVIDER);
+      return removed.ok ? reply(c, {}) : refuseLogin(c, NO_PROVIDER);
     })
-    .get("/v1/oidc/sessions", async (c) => c.json(await sessionsOf(deps)))
+    .get("/v1/oidc/sessions", async (c) => reply(c, await sessionsOf(deps)))
     .delete("/v1/oidc/sessions/:operator", (c) => endSessions(c, deps))
     .post("/v1/logout", async (c) =>
-      c.json({ hasEnded: await userSessions.end(bearerOf(c) ?? "") }),
+      reply(c, { hasEnded: await userSessions.end(bearerOf(c) ?? "") }),
     );
 }
 
@@ -117,11 +115,12 @@ const viewOf = ({ clientSecret, caPem, ...rest }: Provider): ProviderView => ({
   hasCa: caPem !== undefined,
 });
 
-async function setProvider(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promise<Response> {
+async function setProvider(
+  c: Context<OperatorEnv>,
+  wanted: z.output<typeof providerBody>,
+  deps: OidcRoutesDeps,
+) {
   const { mesh, userSessions, logins, clock } = deps;
-  const body = await readOperatorsBody(c, providerBody);
-  if (!body.ok) return body.error;
-  const wanted = body.value;
   const checked = await logins.check(wanted);
   if (!checked.ok)
     return refuseLogin(c, {
@@ -151,17 +150,19 @@ async function setProvider(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promi
     });
   });
   deps.accessEnded();
-  if (stored.ok) return c.json(viewOf(provider));
+  if (stored.ok) return reply(c, viewOf(provider));
   return refuse(c, 409, stored.error, "the bindings name groups and users of another issuer", {
     hint: "note them (`meshctl auth oidc show`), run `meshctl auth oidc remove`, then set the new provider and bind again",
   });
 }
 
-async function bind(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promise<Response> {
+async function bind(
+  c: Context<OperatorEnv>,
+  body: z.output<typeof bindingBody>,
+  deps: OidcRoutesDeps,
+) {
   const { mesh, userSessions, clock } = deps;
-  const body = await readOperatorsBody(c, bindingBody);
-  if (!body.ok) return body.error;
-  const { subject, roles } = body.value;
+  const { subject, roles } = body;
   const stored = await mesh.changeAccess<"none" | "not_found" | "too_many">(
     ({ operators, secrets }) => {
       requireCredential(c, { operators, secrets });
@@ -184,7 +185,7 @@ async function bind(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promise<Resp
     },
   );
   deps.accessEnded();
-  if (stored.ok) return c.json({ subject, roles });
+  if (stored.ok) return reply(c, { subject, roles });
   if (stored.error === "none") return refuseLogin(c, NO_PROVIDER);
   const hint = "`meshctl auth oidc show` lists the bindings";
   return stored.error === "not_found"
@@ -209,7 +210,7 @@ async function sessionsOf({
 }
 
 /** Ends a user's sessions. Also revokes the user's unused join tokens, which outlive sessions. */
-async function endSessions(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promise<Response> {
+async function endSessions(c: Context<OperatorEnv>, deps: OidcRoutesDeps) {
   const { store, mesh, userSessions, clock } = deps;
   const name = c.req.param("operator") ?? "";
   const { operators, tokens: before } = await store.access();
@@ -231,11 +232,11 @@ async function endSessions(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promi
   });
   deps.accessEnded();
   if (done.ok)
-    return c.json({
+    return reply<EndSessionsResponse>(c, {
       ...revokedGroupTokens(before, done.value),
       ended: done.value.removeSecrets?.length ?? 0,
       made,
-    } satisfies EndSessionsResponse);
+    });
   return refuse(c, 404, "not_found", `${JSON.stringify(name)} has no session`, {
     hint: "`meshctl auth oidc sessions` lists them",
   });

@@ -1,5 +1,6 @@
 // The routes for backups and restores. They come before all others, because they also deny hosts'
 // requests while a restore is pending: the backup may have a host or a grant that was removed since.
+
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import { BACKUP_PATH, RESTORE_PATH, RESTORE_PENDING } from "#agent/api/operator/restore.ts";
@@ -11,9 +12,11 @@ import { ROOTS_PATH } from "#agent/api/session/trust.ts";
 import { endsAtRoot } from "#agent/pki/trust-bundle.ts";
 import type { Issuer } from "#registry/ca/issuer.ts";
 import { areEqualHashes, hashOfSecret } from "#registry/ca/secrets.ts";
-import { BODY_BYTES_MAX, bounded, readBody, refuse } from "#registry/http/errors.ts";
+import { refuse } from "#registry/http/errors.ts";
 import type { Bindings, Peer } from "#registry/http/peer.ts";
+import { reply } from "#registry/http/reply.ts";
 import { bearerOf, LOCAL_OPERATOR } from "#registry/http/require-operator.ts";
+import { bounded, jsonBody, readBody } from "#registry/http/validation.ts";
 import type { Receipts } from "#registry/store/rollback.ts";
 import type { Evidence } from "./evidence.ts";
 import { RestoreReviewer, type ReviewDeps } from "./restore-review.ts";
@@ -56,12 +59,10 @@ export function backupRoutes(config: BackupConfig, deps: BackupDeps) {
         : refuse(c, 403, "forbidden", "this needs access to the server's state directory"),
     )
     .post(BACKUP_PATH, async (c) => c.body(await takeBackup(config, deps)))
-    .get(RESTORE_PATH, async (c) => c.json(await reviewer.review()))
-    .post(RESTORE_PATH, bounded(BODY_BYTES_MAX), async (c) => {
-      const body = await readBody(c, confirmBody);
-      if (!body.ok) return body.error;
-      const confirmed = await reviewer.confirm(body.value);
-      if (confirmed.ok) return c.json(await reviewer.review());
+    .get(RESTORE_PATH, async (c) => reply(c, await reviewer.review()))
+    .post(RESTORE_PATH, jsonBody(confirmBody), async (c) => {
+      const confirmed = await reviewer.confirm(c.req.valid("json"));
+      if (confirmed.ok) return reply(c, await reviewer.review());
       return refuse(c, 409, "conflict", confirmed.error, { hint: "run `meshctl server review`" });
     })
     .post(
@@ -120,10 +121,10 @@ async function addEvidence(c: Context<Env>, evidence: Evidence | undefined, deps
   const { revocations } = deps.hub;
   if (body.value.revocations !== undefined) {
     revocations.handBack(host, body.value.revocations);
-    return c.json({ wanted: [], summary: revocations.list.summary } satisfies EvidenceResponse);
+    return reply<EvidenceResponse>(c, { wanted: [], summary: revocations.list.summary });
   }
   if (receipt && hasUnknownRoot(peer, deps)) evidence?.underUnknownRoot.add(host);
-  if (receipt && evidence) return c.json(evidence.add(receipt, body.value));
+  if (receipt && evidence) return reply(c, evidence.add(receipt, body.value));
   evidence?.unproven.set(host, body.value.receipt === undefined ? "no_receipt" : "invalid_receipt");
-  return c.json({ wanted: [] } satisfies EvidenceResponse);
+  return reply<EvidenceResponse>(c, { wanted: [] });
 }

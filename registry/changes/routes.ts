@@ -1,6 +1,7 @@
 // API routes that apply, validate, list, delete and undo resources.
 
 import { type Context, Hono } from "hono";
+import { createMiddleware } from "hono/factory";
 import * as z from "zod";
 import { APPLY_SET_NAME } from "#agent/api/operator/apply-set.ts";
 import { CHANGE_ID } from "#agent/api/operator/audit.ts";
@@ -11,17 +12,25 @@ import {
   type ValidateResponse,
 } from "#agent/api/operator/operator-api.ts";
 import { isAdmin, type Role, writableNamespaces } from "#agent/api/operator/roles.ts";
+import { STAGE_MAX_MS, STAGE_MIN_MS } from "#agent/api/staging/staged-change.ts";
 import { withoutProviderHeaders } from "#agent/api/telemetry/provider-headers.ts";
 import { escalationCheck } from "#registry/auth/escalation-check.ts";
 import { writerCheck } from "#registry/auth/writer-rules.ts";
 import type { ServerCore } from "#registry/core/core.ts";
 import { hasStatus, statusesOf } from "#registry/diagnose/gateway-api/statuses.ts";
 import { errorResponseOf } from "#registry/http/change-errors.ts";
-import { bounded, refuse, tooSoon } from "#registry/http/errors.ts";
-import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
+import { refuse, tooSoon } from "#registry/http/errors.ts";
+import { reply } from "#registry/http/reply.ts";
+import { credentialOf, type OperatorEnv } from "#registry/http/require-operator.ts";
+import {
+  bounded,
+  queryFlag,
+  queryNumber,
+  queryParams,
+  validBody,
+} from "#registry/http/validation.ts";
 import type { EditCheck } from "#registry/model/edits.ts";
 import { suggestPolicies } from "#registry/replay/suggest-policy.ts";
-import { stagingOf } from "#registry/staging/routes.ts";
 import { applyOrStage, type StagedApplyDeps } from "#registry/staging/staged-apply.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import { DOCUMENTS_PER_APPLY_MAX } from "./check-documents.ts";
@@ -32,7 +41,8 @@ import { WORK_MAX, WorkLimit } from "./work-limit.ts";
 type ResourceRoutesDeps = ServerCore & Pick<StagedApplyDeps, "stages">;
 
 const validateBody = z.strictObject({ documents: z.array(z.unknown()) });
-const [part, flag] = [z.string().max(253), z.boolean().optional()];
+const part = z.string().max(253);
+const flag = z.boolean().optional();
 const applyBody = validateBody.extend({
   delete: z
     .array(z.strictObject({ apiVersion: part, kind: part, namespace: part, name: part }))
@@ -43,6 +53,20 @@ const applyBody = validateBody.extend({
     .strictObject({ name: z.string().regex(APPLY_SET_NAME), prunes: flag, forcesConflicts: flag })
     .optional(),
 });
+
+const text = z.string().optional();
+const changeQuery = z.object({
+  dryRun: queryFlag.describe("1 stores nothing. A reader may dry-run an apply."),
+  predict: queryFlag.describe("0 makes a dry run wait for no agent."),
+  planId: text.describe("From the dry run. The change fails if its plan differs now."),
+  force: queryFlag.describe("As `--force`. It needs the role admin."),
+  staged: queryFlag.describe("Default: as the MeshConfig says."),
+  stageMs: queryNumber.min(STAGE_MIN_MS).max(STAGE_MAX_MS).optional(),
+  confirmed: queryFlag.describe("1 accepts the predicted effects."),
+});
+export type ChangeQuery = z.output<typeof changeQuery>;
+const listQuery = z.object({ kind: text, namespace: text, name: text, status: queryFlag });
+const suggestionQuery = z.object({ namespace: text.default(""), workload: text.default("") });
 
 /**
  * The edit check for these roles. A writer's change must stay within its role. An admin's change
@@ -62,7 +86,7 @@ async function checkFor(
   return written.size === 0 ? undefined : escalationCheck(written);
 }
 
-function refuseChange(c: Context<OperatorEnv>, refusal: Refusal): Response {
+function refuseChange(c: Context<WorkEnv>, refusal: Refusal) {
   const { code, problems } = refusal;
   if (code === "forbidden" && isAdmin(c.get("roles")))
     return refuse(c, 409, "exceeds_writers_role", EXCEEDS, { problems, hint: EDIT_OR_FORCE });
@@ -74,64 +98,73 @@ function refuseChange(c: Context<OperatorEnv>, refusal: Refusal): Response {
 const WORK_PER_TOKEN = 100;
 const CHARS_PER_TOKEN = 1_000;
 
+type WorkEnv = OperatorEnv & { Variables: { workLimit: WorkLimit | undefined } };
+
 /**
- * Runs a request that validates resources. A reader or writer pays for the most work in advance, so
- * that parallel requests count too. The unused part is refunded.
+ * For requests that validate resources. A reader or writer pays for the most work in advance, so
+ * that parallel requests count too. The unused part is refunded. A body needs bounded() first.
  */
-async function withWorkLimit(
-  c: Context<OperatorEnv>,
-  { limits }: ResourceRoutesDeps,
-  run: (workLimit: WorkLimit | undefined) => Promise<Response>,
-): Promise<Response> {
-  if (isAdmin(c.get("roles"))) return run(undefined);
-  const operator = c.get("operator");
-  const cost = WORK_MAX / WORK_PER_TOKEN + (await c.req.text()).length / CHARS_PER_TOKEN;
-  const waitMs = limits.validations.take(operator, cost);
-  if (waitMs > 0) return tooSoon(c, waitMs, "too many expensive requests by this operator");
-  const workLimit = new WorkLimit();
-  const response = await run(workLimit);
-  limits.validations.refund(operator, (WORK_MAX - workLimit.spent) / WORK_PER_TOKEN);
-  return response;
-}
+const limitWork = ({ limits }: ResourceRoutesDeps, { hasBody = false } = {}) =>
+  createMiddleware<WorkEnv>(async (c, next) => {
+    if (isAdmin(c.get("roles"))) return next();
+    const operator = c.get("operator");
+    const chars = hasBody ? (await c.req.text()).length : 0;
+    const cost = WORK_MAX / WORK_PER_TOKEN + chars / CHARS_PER_TOKEN;
+    const waitMs = limits.validations.take(operator, cost);
+    if (waitMs > 0) return tooSoon(c, waitMs, "too many expensive requests by this operator");
+    const workLimit = new WorkLimit();
+    c.set("workLimit", workLimit);
+    await next();
+    if (c.error === undefined)
+      limits.validations.refund(operator, (WORK_MAX - workLimit.spent) / WORK_PER_TOKEN);
+  });
+
+type ChangeContext = Context<WorkEnv, string, { out: { query: ChangeQuery } }>;
 
 async function applyAs(
-  c: Context<OperatorEnv>,
+  c: ChangeContext,
   deps: ResourceRoutesDeps,
-  change: Pick<ApplyRequest, keyof z.infer<typeof applyBody> | "undoes" | "workLimit">,
-): Promise<Response> {
-  const isDryRun = c.req.query("dryRun") === "1";
-  const [user, roles] = [c.get("operator"), c.get("roles")];
-  const isForced = isAdmin(roles) && c.req.query("force") === "1";
+  change: Pick<ApplyRequest, keyof z.infer<typeof applyBody> | "undoes">,
+) {
+  const query = c.req.valid("query");
+  const isDryRun = query.dryRun === "1";
+  const { operator: user, roles } = c.var;
+  const isForced = isAdmin(roles) && query.force === "1";
   // A reader's dry run is only a diff, so a role warning for each resource would be noise.
   const isUnchecked = !isAdmin(roles) && isDryRun && writableNamespaces(roles).length === 0;
   const check = isUnchecked ? undefined : await checkFor(roles, deps);
   const isByWriter = check !== undefined && !isAdmin(roles);
-  const staging = stagingOf(c);
-  if (!staging.ok) return staging.error;
+  const staging = {
+    isStaged: query.staged && query.staged === "1",
+    stageMs: query.stageMs,
+    isConfirmed: query.confirmed === "1",
+    credential: credentialOf(c),
+  };
   const request: ApplyRequest = {
     ...change,
+    workLimit: c.get("workLimit"),
     user,
     isDryRun,
     isForced,
     check,
     isByWriter,
-    planId: c.req.query("planId"),
+    planId: query.planId,
     prunedNamespaces: isByWriter ? writableNamespaces(roles) : undefined,
     isByAdmin: isAdmin(roles),
-    predictsFor: isDryRun && c.req.query("predict") === "0" ? undefined : roles,
+    predictsFor: isDryRun && query.predict === "0" ? undefined : roles,
     ignoresProviderHeaders: !isAdmin(roles),
   };
-  const applied = await applyOrStage(request, staging.value, deps);
+  const applied = await applyOrStage(request, staging, deps);
   if (!applied.ok) return refuseChange(c, applied.error);
   if (isByWriter && !isDryRun)
     deps.limits.wrote(
       user,
       applied.value.results.filter((one) => one.change !== "unchanged").length,
     );
-  return c.json(applied.value satisfies ApplyResponse);
+  return reply<ApplyResponse>(c, applied.value);
 }
 
-async function undo(c: Context<OperatorEnv>, deps: ResourceRoutesDeps): Promise<Response> {
+async function undo(c: ChangeContext, deps: ResourceRoutesDeps) {
   const [id, version, check] = CHANGE_ID.exec(c.req.param("id") ?? "") ?? [];
   const undoes = version === undefined ? undefined : await readChange(Number(version), deps);
   if (undoes === undefined || (check !== undefined && undoes.id !== id))
@@ -145,49 +178,46 @@ async function undo(c: Context<OperatorEnv>, deps: ResourceRoutesDeps): Promise<
   if (!isAdmin(c.get("roles")) && revealsSecrets(undoes, c.get("operator"), deps.clock.wallMs()))
     return refuse(c, 403, "forbidden", REVEALS, { hint: "apply your own files, or ask an admin" });
   const documents = undoes.edits.flatMap(({ before }) => before ?? []);
-  return withWorkLimit(c, deps, (workLimit) => applyAs(c, deps, { documents, undoes, workLimit }));
+  return applyAs(c, deps, { documents, undoes });
 }
 
 async function suggest(
-  c: Context<OperatorEnv>,
+  c: Context<WorkEnv>,
+  filter: z.output<typeof suggestionQuery>,
   deps: ResourceRoutesDeps,
-  workLimit: WorkLimit | undefined,
-): Promise<Response> {
-  const { namespace = "", workload = "" } = c.req.query();
+) {
   const current = await deps.mesh.current();
   if (!current.ok) return refuseChange(c, { code: "invalid_resource", problems: current.error });
-  const query = { namespace, workload, workLimit, roles: c.get("roles") };
+  const query = { ...filter, workLimit: c.get("workLimit"), roles: c.get("roles") };
   const suggestion = await suggestPolicies(current.value, query, deps);
-  if (suggestion !== undefined) return c.json(suggestion);
+  if (suggestion !== undefined) return reply(c, suggestion);
   return refuse(c, 404, "not_found", "no Workload matches: see `meshctl get workloads`");
 }
 
 export function resourceRoutes(deps: ResourceRoutesDeps) {
   const { store, mesh } = deps;
-  return new Hono<OperatorEnv>()
-    .post("/v1/apply", bounded(OPERATOR_BODY_BYTES_MAX), (c) =>
-      withWorkLimit(c, deps, async (workLimit) => {
-        const body = await readOperatorsBody(c, applyBody);
-        return body.ok ? applyAs(c, deps, { ...body.value, workLimit }) : body.error;
-      }),
+  const limit = bounded(OPERATOR_BODY_BYTES_MAX);
+  const work = limitWork(deps);
+  const bodyWork = limitWork(deps, { hasBody: true });
+  const options = queryParams(changeQuery);
+  return new Hono<WorkEnv>()
+    .post("/v1/apply", limit, bodyWork, validBody(applyBody), options, (c) =>
+      applyAs(c, deps, c.req.valid("json")),
     )
-    .post("/v1/changes/:id/undo", (c) => undo(c, deps))
-    .get("/v1/policy/suggestion", (c) => withWorkLimit(c, deps, (limit) => suggest(c, deps, limit)))
-    .post("/v1/validate", bounded(OPERATOR_BODY_BYTES_MAX), (c) =>
-      withWorkLimit(c, deps, async (workLimit) => {
-        const body = await readOperatorsBody(c, validateBody);
-        if (!body.ok) return body.error;
-        const ignoresProviderHeaders = !isAdmin(c.get("roles"));
-        const problems = await mesh.validate(body.value.documents, {
-          ignoresProviderHeaders,
-          isByAdmin: isAdmin(c.get("roles")),
-          workLimit,
-        });
-        return c.json({ problems } satisfies ValidateResponse);
-      }),
+    .post("/v1/changes/:id/undo", work, options, (c) => undo(c, deps))
+    .get("/v1/policy/suggestion", work, queryParams(suggestionQuery), (c) =>
+      suggest(c, c.req.valid("query"), deps),
     )
-    .get("/v1/resources", async (c) => {
-      const { kind, namespace, name } = c.req.query();
+    .post("/v1/validate", limit, bodyWork, validBody(validateBody), async (c) => {
+      const problems = await mesh.validate(c.req.valid("json").documents, {
+        ignoresProviderHeaders: !isAdmin(c.get("roles")),
+        isByAdmin: isAdmin(c.get("roles")),
+        workLimit: c.get("workLimit"),
+      });
+      return reply<ValidateResponse>(c, { problems });
+    })
+    .get("/v1/resources", queryParams(listQuery), async (c) => {
+      const { kind, namespace, name, status } = c.req.valid("query");
       const state = await store.state();
       const { version, resources } = state;
       const chosen = resources
@@ -199,16 +229,11 @@ export function resourceRoutes(deps: ResourceRoutesDeps) {
             (name === undefined || document.metadata.name === name),
         );
       const visible = isAdmin(c.get("roles")) ? chosen : chosen.map(withoutProviderHeaders);
-      const more = c.req.query("status") === "1" ? await statusesFor(chosen, state, deps) : {};
-      return c.json({ version, resources: visible, ...more } satisfies ListResponse);
+      const more = status === "1" ? await statusesFor(chosen, state, deps) : {};
+      return reply<ListResponse>(c, { version, resources: visible, ...more });
     })
-    .delete(
-      "/v1/resources/:apiVersion/:kind/:namespace/:name",
-      bounded(OPERATOR_BODY_BYTES_MAX),
-      (c) =>
-        withWorkLimit(c, deps, (workLimit) =>
-          applyAs(c, deps, { documents: [], delete: [c.req.param()], workLimit }),
-        ),
+    .delete("/v1/resources/:apiVersion/:kind/:namespace/:name", work, options, (c) =>
+      applyAs(c, deps, { documents: [], delete: [c.req.param()] }),
     );
 }
 

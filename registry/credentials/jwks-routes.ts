@@ -1,5 +1,6 @@
 // Fetches JWT issuers' keys (JWKS) for hosts that cannot reach the issuer. Only URLs from a
 // RequestAuthentication are fetched, so a host cannot make the server request anything else (SSRF).
+
 import { Hono } from "hono";
 import * as z from "zod";
 import { readRequestAuthentication } from "#agent/api/resource.ts";
@@ -9,9 +10,10 @@ import type { Result } from "#agent/base/result.ts";
 import { fetchKeys } from "#agent/pki/fetch-keys.ts";
 import { keyUrlsOf } from "#agent/policy/compile/workloads/request-authentication.ts";
 import type { Issuer } from "#registry/ca/issuer.ts";
-import { BODY_BYTES_MAX, bounded, readBody, refuse } from "#registry/http/errors.ts";
-import { hostOf } from "#registry/http/host-of.ts";
+import { refuse } from "#registry/http/errors.ts";
+import { onlyHosts } from "#registry/http/only-hosts.ts";
 import type { Bindings } from "#registry/http/peer.ts";
+import { jsonBody } from "#registry/http/validation.ts";
 import { documentsInUse, type Store } from "#registry/store/store.ts";
 
 interface IssuerKeysDeps {
@@ -42,13 +44,10 @@ export function issuerKeyRoutes({ store, issuer, clock }: IssuerKeysDeps) {
   };
   return new Hono<{ Bindings: Bindings }>().post(
     "/v1/issuer-keys",
-    bounded(BODY_BYTES_MAX),
+    onlyHosts(issuer, store),
+    jsonBody(keysBody),
     async (c) => {
-      const host = await hostOf(c.env.peer, issuer.trustDomain, store);
-      if (!host.ok) return refuse(c, 401, "not_a_host", host.error);
-      const body = await readBody(c, keysBody);
-      if (!body.ok) return body.error;
-      const { url } = body.value;
+      const { url } = c.req.valid("json");
       const isNamed = documentsInUse(await store.state()).some(
         (document) =>
           document.kind === "RequestAuthentication" &&

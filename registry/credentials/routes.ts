@@ -1,5 +1,6 @@
 // API routes for gateway certificates: upload, order by ACME, list (without keys) and delete. push/
 // distributes them to hosts.
+
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import { isHttpProtocol } from "#agent/api/networking/gateway.ts";
@@ -17,8 +18,10 @@ import { err, ok, type Result } from "#agent/base/result.ts";
 import { isLoginSecret } from "#registry/auth/session-store.ts";
 import { checkCredential } from "#registry/ca/check-credential.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
-import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
-import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
+import { refuse } from "#registry/http/errors.ts";
+import { reply } from "#registry/http/reply.ts";
+import type { OperatorEnv } from "#registry/http/require-operator.ts";
+import { jsonBody } from "#registry/http/validation.ts";
 import { challengeOf, gatewayHostsOf, orderOf, secretOf } from "#registry/model/gateway-secrets.ts";
 import { normalizedGateways } from "#registry/model/gateways.ts";
 import type { MeshState, SealedSecret, Store } from "#registry/store/store.ts";
@@ -62,15 +65,13 @@ export function credentialRoutes(deps: CredentialRoutesDeps) {
   return new Hono<OperatorEnv>()
     .get("/v1/secrets", async (c) => {
       const credentials = secretCodec.views(await store.state(), clock.wallMs());
-      return c.json({ credentials } satisfies CredentialsResponse);
+      return reply<CredentialsResponse>(c, { credentials });
     })
-    .put("/v1/secrets/:name", bounded(BODY_BYTES_MAX), async (c) => {
-      const body = await readOperatorsBody(c, credentialBody);
-      if (!body.ok) return body.error;
+    .put("/v1/secrets/:name", jsonBody(credentialBody), async (c) => {
       const name = c.req.param("name");
       if (!CREDENTIAL_NAME.test(name)) return refuse(c, 400, ...BAD_NAME);
       const by = { user: c.get("operator"), atMs: clock.wallMs() };
-      const checked = checkCredential(body.value, by.atMs);
+      const checked = checkCredential(c.req.valid("json"), by.atMs);
       if (!checked.ok) return refuse(c, 400, "invalid_credential", checked.error);
       const { warnings, ...checkedParts } = checked.value;
       const put = await replace(
@@ -84,9 +85,11 @@ export function credentialRoutes(deps: CredentialRoutesDeps) {
         .views(await store.state(), clock.wallMs())
         .find((one) => one.name === name);
       if (credential === undefined) return refuse(c, 409, ...DELETED);
-      return c.json({ credential, isNew: put.value, warnings } satisfies CredentialResponse);
+      return reply<CredentialResponse>(c, { credential, isNew: put.value, warnings });
     })
-    .post("/v1/secrets/:name/order", bounded(BODY_BYTES_MAX), (c) => order(c, deps))
+    .post("/v1/secrets/:name/order", jsonBody(orderBody), (c) =>
+      order(c, c.req.valid("json"), deps),
+    )
     .delete("/v1/secrets/:name", async (c) => {
       const name = c.req.param("name");
       const by = { user: c.get("operator"), atMs: clock.wallMs() };
@@ -95,7 +98,7 @@ export function credentialRoutes(deps: CredentialRoutesDeps) {
         if (removeSecrets.length === 0) return err("not_found");
         return ok({ ...NOTHING, removeSecrets, actions: [`delete secret ${name}`], ...by });
       });
-      if (deleted.ok) return c.json({});
+      if (deleted.ok) return reply(c, {});
       return refuse(c, 404, "not_found", `there is no secret ${JSON.stringify(name)}`, {
         hint: "`meshctl resource secret list` shows them",
       });
@@ -146,13 +149,15 @@ async function replace(
   return put.ok ? ok(isNew) : put;
 }
 
-async function order(c: Context<OperatorEnv>, deps: CredentialRoutesDeps): Promise<Response> {
+async function order(
+  c: Context<OperatorEnv>,
+  body: z.output<typeof orderBody>,
+  deps: CredentialRoutesDeps,
+) {
   const { store, secrets: secretCodec, orders, clock } = deps;
-  const body = await readOperatorsBody(c, orderBody);
-  if (!body.ok) return body.error;
   const name = c.req.param("name") ?? "";
   if (!CREDENTIAL_NAME.test(name)) return refuse(c, 400, ...BAD_NAME);
-  const { directory = LETS_ENCRYPT, roots, agreesToTerms, ...wanted } = body.value;
+  const { directory = LETS_ENCRYPT, roots, agreesToTerms, ...wanted } = body;
   const server = { directory, roots };
   const state = await store.state();
   const named = wanted.hosts ?? gatewayHostsOf(name, state.resources);
@@ -182,7 +187,7 @@ async function order(c: Context<OperatorEnv>, deps: CredentialRoutesDeps): Promi
     .find((one) => one.name === name);
   if (credential === undefined) return refuse(c, 409, ...DELETED);
   const warnings = servesPort80(state.resources) ? [] : [NO_PORT];
-  return c.json({ credential, isNew: put.value, warnings } satisfies CredentialResponse);
+  return reply<CredentialResponse>(c, { credential, isNew: put.value, warnings });
 }
 
 const NO_HOSTS = "no Gateway names this credential yet, so its hosts are not known";

@@ -12,7 +12,7 @@ import type { Timer, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { keepAlive } from "#registry/hosts/sessions.ts";
 import type { Hub } from "#registry/push/hub.ts";
-import { parseWindow } from "#registry/traffic/routes.ts";
+import { windowQuery } from "#registry/traffic/routes.ts";
 import { areEqualTexts, COOKIE_NAME, isSameOrigin } from "./csrf.ts";
 import type { OperatorSessions } from "./sessions.ts";
 
@@ -194,10 +194,10 @@ function parseMessage(
   try {
     const value = JSON.parse(text) as { readonly [name: string]: unknown } | null;
     if (typeof value?.["window"] !== "number") return undefined;
-    const parsed = parseWindow(String(value["window"]));
+    const parsed = windowQuery.safeParse(value);
     const csrf = typeof value["csrf"] === "string" ? value["csrf"] : undefined;
     const isResting = value["resting"] === true;
-    return parsed.ok ? { windowSeconds: parsed.value, isResting, csrf } : undefined;
+    return parsed.success ? { windowSeconds: parsed.data.window, isResting, csrf } : undefined;
   } catch {
     return undefined; // not JSON
   }

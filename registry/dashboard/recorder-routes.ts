@@ -1,11 +1,11 @@
 // Dashboard routes for recordings and denied requests (ADR 93). Every operator can see that an edge
 // failed and which client was denied. Individual requests require the tap role, checked on every
 // read, and the audit log records the reader.
+
 import { type Context, Hono } from "hono";
-import { getCookie } from "hono/cookie";
 import { createMiddleware } from "hono/factory";
 import * as z from "zod";
-import { mayTap, type Role, tapperOf } from "#agent/api/operator/roles.ts";
+import { mayTap, tapperOf } from "#agent/api/operator/roles.ts";
 import {
   type RecordingPage,
   type RecordingsPage,
@@ -34,11 +34,10 @@ import type { Recordings } from "#registry/diagnose/recordings.ts";
 import { auditReading } from "#registry/http/call-audit.ts";
 import { refuse, tooSoon } from "#registry/http/errors.ts";
 import type { Limits } from "#registry/http/limits.ts";
-import type { Bindings } from "#registry/http/peer.ts";
 import { topic } from "#registry/http/peers.ts";
 import { AGENTS_WITHIN_MS, type OtherServers } from "#registry/peers/other-servers.ts";
 import type { Hub } from "#registry/push/hub.ts";
-import { COOKIE } from "./csrf.ts";
+import { onlySessions, type SessionEnv } from "./only-sessions.ts";
 import type { OperatorSessions } from "./sessions.ts";
 import { recordingPage, summaryOf } from "./views/recording-view.ts";
 
@@ -54,46 +53,50 @@ export interface RecorderDeps {
   readonly timers: Timers;
 }
 
-type Env = { Bindings: Bindings; Variables: { operator: string; roles: readonly Role[] } };
-
 const NO_SUCH_RECORDING =
   "there is no such recording: a server records an edge from 5 % of failed or refused calls, and keeps that for a day or until it restarts";
 
 export function recorderRoutes(deps: RecorderDeps) {
   const { hub, mesh, refusals, others, clock } = deps;
-  const audited = async (c: Context<Env>, page: object): Promise<Response> =>
-    (await auditReading(c, c.get("operator"), deps)) ?? c.json(page);
-  const operator = onlySessions(deps);
-  return new Hono<Env>()
-    .get("/recordings", operator, async (c) => {
+  const audited = async (c: Context<SessionEnv>, page: object): Promise<Response> =>
+    (await auditReading(c, c.var.session.operator, deps)) ?? c.json(page);
+  const operator = onlySessions(deps.sessions);
+  const polls = limitPolls(deps);
+  return new Hono<SessionEnv>()
+    .get("/recordings", operator, polls, async (c) => {
       const { all, isFull, missing } = await meshRecordings(deps);
       const atMs = clock.wallMs();
       const summaries = all.map((one) => summaryOf(one, atMs)).reverse();
       return c.json({ atMs, recordings: summaries, isFull, missing } satisfies RecordingsPage);
     })
-    .get("/recording", operator, async (c) => {
+    .get("/recording", operator, polls, async (c) => {
       const { id, edge } = c.req.query();
       const { recording, missing } = await meshRecording(deps, id, edge);
       const { latest } = hub;
       if (recording === undefined || latest === undefined)
         return refuse(c, 404, "not_found", [NO_SUCH_RECORDING, ...missing].join(". "));
-      const viewing = { roles: c.get("roles"), latest, mesh: mesh.settings, atMs: clock.wallMs() };
+      const viewing = {
+        roles: c.var.session.roles,
+        latest,
+        mesh: mesh.settings,
+        atMs: clock.wallMs(),
+      };
       const page: RecordingPage = { ...recordingPage(recording, viewing), missing };
       return page.calls.length > 0 ? audited(c, page) : c.json(page);
     })
-    .get("/refusals", operator, async (c) => {
+    .get("/refusals", operator, polls, async (c) => {
       const { refusals: all, ...coverage } = await meshRefusals(refusals.read(), others, hub);
-      const rows = refusalRows(all, c.get("roles"));
+      const rows = refusalRows(all, c.var.session.roles);
       const hosts = hub.latest?.facts.hostCount ?? 0;
       const page: RefusalsPage = { ...coverage, atMs: clock.wallMs(), rows, hosts };
       return rows.some(({ call }) => call) ? audited(c, page) : c.json(page);
     })
-    .get("/refusal", operator, async (c) => {
+    .get("/refusal", operator, polls, async (c) => {
       const found = await findAnywhere(deps, c.req.query("id") ?? "");
       if (!found.ok) return refuse(c, 404, "unknown_decision", found.error);
       const { host, record } = found.value;
       const namespace = namespaceOf(record);
-      if (!mayTap(c.get("roles"), namespace))
+      if (!mayTap(c.var.session.roles, namespace))
         return refuse(c, 403, "forbidden", `this needs the role ${tapperOf(namespace)} or admin`);
       const workload =
         hub.latest && compiledOn(host, record.to.workload, hub.latest, mesh.settings);
@@ -122,14 +125,9 @@ async function findAnywhere(deps: RecorderDeps, id: string): Promise<Result<Refu
   return found === undefined ? err([own.error, ...missing].join(". ")) : ok(found);
 }
 
-const onlySessions = ({ sessions, limits }: RecorderDeps) =>
-  createMiddleware<Env>(async (c, next) => {
-    const session = await sessions.find(getCookie(c, COOKIE, "host"));
-    if (session === undefined)
-      return refuse(c, 401, "not_logged_in", "log in with an operator's token");
-    c.set("operator", session.operator);
-    c.set("roles", session.roles);
-    const waitMs = limits.poll(session.operator);
+const limitPolls = ({ limits }: RecorderDeps) =>
+  createMiddleware<SessionEnv>(async (c, next) => {
+    const waitMs = limits.poll(c.var.session.operator);
     return waitMs > 0 ? tooSoon(c, waitMs, "too many requests by this operator") : next();
   });
 

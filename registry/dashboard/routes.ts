@@ -4,6 +4,7 @@
 import { type Context, Hono } from "hono";
 import { deleteCookie, getCookie, setCookie } from "hono/cookie";
 import { etag } from "hono/etag";
+import { createMiddleware } from "hono/factory";
 import * as z from "zod";
 import type { ProposalPage } from "#agent/api/operator/proposal.ts";
 import type { SeriesPage } from "#agent/api/operator/series.ts";
@@ -28,14 +29,16 @@ import {
 } from "#registry/auth/operator-token.ts";
 import type { SessionStore } from "#registry/auth/session-store.ts";
 import { type ExplainDeps, explainEdge } from "#registry/diagnose/explain-routes.ts";
-import { bounded, readBody, refuse } from "#registry/http/errors.ts";
+import { refuse } from "#registry/http/errors.ts";
 import type { Bindings } from "#registry/http/peer.ts";
+import { jsonBody } from "#registry/http/validation.ts";
 import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
 import type { Store } from "#registry/store/store.ts";
 import type { MeshTraffic } from "#registry/traffic/mesh-traffic.ts";
 import type { TrafficSeries } from "#registry/traffic/traffic-series.ts";
 import { ASSETS } from "./assets.ts";
 import { areEqualTexts, COOKIE, CSRF_FIELD, isSameOrigin, withSecurityHeaders } from "./csrf.ts";
+import { onlySessions } from "./only-sessions.ts";
 import {
   csrfOf,
   type OperatorSession,
@@ -64,6 +67,7 @@ type Env = { Bindings: Bindings };
 const loginBody = z.strictObject({ token: z.string().max(256) });
 
 export function dashboardRoutes(deps: DashboardDeps) {
+  const operator = onlySessions(deps.sessions);
   const pages = new Hono<Env>();
   for (const [path, { type, body }] of Object.entries(ASSETS)) {
     pages.get(path, etag(), (c) =>
@@ -78,23 +82,16 @@ export function dashboardRoutes(deps: DashboardDeps) {
     .route("/", pages)
     .route("/dashboard", sessionRoutes(deps))
     .route("/dashboard", providerRoutes(deps))
-    .get("/dashboard/service", (c) => serviceResponse(c, deps))
-    .get("/dashboard/series", (c) => seriesResponse(c, deps))
-    .get("/dashboard/proposal", (c) => proposalResponse(c, deps))
-    .get("/dashboard/explain", async (c) =>
-      (await deps.sessions.find(getCookie(c, COOKIE, "host"))) === undefined
-        ? rejectAnonymous(c)
-        : explainEdge(c, deps),
-    );
+    .get("/dashboard/service", operator, (c) => serviceResponse(c, deps))
+    .get("/dashboard/series", operator, (c) => seriesResponse(c, deps))
+    .get("/dashboard/proposal", operator, (c) => proposalResponse(c, deps))
+    .get("/dashboard/explain", operator, (c) => explainEdge(c, deps));
 }
 
 function sessionRoutes({ store, sessions, clock, log }: DashboardDeps) {
   return new Hono<Env>()
-    .post("/login", bounded(LOGIN_BYTES_MAX), async (c) => {
-      if (!isFromDashboard(c)) return rejectCrossOrigin(c);
-      const body = await readBody(c, loginBody);
-      if (!body.ok) return body.error;
-      const operator = await operatorOf(store, body.value.token.trim(), clock.wallMs());
+    .post("/login", sameOrigin, jsonBody(loginBody, LOGIN_BYTES_MAX), async (c) => {
+      const operator = await operatorOf(store, c.req.valid("json").token.trim(), clock.wallMs());
       if (!operator.ok)
         return refuse(c, 401, "unauthorized", OPERATOR_REFUSALS[operator.error], {
           hint: NEW_OPERATOR_TOKEN,
@@ -106,20 +103,13 @@ function sessionRoutes({ store, sessions, clock, log }: DashboardDeps) {
       log.info("operator logged in to the dashboard", { operator: operator.value.name });
       return c.json(sessionView(session));
     })
-    .post("/logout", async (c) => {
-      const secret = getCookie(c, COOKIE, "host");
-      const session = await sessions.find(secret);
-      if (session === undefined) return rejectAnonymous(c);
-      if (!isFromDashboard(c) || !areEqualTexts(session.csrf, c.req.header(CSRF_FIELD)))
-        return rejectCrossOrigin(c);
+    .post("/logout", onlySessions(sessions), sameOrigin, async (c) => {
+      if (!areEqualTexts(c.var.session.csrf, c.req.header(CSRF_FIELD))) return rejectCrossOrigin(c);
       deleteCookie(c, COOKIE, { prefix: "host", path: "/", secure: true });
-      await sessions.close(secret);
+      await sessions.close(getCookie(c, COOKIE, "host"));
       return c.json({});
     })
-    .get("/session", async (c) => {
-      const session = await sessions.find(getCookie(c, COOKIE, "host"));
-      return session === undefined ? rejectAnonymous(c) : c.json(sessionView(session));
-    });
+    .get("/session", onlySessions(sessions), (c) => c.json(sessionView(c.var.session)));
 }
 
 /**
@@ -134,26 +124,28 @@ function providerRoutes({ userSessions, logins, limits, sessions, clock }: Dashb
       return c.json(provider === undefined ? {} : { name: new URL(provider.issuer).hostname });
     })
     .get("/oidc/callback", (c) => c.html(ASSETS["/dashboard/"]?.body ?? ""))
-    .post("/oidc/start", budget, async (c) => {
-      if (!isFromDashboard(c)) return rejectCrossOrigin(c);
+    .post("/oidc/start", budget, sameOrigin, async (c) => {
       const started = await logins.start({ origin: c.req.header("origin") ?? "" });
       return started.ok ? c.json(started.value) : refuseLogin(c, started.error);
     })
-    .post("/oidc/finish", budget, bounded(OIDC_BODY_BYTES_MAX), async (c) => {
-      if (!isFromDashboard(c)) return rejectCrossOrigin(c);
-      const body = await readBody(c, finishBody);
-      if (!body.ok) return body.error;
-      const finished = await logins.finish(body.value, true, c.env.remoteAddress);
-      if (!finished.ok) return refuseLogin(c, finished.error);
-      assert(
-        finished.value.is === "done",
-        "only the device flow waits, and the page never uses it",
-      );
-      const { token, operator, expiresAtMs } = finished.value;
-      await sessions.close(getCookie(c, COOKIE, "host"));
-      setSessionCookie(c, token, expiresAtMs - clock.wallMs());
-      return c.json(sessionView({ operator, csrf: csrfOf(token), expiresAtMs }));
-    });
+    .post(
+      "/oidc/finish",
+      budget,
+      sameOrigin,
+      jsonBody(finishBody, OIDC_BODY_BYTES_MAX),
+      async (c) => {
+        const finished = await logins.finish(c.req.valid("json"), true, c.env.remoteAddress);
+        if (!finished.ok) return refuseLogin(c, finished.error);
+        assert(
+          finished.value.is === "done",
+          "only the device flow waits, and the page never uses it",
+        );
+        const { token, operator, expiresAtMs } = finished.value;
+        await sessions.close(getCookie(c, COOKIE, "host"));
+        setSessionCookie(c, token, expiresAtMs - clock.wallMs());
+        return c.json(sessionView({ operator, csrf: csrfOf(token), expiresAtMs }));
+      },
+    );
 }
 
 const setSessionCookie = (c: Context, secret: string, lifetimeMs: number): void =>
@@ -167,10 +159,9 @@ const setSessionCookie = (c: Context, secret: string, lifetimeMs: number): void 
   });
 
 async function serviceResponse(
-  c: Context<Env>,
-  { changes, hub, sessions, traffic }: DashboardDeps,
+  c: Context,
+  { changes, hub, traffic }: DashboardDeps,
 ): Promise<Response> {
-  if ((await sessions.find(getCookie(c, COOKIE, "host"))) === undefined) return rejectAnonymous(c);
   const { connected } = await traffic.lastMinute();
   const view = serviceView(hub.latest?.facts ?? EMPTY_MESH_INDEX, {
     host: c.req.query("host") ?? "",
@@ -183,10 +174,9 @@ async function serviceResponse(
 }
 
 async function seriesResponse(
-  c: Context<Env>,
-  { series, hub, sessions, changes }: DashboardDeps,
+  c: Context,
+  { series, hub, changes }: DashboardDeps,
 ): Promise<Response> {
-  if ((await sessions.find(getCookie(c, COOKIE, "host"))) === undefined) return rejectAnonymous(c);
   const [range, service] = [c.req.query("range"), c.req.query("service") || undefined];
   if (range !== "hour" && range !== "day")
     return refuse(c, 400, "invalid_range", "range must be hour or day");
@@ -200,10 +190,9 @@ async function seriesResponse(
 }
 
 async function proposalResponse(
-  c: Context<Env>,
-  { store, sessions, observations, steps }: DashboardDeps,
+  c: Context,
+  { store, observations, steps }: DashboardDeps,
 ): Promise<Response> {
-  if ((await sessions.find(getCookie(c, COOKIE, "host"))) === undefined) return rejectAnonymous(c);
   const state = await store.state();
   const view = observations.proposal(state);
   const stored = new Map(
@@ -228,12 +217,15 @@ const sessionView = ({ operator, csrf, expiresAtMs }: OperatorSession) => ({
   expiresAtMs,
 });
 
-const isFromDashboard = (c: Context): boolean =>
+const sameOrigin = createMiddleware(async (c, next) =>
   isSameOrigin({
     origin: c.req.header("origin"),
     host: c.req.header("host"),
     fetchSite: c.req.header("sec-fetch-site"),
-  });
+  })
+    ? next()
+    : rejectCrossOrigin(c),
+);
 
 const rejectCrossOrigin = (c: Context): Response =>
   refuse(
@@ -242,5 +234,3 @@ const rejectCrossOrigin = (c: Context): Response =>
     "wrong_origin",
     "cross-origin request: it did not come from this server's dashboard",
   );
-const rejectAnonymous = (c: Context): Response =>
-  refuse(c, 401, "not_logged_in", "log in with an operator's token");

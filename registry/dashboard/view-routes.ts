@@ -3,16 +3,17 @@
 // (http/route-roles.ts).
 
 import { type Context, Hono } from "hono";
-import { getCookie } from "hono/cookie";
 import type { NamesPage } from "#agent/api/operator/page-views.ts";
 import { explainBody } from "#registry/diagnose/explain-routes.ts";
 import { refuse } from "#registry/http/errors.ts";
 import type { Bindings } from "#registry/http/peer.ts";
+import { queryParams } from "#registry/http/validation.ts";
 import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
 import { resourceNameOf } from "#registry/model/resource-reach.ts";
-import { type QuotaRoutesDeps, serveUsage } from "#registry/quota/routes.ts";
-import { serveBreakdown } from "#registry/traffic/routes.ts";
-import { COOKIE, withSecurityHeaders } from "./csrf.ts";
+import { type QuotaRoutesDeps, quotaQuery, serveUsage } from "#registry/quota/routes.ts";
+import { breakdownQuery, serveBreakdown } from "#registry/traffic/routes.ts";
+import { withSecurityHeaders } from "./csrf.ts";
+import { onlySessions } from "./only-sessions.ts";
 import type { OperatorSessions } from "./sessions.ts";
 import { certificatesPage } from "./views/certificates-view.ts";
 import { type ChangesDeps, changePage, changesPage } from "./views/changes-view.ts";
@@ -30,11 +31,7 @@ const VERSION = /^[1-9]\d{0,14}$/;
 export function viewRoutes(deps: ViewDeps) {
   return new Hono<{ Bindings: Bindings }>()
     .basePath("/dashboard/views")
-    .use(withSecurityHeaders, async (c, next) =>
-      (await deps.sessions.find(getCookie(c, COOKIE, "host"))) === undefined
-        ? refuse(c, 401, "not_logged_in", "log in with an operator's token")
-        : next(),
-    )
+    .use(withSecurityHeaders, onlySessions(deps.sessions))
     .get("/hosts", async (c) => send(c, await hostsPage(deps)))
     .get("/host", async (c) =>
       found(
@@ -44,11 +41,12 @@ export function viewRoutes(deps: ViewDeps) {
       ),
     )
     .get("/certificates", async (c) => send(c, await certificatesPage(deps)))
-    .get("/quotas", async (c) => {
-      const session = await deps.sessions.find(getCookie(c, COOKIE, "host"));
-      return serveUsage(c, session ?? { operator: "", roles: [] }, deps);
-    })
-    .get("/breakdown", (c) => serveBreakdown(c, deps))
+    .get("/quotas", queryParams(quotaQuery), (c) =>
+      serveUsage(c, c.var.session, c.req.valid("query"), deps),
+    )
+    .get("/breakdown", queryParams(breakdownQuery), (c) =>
+      serveBreakdown(c, c.req.valid("query"), deps),
+    )
     .get("/policies", async (c) => send(c, await policiesPage(deps)))
     .get("/resource", async (c) => {
       const { kind = "", namespace = "", name = "" } = c.req.query();

@@ -1,4 +1,5 @@
 // API routes that explain why a request was denied, or would be.
+
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import { mayTap, tapperOf } from "#agent/api/operator/roles.ts";
@@ -8,8 +9,10 @@ import { err, type Result } from "#agent/base/result.ts";
 import { explainQuery } from "#agent/policy/explain/query.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
 import { auditReading, type CallAuditDeps } from "#registry/http/call-audit.ts";
-import { BODY_BYTES_MAX, bounded, readBody, refuse } from "#registry/http/errors.ts";
+import { type ErrorResponse, refuse } from "#registry/http/errors.ts";
+import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
+import { jsonBody } from "#registry/http/validation.ts";
 import { withoutHeaderValues } from "#registry/model/redact.ts";
 import type { OtherServers } from "#registry/peers/other-servers.ts";
 import type { Hub } from "#registry/push/hub.ts";
@@ -56,11 +59,9 @@ interface ExplainRoutesDeps extends ExplainDeps, Pick<CallAuditDeps, "limits" | 
 export function explainRoutes(deps: ExplainRoutesDeps) {
   return new Hono<OperatorEnv>()
     .get("/v1/decisions/:id", (c) => showDecision(c, deps, c.req.param("id")))
-    .post("/v1/explain", bounded(BODY_BYTES_MAX), async (c) => {
-      const body = await readBody(c, querySchema);
-      if (!body.ok) return body.error;
-      const result = evaluate(c, deps, body.value);
-      return result.ok ? c.json(result.value) : result.error;
+    .post("/v1/explain", jsonBody(querySchema), async (c) => {
+      const result = evaluate(c, deps, c.req.valid("json"));
+      return result.ok ? reply(c, result.value) : result.error;
     });
 }
 
@@ -71,11 +72,7 @@ const WITHOUT_ROLE =
  * A decision describes one request, and its ids are sequential, so a reader could enumerate them.
  * So it requires the tap role and an audit record.
  */
-async function showDecision(
-  c: Context<OperatorEnv>,
-  deps: ExplainRoutesDeps,
-  id: string,
-): Promise<Response> {
+async function showDecision(c: Context<OperatorEnv>, deps: ExplainRoutesDeps, id: string) {
   const found = await findDecision({ ...deps, mesh: deps.mesh.settings }, id);
   if (!found.ok) {
     const { code, message, hint } = found.error;
@@ -87,21 +84,21 @@ async function showDecision(
     return refuse(c, 403, "forbidden", message, { hint: WITHOUT_ROLE });
   }
   const refusal = await auditReading(c, c.get("operator"), deps);
-  return refusal ?? c.json(found.value satisfies DecisionResponse);
+  return refusal ?? reply<DecisionResponse>(c, found.value);
 }
 
 /**
  * Explains an edge of the dashboard's graph. The query string names only the client and the
  * destination.
  */
-export function explainEdge(c: Context, deps: ExplainDeps): Response {
+export function explainEdge(c: Context, deps: ExplainDeps) {
   const result = explainBody(c, deps, c.req.query());
   if (!result.ok) return result.error;
   const results = result.value.results.map(({ hosts, explanation }) => ({
     hosts,
     explanation: { ...explanation, steps: explanation.steps.map(withoutHeaderValues) },
   }));
-  return c.json({ ...result.value, results } satisfies ExplainResponse);
+  return reply<ExplainResponse>(c, { ...result.value, results });
 }
 
 /**
@@ -115,7 +112,7 @@ export function explainBody(c: Context, deps: ExplainDeps, body: unknown): Expla
   return err(refuse(c, 400, "invalid_question", `${String(issue?.path[0])}: ${issue?.message}`));
 }
 
-type ExplainOutcome = Result<ExplainResponse, Response>;
+type ExplainOutcome = Result<ExplainResponse, ErrorResponse>;
 
 function evaluate(c: Context, { hub, mesh }: ExplainDeps, query: ExplainQuery): ExplainOutcome {
   const { latest } = hub;

@@ -1,4 +1,5 @@
 // API routes for the status of the mesh and of its gossip members.
+
 import { Hono } from "hono";
 import type { LoginResponse, MeshStatus, SourceStatus } from "#agent/api/operator/operator-api.ts";
 import { type MembersResponse, SERVER_MEMBER } from "#agent/api/session/gossip.ts";
@@ -8,6 +9,7 @@ import type { ServerCore } from "#registry/core/core.ts";
 import type { SecretCodec } from "#registry/credentials/stored-secrets.ts";
 import type { AbsentHosts } from "#registry/hosts/absent-hosts.ts";
 import { groupWarnings } from "#registry/hosts/group-warnings.ts";
+import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { type TaskReport, withHostProblems } from "#registry/model/task-report.ts";
 import type { RootRotation } from "#registry/rotation/root-rotation.ts";
@@ -22,10 +24,10 @@ export interface StatusDeps extends ServerCore, Pick<AuditRoutesDeps, "auditFail
 
 export function statusRoutes(deps: StatusDeps) {
   return new Hono<OperatorEnv>()
-    .post("/v1/login", (c) => c.json(c.get("self") satisfies LoginResponse))
-    .get("/v1/status", async (c) => c.json(await statusOf(deps)))
+    .post("/v1/login", (c) => reply<LoginResponse>(c, c.get("self")))
+    .get("/v1/status", async (c) => reply(c, await statusOf(deps)))
     .get("/v1/members", (c) =>
-      c.json({ observer: SERVER_MEMBER, members: deps.members() } satisfies MembersResponse),
+      reply<MembersResponse>(c, { observer: SERVER_MEMBER, members: deps.members() }),
     );
 }
 

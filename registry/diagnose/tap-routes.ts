@@ -20,9 +20,11 @@ import { LINE_BYTES_MAX } from "#agent/base/format/logged-call.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { hashOfSecret } from "#registry/ca/secrets.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
-import { bounded, refuse, tooSoon } from "#registry/http/errors.ts";
+import { type ErrorResponse, refuse, tooSoon } from "#registry/http/errors.ts";
 import type { Limits } from "#registry/http/limits.ts";
-import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
+import { reply } from "#registry/http/reply.ts";
+import type { OperatorEnv } from "#registry/http/require-operator.ts";
+import { jsonBody } from "#registry/http/validation.ts";
 import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import { charsOf, parseRecord } from "#registry/push/tap-message.ts";
@@ -82,27 +84,24 @@ const sealOf = (c: Context<OperatorEnv>): string => `tap of ${c.get("operator")}
 export function tapRoutes(deps: TapRoutesDeps) {
   const { hub, mesh, cipher, limits, clock, otherServers } = deps;
   return new Hono<OperatorEnv>()
-    .post("/v1/taps", bounded(BODY_BYTES_MAX), async (c) => {
-      const body = await readOperatorsBody(c, startBody);
-      if (!body.ok) return body.error;
-      const plan = permittedPlan(c, deps, body.value);
+    .post("/v1/taps", jsonBody(startBody, BODY_BYTES_MAX), async (c) => {
+      const body = c.req.valid("json");
+      const plan = permittedPlan(c, deps, body);
       if (!plan.ok) return plan.error;
       const [user, atMs] = [c.get("operator"), clock.wallMs()];
       const waitMs = limits.write(user);
       if (waitMs > 0) return tooSoon(c, waitMs, "too many tap or log requests by this operator");
       const { target, side } = plan.value;
-      const request = { ...body.value, side };
+      const request = { ...body, side };
       const change = { putOperators: [], removeOperators: [], removeTokens: [], user, atMs };
       await mesh.changeAccess(() => ok({ ...change, actions: [auditLine(target, request)] }));
       const ticket = JSON.stringify({ request, untilMs: atMs + TICKET_MS } satisfies Ticket);
       const response = { ticket: cipher.seal(sealOf(c), ticket), target, side };
       const warnings = plan.value.warnings();
-      return c.json({ ...response, warnings, servers: otherServers() } satisfies TapResponse);
+      return reply<TapResponse>(c, { ...response, warnings, servers: otherServers() });
     })
-    .post("/v1/taps/calls", bounded(BODY_BYTES_MAX), async (c) => {
-      const body = await readOperatorsBody(c, pollBody);
-      if (!body.ok) return body.error;
-      const opened = cipher.open(sealOf(c), body.value.ticket);
+    .post("/v1/taps/calls", jsonBody(pollBody, BODY_BYTES_MAX), async (c) => {
+      const opened = cipher.open(sealOf(c), c.req.valid("json").ticket);
       const ticket = opened === undefined ? undefined : (JSON.parse(opened) as Ticket);
       if (ticket === undefined || ticket.untilMs <= clock.wallMs())
         return refuse(c, 409, "tap_expired", "this ticket has expired, or is another operator's", {
@@ -121,10 +120,10 @@ export function tapRoutes(deps: TapRoutesDeps) {
       const polls = [...plan.value.hosts].map(([host, own]) =>
         pollHost(hub, host, { ...own, id, holder, kind, rate, tail, charsMax }),
       );
-      return c.json({
+      return reply<TappedCalls>(c, {
         hosts: await Promise.all(polls),
         servers: otherServers(),
-      } satisfies TappedCalls);
+      });
     });
 }
 
@@ -132,7 +131,7 @@ function permittedPlan(
   c: Context<OperatorEnv>,
   { hub, mesh }: TapRoutesDeps,
   request: TapRequest,
-): Result<TapPlan, Response> {
+): Result<TapPlan, ErrorResponse> {
   const { latest } = hub;
   if (latest === undefined)
     return err(

@@ -1,4 +1,5 @@
 // API routes that list and change the service accounts granted to joined hosts, without a new join.
+
 import { Hono } from "hono";
 import * as z from "zod";
 import type {
@@ -9,8 +10,10 @@ import type {
 import { problemsOfAccounts } from "#registry/ca/join-tokens.ts";
 import { reissueCertificates, setServiceAccounts } from "#registry/changes/host-changes.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
-import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
-import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
+import { refuse } from "#registry/http/errors.ts";
+import { reply } from "#registry/http/reply.ts";
+import type { OperatorEnv } from "#registry/http/require-operator.ts";
+import { jsonBody } from "#registry/http/validation.ts";
 import type { Store } from "#registry/store/store.ts";
 
 export interface GrantRoutesDeps {
@@ -27,20 +30,19 @@ export function grantRoutes({ store, mesh }: GrantRoutesDeps) {
   return new Hono<OperatorEnv>()
     .get("/v1/grants", async (c) => {
       const { hosts } = await store.state();
-      return c.json({
+      return reply<GrantsResponse>(c, {
         hosts: hosts.map(({ name, serviceAccounts }) => ({
           host: name,
           serviceAccounts: [...serviceAccounts].sort(),
         })),
-      } satisfies GrantsResponse);
+      });
     })
-    .post("/v1/hosts/:name/grants", bounded(BODY_BYTES_MAX), async (c) => {
-      const body = await readOperatorsBody(c, grantBody);
-      if (!body.ok) return body.error;
-      const { change, serviceAccounts: requested } = body.value;
+    .post("/v1/hosts/:name/grants", jsonBody(grantBody), async (c) => {
+      const body = c.req.valid("json");
+      const { change, serviceAccounts: requested } = body;
       const host = c.req.param("name");
       const before = (await store.host(host))?.serviceAccounts ?? [];
-      const problems = problemsOf(body.value, before);
+      const problems = problemsOf(body, before);
       if (problems.length > 0)
         return refuse(c, 400, "invalid_grant", "this grant is invalid", { problems });
       let accounts = before;
@@ -58,7 +60,7 @@ export function grantRoutes({ store, mesh }: GrantRoutesDeps) {
       if (changed.ok) {
         const isChanged = accounts.join() !== before.join();
         const serviceAccounts = [...accounts].sort();
-        return c.json({ host, serviceAccounts, isChanged } satisfies GrantResponse);
+        return reply<GrantResponse>(c, { host, serviceAccounts, isChanged });
       }
       if (changed.error.code === "not_found")
         return refuse(c, 404, "not_found", `no host ${JSON.stringify(host)} has joined`, {

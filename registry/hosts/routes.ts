@@ -1,4 +1,5 @@
 // API routes for hosts' labels, removal times and addresses. They are for operators only.
+
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import type {
@@ -18,8 +19,10 @@ import { forgetAddress } from "#registry/changes/address-claims.ts";
 import { configureHost } from "#registry/changes/host-changes.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
 import { errorResponseOf } from "#registry/http/change-errors.ts";
-import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
-import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
+import { refuse } from "#registry/http/errors.ts";
+import { reply } from "#registry/http/reply.ts";
+import type { OperatorEnv } from "#registry/http/require-operator.ts";
+import { jsonBody } from "#registry/http/validation.ts";
 import { withGroupMembers } from "#registry/model/group-members.ts";
 import { withSelectedHosts } from "#registry/model/selected-hosts.ts";
 import type { HostRecord, HostSettings, MeshState, Store } from "#registry/store/store.ts";
@@ -58,7 +61,7 @@ export function hostRoutes(deps: HostRoutesDeps) {
       const removed = await deps.mesh.removeHost(name, c.get("operator"));
       if (removed.ok) {
         const { epoch, version } = removed.value;
-        return c.json({ epoch, version, ...token } satisfies RemoveHostResponse);
+        return reply<RemoveHostResponse>(c, { epoch, version, ...token });
       }
       if (removed.error.code !== "not_found") return refuse(c, ...errorResponseOf(removed.error));
       return refuse(c, 404, "not_found", `no host ${JSON.stringify(name)} has joined`, {
@@ -69,27 +72,23 @@ export function hostRoutes(deps: HostRoutesDeps) {
       const state = await deps.store.state();
       const workloads = workloadsByHost(state);
       const hosts = state.hosts.map((host) => viewOf(host, workloads, deps));
-      return c.json({ hosts } satisfies HostsResponse);
+      return reply<HostsResponse>(c, { hosts });
     })
-    .post("/v1/hosts/:name/settings", bounded(BODY_BYTES_MAX), (c) =>
-      configure(c, c.req.param("name"), deps),
+    .post("/v1/hosts/:name/settings", jsonBody(settingsBody), (c) =>
+      configure(c, c.req.valid("json"), c.req.param("name"), deps),
     )
     .delete("/v1/host-addresses/:address", (c) => forget(c, c.req.param("address"), deps))
     .delete("/v1/overdue-hosts", async (c) =>
-      c.json({ removed: await deps.absent.prune(c.get("operator")) } satisfies PruneResponse),
+      reply<PruneResponse>(c, { removed: await deps.absent.prune(c.get("operator")) }),
     );
 }
 
-async function forget(
-  c: Context<OperatorEnv>,
-  address: string,
-  { mesh }: HostRoutesDeps,
-): Promise<Response> {
+async function forget(c: Context<OperatorEnv>, address: string, { mesh }: HostRoutesDeps) {
   const stored = await mesh.changeHosts(
     c.get("operator"),
     forgetAddress(advertisableAddress(address) ?? address),
   );
-  if (stored.ok) return c.json({});
+  if (stored.ok) return reply(c, {});
   const { code, problems } = stored.error;
   return code === "not_found"
     ? refuse(c, 404, code, `no host has or had the other address ${JSON.stringify(address)}`, {
@@ -103,12 +102,11 @@ async function forget(
 
 async function configure(
   c: Context<OperatorEnv>,
+  body: z.output<typeof settingsBody>,
   name: string,
   deps: HostRoutesDeps,
-): Promise<Response> {
-  const body = await readOperatorsBody(c, settingsBody);
-  if (!body.ok) return body.error;
-  const compute = configureHost(name, (before) => changed(before, body.value));
+) {
+  const compute = configureHost(name, (before) => changed(before, body));
   const state = await deps.store.state();
   const before = state.hosts.find((host) => host.name === name);
   if (before === undefined)
@@ -119,7 +117,7 @@ async function configure(
   const [issue] = hostLabels.safeParse(after.labels ?? {}).error?.issues ?? [];
   if (issue !== undefined)
     return refuse(c, 400, "invalid_labels", [...issue.path, issue.message].join(" "));
-  const stored = body.value.isDryRun || (await deps.mesh.changeHosts(c.get("operator"), compute));
+  const stored = body.isDryRun || (await deps.mesh.changeHosts(c.get("operator"), compute));
   if (stored !== true && !stored.ok)
     return refuse(c, 409, stored.error.code, "the host was not changed", {
       hint: "correct the problems, if any, and try again",
@@ -130,7 +128,7 @@ async function configure(
   const host = viewOf(after, workloadsByHost({ ...state, hosts }), deps);
   const gained = host.workloads.filter((one) => !had.includes(one));
   const lost = had.filter((one) => !host.workloads.includes(one));
-  return c.json({ host, gained, lost } satisfies HostSettingsResponse);
+  return reply<HostSettingsResponse>(c, { host, gained, lost });
 }
 
 function changed(before: HostSettings, request: HostSettingsRequest): HostSettings {

@@ -1,4 +1,5 @@
 // API routes that create, list and revoke join tokens, for one host or for a group.
+
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import type {
@@ -12,12 +13,10 @@ import { isUsable, revokeToken } from "#registry/auth/operator-access.ts";
 import { makeJoinToken, TOKEN_TTL_DEFAULT_MS } from "#registry/ca/join-tokens.ts";
 import { removeHostsWhere } from "#registry/changes/host-changes.ts";
 import type { ServerCore } from "#registry/core/core.ts";
-import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
-import {
-  type OperatorEnv,
-  readOperatorsBody,
-  requireCredential,
-} from "#registry/http/require-operator.ts";
+import { refuse } from "#registry/http/errors.ts";
+import { reply } from "#registry/http/reply.ts";
+import { type OperatorEnv, requireCredential } from "#registry/http/require-operator.ts";
+import { jsonBody, queryFlag, queryParams } from "#registry/http/validation.ts";
 import { type HostRecord, TOKEN_ID_CHARS, type TokenRecord } from "#registry/store/store.ts";
 import { hostLabels, removeAfterSeconds } from "./routes.ts";
 
@@ -44,26 +43,26 @@ const tokenBody = z.strictObject({
 export function tokenRoutes(deps: ServerCore) {
   const { store, clock } = deps;
   return new Hono<OperatorEnv>()
-    .post("/v1/tokens", bounded(BODY_BYTES_MAX), (c) => create(c, deps))
+    .post("/v1/tokens", jsonBody(tokenBody), (c) => create(c, c.req.valid("json"), deps))
     .get("/v1/tokens", async (c) => {
       const [{ tokens }, { hosts }] = [await store.access(), await store.state()];
       const usable = tokens.filter((one) => isUsable(one, clock.wallMs()));
       usable.sort((a, b) => a.createdAtMs - b.createdAtMs);
-      return c.json({ tokens: usable.map((one) => viewOf(one, hosts)) } satisfies TokensResponse);
+      return reply<TokensResponse>(c, { tokens: usable.map((one) => viewOf(one, hosts)) });
     })
-    .delete("/v1/tokens/:id", (c) => revoke(c, c.req.param("id"), deps));
+    .delete("/v1/tokens/:id", queryParams(z.object({ removeHosts: queryFlag })), (c) =>
+      revoke(c, c.req.param("id"), c.req.valid("query").removeHosts === "1", deps),
+    );
 }
 
-async function create(c: Context<OperatorEnv>, deps: ServerCore): Promise<Response> {
+async function create(c: Context<OperatorEnv>, body: z.output<typeof tokenBody>, deps: ServerCore) {
   const { store, mesh, issuer, clock, servers } = deps;
-  const body = await readOperatorsBody(c, tokenBody);
-  if (!body.ok) return body.error;
-  const { host, serviceAccounts, address, labels, removeAfterSeconds: seconds, group } = body.value;
+  const { host, serviceAccounts, address, labels, removeAfterSeconds: seconds, group } = body;
   const made = makeJoinToken(
     {
       host,
       serviceAccounts,
-      ttlMs: body.value.ttlSeconds * 1000,
+      ttlMs: body.ttlSeconds * 1000,
       addresses: address === undefined ? [] : [address],
       ...(labels === undefined ? {} : { labels }),
       ...(seconds === undefined ? {} : { removeAfterMs: seconds * 1000 }),
@@ -82,7 +81,7 @@ async function create(c: Context<OperatorEnv>, deps: ServerCore): Promise<Respon
   await mesh.addToken(made.value.record, createdLine(made.value.record), (access) =>
     requireCredential(c, access),
   );
-  return c.json({ token: made.value.text } satisfies TokenResponse);
+  return reply<TokenResponse>(c, { token: made.value.text });
 }
 
 function createdLine({ host, group, serviceAccounts, secretSha256 }: TokenRecord): string {
@@ -98,10 +97,10 @@ function createdLine({ host, group, serviceAccounts, secretSha256 }: TokenRecord
 async function revoke(
   c: Context<OperatorEnv>,
   id: string,
+  removesHosts: boolean,
   { store, mesh, clock }: ServerCore,
-): Promise<Response> {
+) {
   const user = c.get("operator");
-  const removesHosts = c.req.query("removeHosts") === "1";
   const revoked = await mesh.changeAccess(revokeToken(id, { user, atMs: clock.wallMs() }));
   const isMember = ({ group }: HostRecord): boolean => group?.tokenId === id;
   const names = (await store.state()).hosts.filter(isMember).map(({ name }) => name);
@@ -109,10 +108,10 @@ async function revoke(
     return refuse(c, 404, "not_found", "no unused join token has this id", {
       hint: "`meshctl host token list` shows them; remove a host that already joined with `meshctl host remove`",
     });
-  if (!removesHosts) return c.json({ remaining: names } satisfies RevokeTokenResponse);
+  if (!removesHosts) return reply<RevokeTokenResponse>(c, { remaining: names });
   const reasonOf = (host: HostRecord) => (isMember(host) ? `token ${id} is revoked` : undefined);
   const removed = await mesh.changeHosts(user, removeHostsWhere(reasonOf));
-  if (removed.ok) return c.json({ remaining: [], removed: names } satisfies RevokeTokenResponse);
+  if (removed.ok) return reply<RevokeTokenResponse>(c, { remaining: [], removed: names });
   return refuse(c, 409, removed.error.code, "the token is revoked, but its hosts still remain", {
     hint: "run the same command again",
     problems: removed.error.problems,

@@ -1,5 +1,6 @@
 // Relays an operator's upgrade orders to agents (ADR 74). The server stores no upgrade state; each
 // agent tracks its own deadline.
+
 import { Hono } from "hono";
 import * as z from "zod";
 import { isHostName } from "#agent/api/session/join-token.ts";
@@ -13,8 +14,9 @@ import {
 } from "#agent/api/session/upgrades.ts";
 import { ok } from "#agent/base/result.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
-import { bounded } from "#registry/http/errors.ts";
-import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
+import { reply } from "#registry/http/reply.ts";
+import type { OperatorEnv } from "#registry/http/require-operator.ts";
+import { jsonBody } from "#registry/http/validation.ts";
 import { type Hub, SESSIONS_MAX } from "#registry/push/hub.ts";
 import { buildName } from "#registry/push/upgrade-message.ts";
 import { hostTraffic } from "#registry/traffic/host-traffic.ts";
@@ -56,22 +58,20 @@ export function upgradeRoutes(deps: UpgradeRoutesDeps) {
     .get("/v1/upgrades", async (c) => {
       const hosts = hub.latest?.hosts ?? [];
       const orders: Orders = hosts.map(({ name }) => ({ host: name, order: { action: "report" } }));
-      return c.json(await relay(hub, orders));
+      return reply(c, await relay(hub, orders));
     })
-    .post("/v1/upgrades", bounded(BODY_BYTES_MAX), async (c) => {
-      const body = await readOperatorsBody(c, ordersBody);
-      if (!body.ok) return body.error;
-      const actions = auditLines(body.value.orders);
+    .post("/v1/upgrades", jsonBody(ordersBody, BODY_BYTES_MAX), async (c) => {
+      const body = c.req.valid("json");
+      const actions = auditLines(body.orders);
       const change = { putOperators: [], removeOperators: [], removeTokens: [], actions };
       if (actions.length > 0)
         await mesh.changeAccess(() =>
           ok({ ...change, user: c.get("operator"), atMs: clock.wallMs() }),
         );
-      return c.json(await relay(hub, body.value.orders));
+      return reply(c, await relay(hub, body.orders));
     })
-    .post("/v1/upgrades/traffic", bounded(BODY_BYTES_MAX), async (c) => {
-      const body = await readOperatorsBody(c, trafficBody);
-      return body.ok ? c.json(hostTraffic(edges.records, body.value, clock.wallMs())) : body.error;
+    .post("/v1/upgrades/traffic", jsonBody(trafficBody, BODY_BYTES_MAX), async (c) => {
+      return reply(c, hostTraffic(edges.records, c.req.valid("json"), clock.wallMs()));
     });
 }
 

@@ -9,7 +9,7 @@ import type { Log } from "#agent/base/log.ts";
 import { storageFaultOf } from "#agent/io/state-files.ts";
 import { runAsRequest } from "#registry/peers/query-owner.ts";
 import { StoreUnavailable } from "#registry/store/store.ts";
-import { refuse, tooSoon } from "./errors.ts";
+import { noSuchRoute, refuse, tooSoon } from "./errors.ts";
 import type { Limits } from "./limits.ts";
 import type { Bindings } from "./peer.ts";
 
@@ -75,7 +75,7 @@ export function createApp(deps: AppDeps) {
     const waitMs = deps.limits.request(c.env);
     return waitMs > 0 ? tooSoon(c, waitMs, "too many requests from this address") : next();
   });
-  app.notFound((c) => refuse(c, 404, "no_such_route", `there is no ${c.req.method} ${c.req.path}`));
+  app.notFound(noSuchRoute);
   return app
     .get("/healthz", (c) => c.text("ok\n"))
     .on(["GET", "POST"], READY_PATH, (c) => {

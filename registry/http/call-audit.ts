@@ -6,7 +6,7 @@ import type { Clock } from "#agent/base/clock.ts";
 import { ok } from "#agent/base/result.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
 import { AUDIT_PREFIX } from "#registry/store/audit-classes.ts";
-import { tooSoon } from "./errors.ts";
+import { type ErrorResponse, tooSoon } from "./errors.ts";
 import type { Limits } from "./limits.ts";
 
 const AUDIT_LINE = `${AUDIT_PREFIX.read}recorded and refused calls, for up to an hour`;
@@ -25,7 +25,7 @@ export async function auditReading(
   c: Context,
   user: string,
   { mesh, limits, clock }: CallAuditDeps,
-): Promise<Response | undefined> {
+): Promise<ErrorResponse | undefined> {
   if (!limits.readings.isFull(user)) return undefined;
   const waitMs = limits.write(user);
   if (waitMs > 0) return tooSoon(c, waitMs, "too many requests by this operator");

@@ -3,8 +3,9 @@
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import { serverIdentity } from "#agent/api/schema/spiffe.ts";
-import { bounded, readBody, refuse } from "./errors.ts";
+import { refuse } from "./errors.ts";
 import type { Bindings } from "./peer.ts";
+import { bounded, readBody } from "./validation.ts";
 
 const BODY_BYTES_MAX = 4_096;
 

@@ -1,5 +1,5 @@
-// Authentication and authorization middleware for the operator API. The token is checked again
-// after the body arrives, or a slow sender could act with a token that was revoked meanwhile.
+// Authentication and authorization middleware for the operator API. jsonBody() repeats the check
+// through `admitAgain`.
 
 import type { Context } from "hono";
 import { createMiddleware } from "hono/factory";
@@ -24,7 +24,7 @@ import { areEqualHashes, hashOfSecret } from "#registry/ca/secrets.ts";
 import { setQueryOwner } from "#registry/peers/query-owner.ts";
 import { SUSPENDED_ACCESS } from "#registry/store/rollback.ts";
 import type { Access, OperatorAccess, Store } from "#registry/store/store.ts";
-import { readBody, refuse, tooSoon } from "./errors.ts";
+import { type ErrorResponse, noSuchRoute, refuse, tooSoon } from "./errors.ts";
 import type { Limits } from "./limits.ts";
 import type { Bindings } from "./peer.ts";
 import { meets, type Need, needOf } from "./route-roles.ts";
@@ -63,7 +63,7 @@ export type OperatorEnv = {
     operator: string;
     roles: readonly Role[];
     self: Self;
-    admitAgain: () => Promise<Response | undefined>;
+    admitAgain: () => Promise<ErrorResponse | undefined>;
   };
 };
 
@@ -76,16 +76,6 @@ export const onlyOperators = (deps: OperatorAuthDeps) =>
     const waitMs = isWriter ? deps.limits.write(c.get("operator")) : 0;
     return waitMs > 0 ? tooSoon(c, waitMs, "too many changes by this writer") : next();
   });
-
-/** Like readBody(), and then checks that the sender is still authorized. */
-export async function readOperatorsBody<T>(
-  c: Context<OperatorEnv>,
-  schema: z.ZodType<T>,
-): Promise<Result<T, Response>> {
-  const body = await readBody(c, schema);
-  const refusal = await c.get("admitAgain")();
-  return refusal === undefined ? body : err(refusal);
-}
 
 /**
  * Call it inside each transaction that grants access. The request may have queued behind the
@@ -119,7 +109,7 @@ export const bearerOf = (c: Context): string | undefined =>
   /^Bearer ([A-Za-z0-9_-]{1,256})$/.exec(c.req.header("authorization") ?? "")?.[1];
 
 /** Lets a pending change check later that its author still has access. */
-export const credentialOf = (c: Context<OperatorEnv>) => ({
+export const credentialOf = <Env extends OperatorEnv>(c: Context<Env>) => ({
   sha256: hashOfSecret(bearerOf(c) ?? ""),
   roles: c.get("roles"),
 });
@@ -128,7 +118,7 @@ export const credentialOf = (c: Context<OperatorEnv>) => ({
 async function admit(
   c: Context<OperatorEnv>,
   deps: OperatorAuthDeps,
-): Promise<Response | undefined> {
+): Promise<ErrorResponse | undefined> {
   const found = await identify(c, deps);
   if (!found.ok) {
     const wasRestored = (await deps.store.secret(SUSPENDED_ACCESS)) !== undefined;
@@ -137,7 +127,7 @@ async function admit(
   }
   const { operator, roles } = found.value;
   const need = needOf(c);
-  if (need === undefined && !meets(roles, "admin")) return c.notFound();
+  if (need === undefined && !meets(roles, "admin")) return noSuchRoute(c);
   if (need !== undefined && !meets(roles, need)) {
     const { method, path } = c.req;
     deps.log.warn("request denied: the operator lacks the role", { operator, need, method, path });
@@ -176,7 +166,7 @@ async function identify(
   return ok({ operator: name, roles, expiresAtMs, subjects });
 }
 
-function refuseRoles(c: Context, name: string, roles: readonly Role[], need: Need): Response {
+function refuseRoles(c: Context, name: string, roles: readonly Role[], need: Need): ErrorResponse {
   const needed = `this needs the role ${need === "write" || need === "tap" ? `${need}:NAMESPACE or admin` : need}`;
   const hint = "use another context (`--context`), or ask an admin for the role";
   return meets(roles, "write")

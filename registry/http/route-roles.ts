@@ -15,6 +15,7 @@ export type Need = "read" | "write" | "tap" | "admin";
 
 const NEEDS: { readonly [route: string]: Need } = {
   "POST /v1/login": "read",
+  "GET /v1/openapi.json": "read",
   "GET /v1/resources": "read",
   "POST /v1/validate": "read",
   "POST /v1/explain": "read",
@@ -68,8 +69,11 @@ function needAt({ req }: Context, route: string): Need {
   // A forced apply makes older agents deny traffic.
   const applies = route === "POST /v1/apply" || route === "POST /v1/changes/:id/undo";
   if (applies && req.query("force") === "1") return "admin";
-  return NEEDS[route] ?? "admin";
+  return roleOfRoute(route);
 }
+
+/** `route` is the declared `METHOD /path`. A query can change the result: see needAt(). */
+export const roleOfRoute = (route: string): Need => NEEDS[route] ?? "admin";
 
 export function meets(roles: readonly Role[], need: Need): boolean {
   if (isAdmin(roles)) return true;

@@ -1,5 +1,6 @@
 // Prometheus endpoints of the config server: its metrics, and service discovery of agents. Both
 // require an operator token with the role `read`.
+
 import { X509Certificate } from "node:crypto";
 import { Hono } from "hono";
 import { METRICS_PORT } from "#agent/api/schema/constants.ts";
@@ -17,6 +18,7 @@ import type { Issuer } from "#registry/ca/issuer.ts";
 import type { SecretCodec } from "#registry/credentials/stored-secrets.ts";
 import { type StatusDeps, taskReportOf } from "#registry/diagnose/status-routes.ts";
 import { refuse } from "#registry/http/errors.ts";
+import { reply } from "#registry/http/reply.ts";
 import {
   type OperatorAuthDeps,
   type OperatorEnv,
@@ -77,7 +79,10 @@ export function metricsRoutes(deps: MetricsRoutesDeps) {
       // An empty list would make Prometheus drop all targets. After an error it retains them.
       const hosts = deps.hub.latest?.hosts;
       if (hosts === undefined) return refuse(c, 503, "starting", "the server has no state yet");
-      return c.json(targetsOf(hosts, { port: Number(port), path, network: addressBlocks(blocks) }));
+      return reply(
+        c,
+        targetsOf(hosts, { port: Number(port), path, network: addressBlocks(blocks) }),
+      );
     });
 }
 

@@ -1,4 +1,5 @@
 // Lists the mesh's config servers, each with the status that it reports to this one.
+
 import { Hono } from "hono";
 import * as z from "zod";
 import {
@@ -8,6 +9,7 @@ import {
 } from "#agent/api/operator/servers.ts";
 import type { ServerList } from "#agent/api/session/server-list.ts";
 import type { Clock } from "#agent/base/clock.ts";
+import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import { SESSIONS_FRESH_MS } from "#registry/push/mesh-sessions.ts";
@@ -57,10 +59,10 @@ export function serverRoutes(deps: ServerRoutesDeps) {
       .map((urls) => ({ urls, status: shares.find(({ url }) => urls.includes(url))?.share }))
       // After a crash and a restart, the store lists this server's earlier process for a while.
       .filter(({ urls, status }) => status !== undefined || urls.join() !== own.urls.join());
-    return c.json({
+    return reply<ServersResponse>(c, {
       server: deps.ownId,
       servers: [own, ...others],
       missing,
-    } satisfies ServersResponse);
+    });
   });
 }

@@ -1,4 +1,5 @@
 // Sends Wasm modules to agents, in parts. A host receives only the modules of its own resources.
+
 import { Hono } from "hono";
 import * as z from "zod";
 import {
@@ -11,9 +12,10 @@ import { pinnedModules } from "#agent/api/extensions/plugin-resources.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import type { Issuer } from "#registry/ca/issuer.ts";
-import { BODY_BYTES_MAX, bounded, readBody, refuse, tooSoon } from "#registry/http/errors.ts";
-import { hostOf } from "#registry/http/host-of.ts";
+import { refuse, tooSoon } from "#registry/http/errors.ts";
+import { onlyHosts } from "#registry/http/only-hosts.ts";
 import type { Bindings } from "#registry/http/peer.ts";
+import { jsonBody } from "#registry/http/validation.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import type { Store } from "#registry/store/store.ts";
 import { type ModuleLibrary, STORED_BYTES_MAX } from "./module-library.ts";
@@ -35,17 +37,16 @@ export function moduleRoutes({ store, issuer, hub, clock, library }: ModuleRoute
   const parts = new KeyedRateLimiter(PARTS, clock);
   return new Hono<{ Bindings: Bindings }>().post(
     MODULE_PATH,
-    bounded(BODY_BYTES_MAX),
+    onlyHosts(issuer, store),
+    async (c, next) => {
+      const waitMs = parts.take(c.var.host.name);
+      return waitMs > 0 ? tooSoon(c, waitMs, "too many module downloads by this host") : next();
+    },
+    jsonBody(partBody),
     async (c) => {
-      const host = await hostOf(c.env.peer, issuer.trustDomain, store);
-      if (!host.ok) return refuse(c, 401, "not_a_host", host.error);
-      const waitMs = parts.take(host.value.name);
-      if (waitMs > 0) return tooSoon(c, waitMs, "too many module downloads by this host");
-      const body = await readBody(c, partBody);
-      if (!body.ok) return body.error;
-      const { sha256, offset } = body.value;
+      const { sha256, offset } = c.req.valid("json");
       const documents = [hub.latest, hub.latest?.overlay?.stored].flatMap(
-        (one) => one?.documentsFor(host.value.name) ?? [],
+        (one) => one?.documentsFor(c.var.host.name) ?? [],
       );
       if (!documents.some((one) => pinnedModules(one).includes(sha256)))
         return refuse(c, 404, "not_found", "no resource of this host pins that module");

@@ -1,4 +1,5 @@
 // API routes that list the revocations, and the hosts that enforce them.
+
 import { Hono } from "hono";
 import * as z from "zod";
 import {
@@ -7,6 +8,7 @@ import {
   type RevocationsResponse,
 } from "#agent/api/session/revocations.ts";
 import type { Clock } from "#agent/base/clock.ts";
+import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import type { OtherServers } from "#registry/peers/other-servers.ts";
 import { SESSIONS_MAX } from "#registry/push/hub.ts";
@@ -31,9 +33,9 @@ export function revocationRoutes(deps: RevocationRoutesDeps) {
       const revocations = ((await deps.store.state()).revocations ?? [])
         .filter(({ expiresHour }) => expiresHour * HOUR_MS > deps.clock.wallMs())
         .sort((a, b) => a.atMs - b.atMs);
-      return c.json({ revocations } satisfies RevocationsResponse);
+      return reply<RevocationsResponse>(c, { revocations });
     })
-    .get("/v1/revocations/hosts", async (c) => c.json(await confirmationsOf(deps)));
+    .get("/v1/revocations/hosts", async (c) => reply(c, await confirmationsOf(deps)));
 }
 
 async function confirmationsOf({

@@ -13,8 +13,10 @@ import { isAdmin } from "#agent/api/operator/roles.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { writerCheck } from "#registry/auth/writer-rules.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
-import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
-import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
+import { refuse } from "#registry/http/errors.ts";
+import { reply } from "#registry/http/reply.ts";
+import type { OperatorEnv } from "#registry/http/require-operator.ts";
+import { jsonBody } from "#registry/http/validation.ts";
 import { applyRolloutAction, type RolloutUpdate } from "./rollout-steps.ts";
 
 export interface RolloutRoutesDeps {
@@ -27,17 +29,15 @@ const body: z.ZodType<RolloutRequest> = z.strictObject({ action: z.enum(ROLLOUT_
 
 export function rolloutRoutes({ mesh, clock, rollouts }: RolloutRoutesDeps) {
   return new Hono<OperatorEnv>()
-    .get("/v1/rollouts", (c) => c.json({ rollouts: rollouts() } satisfies RolloutsResponse))
-    .post("/v1/rollouts/:namespace/:name", bounded(BODY_BYTES_MAX), async (c) => {
-      const request = await readOperatorsBody(c, body);
-      if (!request.ok) return request.error;
+    .get("/v1/rollouts", (c) => reply<RolloutsResponse>(c, { rollouts: rollouts() }))
+    .post("/v1/rollouts/:namespace/:name", jsonBody(body), async (c) => {
       const { namespace, name } = c.req.param();
       const user = c.get("operator");
       let status: RolloutStatus | undefined;
       let problem = "conflict with a concurrent change: try again";
       const steer: RolloutUpdate = (spec, before) => {
         const wanted = { spec, status: before, user, nowMs: clock.wallMs() };
-        const next = applyRolloutAction(request.value.action, wanted);
+        const next = applyRolloutAction(c.req.valid("json").action, wanted);
         if (!next.ok) problem = next.error;
         status = next.ok ? next.value : undefined;
         return status;
@@ -59,6 +59,6 @@ export function rolloutRoutes({ mesh, clock, rollouts }: RolloutRoutesDeps) {
         });
       if (!done.ok || status === undefined)
         return refuse(c, 409, "not_possible", `Rollout ${namespace}/${name}: ${problem}`);
-      return c.json(status satisfies RolloutStatus);
+      return reply<RolloutStatus>(c, status);
     });
 }

@@ -1,4 +1,5 @@
 // The routes of `meshctl ca rotate`. A change needs local access, so an operator's token cannot install a CA.
+
 import { Hono } from "hono";
 import * as z from "zod";
 import {
@@ -9,12 +10,10 @@ import {
 import { isHostName } from "#agent/api/session/join-token.ts";
 import { CHAIN_LENGTH_MAX } from "#agent/pki/chain-length.ts";
 import { PEM_BYTES_MAX } from "#agent/pki/pem.ts";
-import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
-import {
-  LOCAL_OPERATOR,
-  type OperatorEnv,
-  readOperatorsBody,
-} from "#registry/http/require-operator.ts";
+import { refuse } from "#registry/http/errors.ts";
+import { reply } from "#registry/http/reply.ts";
+import { LOCAL_OPERATOR, type OperatorEnv } from "#registry/http/require-operator.ts";
+import { jsonBody } from "#registry/http/validation.ts";
 import type { RootRotation } from "./root-rotation.ts";
 
 export interface RotationRoutesDeps {
@@ -45,16 +44,14 @@ const request: z.ZodType<RotationRequest> = z.discriminatedUnion("action", [
 
 export const rotationRoutes = ({ rotation }: RotationRoutesDeps) =>
   new Hono<OperatorEnv>()
-    .get(ROTATION_PATH, async (c) => c.json(await rotation.status()))
-    .post(ROTATION_PATH, bounded(BODY_BYTES_MAX), async (c) => {
-      const body = await readOperatorsBody(c, request);
-      if (!body.ok) return body.error;
+    .get(ROTATION_PATH, async (c) => reply(c, await rotation.status()))
+    .post(ROTATION_PATH, jsonBody(request), async (c) => {
       if (c.get("operator") !== LOCAL_OPERATOR)
         return refuse(c, 403, "forbidden", "an operator's token cannot change the CA", {
           hint: "run `meshctl ca rotate` as root on a config server",
         });
-      const done = await rotation.request(body.value);
+      const done = await rotation.request(c.req.valid("json"));
       return done.ok
-        ? c.json(await rotation.status())
+        ? reply(c, await rotation.status())
         : refuse(c, 409, "rotation_rejected", done.error);
     });

@@ -1,5 +1,6 @@
 // Routes for identities beyond the mesh: JWT-SVIDs for hosts, OpenID Connect Discovery 1.0, and the
 // bundle endpoint of https://github.com/spiffe/spiffe/blob/main/standards/SPIFFE_Federation.md.
+
 import { X509Certificate } from "node:crypto";
 import { type Context, Hono } from "hono";
 import * as z from "zod";
@@ -17,11 +18,13 @@ import {
   SPIFFE_PATHS,
 } from "#agent/api/security/svid.ts";
 import { type Issuer, isGranted } from "#registry/ca/issuer.ts";
-import { BODY_BYTES_MAX, bounded, readBody, refuse, tooSoon } from "#registry/http/errors.ts";
-import { hostOf } from "#registry/http/host-of.ts";
+import { refuse, tooSoon } from "#registry/http/errors.ts";
 import type { Limits } from "#registry/http/limits.ts";
+import { type HostEnv, onlyHosts } from "#registry/http/only-hosts.ts";
 import type { Bindings } from "#registry/http/peer.ts";
-import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
+import { reply } from "#registry/http/reply.ts";
+import type { OperatorEnv } from "#registry/http/require-operator.ts";
+import { jsonBody } from "#registry/http/validation.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import type { Store } from "#registry/store/store.ts";
 import type { JwtAuthority } from "./jwt-authority.ts";
@@ -51,61 +54,59 @@ const rotationBody: z.ZodType<JwtRotationRequest> = z.strictObject({
 /** The public routes, and those for hosts. */
 export function spiffeRoutes(deps: SpiffeRoutesDeps) {
   const { store, issuer, jwtAuthority } = deps;
-  return new Hono<{ Bindings: Bindings }>()
-    .get(SPIFFE_PATHS.discovery, async (c) => {
-      const url = await jwtIssuerIn(store);
-      if (url !== undefined) return c.json(discoveryDocument(url), 200, CACHED);
-      const hint = "set `jwtIssuer` in the MeshConfig";
-      return refuse(c, 404, "no_jwt_issuer", "the mesh has no issuer URL", { hint });
-    })
-    .get(SPIFFE_PATHS.keys, async (c) =>
-      c.json({ keys: await jwtAuthority.publicKeys("sig") }, 200, CACHED),
-    )
-    .get(SPIFFE_PATHS.bundle, async (c) => {
-      const keys = [
-        ...issuer.trustBundle.map(jwkOfRoot),
-        ...(await jwtAuthority.publicKeys("jwt-svid")),
-      ];
-      return c.json({ keys, spiffe_refresh_hint: REFRESH_SECONDS }, 200, CACHED);
-    })
-    .post("/v1/spiffe/keys", async (c) => {
-      const host = await hostOf(c.env.peer, issuer.trustDomain, store);
-      if (!host.ok) return refuse(c, 401, "not_a_host", host.error);
-      return c.json({ keys: await jwtAuthority.publicKeys("jwt-svid") } satisfies JwtKeysResponse);
-    })
-    .post("/v1/spiffe/jwt-svids", bounded(BODY_BYTES_MAX), (c) => issue(c, deps));
+  const member = onlyHosts(issuer, store);
+  return (
+    new Hono<{ Bindings: Bindings }>()
+      .get(SPIFFE_PATHS.discovery, async (c) => {
+        const url = await jwtIssuerIn(store);
+        if (url !== undefined) return c.json(discoveryDocument(url), 200, CACHED);
+        const hint = "set `jwtIssuer` in the MeshConfig";
+        return refuse(c, 404, "no_jwt_issuer", "the mesh has no issuer URL", { hint });
+      })
+      .get(SPIFFE_PATHS.keys, async (c) =>
+        c.json({ keys: await jwtAuthority.publicKeys("sig") }, 200, CACHED),
+      )
+      .get(SPIFFE_PATHS.bundle, async (c) => {
+        const keys = [
+          ...issuer.trustBundle.map(jwkOfRoot),
+          ...(await jwtAuthority.publicKeys("jwt-svid")),
+        ];
+        return c.json({ keys, spiffe_refresh_hint: REFRESH_SECONDS }, 200, CACHED);
+      })
+      .post("/v1/spiffe/keys", member, async (c) =>
+        reply<JwtKeysResponse>(c, { keys: await jwtAuthority.publicKeys("jwt-svid") }),
+      )
+      // The second check is needed, because a host could delay its body until its grant has ended.
+      .post("/v1/spiffe/jwt-svids", member, jsonBody(svidBody), member, (c) =>
+        issue(c, c.req.valid("json"), deps),
+      )
+  );
 }
 
 export const spiffeOperatorRoutes = ({ jwtAuthority }: SpiffeRoutesDeps) =>
-  new Hono<OperatorEnv>().post("/v1/spiffe/rotate", bounded(BODY_BYTES_MAX), async (c) => {
-    const body = await readOperatorsBody(c, rotationBody);
-    return body.ok ? c.json(await jwtAuthority.rotate(c.get("operator"), body.value)) : body.error;
+  new Hono<OperatorEnv>().post("/v1/spiffe/rotate", jsonBody(rotationBody), async (c) => {
+    return reply(c, await jwtAuthority.rotate(c.get("operator"), c.req.valid("json")));
   });
 
 async function issue(
-  c: Context<{ Bindings: Bindings }>,
+  c: Context<HostEnv>,
+  request: JwtSvidRequest,
   { store, hub, issuer: { trustDomain }, limits, jwtAuthority }: SpiffeRoutesDeps,
-): Promise<Response> {
-  const { peer, remoteAddress } = c.env;
-  const first = await hostOf(peer, trustDomain, store);
-  if (!first.ok) return refuse(c, 401, "not_a_host", first.error);
-  const body = await readBody(c, svidBody);
-  if (!body.ok) return body.error;
-  // A host could delay its body until its grant has ended.
-  const host = await hostOf(peer, trustDomain, store);
-  if (!host.ok) return refuse(c, 401, "not_a_host", host.error);
-  const [{ name }, { identity }] = [host.value, body.value];
+) {
+  const { remoteAddress } = c.env;
+  const { name } = c.var.host;
+  const { identity } = request;
   if (hub.cloneDetector.isCopy({ host: name, remoteAddress }))
     return refuse(c, 403, "host_is_clone", "another machine is connected as this host");
-  if (identity === hostIdentity(trustDomain, name) || !isGranted(identity, host.value, trustDomain))
+  if (identity === hostIdentity(trustDomain, name) || !isGranted(identity, c.var.host, trustDomain))
     return refuse(c, 403, "identity_not_granted", "the host is not granted this identity");
   const waitMs = limits.jwtSvid(name, remoteAddress);
   if (waitMs > 0) return tooSoon(c, waitMs, `${name} requested too many JWT-SVIDs`);
-  const token = await jwtAuthority.sign(body.value, await jwtIssuerIn(store));
-  return c.json({
+  const token = await jwtAuthority.sign(request, await jwtIssuerIn(store));
+  return reply<JwtSvidResponse>(c, {
     token,
     keys: await jwtAuthority.publicKeys("jwt-svid"),
-  } satisfies JwtSvidResponse);
+  });
 }
 
 async function jwtIssuerIn(store: Store): Promise<string | undefined> {

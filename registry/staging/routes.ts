@@ -1,48 +1,22 @@
 // API routes to list, confirm and abort staged changes. POST /v1/apply starts them.
-import { type Context, Hono } from "hono";
+
+import { Hono } from "hono";
 import * as z from "zod";
 import { isAdmin } from "#agent/api/operator/roles.ts";
-import {
-  isStageDuration,
-  STAGE_RANGE,
-  STAGES_PATH,
-  type StagedChanges,
-} from "#agent/api/staging/staged-change.ts";
-import { err, ok, type Result } from "#agent/base/result.ts";
-import { BODY_BYTES_MAX, bounded, refuse } from "#registry/http/errors.ts";
-import {
-  credentialOf,
-  type OperatorEnv,
-  readOperatorsBody,
-} from "#registry/http/require-operator.ts";
-import type { StagedApplyDeps, Staging } from "./staged-apply.ts";
+import { STAGES_PATH, type StagedChanges } from "#agent/api/staging/staged-change.ts";
+import { refuse } from "#registry/http/errors.ts";
+import { reply } from "#registry/http/reply.ts";
+import type { OperatorEnv } from "#registry/http/require-operator.ts";
+import { jsonBody } from "#registry/http/validation.ts";
+import type { StagedApplyDeps } from "./staged-apply.ts";
 
 const decisionBody = z.strictObject({ action: z.enum(["confirm", "undo"]) });
-
-/** Reads the query parameters `staged`, `stageMs` and `confirmed` of an apply. */
-export function stagingOf(c: Context<OperatorEnv>): Result<Staging, Response> {
-  const { staged, stageMs, confirmed } = c.req.query();
-  if (staged !== undefined && staged !== "0" && staged !== "1")
-    return err(refuse(c, 400, "bad_request", "`staged` must be 0 or 1"));
-  if (stageMs !== undefined && !isStageDuration(Number(stageMs)))
-    return err(refuse(c, 400, "bad_request", `\`stageMs\` ${STAGE_RANGE}`));
-  return ok({
-    isStaged: staged === undefined ? undefined : staged === "1",
-    stageMs: stageMs === undefined ? undefined : Math.round(Number(stageMs)),
-    isConfirmed: confirmed === "1",
-    credential: credentialOf(c),
-  });
-}
 
 export function stageRoutes({ stages }: Pick<StagedApplyDeps, "stages">) {
   const viewOf = async (id: string) => (await stages.views()).find((one) => one.id === id);
   return new Hono<OperatorEnv>()
-    .get(STAGES_PATH, async (c) =>
-      c.json({ changes: await stages.views() } satisfies StagedChanges),
-    )
-    .post(`${STAGES_PATH}/:id`, bounded(BODY_BYTES_MAX), async (c) => {
-      const body = await readOperatorsBody(c, decisionBody);
-      if (!body.ok) return body.error;
+    .get(STAGES_PATH, async (c) => reply<StagedChanges>(c, { changes: await stages.views() }))
+    .post(`${STAGES_PATH}/:id`, jsonBody(decisionBody), async (c) => {
       const author = { user: c.get("operator"), isByWriter: !isAdmin(c.get("roles")) };
       const found = await viewOf(c.req.param("id"));
       if (found === undefined)
@@ -54,8 +28,8 @@ export function stageRoutes({ stages }: Pick<StagedApplyDeps, "stages">) {
         );
       if (author.isByWriter && found.by !== author.user)
         return refuse(c, 403, "forbidden", `only ${found.by} or an admin may end this change`);
-      const done = await stages.decide(found.id, body.value.action, author);
-      if (done.ok) return c.json(await viewOf(found.id));
+      const done = await stages.decide(found.id, c.req.valid("json").action, author);
+      if (done.ok) return reply(c, (await viewOf(found.id)) ?? found);
       const { message, problems = [] } = done.error;
       return refuse(c, 409, "stage_refused", message, { problems });
     });

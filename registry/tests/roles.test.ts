@@ -21,6 +21,7 @@ const ROUTES: { readonly [route: string]: "read" | "write" | "tap" | "admin" | "
   "POST /v1/validate": "read",
   "POST /v1/explain": "read",
   "GET /v1/decisions/:id": "read",
+  "GET /v1/openapi.json": "read",
   "GET /v1/status": "read",
   "GET /v1/members": "read",
   "GET /v1/graph": "read",

@@ -1,5 +1,7 @@
 // API route for the traffic graph: a time window of the edge history as nodes and edges.
+
 import { type Context, Hono } from "hono";
+import { z } from "zod";
 import {
   EDGE_REPORT_INTERVAL_MS,
   type GraphView,
@@ -8,9 +10,10 @@ import {
   WINDOW_SECONDS_MIN,
 } from "#agent/api/session/edges.ts";
 import type { Clock } from "#agent/base/clock.ts";
-import { err, ok, type Result } from "#agent/base/result.ts";
 import { refuse } from "#registry/http/errors.ts";
 import type { Bindings } from "#registry/http/peer.ts";
+import { reply } from "#registry/http/reply.ts";
+import { queryNumber, queryParams } from "#registry/http/validation.ts";
 import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import { graphOf } from "./edge-graph.ts";
@@ -39,36 +42,36 @@ export async function graphNow(
   return { graph, connected: whole.connected.size };
 }
 
-export function parseWindow(text: string | undefined): Result<number, string> {
-  const seconds = text === undefined ? WINDOW_SECONDS_DEFAULT : Number(text);
-  return Number.isInteger(seconds) && seconds >= WINDOW_SECONDS_MIN && seconds <= WINDOW_SECONDS_MAX
-    ? ok(seconds)
-    : err(`window must be whole seconds from ${WINDOW_SECONDS_MIN} to ${WINDOW_SECONDS_MAX}`);
-}
+export const windowQuery = z.object({
+  window: queryNumber
+    .min(WINDOW_SECONDS_MIN)
+    .max(WINDOW_SECONDS_MAX)
+    .default(WINDOW_SECONDS_DEFAULT)
+    .describe("In seconds."),
+});
+export const breakdownQuery = windowQuery.extend({ service: z.string().optional() });
+const graphQuery = windowQuery.extend({ by: z.enum(["service", "workload"]).default("service") });
 
 /** Responds with a BreakdownView. The caller has authenticated the operator. */
 export async function serveBreakdown(
   c: Context,
+  query: z.output<typeof breakdownQuery>,
   { hub, traffic, clock }: Omit<GraphDeps, "edges">,
-): Promise<Response> {
-  const seconds = parseWindow(c.req.query("window"));
-  if (!seconds.ok) return refuse(c, 400, "invalid_window", seconds.error);
-  const service = c.req.query("service") || undefined;
+) {
+  const service = query.service || undefined;
   if (service !== undefined && !hub.latest?.facts.services.has(service))
     return refuse(c, 404, "not_found", "there is no such service any more");
-  const window = windowBefore(clock.wallMs(), seconds.value * 1_000, EDGE_REPORT_INTERVAL_MS);
-  return c.json(await traffic.breakdown(window, service));
+  const window = windowBefore(clock.wallMs(), query.window * 1_000, EDGE_REPORT_INTERVAL_MS);
+  return reply(c, await traffic.breakdown(window, service));
 }
 
 export function graphRoutes(deps: GraphDeps) {
   return new Hono<{ Bindings: Bindings }>()
-    .get("/v1/breakdown", (c) => serveBreakdown(c, deps))
-    .get("/v1/graph", async (c) => {
-      const window = parseWindow(c.req.query("window"));
-      if (!window.ok) return refuse(c, 400, "invalid_window", window.error);
-      const by = c.req.query("by") ?? "service";
-      if (by !== "service" && by !== "workload")
-        return refuse(c, 400, "invalid_by", "by must be service or workload");
-      return c.json((await graphNow(deps, window.value, by)).graph satisfies GraphView);
+    .get("/v1/breakdown", queryParams(breakdownQuery), (c) =>
+      serveBreakdown(c, c.req.valid("query"), deps),
+    )
+    .get("/v1/graph", queryParams(graphQuery), async (c) => {
+      const { window, by } = c.req.valid("query");
+      return reply<GraphView>(c, (await graphNow(deps, window, by)).graph);
     });
 }

@@ -42,7 +42,7 @@ export const addRevoke: AddCommand = (ca, cli) => {
     .addOption(contextOption())
     .action(async (options) => {
       const client = clientOf(cli, options);
-      const { revocations } = await client.revocations();
+      const { revocations } = await client.v1.revocations.$get();
       const hosts = await reportConfirmations(client, cli.terminal);
       await print(cli.terminal, options.output, { revocations, ...hosts }, () => ({
         columns: ["host", "service account", "reason", "revoked", "listed until", "returned by"],
@@ -75,16 +75,21 @@ async function revoke(
     );
   if (serviceAccounts.length === 0) return removeHost(cli, host, options);
   const client = clientOf(cli, options);
-  const granted = (await client.grants()).hosts.find((one) => one.host === host)?.serviceAccounts;
+  const granted = (await client.v1.grants.$get()).hosts.find(
+    (one) => one.host === host,
+  )?.serviceAccounts;
   const unknown = serviceAccounts.filter((one) => !granted?.includes(one));
   if (unknown.length > 0)
     throw new CommandFailure(
       `nothing was revoked, because ${host} is not granted ${unknown.join(", ")}`,
       "`meshctl host grant list` shows the grants",
     );
-  await client.changeGrant(host, {
-    change: options.reissue ? "reissue" : "remove",
-    serviceAccounts,
+  await client.v1.hosts[":name"].grants.$post({
+    param: { name: host },
+    json: {
+      change: options.reissue ? "reissue" : "remove",
+      serviceAccounts,
+    },
   });
   if (!options.reissue) cli.terminal.err(withdrawnGrantWarning(host));
   const hosts = await reportConfirmations(client, cli.terminal);

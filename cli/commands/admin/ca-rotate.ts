@@ -103,8 +103,10 @@ async function rotate(
 ): Promise<void> {
   const { terminal } = cli;
   // The server rewrites its access file at each start, and when its roots change.
-  const call: Call = async (request) =>
-    new ServerClient(localAccess(server.stateDir)).rotation(request);
+  const call: Call = async (json) => {
+    const { rotation } = new ServerClient(localAccess(server.stateDir)).v1.ca;
+    return json === undefined ? rotation.$get() : rotation.$post({ json });
+  };
   let status = await call();
   if (options.status) return terminal.out(`${progressText(status, Infinity)}\n${rootText(status)}`);
   if (options.abort) status = await call({ action: "abort" });

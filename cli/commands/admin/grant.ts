@@ -38,7 +38,7 @@ export const addGrant: AddCommand = (program, cli) => {
     .addOption(outputOption())
     .addOption(contextOption())
     .action(async (host, options) => {
-      const { hosts } = await clientOf(cli, options).grants();
+      const { hosts } = await clientOf(cli, options).v1.grants.$get();
       const selected = hosts.filter((one) => host === undefined || one.host === host);
       await print(cli.terminal, options.output, selected, () => ({
         columns: ["host", "service accounts"],
@@ -76,7 +76,10 @@ async function changeGrant(
 ): Promise<void> {
   if (!isHostName(host)) throw usage(`${JSON.stringify(host)} is not a valid host name`);
   const client = clientOf(cli, options);
-  const response = await client.changeGrant(host, request);
+  const response = await client.v1.hosts[":name"].grants.$post({
+    param: { name: host },
+    json: request,
+  });
   const { serviceAccounts, isChanged } = response;
   const mayRevoke = isChanged && request.change !== "add";
   if (mayRevoke) cli.terminal.err(withdrawnGrantWarning(host));

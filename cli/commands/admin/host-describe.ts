@@ -27,10 +27,10 @@ export const addHostDescribe: AddCommand = (host, cli) => {
     .action(async (name, options) => {
       const client = clientOf(cli, options);
       const [{ hosts }, mesh, grants, { members }] = await Promise.all([
-        client.hosts(),
-        client.status(),
-        client.grants(),
-        client.members(),
+        client.v1.hosts.$get(),
+        client.v1.status.$get(),
+        client.v1.grants.$get(),
+        client.v1.members.$get(),
       ]);
       const [view, status] = [
         hosts.find((one) => one.name === name),

@@ -65,7 +65,7 @@ export const addHostCommands: AddCommand = (host, cli) => {
     .addOption(outputOption())
     .addOption(contextOption())
     .action(async (options) => {
-      const { removed } = await clientOf(cli, options).pruneHosts();
+      const { removed } = await clientOf(cli, options).v1["overdue-hosts"].$delete();
       await print(cli.terminal, options.output, { removed }, () => ({
         columns: ["removed"],
         rows: removed.map((name) => [name]),
@@ -127,7 +127,7 @@ const addForgetAddress: AddCommand = (host, cli) => {
     .argument("<address>", "an IP address that is not a host's primary address")
     .addOption(contextOption())
     .action(async (address, options) => {
-      await clientOf(cli, options).forgetAddress(address);
+      await clientOf(cli, options).v1["host-addresses"][":address"].$delete({ param: { address } });
       cli.terminal.err(`forgot address ${clean(address)}`);
     });
   examples(command, "meshctl host forget-address 10.0.0.100");
@@ -148,7 +148,7 @@ const tableOf = (hosts: readonly HostView[]): Table => ({
 
 async function listHosts(cli: CommandContext, options: Options): Promise<void> {
   const client = clientOf(cli, options);
-  const [views, mesh] = await Promise.all([client.hosts(), client.status()]);
+  const [views, mesh] = await Promise.all([client.v1.hosts.$get(), client.v1.status.$get()]);
   const statuses = new Map(mesh.hosts.map((one) => [one.name, one]));
   const hosts = views.hosts.map((view) => {
     const status = statuses.get(view.name);
@@ -174,10 +174,13 @@ async function setHost(cli: CommandContext, name: string, options: SetOptions): 
     throw usage("there is nothing to change", "give --label, --unlabel or --remove-after");
   const seconds =
     after === undefined || after === "never" ? null : parseSeconds("--remove-after", after);
-  const response = await clientOf(cli, options).configureHost(name, {
-    labels,
-    removeAfterSeconds: after === undefined ? undefined : seconds,
-    isDryRun: dryRun === true,
+  const response = await clientOf(cli, options).v1.hosts[":name"].settings.$post({
+    param: { name },
+    json: {
+      labels,
+      removeAfterSeconds: after === undefined ? undefined : seconds,
+      isDryRun: dryRun === true,
+    },
   });
   const { terminal } = cli;
   await print(terminal, options.output, response, () => tableOf([response.host]));
@@ -196,7 +199,9 @@ export async function removeHost(
 ): Promise<void> {
   if (!isHostName(host)) throw usage(`${JSON.stringify(host)} is not a valid host name`);
   const client = clientOf(cli, options);
-  const { epoch, version, validGroupToken } = await client.removeHost(host);
+  const { epoch, version, validGroupToken } = await client.v1.hosts[":name"].$delete({
+    param: { name: host },
+  });
   const hosts = await reportConfirmations(client, cli.terminal);
   await print(cli.terminal, options.output, { host, epoch, version, ...hosts }, () => ({
     columns: [],

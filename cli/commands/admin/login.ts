@@ -92,7 +92,7 @@ async function login(
   const self =
     options.oidc === true
       ? await logInByProvider(terminal, client, options.paste === true)
-      : { ...(await client.login()), token };
+      : { ...(await client.v1.login.$post()), token };
   const file = contextsFile(terminal.env);
   writeContext(file, name, { ...context, token: self.token, advertised: client.fallbacks });
   terminal.out(

@@ -94,17 +94,19 @@ async function set(cli: CommandContext, options: SetOptions): Promise<void> {
   if (!session.ok) throw usage(`--session ${session.error}`);
   if (clientSecretFile === undefined && options.publicClient !== true)
     throw usage("the client's secret is missing", "give --client-secret-file, or --public-client");
-  const view = await clientOf(cli, options).setProvider({
-    issuer,
-    clientId,
-    groupsClaim,
-    clientSecret:
-      clientSecretFile && (await readSecret(cli.terminal, "client secret", clientSecretFile)),
-    caPem: caFile && readFileSync(caFile, "utf8"),
-    urls: options.url ?? [new URL(contextOf(cli, options).server).origin],
-    scopes: options.scopes.split(/[, ]+/).filter(Boolean),
-    sessionSeconds: Math.floor(session.value / 1000),
-    hasDeviceFlow: options.deviceFlow,
+  const view = await clientOf(cli, options).v1.oidc.$put({
+    json: {
+      issuer,
+      clientId,
+      groupsClaim,
+      clientSecret:
+        clientSecretFile && (await readSecret(cli.terminal, "client secret", clientSecretFile)),
+      caPem: caFile && readFileSync(caFile, "utf8"),
+      urls: options.url ?? [new URL(contextOf(cli, options).server).origin],
+      scopes: options.scopes.split(/[, ]+/).filter(Boolean),
+      sessionSeconds: Math.floor(session.value / 1000),
+      hasDeviceFlow: options.deviceFlow,
+    },
   });
   await show(cli, options, view);
   cli.terminal.err("Register each redirect URI at the provider.");
@@ -118,7 +120,7 @@ const addShow: AddCommand = (oidc, cli) => {
     .summary("show the provider's settings and the role bindings")
     .addOption(outputOption())
     .addOption(contextOption())
-    .action(async (options) => show(cli, options, await clientOf(cli, options).provider()));
+    .action(async (options) => show(cli, options, await clientOf(cli, options).v1.oidc.$get()));
   examples(command, "meshctl auth oidc show");
 };
 
@@ -149,7 +151,7 @@ function parseSubject(text: string): string {
 
 const addBindings: AddCommand = (oidc, cli) => {
   const change = async (subject: string, roles: readonly Role[], options: ServerOptions) => {
-    const bound = await clientOf(cli, options).bind({ subject, roles });
+    const bound = await clientOf(cli, options).v1.oidc.bindings.$put({ json: { subject, roles } });
     cli.terminal.out(`${bound.subject} has ${bound.roles.join(", ") || "no role"}`);
   };
   const bind = oidc
@@ -188,7 +190,7 @@ const addSessions: AddCommand = (oidc, cli) => {
     .addOption(outputOption())
     .addOption(contextOption())
     .action(async (options) => {
-      const { sessions } = await clientOf(cli, options).sessions();
+      const { sessions } = await clientOf(cli, options).v1.oidc.sessions.$get();
       await print(terminal, options.output, sessions, () => ({
         columns: ["operator", "roles", "in", "ends in"],
         rows: sessions.map(({ operator, roles, isPage, expiresAtMs }) => [
@@ -205,7 +207,9 @@ const addSessions: AddCommand = (oidc, cli) => {
     .argument("<operator>", "name of the user, as listed by `meshctl auth oidc sessions`")
     .addOption(contextOption())
     .action(async (name, options) => {
-      const response = await clientOf(cli, options).endSessions(name);
+      const response = await clientOf(cli, options).v1.oidc.sessions[":operator"].$delete({
+        param: { operator: name },
+      });
       const { ended, made } = response;
       terminal.out(
         `ended ${ended} sessions of ${clean(name)}; the provider can still log the person in again`,
@@ -228,7 +232,7 @@ const addRemove: AddCommand = (oidc, cli) => {
     )
     .addOption(contextOption())
     .action(async (options) => {
-      await clientOf(cli, options).removeProvider();
+      await clientOf(cli, options).v1.oidc.$delete();
       cli.terminal.out("removed the provider, its bindings and all sessions");
     });
   examples(command, "meshctl auth oidc remove");

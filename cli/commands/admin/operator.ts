@@ -64,7 +64,7 @@ const addCreate: AddCommand = (operator, cli) => {
         isReadOnly: options.readOnly === true,
         replaces: options.replace === true,
       };
-      const made = await clientFor(cli, options).createOperator(request);
+      const made = await clientFor(cli, options).v1.operators.$post({ json: request });
       const table = () => ({ columns: [], rows: [], empty: made.token });
       await print(terminal, options.output, { name, ...made }, table);
       warnOfRevokedGroupTokens(terminal, made);
@@ -99,7 +99,7 @@ const addList: AddCommand = (operator, cli) => {
     .addOption(contextOption())
     .addOption(stateDirOption())
     .action(async (options) => {
-      const { operators } = await clientFor(cli, options).operators();
+      const { operators } = await clientFor(cli, options).v1.operators.$get();
       const nowMs = cli.terminal.nowMs();
       await print(cli.terminal, options.output, operators, () => ({
         columns: ["name", "roles", "made by", "made", "token ends"],
@@ -125,7 +125,10 @@ const addRoles: AddCommand = (operator, cli) => {
     .addOption(contextOption())
     .addOption(stateDirOption())
     .action(async (name, wanted, options) => {
-      const response = await clientFor(cli, options).setRoles(checked(name), wanted);
+      const response = await clientFor(cli, options).v1.operators[":name"].roles.$put({
+        param: { name: checked(name) },
+        json: { roles: wanted },
+      });
       cli.terminal.out(`${name} has the roles ${response.roles.join(", ")}`);
       warnOfRevokedGroupTokens(cli.terminal, response);
     });
@@ -148,10 +151,10 @@ const addExtend: AddCommand = (operator, cli) => {
     .addOption(stateDirOption())
     .action(async (name, options) => {
       const ttlSeconds = Math.floor(options.ttl / 1000);
-      const { expiresAtMs } = await clientFor(cli, options).extendOperator(
-        checked(name),
-        ttlSeconds,
-      );
+      const { expiresAtMs } = await clientFor(cli, options).v1.operators[":name"].extend.$post({
+        param: { name: checked(name) },
+        json: { ttlSeconds },
+      });
       cli.terminal.out(`${name}'s token is valid until ${day(expiresAtMs)}`);
     });
   examples(command, "meshctl auth operator extend ann --ttl 180d");
@@ -211,7 +214,9 @@ function endOf({ expiresAtMs }: OperatorView, nowMs: number): string {
 
 async function revoke(cli: CommandContext, name: string, options: TargetOptions): Promise<void> {
   const { terminal } = cli;
-  const response = await clientFor(cli, options).revokeOperator(checked(name));
+  const response = await clientFor(cli, options).v1.operators[":name"].$delete({
+    param: { name: checked(name) },
+  });
   const { uninvited, made, left } = response;
   terminal.out(`${name} is no longer an operator`);
   if (uninvited.length > 0)

@@ -20,7 +20,7 @@ export const addServerList: AddCommand = (server, cli) => {
     .addOption(outputOption())
     .addOption(contextOption())
     .action(async (options) => {
-      const { servers, missing } = await clientOf(cli, options).servers();
+      const { servers, missing } = await clientOf(cli, options).v1.servers.$get();
       await print(cli.terminal, options.output, { servers, missing }, () => ({
         columns: ["server", "state", "release", "version", "hosts", "uptime"],
         rows: servers.map(rowOf),

@@ -32,7 +32,7 @@ const addExport: AddCommand = (spiffe, cli) => {
     .action(async (directory, options) => {
       const client = clientOf(cli, options);
       for (const path of Object.values(SPIFFE_PATHS)) {
-        const [file, document] = [join(directory, path), await client.spiffeDocument(path)];
+        const [file, document] = [join(directory, path), await client.request("GET", path)];
         mkdirSync(dirname(file), { recursive: true });
         await writeDurably(file, `${JSON.stringify(document)}\n`, 0o644);
         cli.terminal.out(file);
@@ -59,7 +59,9 @@ const addRotate: AddCommand = (spiffe, cli) => {
       const after = parseDuration(options.after);
       if (!after.ok) throw usage(`--after ${after.error}`);
       const request = { afterMs: after.value, isCompromised: options.compromised === true };
-      const { keyId, signsFromMs } = await clientOf(cli, options).rotateJwtKey(request);
+      const { keyId, signsFromMs } = await clientOf(cli, options).v1.spiffe.rotate.$post({
+        json: request,
+      });
       cli.terminal.out(`key ${keyId} signs from ${new Date(signsFromMs).toISOString()}`);
       cli.terminal.err(
         "If a web server has exported keys, run `meshctl ca spiffe export` again now.",

@@ -109,7 +109,7 @@ async function createToken(cli: CommandContext, options: CreateOptions): Promise
     ...(label === undefined ? {} : { labels: label }),
     ...(removeAfter === undefined ? {} : { removeAfterSeconds: removeAfter }),
   };
-  const created = await clientOf(cli, options).createToken(request);
+  const created = await clientOf(cli, options).v1.tokens.$post({ json: request });
   const table = () => ({ columns: [], rows: [], empty: created.token });
   await print(cli.terminal, options.output, created, table);
   if (options.output !== "table") return;

@@ -1,4 +1,5 @@
 // Implements `meshctl host token`: lists and revokes join tokens.
+
 import type { TokenView } from "#agent/api/operator/operator-api.ts";
 import { labelsText } from "#agent/api/summary.ts";
 import { usage } from "#cli/base/failure.ts";
@@ -9,6 +10,7 @@ import {
   outputOption,
 } from "#cli/client/command-context.ts";
 import { reportConfirmations } from "#cli/client/confirmations.ts";
+import { flag } from "#cli/client/typed-routes.ts";
 import { removalText } from "#cli/commands/host-settings.ts";
 import { examples } from "#cli/help/help.ts";
 import { clean, print, shortDuration } from "#cli/output/output.ts";
@@ -28,7 +30,7 @@ const addList: AddCommand = (token, cli) => {
     .addOption(outputOption())
     .addOption(contextOption())
     .action(async (options) => {
-      const { tokens } = await clientOf(cli, options).joinTokens();
+      const { tokens } = await clientOf(cli, options).v1.tokens.$get();
       const nowMs = cli.terminal.nowMs();
       const hasMore = tokens.some(
         (one) => (one.group ?? one.labels ?? one.removeAfterMs) !== undefined,
@@ -68,10 +70,10 @@ const addRevoke: AddCommand = (token, cli) => {
       if (!/^[0-9a-f]{12}$/.test(id))
         throw usage("that is not the id of a join token", "`meshctl host token list` shows them");
       const client = clientOf(cli, options);
-      const { remaining = [], removed = [] } = await client.revokeJoinToken(
-        id,
-        options.removeHosts === true,
-      );
+      const { remaining = [], removed = [] } = await client.v1.tokens[":id"].$delete({
+        param: { id },
+        query: { removeHosts: flag(options.removeHosts) },
+      });
       const { terminal } = cli;
       terminal.out("the join token has ended: no host can join by it");
       for (const host of removed) terminal.out(`removed ${clean(host)}`);

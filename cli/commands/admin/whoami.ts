@@ -20,7 +20,7 @@ export const addWhoami: AddCommand = (program, cli) => {
     .addOption(outputOption())
     .addOption(contextOption())
     .action(async (options) => {
-      const self = await clientOf(cli, options).login();
+      const self = await clientOf(cli, options).v1.login.$post();
       const { operator, roles, expiresAtMs, subjects = [] } = self;
       await print(cli.terminal, options.output, self, () => ({
         columns: [],
@@ -53,7 +53,7 @@ async function logout(cli: CommandContext, options: ServerOptions): Promise<void
   const { terminal } = cli;
   const { token } = contextOf(cli, options);
   const { hasEnded } = await clientOf(cli, options)
-    .logout()
+    .v1.logout.$post()
     .catch((error: unknown) => {
       if (!(error instanceof Refusal) || error.code !== "unauthorized") throw error;
       return { hasEnded: true };

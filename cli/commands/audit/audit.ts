@@ -42,7 +42,9 @@ export const addAudit: AddCommand = (program, cli) => {
       const { log, user, match: text, since } = options;
       const sinceMs = since === undefined ? undefined : parseSince(since, cli.terminal.nowMs());
       const filter = { log, user, text, sinceMs };
-      const response = await clientOf(cli, options).audit(options.limit, filter);
+      const response = await clientOf(cli, options).v1.audit.$get({
+        query: { limit: options.limit, ...filter },
+      });
       const { records } = response;
       await print(cli.terminal, options.output, records, () => ({
         columns: ["time", "version", "user", "action"],

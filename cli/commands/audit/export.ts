@@ -1,5 +1,6 @@
 // Implements `meshctl auth audit export`: writes the whole audit log, or the records since the last
 // export, for a SIEM or a spreadsheet.
+
 import {
   closeSync,
   existsSync,
@@ -24,6 +25,7 @@ import {
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { clean, jsonText } from "#cli/output/output.ts";
+import { auditSource } from "./source.ts";
 
 const CSV_HEAD = "id,time,version,user,action,changes,event,details";
 
@@ -62,7 +64,7 @@ async function exportAudit(cli: CommandContext, options: ExportOptions): Promise
   const { terminal } = cli;
   const { appendTo: file, format } = options;
   const first = firstCursor(options);
-  const client = clientOf(cli, options);
+  const client = auditSource(clientOf(cli, options));
   let head = format === "csv" && (file === undefined || !existsSync(file)) ? [CSV_HEAD] : [];
   let [cursor, count] = [first, 0];
   for await (const batch of batchesAfter(client, first)) {

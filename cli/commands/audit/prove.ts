@@ -1,5 +1,6 @@
 // Implements `meshctl auth audit prove`: prints a proof of RFC 9162 2.1, which other tools can verify
 // without the other records.
+
 import { Argument, type Command, InvalidArgumentError, Option } from "commander";
 import { AUDIT_LOGS, type AuditLogName } from "#agent/api/operator/audit.ts";
 import { openCheckpoint } from "#agent/audit/checkpoint.ts";
@@ -15,6 +16,7 @@ import {
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { jsonText } from "#cli/output/output.ts";
+import { auditSource } from "./source.ts";
 
 const defineProve = (audit: Command) =>
   audit
@@ -53,7 +55,7 @@ async function prove(cli: CommandContext, log: AuditLogName, options: ProveOptio
   const { index, size } = options;
   const at = index ?? size;
   if (at === undefined) throw usage("pass --index or --size");
-  const client = clientOf(cli, options);
+  const client = auditSource(clientOf(cli, options));
   const invalid = (problem: string) =>
     new CommandFailure(`the log ${log} is invalid: ${problem}`, "run `meshctl auth audit verify`");
   const checkpoint = (await client.auditCheckpoints())

@@ -1,4 +1,5 @@
 // Implements `meshctl auth audit checkpoint` and `meshctl auth audit verify`.
+
 import { createReadStream } from "node:fs";
 import { createInterface } from "node:readline";
 import { type Command, Option } from "commander";
@@ -23,6 +24,7 @@ import {
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { clean } from "#cli/output/output.ts";
+import { auditSource } from "./source.ts";
 
 const defineVerify = (audit: Command) =>
   audit
@@ -49,7 +51,7 @@ export const addAuditVerify: AddCommand = (audit, cli) => {
     )
     .addOption(contextOption())
     .action(async (options) => {
-      const client = clientOf(cli, { ...audit.opts(), ...options });
+      const client = auditSource(clientOf(cli, { ...audit.opts(), ...options }));
       cli.terminal.out((await client.auditCheckpoints()).map(auditJson).join("\n"));
     });
   examples(checkpoint, "meshctl auth audit checkpoint > checkpoint.jsonl");
@@ -78,7 +80,7 @@ async function verify(
         ? cause
         : usage(`cannot read ${file}: ${messageOf(cause)}`);
     });
-  const client = clientOf(cli, options);
+  const client = auditSource(clientOf(cli, options));
   const current = (await client.auditCheckpoints()).map(openCheckpoint);
   const failed: string[] = [];
   const report = (log: string, text: string) => cli.terminal.out(clean(`${log}: ${text}`));

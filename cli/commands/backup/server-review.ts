@@ -20,7 +20,7 @@ export const addServerReview: AddCommand = (server, { terminal }) => {
     .option("--resources", "print the hosts' newer resources as YAML, for `meshctl apply`")
     .action(async ({ stateDir, resources }) => {
       if (!resources) return printReview(terminal, stateDir);
-      const { pending } = await new ServerClient(localAccess(stateDir)).restoreReview();
+      const { pending } = await new ServerClient(localAccess(stateDir)).v1.server.restore.$get();
       for (const { document } of pending?.findings ?? [])
         if (document) terminal.out(`---\n${await yamlText({ ...document, status: undefined })}`);
     });
@@ -39,9 +39,11 @@ export const addServerConfirm: AddCommand = (server, { terminal }) => {
       const { stateDir, reinstate = [] } = options;
       if (id === undefined && reinstate.length === 0)
         throw usage("name an id or --reinstate", "`meshctl server review` lists both");
-      const review = await new ServerClient(localAccess(stateDir)).confirmRestore({
-        id,
-        reinstate,
+      const review = await new ServerClient(localAccess(stateDir)).v1.server.restore.$post({
+        json: {
+          id,
+          reinstate,
+        },
       });
       if (id !== undefined) terminal.out("confirmed the restore: the server now serves its hosts");
       for (const name of reinstate) terminal.out(`reinstated ${name}`);
@@ -56,7 +58,7 @@ export const addServerConfirm: AddCommand = (server, { terminal }) => {
 
 export async function printReview(terminal: Terminal, stateDir: string): Promise<void> {
   const access = localAccess(stateDir);
-  const review = await new ServerClient(access).restoreReview();
+  const review = await new ServerClient(access).v1.server.restore.$get();
   if (review.pending === undefined) {
     terminal.out("no restore is pending");
     return printSuspended(terminal, review);

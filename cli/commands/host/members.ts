@@ -30,7 +30,7 @@ export const addMembers: AddCommand = (program, cli) => {
     .action(async (options) => {
       const response = usesAgent(cli, options)
         ? await adminOf(cli, options).members()
-        : await clientOf(cli, options).members();
+        : await clientOf(cli, options).v1.members.$get();
       if (response.members.some(({ isDown }) => isDown)) cli.setExitCode(EXIT_FAILED);
       await print(cli.terminal, options.output, response, () =>
         membersTable(response, cli.terminal.nowMs()),

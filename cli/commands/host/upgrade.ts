@@ -1,5 +1,6 @@
 // Implements `meshctl upgrade`: upgrades or rolls back the local agent in place, or runs a canary
 // upgrade of the fleet.
+
 import type { Command, CommandUnknownOpts } from "commander";
 import { parseDuration } from "#agent/api/schema/duration.ts";
 import type { AgentStatus } from "#agent/api/session/admin.ts";
@@ -7,6 +8,7 @@ import { messageOf } from "#agent/base/errors.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import { type CanaryPlan, runCanary } from "#cli/canary/canary.ts";
 import { allServers } from "#cli/canary/several-servers.ts";
+import { upgradeClient } from "#cli/canary/upgrade-client.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -69,9 +71,12 @@ export const addUpgrade: AddCommand = (program, cli) => {
     if (options.canary !== true) return upgradeHere(cli, options);
     const plan = planOf(options);
     // Servers of one mesh share the CA and the operators' tokens.
-    const client = await allServers(
-      clientOf(cli, options),
-      (server) => new ServerClient({ ...contextOf(cli, options), server }),
+    const open = (client: ServerClient) => ({
+      ...upgradeClient(client),
+      servers: client.v1.servers.$get,
+    });
+    const client = await allServers(open(clientOf(cli, options)), (server) =>
+      open(new ServerClient({ ...contextOf(cli, options), server })),
     );
     return runCanary(plan, { terminal: cli.terminal, client });
   });

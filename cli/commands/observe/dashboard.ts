@@ -70,7 +70,7 @@ async function dashboard(cli: CommandContext, options: DashboardOptions): Promis
  * browsers.
  */
 async function refuseSession(cli: CommandContext, options: DashboardOptions): Promise<void> {
-  const { operator, subjects } = await clientOf(cli, options).login();
+  const { operator, subjects } = await clientOf(cli, options).v1.login.$post();
   if (subjects === undefined) return;
   throw new CommandFailure(
     `${operator} logged in at the OpenID provider and has no operator token`,

@@ -30,7 +30,9 @@ export const addEdges: AddCommand = (program, cli) => {
     .addOption(contextOption())
     .action(async (options) => {
       const by = options.workloads === true ? "workload" : "service";
-      const all = await clientOf(cli, options).graph(options.window, by);
+      const all = await clientOf(cli, options).v1.graph.$get({
+        query: { window: options.window, by },
+      });
       const graph = ofNamespace(all, options.namespace);
       if (graph.edges.some(({ health }) => health === "failing")) cli.setExitCode(EXIT_FAILED);
       const paint = await colours(cli.terminal.isColour);

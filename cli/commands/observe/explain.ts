@@ -106,7 +106,7 @@ async function explainDecision(
   const { terminal } = cli;
   const response = usesAgent(cli, options)
     ? await localDecision(adminOf(cli, options), id)
-    : await clientOf(cli, options).decision(id);
+    : await clientOf(cli, options).v1.decisions[":id"].$get({ param: { id } });
   if (options.output === "table") {
     const paint = await colours(terminal.isColour);
     terminal.out(await decisionText(response, terminal.nowMs(), paint));
@@ -134,7 +134,7 @@ async function runQuery(
   query: ExplainQuery,
   options: ExplainOptions,
 ): Promise<ExplainResponse> {
-  if (!usesAgent(cli, options)) return clientOf(cli, options).explain(query);
+  if (!usesAgent(cli, options)) return clientOf(cli, options).v1.explain.$post({ json: query });
   const [{ explainQuery: evaluate }, { snapshotDirectory }] = await Promise.all([
     import("#agent/policy/explain/query.ts"),
     import("#agent/policy/explain/snapshot-directory.ts"),

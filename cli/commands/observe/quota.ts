@@ -22,7 +22,7 @@ export const addQuota: AddCommand = (program, cli) => {
     .addOption(contextOption())
     .action(async (limit, options) => {
       const { consumer } = options;
-      const usage = await clientOf(cli, options).quotas({ limit, consumer });
+      const usage = await clientOf(cli, options).v1.quotas.$get({ query: { limit, consumer } });
       await print(cli.terminal, options.output, usage, () => ({
         columns: [
           "limit",

@@ -34,12 +34,14 @@ export const addStat: AddCommand = (program, cli) => {
     .action(async (name, options) => {
       const { terminal } = cli;
       const client = clientOf(cli, options);
-      const all = await client.graph(options.window, "service");
+      const all = await client.v1.graph.$get({ query: { window: options.window, by: "service" } });
       const service = name === undefined ? undefined : findService(all, name, options.namespace);
       const graph =
         service === undefined ? ofNamespace(all, options.namespace) : ofService(all, service);
       const { atMs, windowSeconds, nodes, notes } = graph;
-      const { rows, missing } = await client.breakdown(options.window, service);
+      const { rows, missing } = await client.v1.breakdown.$get({
+        query: { window: options.window, service },
+      });
       const ids = new Set(nodes.map(({ id }) => id));
       const breakdown = rows.filter((row) => ids.has(`service/${row.service}`));
       const slowEdges = graph.edges.filter(({ slow }) => slow !== undefined);

@@ -43,7 +43,7 @@ export const addStatus: AddCommand = (program, cli) => {
 };
 
 async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<void> {
-  const status = await clientOf(cli, options).status();
+  const status = await clientOf(cli, options).v1.status.$get();
   const nowMs = cli.terminal.nowMs();
   if (status.hosts.some((h) => h.isConnected && h.nack !== undefined)) cli.setExitCode(EXIT_FAILED);
   if (status.storeFailure !== undefined) {

@@ -32,7 +32,9 @@ export const addTop: AddCommand = (program, cli) => {
       const client = clientOf(cli, options);
       const paint = await colours(terminal.isColour);
       for (let round = 1; ; round++) {
-        const all = await client.graph(options.window, "service");
+        const all = await client.v1.graph.$get({
+          query: { window: options.window, by: "service" },
+        });
         const graph = ofNamespace(all, options.namespace);
         if (options.output === "json") terminal.out(jsonText(graph));
         else if (options.output === "yaml")

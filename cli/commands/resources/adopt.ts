@@ -168,7 +168,7 @@ async function adopt(
   if (mode === "confirm" || mode === "undo")
     return await (await import("#cli/adopt/apply.ts")).decideStep(client, terminal, mode);
   if (mode === "status") {
-    const { steps } = await client.steps();
+    const { steps } = await client.v1.adoption.steps.$get();
     return await print(terminal, "table", steps, () => ({
       columns: ["step", "by", "state", "notes"],
       rows: steps.map(({ title, by, phase, leftMs, notes }) => [
@@ -178,7 +178,9 @@ async function adopt(
       empty: "no step was started yet",
     }));
   }
-  const { observed, workloads, yaml } = await client.proposal(shared);
+  const { observed, workloads, yaml } = await client.v1.adoption.proposal.$get({
+    query: { shared: shared.join() },
+  });
   if (observed.length === 0)
     throw new CommandFailure(
       "no host has sent an observation",

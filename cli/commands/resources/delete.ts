@@ -59,7 +59,7 @@ async function remove(
   const request = { documents: [], delete: keys, ignoresNotFound: options.ignoreNotFound };
   const change: Change = {
     is: "delete",
-    send: (how) => client.apply(request, how),
+    send: (how) => client.v1.apply.$post({ json: request, query: how }),
     table: ({ results }) => {
       const deleted = new Set(results.map(({ ref }) => ref));
       const lines = targets.map(

@@ -69,7 +69,9 @@ async function describeResource(
   const kind = parseKind(word);
   const namespace = namespaceFor(kind, name, options.namespace);
   const client = clientOf(cli, options);
-  const listed = await client.list({ kind: typeOf(kind).kind, namespace, name, status: "1" });
+  const listed = await client.v1.resources.$get({
+    query: { kind: typeOf(kind).kind, namespace, name, status: "1" },
+  });
   const resource = listed.resources.find((one) => kindOf(one) === kind);
   if (resource === undefined)
     throw new CommandFailure(
@@ -78,8 +80,8 @@ async function describeResource(
     );
   const title = titleOf(resource);
   const [{ problems }, { records }] = await Promise.all([
-    client.validate([resource]),
-    client.audit(AUDIT_READ_MAX, { text: title }),
+    client.v1.validate.$post({ json: { documents: [resource] } }),
+    client.v1.audit.$get({ query: { limit: AUDIT_READ_MAX, text: title } }),
   ]);
   const changes = records.filter(({ action }) => `${action} `.includes(` ${title} `));
   const status = statusIn(listed, resource);

@@ -52,7 +52,10 @@ async function diff(cli: CommandContext, options: DiffOptions): Promise<void> {
   cli.setExitCode(EXIT.failed); // for any error below
   const { client, change: request, resources } = await readChange(cli, options);
   const plan = await dryRunChange(terminal, request);
-  const [wanted, stored] = [byRef(resources), byRef((await client.list({})).resources)];
+  const [wanted, stored] = [
+    byRef(resources),
+    byRef((await client.v1.resources.$get({ query: {} })).resources),
+  ];
   const changes: ResourceDiff[] = [];
   for (const { ref, change } of plan.results) {
     if (change === "unchanged") continue;

@@ -13,7 +13,6 @@ import {
   type OptionsOf,
   outputOption,
 } from "#cli/client/command-context.ts";
-import type { ResourceFilter } from "#cli/client/server-client.ts";
 import { isServiceWord, KINDS_TEXT, parseKind, splitTarget } from "#cli/commands/kinds.ts";
 import { examples } from "#cli/help/help.ts";
 import { statusIn, statusText, withStatus } from "#cli/output/gateway-api-status.ts";
@@ -54,7 +53,9 @@ async function get(
   const [word, name] = splitTarget(first, second);
   if (isServiceWord(word)) return getServices(cli, name, options);
   const { only, ...filter } = filterOf(word, name, options);
-  const listed = await clientOf(cli, options).list({ ...filter, status: "1" });
+  const listed = await clientOf(cli, options).v1.resources.$get({
+    query: { ...filter, status: "1" },
+  });
   const resources = listed.resources.filter((doc) => only === undefined || kindOf(doc) === only);
   if (name !== undefined && resources.length === 0)
     throw new CommandFailure(
@@ -79,7 +80,7 @@ function filterOf(
   word: string,
   name: string | undefined,
   { namespace }: GetOptions,
-): ResourceFilter & { readonly only?: Kind } {
+): { kind?: string; namespace?: string; name?: string; only?: Kind } {
   const where = namespace === undefined ? {} : { namespace };
   if (word === "all") {
     if (name !== undefined) throw usage("give a KIND with a name");

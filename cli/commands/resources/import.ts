@@ -91,7 +91,8 @@ async function importConsul(cli: CommandContext, given: CommandOptions): Promise
     import("#cli/import/write.ts"),
   ]);
   const translated = translate(input, { ...given, renames: new Map(given.rename) });
-  const stored = given.server && (await clientOf(cli, given).list({})).resources;
+  const stored =
+    given.server && (await clientOf(cli, given).v1.resources.$get({ query: {} })).resources;
   const compared = stored === undefined ? [] : compareMesh(translated, stored, given.namespace);
   const losses = inOrder([...translated.losses, ...compared]);
   const { resources, services } = translated;

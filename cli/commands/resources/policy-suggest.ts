@@ -23,7 +23,9 @@ export const addPolicySuggest: AddCommand = (policy, cli) => {
     .addOption(contextOption())
     .action(async (workload, options) => {
       const { terminal } = cli;
-      const suggestion = await clientOf(cli, options).suggestPolicies(options.namespace, workload);
+      const suggestion = await clientOf(cli, options).v1.policy.suggestion.$get({
+        query: { namespace: options.namespace, workload },
+      });
       for (const warning of suggestion.warnings) terminal.err(`warning: ${clean(warning)}`);
       if (options.output === "json") return terminal.out(JSON.stringify(suggestion, null, 2));
       const { stringify } = await import("#cli/output/yaml-package.ts");

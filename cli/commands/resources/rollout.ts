@@ -66,7 +66,7 @@ async function show(
   name: string | undefined,
   options: RolloutOptions,
 ): Promise<void> {
-  const { rollouts } = await clientOf(cli, options).rollouts();
+  const { rollouts } = await clientOf(cli, options).v1.rollouts.$get();
   const selected = rollouts.filter((one) => {
     const [namespace, own] = one.name.split("/");
     return (options.namespace ?? namespace) === namespace && (name ?? own) === own;
@@ -106,7 +106,10 @@ async function steer(
   { namespace = DEFAULT_NAMESPACE, ...options }: RolloutOptions,
 ): Promise<void> {
   const client = clientOf(cli, options);
-  const status = await client.steerRollout(namespace, name, { action });
+  const status = await client.v1.rollouts[":namespace"][":name"].$post({
+    param: { namespace, name },
+    json: { action },
+  });
   await print(cli.terminal, options.output, status, () => ({
     columns: [],
     rows: [],

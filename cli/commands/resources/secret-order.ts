@@ -55,7 +55,10 @@ export const addOrder: AddCommand = (secret, cli) => {
         agreesToTerms: agreeToTerms === true,
       };
       const client = clientOf(cli, options);
-      const { credential: before, warnings } = await client.orderCredential(name, request);
+      const { credential: before, warnings } = await client.v1.secrets[":name"].order.$post({
+        param: { name },
+        json: request,
+      });
       for (const warning of warnings) terminal.err(`warning: ${warning}`);
       const got = await awaitCertificate(cli, client, before);
       await print(terminal, options.output, got, () => ({
@@ -80,7 +83,7 @@ async function awaitCertificate(
   const { name } = before;
   const untilMs = terminal.nowMs() + WAIT_MAX_MS;
   while (terminal.nowMs() < untilMs) {
-    const { credentials } = await client.credentials();
+    const { credentials } = await client.v1.secrets.$get();
     const now = credentials.find((one) => one.name === name);
     if (now?.order === undefined)
       throw new CommandFailure(`secret ${name} was replaced or deleted meanwhile`);

@@ -31,7 +31,7 @@ export const addSecret: AddCommand = (program, cli) => {
     .addOption(outputOption())
     .addOption(contextOption())
     .action(async (options) => {
-      const { credentials } = await clientOf(cli, options).credentials();
+      const { credentials } = await clientOf(cli, options).v1.secrets.$get();
       const nowMs = cli.terminal.nowMs();
       await print(cli.terminal, options.output, credentials, () => ({
         columns: ["name", "for", "issuer", "ends in", "hosts", "changed by"],
@@ -58,7 +58,7 @@ export const addSecret: AddCommand = (program, cli) => {
     .argument("<name>", "name of the secret")
     .addOption(contextOption())
     .action(async (name, options) => {
-      await clientOf(cli, options).deleteCredential(name);
+      await clientOf(cli, options).v1.secrets[":name"].$delete({ param: { name } });
       cli.terminal.out(`secret ${name} is deleted; hosts remove it within a minute or two`);
     });
   examples(remove, "meshctl resource secret delete shop");
@@ -109,7 +109,10 @@ async function create(
         `${JSON.stringify(called)} is not a valid name for a secret`,
         "use a-z, 0-9, - and .",
       );
-    const { credential, isNew, warnings } = await client.putCredential(called, parts);
+    const { credential, isNew, warnings } = await client.v1.secrets[":name"].$put({
+      param: { name: called },
+      json: parts,
+    });
     for (const warning of warnings) terminal.err(`warning: ${called}: ${warning}`);
     await print(terminal, options.output, credential, () => ({
       columns: [],

@@ -23,7 +23,9 @@ async function findServices(
   name: string | undefined,
   options: Options,
 ): Promise<{ readonly graph: GraphView; readonly services: readonly NodeView[] }> {
-  const graph = await clientOf(cli, options).graph(WINDOW_SECONDS, "service");
+  const graph = await clientOf(cli, options).v1.graph.$get({
+    query: { window: WINDOW_SECONDS, by: "service" },
+  });
   const services = graph.nodes.filter(
     (node) =>
       node.kind === "service" &&

@@ -36,7 +36,7 @@ export const addStage: AddCommand = (program, cli) => {
     .addOption(outputOption())
     .addOption(contextOption())
     .action(async (options) => {
-      const { changes } = await clientOf(cli, options).stages();
+      const { changes } = await clientOf(cli, options).v1.stages.$get();
       await print(cli.terminal, options.output, changes, () => tableOf(changes));
     });
   examples(list, "meshctl rollout stage list");
@@ -56,12 +56,15 @@ export const addStage: AddCommand = (program, cli) => {
 
 async function run(cli: CommandContext, verb: Verb, id: string | undefined, options: StageOptions) {
   const client = clientOf(cli, options);
-  const found = (await client.stages()).changes.find((one) => one.id === (id ?? one.id));
+  const found = (await client.v1.stages.$get()).changes.find((one) => one.id === (id ?? one.id));
   if (found === undefined)
     throw new CommandFailure("there is no such staged change", "see `meshctl rollout stage list`");
   const view = await (verb === "watch"
     ? followStages(cli.terminal, client, found)
-    : client.decideStage(found.id, verb === "abort" ? "undo" : verb));
+    : client.v1.stages[":id"].$post({
+        param: { id: found.id },
+        json: { action: verb === "abort" ? "undo" : verb },
+      }));
   await print(cli.terminal, options.output, view, () => tableOf([view]));
   if (verb !== "abort") throwIfFailed(view);
 }

@@ -20,7 +20,10 @@ export const addUndo: AddCommand = (program, cli) => {
           "`meshctl auth audit` lists the versions",
         );
       const client = clientOf(cli, options);
-      const change: Change = { is: "undo", send: (how) => client.undo(id, how) };
+      const change: Change = {
+        is: "undo",
+        send: (how) => client.v1.changes[":id"].undo.$post({ param: { id }, query: how }),
+      };
       await runChange(cli.terminal, client, change, options);
     });
   examples(command, "meshctl resource undo 42 --dry-run", "meshctl resource undo 42 --wait");

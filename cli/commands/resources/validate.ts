@@ -34,7 +34,11 @@ export const addValidate: AddCommand = (program, cli) => {
       const { resources, problems: local, locate } = await readFiles(options, terminal);
       const problems: Problem[] = [...local];
       if (options.server === true && !hasErrors(problems))
-        problems.push(...(await clientOf(cli, options).validate(resources)).problems.map(locate));
+        problems.push(
+          ...(
+            await clientOf(cli, options).v1.validate.$post({ json: { documents: resources } })
+          ).problems.map(locate),
+        );
       if (hasErrors(problems)) cli.setExitCode(EXIT_FAILED);
       if (options.output === "table") await printProblems(problems, terminal);
       const isValid = !hasErrors(problems);

@@ -29,7 +29,7 @@ const change = (round: number): ResourceDocument => ({
 async function untilAcked(version: number): Promise<void> {
   const startedMs = performance.now();
   for (;;) {
-    const { hosts } = await client.status();
+    const { hosts } = await client.v1.status.$get();
     const acked = hosts.filter((host) => (host.ackedVersion ?? -1) >= version);
     if (acked.length >= agents) return;
     if (performance.now() - startedMs > GIVES_UP_MS)
@@ -42,7 +42,10 @@ const took: number[] = [];
 for (let round = 0; round < rounds; round++) {
   await setTimeout(REST_MS);
   const startedMs = performance.now();
-  const { version } = await client.apply({ documents: [change(round)] });
+  const { version } = await client.v1.apply.$post({
+    json: { documents: [change(round)] },
+    query: {},
+  });
   await untilAcked(version);
   took.push(performance.now() - startedMs);
 }
