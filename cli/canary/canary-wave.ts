@@ -9,8 +9,9 @@ import {
 } from "#agent/api/session/upgrades.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
-import { Refusal, type ServerClient } from "#cli/client/server-client.ts";
+import { Refusal } from "#cli/client/server-client.ts";
 import { clean, shortDuration } from "#cli/output/output.ts";
+import type { UpgradeClient } from "./upgrade-client.ts";
 import { callsOfWave, findRegressions } from "./verdict.ts";
 import type { Candidate } from "./waves.ts";
 
@@ -22,7 +23,7 @@ export interface CanaryLimits {
 }
 
 export interface CanaryDeps {
-  readonly client: Pick<ServerClient, "upgrades" | "orderUpgrades" | "hostTraffic">;
+  readonly client: UpgradeClient;
   readonly terminal: Pick<Terminal, "out" | "nowMs" | "sleep">;
 }
 

@@ -2,13 +2,14 @@
 // its own agents, and has only their traffic.
 
 import type { HostUpgrade } from "#agent/api/messages/upgrade-report.ts";
+import type { ServersResponse } from "#agent/api/operator/servers.ts";
 import {
   type HostTraffic,
   NOT_CONNECTED,
   type UpgradesRequest,
 } from "#agent/api/session/upgrades.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
-import { Refusal, type ServerClient } from "#cli/client/server-client.ts";
+import { Refusal } from "#cli/client/server-client.ts";
 import type { CanaryDeps } from "./canary-wave.ts";
 
 type Client = CanaryDeps["client"];
@@ -18,7 +19,7 @@ interface Located {
   readonly server: Client;
 }
 
-type Server = Client & Pick<ServerClient, "servers">;
+type Server = Client & { servers(): Promise<ServersResponse> };
 
 /**
  * Returns a client for all servers that `first` lists. Throws a CommandFailure if one of them does
