@@ -5,8 +5,9 @@ import type { HostTraffic, HostUpgrade } from "#agent/api/messages/upgrade-repor
 import { TRAFFIC_WINDOW_SECONDS_MAX, type UpgradeOrder } from "#agent/api/session/upgrades.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
-import { Refusal, type ServerClient } from "#cli/client/server-client.ts";
+import { Refusal } from "#cli/client/server-client.ts";
 import { clean, shortDuration } from "#cli/output/output.ts";
+import type { UpgradeClient } from "./upgrade-client.ts";
 import { callsOfWave, findRegressions } from "./verdict.ts";
 import type { Candidate } from "./waves.ts";
 
@@ -18,7 +19,7 @@ export interface CanaryLimits {
 }
 
 export interface CanaryDeps {
-  readonly client: Pick<ServerClient, "upgrades" | "orderUpgrades" | "hostTraffic">;
+  readonly client: UpgradeClient;
   readonly terminal: Pick<Terminal, "out" | "nowMs" | "sleep">;
 }
 

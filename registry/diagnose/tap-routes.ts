@@ -25,9 +25,11 @@ import { LINE_BYTES_MAX } from "#agent/base/format/logged-call.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { hashOfSecret } from "#registry/ca/secrets.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
-import { bounded, refuse, tooSoon } from "#registry/http/errors.ts";
+import { type ErrorResponse, refuse, tooSoon } from "#registry/http/errors.ts";
 import type { Limits } from "#registry/http/limits.ts";
-import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
+import { reply } from "#registry/http/reply.ts";
+import type { OperatorEnv } from "#registry/http/require-operator.ts";
+import { jsonBody } from "#registry/http/validation.ts";
 import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
 import type { OtherServers } from "#registry/peers/other-servers.ts";
 import { queryHosts } from "#registry/push/host-queries.ts";
@@ -89,26 +91,23 @@ const sealOf = (c: Context<OperatorEnv>): string => `tap of ${c.get("operator")}
 export function tapRoutes(deps: TapRoutesDeps) {
   const { mesh, cipher, limits, clock, otherServers } = deps;
   return new Hono<OperatorEnv>()
-    .post("/v1/taps", bounded(BODY_BYTES_MAX), async (c) => {
-      const body = await readOperatorsBody(c, startBody);
-      if (!body.ok) return body.error;
-      const plan = permittedPlan(c, deps, body.value);
+    .post("/v1/taps", jsonBody(startBody, BODY_BYTES_MAX), async (c) => {
+      const body = c.req.valid("json");
+      const plan = permittedPlan(c, deps, body);
       if (!plan.ok) return plan.error;
       const [user, atMs] = [c.get("operator"), clock.wallMs()];
       const waitMs = limits.write(user);
       if (waitMs > 0) return tooSoon(c, waitMs, "too many tap or log requests by this operator");
       const { target, side } = plan.value;
-      const request = { ...body.value, side };
+      const request = { ...body, side };
       await mesh.changeAccess(() => ok({ user, atMs, actions: [auditLine(target, request)] }));
       const ticket = JSON.stringify({ request, untilMs: atMs + TICKET_MS } satisfies Ticket);
       const response = { ticket: cipher.seal(sealOf(c), ticket), target, side };
       const warnings = plan.value.warnings();
-      return c.json({ ...response, warnings, servers: otherServers() } satisfies TapResponse);
+      return reply<TapResponse>(c, { ...response, warnings, servers: otherServers() });
     })
-    .post("/v1/taps/calls", bounded(BODY_BYTES_MAX), async (c) => {
-      const body = await readOperatorsBody(c, pollBody);
-      if (!body.ok) return body.error;
-      const opened = cipher.open(sealOf(c), body.value.ticket);
+    .post("/v1/taps/calls", jsonBody(pollBody, BODY_BYTES_MAX), async (c) => {
+      const opened = cipher.open(sealOf(c), c.req.valid("json").ticket);
       const ticket = opened === undefined ? undefined : (JSON.parse(opened) as Ticket);
       if (ticket === undefined || ticket.untilMs <= clock.wallMs())
         return refuse(c, 409, "tap_expired", "this ticket has expired, or is another operator's", {
@@ -130,7 +129,7 @@ export function tapRoutes(deps: TapRoutesDeps) {
       }));
       const { replies, missing } = await queryHosts(deps, "tap", polls);
       const hosts = polls.map(({ host, body }) => acceptCalls(host, body, replies.get(host)));
-      return c.json({ hosts, missing, servers: otherServers() } satisfies TappedCalls);
+      return reply<TappedCalls>(c, { hosts, missing, servers: otherServers() });
     });
 }
 
@@ -138,7 +137,7 @@ function permittedPlan(
   c: Context<OperatorEnv>,
   { hub, mesh }: TapRoutesDeps,
   request: TapRequest,
-): Result<TapPlan, Response> {
+): Result<TapPlan, ErrorResponse> {
   const { latest } = hub;
   if (latest === undefined)
     return err(

@@ -18,9 +18,11 @@ import {
 } from "#agent/api/session/upgrades.ts";
 import { err, ok } from "#agent/base/result.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
-import { bounded, refuse } from "#registry/http/errors.ts";
+import { refuse } from "#registry/http/errors.ts";
 import { bulkTopic } from "#registry/http/peers.ts";
-import { type OperatorEnv, readOperatorsBody } from "#registry/http/require-operator.ts";
+import { reply } from "#registry/http/reply.ts";
+import type { OperatorEnv } from "#registry/http/require-operator.ts";
+import { jsonBody } from "#registry/http/validation.ts";
 import type { OtherServers } from "#registry/peers/other-servers.ts";
 import { queryHosts } from "#registry/push/host-queries.ts";
 import { SESSIONS_MAX } from "#registry/push/hub.ts";
@@ -64,23 +66,20 @@ export function upgradeRoutes(deps: UpgradeRoutesDeps) {
     .get("/v1/upgrades", async (c) => {
       const hosts = hub.latest?.hosts ?? [];
       const orders: Orders = hosts.map(({ name }) => ({ host: name, order: { action: "report" } }));
-      return c.json(await relay(deps, orders));
+      return reply(c, await relay(deps, orders));
     })
-    .post("/v1/upgrades", bounded(BODY_BYTES_MAX), async (c) => {
-      const body = await readOperatorsBody(c, ordersBody);
-      if (!body.ok) return body.error;
-      const actions = auditLines(body.value.orders);
+    .post("/v1/upgrades", jsonBody(ordersBody, BODY_BYTES_MAX), async (c) => {
+      const body = c.req.valid("json");
+      const actions = auditLines(body.orders);
       if (actions.length > 0)
         await mesh.changeAccess(() =>
           ok({ actions, user: c.get("operator"), atMs: clock.wallMs() }),
         );
-      return c.json(await relay(deps, body.value.orders));
+      return reply(c, await relay(deps, body.orders));
     })
-    .post("/v1/upgrades/traffic", bounded(BODY_BYTES_MAX), async (c) => {
-      const body = await readOperatorsBody(c, trafficBody);
-      if (!body.ok) return body.error;
-      const traffic = await meshHostTraffic(deps, body.value);
-      if (traffic.ok) return c.json(traffic.value);
+    .post("/v1/upgrades/traffic", jsonBody(trafficBody, BODY_BYTES_MAX), async (c) => {
+      const traffic = await meshHostTraffic(deps, c.req.valid("json"));
+      if (traffic.ok) return reply(c, traffic.value);
       return refuse(c, 503, "server_missing", traffic.error, {
         hint: "an upgrade needs the traffic of every config server; see `meshctl server list`. A crashed server is listed for up to 30 s",
       });

@@ -12,8 +12,9 @@ import {
   locateQuery,
   serveForwarded,
 } from "#registry/push/host-queries.ts";
-import { bounded, readBody, refuse } from "./errors.ts";
+import { refuse } from "./errors.ts";
 import type { Bindings } from "./peer.ts";
+import { bounded, readBody } from "./validation.ts";
 
 const BODY_BYTES_MAX = 4_096;
 

@@ -1,11 +1,13 @@
 // Implements `meshctl upgrade`: upgrades or rolls back the local agent in place, or runs a canary
 // upgrade of the fleet.
+
 import type { Command, CommandUnknownOpts } from "commander";
 import { parseDuration } from "#agent/api/schema/duration.ts";
 import type { AgentStatus } from "#agent/api/session/admin.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import { type CanaryPlan, runCanary } from "#cli/canary/canary.ts";
+import { upgradeClient } from "#cli/canary/upgrade-client.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -65,7 +67,10 @@ export const addUpgrade: AddCommand = (program, cli) => {
     refuseMixed(own, options.canary === true);
     if (options.canary !== true) return upgradeHere(cli, options);
     const plan = planOf(options);
-    return runCanary(plan, { terminal: cli.terminal, client: clientOf(cli, options) });
+    return runCanary(plan, {
+      terminal: cli.terminal,
+      client: upgradeClient(clientOf(cli, options)),
+    });
   });
   examples(
     command,
