@@ -9,17 +9,19 @@ import type { AgentOptions } from "./api/options/agent-options.ts";
 import { within } from "./base/clock.ts";
 import { stackOf } from "./base/errors.ts";
 import { Lazy } from "./base/lazy.ts";
+import type { Log } from "./base/log.ts";
 import { type AgentComponents, makeComponents } from "./components.ts";
 import { type Control, type ControlDeps, startControl } from "./control/control.ts";
 import { shutDown } from "./control/shutdown.ts";
 import { AGENT_VERSION } from "./control/state/options.ts";
 import { listSubsystems } from "./control/subsystems.ts";
 import { holdsRelays } from "./control/upgrade/relay-moves.ts";
-import { hostAddresses, listensIpv6 } from "./os/host/host-facts.ts";
+import { hostAddresses } from "./os/host/host-facts.ts";
 import type { ServiceManager } from "./os/process/sd-notify.ts";
 import { SLOT_FIRST, SLOTS } from "./thread/thread-setup.ts";
 
 export interface Agent {
+  readonly log: Log;
   /** Resolves when a successor has taken over and this process's last connection has ended. */
   readonly replaced: Promise<void>;
   /** Resolves in an old process when the serving agent stops. */
@@ -83,6 +85,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
   agent.memoryTrimmer.soon();
   agent.systemd.ready();
   return {
+    log: agent.log,
     replaced: upgrade
       .untilReplaced()
       .then(() => audit.close())

@@ -115,7 +115,7 @@ function makeCore(
       onLost: (sink, count) => logs.countDropped(`audit/${sink}`, count),
     }),
     memoryTrimmer: new MemoryTrimmer({
-      timers,
+      ...common,
       shrinkHeap,
       collectGarbage,
       filePagesKib,
@@ -258,11 +258,11 @@ function addHost(options: AgentOptions, core: Traffic, agent: Later) {
 
 /** The activation of snapshots, and everything that reports to operators and to systemd. */
 function addAdmin(options: AgentOptions, core: Host) {
-  const { notifier, manager, timers, threads, logs, upgrade } = core;
+  const { notifier, manager, threads, logs, upgrade } = core;
   const { older } = upgrade.generations;
   const systemd = new SystemdStatus(
     { watchdogMs: notifier && manager.watchdogMs },
-    { notify: (assignments) => void notifier?.notify(assignments), timers, threads },
+    { ...core, notify: (assignments) => void notifier?.notify(assignments) },
   );
   const metrics: MetricsExport = new MetricsExport(options, {
     ...core,

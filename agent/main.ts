@@ -2,11 +2,15 @@
 import { statSync } from "node:fs";
 import { startAgent } from "./agent.ts";
 import type { AgentOptions } from "./api/options/agent-options.ts";
+import { stackOf } from "./base/errors.ts";
 import { openServiceManager } from "./os/process/sd-notify.ts";
 
 export async function runAgent(options: AgentOptions): Promise<void> {
   refuseRoot(options);
   const agent = await startAgent(options, openServiceManager(process.env, process.pid));
+  // Deno would exit, and so reset every connection for a bug in one background task.
+  for (const event of ["uncaughtException", "unhandledRejection"])
+    process.on(event, (error) => agent.log.error("internal error", { bug: stackOf(error) }));
   const signalled = new Promise<void>((resolve) => {
     for (const signal of ["SIGTERM", "SIGINT"] as const) process.once(signal, () => resolve());
   });

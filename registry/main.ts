@@ -8,6 +8,7 @@ import { type SERVER_OPTIONS, TRUST_DOMAIN_DEFAULT } from "#agent/api/options/se
 import { isTrustDomain } from "#agent/api/schema/spiffe.ts";
 import { SERVER_GOSSIP_PORT } from "#agent/api/session/gossip.ts";
 import { SERVER_PORT } from "#agent/api/session/session.ts";
+import type { Log } from "#agent/base/log.ts";
 import { LineLog } from "#agent/base/log.ts";
 import { SystemdStatus } from "#agent/control/admin/systemd-status.ts";
 import type { ConsulAccess } from "#agent/io/consul/access.ts";
@@ -60,7 +61,7 @@ export async function runServer(options: ServerOptions): Promise<number> {
   );
   // systemd does not restart after code 2. Each restart would sign a CA, or fail another login.
   if (registry === undefined) return 2;
-  const collections = collectOnGrowth(systemTimers());
+  const collections = collectOnGrowth({ timers: systemTimers(), log });
   const newOperator = `none here; as root: meshctl auth operator create NAME --state-dir ${options.stateDir}`;
   process.stdout.write(
     [
@@ -75,13 +76,13 @@ export async function runServer(options: ServerOptions): Promise<number> {
     ].join("\n"),
   );
   log.info("server started", { url: registry.url, port: registry.port });
-  const systemd = openSystemdStatus();
+  const systemd = openSystemdStatus(log);
   systemd.status(registry.url);
   systemd.ready();
   await stopped;
   log.info("server stopping");
   systemd.stopping(STOP_MAX_MS);
-  collections.cancel();
+  collections.stop();
   await registry.close();
   systemd.end();
   return 0;
@@ -209,7 +210,7 @@ function vaultOf(options: ServerOptions, trustDomain: string): VaultCaConfig | u
  * Reports status to systemd. The server has one thread, so sending the watchdog notification
  * already proves that it is alive.
  */
-function openSystemdStatus(): SystemdStatus {
+function openSystemdStatus(log: Log): SystemdStatus {
   const { notifySocket, watchdogMs } = openServiceManager(process.env, process.pid);
   const notifier = notifySocket === undefined ? undefined : new Notifier(notifySocket);
   return new SystemdStatus(
@@ -217,6 +218,7 @@ function openSystemdStatus(): SystemdStatus {
     {
       notify: (assignments) => void notifier?.notify(assignments),
       timers: systemTimers(),
+      log,
       threads: { ping() {}, areResponsive: true },
     },
   );

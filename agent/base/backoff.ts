@@ -5,10 +5,11 @@ import type { Random } from "./clock.ts";
 export class Backoff {
   readonly #baseMs: number;
   readonly #maxMs: number;
-  readonly #random: Random;
+  readonly #random: Random | undefined;
   #attempt = 0;
 
-  constructor(bounds: { baseMs: number; maxMs: number }, random: Random) {
+  /** Without `random` there is no jitter, for a delay that no other host shares. */
+  constructor(bounds: { baseMs: number; maxMs: number }, random?: Random) {
     this.#baseMs = bounds.baseMs;
     this.#maxMs = bounds.maxMs;
     this.#random = random;
@@ -18,7 +19,7 @@ export class Backoff {
   nextMs(maxMs = this.#maxMs): number {
     const ceiling = Math.min(maxMs, this.#baseMs * 2 ** this.#attempt);
     if (ceiling < maxMs) this.#attempt++;
-    return ceiling / 2 + (this.#random.unit() * ceiling) / 2;
+    return ceiling / 2 + ((this.#random?.unit() ?? 1) * ceiling) / 2;
   }
 
   reset(): void {

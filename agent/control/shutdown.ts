@@ -5,6 +5,7 @@
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { GATEWAY_SHUTDOWN_DELAY_MS } from "#agent/api/session/admin.ts";
 import type { Timers } from "#agent/base/clock.ts";
+import { sleep } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { OPEN_CONNECTIONS_SLOT, type Slots } from "#agent/base/slots.ts";
 import type { Notifier } from "#agent/os/process/sd-notify.ts";
@@ -36,7 +37,7 @@ export async function shutDown(options: AgentOptions, deps: ShutdownDeps): Promi
   const stopped = subsystems.stop();
   const drainMaxMs = drainTimeoutMs + (store ? MOVE_LIMIT_MS : 0) + DRAIN_GRACE_MS;
   systemd.stopping(drainMaxMs + STOP_GRACE_MS);
-  const stalled = new Promise<void>((resolve) => timers.after(drainMaxMs, resolve));
+  const stalled = sleep(timers, drainMaxMs);
   const drain = () => Promise.race([threads.drain(store && { sparesMovable: true }), stalled]);
   await Promise.all([store === undefined ? drain() : moves.store(drain, store), stopped]);
   systemd.end();
@@ -58,7 +59,7 @@ async function delayShutdown(
   if (delayMs === 0 || upgrade.isReplaced) return; // an old process has no listeners
   log.info("shutting down after a delay; readiness now fails", { seconds: delayMs / 1_000 });
   systemd.stopping(delayMs + STOP_GRACE_MS);
-  await new Promise<void>((resolve) => timers.after(delayMs, resolve));
+  await sleep(timers, delayMs);
 }
 
 /**

@@ -1,6 +1,7 @@
 // Each member monitors two neighbours by heartbeats: the members before and after it in a ring. The
 // ring is ordered by a hash of the names, so that hosts of one rack are not adjacent. If no
 // heartbeats arrive (a firewall drops them), pings are used instead.
+import { Backoff } from "#agent/base/backoff.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { Message } from "./codec.ts";
 import { type HeartbeatPlan, TOKEN_BYTES } from "./heartbeats.ts";
@@ -49,7 +50,7 @@ interface Watched {
   readonly token: Uint8Array;
   isReceiving: boolean;
   requestAtMs: number;
-  pauseMs: number;
+  readonly backoff: Backoff;
 }
 
 type Wanted = Extract<Message, { is: "heartbeats_wanted" }>;
@@ -103,7 +104,7 @@ export class Neighbours {
       token: this.#deps.randomBytes(TOKEN_BYTES),
       isReceiving: false,
       requestAtMs: this.#deps.clock.nowMs(),
-      pauseMs: RETRY_MS,
+      backoff: new Backoff({ baseMs: RETRY_MS, maxMs: RETRY_MS_MAX }),
     };
   }
 
@@ -148,7 +149,7 @@ export class Neighbours {
     const one = this.#of(name);
     if (one === undefined) return;
     one.isReceiving = true;
-    one.pauseMs = RETRY_MS;
+    one.backoff.reset();
   }
 
   /** Records missed heartbeats, and returns the member if it is monitored. */
@@ -173,8 +174,7 @@ export class Neighbours {
     for (const one of this.#watched) {
       const port = endpoint.portFor(one.member.address);
       if (one.isReceiving || port === undefined || nowMs < one.requestAtMs) continue;
-      one.requestAtMs = nowMs + one.pauseMs;
-      one.pauseMs = Math.min(2 * one.pauseMs, RETRY_MS_MAX);
+      one.requestAtMs = nowMs + one.backoff.nextMs();
       const { member, token } = one;
       send(member, { is: "heartbeats_wanted", from: table.self, to: member.name, port, token });
     }

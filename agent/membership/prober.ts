@@ -230,6 +230,16 @@ export class Prober {
   }
 
   #probeNext(): void {
+    try {
+      this.#probeAndSchedule();
+    } catch (error) {
+      // A bug in one probe must not end failure detection.
+      this.#next = { timer: this.#after(PROBE_EVERY_MS, () => this.#probeNext()), isCalm: false };
+      throw error;
+    }
+  }
+
+  #probeAndSchedule(): void {
     this.#sweep();
     const { table, neighbours } = this.#deps;
     const nowMs = this.#now;

@@ -136,8 +136,8 @@ export class HostTokens {
   #sweepSoon(): void {
     this.#sweeper ??= this.#deps.timers.after(SWEEP_MS, () => {
       this.#sweeper = undefined;
-      this.#sweep();
       if (this.#buckets.size > 0) this.#sweepSoon();
+      this.#sweep();
     });
   }
 

@@ -160,8 +160,8 @@ export class LeaderLink {
   #tickSoon(url: string): void {
     this.#timer = this.#deps.timers.after(TICK_MS, () => {
       if (++this.#silentTicks >= SILENT_TICKS_MAX) return this.#redial(`${url}: no response`);
-      if (this.#silentTicks > 1 && this.#downSinceMs === undefined) this.#connection?.send("[]");
       this.#tickSoon(url);
+      if (this.#silentTicks > 1 && this.#downSinceMs === undefined) this.#connection?.send("[]");
     });
   }
 

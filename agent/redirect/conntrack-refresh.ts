@@ -2,7 +2,8 @@
 // a FIN, conntrack forgets a silent connection within 30 to 120 s, and the redirect ends with it.
 // Keepalive would not do: the kernel sends no probe while it has unacknowledged data (ADR 136).
 import { readFileSync } from "node:fs";
-import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { TaskDeps } from "#agent/base/periodic-task.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { ConntrackSocket } from "#agent/os/netlink/conntrack-socket.ts";
 import { HalfClosedSockets } from "#agent/os/netlink/half-closed-sockets.ts";
 import type { GuardPlan } from "./plan/plan.ts";
@@ -12,8 +13,7 @@ const LAST_ACK_SECONDS = 30;
 /** Outlasts a restart of the agent. */
 const REFRESHED_SECONDS = 120;
 
-interface ConntrackRefreshDeps {
-  readonly timers: Timers;
+interface ConntrackRefreshDeps extends TaskDeps {
   /** Undefined while there is no redirect. */
   guard(): GuardPlan | undefined;
 }
@@ -22,24 +22,24 @@ export class ConntrackRefresh {
   readonly #deps: ConntrackRefreshDeps;
   readonly #sockets = new HalfClosedSockets();
   readonly #conntrack = new ConntrackSocket();
-  #timer: Timer | undefined;
+  readonly #task: PeriodicTask;
 
   constructor(deps: ConntrackRefreshDeps) {
     this.#deps = deps;
+    this.#task = new PeriodicTask({}, deps, () => this.#refresh());
   }
 
   /** Does nothing if it is running. It begins at once, because a predecessor's turn may be due. */
   start(): void {
-    this.#timer ??= this.#deps.timers.after(0, () => void this.#refresh());
+    this.#task.start(0);
   }
 
   stop(): void {
-    this.#timer?.cancel();
-    this.#timer = undefined;
+    this.#task.stop();
   }
 
   async #refresh(): Promise<void> {
-    const [timer, guard] = [this.#timer, this.#deps.guard()];
+    const guard = this.#deps.guard();
     if (guard !== undefined) {
       // The agent's connection to an app needs its entry too, which is in a zone of its own.
       const appPorts = new Set([...guard.tcpPorts, ...guard.openPorts]);
@@ -51,11 +51,10 @@ export class ConntrackRefresh {
           this.#conntrack.refresh({ at, from }, REFRESHED_SECONDS);
       });
     }
-    if (timer !== this.#timer) return;
     const timeoutMs =
       1_000 *
       Math.min(LAST_ACK_SECONDS, ...["fin_wait", "close_wait", "last_ack"].map(timeoutSeconds));
-    this.#timer = this.#deps.timers.after(timeoutMs / 2, () => void this.#refresh(), timeoutMs / 4);
+    this.#task.schedule(timeoutMs * 0.75, timeoutMs / 4);
   }
 }
 

@@ -290,7 +290,7 @@ test("rules that the operator removed stay removed until the next version", asyn
   const { kernel, seconds, watch } = world();
   kernel.isRemoved = true;
   kernel.uses = undefined;
-  expect((await seconds(5)).map((line) => line.slice(0, 24))).toEqual([
+  expect((await seconds(5)).map((line) => line.slice(0, 29))).toEqual([
     "`meshctl host redirect remove",
   ]);
   kernel.isRemoved = false;

@@ -2,8 +2,10 @@
 // the guard's owner process died, and when the guard rejected a connection. It checks when the
 // kernel reports a change (agent/os/host/host-changes.ts), and once a second for changes that the
 // kernel does not report.
-import { SLACK_MS, type Timer, type Timers } from "#agent/base/clock.ts";
+import { Backoff } from "#agent/base/backoff.ts";
+import { SLACK_MS, type Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { NftObject, NftTable, TableState } from "#agent/os/netlink/nft-socket.ts";
 import { FIREWALL_BACKENDS } from "./backends/apply.ts";
 import { setName } from "./backends/iptables.ts";
@@ -104,7 +106,9 @@ type SyncState =
 
 export class DriftDetector {
   readonly #deps: DriftDetectorDeps;
-  #timer: Timer | undefined;
+  readonly #task: PeriodicTask;
+  /** The task's next run: a check or a repair. */
+  #step: () => unknown = () => {};
   #chains: readonly NftObject[] = [];
   #guardChains: readonly NftObject[] = [];
   #ipsets: readonly string[] = [];
@@ -124,7 +128,7 @@ export class DriftDetector {
   #isLegacy = false;
   #state: SyncState = "in_sync";
   #repairs = 0;
-  #retryMs = RETRY_MS_MIN;
+  readonly #backoff = new Backoff({ baseMs: RETRY_MS_MIN, maxMs: REPAIR_AGAIN_MS });
   /** A rejection is the only sign of some changes, such as a flushed nftables set. */
   #hasNewRefusals = false;
   /** Checks until rejections may cause a comparison. A comparison that repairs something ends the wait. */
@@ -146,6 +150,7 @@ export class DriftDetector {
 
   constructor(deps: DriftDetectorDeps) {
     this.#deps = deps;
+    this.#task = new PeriodicTask({}, deps, () => this.#step());
   }
 
   /** Connections that the guard has rejected since its rules were created. */
@@ -166,7 +171,7 @@ export class DriftDetector {
   start(plan: RedirectPlan, openTable: string | undefined, hasChanged = false): void {
     if (hasChanged && this.#state === "verifying")
       this.#deps.log.warn("another program changed the redirect rules; they are restored");
-    this.#retryMs = RETRY_MS_MIN;
+    this.#backoff.reset();
     const isFirst = this.#known.size === 0;
     if (this.#state === "drifted") this.#state = "in_sync";
     this.#counters = [GUARD, COPY, openTable]
@@ -238,14 +243,13 @@ export class DriftDetector {
 
   /** Schedules a repair after a failed change. */
   scheduleRepair(): void {
-    this.#repairAfter(this.#retryMs);
-    this.#retryMs = Math.min(REPAIR_AGAIN_MS, 2 * this.#retryMs);
+    this.#repairAfter(this.#backoff.nextMs());
   }
 
   #repairAfter(delayMs: number): void {
-    this.#timer?.cancel();
     this.#isStopped = false;
-    this.#timer = this.#deps.timers.after(delayMs, () => void this.#deps.repair());
+    this.#step = () => this.#deps.repair();
+    this.#task.start().schedule(delayMs);
   }
 
   stop(): void {
@@ -254,7 +258,7 @@ export class DriftDetector {
       this.#legacyAtStop = this.#readLegacy();
     }
     this.#isStopped = true;
-    this.#timer?.cancel();
+    this.#task.stop();
   }
 
   /** Call when the kernel reports a change, the agent's own included. */
@@ -304,16 +308,15 @@ export class DriftDetector {
 
   #scheduleCheck(afterMs = CHECK_EVERY_MS): void {
     if (this.#isStopped) return; // stopped during the check
-    this.#timer?.cancel();
-    const slackMs = afterMs === CHECK_EVERY_MS ? SLACK_MS : 0;
-    this.#timer = this.#deps.timers.after(afterMs - slackMs, this.#quickCheck, slackMs);
+    this.#step = this.#quickCheck;
+    this.#task.start().schedule(afterMs, afterMs === CHECK_EVERY_MS ? SLACK_MS : 0);
   }
 
   /**
    * Runs once a second for months, with cold CPU caches. It compares one number, and makes a full
    * check only if that changed.
    */
-  readonly #quickCheck = (): void => {
+  readonly #quickCheck = (): Promise<void> | undefined => {
     const fingerprint = this.#fingerprint();
     const isSame = fingerprint !== undefined && fingerprint === this.#lastFingerprint;
     this.#lastFingerprint = fingerprint;
@@ -324,12 +327,11 @@ export class DriftDetector {
     const every = this.#ipsetsEveryChecks;
     if (every > 1 && this.#checksSinceRead % every === 0 && !this.#hasKnownIpsets())
       this.#checksSinceRead = READ_EVERY_CHECKS;
-    if (!isSame || this.#checksSinceRead >= READ_EVERY_CHECKS || this.#hasWork()) {
-      void this.#fullCheck();
-      return;
-    }
+    if (!isSame || this.#checksSinceRead >= READ_EVERY_CHECKS || this.#hasWork())
+      return this.#fullCheck();
     this.#checksSinceLog++;
     this.#scheduleCheck();
+    return undefined;
   };
 
   #hasKnownRoutes(): boolean {

@@ -1,8 +1,9 @@
 // Checks every two seconds which programs listen on the ports that this host's workloads declare.
 // If another program has such a port on its own address, the redirect and the lookup tables exclude
 // that address.
-import { SLACK_MS, type Timer, type Timers } from "#agent/base/clock.ts";
+import { SLACK_MS, type Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { Result } from "#agent/base/result.ts";
 import { everyAddress, uidOf } from "#agent/os/host/host-facts.ts";
 import {
@@ -79,12 +80,11 @@ export interface PortConflictWatcherDeps {
 
 export class PortConflictWatcher {
   readonly #deps: PortConflictWatcherDeps;
-  #timer: Timer | undefined;
+  readonly #task: PeriodicTask;
   /** The snapshot as compiled, without port conflicts. */
   #snapshot: Snapshot | undefined;
   /** The conflicts that the data threads have; see keyOf(). */
   #served = "";
-  #isStopped = false;
   #ports: ReturnType<typeof portsOf> | undefined;
   /** Fingerprint of the last socket list. */
   #text = "";
@@ -96,6 +96,7 @@ export class PortConflictWatcher {
 
   constructor(deps: PortConflictWatcherDeps) {
     this.#deps = deps;
+    this.#task = new PeriodicTask({}, deps, () => this.#snapshot && this.#recheck(this.#snapshot));
   }
 
   /** Listen addresses of other programs (agent/base/net/listen-address.ts). */
@@ -134,7 +135,7 @@ export class PortConflictWatcher {
   async apply(): Promise<void> {
     const snapshot = this.#snapshot;
     if (snapshot === undefined) return;
-    this.#isStopped = false;
+    this.#task.start();
     await this.#check(snapshot);
     if (this.#snapshot !== snapshot) return; // a newer snapshot arrived meanwhile
     await this.#deps.redirect(this.#serve(snapshot) ?? this.withConflicts(snapshot));
@@ -146,21 +147,17 @@ export class PortConflictWatcher {
   }
 
   stop(): void {
-    this.#isStopped = true;
-    this.#timer?.cancel();
+    this.#task.stop();
   }
 
   #scheduleCheck(snapshot: Snapshot): void {
     const hasPorts = snapshot.workloads.some(({ ports }) => ports.length > 0);
-    if (this.#isStopped || this.#snapshot !== snapshot || !hasPorts) return;
-    this.#timer?.cancel();
-    const check = () => void this.#recheck(snapshot);
-    this.#timer = this.#deps.timers.after(CHECK_EVERY_MS - SLACK_MS, check, SLACK_MS);
+    if (this.#snapshot === snapshot && hasPorts) this.#task.schedule(CHECK_EVERY_MS, SLACK_MS);
   }
 
   async #recheck(snapshot: Snapshot): Promise<void> {
     const hasChanged = await this.#check(snapshot);
-    if (this.#isStopped || this.#snapshot !== snapshot) return;
+    if (this.#task.isStopped || this.#snapshot !== snapshot) return;
     const withConflicts = hasChanged ? this.#serve(snapshot) : undefined;
     if (withConflicts !== undefined) await this.#deps.redirect(withConflicts);
     this.#scheduleCheck(snapshot);

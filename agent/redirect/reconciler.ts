@@ -2,8 +2,10 @@
 // and single set elements when only endpoints change.
 
 import { dirname } from "node:path";
-import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { Timers } from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { Serial } from "#agent/base/serial.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
@@ -74,7 +76,7 @@ export class RedirectReconciler {
   #settings: RedirectSettings;
   readonly #deps: RedirectReconcilerDeps;
   readonly #runner: Runner;
-  #pollTimer: Timer | undefined;
+  readonly #polls: PeriodicTask;
   /** Fingerprint of the owners at the last attempt. */
   #owners = "";
   /** Remaining fast polls. */
@@ -131,6 +133,7 @@ export class RedirectReconciler {
       log: deps.log,
       cut: (guarded) => resetBypasses(guarded, settings.agentUid, deps.runner),
     });
+    this.#polls = new PeriodicTask({}, deps, () => this.#pollOwners());
   }
 
   get #guardOwner(): GuardOwnerConfig {
@@ -201,8 +204,7 @@ export class RedirectReconciler {
   hostChanged(): void {
     this.#driftDetector.checkNow();
     this.#updateDeviceRoutes();
-    if (this.#pollTimer !== undefined && this.#snapshot !== undefined)
-      this.#pollOwners(this.#snapshot);
+    if (!this.#polls.isStopped) this.#pollOwners();
   }
 
   /** Updates the per-device routes after an address change. A full apply does this too. */
@@ -227,7 +229,10 @@ export class RedirectReconciler {
   async #reconcile(snapshot: Snapshot, isRepair = false): Promise<Result<void, string>> {
     this.#cancel();
     this.#snapshot = snapshot;
-    const result = await this.#apply(snapshot, isRepair ? undefined : this.#applied);
+    // The checks are cancelled, so an exception must also lead to a repair.
+    const result = await this.#apply(snapshot, isRepair ? undefined : this.#applied).catch(
+      (cause) => err(`internal error: ${messageOf(cause)}`),
+    );
     this.hasFailed = !result.ok;
     if (result.ok) this.#deps.onApplied?.(snapshot);
     this.problem = result.ok ? result.value : result.error;
@@ -259,8 +264,7 @@ export class RedirectReconciler {
   }
 
   #cancel(): void {
-    this.#pollTimer?.cancel();
-    this.#pollTimer = undefined;
+    this.#polls.stop();
     this.#driftDetector.stop();
   }
 
@@ -324,11 +328,12 @@ export class RedirectReconciler {
     );
     const isAwaited = this.#taskPollsLeft-- > 0;
     const afterMs = isAwaited ? TASK_POLL_MS : isNamed ? POLL_EVERY_MS : SLOW_POLL_MS;
-    this.#pollTimer = this.#deps.timers.after(afterMs, () => this.#pollOwners(snapshot));
+    this.#polls.start().schedule(afterMs);
   }
 
-  #pollOwners(snapshot: Snapshot): void {
-    this.#pollTimer?.cancel();
+  #pollOwners(): void {
+    const snapshot = this.#snapshot;
+    if (snapshot === undefined) return;
     if (this.#hostFingerprint(snapshot) === this.#owners) this.#schedulePoll(snapshot);
     else void this.#applyHostChange(snapshot);
   }

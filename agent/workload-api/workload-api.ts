@@ -1,5 +1,6 @@
 // Loads the Workload API and opens its socket when a snapshot first has a Workload that opts in.
-import { RetriedTask } from "#agent/control/identity/retried-task.ts";
+import type { AgentWarning } from "#agent/api/session/admin.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { ThreadKeys } from "#agent/control/supervisor/thread-messages.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
@@ -12,14 +13,13 @@ const FILE_BYTES_MAX = 65_536;
 const NO_KEYS: ThreadKeys = { identities: [], trustBundle: [] };
 
 export class WorkloadApi implements Subsystem {
-  readonly #listen: RetriedTask;
+  readonly #listen: PeriodicTask<AgentWarning>;
   readonly #files: StateFiles;
   #server: WorkloadApiServer | undefined;
   /** Undefined until a Workload opts in. */
   #snapshot: Snapshot | undefined;
   #keys = NO_KEYS;
   #removedLeaf: string | undefined;
-  #isStopped = false;
 
   constructor(
     { workloadApiSocket: path }: { readonly workloadApiSocket: string },
@@ -35,21 +35,21 @@ export class WorkloadApi implements Subsystem {
       const { WorkloadApiServer } = await import("./server.ts");
       const stored = await deps.files.read(REMOVED_FILE, FILE_BYTES_MAX);
       this.#removedLeaf ??= stored;
-      if (this.#isStopped || this.#snapshot === undefined) return;
+      if (this.#listen.isStopped || this.#snapshot === undefined) return;
       this.#server ??= new WorkloadApiServer(
         { snapshot: this.#snapshot, keys: this.#servedKeys },
         deps,
       );
       this.#server.listen(path);
     };
-    this.#listen = new RetriedTask(warning, listen, deps);
+    this.#listen = new PeriodicTask({ warning }, deps, listen);
   }
 
   apply(snapshot: Snapshot): void {
     const isFirst = this.#snapshot === undefined;
     if (isFirst && snapshot.workloads.every(({ workloadApi }) => workloadApi === undefined)) return;
     this.#snapshot = snapshot;
-    if (isFirst) this.#listen.request();
+    if (isFirst) void this.#listen.request();
     this.update();
   }
 
@@ -81,7 +81,7 @@ export class WorkloadApi implements Subsystem {
 
   /** The failed successor may have replaced the socket. */
   resume(): void {
-    if (this.#snapshot !== undefined) this.#listen.request();
+    if (this.#snapshot !== undefined) void this.#listen.request();
   }
 
   handOver(): void {
@@ -89,7 +89,6 @@ export class WorkloadApi implements Subsystem {
   }
 
   stop(): void {
-    this.#isStopped = true;
     this.#listen.stop();
     this.#server?.close();
   }

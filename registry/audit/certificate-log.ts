@@ -4,6 +4,7 @@ import { X509Certificate } from "node:crypto";
 import { setImmediate } from "node:timers/promises";
 import { AUDIT_RECORDS_RETAINED } from "#agent/api/operator/audit.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import { within } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
@@ -62,11 +63,8 @@ export class CertificateLog {
       if (this.#pending.length < PENDING_MAX) this.#pending.push(draftOf(user, one, address));
       else this.#lost++;
     if (!this.#isFailing) {
-      const late = Promise.withResolvers<boolean>();
-      const timer = this.#deps.timers.after(WAIT_MS, () => late.resolve(true));
-      const isLate = await Promise.race([this.#schedule(), late.promise]);
-      timer.cancel();
-      if (!isLate && !this.#isFailing) return;
+      const appended = this.#schedule().then(() => true);
+      if ((await within(this.#deps.timers, WAIT_MS, appended)) && !this.#isFailing) return;
     }
     await this.#save();
   }

@@ -7,9 +7,8 @@
 import { createHash } from "node:crypto";
 import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
 import type { CatalogEndpoint, CatalogService } from "#agent/api/session/session.ts";
-import type { Timer } from "#agent/base/clock.ts";
-import { messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { ConsulCatalogApi, ServiceRegistration } from "#registry/consul/catalog-api.ts";
 import type { ConsulClient } from "#registry/consul/client.ts";
 import type { WatchDeps } from "#registry/consul/watch.ts";
@@ -69,53 +68,39 @@ export class ConsulPublisher {
   #isWriter = false;
   /** Fingerprint of the inputs of the last complete write. */
   #writtenFor = "";
-  #lastError: string | undefined;
   #retriedAtMs = Number.NEGATIVE_INFINITY;
   /** The items that Consul rejected in the last complete write. */
   rejections: readonly string[] = [];
-  #timer: Timer | undefined;
-  #isStopped = false;
-  #iteration: Promise<void> = Promise.resolve();
+  readonly #task: PeriodicTask;
 
   constructor(prefix: string, deps: PublisherDeps) {
     this.#prefix = prefix;
     this.#deps = deps;
     this.#nodes = new ConsulNodes(deps.api);
+    this.#task = new PeriodicTask(
+      {
+        everyMs: PUBLISH_INTERVAL_MS,
+        warning: { message: "failed to publish services to Consul's catalog" },
+      },
+      deps,
+      () =>
+        this.#tick().catch((cause) => {
+          this.#forget(); // restarts any write in progress from the beginning
+          throw cause;
+        }),
+    );
   }
 
   start(): void {
-    this.#iteration = this.#tick()
-      .then(() => {
-        this.#lastError = undefined;
-      })
-      .catch((cause: unknown) => this.#onFailure(cause))
-      .then(() => {
-        if (this.#isStopped) return;
-        this.#timer = this.#deps.timers.after(PUBLISH_INTERVAL_MS, () => this.start());
-      });
+    void this.#task.request();
   }
 
   /** Stops and releases the lock, so that another server can write at once. */
   async stop(): Promise<void> {
-    this.#isStopped = true;
-    this.#timer?.cancel();
-    await this.#iteration;
+    await this.#task.close();
     const session = this.#session;
     if (session !== undefined)
       await this.#deps.consul.destroySession(session).catch(() => undefined); // the session expires anyway
-  }
-
-  #onFailure(cause: unknown): void {
-    // Restart any write in progress from the beginning.
-    this.#forget();
-    const message = messageOf(cause);
-    if (this.#lastError === message) return;
-    this.#lastError = message;
-    const hint = cause instanceof Error && "hint" in cause ? String(cause.hint) : undefined;
-    this.#deps.log.warn("failed to publish services to Consul's catalog", {
-      cause: message,
-      hint,
-    });
   }
 
   async #tick(): Promise<void> {

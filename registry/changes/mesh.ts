@@ -10,6 +10,7 @@ import { readRollout, titleOf } from "#agent/api/resource.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
 import { withoutProviderHeaders } from "#agent/api/telemetry/provider-headers.ts";
 import type { Timers } from "#agent/base/clock.ts";
+import { sleep } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { Serial } from "#agent/base/serial.ts";
@@ -314,8 +315,7 @@ export class Mesh {
   ): Promise<Result<ApplyResponse, Refusal>> {
     const { clock, timers, hub, store } = this.#deps;
     const waitMs = this.#yieldUntilMs - clock.nowMs();
-    if (waitMs > 0 && hub.hasPeers && timers !== undefined)
-      await new Promise<void>((resolve) => timers.after(waitMs, resolve));
+    if (waitMs > 0 && hub.hasPeers && timers !== undefined) await sleep(timers, waitMs);
     const first = await this.#commitChange(by, compute);
     if (!first.ok || by.isDryRun || !isAllUnchanged(first.value)) return first;
     // No commit has checked this result against the store, and the replica may be stale.

@@ -10,17 +10,11 @@
 
 import type { HostStatus } from "#agent/api/operator/operator-api.ts";
 import type { CertificateView } from "#agent/api/session/credentials.ts";
-import {
-  BACKDATE_MS,
-  type Clock,
-  type Random,
-  type Timer,
-  type Timers,
-} from "#agent/base/clock.ts";
+import { BACKDATE_MS, type Clock, type Random, sleep, type Timers } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { Serial } from "#agent/base/serial.ts";
 import { checkCredential } from "#registry/ca/check-credential.ts";
 import {
   challengeOf,
@@ -73,12 +67,15 @@ export interface OrdersDeps {
 
 export class CertificateOrders {
   readonly #deps: OrdersDeps;
-  #timer: Timer | undefined;
-  readonly #serial = new Serial();
-  #isStopped = false;
+  readonly #task: PeriodicTask;
 
   constructor(deps: OrdersDeps) {
     this.#deps = deps;
+    this.#task = new PeriodicTask(
+      { everyMs: CHECK_MS, warning: { message: "failed to check ACME orders" } },
+      deps,
+      () => this.#reconcileOnce(),
+    );
   }
 
   /**
@@ -86,21 +83,11 @@ export class CertificateOrders {
    * attempted.
    */
   reconcile(): Promise<void> {
-    this.#timer?.cancel();
-    return this.#serial.run(async () => {
-      if (this.#isStopped) return;
-      await this.#reconcileOnce().catch((cause: unknown) =>
-        this.#deps.log.error("failed to check ACME orders", { cause: String(cause) }),
-      );
-      this.#timer?.cancel();
-      if (!this.#isStopped)
-        this.#timer = this.#deps.timers.after(CHECK_MS, () => void this.reconcile());
-    });
+    return this.#task.request();
   }
 
   stop(): void {
-    this.#isStopped = true;
-    this.#timer?.cancel();
+    this.#task.stop();
   }
 
   async #reconcileOnce(): Promise<void> {
@@ -108,7 +95,8 @@ export class CertificateOrders {
     for (const { name: secret } of state.secrets) {
       const name = /^order\/(.+)$/.exec(secret)?.[1];
       const due = name === undefined ? undefined : this.#dueOf(name, state);
-      if (name !== undefined && due !== undefined && !this.#isStopped) await this.#get(name, due);
+      if (name !== undefined && due !== undefined && !this.#task.isStopped)
+        await this.#get(name, due);
     }
   }
 
@@ -221,8 +209,7 @@ export class CertificateOrders {
       const acked = new Map((await this.#deps.hosts()).map((one) => [one.name, one.ackedVersion]));
       return needed.every(([host]) => (acked.get(host) ?? 0) >= version);
     };
-    while (!(await isReady()) && clock.nowMs() < untilMs)
-      await new Promise<void>((resolve) => timers.after(PROPAGATION_POLL_MS, resolve));
+    while (!(await isReady()) && clock.nowMs() < untilMs) await sleep(timers, PROPAGATION_POLL_MS);
   }
 
   /**

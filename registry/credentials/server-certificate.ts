@@ -1,7 +1,7 @@
 // The config server's own certificate: renews it, and signs agents' manifests with its key.
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
-import { Serial } from "#agent/base/serial.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { openSigningKey, signText } from "#agent/pki/signature.ts";
 import type { Issuer, ServerCredentials } from "#registry/ca/issuer.ts";
 import type { ManifestSigner } from "#registry/push/batch-signer.ts";
@@ -56,10 +56,9 @@ export function startCertificateRenewal(
   first: ServerCredentials,
   { clock, timers, log }: RenewalDeps,
   adopt: (renewed: ServerCredentials) => Promise<void>,
-): Timer & Pick<Serial, "idle"> {
+): Timer & Pick<PeriodicTask, "idle"> {
   let current = first;
   let hasFailed = false;
-  let isCancelled = false;
   let caFailure: string | undefined;
   const isDue = (): boolean => {
     if (current.rootPem !== issuer.rootPem) return true;
@@ -84,10 +83,7 @@ export function startCertificateRenewal(
       return false;
     }
   };
-  const checks = new Serial();
   const check = async (): Promise<void> => {
-    timer.cancel();
-    if (isCancelled) return;
     try {
       if ((await renewCa()) || hasFailed || isDue() || names.haveChanged) {
         current = await issuer.issueServer(names.certify());
@@ -102,17 +98,9 @@ export function startCertificateRenewal(
         log.error("failed to renew the server certificate; will retry", { cause: String(cause) });
       hasFailed = true;
     }
-    if (!isCancelled) timer = schedule();
   };
-  const schedule = (): Timer =>
-    timers.after(Math.min(CHECK_MS, issuer.leafLifetimeMs / 10), () => checks.enqueue(check));
-  let timer = schedule();
-  issuer.onTrustChange(() => checks.enqueue(check));
-  return {
-    idle: () => checks.idle(),
-    cancel() {
-      isCancelled = true;
-      timer.cancel();
-    },
-  };
+  const everyMs = () => Math.min(CHECK_MS, issuer.leafLifetimeMs / 10);
+  const task = new PeriodicTask({ everyMs }, { timers, log }, check).start();
+  issuer.onTrustChange(() => void task.request());
+  return { idle: () => task.idle(), cancel: () => task.stop() };
 }

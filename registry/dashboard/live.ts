@@ -8,8 +8,9 @@ import { parse } from "hono/utils/cookie";
 import { type WebSocket, WebSocketServer } from "ws";
 import type { RolloutView } from "#agent/api/ironmesh/rollout-status.ts";
 import type { GraphView, LiveView } from "#agent/api/session/edges.ts";
-import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { keepAlive } from "#registry/hosts/sessions.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import { parseWindow } from "#registry/traffic/routes.ts";
@@ -62,10 +63,18 @@ export class LiveFeed {
   readonly #deps: LiveFeedDeps;
   readonly #server = new WebSocketServer({ noServer: true, maxPayload: MESSAGE_BYTES_MAX });
   readonly #viewers = new Set<Viewer>();
-  #timer: Timer | undefined;
+  readonly #task: PeriodicTask;
 
   constructor(deps: LiveFeedDeps) {
     this.#deps = deps;
+    this.#task = new PeriodicTask(
+      {
+        everyMs: () => (this.#viewers.size > 0 ? LIVE_INTERVAL_MS : undefined),
+        warning: { message: "failed to push to dashboards; will retry" },
+      },
+      deps,
+      () => this.#push(),
+    );
   }
 
   upgrade(request: IncomingMessage, socket: TLSSocket, head: Buffer): void {
@@ -81,11 +90,11 @@ export class LiveFeed {
    * Rechecks sessions now, so that dashboards with a revoked token are closed before the next push.
    */
   recheckSessions(): void {
-    if (this.#viewers.size > 0) this.#pushSoon(0);
+    if (this.#viewers.size > 0) this.#task.schedule(0);
   }
 
   close(): void {
-    this.#timer?.cancel();
+    this.#task.stop();
     for (const { ws } of this.#viewers) ws.close(1001, "server is stopping");
   }
 
@@ -119,7 +128,7 @@ export class LiveFeed {
       viewer.windowSeconds = message.windowSeconds;
       viewer.isResting = message.isResting;
       viewer.skips = 0;
-      this.#pushSoon(0);
+      this.#task.schedule(0);
     });
     const opening = this.#deps.timers.after(OPENING_MS, () => {
       if (viewer.windowSeconds === undefined) ws.close(LIVE_CLOSE.badMessage, "silent");
@@ -130,19 +139,6 @@ export class LiveFeed {
       stopPinging();
       opening.cancel();
       this.#viewers.delete(viewer);
-    });
-  }
-
-  #pushSoon(afterMs: number): void {
-    this.#timer?.cancel();
-    this.#timer = this.#deps.timers.after(afterMs, () => {
-      this.#push()
-        .catch((cause: unknown) =>
-          this.#deps.log.warn("failed to push to dashboards; will retry", { cause: String(cause) }),
-        )
-        .finally(() => {
-          if (this.#viewers.size > 0) this.#pushSoon(LIVE_INTERVAL_MS);
-        });
     });
   }
 

@@ -3,6 +3,7 @@
 import type { DecisionRecord } from "#agent/api/session/decisions.ts";
 import { type HostGap, RECORDING_LINES_MAX } from "#agent/api/session/recordings.ts";
 import type { Clock, Timers } from "#agent/base/clock.ts";
+import { within } from "#agent/base/clock.ts";
 import { interleave } from "#agent/base/interleave.ts";
 import { err, type Result } from "#agent/base/result.ts";
 import type { Hub } from "#registry/push/hub.ts";
@@ -76,10 +77,7 @@ export class DenialCollector {
   /** Like read(), but an agent that takes longer than `withinMs` is reported as a gap. */
   async readWithin(withinMs: number, timers: Timers): Promise<Round> {
     const round = this.#current();
-    const late = Promise.withResolvers<undefined>();
-    const timer = timers.after(withinMs, () => late.resolve(undefined));
-    const whole = await Promise.race([round.whole, late.promise]).finally(() => timer.cancel());
-    return whole ?? this.#roundOf(round);
+    return (await within(timers, withinMs, round.whole)) ?? this.#roundOf(round);
   }
 
   #current(): PendingRound & { readonly whole: Promise<Round> } {

@@ -9,8 +9,9 @@ import {
   UNKNOWN,
 } from "#agent/api/session/edges.ts";
 import { edgeKeyOf, type FailedCall } from "#agent/api/session/recordings.ts";
-import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
 import { type RedEdge, redEdges } from "#registry/traffic/edge-graph.ts";
 import type { EdgeHistory } from "#registry/traffic/edge-history.ts";
@@ -85,13 +86,13 @@ export class Recordings {
   readonly #reporters = new WeakMap<Recording, string>();
   /** Oldest first. */
   #recordings: Recording[] = [];
-  #timer: Timer | undefined;
-  #isStopped = false;
+  readonly #task: PeriodicTask;
   /** True if the last check had no capacity to record some red edge. */
   isFull = false;
 
   constructor(deps: RecordingsDeps) {
     this.#deps = deps;
+    this.#task = new PeriodicTask({}, deps, () => this.#check());
   }
 
   /** Oldest first. */
@@ -117,16 +118,11 @@ export class Recordings {
   }
 
   stop(): void {
-    this.#isStopped = true;
-    this.#timer?.cancel();
+    this.#task.stop();
   }
 
   #scheduleCheck(): void {
-    if (this.#isStopped) return;
-    this.#timer ??= this.#deps.timers.after(EDGE_REPORT_INTERVAL_MS, () => {
-      this.#timer = undefined;
-      this.#check();
-    });
+    if (!this.#task.isStopped) this.#task.start(EDGE_REPORT_INTERVAL_MS);
   }
 
   #check(): void {

@@ -10,8 +10,9 @@
 // A host that announced its shutdown by gossip is no sign of a partition. So an orderly scale-in of
 // any size is never deferred.
 import type { MemberReport } from "#agent/api/session/gossip.ts";
-import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { absenceReason } from "#registry/changes/absent-removals.ts";
 import { type ComputeHosts, removeHostsWhere } from "#registry/changes/host-changes.ts";
 import type { HostRecord } from "#registry/store/store.ts";
@@ -61,8 +62,7 @@ export class AbsentHosts {
   /** Time of the last check at which most hosts were absent. */
   #massAbsenceAtMs = Number.NEGATIVE_INFINITY;
   #isDeferralLogged = false;
-  #isFailing = false;
-  #timer: Timer | undefined;
+  readonly #task: PeriodicTask;
 
   /**
    * `deferMaxMs`: after this long a host can no longer renew its certificate, so deferring its
@@ -73,19 +73,22 @@ export class AbsentHosts {
     this.#deps = deps;
     this.#checkedAtMs = deps.clock.nowMs();
     this.#listeningSinceMs = this.#checkedAtMs;
+    this.#task = new PeriodicTask(
+      {
+        everyMs: ABSENCE_CHECK_MS,
+        warning: { message: "cannot reach the store; absent hosts are not removed meanwhile" },
+      },
+      deps,
+      () => this.#check(),
+    );
   }
 
   start(): void {
-    const tick: () => unknown = async () => {
-      await this.#check();
-      if (this.#timer !== undefined) this.start();
-    };
-    this.#timer = this.#deps.timers.after(ABSENCE_CHECK_MS, tick);
+    this.#task.start();
   }
 
   stop(): void {
-    this.#timer?.cancel();
-    this.#timer = undefined;
+    this.#task.stop();
   }
 
   /**
@@ -140,14 +143,9 @@ export class AbsentHosts {
       const isDue = (host: HostRecord): boolean => this.#isOverdue(host) && !this.#isDeferred(host);
       if (this.#deps.hosts().some(isDue)) await this.#remove(AUTHOR, isDue);
       this.#logDeferral();
-      this.#isFailing = false;
     } catch (cause) {
       this.#startOver();
-      if (!this.#isFailing)
-        this.#deps.log.warn("cannot reach the store; absent hosts are not removed meanwhile", {
-          cause: String(cause),
-        });
-      this.#isFailing = true;
+      throw cause;
     }
   }
 

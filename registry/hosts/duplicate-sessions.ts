@@ -1,8 +1,9 @@
 // Rejects a clone whose original is connected to another server (ADR 43). One server's clone
 // detector cannot see that. Both servers rank the two sessions in the same way, so exactly one ends.
-import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { Timers } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { Candidate } from "#registry/push/clone-detector.ts";
 import type { LiveSession, MeshSessions } from "#registry/push/mesh-sessions.ts";
 
@@ -23,29 +24,25 @@ export interface DuplicateSessionsDeps {
 
 export class DuplicateSessions {
   readonly #deps: DuplicateSessionsDeps;
-  #timer: Timer | undefined;
-  #isStopped = false;
+  readonly #task: PeriodicTask;
   /** The last host that was checked. The next round continues after it. */
   #last = "";
 
   constructor(deps: DuplicateSessionsDeps) {
     this.#deps = deps;
+    this.#task = new PeriodicTask({ everyMs: DUPLICATES_EVERY_MS }, deps, () =>
+      this.check().catch((cause) =>
+        deps.log.debug("cannot read other servers' sessions", { cause: messageOf(cause) }),
+      ),
+    );
   }
 
   start(): void {
-    this.#timer = this.#deps.timers.after(DUPLICATES_EVERY_MS, () => void this.#round());
-  }
-
-  async #round(): Promise<void> {
-    await this.check().catch((cause: unknown) =>
-      this.#deps.log.debug("cannot read other servers' sessions", { cause: messageOf(cause) }),
-    );
-    if (!this.#isStopped) this.start();
+    this.#task.start();
   }
 
   stop(): void {
-    this.#isStopped = true;
-    this.#timer?.cancel();
+    this.#task.stop();
   }
 
   /** Runs one round. Rejects if the store is unavailable. */

@@ -6,10 +6,11 @@
 //                                              \--moved too often (flapping): the old address stays until it settles
 //                                              \--another server has its session at the old address: it stays (duplicate-sessions.ts)
 import type { SeenAt } from "#agent/api/operator/operator-api.ts";
-import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { Candidate } from "#registry/push/clone-detector.ts";
 import type { HostRecord } from "#registry/store/store.ts";
 
@@ -68,22 +69,21 @@ export class HostAddresses {
   readonly #flapping = new Map<string, SeenAt>();
   /** When each session was first checked, on the monotonic clock. */
   readonly #sinceMs = new WeakMap<ActiveSession, number>();
-  #timer: Timer | undefined;
-  #isStopped = false;
+  readonly #task: PeriodicTask;
 
   constructor(deps: HostAddressesDeps) {
     this.#deps = deps;
     this.#moves = new KeyedRateLimiter(MOVES, deps.clock);
+    this.#task = new PeriodicTask({ everyMs: CHECK_EVERY_MS }, deps, () => this.#check());
   }
 
   start(): void {
     this.#startedMs = this.#deps.clock.nowMs();
-    this.#scheduleCheck();
+    this.#task.start();
   }
 
   stop(): void {
-    this.#isStopped = true;
-    this.#timer?.cancel();
+    this.#task.stop();
   }
 
   /** The last seen address of a host whose address is flapping. */
@@ -189,10 +189,6 @@ export class HostAddresses {
     return this.#deps.recordOf(host)?.addresses[0];
   }
 
-  #scheduleCheck(): void {
-    this.#timer = this.#deps.timers.after(CHECK_EVERY_MS, () => void this.#check());
-  }
-
   async #check(): Promise<void> {
     const activeSessions = new Map(
       [...this.#deps.activeSessions()].map((session) => [session.host, session]),
@@ -203,7 +199,6 @@ export class HostAddresses {
       if (!activeSessions.has(host) && this.#moves.isFull(host)) this.#flapping.delete(host);
     for (const session of activeSessions.values())
       if (this.#movingOf(session) !== undefined) await this.reconcile(session);
-    if (!this.#isStopped) this.#scheduleCheck();
   }
 
   get #nowMs(): number {

@@ -2,6 +2,7 @@
 // machine (ADR 43). A clone can report before its session exposes it, from another of its
 // addresses, or to another server. So the sender must show a link to the host.
 import type { Clock, Timers } from "#agent/base/clock.ts";
+import { sleep } from "#agent/base/clock.ts";
 import type { Candidate, CloneDetector } from "#registry/push/clone-detector.ts";
 import type { HostRecord } from "#registry/store/store.ts";
 import { RETURN_MS } from "./host-addresses.ts";
@@ -72,7 +73,7 @@ async function senderBySession(
   if (machine === "other") return "unproven";
   if (machine === "unknown") {
     if (holder.processId !== sender.processId) return "unproven";
-    await new Promise<void>((resolve) => timers.after(CLONE_APPEARS_MS, resolve));
+    await sleep(timers, CLONE_APPEARS_MS);
     if (cloneDetector.isCopy(sender)) return "clone";
   }
   return addressesOf(holder, home).includes(home) ? "host" : undefined;

@@ -7,8 +7,9 @@ import {
 } from "#agent/api/session/restore.ts";
 import { isUrlList, SERVERS_MAX } from "#agent/api/session/server-list.ts";
 import type { SignedManifest } from "#agent/api/session/session.ts";
-import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { HostRecord } from "#registry/store/store.ts";
 
 const CHECK_MS = 2_000;
@@ -31,29 +32,26 @@ export interface AnnouncerDeps {
 export class Announcer {
   readonly #deps: AnnouncerDeps;
   #replies = new Map<string, string | undefined>();
-  #timer: Timer | undefined;
-  #isStopped = false;
+  readonly #task: PeriodicTask;
   #urls: readonly string[] = [];
   #pauseMs = 0;
   #dueAtMs = 0;
 
   constructor(deps: AnnouncerDeps) {
     this.#deps = deps;
+    this.#task = new PeriodicTask({ everyMs: CHECK_MS }, deps, () =>
+      this.#announceIfDue().catch((cause) =>
+        deps.log.debug("announcement failed", { cause: String(cause) }),
+      ),
+    );
   }
 
   start(): void {
-    if (this.#isStopped) return;
-    const { timers, log } = this.#deps;
-    this.#timer = timers.after(CHECK_MS, () => {
-      this.#announceIfDue()
-        .catch((cause: unknown) => log.debug("announcement failed", { cause: String(cause) }))
-        .finally(() => this.start());
-    });
+    this.#task.schedule(CHECK_MS);
   }
 
   stop(): void {
-    this.#isStopped = true;
-    this.#timer?.cancel();
+    this.#task.stop();
   }
 
   /** Whether the host sent this reply in the last round. */
@@ -69,7 +67,7 @@ export class Announcer {
     this.#urls = urls;
     const hosts = await disconnectedHosts();
     const replies = new Map<string, string | undefined>();
-    for (let at = 0; at < hosts.length && !this.#isStopped; at += BATCH_HOSTS_MAX) {
+    for (let at = 0; at < hosts.length && !this.#task.isStopped; at += BATCH_HOSTS_MAX) {
       const text = await this.#announcement();
       const batch = hosts.slice(at, at + BATCH_HOSTS_MAX).map(async ({ name, addresses }) => {
         if (addresses[0] !== undefined) replies.set(name, await request(addresses[0], text));

@@ -8,9 +8,10 @@ import {
   type ServerList,
   SPREAD_MS_MAX,
 } from "#agent/api/session/server-list.ts";
-import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { Timers } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { type Store, StoreUnavailable } from "#registry/store/store.ts";
 
 export const PRESENCE_POLL_MS = 3_000;
@@ -47,15 +48,14 @@ export class ServerPresence {
   #others: readonly (readonly string[])[] = [];
   #peers: ServerList["servers"] = [];
   #lastList = "";
-  #timer: Timer | undefined;
-  #isStopped = false;
+  readonly #task: PeriodicTask;
   #failedPolls = 0;
   #pollFailure: StoreUnavailable | undefined;
   #loggedRollback: string | undefined;
-  #polling: Promise<void> = Promise.resolve();
 
   constructor(deps: PresenceDeps) {
     this.#deps = deps;
+    this.#task = new PeriodicTask({ everyMs: PRESENCE_POLL_MS }, deps, () => this.#poll());
   }
 
   /**
@@ -86,17 +86,11 @@ export class ServerPresence {
 
   /** Starts polling, and resolves after the first poll. Never rejects. */
   start(): Promise<void> {
-    this.#polling = this.#poll().then(() => {
-      if (this.#isStopped) return;
-      this.#timer = this.#deps.timers.after(PRESENCE_POLL_MS, () => void this.start());
-    });
-    return this.#polling;
+    return this.#task.request();
   }
 
   stop(): Promise<void> {
-    this.#isStopped = true;
-    this.#timer?.cancel();
-    return this.#polling;
+    return this.#task.close();
   }
 
   async #poll(): Promise<void> {
@@ -142,7 +136,7 @@ export class ServerPresence {
     const { isReadyAt, handOver, log } = this.#deps;
     for (const url of interleaved(this.#others).slice(0, SERVERS_MAX))
       void isReadyAt(url).then((isReady) => {
-        const agents = isReady && this.#failedPolls > 0 && !this.#isStopped ? handOver() : 0;
+        const agents = isReady && this.#failedPolls > 0 && !this.#task.isStopped ? handOver() : 0;
         if (agents > 0)
           log.warn("cannot reach Consul; handing agents over to other servers", { agents, url });
       });

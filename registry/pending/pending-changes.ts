@@ -1,8 +1,9 @@
 // The server's part that steps of `meshctl adopt` and staged changes share: their transitions are
 // transactions, and their deadline is stored. So any server undoes an overdue one, even after a restart.
 import type { StepReportResponse } from "#agent/api/session/adoption.ts";
-import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
 import type { Hub } from "#registry/push/hub.ts";
@@ -33,18 +34,18 @@ export class PendingChanges {
   onCheck: (() => void) | undefined;
   readonly #deps: PendingDeps;
   readonly #time: PendingClock;
-  #timer: Timer;
+  readonly #task: PeriodicTask;
   #isChecking = false;
 
   /** Construct it after Mesh.open(). */
   constructor(deps: PendingDeps) {
     this.#deps = deps;
     this.#time = new PendingClock(deps.clock, this.published);
-    this.#timer = this.#wait();
+    this.#task = new PeriodicTask({ everyMs: CHECK_MS }, deps, () => this.#poll()).start();
   }
 
   stop(): void {
-    this.#timer.cancel();
+    this.#task.stop();
   }
 
   get published(): PendingChange | undefined {
@@ -106,14 +107,11 @@ export class PendingChanges {
     return isRevoked ? [`${pending.record.by} lost its token, session or role`] : undefined;
   }
 
-  #wait(): Timer {
-    return this.#deps.timers.after(CHECK_MS, () => {
-      this.#timer = this.#wait();
-      const pending = this.published;
-      if (pending === undefined) return;
-      if (this.#time.leftMs(pending) > 0) this.onCheck?.();
-      if (!this.#isChecking) void this.#check(pending);
-    });
+  #poll(): void {
+    const pending = this.published;
+    if (pending === undefined) return;
+    if (this.#time.leftMs(pending) > 0) this.onCheck?.();
+    if (!this.#isChecking) void this.#check(pending);
   }
 
   async #check(pending: PendingChange): Promise<void> {

@@ -9,10 +9,10 @@ import {
   revocationKey,
   statementOf,
 } from "#agent/api/session/revocations.ts";
-import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { err, ok } from "#agent/base/result.ts";
-import { Serial } from "#agent/base/serial.ts";
 import { RevocationList } from "#agent/pki/revocation-list.ts";
 import {
   createStatementKey,
@@ -48,7 +48,6 @@ interface RevocationDeps {
 
 export class RevocationController {
   readonly #deps: RevocationDeps;
-  readonly #serial = new Serial();
   #state: MeshState;
   #signer: StatementSigner | undefined;
   #gossip: GossipKeys | undefined;
@@ -59,26 +58,29 @@ export class RevocationController {
   /** The rows that need no further pass, and a digest of their hosts. */
   #listed: MeshState["revocations"];
   #removals = { urgent: "", routine: "" };
-  #timer: Timer | undefined;
-  #isStopped = false;
-  #failure: string | undefined;
+  readonly #task: PeriodicTask;
 
   constructor(state: MeshState, deps: RevocationDeps) {
     this.#deps = deps;
     this.#state = { ...state, secrets: [] };
     this.update(state);
+    this.#task = new PeriodicTask(
+      {
+        everyMs: CHECK_MS,
+        warning: { message: "cannot store revocations or gossip keys; will retry" },
+      },
+      deps,
+      () => this.#reconcile(),
+    );
   }
 
   /** Resolves after the first attempt to create the keys. */
-  async start(): Promise<void> {
-    await this.reconcile();
-    if (!this.#isStopped) this.#timer = this.#deps.timers.after(CHECK_MS, () => void this.start());
+  start(): Promise<void> {
+    return this.reconcile();
   }
 
   stop(): Promise<void> {
-    this.#isStopped = true;
-    this.#timer?.cancel();
-    return this.#serial.idle();
+    return this.#task.close();
   }
 
   /** Call it with each state that the hub has published, so that removed hosts get no new key. */
@@ -113,23 +115,17 @@ export class RevocationController {
 
   /** Makes the writes that are due. Never rejects: the next run repeats a failed write. */
   reconcile(): Promise<void> {
-    return this.#serial.run(async () => {
-      try {
-        if (this.#signer === undefined)
-          await this.#replace(REVOCATION_KEY_SECRET, createStatementKey());
-        this.#updateList();
-        await this.#storeReturned();
-        const ageMs = this.#deps.clock.nowMs() - this.#gossipSinceMs;
-        const next = nextGossipKeys(this.#gossip, this.#causes, ageMs);
-        if (next !== undefined) await this.#replace(GOSSIP_SECRET, JSON.stringify(next));
-        this.#failure = undefined;
-      } catch (error) {
-        const cause = String(error);
-        if (cause !== this.#failure)
-          this.#deps.log.warn("cannot store revocations or gossip keys; will retry", { cause });
-        this.#failure = cause;
-      }
-    });
+    return this.#task.request();
+  }
+
+  async #reconcile(): Promise<void> {
+    if (this.#signer === undefined)
+      await this.#replace(REVOCATION_KEY_SECRET, createStatementKey());
+    this.#updateList();
+    await this.#storeReturned();
+    const ageMs = this.#deps.clock.nowMs() - this.#gossipSinceMs;
+    const next = nextGossipKeys(this.#gossip, this.#causes, ageMs);
+    if (next !== undefined) await this.#replace(GOSSIP_SECRET, JSON.stringify(next));
   }
 
   get #causes(): KeyCauses {

@@ -10,8 +10,9 @@ import type {
 } from "#agent/api/ironmesh/rollout-status.ts";
 import { readRollout } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { FAILED, type Group, latencyQuantile, requestsOf } from "#agent/policy/canary-analysis.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
 import type { Publication } from "#registry/model/units.ts";
@@ -51,16 +52,18 @@ export class RolloutController {
   readonly #startedMs: number;
   /** Identifies this server process among the mesh's servers. */
   readonly #id = crypto.randomUUID();
-  #timer: Timer;
+  readonly #task: PeriodicTask;
   #published: Publication | undefined;
   #rollouts: readonly Stored[] = [];
-  #isMoving = false;
-  #lastError: string | undefined;
 
   constructor(deps: RolloutControllerDeps) {
     this.#deps = deps;
     this.#startedMs = deps.clock.nowMs();
-    this.#timer = this.#wait();
+    this.#task = new PeriodicTask(
+      { everyMs: CHECK_MS, warning: { message: "cannot advance rollouts; waiting for the store" } },
+      deps,
+      () => this.#reconcile(),
+    ).start();
   }
 
   onReport(host: string, { rollouts }: RolloutReport): void {
@@ -68,11 +71,11 @@ export class RolloutController {
     const known = rollouts.filter(({ name, sinceMs }) =>
       this.#stored.some((one) => one.name === name && one.status.sinceMs === sinceMs),
     );
-    if (this.#sums.recordHost(host, known, this.#deps.clock.nowMs())) void this.#reconcile();
+    if (this.#sums.recordHost(host, known, this.#deps.clock.nowMs())) void this.#task.request();
   }
 
   stop(): void {
-    this.#timer.cancel();
+    this.#task.stop();
   }
 
   /** Returns a function that gives a Rollout's mesh-wide counts since its step began. */
@@ -102,13 +105,6 @@ export class RolloutController {
     });
   }
 
-  #wait(): Timer {
-    return this.#deps.timers.after(CHECK_MS, () => {
-      this.#timer = this.#wait();
-      void this.#reconcile();
-    });
-  }
-
   get #stored(): readonly Stored[] {
     const { latest } = this.#deps.hub;
     if (latest === this.#published) return this.#rollouts;
@@ -129,22 +125,10 @@ export class RolloutController {
   }
 
   async #reconcile(): Promise<void> {
-    if (this.#isMoving) return;
-    this.#isMoving = true;
-    try {
-      const running = this.#stored.filter(isUnderWay);
-      if (running.length > 0) await this.#exchange();
-      const seenOf = this.#seen();
-      for (const one of running) await this.#move(one, seenOf(one));
-      this.#lastError = undefined;
-    } catch (cause) {
-      const text = String(cause);
-      if (text !== this.#lastError)
-        this.#deps.log.warn("cannot advance rollouts; waiting for the store", { cause: text });
-      this.#lastError = text;
-    } finally {
-      this.#isMoving = false;
-    }
+    const running = this.#stored.filter(isUnderWay);
+    if (running.length > 0) await this.#exchange();
+    const seenOf = this.#seen();
+    for (const one of running) await this.#move(one, seenOf(one));
   }
 
   async #exchange(): Promise<void> {

@@ -6,9 +6,10 @@ import type { RotationRequest, RotationStatus } from "#agent/api/operator/rotati
 import { REFRESH_SECONDS } from "#agent/api/security/svid.ts";
 import type { CaWarning } from "#agent/api/session/session.ts";
 import type { TrustUpdate } from "#agent/api/session/trust.ts";
-import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { Serial } from "#agent/base/serial.ts";
 import { CaChain } from "#registry/ca/ca-chain.ts";
@@ -57,7 +58,7 @@ export class RootRotation {
   readonly #config: RotationConfig;
   readonly #deps: RotationDeps;
   readonly #serial = new Serial();
-  #timer: Timer | undefined;
+  readonly #task: PeriodicTask;
   #isRunning = false;
   #failure: string | undefined;
   /** When this server first saw the phase confirmed; monotonic. */
@@ -67,6 +68,9 @@ export class RootRotation {
     this.#config = config;
     this.#deps = deps;
     deps.hub.publishTrust(this.update);
+    this.#task = new PeriodicTask({ everyMs: () => this.#pollMs }, deps, () =>
+      this.#serial.run(() => this.#reconcile()).catch((cause) => this.#report(cause)),
+    );
   }
 
   get update(): TrustUpdate {
@@ -89,12 +93,12 @@ export class RootRotation {
   start(): void {
     this.#isRunning = true;
     this.reload();
-    this.#schedule();
+    this.#task.start();
   }
 
   async stop(): Promise<void> {
     this.#isRunning = false;
-    this.#timer?.cancel();
+    this.#task.stop();
     await this.#serial.idle();
   }
 
@@ -171,16 +175,8 @@ export class RootRotation {
     return refusal && `hosts would reject the new chain (${refusal}): rotate to a valid one`;
   }
 
-  #schedule(): void {
-    this.#timer?.cancel();
-    if (!this.#isRunning) return;
-    const afterMs = this.#deps.roots.record.phase === undefined ? POLL_MS.idle : POLL_MS.rotating;
-    this.#timer = this.#deps.timers.after(afterMs, () => {
-      this.#serial
-        .run(() => this.#reconcile())
-        .catch((cause: unknown) => this.#report(cause))
-        .finally(() => this.#schedule());
-    });
+  get #pollMs(): number {
+    return this.#deps.roots.record.phase === undefined ? POLL_MS.idle : POLL_MS.rotating;
   }
 
   async #load(): Promise<void> {
@@ -189,7 +185,7 @@ export class RootRotation {
     await roots.load();
     if (roots.record.sequence === before) return;
     hub.publishTrust(this.update);
-    this.#schedule();
+    if (this.#isRunning) this.#task.schedule(this.#pollMs);
   }
 
   get #isWaiting(): boolean {

@@ -3,8 +3,9 @@
 // to only one server, so the sums of a host that moved add up.
 import type { BreakdownView } from "#agent/api/session/breakdown.ts";
 import { EDGE_REPORT_INTERVAL_MS, type GraphNotes } from "#agent/api/session/edges.ts";
-import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import { fitting, missingDataMessage, type OtherServers } from "#registry/peers/other-servers.ts";
 import { readBreakdown } from "./breakdown-view.ts";
@@ -50,11 +51,11 @@ export class MeshTraffic {
   readonly #deps: MeshTrafficDeps;
   readonly #baselines = new LatencyBaselines();
   #last: { minute: number; atMs: number; sums: Promise<Minute> } | undefined;
-  #timer: Timer | undefined;
-  #isStopped = false;
+  readonly #task: PeriodicTask;
 
   constructor(deps: MeshTrafficDeps) {
     this.#deps = deps;
+    this.#task = new PeriodicTask({ everyMs: () => this.#untilFeedMs() }, deps, () => this.#feed());
   }
 
   /** The returned records are valid only for this window. Never rejects. */
@@ -120,25 +121,18 @@ export class MeshTraffic {
 
   /** Feeds the series while there are other servers. Call it when the list of servers changes. */
   startFeeding(): void {
-    const { others, clock, timers, log } = this.#deps;
-    if (this.#isStopped || this.#timer !== undefined || others.isAlone) return;
+    if (!this.#task.isStopped) this.#task.start();
+  }
+
+  #untilFeedMs(): number | undefined {
+    const { others, clock } = this.#deps;
     const intoMs = clock.wallMs() % MINUTE_MS;
     const waits = GATHER_AFTER_MS.map((ms) => (ms - intoMs + MINUTE_MS) % MINUTE_MS || MINUTE_MS);
-    this.#timer = timers.after(Math.min(...waits), () => {
-      this.#feed()
-        .catch((cause: unknown) =>
-          log.error("internal error while summing the servers' traffic", { cause: String(cause) }),
-        )
-        .finally(() => {
-          this.#timer = undefined;
-          this.startFeeding();
-        });
-    });
+    return others.isAlone ? undefined : Math.min(...waits);
   }
 
   stop(): void {
-    this.#isStopped = true;
-    this.#timer?.cancel();
+    this.#task.stop();
   }
 
   /**

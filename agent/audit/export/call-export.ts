@@ -7,8 +7,8 @@
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import type { AuditSettings } from "#agent/api/telemetry/audit-sinks.ts";
-import type { Timer } from "#agent/base/clock.ts";
 import { codeOf, messageOf } from "#agent/base/errors.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { Serial } from "#agent/base/serial.ts";
 import { createEmptyFiles, namesIn, removeDrafts, removeFiles } from "#agent/io/atomic-file.ts";
 import { collectGarbage } from "#agent/os/sys/memory.ts";
@@ -43,7 +43,7 @@ export class CallExport {
   #isServing = false;
   #uncollectedChars = 0;
   #marker: string | undefined;
-  #timer: Timer | undefined;
+  readonly #task: PeriodicTask;
 
   constructor(config: CallExportConfig, deps: CallExportDeps) {
     this.#config = config;
@@ -53,6 +53,11 @@ export class CallExport {
       ...deps,
       deliver: ({ name }, send) => this.#bufferOf(name).deliver(send),
     });
+    this.#task = new PeriodicTask(
+      { everyMs: () => this.#settings && WRITE_INTERVAL_MS },
+      deps,
+      () => this.#tick(),
+    );
   }
 
   /** Only the serving process delivers and evicts. The others add to its buffers. */
@@ -62,7 +67,7 @@ export class CallExport {
     this.#isServing = isServing;
     if (isServing) this.#deliveries.update(settings?.sinks ?? []);
     else void this.#deliveries.stop();
-    if (this.#timer === undefined) this.#schedule(0);
+    this.#task.start(0);
   }
 
   /** `lines` have no line feeds. `owner` names their share of the buffer. */
@@ -81,25 +86,16 @@ export class CallExport {
 
   /** Writes all records to the disk, for the next process. Never rejects. */
   async close(): Promise<void> {
-    this.#timer?.cancel();
-    this.#timer = undefined;
+    this.#task.stop();
     this.#isServing = false;
     await Promise.all([this.#deliveries.stop(), this.#write(true)]);
   }
 
-  #schedule(delayMs: number): void {
-    const tick = async (): Promise<void> => {
-      await this.#write(this.#settings === undefined);
-      if (this.#timer !== timer) return;
-      if (this.#uncollectedChars >= COLLECT_AFTER_CHARS) {
-        this.#uncollectedChars = 0;
-        collectGarbage();
-      }
-      if (this.#settings === undefined) this.#timer = undefined;
-      else this.#schedule(WRITE_INTERVAL_MS);
-    };
-    const timer = this.#deps.timers.after(delayMs, () => void tick());
-    this.#timer = timer;
+  async #tick(): Promise<void> {
+    await this.#write(this.#settings === undefined);
+    if (this.#uncollectedChars < COLLECT_AFTER_CHARS) return;
+    this.#uncollectedChars = 0;
+    collectGarbage();
   }
 
   #write(isLast: boolean): Promise<void> {

@@ -1,9 +1,10 @@
 // Runs one delivery loop for each audit sink, in agents and servers. A failing sink is retried
 // without end, and delays no other sink.
 import type { AuditSinkSpec } from "#agent/api/telemetry/audit-sinks.ts";
-import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Clock, Timers } from "#agent/base/clock.ts";
 import { codeOf, messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { type Send, type SinkConfig, type SinkDeps, senderOf } from "./sinks.ts";
 
 /** A batch ends once it passes this size. */
@@ -25,8 +26,8 @@ interface Loop {
   /** The newest settings. Undefined: the sink was removed. */
   wanted: AuditSinkSpec | undefined;
   readonly stopper: AbortController;
-  timer?: Timer;
-  running?: Promise<void>;
+  readonly task: PeriodicTask;
+  delayMs: number;
   failure?: string | undefined;
 }
 
@@ -44,9 +45,9 @@ export class Deliveries {
   update(sinks: readonly AuditSinkSpec[]): void {
     for (const [name, loop] of this.#loops) loop.wanted = sinks.find((one) => one.name === name);
     for (const sink of sinks.filter(({ name }) => !this.#loops.has(name))) {
-      const loop = { sink, wanted: sink, stopper: new AbortController() };
+      const task = new PeriodicTask({}, this.#deps, () => this.#attempt(loop)).start(0);
+      const loop: Loop = { sink, wanted: sink, stopper: new AbortController(), task, delayMs: 0 };
       this.#loops.set(sink.name, loop);
-      this.#schedule(loop, 0);
     }
   }
 
@@ -61,20 +62,11 @@ export class Deliveries {
   async stop(): Promise<void> {
     const loops = [...this.#loops.values()];
     this.#loops.clear();
-    for (const { timer, stopper } of loops) {
-      timer?.cancel();
-      stopper.abort();
-    }
-    await Promise.all(loops.map(({ running }) => running));
+    for (const { stopper } of loops) stopper.abort();
+    await Promise.all(loops.map(({ task }) => task.close()));
   }
 
-  #schedule(loop: Loop, delayMs: number): void {
-    loop.timer = this.#deps.timers.after(delayMs, () => {
-      loop.running = this.#attempt(loop, delayMs);
-    });
-  }
-
-  async #attempt(loop: Loop, lastDelayMs: number): Promise<void> {
+  async #attempt(loop: Loop): Promise<void> {
     const { log, credentials } = this.#deps;
     const { sink, wanted } = loop;
     const { signal } = loop.stopper;
@@ -90,12 +82,13 @@ export class Deliveries {
       if (loop.failure === undefined && !signal.aborted)
         log.warn("cannot deliver audit records; buffering them", { sink: sink.name, reason });
       loop.failure = reason;
-      if (wanted === sink) delayMs = Math.min(RETRY_MAX_MS, lastDelayMs + INTERVAL_MS);
+      if (wanted === sink) delayMs = Math.min(RETRY_MAX_MS, loop.delayMs + INTERVAL_MS);
     }
     if (signal.aborted) return;
+    loop.delayMs = delayMs;
     loop.sink = wanted ?? sink;
     if (wanted === undefined && loop.wanted === undefined && delayMs > 0)
       this.#loops.delete(sink.name);
-    else this.#schedule(loop, delayMs);
+    else loop.task.schedule(delayMs);
   }
 }

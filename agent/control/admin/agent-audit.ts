@@ -2,6 +2,7 @@
 // to the MeshConfig's sinks, or else to standard output. An agent without sinks loads no export code.
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import type { CallExport, CallExportDeps } from "#agent/audit/export/call-export.ts";
+import { within } from "#agent/base/clock.ts";
 import { Serial } from "#agent/base/serial.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
@@ -77,10 +78,8 @@ export class AgentAudit implements Subsystem {
 
   /** Call it after the last request, before the process exits. */
   async close(): Promise<void> {
-    const { promise, resolve } = Promise.withResolvers<void>();
-    const timeout = this.#deps.timers.after(CLOSE_WITHIN_MS, resolve);
-    await Promise.race([this.#serial.run(() => this.#export?.close()), promise]);
-    timeout.cancel();
+    const closed = this.#serial.run(() => this.#export?.close());
+    await within(this.#deps.timers, CLOSE_WITHIN_MS, closed);
   }
 
   #update(isServing: boolean): void {

@@ -3,6 +3,7 @@
 
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import { within } from "#agent/base/clock.ts";
 import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import { LineLog, type LineWriter, type LogFields, type LogLevel } from "#agent/base/log.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
@@ -100,10 +101,8 @@ export class AgentLogs implements Subsystem {
   /** Call before the process exits. */
   async flush(): Promise<void> {
     const queues = [...[...this.#sinks.values()].map(({ queue }) => queue), this.#own];
-    const { promise, resolve } = Promise.withResolvers<void>();
-    const timeout = this.#deps.timers.after(FLUSH_WITHIN_MS, resolve);
-    await Promise.race([Promise.all(queues.map((queue) => queue.flush())), promise]);
-    timeout.cancel();
+    const flushed = Promise.all(queues.map((queue) => queue.flush()));
+    await within(this.#deps.timers, FLUSH_WITHIN_MS, flushed);
   }
 
   #open(key: string, to: LogDestination): Sink {

@@ -3,8 +3,10 @@
 
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import type { AgentStatus, AgentWarning } from "#agent/api/session/admin.ts";
-import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
+import type { Clock, Random, Timers } from "#agent/base/clock.ts";
+import { sleep } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { Serial } from "#agent/base/serial.ts";
 import type { Control } from "#agent/control/control.ts";
 import type { OutputCerts } from "#agent/control/identity/output-certs.ts";
@@ -78,13 +80,14 @@ export class MetricsExport implements Subsystem {
   #nextSum: Promise<Family[]> | undefined;
   #sumsRunning = 0;
   #idle: IdleSeries | undefined;
-  #sweep: Timer | undefined;
+  readonly #sweep: PeriodicTask;
   #hasOverflowed = false;
   #isStopped = false;
 
   constructor(config: MetricsConfig, deps: MetricsExportDeps) {
     this.#config = config;
     this.#deps = deps;
+    this.#sweep = new PeriodicTask({ everyMs: SWEEP_EVERY_MS }, deps, () => this.#freeIdleSeries());
   }
 
   /** Yields Prometheus text. The values are read when the first chunk is requested. */
@@ -175,16 +178,6 @@ export class MetricsExport implements Subsystem {
     this.#outputCerts?.useKeys(this.#keys);
   }
 
-  #sweepAfter(ms: number): void {
-    const { timers, log } = this.#deps;
-    this.#sweep = timers.after(ms, () => {
-      this.#sweepAfter(SWEEP_EVERY_MS);
-      this.#freeIdleSeries().catch((cause: unknown) =>
-        log.error("failed to free idle metric series", { cause: String(cause) }),
-      );
-    });
-  }
-
   async #freeIdleSeries(): Promise<void> {
     const { IdleSeries } = await import("#agent/observe/metrics/idle-series.ts");
     const deps = this.#deps;
@@ -193,7 +186,7 @@ export class MetricsExport implements Subsystem {
       tables: () => (this.#isStopped ? [] : deps.series()),
       grouping: () => this.#rules.grouping(),
       isSumming: () => this.#sumsRunning > 0,
-      pause: () => new Promise((resolve) => deps.timers.after(1, resolve)),
+      pause: () => sleep(deps.timers, 1),
     });
     const count = await this.#idle.sweep();
     if (count === 0) return;
@@ -206,11 +199,7 @@ export class MetricsExport implements Subsystem {
   /** Starts the sweeps of idle series when needed, and logs the first overflow. */
   onSeries({ name, labels, index }: SeriesAnnouncement): void {
     const isBreakdownFull = isBreakdown(name) && labels["name"] === undefined;
-    if (
-      (index >= SWEEP_FROM_CELLS || isBreakdownFull || isTagged(labels)) &&
-      this.#sweep === undefined
-    )
-      this.#sweepAfter(0);
+    if (index >= SWEEP_FROM_CELLS || isBreakdownFull || isTagged(labels)) this.#sweep.start(0);
     if (this.#hasOverflowed || !isOverflow(labels)) return;
     this.#hasOverflowed = true;
     const service = labels["destination_service"];

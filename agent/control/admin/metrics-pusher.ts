@@ -1,7 +1,9 @@
 // Schedules OTLP metric exports. The main thread encodes them, and the first data thread sends them
 // (OtlpExporter).
-import type { Random, Timer, Timers } from "#agent/base/clock.ts";
+import type { Random, Timers } from "#agent/base/clock.ts";
+import { sleep } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { MetricsTarget } from "#agent/observe/metrics/metric-rules.ts";
 import type { Collector } from "#agent/policy/telemetry.ts";
 
@@ -23,7 +25,7 @@ const PAUSE_MS = 100;
 
 interface Run {
   target: MetricsTarget;
-  timer?: Timer;
+  readonly task: PeriodicTask;
 }
 
 export class MetricsPusher {
@@ -43,42 +45,32 @@ export class MetricsPusher {
     const before = this.#runs;
     this.#runs = new Map();
     for (const target of targets) {
-      const run: Run = before.get(keyOf(target)) ?? { target };
+      const run: Run = before.get(keyOf(target)) ?? this.#start(target);
       run.target = target;
       this.#runs.set(keyOf(target), run);
-      // Random first delay: all hosts receive a version at once, and must not export at once.
-      if (!before.delete(keyOf(target))) this.#wait(run, this.#deps.random.unit());
+      before.delete(keyOf(target));
     }
-    for (const { timer } of before.values()) timer?.cancel();
+    for (const { task } of before.values()) task.stop();
   }
 
-  #wait(run: Run, intervals = 1): void {
-    run.timer = this.#deps.timers.after(intervals * run.target.intervalMs, () => {
-      void this.#export(run)
-        .catch((cause: unknown) => {
-          const collector = run.target.collector.name;
-          this.#deps.log.error("failed to export metrics", { collector, cause: String(cause) });
-        })
-        .then(() => this.#isWanted(run) && this.#wait(run));
-    });
-  }
-
-  #isWanted(run: Run): boolean {
-    return this.#runs.get(keyOf(run.target)) === run;
+  #start(target: MetricsTarget): Run {
+    const everyMs = target.intervalMs;
+    const task = new PeriodicTask({ everyMs }, this.#deps, () => this.#export(run));
+    // Random first delay: all hosts receive a version at once, and must not export at once.
+    const run: Run = { target, task: task.start(everyMs * this.#deps.random.unit()) };
+    return run;
   }
 
   async #export(run: Run): Promise<void> {
     const items = await this.#deps.items(run.target.collector.name);
-    for (let bytes = 0; this.#isWanted(run); ) {
+    for (let bytes = 0; !run.task.isStopped; ) {
       const next = items.next();
       if (next.done) return;
       this.#deps.send(run.target.collector, next.value);
       bytes += next.value[0].length;
       if (bytes < BURST_BYTES) continue;
       bytes = 0;
-      await new Promise<void>((resolve) => {
-        run.timer = this.#deps.timers.after(PAUSE_MS, resolve);
-      });
+      await sleep(this.#deps.timers, PAUSE_MS);
     }
   }
 }

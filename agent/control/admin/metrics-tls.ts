@@ -16,10 +16,10 @@ import { FairSet } from "#agent/base/fair-set.ts";
 import type { Log } from "#agent/base/log.ts";
 import { networkOf } from "#agent/base/net/ip-text.ts";
 import { isRevoked } from "#agent/base/net/revoked-serials.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { ServerClient } from "#agent/control/client/server-client.ts";
 import type { OwnCertificate } from "#agent/control/client/server-tls.ts";
 import { PkiCertificateMaker } from "#agent/control/identity/csr.ts";
-import { RetriedTask } from "#agent/control/identity/retried-task.ts";
 import type { HostRevocations } from "#agent/control/state/host-revocations.ts";
 import type { ThreadKeys } from "#agent/control/supervisor/thread-messages.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
@@ -57,7 +57,7 @@ interface MetricsCertificate extends OwnCertificate {
 export class MetricsTls {
   readonly #config: Config;
   readonly #deps: Deps;
-  readonly #renewal: RetriedTask;
+  readonly #renewal: PeriodicTask<AgentWarning>;
   #keys: ThreadKeys | undefined;
   #certificate: MetricsCertificate | undefined;
   #server: Server | undefined;
@@ -71,7 +71,7 @@ export class MetricsTls {
       message: "cannot get a certificate for the metrics port",
       hint: "check the connection to the config server",
     };
-    this.#renewal = new RetriedTask(warning, () => this.#renew(), deps);
+    this.#renewal = new PeriodicTask({ warning }, deps, () => this.#renew());
   }
 
   /** Reads the stored certificate. A damaged file counts as none. */
@@ -95,7 +95,7 @@ export class MetricsTls {
       for (const socket of this.#sockets) socket.destroy();
     this.#keys = keys;
     this.#server?.setSecureContext(this.#options());
-    this.#renewal.request();
+    void this.#renewal.start().request();
   }
 
   async #renew(): Promise<void> {

@@ -1,5 +1,6 @@
 // Tests sd_notify messages: readiness, status and the watchdog.
 import { expect, test } from "bun:test";
+import { SILENT_LOG } from "#agent/base/log.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { SystemdStatus } from "./systemd-status.ts";
 
@@ -8,7 +9,10 @@ function start(watchdogMs: number | undefined) {
   const sent: string[] = [];
   const threads = { polls: 0, areResponsive: true, ping: () => void threads.polls++ };
   const notify = (assignments: readonly string[]): void => void sent.push(assignments.join(" "));
-  const systemd = new SystemdStatus({ watchdogMs }, { notify, timers: clock, threads });
+  const systemd = new SystemdStatus(
+    { watchdogMs },
+    { log: SILENT_LOG, notify, timers: clock, threads },
+  );
   return { clock, sent, threads, systemd };
 }
 

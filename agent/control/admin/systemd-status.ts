@@ -1,13 +1,13 @@
 // Reports readiness, status and watchdog keep-alives to systemd (sd_notify(3)). The main thread
 // feeds the watchdog only if every data thread's loop has run since the last time. An agent that
 // cannot carry traffic therefore counts as dead.
-import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { TaskDeps } from "#agent/base/periodic-task.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 
-export interface SystemdStatusDeps {
+export interface SystemdStatusDeps extends TaskDeps {
   /** Sends one message to systemd. See agent/os/process/sd-notify.ts. */
   notify(assignments: readonly string[]): void;
-  readonly timers: Timers;
   readonly threads: {
     /** Requests a new heartbeat from every data thread. */
     ping(): void;
@@ -23,7 +23,7 @@ const STATUS_LENGTH_MAX = 200;
 export class SystemdStatus implements Subsystem {
   readonly #everyMs: number | undefined;
   readonly #deps: SystemdStatusDeps;
-  #timer: Timer | undefined;
+  readonly #task: PeriodicTask;
   #status = "";
 
   /** `watchdogMs` is systemd's watchdog period, or undefined if the watchdog is off. */
@@ -33,6 +33,9 @@ export class SystemdStatus implements Subsystem {
   ) {
     this.#everyMs = watchdogMs === undefined ? undefined : watchdogMs / PINGS_PER_PERIOD;
     this.#deps = deps;
+    this.#task = new PeriodicTask({ everyMs: () => this.#everyMs }, deps, () =>
+      this.#feedWatchdog(),
+    );
   }
 
   /**
@@ -41,7 +44,8 @@ export class SystemdStatus implements Subsystem {
    */
   ready(): void {
     this.#deps.notify(["READY=1"]);
-    if (this.#everyMs !== undefined) this.#feedWatchdog(this.#everyMs);
+    if (this.#everyMs !== undefined) this.#feedWatchdog();
+    this.#task.start();
   }
 
   /** Sets the line that `systemctl status` displays. Sent only when it changes. */
@@ -66,12 +70,11 @@ export class SystemdStatus implements Subsystem {
   }
 
   end(): void {
-    this.#timer?.cancel();
+    this.#task.stop();
   }
 
-  #feedWatchdog(everyMs: number): void {
+  #feedWatchdog(): void {
     if (this.#deps.threads.areResponsive) this.#deps.notify(["WATCHDOG=1"]);
     this.#deps.threads.ping();
-    this.#timer = this.#deps.timers.after(everyMs, () => this.#feedWatchdog(everyMs));
   }
 }

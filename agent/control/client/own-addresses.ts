@@ -6,9 +6,11 @@ import {
   type AddressesRequest,
   PORT_CONFLICTS_MAX,
 } from "#agent/api/session/session.ts";
+import { Backoff } from "#agent/base/backoff.ts";
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { parseListenAddress } from "#agent/base/net/listen-address.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { contestedAddresses } from "#agent/policy/lookup/contested-addresses.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { ServerClient } from "./server-client.ts";
@@ -39,37 +41,37 @@ export class OwnAddresses {
   /** The unfinished reports, by source address. */
   readonly #pending = new Map<string | undefined, { retry?: Timer }>();
   #polls = 0;
-  /** Undefined while stopped. */
-  #timer: Timer | undefined;
+  readonly #task: PeriodicTask;
   #contestedTimer: Timer | undefined;
   /** Caches contestedAddresses() for the current addresses. */
   #contested = new WeakMap<Snapshot, readonly string[]>();
 
   constructor(deps: OwnAddressesDeps) {
     this.#deps = deps;
+    this.#task = new PeriodicTask({ everyMs: POLL_INTERVAL_MS }, deps, () => this.#poll());
+    this.#task.stop();
   }
 
   /** Call once the server is available. */
   start(): void {
-    this.#timer?.cancel();
-    this.#timer = this.#deps.timers.after(POLL_INTERVAL_MS, () => {
-      const { addresses, portConflicts = [] } = this.#current;
-      if (++this.#polls % REPEAT_POLLS === 0 && addresses.length + portConflicts.length > 1)
-        this.#reset();
-      this.start();
-      this.check();
-    });
+    this.#task.start();
+  }
+
+  #poll(): void {
+    const { addresses, portConflicts = [] } = this.#current;
+    if (++this.#polls % REPEAT_POLLS === 0 && addresses.length + portConflicts.length > 1)
+      this.#reset();
+    this.check();
   }
 
   stop(): void {
-    this.#timer?.cancel();
-    this.#timer = undefined;
+    this.#task.stop();
     this.#reset();
   }
 
   /** Reports any change. Call it when the kernel reports a change of the host's network. */
   check(): void {
-    if (this.#timer === undefined) return;
+    if (this.#task.isStopped) return;
     const addresses = this.#deps.hostAddresses().slice(0, ADDRESSES_MAX);
     const portConflicts = this.#deps
       .portConflicts()
@@ -108,13 +110,13 @@ export class OwnAddresses {
     for (const source of [...sources, undefined]) void this.#report(source);
   }
 
-  async #report(source: string | undefined, retryMs = RETRY_MS_MIN): Promise<void> {
+  async #report(source: string | undefined, retries?: Backoff): Promise<void> {
     const body = this.#current;
     const attempt: { retry?: Timer } = {};
     this.#cancel(source);
     this.#pending.set(source, attempt);
     const response = await this.#deps.clientFrom(source).post("/v1/addresses", body);
-    if (this.#timer === undefined) return;
+    if (this.#task.isStopped) return;
     // An outdated list may have arrived after a newer one, and released the addresses that it lacks.
     if (response.ok && body !== this.#current)
       this.#reportFrom(
@@ -123,7 +125,7 @@ export class OwnAddresses {
     if (this.#pending.get(source) !== attempt) return;
     if (response.ok) {
       this.#pending.delete(source);
-      const isServerBack = source === undefined && retryMs > RETRY_MS_MIN;
+      const isServerBack = source === undefined && retries !== undefined;
       if (isServerBack) for (const other of [...this.#pending.keys()]) void this.#report(other);
       return;
     }
@@ -132,9 +134,11 @@ export class OwnAddresses {
       source,
       reason: "reason" in error ? error.reason : error.message,
     });
-    const nextMs = source === undefined ? Math.min(POLL_INTERVAL_MS, 2 * retryMs) : 2 * retryMs;
+    const maxMs = source === undefined ? POLL_INTERVAL_MS : Number.POSITIVE_INFINITY;
+    const backoff = retries ?? new Backoff({ baseMs: RETRY_MS_MIN, maxMs });
+    const retryMs = backoff.nextMs();
     const waitMs = error.is === "too_soon" ? error.retryAfterMs : retryMs;
-    attempt.retry = this.#deps.timers.after(waitMs, () => void this.#report(source, nextMs));
+    attempt.retry = this.#deps.timers.after(waitMs, () => void this.#report(source, backoff));
   }
 
   #cancel(source: string | undefined): void {

@@ -1,6 +1,7 @@
 // Passive health tracking for hosts in other networks, which this network's gossip pool does not
 // cover. A host that no gateway can reach is ejected for a while and then retried, with exponential
 // backoff.
+import { Backoff } from "#agent/base/backoff.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
 
 export const PAUSE_MS = 5_000;
@@ -13,7 +14,7 @@ export interface CrossNetworkHostsDeps {
 }
 
 interface Ejection {
-  readonly pauseMs: number;
+  readonly backoff: Backoff;
   /** When the host is retried. */
   readonly untilMs: number;
   readonly timer: Timer;
@@ -32,13 +33,14 @@ export class CrossNetworkHosts {
     const nowMs = clock.nowMs();
     const before = this.#ejected.get(host);
     if (before !== undefined && nowMs < before.untilMs) return; // another thread already reported it
-    const pauseMs = before === undefined ? PAUSE_MS : Math.min(2 * before.pauseMs, PAUSE_MS_MAX);
+    const backoff = before?.backoff ?? new Backoff({ baseMs: PAUSE_MS, maxMs: PAUSE_MS_MAX });
+    const pauseMs = backoff.nextMs();
     before?.timer.cancel();
     const timer = timers.after(pauseMs, () => {
       onHealth(host, "up");
       this.#forgetLater(host, pauseMs);
     });
-    this.#ejected.set(host, { pauseMs, untilMs: nowMs + pauseMs, timer });
+    this.#ejected.set(host, { backoff, untilMs: nowMs + pauseMs, timer });
     onHealth(host, "silent");
   }
 

@@ -8,9 +8,10 @@
 //
 // The cookie proves that address, so only members can cause a certificate check.
 import { areKeysNewer, SERVER_MEMBER } from "#agent/api/session/gossip.ts";
-import { type Random, SLACK_MS, type Timer, type Timers } from "#agent/base/clock.ts";
+import { type Random, SLACK_MS, type Timers } from "#agent/base/clock.ts";
 import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { GossipNet } from "#agent/membership/gossip-net.ts";
 import type { MemberAddress } from "#agent/membership/roster.ts";
 import type { TransferDeps } from "./revocation-transfer.ts";
@@ -54,8 +55,9 @@ export class RevocationSync {
   readonly #pulled = new Map<string, string>();
   /** The versions of the list and the keys, and the round that first saw them. */
   #seen = { state: "", round: 0 };
+  #rounds = 0;
   #hasPeerChanged = false;
-  #timer: Timer | undefined;
+  readonly #task: PeriodicTask;
 
   constructor(name: string, net: GossipNet, deps: SyncDeps) {
     this.#name = name;
@@ -63,10 +65,19 @@ export class RevocationSync {
     this.#deps = deps;
     this.#pages = new KeyedRateLimiter(PAGES, deps.clock);
     this.#replies = new KeyedRateLimiter(REPLIES, deps.clock);
+    this.#task = new PeriodicTask({ everyMs: ROUND_MS, slackMs: SLACK_MS }, deps, () =>
+      this.#runRound(),
+    );
   }
 
-  start(round = 0): void {
-    const { control, timers, list, revocations } = this.#deps;
+  start(): void {
+    this.#task.start();
+    this.#runRound();
+  }
+
+  #runRound(): void {
+    const round = this.#rounds++;
+    const { control, list, revocations } = this.#deps;
     const state = `${revocations.list.sequence} ${list.pool?.proof?.signature}`;
     if (state !== this.#seen.state) this.#seen = { state, round };
     const hasChanged = round - this.#seen.round < CHANGED_ROUNDS;
@@ -74,11 +85,10 @@ export class RevocationSync {
       this.#query(FANOUT, hasChanged);
     else if (round % CONNECTED_ROUNDS === 0) this.#query(1, false);
     this.#hasPeerChanged = false;
-    this.#timer = timers.after(ROUND_MS - SLACK_MS, () => this.start(round + 1), SLACK_MS);
   }
 
   stop(): void {
-    this.#timer?.cancel();
+    this.#task.stop();
   }
 
   /** Returns false for a datagram of another protocol. */

@@ -120,7 +120,7 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
     },
   });
   const taskProblems = new TaskProblems({
-    timers,
+    ...common,
     read: () => {
       const { missing = [], conflicts = [] } = redirect.status;
       return [

@@ -4,8 +4,9 @@
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { MESH_PORT } from "#agent/api/schema/constants.ts";
 import type { AgentStatus, AgentWarning } from "#agent/api/session/admin.ts";
-import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import {
   CONTAINER_PORT,
   DNS_PORT,
@@ -60,7 +61,7 @@ export class HostRedirect implements Subsystem {
   #isCapturing = false;
   /** Set from closePorts() until the first version. */
   #closed: Snapshot | undefined;
-  #rulesCheck: Timer | undefined;
+  readonly #rulesCheck: PeriodicTask;
 
   constructor(
     options: AgentOptions,
@@ -76,7 +77,7 @@ export class HostRedirect implements Subsystem {
     this.#resolvers = facts.resolvers;
     this.#deps = deps;
     this.#conntrackRefresh = new ConntrackRefresh({
-      timers: deps.timers,
+      ...deps,
       guard: () => this.#reconciler.guard,
     });
     this.#reconciler = new RedirectReconciler(
@@ -107,6 +108,7 @@ export class HostRedirect implements Subsystem {
         },
       },
     );
+    this.#rulesCheck = new PeriodicTask({}, deps, () => this.#keepClosed());
   }
 
   get #isWanted(): boolean {
@@ -166,10 +168,10 @@ export class HostRedirect implements Subsystem {
 
   /** Existing rules stay, because `#closed` would reset open connections to PERMISSIVE ports. */
   #keepClosed(): void {
-    const { timers, log } = this.#deps;
+    const { log } = this.#deps;
     if (this.#closed === undefined) return;
     if (!this.isAbsent && this.#kernel.chainState(GUARD_INPUT_CHAIN) !== undefined) {
-      this.#rulesCheck = timers.after(RULES_CHECK_MS, () => this.#keepClosed());
+      this.#rulesCheck.start(RULES_CHECK_MS);
       return;
     }
     void this.#reconciler.apply(this.#closed).then((applied) => {
@@ -247,7 +249,7 @@ export class HostRedirect implements Subsystem {
 
   /** Stops reconciling during an upgrade, because the successor may have different rules. */
   pause(): void {
-    this.#rulesCheck?.cancel();
+    this.#rulesCheck.stop();
     this.#reconciler.stop();
   }
 

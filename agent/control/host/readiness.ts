@@ -4,8 +4,9 @@
 import type { ReadinessProbe } from "#agent/api/schema/probe.ts";
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import type { ReadinessRequest } from "#agent/api/session/session.ts";
-import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { Result } from "#agent/base/result.ts";
 import type { RequestFailure } from "#agent/control/client/server-client.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
@@ -28,13 +29,14 @@ export class Readiness implements Subsystem {
   readonly #probers = new Map<string, AppProber>();
   /** Workloads that left this host and are not yet reported to the server. */
   readonly #gone = new Set<string>();
-  #timer: Timer | undefined;
+  readonly #task: PeriodicTask;
   #workloads: Snapshot["workloads"] = [];
   #isReporting = false;
   #hasChanges = false;
 
   constructor(deps: ReadinessDeps) {
     this.#deps = deps;
+    this.#task = new PeriodicTask({}, deps, () => this.#report());
   }
 
   get warnings(): readonly AgentWarning[] {
@@ -78,7 +80,7 @@ export class Readiness implements Subsystem {
   }
 
   stop(): void {
-    this.#timer?.cancel();
+    this.#task.stop();
     for (const prober of this.#probers.values()) prober.stop();
     this.#probers.clear();
   }
@@ -86,11 +88,10 @@ export class Readiness implements Subsystem {
 
   #onChange(): void {
     this.#hasChanges = true;
-    if (!this.#isReporting) void this.#report();
+    if (!this.#isReporting) void this.#task.start().request();
   }
 
   async #report(): Promise<void> {
-    this.#timer?.cancel();
     this.#isReporting = true;
     this.#hasChanges = false;
     const gone = [...this.#gone];
@@ -103,8 +104,8 @@ export class Readiness implements Subsystem {
     this.#isReporting = false;
     if (result.ok) for (const name of gone) this.#gone.delete(name);
     else this.#deps.log.debug("cannot report readiness to the config server", { ...result.error });
-    if (result.ok && this.#hasChanges) void this.#report();
-    else this.#timer = this.#deps.timers.after(waitAfter(result), () => void this.#report());
+    if (result.ok && this.#hasChanges) void this.#task.request();
+    else this.#task.schedule(waitAfter(result));
   }
 }
 
@@ -122,8 +123,7 @@ class AppProber {
   readonly #text: string;
   readonly #deps: ReadinessDeps;
   readonly #changed: () => void;
-  #timer: Timer;
-  #isStopped = false;
+  readonly #task: PeriodicTask;
   /** Consecutive results of each kind. */
   #successes = 0;
   #failures = 0;
@@ -139,7 +139,11 @@ class AppProber {
     this.#deps = deps;
     this.#changed = changed;
     const delayMs = (probe.initialDelaySeconds ?? 0) * 1_000;
-    this.#timer = deps.timers.after(delayMs, () => void this.#runProbe());
+    this.#task = new PeriodicTask(
+      { everyMs: positive(probe.periodSeconds, 10) * 1_000 },
+      deps,
+      () => this.#runProbe(),
+    ).start(delayMs);
   }
 
   isOf(probe: ReadinessProbe): boolean {
@@ -147,18 +151,13 @@ class AppProber {
   }
 
   stop(): void {
-    this.#isStopped = true;
-    this.#timer.cancel();
+    this.#task.stop();
   }
 
   async #runProbe(): Promise<void> {
-    const { timeoutSeconds, periodSeconds } = this.#probe;
+    const { timeoutSeconds } = this.#probe;
     const reason = await this.#deps.runProbe(this.#probe, positive(timeoutSeconds, 1) * 1_000);
-    if (this.#isStopped) return;
-    this.#timer = this.#deps.timers.after(
-      positive(periodSeconds, 10) * 1_000,
-      () => void this.#runProbe(),
-    );
+    if (this.#task.isStopped) return;
     this.#onResult(reason);
   }
 

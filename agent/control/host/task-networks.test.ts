@@ -1,6 +1,7 @@
 // Tests mapping task network addresses to workloads. The kernel side is tested in
 // test/e2e/platforms/mesos.test.ts and test/e2e/platforms/nomad-networks.test.ts.
 import { expect, test } from "bun:test";
+import { SILENT_LOG } from "#agent/base/log.ts";
 import type { OwnNetwork } from "#agent/os/host/network-namespaces.ts";
 import type { ContainerNames } from "#agent/policy/lookup/container-networks.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
@@ -11,6 +12,7 @@ function setUp(kernel: OwnNetwork[], containers: 0 | 1 = 0) {
   const clock = new VirtualClock();
   const updates: ContainerNames[] = [];
   const networks = new TaskNetworks({
+    log: SILENT_LOG,
     timers: clock,
     read: () => kernel,
     cgroupOfContainer: () => undefined,

@@ -2,7 +2,8 @@
 // names from Docker and podman. No runtime reports an address that CNI assigned, so these are read
 // from the kernel (agent/os/host/network-namespaces.ts). An address is removed when its veth
 // disappears, regardless of the server's configuration.
-import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { TaskDeps } from "#agent/base/periodic-task.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { NetworkOwner, OwnNetwork } from "#agent/os/host/network-namespaces.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
@@ -20,8 +21,7 @@ export const POLLS_FOR_TASK_MAX = 600;
  */
 export const POLLS_FOR_NETWORK_MAX = 20;
 
-export interface TaskNetworksDeps {
-  readonly timers: Timers;
+export interface TaskNetworksDeps extends TaskDeps {
   read(owners: readonly NetworkOwner[]): readonly OwnNetwork[];
   /** Returns undefined if the container has an address from its runtime, or is not running. */
   cgroupOfContainer(name: string): string | undefined;
@@ -39,8 +39,7 @@ export class TaskNetworks implements Subsystem {
   #pollsLeft: ReadonlyMap<string, number> = new Map();
   /** As last published. */
   names = this.#ofRuntimes;
-  #timer: Timer | undefined;
-  #isStopped = false;
+  readonly #task: PeriodicTask;
   /** Workloads (`NAMESPACE/NAME`) that are attached to a bridge. */
   bridged: readonly string[] = [];
   /** One sentence for each running workload that cannot use its identity. */
@@ -48,6 +47,7 @@ export class TaskNetworks implements Subsystem {
 
   constructor(deps: TaskNetworksDeps) {
     this.#deps = deps;
+    this.#task = new PeriodicTask({}, deps, () => this.poll());
   }
 
   prepare({ workloads }: Pick<Snapshot, "workloads">): void {
@@ -61,15 +61,13 @@ export class TaskNetworks implements Subsystem {
   }
 
   stop(): void {
-    this.#isStopped = true;
-    this.#timer?.cancel();
+    this.#task.stop();
   }
   readonly shrink = this.stop;
 
   /** Reads the networks and publishes changes. Also call it when the host's links change. */
   poll(): void {
-    if (this.#isStopped) return;
-    this.#timer?.cancel();
+    if (this.#task.isStopped) return;
     const owners = this.#workloads.flatMap((workload) => this.#ownerOf(workload) ?? []);
     const networks = owners.length === 0 ? [] : this.#deps.read(owners);
     const found = owners.flatMap(({ name }, i) => (networks[i] ? { name, ...networks[i] } : []));
@@ -85,8 +83,7 @@ export class TaskNetworks implements Subsystem {
     };
     if (JSON.stringify(names) !== JSON.stringify(this.names)) this.#deps.publish(names);
     this.names = names;
-    if (owners.length > 0)
-      this.#timer = this.#deps.timers.after(POLL_INTERVAL_MS, () => this.poll());
+    if (owners.length > 0) this.#task.schedule(POLL_INTERVAL_MS);
   }
 
   /** Counts this poll. Returns true if a workload may still get its address soon. */

@@ -1,5 +1,6 @@
 // Tests when an agent reports the problems of its tasks.
 import { expect, test } from "bun:test";
+import { SILENT_LOG } from "#agent/base/log.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { TaskProblems } from "./task-problems.ts";
 
@@ -8,6 +9,7 @@ test("only a task's lasting problem is reported, then repeated, and withdrawn wi
   const sent: unknown[] = [];
   let texts: string[] = [];
   const problems = new TaskProblems({
+    log: SILENT_LOG,
     timers,
     read: () => texts,
     send: (report) => sent.push(report.problems),

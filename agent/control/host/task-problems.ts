@@ -1,7 +1,8 @@
 // Tells the config server about tasks whose processes or ports the redirect cannot match. Only the
 // task's own host can see that. See ADR 144.
 import { REPORT_TEXT_CHARS_MAX, type TaskProblemsReport } from "#agent/api/session/host-report.ts";
-import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { TaskDeps } from "#agent/base/periodic-task.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 
@@ -9,8 +10,7 @@ const POLL_INTERVAL_MS = 1_000;
 /** A problem counts after this many polls, because every task lacks its cgroup briefly at its start and end. */
 const POLLS_MIN = 10;
 
-export interface TaskProblemsDeps {
-  readonly timers: Timers;
+export interface TaskProblemsDeps extends TaskDeps {
   /** The host's problems, each as `workload NAMESPACE/NAME: REASON`. */
   read(): readonly string[];
   /** Drops the report if there is no session. */
@@ -24,10 +24,15 @@ export class TaskProblems implements Subsystem {
   #polls = new Map<string, number>();
   #pollsSinceSent = 0;
   #sent = "[]";
-  #timer: Timer | undefined;
+  readonly #task: PeriodicTask;
 
   constructor(deps: TaskProblemsDeps) {
     this.#deps = deps;
+    this.#task = new PeriodicTask(
+      { everyMs: () => (this.#workloads.length === 0 ? undefined : POLL_INTERVAL_MS) },
+      deps,
+      () => this.#poll(),
+    );
   }
 
   /** Polls while the host has tasks. */
@@ -39,18 +44,13 @@ export class TaskProblems implements Subsystem {
     this.#workloads = workloads.flatMap(({ namespace, name, task }) =>
       task === undefined ? [] : `${namespace}/${name}`,
     );
-    this.#schedule();
+    if (!this.#task.isStopped) this.#task.start();
   }
 
   stop(): void {
-    this.#timer?.cancel();
+    this.#task.stop();
   }
   readonly shrink = this.stop;
-
-  #schedule(): void {
-    if (this.#workloads.length > 0)
-      this.#timer ??= this.#deps.timers.after(POLL_INTERVAL_MS, () => this.#poll());
-  }
 
   #poll(): void {
     const texts = this.#deps.read();
@@ -66,9 +66,8 @@ export class TaskProblems implements Subsystem {
     const isDue = problems.length > 0 && ++this.#pollsSinceSent >= POLLS_MIN;
     if (isDue || JSON.stringify(problems) !== this.#sent) {
       this.#deps.send({ type: "tasks", problems });
-      [this.#sent, this.#pollsSinceSent] = [JSON.stringify(problems), 0];
+      this.#sent = JSON.stringify(problems);
+      this.#pollsSinceSent = 0;
     }
-    this.#timer = undefined;
-    this.#schedule();
   }
 }

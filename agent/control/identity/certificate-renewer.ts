@@ -16,15 +16,10 @@ import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import type { CertificateRequest, CertificateResponse } from "#agent/api/session/session.ts";
 import { parseTrustUpdate, type Successor, type TrustUpdate } from "#agent/api/session/trust.ts";
 import { Backoff } from "#agent/base/backoff.ts";
-import {
-  BACKDATE_MS,
-  type Clock,
-  type Random,
-  type Timer,
-  type Timers,
-} from "#agent/base/clock.ts";
+import { BACKDATE_MS, type Clock, type Random, type Timers } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import type { RequestFailure, ServerClient } from "#agent/control/client/server-client.ts";
 import { endsAtRoot, type TrustBundle } from "#agent/pki/trust-bundle.ts";
@@ -111,7 +106,7 @@ export class CertificateRenewer {
   readonly #deps: IdentityDeps;
   readonly #own: string;
   readonly #wanted = new Map<string, Wanted>();
-  #timer: Timer | undefined;
+  readonly #task: PeriodicTask;
   /** Wall time minus monotonic time at the last poll. */
   #clockOffsetMs: number | undefined;
   #update: TrustUpdate | undefined;
@@ -124,6 +119,7 @@ export class CertificateRenewer {
     this.#config = config;
     this.#deps = deps;
     this.#own = hostIdentity(deps.trust.trustDomain, config.host);
+    this.#task = new PeriodicTask({}, deps, () => this.#poll());
   }
 
   get host(): string {
@@ -155,12 +151,13 @@ export class CertificateRenewer {
 
   start(): void {
     this.#isStarted = true;
+    this.#task.start();
     this.renewRevoked();
   }
 
   stop(): void {
     this.#isStarted = false;
-    this.#timer?.cancel();
+    this.#task.stop();
     this.#settle();
   }
 
@@ -343,7 +340,6 @@ export class CertificateRenewer {
   /** Requests the certificates that are due, and schedules the next check. */
   #poll(): void {
     if (!this.#isStarted || this.#isRequesting) return;
-    this.#timer?.cancel();
     this.#followClock();
     // Without a valid host certificate (after days powered off), the server renews only the host's
     // own identity. That certificate then authenticates the other requests.
@@ -358,12 +354,12 @@ export class CertificateRenewer {
         .catch((cause: unknown) => this.#postpone(due, messageOf(cause)))
         .finally(() => {
           this.#isRequesting = false;
-          this.#poll();
+          return this.#task.request();
         });
       return;
     }
     const nextMs = Math.min(...open.map(([, inMs]) => inMs));
-    this.#timer = this.#deps.timers.after(Math.min(POLL_INTERVAL_MS, nextMs), () => this.#poll());
+    this.#task.schedule(Math.min(POLL_INTERVAL_MS, nextMs));
   }
 
   async #renew(identities: readonly string[]): Promise<void> {

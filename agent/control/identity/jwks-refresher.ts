@@ -4,9 +4,12 @@
 
 import type { PublicKey } from "#agent/api/security/jwks.ts";
 import type { AgentWarning } from "#agent/api/session/admin.ts";
+import { Backoff } from "#agent/base/backoff.ts";
 import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
+import { messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
 import type { Result } from "#agent/base/result.ts";
+import { err } from "#agent/base/result.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { JwksUpdate } from "#agent/policy/jwt/jwks-cache.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
@@ -44,9 +47,10 @@ interface Source {
   keys: readonly PublicKey[] | undefined;
   failure: string | undefined;
   isFetching: boolean;
-  /** Consecutive fetches that brought nothing new. */
-  unchangedFetches: number;
-  fetchedAtMs: number;
+  /** Grows with each fetch that brings nothing new. */
+  readonly backoff: Backoff;
+  /** The earliest time at which a token can cause another fetch. */
+  notBeforeMs: number;
   timer: Timer | undefined;
 }
 
@@ -83,8 +87,8 @@ export class JwksRefresher implements Subsystem {
       keys: undefined,
       failure: undefined,
       isFetching: true,
-      unchangedFetches: 0,
-      fetchedAtMs: 0,
+      backoff: new Backoff({ baseMs: RETRY_MS_MIN, maxMs: RETRY_MS_MAX }),
+      notBeforeMs: 0,
       timer: undefined,
     };
     this.#sources.set(url, source);
@@ -104,8 +108,7 @@ export class JwksRefresher implements Subsystem {
       this.#deps.publish([{ url, keys: undefined }]); // from an outdated snapshot
     else if (source.isFetching)
       return; // the running fetch publishes to all threads
-    else if (this.#deps.clock.nowMs() < source.fetchedAtMs + backoffMsOf(source))
-      this.#deps.publish([keySetOf(source)]);
+    else if (this.#deps.clock.nowMs() < source.notBeforeMs) this.#deps.publish([keySetOf(source)]);
     else void this.#refresh(source);
   }
 
@@ -114,18 +117,21 @@ export class JwksRefresher implements Subsystem {
     const { url } = source;
     source.timer?.cancel();
     source.isFetching = true;
-    const found = await fetch(url, source.timeoutMs);
+    const found = await fetch(url, source.timeoutMs).catch((cause) => err(messageOf(cause)));
     source.isFetching = false;
-    source.fetchedAtMs = clock.nowMs();
     if (this.#sources.get(url) !== source) return;
     const isNew = found.ok && JSON.stringify(found.value) !== JSON.stringify(source.keys);
-    source.unchangedFetches = isNew ? 0 : source.unchangedFetches + 1;
+    const backoffMs = isNew ? RETRY_MS_MIN : source.backoff.nextMs();
+    source.notBeforeMs = clock.nowMs() + backoffMs;
     if (found.ok) {
       if (source.failure !== undefined)
         log.info("fetching the keys of a token issuer works again", { url });
       source.failure = undefined;
       source.keys = found.value;
-      if (isNew) this.#write();
+      if (isNew) {
+        source.backoff.reset();
+        this.#write();
+      }
     } else {
       if (source.failure === undefined)
         log.warn("cannot fetch the keys of a token issuer", {
@@ -136,7 +142,7 @@ export class JwksRefresher implements Subsystem {
       source.failure = found.error;
     }
     publish([keySetOf(source)]);
-    const againMs = found.ok ? REFRESH_MS * (0.9 + random.unit() / 10) : backoffMsOf(source);
+    const againMs = found.ok ? REFRESH_MS * (0.9 + random.unit() / 10) : backoffMs;
     source.timer = timers.after(againMs, () => void this.#refresh(source));
   }
 
@@ -173,9 +179,6 @@ export class JwksRefresher implements Subsystem {
     this.#sources.clear();
   }
 }
-
-const backoffMsOf = ({ unchangedFetches }: Source): number =>
-  Math.min(RETRY_MS_MAX, RETRY_MS_MIN * 2 ** Math.max(0, unchangedFetches - 1));
 
 const keySetOf = ({ url, keys }: Source): JwksUpdate => ({ url, keys });
 

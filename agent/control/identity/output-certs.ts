@@ -6,10 +6,10 @@ import { accountOf } from "#agent/api/schema/spiffe.ts";
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import type { Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { ThreadKeys } from "#agent/control/supervisor/thread-messages.ts";
 import { writeDurably } from "#agent/io/atomic-file.ts";
 import { rootOf } from "#agent/io/trust-anchor.ts";
-import { RetriedTask } from "./retried-task.ts";
 
 interface Wanted {
   /** `NAMESPACE/ACCOUNT` */
@@ -22,7 +22,7 @@ const MODE = 0o640;
 
 export class OutputCerts {
   readonly #wanted: Wanted;
-  readonly #task: RetriedTask;
+  readonly #task: PeriodicTask<AgentWarning>;
   #keys: ThreadKeys | undefined;
 
   constructor(wanted: Wanted, deps: { timers: Timers; log: Log }) {
@@ -32,12 +32,12 @@ export class OutputCerts {
       message: `cannot write the certificate of ${wanted.account} to ${wanted.directory}`,
       hint: "see /usr/share/doc/ironmesh/docs/tasks/metrics.md#scraping-by-mtls",
     };
-    this.#task = new RetriedTask(warning, () => this.#write(), deps);
+    this.#task = new PeriodicTask({ warning }, deps, () => this.#write());
   }
 
   useKeys(keys: ThreadKeys): void {
     this.#keys = keys;
-    this.#task.request();
+    void this.#task.start().request();
   }
 
   async #write(): Promise<void> {

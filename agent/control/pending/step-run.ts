@@ -11,6 +11,7 @@ import {
 } from "#agent/api/session/adoption.ts";
 import type { PendingUnit, StageReport } from "#agent/api/staging/stage-report.ts";
 import type { Clock, Timers } from "#agent/base/clock.ts";
+import { sleep } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import type { ServerClient } from "#agent/control/client/server-client.ts";
 import type { IssuedIdentity } from "#agent/control/identity/identity-files.ts";
@@ -69,7 +70,7 @@ export class StepRun<Step extends PendingUnit = PendingStep> {
 
   /** Rejects with StepOver if the step has ended meanwhile. */
   readonly pause = async (ms = PAUSE_MS): Promise<void> => {
-    await new Promise<void>((resolve) => this.#deps.timers.after(ms, resolve));
+    await sleep(this.#deps.timers, ms);
     if (this.isOver) throw new StepOver();
   };
 

@@ -7,6 +7,7 @@
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import { Backoff } from "#agent/base/backoff.ts";
 import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
+import { within } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err } from "#agent/base/result.ts";
@@ -71,11 +72,8 @@ export class PluginModules implements Subsystem {
     this.#wanted = keysOf(pluginsOf(snapshot));
     const added = [...this.#wanted].filter((key) => !this.#entries.has(key));
     if (added.length === 0) return;
-    const timeout = Promise.withResolvers<void>();
-    const timer = this.#deps.timers.after(MODULE_WAIT_MS, timeout.resolve);
     const loads = added.map((key) => new Promise<void>((done) => this.#start(key, done)));
-    await Promise.race([Promise.all(loads), timeout.promise]);
-    timer.cancel();
+    await within(this.#deps.timers, MODULE_WAIT_MS, Promise.all(loads));
   }
 
   #start(key: string, endWait: () => void): void {

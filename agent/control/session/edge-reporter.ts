@@ -5,43 +5,38 @@ import {
   EDGES_FORMAT,
   type EdgeReport,
 } from "#agent/api/session/edges.ts";
-import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { TaskDeps } from "#agent/base/periodic-task.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { EdgeSummary } from "#agent/observe/metrics/edges.ts";
 import type { TableView } from "#agent/observe/metrics/prometheus.ts";
 
-export interface EdgeReporterDeps {
+export interface EdgeReporterDeps extends TaskDeps {
   /** The tables of all data threads, including dead ones. */
   series(): readonly TableView[];
   /** Returns false if no server is connected. */
   report(report: EdgeReport): boolean;
   readonly clock: Clock;
-  readonly timers: Timers;
 }
 
 export class EdgeReporter {
   readonly #deps: EdgeReporterDeps;
   readonly #summary = new EdgeSummary();
-  #timer: Timer | undefined;
+  readonly #task: PeriodicTask;
   #sampledAtMs = 0;
 
   constructor(deps: EdgeReporterDeps) {
     this.#deps = deps;
+    this.#task = new PeriodicTask({ everyMs: EDGE_REPORT_INTERVAL_MS }, deps, () => this.#report());
   }
 
   start(): void {
     this.#sampledAtMs = this.#deps.clock.nowMs();
-    this.#wait();
+    this.#task.start();
   }
 
   stop(): void {
-    this.#timer?.cancel();
-  }
-
-  #wait(): void {
-    this.#timer = this.#deps.timers.after(EDGE_REPORT_INTERVAL_MS, () => {
-      this.#report();
-      this.#wait();
-    });
+    this.#task.stop();
   }
 
   #report(): void {

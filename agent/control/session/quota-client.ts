@@ -2,6 +2,7 @@
 // It keeps running in an old process and during the drain, because both still serve requests.
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import type { Clock, Random, Timers } from "#agent/base/clock.ts";
+import { sleep } from "#agent/base/clock.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { ThreadHandle } from "#agent/control/supervisor/thread-messages.ts";
 import { sha256Hex } from "#agent/pki/sha256.ts";
@@ -70,8 +71,7 @@ export class QuotaClient implements Subsystem {
     if (this.#hasLimits) return;
     this.apply(snapshot);
     const { link } = this.#tokens;
-    while (link.isDown && link.outageMs < outageMaxMs)
-      await new Promise<void>((resolve) => this.#timers.after(CONNECTED_POLL_MS, resolve));
+    while (link.isDown && link.outageMs < outageMaxMs) await sleep(this.#timers, CONNECTED_POLL_MS);
   }
 
   /** Resolves when the leader has the leased tokens back, or after RETURN_WAIT_MS. */
@@ -82,7 +82,7 @@ export class QuotaClient implements Subsystem {
       this.#tokens.isPending && waitedMs < RETURN_WAIT_MS;
       waitedMs += CONNECTED_POLL_MS
     )
-      await new Promise<void>((resolve) => this.#timers.after(CONNECTED_POLL_MS, resolve));
+      await sleep(this.#timers, CONNECTED_POLL_MS);
   }
 
   handOver(): void {

@@ -1,6 +1,7 @@
 // Tests when an agent reports rollout counters to the server.
 import { expect, test } from "bun:test";
 import type { RolloutReport } from "#agent/api/ironmesh/rollout-status.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
 import { SharedSlots } from "#agent/base/slots.ts";
 import { latencyIndex } from "#agent/policy/canary-analysis.ts";
 import { COUNTER, ROLLOUT_COUNTERS } from "#agent/policy/rollout-counters.ts";
@@ -16,6 +17,7 @@ test("changed counters are reported once a second, a stop at once, and all again
   const reports: RolloutReport[] = [];
   let isReachable = true;
   const reporter = new RolloutReporter({
+    log: SILENT_LOG,
     slots,
     timers: clock,
     snapshot: () => ({ rollouts: [rollout] }) as unknown as Snapshot,
@@ -54,6 +56,7 @@ test("an agent without rollouts does not wake up for them", () => {
   let polls = 0;
   let rollouts: Snapshot["rollouts"] = [];
   const reporter = new RolloutReporter({
+    log: SILENT_LOG,
     slots: new SharedSlots(new ArrayBuffer(4 * ROLLOUT_COUNTERS)),
     timers: clock,
     snapshot: () => {

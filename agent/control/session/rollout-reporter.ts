@@ -1,7 +1,8 @@
 // Reports this host's rollout counters to the config server: soon after a change, and periodically
 // because the server may have been replaced.
 import { ROLLOUTS_PER_REPORT_MAX, type RolloutReport } from "#agent/api/ironmesh/rollout-status.ts";
-import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { TaskDeps } from "#agent/base/periodic-task.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { Slots } from "#agent/base/slots.ts";
 import { countsOf } from "#agent/policy/rollout-counters.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
@@ -14,37 +15,36 @@ const REPORT_EVERY = 4;
 /** In polls. Everything is reported again at this interval, even if unchanged. */
 const REPEAT_EVERY = 40;
 
-interface RolloutReporterDeps {
+interface RolloutReporterDeps extends TaskDeps {
   readonly slots: Slots;
   snapshot(): Snapshot | undefined;
   /** Returns false if no server is connected. */
   report(report: RolloutReport): boolean;
-  readonly timers: Timers;
 }
 
 export class RolloutReporter {
   readonly #deps: RolloutReporterDeps;
-  #timer: Timer | undefined;
+  readonly #task: PeriodicTask;
   #reported = "";
   #stopped = "";
   #polls = 0;
 
   constructor(deps: RolloutReporterDeps) {
     this.#deps = deps;
+    this.#task = new PeriodicTask(
+      { everyMs: () => (this.#rollouts.length === 0 ? undefined : POLL_INTERVAL_MS) },
+      deps,
+      () => this.#poll(),
+    );
   }
 
   /** Also call it for each new version, because polling stops while there are no rollouts. */
   start(): void {
-    this.#timer?.cancel();
-    if (this.#rollouts.length === 0) return;
-    this.#timer = this.#deps.timers.after(POLL_INTERVAL_MS, () => {
-      this.#poll();
-      this.start();
-    });
+    this.#task.start();
   }
 
   stop(): void {
-    this.#timer?.cancel();
+    this.#task.stop();
   }
 
   get #rollouts(): NonNullable<Snapshot["rollouts"]> {

@@ -323,8 +323,8 @@ export class ServerSession {
       // A long-lived connection resets the backoff, even if no version arrived.
       if (this.#deps.clock.nowMs() - this.#status.sinceMs > RECONNECT_MAX_MS)
         this.#choice.succeeded();
-      attempt.connection?.ping();
       this.#keepAlive(attempt);
+      attempt.connection?.ping();
     };
     this.#timer = this.#deps.timers.after(afterMs - slackMs, ping, slackMs);
   }

@@ -3,8 +3,9 @@
 // agent/thread/worker.ts.
 
 import type { CallRecord } from "#agent/api/telemetry/recorded-calls.ts";
-import { SLACK_MS, type Timer } from "#agent/base/clock.ts";
+import { SLACK_MS } from "#agent/base/clock.ts";
 import type { LinkHolder } from "#agent/base/net/relay-state.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { releaseThreadSlots } from "#agent/base/slots.ts";
 import type { FileContent } from "#agent/io/state-files.ts";
 import type { HeartbeatPlan } from "#agent/membership/heartbeats.ts";
@@ -78,8 +79,9 @@ export class DataThreads {
   readonly #decisions: DecisionSearch;
   readonly #records: ThreadRecords;
   #whenDrained: (() => void) | undefined;
-  #pollTimer: Timer | undefined;
+  readonly #polls: PeriodicTask;
   #autoscaler: ThreadAutoscaler | undefined;
+  #pause = { fromMs: 0, everyMs: 0 };
   #isShrinking = false;
   #threadsMax = 0;
   #nextSerial = 0;
@@ -91,6 +93,7 @@ export class DataThreads {
     this.blackHoles = new BlackHoleReport(deps);
     this.#decisions = new DecisionSearch(deps.timers);
     this.#records = new ThreadRecords(deps);
+    this.#polls = new PeriodicTask({}, deps, () => this.#poll());
   }
 
   /** Without `autoscaling`, the number of threads is fixed. */
@@ -125,19 +128,20 @@ export class DataThreads {
   }
 
   #schedulePoll(): void {
-    const { clock, timers } = this.#deps;
     const everyMs = this.#autoscaler?.isBusy === true ? POLL_INTERVAL_MS : 2 * POLL_INTERVAL_MS;
-    const fromMs = clock.nowMs();
-    const poll = (): void => {
-      // If the whole process was frozen, the timer fires late. That time does not count as a stall.
-      const intervals = Math.min(clock.nowMs() - fromMs, everyMs) / POLL_INTERVAL_MS;
-      for (const thread of this.#threads)
-        if (thread.stallDetector.hasStalled(intervals, () => activityOf(thread)))
-          this.#endStalled(thread);
-      this.#autoscaler?.poll();
-      this.#schedulePoll();
-    };
-    this.#pollTimer = timers.after(everyMs - SLACK_MS, poll, SLACK_MS);
+    this.#pause = { fromMs: this.#deps.clock.nowMs(), everyMs };
+    this.#polls.schedule(everyMs, SLACK_MS);
+  }
+
+  #poll(): void {
+    const { fromMs, everyMs } = this.#pause;
+    // If the whole process was frozen, the timer fires late. That time does not count as a stall.
+    const intervals = Math.min(this.#deps.clock.nowMs() - fromMs, everyMs) / POLL_INTERVAL_MS;
+    for (const thread of this.#threads)
+      if (thread.stallDetector.hasStalled(intervals, () => activityOf(thread)))
+        this.#endStalled(thread);
+    this.#autoscaler?.poll();
+    this.#schedulePoll();
   }
 
   #endStalled(thread: Thread): void {
@@ -588,7 +592,7 @@ export class DataThreads {
    * terminates it.
    */
   async stop(): Promise<void> {
-    this.#pollTimer?.cancel();
+    this.#polls.stop();
     const threads = this.#threads.splice(0);
     const ended = threads.map(
       (thread) =>
@@ -606,7 +610,7 @@ export class DataThreads {
 
   /** Terminates the threads at once. No socket is shut down, because other processes may share it. */
   abort(): void {
-    this.#pollTimer?.cancel();
+    this.#polls.stop();
     for (const { handle } of this.#threads.splice(0)) handle.stop();
   }
 

@@ -19,6 +19,7 @@ import {
   type UpgradeReport,
 } from "#agent/api/session/upgrades.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import { sleep } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import type { Builds } from "#agent/os/process/builds.ts";
@@ -247,7 +248,7 @@ export class BuildSwitch {
         this.#abandoned.resolve();
         return;
       }
-      await new Promise<void>((resolve) => timers.after(SUPERVISE_EVERY_MS, resolve));
+      await sleep(timers, SUPERVISE_EVERY_MS);
     }
   }
 

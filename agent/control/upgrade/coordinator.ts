@@ -3,6 +3,7 @@
 
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import type { AgentStatus } from "#agent/api/session/admin.ts";
+import { sleep } from "#agent/base/clock.ts";
 import { err } from "#agent/base/result.ts";
 import type { SharedSlots } from "#agent/base/slots.ts";
 import type { GossipPool } from "#agent/control/gossip/gossip-pool.ts";
@@ -90,7 +91,7 @@ export class UpgradeCoordinator implements Subsystem {
           subsystems.shrink();
           offerToOomKiller();
         },
-        wait: (ms) => new Promise((resolve) => timers.after(ms, resolve)),
+        wait: (ms) => sleep(timers, ms),
         log,
       },
     );

@@ -3,8 +3,9 @@
 // It kills one that stops responding, and stops the oldest if there are too many. The other side is
 // replaced-process.ts.
 import type { OldProcessStatus } from "#agent/api/session/admin.ts";
-import { SLACK_MS, type Timer, type Timers } from "#agent/base/clock.ts";
+import { SLACK_MS, type Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { Sources } from "#agent/control/config/snapshot-store.ts";
 import type { ThreadKeys } from "#agent/control/supervisor/thread-messages.ts";
 import type { AccessLogMode } from "#agent/observe/logs/access-log.ts";
@@ -70,11 +71,16 @@ export class OldProcesses {
   readonly #deps: OldProcessesDeps;
   readonly #all = new Set<Old>();
   #table: GrownTable | undefined;
-  #pollTimer: Timer | undefined;
+  readonly #task: PeriodicTask;
 
   constructor({ processesMax }: { readonly processesMax: number }, deps: OldProcessesDeps) {
     this.#processesMax = processesMax;
     this.#deps = deps;
+    this.#task = new PeriodicTask(
+      { everyMs: () => (this.#all.size === 0 ? undefined : REPORT_EVERY_MS), slackMs: SLACK_MS },
+      deps,
+      () => this.#poll(),
+    );
   }
 
   /** Oldest first. */
@@ -110,7 +116,7 @@ export class OldProcesses {
       this.#all.add(old);
     }
     this.publish();
-    this.#schedulePoll();
+    this.#task.start();
   }
 
   /**
@@ -118,7 +124,7 @@ export class OldProcesses {
    * this process.
    */
   detach(reason: "replaced" | "stop"): void {
-    this.#pollTimer?.cancel();
+    this.#task.stop();
     for (const { channel, release } of this.#all) {
       channel.send({ type: reason });
       void channel.close();
@@ -201,15 +207,10 @@ export class OldProcesses {
       });
   }
 
-  #schedulePoll(): void {
-    if (this.#all.size === 0) return;
-    const poll = (): void => {
-      for (const old of this.#all) this.#checkLiveness(old);
-      this.#endSurplus();
-      this.publish();
-      this.#schedulePoll();
-    };
-    this.#pollTimer = this.#deps.timers.after(REPORT_EVERY_MS - SLACK_MS, poll, SLACK_MS);
+  #poll(): void {
+    for (const old of this.#all) this.#checkLiveness(old);
+    this.#endSurplus();
+    this.publish();
   }
 
   /**

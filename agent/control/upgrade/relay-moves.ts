@@ -9,6 +9,7 @@ import {
   type MovedRelay,
   withoutBytes,
 } from "#agent/base/net/relay-state.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { Slots } from "#agent/base/slots.ts";
 import type {
   HandoverFromThread,
@@ -68,7 +69,7 @@ export class RelayMoves {
   #lazyFdPassing: FdPassing | undefined;
   #inbox: number | undefined;
   #outbox: ReturnType<FdPassing["openMailbox"]>;
-  #poll: Timer | undefined;
+  readonly #poll: PeriodicTask;
   #receivedAtMs = 0;
   #nextThread = 0;
   #hasServed = false;
@@ -79,6 +80,7 @@ export class RelayMoves {
     deps: RelayMovesDeps,
   ) {
     this.#deps = deps;
+    this.#poll = new PeriodicTask({}, deps, () => this.#pollInbox());
     this.#parked = new ParkedRelays(
       { relaysMax },
       {
@@ -194,8 +196,8 @@ export class RelayMoves {
   #pollInbox(): void {
     this.#readInbox();
     if (this.#inbox === undefined) return;
-    const [afterMs, slackMs] = this.#isInboxQuiet ? [POLL_QUIET_MS, SLACK_MS] : [POLL_MS, 0];
-    this.#poll = this.#deps.timers.after(afterMs, () => this.#pollInbox(), slackMs);
+    if (this.#isInboxQuiet) this.#poll.schedule(POLL_QUIET_MS + SLACK_MS, SLACK_MS);
+    else this.#poll.schedule(POLL_MS);
   }
 
   get #isInboxQuiet(): boolean {
@@ -219,7 +221,7 @@ export class RelayMoves {
   }
 
   #closeInbox(): void {
-    this.#poll?.cancel();
+    this.#poll.stop();
     if (this.#inbox !== undefined) this.#fdPassing.refuseMore(this.#inbox);
     this.#readInbox(Number.POSITIVE_INFINITY);
   }

@@ -5,8 +5,9 @@
 //   unattended --an agent connects--> following --that agent is replaced--> unattended --15 minutes--> cuts its connections
 //                                         \--that agent dies, or a version does not compile--> cuts its connections
 import type { ConfigUnit } from "#agent/api/session/session.ts";
-import { type Clock, SLACK_MS, type Timer, type Timers } from "#agent/base/clock.ts";
+import { type Clock, SLACK_MS, sleep, type Timer, type Timers, within } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { Result } from "#agent/base/result.ts";
 import type { Sources } from "#agent/control/config/snapshot-store.ts";
 import type { ThreadKeys } from "#agent/control/supervisor/thread-messages.ts";
@@ -64,13 +65,16 @@ export class ReplacedProcess {
   #agent: LineChannel<FromOldProcess> | undefined;
   #replacedMs: number | undefined;
   #unattended: Timer | undefined;
-  #reporting: Timer | undefined;
+  readonly #reports: PeriodicTask;
   /** The count at the previous report, or `settled` once two reports agreed. */
   #connections: number | "settled" = -1;
 
   constructor(config: ReplacedProcessConfig, deps: ReplacedProcessDeps) {
     this.#config = config;
     this.#deps = deps;
+    this.#reports = new PeriodicTask({ everyMs: REPORT_EVERY_MS, slackMs: SLACK_MS }, deps, () =>
+      this.#poll(),
+    );
   }
 
   /** Resolves when the serving agent announces that the service is stopping. */
@@ -102,19 +106,19 @@ export class ReplacedProcess {
     this.#begun.resolve();
     if (this.#agent === undefined) this.#awaitAgent();
     this.#report();
-    this.#reportSoon();
+    this.#reports.start();
   }
 
   /** Resolves when the last report is sent. */
   async close(): Promise<void> {
     this.#report(true);
     this.#unattended?.cancel();
-    this.#reporting?.cancel();
+    this.#reports.stop();
     this.#listener?.close();
     const closed = this.#agent?.close();
     this.#listener = undefined;
     this.#agent = undefined;
-    if (closed !== undefined) await Promise.race([closed, this.#wait(FLUSH_MS)]);
+    if (closed !== undefined) await within(this.#deps.timers, FLUSH_MS, closed);
   }
 
   #accept(channel: LineChannel<FromOldProcess>): LineEvents<ToOldProcess> {
@@ -168,7 +172,7 @@ export class ReplacedProcess {
     // The dead agent is a descendant of this process, so systemd misses its exit while this one
     // lives. The restart would kill this process anyway.
     this.#cut("the serving agent died", "systemd restarts the service");
-    void this.#wait(FLUSH_MS).then(this.#abandoned.resolve);
+    void sleep(this.#deps.timers, FLUSH_MS).then(this.#abandoned.resolve);
   }
 
   #awaitAgent(): void {
@@ -185,17 +189,13 @@ export class ReplacedProcess {
     cut();
   }
 
-  #reportSoon(): void {
-    const report = (): void => {
-      const { connections } = this.#deps.usage;
-      // Report usage only once the count is stable. A relay in transit would count twice for a
-      // second, and the successor could reject it.
-      if (this.#connections !== "settled")
-        this.#connections = this.#connections === connections ? "settled" : connections;
-      this.#report();
-      this.#reportSoon();
-    };
-    this.#reporting = this.#deps.timers.after(REPORT_EVERY_MS - SLACK_MS, report, SLACK_MS);
+  #poll(): void {
+    const { connections } = this.#deps.usage;
+    // Report usage only once the count is stable. A relay in transit would count twice for a
+    // second, and the successor could reject it.
+    if (this.#connections !== "settled")
+      this.#connections = this.#connections === connections ? "settled" : connections;
+    this.#report();
   }
 
   #report(isLast = false): void {
@@ -209,10 +209,6 @@ export class ReplacedProcess {
       limitUsage: this.#connections === "settled" ? usage.read() : undefined,
       series: this.#growth.take(series()),
     });
-  }
-
-  #wait(ms: number): Promise<void> {
-    return new Promise((resolve) => this.#deps.timers.after(ms, resolve));
   }
 }
 

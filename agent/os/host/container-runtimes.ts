@@ -4,6 +4,7 @@
 // with its connection and needs no further parsing.
 import { existsSync, readFileSync } from "node:fs";
 import { connect, type Socket } from "node:net";
+import { Backoff } from "#agent/base/backoff.ts";
 import { parseExternalJson } from "#agent/base/format/external-json.ts";
 import { isCgroupPath } from "#agent/base/net/cgroup-path.ts";
 import { type ContainersLine, isContainerName } from "#agent/base/net/containers-line.ts";
@@ -103,7 +104,7 @@ class Runtime {
   /** The runtime is running. Its containers are reported as soon as they are known. */
   isLive = false;
   #isInspectingAll = false;
-  #retryMs = RETRY_MS;
+  readonly #backoff = new Backoff({ baseMs: RETRY_MS, maxMs: RETRY_MAX_MS });
   readonly #onChange: () => void;
   /**
    * The latest inspect request for each container. A later event for the container invalidates the
@@ -145,8 +146,7 @@ class Runtime {
         this.containers.clear();
         this.#pending.clear();
         this.#onChange();
-        again(this.#retryMs);
-        this.#retryMs = Math.min(2 * this.#retryMs, RETRY_MAX_MS);
+        again(this.#backoff.nextMs());
         resolve();
       });
     });
@@ -157,7 +157,7 @@ class Runtime {
       Id: string;
     }[];
     const ids = listed.map(({ Id }) => Id);
-    this.#retryMs = RETRY_MS;
+    this.#backoff.reset();
     this.#isInspectingAll = true;
     for (let i = 0; i < ids.length; i += INSPECTS_MAX)
       await Promise.all(ids.slice(i, i + INSPECTS_MAX).map((id) => this.#inspect(id)));

@@ -4,6 +4,7 @@
 // The delay must not starve the peers. They would go to sleep and need a wake-up for each message,
 // which lowers throughput. So the thread compares arrival rates with and without the delay when it
 // starts, and then every few seconds.
+import { Backoff } from "#agent/base/backoff.ts";
 
 /** Arrivals per second at which the delay starts. It stays on down to half that rate. */
 const FROM = 10_000;
@@ -49,7 +50,7 @@ export class PollDelay {
   #comparison: { ms: number; arrivals: number } | undefined;
   #trustedUntil = 0;
   #pausedUntil = 0;
-  #pauseMs = PAUSE_MS;
+  readonly #backoff = new Backoff({ baseMs: PAUSE_MS, maxMs: PAUSE_MS_MAX });
 
   /** Call at the end of each window. */
   evaluate(nowMs: number, counts: WindowCounts): void {
@@ -81,9 +82,9 @@ export class PollDelay {
     if (comparison.ms < COMPARISON_MS) return false;
     this.#comparison = undefined;
     const isHarm = comparison.arrivals < this.#baselineRate * comparison.ms * THROUGHPUT_RATIO_MIN;
-    if (isHarm) this.#pausedUntil = nowMs + this.#pauseMs;
+    if (isHarm) this.#pausedUntil = nowMs + this.#backoff.nextMs();
     else this.#trustedUntil = nowMs + TRUSTED_MS;
-    this.#pauseMs = isHarm ? Math.min(this.#pauseMs * 2, PAUSE_MS_MAX) : PAUSE_MS;
+    if (!isHarm) this.#backoff.reset();
     return isHarm;
   }
 }

@@ -10,6 +10,7 @@
 // the core never sleeps, the thread waits some milliseconds for that task's slice to end. The
 // kernel counts this wait, and SCHED_BATCH is turned off when it grows.
 
+import { Backoff } from "#agent/base/backoff.ts";
 import { PollDelay } from "./poll-delay.ts";
 
 const WINDOW_MS = 25;
@@ -59,7 +60,7 @@ export class WakeupCoalescer {
   #windowFrom = 0;
   #batchingFrom = 0;
   #pausedUntil = 0;
-  #pauseMs = PAUSE_MS;
+  readonly #backoff = new Backoff({ baseMs: PAUSE_MS, maxMs: PAUSE_MS_MAX });
 
   constructor(scheduling: ThreadScheduling) {
     this.#scheduling = scheduling;
@@ -111,7 +112,7 @@ export class WakeupCoalescer {
     const waits = this.#scheduling.waits() ?? before;
     const isHarm = waits.ms - before.ms > WAIT_MS_MAX * Math.max(1, waits.times - before.times);
     if (isHarm) this.#pause(nowMs);
-    else if (nowMs - this.#batchingFrom >= PROVEN_MS) this.#pauseMs = PAUSE_MS;
+    else if (nowMs - this.#batchingFrom >= PROVEN_MS) this.#backoff.reset();
     this.#waits = waits;
     if (!isHarm && perSecond >= BATCH_UNTIL) return;
     this.#scheduling.setBatch(false);
@@ -119,7 +120,6 @@ export class WakeupCoalescer {
   }
 
   #pause(nowMs: number): void {
-    this.#pausedUntil = nowMs + this.#pauseMs;
-    this.#pauseMs = Math.min(this.#pauseMs * 2, PAUSE_MS_MAX);
+    this.#pausedUntil = nowMs + this.#backoff.nextMs();
   }
 }

@@ -1,5 +1,6 @@
 // Tests when garbage is collected and memory is returned to the kernel.
 import { describe, expect, test } from "bun:test";
+import { SILENT_LOG } from "#agent/base/log.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import {
   collectGarbage,
@@ -16,6 +17,7 @@ function world() {
   const done: string[] = [];
   let filesKib = 0;
   const trimmer = new MemoryTrimmer({
+    log: SILENT_LOG,
     timers,
     shrinkHeap: () => done.push("shrink"),
     collectGarbage: () => done.push("collect"),

@@ -1,7 +1,9 @@
 // Decides when to release memory, by collecting garbage and dropping clean pages of the executable
 // (file-pages.ts). Nothing here changes the process's results.
 import { writeFileSync } from "node:fs";
-import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { Timer } from "#agent/base/clock.ts";
+import type { TaskDeps } from "#agent/base/periodic-task.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { isBun } from "./runtime.ts";
 
 /** Collects this thread's heap now. */
@@ -111,7 +113,7 @@ const GROWTH_CHECK_MS = 2_000;
 const GROWTH_BYTES_MAX = 48 << 20;
 
 /** Collects whenever the process has grown by 48 MiB, or by a quarter if that is more. A burst leaves garbage that an idle runtime would keep. */
-export function collectOnGrowth(timers: Timers): Timer {
+export function collectOnGrowth(deps: TaskDeps): PeriodicTask {
   let lowBytes = process.memoryUsage.rss();
   const check = (): void => {
     const bytes = process.memoryUsage.rss();
@@ -119,10 +121,8 @@ export function collectOnGrowth(timers: Timers): Timer {
     if (hasGrown) collectGarbage();
     // The allocator returns freed pages later, so the following checks find the new low.
     lowBytes = hasGrown ? bytes : Math.min(lowBytes, bytes);
-    timer = timers.after(GROWTH_CHECK_MS, check);
   };
-  let timer = timers.after(GROWTH_CHECK_MS, check);
-  return { cancel: () => timer.cancel() };
+  return new PeriodicTask({ everyMs: GROWTH_CHECK_MS }, deps, check).start();
 }
 
 /**
@@ -153,8 +153,7 @@ const VERSIONS_TRIM_GAP_MS = 120_000;
 const FILE_PAGES_MARGIN_KIB = 4 * 1024;
 const CHECK_EVERY_MS = 10_000;
 
-export interface MemoryTrimmerDeps {
-  readonly timers: Timers;
+export interface MemoryTrimmerDeps extends TaskDeps {
   shrinkHeap(): void;
   /** Also makes the allocator return the large free blocks that it keeps. shrinkHeap() does not. */
   collectGarbage(): void;
@@ -169,7 +168,7 @@ export interface MemoryTrimmerDeps {
 export class MemoryTrimmer {
   readonly #deps: MemoryTrimmerDeps;
   #due: Timer | undefined;
-  #checkTimer: Timer | undefined;
+  readonly #task: PeriodicTask;
   /** The working set. Undefined until the first check after a drop. */
   #neededKib: number | undefined;
   /**
@@ -184,6 +183,7 @@ export class MemoryTrimmer {
 
   constructor(deps: MemoryTrimmerDeps) {
     this.#deps = deps;
+    this.#task = new PeriodicTask({ everyMs: CHECK_EVERY_MS }, deps, () => this.#check());
   }
 
   /**
@@ -198,7 +198,7 @@ export class MemoryTrimmer {
       this.#dropsAgain = true;
       this.#beginGap();
     });
-    if (this.#checkTimer === undefined) this.#scheduleCheck();
+    if (!this.#task.isStopped) this.#task.start();
   }
 
   /**
@@ -225,19 +225,16 @@ export class MemoryTrimmer {
     });
   }
 
-  #scheduleCheck(): void {
-    this.#checkTimer = this.#deps.timers.after(CHECK_EVERY_MS, () => {
-      const kib = this.#deps.filePagesKib();
-      if (this.#dropsAgain) {
-        this.#dropsAgain = false;
-        this.#deps.collectGarbage();
-        this.#drop();
-        if (this.#repeats) this.soon();
-        this.#repeats = false;
-      } else if (this.#neededKib === undefined) this.#neededKib = kib;
-      else if (kib > this.#neededKib + FILE_PAGES_MARGIN_KIB) this.#drop();
-      this.#scheduleCheck();
-    });
+  #check(): void {
+    const kib = this.#deps.filePagesKib();
+    if (this.#dropsAgain) {
+      this.#dropsAgain = false;
+      this.#deps.collectGarbage();
+      this.#drop();
+      if (this.#repeats) this.soon();
+      this.#repeats = false;
+    } else if (this.#neededKib === undefined) this.#neededKib = kib;
+    else if (kib > this.#neededKib + FILE_PAGES_MARGIN_KIB) this.#drop();
   }
 
   #drop(): void {
@@ -247,7 +244,7 @@ export class MemoryTrimmer {
 
   stop(): void {
     this.#due?.cancel();
-    this.#checkTimer?.cancel();
+    this.#task.stop();
     this.#gap?.cancel();
   }
 }

@@ -1,5 +1,6 @@
 // Turns a module's bytes into code that the sandbox can run, without stalling the calling thread.
 import type { Timers } from "#agent/base/clock.ts";
+import { sleep } from "#agent/base/clock.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { MIB } from "#agent/plugin/limits.ts";
 import { UnsupportedModule } from "./binary.ts";
@@ -26,8 +27,7 @@ export async function prepareModule(
     await WebAssembly.compile(bytes as Uint8Array<ArrayBuffer>);
     const steps = instrument(bytes);
     let step = steps.next();
-    for (; !step.done; step = steps.next())
-      await new Promise<void>((resolve) => timers.after(0, resolve));
+    for (; !step.done; step = steps.next()) await sleep(timers, 0);
     const module = await WebAssembly.compile(step.value.bytes);
     return ok({ module, initialBytes: step.value.initialBytes });
   } catch (error) {

@@ -2,6 +2,7 @@
 // response is still in transit. A reset discards the kernel's send queue, so it waits until the
 // client's host has acknowledged the earlier response. No FIN is sent meanwhile, because the broken
 // response must not look complete (ADR 23).
+import { Backoff } from "#agent/base/backoff.ts";
 import type { CloseReason, Stream } from "#agent/base/net/net.ts";
 import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
 import { OUTAGE_MAX_MS } from "./config.ts";
@@ -21,7 +22,7 @@ export class LateReset extends ErrorBoundary implements OpenConnection, Due {
   readonly #brokenBytes: number;
   readonly #deadline: Deadline;
   readonly #untilMs: number;
-  #pauseMs = PAUSE_MIN_MS;
+  readonly #backoff = new Backoff({ baseMs: PAUSE_MIN_MS, maxMs: PAUSE_MAX_MS });
 
   /**
    * Takes over the stream of `predecessor` and its entry among the open connections. The stream
@@ -39,7 +40,7 @@ export class LateReset extends ErrorBoundary implements OpenConnection, Due {
     this.#brokenBytes = brokenBytes;
     this.#untilMs = context.nowMs() + RESET_DELAY_MAX_MS;
     this.#deadline = new Deadline(context.deps.wheel, this);
-    this.#deadline.set(context.nowMs() + this.#pauseMs);
+    this.#deadline.set(context.nowMs() + this.#backoff.nextMs());
     context.markActive(predecessor);
     context.open.replace(predecessor, this);
     stream.handler = this;
@@ -50,8 +51,7 @@ export class LateReset extends ErrorBoundary implements OpenConnection, Due {
     this.runProtected(() => {
       const nowMs = this.context.nowMs();
       if (nowMs < this.#untilMs && this.#stream.hasUndelivered?.(this.#brokenBytes) === true) {
-        this.#pauseMs = Math.min(2 * this.#pauseMs, PAUSE_MAX_MS);
-        this.#deadline.set(Math.min(nowMs + this.#pauseMs, this.#untilMs));
+        this.#deadline.set(Math.min(nowMs + this.#backoff.nextMs(), this.#untilMs));
       } else this.cut();
     });
   }

@@ -1,10 +1,10 @@
 // Lets Vault sign the server's intermediate, and renews it at half of its lifetime (ADR 128). It only
 // writes the CA's files, which Issuer.renew() adopts. No certificate therefore waits for Vault.
 import { X509Certificate } from "node:crypto";
-import { BACKDATE_MS, type Clock, type Timer, type Timers } from "#agent/base/clock.ts";
+import { BACKDATE_MS, type Clock, type Timers } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
-import { Serial } from "#agent/base/serial.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { Intermediate } from "#registry/ca/ca-chain.ts";
 import { lifetimeMsOf, type VaultStatus } from "#registry/ca/ca-expiry.ts";
 import type { Ca, CaFiles } from "#registry/ca/ca-files.ts";
@@ -36,8 +36,7 @@ export class VaultRenewal implements VaultStatus {
   readonly #deps: RenewalDeps;
   readonly #client: VaultClient;
   readonly #stopped = new AbortController();
-  readonly #checks = new Serial();
-  #timer: Timer | undefined;
+  #task: PeriodicTask | undefined;
 
   constructor(config: VaultCaConfig, deps: RenewalDeps) {
     this.#config = config;
@@ -67,25 +66,22 @@ export class VaultRenewal implements VaultStatus {
   }
 
   start(issuer: Issuer): void {
-    const check = (): void =>
-      this.#checks.enqueue(async () => {
-        this.#timer?.cancel();
-        const afterMs = Math.min(
-          await this.#check(issuer),
-          this.#client.tokenTtlMs / 3,
-          lifetimeMsOf(issuer.intermediate, issuer.rootPem) / CHECKS_PER_LIFETIME,
-        );
-        if (!this.#stopped.signal.aborted)
-          this.#timer = this.#deps.timers.after(Math.max(afterMs, CHECK_MS.min), check);
-      });
-    issuer.onTrustChange(check);
-    check();
+    const task: PeriodicTask = new PeriodicTask({}, this.#deps, async () => {
+      const afterMs = Math.min(
+        await this.#check(issuer),
+        this.#client.tokenTtlMs / 3,
+        lifetimeMsOf(issuer.intermediate, issuer.rootPem) / CHECKS_PER_LIFETIME,
+      );
+      task.schedule(Math.max(afterMs, CHECK_MS.min));
+    });
+    this.#task = task;
+    issuer.onTrustChange(() => void task.request());
+    void task.request();
   }
 
   async stop(): Promise<void> {
     this.#stopped.abort();
-    this.#timer?.cancel();
-    await this.#checks.idle();
+    await this.#task?.close();
   }
 
   /** Never rejects. Resolves with the maximum time until the next check, in ms. */

@@ -57,11 +57,15 @@ export class TrustWatcher {
   }
 
   #step(): void {
-    if (this.#reviews.length === 0) this.#checkFiles();
-    this.#reviewSome();
-    const isReviewing = this.#reviews.length > 0;
-    this.#isScheduled = isReviewing || this.#streams.size > 0;
-    if (this.#isScheduled) this.#timers.after(isReviewing ? 0 : CHECK_EVERY_MS, () => this.#step());
+    try {
+      if (this.#reviews.length === 0) this.#checkFiles();
+      this.#reviewSome();
+    } finally {
+      const isReviewing = this.#reviews.length > 0;
+      this.#isScheduled = isReviewing || this.#streams.size > 0;
+      if (this.#isScheduled)
+        this.#timers.after(isReviewing ? 0 : CHECK_EVERY_MS, () => this.#step());
+    }
   }
 
   #checkFiles(): void {

@@ -1,5 +1,6 @@
 // Redials the same agent for a stream that has left its session, and requests to resume it. An attempt
 // carries no payload before `resumed`, so a failed one changes no offset and can be retried.
+import { Backoff } from "#agent/base/backoff.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
 import {
   IGNORE,
@@ -71,7 +72,7 @@ export class Redial<Request extends Stream> {
   readonly #unreachableUntilMs: number;
   #limit: Timer;
   #retry: Timer | undefined;
-  #retryMs = FIRST_RETRY_MS;
+  readonly #backoff = new Backoff({ baseMs: FIRST_RETRY_MS, maxMs: RETRY_MS_MAX });
   #attempt: Request | undefined;
 
   constructor(
@@ -136,9 +137,8 @@ export class Redial<Request extends Stream> {
       this.#limit.cancel();
       this.#limit = this.#wait();
     }
-    if (code === "misdirected") this.#retryMs = FIRST_RETRY_MS;
-    this.#retry = timers.after(this.#retryMs, () => this.#dial());
-    this.#retryMs = Math.min(RETRY_MS_MAX, 2 * this.#retryMs);
+    if (code === "misdirected") this.#backoff.reset();
+    this.#retry = timers.after(this.#backoff.nextMs(), () => this.#dial());
   }
 
   #fail(reason: RedialFailure): void {
