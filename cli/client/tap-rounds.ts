@@ -1,7 +1,8 @@
 // Polls all config servers for the calls of one tap (agent/api/session/taps.ts), and reports which
 // hosts the output does not cover.
 import { randomUUID } from "node:crypto";
-import type { HostCalls, TappedCalls, TapRequest, TapResponse } from "#agent/api/session/taps.ts";
+import type { HostCalls, TappedCalls } from "#agent/api/messages/tap-result.ts";
+import type { TapRequest, TapResponse } from "#agent/api/session/taps.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { AccessRecord } from "#agent/base/format/logged-call.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
@@ -56,7 +57,7 @@ export class TapRounds {
   }
 
   async start(client = new ServerClient(this.#context)): Promise<TapResponse> {
-    const started = await client.startTap(this.#request);
+    const started = await client.v1.taps.$post({ json: this.#request });
     this.#ticket = started.ticket;
     this.#learn([[this.#context.server], ...started.servers]);
     return started;
@@ -102,10 +103,14 @@ export class TapRounds {
     server.isPolling = true;
     try {
       const client = new ServerClient({ ...this.#context, server: url }, undefined, TIMEOUT_MS);
-      const response = await client.tappedCalls(this.#ticket).catch(async (cause: unknown) => {
-        if (!(cause instanceof Refusal) || cause.code !== "tap_expired") throw cause;
-        return client.tappedCalls((await this.start(client)).ticket);
-      });
+      const response = await client.v1.taps.calls
+        .$post({ json: { ticket: this.#ticket } })
+        .catch(async (cause: unknown) => {
+          if (!(cause instanceof Refusal) || cause.code !== "tap_expired") throw cause;
+          return client.v1.taps.calls.$post({
+            json: { ticket: (await this.start(client)).ticket },
+          });
+        });
       this.#responses.push(response);
       this.#respondedAtMs = this.#nowMs();
       this.#learn(response.servers);

@@ -1,6 +1,12 @@
 // Formats the output of `meshctl explain`: the verdict, the evaluation clause by clause, and the
 // suggested change.
 
+import type {
+  DecisionResponse,
+  ExplainResponse,
+  ExplainStep,
+  Explanation,
+} from "#agent/api/messages/decision.ts";
 import {
   callText,
   groupedResults,
@@ -9,13 +15,7 @@ import {
   ruleLines,
   VERDICT_HEALTH,
 } from "#agent/api/operator/explain-parts.ts";
-import type { DecisionResponse } from "#agent/api/session/decisions.ts";
-import type {
-  ExplainResponse,
-  ExplainStep,
-  Explanation,
-  PolicyChange,
-} from "#agent/api/session/explain.ts";
+import type { PolicyChange } from "#agent/api/session/explain.ts";
 import { clean, shortDuration, yamlText } from "./output.ts";
 
 type Paint = (text: string) => string;

@@ -1,5 +1,5 @@
 // Replays a recorded call through a port's PeerAuthentication and AuthorizationPolicies.
-import type { RequestAttributes } from "#agent/api/telemetry/recorded-calls.ts";
+import type { RequestAttributes } from "#agent/api/messages/call-record.ts";
 import { needsServerName, violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
 import { reachedPort } from "#agent/policy/authz/clauses.ts";
 import {

@@ -3,7 +3,7 @@
 
 import type { ReadinessProbe } from "#agent/api/schema/probe.ts";
 import type { AgentWarning } from "#agent/api/session/admin.ts";
-import type { ReadinessRequest } from "#agent/api/session/session.ts";
+import type { ReadinessRequest } from "#agent/api/messages/host-requests.ts";
 import type { Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";

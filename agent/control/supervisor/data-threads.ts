@@ -2,7 +2,7 @@
 // collects their series and log lines, and replaces dead ones. The other side is
 // agent/thread/worker.ts.
 
-import type { CallRecord } from "#agent/api/telemetry/recorded-calls.ts";
+import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import { SLACK_MS } from "#agent/base/clock.ts";
 import type { LinkHolder } from "#agent/base/net/relay-state.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
@@ -25,23 +25,10 @@ import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { ThreadAutoscaler } from "./autoscaler.ts";
 import { BlackHoleReport } from "./black-hole-report.ts";
 import { CrashLoopDetector, tooManyDeaths } from "./crash-loop.ts";
-import {
-  type Autoscaling,
-  beatOf,
-  type DataThreadsDeps,
-  newThread,
-  type Thread,
-} from "./data-thread.ts";
+import { type Autoscaling, beatOf, type DataThreadsDeps, newThread, type Thread } from "./data-thread.ts";
 import { DecisionSearch } from "./decision-search.ts";
 import { POLL_INTERVAL_MS, STALLED_POLLS_MAX } from "./stall-detector.ts";
-import type {
-  FromThread,
-  ThreadConfig,
-  ThreadFault,
-  ThreadKeys,
-  ThreadNamesConfig,
-  ToThread,
-} from "./thread-messages.ts";
+import type { FromThread, ThreadConfig, ThreadFault, ThreadKeys, ThreadNamesConfig, ToThread } from "./thread-messages.ts";
 import { ThreadRecords } from "./thread-records.ts";
 
 /** Index of the thread that resolves host names and sends heartbeats. */

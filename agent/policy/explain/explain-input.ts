@@ -1,6 +1,6 @@
 // The input of an explanation. A recorded call has only the headers and claims that the policies of
 // its time read, and lacks values that were too long or looked like secrets.
-import type { DecisionRecord } from "#agent/api/session/decisions.ts";
+import type { DecisionRecord } from "#agent/api/messages/decision.ts";
 import type { ReachedPort } from "#agent/policy/authz/attributes.ts";
 import { AUTHORITY } from "#agent/policy/authz/clauses.ts";
 import { FORWARDED_FOR } from "#agent/policy/authz/client-address.ts";

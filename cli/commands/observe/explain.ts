@@ -1,9 +1,10 @@
 // Implements `meshctl explain`: shows why a recorded call was denied, or whether a hypothetical
 // call would be allowed.
 import { type Command, Option } from "commander";
+import type { DecisionResponse, ExplainResponse } from "#agent/api/messages/decision.ts";
 import { claimFields, readClaim, readHeader } from "#agent/api/operator/explain-parts.ts";
-import { type DecisionResponse, hostTag, tagOf } from "#agent/api/session/decisions.ts";
-import type { ExplainQuery, ExplainResponse } from "#agent/api/session/explain.ts";
+import { hostTag, tagOf } from "#agent/api/session/decisions.ts";
+import type { ExplainQuery } from "#agent/api/session/explain.ts";
 import { CommandFailure, EXIT_FAILED, usage } from "#cli/base/failure.ts";
 import type { AdminClient } from "#cli/client/admin-client.ts";
 import {
@@ -106,7 +107,7 @@ async function explainDecision(
   const { terminal } = cli;
   const response = usesAgent(cli, options)
     ? await localDecision(adminOf(cli, options), id)
-    : await clientOf(cli, options).decision(id);
+    : await clientOf(cli, options).v1.decisions[":id"].$get({ param: { id } });
   if (options.output === "table") {
     const paint = await colours(terminal.isColour);
     terminal.out(await decisionText(response, terminal.nowMs(), paint));
@@ -134,7 +135,7 @@ async function runQuery(
   query: ExplainQuery,
   options: ExplainOptions,
 ): Promise<ExplainResponse> {
-  if (!usesAgent(cli, options)) return clientOf(cli, options).explain(query);
+  if (!usesAgent(cli, options)) return clientOf(cli, options).v1.explain.$post({ json: query });
   const [{ explainQuery: evaluate }, { snapshotDirectory }] = await Promise.all([
     import("#agent/policy/explain/query.ts"),
     import("#agent/policy/explain/snapshot-directory.ts"),
