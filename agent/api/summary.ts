@@ -1,8 +1,9 @@
-// Summarises a resource in one line, for tables. A kind without a case lists the fields that it sets.
+// Summarises a resource in one line, for tables. A kind without a row lists the fields that it sets.
 
 import { pluginCodesOf } from "./extensions/plugin-resources.ts";
 import type { ListenersSpec } from "./gateway-api/gateway-api.ts";
 import type { RolloutSpec } from "./ironmesh/rollout.ts";
+import type { Kind } from "./kinds.ts";
 import { isKind, kindOf } from "./kinds.ts";
 import { specOf, targetingOf } from "./resource.ts";
 import type { ResourceDocument } from "./schema/document.ts";
@@ -10,111 +11,12 @@ import type { AuthorizationPolicySpec } from "./security/security.ts";
 
 export function summaryOf(doc: ResourceDocument): string {
   const kind = kindOf(doc);
-  if (!isKind(kind)) return "";
-  switch (kind) {
-    case "VirtualService": {
-      const { hosts = [], http = [], tcp = [] } = specOf(doc, "VirtualService");
-      return `${hosts.join(", ")}: ${count(http.length + tcp.length, "rule")}`;
-    }
-    case "DestinationRule": {
-      const { host, subsets = [] } = specOf(doc, "DestinationRule");
-      return `${host}${subsets.length > 0 ? `: subsets ${subsets.map((s) => s.name).join(", ")}` : ""}`;
-    }
-    case "Gateway": {
-      const { selector, servers } = specOf(doc, "Gateway");
-      const ports = servers.map(({ port, hosts }) => `${port.number} for ${hosts.join(", ")}`);
-      return `${ports.join("; ")} at ${selected(selector)}`;
-    }
-    case "ServiceEntry": {
-      const { hosts, ports, resolution } = specOf(doc, "ServiceEntry");
-      return `${hosts.join(", ")}: ${ports.map((p) => p.number).join(", ")} (${resolution ?? "NONE"})`;
-    }
-    case "WorkloadEntry":
-      return specOf(doc, "WorkloadEntry").address;
-    case "WorkloadGroup":
-      return `hosts with the service account ${specOf(doc, "WorkloadGroup").template.serviceAccount ?? "default"}`;
-    case "Sidecar": {
-      const { workloadSelector, egress = [] } = specOf(doc, "Sidecar");
-      const seen = egress.flatMap(({ hosts }) => hosts).join(", ") || "all exported services";
-      return `${selected(workloadSelector?.labels)} see ${seen}`;
-    }
-    case "ProxyConfig": {
-      const { selector, concurrency } = specOf(doc, "ProxyConfig");
-      return `${concurrency ? count(concurrency, "thread") : "a thread a core"} for ${selected(selector?.matchLabels)}`;
-    }
-    case "Telemetry": {
-      const { selector, targetRefs, ...signals } = specOf(doc, "Telemetry");
-      return `${Object.keys(signals).join(", ") || "nothing"} for ${targetsText({ selector, targetRefs })}`;
-    }
-    case "PeerAuthentication": {
-      const { selector, mtls } = specOf(doc, "PeerAuthentication");
-      return `${mtls?.mode ?? "UNSET"} for ${selected(selector?.matchLabels)}`;
-    }
-    case "RequestAuthentication": {
-      const { jwtRules = [], ...policy } = specOf(doc, "RequestAuthentication");
-      const issuers = jwtRules.map(({ issuer = "any issuer" }) => issuer);
-      return `tokens of ${issuers.join(", ") || "no issuer"} for ${targetsText(policy)}`;
-    }
-    case "AuthorizationPolicy": {
-      const { action = "ALLOW", rules = [], ...policy } = specOf(doc, "AuthorizationPolicy");
-      return `${action} for ${targetsText(policy)}: ${count(rules.length, "rule")}`;
-    }
-    case "RateLimit":
-      return rateLimitText(doc);
-    case "ConcurrencyLimit": {
-      const { selector, maxRequests = "as many as measured" } = specOf(doc, "ConcurrencyLimit");
-      return `${maxRequests} at once for ${selected(selector?.matchLabels)}`;
-    }
-    case "TrafficExtension":
-    case "WasmPlugin":
-    case "EnvoyFilter":
-      return `${count(pluginCodesOf(doc).length, "plug-in")} for ${targetsText(targetingOf(doc))}`;
-    case "Rollout": {
-      const { from, to } = specOf(doc, "Rollout");
-      const { phase, weight } = doc.status ?? { phase: "new", weight: 0 };
-      return `${versionText(from)} to ${versionText(to)}: ${weight} %, ${phase}`;
-    }
-    case "Workload": {
-      const { serviceAccount, services = [] } = specOf(doc, "Workload");
-      const ports = services.flatMap((s) => s.ports.map((p) => `${s.name}:${p.port}`));
-      return `${serviceAccount} on ${hostsText(doc)}${ports.length > 0 ? `: ${ports.join(", ")}` : ""}`;
-    }
-    case "TaskWorkload": {
-      const { source, mesos, nomad, serviceAccount } = specOf(doc, "TaskWorkload");
-      return `${serviceAccount} for ${Object.values({ ...mesos, ...nomad }).join(" ")} of ${source}`;
-    }
-    case "KubernetesGateway":
-      return ofListeners(specOf(doc, "KubernetesGateway").listeners);
-    case "GatewayClass":
-      return specOf(doc, "GatewayClass").controllerName;
-    case "Namespace":
-      return labelsText(doc.metadata.labels);
-    case "HTTPRoute":
-      return ofRoute(specOf(doc, "HTTPRoute"));
-    case "GRPCRoute":
-      return ofRoute(specOf(doc, "GRPCRoute"));
-    case "TCPRoute":
-      return ofRoute(specOf(doc, "TCPRoute"));
-    case "TLSRoute":
-      return ofRoute(specOf(doc, "TLSRoute"));
-    case "UDPRoute":
-      return ofRoute(specOf(doc, "UDPRoute"));
-    case "ListenerSet": {
-      const { listeners, parentRef } = specOf(doc, "ListenerSet");
-      return `${ofListeners(listeners)} at ${parentRef.name}`;
-    }
-    case "BackendTLSPolicy": {
-      const { targetRefs, validation } = specOf(doc, "BackendTLSPolicy");
-      return `${targetRefs.map(({ name }) => name).join(", ")} as ${validation.hostname}`;
-    }
-    case "ReferenceGrant": {
-      const { from, to } = specOf(doc, "ReferenceGrant");
-      const theirs = from.map(({ kind: one, namespace }) => `${one}s of ${namespace}`);
-      return `${theirs.join(", ")} to ${to.map(({ kind: one, name = "all" }) => `${one} ${name}`).join(", ")}`;
-    }
-    default:
-      return Object.keys(specOf(doc, kind)).join(", ");
-  }
+  return isKind(kind) ? summarize(kind, doc) : "";
+}
+
+function summarize<K extends Kind>(kind: K, doc: ResourceDocument): string {
+  const spec = specOf(doc, kind);
+  return SUMMARIES[kind]?.(spec, doc) ?? Object.keys(spec).join(", ");
 }
 
 export const versionText = ({ host, subset }: RolloutSpec["from"]): string =>
@@ -163,3 +65,71 @@ function rateLimitText(doc: ResourceDocument): string {
   if (external !== undefined) rates.push(`limits of ${external.provider.name}`);
   return `${rates.join(", ")} for ${selected(selector?.matchLabels)}`;
 }
+
+const pluginsText = (_: unknown, doc: ResourceDocument): string =>
+  `${count(pluginCodesOf(doc).length, "plug-in")} for ${targetsText(targetingOf(doc))}`;
+
+const SUMMARIES: {
+  readonly [K in Kind]?: (spec: ReturnType<typeof specOf<K>>, doc: ResourceDocument) => string;
+} = {
+  VirtualService: ({ hosts = [], http = [], tcp = [] }) =>
+    `${hosts.join(", ")}: ${count(http.length + tcp.length, "rule")}`,
+  DestinationRule: ({ host, subsets = [] }) =>
+    `${host}${subsets.length > 0 ? `: subsets ${subsets.map((s) => s.name).join(", ")}` : ""}`,
+  Gateway: ({ selector, servers }) => {
+    const ports = servers.map(({ port, hosts }) => `${port.number} for ${hosts.join(", ")}`);
+    return `${ports.join("; ")} at ${selected(selector)}`;
+  },
+  ServiceEntry: ({ hosts, ports, resolution }) =>
+    `${hosts.join(", ")}: ${ports.map((p) => p.number).join(", ")} (${resolution ?? "NONE"})`,
+  WorkloadEntry: (spec) => spec.address,
+  WorkloadGroup: (spec) =>
+    `hosts with the service account ${spec.template.serviceAccount ?? "default"}`,
+  Sidecar: ({ workloadSelector, egress = [] }) => {
+    const seen = egress.flatMap(({ hosts }) => hosts).join(", ") || "all exported services";
+    return `${selected(workloadSelector?.labels)} see ${seen}`;
+  },
+  ProxyConfig: ({ selector, concurrency }) =>
+    `${concurrency ? count(concurrency, "thread") : "a thread a core"} for ${selected(selector?.matchLabels)}`,
+  Telemetry: ({ selector, targetRefs, ...signals }) =>
+    `${Object.keys(signals).join(", ") || "nothing"} for ${targetsText({ selector, targetRefs })}`,
+  PeerAuthentication: ({ selector, mtls }) =>
+    `${mtls?.mode ?? "UNSET"} for ${selected(selector?.matchLabels)}`,
+  RequestAuthentication: ({ jwtRules = [], ...policy }) => {
+    const issuers = jwtRules.map(({ issuer = "any issuer" }) => issuer);
+    return `tokens of ${issuers.join(", ") || "no issuer"} for ${targetsText(policy)}`;
+  },
+  AuthorizationPolicy: ({ action = "ALLOW", rules = [], ...policy }) =>
+    `${action} for ${targetsText(policy)}: ${count(rules.length, "rule")}`,
+  RateLimit: (_, doc) => rateLimitText(doc),
+  ConcurrencyLimit: ({ selector, maxRequests = "as many as measured" }) =>
+    `${maxRequests} at once for ${selected(selector?.matchLabels)}`,
+  TrafficExtension: pluginsText,
+  WasmPlugin: pluginsText,
+  EnvoyFilter: pluginsText,
+  Rollout: ({ from, to }, doc) => {
+    const { phase, weight } = doc.status ?? { phase: "new", weight: 0 };
+    return `${versionText(from)} to ${versionText(to)}: ${weight} %, ${phase}`;
+  },
+  Workload: ({ serviceAccount, services = [] }, doc) => {
+    const ports = services.flatMap((s) => s.ports.map((p) => `${s.name}:${p.port}`));
+    return `${serviceAccount} on ${hostsText(doc)}${ports.length > 0 ? `: ${ports.join(", ")}` : ""}`;
+  },
+  TaskWorkload: ({ source, mesos, nomad, serviceAccount }) =>
+    `${serviceAccount} for ${Object.values({ ...mesos, ...nomad }).join(" ")} of ${source}`,
+  KubernetesGateway: (spec) => ofListeners(spec.listeners),
+  GatewayClass: (spec) => spec.controllerName,
+  Namespace: (_, doc) => labelsText(doc.metadata.labels),
+  HTTPRoute: ofRoute,
+  GRPCRoute: ofRoute,
+  TCPRoute: ofRoute,
+  TLSRoute: ofRoute,
+  UDPRoute: ofRoute,
+  ListenerSet: ({ listeners, parentRef }) => `${ofListeners(listeners)} at ${parentRef.name}`,
+  BackendTLSPolicy: ({ targetRefs, validation }) =>
+    `${targetRefs.map(({ name }) => name).join(", ")} as ${validation.hostname}`,
+  ReferenceGrant: ({ from, to }) => {
+    const theirs = from.map(({ kind, namespace }) => `${kind}s of ${namespace}`);
+    return `${theirs.join(", ")} to ${to.map(({ kind, name = "all" }) => `${kind} ${name}`).join(", ")}`;
+  },
+};

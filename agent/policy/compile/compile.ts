@@ -110,18 +110,81 @@ const COMMON_NAMESPACE = SYSTEM_NAMESPACE;
 
 /** With a meter, throws WorkExceeded at its limit. */
 export function compile(input: CompileInput, work?: WorkMeter): Compiled {
+  const model = resolveModel(input, work);
+  const { sources, problems, host } = model;
+  const { rootNamespace, trustDomain } = input.mesh;
+  const routing = compileRouting(input, model);
+  const { clusters, rollouts } = routing;
+  warnAboutPublicNames(model.services, problems);
+  const compiledServices = compileOutbound(model, routing);
+  const { workloads, gateways, udpGateways } = compileInbound(input, model, routing);
+  const { hostScope, scopedWorkloads, telemetries } = applyScopes(input, model, workloads);
+  const audit = sources.MeshConfig[0]?.spec.audit;
+  const keepalive = sources.MeshConfig[0]?.spec.tcpKeepalive;
+  const pathNormalization = pathNormalizationOf(sources.MeshConfig);
+  const outboundPolicy = outboundPolicyOf(sources.MeshConfig, input.mesh);
+  const markedServices = markHidden(
+    compiledServices,
+    [hostScope, ...scopedWorkloads],
+    outboundPolicy,
+    (...port) => clusters.findPassthrough(...port),
+  );
+  const dataThreads = dataThreadsOf(sources.ProxyConfig, workloads, rootNamespace);
+  return {
+    snapshot: {
+      epoch: input.epoch,
+      version: input.version,
+      trustDomain,
+      host: {
+        ...host,
+        identity: hostIdentity(trustDomain, host.name),
+        ...hostScope,
+        ...telemetries.of(),
+      },
+      workloads: scopedWorkloads,
+      ...(gateways.length === 0 ? {} : { gateways }),
+      ...(udpGateways.length === 0 ? {} : { udpGateways }),
+      ...(input.mesh.gateways === undefined ? {} : { gatewayIdentities: input.mesh.gateways }),
+      services: markedServices,
+      clusters: clusters.clusters,
+      endpoints: clusters.endpoints,
+      ...(rollouts.running.length === 0 ? {} : { rollouts: rollouts.running }),
+      outboundPolicy,
+      ...(pathNormalization === undefined ? {} : { pathNormalization }),
+      ...(keepalive && { keepalive: keepaliveOf(keepalive) }),
+      ...(audit === undefined ? {} : { audit }),
+      ...(dataThreads === undefined ? {} : { dataThreads }),
+      ...(problems.closedParts.length === 0 ? {} : { failClosed: problems.closedParts }),
+    },
+    problems: problems.all,
+  };
+}
+
+type Model = ReturnType<typeof resolveModel>;
+type Routing = ReturnType<typeof compileRouting>;
+
+/** The sorted resources and the services that they declare, which every later pass reads. */
+function resolveModel(input: CompileInput, work: WorkMeter | undefined) {
   const problems = new ProblemList(work);
   const sources = sortSources(input.resources, problems);
   const namespaces = clientNamespaces(input.host.name, sources);
   const declared = collectServices(input, sources, problems, namespaces);
   const services = withNamesBelow(withMeshNamesResolved(declared, problems), sources);
   const hosts = new HostResolver(services);
-  const { rootNamespace, trustDomain } = input.mesh;
+  const { rootNamespace } = input.mesh;
   const peerAuthentications = new PeerAuthentications(
     sources.PeerAuthentication,
     rootNamespace,
     problems,
   );
+  const host = canonicalHost(input.host);
+  return { host, problems, sources, namespaces, services, hosts, peerAuthentications };
+}
+
+/** The clusters and routes, which clients and gateways share. Both add clusters on demand. */
+function compileRouting(input: CompileInput, model: Model) {
+  const { sources, services, hosts, peerAuthentications, problems } = model;
+  const { rootNamespace, trustDomain } = input.mesh;
   const rules = new DestinationRules(
     sources.DestinationRule,
     hosts,
@@ -167,12 +230,13 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
     connectionRoutes,
     rollouts,
   });
-  const host = canonicalHost(input.host);
-  warnAboutPublicNames(services, problems);
-  const audit = sources.MeshConfig[0]?.spec.audit;
-  const keepalive = sources.MeshConfig[0]?.spec.tcpKeepalive;
-  const pathNormalization = pathNormalizationOf(sources.MeshConfig);
-  const selected = localWorkloads(input.host.name, sources)
+  return { rules, networks, clusters, grants, rollouts, httpRoutes, connectionRoutes, routes };
+}
+
+/** The services as this host's clients see them. */
+function compileOutbound(model: Model, { rules, routes, clusters }: Routing): Service[] {
+  const { host, sources, services, namespaces, problems } = model;
+  const selected = localWorkloads(host.name, sources)
     .map((workload) => rules.clientOf(workload))
     .filter((client) => client !== namespaceOf(client));
   const overriding = [
@@ -185,46 +249,32 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
     ...selected,
   ];
   const compiledServices = compileServices(services, namespaces, (service, port) =>
-    portViews({
-      service,
-      port,
-      overriding,
-      routes,
-      clusters,
-    }),
+    portViews({ service, port, overriding, routes, clusters }),
   );
   warnAboutHeadlessRoutes(compiledServices, problems);
-  const serving = { ...sources, KubernetesGateway: servedGateways(sources, problems) };
-  const workloads = compileWorkloads({
-    host,
-    sources: serving,
-    hosts,
-    services,
-    peerAuthentications,
-    mesh: {
-      ...input.mesh,
-      extAuthzProviders: compileExtAuthzProviders(sources, { services, hosts }, problems),
-    },
-    ports: input.ports,
-    slots: input.slots,
-    problems,
-  });
-  const gatewaysDeps = {
-    host,
-    workloads,
-    routes,
-    httpRoutes,
-    connectionRoutes,
-    rollouts,
-    rules,
-    grants,
-    hosts,
-    problems,
-    neighbours: new AutoPassthrough({ services, clusters, network: networks.own }),
-    sources: serving,
+  return compiledServices;
+}
+
+/** The workloads and gateways that this host serves. */
+function compileInbound(input: CompileInput, model: Model, routing: Routing) {
+  const { sources, services, problems } = model;
+  const serving = {
+    ...model,
+    sources: { ...sources, KubernetesGateway: servedGateways(sources, problems) },
   };
-  const gateways = compileGateways(gatewaysDeps);
-  const udpGateways = compileUdpGateways(gatewaysDeps);
+  const extAuthzProviders = compileExtAuthzProviders(sources, model, problems);
+  const mesh = { ...input.mesh, extAuthzProviders };
+  const workloads = compileWorkloads({ ...input, ...serving, mesh });
+  const { clusters, networks } = routing;
+  const neighbours = new AutoPassthrough({ services, clusters, network: networks.own });
+  const deps = { ...serving, ...routing, workloads, neighbours };
+  return { workloads, gateways: compileGateways(deps), udpGateways: compileUdpGateways(deps) };
+}
+
+/** Applies the Sidecar and Telemetry resources to the host and its workloads. */
+function applyScopes(input: CompileInput, model: Model, workloads: readonly LocalWorkload[]) {
+  const { host, sources, services, hosts, peerAuthentications, problems } = model;
+  const { rootNamespace } = input.mesh;
   const scopes = new SidecarScopes(sources.Sidecar, services, hosts, rootNamespace, problems);
   const hostScope = scopes.of({ namespace: COMMON_NAMESPACE, labels: {} });
   const telemetries = new Telemetries(sources, { services, hosts, rootNamespace }, problems);
@@ -241,42 +291,7 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
       problems,
     }),
   }));
-  const outboundPolicy = outboundPolicyOf(sources.MeshConfig, input.mesh);
-  const markedServices = markHidden(
-    compiledServices,
-    [hostScope, ...scopedWorkloads],
-    outboundPolicy,
-    (...port) => clusters.findPassthrough(...port),
-  );
-  const dataThreads = dataThreadsOf(sources.ProxyConfig, workloads, rootNamespace);
-  return {
-    snapshot: {
-      epoch: input.epoch,
-      version: input.version,
-      trustDomain,
-      host: {
-        ...host,
-        identity: hostIdentity(trustDomain, host.name),
-        ...hostScope,
-        ...telemetries.of(),
-      },
-      workloads: scopedWorkloads,
-      ...(gateways.length === 0 ? {} : { gateways }),
-      ...(udpGateways.length === 0 ? {} : { udpGateways }),
-      ...(input.mesh.gateways === undefined ? {} : { gatewayIdentities: input.mesh.gateways }),
-      services: markedServices,
-      clusters: clusters.clusters,
-      endpoints: clusters.endpoints,
-      ...(rollouts.running.length === 0 ? {} : { rollouts: rollouts.running }),
-      outboundPolicy,
-      ...(pathNormalization === undefined ? {} : { pathNormalization }),
-      ...(keepalive && { keepalive: keepaliveOf(keepalive) }),
-      ...(audit === undefined ? {} : { audit }),
-      ...(dataThreads === undefined ? {} : { dataThreads }),
-      ...(problems.closedParts.length === 0 ? {} : { failClosed: problems.closedParts }),
-    },
-    problems: problems.all,
-  };
+  return { hostScope, scopedWorkloads, telemetries };
 }
 
 /**

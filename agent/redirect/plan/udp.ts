@@ -73,24 +73,52 @@ export function planUdp(
     ...ownerRules(input, udp, mark).reverse(),
     { matches: [udp], verdict: { is: "save_mark" }, why: "identifies the replies" },
   ];
+  if (ports.length > 0) {
+    const matches: readonly Match[] = [udp, { is: "to_ports", ports }, local];
+    rules.push({ matches, verdict: toUdpOwner, why: "workloads of this host" });
+    rules.push(...replyRules(ports));
+  }
+  const ofContainers = fromContainers(input);
+  return [
+    ...(ports.length + ofContainers.length > 0 ? [planBridged(input, ports, ofContainers)] : []),
+    { name: "udp_owner", table: "mangle", entry: undefined, rules: owners },
+    {
+      name: "udp_out",
+      table: "mangle",
+      isLate: true,
+      entry: { hook: "output", matches: withUdp ? [udp] : [udp, { is: "out_loopback" }] },
+      rules,
+    },
+    {
+      name: "udp_in",
+      table: "mangle",
+      entry: {
+        hook: "prerouting",
+        matches: withUdp || ofContainers.length > 0 ? [udp] : [udp, redirected],
+      },
+      rules: [...ofContainers, ...arrivalRules(input, ports)],
+    },
+    ...planContainerDatagrams(input, withDns),
+    ...(ports.length + vipDatagrams(input).length > 0 && input.containerBridges.length > 0
+      ? planKeepDestination(input, ports)
+      : []),
+  ];
+}
+
+/** Delivers marked local datagrams, and those of other hosts, to the agent's sockets. */
+function arrivalRules(input: RedirectInput, ports: readonly PortRange[]): Rule[] {
   const listeners = [
     ...input.workloads.map(({ name, outboundPort }) => ({ name, port: outboundPort })),
     { name: "other processes", port: input.hostListenerPort },
   ];
-  const ofContainers = fromContainers(input);
-  const arrivals = [
-    ...ofContainers,
-    ...listeners.map(
-      ({ name, port }): Rule => ({
-        matches: [udp, { is: "in_loopback" }, { is: "marked", mark: UDP_MARK + port }],
-        verdict: { is: "tproxy", port },
-        why: `datagrams of ${name}`,
-      }),
-    ),
-  ];
+  const arrivals = listeners.map(
+    ({ name, port }): Rule => ({
+      matches: [udp, { is: "in_loopback" }, { is: "marked", mark: UDP_MARK + port }],
+      verdict: { is: "tproxy", port },
+      why: `datagrams of ${name}`,
+    }),
+  );
   if (ports.length > 0) {
-    const toApps: readonly Match[] = [udp, { is: "to_ports", ports }, local];
-    rules.push({ matches: toApps, verdict: toUdpOwner, why: "workloads of this host" });
     const fromOthers: readonly Match[] = [
       udp,
       { is: "not_in_loopback" },
@@ -115,37 +143,13 @@ export function planUdp(
         why: "workloads of this host",
       },
     );
-    rules.push(...replyRules(ports));
   }
   arrivals.push({
     matches: [udp, { is: "to_ports", ports: [[0, 0]] }],
     verdict: { is: "drop" },
     why: "no agent socket", // see verdictTexts() in agent/redirect/backends/nft.ts
   });
-  return [
-    ...(ports.length + ofContainers.length > 0 ? [planBridged(input, ports, ofContainers)] : []),
-    { name: "udp_owner", table: "mangle", entry: undefined, rules: owners },
-    {
-      name: "udp_out",
-      table: "mangle",
-      isLate: true,
-      entry: { hook: "output", matches: withUdp ? [udp] : [udp, { is: "out_loopback" }] },
-      rules,
-    },
-    {
-      name: "udp_in",
-      table: "mangle",
-      entry: {
-        hook: "prerouting",
-        matches: withUdp || ofContainers.length > 0 ? [udp] : [udp, redirected],
-      },
-      rules: arrivals,
-    },
-    ...planContainerDatagrams(input, withDns),
-    ...(ports.length + vipDatagrams(input).length > 0 && input.containerBridges.length > 0
-      ? planKeepDestination(input, ports)
-      : []),
-  ];
+  return arrivals;
 }
 
 /**
