@@ -136,12 +136,12 @@ export function adoptionRoutes({ store, steps, observations }: AdoptionDeps) {
       const author = { by: c.get("operator"), credential: credentialOf(c) };
       return respond(c, await steps.start(body, author));
     })
-    .post("/v1/adoption/steps/:id", jsonBody(decisionBody, REPORT_BYTES_MAX), async (c) => {
-      return respond(
+    .post("/v1/adoption/steps/:id", jsonBody(decisionBody, REPORT_BYTES_MAX), async (c) =>
+      respond(
         c,
         await steps.decide(c.req.param("id"), c.req.valid("json").action, c.get("operator")),
-      );
-    });
+      ),
+    );
 }
 
 function respond(c: Context, outcome: Result<StepView, StepRefusal>) {

@@ -24,7 +24,6 @@ import { isSafeUrl } from "./provider-fetch.ts";
 import {
   haveSameSubjects,
   isLoginSecret,
-  NO_CHANGE,
   type Provider,
   type SessionStore,
 } from "./session-store.ts";
@@ -92,7 +91,6 @@ export function oidcRoutes(deps: OidcRoutesDeps) {
         if (removeSecrets.length === 0) return err("none");
         const actions = ["remove the OpenID provider with its bindings and sessions"];
         return ok({
-          ...NO_CHANGE,
           removeSecrets,
           user: c.get("operator"),
           actions,
@@ -139,7 +137,6 @@ async function setProvider(
     const ended =
       before && haveSameSubjects(before, wanted) ? [] : userSessions.sessionsIn(secrets);
     return ok({
-      ...NO_CHANGE,
       putSecrets: [userSessions.sealProvider(provider)],
       removeSecrets: ended.map(({ key }) => key),
       user: c.get("operator"),
@@ -176,7 +173,6 @@ async function bind(
       const verb =
         roles.length === 0 ? `unbind ${subject}` : `bind ${subject} to ${roles.join(", ")}`;
       return ok({
-        ...NO_CHANGE,
         putSecrets: [userSessions.sealProvider({ ...before, bindings })],
         user: c.get("operator"),
         actions: [old === undefined ? verb : `${verb} (was ${old.join(", ")})`],
@@ -222,7 +218,6 @@ async function endSessions(c: Context<OperatorEnv>, deps: OidcRoutesDeps) {
     if (!name.startsWith("oidc:") || ended.length + removeTokens.length + made.length === 0)
       return err("not_found");
     return ok({
-      ...NO_CHANGE,
       removeTokens,
       removeSecrets: ended.map(({ key }) => key),
       user: c.get("operator"),

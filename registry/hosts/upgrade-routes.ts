@@ -63,16 +63,15 @@ export function upgradeRoutes(deps: UpgradeRoutesDeps) {
     .post("/v1/upgrades", jsonBody(ordersBody, BODY_BYTES_MAX), async (c) => {
       const body = c.req.valid("json");
       const actions = auditLines(body.orders);
-      const change = { putOperators: [], removeOperators: [], removeTokens: [], actions };
       if (actions.length > 0)
         await mesh.changeAccess(() =>
-          ok({ ...change, user: c.get("operator"), atMs: clock.wallMs() }),
+          ok({ actions, user: c.get("operator"), atMs: clock.wallMs() }),
         );
       return reply(c, await relay(hub, body.orders));
     })
-    .post("/v1/upgrades/traffic", jsonBody(trafficBody, BODY_BYTES_MAX), async (c) => {
-      return reply(c, hostTraffic(edges.records, c.req.valid("json"), clock.wallMs()));
-    });
+    .post("/v1/upgrades/traffic", jsonBody(trafficBody, BODY_BYTES_MAX), (c) =>
+      reply(c, hostTraffic(edges.records, c.req.valid("json"), clock.wallMs())),
+    );
 }
 
 async function relay(hub: Hub, orders: Orders): Promise<UpgradesResponse> {

@@ -2,7 +2,7 @@
 // CLI's client, and the parameters and bodies of the OpenAPI document.
 import type { Context, MiddlewareHandler } from "hono";
 import { bodyLimit } from "hono/body-limit";
-import { z } from "zod";
+import * as z from "zod";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { type ErrorResponse, refuse } from "./errors.ts";
 

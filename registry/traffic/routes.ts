@@ -1,7 +1,7 @@
 // API route for the traffic graph: a time window of the edge history as nodes and edges.
 
 import { type Context, Hono } from "hono";
-import { z } from "zod";
+import * as z from "zod";
 import {
   EDGE_REPORT_INTERVAL_MS,
   type GraphView,
