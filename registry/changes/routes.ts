@@ -55,7 +55,7 @@ const applyBody = validateBody.extend({
 });
 
 const text = z.string().optional();
-const changeQuery = z.object({
+const changeQuery = z.strictObject({
   dryRun: queryFlag.describe("1 stores nothing. A reader may dry-run an apply."),
   predict: queryFlag.describe("0 makes a dry run wait for no agent."),
   planId: text.describe("From the dry run. The change fails if its plan differs now."),

@@ -1,28 +1,65 @@
 // Derives the JSON Schemas of the operator API's responses from the types of its handlers.
 // `npm run generate` runs this file, to write them where the server reads them.
-import { generateSchema, programFromConfig } from "typescript-json-schema";
+import {
+  buildGenerator,
+  type Definition,
+  type JsonSchemaGenerator,
+  programFromConfig,
+  type ts,
+} from "typescript-json-schema";
 
 export const RESPONSE_SCHEMAS_FILE = "registry/http/response-schemas.json";
+const COMPONENT_NAME = /^\w+$/;
 const TYPES = "test/support/server/response-types.ts";
 
 /** Loads the TypeScript compiler and the server's sources, which takes seconds. */
 export function deriveResponseSchemas(): object {
   const program = programFromConfig("tsconfig.json", [TYPES]);
-  // tsc reports the errors. Without them, only the types that the routes need are resolved.
+  // Resolves only the types that the routes need. tsc reports the errors.
+  const files = program.getSourceFiles().filter(({ fileName }) => fileName.endsWith(TYPES));
   const settings = { required: true, noExtraProps: true, ignoreErrors: true };
-  const schema = generateSchema(program, "OperatorResponses", settings, [TYPES]);
-  const { properties, definitions } = JSON.parse(JSON.stringify(schema), toDraft2020);
+  const generator = buildGenerator({ ...program, getSourceFiles: () => files }, settings);
+  if (generator === null) throw new Error(`cannot load ${TYPES}`);
+  correctObjects(generator, program.getTypeChecker());
+  const { properties = {}, definitions = {} } = generator.getSchemaForSymbol("OperatorResponses");
   const { error: _, ...responses } = properties;
-  return { responses: sorted(responses), schemas: sorted(definitions) };
+  const named = Object.entries(definitions).filter(([name]) => COMPONENT_NAME.test(name));
+  return toOpenApi(
+    { responses: sorted(responses), schemas: sorted(Object.fromEntries(named)) },
+    definitions,
+  );
 }
 
-/** The library writes draft 7, but OpenAPI 3.1 uses draft 2020-12. */
-function toDraft2020(key: string, value: unknown): unknown {
-  if (key === "$ref") return String(value).replace("#/definitions/", "#/components/schemas/");
-  const { items, additionalItems, ...rest } = Object(value);
-  return Array.isArray(items)
-    ? { ...rest, prefixItems: items, ...(additionalItems && { items: additionalItems }) }
-    : value;
+/** The library requires `field: T | undefined`, which JSON omits, and takes a Record for empty. */
+function correctObjects(generator: JsonSchemaGenerator, checker: ts.TypeChecker): void {
+  const describe = generator["getClassDefinition"].bind(generator);
+  generator["getClassDefinition"] = (type: ts.Type, definition: Definition) => {
+    describe(type, definition);
+    const values = type.getStringIndexType();
+    if (values) definition.additionalProperties = generator["getTypeDefinition"](values);
+    const omissible = type
+      .getProperties()
+      .filter((field) =>
+        checker.isTypeAssignableTo(checker.getUndefinedType(), checker.getTypeOfSymbol(field)),
+      )
+      .map(({ name }) => name);
+    if (definition.required)
+      definition.required = definition.required.filter((name) => !omissible.includes(name));
+    return definition;
+  };
+}
+
+/** Converts draft 7 to draft 2020-12, and inlines the types that have no plain name. */
+function toOpenApi(schema: unknown, definitions: Record<string, unknown>): object {
+  return JSON.parse(JSON.stringify(schema), (_, value) => {
+    const { $ref, items, additionalItems, ...rest } = Object(value);
+    if (Array.isArray(items)) return { ...rest, prefixItems: items, items: additionalItems };
+    if ($ref === undefined) return value;
+    const name = decodeURIComponent($ref.replace("#/definitions/", ""));
+    return COMPONENT_NAME.test(name)
+      ? { $ref: `#/components/schemas/${name}`, ...rest }
+      : { ...toOpenApi(definitions[name], definitions), ...rest };
+  });
 }
 
 const sorted = (record: object) =>
