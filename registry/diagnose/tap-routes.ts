@@ -2,19 +2,11 @@
 // server stores no state for a tap. A sealed ticket proves that the tap was audited. The operator's
 // token and roles are rechecked at each poll.
 
-import { type Context, Hono } from "hono";
 import * as z from "zod";
+import { type Context, Hono } from "hono";
 import { mayTap, tapperOf } from "#agent/api/operator/roles.ts";
-import {
-  type HostCalls,
-  TAIL_MAX,
-  TAP_CHARS_MAX,
-  TAP_RATE_MAX,
-  type Tap,
-  type TappedCalls,
-  type TapRequest,
-  type TapResponse,
-} from "#agent/api/session/taps.ts";
+import { type HostCalls, type TappedCalls, charsOf, parseRecord } from "#agent/api/messages/tap-result.ts";
+import { TAIL_MAX, TAP_CHARS_MAX, TAP_RATE_MAX, type Tap, type TapRequest, type TapResponse } from "#agent/api/session/taps.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { LINE_BYTES_MAX } from "#agent/base/format/logged-call.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
@@ -27,7 +19,6 @@ import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody } from "#registry/http/validation.ts";
 import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
 import type { Hub } from "#registry/push/hub.ts";
-import { charsOf, parseRecord } from "#registry/push/tap-message.ts";
 import { AUDIT_PREFIX } from "#registry/store/audit-classes.ts";
 import { meshDirectory } from "./explain-mesh.ts";
 import { planTap, type TapPlan } from "./tap-plan.ts";

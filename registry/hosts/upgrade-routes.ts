@@ -1,24 +1,17 @@
 // Relays an operator's upgrade orders to agents (ADR 74). The server stores no upgrade state; each
 // agent tracks its own deadline.
 
-import { Hono } from "hono";
 import * as z from "zod";
+import { Hono } from "hono";
 import { isHostName } from "#agent/api/session/join-token.ts";
-import {
-  CANARY_SECONDS_MAX,
-  CANARY_SECONDS_MIN,
-  type HostUpgrade,
-  TRAFFIC_WINDOW_SECONDS_MAX,
-  type UpgradesRequest,
-  type UpgradesResponse,
-} from "#agent/api/session/upgrades.ts";
+import { CANARY_SECONDS_MAX, CANARY_SECONDS_MIN, TRAFFIC_WINDOW_SECONDS_MAX, type UpgradesRequest } from "#agent/api/session/upgrades.ts";
+import { type HostUpgrade, type UpgradesResponse, buildName } from "#agent/api/messages/upgrade-report.ts";
 import { ok } from "#agent/base/result.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody } from "#registry/http/validation.ts";
 import { type Hub, SESSIONS_MAX } from "#registry/push/hub.ts";
-import { buildName } from "#registry/push/upgrade-message.ts";
 import { hostTraffic } from "#registry/traffic/host-traffic.ts";
 import type { GraphDeps } from "#registry/traffic/routes.ts";
 

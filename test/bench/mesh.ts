@@ -98,8 +98,13 @@ export interface Mesh {
 
 export const meshctl = (...args: readonly string[]): string => meshctlOf(SITE, ...args);
 
-const meshctlOf = (site: Site, ...args: readonly string[]): string =>
-  runToEnd(site.b, [programOf(site.b), ...args], { core: LOAD_CORE, env: contextOf(site) });
+function meshctlOf(site: Site, ...args: readonly string[]): string {
+  const run = (given: readonly string[]): string =>
+    runToEnd(site.b, [programOf(site.b), ...given], { core: LOAD_CORE, env: contextOf(site) });
+  // The executable of --old may have `login` and `token` at the top level.
+  const isFlat = site !== SITE && /^ {2}login /m.test(run(["--help"]));
+  return run(isFlat && /^(?:auth|host)$/.test(args[0] ?? "") ? args.slice(1) : args);
+}
 
 const stateOf = (name: string): string => `${DIRECTORY}/state-${name}`;
 const socketOf = (host: string): string => `${stateOf(host)}/admin.sock`;

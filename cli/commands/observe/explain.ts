@@ -1,9 +1,10 @@
 // Implements `meshctl explain`: shows why a recorded call was denied, or whether a hypothetical
 // call would be allowed.
 import { type Command, Option } from "commander";
+import type { DecisionResponse, ExplainResponse } from "#agent/api/messages/decision.ts";
 import { claimFields, readClaim, readHeader } from "#agent/api/operator/explain-parts.ts";
-import { type DecisionResponse, hostTag, tagOf } from "#agent/api/session/decisions.ts";
-import type { ExplainQuery, ExplainResponse } from "#agent/api/session/explain.ts";
+import { hostTag, tagOf } from "#agent/api/session/decisions.ts";
+import type { ExplainQuery } from "#agent/api/session/explain.ts";
 import { CommandFailure, EXIT_FAILED, usage } from "#cli/base/failure.ts";
 import type { AdminClient } from "#cli/client/admin-client.ts";
 import {
