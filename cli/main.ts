@@ -3,8 +3,9 @@
 // other's code.
 
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
+import type { RedirectVerb } from "#agent/redirect/auto-revert.ts";
 import { processTerminal } from "./base/terminal.ts";
-import type { ApplyOptions, Programs, RedirectVerb } from "./options/programs.ts";
+import type { ApplyOptions, Programs } from "./options/programs.ts";
 import { TOKEN_MEMFD_NAME, withoutToken } from "./token-argument.ts";
 
 const PROGRAMS: Programs = {

@@ -30,7 +30,7 @@ const RESTORES_MAX = 3;
 const CANNOT_UNDO =
   "this host's rules differ from their last plan, so an undo would remove them all and open the ports that policies close; nothing was changed. Repair them with `meshctl host redirect apply`, or run `meshctl host redirect remove` first";
 
-type Verb = "plan" | "apply" | "status" | "remove" | "confirm" | "undo" | "watchdog";
+export type RedirectVerb = "plan" | "apply" | "status" | "remove" | "confirm" | "undo" | "watchdog";
 
 export interface RedirectCommandDeps extends RedirectToolDeps {
   /** For `apply`: the change is undone after this time unless it is confirmed. */
@@ -54,7 +54,7 @@ export class RedirectCommand {
     this.#stateDir = dirname(settings.guardPipe);
   }
 
-  async run(verb: Verb): Promise<RedirectOutcome> {
+  async run(verb: RedirectVerb): Promise<RedirectOutcome> {
     if (verb === "watchdog") return await this.#watch();
     if (verb === "confirm") return this.#confirm();
     if (verb === "undo") return await this.#undoNow();

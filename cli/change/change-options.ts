@@ -1,9 +1,13 @@
 // The options of the commands that change resources.
+
 import { type Command, Option } from "commander";
-import { parseDuration } from "#agent/api/schema/duration.ts";
-import { isStageDuration, STAGE_RANGE } from "#agent/api/staging/staged-change.ts";
-import { usage } from "#cli/base/failure.ts";
-import { contextOption, type OptionsOf, outputOption } from "#cli/client/command-context.ts";
+import { duration } from "#agent/api/options/duration-type.ts";
+import {
+  contextOption,
+  type OptionsOf,
+  outputOption,
+  parser,
+} from "#cli/client/command-context.ts";
 
 /** `stageDuration` and `wait` are in milliseconds. */
 export type ChangeOptions = OptionsOf<typeof withChangeOptions>;
@@ -28,7 +32,7 @@ export const withChangeOptions = (command: Command) =>
         "--stage-duration <duration>",
         "stage the change, and watch each of its three stages for this long (default: the MeshConfig's, or 4s)",
       )
-        .argParser(parseStageDuration)
+        .argParser(parser("--stage-duration", duration("2s", "10m")))
         .implies({ staged: true }),
     )
     .addOption(
@@ -41,19 +45,7 @@ export const withChangeOptions = (command: Command) =>
     .option(
       "--wait [duration]",
       "wait until all connected agents have applied the change, for at most this long (default: 30s)",
-      parseWait,
+      parser("--wait", duration()),
     )
     .addOption(outputOption())
     .addOption(contextOption());
-
-function parseWait(text: string): number {
-  const parsed = parseDuration(text);
-  if (!parsed.ok) throw usage(`--wait ${parsed.error}`);
-  return parsed.value;
-}
-
-function parseStageDuration(text: string): number {
-  const parsed = parseDuration(text);
-  if (parsed.ok && isStageDuration(parsed.value)) return Math.round(parsed.value);
-  throw usage(`--stage-duration ${parsed.ok ? STAGE_RANGE : parsed.error}`);
-}

@@ -7,9 +7,11 @@ import type { MembersResponse } from "#agent/api/session/gossip.ts";
 import type { JoinToken } from "#agent/api/session/session.ts";
 import type { Result } from "#agent/base/result.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { RedirectOutcome } from "#agent/redirect/command.ts";
+import type { DryRunOutcome } from "#agent/redirect/dry-run.ts";
+import type { Gap } from "#agent/redirect/guard/capabilities.ts";
 import { AS_ROOT, type NotChecked } from "#cli/host/finding.ts";
 import type { HostFiles } from "#cli/host/state.ts";
-import type { KernelGap, RedirectDryRun, RedirectOutcome } from "#cli/options/programs.ts";
 import type { CallerFacts } from "./reading/callers.ts";
 import type { Firewall } from "./reading/firewall.ts";
 import type { GatewayFacts } from "./reading/gateways.ts";
@@ -45,7 +47,7 @@ export interface Facts {
   /** Absent if SELinux is disabled. */
   readonly selinux?: SelinuxFacts | undefined;
   /** Absent if not probed, because this user is not root or the host has no redirect. */
-  readonly gaps?: Probed<readonly KernelGap[]> | undefined;
+  readonly gaps?: Probed<readonly Gap[]> | undefined;
   readonly processes: readonly Process[];
   readonly sockets: readonly Listening[];
   readonly callers: CallerFacts;
@@ -77,7 +79,7 @@ export interface Facts {
    * The result of a dry run in an empty network namespace. Undefined if there is a real redirect to
    * inspect.
    */
-  readonly dryRun: Probed<RedirectDryRun> | undefined;
+  readonly dryRun: Probed<DryRunOutcome> | undefined;
 }
 
 /** The agent's own report, or undefined if it did not respond. */

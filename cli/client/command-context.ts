@@ -1,6 +1,9 @@
 // The context that every command receives, and the options that many share.
+
 import { type Command, Option } from "commander";
+import { invalidValueText, type ValueType } from "#agent/api/options/option-table.ts";
 import { codeOf, messageOf } from "#agent/base/errors.ts";
+import { usage } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { alternatives } from "#cli/help/help.ts";
 import type { Programs } from "#cli/options/programs.ts";
@@ -99,3 +102,12 @@ export const filenameOption = () =>
 /** The parser of a repeatable option. */
 export const collect = (text: string, before: readonly string[] = []): readonly string[] =>
   before.concat(text);
+
+/** The parser of an option's value. It throws a usage error. */
+export const parser =
+  <T>(flag: string, type: ValueType<T>) =>
+  (text: string): T => {
+    const value = type.parse(text);
+    if (value === undefined) throw usage(invalidValueText(flag, type, text));
+    return value;
+  };

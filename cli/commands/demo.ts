@@ -1,25 +1,36 @@
 // `meshctl demo`: starts a demo mesh on this machine (cli/demo/).
-import type { AddCommand } from "#cli/client/command-context.ts";
-import { examples, withRawOptions } from "#cli/help/help.ts";
 
-/** The demo parses its own options, and is loaded only when it runs. */
+import { ownCommand } from "#agent/io/own-command.ts";
+import type { AddCommand } from "#cli/client/command-context.ts";
+import { addDemoOptions } from "#cli/demo/options.ts";
+import { examples } from "#cli/help/help.ts";
+
+/** The demo is loaded only when it runs. */
 export const addDemo: AddCommand = (program, { setExitCode }) => {
-  const command = program
-    .command("demo")
+  const command = addDemoOptions(program.command("demo"))
+    .usage("[options]")
     .summary("run a demo mesh on this machine")
     .description(
       "Runs a config server, five hosts and a bookstore app on this Linux machine, until Ctrl-C. Without root, the hosts are loopback addresses.",
+    )
+    .action(async ({ keep = false, registry, runtime }) => {
+      const { runSession } = await import("#cli/demo/session.ts");
+      const { tour } = await import("#cli/demo/tour.ts");
+      const exitCode = await runSession({
+        meshctl: ownCommand(),
+        isCheck: false,
+        needsConsul: registry === "consul",
+        registry,
+        runtime,
+        keepsFailed: keep,
+        run: (makeDemo, progress, interrupted) => tour(makeDemo(registry), progress, interrupted),
+      });
+      setExitCode(exitCode);
+    });
+  command
+    .command("part <name> <input>", { hidden: true })
+    .action(async (name, input) =>
+      (await import("#cli/demo/parts/parts.ts")).servePart(name, input),
     );
-  withRawOptions(command, [
-    ["--registry <where>", "store for the mesh's state: embedded or consul (default: embedded)"],
-    [
-      "--runtime <name>",
-      "runtime of the config server and the agents: bun, deno or mixed (default: bun)",
-    ],
-    ["--keep", "after a failure, leave everything running until Ctrl-C"],
-  ]).action(async (args) => {
-    const { demo } = await import("#cli/demo/command.ts");
-    setExitCode(await demo(args));
-  });
   examples(command, "meshctl demo", "meshctl demo --registry consul");
 };

@@ -1,6 +1,8 @@
 // Parses and formats host labels and removal times on the command line.
-import { parseDuration } from "#agent/api/schema/duration.ts";
+
+import { duration } from "#agent/api/options/duration-type.ts";
 import { usage } from "#cli/base/failure.ts";
+import { parser } from "#cli/client/command-context.ts";
 import { shortDuration } from "#cli/output/output.ts";
 
 export type Labels = { readonly [name: string]: string };
@@ -15,14 +17,8 @@ export function addLabel(text: string, before: Labels = {}): Labels {
 }
 
 /** Whole seconds of `90s`, `15m`, `12h` or `30d`, at least 1. `option` names the option in errors. */
-export function parseSeconds(option: string, text: string): number {
-  const [, days] = /^(\d{1,4})d$/.exec(text) ?? [];
-  const parsed = days === undefined ? parseDuration(text) : undefined;
-  if (parsed?.ok === false) throw usage(`${option} ${parsed.error}`, "days are written 90d");
-  const seconds = parsed === undefined ? Number(days) * 86_400 : Math.floor(parsed.value / 1000);
-  if (seconds < 1) throw usage(`${option} must be at least 1s`);
-  return seconds;
-}
+export const parseSeconds = (flag: string, text: string): number =>
+  Math.floor(parser(flag, duration("1s", "9999d"))(text) / 1_000);
 
 export const removalText = (afterMs: number | undefined): string =>
   afterMs === undefined ? "never" : shortDuration(afterMs);

@@ -6,7 +6,7 @@ import { examples } from "#cli/help/help.ts";
 export const addLicenses: AddCommand = (program, { terminal }) => {
   const command = program
     .command("licenses")
-    .summary("print the licences of Ironmesh and of the software that it contains")
+    .summary("print the licences of Ironmesh and of bundled software")
     .action(async () => {
       const packed = process.env["IRONMESH_NOTICES"];
       if (packed === undefined)

@@ -10,11 +10,12 @@ export const addVersion: AddCommand = (program, { terminal }) => {
     .summary("print the version and the commit")
     .addOption(outputOption())
     .action(({ output }) =>
-      print(terminal, output, { version: VERSION, commit: COMMIT }, () => ({
-        columns: [],
-        rows: [],
-        empty: `meshctl ${VERSION} (${COMMIT})`,
-      })),
+      print(
+        terminal,
+        output,
+        { version: VERSION, commit: COMMIT },
+        `meshctl ${VERSION} (${COMMIT})`,
+      ),
     );
   examples(command, "meshctl version", "meshctl version -o json");
 };

@@ -1,7 +1,5 @@
 // Walks all commands, and holds their help to one style.
 import { expect, test } from "bun:test";
-import { Command } from "commander";
-import { addDemoOptions } from "#cli/demo/command.ts";
 import { meshctlHelp } from "#cli/run.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
 import { allCommands } from "./help.ts";
@@ -98,11 +96,4 @@ test("no help uses a pronoun in place of a component, or a private word", () => 
   const vague =
     /\b(what|whom|whoever|nobody|somebody|tells?|told|asks?|answers?|away|mend|expel)\b/i;
   expect(textsOf(allOf, (text) => vague.test(text))).toEqual([]);
-});
-
-test("the help of demo lists the options that the demo's own parser accepts", () => {
-  const listed = COMMANDS.find(({ name }) => name === "meshctl demo")?.options;
-  expect(listed?.map(([flags]) => flags)).toEqual(
-    addDemoOptions(new Command()).options.map(({ flags }) => flags),
-  );
 });

@@ -1,10 +1,14 @@
 // The interface from the CLI to the agent, the server and the redirect. cli/main.ts wires them in,
-// and each is loaded only when it runs. Other files of cli/ may import only the server's types.
+// and each is loaded only when it runs. Other files of cli/ may import only their types.
 
 import type { PluginTestReport, Sample } from "#agent/api/extensions/plugin-samples.ts";
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Problem, Result } from "#agent/base/result.ts";
+import type { RedirectVerb } from "#agent/redirect/auto-revert.ts";
+import type { RedirectOutcome } from "#agent/redirect/command.ts";
+import type { DryRunOutcome } from "#agent/redirect/dry-run.ts";
+import type { Gap } from "#agent/redirect/guard/capabilities.ts";
 import type * as server from "#registry/main.ts";
 import type { ServerOptions } from "#registry/main.ts";
 
@@ -17,37 +21,11 @@ export type JoinOutcome =
       readonly error: { readonly code?: string; readonly message: string; readonly hint: string };
     };
 
-/**
- * A one-sentence failure, or lines to print. `differences` means that the host does not match the
- * plan.
- */
-export type RedirectOutcome =
-  | { readonly is: "failed"; readonly reason: string }
-  | { readonly is: "done"; readonly text: string; readonly warnings?: readonly string[] }
-  | { readonly is: "differences"; readonly lines: readonly string[] };
-export type RedirectVerb = "plan" | "apply" | "status" | "remove" | "confirm" | "undo" | "watchdog";
 export interface ApplyOptions {
   /** The host's network is not up yet, so its addresses may still change. */
   readonly isBoot?: boolean;
   /** The host undoes the change after this time, unless an operator confirms it. */
   readonly confirmWithinMs?: number | undefined;
-}
-
-/**
- * The result of a dry run of the redirect in an empty network namespace. This host's own rules are
- * untouched.
- */
-export type RedirectDryRun =
-  | { readonly is: "works"; readonly backend: string }
-  | { readonly is: "fails"; readonly reason: string }
-  /** The namespace could not be created. */
-  | { readonly is: "not_tried"; readonly reason: string };
-
-/** A feature that this host's kernel or nft lacks. */
-export interface KernelGap {
-  readonly name: string;
-  readonly found: string;
-  readonly hint: string;
 }
 
 export interface Programs {
@@ -82,9 +60,9 @@ export interface Programs {
     samples: readonly Sample[],
     pluginDir: string | undefined,
   ): Promise<Result<PluginTestReport, readonly Problem[]>>;
-  tryRedirect(options: AgentOptions): Promise<RedirectDryRun>;
+  tryRedirect(options: AgentOptions): Promise<DryRunOutcome>;
   /** Needs root. */
-  kernelGaps(options: AgentOptions): Promise<readonly KernelGap[]>;
+  kernelGaps(options: AgentOptions): Promise<readonly Gap[]>;
   /**
    * Why an agent with these options cannot run on this host, with the remedy. Undefined if there is
    * no known obstacle.

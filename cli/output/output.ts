@@ -22,15 +22,16 @@ export interface Table {
   readonly empty: string;
 }
 
-/** Prints `value` for JSON and YAML, and `table` otherwise. */
+/** Prints `value` for JSON and YAML, and otherwise `table`, which may be a message. */
 export async function print(
   terminal: Terminal,
   format: Format,
   value: unknown,
-  table: () => Table,
+  table: string | (() => Table) = "",
 ): Promise<void> {
   if (format === "json") terminal.out(jsonText(value, 2));
   else if (format === "yaml") terminal.out(cleanLines((await yamlText(value)).trimEnd()));
+  else if (typeof table === "string") terminal.out(table);
   else terminal.out(await tableText(table(), terminal.isColour));
 }
 

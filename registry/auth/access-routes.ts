@@ -70,9 +70,16 @@ const operatorBody = z
       .string()
       .refine(isOperatorName, "must be 1 to 64 letters, digits, `.`, `_`, `@` or `-`"),
     ttlSeconds,
-    roles: rolesField(1).optional(),
-    isReadOnly: z.boolean().default(false),
-    replaces: z.boolean().default(false),
+    roles: rolesField(1)
+      .optional()
+      .describe(
+        "Default: the roles of the operator whose token this replaces, or admin for a new operator.",
+      ),
+    isReadOnly: z.boolean().default(false).describe("The same as the role `read`."),
+    replaces: z
+      .boolean()
+      .default(false)
+      .describe("Replaces the token of the existing operator with this name."),
   })
   .refine(
     ({ roles, isReadOnly }) => roles === undefined || !isReadOnly,

@@ -4,7 +4,7 @@
 import { type Context, Hono } from "hono";
 import { createMiddleware } from "hono/factory";
 import * as z from "zod";
-import type { FinishRequest, StartRequest } from "#agent/api/operator/oidc.ts";
+import type { FinishRequest } from "#agent/api/operator/oidc.ts";
 import { refuse, tooSoon } from "#registry/http/errors.ts";
 import type { Limits } from "#registry/http/limits.ts";
 import type { Bindings } from "#registry/http/peer.ts";
@@ -19,7 +19,9 @@ export interface LoginRoutesDeps {
 
 export const OIDC_BODY_BYTES_MAX = 32_768;
 
-const startBody: z.ZodType<StartRequest> = z.strictObject({ isPasted: z.boolean() });
+const startBody = z.strictObject({
+  isPasted: z.boolean().describe("Do not use the provider's device flow."),
+});
 export const finishBody: z.ZodType<FinishRequest> = z.strictObject({
   handle: z.string(),
   redirectUrl: z.string().optional(),

@@ -11,7 +11,6 @@ import {
   type CredentialResponse,
   type CredentialsResponse,
   LETS_ENCRYPT,
-  type OrderRequest,
 } from "#agent/api/session/credentials.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
@@ -21,7 +20,7 @@ import type { Mesh } from "#registry/changes/mesh.ts";
 import { refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
-import { jsonBody } from "#registry/http/validation.ts";
+import { type JsonInput, jsonBody } from "#registry/http/validation.ts";
 import { challengeOf, gatewayHostsOf, orderOf, secretOf } from "#registry/model/gateway-secrets.ts";
 import { normalizedGateways } from "#registry/model/gateways.ts";
 import type { MeshState, SealedSecret, Store } from "#registry/store/store.ts";
@@ -47,16 +46,20 @@ const host = z
       "must be a host name such as shop.example.com: HTTP-01 cannot validate wildcards or addresses",
   });
 const hosts = z.array(host).min(1).max(100);
-const orderBody: z.ZodType<OrderRequest> = z.strictObject({
-  hosts: hosts.optional(),
+const orderBody = z.strictObject({
+  hosts: hosts
+    .optional()
+    .describe("Absent: the hosts of the Gateways that reference the credential."),
   directory: z
     .url({ protocol: /^https$/ })
     .max(2_048)
-    .optional(),
-  roots: part,
+    .optional()
+    .describe("URL of the ACME directory. Default: Let's Encrypt."),
+  roots: part.describe("PEM root CAs for that URL, if it is not publicly trusted."),
   email: z.email().max(254).optional(),
   agreesToTerms: z.boolean(),
 });
+export type OrderRequest = JsonInput<typeof orderBody>;
 
 export function credentialRoutes(deps: CredentialRoutesDeps) {
   const { store, mesh, secrets: secretCodec, clock } = deps;

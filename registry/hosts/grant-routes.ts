@@ -2,18 +2,14 @@
 
 import { Hono } from "hono";
 import * as z from "zod";
-import type {
-  GrantRequest,
-  GrantResponse,
-  GrantsResponse,
-} from "#agent/api/operator/operator-api.ts";
+import type { GrantResponse, GrantsResponse } from "#agent/api/operator/operator-api.ts";
 import { problemsOfAccounts } from "#registry/ca/join-tokens.ts";
 import { reissueCertificates, setServiceAccounts } from "#registry/changes/host-changes.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
 import { refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
-import { jsonBody } from "#registry/http/validation.ts";
+import { type JsonInput, jsonBody } from "#registry/http/validation.ts";
 import type { Store } from "#registry/store/store.ts";
 
 export interface GrantRoutesDeps {
@@ -21,10 +17,13 @@ export interface GrantRoutesDeps {
   readonly mesh: Mesh;
 }
 
-const grantBody: z.ZodType<GrantRequest> = z.strictObject({
-  change: z.enum(["add", "remove", "set", "reissue"]),
+const grantBody = z.strictObject({
+  change: z
+    .enum(["add", "remove", "set", "reissue"])
+    .describe("`reissue` keeps the grants, and revokes their current certificates."),
   serviceAccounts: z.array(z.string()),
 });
+export type GrantRequest = JsonInput<typeof grantBody>;
 
 export function grantRoutes({ store, mesh }: GrantRoutesDeps) {
   return new Hono<OperatorEnv>()

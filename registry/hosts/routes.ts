@@ -3,7 +3,6 @@
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import type {
-  HostSettingsRequest,
   HostSettingsResponse,
   HostsResponse,
   HostView,
@@ -22,7 +21,7 @@ import { errorResponseOf } from "#registry/http/change-errors.ts";
 import { refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
-import { jsonBody } from "#registry/http/validation.ts";
+import { type JsonInput, jsonBody } from "#registry/http/validation.ts";
 import { withGroupMembers } from "#registry/model/group-members.ts";
 import { withSelectedHosts } from "#registry/model/selected-hosts.ts";
 import type { HostRecord, HostSettings, MeshState, Store } from "#registry/store/store.ts";
@@ -47,11 +46,17 @@ export const removeAfterSeconds = z
   .min(10, "must be at least 10 s")
   .max(366 * 86_400, "must be at most 366 days");
 
-const settingsBody: z.ZodType<HostSettingsRequest> = z.strictObject({
-  labels: z.record(z.string(), z.string().nullable()),
-  removeAfterSeconds: removeAfterSeconds.nullable().optional(),
+const settingsBody = z.strictObject({
+  labels: z
+    .record(z.string(), z.string().nullable())
+    .describe("Null removes a label. Labels that are not named stay."),
+  removeAfterSeconds: removeAfterSeconds
+    .nullable()
+    .optional()
+    .describe("Null: never remove the host. Absent: unchanged."),
   isDryRun: z.boolean(),
 });
+export type HostSettingsRequest = JsonInput<typeof settingsBody>;
 
 export function hostRoutes(deps: HostRoutesDeps) {
   return new Hono<OperatorEnv>()

@@ -16,7 +16,7 @@ import type { ServerCore } from "#registry/core/core.ts";
 import { refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
 import { type OperatorEnv, requireCredential } from "#registry/http/require-operator.ts";
-import { jsonBody, queryFlag, queryParams } from "#registry/http/validation.ts";
+import { type JsonInput, jsonBody, queryFlag, queryParams } from "#registry/http/validation.ts";
 import { type HostRecord, TOKEN_ID_CHARS, type TokenRecord } from "#registry/store/store.ts";
 import { hostLabels, removeAfterSeconds } from "./routes.ts";
 
@@ -25,20 +25,29 @@ const GROUP_HOSTS_MAX = 10_000;
 const FROM_BLOCKS_MAX = 32;
 
 const tokenBody = z.strictObject({
-  host: z.string(),
-  serviceAccounts: z.array(z.string()),
+  host: z.string().describe("With `group`: a name pattern such as `web-*`."),
+  serviceAccounts: z.array(z.string()).describe("`NAMESPACE/ACCOUNT`"),
   ttlSeconds: z.number().default(TOKEN_TTL_DEFAULT_MS / 1000),
-  address: z.string().optional(),
-  labels: hostLabels.optional(),
-  removeAfterSeconds: removeAfterSeconds.optional(),
+  address: z
+    .string()
+    .optional()
+    .describe("The host's reachable address, if it differs from the one that the server sees."),
+  labels: hostLabels.optional().describe("Labels of each host that joins with the token."),
+  removeAfterSeconds: removeAfterSeconds
+    .optional()
+    .describe(
+      "The server removes such a host after it has been disconnected for this long. Default: never.",
+    ),
   group: z
     .strictObject({
       name: dnsLabel,
       hostsMax: z.int().min(1).max(GROUP_HOSTS_MAX),
       from: z.array(cidr).min(1).max(FROM_BLOCKS_MAX).optional(),
     })
-    .optional(),
+    .optional()
+    .describe("Present: the token can be used many times."),
 });
+export type TokenRequest = JsonInput<typeof tokenBody>;
 
 export function tokenRoutes(deps: ServerCore) {
   const { store, clock } = deps;

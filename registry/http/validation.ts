@@ -13,12 +13,12 @@ export const BODY_BYTES_MAX = 1_048_576;
 export const INPUT_SCHEMAS = new WeakMap<object, { json?: z.ZodType; query?: z.ZodObject }>();
 
 type DeepReadonly<T> = T extends object ? { readonly [K in keyof T]: DeepReadonly<T[K]> } : T;
-/** A schema that is declared as `z.ZodType<T>` has no input type. */
-type Sent<S> = unknown extends z.input<S> ? z.output<S> : DeepReadonly<z.input<S>>;
+/** What a client sends. A schema that is declared as `z.ZodType<T>` has no input type. */
+export type JsonInput<S> = unknown extends z.input<S> ? z.output<S> : DeepReadonly<z.input<S>>;
 type Validator<Target extends string, S> = MiddlewareHandler<
   object,
   string,
-  { in: Record<Target, Sent<S>>; out: Record<Target, z.output<S>> }
+  { in: Record<Target, JsonInput<S>>; out: Record<Target, z.output<S>> }
 >;
 
 /** Responds with 413 to a larger body, and otherwise acts as validBody(). */

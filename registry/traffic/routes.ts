@@ -42,10 +42,11 @@ export async function graphNow(
   return { graph, connected: whole.connected.size };
 }
 
+const WINDOW_RANGE = `must be whole seconds from ${WINDOW_SECONDS_MIN} to ${WINDOW_SECONDS_MAX}`;
 export const windowQuery = z.object({
   window: queryNumber
-    .min(WINDOW_SECONDS_MIN)
-    .max(WINDOW_SECONDS_MAX)
+    .min(WINDOW_SECONDS_MIN, WINDOW_RANGE)
+    .max(WINDOW_SECONDS_MAX, WINDOW_RANGE)
     .default(WINDOW_SECONDS_DEFAULT)
     .describe("In seconds."),
 });

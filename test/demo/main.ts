@@ -1,7 +1,7 @@
 // `npm start -- --check`: starts the demo from dist/meshctl and runs its end-to-end check. The executable does not contain the check.
 import { resolve } from "node:path";
 import { Command, InvalidArgumentError, Option } from "commander";
-import { addDemoOptions } from "#cli/demo/command.ts";
+import { addDemoOptions } from "#cli/demo/options.ts";
 import { runSession } from "#cli/demo/session.ts";
 import { runChecks, STEP_NUMBERS } from "./checks/run-checks.ts";
 

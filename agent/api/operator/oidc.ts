@@ -52,11 +52,6 @@ export interface ProviderView extends ProviderSettings {
   readonly bindings: readonly Binding[];
 }
 
-/** POST /v1/oidc/start, without a token. */
-export interface StartRequest {
-  /** Do not use the provider's device flow. */
-  readonly isPasted: boolean;
-}
 export interface StartResponse {
   /** The encrypted login state. Any server of the mesh can finish the login with it. */
   readonly handle: string;

@@ -103,34 +103,10 @@ export interface GrantView {
   /** `NAMESPACE/ACCOUNT`, sorted. */
   readonly serviceAccounts: readonly string[];
 }
-/** POST /v1/hosts/:name/grants. `set` replaces all grants. */
-export interface GrantRequest {
-  /** `reissue` keeps the grants, and revokes their current certificates. */
-  readonly change: "add" | "remove" | "set" | "reissue";
-  readonly serviceAccounts: readonly string[];
-}
 export interface GrantResponse extends GrantView {
   readonly isChanged: boolean;
 }
 
-/** POST /v1/tokens */
-export interface TokenRequest {
-  /** With `group`: a name pattern such as `web-*`. */
-  readonly host: string;
-  /** `NAMESPACE/ACCOUNT` */
-  readonly serviceAccounts: readonly string[];
-  readonly ttlSeconds: number;
-  /** The host's reachable address, if it differs from the one that the server sees. */
-  readonly address?: string;
-  /** Labels of each host that joins with the token. */
-  readonly labels?: { readonly [name: string]: string };
-  /**
-   * The server removes such a host after it has been disconnected for this long. Default: never.
-   */
-  readonly removeAfterSeconds?: number;
-  /** Present: the token can be used many times. */
-  readonly group?: TokenGroup;
-}
 export interface TokenGroup {
   /** Tokens with the same group name share one member count, so a token can be rotated. */
   readonly name: string;
@@ -193,14 +169,6 @@ export interface HostView {
   readonly disconnectedMs?: number;
 }
 
-/** POST /v1/hosts/:name/settings */
-export interface HostSettingsRequest {
-  /** Null removes a label. Labels that are not named stay. */
-  readonly labels: { readonly [name: string]: string | null };
-  /** Null: never remove the host. Absent: unchanged. */
-  readonly removeAfterSeconds?: number | null | undefined;
-  readonly isDryRun: boolean;
-}
 export interface HostSettingsResponse {
   readonly host: HostView;
   /** `NAMESPACE/NAME` of the Workloads that the host gains and loses. */
@@ -233,17 +201,6 @@ export interface OperatorView {
   readonly expiresAtMs: number;
 }
 
-/** POST /v1/operators */
-export interface OperatorRequest {
-  readonly name: string;
-  readonly ttlSeconds: number;
-  /** Default: the roles of the operator whose token this replaces, or admin for a new operator. */
-  readonly roles?: readonly Role[];
-  /** The same as the role `read`. */
-  readonly isReadOnly?: boolean;
-  /** Replaces the token of the existing operator with this name. */
-  readonly replaces?: boolean;
-}
 export interface OperatorResponse extends RevokedGroupTokens {
   /** Ids of the group tokens that the operator created before, and that stay valid. Absent: none. */
   readonly remainingGroupTokens?: readonly string[];
@@ -264,10 +221,6 @@ export interface RolesResponse extends RevokedGroupTokens {
   readonly roles: readonly Role[];
 }
 
-/** POST /v1/operators/:name/extend */
-export interface ExtendRequest {
-  readonly ttlSeconds: number;
-}
 export interface ExtendResponse {
   readonly expiresAtMs: number;
 }

@@ -44,13 +44,16 @@ export function parseOptions<Table extends OptionTable>(
     const texts = given[name] ?? (row.default === undefined ? [] : [row.default]);
     const parsed = texts.map((text) => (row.type ? row.type.parse(text) : text));
     const invalid = texts[parsed.indexOf(undefined)];
-    if (invalid !== undefined)
-      return err(`--${name} must be ${row.type?.expected}, not ${JSON.stringify(invalid)}`);
+    if (row.type && invalid !== undefined)
+      return err(invalidValueText(`--${name}`, row.type, invalid));
     if (isSwitch(row)) values[key] = name in given !== name.startsWith("no-");
     else values[key] = row.isRepeatable ? parsed : parsed.at(-1);
   }
   return ok(values as OptionValues<Table>);
 }
+
+export const invalidValueText = (flag: string, type: ValueType<unknown>, text: string): string =>
+  `${flag} must be ${type.expected}, not ${JSON.stringify(text)}`;
 
 export const optionName = ({ flags }: OptionRow): string => flags.replace(/^--| .*/g, "");
 export const isSwitch = ({ flags }: OptionRow): boolean => !flags.endsWith(">");

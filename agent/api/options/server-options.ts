@@ -1,7 +1,7 @@
 // The options of `meshctl server`. cli/options/server-options.ts reads them.
 
-import { parseDuration } from "#agent/api/schema/duration.ts";
 import { SERVER_PORT } from "#agent/api/session/session.ts";
+import { duration } from "./duration-type.ts";
 import { choice, LOG_LEVEL_OPTION, type OptionTable, seconds } from "./option-table.ts";
 
 export const SERVER_STATE_DIR = "/var/lib/ironmesh/server";
@@ -13,14 +13,6 @@ export const VAULT_DEFAULTS = { pkiMount: "pki", ttl: "720h", approleMount: "app
 const ADVERTISED = {
   expected: "HOST or HOST:PORT",
   parse: (text: string) => text.replace(/^https:\/\//, "").replace(/\/$/, ""),
-};
-
-const DURATION = {
-  expected: "a duration such as 72h, of at most 24 days",
-  parse(text: string) {
-    const parsed = parseDuration(text);
-    return parsed.ok ? parsed.value : undefined;
-  },
 };
 
 export const STORE_OPTIONS = {
@@ -131,7 +123,7 @@ export const SERVER_OPTIONS = {
   returnGraceMs: {
     flags: "--return-grace <duration>",
     help: "time after its certificate expires in which a host may still renew it; 0s disables this",
-    type: DURATION,
+    type: duration(),
     default: "168h",
   },
   ...STORE_OPTIONS,

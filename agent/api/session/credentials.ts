@@ -27,17 +27,6 @@ export interface AcmeChallenge {
   readonly keyAuthorization: string;
 }
 
-/** POST /v1/secrets/:name/order: the server gets the certificate by ACME, and renews it. */
-export interface OrderRequest {
-  /** Absent: the hosts of the Gateways that reference the credential. */
-  readonly hosts?: readonly string[] | undefined;
-  /** URL of the ACME directory. Default LETS_ENCRYPT. */
-  readonly directory?: string | undefined;
-  /** PEM root CAs for that URL, if it is not publicly trusted. */
-  readonly roots?: string | undefined;
-  readonly email?: string | undefined;
-  readonly agreesToTerms: boolean;
-}
 export const LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory";
 
 /** PUT /v1/secrets/:name, with PEM values. Replaces an existing credential. */

@@ -93,9 +93,10 @@ async function revoke(
   });
   if (!options.reissue) cli.terminal.err(withdrawnGrantWarning(host));
   const hosts = await reportConfirmations(client, cli.terminal);
-  await print(cli.terminal, options.output, { host, revoked: serviceAccounts, ...hosts }, () => ({
-    columns: [],
-    rows: [],
-    empty: `revoked ${serviceAccounts.join(", ")} on ${host}`,
-  }));
+  await print(
+    cli.terminal,
+    options.output,
+    { host, revoked: serviceAccounts, ...hosts },
+    `revoked ${serviceAccounts.join(", ")} on ${host}`,
+  );
 }

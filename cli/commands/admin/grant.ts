@@ -1,5 +1,5 @@
 // Implements `meshctl host grant`: lists and changes the service accounts that each host may hold.
-import type { GrantRequest } from "#agent/api/operator/operator-api.ts";
+
 import { isHostName } from "#agent/api/session/join-token.ts";
 import { usage } from "#cli/base/failure.ts";
 import {
@@ -14,6 +14,7 @@ import {
 import { reportConfirmations, withdrawnGrantWarning } from "#cli/client/confirmations.ts";
 import { examples } from "#cli/help/help.ts";
 import { print } from "#cli/output/output.ts";
+import type { GrantRequest } from "#registry/hosts/grant-routes.ts";
 import { parseAccount } from "./token-create.ts";
 
 type GrantOptions = OutputOptions & ServerOptions;
@@ -84,9 +85,10 @@ async function changeGrant(
   const mayRevoke = isChanged && request.change !== "add";
   if (mayRevoke) cli.terminal.err(withdrawnGrantWarning(host));
   const hosts = mayRevoke ? await reportConfirmations(client, cli.terminal) : {};
-  await print(cli.terminal, options.output, { ...response, ...hosts }, () => ({
-    columns: [],
-    rows: [],
-    empty: `${host} ${isChanged ? "may now hold" : "already held"} ${serviceAccounts.join(", ") || "no service account"}`,
-  }));
+  await print(
+    cli.terminal,
+    options.output,
+    { ...response, ...hosts },
+    `${host} ${isChanged ? "may now hold" : "already held"} ${serviceAccounts.join(", ") || "no service account"}`,
+  );
 }

@@ -203,11 +203,12 @@ export async function removeHost(
     param: { name: host },
   });
   const hosts = await reportConfirmations(client, cli.terminal);
-  await print(cli.terminal, options.output, { host, epoch, version, ...hosts }, () => ({
-    columns: [],
-    rows: [],
-    empty: `removed ${host} from the mesh in version ${epoch}.${version}`,
-  }));
+  await print(
+    cli.terminal,
+    options.output,
+    { host, epoch, version, ...hosts },
+    `removed ${host} from the mesh in version ${epoch}.${version}`,
+  );
   if (validGroupToken !== undefined)
     cli.terminal.err(
       `warning: ${host} can join again with its group token. To prevent that: meshctl host token revoke ${validGroupToken}`,

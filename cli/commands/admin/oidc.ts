@@ -10,7 +10,6 @@ import {
   SUBJECT_FORMS,
 } from "#agent/api/operator/oidc.ts";
 import type { Role } from "#agent/api/operator/roles.ts";
-import { parseDuration } from "#agent/api/schema/duration.ts";
 import { usage } from "#cli/base/failure.ts";
 import { readSecret } from "#cli/base/secret.ts";
 import {
@@ -24,6 +23,7 @@ import {
   outputOption,
   type ServerOptions,
 } from "#cli/client/command-context.ts";
+import { parseSeconds } from "#cli/commands/host-settings.ts";
 import { warnOfRevokedGroupTokens } from "#cli/commands/revoked-group-tokens.ts";
 import { examples } from "#cli/help/help.ts";
 import { clean, print, shortDuration } from "#cli/output/output.ts";
@@ -90,8 +90,7 @@ const addSet: AddCommand = (oidc, cli) => {
 
 async function set(cli: CommandContext, options: SetOptions): Promise<void> {
   const { issuer, clientId, clientSecretFile, caFile, groupsClaim } = options;
-  const session = parseDuration(options.session);
-  if (!session.ok) throw usage(`--session ${session.error}`);
+  const sessionSeconds = parseSeconds("--session", options.session);
   if (clientSecretFile === undefined && options.publicClient !== true)
     throw usage("the client's secret is missing", "give --client-secret-file, or --public-client");
   const view = await clientOf(cli, options).v1.oidc.$put({
@@ -104,7 +103,7 @@ async function set(cli: CommandContext, options: SetOptions): Promise<void> {
       caPem: caFile && readFileSync(caFile, "utf8"),
       urls: options.url ?? [new URL(contextOf(cli, options).server).origin],
       scopes: options.scopes.split(/[, ]+/).filter(Boolean),
-      sessionSeconds: Math.floor(session.value / 1000),
+      sessionSeconds,
       hasDeviceFlow: options.deviceFlow,
     },
   });

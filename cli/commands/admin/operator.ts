@@ -1,9 +1,10 @@
 // Implements `meshctl auth operator`: creates, lists, extends and revokes operators' tokens, and sets
 // their roles.
+
 import { Option } from "commander";
 import { isOperatorName, type OperatorView } from "#agent/api/operator/operator-api.ts";
 import { isRole, type Role, roleProblem } from "#agent/api/operator/roles.ts";
-import { parseDuration } from "#agent/api/schema/duration.ts";
+import { duration } from "#agent/api/options/duration-type.ts";
 import { usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
@@ -11,6 +12,7 @@ import {
   contextOf,
   contextOption,
   outputOption,
+  parser,
   type ServerOptions,
 } from "#cli/client/command-context.ts";
 import { type Context, caSha256Of, localAccess } from "#cli/client/contexts.ts";
@@ -60,13 +62,12 @@ const addCreate: AddCommand = (operator, cli) => {
       const request = {
         name: checked(name),
         ttlSeconds: Math.floor(options.ttl / 1000),
-        ...(options.role === undefined ? {} : { roles: options.role }),
+        roles: options.role,
         isReadOnly: options.readOnly === true,
         replaces: options.replace === true,
       };
       const made = await clientFor(cli, options).v1.operators.$post({ json: request });
-      const table = () => ({ columns: [], rows: [], empty: made.token });
-      await print(terminal, options.output, { name, ...made }, table);
+      await print(terminal, options.output, { name, ...made }, made.token);
       warnOfRevokedGroupTokens(terminal, made);
       if (made.remainingGroupTokens !== undefined)
         terminal.err(
@@ -191,16 +192,10 @@ const contextFor = (cli: CommandContext, options: TargetOptions): Context => {
 const clientFor = (cli: CommandContext, options: TargetOptions): ServerClient =>
   new ServerClient(contextFor(cli, options), (text) => cli.terminal.err(text));
 
-function parseTtl(text: string): number {
-  const [, days] = /^(\d{1,4})d$/.exec(text) ?? [];
-  const parsed = days === undefined ? parseDuration(text) : undefined;
-  if (parsed?.ok === false) throw usage(`--ttl ${parsed.error}`, "days are written 90d");
-  const ms = parsed?.value ?? Number(days) * DAY_MS;
-  if (ms < 1000 || ms > 366 * DAY_MS) throw usage("--ttl must be from 1s to 366d");
-  return ms;
-}
 const ttlOption = (prose: string) =>
-  new Option("--ttl <duration>", prose).argParser(parseTtl).default(90 * DAY_MS, "90d");
+  new Option("--ttl <duration>", prose)
+    .argParser(parser("--ttl", duration("1s", "366d")))
+    .default(90 * DAY_MS, "90d");
 
 const checked = (name: string): string => {
   if (isOperatorName(name)) return name;

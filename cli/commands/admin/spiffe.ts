@@ -1,13 +1,13 @@
 // Implements `meshctl ca spiffe`: exports the documents for external verifiers, and rotates the key
 // that signs JWT-SVIDs.
+
 import { mkdirSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { Option } from "commander";
-import { parseDuration } from "#agent/api/schema/duration.ts";
+import { duration } from "#agent/api/options/duration-type.ts";
 import { SPIFFE_PATHS } from "#agent/api/security/svid.ts";
 import { writeDurably } from "#agent/io/atomic-file.ts";
-import { usage } from "#cli/base/failure.ts";
-import { type AddCommand, clientOf, contextOption } from "#cli/client/command-context.ts";
+import { type AddCommand, clientOf, contextOption, parser } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 
 export const addSpiffe: AddCommand = (program, cli) => {
@@ -56,9 +56,8 @@ const addRotate: AddCommand = (spiffe, cli) => {
     )
     .addOption(contextOption())
     .action(async (options) => {
-      const after = parseDuration(options.after);
-      if (!after.ok) throw usage(`--after ${after.error}`);
-      const request = { afterMs: after.value, isCompromised: options.compromised === true };
+      const afterMs = parser("--after", duration("0s", "720h"))(options.after);
+      const request = { afterMs, isCompromised: options.compromised === true };
       const { keyId, signsFromMs } = await clientOf(cli, options).v1.spiffe.rotate.$post({
         json: request,
       });

@@ -1,6 +1,7 @@
 // Implements `meshctl host token create`: issues a join token for one host or for a scaling group.
+
 import { type Command, Option } from "commander";
-import type { TokenRequest } from "#agent/api/operator/operator-api.ts";
+import { wholeNumber } from "#agent/api/options/option-table.ts";
 import { DEFAULT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import { isGrantableAccount, isHostName, isNamePattern } from "#agent/api/session/join-token.ts";
 import { usage } from "#cli/base/failure.ts";
@@ -12,10 +13,12 @@ import {
   contextOption,
   type OptionsOf,
   outputOption,
+  parser,
 } from "#cli/client/command-context.ts";
 import { addLabel, parseSeconds } from "#cli/commands/host-settings.ts";
 import { examples } from "#cli/help/help.ts";
 import { print } from "#cli/output/output.ts";
+import type { TokenRequest } from "#registry/hosts/token-routes.ts";
 
 const HOST_TTL_SECONDS = 3_600;
 
@@ -40,7 +43,9 @@ const defineCreate = (token: Command) =>
       groupOption("--names <pattern>", "pattern for the host names, with one * (default: GROUP-*)"),
     )
     .addOption(
-      groupOption("--max-hosts <count>", "maximum number of hosts at a time").argParser(parseCount),
+      groupOption("--max-hosts <count>", "maximum number of hosts at a time").argParser(
+        parser("--max-hosts", wholeNumber(1, 10_000)),
+      ),
     )
     .addOption(
       groupOption(
@@ -95,23 +100,17 @@ export function parseAccount(text: string): string {
   return account;
 }
 
-function parseCount(text: string): number {
-  if (!/^[1-9]\d{0,8}$/.test(text)) throw usage("--max-hosts must be a whole number from 1");
-  return Number(text);
-}
-
 async function createToken(cli: CommandContext, options: CreateOptions): Promise<void> {
   const { host, group, address, label, removeAfter } = options;
   const request: TokenRequest = {
     ...(group === undefined ? forHost(options) : forGroup(group, options)),
     serviceAccounts: options.serviceAccount,
-    ...(address === undefined ? {} : { address }),
-    ...(label === undefined ? {} : { labels: label }),
-    ...(removeAfter === undefined ? {} : { removeAfterSeconds: removeAfter }),
+    address,
+    labels: label,
+    removeAfterSeconds: removeAfter,
   };
   const created = await clientOf(cli, options).v1.tokens.$post({ json: request });
-  const table = () => ({ columns: [], rows: [], empty: created.token });
-  await print(cli.terminal, options.output, created, table);
+  await print(cli.terminal, options.output, created, created.token);
   if (options.output !== "table") return;
   cli.terminal.err(
     group === undefined

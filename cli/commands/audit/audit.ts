@@ -1,6 +1,8 @@
 // `meshctl auth audit`: prints the config server's audit log.
-import { InvalidArgumentError, Option } from "commander";
+
+import { Option } from "commander";
 import { AUDIT_LOGS, type FieldChange } from "#agent/api/operator/audit.ts";
+import { wholeNumber } from "#agent/api/options/option-table.ts";
 import { parseDuration } from "#agent/api/schema/duration.ts";
 import { usage } from "#cli/base/failure.ts";
 import {
@@ -8,6 +10,7 @@ import {
   clientOf,
   contextOption,
   outputOption,
+  parser,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { print } from "#cli/output/output.ts";
@@ -23,7 +26,12 @@ export const addAudit: AddCommand = (program, cli) => {
     .command("audit")
     .summary("show the audit log, newest entry first")
     .enablePositionalOptions()
-    .option("--limit <count>", "maximum number of entries, up to 1000", parseLimit, 50)
+    .option(
+      "--limit <count>",
+      "maximum number of entries, up to 1000",
+      parser("--limit", wholeNumber(1, LIMIT_MAX)),
+      50,
+    )
     .addOption(
       new Option("--log <name>", "show only this log; the default omits certificates").choices(
         AUDIT_LOGS,
@@ -73,12 +81,6 @@ function parseSince(text: string, nowMs: number): number {
   if (Number.isNaN(ms))
     throw usage("--since must be a duration such as 24h, or a time such as 2026-01-31T12:00Z");
   return Math.max(0, Math.floor(ms));
-}
-
-function parseLimit(text: string): number {
-  const limit = Number(text);
-  if (/^\d+$/.test(text) && limit >= 1 && limit <= LIMIT_MAX) return limit;
-  throw new InvalidArgumentError(`Expected a whole number from 1 to ${LIMIT_MAX}.`);
 }
 
 const changeText = ({ path, before, after }: FieldChange): string =>

@@ -1,8 +1,9 @@
 // Implements `meshctl auth audit prove`: prints a proof of RFC 9162 2.1, which other tools can verify
 // without the other records.
 
-import { Argument, type Command, InvalidArgumentError, Option } from "commander";
+import { Argument, type Command, Option } from "commander";
 import { AUDIT_LOGS, type AuditLogName } from "#agent/api/operator/audit.ts";
+import { wholeNumber } from "#agent/api/options/option-table.ts";
 import { openCheckpoint } from "#agent/audit/checkpoint.ts";
 import { consistencyProof, inclusionProof } from "#agent/audit/tree.ts";
 import { downloadLog, verifyLog } from "#agent/audit/verify.ts";
@@ -13,6 +14,7 @@ import {
   clientOf,
   contextOption,
   type OptionsOf,
+  parser,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { jsonText } from "#cli/output/output.ts";
@@ -26,10 +28,14 @@ const defineProve = (audit: Command) =>
       "Prints JSON with the current checkpoint, its key, and the hashes of an RFC 9162 proof.",
     )
     .addArgument(new Argument("<log>", "name of the log").choices(AUDIT_LOGS))
-    .option("--index <index>", "prove that the log includes this record", parseCount)
+    .option(
+      "--index <index>",
+      "prove that the log includes this record",
+      parser("--index", wholeNumber(0, 1e15)),
+    )
     .addOption(
       new Option("--size <count>", "prove that the log extends its checkpoint of this size")
-        .argParser(parseCount)
+        .argParser(parser("--size", wholeNumber(0, 1e15)))
         .conflicts("index"),
     )
     .addOption(contextOption());
@@ -45,11 +51,6 @@ export const addAuditProve: AddCommand = (audit, cli) => {
     "meshctl auth audit prove operators --size 30",
   );
 };
-
-function parseCount(text: string): number {
-  if (/^\d{1,15}$/.test(text)) return Number(text);
-  throw new InvalidArgumentError("Expected a whole number.");
-}
 
 async function prove(cli: CommandContext, log: AuditLogName, options: ProveOptions): Promise<void> {
   const { index, size } = options;

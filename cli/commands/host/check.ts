@@ -64,12 +64,7 @@ async function check(cli: CommandContext, options: CheckOptions): Promise<void> 
   const counts = countsOf(findings);
   if (counts.error > 0) cli.setExitCode(EXIT_FAILED);
   const isTable = options.output === "table";
-  if (!isTable)
-    return print(terminal, options.output, { findings, counts }, () => ({
-      columns: [],
-      rows: [],
-      empty: "",
-    }));
+  if (!isTable) return print(terminal, options.output, { findings, counts });
   const onlyProblems = options.problems === true;
   terminal.out(await reportText(findings, { onlyProblems, isColour: terminal.isColour }));
 }

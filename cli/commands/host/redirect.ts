@@ -1,10 +1,10 @@
 // Implements `meshctl host redirect`: plans, applies, compares and removes this host's redirect rules.
-import { parseDuration } from "#agent/api/schema/duration.ts";
+import { duration } from "#agent/api/options/duration-type.ts";
+import type { RedirectVerb } from "#agent/redirect/auto-revert.ts";
 import { CommandFailure, EXIT_FAILED, usage } from "#cli/base/failure.ts";
-import type { AddCommand, CommandContext } from "#cli/client/command-context.ts";
+import { type AddCommand, type CommandContext, parser } from "#cli/client/command-context.ts";
 import { examples, withRawOptions } from "#cli/help/help.ts";
 import { agentOptionHelp, parseAgentOptions } from "#cli/options/agent-options.ts";
-import type { RedirectVerb } from "#cli/options/programs.ts";
 import { orInstalledConfig } from "#cli/service/agent-args.ts";
 import { AGENT_CONFIG } from "#cli/service/unit-files.ts";
 
@@ -20,8 +20,6 @@ const VERBS: readonly { readonly verb: RedirectVerb; readonly prose: string }[] 
 /** The other verbs must work even if the agent's configuration file is invalid. */
 const USES_PLAN: readonly RedirectVerb[] = ["plan", "apply", "status"];
 const CONFIRM_WITHIN = "--confirm-within";
-const WITHIN_MIN_MS = 5_000;
-const WITHIN_MAX_MS = 3_600_000;
 
 export const addRedirect: AddCommand = (program, cli) => {
   const redirect = program
@@ -72,10 +70,8 @@ function takeConfirmWithin(given: readonly string[]): {
   );
   const at = args.indexOf(CONFIRM_WITHIN);
   if (at < 0) return { rest: args };
-  const parsed = parseDuration(args[at + 1] ?? "");
-  if (!parsed.ok || parsed.value < WITHIN_MIN_MS || parsed.value > WITHIN_MAX_MS)
-    throw usage(`${CONFIRM_WITHIN} must be a duration from 5s to 1h`, `${CONFIRM_WITHIN} 60s`);
-  return { confirmWithinMs: parsed.value, rest: args.toSpliced(at, 2) };
+  const confirmWithinMs = parser(CONFIRM_WITHIN, duration("5s", "1h"))(args[at + 1] ?? "");
+  return { confirmWithinMs, rest: args.toSpliced(at, 2) };
 }
 
 async function run(

@@ -1,8 +1,10 @@
 // Implements `meshctl explain`: shows why a recorded call was denied, or whether a hypothetical
 // call would be allowed.
+
 import { type Command, Option } from "commander";
 import type { DecisionResponse, ExplainResponse } from "#agent/api/messages/decision.ts";
 import { claimFields, readClaim, readHeader } from "#agent/api/operator/explain-parts.ts";
+import { wholeNumber } from "#agent/api/options/option-table.ts";
 import { hostTag, tagOf } from "#agent/api/session/decisions.ts";
 import type { ExplainQuery } from "#agent/api/session/explain.ts";
 import { CommandFailure, EXIT_FAILED, usage } from "#cli/base/failure.ts";
@@ -14,6 +16,7 @@ import {
   contextOption,
   type OptionsOf,
   outputOption,
+  parser,
 } from "#cli/client/command-context.ts";
 import { adminOf, adminOption, agentOption, usesAgent } from "#cli/client/local-agent.ts";
 import { examples } from "#cli/help/help.ts";
@@ -41,7 +44,7 @@ const defineExplain = (program: Command) =>
     .option(
       "--port <n>",
       "port of the service (default: its only port, or its HTTP port)",
-      parsePort,
+      parser("--port", wholeNumber(1, 65_535)),
     )
     .option("--method <method>", "method of the request (default: GET)")
     .option("--path <path>", "path of the request (default: /)")
@@ -94,7 +97,7 @@ async function explain(cli: CommandContext, options: ExplainOptions): Promise<vo
   if (isDenied) cli.setExitCode(EXIT_FAILED);
   if (options.output === "table")
     terminal.out(await explainResponseText(response, await colours(terminal.isColour)));
-  else await print(terminal, options.output, response, NO_TABLE);
+  else await print(terminal, options.output, response);
 }
 
 async function explainDecision(
@@ -111,10 +114,8 @@ async function explainDecision(
   if (options.output === "table") {
     const paint = await colours(terminal.isColour);
     terminal.out(await decisionText(response, terminal.nowMs(), paint));
-  } else await print(terminal, options.output, response, NO_TABLE);
+  } else await print(terminal, options.output, response);
 }
-
-const NO_TABLE = () => ({ columns: [], rows: [], empty: "" });
 
 /**
  * The destination's host usually denies a request, and a host may not read another host's denials.
@@ -163,13 +164,6 @@ function queryOf(options: ExplainOptions): ExplainQuery {
     ...(sni === undefined ? {} : { serverName: sni }),
     ...(tcp === undefined ? {} : { isTcp: true }),
   };
-}
-
-function parsePort(text: string): number {
-  const port = Number(text);
-  if (!/^[0-9]{1,5}$/.test(text) || port < 1 || port > 65_535)
-    throw usage(`${JSON.stringify(text)} is not a valid port; write a number from 1 to 65535`);
-  return port;
 }
 
 function addHeader(text: string, before: Pairs): Pairs {

@@ -2,7 +2,8 @@
 // Calls go to standard output, and notes to standard error.
 
 import { type Command, Option } from "commander";
-import { parseDuration } from "#agent/api/schema/duration.ts";
+import { duration } from "#agent/api/options/duration-type.ts";
+import { wholeNumber } from "#agent/api/options/option-table.ts";
 import { TAIL_MAX, TAP_RATE_MAX, type TapKind } from "#agent/api/session/taps.ts";
 import type { AccessRecord } from "#agent/base/format/logged-call.ts";
 import { PHASES, phaseField } from "#agent/base/format/phases.ts";
@@ -14,6 +15,7 @@ import {
   contextOf,
   contextOption,
   type OptionsOf,
+  parser,
 } from "#cli/client/command-context.ts";
 import { TapRounds } from "#cli/client/tap-rounds.ts";
 import { examples } from "#cli/help/help.ts";
@@ -52,7 +54,7 @@ export const addLogs: AddCommand = (program, cli) => {
     .option(
       "--tail <count>",
       `number of earlier entries from each host, up to ${TAIL_MAX}`,
-      whole(0, TAIL_MAX),
+      parser("--tail", wholeNumber(0, TAIL_MAX)),
       20,
     )
     .action((target, options) => tap(cli, "logs", target, options));
@@ -81,7 +83,7 @@ const withFilters = (command: Command) =>
     .option(
       "--min-duration <time>",
       "show only requests that took at least this long, such as 250ms",
-      time,
+      parser("--min-duration", duration("1ms")),
     )
     .option(
       "--from <client>",
@@ -94,27 +96,20 @@ const withFilters = (command: Command) =>
     .option(
       "--rate <count>",
       `maximum number of requests per second from each host, up to ${TAP_RATE_MAX}`,
-      whole(1, TAP_RATE_MAX),
+      parser("--rate", wholeNumber(1, TAP_RATE_MAX)),
       100,
     )
-    .option("--count <count>", "exit after this many requests", whole(1, 2 ** 31))
-    .option("--for <time>", "exit after this time, such as 30s", time)
+    .option(
+      "--count <count>",
+      "exit after this many requests",
+      parser("--count", wholeNumber(1, 2 ** 31)),
+    )
+    .option("--for <time>", "exit after this time, such as 30s", parser("--for", duration("1ms")))
     .addOption(
       new Option("-o, --output <format>", "output format, one request per line")
         .choices(["text", "json"])
         .default("text"),
     );
-
-const whole = (min: number, max: number) => (text: string) => {
-  if (/^[0-9]+$/.test(text) && Number(text) >= min && Number(text) <= max) return Number(text);
-  throw usage(`${JSON.stringify(text)} must be a whole number from ${min} to ${max}`);
-};
-
-function time(text: string): number {
-  const ms = parseDuration(text);
-  if (ms.ok && ms.value > 0) return ms.value;
-  throw usage(`${JSON.stringify(text)} ${ms.ok ? "must be at least 1ms" : ms.error}`);
-}
 
 function statuses(text: string, before: readonly string[] = []): string[] {
   const codes = text.toLowerCase().split(",");

@@ -1,12 +1,13 @@
 // Implements `meshctl top`: a periodically refreshed list of edges. On a terminal the screen is
 // redrawn in place. In a pipe, each round is printed once with its time, so that a script can read
 // it.
-import { usage } from "#cli/base/failure.ts";
+import { wholeNumber } from "#agent/api/options/option-table.ts";
 import {
   type AddCommand,
   clientOf,
   contextOption,
   outputOption,
+  parser,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { colours, jsonText, print, tableText } from "#cli/output/output.ts";
@@ -23,8 +24,17 @@ export const addTop: AddCommand = (program, cli) => {
     )
     .addOption(windowOption(30))
     .option("-n, --namespace <name>", "show only edges from or to this namespace (default: all)")
-    .option("--every <seconds>", "refresh interval in seconds", positive, 2)
-    .option("--rounds <count>", "exit after this many refreshes (default: never)", positive)
+    .option(
+      "--every <seconds>",
+      "refresh interval in seconds",
+      parser("--every", wholeNumber(1, 86_400)),
+      2,
+    )
+    .option(
+      "--rounds <count>",
+      "exit after this many refreshes (default: never)",
+      parser("--rounds", wholeNumber(1, 86_400)),
+    )
     .addOption(outputOption())
     .addOption(contextOption())
     .action(async (options) => {
@@ -57,10 +67,3 @@ export const addTop: AddCommand = (program, cli) => {
     "meshctl top -o json --rounds 1",
   );
 };
-
-function positive(text: string): number {
-  const value = Number(text);
-  if (!Number.isInteger(value) || value < 1 || value > 86_400)
-    throw usage(`${JSON.stringify(text)} must be a whole number from 1`);
-  return value;
-}

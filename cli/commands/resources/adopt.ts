@@ -5,7 +5,7 @@ import { readFileSync } from "node:fs";
 import { type Command, Option } from "commander";
 import type { Observation } from "#agent/api/operator/observation.ts";
 import { STATE_DIR } from "#agent/api/options/agent-options.ts";
-import { parseDuration } from "#agent/api/schema/duration.ts";
+import { duration } from "#agent/api/options/duration-type.ts";
 import { ADMIN_SOCKET } from "#agent/api/session/admin.ts";
 import { STEP_WITHIN_MAX_MS, STEP_WITHIN_MIN_MS } from "#agent/api/session/adoption.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
@@ -17,6 +17,7 @@ import {
   contextOption,
   filenameOption,
   type OptionsOf,
+  parser,
   recursiveOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
@@ -55,7 +56,7 @@ const defineAdopt = (program: Command) =>
     .option("--observe", "observe this host's traffic, as root; Ctrl-C stops early")
     .addOption(
       new Option("--for <duration>", "with --observe: how long to observe")
-        .argParser(duration("--for"))
+        .argParser(parser("--for", duration("1s")))
         .default(600_000, "10m"),
     )
     .option(
@@ -78,13 +79,13 @@ const defineAdopt = (program: Command) =>
         "--confirm-within <duration>",
         "with --apply: undo a step that has not passed by then",
       )
-        .argParser(duration("--confirm-within"))
+        .argParser(parser("--confirm-within", duration("1s")))
         .default(60_000, "1m"),
     )
     .option(
       "--watch <duration>",
       "with --apply: how long a step's checks must pass (default: 10s)",
-      duration("--watch"),
+      parser("--watch", duration("1s")),
     )
     .option("--ignore-traffic", "with --apply: keep a step even if real clients are denied or fail")
     .option("--dry-run", "with --apply: list the steps and change nothing")
@@ -110,15 +111,6 @@ export const addAdopt: AddCommand = (program, cli) => {
     "meshctl adopt vm1.json vm2.json > mesh.yaml",
   );
 };
-
-const duration =
-  (option: string) =>
-  (text: string): number => {
-    const parsed = parseDuration(text);
-    if (!parsed.ok) throw usage(`${option} ${parsed.error}`);
-    if (parsed.value < 1_000) throw usage(`${option} must be a second or longer`);
-    return Math.round(parsed.value);
-  };
 
 /**
  * Returns undefined if no mode is given, which means printing the proposal. `named` lists the

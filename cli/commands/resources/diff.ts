@@ -68,7 +68,7 @@ async function diff(cli: CommandContext, options: DiffOptions): Promise<void> {
   } else {
     const { version, warnings, opened = [], prediction } = plan;
     const result = { version, changes, opened, warnings, prediction };
-    await print(terminal, options.output, result, () => ({ columns: [], rows: [], empty: "" }));
+    await print(terminal, options.output, result);
   }
   printEffects(terminal, plan);
   cli.setExitCode(changes.length === 0 ? EXIT.same : EXIT.different);

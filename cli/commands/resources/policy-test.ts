@@ -42,12 +42,12 @@ export const addPolicyTest: AddCommand = (policy, cli) => {
       const failed = new Set(failures.map(({ document, path }) => `${document} ${path}`)).size;
       if (failed > 0) cli.setExitCode(EXIT_FAILED);
       if (options.output === "table") await printProblems(failures, terminal);
-      await print(terminal, options.output, { cases, failed, failures }, () => ({
-        columns: [],
-        rows: [],
-        empty:
-          failed > 0 ? `${failed} of ${cases} cases failed` : `${cases} of ${cases} cases passed`,
-      }));
+      await print(
+        terminal,
+        options.output,
+        { cases, failed, failures },
+        failed > 0 ? `${failed} of ${cases} cases failed` : `${cases} of ${cases} cases passed`,
+      );
     });
   examples(command, "meshctl policy test -f mesh/ -R");
 };

@@ -110,9 +110,10 @@ async function steer(
     param: { namespace, name },
     json: { action },
   });
-  await print(cli.terminal, options.output, status, () => ({
-    columns: [],
-    rows: [],
-    empty: `${namespace}/${name} is ${status.phase}: ${status.reason}`,
-  }));
+  await print(
+    cli.terminal,
+    options.output,
+    status,
+    `${namespace}/${name} is ${status.phase}: ${status.reason}`,
+  );
 }

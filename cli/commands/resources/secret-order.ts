@@ -1,10 +1,6 @@
 // Implements `meshctl resource secret order`: the config server obtains a certificate by ACME, and renews
 // it.
-import {
-  type CredentialView,
-  LETS_ENCRYPT,
-  type OrderRequest,
-} from "#agent/api/session/credentials.ts";
+import { type CredentialView, LETS_ENCRYPT } from "#agent/api/session/credentials.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import {
   type AddCommand,
@@ -17,6 +13,7 @@ import type { ServerClient } from "#cli/client/server-client.ts";
 import { readPart } from "#cli/commands/secret-files.ts";
 import { examples } from "#cli/help/help.ts";
 import { print } from "#cli/output/output.ts";
+import type { OrderRequest } from "#registry/credentials/routes.ts";
 
 const POLL_INTERVAL_MS = 500;
 const WAIT_MAX_MS = 120_000;
@@ -61,11 +58,12 @@ export const addOrder: AddCommand = (secret, cli) => {
       });
       for (const warning of warnings) terminal.err(`warning: ${warning}`);
       const got = await awaitCertificate(cli, client, before);
-      await print(terminal, options.output, got, () => ({
-        columns: [],
-        rows: [],
-        empty: `secret ${name} has a certificate for ${got.certificate?.names.join(", ")}, and is renewed by itself`,
-      }));
+      await print(
+        terminal,
+        options.output,
+        got,
+        `secret ${name} has a certificate for ${got.certificate?.names.join(", ")}, and is renewed by itself`,
+      );
     });
   examples(
     command,

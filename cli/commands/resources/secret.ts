@@ -114,11 +114,12 @@ async function create(
       json: parts,
     });
     for (const warning of warnings) terminal.err(`warning: ${called}: ${warning}`);
-    await print(terminal, options.output, credential, () => ({
-      columns: [],
-      rows: [],
-      empty: `secret ${called} is ${isNew ? "created" : "replaced"}${hostsText(credential)}`,
-    }));
+    await print(
+      terminal,
+      options.output,
+      credential,
+      `secret ${called} is ${isNew ? "created" : "replaced"}${hostsText(credential)}`,
+    );
   }
 }
 

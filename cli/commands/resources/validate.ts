@@ -42,13 +42,14 @@ export const addValidate: AddCommand = (program, cli) => {
       if (hasErrors(problems)) cli.setExitCode(EXIT_FAILED);
       if (options.output === "table") await printProblems(problems, terminal);
       const isValid = !hasErrors(problems);
-      await print(terminal, options.output, { isValid, problems }, () => ({
-        columns: [],
-        rows: [],
-        empty: isValid
+      await print(
+        terminal,
+        options.output,
+        { isValid, problems },
+        isValid
           ? `${resources.length} ${resources.length === 1 ? "resource is" : "resources are"} valid`
           : "not valid",
-      }));
+      );
     });
   examples(
     command,

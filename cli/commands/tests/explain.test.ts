@@ -125,7 +125,11 @@ test("an invalid explain query fails with a suggestion", async () => {
     [["000000-00000-1"], 1, "no host of this mesh has made that decision"],
     [["000000-00000-1", "--from", "web"], 2, "cannot be combined with --from or --to"],
     [["--from", "web"], 2, "give a decision id, or both"],
-    [["--from", "web", "--to", "shop", "--port", "many"], 2, "is not a valid port"],
+    [
+      ["--from", "web", "--to", "shop", "--port", "many"],
+      2,
+      "--port must be a whole number from 1 to 65535",
+    ],
     [["--from", "web", "--to", "shop", "--header", "x"], 2, "write NAME=VALUE"],
   ];
   for (const [words, exitCode, message] of cases) {

@@ -45,6 +45,10 @@ await mesh.apply([
 const edge = sample("shop", "hello", { failed: 60 });
 await mesh.steady({ shop: [edge] });
 await mesh.report("shop", [edge], 60_000, [rowSample(edge, "route", "main")]);
+const staging = "/v1/apply?staged=1&stageMs=600000&confirmed=1";
+const { staged } = await send<{ staged: { id: string } }>("POST", staging, {
+  documents: [allowing("spare")],
+});
 // These agents reply to no query, so each one would wait for its timeout.
 for (const name of ["hello", "shop", "spare"]) mesh.agent(name).socket.terminate();
 const provider = issuer.settings;
@@ -63,6 +67,7 @@ const { version } = await send("POST", "/v1/apply", { documents: [app("undone")]
 /** Requests that succeed. Random ones would seldom name something that exists. */
 const EXAMPLES: Record<string, Record<string, unknown>> = {
   "post /v1/apply": { dryRun: "1", body: { documents: [allowing("other")] } },
+  "post /v1/stages/{id}": { id: staged.id, body: { action: "undo" } },
   "post /v1/validate": { body: { documents: [{ kind: "Unknown" }] } },
   "post /v1/changes/{id}/undo": { id: `${version}` },
   "delete /v1/resources/{apiVersion}/{kind}/{namespace}/{name}": {

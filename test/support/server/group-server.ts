@@ -2,7 +2,7 @@
 // tokens.
 
 import { readFileSync } from "node:fs";
-import type { HostsResponse, TokenRequest } from "#agent/api/operator/operator-api.ts";
+import type { HostsResponse } from "#agent/api/operator/operator-api.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import { parseJoinToken } from "#agent/api/session/join-token.ts";
 import type { JoinResponse } from "#agent/api/session/session.ts";
@@ -12,6 +12,7 @@ import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { createCsr } from "#agent/pki/x509.ts";
 import type { RegistryConfig } from "#registry/core/config.ts";
 import { ABSENCE_CHECK_MS } from "#registry/hosts/absent-hosts.ts";
+import type { TokenRequest } from "#registry/hosts/token-routes.ts";
 import { type Registry, startRegistry } from "#registry/registry.ts";
 import { apiRequest, type Credentials, TestAgent } from "./config-server-client.ts";
 
