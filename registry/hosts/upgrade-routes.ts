@@ -1,20 +1,11 @@
 // Relays an operator's upgrade orders to agents (ADR 74). The server stores no upgrade state; each
 // agent tracks its own deadline.
 
-import { Hono } from "hono";
 import * as z from "zod";
-import {
-  buildName,
-  type HostUpgrade,
-  type UpgradesResponse,
-} from "#agent/api/messages/upgrade-report.ts";
+import { Hono } from "hono";
 import { isHostName } from "#agent/api/session/join-token.ts";
-import {
-  CANARY_SECONDS_MAX,
-  CANARY_SECONDS_MIN,
-  TRAFFIC_WINDOW_SECONDS_MAX,
-  type UpgradesRequest,
-} from "#agent/api/session/upgrades.ts";
+import { CANARY_SECONDS_MAX, CANARY_SECONDS_MIN, TRAFFIC_WINDOW_SECONDS_MAX, type UpgradesRequest } from "#agent/api/session/upgrades.ts";
+import { type HostUpgrade, type UpgradesResponse, buildName } from "#agent/api/messages/upgrade-report.ts";
 import { ok } from "#agent/base/result.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
 import { reply } from "#registry/http/reply.ts";
@@ -71,9 +62,9 @@ export function upgradeRoutes(deps: UpgradeRoutesDeps) {
         );
       return reply(c, await relay(hub, body.orders));
     })
-    .post("/v1/upgrades/traffic", jsonBody(trafficBody, BODY_BYTES_MAX), async (c) => {
-      return reply(c, hostTraffic(edges.records, c.req.valid("json"), clock.wallMs()));
-    });
+    .post("/v1/upgrades/traffic", jsonBody(trafficBody, BODY_BYTES_MAX), (c) =>
+      reply(c, hostTraffic(edges.records, c.req.valid("json"), clock.wallMs())),
+    );
 }
 
 async function relay(hub: Hub, orders: Orders): Promise<UpgradesResponse> {

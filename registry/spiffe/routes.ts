@@ -79,9 +79,9 @@ export function spiffeRoutes(deps: SpiffeRoutesDeps) {
 }
 
 export const spiffeOperatorRoutes = ({ jwtAuthority }: SpiffeRoutesDeps) =>
-  new Hono<OperatorEnv>().post("/v1/spiffe/rotate", jsonBody(rotationBody), async (c) => {
-    return reply(c, await jwtAuthority.rotate(c.get("operator"), c.req.valid("json")));
-  });
+  new Hono<OperatorEnv>().post("/v1/spiffe/rotate", jsonBody(rotationBody), async (c) =>
+    reply(c, await jwtAuthority.rotate(c.get("operator"), c.req.valid("json"))),
+  );
 
 async function issue(
   c: Context<HostEnv>,
