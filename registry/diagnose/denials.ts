@@ -2,7 +2,7 @@
 // dashboard is polling, and all dashboards share one round of queries.
 import type { DecisionRecord } from "#agent/api/messages/decision.ts";
 import { type HostGap, RECORDING_LINES_MAX } from "#agent/api/session/recordings.ts";
-import type { Clock, Timers } from "#agent/base/clock.ts";
+import { type Clock, type Timers, within } from "#agent/base/clock.ts";
 import { interleave } from "#agent/base/interleave.ts";
 import { err, type Result } from "#agent/base/result.ts";
 import type { Hub } from "#registry/push/hub.ts";
@@ -76,10 +76,7 @@ export class DenialCollector {
   /** Like read(), but an agent that takes longer than `withinMs` is reported as a gap. */
   async readWithin(withinMs: number, timers: Timers): Promise<Round> {
     const round = this.#current();
-    const late = Promise.withResolvers<undefined>();
-    const timer = timers.after(withinMs, () => late.resolve(undefined));
-    const whole = await Promise.race([round.whole, late.promise]).finally(() => timer.cancel());
-    return whole ?? this.#roundOf(round);
+    return (await within(timers, withinMs, round.whole)) ?? this.#roundOf(round);
   }
 
   #current(): PendingRound & { readonly whole: Promise<Round> } {

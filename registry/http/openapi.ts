@@ -3,7 +3,7 @@
 
 import { OpenApiGeneratorV31, type RouteConfig } from "@asteasolutions/zod-to-openapi";
 import type { RouterRoute } from "hono/types";
-import { z } from "zod";
+import * as z from "zod";
 import { assert } from "#agent/base/assert.ts";
 import generated from "./response-schemas.json" with { type: "json" };
 import { roleOfRoute } from "./route-roles.ts";

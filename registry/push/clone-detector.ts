@@ -9,7 +9,7 @@
 //
 // If both machines respond, the one at the stored address wins, because the clone may connect first
 // after a server restart.
-import type { SeenAt } from "#agent/api/operator/operator-api.ts";
+import type { SeenAt } from "#agent/api/messages/session-status.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { Serial } from "#agent/base/serial.ts";

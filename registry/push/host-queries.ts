@@ -10,6 +10,7 @@ import {
   type QueryResult,
   specOf,
 } from "#agent/api/messages/queries.ts";
+import { wallTime } from "#agent/api/messages/session-status.ts";
 import { err, type Result } from "#agent/base/result.ts";
 import {
   BULK_BYTES_MAX,
@@ -17,7 +18,6 @@ import {
   SHARE_DEADLINE_MS,
 } from "#registry/peers/other-servers.ts";
 import type { Position } from "#registry/store/store.ts";
-import { wallTime } from "./host-statuses.ts";
 import { type Hub, SESSIONS_MAX } from "./hub.ts";
 
 /** A hung server delays a query by this much. */

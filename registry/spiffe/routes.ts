@@ -5,8 +5,7 @@ import { X509Certificate } from "node:crypto";
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import type { MeshConfigSpec } from "#agent/api/ironmesh/mesh-config.ts";
-import type { JwtSvidRequest } from "#agent/api/messages/host-requests.ts";
-import { svidBody } from "#agent/api/messages/host-requests.ts";
+import { type JwtSvidRequest, svidBody } from "#agent/api/messages/host-requests.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import {
   JWT_SVID_ALGORITHM,
@@ -79,9 +78,9 @@ export function spiffeRoutes(deps: SpiffeRoutesDeps) {
 }
 
 export const spiffeOperatorRoutes = ({ jwtAuthority }: SpiffeRoutesDeps) =>
-  new Hono<OperatorEnv>().post("/v1/spiffe/rotate", jsonBody(rotationBody), async (c) => {
-    return reply(c, await jwtAuthority.rotate(c.get("operator"), c.req.valid("json")));
-  });
+  new Hono<OperatorEnv>().post("/v1/spiffe/rotate", jsonBody(rotationBody), async (c) =>
+    reply(c, await jwtAuthority.rotate(c.get("operator"), c.req.valid("json"))),
+  );
 
 async function issue(
   c: Context<HostEnv>,

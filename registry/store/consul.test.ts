@@ -1,4 +1,5 @@
 // Tests the store on a real Consul KV: concurrent servers, tampering, outages and the audit log.
+
 import { describe, expect } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { SeededRandom } from "#agent/base/clock.ts";
@@ -15,7 +16,8 @@ import { ConsulStore, type ConsulStoreConfig } from "./consul.ts";
 import { padded } from "./consul-pages.ts";
 import { openConsulClient } from "./open-consul.ts";
 import { Sealer } from "./seal.ts";
-import { type Commit, StoreUnavailable, UNDO_CHANGES_MAX } from "./store.ts";
+import { SqliteStore } from "./sqlite.ts";
+import { type Commit, StoreUnavailable, TABLES, UNDO_CHANGES_MAX } from "./store.ts";
 
 const { afterAll, beforeAll, test } = skipFileIf(lacksConsul());
 const SEAL_KEY = new Uint8Array(32).fill(7);
@@ -320,4 +322,28 @@ test("the resources stored for undo are bounded", async () => {
   consul.close();
   const position = { epoch: 7, version: UNDO_CHANGES_MAX };
   await expectBoundOfKeptEdits(await open(prefix, { first: () => ({ position, rows: [] }) }));
+});
+
+test("an entry in TABLES is enough to migrate, change and load a new table", async () => {
+  Object.assign(TABLES, { leases: ({ id }: { id: string }) => id });
+  try {
+    const common = { put: [], remove: [], user: "ann", actions: ["lease"], atMs: 1 };
+    const adding = (id: string, expectVersion: number) => ({
+      ...common,
+      expectVersion,
+      putLeases: [{ id }],
+    });
+    const embedded = new SqliteStore({ path: ":memory:", epoch: 7 });
+    await embedded.commit(adding("b", 0));
+    const initial = { position: await embedded.position(), rows: embedded.rows() };
+    const prefix = newPrefix();
+    const migrated = await open(prefix, { first: () => initial });
+    await migrated.commit(adding("a", 1));
+    await migrated.close();
+    const loaded = await open(prefix);
+    expect(await loaded.state()).toMatchObject({ leases: [{ id: "a" }, { id: "b" }] });
+    await loaded.close();
+  } finally {
+    Reflect.deleteProperty(TABLES, "leases");
+  }
 });

@@ -3,9 +3,9 @@
 // (agent/api/session/session.ts).
 
 import type { GatewayApiStatus } from "#agent/api/gateway-api/status.ts";
-import type { TaskProblemsReport } from "#agent/api/messages/host-report.ts";
+import type { SessionStatus } from "#agent/api/messages/session-status.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import type { CaWarning, FailClosedResource } from "#agent/api/session/session.ts";
+import type { CaWarning } from "#agent/api/session/session.ts";
 import type { StagedView } from "#agent/api/staging/staged-change.ts";
 import type { Problem } from "#agent/base/result.ts";
 import type { LoggedRecord } from "./audit.ts";
@@ -103,34 +103,10 @@ export interface GrantView {
   /** `NAMESPACE/ACCOUNT`, sorted. */
   readonly serviceAccounts: readonly string[];
 }
-/** POST /v1/hosts/:name/grants. `set` replaces all grants. */
-export interface GrantRequest {
-  /** `reissue` keeps the grants, and revokes their current certificates. */
-  readonly change: "add" | "remove" | "set" | "reissue";
-  readonly serviceAccounts: readonly string[];
-}
 export interface GrantResponse extends GrantView {
   readonly isChanged: boolean;
 }
 
-/** POST /v1/tokens */
-export interface TokenRequest {
-  /** With `group`: a name pattern such as `web-*`. */
-  readonly host: string;
-  /** `NAMESPACE/ACCOUNT` */
-  readonly serviceAccounts: readonly string[];
-  readonly ttlSeconds: number;
-  /** The host's reachable address, if it differs from the one that the server sees. */
-  readonly address?: string;
-  /** Labels of each host that joins with the token. */
-  readonly labels?: { readonly [name: string]: string };
-  /**
-   * The server removes such a host after it has been disconnected for this long. Default: never.
-   */
-  readonly removeAfterSeconds?: number;
-  /** Present: the token can be used many times. */
-  readonly group?: TokenGroup;
-}
 export interface TokenGroup {
   /** Tokens with the same group name share one member count, so a token can be rotated. */
   readonly name: string;
@@ -193,14 +169,6 @@ export interface HostView {
   readonly disconnectedMs?: number;
 }
 
-/** POST /v1/hosts/:name/settings */
-export interface HostSettingsRequest {
-  /** Null removes a label. Labels that are not named stay. */
-  readonly labels: { readonly [name: string]: string | null };
-  /** Null: never remove the host. Absent: unchanged. */
-  readonly removeAfterSeconds?: number | null | undefined;
-  readonly isDryRun: boolean;
-}
 export interface HostSettingsResponse {
   readonly host: HostView;
   /** `NAMESPACE/NAME` of the Workloads that the host gains and loses. */
@@ -233,17 +201,6 @@ export interface OperatorView {
   readonly expiresAtMs: number;
 }
 
-/** POST /v1/operators */
-export interface OperatorRequest {
-  readonly name: string;
-  readonly ttlSeconds: number;
-  /** Default: the roles of the operator whose token this replaces, or admin for a new operator. */
-  readonly roles?: readonly Role[];
-  /** The same as the role `read`. */
-  readonly isReadOnly?: boolean;
-  /** Replaces the token of the existing operator with this name. */
-  readonly replaces?: boolean;
-}
 export interface OperatorResponse extends RevokedGroupTokens {
   /** Ids of the group tokens that the operator created before, and that stay valid. Absent: none. */
   readonly remainingGroupTokens?: readonly string[];
@@ -264,10 +221,6 @@ export interface RolesResponse extends RevokedGroupTokens {
   readonly roles: readonly Role[];
 }
 
-/** POST /v1/operators/:name/extend */
-export interface ExtendRequest {
-  readonly ttlSeconds: number;
-}
 export interface ExtendResponse {
   readonly expiresAtMs: number;
 }
@@ -356,43 +309,15 @@ export interface SourceStatus {
   /** The items that were skipped, with the reasons. */
   readonly notes: readonly string[];
 }
-export interface HostStatus {
+export interface HostStatus extends SessionStatus {
   readonly name: string;
   readonly address: string | undefined;
   readonly isConnected: boolean;
-  readonly agentVersion: string | undefined;
-  readonly ackedVersion: number | undefined;
-  /** Why the agent rejected the latest version it was sent. */
-  readonly nack?: { readonly version: number; readonly reasons: readonly string[] };
-  /** Versions from this number on are enforced, but may be missing on the host's disk. */
-  readonly unstoredFrom?: number | undefined;
-  /** Why the agent cannot write its state. Absent: no write is failing. */
-  readonly storageProblem?: string | undefined;
-  readonly certificateExpiresAtMs: number | undefined;
-  /**
-   * Resources that the host runs in a stricter, fail-closed form, because its agent cannot enforce
-   * them fully. Absent: none.
-   */
-  readonly failClosed?: readonly FailClosedResource[];
-  /** As its agent reports them. Another server passes on only the first ten. */
-  readonly taskProblems?: TaskProblemsReport["problems"] | undefined;
-  /**
-   * Clones: other machines that presented this host's certificate and were rejected, latest last.
-   */
-  readonly copies?: readonly SeenAt[];
-  /**
-   * The latest address of a host whose address keeps changing. `address` is not updated meanwhile.
-   */
-  readonly flappingAddress?: SeenAt;
   /**
    * The host's clock skew against the majority of the mesh. Set only if the host gets no traffic
    * because of it.
    */
-  readonly clockAheadMs?: number;
-}
-export interface SeenAt {
-  readonly address: string;
-  readonly sinceMs: number;
+  readonly clockAheadMs?: number | undefined;
 }
 
 /** POST /v1/login: checks that the token belongs to an operator. */

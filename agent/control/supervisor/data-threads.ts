@@ -3,8 +3,9 @@
 // agent/thread/worker.ts.
 
 import { assert } from "#agent/base/assert.ts";
-import { SLACK_MS, type Timer } from "#agent/base/clock.ts";
+import { SLACK_MS } from "#agent/base/clock.ts";
 import type { LinkHolder } from "#agent/base/net/relay-state.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { releaseThreadSlots } from "#agent/base/slots.ts";
 import type { FileContent } from "#agent/io/state-files.ts";
 import type { HeartbeatPlan } from "#agent/membership/heartbeats.ts";
@@ -74,8 +75,9 @@ export class DataThreads {
   readonly #retired = new RetiredTables();
   readonly #deaths = new CrashLoopDetector();
   #whenDrained: (() => void) | undefined;
-  #pollTimer: Timer | undefined;
+  readonly #polls: PeriodicTask;
   #autoscaler: ThreadAutoscaler | undefined;
+  #pause = { fromMs: 0, everyMs: 0 };
   #isShrinking = false;
   #threadsMax = 0;
   #nextSerial = 0;
@@ -86,6 +88,7 @@ export class DataThreads {
     this.#deps = deps;
     this.blackHoles = new BlackHoleReport(deps);
     this.records = new ThreadRecords({ clock: deps.clock, threads: () => this.#accepting });
+    this.#polls = new PeriodicTask({}, deps, () => this.#poll());
   }
 
   /** Without `autoscaling`, the number of threads is fixed. */
@@ -120,19 +123,20 @@ export class DataThreads {
   }
 
   #schedulePoll(): void {
-    const { clock, timers } = this.#deps;
     const everyMs = this.#autoscaler?.isBusy === true ? POLL_INTERVAL_MS : 2 * POLL_INTERVAL_MS;
-    const fromMs = clock.nowMs();
-    const poll = (): void => {
-      // If the whole process was frozen, the timer fires late. That time does not count as a stall.
-      const intervals = Math.min(clock.nowMs() - fromMs, everyMs) / POLL_INTERVAL_MS;
-      for (const thread of this.#threads)
-        if (thread.stallDetector.hasStalled(intervals, () => activityOf(thread)))
-          this.#endStalled(thread);
-      this.#autoscaler?.poll();
-      this.#schedulePoll();
-    };
-    this.#pollTimer = timers.after(everyMs - SLACK_MS, poll, SLACK_MS);
+    this.#pause = { fromMs: this.#deps.clock.nowMs(), everyMs };
+    this.#polls.schedule(everyMs, SLACK_MS);
+  }
+
+  #poll(): void {
+    const { fromMs, everyMs } = this.#pause;
+    // If the whole process was frozen, the timer fires late. That time does not count as a stall.
+    const intervals = Math.min(this.#deps.clock.nowMs() - fromMs, everyMs) / POLL_INTERVAL_MS;
+    for (const thread of this.#threads)
+      if (thread.stallDetector.hasStalled(intervals, () => activityOf(thread)))
+        this.#endStalled(thread);
+    this.#autoscaler?.poll();
+    this.#schedulePoll();
   }
 
   #endStalled(thread: Thread): void {
@@ -538,7 +542,7 @@ export class DataThreads {
    * terminates it.
    */
   async stop(): Promise<void> {
-    this.#pollTimer?.cancel();
+    this.#polls.stop();
     const threads = this.#threads.splice(0);
     await queryThreads(threads, "end");
     for (const { handle } of threads) handle.stop();
@@ -546,7 +550,7 @@ export class DataThreads {
 
   /** Terminates the threads at once. No socket is shut down, because other processes may share it. */
   abort(): void {
-    this.#pollTimer?.cancel();
+    this.#polls.stop();
     for (const { handle } of this.#threads.splice(0)) handle.stop();
   }
 

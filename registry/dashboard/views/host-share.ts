@@ -3,6 +3,7 @@
 
 import * as z from "zod";
 import { hostReport } from "#agent/api/messages/host-report.ts";
+import { sessionStatus, wallTime } from "#agent/api/messages/session-status.ts";
 import { err, ok } from "#agent/base/result.ts";
 import {
   AGENTS_WITHIN_MS,
@@ -10,12 +11,7 @@ import {
   missingDataMessage,
   type OtherServers,
 } from "#registry/peers/other-servers.ts";
-import {
-  connectedHosts,
-  type HostStatusDeps,
-  sessionStatus,
-  wallTime,
-} from "#registry/push/host-statuses.ts";
+import { connectedHosts, type HostStatusDeps } from "#registry/push/host-statuses.ts";
 import { hostName, SHARED_HOSTS_MAX } from "#registry/traffic/traffic-share.ts";
 import type { AgentReports, Reported } from "./agent-reports.ts";
 
