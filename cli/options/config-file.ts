@@ -43,24 +43,28 @@ export function splitLines(
   for (const [index, text] of lines.entries()) {
     const line = text.trim();
     if (line === "" || line.startsWith("#")) continue;
-    const place = `${origin}:${index + 1}`;
-    const [, name = "", value] = LINE.exec(line) ?? [];
-    // A template that fails to expand its line breaks would otherwise hide options inside a path or a name.
-    if (line.includes("\\n"))
-      throw usage(`${place}: the line contains a literal \\n`, "write each option on its own line");
-    if (name === "config" || name === "check-config")
-      throw usage(`${place}: a file of options cannot name another one`);
-    const row = rowOf(rows, name);
-    if (row === undefined)
-      throw usage(
-        `${place}: ${JSON.stringify(name || line.slice(0, 80))} is not an option`,
-        "write `name value`, as --help lists it but without the dashes, or `# a comment`",
-      );
-    if (isSwitch(row) !== (value === undefined))
-      throw usage(`${place}: write \`${row.flags.slice(2)}\``);
+    const { name, value } = splitLine(rows, line, `${origin}:${index + 1}`);
     given[name] = (given[name] ?? []).concat(value ?? []);
   }
   return given;
+}
+
+function splitLine(rows: readonly OptionRow[], line: string, place: string) {
+  const [, name = "", value] = LINE.exec(line) ?? [];
+  // A template that fails to expand its line breaks would otherwise hide options inside a path or a name.
+  if (line.includes("\\n"))
+    throw usage(`${place}: the line contains a literal \\n`, "write each option on its own line");
+  if (name === "config" || name === "check-config")
+    throw usage(`${place}: a file of options cannot name another one`);
+  const row = rowOf(rows, name);
+  if (row === undefined)
+    throw usage(
+      `${place}: ${JSON.stringify(name || line.slice(0, 80))} is not an option`,
+      "write `name value`, as --help lists it but without the dashes, or `# a comment`",
+    );
+  if (isSwitch(row) !== (value === undefined))
+    throw usage(`${place}: write \`${row.flags.slice(2)}\``);
+  return { name, value };
 }
 
 /** The reverse of splitLines(). */

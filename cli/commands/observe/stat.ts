@@ -1,10 +1,14 @@
 // Implements `meshctl stat`: shows request rate, success rate and latency per service.
+
+import type { Command } from "commander";
 import { DIMENSIONS, type GraphView } from "#agent/api/session/edges.ts";
 import { usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   contextOption,
+  type OptionsOf,
   outputOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
@@ -19,8 +23,8 @@ import {
   windowOption,
 } from "#cli/output/traffic-tables.ts";
 
-export const addStat: AddCommand = (program, cli) => {
-  const command = program
+const defineStat = (program: Command) =>
+  program
     .command("stat")
     .summary("show each service's request rate, success rate and latency")
     .description(
@@ -30,40 +34,10 @@ export const addStat: AddCommand = (program, cli) => {
     .addOption(windowOption(60))
     .option("-n, --namespace <name>", "show only this namespace (default: all)")
     .addOption(outputOption())
-    .addOption(contextOption())
-    .action(async (name, options) => {
-      const { terminal } = cli;
-      const client = clientOf(cli, options);
-      const all = await client.v1.graph.$get({ query: { window: options.window, by: "service" } });
-      const service = name === undefined ? undefined : findService(all, name, options.namespace);
-      const graph =
-        service === undefined ? ofNamespace(all, options.namespace) : ofService(all, service);
-      const { atMs, windowSeconds, nodes, notes } = graph;
-      const { rows, missing } = await client.v1.breakdown.$get({
-        query: { window: options.window, service },
-      });
-      const ids = new Set(nodes.map(({ id }) => id));
-      const breakdown = rows.filter((row) => ids.has(`service/${row.service}`));
-      const slowEdges = graph.edges.filter(({ slow }) => slow !== undefined);
-      const paint = await colours(terminal.isColour);
-      const value = { atMs, windowSeconds, nodes, breakdown, slowEdges, notes };
-      await print(terminal, options.output, value, () => statTable(graph, paint));
-      for (const line of missing) if (!notes.missing?.includes(line)) terminal.err(clean(line));
-      if (options.output !== "table") return;
-      const isOneOfSeveral = (row: (typeof rows)[number]): boolean =>
-        breakdown.some((one) => one !== row && one.service === row.service && one.by === row.by);
-      for (const by of DIMENSIONS) {
-        const shown = breakdown.filter(
-          (row) => row.by === by && (service !== undefined || isOneOfSeveral(row)),
-        );
-        if (shown.length > 0)
-          terminal.out(
-            `\n${await tableText(breakdownTable(graph, by, shown, paint), terminal.isColour)}`,
-          );
-      }
-      for (const line of [...slowLines(all, slowEdges), ...whyRefused(graph), ...notesOf(graph)])
-        terminal.err(clean(line));
-    });
+    .addOption(contextOption());
+
+export const addStat: AddCommand = (program, cli) => {
+  const command = defineStat(program).action((name, options) => stat(cli, name, options));
   examples(
     command,
     "meshctl stat",
@@ -72,6 +46,44 @@ export const addStat: AddCommand = (program, cli) => {
     "meshctl stat -o yaml",
   );
 };
+
+async function stat(
+  cli: CommandContext,
+  name: string | undefined,
+  options: OptionsOf<typeof defineStat>,
+) {
+  const { terminal } = cli;
+  const client = clientOf(cli, options);
+  const all = await client.v1.graph.$get({ query: { window: options.window, by: "service" } });
+  const service = name === undefined ? undefined : findService(all, name, options.namespace);
+  const graph =
+    service === undefined ? ofNamespace(all, options.namespace) : ofService(all, service);
+  const { atMs, windowSeconds, nodes, notes } = graph;
+  const { rows, missing } = await client.v1.breakdown.$get({
+    query: { window: options.window, service },
+  });
+  const ids = new Set(nodes.map(({ id }) => id));
+  const breakdown = rows.filter((row) => ids.has(`service/${row.service}`));
+  const slowEdges = graph.edges.filter(({ slow }) => slow !== undefined);
+  const paint = await colours(terminal.isColour);
+  const value = { atMs, windowSeconds, nodes, breakdown, slowEdges, notes };
+  await print(terminal, options.output, value, () => statTable(graph, paint));
+  for (const line of missing) if (!notes.missing?.includes(line)) terminal.err(clean(line));
+  if (options.output !== "table") return;
+  const isOneOfSeveral = (row: (typeof rows)[number]): boolean =>
+    breakdown.some((one) => one !== row && one.service === row.service && one.by === row.by);
+  for (const by of DIMENSIONS) {
+    const shown = breakdown.filter(
+      (row) => row.by === by && (service !== undefined || isOneOfSeveral(row)),
+    );
+    if (shown.length > 0)
+      terminal.out(
+        `\n${await tableText(breakdownTable(graph, by, shown, paint), terminal.isColour)}`,
+      );
+  }
+  for (const line of [...slowLines(all, slowEdges), ...whyRefused(graph), ...notesOf(graph)])
+    terminal.err(clean(line));
+}
 
 /** Resolves NAME, NAME.NAMESPACE or a host to a canonical host. */
 function findService({ nodes }: GraphView, name: string, namespace = "default"): string {

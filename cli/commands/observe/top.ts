@@ -1,11 +1,15 @@
 // Implements `meshctl top`: a periodically refreshed list of edges. On a terminal the screen is
 // redrawn in place. In a pipe, each round is printed once with its time, so that a script can read
 // it.
+
+import type { Command } from "commander";
 import { wholeNumber } from "#agent/api/options/option-table.ts";
 import {
   type AddCommand,
+  type CommandContext,
   clientOf,
   contextOption,
+  type OptionsOf,
   outputOption,
   parser,
 } from "#cli/client/command-context.ts";
@@ -15,8 +19,8 @@ import { edgesTable, ofNamespace, windowOption } from "#cli/output/traffic-table
 
 const HOME_AND_CLEAR = "\x1b[H\x1b[J";
 
-export const addTop: AddCommand = (program, cli) => {
-  const command = program
+const defineTop = (program: Command) =>
+  program
     .command("top")
     .summary("watch the busiest and the failing traffic live")
     .description(
@@ -36,30 +40,10 @@ export const addTop: AddCommand = (program, cli) => {
       parser("--rounds", wholeNumber(1, 86_400)),
     )
     .addOption(outputOption())
-    .addOption(contextOption())
-    .action(async (options) => {
-      const { terminal } = cli;
-      const client = clientOf(cli, options);
-      const paint = await colours(terminal.isColour);
-      for (let round = 1; ; round++) {
-        const all = await client.v1.graph.$get({
-          query: { window: options.window, by: "service" },
-        });
-        const graph = ofNamespace(all, options.namespace);
-        if (options.output === "json") terminal.out(jsonText(graph));
-        else if (options.output === "yaml")
-          await print(terminal, "yaml", graph, () => edgesTable(graph));
-        else {
-          const table = await tableText(edgesTable(graph, paint), terminal.isColour);
-          const time = new Date(graph.atMs).toISOString().slice(11, 19);
-          const title = `${time} UTC   last ${graph.windowSeconds} s   ${client.server}`;
-          const head = [title, ...(graph.notes.missing ?? [])].join("\n");
-          terminal.out(`${terminal.isColour ? HOME_AND_CLEAR : ""}${head}\n${table}`);
-        }
-        if (options.rounds !== undefined && round >= options.rounds) return;
-        await terminal.sleep(options.every * 1_000);
-      }
-    });
+    .addOption(contextOption());
+
+export const addTop: AddCommand = (program, cli) => {
+  const command = defineTop(program).action((options) => top(cli, options));
   examples(
     command,
     "meshctl top",
@@ -67,3 +51,27 @@ export const addTop: AddCommand = (program, cli) => {
     "meshctl top -o json --rounds 1",
   );
 };
+
+async function top(cli: CommandContext, options: OptionsOf<typeof defineTop>) {
+  const { terminal } = cli;
+  const client = clientOf(cli, options);
+  const paint = await colours(terminal.isColour);
+  for (let round = 1; ; round++) {
+    const all = await client.v1.graph.$get({
+      query: { window: options.window, by: "service" },
+    });
+    const graph = ofNamespace(all, options.namespace);
+    if (options.output === "json") terminal.out(jsonText(graph));
+    else if (options.output === "yaml")
+      await print(terminal, "yaml", graph, () => edgesTable(graph));
+    else {
+      const table = await tableText(edgesTable(graph, paint), terminal.isColour);
+      const time = new Date(graph.atMs).toISOString().slice(11, 19);
+      const title = `${time} UTC   last ${graph.windowSeconds} s   ${client.server}`;
+      const head = [title, ...(graph.notes.missing ?? [])].join("\n");
+      terminal.out(`${terminal.isColour ? HOME_AND_CLEAR : ""}${head}\n${table}`);
+    }
+    if (options.rounds !== undefined && round >= options.rounds) return;
+    await terminal.sleep(options.every * 1_000);
+  }
+}
