@@ -9,6 +9,7 @@ import { rm } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import { codeOf, messageOf } from "#agent/base/errors.ts";
+import { andMore } from "#agent/base/format/list-format.ts";
 import type { Log } from "#agent/base/log.ts";
 import { Serial } from "#agent/base/serial.ts";
 import {
@@ -124,7 +125,7 @@ export class StateFiles {
   get problem(): string | undefined {
     const [first] = this.#failures;
     if (first === undefined) return undefined;
-    const more = this.#failures.size > 1 ? ` and ${this.#failures.size - 1} more` : "";
+    const more = andMore(this.#failures.size - 1);
     return `cannot store ${first[0]}${more} in ${this.directory}: ${first[1]}`;
   }
 

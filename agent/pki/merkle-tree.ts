@@ -1,6 +1,6 @@
 // A Merkle tree, so that one signature covers many statements. Leaves and nodes hash differently (RFC 9162 2.1.1).
 // Each pair is sorted before it is hashed, so a proof needs no positions.
-import { sha256Hex } from "./sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 
 const leafHash = (leaf: string): string => sha256Hex(`\x00${leaf}`);
 const nodeHash = (a: string, b: string): string =>

@@ -1,6 +1,6 @@
 // Strict PEM (RFC 7468) reading and writing. Accepts only a single, size-limited block with the
 // expected label.
-import { sha256Hex } from "./sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 
 export type PemLabel = "CERTIFICATE" | "CERTIFICATE REQUEST" | "PRIVATE KEY";
 

@@ -1,9 +1,9 @@
 // The trust bundle: the trust anchors of a trust domain. It is replaced as a whole, and
 // identified by a hash so that holders can check whether theirs is current.
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { claimedAnchors, rootOf, sha256OfAnchor } from "#agent/io/trust-anchor.ts";
 import { PEM_BYTES_MAX, readPem } from "./pem.ts";
-import { sha256Hex } from "./sha256.ts";
 
 export const ROOTS_MAX = 16;
 

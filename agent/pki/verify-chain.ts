@@ -3,6 +3,7 @@
 // (manifests, server responses) and the rules that TLS does not check. Chains are untrusted input,
 // so all work is bounded and nothing throws.
 import type * as X509 from "@peculiar/x509";
+import { BoundedMap } from "#agent/base/bounded-map.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { type IdentityRefusal, identityRefusal, rootOf } from "#agent/io/trust-anchor.ts";
 import { findPath, type Path, type PathRefusal } from "./certification-path.ts";
@@ -27,22 +28,13 @@ interface VerifiedChain {
   readonly untilMs: number;
 }
 
+const VERIFIED_MAX = 4;
 /**
  * LRU cache of verified chains with their validity periods. A server signs every change with the
  * same chain for hours, and parsing it takes longer than the rest of applying a change. There are
  * several entries because the agent's own identities are renewed between changes.
  */
-const verified = new Map<string, VerifiedChain>();
-const VERIFIED_MAX = 4;
-
-function remember(cacheKey: string, chain: VerifiedChain): void {
-  verified.delete(cacheKey);
-  verified.set(cacheKey, chain);
-  for (const oldest of verified.keys()) {
-    if (verified.size <= VERIFIED_MAX) return;
-    verified.delete(oldest);
-  }
-}
+const verified = new BoundedMap<string, VerifiedChain>(VERIFIED_MAX);
 
 /** Returns the leaf's SPIFFE ID, or the first rule that is violated. */
 export async function verifyChain(
@@ -55,7 +47,7 @@ export async function verifyChain(
   const cacheKey = JSON.stringify([chainPem, trust.roots, trust.trustDomain, use]);
   const known = verified.get(cacheKey);
   if (known !== undefined && known.fromMs <= nowMs && nowMs <= known.untilMs) {
-    remember(cacheKey, known);
+    verified.set(cacheKey, known);
     return ok(known.identity);
   }
   const chain = readCertificates(chainPem);
@@ -70,7 +62,7 @@ export async function verifyChain(
     if (!path.ok) return path;
     const identity = checkLeaf(leaf, trust, purposes);
     if (!identity.ok) return identity;
-    remember(cacheKey, { identity: identity.value, ...validity(path.value) });
+    verified.set(cacheKey, { identity: identity.value, ...validity(path.value) });
     return identity;
   } catch {
     return err("malformed"); // The ASN.1 reader parses extensions lazily, and throws on malformed ones.

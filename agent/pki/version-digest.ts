@@ -1,7 +1,7 @@
 // Digests of a config version's list of ConfigUnit hashes: one for the whole list, and one for each
 // chunk. A unit's hash decides where a chunk ends (content-defined chunking, as in rsync's
 // successors). An edit therefore changes only its own chunk.
-import { sha256Hex } from "./sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 
 /** SHA-256 (hex) of the hashes in their order. */
 export const digestOf = (hashes: readonly string[]): string => sha256Hex(hashes.join(""));

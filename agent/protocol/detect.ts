@@ -1,5 +1,6 @@
 // Detects a client's protocol from its first bytes, before anything is parsed. A silent client
 // (server-first protocols) never yields a result, so the caller needs a deadline.
+import { bytesOf } from "#agent/base/bytes.ts";
 import { isName, METHOD, QUERY, TARGET } from "./http1/grammar.ts";
 import { HEAD_LIMITS } from "./http1/head.ts";
 import { NEED_MORE } from "./http1/parse-error.ts";
@@ -9,8 +10,7 @@ import { PREFACE } from "./http2/frames/frame.ts";
 /** `line_begun`: more bytes are needed, and those so far look like an HTTP request line. */
 export type Detected = "http1" | "http2_preface" | "tls" | "opaque" | "need_more" | "line_begun";
 
-const ascii = (text: string): Uint8Array => Uint8Array.from(text, (c) => c.charCodeAt(0));
-const OPTIONS = ascii("options");
+const OPTIONS = bytesOf("options");
 /** Longer than any registered method (UPDATEREDIRECTREF). */
 const METHOD_BYTES_MAX = 20;
 /** A longer line is relayed as opaque, for the app to reject. */

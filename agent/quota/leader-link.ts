@@ -2,11 +2,11 @@
 // token requests in paced batches. It is separate from the config session, which may use another
 // server, and which an old process no longer has after an upgrade.
 import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
+import { isCount } from "#agent/base/format/json-values.ts";
 import {
   BATCH_REQUESTS_MAX,
   type BucketName,
   type Grant,
-  isCount,
   type QuotaServerMessage,
   REQUEST_GAP_MS,
   type TokenRequest,

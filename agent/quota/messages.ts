@@ -51,9 +51,6 @@ export type QuotaServerMessage =
   /** The URLs of the leader, if known. The sender then closes the connection. */
   | { readonly leader: readonly string[] };
 
-export const isCount = (value: unknown): value is number =>
-  Number.isSafeInteger(value) && (value as number) >= 0;
-
 export type Verdict = "granted" | "denied" | "unavailable";
 
 /** One bucket of a limit. `client` caused its use, and is charged for its entry in the table. */

@@ -1,6 +1,7 @@
 // Decides whether an endpoint is to blame for a failure that the client can cause: its own
 // deadline, or a gRPC method that does not exist. An ejection applies to all clients of an agent,
 // so such a failure counts only if the same call succeeds at another endpoint.
+import { BoundedMap } from "#agent/base/bounded-map.ts";
 
 /** How long a success is evidence. */
 const WINDOW_MS = 10_000;
@@ -22,14 +23,12 @@ interface Successes {
 
 /** One client's recent successes at one cluster, in one thread. */
 export class RecentSuccesses {
-  readonly #byMethod = new Map<string, Successes>();
+  readonly #byMethod = new BoundedMap<string, Successes>(METHODS_MAX);
 
   record(method: string, endpoint: string, tookMs: number, nowMs: number): void {
     const known = this.#byMethod.get(method);
     if (known === undefined) {
       if (method.length > METHOD_CHARS_MAX) return;
-      if (this.#byMethod.size >= METHODS_MAX)
-        this.#byMethod.delete(this.#byMethod.keys().next().value ?? "");
       this.#byMethod.set(method, {
         endpoint,
         lastMs: nowMs,

@@ -5,8 +5,8 @@
 import { type ChildProcess, spawn } from "node:child_process";
 import { OPENINGS, type Opening } from "#agent/api/operator/observation.ts";
 import { type ListedTable, parseListing } from "#agent/base/format/nft-listing.ts";
+import { runProgram } from "#agent/io/program.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
-import { runProgram } from "#cli/check/reading/program.ts";
 import { publishedText, tableText } from "./counter-rules.ts";
 
 /** Includes the pid, so that concurrent observations do not collide. */

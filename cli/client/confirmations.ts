@@ -1,5 +1,6 @@
 // Waits for the connected hosts to confirm a revocation, and reports the result.
 import type { Confirmations } from "#agent/api/session/revocations.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { clean } from "#cli/output/output.ts";
 import type { ServerClient } from "./server-client.ts";
@@ -32,8 +33,7 @@ export async function reportConfirmations(
 function linesOf({ confirmed, lagging, disconnected, missing }: Confirmations): string[] {
   const total = confirmed.length + lagging.length + disconnected.length;
   const line = (text: string, hosts: readonly string[]): string[] => {
-    const more = hosts.length > NAMES_MAX ? ` and ${hosts.length - NAMES_MAX} more` : "";
-    return hosts.length === 0 ? [] : [`${text}: ${hosts.slice(0, NAMES_MAX).join(", ")}${more}`];
+    return hosts.length === 0 ? [] : [`${text}: ${formatList(hosts, NAMES_MAX)}`];
   };
   return [
     ...line(`confirmed by ${confirmed.length} of ${total} hosts`, confirmed),

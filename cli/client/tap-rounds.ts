@@ -4,6 +4,7 @@ import { randomUUID } from "node:crypto";
 import type { HostCalls, TappedCalls } from "#agent/api/messages/tap-result.ts";
 import type { TapRequest, TapResponse } from "#agent/api/session/taps.ts";
 import { messageOf } from "#agent/base/errors.ts";
+import { andMore } from "#agent/base/format/list-format.ts";
 import type { AccessRecord } from "#agent/base/format/logged-call.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Context } from "./contexts.ts";
@@ -180,7 +181,5 @@ function reportOf(results: readonly HostCalls[], { kind }: TapRequest) {
 
 function named(hosts: readonly string[]): string {
   const more = hosts.length - HOSTS_NAMED_MAX;
-  return (
-    hosts.toSorted().slice(0, HOSTS_NAMED_MAX).join(", ") + (more > 0 ? ` and ${more} more` : "")
-  );
+  return hosts.toSorted().slice(0, HOSTS_NAMED_MAX).join(", ") + andMore(more);
 }

@@ -1,6 +1,7 @@
 // Runs the host's programs synchronously for the installer.
 import { spawnSync } from "node:child_process";
 import { existsSync } from "node:fs";
+import { systemEnvironment } from "#agent/io/program.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import { readText } from "#cli/host/text.ts";
 
@@ -20,8 +21,7 @@ const RUN_MAX_MS = 60_000;
 
 export function run(...command: readonly string[]): RunResult {
   const [file = "", ...args] = command;
-  const PATH = `${process.env["PATH"] ?? ""}:/usr/sbin:/sbin:/usr/bin:/bin`;
-  const env = { ...process.env, LC_ALL: "C", PATH };
+  const env = systemEnvironment();
   const done = spawnSync(file, args, { encoding: "utf8", timeout: RUN_MAX_MS, env });
   const missing = done.error === undefined ? "" : done.error.message;
   return {

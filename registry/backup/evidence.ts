@@ -3,7 +3,7 @@
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { EvidenceRequest, EvidenceResponse } from "#agent/api/session/restore.ts";
 import type { UnitBody } from "#agent/api/session/session.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { digestOf } from "#agent/pki/version-digest.ts";
 import { isBefore, type Receipt } from "#registry/store/rollback.ts";
 import type { Position } from "#registry/store/store.ts";

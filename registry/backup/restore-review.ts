@@ -11,7 +11,7 @@ import type {
 } from "#agent/api/operator/restore.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
 import { LOCAL_OPERATOR } from "#registry/http/require-operator.ts";
 import type { SecretCipher } from "#registry/keys/secret-cipher.ts";

@@ -1,11 +1,12 @@
 // Derives the ids in a leaf's serial number from its host's record (ADR 124). A host that joins again
 // after its removal, and a grant that is given again, get new ids. See revoked-serials.ts.
-import { createHash, randomBytes } from "node:crypto";
+import { randomBytes } from "node:crypto";
 import {
   GRANT_ID_CHARS,
   MEMBERSHIP_ID_CHARS,
   SERIAL_CHARS,
 } from "#agent/base/net/revoked-serials.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 
 /** The fields of a HostRecord that determine its ids. */
 export interface Membership {
@@ -16,10 +17,8 @@ export interface Membership {
   readonly grantGenerations?: { readonly [account: string]: number } | undefined;
 }
 
-const hashOf = (text: string): string => createHash("sha256").update(text).digest("hex");
-
 export const membershipIdOf = ({ name, memberSinceMs, group }: Membership): string =>
-  `6d${hashOf(`${name} ${memberSinceMs} ${group?.membership}`)}`.slice(0, MEMBERSHIP_ID_CHARS);
+  `6d${sha256Hex(`${name} ${memberSinceMs} ${group?.membership}`)}`.slice(0, MEMBERSHIP_ID_CHARS);
 
 export const generationOf = (host: Membership, account: string): number =>
   host.grantGenerations?.[account] ?? 0;
@@ -27,7 +26,7 @@ export const generationOf = (host: Membership, account: string): number =>
 /** `account` is `NAMESPACE/ACCOUNT`. */
 export function grantIdOf(host: Membership, account: string): string {
   const membership = membershipIdOf(host);
-  const grant = hashOf(`${membership} ${account} ${generationOf(host, account)}`);
+  const grant = sha256Hex(`${membership} ${account} ${generationOf(host, account)}`);
   return `${membership}${grant}`.slice(0, GRANT_ID_CHARS);
 }
 

@@ -4,11 +4,11 @@
 //
 // Only the server that holds a lock writes. Every server lists its connected hosts under its Consul
 // session. The mesh never trusts the published data when reading it back.
-import { createHash } from "node:crypto";
 import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
 import type { CatalogEndpoint, CatalogService } from "#agent/api/session/session.ts";
 import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import type { ConsulCatalogApi, ServiceRegistration } from "#registry/consul/catalog-api.ts";
 import type { ConsulClient } from "#registry/consul/client.ts";
 import type { WatchDeps } from "#registry/consul/watch.ts";
@@ -297,9 +297,7 @@ function registrationOf(
       meta[`label-${label}`] = value.slice(0, META_VALUE_CHARS_MAX);
   const version = labels["version"];
   const tags = version !== undefined && /^[a-z0-9-]{1,63}$/.test(version) ? [version] : [];
-  const hash = createHash("sha256")
-    .update(`${namespace}/${workload} ${address} ${port}`)
-    .digest("hex");
+  const hash = sha256Hex(`${namespace}/${workload} ${address} ${port}`);
   const id = `ironmesh-${name}-${hash.slice(0, 12)}`;
   const weight = Math.min(endpoint.weight, WEIGHT_MAX);
   return { id, service: name, address, port, tags, meta, weight };

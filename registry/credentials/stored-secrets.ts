@@ -1,8 +1,9 @@
 // Encrypts, decrypts and summarizes the stored secrets for gateways: certificates and ACME orders.
-import { createHash, X509Certificate } from "node:crypto";
+import { X509Certificate } from "node:crypto";
 import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
 import type { CredentialView } from "#agent/api/session/credentials.ts";
 import { EXPIRES_SOON_MS } from "#agent/api/session/credentials.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
 import { credentialsByHost, orderOf, secretOf } from "#registry/model/gateway-secrets.ts";
 import type { MeshState, SealedSecret } from "#registry/store/store.ts";
@@ -22,7 +23,7 @@ export interface Account {
   readonly url?: string;
 }
 export const accountOf = ({ directory }: AcmeServer): string =>
-  `account/${createHash("sha256").update(directory).digest("hex").slice(0, 32)}`;
+  `account/${sha256Hex(directory).slice(0, 32)}`;
 
 interface CaExpiry {
   readonly subject: string;

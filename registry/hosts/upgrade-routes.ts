@@ -15,6 +15,7 @@ import {
   TRAFFIC_WINDOW_SECONDS_MAX,
   type UpgradesRequest,
 } from "#agent/api/session/upgrades.ts";
+import { andMore } from "#agent/base/format/list-format.ts";
 import { ok } from "#agent/base/result.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
 import { reply } from "#registry/http/reply.ts";
@@ -96,6 +97,6 @@ function auditLines(orders: Orders): string[] {
       .slice(0, AUDITED_HOSTS_MAX)
       .map(({ host, order }) => ("build" in order ? `${host} (${order.build})` : host));
     const more = some.length - hosts.length;
-    return `upgrade: ${action} on ${hosts.join(", ")}${more > 0 ? ` and ${more} more hosts` : ""}`;
+    return `upgrade: ${action} on ${hosts.join(", ")}${andMore(more, "hosts")}`;
   });
 }

@@ -4,7 +4,7 @@
 import { canonicalJson, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { ConfigUnit, FailClosedResource, UnitBody } from "#agent/api/session/session.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { failClosedForm } from "#agent/policy/fail-closed/closed-form.ts";
 import { Capabilities, OWN_CAPABILITIES } from "#agent/policy/fail-closed/document-reader.ts";
 import { FIELD_SETS, FIELDS, OWN_FIELD_SET } from "#agent/policy/fail-closed/enforced-fields.ts";

@@ -1,7 +1,6 @@
 // Expands TaskWorkloads. Agents support only Workloads, so each selected task becomes a Workload on
 // its host. A platform never grants an identity: an operator's TaskWorkload selects the task, and
 // an operator's grant gives the host the account.
-import { createHash } from "node:crypto";
 import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
 import { typeOf } from "#agent/api/kinds.ts";
 import {
@@ -18,6 +17,7 @@ import {
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { LOCATIONS_ANNOTATION, TASK_LABEL, taskName } from "#agent/base/task-mark.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import { fairShares } from "#registry/catalog/fair-shares.ts";
 import { selectsTask } from "#registry/catalog/task-selection.ts";
@@ -175,7 +175,7 @@ class Members {
   ): ResourceDocument | undefined {
     const { serviceAccount, workloadApi, copyLabels = [] } = readTaskWorkload(rule);
     const hosts = this.#hostsAt.get(task.address) ?? [];
-    const hash = createHash("sha256").update(taskKey(task)).digest("hex");
+    const hash = sha256Hex(taskKey(task));
     const name = taskName(rule.metadata.name, hash);
     const refusal = this.#names.has(`${rule.metadata.namespace}/${name}`)
       ? `a Workload named ${name} already exists`

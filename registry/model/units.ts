@@ -1,7 +1,6 @@
 // Builds what each host receives from the mesh's state: config units, addressed by the SHA-256 of
 // their canonical JSON and scoped to the hosts that need them. Units are cached between versions,
 // so only changed ones are serialized and hashed.
-import { createHash } from "node:crypto";
 import { isKind, KINDS, kindOf } from "#agent/api/kinds.ts";
 import { canonicalJson, readWorkload } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
@@ -16,6 +15,7 @@ import type {
 } from "#agent/api/session/session.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import type { Capabilities } from "#agent/policy/fail-closed/document-reader.ts";
 import type { CatalogView } from "#registry/catalog/catalog.ts";
 import type { Overlay } from "#registry/pending/overlay.ts";
@@ -459,5 +459,3 @@ function namespacesOf(state: MeshState): Map<string, Set<string>> {
   }
   return found;
 }
-
-export const sha256Hex = (text: string): string => createHash("sha256").update(text).digest("hex");

@@ -1,8 +1,8 @@
 // Builds each host's config units while a change is pending. A host that runs the change also
 // receives the difference to the stored configuration, so that it can revert without a server.
-import { createHash } from "node:crypto";
 import { canonicalJson } from "#agent/api/resource.ts";
 import { type ConfigUnit, FALLBACK_PREFIX, type UnitBody } from "#agent/api/session/session.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { type HostView, Segment } from "#registry/model/host-view.ts";
 import { hashesOf } from "#registry/model/unit-packs.ts";
 import type { PendingChange } from "./pending-change.ts";
@@ -43,6 +43,6 @@ const onlyIn = (view: HostView, other: HostView): readonly ConfigUnit[] =>
   view === other ? [] : view.editFrom(other).added.flatMap(({ units }) => units);
 
 const unitOf = (body: string): ConfigUnit => ({
-  hash: createHash("sha256").update(body).digest("hex"),
+  hash: sha256Hex(body),
   body,
 });

@@ -13,7 +13,7 @@ import { pathText } from "#agent/api/parse-resource.ts";
 import { refOf, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { compileCode } from "#agent/policy/compile/workloads/plugins.ts";
 import type { PluginConfig } from "#agent/policy/plugins.ts";
 import { type ModuleLibrary, STORED_BYTES_MAX } from "./module-library.ts";

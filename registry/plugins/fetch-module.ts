@@ -8,7 +8,7 @@ import * as z from "zod";
 import { type ModuleSource, parseModuleUrl } from "#agent/api/extensions/module-source.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { MODULE_BYTES_MAX } from "#agent/plugin/sandbox/module.ts";
 import { bodyOf, download, FETCH_TIMEOUT_MS, type Transport } from "./download.ts";
 import { apiHostOf, type FetchedModule, parseJson, pullImage } from "./oci-image.ts";

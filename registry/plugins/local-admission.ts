@@ -2,7 +2,7 @@
 // `npm run local`.
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { ok, type Result } from "#agent/base/result.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import type { PreparedModule } from "#agent/plugin/sandbox/module.ts";
 import { LUA_MODULE, type PluginConfig } from "#agent/policy/plugins.ts";
 import { PluginAdmission } from "./admission.ts";

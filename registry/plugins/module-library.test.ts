@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { withModuleDigests } from "#agent/api/extensions/plugin-resources.ts";
 import { typeOf } from "#agent/api/kinds.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { SqliteStore } from "#registry/store/sqlite.ts";
 import { change } from "#test/contract/store.contract.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";

@@ -3,7 +3,7 @@
 import { pinnedModules } from "#agent/api/extensions/plugin-resources.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
 import { Serial } from "#agent/base/serial.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { documentsInUse, type Store } from "#registry/store/store.ts";
 
 /** Consul holds its whole store in memory. */

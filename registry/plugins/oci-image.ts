@@ -9,7 +9,7 @@ import { unpackTar } from "modern-tar";
 import * as z from "zod";
 import type { ImageReference } from "#agent/api/extensions/module-source.ts";
 import { parseExternalJson } from "#agent/base/format/external-json.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { MODULE_BYTES_MAX } from "#agent/plugin/sandbox/module.ts";
 import { bodyOf, download, type Transport } from "./download.ts";
 

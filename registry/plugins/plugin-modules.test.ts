@@ -16,7 +16,7 @@ import {
 import { pinnedModules } from "#agent/api/extensions/plugin-resources.ts";
 import { type Kind, typeOf } from "#agent/api/kinds.ts";
 import type { ApplyResponse, ListResponse } from "#agent/api/operator/operator-api.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { migrateServer } from "#registry/main.ts";
 import { fullTierTest } from "#test/support/base/full-tier.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";

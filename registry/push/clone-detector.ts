@@ -10,6 +10,7 @@
 // If both machines respond, the one at the stored address wins, because the clone may connect first
 // after a server restart.
 import type { SeenAt } from "#agent/api/operator/operator-api.ts";
+import { BoundedMap } from "#agent/base/bounded-map.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { Serial } from "#agent/base/serial.ts";
@@ -183,7 +184,10 @@ export class CloneDetector {
     const { host, remoteAddress, ownAddresses = [] } = copy;
     if (remoteAddress === undefined) return;
     const { clock, log } = this.#deps;
-    const record = this.#records.get(host) ?? { copies: new Map(), vacantSinceMs: undefined };
+    const record = this.#records.get(host) ?? {
+      copies: new BoundedMap(COPIES_MAX),
+      vacantSinceMs: undefined,
+    };
     this.#records.set(host, record);
     const before = record.copies.get(remoteAddress);
     if (before === undefined) {
@@ -193,13 +197,6 @@ export class CloneDetector {
         refusedAt: remoteAddress,
         hint: "give it an identity of its own: `meshctl join` there, with a new token",
       });
-    }
-    record.copies.delete(remoteAddress);
-    if (record.copies.size >= COPIES_MAX) {
-      for (const oldest of record.copies.keys()) {
-        record.copies.delete(oldest);
-        break;
-      }
     }
     const sinceMs = before?.sinceMs ?? clock.wallMs();
     const originals = first?.ownAddresses;

@@ -1,13 +1,13 @@
 // Tracks which credentials one agent has received, so that they are resent only when they change.
 import type { AcmeChallenge, HostCredential } from "#agent/api/session/credentials.ts";
 import type { ServerMessage } from "#agent/api/session/session.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import {
   type CredentialPart,
   credentialOf,
   type NeededSecret,
   tokenOf,
 } from "#registry/model/gateway-secrets.ts";
-import { sha256Hex } from "#registry/model/units.ts";
 import type { SealedSecret } from "#registry/store/store.ts";
 
 /** Stays below MESSAGE_BYTES_MAX even with the largest credential added. */

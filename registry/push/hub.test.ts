@@ -13,8 +13,9 @@ import {
   type ServerMessage,
 } from "#agent/api/session/session.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { chunksOf } from "#agent/pki/version-digest.ts";
-import { Publication, sha256Hex } from "#registry/model/units.ts";
+import { Publication } from "#registry/model/units.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { sample } from "#test/support/server/reporting-mesh.ts";
 import {

@@ -4,6 +4,7 @@ import * as z from "zod";
 import { CAPABILITIES_MAX } from "#agent/api/messages/agent-messages.ts";
 import type { HostStatus } from "#agent/api/operator/operator-api.ts";
 import { ADDRESSES_MAX } from "#agent/api/session/session.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
 import { HostCapabilities } from "#registry/model/host-capabilities.ts";
 import {
   fitting,
@@ -187,6 +188,5 @@ const missingIn = ({ shares, missing }: Shares<{ readonly isCut: boolean }>): st
 ];
 
 export function hostListText(hosts: readonly string[]): string {
-  const more = hosts.length - HOSTS_LISTED_MAX;
-  return `${hosts.slice(0, HOSTS_LISTED_MAX).join(", ")}${more > 0 ? ` and ${more} more` : ""}`;
+  return formatList(hosts, HOSTS_LISTED_MAX);
 }

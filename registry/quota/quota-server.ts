@@ -1,10 +1,10 @@
 // Serves agents' token requests on the leader, and redirects agents on the other servers. Hosts are
 // not trusted: each can use only the limits of its own workloads, at a bounded rate. A grant leaves
 // only when the next leader would count it. See docs/design/quotas.md.
+import { isCount } from "#agent/base/format/json-values.ts";
 import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import {
   BATCH_REQUESTS_MAX,
-  isCount,
   KEY_CHARS_MAX,
   type QuotaServerMessage,
   REQUEST_GAP_MS,

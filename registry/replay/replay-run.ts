@@ -9,6 +9,7 @@ import {
 import type { Role } from "#agent/api/operator/roles.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import type { Clock } from "#agent/base/clock.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
 import { WorkExceeded, WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
 import { type Candidate, dryCompileHost } from "#registry/changes/compile-hosts.ts";
 import { labelOf, referencedNames } from "#registry/changes/rule-references.ts";
@@ -67,8 +68,7 @@ export class ReplayRun {
 
   get gaps(): string[] {
     return [...this.#gaps].map(([gap, hosts]) => {
-      const more = hosts.length - HOSTS_NAMED_MAX;
-      return `${GAPS[gap]} ${hosts.slice(0, HOSTS_NAMED_MAX).join(", ")}${more > 0 ? ` and ${more} more hosts` : ""}`;
+      return `${GAPS[gap]} ${formatList(hosts, HOSTS_NAMED_MAX, "hosts")}`;
     });
   }
 

@@ -2,6 +2,7 @@
 // is unlikely by chance, persists, and is absent on the hosts without the change. Pure.
 
 import { OUTCOME } from "#agent/api/staging/stage-report.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
 import {
   type CallCounts,
   CONFIDENCE,
@@ -137,8 +138,7 @@ const percent = (share: number): string => `${Math.round(100 * share)} %`;
 const LISTED_MAX = 3;
 export function listed(names: Iterable<string>): string {
   const all = [...new Set(names)];
-  const more = all.length > LISTED_MAX ? ` and ${all.length - LISTED_MAX} more` : "";
-  return `${all.slice(0, LISTED_MAX).join(", ")}${more}`;
+  return formatList(all, LISTED_MAX);
 }
 
 function verbOf(outcome: string): string {

@@ -1,7 +1,8 @@
 // Runs Ansible as a user does: the collection is built from a copy of ansible/, and installed from its archive.
 import { cpSync, mkdirSync, readdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { type Finished, run, runOrThrow } from "#cli/demo/lab/shell.ts";
+import type { ExecResult } from "#agent/io/program.ts";
+import { run, runOrThrow } from "#cli/demo/lab/shell.ts";
 
 /** `debian` is the distribution's package. `newest` is the release that .ci/ansible installs. */
 export const ANSIBLE_VERSIONS = ["debian", "newest"] as const;
@@ -10,7 +11,7 @@ export type AnsibleVersion = (typeof ANSIBLE_VERSIONS)[number];
 const COMMAND_MAX_MS = 800_000;
 const RECAP = /^(\S+)\s+: ok=\d+\s+changed=(\d+)\s+unreachable=(\d+)\s+failed=(\d+)/gm;
 
-export interface Play extends Finished {
+export interface Play extends ExecResult {
   /** The counts of PLAY RECAP by host. `failed` includes unreachable. */
   readonly hosts: ReadonlyMap<string, { readonly changed: number; readonly failed: number }>;
 }
@@ -65,7 +66,7 @@ export class Ansible {
     return ansible;
   }
 
-  run(...command: readonly string[]): Promise<Finished> {
+  run(...command: readonly string[]): Promise<ExecResult> {
     return run([...this.#prefix, ...command], { env: this.#env, timeoutMs: COMMAND_MAX_MS });
   }
 

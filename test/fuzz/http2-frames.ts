@@ -1,7 +1,7 @@
 // Generates HTTP/2 connections for fuzzing. They use every legal form of frames and header blocks,
 // are mostly valid, and are then mutated.
-import { concat } from "#agent/base/bytes.ts";
-import { FLAG, FRAME, PREFACE, writeWord } from "#agent/protocol/http2/frames/frame.ts";
+import { concat, writeWord } from "#agent/base/bytes.ts";
+import { FLAG, FRAME, PREFACE } from "#agent/protocol/http2/frames/frame.ts";
 import { codeLengths } from "#agent/protocol/http2/hpack/huffman.ts";
 import { STATIC_TABLE } from "#agent/protocol/http2/hpack/static-table.ts";
 import { type Fields, frameOf } from "#test/support/http/http2-end.ts";

@@ -8,7 +8,7 @@ import type {
   UnitBody,
 } from "#agent/api/session/session.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 
 export const HOST = "vm-0";
 export const NAMES = [..."abcdefghijklmn"];

@@ -1,7 +1,7 @@
 // Resources that refer to the services of ChangingMesh in ways that it does not generate. Later ones change the meaning of earlier ones.
 import { canonicalJson } from "#agent/api/resource.ts";
 import type { ConfigUnit } from "#agent/api/session/session.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 
 export function unitOf(value: object): ConfigUnit {
   const body = canonicalJson(value);

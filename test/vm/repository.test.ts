@@ -13,7 +13,8 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { type Finished, run } from "#cli/demo/lab/shell.ts";
+import type { ExecResult } from "#agent/io/program.ts";
+import { run } from "#cli/demo/lab/shell.ts";
 import { ARCHITECTURES } from "#systemd/packages/packages.ts";
 import { canBoot } from "./support/machine.ts";
 import { testPackages } from "./support/test-packages.ts";
@@ -32,20 +33,24 @@ const at = (...parts: readonly string[]): string => join(directory, ...parts);
 const env = { GNUPGHOME: at("gpg"), LC_ALL: "C", HOME: directory };
 let server: ReturnType<typeof Bun.serve> | undefined;
 
-const attempt = (script: string): Promise<Finished> =>
+const attempt = (script: string): Promise<ExecResult> =>
   run(["sh", "-ec", `cd ${directory}; ${script}`], { env, timeoutMs: 200_000 });
 async function sh(script: string): Promise<string> {
   const { code, stdout, stderr } = await attempt(script);
   if (code !== 0) throw new Error(`${script}\n${stdout}${stderr}`);
   return stdout.trim();
 }
-async function expectRefused(client: Promise<Finished>, reason: RegExp): Promise<void> {
+async function expectRefused(client: Promise<ExecResult>, reason: RegExp): Promise<void> {
   const { code, stdout, stderr } = await client;
   expect(stdout + stderr).toMatch(reason);
   expect(code).not.toBe(0);
 }
 
-function publish(repository: string, from: string, ...keys: readonly string[]): Promise<Finished> {
+function publish(
+  repository: string,
+  from: string,
+  ...keys: readonly string[]
+): Promise<ExecResult> {
   const args = ["--repository", at(repository), "--from", from, ...keys.map((k) => `--key=${k}`)];
   return run([process.execPath, "build.ts", ...args], { env, timeoutMs: 200_000 });
 }
@@ -63,7 +68,7 @@ function tamper(path: string): void {
 }
 
 /** Runs apt with the source that docs/operations/installing.md shows. */
-function apt(repository: string, then: string, architecture = "amd64"): Promise<Finished> {
+function apt(repository: string, then: string, architecture = "amd64"): Promise<ExecResult> {
   const root = mkdtempSync(at("apt-"));
   for (const part of [
     ...["sources.list", "apt.conf", "preferences"].map((name) => `etc/apt/${name}.d`),
@@ -81,7 +86,7 @@ function apt(repository: string, then: string, architecture = "amd64"): Promise<
 }
 
 /** Installs without scripts into an empty root. The package `base` provides the dependencies. */
-function dnf(repository: string, what = "ironmesh"): Promise<Finished> {
+function dnf(repository: string, what = "ironmesh"): Promise<ExecResult> {
   const root = mkdtempSync(at("dnf-"));
   const source = [
     ...["[ironmesh]", `baseurl=${server?.url}${repository}/rpm/$basearch`, "gpgcheck=1"],

@@ -1,5 +1,6 @@
 // Query parsing and result texts shared by `meshctl explain` and the dashboard's explain form.
 import type { CallView, ExplainResult, ExplainStep } from "#agent/api/messages/decision.ts";
+import { andMore } from "#agent/base/format/list-format.ts";
 
 export type Field = readonly [name: string, value: string];
 
@@ -60,7 +61,7 @@ export function ruleLines({ rules, rulesOmitted }: ExplainStep): string[] {
   const lines = rules.flatMap(({ path, outcome, clauses }) => {
     if (outcome === "match" && clauses.length === 0) return `${path} matches`;
     return clauses.map(({ path: inner, patterns, omitted, actual }) => {
-      const listed = `${patterns.join(", ") || "nothing"}${omitted > 0 ? ` and ${omitted} more` : ""}`;
+      const listed = `${patterns.join(", ") || "nothing"}${andMore(omitted)}`;
       return `${path}${inner && `.${inner}`}: the policy lists ${listed}; the call has ${actual}`;
     });
   });

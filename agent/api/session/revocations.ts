@@ -1,5 +1,6 @@
 // The entries of the revocation list, and the messages that carry them (ADR 124). An entry travels
 // as one signed line, so that any host can pass it on to another host, or back to a server.
+import { isCount } from "#agent/base/format/json-values.ts";
 
 export const HOUR_MS = 3_600_000;
 /** Verifying this many lines takes about 50 ms. */
@@ -55,9 +56,6 @@ export const areLines = (value: unknown, max = LINES_PER_MESSAGE_MAX): value is 
 
 /** A checksum of the entries that expire in each hour. Two lists exchange the hours that differ. */
 export type Summary = readonly (readonly [hour: number, checksum: number])[];
-
-export const isCount = (value: unknown): value is number =>
-  Number.isSafeInteger(value) && (value as number) >= 0;
 
 export const isSummary = (value: unknown): value is Summary =>
   Array.isArray(value) &&

@@ -1,4 +1,5 @@
 // The messages that move hosts, join tokens and logins to a new root (ADR 125).
+import { isTexts } from "#agent/base/format/json-values.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 
 /** POST, without authentication. The response is a RootsResponse. */
@@ -50,8 +51,6 @@ export const joinKeyText = (leafSha256: string | undefined, csrs: readonly strin
   JSON.stringify(["ironmesh renewal", leafSha256, csrs]);
 
 const fieldsOf = (value: unknown) => (value ?? {}) as { readonly [name: string]: unknown };
-const isTexts = (value: unknown): value is readonly string[] =>
-  Array.isArray(value) && value.every((text) => typeof text === "string");
 const isUpTo = (value: unknown, max: number): value is number =>
   typeof value === "number" && Number.isInteger(value) && value >= 0 && value <= max;
 

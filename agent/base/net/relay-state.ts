@@ -1,6 +1,7 @@
 // Serializable state of a relayed TCP connection, so that another thread or process can continue it
 // (docs/design/upgrade.md). Sockets move as descriptors. TLS connections cannot move, so a link (a mux stream
 // between two agents) moves as an id and two offsets.
+import { NO_BYTES } from "#agent/base/bytes.ts";
 import type { MeshPeer, MeshTarget, OriginalDestination, Stream } from "./net.ts";
 
 /**
@@ -119,8 +120,6 @@ export function movableOf(stream: Stream | undefined): Movable | undefined {
   if ("resumption" in stream) return stream.resumption as Movable;
   return "moveOut" in stream ? (stream as MovableStream) : undefined;
 }
-
-export const NO_BYTES = new Uint8Array(0);
 
 /**
  * How long a link waits for its peer: longer after an agreed pause than after a broken connection.

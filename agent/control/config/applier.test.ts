@@ -3,7 +3,7 @@ import { beforeEach, expect, test } from "bun:test";
 import type { ConfigUnit, Manifest, SignedManifest, UnitBody } from "#agent/api/session/session.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import type { Problem } from "#agent/base/result.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { compile } from "#agent/policy/compile/compile.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { pendingUnits } from "#test/support/server/pending-units.ts";

@@ -21,8 +21,8 @@ import {
   removeDrafts,
   removeFiles,
 } from "#agent/io/atomic-file.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
 import { type PackedTable, sharedCopy } from "#agent/policy/packed-table.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { GUARDED_PORTS, type GuardedPortsChange, guardedPortsOf } from "./guarded-ports.ts";

@@ -1,7 +1,7 @@
 // The in-memory cache of a version's config units. Core units are stored as received; all others
 // are packed (compressed) in parts (ADR 84).
 import type { ConfigUnit, UnitBody } from "#agent/api/session/session.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { reachOf } from "#agent/policy/compile/unit-reach.ts";
 import {
   idsAt,

@@ -7,7 +7,7 @@ import {
   STEP_PREFIX,
   type UnitBody,
 } from "#agent/api/session/session.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 
 /** `settled` holds the last units without the change. Returns undefined if they are still current. */
 export function withoutStep(

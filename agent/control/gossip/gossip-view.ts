@@ -11,7 +11,8 @@ import {
   type PoolAccess,
   peerOfEntry,
 } from "#agent/api/session/gossip.ts";
-import { isCount, isSigner } from "#agent/api/session/revocations.ts";
+import { isSigner } from "#agent/api/session/revocations.ts";
+import { isCount } from "#agent/base/format/json-values.ts";
 import { ipFamily } from "#agent/base/net/ip-text.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 

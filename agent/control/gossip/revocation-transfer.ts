@@ -7,13 +7,9 @@ import { createECDH, createHash } from "node:crypto";
 import nacl from "tweetnacl";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import { areKeysNewer, keysStatement } from "#agent/api/session/gossip.ts";
-import {
-  areLines,
-  isCount,
-  isSummary,
-  LINES_PER_MESSAGE_MAX,
-} from "#agent/api/session/revocations.ts";
+import { areLines, isSummary, LINES_PER_MESSAGE_MAX } from "#agent/api/session/revocations.ts";
 import type { Clock } from "#agent/base/clock.ts";
+import { isCount } from "#agent/base/format/json-values.ts";
 import type { OwnCertificate } from "#agent/control/client/server-tls.ts";
 import type { HostRevocations } from "#agent/control/state/host-revocations.ts";
 import { isSignedBy, openSigningKey, signText } from "#agent/pki/signature.ts";

@@ -19,6 +19,7 @@ import { parseTrustUpdate, type Successor, type TrustUpdate } from "#agent/api/s
 import { Backoff } from "#agent/base/backoff.ts";
 import { BACKDATE_MS, type Clock, type Random, type Timers } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
+import { isTexts } from "#agent/base/format/json-values.ts";
 import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
@@ -477,6 +478,3 @@ function readResponse(value: unknown, count: number): CertificateResponse | unde
   }
   return { issued: issued as CertificateResponse["issued"], trust: update.value };
 }
-
-const isTexts = (value: unknown): value is readonly string[] =>
-  Array.isArray(value) && value.every((text) => typeof text === "string");

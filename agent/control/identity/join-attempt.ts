@@ -2,7 +2,7 @@
 // request, so a lost response does not waste the token.
 import { join } from "node:path";
 import { readIfExists, removeDurably, writeDurably } from "#agent/io/atomic-file.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 
 interface Attempt {
   readonly csrPem: string;

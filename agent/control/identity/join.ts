@@ -14,6 +14,7 @@ import { isNamePattern, matchesPattern, parseJoinToken } from "#agent/api/sessio
 import type { JoinResponse, JoinToken } from "#agent/api/session/session.ts";
 import { Backoff } from "#agent/base/backoff.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
+import { isTexts } from "#agent/base/format/json-values.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { postJson, type RequestFailure } from "#agent/control/client/server-client.ts";
@@ -396,6 +397,3 @@ function readResponse(value: unknown): JoinResponse | undefined {
   if (!isTexts(certificates) || !isTexts(trustBundle)) return undefined;
   return { host, trustDomain, certificates, trustBundle };
 }
-
-const isTexts = (value: unknown): value is readonly string[] =>
-  Array.isArray(value) && value.every((text) => typeof text === "string");

@@ -9,8 +9,8 @@ import {
 import type { Timers } from "#agent/base/clock.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import type { ServerClient } from "#agent/control/client/server-client.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
 import {
   MODULE_BYTES_MAX,
   type PreparedModule,

@@ -4,8 +4,8 @@ import { deflateRawSync } from "node:zlib";
 import { type DeltaMessage, UNITS_MAX } from "#agent/api/session/deltas.ts";
 import { MESSAGE_BYTES_MAX } from "#agent/api/session/session.ts";
 import { err, ok } from "#agent/base/result.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { merkleTree } from "#agent/pki/merkle-tree.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
 import { chunksOf, digestOf, versionLeaf } from "#agent/pki/version-digest.ts";
 import { DeltaReader, parseDeltaMessage, unpack } from "./delta-reader.ts";
 

@@ -17,10 +17,11 @@ import {
   type SignedManifest,
   UNIT_BYTES_MAX,
 } from "#agent/api/session/session.ts";
+import { isCount } from "#agent/base/format/json-values.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { CHAIN_LENGTH_MAX } from "#agent/pki/chain-length.ts";
 import { rootOf } from "#agent/pki/merkle-tree.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
 import { chunksOf, digestOf, versionLeaf } from "#agent/pki/version-digest.ts";
 
 /** Size limit for units that arrive before their delta. */
@@ -170,8 +171,6 @@ function parseBatch(payload: string): SignedBatch | undefined {
   }
 }
 
-export const isCount = (value: unknown): value is number =>
-  typeof value === "number" && Number.isSafeInteger(value) && value >= 0;
 export const isHash = (value: unknown): value is string =>
   typeof value === "string" && /^[0-9a-f]{64}$/.test(value);
 const isText = (value: unknown): value is string => typeof value === "string";

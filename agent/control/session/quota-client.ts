@@ -5,7 +5,7 @@ import type { Clock, Random, Timers } from "#agent/base/clock.ts";
 import { sleep } from "#agent/base/clock.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { ThreadHandle } from "#agent/control/supervisor/thread-messages.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { KEY_PARTS } from "#agent/policy/lookup/rate-limits.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { HostTokens } from "#agent/quota/host-tokens.ts";

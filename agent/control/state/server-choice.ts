@@ -5,7 +5,7 @@
 import { interleaved, SERVERS_MAX, type ServerList } from "#agent/api/session/server-list.ts";
 import { Backoff } from "#agent/base/backoff.ts";
 import type { Random } from "#agent/base/clock.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 
 export const RECONNECT_BASE_MS = 100;
 export const RECONNECT_MAX_MS = 10_000;

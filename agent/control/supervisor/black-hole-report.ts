@@ -1,6 +1,7 @@
 // Logs the path MTU black holes that data threads find, and reports them to `meshctl check`.
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import type { Timers } from "#agent/base/clock.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
 import type { Log } from "#agent/base/log.ts";
 import { BLACK_HOLE_MS, SMALL_MSS } from "#agent/base/net/small-mss.ts";
 
@@ -27,10 +28,9 @@ export class BlackHoleReport {
   get warning(): AgentWarning | undefined {
     const all = [...this.#addresses];
     if (all.length === 0) return undefined;
-    const more = all.length > LISTED_MAX ? ` and ${all.length - LISTED_MAX} more` : "";
     return {
       code: "path_mtu_black_hole",
-      message: `path MTU black hole towards ${all.slice(0, LISTED_MAX).join(", ")}${more} within the last hour; mesh connections use small segments, but large datagrams are lost`,
+      message: `path MTU black hole towards ${formatList(all, LISTED_MAX)} within the last hour; mesh connections use small segments, but large datagrams are lost`,
       hint: `lower the MTU of the interface or route, or let ICMP "packet too big" pass; measure the path with tracepath ${all[0]}`,
     };
   }

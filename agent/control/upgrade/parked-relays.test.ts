@@ -1,7 +1,8 @@
 // Tests the memory limit of parked relays. Their life cycle is tested in
 // agent/proxy/handover/relay-mover.test.ts.
 import { expect, test } from "bun:test";
-import { type MovedRelay, NO_BYTES } from "#agent/base/net/relay-state.ts";
+import { NO_BYTES } from "#agent/base/bytes.ts";
+import type { MovedRelay } from "#agent/base/net/relay-state.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { PARKED_BYTES_MAX, ParkedRelays } from "./parked-relays.ts";
 

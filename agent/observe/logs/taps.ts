@@ -2,6 +2,7 @@
 // until the main thread reads them.
 
 import { TAIL_MAX, TAP_CHARS_MAX, TAP_LEASE_MS, type Tap } from "#agent/api/session/taps.ts";
+import { BoundedMap } from "#agent/base/bounded-map.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
 import { portIn } from "#agent/base/format/field-format.ts";
 import {
@@ -51,7 +52,7 @@ export class Taps {
   readonly #timers: Timers;
   readonly #isWithinRate: (tap: Tap) => boolean;
   #active: readonly ActiveTap[] = [];
-  readonly #histories = new Map<string, Logged[]>();
+  readonly #histories = new BoundedMap<string, Logged[]>(HISTORIES_MAX);
   /** True if a tap is active. Taps also need the calls that no log writes. */
   hasTaps = false;
 
@@ -80,8 +81,6 @@ export class Taps {
     const key = `${directionOf(call)} ${ownWorkloadOf(call)}`;
     let history = this.#histories.get(key);
     if (history === undefined) {
-      const [oldest = ""] = this.#histories.keys();
-      if (this.#histories.size >= HISTORIES_MAX) this.#histories.delete(oldest);
       history = [];
       this.#histories.set(key, history);
     }

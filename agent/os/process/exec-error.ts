@@ -2,7 +2,7 @@
 
 import { err, type Result } from "#agent/base/result.ts";
 import { installCommand } from "#agent/io/distribution.ts";
-import type { ExecResult } from "./exec.ts";
+import type { ExecResult } from "#agent/io/program.ts";
 
 const PACKAGE: { readonly [program: string]: string } = {
   nft: "nftables",

@@ -1,16 +1,11 @@
 // Runs the host's firewall programs. Tests prefix the commands with `ip netns exec NAME`. The only
 // other difference is that they cannot use netlink.
 import type { Log } from "#agent/base/log.ts";
+import type { ExecResult } from "#agent/io/program.ts";
+import { runProgram, systemEnvironment } from "#agent/io/program.ts";
 import { readCgroupTable, type TableOutline } from "#agent/os/netlink/nft-outline.ts";
 import type { NftTable } from "#agent/os/netlink/nft-socket.ts";
 import { deleteEmptyTable, isDormant } from "#agent/os/netlink/nft-tables.ts";
-
-export interface ExecResult {
-  /** Exit code; 127 if the program does not exist. */
-  readonly code: number;
-  readonly stdout: string;
-  readonly stderr: string;
-}
 
 /**
  * A long-running program that reads one command per line. It exits with this process, because its
@@ -39,7 +34,6 @@ export interface Runner {
 
 /** No firewall command takes this long unless the kernel or another program's lock is stuck. */
 const RUN_MAX_MS = 15_000;
-const OUTPUT_BYTES_MAX = 64 * 1024 * 1024;
 
 /**
  * nft before 1.0.2 (Debian 11, Ubuntu 20.04) opens its input by name. That fails on a socket, and
@@ -54,11 +48,11 @@ export function hostRunner(prefix: readonly string[] = []): Runner {
     async run(argv, input) {
       const command = [...prefix, ...argv];
       if (!wantsPipe || input === undefined) {
-        const result = await runProgram(command, input);
+        const result = await runProgram(command, RUN_MAX_MS, { input });
         if (!WANTS_PIPE.test(result.stderr)) return result;
         wantsPipe = true;
       }
-      return await runProgram([...BY_PIPE, ...command], input);
+      return await runProgram([...BY_PIPE, ...command], RUN_MAX_MS, { input });
     },
     feed: (argv) => feedProgram([...prefix, ...argv]),
     detach: (argv, descriptors) => detachProgram([...prefix, ...argv], descriptors),
@@ -82,42 +76,13 @@ export const loggedRunner = (runner: Runner, log: Log): Runner => ({
   },
 });
 
-function runProgram(argv: readonly string[], input: string | undefined): Promise<ExecResult> {
-  return new Promise((resolve) => {
-    const [program = "", ...args] = argv;
-    const { spawn } = process.getBuiltinModule("node:child_process"); // loaded lazily, to keep it out of startup
-    const child = spawn(program, args, {
-      stdio: ["pipe", "pipe", "pipe"],
-      timeout: RUN_MAX_MS,
-      env: environment(),
-    });
-    let stdout = "";
-    let stderr = "";
-    child.stdout.setEncoding("utf8").on("data", (text: string) => {
-      if (stdout.length < OUTPUT_BYTES_MAX) stdout += text;
-    });
-    child.stderr.setEncoding("utf8").on("data", (text: string) => {
-      if (stderr.length < 65_536) stderr += text;
-    });
-    child.stdin.on("error", () => {}); // it exited before reading all input; its exit code gives the reason
-    child.on("error", (error: NodeJS.ErrnoException) => {
-      resolve({ code: error.code === "ENOENT" ? 127 : 126, stdout, stderr: error.message });
-    });
-    child.on("close", (code, signal) => {
-      resolve({
-        code: code ?? 125,
-        stdout,
-        stderr: signal === null ? stderr : `${stderr} (ended by ${signal})`,
-      });
-    });
-    child.stdin.end(input ?? "");
-  });
-}
-
 function feedProgram(argv: readonly string[]): Feed {
   const [program = "", ...args] = argv;
   const { spawn } = process.getBuiltinModule("node:child_process");
-  const child = spawn(program, args, { stdio: ["pipe", "ignore", "pipe"], env: environment() });
+  const child = spawn(program, args, {
+    stdio: ["pipe", "ignore", "pipe"],
+    env: systemEnvironment(),
+  });
   const state = { isAlive: true, lastError: "" };
   const closed = Promise.withResolvers<void>();
   child.on("error", (error) => {
@@ -158,18 +123,8 @@ function detachProgram(argv: readonly string[], descriptors: readonly number[]):
   const child = spawn(program, args, {
     stdio: ["ignore", "ignore", "ignore", ...descriptors],
     detached: true,
-    env: environment(),
+    env: systemEnvironment(),
   });
   child.on("error", () => {}); // the caller checks whether the program runs
   child.unref();
 }
-
-/**
- * Adds /usr/sbin, which is not on every user's PATH, and sets the C locale so that error messages
- * can be matched.
- */
-const environment = (): NodeJS.ProcessEnv => ({
-  ...process.env,
-  LC_ALL: "C",
-  PATH: `${process.env["PATH"] ?? ""}:/usr/sbin:/sbin:/usr/bin:/bin`,
-});

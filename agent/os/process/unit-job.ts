@@ -1,6 +1,7 @@
 // Distinguishes a stop of the agent's systemd unit from a restart. Both send SIGTERM, but only
 // after a restart does a new process adopt the stored sockets.
 import { existsSync, readFileSync } from "node:fs";
+import { runProgram } from "#agent/io/program.ts";
 
 const TIMEOUT_MS = 1_500;
 
@@ -14,13 +15,9 @@ export function hasStopJob(jobs: string, cgroup: string): boolean {
 }
 
 /** Without D-Bus, systemctl fails. Only a system shutdown is then recognized, by /run/nologin. */
-export function isUnitStopping(): Promise<boolean> {
-  const { execFile } = process.getBuiltinModule("node:child_process"); // loaded lazily, to keep it out of startup
-  const args = ["list-jobs", "--no-legend", "--no-pager", "--full"];
-  return new Promise((resolve) => {
-    execFile("systemctl", args, { timeout: TIMEOUT_MS }, (error, jobs) => {
-      if (error !== null) resolve(existsSync("/run/nologin"));
-      else resolve(hasStopJob(jobs, readFileSync("/proc/self/cgroup", "utf8")));
-    });
-  });
+export async function isUnitStopping(): Promise<boolean> {
+  const command = ["systemctl", "list-jobs", "--no-legend", "--no-pager", "--full"];
+  const { code, stdout } = await runProgram(command, TIMEOUT_MS);
+  if (code !== 0) return existsSync("/run/nologin");
+  return hasStopJob(stdout, readFileSync("/proc/self/cgroup", "utf8"));
 }

@@ -1,12 +1,8 @@
 // Tests descriptor passing and byte counters on real loopback sockets.
 import { afterEach, expect, test } from "bun:test";
 import { createServer, type Socket } from "node:net";
-import {
-  type MovedRelay,
-  type MovedSide,
-  NO_BYTES,
-  socketsOf,
-} from "#agent/base/net/relay-state.ts";
+import { NO_BYTES } from "#agent/base/bytes.ts";
+import { type MovedRelay, type MovedSide, socketsOf } from "#agent/base/net/relay-state.ts";
 import { writeSockaddr } from "#agent/os/loop/address.ts";
 import { endShared, readCounters, setResetByDefault } from "#agent/os/loop/shared-socket.ts";
 import { hasStopJob } from "#agent/os/process/unit-job.ts";

@@ -3,12 +3,12 @@
 // pair has no name, so only a process that was given one end can read it. Nothing is written to
 // disk. An upgrade passes the listeners in the same way (agent/os/process/successor.ts).
 import { readlinkSync } from "node:fs";
+import { NO_BYTES } from "#agent/base/bytes.ts";
 import {
   catchUp,
   type MovedRelay,
   type MovedSide,
   mapSockets,
-  NO_BYTES,
   socketsOf,
 } from "#agent/base/net/relay-state.ts";
 import { moreLibc, readCounters, resetShared, type Scratch } from "#agent/os/loop/shared-socket.ts";

@@ -9,6 +9,7 @@
 // (SO_REUSEPORT), and they would hang. A socket that is given up permanently is therefore shut
 // down. The manager notices that and drops its copy.
 import type { Result } from "#agent/base/result.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { CannotListen } from "#agent/os/loop/listen-error.ts";
 import { ARGUMENTS_AT, type Loop } from "#agent/os/loop/loop.ts";
 import { listenTcp, localEnd } from "#agent/os/loop/socket.ts";
@@ -68,17 +69,7 @@ function kindOf(key: string): ListenerKind {
   return key.includes(`${GATEWAYS} `) ? "gateways" : "connections";
 }
 
-/**
- * Loads node:crypto lazily. A data thread has it for TLS anyway, but the main thread should not
- * load it at startup.
- */
-const shortHash = (text: string): string =>
-  process
-    .getBuiltinModule("node:crypto")
-    .createHash("sha256")
-    .update(text)
-    .digest("hex")
-    .slice(0, 8);
+const shortHash = (text: string): string => sha256Hex(text).slice(0, 8);
 
 /** One per thread, closed when the thread ends. */
 const notifiers = new WeakMap<Loop, Notifier>();

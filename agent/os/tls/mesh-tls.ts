@@ -5,6 +5,7 @@
 // error, or none, is accepted, and the URI SAN then decides.
 
 import tls from "node:tls";
+import { BoundedMap } from "#agent/base/bounded-map.ts";
 import { FairSet } from "#agent/base/fair-set.ts";
 import { networkOf } from "#agent/base/net/ip-text.ts";
 import {
@@ -25,7 +26,7 @@ import { type HandshakeQueue, type HandshakeWaiter, handshakeQueueOf } from "./a
 import { ChainExpiries } from "./chain-expiry.ts";
 import { DialQueue } from "./dial-queue.ts";
 import { chainRefusal, peerIdentity } from "./mesh-certificate.ts";
-import { allowsResumption, MeshSessions, SESSIONS_MAX } from "./session-cache.ts";
+import { allowsResumption, SESSIONS_MAX } from "./session-cache.ts";
 import { tlsRuntime } from "./tls-runtime.ts";
 import {
   type Dialling,
@@ -105,7 +106,7 @@ export class MeshTls {
   #trust: readonly string[] = [];
   /** The leaf certificate of each context. */
   #leaves = new Map<string, string>();
-  readonly #sessions: MeshSessions;
+  readonly #sessions: BoundedMap<string, Uint8Array>;
   #allowsResumption = false;
   readonly #handshakeQueue: HandshakeQueue;
   readonly #dialQueue: DialQueue;
@@ -124,7 +125,7 @@ export class MeshTls {
     handshakesMax = HANDSHAKES_MAX,
   ) {
     this.#unverified = new FairSet(handshakesMax);
-    this.#sessions = new MeshSessions(sessionsMax);
+    this.#sessions = new BoundedMap(sessionsMax);
     this.#loop = loop;
     this.#runtime = tlsRuntime(loop);
     this.#handshakeQueue = handshakeQueueOf(loop);
@@ -346,7 +347,7 @@ export class MeshTls {
     if (context === undefined) return this.#failSoon(stream, "no_certificate");
     if (!this.#alpns.includes(target.alpn)) return this.#failSoon(stream, "no_alpn");
     const key = this.#sessionKey(target);
-    stream.dialling = { target, key, session: this.#sessions.find(key), issued: undefined };
+    stream.dialling = { target, key, session: this.#sessions.get(key), issued: undefined };
     stream.sessionKey = key;
     const begin = (): boolean => this.#connect(stream, target, context);
     // Behind a gateway the queue is per target host, because that host may be the slow one.
@@ -422,7 +423,7 @@ export class MeshTls {
     },
     close: (socket, error) => {
       // A resumed handshake may be too small to reveal a black hole that caused this reset.
-      if (error !== undefined) this.#sessions.drop(socket.data?.sessionKey);
+      if (error !== undefined) this.#sessions.delete(socket.data?.sessionKey);
       HANDLERS.close(socket, error);
     },
     session: ({ data: { dialling } }, given) => {
@@ -437,7 +438,7 @@ export class MeshTls {
     handshake: (socket, _isDone, error) => {
       const { dialling } = socket.data;
       if (dialling === undefined) return; // a repeated handshake event
-      if (!this.#dialled(socket, error, dialling.target)) this.#sessions.drop(dialling.key);
+      if (!this.#dialled(socket, error, dialling.target)) this.#sessions.delete(dialling.key);
     },
   };
 
@@ -446,7 +447,7 @@ export class MeshTls {
    * session too, and would reject its resumption.
    */
   #onFirstByte(stream: TlsStream, { target, key, issued: given }: Dialling): void {
-    if (given !== undefined && key === this.#sessionKey(target)) this.#sessions.store(key, given);
+    if (given !== undefined && key === this.#sessionKey(target)) this.#sessions.set(key, given);
     stream.dialling = undefined;
   }
 

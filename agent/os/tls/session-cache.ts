@@ -6,37 +6,6 @@
 /** About 2 KB each. The least recently stored session is evicted first. */
 export const SESSIONS_MAX = 256;
 
-export class MeshSessions {
-  readonly #sessions = new Map<string, Uint8Array>();
-  readonly #capacity: number;
-
-  /** A capacity of 0 disables resumption. */
-  constructor(capacity: number) {
-    this.#capacity = capacity;
-  }
-
-  find(key: string): Uint8Array | undefined {
-    return this.#sessions.get(key);
-  }
-
-  store(key: string, session: Uint8Array): void {
-    this.#sessions.delete(key);
-    this.#sessions.set(key, session);
-    for (const oldest of this.#sessions.keys()) {
-      if (this.#sessions.size <= this.#capacity) return;
-      this.#sessions.delete(oldest);
-    }
-  }
-
-  drop(key: string): void {
-    this.#sessions.delete(key);
-  }
-
-  clear(): void {
-    this.#sessions.clear();
-  }
-}
-
 /** DER of the OIDs of name constraints, RSA-PSS and P-521. */
 const NEED_FULL_HANDSHAKE = ["0603551d1e", "06092a864886f70d01010a", "06052b81040023"];
 const SUBJECT_KEY_IDENTIFIER = "0603551d0e";

@@ -2,15 +2,18 @@
 // the chain of a resumed session again, and reports expiry as CERT_HAS_EXPIRED.
 import { X509Certificate } from "node:crypto";
 import type { TLSSocket } from "node:tls";
+import { BoundedMap } from "#agent/base/bounded-map.ts";
 import { chainOf } from "./client-certificate.ts";
 import type { PeerCertificate } from "./tls-stream.ts";
 
 export type TlsError = Error & { code?: string };
 /** The leaf and six intermediates, as in a full handshake. */
 const CHAIN_LENGTH_MAX = 7;
-/** Clients that passed a full handshake on this thread, by their leaf's fingerprint, oldest first. */
-const verified = new Map<string, { readonly roots: string; readonly untilMs: number }>();
 const VERIFIED_MAX = 4_096;
+/** Clients that passed a full handshake on this thread, by their leaf's fingerprint, oldest first. */
+const verified = new BoundedMap<string, { readonly roots: string; readonly untilMs: number }>(
+  VERIFIED_MAX,
+);
 
 /**
  * Returns undefined if the chain is valid, and never unless node:tls agrees. `roots` are the PEM
@@ -49,7 +52,6 @@ function confirm(socket: TLSSocket, roots: string): boolean {
     }
   }
   const ends = issuers.map((one) => Date.parse(one.valid_to)).filter((end) => end > Date.now());
-  if (verified.size >= VERIFIED_MAX) verified.delete(verified.keys().next().value ?? "");
   verified.set(leaf.fingerprint256, {
     roots,
     untilMs: Math.min(Date.parse(leaf.validTo), ...ends),

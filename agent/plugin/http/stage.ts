@@ -1,6 +1,7 @@
 // One plug-in's part in one request. A stage delivers the head, the body and the trailers of each
 // direction to the plug-in, and holds them until the plug-in continues.
 
+import { NO_BYTES } from "#agent/base/bytes.ts";
 import type {
   Direction,
   HeaderMap,
@@ -19,7 +20,6 @@ import { type MessageHeaders, readOnly } from "./message-headers.ts";
 /** Maximum body that a plug-in can buffer: Envoy's default `per_connection_buffer_limit_bytes`. */
 export const BUFFERED_BYTES_MAX = 1_048_576;
 const REPLACED_BYTES_MAX = 4 * BUFFERED_BYTES_MAX;
-const NO_BYTES = new Uint8Array(0);
 
 export interface LoadedPlugin {
   readonly config: PluginConfig;

@@ -1,9 +1,10 @@
 // The host's operations, on which interpreter/stream.lua builds Envoy's stream API. Arguments and
 // results are strings. The error messages are Envoy's.
 
+import { NO_BYTES } from "#agent/base/bytes.ts";
 import { readName, readPairs, writePairs } from "#agent/plugin/header-pairs.ts";
 import type { HeaderMap } from "#agent/plugin/plugin.ts";
-import { type GuestMemory, NO_BYTES, toBinaryString } from "#agent/plugin/sandbox/guest-memory.ts";
+import { type GuestMemory, toBinaryString } from "#agent/plugin/sandbox/guest-memory.ts";
 import type { Vm } from "#agent/plugin/vm.ts";
 import type { HeaderField } from "#agent/policy/routing.ts";
 import type { Awaited, Handler } from "./lua-stream.ts";

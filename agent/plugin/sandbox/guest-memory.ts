@@ -1,5 +1,6 @@
 // The host's access to a module's linear memory. Each access checks its bounds and spends fuel.
 // Pointers and lengths arrive as signed 32-bit numbers, or as any value if an import has a wrong type.
+import { NO_BYTES } from "#agent/base/bytes.ts";
 import type { CpuMeter } from "./cpu-meter.ts";
 import { Trap } from "./trap.ts";
 
@@ -9,8 +10,6 @@ const ACCESS_BYTES_MAX = 16 * 1024 * 1024;
 const STRING_BYTES_MAX = 1024 * 1024;
 const CACHED_BYTES_MAX = 64;
 const CACHE_SLOTS = 61;
-
-export const NO_BYTES: Uint8Array = new Uint8Array(0);
 
 export class GuestMemory {
   readonly #meter: CpuMeter;

@@ -1,6 +1,7 @@
 // One instance of an instrumented module. All of its code runs within start() or run(), which
 // enforce the deadline and charge the account. After a failure it never runs again.
 import { assert } from "#agent/base/assert.ts";
+import { NO_BYTES } from "#agent/base/bytes.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { PluginDeps } from "#agent/plugin/deps.ts";
 import type { PluginLimits } from "#agent/plugin/limits.ts";
@@ -9,7 +10,7 @@ import { HOST_FUNCTIONS } from "./appended.ts";
 import { encodeName, I32_TO_I32, KIND, PREAMBLE, SECTION, sized } from "./binary.ts";
 import type { Account } from "./budget.ts";
 import { CpuMeter } from "./cpu-meter.ts";
-import { GuestMemory, NO_BYTES } from "./guest-memory.ts";
+import { GuestMemory } from "./guest-memory.ts";
 import { EXPORTS, PAGE_BYTES } from "./instrument.ts";
 import type { PreparedModule } from "./module.ts";
 import { OUT_OF_MEMORY, Trap } from "./trap.ts";

@@ -3,8 +3,8 @@
 //   open --event--> running --Continue--> open, or done after the last event
 //                           --Pause--> paused --proxy_continue_stream--> open or done
 //                           --proxy_continue_stream--> continuing, which overrides Pause
+import { NO_BYTES } from "#agent/base/bytes.ts";
 import type { Direction, StreamAction, StreamHost } from "#agent/plugin/plugin.ts";
-import { NO_BYTES } from "#agent/plugin/sandbox/guest-memory.ts";
 import type { GuestFunction } from "#agent/plugin/sandbox/sandbox.ts";
 import { ROOT_ID, VmStream } from "#agent/plugin/vm.ts";
 import type { AbiState, HttpContext } from "./abi.ts";

@@ -3,6 +3,7 @@
 // and therefore the accounts proposed for it. Pure.
 import { readAuthorizationPolicy, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
 
 const USERS_LISTED_MAX = 4;
 
@@ -39,9 +40,7 @@ export class SharedAccounts {
     const matched = [...this.#patterns].filter(([pattern]) => matches(pattern, account));
     const users = [...new Set([...exact, ...matched.flatMap(([, some]) => [...some])])];
     if (users.length === 0) return undefined;
-    const more =
-      users.length > USERS_LISTED_MAX ? ` and ${users.length - USERS_LISTED_MAX} more` : "";
-    return `${host} would get the account ${account}, which is used by ${users.slice(0, USERS_LISTED_MAX).join(", ")}${more}`;
+    return `${host} would get the account ${account}, which is used by ${formatList(users, USERS_LISTED_MAX)}`;
   }
 }
 

@@ -4,6 +4,7 @@
 import { parseSpiffeId, spiffeIdOf } from "#agent/api/schema/spiffe.ts";
 import { suggest } from "#agent/api/schema/suggest.ts";
 import type { ExplainError } from "#agent/api/session/explain.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
 import type { GatewayAddress } from "#agent/base/net/net.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { principalOf } from "#agent/policy/authz/identity-parts.ts";
@@ -190,7 +191,7 @@ const accountOf = (identity: string): string | undefined => {
 
 const ambiguous = (text: string, names: readonly string[]): ExplainError => ({
   code: "ambiguous_name",
-  message: `${JSON.stringify(text)} may mean ${names.slice(0, 8).join(", ")}${names.length > 8 ? ` and ${names.length - 8} more` : ""}`,
+  message: `${JSON.stringify(text)} may mean ${formatList(names, 8)}`,
   hint: "write one of them in full",
 });
 

@@ -4,6 +4,7 @@
 
 import type { CallView, ExplainStep, Explanation } from "#agent/api/messages/decision.ts";
 import { LISTED_POLICIES_MAX, LISTED_RULES_MAX } from "#agent/api/session/explain.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
 import type { Authorization } from "#agent/policy/authorization-rules.ts";
 import { violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
 import { type Action, barePath } from "#agent/policy/authz/clauses.ts";
@@ -167,8 +168,7 @@ function describeVerdict(
 const EFFECTS = { allow: "allows", deny: "denies" } as const;
 
 function noneOf(names: readonly string[]): string {
-  const more = names.length > NAMED_MAX ? ` and ${names.length - NAMED_MAX} more` : "";
-  const named = `${names.slice(0, NAMED_MAX).join(", ")}${more}`;
+  const named = formatList(names, NAMED_MAX);
   return names.length === 1
     ? `AuthorizationPolicy ${named} does not allow it: no rule matches`
     : `AuthorizationPolicies ${named} do not allow it: no rule matches`;

@@ -5,6 +5,7 @@
 //   SIZE_FIRST -> SIZE -> [extensions] -> SIZE_LF -> DATA -> DATA_CR -> DATA_LF -> SIZE_FIRST ...
 //                           size 0: SIZE_LF -> LINE -> NAME -> VALUE -> VALUE_LF -> LINE ... -> END_LF -> done
 //   extensions: EXT_NAME_FIRST -> EXT_NAME -> [EXT_VALUE_FIRST -> EXT_VALUE, or EXT_QUOTED <-> EXT_ESCAPED -> EXT_END] -> ; or CR
+import { NO_BYTES } from "#agent/base/bytes.ts";
 import { FIELD_VALUE, FOLDED, HEX, TOKEN } from "./grammar.ts";
 import type { BodyKind } from "./head.ts";
 import {
@@ -28,7 +29,6 @@ const EXTENSION_EXCESS_MAX = 16_384;
 const TRAILER_BYTES_MAX = 8192;
 /** Initial size of the trailer buffer. */
 const TRAILER_BYTES_FIRST = 256;
-const NO_BYTES = new Uint8Array(0);
 
 const DATA = 0; // fixed-length bodies start and stay in this state
 const SIZE_FIRST = 1;

@@ -2,12 +2,11 @@
 // appends fields, and sets the version to HTTP/1.1 (RFC 9112 2.3). A request without Host is sent
 // as HTTP/1.0, the only version that allows that, because an invented Host could select another
 // site of the app. No strings are built; bytes are moved once.
+import { bytesOf, NO_BYTES } from "#agent/base/bytes.ts";
 import { copyBytes } from "#agent/base/copy-bytes.ts";
 import type { RequestHead, ResponseHead } from "./head.ts";
 
 type AnyHead = RequestHead | ResponseHead;
-
-const bytesOf = (text: string): Uint8Array => Uint8Array.from(text, (c) => c.charCodeAt(0));
 
 /**
  * Upgrade and TE are forwarded only with the Connection option that names them (RFC 9110 7.8,
@@ -15,7 +14,6 @@ const bytesOf = (text: string): Uint8Array => Uint8Array.from(text, (c) => c.cha
  */
 const CONNECTION_UPGRADE = bytesOf("connection: upgrade\r\n");
 const CONNECTION_TE = bytesOf("connection: te\r\n");
-const NOTHING = new Uint8Array(0);
 const HOST = bytesOf("host: ");
 
 /**
@@ -115,7 +113,7 @@ const VERSION_LINE = bytesOf(" HTTP/1.1\r\n");
 const CRLF = bytesOf("\r\n");
 
 const optionOf = (head: AnyHead): Uint8Array =>
-  head.isUpgrade ? CONNECTION_UPGRADE : head.acceptsTrailers ? CONNECTION_TE : NOTHING;
+  head.isUpgrade ? CONNECTION_UPGRADE : head.acceptsTrailers ? CONNECTION_TE : NO_BYTES;
 
 /** Offset of the minor version's digit. */
 const versionEndOf = (head: AnyHead): number =>

@@ -2,7 +2,7 @@
 // as long as those are. The record is reused, so a message costs no allocation. read-request.ts and
 // read-response.ts fill it; normalize.ts and edit.ts prepare it for the next hop.
 
-import { readLatin1, readText } from "#agent/base/bytes.ts";
+import { equalBytes, NO_BYTES, readLatin1, readText } from "#agent/base/bytes.ts";
 import { LOWER } from "./grammar.ts";
 import { LastText } from "./last-text.ts";
 
@@ -28,8 +28,6 @@ export type BodyKind = "none" | "length" | "chunked" | "until_close";
 
 /** RFC 9112 3.2. */
 export type TargetForm = "origin" | "absolute" | "authority" | "asterisk";
-
-const NO_BYTES = new Uint8Array(0);
 
 /** Maps a field name to one of 32 bits, by its length and its first byte in lower case. */
 export const nameBitOf = (length: number, first: number): number => 1 << (length + 5 * first);
@@ -295,8 +293,8 @@ export class RequestHead extends Head {
   get method(): string {
     const { bytes, methodStart, methodEnd } = this;
     // Avoid decoding the two most common methods.
-    if (isWord(bytes, methodStart, methodEnd, GET)) return "GET";
-    if (isWord(bytes, methodStart, methodEnd, POST)) return "POST";
+    if (equalBytes(bytes, methodStart, methodEnd, GET)) return "GET";
+    if (equalBytes(bytes, methodStart, methodEnd, POST)) return "POST";
     return readLatin1(bytes, methodStart, methodEnd);
   }
 
@@ -336,12 +334,6 @@ export class ResponseHead extends Head {
 
 const GET = Uint8Array.of(71, 69, 84);
 const POST = Uint8Array.of(80, 79, 83, 84);
-
-function isWord(bytes: Uint8Array, start: number, end: number, word: Uint8Array): boolean {
-  if (end - start !== word.length) return false;
-  for (let i = 0; i < word.length; i++) if (bytes[start + i] !== word[i]) return false;
-  return true;
-}
 
 function byLength(names: readonly string[]): Uint8Array[][] {
   const table: Uint8Array[][] = [];

@@ -1,6 +1,7 @@
 // Parses the header fields of requests and responses (RFC 9112 5). Also interprets those about
 // framing (RFC 9112 6), persistence (RFC 9112 9) and hop-by-hop fields (RFC 9110 7.6.1).
 
+import { bytesOf } from "#agent/base/bytes.ts";
 import { DASH, FIELD_VALUE, isName, isNameOrDisguise, LOWER, TOKEN } from "./grammar.ts";
 import { type Head, type HeadLimits, nameBitOf } from "./head.ts";
 import {
@@ -21,8 +22,6 @@ import {
   REFUSED_VERSION_SYNTAX,
 } from "./parse-error.ts";
 import { TokenList } from "./token-list.ts";
-
-const bytesOf = (text: string): Uint8Array => Uint8Array.from(text, (c) => c.charCodeAt(0));
 
 const HOST = bytesOf("host");
 const CONTENT_LENGTH = bytesOf("content-length");

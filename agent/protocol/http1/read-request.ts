@@ -1,5 +1,6 @@
 // Strict parser for HTTP/1 request heads (RFC 9112 2, 3 and 5, RFC 9110 5 and 7). Invalid input is
 // rejected, never repaired.
+import { bytesOf } from "#agent/base/bytes.ts";
 import { isAuthority, isHostAndPort } from "./authority.ts";
 import { isName, isSame, METHOD, QUERY, TARGET } from "./grammar.ts";
 import type { HeadLimits, RequestHead } from "./head.ts";
@@ -25,12 +26,11 @@ const SLASH = 47;
 const STAR = 42;
 const QUESTION = 63;
 
-const ascii = (text: string): Uint8Array => Uint8Array.from(text, (c) => c.charCodeAt(0));
-const HTTP = ascii("http://");
-const GET = ascii("get");
-const HEAD = ascii("head");
-const CONNECT = ascii("connect");
-const OPTIONS = ascii("options");
+const HTTP = bytesOf("http://");
+const GET = bytesOf("get");
+const HEAD = bytesOf("head");
+const CONNECT = bytesOf("connect");
+const OPTIONS = bytesOf("options");
 
 /**
  * Parses the head at `start` into `head`. Returns the offset after it, NEED_MORE, or an error code

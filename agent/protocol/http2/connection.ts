@@ -8,6 +8,7 @@
 // limits are in frame-receiver.ts (input), frames/flood-guard.ts (useless work that a peer causes)
 // and frames/frame-writer.ts (output that a peer does not read).
 
+import { writeWord } from "#agent/base/bytes.ts";
 import { networkOf } from "#agent/base/net/ip-text.ts";
 import {
   type CloseReason,
@@ -28,7 +29,6 @@ import {
   INITIAL_WINDOW,
   SETTING,
   WINDOW_MAX,
-  writeWord,
 } from "./frames/frame.ts";
 import { FrameWriter } from "./frames/frame-writer.ts";
 import { PeerSettings } from "./frames/peer-settings.ts";

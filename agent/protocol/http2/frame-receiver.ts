@@ -4,17 +4,10 @@
 // Limits: one header block of BLOCK_BYTES_MAX, with at most CONTINUATIONS_MAX CONTINUATION frames.
 // frames/flood-guard.ts limits frames that make no progress.
 
+import { NO_BYTES, readWord } from "#agent/base/bytes.ts";
 import { ANY_TABLE, type DecodedHead, DecodedHeadCache } from "./decoded-head-cache.ts";
 import { FloodGuard } from "./frames/flood-guard.ts";
-import {
-  CODE,
-  FLAG,
-  FRAME,
-  type Frame,
-  readWord,
-  STREAM_ID_MAX,
-  WINDOW_MAX,
-} from "./frames/frame.ts";
+import { CODE, FLAG, FRAME, type Frame, STREAM_ID_MAX, WINDOW_MAX } from "./frames/frame.ts";
 import type { FrameBuffers } from "./frames/frame-buffers.ts";
 import { type FrameEvents, FrameReader } from "./frames/frame-reader.ts";
 import { HpackDecoder } from "./hpack/decoder.ts";
@@ -366,5 +359,3 @@ export abstract class FrameReceiver implements FrameEvents {
     else if (this.spendIdle("window_flood")) this.onWindow(id, readWord(bytes, start) & WINDOW_MAX);
   }
 }
-
-const NO_BYTES = new Uint8Array(0);

@@ -1,4 +1,5 @@
 // Accumulates an HTTP/1.1 head that is written in pieces.
+import { NO_BYTES } from "#agent/base/bytes.ts";
 import type { HeadLimits } from "#agent/protocol/http1/head.ts";
 import { isWorthReading } from "#agent/protocol/http1/read-request.ts";
 
@@ -39,5 +40,3 @@ export class PartialHead {
     return isWorthReading(this.#bytes, 0, from, this.#end, limits);
   }
 }
-
-const NO_BYTES = new Uint8Array(0);

@@ -5,6 +5,7 @@
 // Numbers are big endian. The first 8 bytes are the associated data. XORed into the last bytes of
 // the direction's salt, they are also the nonce, as in TLS 1.3 (RFC 8446 5.3). The counter
 // increases with each datagram and each handshake has its own keys, so no nonce repeats.
+import { readWord, writeWord } from "#agent/base/bytes.ts";
 import { type Aead, DATAGRAM_BYTES_MAX, TAG_BYTES } from "#agent/base/net/datagrams.ts";
 import { ReplayWindow } from "./replay-window.ts";
 
@@ -112,7 +113,7 @@ export class SealedDatagrams {
     const plainEnd = plainAt + FLOW_BYTES + end - start;
     if (bytes === out) out.copyWithin(plainAt + FLOW_BYTES, start, end);
     else out.set(bytes.subarray(start, end), plainAt + FLOW_BYTES);
-    writeU32(out, plainAt, flow);
+    writeWord(out, plainAt, flow);
     this.#setCounter(this.#sealed++, salt);
     this.#blocks += Math.ceil((plainEnd - plainAt) / BLOCK_BYTES) + 1;
     out.set(this.#aad, at);
@@ -127,8 +128,8 @@ export class SealedDatagrams {
   open(bytes: Uint8Array, start: number, end: number): "opened" | OpenRefusal {
     if (end - start < SEALED_OVERHEAD) return this.#forgedOne();
     const { aead, salt } = this.#keys.open;
-    const high = (readU32(bytes, start) ^ (this.phase * PHASE_BIT)) >>> 0;
-    const counter = high * 0x1_0000_0000 + readU32(bytes, start + 4);
+    const high = (readWord(bytes, start) ^ (this.phase * PHASE_BIT)) >>> 0;
+    const counter = high * 0x1_0000_0000 + readWord(bytes, start + 4);
     // The other phase, or a counter beyond the safe integers and SEALED_MAX.
     if (high >= 1 << 21) return this.#forgedOne();
     if (!this.#window.isNew(counter)) return "replayed";
@@ -136,7 +137,7 @@ export class SealedDatagrams {
     if (!aead.open(this.#nonce, this.#aad, bytes, start + COUNTER_BYTES, end))
       return this.#forgedOne();
     this.#window.note(counter);
-    this.flow = readU32(bytes, start + COUNTER_BYTES);
+    this.flow = readWord(bytes, start + COUNTER_BYTES);
     return "opened";
   }
 
@@ -158,17 +159,3 @@ export class SealedDatagrams {
 
 /** Where an opened datagram's payload begins. */
 export const PAYLOAD_AT = COUNTER_BYTES + FLOW_BYTES;
-
-const readU32 = (bytes: Uint8Array, at: number): number =>
-  (((bytes[at] as number) << 24) |
-    ((bytes[at + 1] as number) << 16) |
-    ((bytes[at + 2] as number) << 8) |
-    (bytes[at + 3] as number)) >>>
-  0;
-
-function writeU32(bytes: Uint8Array, at: number, value: number): void {
-  bytes[at] = value >>> 24;
-  bytes[at + 1] = (value >>> 16) & 255;
-  bytes[at + 2] = (value >>> 8) & 255;
-  bytes[at + 3] = value & 255;
-}

@@ -1,6 +1,7 @@
 // A growable buffer for received bytes that cannot be processed yet: an incomplete head, or
 // pipelined requests. Bytes passed to an event are valid only during the event, so they are copied
 // here. Spare room at the end allows editing in place.
+import { NO_BYTES } from "#agent/base/bytes.ts";
 import { EDIT_HEADROOM } from "#agent/base/net/net.ts";
 import { HEAD_LIMITS } from "#agent/protocol/http1/head.ts";
 import { isWorthReading } from "#agent/protocol/http1/read-request.ts";
@@ -26,12 +27,12 @@ export class ByteBuffer {
   addToHead(bytes: Uint8Array, start: number, end: number): boolean {
     const from = this.#end;
     this.add(bytes, start, end);
-    return isWorthReading(this.#bytes ?? NOTHING, 0, from, this.#end, HEAD_LIMITS);
+    return isWorthReading(this.#bytes ?? NO_BYTES, 0, from, this.#end, HEAD_LIMITS);
   }
 
   /** Calls `read` with all buffered bytes, without consuming them. */
   peek<T>(read: (bytes: Uint8Array, start: number, end: number) => T): T {
-    return read(this.#bytes ?? NOTHING, 0, this.#end);
+    return read(this.#bytes ?? NO_BYTES, 0, this.#end);
   }
 
   get length(): number {
@@ -66,5 +67,3 @@ export class ByteBuffer {
     return grown;
   }
 }
-
-const NOTHING = new Uint8Array(0);

@@ -1,13 +1,12 @@
 // Lingering close of a downstream connection: half-closes it and keeps reading for a while. Closing
 // while bytes still arrive would cause a reset, which can discard a response that the client has
 // not read yet (RFC 9112 9.6).
+import { NO_BYTES } from "#agent/base/bytes.ts";
 import type { CloseReason, Stream } from "#agent/base/net/net.ts";
 import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
 import { ErrorBoundary } from "./error-boundary.ts";
 import type { OpenConnection } from "./open-connections.ts";
 import type { ThreadContext } from "./thread-context.ts";
-
-const NO_BYTES = new Uint8Array(0);
 
 export class Lingering extends ErrorBoundary implements OpenConnection, Due {
   openIndex = -1;

@@ -1,13 +1,12 @@
 // Tunnels a TCP connection through an HTTP POST, as Envoy does for `protocol: POST`. Sent bytes
 // form the request body, and received bytes are the response body. Only for relays, which buffer
 // bytes that arrive while they are paused.
-import { bytesOf, concat } from "#agent/base/bytes.ts";
+import { bytesOf, concat, NO_BYTES } from "#agent/base/bytes.ts";
 import type { CloseReason, Stream, StreamHandler } from "#agent/base/net/net.ts";
 import { BodyReader, type Framing } from "#agent/protocol/http1/body.ts";
 
 const CRLF = bytesOf("\r\n");
 const LAST_CHUNK = bytesOf("0\r\n\r\n");
-const NOTHING = new Uint8Array(0);
 
 export class PostTunnel implements Stream, StreamHandler {
   handler: StreamHandler;
@@ -15,7 +14,7 @@ export class PostTunnel implements Stream, StreamHandler {
   readonly #stream: Stream;
   readonly #response = new BodyReader();
   /** Bytes accepted by write() but not yet by the underlying stream. */
-  #unsent: Uint8Array = NOTHING;
+  #unsent: Uint8Array = NO_BYTES;
   #isClosing = false;
   #hasReportedEnd = false;
 
@@ -76,7 +75,7 @@ export class PostTunnel implements Stream, StreamHandler {
   onOpen(): void {}
 
   onWritable(): void {
-    if (this.#unsent.length > 0) this.#send(NOTHING);
+    if (this.#unsent.length > 0) this.#send(NO_BYTES);
     if (this.#unsent.length > 0) return;
     if (this.#isClosing) this.#stream.close();
     else this.handler.onWritable(this);

@@ -1,12 +1,11 @@
 // One of a relay's two streams, with its send buffer.
-import { concat } from "#agent/base/bytes.ts";
+import { concat, NO_BYTES } from "#agent/base/bytes.ts";
 import type { CloseReason, Stream } from "#agent/base/net/net.ts";
 import {
   type LinkOwner,
   type Movable,
   type MovedSide,
   movableOf,
-  NO_BYTES,
 } from "#agent/base/net/relay-state.ts";
 import { isViaGateway } from "#agent/policy/networks.ts";
 import { SendBuffer } from "#agent/proxy/buffers/send-buffer.ts";

@@ -1,17 +1,16 @@
 // Relays a DNS TCP connection unchanged to the resolver that the program dialled. Used for anything
 // but simple query and response: zone transfers (RFC 5936), updates (RFC 2136) and key exchange
 // (RFC 2930).
+import { NO_BYTES } from "#agent/base/bytes.ts";
 import type { CloseReason, Network, Stream, StreamHandler } from "#agent/base/net/net.ts";
 import { DNS_PORT } from "#agent/protocol/dns.ts";
-
-const NOTHING = new Uint8Array(0);
 
 /** One of the two streams, with its unsent bytes. */
 class Side implements StreamHandler {
   readonly #onClosed: () => void;
   stream: Stream | undefined;
   other: Side | undefined;
-  #unsent = NOTHING;
+  #unsent = NO_BYTES;
   /** The action to take once all bytes are written. */
   #then: "go on" | "end" | "close" = "go on";
 

@@ -1,6 +1,7 @@
 // Concurrency limit filter: queues requests for an app that is at its limit, with fair shares per
 // caller (agent/resilience/fair-shares.ts).
 
+import { BoundedMap } from "#agent/base/bounded-map.ts";
 import { principalOf } from "#agent/policy/authz/identity-parts.ts";
 import { matchesPattern } from "#agent/policy/authz/patterns.ts";
 import type { FilterConfig } from "#agent/policy/local-workload.ts";
@@ -74,7 +75,7 @@ class ConcurrencyLimitFilter implements HttpFilter {
 /** The concurrency limiters of one thread. They outlive snapshots, because requests do. */
 class ConcurrencyLimiters {
   readonly #deps: DataPlaneDeps;
-  readonly #limits = new Map<string, FairShares>();
+  readonly #limits = new BoundedMap<string, FairShares>(LIMITS_MAX);
 
   constructor(deps: DataPlaneDeps) {
     this.#deps = deps;
@@ -107,8 +108,6 @@ class ConcurrencyLimiters {
       soon: (task) => http2.soon(task),
       hashOf,
     });
-    const [oldest] = this.#limits.keys();
-    if (this.#limits.size >= LIMITS_MAX && oldest !== undefined) this.#limits.delete(oldest);
     this.#limits.set(key, made);
     return made;
   }

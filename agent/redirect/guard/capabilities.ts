@@ -1,7 +1,8 @@
 // Probes the features of this host's kernel and nft. Version numbers are unreliable, because Red
 // Hat backports features to Linux 4.18.
 
-import type { ExecResult, Runner } from "#agent/os/process/exec.ts";
+import type { ExecResult } from "#agent/io/program.ts";
+import type { Runner } from "#agent/os/process/exec.ts";
 import { ownersOf, type RedirectInput } from "#agent/redirect/plan/input.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { guardCommands } from "./ruleset.ts";

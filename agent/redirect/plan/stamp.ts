@@ -1,16 +1,10 @@
 // Stamps each rule with a short hash of its own text, in a comment. Comparing the kernel with the
 // plan then needs no parsing of rules, whose format differs between versions.
+import { sha256Hex } from "#agent/io/sha256.ts";
 
 const STAMP = /ironmesh:([0-9a-f]{8})/;
 
-export const stampOf = (text: string): string =>
-  // Loaded at the first rule, not at the agent's start.
-  process
-    .getBuiltinModule("node:crypto")
-    .createHash("sha256")
-    .update(text)
-    .digest("hex")
-    .slice(0, 8);
+export const stampOf = (text: string): string => sha256Hex(text).slice(0, 8);
 
 /**
  * A stamped comment for a rule. It is safe inside double quotes, because it has only letters,

@@ -2,6 +2,7 @@
 
 import { GOSSIP_PORT } from "#agent/api/schema/constants.ts";
 import { SERVER_MEMBER, wrongClockOf } from "#agent/api/session/gossip.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
 import { agentOf, type Facts } from "#cli/check/facts.ts";
 import { type Finding, findingsFor } from "#cli/host/finding.ts";
 import { clockSkewText } from "#cli/output/output.ts";
@@ -17,8 +18,7 @@ export function checkGossip(facts: Facts): readonly Finding[] {
   const { members, unlisted = 0 } = agent.members;
   const size = members.length + unlisted;
   if (size === 0) return [ok("pool", "this host is the only gossip member")];
-  const named = (names: readonly string[]): string =>
-    `${names.slice(0, NAMED_MAX).join(", ")}${names.length > NAMED_MAX ? ` and ${names.length - NAMED_MAX} more` : ""}`;
+  const named = (names: readonly string[]): string => formatList(names, NAMED_MAX);
   if (agent.status.uptimeSeconds < FIRST_SECONDS)
     return [ok("pool", `${size} other members; the agent has only just started`)];
   // A server in another network may be reachable only by HTTPS.

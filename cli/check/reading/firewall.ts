@@ -2,9 +2,10 @@
 
 import { type ListedTable, parseListing } from "#agent/base/format/nft-listing.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import type { ExecResult } from "#agent/io/program.ts";
+import { runProgram, TIMED_OUT } from "#agent/io/program.ts";
 import { AS_ROOT, type NotChecked } from "#cli/host/finding.ts";
 import { readText } from "#cli/host/text.ts";
-import { type Finished, runProgram } from "./program.ts";
 
 export interface SavedChain {
   readonly name: string;
@@ -90,7 +91,7 @@ async function withRules(
 /** nft parses its arguments as a script, so no other name may be an argument. */
 const PLAIN_NAME = /^\w+ [A-Za-z_][\w./-]*$/;
 
-function tablesIn(command: string, ran: Finished): Result<readonly ListedTable[], NotChecked> {
+function tablesIn(command: string, ran: ExecResult): Result<readonly ListedTable[], NotChecked> {
   if (ran.code !== 0) return err(failed(command, ran));
   const listed = parseListing(ran.stdout);
   return listed.ok ? listed : err({ why: listed.error, hint: "run the check again" });
@@ -105,8 +106,8 @@ const hasLegacyTables = (): boolean =>
     (name) => (readText(`/proc/net/${name}`) ?? "") !== "",
   );
 
-const failed = (command: string, { code, stderr }: Finished): NotChecked => ({
-  why: `${command} ${code === 124 ? "did not answer in time" : `ended with ${code}: ${stderr.trim().slice(0, 200)}`}`,
+const failed = (command: string, { code, stderr }: ExecResult): NotChecked => ({
+  why: `${command} ${code === TIMED_OUT ? "did not answer in time" : `ended with ${code}: ${stderr.trim().slice(0, 200)}`}`,
   hint: `run \`${command}\` yourself, and fix the error that it reports`,
 });
 

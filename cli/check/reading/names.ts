@@ -1,9 +1,9 @@
 // Tests DNS as local programs see it: queries the resolvers of resolv.conf by UDP (RFC 1035),
 // through the capture if there is one.
-import { execFile } from "node:child_process";
 import { createSocket } from "node:dgram";
 import { isIP, isIPv6 } from "node:net";
 import type { DecodedPacket } from "dns-packet";
+import { runProgram, TIMED_OUT } from "#agent/io/program.ts";
 import { readText } from "#cli/host/text.ts";
 
 export interface NamesFacts {
@@ -86,15 +86,11 @@ export async function queryResolver(
 }
 
 /** Resolves through libc, like ordinary programs (getent(1)). */
-export const queryLibc = (name: string, timeoutMs: number): Promise<LookupResult> =>
-  new Promise((resolve) => {
-    execFile("getent", ["ahostsv4", name], { timeout: timeoutMs }, (error, stdout) => {
-      const addresses = [...new Set(stdout.match(/^[0-9.]+/gm))];
-      if (error?.killed === true)
-        resolve({ is: "silence", why: `no answer within ${timeoutMs} ms` });
-      else resolve({ is: "answer", code: "not found", addresses });
-    });
-  });
+export async function queryLibc(name: string, timeoutMs: number): Promise<LookupResult> {
+  const { code, stdout } = await runProgram(["getent", "ahostsv4", name], timeoutMs);
+  if (code === TIMED_OUT) return { is: "silence", why: `no answer within ${timeoutMs} ms` };
+  return { is: "answer", code: "not found", addresses: [...new Set(stdout.match(/^[0-9.]+/gm))] };
+}
 
 /** Returns undefined for a reply to another query, or data that is not DNS. */
 function parseResponse(

@@ -1,9 +1,9 @@
 // Reads the state of Ironmesh's systemd units on this host.
 import { existsSync } from "node:fs";
+import { runProgram } from "#agent/io/program.ts";
 import { isPackagedFile } from "#cli/service/packaged.ts";
 import { isSystemdHost } from "#cli/service/system.ts";
 import { AGENT_FILES } from "#cli/service/unit-files.ts";
-import { runProgram } from "./program.ts";
 
 export interface Unit {
   readonly name: string;

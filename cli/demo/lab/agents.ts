@@ -6,12 +6,12 @@ import { join } from "node:path";
 import { ADMIN_PATHS, type AgentCertificate, type AgentStatus } from "#agent/api/session/admin.ts";
 import type { MembersResponse } from "#agent/api/session/gossip.ts";
 import { SERVER_PORT } from "#agent/api/session/session.ts";
+import type { ExecResult } from "#agent/io/program.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { requestOnce } from "#cli/demo/parts/http-client.ts";
 import {
   addressOf,
   type DemoHost,
-  HOSTS,
   hostNamed,
   namespaceOf,
   RUN_DIRECTORY,
@@ -24,7 +24,6 @@ import { type Lab, privateDirectory } from "./lab.ts";
 import { CONTEXT, type Operator } from "./operator.ts";
 import { rootlessAgentOptions } from "./rootless.ts";
 import { logPath } from "./run-directory.ts";
-import type { Finished } from "./shell.ts";
 import { START_WITHIN_MS, until } from "./until.ts";
 
 /** Capabilities for redirect rules and routes, transparent sockets, and ports below 1024. */
@@ -68,7 +67,7 @@ export async function tryToJoin(
   host: DemoHost,
   token: string,
   directory: string,
-): Promise<Finished> {
+): Promise<ExecResult> {
   const state = await privateDirectory(`${RUN_DIRECTORY}/${host.name}/${directory}`, UID.agent);
   const command = lab.meshctl(host, "join", "-", "--no-check", "--state-dir", state);
   return lab.run(namespaceOf(host), command, { uid: UID.agent, input: token });

@@ -1,8 +1,9 @@
 // Drives the demo's config server through the same meshctl commands that a user would run.
 import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
+import type { ExecResult } from "#agent/io/program.ts";
 import { DISCONNECTED_TEXT } from "#cli/client/wait-for-agents.ts";
 import { type ExampleName, examplePath } from "./run-directory.ts";
-import { type Finished, run } from "./shell.ts";
+import { run } from "./shell.ts";
 
 /** Name of the CLI context that the demo creates. */
 export const CONTEXT = "demo";
@@ -26,7 +27,7 @@ export class Operator {
     return this.#meshctl.join(" ");
   }
 
-  run(...args: readonly string[]): Promise<Finished> {
+  run(...args: readonly string[]): Promise<ExecResult> {
     return run([...this.#meshctl, ...args], { env: this.#env });
   }
 

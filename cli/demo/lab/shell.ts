@@ -1,14 +1,6 @@
 // Runs short-lived system commands to completion.
-import { spawn } from "node:child_process";
-
-export interface Finished {
-  readonly code: number;
-  readonly stdout: string;
-  readonly stderr: string;
-}
-
-/** Limit on the captured output. */
-const OUTPUT_BYTES_MAX = 8_388_608;
+import type { ExecResult } from "#agent/io/program.ts";
+import { runProgram } from "#agent/io/program.ts";
 
 export interface RunOptions {
   readonly input?: string;
@@ -17,29 +9,18 @@ export interface RunOptions {
 }
 
 /** Rejects only if the command cannot be started, not if it fails. */
-export function run(command: readonly string[], options: RunOptions = {}): Promise<Finished> {
-  const [file = "", ...args] = command;
-  const { promise, resolve, reject } = Promise.withResolvers<Finished>();
-  const child = spawn(file, args, {
+export async function run(
+  command: readonly string[],
+  options: RunOptions = {},
+): Promise<ExecResult> {
+  const result = await runProgram(command, options.timeoutMs ?? 30_000, {
+    input: options.input,
     env: { ...process.env, ...options.env },
-    // Own session, so that Ctrl-C reaches only the demo, which then shuts down in order.
-    detached: true,
-    stdio: ["pipe", "pipe", "pipe"],
-    timeout: options.timeoutMs ?? 30_000,
-    killSignal: "SIGKILL",
+    detached: true, // Ctrl-C must reach only the demo, which then shuts down in order
+    stderrCharsMax: 8 << 20,
   });
-  const output = { stdout: "", stderr: "" };
-  for (const name of ["stdout", "stderr"] as const) {
-    child[name].setEncoding("utf8");
-    child[name].on("data", (text: string) => {
-      if (output[name].length < OUTPUT_BYTES_MAX) output[name] += text;
-    });
-  }
-  child.on("error", reject);
-  child.on("close", (code) => resolve({ code: code ?? -1, ...output }));
-  child.stdin.on("error", () => undefined); // the command need not read its input
-  child.stdin.end(options.input ?? "");
-  return promise;
+  if (result.error !== undefined) throw result.error;
+  return result;
 }
 
 /** Like run(), but returns stdout, and throws with the command's output if it fails. */

@@ -1,11 +1,11 @@
 // Checks an operator's change of resources: it must pass the stored PolicyTests, and match its dry run.
 // Changes of hosts, grants and discovered data, and automatic reverts, are never checked here.
-import { createHash } from "node:crypto";
 import type { ApplyResponse } from "#agent/api/operator/operator-api.ts";
 import { readWorkload, refOf, specOf, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { isGateway } from "#registry/changes/dry-compile-slice.ts";
 import { TOO_MUCH_WORK, WORK_MAX, type WorkLimit } from "#registry/changes/work-limit.ts";
 import type { Edit } from "#registry/model/edits.ts";
@@ -57,9 +57,7 @@ export async function reviewChange(
   const opened = await openedBy(state, request, mesh);
   if (opened === undefined) return err({ code: "invalid_resource", problems: [TOO_MUCH_WORK] });
   const deleted = edits.flatMap(({ subject, after }) => (after ? [] : refOf(subject)));
-  const planId = createHash("sha256")
-    .update(JSON.stringify([deleted, opened]))
-    .digest("hex");
+  const planId = sha256Hex(JSON.stringify([deleted, opened]));
   if ((request.planId ?? planId) !== planId) return err({ code: "plan_changed", problems: [] });
   return ok({ warnings, ...(opened.length > 0 && { opened }), ...(isDryRun && { planId }) });
 }

@@ -7,7 +7,7 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { SignJWT } from "jose";
-import { sha256Hex } from "#agent/pki/sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { fetchModule } from "#registry/plugins/fetch-module.ts";
 import { freePort } from "#test/support/base/free-port.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";

@@ -1,7 +1,8 @@
 // Shared fixture of the port access tests: every kind of client, and an app on host b with every
 // kind of port. Each attempt sends a unique marker and the app records it, so a test knows exactly
 // which attempts came through.
-import { type Finished, runOrThrow } from "#cli/demo/lab/shell.ts";
+import type { ExecResult } from "#agent/io/program.ts";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
 import { ADDRESS, ADDRESS6, eventually } from "#test/support/hosts/hosts.ts";
 import type { Remote } from "#test/support/hosts/remote.ts";
 import { Mesh } from "./mesh.ts";
@@ -146,7 +147,7 @@ export class PortAccessLab {
   }
 
   /** Runs a command as root on b, such as `iptables -t nat -F`. */
-  rootOfB(command: string): Promise<Finished> {
+  rootOfB(command: string): Promise<ExecResult> {
     return this.mesh.hosts.run("b", ["sh", "-c", command], { uid: 0 });
   }
 }

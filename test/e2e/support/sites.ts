@@ -14,7 +14,8 @@ import {
   writeFileSync,
 } from "node:fs";
 import { resolve } from "node:path";
-import { type Finished, run, runOrThrow } from "#cli/demo/lab/shell.ts";
+import type { ExecResult } from "#agent/io/program.ts";
+import { run, runOrThrow } from "#cli/demo/lab/shell.ts";
 import { PublicDir } from "#test/support/base/public-dir.ts";
 import {
   type As,
@@ -93,7 +94,7 @@ export class Sites {
     this.spawn(host, [...this.#meshctl, ...args], as);
   }
 
-  #agent(host: SiteHost, ...args: readonly string[]): Promise<Finished> {
+  #agent(host: SiteHost, ...args: readonly string[]): Promise<ExecResult> {
     const socket = `${this.#files.directory}/${host}/admin.sock`;
     return this.run(host, [...this.#meshctl, ...args, "--admin", socket], { uid: UID.agent });
   }
@@ -148,7 +149,7 @@ export class Sites {
     command: readonly string[],
     as: As,
     timeoutMs = 30_000,
-  ): Promise<Finished> {
+  ): Promise<ExecResult> {
     const options = { env: as.env ?? {}, input: as.input ?? "", timeoutMs };
     return run([...enter(this.#namespaceOf(host), as), ...command], options);
   }

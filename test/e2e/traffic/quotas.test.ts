@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import { writeFileSync } from "node:fs";
 import type { QuotasResponse } from "#agent/api/operator/quotas.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 

@@ -13,7 +13,8 @@ import {
   rmSync,
   writeFileSync,
 } from "node:fs";
-import { type Finished, run, runOrThrow } from "#cli/demo/lab/shell.ts";
+import type { ExecResult } from "#agent/io/program.ts";
+import { run, runOrThrow } from "#cli/demo/lab/shell.ts";
 import { PATIENCE } from "#test/support/base/patience.ts";
 import { PublicDir } from "#test/support/base/public-dir.ts";
 import { isSkipped, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
@@ -84,7 +85,7 @@ export class Hosts {
     return child;
   }
 
-  run(host: HostName, command: readonly string[], as: As, timeoutMs = 20_000): Promise<Finished> {
+  run(host: HostName, command: readonly string[], as: As, timeoutMs = 20_000): Promise<ExecResult> {
     return run([...this.#enter(host, as), ...command], {
       // A top-level bash whose input is a socket would read root's .bashrc.
       env: { SHLVL: "1", ...as.env },

@@ -1,6 +1,6 @@
 // A test's end of an HTTP/2 connection. It sends any frames, valid or not, and records received
 // frames as text.
-import { bytesOf, concat, readLatin1 } from "#agent/base/bytes.ts";
+import { bytesOf, concat, readLatin1, readWord, writeWord } from "#agent/base/bytes.ts";
 import type { Stream, StreamHandler } from "#agent/base/net/net.ts";
 import { LOWER } from "#agent/protocol/http1/grammar.ts";
 import {
@@ -8,9 +8,7 @@ import {
   FRAME,
   type Frame,
   PREFACE,
-  readWord,
   writeFrameHeader,
-  writeWord,
 } from "#agent/protocol/http2/frames/frame.ts";
 import { FrameReader } from "#agent/protocol/http2/frames/frame-reader.ts";
 import { HpackDecoder } from "#agent/protocol/http2/hpack/decoder.ts";

@@ -1,13 +1,12 @@
 // In-memory plain sockets that outlive a process, like those of agent/os/tcp/tcp.ts. Each has a
 // descriptor and kernel counters, and delivers the peer's EOF again to its next owner.
-import { concat } from "#agent/base/bytes.ts";
+import { concat, NO_BYTES } from "#agent/base/bytes.ts";
 import { type CloseReason, IGNORE, type Stream, type StreamHandler } from "#agent/base/net/net.ts";
-import {
-  type MovableStream,
-  type MovedEnd,
-  type MovedSocket,
-  NO_BYTES,
-  type SocketCounters,
+import type {
+  MovableStream,
+  MovedEnd,
+  MovedSocket,
+  SocketCounters,
 } from "#agent/base/net/relay-state.ts";
 import type { MemoryFabric } from "./memory-network.ts";
 

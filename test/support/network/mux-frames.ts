@@ -1,5 +1,5 @@
 // Builds and reads the frames of the mesh protocol, for tests that play a hostile agent.
-import { bytesOf, concat } from "#agent/base/bytes.ts";
+import { bytesOf, concat, writeWord } from "#agent/base/bytes.ts";
 import {
   FRAME,
   FRAME_HEADER_BYTES,
@@ -8,7 +8,6 @@ import {
   type StreamType,
   WORD_BYTES,
   writeFrameHeader,
-  writeWord,
 } from "#agent/protocol/mesh/mux/frame.ts";
 import { FrameReader } from "#agent/protocol/mesh/mux/frame-reader.ts";
 

@@ -1,6 +1,6 @@
 // A peer agent that sends well-formed mux frames in random order. It tracks ids and offsets, and
 // prefers frames that keep the session open, so that it reaches the states of a resumption.
-import { bytesOf } from "#agent/base/bytes.ts";
+import { bytesOf, readWord } from "#agent/base/bytes.ts";
 import type { Random } from "#agent/base/clock.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import {
@@ -8,7 +8,6 @@ import {
   type FrameKind,
   type Role,
   readSecret,
-  readWord,
   resumeIdOf,
   SECRET_BYTES,
   STREAM_TYPES,

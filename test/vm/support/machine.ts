@@ -14,7 +14,8 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
-import { type Finished, run, runOrThrow } from "#cli/demo/lab/shell.ts";
+import type { ExecResult } from "#agent/io/program.ts";
+import { run, runOrThrow } from "#cli/demo/lab/shell.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import { baseImage, type ImageRecipe } from "./base-image.ts";
 
@@ -147,7 +148,7 @@ export class Machine {
   }
 
   /** Runs a command in the machine as root. */
-  exec(...command: readonly string[]): Promise<Finished> {
+  exec(...command: readonly string[]): Promise<ExecResult> {
     const enter = ["nsenter", "-t", `${this.#init}`, "-m", "-u", "-i", "-n", "-p", "-C", "--"];
     return run([...enter, ...command], { timeoutMs: 120_000, env: { HOME: "/root" } });
   }

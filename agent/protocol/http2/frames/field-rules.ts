@@ -1,5 +1,6 @@
 // Strictly validates the fields of an HTTP/2 message (RFC 9113 8.2 and 8.3). A message that breaks
 // a rule is malformed (8.1.1), and no part of it is forwarded.
+import { bytesOf } from "#agent/base/bytes.ts";
 import { mayBeTrailer } from "#agent/protocol/http1/body.ts";
 import {
   FIELD_VALUE,
@@ -13,24 +14,22 @@ import {
 import { COOKIE, type FieldList } from "#agent/protocol/http2/hpack/field-list.ts";
 import { CODE } from "./frame.ts";
 
-const ascii = (text: string): Uint8Array => Uint8Array.from(text, (c) => c.charCodeAt(0));
-
-const CONTENT_LENGTH = ascii("content-length");
-const CONTENT_TYPE = ascii("content-type");
-const TRAILER = ascii("trailer");
-const GRPC = ascii("application/grpc");
-const HOST = ascii("host");
-const TE = ascii("te");
-const TRAILERS = ascii("trailers");
-const HEAD = ascii("HEAD");
-const CONNECT = ascii("CONNECT");
-const METHOD_FIELD = ascii(":method");
-const SCHEME_FIELD = ascii(":scheme");
-const PATH_FIELD = ascii(":path");
-const AUTHORITY_FIELD = ascii(":authority");
-const STATUS_FIELD = ascii(":status");
-const PROTOCOL_FIELD = ascii(":protocol");
-const WEBSOCKET = ascii("websocket");
+const CONTENT_LENGTH = bytesOf("content-length");
+const CONTENT_TYPE = bytesOf("content-type");
+const TRAILER = bytesOf("trailer");
+const GRPC = bytesOf("application/grpc");
+const HOST = bytesOf("host");
+const TE = bytesOf("te");
+const TRAILERS = bytesOf("trailers");
+const HEAD = bytesOf("HEAD");
+const CONNECT = bytesOf("CONNECT");
+const METHOD_FIELD = bytesOf(":method");
+const SCHEME_FIELD = bytesOf(":scheme");
+const PATH_FIELD = bytesOf(":path");
+const AUTHORITY_FIELD = bytesOf(":authority");
+const STATUS_FIELD = bytesOf(":status");
+const PROTOCOL_FIELD = bytesOf(":protocol");
+const WEBSOCKET = bytesOf("websocket");
 /** Connection-specific fields, which HTTP/2 forbids (RFC 9113 8.2.2). */
 const CONNECTION_FIELDS = [
   "connection",
@@ -38,7 +37,7 @@ const CONNECTION_FIELDS = [
   "proxy-connection",
   "transfer-encoding",
   "upgrade",
-].map(ascii);
+].map(bytesOf);
 
 const COLON = 58;
 const SLASH = 47;

@@ -1,17 +1,11 @@
 // Buffers a connection's outgoing frames, so that those of many streams go out in one write at the
 // end of the loop iteration. DATA frames wait for room below OUT_BYTES; other frames are always
 // accepted. A peer that provokes such frames without reading is disconnected at OUT_BYTES_MAX.
+import { NO_BYTES, writeWord } from "#agent/base/bytes.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { BUFFER_BYTES_MIN, type WindowBudget } from "#agent/base/net/window-budget.ts";
 import { copy } from "#agent/protocol/http2/hpack/copy.ts";
-import {
-  FLAG,
-  FRAME,
-  FRAME_BYTES_MAX,
-  FRAME_HEADER_BYTES,
-  writeFrameHeader,
-  writeWord,
-} from "./frame.ts";
+import { FLAG, FRAME, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, writeFrameHeader } from "./frame.ts";
 import type { FrameBuffers } from "./frame-buffers.ts";
 
 const OUT_BYTES = 65_536;
@@ -225,5 +219,3 @@ export class FrameWriter {
     this.#start = 0;
   }
 }
-
-const NO_BYTES = new Uint8Array(0);

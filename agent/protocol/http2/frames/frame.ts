@@ -1,4 +1,5 @@
 // HTTP/2 frame headers, types, flags, settings and error codes (RFC 9113 4 and 6).
+import { bytesOf, readWord, writeWord } from "#agent/base/bytes.ts";
 
 export const FRAME_HEADER_BYTES = 9;
 /** Our maximum frame size, which is also the protocol's default (RFC 9113 6.5.2). */
@@ -8,9 +9,8 @@ export const INITIAL_WINDOW = 65_535;
 export const WINDOW_MAX = 0x7fff_ffff;
 export const STREAM_ID_MAX = 0x7fff_ffff;
 
-const ascii = (text: string): Uint8Array => Uint8Array.from(text, (c) => c.charCodeAt(0));
 /** The client connection preface (RFC 9113 3.4). */
-export const PREFACE = ascii("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
+export const PREFACE = bytesOf("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
 
 export const FRAME = {
   data: 0,
@@ -84,19 +84,4 @@ export function writeFrameHeader(
   bytes[at + 3] = kind;
   bytes[at + 4] = flags;
   writeWord(bytes, at + 5, stream);
-}
-
-/** Reads an unsigned 32-bit big-endian integer. */
-export const readWord = (bytes: Uint8Array, at: number): number =>
-  (((bytes[at] as number) << 24) |
-    ((bytes[at + 1] as number) << 16) |
-    ((bytes[at + 2] as number) << 8) |
-    (bytes[at + 3] as number)) >>>
-  0;
-
-export function writeWord(bytes: Uint8Array, at: number, value: number): void {
-  bytes[at] = value >>> 24;
-  bytes[at + 1] = value >>> 16;
-  bytes[at + 2] = value >>> 8;
-  bytes[at + 3] = value;
 }

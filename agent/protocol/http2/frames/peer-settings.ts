@@ -1,5 +1,6 @@
 // Parses and stores the peer's SETTINGS (RFC 9113 6.5.2, RFC 8441 3).
-import { CODE, FRAME_BYTES_MAX, INITIAL_WINDOW, readWord, SETTING, WINDOW_MAX } from "./frame.ts";
+import { readWord } from "#agent/base/bytes.ts";
+import { CODE, FRAME_BYTES_MAX, INITIAL_WINDOW, SETTING, WINDOW_MAX } from "./frame.ts";
 
 /** Assumed until the peer's SETTINGS arrive. RFC 9113 5.1.2 recommends at least this. */
 const INITIAL_STREAMS_MAX = 100;

@@ -1,6 +1,7 @@
 // HPACK decoder (RFC 7541 3 and 6), one per direction of a connection. Every block is decoded to
 // its end or is a connection error (RFC 9113 4.3), because skipping one would desynchronize the
 // dynamic tables.
+import { NO_BYTES } from "#agent/base/bytes.ts";
 import { copy } from "./copy.ts";
 import { DynamicTable } from "./dynamic-table.ts";
 import type { FieldList } from "./field-list.ts";
@@ -229,5 +230,3 @@ export class HpackDecoder {
     return to;
   }
 }
-
-const NO_BYTES = new Uint8Array(0);

@@ -2,6 +2,7 @@
 // oldest are evicted first. Entries are stored contiguously and moved to the front when the
 // buffer's end is reached. Memory is at most twice the table size, plus offsets for that many
 // minimal entries. An unused table allocates nothing.
+import { NO_BYTES } from "#agent/base/bytes.ts";
 import { copy } from "./copy.ts";
 import { OFFSETS, type PackedFields } from "./packed-fields.ts";
 
@@ -108,5 +109,4 @@ export class DynamicTable implements PackedFields {
   }
 }
 
-const NO_BYTES = new Uint8Array(0);
 const NO_OFFSETS = new Int32Array(0);

@@ -1,6 +1,7 @@
 // The decoded fields of one header block, as offsets into a reused buffer. The size is limited as
 // in RFC 9113 6.5.2 (SETTINGS_MAX_HEADER_LIST_SIZE). An oversized list is discarded at once, but
 // the rest of the block is still decoded to keep the dynamic tables in sync.
+import { equalBytes } from "#agent/base/bytes.ts";
 
 /** The list size that we announce: names and values, plus 32 per field. */
 export const FIELD_BYTES_MAX = 60 * 1024;
@@ -38,7 +39,7 @@ export class FieldList {
   /** Adds a field with its name in [start, nameEnd) and its value in [nameEnd, valueEnd). */
   add(start: number, nameEnd: number, valueEnd: number): void {
     this.#size += valueEnd - start + FIELD_OVERHEAD;
-    if (nameEnd - start === COOKIE.length && isSame(this.bytes, start, nameEnd, COOKIE))
+    if (nameEnd - start === COOKIE.length && equalBytes(this.bytes, start, nameEnd, COOKIE))
       this.#cookies++;
     if (this.#size > FIELD_BYTES_MAX || this.count - this.#cookies >= this.#fieldsMax)
       this.isTooLong = true;
@@ -74,15 +75,9 @@ export class FieldList {
   }
 
   isNamed(index: number, name: Uint8Array): boolean {
-    return isSame(this.bytes, this.nameStart(index), this.nameEnd(index), name);
+    return equalBytes(this.bytes, this.nameStart(index), this.nameEnd(index), name);
   }
   isValue(index: number, value: Uint8Array): boolean {
-    return isSame(this.bytes, this.valueStart(index), this.valueEnd(index), value);
+    return equalBytes(this.bytes, this.valueStart(index), this.valueEnd(index), value);
   }
-}
-
-export function isSame(bytes: Uint8Array, start: number, end: number, other: Uint8Array): boolean {
-  if (end - start !== other.length) return false;
-  for (let i = 0; i < other.length; i++) if (bytes[start + i] !== other[i]) return false;
-  return true;
 }

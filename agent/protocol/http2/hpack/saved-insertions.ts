@@ -1,5 +1,6 @@
 // The dynamic table insertions of a header block, saved so that they can be replayed without
 // decoding it (agent/protocol/http2/decoded-head-cache.ts).
+import { NO_BYTES } from "#agent/base/bytes.ts";
 import { copy } from "./copy.ts";
 import { OFFSETS, type PackedFields } from "./packed-fields.ts";
 
@@ -38,5 +39,4 @@ export class SavedInsertions implements PackedFields {
   }
 }
 
-const NO_BYTES = new Uint8Array(0);
 const NO_OFFSETS = new Int32Array(0);

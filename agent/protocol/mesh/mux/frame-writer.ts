@@ -5,10 +5,10 @@
 // round robin, and small writes still join the output. They cannot overtake bytes in the kernel, so
 // that queue is limited. It is shorter while small writes wait on a slow link, and longer while one
 // stream has the connection to itself.
+import { NO_BYTES, writeWord } from "#agent/base/bytes.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { copyBytes } from "#agent/base/copy-bytes.ts";
 import type { Stream } from "#agent/base/net/net.ts";
-import { NO_BYTES } from "#agent/base/net/relay-state.ts";
 import {
   FRAME,
   FRAME_HEADER_BYTES,
@@ -16,7 +16,6 @@ import {
   PAYLOAD_BYTES_MAX,
   WORD_BYTES,
   writeFrameHeader,
-  writeWord,
 } from "./frame.ts";
 import { OutputBuffer, type OutputBufferDeps } from "./output-buffer.ts";
 

@@ -1,15 +1,14 @@
 // Tests the frame format of multiplexed mesh connections.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
+import { readWord, writeWord } from "#agent/base/bytes.ts";
 import {
   FRAME,
   type Frame,
   PAYLOAD_BYTES_MAX,
   readFrameHeader,
-  readWord,
   WORD_BYTES,
   writeFrameHeader,
-  writeWord,
 } from "./frame.ts";
 import { FrameReader } from "./frame-reader.ts";
 

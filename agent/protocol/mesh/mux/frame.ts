@@ -3,6 +3,7 @@
 // followed by its payload:
 //
 //   length (24 bits) | kind (8) | stream (32), big-endian
+import { readWord, writeWord } from "#agent/base/bytes.ts";
 import {
   PHASES,
   type PhaseDurations,
@@ -286,17 +287,3 @@ export function readTiming(bytes: Uint8Array, at: number): PhaseDurations {
   });
   return durations;
 }
-
-export function writeWord(bytes: Uint8Array, at: number, word: number): void {
-  bytes[at] = word >>> 24;
-  bytes[at + 1] = word >>> 16;
-  bytes[at + 2] = word >>> 8;
-  bytes[at + 3] = word;
-}
-
-export const readWord = (bytes: Uint8Array, at: number): number =>
-  (((bytes[at] as number) << 24) |
-    ((bytes[at + 1] as number) << 16) |
-    ((bytes[at + 2] as number) << 8) |
-    (bytes[at + 3] as number)) >>>
-  0;

@@ -4,10 +4,9 @@
 //
 //   full chunks ... | current chunk: acknowledged | sent | [start, end) unsent | free
 import { addTo } from "#agent/base/add-to.ts";
-import { concat } from "#agent/base/bytes.ts";
-import { NO_BYTES } from "#agent/base/net/relay-state.ts";
+import { concat, NO_BYTES, readWord } from "#agent/base/bytes.ts";
 import type { WindowBudget } from "#agent/base/net/window-budget.ts";
-import { FRAME, FRAME_HEADER_BYTES, readWord } from "./frame.ts";
+import { FRAME, FRAME_HEADER_BYTES } from "./frame.ts";
 
 /** The current chunk grows to this size. Further chunks count against the budget. */
 const CHUNK_BYTES = 294_912;

@@ -2,9 +2,9 @@
 // stream. Its data is buffered here instead, and the peer gets credit only for delivered bytes:
 //
 //   window = credit + buffered bytes + delivered bytes whose credit was not returned yet
+import { NO_BYTES } from "#agent/base/bytes.ts";
 import { copyBytes } from "#agent/base/copy-bytes.ts";
 import { EDIT_HEADROOM, type MeshPeer, type Scratch } from "#agent/base/net/net.ts";
-import { NO_BYTES } from "#agent/base/net/relay-state.ts";
 import { BUFFER_BYTES_MIN, KERNEL_BYTES } from "#agent/base/net/window-budget.ts";
 import { FRAME, type FrameKind, PAYLOAD_BYTES_MAX, WINDOW_BYTES } from "./frame.ts";
 import { ReceiveBuffer } from "./receive-buffer.ts";

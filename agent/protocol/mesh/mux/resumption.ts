@@ -13,6 +13,7 @@
 //
 // A bulk transfer that delays other streams moves to a session of its own in the same way.
 import { assert } from "#agent/base/assert.ts";
+import { NO_BYTES } from "#agent/base/bytes.ts";
 import type { Timer } from "#agent/base/clock.ts";
 import type { MeshPeer, MeshTarget, Stream } from "#agent/base/net/net.ts";
 import {
@@ -21,7 +22,6 @@ import {
   type Movable,
   type MovedEnd,
   type MovedLink,
-  NO_BYTES,
 } from "#agent/base/net/relay-state.ts";
 import type { WindowBudget } from "#agent/base/net/window-budget.ts";
 import { canResume, FRAME, type FrameKind, type Resume, type StreamType } from "./frame.ts";

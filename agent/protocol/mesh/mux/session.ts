@@ -5,6 +5,7 @@
 //
 // Silence ends no open stream. It retires the session, and silent-session.ts replaces it. If the
 // connection is reset, the session is lost, and its streams resume in another one (resumption.ts).
+import { NO_BYTES, readWord } from "#agent/base/bytes.ts";
 import {
   type CloseReason,
   IGNORE,
@@ -13,7 +14,6 @@ import {
   type Stream,
   type StreamHandler,
 } from "#agent/base/net/net.ts";
-import { NO_BYTES } from "#agent/base/net/relay-state.ts";
 import { USER_TIMEOUT_MS_MAX, userTimeoutMsOf } from "#agent/base/net/user-timeout.ts";
 import {
   FRAME,
@@ -24,7 +24,6 @@ import {
   readResume,
   readSecret,
   readTiming,
-  readWord,
   replaceRequest,
   SECRET_BYTES,
   STREAM_TYPES,

@@ -1,7 +1,6 @@
 // The last bytes that a stream has sent in a lost session. They count against the budget until they
 // are sent again, or until the peer reports that it has them.
-import { concat } from "#agent/base/bytes.ts";
-import { NO_BYTES } from "#agent/base/net/relay-state.ts";
+import { concat, NO_BYTES } from "#agent/base/bytes.ts";
 import type { WindowBudget } from "#agent/base/net/window-budget.ts";
 
 export class UnackedBytes {

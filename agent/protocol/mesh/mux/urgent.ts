@@ -1,7 +1,8 @@
 // Carries TCP's urgent pointer. The byte itself is ordinary data, so it needs no flow control of its
 // own. The frame precedes it, and names its offset since the stream began. Repeating it is harmless.
+import { readWord, writeWord } from "#agent/base/bytes.ts";
 import type { Stream } from "#agent/base/net/net.ts";
-import { FRAME, type FrameKind, readWord, URGENT_BYTES, WORD_BYTES, writeWord } from "./frame.ts";
+import { FRAME, type FrameKind, URGENT_BYTES, WORD_BYTES } from "./frame.ts";
 import type { Receiver } from "./receiver.ts";
 
 /** The part of a MuxStream (stream.ts) that this file uses. */

@@ -2,7 +2,7 @@
 // matching request is paused until the provider responds, and then goes through the filter chain
 // again with the result. A timeout, a malformed response and an inconsistent response all count as
 // failures, which deny the request by default.
-import { toByteString } from "#agent/base/bytes.ts";
+import { NO_BYTES, toByteString } from "#agent/base/bytes.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { EDIT_HEADROOM, type Stream } from "#agent/base/net/net.ts";
@@ -49,7 +49,6 @@ const NONE = { count: 0, sinceMs: 0 };
  */
 export const PENDING_CHECKS_MAX = 1_024;
 const SILENT_MS = 1_000;
-const NOTHING = new Uint8Array(0);
 
 export type Allowed = Extract<CheckResult, { readonly is: "allowed" }>;
 
@@ -203,7 +202,7 @@ function writeCheck(
 ): number {
   if (provider.form === "http") {
     const text = `${httpCheckOf(check, provider, provider.host)}connection: close\r\n\r\n`;
-    const { content = NOTHING } = check.body ?? {};
+    const { content = NO_BYTES } = check.body ?? {};
     bytes.set(content, end - content.length);
     return writeBefore(text, bytes, end - content.length);
   }

@@ -1,7 +1,7 @@
 // Translates a gRPC-Web call to gRPC, like Envoy's grpc_web filter. It rewrites the request head,
 // decodes base64 text, and moves the response's trailers into the body. A trailers-only response
 // keeps them in the head.
-import { bytesOf, concat } from "#agent/base/bytes.ts";
+import { bytesOf, concat, NO_BYTES } from "#agent/base/bytes.ts";
 import { isGrpc } from "#agent/protocol/grpc.ts";
 import {
   Base64Decoder,
@@ -22,7 +22,6 @@ import type {
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import type { FieldPlan } from "./traffic-plan.ts";
 
-const NOTHING = new Uint8Array(0);
 const CRLF = bytesOf("\r\n");
 const LAST_CHUNK = bytesOf("0\r\n\r\n");
 const CHUNKED = "transfer-encoding: chunked\r\n";
@@ -83,7 +82,7 @@ export class WebCall implements StreamFilter {
     if (content === undefined || (reader.isDone && !this.#decoder.isWhole))
       this.exchange?.giveUp(FAILURES.no_base64);
     else {
-      const chunks = concat([...chunkOf(content), reader.isDone ? LAST_CHUNK : NOTHING]);
+      const chunks = concat([...chunkOf(content), reader.isDone ? LAST_CHUNK : NO_BYTES]);
       this.upstream?.onRequestBody(chunks, 0, chunks.length);
     }
   }
@@ -107,7 +106,7 @@ export class WebCall implements StreamFilter {
 
   /** Adds the gRPC-Web headers to the response's plan. The route's own edits take precedence. */
   #editHead(head: ResponseHead, plan: FieldPlan | undefined): FieldPlan {
-    const { drops = [], tail = NOTHING } = plan ?? {};
+    const { drops = [], tail = NO_BYTES } = plan ?? {};
     const hasBody = head.bodyKind !== "none";
     const type = drops.includes("content-type")
       ? ""
@@ -125,12 +124,12 @@ export class WebCall implements StreamFilter {
   onResponseEnd(): void {
     if (this.#response !== undefined) {
       const { trailers, trailerBytes } = this.#response;
-      this.#send(trailerBytes > 1 ? trailersMessage(trailers, trailerBytes) : NOTHING, LAST_CHUNK);
+      this.#send(trailerBytes > 1 ? trailersMessage(trailers, trailerBytes) : NO_BYTES, LAST_CHUNK);
     }
     this.downstream?.onResponseEnd();
   }
 
-  #send(content: Uint8Array, last: Uint8Array = NOTHING): void {
+  #send(content: Uint8Array, last: Uint8Array = NO_BYTES): void {
     const chunks = concat([...chunkOf(this.#encode(content)), last]);
     if (chunks.length > 0) this.downstream?.onResponseBody(chunks, 0, chunks.length);
   }

@@ -1,8 +1,8 @@
 // A copy of a head's fields for the access log, taken before the head is edited in place. Its
 // memory is reused, and strings are made only for requests that are logged. So an errors-only log
 // costs a successful request little more than this copy.
+import { NO_BYTES } from "#agent/base/bytes.ts";
 import { copyBytes } from "#agent/base/copy-bytes.ts";
-import { NO_BYTES } from "#agent/base/net/relay-state.ts";
 import { Head } from "#agent/protocol/http1/head.ts";
 
 /** A larger head gets a buffer that is used only once. */

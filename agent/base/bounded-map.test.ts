@@ -1,27 +1,27 @@
-// Tests the TLS session cache, and how the runtime verifies resumed sessions.
+// Tests the eviction of a BoundedMap, with TLS sessions as its values.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { type TestCa, type TestLeaf, testCa, testLeaf } from "#test/support/security/test-pki.ts";
-import { MeshSessions } from "./session-cache.ts";
+import { BoundedMap } from "./bounded-map.ts";
 
 test("the least recently stored session is evicted for a new one", () => {
-  const sessions = new MeshSessions(256);
+  const sessions = new BoundedMap(256);
   const session = (n: number) => Uint8Array.from([n & 255]);
-  for (let i = 0; i < 256; i++) sessions.store(`k${i}`, session(i));
-  sessions.store("k0", session(7));
-  sessions.store("new", session(1));
-  expect(sessions.find("k1")).toBeUndefined();
-  expect(sessions.find("k0")).toEqual(session(7));
-  expect(sessions.find("new")).toEqual(session(1));
-  sessions.drop("new");
-  expect(sessions.find("new")).toBeUndefined();
+  for (let i = 0; i < 256; i++) sessions.set(`k${i}`, session(i));
+  sessions.set("k0", session(7));
+  sessions.set("new", session(1));
+  expect(sessions.get("k1")).toBeUndefined();
+  expect(sessions.get("k0")).toEqual(session(7));
+  expect(sessions.get("new")).toEqual(session(1));
+  sessions.delete("new");
+  expect(sessions.get("new")).toBeUndefined();
   sessions.clear();
-  expect(sessions.find("k0")).toBeUndefined();
+  expect(sessions.get("k0")).toBeUndefined();
 });
 
 test("a cache of size 0 stores nothing", () => {
-  const sessions = new MeshSessions(0);
-  sessions.store("k", Uint8Array.of(1));
-  expect(sessions.find("k")).toBeUndefined();
+  const sessions = new BoundedMap(0);
+  sessions.set("k", Uint8Array.of(1));
+  expect(sessions.get("k")).toBeUndefined();
 });
 
 /** The runtime's verification result at the end of a handshake. */

@@ -1,0 +1,69 @@
+// Runs a program to completion, and kills it at a timeout.
+
+export interface ExecResult {
+  /** As in a shell: 124 after a timeout or a signal, 126 if it cannot start, 127 if it is missing. */
+  readonly code: number;
+  readonly stdout: string;
+  readonly stderr: string;
+  /** Set if the program did not start. */
+  readonly error?: Error;
+}
+
+interface ProgramOptions {
+  readonly input?: string | undefined;
+  /** Default: systemEnvironment(). */
+  readonly env?: NodeJS.ProcessEnv;
+  /** Gives it a session of its own, which the terminal's Ctrl-C does not reach. */
+  readonly detached?: boolean;
+  readonly stderrCharsMax?: number;
+}
+
+export const TIMED_OUT = 124;
+const STDOUT_CHARS_MAX = 64 << 20;
+
+/** Never rejects because of the program. Output beyond the limits is dropped. */
+export function runProgram(
+  [file = "", ...args]: readonly string[],
+  timeoutMs: number,
+  {
+    input = "",
+    env = systemEnvironment(),
+    detached = false,
+    stderrCharsMax = 65_536,
+  }: ProgramOptions = {},
+): Promise<ExecResult> {
+  return new Promise((resolve) => {
+    const { spawn } = process.getBuiltinModule("node:child_process"); // loaded lazily, to keep it out of startup
+    const child = spawn(file, args, { env, detached, timeout: timeoutMs, killSignal: "SIGKILL" });
+    const charsMax = { stdout: STDOUT_CHARS_MAX, stderr: stderrCharsMax };
+    const output = { stdout: "", stderr: "" };
+    for (const name of ["stdout", "stderr"] as const)
+      child[name].setEncoding("utf8").on("data", (text: string) => {
+        if (output[name].length < charsMax[name]) output[name] += text;
+      });
+    child.on("error", (error: NodeJS.ErrnoException) =>
+      resolve({
+        code: error.code === "ENOENT" ? 127 : 126,
+        stdout: "",
+        stderr: error.message,
+        error,
+      }),
+    );
+    child.on("close", (code, signal) => {
+      if (signal !== null) output.stderr += ` (ended by ${signal})`;
+      resolve({ code: code ?? TIMED_OUT, ...output });
+    });
+    child.stdin.on("error", () => {}); // it exited before reading all input; its exit code gives the reason
+    child.stdin.end(input);
+  });
+}
+
+/**
+ * Adds /usr/sbin, which is not on every user's PATH, and sets the C locale so that error messages
+ * can be matched.
+ */
+export const systemEnvironment = (): NodeJS.ProcessEnv => ({
+  ...process.env,
+  LC_ALL: "C",
+  PATH: `${process.env["PATH"] ?? ""}:/usr/sbin:/sbin:/usr/bin:/bin`,
+});
