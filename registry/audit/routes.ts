@@ -2,7 +2,7 @@
 // and the records of one log from an index on.
 
 import { Hono } from "hono";
-import { z } from "zod";
+import * as z from "zod";
 import { AUDIT_LOGS } from "#agent/api/operator/audit.ts";
 import type { AuditResponse } from "#agent/api/operator/operator-api.ts";
 import type { AuditSource } from "#agent/audit/cursor.ts";

@@ -1,7 +1,7 @@
 // The route that lists the use of mesh-wide rate limits. The dashboard serves the same data.
 
 import { type Context, Hono } from "hono";
-import type { z } from "zod";
+import type * as z from "zod";
 import type { Role } from "#agent/api/operator/roles.ts";
 import { refuse, tooSoon } from "#registry/http/errors.ts";
 import type { Limits } from "#registry/http/limits.ts";
