@@ -3,7 +3,7 @@
 // time. Neither a host that always had errors nor an app that fails everywhere then counts against
 // the new build.
 
-import type { HostTraffic, TrafficRow } from "#agent/api/session/upgrades.ts";
+import type { HostTraffic, TrafficRow } from "#agent/api/messages/upgrade-report.ts";
 import {
   ASSUMED_BASELINE,
   type CallCounts,

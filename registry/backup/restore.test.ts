@@ -203,7 +203,7 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
         ["backup", "again"].map(async (name) => {
           const { dump, files } = await readBackup(at(name), at("key"));
           const rows = dump.rows.filter(
-            ([table]) => !["operator", "token", "secret"].includes(table),
+            ([table]) => !["operators", "tokens", "secrets"].includes(table),
           );
           return {
             rows,

@@ -2,11 +2,24 @@
 // server stores no state for a tap. A sealed ticket proves that the tap was audited. The operator's
 // token and roles are rechecked at each poll.
 
-import * as z from "zod";
 import { type Context, Hono } from "hono";
+import * as z from "zod";
+import type { QueryResult } from "#agent/api/messages/queries.ts";
+import {
+  charsOf,
+  type HostCalls,
+  parseRecord,
+  type TappedCalls,
+} from "#agent/api/messages/tap-result.ts";
 import { mayTap, tapperOf } from "#agent/api/operator/roles.ts";
-import { type HostCalls, type TappedCalls, charsOf, parseRecord } from "#agent/api/messages/tap-result.ts";
-import { TAIL_MAX, TAP_CHARS_MAX, TAP_RATE_MAX, type Tap, type TapRequest, type TapResponse } from "#agent/api/session/taps.ts";
+import {
+  TAIL_MAX,
+  TAP_CHARS_MAX,
+  TAP_RATE_MAX,
+  type Tap,
+  type TapRequest,
+  type TapResponse,
+} from "#agent/api/session/taps.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { LINE_BYTES_MAX } from "#agent/base/format/logged-call.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
@@ -18,6 +31,8 @@ import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody } from "#registry/http/validation.ts";
 import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
+import type { OtherServers } from "#registry/peers/other-servers.ts";
+import { queryHosts } from "#registry/push/host-queries.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import { AUDIT_PREFIX } from "#registry/store/audit-classes.ts";
 import { meshDirectory } from "./explain-mesh.ts";
@@ -25,6 +40,7 @@ import { planTap, type TapPlan } from "./tap-plan.ts";
 
 export interface TapRoutesDeps {
   readonly hub: Hub;
+  readonly others: OtherServers;
   readonly mesh: Mesh;
   readonly cipher: SecretCipher;
   readonly limits: Limits;
@@ -73,7 +89,7 @@ interface Ticket {
 const sealOf = (c: Context<OperatorEnv>): string => `tap of ${c.get("operator")}`;
 
 export function tapRoutes(deps: TapRoutesDeps) {
-  const { hub, mesh, cipher, limits, clock, otherServers } = deps;
+  const { mesh, cipher, limits, clock, otherServers } = deps;
   return new Hono<OperatorEnv>()
     .post("/v1/taps", jsonBody(startBody, BODY_BYTES_MAX), async (c) => {
       const body = c.req.valid("json");
@@ -107,13 +123,13 @@ export function tapRoutes(deps: TapRoutesDeps) {
       const share = Math.floor(RESPONSE_CHARS_MAX / plan.value.hosts.size);
       const charsMax = Math.max(LINE_BYTES_MAX, Math.min(TAP_CHARS_MAX, share));
       const { kind, rate, tail } = request;
-      const polls = [...plan.value.hosts].map(([host, own]) =>
-        pollHost(hub, host, { ...own, id, holder, kind, rate, tail, charsMax }),
-      );
-      return reply<TappedCalls>(c, {
-        hosts: await Promise.all(polls),
-        servers: otherServers(),
-      });
+      const polls = [...plan.value.hosts].map(([host, own]) => ({
+        host,
+        body: { ...own, id, holder, kind, rate, tail, charsMax },
+      }));
+      const { replies, missing } = await queryHosts(deps, "tap", polls);
+      const hosts = polls.map(({ host, body }) => acceptCalls(host, body, replies.get(host)));
+      return reply<TappedCalls>(c, { hosts, missing, servers: otherServers() });
     });
 }
 
@@ -146,12 +162,8 @@ function auditLine(target: string, request: TapRequest): string {
   return `${verb}${target} (${side}) for up to an hour: ${JSON.stringify(options)}`;
 }
 
-/**
- * Polls one host. Its name comes from its session. Its records are unverified, so only those of the
- * requested workloads are accepted.
- */
-async function pollHost(hub: Hub, host: string, tap: Tap): Promise<HostCalls> {
-  const response = await hub.tap(host, tap);
+/** A host's records are unverified, so only those of the requested workloads are accepted. */
+function acceptCalls(host: string, tap: Tap, response: QueryResult<"tap"> | undefined): HostCalls {
   if (response?.ok !== true) return { host, error: response?.error };
   const { lines, ...rest } = response.value;
   if (charsOf(lines) > tap.charsMax) return { host, error: "its agent sent too much" };
