@@ -5,6 +5,7 @@ import { CAPABILITIES_MAX } from "#agent/api/messages/agent-messages.ts";
 import { sessionStatus, wallTime } from "#agent/api/messages/session-status.ts";
 import type { HostStatus } from "#agent/api/operator/operator-api.ts";
 import { ADDRESSES_MAX } from "#agent/api/session/session.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
 import { HostCapabilities } from "#registry/model/host-capabilities.ts";
 import {
   fitting,
@@ -181,6 +182,5 @@ const missingIn = ({ shares, missing }: Shares<{ readonly isCut: boolean }>): st
 ];
 
 export function hostListText(hosts: readonly string[]): string {
-  const more = hosts.length - HOSTS_LISTED_MAX;
-  return `${hosts.slice(0, HOSTS_LISTED_MAX).join(", ")}${more > 0 ? ` and ${more} more` : ""}`;
+  return formatList(hosts, HOSTS_LISTED_MAX);
 }
