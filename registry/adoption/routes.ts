@@ -19,16 +19,14 @@ import {
   type StepView,
 } from "#agent/api/session/adoption.ts";
 import type { Result } from "#agent/base/result.ts";
-import type { Issuer } from "#registry/ca/issuer.ts";
 import { problemsOfAccounts } from "#registry/ca/join-tokens.ts";
+import type { ServerCore } from "#registry/core/core.ts";
 import { refuse, tooSoon } from "#registry/http/errors.ts";
-import type { Limits } from "#registry/http/limits.ts";
 import { type HostEnv, onlyHosts } from "#registry/http/only-hosts.ts";
 import { reply } from "#registry/http/reply.ts";
 import { credentialOf, type OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody, queryParams } from "#registry/http/validation.ts";
 import type { StepRefusal } from "#registry/pending/pending-changes.ts";
-import type { Hub } from "#registry/push/hub.ts";
 import type { Store } from "#registry/store/store.ts";
 import type { AdoptController } from "./adopt-controller.ts";
 import type { Observations } from "./observations.ts";
@@ -39,11 +37,7 @@ export interface AdoptionDeps {
   readonly observations: Observations;
 }
 
-interface HostDeps extends AdoptionDeps {
-  readonly hub: Hub;
-  readonly issuer: Issuer;
-  readonly limits: Limits;
-}
+type HostDeps = ServerCore & AdoptionDeps;
 
 const REPORT_BYTES_MAX = 32_768;
 const hostName = z.string().refine(isHostName, "must be a host's name");

@@ -18,15 +18,13 @@ import {
   ROLES_MAX,
   roleProblem,
 } from "#agent/api/operator/roles.ts";
-import type { Clock } from "#agent/base/clock.ts";
-import type { Issuer } from "#registry/ca/issuer.ts";
 import { hashOfSecret, makeSecret } from "#registry/ca/secrets.ts";
-import type { Mesh } from "#registry/changes/mesh.ts";
+import type { ServerCore } from "#registry/core/core.ts";
 import { refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
 import { type OperatorEnv, withCredential } from "#registry/http/require-operator.ts";
 import { jsonBody } from "#registry/http/validation.ts";
-import type { OperatorRecord, Store } from "#registry/store/store.ts";
+import type { OperatorRecord } from "#registry/store/store.ts";
 import {
   createOperator,
   extendOperator,
@@ -41,13 +39,7 @@ import {
 } from "./operator-access.ts";
 import { isExpired } from "./operator-token.ts";
 
-export interface AccessRoutesDeps {
-  readonly store: Store;
-  readonly mesh: Mesh;
-  readonly issuer: Issuer;
-  readonly clock: Clock;
-  /** The https URLs to put in join tokens. */
-  servers(): readonly string[];
+export interface AccessRoutesDeps extends ServerCore {
   /** Called when an operator's token is revoked, so that its open sessions end at once. */
   accessEnded(): void;
 }

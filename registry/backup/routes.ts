@@ -10,14 +10,13 @@ import { EVIDENCE_PATH, type EvidenceResponse } from "#agent/api/session/restore
 import { LINES_PER_MESSAGE_MAX } from "#agent/api/session/revocations.ts";
 import { ROOTS_PATH } from "#agent/api/session/trust.ts";
 import { endsAtRoot } from "#agent/pki/trust-bundle.ts";
-import type { Issuer } from "#registry/ca/issuer.ts";
 import { areEqualHashes, hashOfSecret } from "#registry/ca/secrets.ts";
+import type { ServerCore } from "#registry/core/core.ts";
 import { refuse } from "#registry/http/errors.ts";
 import type { Bindings, Peer } from "#registry/http/peer.ts";
 import { reply } from "#registry/http/reply.ts";
 import { bearerOf, LOCAL_OPERATOR } from "#registry/http/require-operator.ts";
 import { bounded, jsonBody, readBody } from "#registry/http/validation.ts";
-import type { Receipts } from "#registry/store/rollback.ts";
 import type { Evidence } from "./evidence.ts";
 import { RestoreReviewer, type ReviewDeps } from "./restore-review.ts";
 
@@ -40,13 +39,7 @@ export interface BackupConfig {
   readonly optionLines?: readonly string[] | undefined;
 }
 
-export interface BackupDeps extends ReviewDeps {
-  readonly issuer: Pick<Issuer, "caSha256" | "trustDomain" | "trustBundle">;
-  readonly receipts: Receipts;
-  /** SHA-256 of the secret in LOCAL_ACCESS_FILE. */
-  localSha256(): string;
-  hostAddresses(): readonly string[];
-}
+export type BackupDeps = ServerCore & ReviewDeps;
 
 type Env = { Bindings: Bindings };
 

@@ -5,22 +5,15 @@ import { Hono } from "hono";
 import * as z from "zod";
 import { readRequestAuthentication } from "#agent/api/resource.ts";
 import type { PublicKey } from "#agent/api/security/jwks.ts";
-import type { Clock } from "#agent/base/clock.ts";
 import type { Result } from "#agent/base/result.ts";
 import { fetchKeys } from "#agent/pki/fetch-keys.ts";
 import { keyUrlsOf } from "#agent/policy/compile/workloads/request-authentication.ts";
-import type { Issuer } from "#registry/ca/issuer.ts";
+import type { ServerCore } from "#registry/core/core.ts";
 import { refuse } from "#registry/http/errors.ts";
 import { onlyHosts } from "#registry/http/only-hosts.ts";
 import type { Bindings } from "#registry/http/peer.ts";
 import { jsonBody } from "#registry/http/validation.ts";
-import { documentsInUse, type Store } from "#registry/store/store.ts";
-
-interface IssuerKeysDeps {
-  readonly store: Store;
-  readonly issuer: Issuer;
-  readonly clock: Clock;
-}
+import { documentsInUse } from "#registry/store/store.ts";
 
 type Fetched = Promise<Result<readonly PublicKey[], string>>;
 
@@ -31,7 +24,7 @@ const CACHE_MS = 2_000;
 
 const keysBody = z.object({ url: z.string().max(2_400) });
 
-export function issuerKeyRoutes({ store, issuer, clock }: IssuerKeysDeps) {
+export function issuerKeyRoutes({ store, issuer, clock }: ServerCore) {
   const fetched = new Map<string, { readonly keys: Fetched; readonly atMs: number }>();
   const keysOf = (url: string): Fetched => {
     const nowMs = clock.nowMs();

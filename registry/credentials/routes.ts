@@ -12,28 +12,24 @@ import {
   type CredentialsResponse,
   LETS_ENCRYPT,
 } from "#agent/api/session/credentials.ts";
-import type { Clock } from "#agent/base/clock.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { isLoginSecret } from "#registry/auth/session-store.ts";
 import { checkCredential } from "#registry/ca/check-credential.ts";
-import type { Mesh } from "#registry/changes/mesh.ts";
+import type { ServerCore } from "#registry/core/core.ts";
 import { refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { type JsonInput, jsonBody } from "#registry/http/validation.ts";
 import { challengeOf, gatewayHostsOf, orderOf, secretOf } from "#registry/model/gateway-secrets.ts";
 import { normalizedGateways } from "#registry/model/gateways.ts";
-import type { MeshState, SealedSecret, Store } from "#registry/store/store.ts";
+import type { MeshState, SealedSecret } from "#registry/store/store.ts";
 import { termsOf } from "./acme-order.ts";
 import type { CertificateOrders } from "./certificate-orders.ts";
 import type { SecretCodec, StoredCredential } from "./stored-secrets.ts";
 
-export interface CredentialRoutesDeps {
-  readonly store: Store;
-  readonly mesh: Mesh;
+export interface CredentialRoutesDeps extends ServerCore {
   readonly secrets: SecretCodec;
   readonly orders: Pick<CertificateOrders, "reconcile">;
-  readonly clock: Clock;
 }
 
 const part = z.string().max(CREDENTIAL_PART_CHARS_MAX).optional();

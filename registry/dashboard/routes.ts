@@ -12,8 +12,6 @@ import { readWorkload } from "#agent/api/resource.ts";
 import { DEFAULT_NAMESPACE, ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import type { ServiceView } from "#agent/api/session/edges.ts";
 import { assert } from "#agent/base/assert.ts";
-import type { Clock } from "#agent/base/clock.ts";
-import type { Log } from "#agent/base/log.ts";
 import type { AdoptionDeps } from "#registry/adoption/routes.ts";
 import {
   finishBody,
@@ -27,13 +25,12 @@ import {
   OPERATOR_REFUSALS,
   operatorOf,
 } from "#registry/auth/operator-token.ts";
-import type { SessionStore } from "#registry/auth/session-store.ts";
-import { type ExplainDeps, explainEdge } from "#registry/diagnose/explain-routes.ts";
+import type { ServerCore } from "#registry/core/core.ts";
+import { explainEdge } from "#registry/diagnose/explain-routes.ts";
 import { refuse } from "#registry/http/errors.ts";
 import type { Bindings } from "#registry/http/peer.ts";
 import { jsonBody } from "#registry/http/validation.ts";
 import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
-import type { Store } from "#registry/store/store.ts";
 import type { MeshTraffic } from "#registry/traffic/mesh-traffic.ts";
 import type { TrafficSeries } from "#registry/traffic/traffic-series.ts";
 import { ASSETS } from "./assets.ts";
@@ -52,16 +49,14 @@ import { serviceView } from "./views/service-view.ts";
 
 const LOGIN_BYTES_MAX = 4_096;
 
-export interface DashboardDeps extends ExplainDeps, AdoptionDeps, LoginRoutesDeps {
-  readonly series: TrafficSeries;
-  readonly traffic: MeshTraffic;
-  readonly changes: ChangeIndex;
-  readonly userSessions: SessionStore;
-  readonly store: Store;
-  readonly sessions: OperatorSessions;
-  readonly clock: Clock;
-  readonly log: Log;
-}
+export type DashboardDeps = ServerCore &
+  AdoptionDeps &
+  LoginRoutesDeps & {
+    readonly series: TrafficSeries;
+    readonly traffic: MeshTraffic;
+    readonly changes: ChangeIndex;
+    readonly sessions: OperatorSessions;
+  };
 
 type Env = { Bindings: Bindings };
 const loginBody = z.strictObject({ token: z.string().max(256) });

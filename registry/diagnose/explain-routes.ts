@@ -9,13 +9,13 @@ import type { ExplainError, ExplainQuery } from "#agent/api/session/explain.ts";
 import { err, type Result } from "#agent/base/result.ts";
 import { explainQuery } from "#agent/policy/explain/query.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
-import { auditReading, type CallAuditDeps } from "#registry/http/call-audit.ts";
+import type { ServerCore } from "#registry/core/core.ts";
+import { auditReading } from "#registry/http/call-audit.ts";
 import { type ErrorResponse, refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody } from "#registry/http/validation.ts";
 import { withoutHeaderValues } from "#registry/model/redact.ts";
-import type { OtherServers } from "#registry/peers/other-servers.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import { namespaceOf } from "./denial-view.ts";
 import { meshDirectory } from "./explain-mesh.ts";
@@ -51,12 +51,7 @@ const STATUS = {
   invalid_question: 400,
 } as const satisfies Record<ExplainError["code"], number>;
 
-interface ExplainRoutesDeps extends ExplainDeps, Pick<CallAuditDeps, "limits" | "clock"> {
-  readonly mesh: ExplainDeps["mesh"] & CallAuditDeps["mesh"];
-  readonly others: OtherServers;
-}
-
-export function explainRoutes(deps: ExplainRoutesDeps) {
+export function explainRoutes(deps: ServerCore) {
   return new Hono<OperatorEnv>()
     .get("/v1/decisions/:id", (c) => showDecision(c, deps, c.req.param("id")))
     .post("/v1/explain", jsonBody(querySchema), async (c) => {
@@ -72,7 +67,7 @@ const WITHOUT_ROLE =
  * A decision describes one request, and its ids are sequential, so a reader could enumerate them.
  * So it requires the tap role and an audit record.
  */
-async function showDecision(c: Context<OperatorEnv>, deps: ExplainRoutesDeps, id: string) {
+async function showDecision(c: Context<OperatorEnv>, deps: ServerCore, id: string) {
   const found = await findDecision({ ...deps, mesh: deps.mesh.settings }, id);
   if (!found.ok) {
     const { code, message, hint } = found.error;

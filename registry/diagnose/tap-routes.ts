@@ -20,34 +20,18 @@ import {
   type TapRequest,
   type TapResponse,
 } from "#agent/api/session/taps.ts";
-import type { Clock } from "#agent/base/clock.ts";
 import { LINE_BYTES_MAX } from "#agent/base/format/logged-call.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { hashOfSecret } from "#registry/ca/secrets.ts";
-import type { Mesh } from "#registry/changes/mesh.ts";
+import type { ServerCore } from "#registry/core/core.ts";
 import { type ErrorResponse, refuse, tooSoon } from "#registry/http/errors.ts";
-import type { Limits } from "#registry/http/limits.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody } from "#registry/http/validation.ts";
-import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
-import type { OtherServers } from "#registry/peers/other-servers.ts";
 import { queryHosts } from "#registry/push/host-queries.ts";
-import type { Hub } from "#registry/push/hub.ts";
 import { AUDIT_PREFIX } from "#registry/store/audit-classes.ts";
 import { meshDirectory } from "./explain-mesh.ts";
 import { planTap, type TapPlan } from "./tap-plan.ts";
-
-export interface TapRoutesDeps {
-  readonly hub: Hub;
-  readonly others: OtherServers;
-  readonly mesh: Mesh;
-  readonly cipher: SecretCipher;
-  readonly limits: Limits;
-  readonly clock: Clock;
-  /** The URLs of each other server. */
-  otherServers(): TapResponse["servers"];
-}
 
 /** Ticket lifetime, which ensures an audit record for each hour of a tap. */
 export const TICKET_MS = 3_600_000;
@@ -88,7 +72,7 @@ interface Ticket {
 /** Binds a ticket to its operator, so that no other operator can use it. */
 const sealOf = (c: Context<OperatorEnv>): string => `tap of ${c.get("operator")}`;
 
-export function tapRoutes(deps: TapRoutesDeps) {
+export function tapRoutes(deps: ServerCore) {
   const { mesh, cipher, limits, clock, otherServers } = deps;
   return new Hono<OperatorEnv>()
     .post("/v1/taps", jsonBody(startBody, BODY_BYTES_MAX), async (c) => {
@@ -135,7 +119,7 @@ export function tapRoutes(deps: TapRoutesDeps) {
 
 function permittedPlan(
   c: Context<OperatorEnv>,
-  { hub, mesh }: TapRoutesDeps,
+  { hub, mesh }: ServerCore,
   request: TapRequest,
 ): Result<TapPlan, ErrorResponse> {
   const { latest } = hub;

@@ -22,60 +22,37 @@ import {
   type SelfResponse,
 } from "#agent/api/session/session.ts";
 import { ROOTS_PATH, type RootsResponse } from "#agent/api/session/trust.ts";
-import { BACKDATE_MS, type Clock, type Timers } from "#agent/base/clock.ts";
-import type { Log } from "#agent/base/log.ts";
+import { BACKDATE_MS } from "#agent/base/clock.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import type { CertificateLog } from "#registry/audit/certificate-log.ts";
 import { caWarningsOf } from "#registry/ca/ca-expiry.ts";
-import type { Issued, IssueRefusal, Issuer } from "#registry/ca/issuer.ts";
+import type { Issued, IssueRefusal } from "#registry/ca/issuer.ts";
 import { membershipIdOf } from "#registry/ca/membership-serial.ts";
 import { hashOfSecret } from "#registry/ca/secrets.ts";
 import { reportAddresses } from "#registry/changes/address-claims.ts";
 import { setReadyWorkloads } from "#registry/changes/host-changes.ts";
-import type { Mesh } from "#registry/changes/mesh.ts";
 import type { Refusal } from "#registry/changes/plan/change.ts";
+import type { ServerCore } from "#registry/core/core.ts";
 import { refuse, tooSoon } from "#registry/http/errors.ts";
 import { hostOf, NOT_A_MEMBER } from "#registry/http/host-of.ts";
-import type { Limits } from "#registry/http/limits.ts";
 import type { Bindings, Peer } from "#registry/http/peer.ts";
 import { BODY_BYTES_MAX, bounded, readBody } from "#registry/http/validation.ts";
 import type { Candidate } from "#registry/push/clone-detector.ts";
-import type { Hub } from "#registry/push/hub.ts";
-import type { MeshSessions } from "#registry/push/mesh-sessions.ts";
 import { REVOCATIONS_MAX } from "#registry/revocation/revocation-feeds.ts";
-import { type FormerRootDeps, joinKeyOf, underFormerRoot } from "#registry/rotation/former-root.ts";
+import { joinKeyOf, underFormerRoot } from "#registry/rotation/former-root.ts";
 import type { RotationRoutesDeps } from "#registry/rotation/routes.ts";
-import type { HostRecord, Store } from "#registry/store/store.ts";
+import type { HostRecord } from "#registry/store/store.ts";
 import { checkJoin, type JoinCheckDeps, NEW_TOKEN, refuseJoin } from "./check-join.ts";
-import { type Returning, type ReturningLimits, returningHost } from "./expired-renewal.ts";
+import { type Returning, returningHost } from "./expired-renewal.ts";
 import { HostReturns } from "./host-returns.ts";
 import type { JoinBatches } from "./join-batches.ts";
 import { leave } from "./leave.ts";
 import { senderOfReport } from "./report-sender.ts";
 
-export interface AgentRoutesDeps
-  extends ReturningLimits,
-    JoinCheckDeps,
-    FormerRootDeps,
-    RotationRoutesDeps {
-  readonly store: Store;
-  readonly mesh: Mesh;
-  readonly joins: JoinBatches;
-  readonly hub: Hub;
-  readonly issuer: Issuer;
-  readonly certificateLog: CertificateLog;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
-  readonly limits: Limits;
-  /** Whether another server has a session with the host. */
-  isElsewhere(host: string): Promise<boolean>;
-  readonly meshSessions: MeshSessions;
-  /** The addresses of this server's machine. */
-  hostAddresses(): readonly string[];
-  /** This server's build version. */
-  readonly version: string;
-}
+export type AgentRoutesDeps = ServerCore &
+  JoinCheckDeps &
+  RotationRoutesDeps & {
+    readonly joins: JoinBatches;
+  };
 
 export function agentRoutes(deps: AgentRoutesDeps) {
   const { store, mesh, hub, issuer, clock } = deps;

@@ -5,17 +5,11 @@ import * as z from "zod";
 import type { GrantResponse, GrantsResponse } from "#agent/api/operator/operator-api.ts";
 import { problemsOfAccounts } from "#registry/ca/join-tokens.ts";
 import { reissueCertificates, setServiceAccounts } from "#registry/changes/host-changes.ts";
-import type { Mesh } from "#registry/changes/mesh.ts";
+import type { ServerCore } from "#registry/core/core.ts";
 import { refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { type JsonInput, jsonBody } from "#registry/http/validation.ts";
-import type { Store } from "#registry/store/store.ts";
-
-export interface GrantRoutesDeps {
-  readonly store: Store;
-  readonly mesh: Mesh;
-}
 
 const grantBody = z.strictObject({
   change: z
@@ -25,7 +19,7 @@ const grantBody = z.strictObject({
 });
 export type GrantRequest = JsonInput<typeof grantBody>;
 
-export function grantRoutes({ store, mesh }: GrantRoutesDeps) {
+export function grantRoutes({ store, mesh }: ServerCore) {
   return new Hono<OperatorEnv>()
     .get("/v1/grants", async (c) => {
       const { hosts } = await store.state();

@@ -11,12 +11,11 @@ import type {
 } from "#agent/api/operator/operator-api.ts";
 import { readWorkload } from "#agent/api/resource.ts";
 import { labels as anyLabels } from "#agent/api/schema/schema-parts.ts";
-import type { Clock } from "#agent/base/clock.ts";
 import { isUsable } from "#registry/auth/operator-access.ts";
 import { advertisableAddress } from "#registry/catalog/addresses.ts";
 import { forgetAddress } from "#registry/changes/address-claims.ts";
 import { configureHost } from "#registry/changes/host-changes.ts";
-import type { Mesh } from "#registry/changes/mesh.ts";
+import type { ServerCore } from "#registry/core/core.ts";
 import { errorResponseOf } from "#registry/http/change-errors.ts";
 import { refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
@@ -24,13 +23,10 @@ import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { type JsonInput, jsonBody } from "#registry/http/validation.ts";
 import { withGroupMembers } from "#registry/model/group-members.ts";
 import { withSelectedHosts } from "#registry/model/selected-hosts.ts";
-import type { HostRecord, HostSettings, MeshState, Store } from "#registry/store/store.ts";
+import type { HostRecord, HostSettings, MeshState } from "#registry/store/store.ts";
 import type { AbsentHosts } from "./absent-hosts.ts";
 
-export interface HostRoutesDeps {
-  readonly store: Store;
-  readonly mesh: Mesh;
-  readonly clock: Clock;
+export interface HostRoutesDeps extends ServerCore {
   readonly absent: AbsentHosts;
 }
 

@@ -1,29 +1,35 @@
 // Relays an operator's upgrade orders to agents (ADR 74). The server stores no upgrade state; each
 // agent tracks its own deadline.
 
-import * as z from "zod";
 import { Hono } from "hono";
-import { buildName, type HostUpgrade, type UpgradesResponse } from "#agent/api/messages/upgrade-report.ts";
+import * as z from "zod";
+import {
+  buildName,
+  type HostUpgrade,
+  type UpgradesResponse,
+} from "#agent/api/messages/upgrade-report.ts";
 import { isHostName } from "#agent/api/session/join-token.ts";
-import { CANARY_SECONDS_MAX, CANARY_SECONDS_MIN, NOT_CONNECTED, TRAFFIC_WINDOW_SECONDS_MAX, type UpgradesRequest } from "#agent/api/session/upgrades.ts";
+import {
+  CANARY_SECONDS_MAX,
+  CANARY_SECONDS_MIN,
+  NOT_CONNECTED,
+  TRAFFIC_WINDOW_SECONDS_MAX,
+  type UpgradesRequest,
+} from "#agent/api/session/upgrades.ts";
+import { andMore } from "#agent/base/format/list-format.ts";
 import { err, ok } from "#agent/base/result.ts";
-import type { Mesh } from "#registry/changes/mesh.ts";
+import type { ServerCore } from "#registry/core/core.ts";
 import { refuse } from "#registry/http/errors.ts";
 import { bulkTopic } from "#registry/http/peers.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody } from "#registry/http/validation.ts";
-import type { OtherServers } from "#registry/peers/other-servers.ts";
 import { queryHosts } from "#registry/push/host-queries.ts";
 import { SESSIONS_MAX } from "#registry/push/hub.ts";
 import { hostTraffic, meshHostTraffic } from "#registry/traffic/host-traffic.ts";
 import type { GraphDeps } from "#registry/traffic/routes.ts";
-import { andMore } from "#agent/base/format/list-format.ts";
 
-export interface UpgradeRoutesDeps extends GraphDeps {
-  readonly mesh: Mesh;
-  readonly others: OtherServers;
-}
+export type UpgradeRoutesDeps = ServerCore & GraphDeps;
 
 /** Large enough for an order for each of SESSIONS_MAX hosts. */
 const BODY_BYTES_MAX = 4_194_304;

@@ -14,29 +14,14 @@ import {
 } from "#agent/observe/metrics/prometheus.ts";
 import { addressBlocks, isBlock } from "#agent/policy/match/address-block.ts";
 import { caWarningsOf } from "#registry/ca/ca-expiry.ts";
-import type { Issuer } from "#registry/ca/issuer.ts";
-import type { SecretCodec } from "#registry/credentials/stored-secrets.ts";
+import type { ServerCore } from "#registry/core/core.ts";
 import { type StatusDeps, taskReportOf } from "#registry/diagnose/status-routes.ts";
 import { refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
-import {
-  type OperatorAuthDeps,
-  type OperatorEnv,
-  onlyOperators,
-} from "#registry/http/require-operator.ts";
-import type { Hub } from "#registry/push/hub.ts";
-import type { ServerMeter } from "./server-meter.ts";
+import { type OperatorEnv, onlyOperators } from "#registry/http/require-operator.ts";
 import { targetsOf } from "./targets.ts";
 
-export interface MetricsRoutesDeps
-  extends OperatorAuthDeps,
-    Pick<StatusDeps, "mesh" | "meshSessions" | "sources" | "storeFailure"> {
-  readonly hub: Hub;
-  readonly issuer: Issuer;
-  readonly meter: ServerMeter;
-  readonly secrets: SecretCodec;
-  readonly version: string;
-}
+type MetricsRoutesDeps = ServerCore & Pick<StatusDeps, "sources" | "secrets">;
 
 /**
  * Bounds label cardinality, because each host reports its own version. Rarer versions count as

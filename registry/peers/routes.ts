@@ -7,29 +7,12 @@ import {
   serverStatus,
 } from "#agent/api/messages/server-status.ts";
 import { SERVERS_PATH, type ServersResponse } from "#agent/api/operator/servers.ts";
-import type { ServerList } from "#agent/api/session/server-list.ts";
-import type { Clock } from "#agent/base/clock.ts";
+import type { ServerCore } from "#registry/core/core.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
-import type { Hub } from "#registry/push/hub.ts";
 import { SESSIONS_FRESH_MS } from "#registry/push/mesh-sessions.ts";
-import type { StoreUnavailable } from "#registry/store/store.ts";
-import type { OtherServers } from "./other-servers.ts";
 
-export interface ServerRoutesDeps {
-  readonly hub: Hub;
-  readonly others: OtherServers;
-  readonly clock: Clock;
-  readonly version: string;
-  /** On the monotonic clock. */
-  readonly startedMs: number;
-  ownUrls(): readonly string[];
-  /** The URLs of each other server. */
-  otherServers(): ServerList["servers"];
-  storeFailure(): StoreUnavailable | undefined;
-}
-
-export const ownStatusOf = (deps: ServerRoutesDeps): ServerStatus => ({
+export const ownStatusOf = (deps: ServerCore): ServerStatus => ({
   serverVersion: deps.version,
   configVersion: deps.hub.latest?.position.version ?? 0,
   connectedHosts: deps.hub.sessionCount,
@@ -37,7 +20,7 @@ export const ownStatusOf = (deps: ServerRoutesDeps): ServerStatus => ({
   storeFailure: deps.storeFailure()?.message.slice(0, FAILURE_CHARS_MAX),
 });
 
-export function serverRoutes(deps: ServerRoutesDeps) {
+export function serverRoutes(deps: ServerCore) {
   return new Hono<OperatorEnv>().get(SERVERS_PATH, async (c) => {
     const query = { topic: "server", body: {}, schema: serverStatus, freshMs: SESSIONS_FRESH_MS };
     const { shares, missing } = await deps.others.query(query);

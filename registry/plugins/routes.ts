@@ -9,31 +9,20 @@ import {
   SHA256,
 } from "#agent/api/extensions/module-source.ts";
 import { pinnedModules } from "#agent/api/extensions/plugin-resources.ts";
-import type { Clock } from "#agent/base/clock.ts";
 import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
-import type { Issuer } from "#registry/ca/issuer.ts";
+import type { ServerCore } from "#registry/core/core.ts";
 import { refuse, tooSoon } from "#registry/http/errors.ts";
 import { onlyHosts } from "#registry/http/only-hosts.ts";
 import type { Bindings } from "#registry/http/peer.ts";
 import { jsonBody } from "#registry/http/validation.ts";
-import type { Hub } from "#registry/push/hub.ts";
-import type { Store } from "#registry/store/store.ts";
-import { type ModuleLibrary, STORED_BYTES_MAX } from "./module-library.ts";
-
-export interface ModuleRoutesDeps {
-  readonly store: Store;
-  readonly issuer: Issuer;
-  readonly hub: Hub;
-  readonly clock: Clock;
-  readonly library: ModuleLibrary;
-}
+import { STORED_BYTES_MAX } from "./module-library.ts";
 
 /** Per host: the whole store at once, then one part a second. */
 const PARTS = { burst: STORED_BYTES_MAX / MODULE_PART_BYTES, refillMs: 1_000 };
 
 const partBody = z.object({ sha256: z.string().regex(SHA256), offset: z.int().min(0) });
 
-export function moduleRoutes({ store, issuer, hub, clock, library }: ModuleRoutesDeps) {
+export function moduleRoutes({ store, issuer, hub, clock, library }: ServerCore) {
   const parts = new KeyedRateLimiter(PARTS, clock);
   return new Hono<{ Bindings: Bindings }>().post(
     MODULE_PATH,

@@ -7,20 +7,15 @@ import {
   HOUR_MS,
   type RevocationsResponse,
 } from "#agent/api/session/revocations.ts";
-import type { Clock } from "#agent/base/clock.ts";
+import type { ServerCore } from "#registry/core/core.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
-import type { OtherServers } from "#registry/peers/other-servers.ts";
 import { SESSIONS_MAX } from "#registry/push/hub.ts";
 import { SESSIONS_FRESH_MS } from "#registry/push/mesh-sessions.ts";
-import type { Store } from "#registry/store/store.ts";
 import type { RevocationController } from "./revocation-controller.ts";
 
-export interface RevocationRoutesDeps {
-  readonly store: Store;
+export interface RevocationRoutesDeps extends ServerCore {
   readonly revocations: RevocationController;
-  readonly others: OtherServers;
-  readonly clock: Clock;
 }
 
 export const confirmationsQuery = z.strictObject({ epoch: z.int(), version: z.int() });

@@ -10,18 +10,15 @@ import {
   type RolloutView,
 } from "#agent/api/ironmesh/rollout-status.ts";
 import { isAdmin } from "#agent/api/operator/roles.ts";
-import type { Clock } from "#agent/base/clock.ts";
 import { writerCheck } from "#registry/auth/writer-rules.ts";
-import type { Mesh } from "#registry/changes/mesh.ts";
+import type { ServerCore } from "#registry/core/core.ts";
 import { refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody } from "#registry/http/validation.ts";
 import { applyRolloutAction, type RolloutUpdate } from "./rollout-steps.ts";
 
-export interface RolloutRoutesDeps {
-  readonly mesh: Mesh;
-  readonly clock: Clock;
+export interface RolloutRoutesDeps extends ServerCore {
   rollouts(): readonly RolloutView[];
 }
 

@@ -15,23 +15,18 @@ import {
   REFRESH_SECONDS,
   SPIFFE_PATHS,
 } from "#agent/api/security/svid.ts";
-import { type Issuer, isGranted } from "#registry/ca/issuer.ts";
+import { isGranted } from "#registry/ca/issuer.ts";
+import type { ServerCore } from "#registry/core/core.ts";
 import { refuse, tooSoon } from "#registry/http/errors.ts";
-import type { Limits } from "#registry/http/limits.ts";
 import { type HostEnv, onlyHosts } from "#registry/http/only-hosts.ts";
 import type { Bindings } from "#registry/http/peer.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody } from "#registry/http/validation.ts";
-import type { Hub } from "#registry/push/hub.ts";
 import type { Store } from "#registry/store/store.ts";
 import type { JwtAuthority } from "./jwt-authority.ts";
 
-export interface SpiffeRoutesDeps {
-  readonly store: Store;
-  readonly hub: Hub;
-  readonly issuer: Issuer;
-  readonly limits: Limits;
+export interface SpiffeRoutesDeps extends ServerCore {
   readonly jwtAuthority: JwtAuthority;
 }
 
