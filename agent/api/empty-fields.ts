@@ -3,7 +3,7 @@
 // as unset, because protobuf cannot distinguish them from absent fields.
 import * as z from "zod";
 
-type FieldPath = readonly PropertyKey[];
+export type FieldPath = readonly PropertyKey[];
 
 interface Options {
   /** Protobuf semantics: treat `""` and `0` as unset where the schema would reject them. */

@@ -3,14 +3,14 @@
 
 import * as z from "zod";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
-import { withoutEmpty } from "./empty-fields.ts";
+import { type FieldPath, withoutEmpty } from "./empty-fields.ts";
 import { type Envelope, envelopeOf } from "./envelope.ts";
 import type { EnvoyFilterSpec } from "./extensions/envoy-filter.ts";
 import { readPatches } from "./extensions/envoy-patches.ts";
 import { KIND_SCHEMAS, type KindSchema } from "./kind-schemas.ts";
 import { typeOf } from "./kinds.ts";
 import { destinationRuleSpec } from "./networking/destination-rule.ts";
-import { trafficPolicyWarnings } from "./networking/policy-warnings.ts";
+import { trafficPolicyWarnings, type Warning, warningIf } from "./networking/policy-warnings.ts";
 import { proxyConfigSpec } from "./networking/proxy-config.ts";
 import { routeWarnings } from "./networking/route-warnings.ts";
 import { serviceEntrySpec } from "./networking/service-entry.ts";
@@ -33,7 +33,6 @@ const ROUTING = /^(?:networking\.istio\.io|gateway\.networking\.(?:x-)?k8s\.io)\
 
 const TOO_MANY_REGEXES = `has regexes of more than ${REGEX_SIZE_SUM_MAX} instructions in total: use exact or prefix matches for some`;
 
-export type FieldPath = readonly PropertyKey[];
 /**
  * The origin of a document: a fixed label, or a function that returns the file and line of a field
  * path.
@@ -241,8 +240,6 @@ export function pathText(path: FieldPath): string {
   return text;
 }
 
-type Warning = readonly [path: FieldPath, reason: string];
-
 /** Warns about settings that are valid but probably unintended. */
 function warningsOf({ kind, metadata }: Envelope, spec: unknown): Warning[] {
   if (kind === "AuthorizationPolicy") {
@@ -315,5 +312,3 @@ const meshServerNames = (rules: NonNullable<AuthorizationPolicySpec["rules"]>): 
       ),
     ),
   );
-
-const warningIf = (condition: boolean, warning: Warning): Warning[] => (condition ? [warning] : []);

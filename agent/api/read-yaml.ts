@@ -4,9 +4,10 @@
 import { type Document, isMap, isNode, isScalar, isSeq, LineCounter, type Node } from "yaml";
 import { messageOf } from "#agent/base/errors.ts";
 import type { Problem } from "#agent/base/result.ts";
+import type { FieldPath } from "./empty-fields.ts";
 import { equivalentRateLimits } from "./extensions/envoy-rate-limits.ts";
 import { parseKubernetesYaml, valueOfDocument } from "./kubernetes-yaml.ts";
-import { checkResource, type FieldPath } from "./parse-resource.ts";
+import { checkResource } from "./parse-resource.ts";
 import { refOf, titleOf } from "./resource.ts";
 import type { ResourceDocument } from "./schema/document.ts";
 

@@ -16,6 +16,10 @@ export const refOf = (doc: Pick<ResourceDocument, "apiVersion" | "kind" | "metad
 export const titleOf = (doc: Pick<ResourceDocument, "kind" | "metadata">): string =>
   `${doc.kind} ${doc.metadata.namespace}/${doc.metadata.name}`;
 
+/** `NAMESPACE/NAME`, which identifies a resource within its kind. */
+export const qualifiedNameOf = ({ metadata }: ResourceDocument): string =>
+  `${metadata.namespace}/${metadata.name}`;
+
 /** The typed spec of a parsed document. Throws if the document is of another kind. */
 export function specOf<K extends Kind>(doc: ResourceDocument, kind: K): SpecOfKind[K] {
   if (kindOf(doc) !== kind) throw new Error(`expected a ${kind}, got a ${doc.kind}`);

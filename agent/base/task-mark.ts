@@ -1,5 +1,6 @@
 // The label and annotation that mark a Workload generated for a task by the config server
 // (registry/model/task-members.ts). See ADR 82.
+import { tryParseJson } from "./format/json.ts";
 import { CGROUPS_MAX, isCgroupPath } from "./net/cgroup-path.ts";
 import { isContainerName } from "./net/containers-line.ts";
 
@@ -54,12 +55,8 @@ export function readTaskLocations(workload: {
 }
 
 function mappingOf(json: string): { readonly [name: string]: unknown } {
-  try {
-    const value: unknown = JSON.parse(json);
-    return typeof value === "object" ? { ...value } : {};
-  } catch {
-    return {}; // invalid JSON lists no location
-  }
+  const value = tryParseJson(json);
+  return typeof value === "object" ? { ...value } : {}; // invalid JSON lists no location
 }
 
 const validOf = (list: unknown, isValid: (text: string) => boolean): string[] =>

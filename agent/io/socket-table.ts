@@ -1,6 +1,6 @@
 // Reads the kernel's socket tables, /proc/net/{tcp,tcp6,udp,udp6} (proc_net(5)). They lack a socket's
 // cgroup and cannot be filtered by the kernel, so code that needs either uses `ss` or sock_diag(7).
-import { readFileSync } from "node:fs";
+import { readText } from "./host-files.ts";
 
 /** Socket states (net/tcp_states.h). An unconnected UDP socket has the state `close`. */
 const STATES = { established: "01", connecting: "02", close: "07", listen: "0A" } as const;
@@ -30,15 +30,10 @@ export const readSocketTable = (
   protocol: "tcp" | "udp",
   ...states: readonly SocketState[]
 ): SocketRow[] =>
-  [protocol, `${protocol}6`].flatMap((table) => parseSocketTable(readTable(table), ...states));
-
-function readTable(name: string): string {
-  try {
-    return readFileSync(`/proc/net/${name}`, "latin1");
-  } catch {
-    return ""; // a kernel without IPv6
-  }
-}
+  [protocol, `${protocol}6`].flatMap((table) =>
+    // A kernel without IPv6 lacks the second table.
+    parseSocketTable(readText(`/proc/net/${table}`) ?? "", ...states),
+  );
 
 /** Parses the text of one or more tables. Rows in other states are skipped. */
 export function parseSocketTable(text: string, ...states: readonly SocketState[]): SocketRow[] {

@@ -1,8 +1,8 @@
 // Keeps the conntrack entries of half-closed connections for as long as their sockets exist. After
 // a FIN, conntrack forgets a silent connection within 30 to 120 s, and the redirect ends with it.
 // Keepalive would not do: the kernel sends no probe while it has unacknowledged data (ADR 136).
-import { readFileSync } from "node:fs";
 import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
+import { readText } from "#agent/io/host-files.ts";
 import { ConntrackSocket } from "#agent/os/netlink/conntrack-socket.ts";
 import { HalfClosedSockets } from "#agent/os/netlink/half-closed-sockets.ts";
 import type { GuardPlan } from "./plan/plan.ts";
@@ -58,10 +58,7 @@ export class ConntrackRefresh {
 }
 
 function timeoutSeconds(state: string): number {
-  try {
-    const path = `/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_${state}`;
-    return Math.max(1, Number(readFileSync(path, "latin1")));
-  } catch {
-    return LAST_ACK_SECONDS; // conntrack is not loaded yet
-  }
+  const text = readText(`/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_${state}`);
+  if (text === undefined) return LAST_ACK_SECONDS; // conntrack is not loaded yet
+  return Math.max(1, Number(text));
 }

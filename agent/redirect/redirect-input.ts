@@ -16,6 +16,7 @@ import { passesThrough, type Snapshot } from "#agent/policy/snapshot.ts";
 import type { GuardOwnerConfig } from "./guard/owner-process.ts";
 import {
   type AddressPort,
+  type AgentPorts,
   checkOwner,
   ownerText,
   type RedirectInput,
@@ -32,20 +33,14 @@ export const VIP6_RANGE = "2001:2::/48";
 export const WITHHELD =
   "no rules are installed, because `meshctl host redirect apply --confirm-within` was undone; `meshctl host redirect apply` installs them";
 
-export interface RedirectSettings {
+export interface RedirectSettings extends Omit<AgentPorts, "listenerRange"> {
   readonly backend: "auto" | "iptables" | "nft";
   readonly mode: "declared" | "all";
   readonly agentUid: number;
-  readonly hostListenerPort: number;
-  readonly inboundPort: number;
-  readonly containerPort: number;
-  readonly meshPort: number;
-  readonly dnsPort: number;
   readonly resolvers: readonly string[];
   readonly hasIpv6: boolean;
   readonly exclusions: RedirectInput["exclusions"];
   readonly defaultDenyPorts?: RedirectInput["defaultDenyPorts"];
-  readonly sshPorts: readonly number[];
   /** Path of the command pipe of the guard's owner process. */
   readonly guardPipe: string;
 }

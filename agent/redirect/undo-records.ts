@@ -11,13 +11,13 @@ import {
   closeSync,
   constants,
   openSync,
-  readdirSync,
   readFileSync,
   readSync,
   renameSync,
   rmSync,
 } from "node:fs";
 import { flushSync, writeAtomicSync } from "#agent/io/atomic-file.ts";
+import { namesIn } from "#agent/io/host-files.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
 import { mapArena } from "#agent/os/sys/ffi.ts";
 import { CLOCK_MONOTONIC, openLibc } from "#agent/os/sys/libc.ts";
@@ -99,19 +99,15 @@ export function leftMs({ bootId: then = bootId(), sinceMs, dueMs }: UndoRecord):
 /** Empty if the directory cannot be read. */
 export function readRecords(stateDir: string): readonly UndoRecord[] {
   for (;;) {
-    const names = namesIn(stateDir);
+    const names = recordNames(stateDir);
     const records = names.map((name) => readRecord(stateDir, name));
     // Another process may have renamed a file since the listing.
-    if (names.join() === namesIn(stateDir).join()) return records;
+    if (names.join() === recordNames(stateDir).join()) return records;
   }
 }
 
-function namesIn(stateDir: string): readonly string[] {
-  try {
-    return readdirSync(stateDir).filter((name) => NAME.test(name));
-  } catch {
-    return [];
-  }
+function recordNames(stateDir: string): readonly string[] {
+  return namesIn(stateDir).filter((name) => NAME.test(name));
 }
 
 /** A damaged file counts as overdue. */

@@ -2,9 +2,9 @@
 // connections (counters.ts).
 import { networkInterfaces } from "node:os";
 import { LISTENERS_MAX, type Listener, type Observation } from "#agent/api/operator/observation.ts";
+import { readText } from "#agent/io/host-files.ts";
 import { type Process, readProcesses } from "#cli/check/reading/processes.ts";
 import { type Listening, readListening } from "#cli/check/reading/sockets.ts";
-import { readText } from "#cli/host/text.ts";
 import { run } from "#cli/service/system.ts";
 import type { Containers } from "./containers.ts";
 import { EPHEMERAL_FIRST } from "./counter-rules.ts";

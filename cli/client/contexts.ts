@@ -7,6 +7,7 @@ import { dirname, join } from "node:path";
 import { LOCAL_ACCESS_FILE } from "#agent/api/operator/operator-api.ts";
 import { isUrlList } from "#agent/api/session/server-list.ts";
 import { codeOf } from "#agent/base/errors.ts";
+import { tryParseJson } from "#agent/base/format/json.ts";
 import { writeAtomicSync } from "#agent/io/atomic-file.ts";
 import { sha256OfAnchor, splitAnchors } from "#agent/io/trust-anchor.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
@@ -65,12 +66,7 @@ export function readContexts(file: string): Contexts {
 }
 
 function parseContexts(text: string): Contexts | undefined {
-  let value: unknown;
-  try {
-    value = JSON.parse(text);
-  } catch {
-    return undefined;
-  }
+  const value = tryParseJson(text);
   if (typeof value !== "object" || value === null || !("contexts" in value)) return undefined;
   const { contexts } = value;
   if (typeof contexts !== "object" || contexts === null) return undefined;

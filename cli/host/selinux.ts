@@ -1,5 +1,5 @@
 // Reads the mode of SELinux from selinuxfs.
-import { readText } from "./text.ts";
+import { readText } from "#agent/io/host-files.ts";
 
 export type SelinuxMode = "enforcing" | "permissive";
 

@@ -1,9 +1,9 @@
 // Runs the host's programs synchronously for the installer.
 import { spawnSync } from "node:child_process";
 import { existsSync } from "node:fs";
+import { readText } from "#agent/io/host-files.ts";
 import { systemEnvironment } from "#agent/io/program.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
-import { readText } from "#cli/host/text.ts";
 
 /** systemd is this host's init (sd_booted(3)). */
 export const isSystemdHost = (): boolean => existsSync("/run/systemd/system");

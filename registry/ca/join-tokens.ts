@@ -42,11 +42,8 @@ export interface JoinGrant extends Extras {
   readonly ttlMs: number;
 }
 
-export interface JoinTokenRecord extends Extras {
+export interface JoinTokenRecord extends Omit<JoinGrant, "ttlMs"> {
   readonly secretSha256: string;
-  readonly host: string;
-  readonly serviceAccounts: readonly string[];
-  readonly addresses: readonly string[];
   readonly createdBy: string;
   readonly createdAtMs: number;
   readonly expiresAtMs: number;

@@ -8,6 +8,7 @@
 //   make every host dial its own local services. A service with no other instance is not imported.
 
 import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
+import { forEachConcurrently } from "#agent/base/for-each-concurrently.ts";
 import type { Log } from "#agent/base/log.ts";
 import { Serial } from "#agent/base/serial.ts";
 import { ConsulFailure } from "#agent/io/consul/failure.ts";
@@ -106,7 +107,8 @@ class Discovery {
     // A token that may not read nodes gets every service without instances.
     const readsNodes = async () => before.size === 0 || (await api.instances(CANARY)).length > 0;
     const couldReadNodes = await readsNodes();
-    await forEachConcurrently(wanted.slice(0, DISCOVERED_SERVICES_MAX), async (name) => {
+    const withinLimit = wanted.slice(0, DISCOVERED_SERVICES_MAX);
+    await forEachConcurrently(CONCURRENT_READS, withinLimit, async (name) => {
       const service = await readService(api, name, before.get(name)).catch((cause: unknown) => {
         if (!(cause instanceof ConsulFailure && cause.hasResponse && cause.is !== "unreachable"))
           throw cause;
@@ -156,6 +158,7 @@ async function withoutMeshServices(api: ConsulCatalogApi, names: string[]): Prom
   if (nodes.length >= names.length) return names;
   const found = new Set<string>();
   await forEachConcurrently(
+    CONCURRENT_READS,
     nodes.map(({ node }) => node),
     async (node) => {
       for (const { service } of await api.servicesOn(node)) found.add(service);
@@ -194,15 +197,4 @@ class FilteredResponseError extends Error {
   constructor() {
     super("the Consul token cannot read services: the catalog omits Consul's own service");
   }
-}
-
-async function forEachConcurrently<T>(
-  items: readonly T[],
-  run: (item: T) => Promise<void>,
-): Promise<void> {
-  const left = [...items].reverse();
-  const worker = async (): Promise<void> => {
-    for (let item = left.pop(); item !== undefined; item = left.pop()) await run(item);
-  };
-  await Promise.all(Array.from({ length: CONCURRENT_READS }, worker));
 }

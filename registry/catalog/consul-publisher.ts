@@ -6,6 +6,7 @@
 // session. The mesh never trusts the published data when reading it back.
 import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
 import type { CatalogEndpoint, CatalogService } from "#agent/api/session/session.ts";
+import { tryParseJson } from "#agent/base/format/json.ts";
 import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
@@ -304,10 +305,7 @@ function registrationOf(
 }
 
 function namesOf(text: string): readonly string[] {
-  try {
-    const names: unknown = JSON.parse(text);
-    return Array.isArray(names) ? names.filter((name) => typeof name === "string") : [];
-  } catch {
-    return []; // not written by a server: ignore it
-  }
+  const names = tryParseJson(text);
+  if (!Array.isArray(names)) return []; // not written by a server: ignore it
+  return names.filter((name) => typeof name === "string");
 }

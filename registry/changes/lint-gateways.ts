@@ -10,7 +10,7 @@ import {
   isTlsProtocol,
 } from "#agent/api/networking/gateway.ts";
 import type { VirtualServiceSpec } from "#agent/api/networking/virtual-service.ts";
-import { readKubernetesGateway, titleOf } from "#agent/api/resource.ts";
+import { qualifiedNameOf, readKubernetesGateway, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { suggest } from "#agent/api/schema/suggest.ts";
 import type { Problem } from "#agent/base/result.ts";
@@ -20,8 +20,6 @@ import { qualifiedGateway } from "#agent/policy/compile/routes/routes.ts";
 import { meshHost, wildcardMatches } from "#agent/policy/match/hosts.ts";
 
 const MESH = "mesh";
-const qualifiedNameOf = ({ metadata }: ResourceDocument): string =>
-  `${metadata.namespace}/${metadata.name}`;
 
 /**
  * Warns about a VirtualService that would get no traffic because its Gateway is missing or serves

@@ -7,6 +7,7 @@ import { type DecisionRecord, decisionRecord } from "#agent/api/messages/decisio
 import { type FailedCall, failedCall, sanitized } from "#agent/api/messages/failed-call.ts";
 import { hostTag, tagOf } from "#agent/api/session/decisions.ts";
 import type { RecordingQuery } from "#agent/api/session/recordings.ts";
+import { tryParseJson } from "#agent/base/format/json.ts";
 import { ipFamily } from "#agent/base/net/ip-text.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
@@ -49,12 +50,8 @@ async function query<T>(
   if (reply === undefined) return err("its agent has no session with this server");
   if (!reply.ok) return err(sanitized(reply.error));
   const parse = (line: string): T[] => {
-    try {
-      const parsed = schema.safeParse(JSON.parse(line));
-      return parsed.success ? [parsed.data] : [];
-    } catch {
-      return []; // not JSON
-    }
+    const parsed = schema.safeParse(tryParseJson(line));
+    return parsed.success ? [parsed.data] : [];
   };
   return ok(reply.value.lines.slice(0, recall.linesMax).flatMap(parse));
 }

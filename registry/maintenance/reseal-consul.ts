@@ -1,7 +1,8 @@
 // Replaces the MACs of a mesh's values in Consul (store/seal.ts), for a new mesh secret.
+import { forEachConcurrently } from "#agent/base/for-each-concurrently.ts";
 import type { ConsulClient } from "#registry/consul/client.ts";
 import { PREFIX_DEFAULT } from "#registry/store/consul.ts";
-import { forEachConcurrently } from "#registry/store/consul-parts.ts";
+import { PARTS_AT_ONCE } from "#registry/store/consul-parts.ts";
 import type { Sealer } from "#registry/store/seal.ts";
 
 /** Throws if a server has announced itself. It would go on writing with the old key. */
@@ -35,5 +36,5 @@ export async function resealConsul(
   };
   await reseal(`${PREFIX_DEFAULT}/head`);
   await requireNoServer(consul, previous);
-  await forEachConcurrently(await consul.keysBelow(`${PREFIX_DEFAULT}/`), reseal);
+  await forEachConcurrently(PARTS_AT_ONCE, await consul.keysBelow(`${PREFIX_DEFAULT}/`), reseal);
 }

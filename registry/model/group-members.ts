@@ -3,7 +3,7 @@
 
 import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
 import { kindOf, typeOf } from "#agent/api/kinds.ts";
-import { readWorkload, readWorkloadGroup } from "#agent/api/resource.ts";
+import { qualifiedNameOf, readWorkload, readWorkloadGroup } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { topologyLabels } from "#agent/policy/match/locality.ts";
 import type { HostRecord, MeshState } from "#registry/store/store.ts";
@@ -21,13 +21,13 @@ export function withGroupMembers(state: MeshState): MeshState {
     .sort((a, b) => (ageOf(a.document) < ageOf(b.document) ? -1 : 1));
   if (groups.length === 0) return state;
   const workloads = documents.filter(({ kind }) => kind === "Workload");
-  const names = new Set(workloads.map(nameOf));
+  const names = new Set(workloads.map(qualifiedNameOf));
   // Only one workload per host can claim all remaining processes (`others`).
   const claimedHosts = new Set(
     workloads.map(readWorkload).flatMap(({ hosts, process }) => (process.others ? hosts : [])),
   );
   const members = groups.flatMap(({ document, revision }) => {
-    if (names.has(nameOf(document))) return [];
+    if (names.has(qualifiedNameOf(document))) return [];
     const hosts = membersOf(document, workloads, state.hosts).filter(
       (name) => !claimedHosts.has(name),
     );
@@ -38,11 +38,9 @@ export function withGroupMembers(state: MeshState): MeshState {
   return { ...state, resources: [...state.resources, ...members] };
 }
 
-const nameOf = ({ metadata }: ResourceDocument): string => `${metadata.namespace}/${metadata.name}`;
-
 /** Sort key: oldest first, then by name, as for rules. */
-const ageOf = (group: ResourceDocument): string =>
-  `${group.metadata.creationTimestamp ?? ""} ${nameOf(group)}`;
+export const ageOf = (group: ResourceDocument): string =>
+  `${group.metadata.creationTimestamp ?? ""} ${qualifiedNameOf(group)}`;
 
 /**
  * The hosts whose grant includes the group's account, and on which no Workload uses that account.

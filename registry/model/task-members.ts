@@ -8,7 +8,13 @@ import {
   type TaskProcesses,
   taskKey,
 } from "#agent/api/operator/discovered.ts";
-import { readServiceEntry, readTaskWorkload, readWorkload, titleOf } from "#agent/api/resource.ts";
+import {
+  qualifiedNameOf,
+  readServiceEntry,
+  readTaskWorkload,
+  readWorkload,
+  titleOf,
+} from "#agent/api/resource.ts";
 import {
   isAgentPort,
   OUTBOUND_PORT_FIRST,
@@ -22,6 +28,7 @@ import { labelsMatch } from "#agent/policy/match/labels.ts";
 import { fairShares } from "#registry/catalog/fair-shares.ts";
 import { selectsTask } from "#registry/catalog/task-selection.ts";
 import type { HostRecord, MeshState, StoredResource } from "#registry/store/store.ts";
+import { ageOf } from "./group-members.ts";
 import { boundedProblems, NO_TASKS, type StartedTask, type TaskReport } from "./task-report.ts";
 
 const WORKLOADS_PER_HOST_MAX = OUTBOUND_PORT_LAST - OUTBOUND_PORT_FIRST + 1;
@@ -62,11 +69,8 @@ export function withTaskMembers(state: MeshState): TaskMembers {
   return { state: { ...state, resources: [...state.resources, ...workloads] }, unready, report };
 }
 
-const nameOf = ({ metadata }: ResourceDocument): string => `${metadata.namespace}/${metadata.name}`;
 const accountOf = (rule: ResourceDocument): string =>
   `${rule.metadata.namespace}/${readTaskWorkload(rule).serviceAccount}`;
-const ageOf = (rule: ResourceDocument): string =>
-  `${rule.metadata.creationTimestamp ?? ""} ${nameOf(rule)}`;
 
 /** The resources that a host's Workloads occupy. */
 interface Occupied {
@@ -125,8 +129,8 @@ class Members {
       this.#occupy(document, titleOf(rule));
       this.workloads.push({ document, revision });
     };
-    if (this.#names.has(nameOf(rule))) {
-      const reason = `has the name of Workload ${nameOf(rule)}, so it has no effect: rename it`;
+    if (this.#names.has(qualifiedNameOf(rule))) {
+      const reason = `has the name of Workload ${qualifiedNameOf(rule)}, so it has no effect: rename it`;
       this.#report(rule, tasks.length === 0 ? "warning" : "error", [reason]);
       this.unprotected += tasks.length;
       return;
@@ -158,10 +162,14 @@ class Members {
     hasError: boolean,
   ): void {
     const { hosts, process } = readWorkload(workload);
-    if (!task.isReady) this.unready.add(nameOf(workload));
+    if (!task.isReady) this.unready.add(qualifiedNameOf(workload));
     // A task without processes of its own shares those of another task.
     if (!hasError && !task.isPending && processesOf(process).length > 0)
-      this.started.set(nameOf(workload), { id: task.id, host: hosts[0], rule: titleOf(rule) });
+      this.started.set(qualifiedNameOf(workload), {
+        id: task.id,
+        host: hosts[0],
+        rule: titleOf(rule),
+      });
   }
 
   #report(rule: ResourceDocument, severity: Problem["severity"], reasons: string[]): void {
@@ -255,7 +263,7 @@ class Members {
 
   #occupy(workload: ResourceDocument, title: string): void {
     const { hosts, process } = readWorkload(workload);
-    this.#names.add(nameOf(workload));
+    this.#names.add(qualifiedNameOf(workload));
     const ports = this.#portsOf(workload);
     for (const host of hosts) {
       const occupied = this.#occupiedOn(host);

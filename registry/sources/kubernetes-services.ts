@@ -3,6 +3,7 @@
 // https://kubernetes.io/docs/concepts/services-networking/endpoint-slices/
 import * as z from "zod";
 import type { DiscoveredEndpoint, DiscoveredService } from "#agent/api/operator/discovered.ts";
+import { listOf } from "./go-json.ts";
 import type { Part } from "./source.ts";
 import { describePort, validLabels } from "./task-services.ts";
 
@@ -15,11 +16,6 @@ const APP_PROTOCOLS = new Map([
   ["kubernetes.io/wss", "TLS"],
 ]);
 
-const listOf = <T extends z.ZodType>(item: T) =>
-  z
-    .array(item)
-    .nullish()
-    .transform((given) => given ?? []);
 const port = z.int().min(1).max(65_535);
 const metadata = z.object({
   name: z.string(),

@@ -5,6 +5,7 @@ import type { TaskProcesses } from "#agent/api/operator/discovered.ts";
 import { CGROUPS_MAX, isCgroupPath } from "#agent/base/net/cgroup-path.ts";
 import { isContainerName } from "#agent/base/net/containers-line.ts";
 import { advertisableAddress } from "#registry/catalog/addresses.ts";
+import { listOf, mapOf } from "./go-json.ts";
 import type { Task } from "./source.ts";
 import {
   type FoundTask,
@@ -18,17 +19,6 @@ import {
   withDefaultPort,
 } from "./task-services.ts";
 
-/** Go writes an empty list or map as null. */
-const listOf = <T extends z.ZodType>(item: T) =>
-  z
-    .array(item)
-    .nullish()
-    .transform((given) => given ?? []);
-const mapOf = <T extends z.ZodType>(item: T) =>
-  z
-    .record(z.string(), item)
-    .nullish()
-    .transform((given) => Object.entries(given ?? {}));
 const meta = mapOf(z.string());
 
 export const allocationStubs = listOf(

@@ -4,6 +4,7 @@
 // one returns 403.
 import * as z from "zod";
 import { durationMs } from "#agent/api/schema/duration.ts";
+import { forEachConcurrently } from "#agent/base/for-each-concurrently.ts";
 import {
   allocationDetail,
   allocationStubs,
@@ -16,7 +17,6 @@ import {
 } from "./nomad-allocation.ts";
 import { PlatformClient, readCredential, SILENCE_DEFAULT_MS } from "./platform-client.ts";
 import {
-  forEachConcurrently,
   type Part,
   pause,
   type Sink,
@@ -27,6 +27,7 @@ import {
 import type { NomadConfig } from "./sources-file.ts";
 import { partOfTasks, storedTasks } from "./task-services.ts";
 
+const CONCURRENT_READS = 8;
 const QUERY_GAP_MS = 250;
 const WAIT_MS = 60_000;
 /** An unresponsive node must not delay the other nodes' checks for long. */
@@ -119,7 +120,7 @@ export class NomadSource implements Source {
     if (alive.some(({ NodeID }) => !this.#nodes.has(NodeID))) await this.#readNodes(server, signal);
     const before = this.#allocations.get(namespace);
     const now = new Map<string, Allocation>();
-    await forEachConcurrently(alive, async (stub) => {
+    await forEachConcurrently(CONCURRENT_READS, alive, async (stub) => {
       const known = before?.get(stub.ID);
       // The address in a CNI network appears when the allocation starts.
       const isCurrent =
@@ -171,7 +172,7 @@ export class NomadSource implements Source {
     const checked = allocations.filter(
       ({ stub, detail }) => stub.ClientStatus === "running" && detail && hasChecks(detail),
     );
-    await forEachConcurrently(checked, async ({ stub: { ID }, detail }) => {
+    await forEachConcurrently(CONCURRENT_READS, checked, async ({ stub: { ID }, detail }) => {
       const url = new URL(
         `/v1/client/allocation/${ID}/checks?namespace=${detail?.Namespace}`,
         server,

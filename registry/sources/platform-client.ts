@@ -5,6 +5,7 @@ import type { IncomingMessage } from "node:http";
 import type * as z from "zod";
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
+import { tryParseJson } from "#agent/base/format/json.ts";
 import {
   HttpError,
   type HttpRequest,
@@ -150,12 +151,8 @@ export const unexpected = (url: URL, why: string): SourceFailure =>
  * the response.
  */
 export function parseResponse<T>(url: URL, bytes: Buffer, schema: z.ZodType<T>): T {
-  let value: unknown;
-  try {
-    value = JSON.parse(bytes.toString("utf8"));
-  } catch {
-    throw unexpected(url, "it is not JSON");
-  }
+  const value = tryParseJson(bytes.toString("utf8"));
+  if (value === undefined) throw unexpected(url, "it is not JSON");
   const parsed = schema.safeParse(value);
   if (parsed.success) return parsed.data;
   throw unexpected(

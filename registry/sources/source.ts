@@ -75,15 +75,3 @@ export function pause(timers: Timers, ms: number, signal: AbortSignal): Promise<
     signal.addEventListener("abort", end);
   });
 }
-
-/** Runs `run` for each item, at most 8 at a time. Rejects with the first failure. */
-export async function forEachConcurrently<T>(
-  items: readonly T[],
-  run: (item: T) => Promise<void>,
-): Promise<void> {
-  const left = [...items].reverse();
-  const worker = async (): Promise<void> => {
-    for (let item = left.pop(); item !== undefined; item = left.pop()) await run(item);
-  };
-  await Promise.all(Array.from({ length: 8 }, worker));
-}

@@ -2,6 +2,7 @@
 // JSON. A change carries these strings to the store.
 import * as z from "zod";
 import type { AuditRecord, FieldChange } from "#agent/api/operator/audit.ts";
+import { tryParseJson } from "#agent/base/format/json.ts";
 
 /** The changed fields begin with this text. */
 const CHANGES_START = '\n[{"path":';
@@ -21,9 +22,7 @@ export function readAuditLine(line: string): Pick<AuditRecord, "action" | "chang
   const end = line.indexOf(CHANGES_START);
   if (end < 0) return { action: line };
   const action = line.slice(0, end);
-  try {
-    return { action, changes: changesShape.parse(JSON.parse(line.slice(end))) };
-  } catch {
-    return { action: line }; // a summary of several lines
-  }
+  const changes = changesShape.safeParse(tryParseJson(line.slice(end))).data;
+  if (changes === undefined) return { action: line }; // a summary of several lines
+  return { action, changes };
 }

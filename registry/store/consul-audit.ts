@@ -4,6 +4,7 @@
 //
 // The resources saved for undo have another prefix, so that reading a log does not load them.
 import { AUDIT_LOGS, type AuditLogName } from "#agent/api/operator/audit.ts";
+import { forEachConcurrently } from "#agent/base/for-each-concurrently.ts";
 import type { ConsulClient, KvOperation } from "#registry/consul/client.ts";
 import { segmentsAt } from "./audit/reader.ts";
 import {
@@ -15,7 +16,7 @@ import {
   type Segment,
 } from "./audit/segments.ts";
 import { numberOf, type PartName, padded } from "./consul-pages.ts";
-import { type ConsulParts, forEachConcurrently } from "./consul-parts.ts";
+import { type ConsulParts, PARTS_AT_ONCE } from "./consul-parts.ts";
 import type { Sealer } from "./seal.ts";
 import {
   type EditsRewrite,
@@ -105,7 +106,8 @@ export class ConsulAudit implements AuditSegments {
   /** See Store.rewriteSealedEdits(). */
   async rewriteSealedEdits(rewrite: EditsRewrite): Promise<void> {
     const { consul } = this.#deps;
-    await forEachConcurrently(await consul.keysBelow(this.#undoPrefix), async (key) => {
+    const keys = await consul.keysBelow(this.#undoPrefix);
+    await forEachConcurrently(PARTS_AT_ONCE, keys, async (key) => {
       const version = Number(key.slice(this.#undoPrefix.length));
       const edits = await this.sealedEdits(version);
       if (edits !== undefined) await consul.transact([this.#set(key, rewrite(version, edits))]);
@@ -121,7 +123,7 @@ export class ConsulAudit implements AuditSegments {
       const [head] = await segments.heads([log]);
       await consul.transact([this.#set(this.#key(log, "head"), JSON.stringify(head))]);
     }
-    await forEachConcurrently(await origin.undoVersions(), async (version) => {
+    await forEachConcurrently(PARTS_AT_ONCE, await origin.undoVersions(), async (version) => {
       const edits = await origin.sealedEdits(version);
       if (edits !== undefined)
         await consul.transact([this.#set(this.#undoPrefix + padded(version), edits)]);

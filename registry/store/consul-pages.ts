@@ -14,6 +14,7 @@
 
 import { createHash } from "node:crypto";
 import * as z from "zod";
+import { tryParseJson } from "#agent/base/format/json.ts";
 import type { RowChange, Table } from "./store.ts";
 
 export const BUCKETS = 128;
@@ -49,18 +50,9 @@ const headShape = z.strictObject({
 
 /** Undefined: not a head of this format. */
 export function parseHead(text: string): Head | undefined {
-  const value = parseJson(text);
+  const value = tryParseJson(text);
   const parsed = headShape.safeParse(value);
   return parsed.success ? parsed.data : undefined;
-}
-
-/** Undefined: not JSON. */
-export function parseJson(text: string): unknown {
-  try {
-    return JSON.parse(text);
-  } catch {
-    return undefined;
-  }
 }
 
 export const sha256Of = (text: string | Uint8Array): string =>

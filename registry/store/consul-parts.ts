@@ -1,6 +1,7 @@
 // Stores pages and long audit records in Consul. Each part is written once, verified by hash on
 // read, and removed when it is no longer referenced.
 
+import { forEachConcurrently } from "#agent/base/for-each-concurrently.ts";
 import { ConsulFailure } from "#agent/io/consul/failure.ts";
 import { type ConsulClient, TRANSACTION_OPERATIONS_MAX } from "#registry/consul/client.ts";
 import {
@@ -15,7 +16,7 @@ import {
 import { StoreUnavailable } from "./store.ts";
 
 /** Parts that are read or written concurrently. */
-const PARTS_AT_ONCE = 16;
+export const PARTS_AT_ONCE = 16;
 
 export type PartKind = "page" | "audit-part";
 
@@ -34,7 +35,7 @@ export class ConsulParts {
       part,
       named: { name: `${name}-${i}`, sha256: sha256Of(part) },
     }));
-    await forEachConcurrently(parts, ({ part, named }) =>
+    await forEachConcurrently(PARTS_AT_ONCE, parts, ({ part, named }) =>
       this.#consul.putKey(this.#key(kind, named.name), part),
     );
     return parts.map(({ named }) => named);
@@ -43,7 +44,7 @@ export class ConsulParts {
   /** Undefined: a part is missing or does not match its hash. */
   async read(kind: PartKind, parts: readonly PartName[]): Promise<string | undefined> {
     const texts = new Map<string, string>();
-    await forEachConcurrently(parts, async ({ name, sha256 }) => {
+    await forEachConcurrently(PARTS_AT_ONCE, parts, async ({ name, sha256 }) => {
       const { value } = await this.#consul.getKey(this.#key(kind, name));
       if (value !== undefined && sha256Of(value.value) === sha256) texts.set(name, value.value);
     });
@@ -78,7 +79,7 @@ export class ConsulParts {
   ): Promise<ReadonlyMap<number, Bucket> | undefined> {
     const buckets = new Map<number, Bucket>();
     let isWhole = true;
-    await forEachConcurrently(Object.entries(head.pages), async ([text, parts]) => {
+    await forEachConcurrently(PARTS_AT_ONCE, Object.entries(head.pages), async ([text, parts]) => {
       const number = Number(text);
       const cached = known.get(number);
       if (cached !== undefined && namesOf(before.pages[text]) === namesOf(parts)) {
@@ -127,18 +128,6 @@ export class ConsulParts {
 
 const namesOf = (parts: readonly PartName[] | undefined): string =>
   (parts ?? []).map(({ name }) => name).join(" ");
-
-/** Runs `run` for each item with bounded concurrency. */
-export async function forEachConcurrently<T>(
-  items: readonly T[],
-  run: (item: T) => Promise<void>,
-): Promise<void> {
-  const left = [...items].reverse();
-  const worker = async (): Promise<void> => {
-    for (let item = left.pop(); item !== undefined; item = left.pop()) await run(item);
-  };
-  await Promise.all(Array.from({ length: Math.min(PARTS_AT_ONCE, items.length) }, worker));
-}
 
 /**
  * Converts a ConsulFailure to StoreUnavailable, adding its consequence for the caller and retaining

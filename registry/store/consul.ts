@@ -6,6 +6,7 @@
 // trusted for storage only: data without the servers' seal is rejected, and so is an empty result.
 
 import { randomBytes } from "node:crypto";
+import { forEachConcurrently } from "#agent/base/for-each-concurrently.ts";
 import type { Log } from "#agent/base/log.ts";
 import { ok, type Result } from "#agent/base/result.ts";
 import { Serial } from "#agent/base/serial.ts";
@@ -28,7 +29,7 @@ import {
   parseHead,
   writeBucket,
 } from "./consul-pages.ts";
-import { ConsulParts, forEachConcurrently, withStoreErrors } from "./consul-parts.ts";
+import { ConsulParts, PARTS_AT_ONCE, withStoreErrors } from "./consul-parts.ts";
 import { consulModules } from "./modules/consul-modules.ts";
 import type { ModuleStore } from "./modules/module-store.ts";
 import { ConsulQuotas } from "./quota/consul.ts";
@@ -322,7 +323,7 @@ export class ConsulStore extends RowStore implements Store {
     const sequence = before.sequence + 1;
     const changed = changedBuckets(buckets, rows);
     const pages = { ...before.pages };
-    await forEachConcurrently([...changed], async ([number, bucket]) => {
+    await forEachConcurrently(PARTS_AT_ONCE, [...changed], async ([number, bucket]) => {
       const name = `${padded(sequence)}-${attempt}-${number}`;
       pages[number] = await this.#parts.write("page", name, writeBucket(bucket));
     });

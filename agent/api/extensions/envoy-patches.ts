@@ -1,9 +1,10 @@
 // Reads the patches of an EnvoyFilter that add a Lua or Wasm filter, or name the target of its calls.
 // The schema and the compiler share this reader, so they cannot disagree. It loads no schema.
 // https://istio.io/latest/docs/reference/config/networking/envoy-filter/
+import type { Finding } from "#agent/api/schema/metadata.ts";
 import { LUA, readFilterCode, WASM } from "./envoy-plugins.ts";
 import type { PluginCode } from "./plugin-code.ts";
-import { type PatchFinding, ProtoMessage } from "./proto-json.ts";
+import { ProtoMessage } from "./proto-json.ts";
 
 const CONTEXTS = ["ANY", "SIDECAR_INBOUND", "SIDECAR_OUTBOUND", "GATEWAY"] as const;
 
@@ -49,7 +50,7 @@ interface ReadPatches {
   readonly patches: Patch[];
   /** The indexes of patches that configure something else. They have no findings. */
   readonly others: number[];
-  readonly findings: PatchFinding[];
+  readonly findings: Finding[];
 }
 
 /** Accepts any values. The patches are valid only if there is no error and `others` is empty. */

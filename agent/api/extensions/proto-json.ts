@@ -2,25 +2,20 @@
 // It records the fields that were read, so that no other field is ignored silently.
 // https://protobuf.dev/programming-guides/json/
 import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
+import type { Finding } from "#agent/api/schema/metadata.ts";
 import type { SpecPath } from "./plugin-code.ts";
-
-export interface PatchFinding {
-  readonly path: SpecPath;
-  readonly reason: string;
-  readonly severity: "error" | "warning";
-}
 
 const camelCase = (name: string): string => name.replace(/_(.)/g, (_, next) => next.toUpperCase());
 
 /** Methods take snake-case names. An absent message reads as an empty one. */
 export class ProtoMessage {
   readonly path: SpecPath;
-  readonly findings: PatchFinding[];
+  readonly findings: Finding[];
   readonly #value: Mapping;
   readonly #read = new Set<string>();
   readonly #children: ProtoMessage[] = [];
 
-  constructor(value: unknown, path: SpecPath = [], findings: PatchFinding[] = []) {
+  constructor(value: unknown, path: SpecPath = [], findings: Finding[] = []) {
     this.path = path;
     this.findings = findings;
     this.#value = isMapping(value) ? value : {};

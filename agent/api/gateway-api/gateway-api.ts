@@ -200,7 +200,6 @@ export const gatewayClassSpec = fields(
   },
   { notYet: { parametersRef: "" } },
 );
-export type GatewayClassSpec = z.infer<typeof gatewayClassSpec>;
 
 export const referenceGrantSpec = fields({
   from: nonEmptyList(

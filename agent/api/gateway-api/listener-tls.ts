@@ -138,4 +138,3 @@ export const gatewayTls = fields({
     .optional()
     .describe("TLS settings towards clients of the HTTPS listeners."),
 });
-export type GatewayFrontendSpec = NonNullable<z.infer<typeof gatewayTls>["frontend"]>;

@@ -13,6 +13,7 @@ import {
   list,
   nonEmpty,
   nonEmptyList,
+  uniqueNames,
 } from "#agent/api/schema/schema-parts.ts";
 import { isStageDuration, STAGE_RANGE } from "#agent/api/staging/staged-change.ts";
 import { auditSettings } from "#agent/api/telemetry/audit-sinks.ts";
@@ -201,14 +202,7 @@ export const meshConfigSpec = fields(
       ),
     extensionProviders: nonEmptyList(extensionProvider)
       .max(64)
-      .check(
-        across((providers, report) => {
-          const names = providers.map(({ name }) => name);
-          names.forEach((name, i) => {
-            if (names.indexOf(name) !== i) report(`is named twice: \`${name}\``, i, "name");
-          });
-        }),
-      )
+      .check(uniqueNames)
       .optional()
       .describe(
         "External authorization providers for CUSTOM AuthorizationPolicies, rate limit services, and telemetry receivers.",

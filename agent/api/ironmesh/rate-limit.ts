@@ -12,6 +12,7 @@ import {
   fields,
   nonEmptyList,
   period,
+  uniqueNames,
 } from "#agent/api/schema/schema-parts.ts";
 import { operation, selector } from "#agent/api/security/security.ts";
 import { claimName, externalRateLimit } from "./external-rate-limit.ts";
@@ -190,14 +191,7 @@ export const rateLimitSpec = fields({
   selector,
   limits: nonEmptyList(limit)
     .max(64)
-    .check(
-      across((limits, report) => {
-        const names = limits.map(({ name }) => name);
-        names.forEach((name, i) => {
-          if (names.indexOf(name) !== i) report(`is named twice: \`${name}\``, i, "name");
-        });
-      }),
-    )
+    .check(uniqueNames)
     .optional()
     .describe("A request passes only if every limit that applies to it has capacity left."),
   external: externalRateLimit

@@ -6,6 +6,7 @@ import { RECEIPT_CHARS_MAX } from "#agent/api/session/deltas.ts";
 import { isPoolTag } from "#agent/api/session/gossip.ts";
 import { areLines, isSummary, type Summary } from "#agent/api/session/revocations.ts";
 import { STORAGE_PROBLEM_CHARS_MAX } from "#agent/api/session/session.ts";
+import { tryParseJson } from "#agent/base/format/json.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { edgeReport } from "./edge-report.ts";
 import { taskProblemsReport } from "./host-report.ts";
@@ -92,12 +93,8 @@ export type RevocationsReply = Extract<AgentMessage, { type: "revocations" }>;
 
 export function parseAgentMessage(text: string): Result<AgentMessage, string> {
   if (text.length > AGENT_MESSAGE_BYTES_MAX) return err("message too large");
-  let value: unknown;
-  try {
-    value = JSON.parse(text);
-  } catch {
-    return err("message is not JSON");
-  }
+  const value = tryParseJson(text);
+  if (value === undefined) return err("message is not JSON");
   const parsed = message.safeParse(value);
   if (!parsed.success) {
     const issue = parsed.error.issues[0];

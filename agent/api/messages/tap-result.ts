@@ -2,6 +2,7 @@
 
 import * as z from "zod";
 import { TAP_CHARS_MAX, TAP_RATE_MAX, type TapResponse } from "#agent/api/session/taps.ts";
+import { tryParseJson } from "#agent/base/format/json.ts";
 import { type AccessRecord, LINE_BYTES_MAX } from "#agent/base/format/logged-call.ts";
 import type { Parsed } from "./parsed.ts";
 
@@ -29,11 +30,7 @@ const record = z.record(z.string().regex(/^[a-z_]{1,64}$/), z.union([z.string(),
 
 /** Undefined: the line is no flat JSON object. */
 export function parseRecord(line: string): AccessRecord | undefined {
-  try {
-    return record.safeParse(JSON.parse(line)).data;
-  } catch {
-    return undefined;
-  }
+  return record.safeParse(tryParseJson(line)).data;
 }
 
 /** POST /v1/taps/calls with `{ticket}`: the calls since the last poll. 409 `tap_expired`: start it again. */

@@ -15,6 +15,7 @@ import {
   percentValue,
   port,
   subsetName,
+  uniqueNames,
   wholePercent,
   wildcardHost,
 } from "#agent/api/schema/schema-parts.ts";
@@ -297,14 +298,7 @@ export const destinationRuleSpec = fields(
         trafficPolicy: trafficPolicy.optional().describe("Overrides the rule's own policy."),
       }),
     )
-      .check(
-        across((subsets, report) => {
-          const names = subsets.map((s) => s.name);
-          names.forEach((name, i) => {
-            if (names.indexOf(name) !== i) report(`is named twice: \`${name}\``, i, "name");
-          });
-        }),
-      )
+      .check(uniqueNames)
       .optional()
       .describe("Named groups of endpoints selected by label, for example versions."),
     workloadSelector: fields({

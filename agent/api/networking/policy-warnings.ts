@@ -1,9 +1,9 @@
 // Warns about DestinationRule traffic policies that are valid but probably unintended.
+import type { FieldPath } from "#agent/api/empty-fields.ts";
 import { ignoredTlsFields } from "./client-tls.ts";
 import type { TrafficPolicySpec } from "./destination-rule.ts";
 
-type FieldPath = readonly (string | number)[];
-type Warning = readonly [path: FieldPath, reason: string];
+export type Warning = readonly [path: FieldPath, reason: string];
 
 /**
  * Warns about fields that have no effect, here as in Istio, because the author may expect them to
@@ -65,4 +65,5 @@ const unusedTls = (
         `is not used with ${policy.tls?.mode}`,
       ]);
 
-const warningIf = (condition: boolean, warning: Warning): Warning[] => (condition ? [warning] : []);
+export const warningIf = (condition: boolean, warning: Warning): Warning[] =>
+  condition ? [warning] : [];

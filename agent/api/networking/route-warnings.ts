@@ -3,9 +3,8 @@ import type { HeaderOperationsSpec } from "#agent/api/schema/http-fields.ts";
 import { RETRY_NEVER } from "#agent/api/schema/policy-values.ts";
 import { isAddress } from "#agent/api/schema/schema-parts.ts";
 import type { HttpMatchSpec } from "./http-match.ts";
+import type { Warning } from "./policy-warnings.ts";
 import type { HttpRouteSpec, VirtualServiceSpec } from "./virtual-service.ts";
-
-type Warning = readonly [path: readonly (string | number)[], reason: string];
 
 export const routeWarnings = ({ http = [], tcp = [], tls = [] }: VirtualServiceSpec): Warning[] => [
   ...unreachableRoutes("http", http),

@@ -1,8 +1,7 @@
 // Warnings about fields of a ServiceEntry that Istio accepts and does not use.
 import { isUdpPort } from "#agent/api/schema/port-protocol.ts";
+import type { Warning } from "./policy-warnings.ts";
 import type { ServiceEntrySpec } from "./service-entry.ts";
-
-type Warning = readonly [path: readonly (string | number)[], reason: string];
 
 export function serviceEntryWarnings(spec: ServiceEntrySpec): Warning[] {
   const { hosts, ports, resolution = "NONE", endpoints = [], workloadSelector } = spec;

@@ -229,7 +229,6 @@ function checkDynamicDns({ hosts, ports }: ResolutionFields, report: Report): vo
 }
 
 export type ServiceEntrySpec = z.infer<typeof serviceEntrySpec>;
-export type WorkloadEntrySpec = z.infer<typeof workloadEntrySpec>;
 
 export const serviceEntrySchema = {
   spec: serviceEntrySpec,

@@ -10,7 +10,6 @@ import {
   duration,
   exportedTo,
   fields,
-  isAddress,
   labels,
   list,
   nonEmpty,
@@ -141,30 +140,36 @@ const httpRoute = fields(
   }),
 );
 
+const destinationSubnets = list(cidr)
+  .optional()
+  .describe("The destination address must be in one of these blocks.");
+const connectionMatch = {
+  port: port.optional().describe("Port of the service that was called."),
+  sourceLabels: labels.optional().describe("Labels the calling workload must have."),
+  sourceNamespace: z.string().optional().describe("Namespace of the calling workload."),
+  gateways: gateways
+    .optional()
+    .describe("Restricts this match to some of the resource's `gateways`. Default: all of them."),
+};
+const connectionDestinations = list(
+  fields({ destination: destination.describe("Where these connections go."), weight }),
+)
+  .check(across(checkWeights))
+  .describe("Where the connections go, by weight.");
+
 const tcpRoute = fields({
   match: list(
     fields({
-      destinationSubnets: list(cidr)
-        .optional()
-        .describe("The destination address must be in one of these blocks."),
+      destinationSubnets,
       sourceSubnet: cidr.optional().describe("Not used: Istio does not use it either."),
-      port: port.optional().describe("Port of the service that was called."),
-      sourceLabels: labels.optional().describe("Labels the calling workload must have."),
-      sourceNamespace: z.string().optional().describe("Namespace of the calling workload."),
-      gateways: gateways
-        .optional()
-        .describe(
-          "Restricts this match to some of the resource's `gateways`. Default: all of them.",
-        ),
+      ...connectionMatch,
     }),
   )
     .optional()
     .describe(
       "Any entry may match, and all conditions within an entry must match. Default: every connection.",
     ),
-  route: list(fields({ destination: destination.describe("Where these connections go."), weight }))
-    .check(across(checkWeights))
-    .describe("Where the connections go, by weight."),
+  route: connectionDestinations,
 });
 
 const tlsRoute = fields({
@@ -180,17 +185,8 @@ const tlsRoute = fields({
           .describe(
             "Server names (SNI) to match: an exact name, `*.x` for all subdomains of x, `*-x` for that suffix, or `*` for every connection, also without SNI. Each must be within this resource's `hosts`.",
           ),
-        destinationSubnets: list(cidr)
-          .optional()
-          .describe("The destination address must be in one of these blocks."),
-        port: port.optional().describe("Port of the service that was called."),
-        sourceLabels: labels.optional().describe("Labels the calling workload must have."),
-        sourceNamespace: z.string().optional().describe("Namespace of the calling workload."),
-        gateways: gateways
-          .optional()
-          .describe(
-            "Restricts this match to some of the resource's `gateways`. Default: all of them.",
-          ),
+        destinationSubnets,
+        ...connectionMatch,
       },
       { notYet: { sourceSubnet: "" } },
     ),
@@ -201,9 +197,7 @@ const tlsRoute = fields({
       }),
     )
     .describe("Any entry may match, and all conditions within an entry must match."),
-  route: list(fields({ destination: destination.describe("Where these connections go."), weight }))
-    .check(across(checkWeights))
-    .describe("Where the connections go, by weight."),
+  route: connectionDestinations,
 });
 
 function checkHosts(hosts: string[], report: Report): void {

@@ -36,7 +36,6 @@ export const workloadGroupSpec = fields({
       "Readiness probe. A member receives traffic only while its app is ready. Default: always ready.",
     ),
 });
-export type WorkloadGroupSpec = z.infer<typeof workloadGroupSpec>;
 
 export const workloadGroupSchema = {
   spec: workloadGroupSpec,

@@ -2,6 +2,7 @@
 // saved to a file and sent to the server.
 import * as z from "zod";
 import { isAddress } from "#agent/api/schema/schema-parts.ts";
+import { tryParseJson } from "#agent/base/format/json.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 
 /** PUT, over the host's own mTLS. */
@@ -85,12 +86,8 @@ export type Observation = z.infer<typeof observation>;
 
 /** Parses an observation file. The error describes the first problem. */
 export function parseObservation(text: string): Result<Observation, string> {
-  let value: unknown;
-  try {
-    value = JSON.parse(text);
-  } catch {
-    return err("is not valid JSON");
-  }
+  const value = tryParseJson(text);
+  if (value === undefined) return err("is not valid JSON");
   const parsed = observation.safeParse(value);
   if (parsed.success) return ok(parsed.data);
   const [{ path = [], message = "" } = {}] = parsed.error.issues;

@@ -5,6 +5,7 @@
 import * as z from "zod";
 import { isAscii } from "#agent/base/bytes.ts";
 import { parseDuration, parsePeriod } from "./duration.ts";
+import { LABEL_VALUE } from "./metadata.ts";
 import { regexReason } from "./regex.ts";
 import { suggest } from "./suggest.ts";
 
@@ -82,8 +83,16 @@ export const across =
       context.issues.push({ code: "custom", message, path, input: context.value, continue: true });
     });
 
+/** Checks that no two items of a list have the same `name`. */
+export const uniqueNames = across((items: readonly { name: string }[], report) => {
+  const names = items.map(({ name }) => name);
+  names.forEach((name, i) => {
+    if (names.indexOf(name) !== i) report(`is named twice: \`${name}\``, i, "name");
+  });
+});
+
 const LABEL = /^[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?$/i;
-const DOMAIN = (name: string): boolean =>
+export const isDomain = (name: string): boolean =>
   name.length <= 253 &&
   name
     .replace(/\.$/, "")
@@ -94,7 +103,6 @@ const IPV6 = z.ipv6();
 const CIDRS = z.union([z.cidrv4(), z.cidrv6(), IPV4, IPV6]);
 export const isAddress = (name: string): boolean =>
   IPV4.safeParse(name).success || IPV6.safeParse(name).success;
-export const isDomain = (name: string): boolean => DOMAIN(name);
 
 export const nonEmpty = text((v) => (v === "" ? "must not be empty" : undefined));
 
@@ -112,11 +120,11 @@ export const portName = text((v) =>
 
 /** A destination host, without wildcards. Short names are looked up in the resource's namespace. */
 export const destinationHost = text((v) =>
-  DOMAIN(v) ? undefined : "must be a host name such as `reviews` or `reviews.default.mesh`",
+  isDomain(v) ? undefined : "must be a host name such as `reviews` or `reviews.default.mesh`",
 );
 
 /** A domain whose first label may be `*`, or begin with it: `*-dev.example.com`. */
-export const isWildcardDomain = (name: string): boolean => DOMAIN(name.replace(/^\*[.-]?/, ""));
+export const isWildcardDomain = (name: string): boolean => isDomain(name.replace(/^\*[.-]?/, ""));
 
 /** A destination host, or the wildcard host of a ServiceEntry. */
 export const servedHost = text((v) =>
@@ -196,7 +204,6 @@ export const asciiReason = (value: string): string | undefined =>
     ? undefined
     : "must be ASCII, as requests are: percent-encode a path (`/caf%C3%A9`), and write a host in Punycode";
 
-const LABEL_VALUE = /^(?:[a-z0-9](?:[-a-z0-9_.]{0,61}[a-z0-9])?)?$/i;
 const LABEL_KEY =
   /^(?:[a-z0-9](?:[-a-z0-9.]{0,251}[a-z0-9])?\/)?[a-z0-9](?:[-a-z0-9_.]{0,61}[a-z0-9])?$/i;
 
@@ -214,12 +221,9 @@ export const labels = z.record(z.string(), z.string()).check(
 export const list = <T extends z.ZodType>(item: T) => z.array(item).max(LIST_LENGTH_MAX);
 /** A list that must not be empty, because an empty one would invert its author's intent. */
 export const nonEmptyList = <T extends z.ZodType>(item: T) =>
-  z
-    .array(item)
-    .max(LIST_LENGTH_MAX)
-    .check(
-      must((v) => (v.length === 0 ? "must not be empty: name something or remove it" : undefined)),
-    );
+  list(item).check(
+    must((v) => (v.length === 0 ? "must not be empty: name something or remove it" : undefined)),
+  );
 
 /** Namespaces in which a resource is visible. */
 export const exportedTo = list(

@@ -20,9 +20,8 @@ import { PkiCertificateMaker } from "#agent/control/identity/csr.ts";
 import type { HostRevocations } from "#agent/control/state/host-revocations.ts";
 import type { ThreadKeys } from "#agent/control/supervisor/thread-messages.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
-import type { MakeListener } from "#agent/os/tcp/local-http.ts";
+import type { LocalResponse, MakeListener } from "#agent/os/tcp/local-http.ts";
 import { peerIdentity } from "#agent/os/tls/mesh-certificate.ts";
-import type { AdminResponse } from "./routes.ts";
 
 const FILE = "metrics-certificate.json";
 const FILE_BYTES_MAX = 65_536;
@@ -174,7 +173,7 @@ export class MetricsTls {
   };
 
   /** Returns a 403 response, or undefined if the request is allowed. */
-  authorize(socket: Socket, target: string): AdminResponse | undefined {
+  authorize(socket: Socket, target: string): LocalResponse | undefined {
     if (target === ADMIN_PATHS.ready) return undefined;
     // Deno reports every resumed session as authorized.
     const isVerified =

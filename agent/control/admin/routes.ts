@@ -14,6 +14,7 @@ import { isUrlList } from "#agent/api/session/server-list.ts";
 import { isLogLevel, type LogLevel } from "#agent/base/log.ts";
 import type { AccessLogMode } from "#agent/observe/logs/access-log.ts";
 import { PROMETHEUS_TEXT } from "#agent/observe/metrics/prometheus.ts";
+import type { LocalResponse } from "#agent/os/tcp/local-http.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 
 export interface AdminSource {
@@ -26,7 +27,7 @@ export interface AdminSource {
    * Prometheus text. With `inSeconds`, request durations are in seconds instead of Istio's
    * milliseconds.
    */
-  metrics(inSeconds: boolean): AdminResponse["body"];
+  metrics(inSeconds: boolean): LocalResponse["body"];
   /** Undefined if the agent is ready. */
   notReadyReason(): string | undefined;
   setAccessLog(mode: AccessLogMode): void;
@@ -42,22 +43,16 @@ export interface AdminSource {
   ): "done" | "not_allowed" | "no_such_thread";
 }
 
-export interface AdminResponse {
-  readonly status: number;
-  readonly contentType: string;
-  readonly body: string | AsyncIterable<string>;
-}
-
-const json = (value: unknown): AdminResponse => ({
+const json = (value: unknown): LocalResponse => ({
   status: 200,
   contentType: "application/json",
   body: `${JSON.stringify(value)}\n`,
 });
 const text = (
   status: number,
-  body: AdminResponse["body"],
+  body: LocalResponse["body"],
   contentType = "text/plain",
-): AdminResponse => ({
+): LocalResponse => ({
   status,
   contentType,
   body,
@@ -68,7 +63,7 @@ export function handleMetricsRequest(
   source: AdminSource,
   method: string,
   target: string,
-): AdminResponse {
+): LocalResponse {
   if (method !== "GET" && method !== "HEAD") return text(405, "GET only\n");
   const path = URL.parse(target, "http://metrics")?.pathname;
   if (path === ADMIN_PATHS.metrics || path === ISTIO_METRICS_PATH)
@@ -94,7 +89,7 @@ export const upgradeResponse = (
   outcome:
     | { readonly ok: true; readonly value: number }
     | { readonly ok: false; readonly error: string },
-): AdminResponse => (outcome.ok ? json({ pid: outcome.value }) : text(500, `${outcome.error}\n`));
+): LocalResponse => (outcome.ok ? json({ pid: outcome.value }) : text(500, `${outcome.error}\n`));
 
 /** Returns the requested decision id, or undefined for any other request. */
 export const decisionIdIn = (method: string, target: string): string | undefined =>
@@ -106,14 +101,14 @@ export const decisionResponse = (
   found:
     | { readonly ok: true; readonly value: DecisionResponse }
     | { readonly ok: false; readonly error: string },
-): AdminResponse => (found.ok ? json(found.value) : text(404, `${found.error}\n`));
+): LocalResponse => (found.ok ? json(found.value) : text(404, `${found.error}\n`));
 
 /** Handles a request on the admin socket. */
 export function handleAdminRequest(
   source: AdminSource,
   method: string,
   target: string,
-): AdminResponse {
+): LocalResponse {
   // A target such as `//` is not a URL, and an exception here would crash the agent.
   const url = URL.parse(target, "http://admin");
   if (url === null) return text(400, "not a path\n");
@@ -130,7 +125,7 @@ export function handleAdminRequest(
   return handleMetricsRequest(source, method, target);
 }
 
-function handleFault(source: AdminSource, params: URLSearchParams): AdminResponse {
+function handleFault(source: AdminSource, params: URLSearchParams): LocalResponse {
   const kind = params.get("kind");
   const thread = params.get("thread") ?? "";
   if ((kind !== "throw" && kind !== "stall" && kind !== "toil") || !/^[0-9]{1,3}$/.test(thread)) {
@@ -145,7 +140,7 @@ function handleFault(source: AdminSource, params: URLSearchParams): AdminRespons
 
 const LEVEL_SECONDS_MAX = 86_400;
 
-function handleLogLevel(source: AdminSource, params: URLSearchParams): AdminResponse {
+function handleLogLevel(source: AdminSource, params: URLSearchParams): LocalResponse {
   const [level, seconds] = [params.get("level") ?? "", Number(params.get("seconds") ?? 600)];
   if (!isLogLevel(level)) return text(400, "level must be error, warn, info or debug\n");
   if (!(seconds >= 1 && seconds <= LEVEL_SECONDS_MAX))
@@ -154,7 +149,7 @@ function handleLogLevel(source: AdminSource, params: URLSearchParams): AdminResp
   return json({ level, seconds });
 }
 
-function handlePut(source: AdminSource, { pathname, searchParams }: URL): AdminResponse {
+function handlePut(source: AdminSource, { pathname, searchParams }: URL): LocalResponse {
   if (pathname === ADMIN_PATHS.renew) return json({ requested: source.renew() });
   if (pathname === ADMIN_PATHS.reconnect) {
     const url = searchParams.get("url") ?? "";

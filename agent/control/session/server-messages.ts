@@ -4,6 +4,7 @@ import { isRevocationsMessage } from "#agent/api/session/revocations.ts";
 import { parseServerList } from "#agent/api/session/server-list.ts";
 import { MESSAGE_BYTES_MAX, type ServerMessage } from "#agent/api/session/session.ts";
 import { parseTrustUpdate } from "#agent/api/session/trust.ts";
+import { tryParseJson } from "#agent/base/format/json.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { parseMemberChange } from "#agent/control/gossip/gossip-view.ts";
 import { parseCredentials } from "#agent/control/identity/gateway-secrets.ts";
@@ -11,12 +12,8 @@ import { parseDeltaMessage } from "./delta-reader.ts";
 
 export function parseServerMessage(text: string): Result<ServerMessage, string> {
   if (text.length > MESSAGE_BYTES_MAX) return err("message too large");
-  let value: unknown;
-  try {
-    value = JSON.parse(text);
-  } catch {
-    return err("message is not JSON");
-  }
+  const value = tryParseJson(text);
+  if (value === undefined) return err("message is not JSON");
   if (typeof value !== "object" || value === null) return err("message is not an object");
   const message = value as { readonly [name: string]: unknown };
   switch (message["type"]) {

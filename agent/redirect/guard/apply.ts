@@ -14,6 +14,7 @@ import {
   removeRedirect,
   updateEndpoints,
 } from "#agent/redirect/backends/apply.ts";
+import type { EndpointChanges } from "#agent/redirect/backends/firewall-backend.ts";
 import { setName } from "#agent/redirect/backends/iptables.ts";
 import type { AddressPort } from "#agent/redirect/plan/input.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
@@ -160,11 +161,6 @@ function isGuarded({ endpoints, guard }: RedirectPlan): (to: End) => boolean {
   const guarded = new Set(endpoints.map(([address, port]) => `${address} ${port}`));
   const ports = new Set(guard.tcpPorts);
   return ({ address, port }) => ports.has(port) || guarded.has(`${address} ${port}`);
-}
-
-interface EndpointChanges {
-  readonly add: readonly AddressPort[];
-  readonly remove: readonly AddressPort[];
 }
 
 export async function removeGuarded(

@@ -263,7 +263,7 @@ export function checkOwner(owner: Owner, agentUid: number): string | undefined {
   return undefined;
 }
 
-type AgentPorts = Pick<
+export type AgentPorts = Pick<
   RedirectInput,
   | "hostListenerPort"
   | "inboundPort"

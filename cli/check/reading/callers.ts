@@ -1,9 +1,9 @@
 // Finds local programs whose mesh calls fail or get the wrong identity, because of how they were
 // started.
 
+import { readText } from "#agent/io/host-files.ts";
 import { runProgram } from "#agent/io/program.ts";
 import { readSocketTable } from "#agent/io/socket-table.ts";
-import { readText } from "#cli/host/text.ts";
 import { isSystemdHost } from "#cli/service/system.ts";
 import type { Process } from "./processes.ts";
 import { holdersOf } from "./sockets.ts";

@@ -2,10 +2,10 @@
 
 import { type ListedTable, parseListing } from "#agent/base/format/nft-listing.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { readText } from "#agent/io/host-files.ts";
 import type { ExecResult } from "#agent/io/program.ts";
 import { runProgram, TIMED_OUT } from "#agent/io/program.ts";
 import { AS_ROOT, type NotChecked } from "#cli/host/finding.ts";
-import { readText } from "#cli/host/text.ts";
 
 export interface SavedChain {
   readonly name: string;

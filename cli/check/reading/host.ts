@@ -3,7 +3,7 @@
 import { statfsSync } from "node:fs";
 import { availableParallelism, hostname } from "node:os";
 import { dirname } from "node:path";
-import { namesIn, numberIn, readText } from "#cli/host/text.ts";
+import { namesIn, numberIn, readText } from "#agent/io/host-files.ts";
 // @ts-expect-error text, not module
 import wanted from "#systemd/ironmesh-agent.sysctl.conf" with { type: "text" };
 

@@ -3,8 +3,8 @@
 import { createSocket } from "node:dgram";
 import { isIP, isIPv6 } from "node:net";
 import type { DecodedPacket } from "dns-packet";
+import { readText } from "#agent/io/host-files.ts";
 import { runProgram, TIMED_OUT } from "#agent/io/program.ts";
-import { readText } from "#cli/host/text.ts";
 
 export interface NamesFacts {
   /** At most three, as in glibc. */

@@ -1,6 +1,6 @@
 // Lists this host's processes from /proc (proc(5)). With hidepid, only root sees them all.
 import { statSync } from "node:fs";
-import { namesIn, readText } from "#cli/host/text.ts";
+import { namesIn, readText } from "#agent/io/host-files.ts";
 
 export interface Process {
   readonly pid: number;

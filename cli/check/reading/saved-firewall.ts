@@ -1,6 +1,6 @@
 // Finds saved firewall configurations that contain the mesh's own rules. Such a file may not load:
 // it names ipsets and cgroups that do not exist at boot, and a table that only its owner may change.
-import { namesIn, readText } from "#cli/host/text.ts";
+import { namesIn, readText } from "#agent/io/host-files.ts";
 
 /** The files that the nftables and iptables services of Debian, Red Hat and Arch load. */
 const FILES = [

@@ -1,8 +1,8 @@
 // Reads the state of SELinux on this host: the mode, the policy module, labels and the agent's domain.
 import { writeFileSync } from "node:fs";
+import { readText } from "#agent/io/host-files.ts";
 import { runProgram } from "#agent/io/program.ts";
 import { type SelinuxMode, selinuxMode } from "#cli/host/selinux.ts";
-import { readText } from "#cli/host/text.ts";
 import { AGENT_DOMAIN } from "#cli/service/unit-files.ts";
 
 export interface SelinuxFacts {

@@ -1,8 +1,8 @@
 // Lists listening sockets from the kernel's tables (proc_net(5)), with the processes that hold
 // them.
 
+import { namesIn, readLink, readText } from "#agent/io/host-files.ts";
 import { readSocketTable } from "#agent/io/socket-table.ts";
-import { namesIn, readLink, readText } from "#cli/host/text.ts";
 
 export interface Listening {
   readonly protocol: "tcp" | "udp";

@@ -110,17 +110,15 @@ async function adminRequest(
   }
 }
 
-export async function agentStatus(host: DemoHost): Promise<AgentStatus | undefined> {
-  const body = await adminRequest(host, ADMIN_PATHS.status);
-  return body === undefined ? undefined : (JSON.parse(body) as AgentStatus);
+async function adminJson<T>(host: DemoHost, path: string): Promise<T | undefined> {
+  const body = await adminRequest(host, path);
+  return body === undefined ? undefined : (JSON.parse(body) as T);
 }
-export async function agentSnapshot(host: DemoHost): Promise<Snapshot | undefined> {
-  const body = await adminRequest(host, ADMIN_PATHS.snapshot);
-  return body === undefined ? undefined : (JSON.parse(body) as Snapshot);
-}
+
+export const agentStatus = (host: DemoHost) => adminJson<AgentStatus>(host, ADMIN_PATHS.status);
+export const agentSnapshot = (host: DemoHost) => adminJson<Snapshot>(host, ADMIN_PATHS.snapshot);
 export async function agentCertificates(host: DemoHost): Promise<readonly AgentCertificate[]> {
-  const body = await adminRequest(host, ADMIN_PATHS.certificates);
-  return body === undefined ? [] : (JSON.parse(body) as readonly AgentCertificate[]);
+  return (await adminJson<AgentCertificate[]>(host, ADMIN_PATHS.certificates)) ?? [];
 }
 /** Makes one of the agent's data threads throw or stall. */
 export async function injectThreadFault(
@@ -137,10 +135,8 @@ export async function injectThreadFault(
     throw new Error(`the agent on ${host.name} did not accept the injected thread fault`);
 }
 
-export async function agentMembers(host: DemoHost): Promise<MembersResponse | undefined> {
-  const body = await adminRequest(host, ADMIN_PATHS.members);
-  return body === undefined ? undefined : (JSON.parse(body) as MembersResponse);
-}
+export const agentMembers = (host: DemoHost) =>
+  adminJson<MembersResponse>(host, ADMIN_PATHS.members);
 export async function isAgentReady(host: DemoHost): Promise<boolean> {
   return (await adminRequest(host, ADMIN_PATHS.ready)) !== undefined;
 }

@@ -1,6 +1,6 @@
 // Starts, stops and restarts one long-running demo process, as its host's service manager would.
 import type { ChildProcess } from "node:child_process";
-import { readFileSync } from "node:fs";
+import { readText } from "#agent/io/host-files.ts";
 
 /** Timeout for a requested stop: slightly more than the longest drain. */
 const ENDS_WITHIN_MS = 15_000;
@@ -67,10 +67,6 @@ export class Daemon {
 
 /** A zombie counts as not running, even before its parent reaps it. */
 export function isRunning(pid: number): boolean {
-  try {
-    const stat = readFileSync(`/proc/${pid}/stat`, "utf8");
-    return !/^[ZX]/.test(stat.slice(stat.lastIndexOf(")") + 2));
-  } catch {
-    return false;
-  }
+  const stat = readText(`/proc/${pid}/stat`);
+  return stat !== undefined && !/^[ZX]/.test(stat.slice(stat.lastIndexOf(")") + 2));
 }

@@ -4,16 +4,9 @@
 // that a killed demo's leftovers can be found and removed.
 
 import { type ChildProcess, spawn, spawnSync } from "node:child_process";
-import {
-  closeSync,
-  mkdirSync,
-  openSync,
-  readdirSync,
-  rmSync,
-  symlinkSync,
-  writeFileSync,
-} from "node:fs";
+import { closeSync, mkdirSync, openSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { join, resolve as resolvePath } from "node:path";
+import { namesIn } from "#agent/io/host-files.ts";
 import { parseSocketTable } from "#agent/io/socket-table.ts";
 import {
   address6Of,
@@ -309,10 +302,10 @@ function networkScript(): string {
 /** Removes every namespace, process and file of any demo, including an earlier one. Idempotent. */
 export async function removeLab(): Promise<void> {
   if (IS_ROOTLESS) return rmSync(RUN_DIRECTORY, { recursive: true, force: true });
-  const left = names("/run/netns").filter((name) => name.startsWith(PREFIX));
+  const left = namesIn("/run/netns").filter((name) => name.startsWith(PREFIX));
   for (const name of left) await killAllIn(name);
   for (const name of left) await run(["ip", "netns", "del", name]);
-  for (const name of names("/etc/netns").filter((one) => one.startsWith(PREFIX)))
+  for (const name of namesIn("/etc/netns").filter((one) => one.startsWith(PREFIX)))
     rmSync(`/etc/netns/${name}`, { recursive: true, force: true });
   rmSync(RUN_DIRECTORY, { recursive: true, force: true });
 }
@@ -332,14 +325,6 @@ async function killAllIn(namespace: string): Promise<void> {
     const pids = stdout.split(/\s+/).filter(Boolean).map(Number);
     if (pids.length === 0) return;
     for (const pid of pids) killIfThere(pid);
-  }
-}
-
-function names(directory: string): readonly string[] {
-  try {
-    return readdirSync(directory);
-  } catch {
-    return [];
   }
 }
 

@@ -4,6 +4,7 @@ import { lstatSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { isMapping } from "#agent/api/schema/document.ts";
 import { codeOf } from "#agent/base/errors.ts";
+import { tryParseJson } from "#agent/base/format/json.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import { Fields, type Origin } from "./fields.ts";
 import { parseHcl } from "./hcl.ts";
@@ -127,13 +128,10 @@ function parse(text: string, location: string): unknown {
 
 /** Rejects a repeated key, of which JSON.parse would drop the first value. */
 function parseJson(text: string, location: string): unknown {
-  let value: unknown;
-  try {
-    value = JSON.parse(text);
-  } catch {
-    // The parser's message may quote a private key.
+  // The parser's message may quote a private key.
+  const value = tryParseJson(text);
+  if (value === undefined)
     throw new CommandFailure(`${location} is not valid JSON`, "find the place with `jq . FILE`");
-  }
   const open: Set<unknown>[] = [];
   for (const token of text.matchAll(/("[^"\\]*(?:\\.[^"\\]*)*")(\s*:)?|[{}]/g)) {
     const [whole, quoted = "", colon] = token;

@@ -5,6 +5,7 @@ import {
   isHttpProtocol,
   isTlsProtocol,
 } from "#agent/api/networking/gateway.ts";
+import { addTo } from "#agent/base/add-to.ts";
 import type { ProblemList, Rejection } from "#agent/policy/compile/inputs/rule.ts";
 import { serverOf } from "#agent/policy/compile/routes/listener-tls.ts";
 import { listenersOf, serves } from "#agent/policy/compile/routes/listeners.ts";
@@ -78,9 +79,7 @@ function serversBySocket(workload: GatewayWorkload, deps: SocketDeps): Map<strin
   ];
   for (const server of servers) {
     const socket = `${addressOf(server) ?? "*"} ${server.spec.port.number}`;
-    const there = bySocket.get(socket);
-    if (there === undefined) bySocket.set(socket, [server]);
-    else there.push(server);
+    addTo(bySocket, socket, server);
   }
   return bySocket;
 }

@@ -14,6 +14,7 @@ import { COMPARISON_WORK } from "#agent/policy/compile/inputs/work-meter.ts";
 import type { Clusters } from "#agent/policy/compile/services/clusters.ts";
 import { milliseconds } from "#agent/policy/compile/services/destination-rules.ts";
 import type { PortSource, ServiceSource } from "#agent/policy/compile/services/services.ts";
+import { canonicalHost } from "#agent/policy/compile/services/services.ts";
 import { defaultHttpRoute, defaultTcpRoute, NO_HEADERS } from "#agent/policy/default-route.ts";
 import { isExportedTo } from "#agent/policy/match/exported.ts";
 import { type HostResolver, wildcardMatches } from "#agent/policy/match/hosts.ts";
@@ -375,7 +376,7 @@ export class Routes {
       const destinations = this.#destinations(rule, spec.route, `spec.tls[${i}].route`, context);
       return matches.map((match) => ({
         name,
-        matches: [{ serverNames: match.sniHosts.map(lowerCase), ...connectionMatch(match) }],
+        matches: [{ serverNames: match.sniHosts.map(canonicalHost), ...connectionMatch(match) }],
         destinations,
       }));
     });
@@ -519,5 +520,3 @@ const connectionMatch = ({
   ...(sourceLabels === undefined ? {} : { sourceLabels }),
   ...(sourceNamespace ? { sourceNamespace } : {}),
 });
-
-const lowerCase = (name: string): string => name.toLowerCase().replace(/\.$/, "");

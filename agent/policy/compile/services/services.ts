@@ -6,6 +6,7 @@ import { isOneAddress, isUnixSocket } from "#agent/api/schema/policy-values.ts";
 import { isUdpPort } from "#agent/api/schema/port-protocol.ts";
 import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
 import type { CatalogEndpoint, CatalogService, EndpointPort } from "#agent/api/session/session.ts";
+import { addTo } from "#agent/base/add-to.ts";
 import { portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
 import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
 import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
@@ -208,16 +209,14 @@ const readPort = ({ port, name, protocol }: CatalogService["ports"][number]): Po
   ...portProtocol(protocol, name, port),
 });
 
-const canonicalHost = (written: string): string => written.toLowerCase().replace(/\.$/, "");
+export const canonicalHost = (written: string): string => written.toLowerCase().replace(/\.$/, "");
 
 /** Each list is in order of precedence. */
 function entriesByHost(entries: readonly Entry[]): Map<string, Entry[]> {
   const byHost = new Map<string, Entry[]>();
   for (const entry of entries)
     for (const host of new Set(entry.spec.hosts.map(canonicalHost))) {
-      const known = byHost.get(host);
-      if (known === undefined) byHost.set(host, [entry]);
-      else known.push(entry);
+      addTo(byHost, host, entry);
     }
   return byHost;
 }
