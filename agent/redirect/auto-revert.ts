@@ -179,7 +179,7 @@ export class RedirectCommand {
     )
       return done(
         pending.kind === "step"
-          ? `confirmed, but the server undoes the step unless this host's agent reaches it within ${Math.floor(leftMs(pending) / 1_000)} s: see \`meshctl adopt --status\``
+          ? `confirmed, but the server undoes the step unless this host's agent reaches it within ${Math.floor(leftMs(pending) / 1_000)} s: see \`meshctl adopt status\``
           : "confirmed: the change stays",
       );
     const last = readRecords(this.#stateDir).toSorted((a, b) => a.dueMs - b.dueMs);

@@ -56,3 +56,8 @@ test("--share-accounts is rejected where it would have no effect", async () => {
     expect(err).toContain("--share-accounts has no effect");
   }
 });
+
+test("an option before `adopt abort` is rejected, so that it cannot reach another mesh", async () => {
+  const { exitCode, err } = await meshctl(["adopt", "--context", "test", "abort"]);
+  expect([exitCode, err]).toEqual([2, expect.stringContaining("write the options after `abort`")]);
+});

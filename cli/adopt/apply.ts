@@ -1,29 +1,22 @@
-// Implements `meshctl adopt --apply`, `--confirm` and `--undo`. This process only starts steps and
-// prints their outcome. The hosts and the server commit or undo each step without it.
+// Implements `meshctl adopt --apply`. This process only starts steps and
+// prints their outcome. The hosts and the server promote or roll back each step without it.
 
 import type { ProposedWorkload } from "#agent/api/operator/proposal.ts";
 
 import { readResources } from "#agent/api/read-yaml.ts";
 import { titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import {
-  isPendingPhase,
-  type StepRequest,
-  type StepView,
-  stepTitle,
-} from "#agent/api/session/adoption.ts";
+import { type StepRequest, stepTitle } from "#agent/api/session/adoption.ts";
 import { separatedText } from "#agent/policy/adopt/accounts.ts";
 import { SharedAccounts } from "#agent/policy/adopt/shared-accounts.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
+import { followChange } from "#cli/change/follow-change.ts";
 import type { ServerClient } from "#cli/client/server-client.ts";
 import { printProblems, readValidFiles } from "#cli/commands/resource-files.ts";
 import { editedSince } from "./content.ts";
+import { ADOPTION_STEPS } from "./pending-steps.ts";
 import { planSteps, type Timing } from "./plan.ts";
-
-const POLL_INTERVAL_MS = 400;
-/** How long polling continues after the step's deadline. */
-const GRACE_MS = 90_000;
 
 export interface ApplyOptions extends Timing {
   /** If empty, the server's proposal is applied. */
@@ -60,7 +53,7 @@ export async function applySteps(
   if (files.length === 0)
     await (isApproved ? refuseShared(shared, sharedAccounts) : promptForApproval(terminal));
   terminal.err(
-    `A step is undone within ${timing.withinMs / 1_000} s unless its checks pass, even if this command ends. \`meshctl adopt --confirm\` or \`--undo\` decides sooner.`,
+    `A step is rolled back within ${timing.withinMs / 1_000} s unless its checks pass, even if this command ends. \`meshctl adopt promote ID\` or \`abort\` decides sooner.`,
   );
   for (const [i, step] of steps.entries()) {
     const edited = editedSince(resources, steps.slice(0, i + 1), (await client.list({})).resources);
@@ -71,15 +64,12 @@ export async function applySteps(
       );
     const started = await client.startStep(step);
     terminal.out(`[${i + 1}/${steps.length}] ${started.title}`);
-    const ended = await awaitStep(client, terminal, started);
-    if (ended.phase === "undone")
-      throw new CommandFailure(
-        `${ended.title} was undone: ${ended.notes.join("; ")}`,
-        `${i} earlier ${i === 1 ? "step stays" : "steps stay"}. Fix the cause and run this command again: it resumes here`,
-      );
-    terminal.out("  confirmed");
+    const log = (line: string) => terminal.out(`  ${line}`);
+    ADOPTION_STEPS.throwIfFailed(
+      await followChange(ADOPTION_STEPS, client, terminal, started, log),
+    );
   }
-  terminal.out(`all ${steps.length} steps are confirmed. \`meshctl dashboard\` shows the traffic.`);
+  terminal.out(`all ${steps.length} steps are promoted. \`meshctl dashboard\` shows the traffic.`);
 }
 
 async function proposed(
@@ -162,52 +152,4 @@ async function promptForApproval(terminal: Terminal): Promise<void> {
     );
   if (!(await terminal.confirm("Callers that were not observed will be refused. Apply?")))
     throw new CommandFailure("nothing was changed");
-}
-
-/** Prints a step's notes until it has ended. Tolerates a server restart. */
-async function awaitStep(
-  client: ServerClient,
-  terminal: Terminal,
-  started: StepView,
-): Promise<StepView> {
-  // Each response renews the deadline, because this machine's clock may jump.
-  const deadlineOf = ({ leftMs }: StepView): number => terminal.nowMs() + leftMs + GRACE_MS;
-  let untilMs = deadlineOf(started);
-  let printed = 0;
-  for (let step = started; ; await terminal.sleep(POLL_INTERVAL_MS)) {
-    const response = await client.steps().catch((error: unknown) => {
-      if (terminal.nowMs() > untilMs || !(error instanceof CommandFailure)) throw error;
-    });
-    const found = response?.steps.find(({ id }) => id === started.id);
-    if (found !== undefined && found.leftMs !== step.leftMs) untilMs = deadlineOf(found);
-    if (response !== undefined && (found === undefined || terminal.nowMs() > untilMs))
-      throw new CommandFailure(
-        `the outcome of ${started.title} is unknown`,
-        "`meshctl auth audit` shows it; run this command again to resume",
-      );
-    step = found ?? step;
-    if (step.phase === "undone") return step;
-    for (const note of step.notes.slice(printed)) terminal.out(`  ${note}`);
-    printed = step.notes.length;
-    if (step.phase === "confirmed") return step;
-  }
-}
-
-/** Fails unless the pending step ends as the operator requested. */
-export async function decideStep(
-  client: ServerClient,
-  terminal: Terminal,
-  action: "confirm" | "undo",
-): Promise<void> {
-  const pending = (await client.steps()).steps.find(({ phase }) => isPendingPhase(phase));
-  if (pending === undefined)
-    throw new CommandFailure(
-      "no step is pending",
-      "`meshctl adopt --status` shows how the last steps ended",
-    );
-  const decided = await client.decideStep(pending.id, action);
-  const { title, phase, notes } = await awaitStep(client, terminal, decided);
-  if (action === "confirm" && phase === "undone")
-    throw new CommandFailure(`${title} was undone: ${notes.join("; ")}`);
-  terminal.out(`${title}: ${phase}`);
 }

@@ -1,12 +1,13 @@
-// Runs one wave of a canary upgrade: starts the new build, observes it, then confirms or reverts
-// it. If this process exits or loses the server, each host reverts at its own deadline.
+// Runs one wave of a canary upgrade: starts the new build, observes it, then promotes it or rolls
+// it back. If this process exits or loses the server, each host rolls back at its own deadline.
+import { EXIT_ROLLED_BACK } from "#agent/api/operator/change-phases.ts";
 import {
   type HostTraffic,
   type HostUpgrade,
   TRAFFIC_WINDOW_SECONDS_MAX,
   type UpgradeOrder,
 } from "#agent/api/session/upgrades.ts";
-import { CommandFailure } from "#cli/base/failure.ts";
+import { CommandFailure, EXIT_FAILED } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { Refusal, type ServerClient } from "#cli/client/server-client.ts";
 import { clean, shortDuration } from "#cli/output/output.ts";
@@ -16,7 +17,7 @@ import type { Candidate } from "./waves.ts";
 export interface CanaryLimits {
   readonly observeMs: number;
   readonly increasePercentMax: number;
-  /** With fewer calls the wave is inconclusive, and reverts. */
+  /** With fewer calls the wave is inconclusive, and rolls back. */
   readonly callsMin: number;
 }
 
@@ -32,7 +33,7 @@ const OBSERVE_POLL_MS = 5_000;
 /** A traffic window can end up to this long before now. */
 const TRAFFIC_LAG_MS = 10_000;
 const SILENCE_MAX_MS = 15_000;
-/** A canary lasts this much longer than the observation, so that `keep` arrives in time. */
+/** A canary lasts this much longer than the observation, so that `promote` arrives in time. */
 const CANARY_MARGIN_MS = 120_000;
 const LINES_MAX = 10;
 
@@ -61,12 +62,12 @@ export class CanaryWave {
     let reasons = errorsOf(tried);
     if (reasons.length === 0) reasons = await this.#awaitStart();
     if (reasons.length === 0) reasons = await this.#observe(before);
-    if (reasons.length > 0) throw await this.#revert(reasons, canarySeconds);
-    const unconfirmed = errorsOf(await this.#order((build) => ({ action: "keep", build })));
+    if (reasons.length > 0) throw await this.#rollBack(reasons, canarySeconds);
+    const unconfirmed = errorsOf(await this.#order((build) => ({ action: "promote", build })));
     if (unconfirmed.length === 0) return;
     throw new CommandFailure(
-      listed("some hosts did not confirm the new build:", unconfirmed),
-      `they revert within ${shortDuration(CANARY_MARGIN_MS)}; then run the command again`,
+      listed("some hosts did not promote the new build:", unconfirmed),
+      `they roll back within ${shortDuration(CANARY_MARGIN_MS)}; then run the command again`,
     );
   }
 
@@ -131,18 +132,18 @@ export class CanaryWave {
     return report.trouble === undefined ? [] : [`${host}: ${report.trouble}`];
   }
 
-  async #revert(reasons: readonly string[], canarySeconds: number): Promise<CommandFailure> {
+  async #rollBack(reasons: readonly string[], canarySeconds: number): Promise<CommandFailure> {
     const { terminal } = this.#deps;
-    terminal.out("  reverting");
+    terminal.out("  rolling back");
     const untilMs = terminal.nowMs() + SWITCH_WITHIN_MS;
     let left = this.#wave.map(({ host }) => host);
     let ordered = new Set<string>();
     const stuck = new Map<string, string>();
     while (left.length > 0 && terminal.nowMs() < untilMs) {
-      // `revert` is sent only to a host that responds, because each order adds a line to the audit
+      // `abort` is sent only to a host that responds, because each order adds a line to the audit
       // log.
       const hosts = await this.#order(
-        (_, host) => ({ action: ordered.has(host) ? "revert" : "report" }),
+        (_, host) => ({ action: ordered.has(host) ? "abort" : "report" }),
         left,
       );
       const inCanary = hosts.filter(({ report }) => report?.canarySecondsLeft !== undefined);
@@ -150,31 +151,35 @@ export class CanaryWave {
         if (report?.failure !== undefined) stuck.set(host, report.failure);
       ordered = new Set(inCanary.map(({ host }) => host).filter((host) => !ordered.has(host)));
       left = hosts
-        .filter((one) => !this.#hasReverted(one) && !stuck.has(one.host))
+        .filter((one) => !this.#hasRolledBack(one) && !stuck.has(one.host))
         .map(({ host }) => host);
       if (left.length > 0) await terminal.sleep(SWITCH_POLL_MS);
     }
     if (stuck.size > 0)
       return new CommandFailure(
         listed("the upgrade stopped:", [
-          ...[...stuck].map(([host, failure]) => `${host} cannot revert: ${failure}`),
-          ...left.map((host) => `${host} did not confirm the revert`),
+          ...[...stuck].map(([host, failure]) => `${host} cannot roll back: ${failure}`),
+          ...left.map((host) => `${host} did not confirm the rollback`),
           ...reasons,
         ]),
-        "a host that cannot revert runs the new build and retries each minute: read `journalctl -u ironmesh-agent` there before you restart it",
+        "a host that cannot roll back runs the new build and retries each minute: read `journalctl -u ironmesh-agent` there before you restart it",
       );
     const outcome =
       left.length === 0
         ? "all hosts of this wave run their previous build"
-        : `${left.join(", ")} did not confirm the revert: each reverts by itself ${shortDuration(canarySeconds * 1_000)} after its start`;
-    return new CommandFailure(listed("the upgrade stopped:", reasons), outcome);
+        : `${left.join(", ")} did not confirm the rollback: each rolls back by itself ${shortDuration(canarySeconds * 1_000)} after its start`;
+    return new CommandFailure(
+      listed("the upgrade stopped:", reasons),
+      outcome,
+      left.length === 0 ? EXIT_ROLLED_BACK : EXIT_FAILED,
+    );
   }
 
   #runsNew({ host, report }: HostUpgrade): boolean {
     return report !== undefined && report.running === this.#builds.get(host);
   }
 
-  #hasReverted(one: HostUpgrade): boolean {
+  #hasRolledBack(one: HostUpgrade): boolean {
     return one.report !== undefined && one.report.isSwitching !== true && !this.#runsNew(one);
   }
 

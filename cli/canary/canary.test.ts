@@ -101,7 +101,7 @@ async function upgrade(
   const states: Record<string, "old" | "canary" | "kept"> = { a: "old", b: "old", c: "old" };
   const triedAtMs = new Map<string, number>();
   let nowMs = 0;
-  const AFTER = { try: "canary", keep: "kept", revert: "old" } as const;
+  const AFTER = { try: "canary", promote: "kept", abort: "old" } as const;
   /** Faults begin 3 s after the new build starts. */
   const faultOf = (host: string): Behaviour | undefined =>
     states[host] === "canary" && nowMs > (triedAtMs.get(host) ?? 0) + 3_000
@@ -173,7 +173,10 @@ async function upgrade(
       },
     },
     client: servers === undefined ? clientOf() : severalServers(servers.map(clientOf)),
-  }).catch((cause: Error & { hint: string }) => `${lastLine}\n${cause.message}\n${cause.hint}`);
+  }).catch(
+    (cause: CommandFailure) =>
+      `${lastLine}\n${cause.message}\n${cause.hint}\nexit ${cause.exitCode}`,
+  );
   return [failure, Object.values(states).join()];
 }
 
@@ -187,10 +190,12 @@ test.each<[Record<string, Behaviour>, string | undefined, string]>([
   ],
   [{ a: "failing" }, "rose from 0.0% to 20.0%", "old,old,old"],
   [{ b: "failing" }, "b: inbound calls", "kept,old,old"],
+  [{ a: "failing" }, "exit 3", "old,old,old"],
+  [{ a: "silent" }, "exit 1", "canary,old,old"],
   [{ a: "idle" }, "inconclusive", "old,old,old"],
   [{ a: "crashing" }, "crashed or was restarted", "old,old,old"],
-  [{ a: "silent" }, "a did not confirm the revert", "canary,old,old"],
-  [{ a: "irreversible" }, "a cannot revert: no old build", "canary,old,old"],
+  [{ a: "silent" }, "a did not confirm the rollback", "canary,old,old"],
+  [{ a: "irreversible" }, "a cannot roll back: no old build", "canary,old,old"],
 ])("an upgrade with %j", async (behaviours, failure, states) => {
   expect(await upgrade(behaviours)).toEqual([failure && expect.stringContaining(failure), states]);
 });
@@ -209,7 +214,7 @@ test("an upgrade order that every server denies fails with that error", async ()
   const send = (order: UpgradeOrder) =>
     severalServers([server, server]).orderUpgrades({ orders: [{ host: "a", order }] });
   await expect(send({ action: "try", build: "2", canarySeconds: 60 })).rejects.toBe(refusal);
-  expect((await send({ action: "revert" })).hosts).toMatchObject([{ error: refusal.message }]);
+  expect((await send({ action: "abort" })).hosts).toMatchObject([{ error: refusal.message }]);
 });
 
 test("--dry-run changes nothing, and --only-canaries stops after one wave", async () => {

@@ -21,7 +21,7 @@ const RECONNECT_WITHIN_MS = 15_000;
 const RECONNECT_POLL_MS = 1_000;
 
 /**
- * Throws a CommandFailure at the first wave that fails. That wave reverts; earlier waves keep the
+ * Throws a CommandFailure at the first wave that fails. That wave rolls back; earlier waves keep the
  * new build. Also throws at the end if hosts were skipped.
  */
 export async function runCanary(plan: CanaryPlan, deps: CanaryDeps): Promise<void> {
@@ -54,7 +54,7 @@ export async function runCanary(plan: CanaryPlan, deps: CanaryDeps): Promise<voi
     // Only the canaries must have traffic: an idle host is upgraded on their evidence.
     await new CanaryWave(wave, { ...plan, callsMin: at === 0 ? plan.callsMin : 0 }, deps).run();
     upgraded += wave.length;
-    terminal.out(`  confirmed: ${upgraded} of ${total} hosts run the new build`);
+    terminal.out(`  promoted: ${upgraded} of ${total} hosts run the new build`);
   }
   refuseSkipped(plan, hosts, [...planned]);
 }
@@ -100,13 +100,13 @@ function refuseRunningCanary(hosts: readonly HostUpgrade[]): void {
   const stuck = inCanary.filter(({ report }) => report?.failure !== undefined);
   if (stuck.length > 0)
     throw new CommandFailure(
-      `${namesOf(stuck)} cannot revert from an earlier canary upgrade`,
+      `${namesOf(stuck)} cannot roll back from an earlier canary upgrade`,
       "read `journalctl -u ironmesh-agent` there; `meshctl upgrade` on the host keeps its installed build",
     );
   const seconds = Math.max(...inCanary.map(({ report }) => report?.canarySecondsLeft ?? 0));
   throw new CommandFailure(
     `another canary upgrade is running on ${namesOf(inCanary)}`,
-    `wait: if it was interrupted, these hosts revert within ${shortDuration(seconds * 1_000)}`,
+    `wait: if it was interrupted, these hosts roll back within ${shortDuration(seconds * 1_000)}`,
   );
 }
 

@@ -50,7 +50,7 @@ async function connect(urls: readonly string[], clientAt: (url: string) => Serve
 }
 
 /**
- * If a server fails, its hosts count as silent and every traffic request fails. A wave then reverts
+ * If a server fails, its hosts count as silent and every traffic request fails. A wave then rolls back
  * rather than passing unobserved.
  */
 export const severalServers = (servers: readonly Client[]): Client => ({
@@ -77,7 +77,7 @@ async function relay(servers: readonly Client[], orders: Orders): Promise<HostUp
       server === undefined ? [] : send(server, some, refusals),
     ),
   );
-  // If all servers reject the start, nothing has changed and the wave needs no revert.
+  // If all servers reject the start, nothing has changed and the wave needs no roll back.
   if (changes[0]?.order.action === "try" && refusals.length === done.length) throw refusals[0];
   const results = [...located.map(({ result }) => result), ...done.flat()];
   return [...new Map(results.map((one) => [one.host, one])).values()];

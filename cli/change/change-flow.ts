@@ -1,5 +1,6 @@
 // The flow that `apply`, `delete`, `undo` and `diff` share: dry-run the change on the server, print
 // its effects, prompt for confirmation, then commit. `diff` stops after the dry run.
+
 import type { ApplyResponse, OpenedWorkload } from "#agent/api/operator/operator-api.ts";
 import { breaksLiveCalls } from "#agent/api/operator/prediction.ts";
 import type { Problem } from "#agent/base/result.ts";
@@ -11,7 +12,8 @@ import { printProblems } from "#cli/commands/resource-files.ts";
 import { clean, print, type Table } from "#cli/output/output.ts";
 import { predictionLines } from "#cli/output/prediction-text.ts";
 import type { ChangeOptions } from "./change-options.ts";
-import { followStages, inTurn, throwIfFailed } from "./staged-change.ts";
+import { followChange } from "./follow-change.ts";
+import { inTurn, STAGED_CHANGES, throwIfFailed } from "./staged-change.ts";
 
 const DEFAULT_WAIT_MS = 30_000;
 
@@ -53,12 +55,13 @@ export async function runChange(
       options.yes ?? (terminal.confirm !== undefined && breaksLiveCalls(plan.prediction)),
   };
   const started = await inTurn(terminal, () => send(terminal, change, how, plan.warnings));
-  const staged = started.staged && (await followStages(terminal, client, started.staged));
+  const staged =
+    started.staged && (await followChange(STAGED_CHANGES, client, terminal, started.staged));
   const applied = staged ? { ...started, staged, version: staged.version } : started;
   const result = { ...applied, prediction: plan.prediction };
   await print(terminal, options.output, result, () =>
-    staged?.state === "reverted"
-      ? tableOf(applied, " (reverted)")
+    staged?.phase === "rolled_back"
+      ? tableOf(applied, " (rolled back)")
       : (change.table?.(applied) ?? tableOf(applied)),
   );
   try {

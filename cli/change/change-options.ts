@@ -21,7 +21,7 @@ export const withChangeOptions = (command: Command) =>
     )
     .option(
       "--staged",
-      "send the change to a few hosts first; if it harms traffic, revert it and exit with 3",
+      "send the change to a few hosts first; if it harms traffic, roll it back and exit with 3",
     )
     .addOption(
       new Option(

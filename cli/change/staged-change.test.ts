@@ -30,16 +30,16 @@ function stageAnd(verb: string) {
 test("a change that breaks live calls does not start without a confirmation", async () => {
   const { exitCode, err } = await repo.admin("apply --staged -f -", BREAKING);
   expect([exitCode, err]).toEqual([1, expect.stringContaining("Confirm that with --yes")]);
-  expect((await repo.admin("rollout stage watch")).err).toContain("no such staged change");
+  expect((await repo.admin("rollout stage status --wait")).err).toContain("no such staged change");
 });
 
 test.each([
   ["abort", 3, "aborted by", 1],
-  ["confirm", 0, "confirmed by", 2],
-])("`stage %s` makes apply and watch exit with %d", async (verb, exitCode, note, count) => {
+  ["promote", 0, "promoted by", 2],
+])("`stage %s` makes apply and status exit with %d", async (verb, exitCode, note, count) => {
   const result = { exitCode, err: expect.stringContaining(note) };
   expect(await stageAnd(verb)).toMatchObject(result);
-  expect(await repo.writer("rollout stage watch")).toMatchObject(result);
+  expect(await repo.writer("rollout stage status --wait")).toMatchObject(result);
   expect((await repo.admin("rollout stage abort")).err).toContain("too late");
   expect(await repo.names()).toHaveLength(count);
 });

@@ -13,6 +13,7 @@ import type {
   AuditPage,
   AuditRecord,
 } from "#agent/api/operator/audit.ts";
+import type { ChangeAction } from "#agent/api/operator/change-phases.ts";
 import type {
   Binding,
   EndSessionsResponse,
@@ -222,7 +223,7 @@ export class ServerClient {
     return this.#call("GET", STAGES_PATH);
   }
 
-  decideStage(id: string, action: "confirm" | "undo"): Promise<StagedView> {
+  decideStage(id: string, action: ChangeAction): Promise<StagedView> {
     return this.#call("POST", `${STAGES_PATH}/${encodeURIComponent(id)}`, { action });
   }
 
@@ -421,7 +422,7 @@ export class ServerClient {
     return this.#call("POST", "/v1/adoption/steps", request);
   }
 
-  decideStep(id: string, action: "confirm" | "undo"): Promise<StepView> {
+  decideStep(id: string, action: ChangeAction): Promise<StepView> {
     return this.#call("POST", `/v1/adoption/steps/${encodeURIComponent(id)}`, { action });
   }
 

@@ -59,7 +59,7 @@ test("every command prints its help with all options, and with examples unless i
 
 test("a summary is a short phrase that starts with a verb", () => {
   const phrase =
-    /^(advance|compare|configure|create|change|delete|diagnose|explain|export|extend|grant|inspect|install|join|keep|list|log|make|manage|move|order|pause|print|propose|remove|renew|replace|report|revert|revoke|run|send|set|show|stream|translate|upgrade|upload|validate|wait|watch),? .*[^.]$/;
+    /^(advance|compare|configure|create|change|delete|diagnose|explain|export|extend|grant|inspect|install|join|keep|list|log|make|manage|move|order|pause|print|propose|remove|renew|replace|report|revert|revoke|roll back|run|send|set|show|stream|translate|upgrade|upload|validate|wait|watch),? .*[^.]$/;
   expect(
     textsOf(
       ({ summary }) => [summary],

@@ -3,6 +3,7 @@
 
 import { typeOf } from "#agent/api/kinds.ts";
 import { applySetOf, withApplySet } from "#agent/api/operator/apply-set.ts";
+import type { ChangeAction } from "#agent/api/operator/change-phases.ts";
 import { sourceOf } from "#agent/api/operator/discovered.ts";
 import { refOf, titleOf } from "#agent/api/resource.ts";
 import { DEFAULT_NAMESPACE } from "#agent/api/schema/constants.ts";
@@ -68,6 +69,7 @@ export class AdoptController {
     const state = await this.#deps.store.state();
     return state.hosts
       .filter((host): host is StepHost => host.step !== undefined)
+      .sort((a, b) => b.step.sinceMs - a.step.sinceMs)
       .map((host) => viewOf(host, this.#deps.pending.leftMs(state, host.step.id)));
   }
 
@@ -148,20 +150,20 @@ export class AdoptController {
    * Confirms or undoes a step for an operator. A confirmed step becomes permanent only once its
    * host has reached the server.
    */
-  decide(id: string, action: "confirm" | "undo", by: string) {
+  decide(id: string, action: ChangeAction, by: string) {
     return this.#commit(by, id, ({ hosts }) => {
       const host = hosts.find((one): one is StepHost => one.step?.id === id);
       if (host === undefined) return `there is no step ${id}`;
       const { phase, checks, notes } = host.step;
       if (!isPendingPhase(phase)) return `too late: ${stepTitle(checks)} is already ${phase}`;
-      if (action === "undo") return undoStep(host, [`undone by ${by}`]);
+      if (action === "abort") return undoStep(host, [`aborted by ${by}`]);
       // Confirming disables the checks, so a confirmation meant for the previous step must not
       // apply to this one.
       if (phase === "preparing")
-        return `too early: ${stepTitle(checks)} is not applied yet; try it, then confirm it`;
+        return `too early: ${stepTitle(checks)} is not applied yet; try it, then promote it`;
       if (host.step.confirmedBy !== undefined) return NO_CHANGE;
-      const change = { confirmedBy: by, notes: [...notes, `confirmed by ${by}`] };
-      return updateStep(host, change, "confirmed");
+      const change = { confirmedBy: by, notes: [...notes, `promoted by ${by}`] };
+      return updateStep(host, change, "promoted");
     });
   }
 
@@ -185,7 +187,7 @@ export class AdoptController {
       });
     const after = await store.state();
     const step = after.hosts.map((host) => host.step).find(ofReport);
-    if (step === undefined) return { phase: "undone", mayProceed: false };
+    if (step === undefined) return { phase: "rolled_back", mayProceed: false };
     return {
       phase: step.phase,
       mayProceed: mayProceed(step, report.event, pending.leftMs(after, step.id)),

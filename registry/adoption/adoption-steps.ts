@@ -44,12 +44,12 @@ export function pendingStep(host: StepHost): PendingChange {
     title: "the pending step of `meshctl adopt --apply`",
     deadlineMs: phase === "preparing" ? PREPARES_MAX_MS : undoAfterMs(checks),
     busyMessage: (seconds) =>
-      `${by} is adopting ${stepTitle(checks)}, with up to ${seconds} s left: wait, or run \`meshctl adopt --undo\``,
+      `${by} is adopting ${stepTitle(checks)}, with up to ${seconds} s left: wait, or run \`meshctl adopt abort\``,
     overdueNotes: () => overdueNotes(host),
     unitFor: () => ({ ...checks, id, phase, address, isConfirmed, content, isLocating }),
     dependsOn: (document) => isPolicyOf(step, document),
     end: (last, notes) =>
-      last === "undone"
+      last === "rolled_back"
         ? undoStep(host, notes)
         : updateStep(host, { phase: last, put: [], remove: [], notes }, last),
   };
@@ -72,7 +72,7 @@ export const viewOf = ({ name, step }: StepHost, leftMs: number): StepView => ({
   host: name,
   title: stepTitle(step.checks),
   by: step.by,
-  phase: step.phase,
+  ...(isPendingPhase(step.phase) ? { phase: "running", stage: step.phase } : { phase: step.phase }),
   leftMs: Math.round(leftMs),
   notes: step.notes,
 });
@@ -86,8 +86,12 @@ export function updateStep(host: StepHost, change: Partial<StepRecord>, what: st
 /** Undoes a step, and revokes the grant that it made. */
 export function undoStep(host: StepHost, notes: readonly string[]): StepChange {
   const serviceAccounts = host.serviceAccounts.filter((one) => one !== host.step.granted);
-  const change = { phase: "undone", put: [], remove: [], notes } as const;
-  return updateStep({ ...host, serviceAccounts }, change, `undone: ${notes[0] ?? "no reason"}`);
+  const change = { phase: "rolled_back", put: [], remove: [], notes } as const;
+  return updateStep(
+    { ...host, serviceAccounts },
+    change,
+    `rolled_back: ${notes[0] ?? "no reason"}`,
+  );
 }
 
 /** A policy for the step's Workload changes what its probes compare. */

@@ -81,7 +81,7 @@ test("a step is stored only when its own host reports it confirmed; other hosts 
   const id = await watching("first");
   await report("web", id, "confirmed");
   await report("other", id, "failed", ["mine"]);
-  expect([(await latest())?.phase, ...(await storedAndGranted("first"))]).toEqual([
+  expect([(await latest())?.stage, ...(await storedAndGranted("first"))]).toEqual([
     "watching",
     false,
     true,
@@ -93,7 +93,7 @@ test("a step is stored only when its own host reports it confirmed; other hosts 
   await report("web", id, "passed", ["\u001b[2Jfine"]);
   expect(await report("db", id, "passed")).toMatchObject({ mayProceed: true });
   await report("db", id, "confirmed");
-  expect(await latest()).toMatchObject({ phase: "confirmed", notes: ["?[2Jfine"] });
+  expect(await latest()).toMatchObject({ phase: "promoted", notes: ["?[2Jfine"] });
   expect(await storedAndGranted("first")).toEqual([true, true]);
 });
 
@@ -102,7 +102,7 @@ test("the step of a revoked operator is undone with its grant, although its host
   const { token } = (await mesh.request<{ token: string }>("POST", "/v1/operators", { name })).body;
   const id = await watching("planted", token);
   await mesh.request("DELETE", `/v1/operators/${name}`);
-  expect(await report("db", id, "confirmed")).toMatchObject({ phase: "undone" });
+  expect(await report("db", id, "confirmed")).toMatchObject({ phase: "rolled_back" });
   expect((await latest())?.notes).toEqual(["stolen lost its token, session or role"]);
   expect(await storedAndGranted("planted")).toEqual([false, false]);
 });
@@ -127,7 +127,7 @@ test("a step that breaks a PolicyTest does not start", async () => {
 test("a step does not overwrite an operator's edit", async () => {
   const id = await watching("edited");
   await mesh.apply([workload("edited", 3_000)]);
-  expect(await report("db", id, "confirmed")).toMatchObject({ phase: "undone" });
+  expect(await report("db", id, "confirmed")).toMatchObject({ phase: "rolled_back" });
   const { body } = await mesh.request<ListResponse>("GET", "/v1/resources?name=edited");
   expect(body.resources).toMatchObject([{ spec: { process: { uid: 3_000 } } }]);
 });
@@ -143,13 +143,13 @@ test("a new policy undoes the pending step, so that agents store the policy", as
     },
   ]);
   expect(await latest()).toMatchObject({
-    phase: "undone",
+    phase: "rolled_back",
     notes: [expect.stringContaining("changed AuthorizationPolicy default/lockdown")],
   });
   expect(await storedAndGranted("paused")).toEqual([false, false]);
 });
 
-const undo = (id: string) => mesh.request("POST", `/v1/adoption/steps/${id}`, { action: "undo" });
+const undo = (id: string) => mesh.request("POST", `/v1/adoption/steps/${id}`, { action: "abort" });
 
 test("unrelated changes and a jump of the server's clock leave the step pending", async () => {
   const id = await watching("steady");
@@ -167,7 +167,7 @@ test("unrelated changes and a jump of the server's clock leave the step pending"
   await report("web", id, "passed");
   const { leftMs = 0 } = await report("other", id, "running");
   mesh.jump(-120_000);
-  expect([(await latest())?.phase, leftMs > 0, leftMs < 55_000]).toEqual(["watching", true, true]);
+  expect([(await latest())?.stage, leftMs > 0, leftMs < 55_000]).toEqual(["watching", true, true]);
   await report("db", id, "confirmed");
   expect(await storedAndGranted("steady")).toEqual([true, true]);
 });
@@ -183,7 +183,7 @@ test("a change that is valid only with the pending step is rejected, so it canno
   await report("db", id, "armed");
   const applied = await mesh.request("POST", "/v1/apply", { documents: [serving("rival", "TCP")] });
   await undo(id);
-  expect((await latest())?.phase).toBe("undone");
+  expect((await latest())?.phase).toBe("rolled_back");
   expect(JSON.stringify(applied.body.error)).toContain("only with the pending step");
 });
 
@@ -198,16 +198,16 @@ test("a host cannot aim other hosts' probes at an address that is not its own", 
     listenAddresses: places,
   });
   expect((await latest())?.notes).toEqual([expect.stringContaining("port 80 is not verified")]);
-  expect(await report("web", id, "ready")).toMatchObject({ phase: "undone" }); // The host no longer takes part in the step.
+  expect(await report("web", id, "ready")).toMatchObject({ phase: "rolled_back" }); // The host no longer takes part in the step.
   await undo(id);
 });
 
 test("a step cannot be confirmed before it is applied", async () => {
   const { id } = (await start("early")).body;
   const decide = (action: string) => mesh.request("POST", `/v1/adoption/steps/${id}`, { action });
-  expect((await decide("confirm")).body.error.message).toContain("too early");
-  await decide("undo");
-  expect((await latest())?.phase).toBe("undone");
+  expect((await decide("promote")).body.error.message).toContain("too early");
+  await decide("abort");
+  expect((await latest())?.phase).toBe("rolled_back");
 });
 
 fullTierTest()(
@@ -216,7 +216,7 @@ fullTierTest()(
     const { id } = (await start("stepped", 10_000)).body;
     await report("db", id, "armed");
     mesh.jump(-200_000);
-    await eventually("the undo", async () => (await latest())?.phase === "undone", 15_000);
+    await eventually("the undo", async () => (await latest())?.phase === "rolled_back", 15_000);
     mesh.jump(200_000);
   },
   120_000,
@@ -289,9 +289,9 @@ test("a restarted server undoes an overdue step, and a late report or confirmati
   await mesh.registry.close();
   mesh.pass(60_000);
   await mesh.restart();
-  await eventually("the undo", async () => (await latest())?.phase === "undone");
-  expect(await report("db", id, "confirmed")).toMatchObject({ phase: "undone" });
-  const confirmed = await mesh.request("POST", `/v1/adoption/steps/${id}`, { action: "confirm" });
-  expect(confirmed.body.error.message).toContain("already undone");
+  await eventually("the undo", async () => (await latest())?.phase === "rolled_back");
+  expect(await report("db", id, "confirmed")).toMatchObject({ phase: "rolled_back" });
+  const confirmed = await mesh.request("POST", `/v1/adoption/steps/${id}`, { action: "promote" });
+  expect(confirmed.body.error.message).toContain("already rolled_back");
   expect(await storedAndGranted("late")).toEqual([false, false]);
 });

@@ -1,7 +1,9 @@
 // API routes for `meshctl adopt`. Hosts send observations and report on steps. Operators read the
 // proposal, and start, confirm and undo steps.
+
 import { type Context, Hono } from "hono";
 import * as z from "zod";
+import { CHANGE_ACTIONS } from "#agent/api/operator/change-phases.ts";
 import { isHostName, OBSERVATION_PATH, observation } from "#agent/api/operator/observation.ts";
 import { dnsLabel, isAddress, port } from "#agent/api/schema/schema-parts.ts";
 import {
@@ -92,7 +94,7 @@ const reportBody: z.ZodType<StepReport> = z.object({
     .max(PROBES_MAX)
     .optional(),
 });
-const decisionBody = z.strictObject({ action: z.enum(["confirm", "undo"]) });
+const decisionBody = z.strictObject({ action: z.enum(CHANGE_ACTIONS) });
 
 /** The routes for hosts, which authenticate by client certificate. */
 export function hostAdoptionRoutes(deps: HostDeps) {

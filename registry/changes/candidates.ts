@@ -77,7 +77,7 @@ export class Candidates {
   make(stored: MeshState): Result<Candidate, readonly Problem[]> {
     const change = pendingOf(stored);
     if (change === undefined) return this.#build(stored);
-    const { putHosts } = change.end("undone", [], 0);
+    const { putHosts } = change.end("rolled_back", [], 0);
     const hosts = withRows(stored.hosts, ({ name }) => name, putHosts, []);
     const without = this.#build({ ...stored, hosts });
     if (!without.ok) return err([needsPending(change), ...without.error]);

@@ -37,8 +37,8 @@ const order = z.discriminatedUnion("action", [
     build: buildName,
     canarySeconds: z.int().min(CANARY_SECONDS_MIN).max(CANARY_SECONDS_MAX),
   }),
-  z.strictObject({ action: z.literal("keep"), build: buildName }),
-  z.strictObject({ action: z.literal("revert") }),
+  z.strictObject({ action: z.literal("promote"), build: buildName }),
+  z.strictObject({ action: z.literal("abort") }),
 ]);
 const ordersBody = z.strictObject({
   orders: z.array(z.strictObject({ host, order })).max(SESSIONS_MAX),

@@ -1,5 +1,5 @@
 // The rules for a change that arrives while another one is pending. It never waits. It undoes the
-// pending change if the two conflict, and it must stay valid whether that one is committed or undone.
+// pending change if the two conflict, and it must stay valid whether that one is promoted or undone.
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { type DeletionRequest, planDeletions } from "#registry/changes/review/deletions.ts";
@@ -28,7 +28,9 @@ export function pendingBeside(state: MeshState, change: StepChange): PendingChan
 /** The undo of the pending change alone, if `change` contains it. */
 export function undoIn(state: MeshState, change: StepChange): StepChange | undefined {
   const pending = pendingOf(state);
-  return recordIn(change, pending)?.phase === "undone" ? pending?.end("undone", [], 0) : undefined;
+  return recordIn(change, pending)?.phase === "rolled_back"
+    ? pending?.end("rolled_back", [], 0)
+    : undefined;
 }
 
 const recordIn = ({ putStaged = [], putHosts }: StepChange, pending: PendingChange | undefined) =>
@@ -53,7 +55,7 @@ export function withUndo<T extends OtherChange>(
   nowMs: number,
 ): T {
   const { change, problems } = other;
-  const undo = pending.end("undone", [note], nowMs);
+  const undo = pending.end("rolled_back", [note], nowMs);
   const reason = `this change ${other.waitsForPending ? "waits for" : "undoes"} ${pending.title}`;
   return {
     ...other,
@@ -80,6 +82,6 @@ export function refusedWithPending(
 
 export const needsPending = ({ title }: PendingChange): Problem => ({
   path: "",
-  reason: `this change is valid only with ${title}: repeat it after that one is committed`,
+  reason: `this change is valid only with ${title}: repeat it after that one is promoted`,
   severity: "error",
 });

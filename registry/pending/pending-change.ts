@@ -3,6 +3,7 @@
 // at the commit, so an undo deletes no resource and overwrites no operator's edit. Pure: Mesh
 // computes each change inside its transaction.
 
+import type { FinalPhase } from "#agent/api/operator/change-phases.ts";
 import { titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { PendingUnit } from "#agent/api/staging/stage-report.ts";
@@ -45,7 +46,7 @@ export interface PendingChange {
   /** True if an edit of another resource invalidates the checks. */
   dependsOn(document: ResourceDocument): boolean;
   /** Ends the record, and changes no resource. */
-  end(phase: "confirmed" | "undone", notes: readonly string[], nowMs: number): StepChange;
+  end(phase: FinalPhase, notes: readonly string[], nowMs: number): StepChange;
 }
 
 /** The state as it will be if the change is committed. */
@@ -65,7 +66,7 @@ export function commitPending(
   nowMs: number,
 ): StepChange {
   const { put, remove } = pending.record;
-  const change = pending.end("confirmed", notes, nowMs);
+  const change = pending.end("promoted", notes, nowMs);
   const edits = editLines(editsOf(state, put, remove));
   return { ...change, put, remove, actions: [...change.actions, ...edits] };
 }

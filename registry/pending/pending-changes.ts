@@ -60,7 +60,7 @@ export class PendingChanges {
   /** Every agent that runs the change sends this query once, so it is served from memory. */
   timeOf(id: string): StepReportResponse {
     const pending = this.published;
-    if (pending?.record.id !== id) return { phase: "undone", mayProceed: false };
+    if (pending?.record.id !== id) return { phase: "rolled_back", mayProceed: false };
     const { phase } = pending.record;
     const leftMs = phase === "preparing" ? undefined : this.#time.leftMs(pending);
     return { phase, mayProceed: false, leftMs };
@@ -90,7 +90,7 @@ export class PendingChanges {
       const pending = pendingOf(state);
       const notes = pending?.record.id === id ? this.#undoNotes(pending, isRevoked) : undefined;
       const change =
-        pending && notes ? pending.end("undone", notes, clock.wallMs()) : compute(state);
+        pending && notes ? pending.end("rolled_back", notes, clock.wallMs()) : compute(state);
       refusal = typeof change === "string" ? change : undefined;
       return typeof change === "string" ? NO_CHANGE : change;
     });
@@ -121,7 +121,7 @@ export class PendingChanges {
     const reason = await this.#undoIfDue(pending).catch(String);
     this.#isChecking = false;
     if (reason !== undefined)
-      this.#deps.log.error("failed to check or undo a pending change; retrying", { reason });
+      this.#deps.log.error("failed to check or roll back a pending change; retrying", { reason });
   }
 
   /** Resolves to the reason for a failure. */

@@ -40,7 +40,7 @@ function reasonOf(
 ): Revocation["reason"] | undefined {
   if (after.serviceAccounts.includes(account))
     return generationOf(after, account) === generationOf(before, account) ? undefined : "reissued";
-  const isUndone = after.step?.phase === "undone" && before.step?.phase !== "undone";
+  const isUndone = after.step?.phase === "rolled_back" && before.step?.phase !== "rolled_back";
   return isUndone && after.step?.granted === account ? "undone" : "withdrawn";
 }
 

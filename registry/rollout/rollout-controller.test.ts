@@ -146,7 +146,7 @@ describe("a rollout", () => {
     expect(server.status.weight).toBe(50);
     server.report("vm1", GOOD);
     await pass(1_000);
-    expect(server.status).toMatchObject({ phase: "done", weight: 100 });
+    expect(server.status).toMatchObject({ phase: "promoted", weight: 100 });
   });
 
   test("waits until the connected hosts together have reported enough requests", async () => {
@@ -176,7 +176,7 @@ describe("a rollout", () => {
   ])("rolls back at once when the new version %s", async (_what, figures, reason) => {
     server.report("vm1", figures);
     await pass(1_000);
-    expect(server.status).toMatchObject({ phase: "returned", weight: 0 });
+    expect(server.status).toMatchObject({ phase: "rolled_back", weight: 0 });
     expect(server.status.reason).toStartWith(reason);
     await pass(100_000);
     expect(server.status.weight).toBe(0);
@@ -222,7 +222,7 @@ describe("a rollout", () => {
     const now = group(200_100, { failed: 40 });
     server.report("vm1", { before: group(1_800_900), now });
     await pass(1_000);
-    expect(server.status).toMatchObject({ phase: "returned" });
+    expect(server.status).toMatchObject({ phase: "rolled_back" });
   });
 
   test("is not held up by a clock that was set back", async () => {
@@ -271,7 +271,7 @@ describe("a rollout", () => {
     expect(restarted.status).toMatchObject({ phase: "running", weight: 10 });
     restarted.report("vm2", { now: group(100, { failed: 30 }) });
     await pass(1_000);
-    expect(restarted.status).toMatchObject({ phase: "returned" });
+    expect(restarted.status).toMatchObject({ phase: "rolled_back" });
   });
 
   test("takes one step when several servers see the same figures, and continues after a restart", async () => {
@@ -306,13 +306,13 @@ describe("an operator", () => {
     await act("pause");
     server.report("vm1", { isStopped: true });
     await pass(10);
-    expect(server.status).toMatchObject({ phase: "returned", weight: 0 });
+    expect(server.status).toMatchObject({ phase: "rolled_back", weight: 0 });
     await act("promote");
     expect(server.status).toMatchObject({ phase: "running", weight: 10 });
   });
 
   test("aborts a rollout", async () => {
     await act("abort");
-    expect(server.status).toMatchObject({ phase: "returned", reason: "aborted by ann at 10 %" });
+    expect(server.status).toMatchObject({ phase: "rolled_back", reason: "aborted by ann at 10 %" });
   });
 });

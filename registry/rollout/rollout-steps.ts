@@ -76,11 +76,11 @@ function atStep(
   if (weight !== undefined)
     return { phase: "running", step, weight, sinceMs, reason: `${weight} % to ${version}` };
   const reason = `all requests go to ${version}: write that into your routes, then delete the Rollout`;
-  return { phase: "done", step, weight: 100, sinceMs, reason };
+  return { phase: "promoted", step, weight: 100, sinceMs, reason };
 }
 
 const rolledBack = (before: RolloutStatus, nowMs: number, reason: string): RolloutStatus => ({
-  phase: "returned",
+  phase: "rolled_back",
   step: before.step,
   weight: 0,
   sinceMs: after(nowMs, before),
@@ -165,21 +165,21 @@ export function applyRolloutAction(
   }: { spec: RolloutSpec; status: RolloutStatus; user: string; nowMs: number },
 ): Result<RolloutStatus, string> {
   const { phase } = status;
-  if (phase === "done" && action !== "abort")
+  if (phase === "promoted" && action !== "abort")
     return err(
-      "it is done and the new version has all requests: `abort` sends them back to the old one",
+      "it is promoted and the new version has all requests: `abort` sends them back to the old one",
     );
   switch (action) {
     case "pause":
       if (phase === "paused") return err("it is already paused: `promote` resumes it");
-      if (phase === "returned")
+      if (phase === "rolled_back")
         return err("the old version has all requests: `promote` restarts the Rollout");
       // `sinceMs` is unchanged, so the counters continue.
       return ok({ ...status, phase: "paused", reason: `paused by ${user} at ${status.weight} %` });
     case "promote":
-      return ok(atStep(spec, phase === "returned" ? 0 : status.step + 1, nowMs, status));
+      return ok(atStep(spec, phase === "rolled_back" ? 0 : status.step + 1, nowMs, status));
     case "abort":
-      if (phase === "returned") return err("the old version has all requests already");
+      if (phase === "rolled_back") return err("the old version has all requests already");
       return ok(rolledBack(status, nowMs, `aborted by ${user} at ${status.weight} %`));
   }
 }

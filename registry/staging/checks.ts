@@ -79,7 +79,7 @@ const appliesTo = (one: ResourceDocument, target: "endpoints" | "workloads" | "p
   isKindWith(kindOf(one), "appliesTo", target);
 const isPlugin = (one: ResourceDocument): boolean => pluginCodesOf(one).length > 0;
 
-/** A client's own routing restricts no access, so a hostile host gains nothing from its revert. */
+/** A client's own routing restricts no access, so a hostile host gains nothing from its roll back. */
 function isRouting(edit: Edit): boolean {
   const { kind } = edit.subject;
   // TLS towards an endpoint protects other hosts' traffic too.

@@ -1,6 +1,8 @@
 // API routes to list, confirm and abort staged changes. POST /v1/apply starts them.
+
 import { type Context, Hono } from "hono";
 import * as z from "zod";
+import { CHANGE_ACTIONS } from "#agent/api/operator/change-phases.ts";
 import { isAdmin } from "#agent/api/operator/roles.ts";
 import {
   isStageDuration,
@@ -17,7 +19,7 @@ import {
 } from "#registry/http/require-operator.ts";
 import type { StagedApplyDeps, Staging } from "./staged-apply.ts";
 
-const decisionBody = z.strictObject({ action: z.enum(["confirm", "undo"]) });
+const decisionBody = z.strictObject({ action: z.enum(CHANGE_ACTIONS) });
 
 /** Reads the query parameters `staged`, `stageMs` and `confirmed` of an apply. */
 export function stagingOf(c: Context<OperatorEnv>): Result<Staging, Response> {
@@ -50,7 +52,7 @@ export function stageRoutes({ stages }: Pick<StagedApplyDeps, "stages">) {
           c,
           404,
           "not_found",
-          "there is no such staged change: see `meshctl rollout stage list`",
+          "there is no such staged change: see `meshctl rollout stage status`",
         );
       if (author.isByWriter && found.by !== author.user)
         return refuse(c, 403, "forbidden", `only ${found.by} or an admin may end this change`);

@@ -1,7 +1,8 @@
 // Advances and ends staged changes. Every server evaluates the reports of all hosts, and the first
 // transaction wins. So the change needs neither the CLI nor the server that started it.
+import type { ChangeAction } from "#agent/api/operator/change-phases.ts";
 import { isPendingPhase } from "#agent/api/session/adoption.ts";
-import { STATE_OF_PHASE, type StagedView } from "#agent/api/staging/staged-change.ts";
+import type { StagedView } from "#agent/api/staging/staged-change.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import type { Result } from "#agent/base/result.ts";
@@ -49,10 +50,10 @@ export class StageController {
     );
   }
 
-  /** Commits or reverts the change at once. The caller has checked the operator's role. */
+  /** Commits or rolls back the change at once. The caller has checked the operator's role. */
   decide(
     id: string,
-    action: "confirm" | "undo",
+    action: ChangeAction,
     author: { readonly user: string; readonly isByWriter: boolean },
   ): Promise<Result<undefined, StepRefusal>> {
     const { pending, clock } = this.#deps;
@@ -60,11 +61,11 @@ export class StageController {
       const record = state.staged?.find((one) => one.id === id);
       if (record === undefined) return `there is no staged change ${id}`;
       if (!isPendingPhase(record.phase))
-        return `too late: the change ${id} is already ${STATE_OF_PHASE[record.phase]}`;
+        return `too late: the change ${id} is already ${record.phase}`;
       const change = pendingStage(state, record);
-      return action === "undo"
-        ? change.end("undone", [`aborted by ${author.user}`], clock.wallMs())
-        : commitPending(state, change, [`confirmed by ${author.user}`], clock.wallMs());
+      return action === "abort"
+        ? change.end("rolled_back", [`aborted by ${author.user}`], clock.wallMs())
+        : commitPending(state, change, [`promoted by ${author.user}`], clock.wallMs());
     });
   }
 
@@ -132,8 +133,8 @@ export class StageController {
     const verdict = verdictOf(record, reports, elapsedMs);
     const nowMs = this.#deps.clock.wallMs();
     if (verdict.is === "wait") return undefined;
-    if (verdict.is === "revert")
-      return (state) => pendingStage(state, record).end("undone", verdict.notes, nowMs);
+    if (verdict.is === "roll_back")
+      return (state) => pendingStage(state, record).end("rolled_back", verdict.notes, nowMs);
     if (record.phase === "applying") return toAllHosts(record);
     const checked = { ...record, isHarmSuspected: verdict.isHarmSuspected === true };
     return (state) => commitPending(state, pendingStage(state, checked), verdict.notes, nowMs);

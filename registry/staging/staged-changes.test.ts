@@ -18,7 +18,7 @@ beforeAll(async () => {
   const request = { name: "writer", roles: ["write:shop"] };
   writer = (await mesh.request<{ token: string }>("POST", "/v1/operators", request)).body.token;
 });
-afterEach(() => decide("undo"));
+afterEach(() => decide("abort"));
 afterAll(() => mesh.close());
 
 const TYPE = { apiVersion: "security.istio.io/v1", kind: "AuthorizationPolicy" };
@@ -37,7 +37,11 @@ const decide = async (action: string, operator?: string) =>
   post(`/v1/stages/${(await latest()).id}`, { action }, operator);
 const isStored = async (name: string) =>
   (await mesh.request<ListResponse>("GET", `/v1/resources?name=${name}`)).body.resources.length > 0;
-const until = (state: string) => eventually(state, async () => (await latest()).state === state);
+const until = (state: string) =>
+  eventually(state, async () => {
+    const { stage, phase } = await latest();
+    return (stage ?? phase) === state;
+  });
 
 test("a prune is stored only after its last stage, is audited, and can be undone", async () => {
   const applySet = { name: "repo", prunes: true };
@@ -52,22 +56,22 @@ test("a prune is stored only after its last stage, is audited, and can be undone
   await until("all");
   expect([await isStored("old"), await isStored("new")]).toEqual([true, false]);
   mesh.agent("a").send({ type: "stage", id, overMs: { all: 4_000 }, edges });
-  await until("committed");
+  await until("promoted");
   expect([await isStored("old"), await isStored("new")]).toEqual([false, true]);
   expect((await latest()).isHarmSuspected).toBe(false);
   const audit = JSON.stringify((await mesh.request("GET", "/v1/audit")).body);
-  for (const line of ['sent to a"', "sent to all hosts", "committed: no harm in 99 calls"])
+  for (const line of ['sent to a"', "sent to all hosts", "promoted: no harm in 99 calls"])
     expect(audit).toContain(`stage ${id}: ${line}`);
   await post(`/v1/changes/${(await latest()).version}/undo`, {});
   expect([await isStored("old"), await isStored("new")]).toEqual([true, false]);
 });
 
-test("an urgent change is stored at once and outlasts the revert, while another staged one must wait", async () => {
+test("an urgent change is stored at once and outlasts the rollback, while another staged one must wait", async () => {
   await apply("staged=1", policy("slow"));
   expect((await apply("staged=1", policy("next"))).body.error.code).toBe("change_pending");
   await apply("staged=0", policy("urgent"));
-  expect([(await latest()).state, await isStored("urgent")]).toEqual(["baseline", true]);
-  await decide("undo");
+  expect([(await latest()).stage, await isStored("urgent")]).toEqual(["baseline", true]);
+  await decide("abort");
   expect([await isStored("slow"), await isStored("urgent")]).toEqual([false, true]);
 });
 
@@ -100,14 +104,14 @@ test("a tightening whose harm only one host reports is stored, and marked as sus
   mesh
     .agent("a")
     .send({ type: "stage", id, overMs: { baseline: 2_000, canary: 2_000, all: 2_000 }, edges });
-  await until("committed");
+  await until("promoted");
   expect(await latest()).toMatchObject({
     isHarmSuspected: true,
     notes: [expect.stringContaining("got 503")],
   });
 });
 
-test("an urgent change that is invalid together with the staged one reverts it", async () => {
+test("an urgent change that is invalid together with the staged one rolls it back", async () => {
   const serving = (name: string, uid: number, protocol: string) => ({
     apiVersion: "ironmesh.dev/v1",
     kind: "Workload",
@@ -125,21 +129,22 @@ test("an urgent change that is invalid together with the staged one reverts it",
   expect(await isStored("second")).toBe(true);
 });
 
-test("an admin reverts a change by applying the stored form again, but a writer cannot end it", async () => {
+test("an admin rolls back a change by applying the stored form again, but a writer cannot end it", async () => {
   await apply("staged=0", policy("edited"));
   await apply("staged=1", policy("edited", "default", { rules: [{}] }));
   await apply("staged=0", policy("edited"), writer);
-  for (const action of ["undo", "confirm"]) expect((await decide(action, writer)).status).toBe(403);
-  expect((await latest()).state).toBe("baseline");
+  for (const action of ["abort", "promote"])
+    expect((await decide(action, writer)).status).toBe(403);
+  expect((await latest()).stage).toBe("baseline");
   await apply("staged=0", policy("edited"));
-  expect((await latest()).state).toBe("reverted");
+  expect((await latest()).phase).toBe("rolled_back");
 });
 
 test("a writer stages only within its role, briefly, and pauses for others", async () => {
   expect((await apply("staged=1", policy("foreign"), writer)).status).toBe(403);
   expect((await apply("staged=1&stageMs=600000", policy("own", "shop"), writer)).status).toBe(403);
   await apply("staged=1", policy("own", "shop"), writer);
-  await decide("confirm", writer);
+  await decide("promote", writer);
   expect((await apply("staged=1", policy("more", "shop"), writer)).status).toBe(409);
   expect(await isStored("own")).toBe(true);
 });
@@ -148,20 +153,20 @@ test.each([
   ["revoked", "DELETE", "/revoked", undefined],
   ["replaced", "POST", "", { name: "replaced", replaces: true }],
   ["demoted", "PUT", "/demoted/roles", { roles: ["read"] }],
-] as const)("the change of a %s operator is reverted", async (name, method, path, body) => {
+] as const)("the change of a %s operator is rolled back", async (name, method, path, body) => {
   const { token } = (await mesh.request<{ token: string }>("POST", "/v1/operators", { name })).body;
   await apply("staged=1&stageMs=600000", policy("planted"), token);
   await mesh.request(method, `/v1/operators${path}`, body);
-  await until("reverted");
+  await until("rolled_back");
   expect((await latest()).notes).toEqual([`${name} lost its token, session or role`]);
 });
 
-test("an urgent prune reverts the staged creation of a resource that it omits", async () => {
+test("an urgent prune rolls back the staged creation of a resource that it omits", async () => {
   const applySet = { name: "omitting", prunes: true };
   await post("/v1/apply", { documents: [policy("kept")], applySet });
   await post("/v1/apply?staged=1", { documents: [policy("kept"), policy("mistake")], applySet });
   await post("/v1/apply?staged=0", { documents: [policy("kept")], applySet });
-  expect((await latest()).state).toBe("reverted");
+  expect((await latest()).phase).toBe("rolled_back");
 });
 
 test("a Rollout stays supervised until its staged deletion is committed", async () => {
@@ -172,11 +177,11 @@ test("a Rollout stays supervised until its staged deletion is committed", async 
     documents: [],
     delete: [{ ...type, namespace: "default", name }],
   });
-  expect((await latest()).state).toBe("baseline");
+  expect((await latest()).stage).toBe("baseline");
   expect(JSON.stringify((await mesh.request("GET", "/v1/rollouts")).body)).toContain(name);
 });
 
-test("a staged repair can be reverted, although that brings an error back", async () => {
+test("a staged repair can be rolled back, although that brings an error back", async () => {
   const { resources } = (await mesh.request<ListResponse>("GET", "/v1/resources?name=web")).body;
   const metadata = { name: "twin", namespace: "default" };
   const put = resources.map((one) => ({ ...one, metadata }));
@@ -185,11 +190,11 @@ test("a staged repair can be reverted, although that brings an error back", asyn
   await mesh.restart();
   const repair = { documents: [], delete: put.map(keyOf) };
   await post("/v1/apply?staged=1", repair);
-  expect((await decide("undo")).body).toMatchObject({ state: "reverted" });
+  expect((await decide("abort")).body).toMatchObject({ phase: "rolled_back" });
   await post("/v1/apply", repair);
 });
 
-test("the MeshConfig makes staging the default, and a restarted server reverts an overdue change", async () => {
+test("the MeshConfig makes staging the default, and a restarted server rolls back an overdue change", async () => {
   await apply("", {
     apiVersion: "ironmesh.dev/v1",
     kind: "MeshConfig",
@@ -201,7 +206,7 @@ test("the MeshConfig makes staging the default, and a restarted server reverts a
   await mesh.registry.close();
   mesh.pass(300_000);
   await mesh.restart();
-  await until("reverted");
-  expect((await decide("confirm")).body.error.message).toContain("too late");
+  await until("rolled_back");
+  expect((await decide("promote")).body.error.message).toContain("too late");
   expect([await isStored("late"), await isStored("now")]).toEqual([false, true]);
 });

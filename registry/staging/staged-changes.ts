@@ -1,7 +1,7 @@
 // The records of `meshctl apply --staged`, and their transitions. Pure.
 import { titleOf } from "#agent/api/resource.ts";
 import { isPendingPhase, NOTES_MAX, undoAfterMs } from "#agent/api/session/adoption.ts";
-import { STATE_OF_PHASE, type StagedView } from "#agent/api/staging/staged-change.ts";
+import { STAGE_OF_PHASE, type StagedView } from "#agent/api/staging/staged-change.ts";
 import { editLines } from "#registry/model/edit-lines.ts";
 import { editsOf } from "#registry/model/edits.ts";
 import {
@@ -80,7 +80,7 @@ export function pendingStage(state: MeshState, record: StagedRecord): PendingCha
       id,
       phase: phase === "applying" && !canaries.includes(host) ? "preparing" : phase,
       withinMs: withinMsOf(record),
-      stage: STATE_OF_PHASE[phase],
+      stage: STAGE_OF_PHASE[phase],
       stageMs,
       ...(phase === "preparing" || reporters.includes(host) ? { scope: checks.scope } : {}),
     }),
@@ -88,7 +88,7 @@ export function pendingStage(state: MeshState, record: StagedRecord): PendingCha
     end: (last, reasons, endedAtMs) => {
       const notes = [...reasons, ...record.notes].slice(0, NOTES_MAX);
       const ended = { ...record, phase: last, put: [], remove: [], notes, endedAtMs };
-      return updateStaged(state, ended, `${STATE_OF_PHASE[last]}: ${notes[0]}`);
+      return updateStaged(state, ended, `${last}: ${notes[0]}`);
     },
   };
 }
@@ -96,7 +96,10 @@ export function pendingStage(state: MeshState, record: StagedRecord): PendingCha
 export const stagedViewOf = (record: StagedRecord, leftMs: number): StagedView => ({
   id: record.id,
   by: record.by,
-  state: STATE_OF_PHASE[record.phase],
+  title: `${record.titles[0]}${record.titles.length > 1 ? " and more" : ""}`,
+  ...(isPendingPhase(record.phase)
+    ? { phase: "running", stage: STAGE_OF_PHASE[record.phase] }
+    : { phase: record.phase }),
   resources: record.titles,
   canaries: record.canaries,
   notes: record.notes,

@@ -62,7 +62,7 @@ function seriesOf(
   ] as unknown as GrownSeries[];
 }
 
-/** Runs the stages, and evaluates each sample. Returns the stage of the revert or `committed`, and the notes. */
+/** Runs the stages, and evaluates each sample. Returns the stage of the rollback or `promoted`, and the notes. */
 function run(checks: StageChecks, model: Model, edit = (all: HostReport[]) => all): string {
   const agents = HOSTS.map((host) => ({ host, traffic: new StageTraffic(checks.scope) }));
   let chosen = chooseHosts(checks, [], []);
@@ -95,8 +95,8 @@ function run(checks: StageChecks, model: Model, edit = (all: HostReport[]) => al
       edit(reports),
       elapsedMs,
     );
-    if (verdict.is === "revert") return `${name}: ${verdict.notes}`;
-    if (verdict.is === "proceed" && tick === 23) return `committed: ${verdict.notes}`;
+    if (verdict.is === "roll_back") return `${name}: ${verdict.notes}`;
+    if (verdict.is === "proceed" && tick === 23) return `promoted: ${verdict.notes}`;
   }
   return "waits";
 }
@@ -115,7 +115,7 @@ test.each<[Call, string]>([
   [{ status: 0 }, "were reset"],
   [{ ms: 250 }, "were slow"],
   [{ to: "v2" }, "went to v2"],
-])("a route with the effect %j is reverted while one client has it", (harm, text) => {
+])("a route with the effect %j is rolled back while one client has it", (harm, text) => {
   const result = run(ROUTE, ({ runs, call }) => runs && call < 5 && harm);
   expect(result).toMatch(new RegExp(`^canary: .* ${text}.*by c1\\)`));
 });
@@ -128,7 +128,7 @@ test("harm that needs all hosts is found in the last stage", () => {
 
 test("a move is compared with its predicted share", () => {
   const moves: Model = ({ runs, call }) => runs && call < 6 && { to: "v2" };
-  expect(run(predicted(ROUTE, "moved", 0.6), moves)).toStartWith("committed: no harm");
+  expect(run(predicted(ROUTE, "moved", 0.6), moves)).toStartWith("promoted: no harm");
   expect(run(predicted(ROUTE, "moved", 0.1), moves)).toStartWith("canary:");
 });
 
@@ -140,13 +140,13 @@ test.each<[string, Model]>([
     ({ stage, sample }) => stage === 2 && sample < 3 && { ms: 1_000 },
   ],
   ["an error that replaces another", ({ runs, call }) => call < 4 && { status: runs ? 504 : 500 }],
-])("%s reverts no change", (_, model) => {
-  expect(run(ROUTE, model)).toStartWith("committed: no harm");
+])("%s rolls back no change", (_, model) => {
+  expect(run(ROUTE, model)).toStartWith("promoted: no harm");
 });
 
 test.each([
   [8, /^all: .*20 % of 80 calls got 504/],
-  [3, /^committed: warning: .*8 % of 80 calls got 504.*may be chance/],
+  [3, /^promoted: warning: .*8 % of 80 calls got 504.*may be chance/],
 ])(
   "with 10 calls a second, %d errors in each stage are not reported as harmless",
   (errors, result) => {
@@ -158,21 +158,21 @@ test.each([
   },
 );
 
-test("random background errors revert no change", () => {
+test("random background errors roll back no change", () => {
   const random = new SeededRandom(47);
   for (let percent = 1; percent <= 30; percent++)
     expect(run(ROUTE, () => 100 * random.unit() < percent && { status: 500 })).toStartWith(
-      "committed",
+      "promoted",
     );
 });
 
-test("denials revert a policy unless they were predicted, and a prediction excuses no other error", () => {
+test("denials roll back a policy unless they were predicted, and a prediction excuses no other error", () => {
   const gets =
     (status: number): Model =>
     ({ host, stage, runs, call }) =>
       (host.startsWith("c") ? call < 5 * stage : runs) && { status };
   expect(run(POLICY, gets(403))).toStartWith("canary:");
-  expect(run(predicted(POLICY, "refused"), gets(403))).toStartWith("committed");
+  expect(run(predicted(POLICY, "refused"), gets(403))).toStartWith("promoted");
   expect(run(predicted(POLICY, "refused"), gets(429))).toStartWith("canary:");
 });
 
@@ -190,23 +190,23 @@ test.each<[string, Model]>([
     "extra denials at all gateways",
     ({ runs, call }) => call === 0 && { status: 403, count: runs ? 20 : 0 },
   ],
-])("%s cannot revert a tightening, and the operator is warned", (_, model) => {
+])("%s cannot roll back a tightening, and the operator is warned", (_, model) => {
   expect(run({ ...POLICY, hasPlugins: true }, model)).toMatch(
-    /^committed: warning: .*no tightening/,
+    /^promoted: warning: .*no tightening/,
   );
 });
 
-test("unpredicted denials of one client host revert a policy only if a destination reports them too", () => {
+test("unpredicted denials of one client host roll back a policy only if a destination reports them too", () => {
   const unknown = predicted(POLICY, "unknown");
   const reportedBy =
     (...hosts: string[]): Model =>
     ({ host, stage }) =>
       stage === 2 && hosts.includes(host) && { status: 403 };
   expect(run(unknown, reportedBy("c1", "d1"))).toStartWith("all:");
-  expect(run(unknown, reportedBy("c1"))).toStartWith("committed: warning");
-  expect(run(unknown, reportedBy("d1"))).toStartWith("committed: warning");
+  expect(run(unknown, reportedBy("c1"))).toStartWith("promoted: warning");
+  expect(run(unknown, reportedBy("d1"))).toStartWith("promoted: warning");
   expect(run({ ...unknown, isConfirmed: true }, reportedBy("c1", "d1"))).toStartWith(
-    "committed: warning",
+    "promoted: warning",
   );
 });
 
@@ -216,7 +216,7 @@ test("one host's forged successes hide no harm", () => {
   ).toStartWith("all:");
 });
 
-test("a plug-in's errors on two canaries revert it, although retries hide them from clients", () => {
+test("a plug-in's errors on two canaries roll it back, although retries hide them from clients", () => {
   const fails: Model = ({ host, runs }) => host.startsWith("d") && runs && { status: 503 };
   expect(run({ ...POLICY, hasPlugins: true }, fails)).toMatch(/^canary: .*by d1, d2\)/);
 });
@@ -225,9 +225,9 @@ test("one silent or rejecting host does not stop a tightening, but several do", 
   const rejecting = (count: number) => (all: HostReport[]) =>
     all.map((one, i) => (i < count ? { ...one, rejection: "no slots" } : one));
   const fine = () => ({});
-  expect(run(POLICY, fine, (all) => all.slice(1))).toMatch(/^committed.*no report came from c1/);
+  expect(run(POLICY, fine, (all) => all.slice(1))).toMatch(/^promoted.*no report came from c1/);
   expect(run(POLICY, fine, (all) => all.slice(4))).toBe("waits");
-  expect(run(POLICY, fine, rejecting(1))).toStartWith("committed: warning");
+  expect(run(POLICY, fine, rejecting(1))).toStartWith("promoted: warning");
   expect(run(POLICY, fine, rejecting(2))).toStartWith("canary: the agent of c1 rejected");
 });
 

@@ -1,4 +1,4 @@
-// Decides whether a staged change waits, proceeds or is reverted. Pure.
+// Decides whether a staged change waits, proceeds or is rolled back. Pure.
 import { CONFIDENCE } from "#agent/base/statistics/compare-samples.ts";
 import type { StageChecks, StagedRecord } from "#registry/store/store.ts";
 import { findErrors, findHarm, type Harm, listed } from "./harm.ts";
@@ -12,12 +12,12 @@ const ABSENT_WAIT_MS = 2_000;
 /** With fewer calls, only an outage would have been detected. */
 const FEW_CALLS = 50;
 const REASONS_MAX = 3;
-/** The share of good changes that the last evaluation may revert, and may warn about. */
-const RISK = { revert: 0.005, warning: 0.05 };
+/** The share of good changes that the last evaluation may roll back, and may warn about. */
+const RISK = { rollback: 0.005, warning: 0.05 };
 
 export type Verdict =
   | { readonly is: "wait" }
-  | { readonly is: "revert"; readonly notes: readonly string[] }
+  | { readonly is: "roll_back"; readonly notes: readonly string[] }
   | {
       readonly is: "proceed";
       readonly notes: readonly string[];
@@ -55,7 +55,7 @@ export function verdictOf(
   const reasons = [...rejections, ...textsOf(harm)].slice(0, REASONS_MAX);
   const isProven = () =>
     !checks.isTightening || rejections.length > 1 || isCorroborated(samples, checks);
-  if (reasons.length > 0 && isProven()) return { is: "revert", notes: reasons };
+  if (reasons.length > 0 && isProven()) return { is: "roll_back", notes: reasons };
 
   const done = reports.filter(({ overMs }) => (overMs[stage] ?? 0) >= stageMs);
   const silent = awaited.filter((name) => !done.some(({ host }) => host === name));
@@ -65,10 +65,12 @@ export function verdictOf(
   const isSuspicious = doubt !== undefined || findHarm(samples, CONFIDENCE.likely).some(() => true);
   if (isSuspicious && elapsedMs < 2 * stageMs) return { is: "wait" };
   const found =
-    reasons.length > 0 ? reasons : textsOf(findErrors(samples, RISK.revert)).slice(0, REASONS_MAX);
-  if (found.length > 0 && isProven()) return { is: "revert", notes: found };
+    reasons.length > 0
+      ? reasons
+      : textsOf(findErrors(samples, RISK.rollback)).slice(0, REASONS_MAX);
+  if (found.length > 0 && isProven()) return { is: "roll_back", notes: found };
   const unproven = found.map(
-    (text) => `warning: ${text}. One host or client may cause that, so it reverts no tightening`,
+    (text) => `warning: ${text}. One host or client may cause that, so it rolls back no tightening`,
   );
   const missing = silent.length === 0 ? [] : [`warning: no report came from ${listed(silent)}`];
   return {
@@ -84,7 +86,7 @@ function isStageOver(
   elapsedMs: number,
 ): boolean {
   if (silentCount === 0) return awaited.length > 0 || elapsedMs >= stageMs;
-  // One silent host must not cause a revert at the deadline. Many may have been cut off by the change.
+  // One silent host must not cause a rollback at the deadline. Many may have been cut off by the change.
   return elapsedMs >= stageMs + SILENT_WAIT_MS && silentCount <= Math.max(1, awaited.length / 4);
 }
 

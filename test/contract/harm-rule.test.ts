@@ -39,7 +39,7 @@ function stageRollsBack(errors: number): boolean {
     20_000,
   );
   expect(verdict.is).not.toBe("wait");
-  return verdict.is === "revert";
+  return verdict.is === "roll_back";
 }
 
 function rolloutRollsBack(errors: number): boolean {

@@ -13,7 +13,8 @@ This page lists every command, as \`meshctl COMMAND --help\` and \`man meshctl\`
 | 0 | success |
 | 1 | the command failed, or found a problem or a difference |
 | 2 | the command line is invalid |
-| 3 | a staged change was reverted |
+| 3 | a [checked change](../tasks/safe-changes.md) was rolled back |
+| 4 | a staged change was promoted, but may harm traffic |
 
 | Variable | Effect |
 | --- | --- |

@@ -40,15 +40,16 @@ afterAll(() => company?.down());
 const rules = (): Promise<string> => b.sh("nft -s list ruleset; iptables-save || true");
 const takesPostgres = async (): Promise<boolean> => /\b5432\b/.test(await rules());
 const hasRules = async (): Promise<boolean> => (await rules()).includes("mesh endpoints");
-const steps = (): Promise<string> => c.sh("meshctl adopt --status");
+const steps = (): Promise<string> => c.sh("meshctl adopt status");
 
-/** Confirms the steps before PostgreSQL's, and resolves when that one is pending. */
+/** Promotes the steps before PostgreSQL's, and resolves when that one is pending. */
 async function adoptUntilPostgres() {
   const adopting = company.adopt("--watch 10s");
   const isThere = async (): Promise<boolean> => {
     const status = await steps();
     if (/postgresql on b .* watching/.test(status)) return true;
-    if (/ watching/.test(status)) await c.exec("meshctl", "adopt", "--confirm");
+    const id = /^(\S+) .* watching/m.exec(status)?.[1];
+    if (id !== undefined) await c.exec("meshctl", "adopt", "promote", id);
     return false;
   };
   await eventually("PostgreSQL's step is applied", isThere, 120_000);
@@ -60,13 +61,13 @@ async function adoptUntilPostgres() {
 async function expectUndoneWithinAMinute(): Promise<void> {
   const untilMs = performance.now() + 60_000;
   const isUndone = async () =>
-    !(await takesPostgres()) && /postgresql on b .* undone/.test(await steps());
+    !(await takesPostgres()) && /postgresql on b .* rolled_back/.test(await steps());
   while (!(await isUndone()) && performance.now() < untilMs) await Bun.sleep(500);
   expect(await isUndone()).toBe(true);
   expect(await c.sh("meshctl get workloads")).not.toContain("postgres");
 }
 
-test.skipIf(!isHere)("a step is undone when PostgreSQL rejects its clients", async () => {
+test.skipIf(!isHere)("a step is rolled back when PostgreSQL rejects its clients", async () => {
   const { adopting } = await adoptUntilPostgres();
   await b.sh(`sed -i '1i host all all ${ADDRESS.a}/32 reject' ${HBA}; systemctl reload postgresql`);
   await expectUndoneWithinAMinute();
@@ -76,21 +77,24 @@ test.skipIf(!isHere)("a step is undone when PostgreSQL rejects its clients", asy
   await b.sh(`sed -i 1d ${HBA}; systemctl reload postgresql`);
 });
 
-test.skipIf(!isHere)("a step is undone with the route removed and the agent killed", async () => {
-  const { adopting } = await adoptUntilPostgres();
-  expect(await b.sh("systemctl is-active ironmesh-undo.service")).toBe("active");
-  await b.sh(
-    `systemctl kill -s STOP ironmesh-agent; ip route del ${SUBNET}; systemctl stop --no-block ironmesh-agent; systemctl kill -s KILL ironmesh-agent`,
-  );
-  await expectUndoneWithinAMinute();
-  expect((await adopting).code).toBe(1);
-  await b.sh(`ip route add ${SUBNET} src ${ADDRESS.b}; systemctl start ironmesh-agent`);
-  await eventually(
-    "b is reachable again",
-    async () => (await c.exec("meshctl", "adopt", "--apply", "--dry-run")).code === 0,
-  );
-  expect(await takesPostgres()).toBe(false);
-});
+test.skipIf(!isHere)(
+  "a step is rolled back with the route removed and the agent killed",
+  async () => {
+    const { adopting } = await adoptUntilPostgres();
+    expect(await b.sh("systemctl is-active ironmesh-undo.service")).toBe("active");
+    await b.sh(
+      `systemctl kill -s STOP ironmesh-agent; ip route del ${SUBNET}; systemctl stop --no-block ironmesh-agent; systemctl kill -s KILL ironmesh-agent`,
+    );
+    await expectUndoneWithinAMinute();
+    expect((await adopting).code).toBe(3);
+    await b.sh(`ip route add ${SUBNET} src ${ADDRESS.b}; systemctl start ironmesh-agent`);
+    await eventually(
+      "b is reachable again",
+      async () => (await c.exec("meshctl", "adopt", "--apply", "--dry-run")).code === 0,
+    );
+    expect(await takesPostgres()).toBe(false);
+  },
+);
 
 test.skipIf(!isHere)(
   "a second run resumes, all programs respond as before, and edges use mTLS",

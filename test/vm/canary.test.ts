@@ -127,7 +127,7 @@ test.skipIf(!isHere)(
 );
 
 test.skipIf(!isHere)(
-  "a canary whose errors rise reverts, and the other host is not touched",
+  "a canary whose errors rise rolls back, and the other host is not touched",
   async () => {
     await a.sh("touch /srv/fails");
     const pid = await b.sh("systemctl show -P MainPID ironmesh-agent");
@@ -136,7 +136,7 @@ test.skipIf(!isHere)(
       console.log(stdout, stderr);
       expect(stderr).toMatch(/a: inbound calls to reviews\S+ error rate rose from 0\.0%/);
       expect(stderr).toContain("all hosts of this wave run their previous build");
-      expect(code).toBe(1);
+      expect(code).toBe(3);
     });
     await a.sh("rm /srv/fails");
     expect(new Set(statuses)).toEqual(new Set(["200", "500"])); // neither handover lost a request
@@ -150,7 +150,7 @@ test.skipIf(!isHere)("a canary that crashes is replaced by the previous build", 
   const upgrade = canary("--hosts a");
   await eventually("the canary runs", async () => (await running(a)) === "2.0", 60_000);
   await a.sh("sleep 4; kill -KILL $(systemctl show -P MainPID ironmesh-agent)");
-  expect((await upgrade).code).toBe(1);
+  expect((await upgrade).code).toBe(3);
   expect(await running(a)).toBe("1.0");
   await isCalled();
 });
@@ -161,7 +161,7 @@ test.skipIf(!isHere)(
     const { statuses } = await callsOf(b, REVIEWS, async () => {
       const { code, stdout, stderr } = await canary("--hosts a");
       console.log(stdout, stderr);
-      expect(stdout).toContain("confirmed: 2 of 2 hosts run the new build");
+      expect(stdout).toContain("promoted: 2 of 2 hosts run the new build");
       expect(code).toBe(0);
     });
     expect(new Set(statuses)).toEqual(new Set(["200"]));

@@ -1,10 +1,11 @@
 // Types for Rollout status, agents' rollout reports and the operator's rollout API. No schema is
 // loaded here.
+import { CHANGE_ACTIONS, type ChangePhase } from "#agent/api/operator/change-phases.ts";
 import type { RolloutSpec } from "./rollout.ts";
 
 /** The status of a Rollout, written by the server. A change to the spec restarts the rollout. */
 export interface RolloutStatus {
-  readonly phase: "running" | "paused" | "returned" | "done";
+  readonly phase: ChangePhase;
   /** Index into the spec's steps. */
   readonly step: number;
   /** The new version's share of requests, in percent. */
@@ -70,5 +71,5 @@ export interface VersionFigures {
 export interface RolloutRequest {
   readonly action: RolloutAction;
 }
-export const ROLLOUT_ACTIONS = ["pause", "promote", "abort"] as const;
+export const ROLLOUT_ACTIONS = ["pause", ...CHANGE_ACTIONS] as const;
 export type RolloutAction = (typeof ROLLOUT_ACTIONS)[number];

@@ -1,9 +1,11 @@
 // Types and limits for one step of `meshctl adopt --apply`: the operator's request, the unit sent
 // to agents, and their reports (ADR 72).
 //
-//   preparing --host armed auto-revert--> applying --host runs the step--> watching --host disarmed--> confirmed
-//        +----------------------------------+------------------------------------+--failure, deadline, operator--> undone
+//   preparing --host armed auto-revert--> applying --host runs the step--> watching --host disarmed--> promoted
+//        +----------------------------------+------------------------------------+--failure, deadline, operator--> rolled_back
+
 import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
+import type { FinalPhase, PendingView } from "#agent/api/operator/change-phases.ts";
 
 export const STEP_WITHIN_MIN_MS = 10_000;
 export const STEP_WITHIN_MAX_MS = 3_600_000;
@@ -12,7 +14,7 @@ export const ROUTES_MAX = 8;
 export const NOTES_MAX = 16;
 export const NOTE_CHARS_MAX = 300;
 
-export type StepPhase = "preparing" | "applying" | "watching" | "confirmed" | "undone";
+export type StepPhase = "preparing" | "applying" | "watching" | FinalPhase;
 
 /** With `greeting`, the probe sends nothing and reads the server's first bytes. */
 export const PROBE_KINDS = ["http", "tls", "postgres", "redis", "greeting"] as const;
@@ -81,7 +83,7 @@ export interface StepContent {
 /** The config unit that every agent receives while a step is pending. */
 export interface PendingStep extends StepChecks {
   readonly id: string;
-  readonly phase: Exclude<StepPhase, "confirmed" | "undone">;
+  readonly phase: Exclude<StepPhase, FinalPhase>;
   /** The address of the host that changes. */
   readonly address: string;
   /** An operator has confirmed the step. The host commits it as soon as it reaches the server. */
@@ -121,15 +123,8 @@ export interface StepReportResponse {
 }
 
 /** A host's latest step, for operators. */
-export interface StepView {
-  readonly id: string;
+export interface StepView extends PendingView {
   readonly host: string;
-  readonly title: string;
-  readonly by: string;
-  readonly phase: StepPhase;
-  /** Time until the server undoes the step. 0 once it has ended. */
-  readonly leftMs: number;
-  readonly notes: readonly string[];
 }
 /** GET /v1/adoption/steps */
 export interface StepsResponse {
@@ -137,7 +132,7 @@ export interface StepsResponse {
 }
 
 export const isPendingPhase = (phase: StepPhase): phase is PendingStep["phase"] =>
-  phase !== "confirmed" && phase !== "undone";
+  phase !== "promoted" && phase !== "rolled_back";
 
 /** The undo begins this long after the step, so that it is complete within `withinMs`. */
 export const undoAfterMs = ({ withinMs }: Pick<StepChecks, "withinMs">): number =>

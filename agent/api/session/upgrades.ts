@@ -12,14 +12,14 @@ export const UPGRADE_TEXT_CHARS_MAX = 500;
 export type UpgradeOrder =
   | { readonly action: "report" }
   /**
-   * Starts the installed build as a canary. It must be `build`. Without a `keep` order, the agent
-   * reverts after `canarySeconds`.
+   * Starts the installed build as a canary. It must be `build`. Without a `promote` order, the agent
+   * rolls back after `canarySeconds`.
    */
   | { readonly action: "try"; readonly build: string; readonly canarySeconds: number }
   /** Ends the canary of `build` and pins it, so that restarts and reboots run it from now on. */
-  | { readonly action: "keep"; readonly build: string }
+  | { readonly action: "promote"; readonly build: string }
   /** Ends a canary and starts the pinned build. Does nothing if no canary is running. */
-  | { readonly action: "revert" };
+  | { readonly action: "abort" };
 
 /** The builds of a host whose agent was installed from a package. */
 export interface HostBuilds {
@@ -28,7 +28,7 @@ export interface HostBuilds {
   readonly installed: string;
   /** The build that `meshctl upgrade --rollback` starts. */
   readonly previous?: string | undefined;
-  /** Present during a canary: the time until the agent reverts. */
+  /** Present during a canary: the time until the agent rolls back. */
   readonly canarySecondsLeft?: number | undefined;
   /** The agent is starting another build. */
   readonly isSwitching?: boolean | undefined;

@@ -90,7 +90,7 @@ export class StepRun<Step extends PendingUnit = PendingStep> {
         notes,
         listenAddresses: appAddresses,
       });
-      if (this.isOver || response?.phase === "undone") throw new StepOver();
+      if (this.isOver || response?.phase === "rolled_back") throw new StepOver();
       if (response !== undefined) return response;
       await this.pause();
     }

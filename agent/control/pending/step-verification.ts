@@ -27,7 +27,7 @@ import { StepTraffic } from "./step-traffic.ts";
 
 const UNDO_RECORD_POLL_MS = 200;
 const UNVERIFIED =
-  "no probe got an answer before the step, so only `meshctl adopt --confirm` keeps it";
+  "no probe got an answer before the step, so only `meshctl adopt promote ID` keeps it";
 
 /** A reason to undo the step. */
 class StepFailed extends Error {
@@ -141,7 +141,7 @@ export class StepVerification {
       if (record?.state === "confirmed") return ["confirmed by `meshctl host redirect confirm`"];
       if (record !== undefined && leftMs(record) === 0)
         throw new StepFailed(["the step was not confirmed in time"]);
-      if (record?.state !== "armed") throw new StepFailed(["undone by root on the host"]);
+      if (record?.state !== "armed") throw new StepFailed(["aborted by root on the host"]);
       await this.#run.pause(UNDO_RECORD_POLL_MS);
     }
     return [];

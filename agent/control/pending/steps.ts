@@ -11,8 +11,10 @@ import { StepVerification } from "./step-verification.ts";
 /** `pending` means: run the version, but do not persist it. */
 export type StepVerdict = "settled" | "pending" | { readonly refusal: string };
 
-const NOT_ARMED = "this host has undone the step, or its agent has restarted since the step began";
-const OVERDUE = "the step is overdue, and the server has not undone it: check the server's store";
+const NOT_ARMED =
+  "this host has rolled back the step, or its agent has restarted since the step began";
+const OVERDUE =
+  "the step is overdue, and the server has not rolled it back: check the server's store";
 
 export class Steps {
   readonly #deps: StepDeps;

@@ -101,7 +101,7 @@ class Host {
   }
 }
 
-test("a canary does not move the pin, and `keep` moves it and ends the old process", async () => {
+test("a canary does not move the pin, and `promote` moves it and ends the old process", async () => {
   const host = new Host();
   const hasOldEnded = await host.try();
   await host.wait(1_000);
@@ -111,13 +111,13 @@ test("a canary does not move the pin, and `keep` moves it and ends the old proce
     canarySecondsLeft: 9,
   });
   expect([host.pinned, hasOldEnded()]).toEqual(["1.0", false]);
-  expect(host.agent.order({ action: "keep", build: "2.0" }).ok).toBe(true);
+  expect(host.agent.order({ action: "promote", build: "2.0" }).ok).toBe(true);
   await host.wait(60_000);
   expect([host.pinned, hasOldEnded(), host.killed]).toEqual(["2.0", true, []]);
   expect(host.agent.status).toMatchObject({ running: "2.0", canarySecondsLeft: undefined });
 });
 
-test("an unconfirmed canary reverts at its deadline", async () => {
+test("an unconfirmed canary rolls back at its deadline", async () => {
   const host = new Host();
   await host.try();
   await host.wait(60_000);
@@ -125,7 +125,7 @@ test("an unconfirmed canary reverts at its deadline", async () => {
   expect([host.pinned, host.killed]).toEqual(["1.0", []]);
 });
 
-test("the old process kills a build that hangs in its revert", async () => {
+test("the old process kills a build that hangs in its rollback", async () => {
   const host = new Host();
   const hasOldEnded = await host.try();
   host.isStuck = true;
@@ -135,7 +135,7 @@ test("the old process kills a build that hangs in its revert", async () => {
   expect([host.killed, hasOldEnded(), host.pinned]).toEqual([[2], true, "1.0"]);
 });
 
-test("a canary keeps serving while the previous build fails to start, and reverts once it starts", async () => {
+test("a canary keeps serving while the previous build fails to start, and rolls back once it starts", async () => {
   const host = new Host();
   await host.try();
   host.isStartable = false;
@@ -153,15 +153,15 @@ test("a canary keeps serving while the previous build fails to start, and revert
 test("a process that does not serve yet rejects orders, and reports that it is switching", () => {
   const host = new Host();
   const early = host.load(host.pathOf("2.0"), 10_000);
-  expect(early.order({ action: "keep", build: "2.0" }).ok).toBe(false);
+  expect(early.order({ action: "promote", build: "2.0" }).ok).toBe(false);
   expect([early.status?.isSwitching, host.pinned]).toEqual([true, "1.0"]);
 });
 
-test("a canary needs a build to revert to", () => {
+test("a canary needs a build to roll back to", () => {
   const host = new Host();
   rmSync(host.pathOf("1.0"));
   expect(host.agent.order({ action: "try", build: "2.0", canarySeconds: 10 })).toEqual(
-    err(expect.stringContaining("could not revert")),
+    err(expect.stringContaining("could not roll back")),
   );
 });
 
@@ -196,8 +196,8 @@ test("a server can neither start another build than the installed one nor undo a
   const host = new Host();
   await host.agent.upgrade();
   expect(host.agent.order({ action: "try", build: "1.0", canarySeconds: 10 }).ok).toBe(false);
-  expect(host.agent.order({ action: "keep", build: "1.0" }).ok).toBe(false);
-  host.agent.order({ action: "revert" });
+  expect(host.agent.order({ action: "promote", build: "1.0" }).ok).toBe(false);
+  host.agent.order({ action: "abort" });
   await host.wait(1_000);
   expect([host.agent.status?.running, host.pinned]).toEqual(["2.0", "2.0"]);
   const parses = (order: object): boolean =>
@@ -241,7 +241,7 @@ test.each<[string, number, string | undefined, string]>([
 test("a build that passed its canary is the rollback target at once", async () => {
   const host = new Host();
   await host.try();
-  host.agent.order({ action: "keep", build: "2.0" });
+  host.agent.order({ action: "promote", build: "2.0" });
   host.install("3.0");
   await host.agent.upgrade();
   expect(host.agent.status).toMatchObject({ running: "3.0", previous: "2.0" });

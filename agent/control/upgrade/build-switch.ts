@@ -44,7 +44,7 @@ export interface BuildSwitchDeps {
  */
 const REPLY_MS = 200;
 const SUPERVISE_EVERY_MS = 250;
-/** Time allowed after the deadline for a revert in place, which may take 30 s. */
+/** Time allowed after the deadline for a rollback in place, which may take 30 s. */
 export const REVERT_GRACE_MS = 45_000;
 /** Time between two attempts to start a pinned build that has failed to start. */
 export const REVERT_AGAIN_MS = 60_000;
@@ -104,7 +104,7 @@ export class BuildSwitch {
     this.#endCanary();
     const timer = timers.after(ms, () => {
       if (this.#isBusy) return this.#revertAfter(SUPERVISE_EVERY_MS, builds);
-      log.warn("canary was not confirmed in time; reverting", { build: builds.running });
+      log.warn("canary was not confirmed in time; rolling back", { build: builds.running });
       void this.rollBack();
     });
     this.#canary = { untilMs: clock.nowMs() + ms, timer };
@@ -152,7 +152,9 @@ export class BuildSwitch {
 
   #keepServing(reason: string, builds: Builds): void {
     this.#failure = reason.slice(0, UPGRADE_TEXT_CHARS_MAX);
-    this.#deps.log.error("cannot revert; the canary build keeps serving and retries", { reason });
+    this.#deps.log.error("cannot roll back; the canary build keeps serving and retries", {
+      reason,
+    });
     // Rewriting the link ends the supervision. So does removing it, which also works on a full
     // disk.
     if (!writing(() => builds.write("canary", builds.running)).ok)
@@ -161,7 +163,7 @@ export class BuildSwitch {
   }
 
   /**
-   * Returns at once. `try` and `revert` switch a moment later, and later reports show the outcome.
+   * Returns at once. `try` and `abort` switch a moment later, and later reports show the outcome.
    */
   order(order: UpgradeOrder): Result<UpgradeReport, string> {
     const { builds } = this.#deps;
@@ -178,7 +180,7 @@ export class BuildSwitch {
   ): Result<void, string> {
     if (this.#isBusy) return err(BUSY);
     if (order.action === "try") return this.#try(order.build, order.canarySeconds * 1_000, builds);
-    if (order.action === "keep") return this.#confirm(order.build, builds);
+    if (order.action === "promote") return this.#confirm(order.build, builds);
     if (this.#canary !== undefined) this.#afterReply(() => this.rollBack());
     return ok(undefined);
   }
@@ -188,7 +190,7 @@ export class BuildSwitch {
     if (build !== builds.installed) return err(`its package has ${builds.installed}, not ${build}`);
     if (build === builds.running) return err(`it already runs ${build}`);
     if (!builds.has(builds.running))
-      return err(`${builds.running} is no longer on its disk, so a canary could not revert`);
+      return err(`${builds.running} is no longer on its disk, so a canary could not roll back`);
     const pinned = pin(builds);
     const marked = pinned.ok ? writing(() => builds.write("canary", build)) : pinned;
     if (!marked.ok) return marked;
@@ -241,7 +243,7 @@ export class BuildSwitch {
       const isLate = clock.nowMs() >= untilMs;
       if (isLate) signal(pid, "SIGKILL");
       if (isLate || !signal(pid, 0)) {
-        const reason = isLate ? "it did not revert at its deadline" : "it ended";
+        const reason = isLate ? "it did not roll back at its deadline" : "it ended";
         log.error("canary build failed; systemd starts the pinned build", { reason });
         // The successor is our child, so systemd notices its exit only when this process exits too.
         this.#abandoned.resolve();

@@ -35,7 +35,7 @@ const defineUpgrade = (program: Command) =>
     .option("--rollback", "return to the previous build, which the package keeps")
     .option(
       "--canary",
-      "upgrade all hosts to their installed packages in waves, and revert if errors rise",
+      "upgrade all hosts to their installed packages in waves, and roll back if errors rise",
     )
     .option(
       "--hosts <names>",

@@ -1,4 +1,4 @@
-// Implements `meshctl adopt`: parses the mode (observe, propose, apply, confirm, undo, status) and
+// Implements `meshctl adopt`: parses the mode (observe, propose, apply) and
 // dispatches to cli/adopt/.
 
 import { readFileSync } from "node:fs";
@@ -8,6 +8,7 @@ import { STATE_DIR } from "#agent/api/options/agent-options.ts";
 import { parseDuration } from "#agent/api/schema/duration.ts";
 import { ADMIN_SOCKET } from "#agent/api/session/admin.ts";
 import { STEP_WITHIN_MAX_MS, STEP_WITHIN_MIN_MS } from "#agent/api/session/adoption.ts";
+import { ADOPTION_STEPS } from "#cli/adopt/pending-steps.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import { yesOption } from "#cli/change/change-options.ts";
 import {
@@ -20,7 +21,7 @@ import {
   recursiveOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
-import { print } from "#cli/output/output.ts";
+import { addPendingCommands } from "./pending-commands.ts";
 
 /** Each mode is selected by an option, and accepts these other options. */
 const MODES = {
@@ -36,9 +37,6 @@ const MODES = {
     "shareAccounts",
     "context",
   ],
-  confirm: ["context"],
-  undo: ["context"],
-  status: ["context"],
 } as const;
 type Mode = keyof typeof MODES;
 
@@ -49,7 +47,7 @@ const defineAdopt = (program: Command) =>
     .command("adopt")
     .summary("propose and apply resources for services that already run")
     .description(
-      "Brings running services into the mesh. First, --observe records a host's listeners, clients and protocols, and a joined host sends them to the config server. Without options, the command then prints the proposed Workloads and least-privilege AuthorizationPolicies. Finally, --apply applies them, one service and host at a time. A step is undone if a probe's result changes, or the host loses the server.",
+      "Brings running services into the mesh. First, --observe records a host's listeners, clients and protocols, and a joined host sends them to the config server. Without options, the command then prints the proposed Workloads and least-privilege AuthorizationPolicies. Finally, --apply applies them, one service and host at a time. A step is rolled back if a probe's result changes, or the host loses the server.",
     )
     .argument("[file...]", "observation files from --save; prints their proposal without a server")
     .option("--observe", "observe this host's traffic, as root; Ctrl-C stops early")
@@ -76,7 +74,7 @@ const defineAdopt = (program: Command) =>
     .addOption(
       new Option(
         "--confirm-within <duration>",
-        "with --apply: undo a step that has not passed by then",
+        "with --apply: roll back a step that has not passed by then",
       )
         .argParser(duration("--confirm-within"))
         .default(60_000, "1m"),
@@ -92,16 +90,19 @@ const defineAdopt = (program: Command) =>
       "--share-accounts <names>",
       "comma-separated users or containers that get one service account on all hosts, even if the mesh already uses it",
     )
-    .option("--confirm", "keep the pending step now, regardless of its checks")
-    .option("--undo", "undo the pending step now")
-    .option("--status", "show each host's latest step");
+    .enablePositionalOptions();
 type AdoptOptions = OptionsOf<typeof defineAdopt>;
 
 export const addAdopt: AddCommand = (program, cli) => {
-  const command = defineAdopt(program).action((files, given, own) => {
-    const named = Object.keys(given).filter((key) => own.getOptionValueSource(key) === "cli");
-    return adopt(cli, modeOf(named, files), files, given);
+  const command = defineAdopt(program).action((files, given) =>
+    adopt(cli, modeOf(named(), files), files, given),
+  );
+  const named = (): string[] =>
+    Object.keys(command.opts()).filter((key) => command.getOptionValueSource(key) === "cli");
+  command.hook("preSubcommand", (_, verb) => {
+    if (named().length > 0) throw usage(`write the options after \`${verb.name()}\``);
   });
+  addPendingCommands(command, cli, ADOPTION_STEPS);
   examples(
     command,
     "meshctl adopt --observe --for 24h",
@@ -164,21 +165,7 @@ async function adopt(
     return terminal.out(writeProposal(proposal, seen));
   }
   if (mode === "apply") return await apply(cli, given);
-  const client = clientOf(cli, given);
-  if (mode === "confirm" || mode === "undo")
-    return await (await import("#cli/adopt/apply.ts")).decideStep(client, terminal, mode);
-  if (mode === "status") {
-    const { steps } = await client.steps();
-    return await print(terminal, "table", steps, () => ({
-      columns: ["step", "by", "state", "notes"],
-      rows: steps.map(({ title, by, phase, leftMs, notes }) => [
-        ...[title, by, leftMs === 0 ? phase : `${phase}, ${Math.ceil(leftMs / 1_000)} s left`],
-        notes.join("; "),
-      ]),
-      empty: "no step was started yet",
-    }));
-  }
-  const { observed, workloads, yaml } = await client.proposal(shared);
+  const { observed, workloads, yaml } = await clientOf(cli, given).proposal(shared);
   if (observed.length === 0)
     throw new CommandFailure(
       "no host has sent an observation",

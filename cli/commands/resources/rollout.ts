@@ -1,13 +1,16 @@
 // Implements `meshctl rollout`: shows, pauses, promotes and aborts progressive rollouts.
 
-import type {
-  RolloutAction,
-  RolloutView,
-  VersionFigures,
+import {
+  ROLLOUT_ACTIONS,
+  type RolloutAction,
+  type RolloutView,
+  type VersionFigures,
 } from "#agent/api/ironmesh/rollout-status.ts";
+import { EXIT_ROLLED_BACK } from "#agent/api/operator/change-phases.ts";
 import { DEFAULT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import { versionText } from "#agent/api/summary.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
+import { STAGED_CHANGES } from "#cli/change/staged-change.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -19,7 +22,7 @@ import {
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { print, shortDuration } from "#cli/output/output.ts";
-import { addStage } from "./stage.ts";
+import { addPendingCommands } from "./pending-commands.ts";
 
 interface RolloutOptions extends OutputOptions, ServerOptions {
   readonly namespace?: string;
@@ -41,13 +44,13 @@ export const addRollout: AddCommand = (program, cli) => {
   const status = rollout
     .command("status")
     .summary("show each rollout's progress and the metrics of both versions")
-    .argument("[name]", "show only this Rollout")
+    .argument("[name]", "show only this Rollout, and exit with 3 if it was rolled back")
     .option("-n, --namespace <name>", "show only this namespace (default: all)")
     .addOption(outputOption())
     .addOption(contextOption())
     .action((name, options) => show(cli, name, options));
   examples(status, "meshctl rollout status", "meshctl rollout status reviews -o json");
-  for (const action of ["pause", "promote", "abort"] as const) {
+  for (const action of ROLLOUT_ACTIONS) {
     const command = rollout
       .command(action)
       .summary(VERBS[action])
@@ -58,7 +61,13 @@ export const addRollout: AddCommand = (program, cli) => {
       .action((name, options) => steer(cli, name, action, options));
     examples(command, `meshctl rollout ${action} reviews`);
   }
-  addStage(rollout, cli);
+  const stage = rollout
+    .command("stage")
+    .summary("show and control staged changes")
+    .description(
+      "The command `meshctl apply --staged` sends a change to a few hosts and then to all, and rolls it back if it harms traffic. The config servers run it, also after the command has ended.",
+    );
+  addPendingCommands(stage, cli, STAGED_CHANGES);
 };
 
 async function show(
@@ -75,6 +84,8 @@ async function show(
     const known = rollouts.map((one) => one.name).join(", ");
     throw new CommandFailure(`there is no Rollout ${name}; there are ${known || "none"}`);
   }
+  if (name !== undefined && selected.some(({ phase }) => phase === "rolled_back"))
+    cli.setExitCode(EXIT_ROLLED_BACK);
   const nowMs = Date.now();
   await print(cli.terminal, options.output, selected, () => ({
     columns: ["rollout", "phase", "new gets", "for", "old version", "new version", "why"],

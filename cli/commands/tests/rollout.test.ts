@@ -56,15 +56,16 @@ test("pause, promote and abort change a Rollout's state and report it", async ()
   expect(await runVerb("pause")).toMatch(/^0 default\/page is paused: paused by \S+ at 5 %/);
   expect(await runVerb("pause")).toMatch(/^1 .*it is already paused/);
   expect(await runVerb("promote")).toMatch(/^0 default\/page is running: 50 % to next.default/);
-  expect(await runVerb("abort")).toMatch(/^0 default\/page is returned: aborted by \S+ at 50 %/);
+  expect(await runVerb("abort")).toMatch(/^0 default\/page is rolled_back: aborted by \S+ at 50 %/);
+  expect(await runVerb("status")).toMatch(/^3 .*rolled_back/s);
   expect(await runVerb("abort")).toMatch(/^1 .*the old version has all requests already/);
   expect(await runVerb("promote")).toMatch(/^0 default\/page is running: 5 % to next.default/);
   await runVerb("promote");
   expect(await runVerb("promote")).toMatch(
-    /^0 default\/page is done: all requests go to next.default/,
+    /^0 default\/page is promoted: all requests go to next.default/,
   );
-  expect(await runVerb("pause")).toMatch(/^1 .*it is done/);
-  expect((await meshctl("get", "rollout", "page")).out).toContain("100 %, done");
+  expect(await runVerb("pause")).toMatch(/^1 .*it is promoted/);
+  expect((await meshctl("get", "rollout", "page")).out).toContain("100 %, promoted");
 });
 
 test("the output of `meshctl get -o yaml` can be applied again, and changes nothing", async () => {
@@ -73,5 +74,5 @@ test("the output of `meshctl get -o yaml` can be applied again, and changes noth
   await Bun.write(file, out);
   const applied = await meshctl("apply", "-f", file);
   expect(`${applied.exitCode} ${applied.out}${applied.err}`).toMatch(/^0 .*unchanged/s);
-  expect((await meshctl("rollout", "status")).out).toContain("done");
+  expect((await meshctl("rollout", "status")).out).toContain("promoted");
 });

@@ -11,7 +11,7 @@ import { ADDED, BASELINE } from "./documents.ts";
 import { APPS, HARM_LOG } from "./topology.ts";
 
 export interface Trial extends Change {
-  readonly outcome: "committed" | "refused" | "reverted";
+  readonly outcome: "promoted" | "refused" | "rolled_back";
   readonly tookMs: number;
   /** The requests that the apps saw harmed, and the time between the starts of the first and last. */
   readonly harmed: number;
@@ -22,10 +22,10 @@ export interface Trial extends Change {
 }
 
 const OUTCOMES = new Map<number, Trial["outcome"]>([
-  [0, "committed"],
+  [0, "promoted"],
   [1, "refused"],
-  [3, "reverted"],
-  [4, "committed"],
+  [3, "rolled_back"],
+  [4, "promoted"],
 ]);
 /** The mesh counts as healthy after this time without a harmed request. */
 const HEALTHY_MS = 1_000;
@@ -84,9 +84,9 @@ export class LoadedMesh {
     );
     const [tookMs, outcome, output] = [Date.now() - startMs, OUTCOMES.get(code), stdout + stderr];
     assert(outcome !== undefined && (outcome !== "refused" || output.includes("--yes")), output);
-    if (outcome === "committed" && document.metadata.name === ADDED)
+    if (outcome === "promoted" && document.metadata.name === ADDED)
       assert.equal((await this.#meshctl("delete --yes -f -", document)).code, 0);
-    else if (outcome === "committed")
+    else if (outcome === "promoted")
       await this.#server.operate("POST", "/v1/apply", { documents: BASELINE });
     await this.#untilHealthy();
     const harm = this.#readHarm().filter(({ atMs }) => atMs >= startMs);

@@ -36,7 +36,7 @@ if (
 }
 
 const seconds = (ms = 0): string => `${(ms / 1_000).toFixed(1)} s`;
-const isWrong = ({ isBad, outcome }: Trial): boolean => isBad === (outcome === "committed");
+const isWrong = ({ isBad, outcome }: Trial): boolean => isBad === (outcome === "promoted");
 
 function printTrial(trial: Trial): void {
   const { seed, isBad, kind, outcome, tookMs, harmed, harmMs, symptoms, document, output } = trial;
@@ -53,7 +53,7 @@ function printSummary(trials: readonly Trial[]): void {
   ))
     console.log(`${title}: ${some.length}`);
   const times = trials
-    .filter(({ isBad, outcome }) => isBad && outcome === "reverted")
+    .filter(({ isBad, outcome }) => isBad && outcome === "rolled_back")
     .map(({ harmMs }) => harmMs)
     .sort((a, b) => a - b);
   console.log(

@@ -1,4 +1,4 @@
-// Tests `meshctl adopt --apply` with real agents. Good steps are confirmed. Sabotaged steps are undone
+// Tests `meshctl adopt --apply` with real agents. Good steps are promoted. Sabotaged steps are rolled back
 // on the host, on its clients and in the config server.
 
 import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
@@ -93,13 +93,16 @@ const untilPending = () =>
 
 /** Expects the host, its client and the config server to be as they were before the step. */
 async function expectUndone(): Promise<void> {
-  await eventually("the step is undone", async () => !(await takesShop()) && !(await knowsShop()));
+  await eventually(
+    "the step is rolled back",
+    async () => !(await takesShop()) && !(await knowsShop()),
+  );
   expect(await status("a", UID.unmanaged, SHOP)).toBe("200");
   expect(await mesh.meshctl("get", "workloads")).not.toContain("shop");
   expect(await mesh.meshctl("host", "grant", "list")).not.toContain("shop");
 }
 
-/** Runs a step, sabotages it, and expects it to be undone. Returns the command's stderr. */
+/** Runs a step, sabotages it, and expects it to be rolled back. Returns the command's stderr. */
 async function sabotaged(sabotage: () => unknown, repair: () => unknown): Promise<string> {
   const adopting = adoptShop("--watch", "8s");
   await untilPending().catch(async (cause) => {
@@ -108,7 +111,7 @@ async function sabotaged(sabotage: () => unknown, repair: () => unknown): Promis
   await sabotage();
   const { code, stderr } = await adopting;
   await repair();
-  expect(code).toBe(1);
+  expect(code).toBe(3);
   await expectUndone();
   return stderr;
 }
@@ -177,7 +180,7 @@ test("an app is probed at its own address, though another program has its port a
   expect(output).toContain(`port ${TWIN} for default/client on a: HTTP 200, as before`);
 });
 
-test("a step is undone when the app rejects its clients", async () => {
+test("a step is rolled back when the app rejects its clients", async () => {
   const output = await sabotaged(
     () => writeFileSync(file("refuses"), ""),
     () => rmSync(file("refuses")),
@@ -185,7 +188,7 @@ test("a step is undone when the app rejects its clients", async () => {
   expect(output).toContain("for default/client on a: HTTP 200 before, HTTP 403 after");
 });
 
-test("a step is undone when the route to a client is removed", async () => {
+test("a step is rolled back when the route to a client is removed", async () => {
   const output = await sabotaged(
     () => sh("b", 0, `ip route del ${ROUTE}`),
     () => sh("b", 0, `ip route add ${ROUTE}`),
@@ -195,12 +198,12 @@ test("a step is undone when the route to a client is removed", async () => {
   );
 });
 
-test("a step is undone when its policy denies a client that was not observed", async () => {
+test("a step is rolled back when its policy denies a client that was not observed", async () => {
   const call = async () => expect(await status("c", UID.outside, SHOP)).toBe("403");
   expect(await sabotaged(call, () => {})).toContain("the policy refused 1 calls");
 });
 
-test("a step is undone when a firewall blocks the mesh port for a client", async () => {
+test("a step is rolled back when a firewall blocks the mesh port for a client", async () => {
   const rule = `INPUT -s ${ADDRESS.a} -p tcp --dport 15008 -j REJECT`;
   await sh("b", 0, `iptables -I ${rule}`);
   const { stderr } = await adoptShop();
@@ -209,7 +212,7 @@ test("a step is undone when a firewall blocks the mesh port for a client", async
   await expectUndone();
 });
 
-test("a step is undone on the host and its clients when the agent and the server are killed", async () => {
+test("a step is rolled back on the host and its clients when the agent and the server are killed", async () => {
   const adopting = adoptShop("--confirm-within", WITHIN, "--watch", "7s");
   await untilPending();
   // An unrelated change made during the step survives the undo.
@@ -223,25 +226,26 @@ test("a step is undone on the host and its clients when the agent and the server
   expect((await mesh.vipOf("meanwhile")).vip4).toStartWith("240.240.");
   mesh.startServer();
   mesh.startAgent("b");
-  expect((await adopting).stderr).toContain("was undone");
+  expect((await adopting).stderr).toContain("was rolled back");
   await mesh.untilServing("b");
   await expectUndone();
 });
 
-test("an operator can undo or confirm a step early, and a concurrent step is rejected", async () => {
+test("an operator can abort or promote a step early, and a concurrent step is rejected", async () => {
   const slowly = ["--confirm-within", "10m", "--watch", "5m"];
   const first = adoptShop(...slowly);
   await untilPending();
   expect((await adoptShop()).stderr).toMatch(/is adopting shop on b, with up to \d+ s left/);
-  expect(await mesh.meshctl("adopt", "--undo")).toContain("shop on b: undone");
-  expect((await first).code).toBe(1);
+  expect(await mesh.meshctl("adopt", "abort")).toMatch(/shop on b .* rolled_back/);
+  expect((await first).code).toBe(3);
   await expectUndone();
 
   const second = adoptShop(...slowly);
   await untilPending();
-  expect(await mesh.meshctl("adopt", "--confirm")).toContain("shop on b: confirmed");
+  const id = /^(\S+) +shop on b .* running/m.exec(await mesh.meshctl("adopt", "status"))?.[1] ?? "";
+  expect(await mesh.meshctl("adopt", "promote", id)).toMatch(/shop on b .* promoted/);
   expect((await second).code).toBe(0);
-  // The confirmed step is persisted on the host.
+  // The promoted step is persisted on the host.
   await Promise.all([mesh.kill("server"), mesh.kill("b")]);
   mesh.startAgent("b");
   await mesh.untilServing("b");

@@ -1,8 +1,10 @@
 // Tests `meshctl apply --staged` with real agents under load, also while the CLI and servers die.
 // test/bench/staged/ runs many kinds of changes on ten agents.
+
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
-import { hasEnded, type StagedView } from "#agent/api/staging/staged-change.ts";
+import { hasEnded } from "#agent/api/operator/change-phases.ts";
+import type { StagedView } from "#agent/api/staging/staged-change.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
 import {
@@ -64,7 +66,7 @@ const result = () =>
   eventually(
     "the change ends",
     async () => {
-      const { stdout } = await mesh.operate("rollout", "stage", "list", "-o", "json");
+      const { stdout } = await mesh.operate("rollout", "stage", "status", "-o", "json");
       const [latest]: StagedView[] = JSON.parse(stdout || "[]");
       return latest !== undefined && hasEnded(latest) && latest;
     },
@@ -78,15 +80,15 @@ describe.skipIf(!can)("with one server", () => {
   });
   afterAll(() => mesh?.down());
 
-  test("a good change is committed although the CLI dies and the server restarts", async () => {
+  test("a good change is promoted although the CLI dies and the server restarts", async () => {
     await killDuring("first");
     mesh.startServer();
     const notes = [expect.stringMatching(/\d+ calls/)];
-    expect(await result()).toMatchObject({ state: "committed", canaries: ["a"], notes });
+    expect(await result()).toMatchObject({ phase: "promoted", canaries: ["a"], notes });
     expect(await mesh.meshctl("get", "virtualservice", "web", "-o", "yaml")).toContain("first");
   });
 
-  test("a change that makes requests hang is reverted", async () => {
+  test("a change that makes requests hang is rolled back", async () => {
     const { code, stderr } = await mesh.operate(...applyArgs(HANGS), "--wait");
     expect(stderr).toMatch(/default\/client -> web.default.mesh: .* were slow or hung/);
     expect([code, await markNow()]).toEqual([3, "first"]);
@@ -104,19 +106,19 @@ describe.skipIf(!can)("with one server", () => {
     expect(await markNow()).toBe("first");
   });
 
-  test("a route's own error status reverts nothing once the operator has confirmed it", async () => {
+  test("a route's own error status rolls back nothing once the operator has confirmed it", async () => {
     const rejects = "fault: { abort: { httpStatus: 429, percentage: { value: 50 } } }";
     const { staged } = JSON.parse(await mesh.meshctl(...applyArgs(rejects), "--yes"));
-    expect(staged.state).toBe("committed");
+    expect(staged.phase).toBe("promoted");
     await mesh.meshctl("resource", "undo", `${staged.version}`, "--wait");
   });
 
-  test("agents revert at the deadline without any server", async () => {
+  test("agents roll back at the deadline without any server", async () => {
     await killDuring("second");
     await untilMark("first");
     mesh.startServer();
     const notes = [expect.stringContaining("the deadline passed")];
-    expect(await result()).toMatchObject({ state: "reverted", notes });
+    expect(await result()).toMatchObject({ phase: "rolled_back", notes });
     expect(await markNow()).toBe("first");
   });
 });
@@ -136,7 +138,7 @@ describe.skipIf(!can)("with two servers on Consul", () => {
       WITHIN_MS,
     );
     await killDuring("first");
-    expect(await result()).toMatchObject({ state: "committed", canaries: ["a"] });
+    expect(await result()).toMatchObject({ phase: "promoted", canaries: ["a"] });
     expect(await markNow()).toBe("first");
   });
 });

@@ -84,8 +84,10 @@ async function sendRequests(count: number): Promise<VersionCounts> {
 }
 
 async function status(): Promise<RolloutView | undefined> {
-  const [one] = JSON.parse(await mesh.meshctl("rollout", "status", "shop", "-o", "json"));
-  return one;
+  const { code, stdout } = await mesh.operate("rollout", "status", "shop", "-o", "json");
+  const [view] = JSON.parse(stdout);
+  expect(code).toBe(view.phase === "rolled_back" ? 3 : 0);
+  return view;
 }
 
 const isFull = process.env["IRONMESH_TIER"] === "full";
@@ -111,7 +113,7 @@ describe.skipIf(!can)(`a Rollout with up to ${REQUESTS_MAX} requests`, () => {
         `${JSON.stringify(behaviour)}: of ${sent}, v2 got ${byNew}, ${affected} suffered`,
       );
       expect(affected).toBeWithin(1, AFFECTED_MAX);
-      expect(await status()).toMatchObject({ phase: "returned", weight: 0 });
+      expect(await status()).toMatchObject({ phase: "rolled_back", weight: 0 });
       expect((await sendRequests(300)).responses).toEqual({ v1: 300 });
     },
   );
@@ -124,7 +126,7 @@ describe.skipIf(!can)(`a Rollout with up to ${REQUESTS_MAX} requests`, () => {
       "the rollout sends all requests to the new version",
       async () => {
         failed += (await sendRequests(500)).failures;
-        return (await status())?.phase === "done";
+        return (await status())?.phase === "promoted";
       },
       60_000,
     );

@@ -1,6 +1,8 @@
 // Shows Rollouts above the traffic table: progress, the figures of both versions, and the reason
 // for the current state.
+
 import type { RolloutView, VersionFigures } from "#agent/api/ironmesh/rollout-status.ts";
+import { PHASE_HEALTH } from "#agent/api/operator/change-phases.ts";
 import { h, KeyedChildren, setAttribute, setText } from "#registry/dashboard/page/ui/dom.ts";
 import { msText, successText } from "#registry/dashboard/page/ui/format.ts";
 
@@ -20,13 +22,6 @@ export class Rollouts {
   }
 }
 
-const HEALTH: Readonly<Record<RolloutView["phase"], string>> = {
-  running: "ok",
-  done: "ok",
-  paused: "degraded",
-  returned: "failing",
-};
-
 function rolloutItem() {
   const [name, state, why] = [h("strong"), h("span", { class: "state" }), h("span")];
   const share = h("progress", { max: 100 });
@@ -36,7 +31,7 @@ function rolloutItem() {
   const element = h("li", {}, head, share, now, before, why);
   const update = (one: RolloutView): void => {
     const { phase, weight, reason, waitsFor } = one;
-    setAttribute(element, "data-health", HEALTH[phase]);
+    setAttribute(element, "data-health", PHASE_HEALTH[phase]);
     setText(name, one.name);
     setText(state, `${phase}, ${weight} %`);
     share.value = weight;

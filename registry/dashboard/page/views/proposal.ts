@@ -1,6 +1,7 @@
 // Shows the proposal of `meshctl adopt`: each Workload with its ports, clients and evidence, the
 // steps so far, and the YAML.
 
+import { PHASE_HEALTH, phaseText } from "#agent/api/operator/change-phases.ts";
 import type { ProposalPage, ProposedPort, ProposedWorkload } from "#agent/api/operator/proposal.ts";
 import type { StepView } from "#agent/api/session/adoption.ts";
 import { h } from "#registry/dashboard/page/ui/dom.ts";
@@ -120,17 +121,16 @@ function portPart(service: string, port: ProposedPort): HTMLElement {
   );
 }
 
-function stepItem({ title, by, phase, leftMs, notes }: StepView): HTMLElement {
-  const health = phase === "confirmed" ? "ok" : phase === "undone" ? "failing" : "degraded";
-  const state = leftMs === 0 ? phase : `${phase}, ${Math.ceil(leftMs / 1_000)} s left`;
+function stepItem(step: StepView): HTMLElement {
+  const { title, by, phase, notes } = step;
   return h(
     "li",
-    { "data-health": health },
+    { "data-health": PHASE_HEALTH[phase] },
     h(
       "span",
       { class: "row" },
       h("span", {}, `Step by ${by}: ${title}`),
-      h("span", { class: "state" }, state),
+      h("span", { class: "state" }, phaseText(step)),
     ),
     h("p", { class: "problem" }, notes.join("; ")),
   );

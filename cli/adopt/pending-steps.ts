@@ -1,0 +1,22 @@
+// Describes the progress and result of a step of `meshctl adopt`.
+import { EXIT_ROLLED_BACK } from "#agent/api/operator/change-phases.ts";
+import type { StepView } from "#agent/api/session/adoption.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
+import type { PendingKind } from "#cli/change/follow-change.ts";
+
+export const ADOPTION_STEPS: PendingKind<StepView> = {
+  noun: "step",
+  command: "meshctl adopt",
+  graceMs: 90_000,
+  list: async (client) => (await client.steps()).steps,
+  decide: (client, id, action) => client.decideStep(id, action),
+  progressText: ({ stage, phase }) => stage ?? phase.replace("_", " "),
+  throwIfFailed({ phase, title, notes }) {
+    if (phase === "rolled_back")
+      throw new CommandFailure(
+        `${title} was rolled back: ${notes.join("; ")}`,
+        "earlier steps stay. Fix the cause and repeat `meshctl adopt --apply`: it resumes here",
+        EXIT_ROLLED_BACK,
+      );
+  },
+};
