@@ -56,3 +56,16 @@ test("the number of comparisons between names and constraints is bounded", async
   expect(await refusalOf({ cas }, dns.slice(0, 10))).toBeUndefined();
   expect(await refusalOf({ cas }, dns)).toBe("unsupported_name_constraint");
 });
+
+test("a CA with the SPIFFE ID of another trust domain cannot issue a workload's certificate", async () => {
+  const named = (uri: string) =>
+    refusalOf({ cas: [{ extensions: { subjectAltName: `URI:${uri}` } }] });
+  expect(await named("spiffe://other.test")).toBe("wrong_trust_domain");
+  expect(await named("https://other.test")).toBeUndefined();
+});
+
+test("a root without a key identifier is the issuer of a certificate that names one", async () => {
+  const extensions = { subjectKeyIdentifier: "none", authorityKeyIdentifier: "none" };
+  const cas = [{ name: "root", extensions }, { name: "root", by: 1 }, {}];
+  expect(await refusalOf({ cas, sent: [2] })).toBeUndefined();
+});

@@ -1,6 +1,6 @@
 // Tests verification of certificate chains, CSRs, signatures and trust bundles.
 
-import { beforeAll, expect, test } from "bun:test";
+import { beforeAll, expect, spyOn, test } from "bun:test";
 import type * as X509 from "@peculiar/x509";
 import { BACKDATE_MS } from "#agent/base/clock.ts";
 import { readPem, sha256OfCertificate, writePem } from "./pem.ts";
@@ -319,4 +319,14 @@ test("the hash of a certificate is that of its DER, however its PEM is wrapped",
   const unwrapped = pem.replace(/(?<=[A-Za-z0-9+/=])\n(?=[A-Za-z0-9+/=])/g, "");
   expect(sha256OfCertificate(unwrapped)).toBe(sha256OfCertificate(pem) ?? "");
   expect(sha256OfCertificate(`${pem}${pem}`)).toBeUndefined();
+});
+
+test("only the last four verified chains are cached", async () => {
+  const leaves = await Promise.all(Array.from({ length: 5 }, () => leafOf()));
+  for (const leaf of leaves) await verify(leaf);
+  using reads = spyOn(x509.X509Certificate.prototype, "getExtension");
+  for (const leaf of leaves.slice(1)) await verify(leaf);
+  expect(reads).not.toHaveBeenCalled();
+  await verify(leaves[0] ?? "");
+  expect(reads).toHaveBeenCalled();
 });

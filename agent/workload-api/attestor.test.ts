@@ -126,6 +126,7 @@ describe("a process in a container", () => {
 
   test.each([
     [["172.17.1.2"], "db"],
+    [["172.17.2.2", "172.17.1.2"], "db"],
     [["172.17.2.2"], UNSELECTED],
     [["172.18.0.2"], "no address on a container bridge"],
     [["172.17.0.2", "172.17.1.2"], "several Workloads"],
@@ -143,4 +144,41 @@ describe("a process in a container", () => {
     state.containers = [["c", "172.17.0.2"]];
     expect(attest(peer({ namespaceFd: 5 }))).toBe("cart");
   });
+});
+
+test("a user's uid is cached for 100 ms, but never for a new client or snapshot", () => {
+  const { state, attest } = hostWith({ web: { is: "user", user: "web" } });
+  const client = peer({ uid: 40_001 });
+  expect(attest(client)).toBe("web");
+  state.userUid = 40_002;
+  state.nowMs += 100;
+  expect(attest(client)).toBe("web");
+  state.nowMs++;
+  expect(attest(client)).toBe(UNSELECTED);
+  state.userUid = 40_003;
+  expect(attest(peer({ uid: 40_002 }))).toBe(UNSELECTED);
+  state.userUid = 40_001;
+  state.snapshot = { ...state.snapshot };
+  expect(attest(client)).toBe("web");
+});
+
+test("a range of subordinate uids is one tenant, except for a Workload's uid, and so is a container", () => {
+  const { state, attestor } = hostWith({
+    web: { is: "uid", uid: 70_000 },
+    db: { is: "gid", gid: 1 },
+  });
+  const peers = [
+    { uid: 65_535 },
+    { uid: 65_536 },
+    { uid: 70_001 },
+    { uid: 70_000 },
+    { namespaceFd: 5 },
+  ];
+  expect(peers.map((facts) => attestor.tenantOf(peer(facts), state.snapshot))).toEqual([
+    "uid 65535",
+    "uid range 1",
+    "uid range 1",
+    "uid 70000",
+    "network 5",
+  ]);
 });

@@ -24,10 +24,9 @@ export const isExpired = ({ expiresAtMs }: OperatorRecord, wallMs: number): bool
  */
 export async function operatorOf(
   store: Store,
-  secret: string | undefined,
+  secret: string,
   wallMs: number,
 ): Promise<Result<OperatorRecord, OperatorRefusal>> {
-  if (secret === undefined || secret === "") return err("unknown");
   const hash = hashOfSecret(secret);
   const operators = await store.operators();
   const [operator] = operators.filter((one) => areEqualHashes(one.secretSha256, hash));

@@ -161,6 +161,7 @@ const CASES: readonly (readonly [Kind, string, string?])[] = [
   ].map((spec) => ["VirtualService", spec, "spec.tls[0].match[0].sniHosts[0]"] as const),
   ["DestinationRule", tls("web", "{mode: DISABLE}")],
   ["DestinationRule", `{host: pay.bank.mesh ${PRIVATE}}`],
+  ["DestinationRule", tls("pay.bank.mesh", "{mode: ISTIO_MUTUAL}", PRIVATE)],
   ["DestinationRule", '{host: "*"}', "spec.host"],
   ["DestinationRule", "{host: api.example.com}", "spec.host"],
   [
@@ -438,7 +439,9 @@ test("an admin's change cannot give a writer's stored route another namespace's 
   ) => {
     const before = mesh.find((one) => refOf(one) === refOf(subject));
     const edit = { before, after: isDeleted ? undefined : subject, subject };
-    const problems = escalationCheck(new Set([written]))([edit], [...mesh, ...stored]);
+    const harmless = resource("AuthorizationPolicy", "{}");
+    const edits = [edit, { before: undefined, after: harmless, subject: harmless }];
+    const problems = escalationCheck(new Set([written]))(edits, [...mesh, ...stored]);
     return problems.map(({ document }) => document);
   };
   const server = `{port: {number: 81, name: http, protocol: HTTP}, hosts: ["shop/*.example.com", a.example.com]}`;
@@ -596,4 +599,29 @@ test("a writer cannot write in the namespace of a provider that receives secret 
   expect(escalationCheck(new Set(["shop"]))(edits, [...MESH, one])[0]?.reason).toContain(
     "secret headers",
   );
+});
+
+describe("a writer's edit of a Workload", () => {
+  const service = (name: string) => `{name: ${name}, ports: [{port: 80}]}`;
+  const pathsFor = (oldSpec: string, newSpec: string) => {
+    const after = resource("Workload", newSpec);
+    const edit = { before: resource("Workload", oldSpec), after, subject: after };
+    return check?.([edit], MESH).map(({ path }) => path);
+  };
+
+  test.each([
+    [
+      "reorder its services",
+      `, services: [${service("a")}, ${service("b")}]`,
+      `, services: [${service("b")}, ${service("a")}]`,
+    ],
+    ["remove its probe", `, ${SERVICES}, probe: {httpGet: {port: 8080}}`, `, ${SERVICES}`],
+    ["tune one without services", "", ", weight: 2"],
+  ])("may %s", (_, before, after) => {
+    expect(pathsFor(`{${WEB}${before}}`, `{${WEB}${after}}`)).toEqual([]);
+  });
+
+  test("is denied for a gateway, with the field's name", () => {
+    expect(pathsFor(EDGE, EDGE)).toEqual(["spec.process.agent"]);
+  });
 });

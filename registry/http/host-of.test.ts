@@ -43,3 +43,11 @@ test("a certificate of an earlier membership identifies no host", async () => {
   );
   expect(await authenticate(PEER, { ...HOST, minIssuedAtMs: 5_001_000 })).toContain("earlier host");
 });
+
+test.each<[Peer, string]>([
+  [{ is: "none" }, "needs the host's client certificate"],
+  [{ is: "refused", reason: "CERT_UNTRUSTED" }, "rejected: CERT_UNTRUSTED"],
+  [{ is: "expired", chain: [] }, "it has expired"],
+])("the unverified peer %j gets the reason for its rejection", async (peer, reason) => {
+  expect(await authenticate(peer)).toContain(reason);
+});

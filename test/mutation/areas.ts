@@ -37,7 +37,11 @@ export const AREAS: Readonly<Record<string, Area>> = {
       "registry/auth/{escalation-check,operator-token,workload-rules,writer-rules}.ts",
       "registry/http/{require-operator,route-roles}.ts",
     ],
-    tests: ["registry/auth/*.test.ts", "registry/tests/{operators,roles}.test.ts"],
+    tests: [
+      "registry/auth/*.test.ts",
+      "registry/http/require-operator.test.ts",
+      "registry/tests/{operators,roles}.test.ts",
+    ],
   },
   revocation: {
     sources: [
@@ -45,7 +49,7 @@ export const AREAS: Readonly<Record<string, Area>> = {
       "agent/pki/revocation-list.ts",
       "agent/control/state/host-revocations.ts",
       "registry/ca/membership-serial.ts",
-      "registry/**/{ended-identities,revocation-changes,revocation-controller}.ts",
+      "registry/revocation/{ended-identities,revocation-changes,revocation-controller}.ts",
     ],
     tests: ["{agent,registry}/**/revocation*.test.ts"],
   },

@@ -1,3 +1,6 @@
 // The mutants that no test can kill, because they do not change behaviour. The key is a mutant's id,
 // which changes with its source line.
-export const EQUIVALENT: Readonly<Record<string, string>> = {};
+export const EQUIVALENT: Readonly<Record<string, string>> = {
+  "17d2787a": "trust-anchor.ts: the first element of the fallback is never read",
+  "14d0fe1e": "writer-rules.ts: the caller takes undefined for an empty list",
+};
