@@ -55,13 +55,14 @@ export const AREAS: Readonly<Record<string, Area>> = {
   },
   authorization: {
     sources: [
-      "agent/policy/authz/{authorize,clauses,client-address,identity-parts,patterns}.ts",
+      "agent/policy/authz/{authorize,clauses,client-address,identity-parts,partial-call,patterns}.ts",
       "agent/policy/policy-scope.ts",
       "agent/policy/compile/workloads/authorization.ts",
       "agent/proxy/filters/{peer-authn,rbac}.ts",
     ],
     tests: [
       "agent/policy/authz/*.test.ts",
+      "registry/replay/tests/connections.test.ts",
       "agent/policy/{end-user,explain/explain,compile/workloads/authorization}.test.ts",
       "agent/proxy/filters/tests/{decisions,http-policy,policy-log}.test.ts",
       "agent/proxy/{gateway/tests/policies,inbound/tests/policy-targets,tests/open-connections}.test.ts",

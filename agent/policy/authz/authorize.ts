@@ -14,7 +14,7 @@ import type { InboundPort } from "#agent/policy/local-workload.ts";
 import { isInScope } from "#agent/policy/policy-scope.ts";
 import type { Caller, RequestView } from "#agent/policy/request-view.ts";
 import type { AuthzInput, ReachedPort } from "./attributes.ts";
-import { type Action, isAnyOperation, ruleMiss } from "./clauses.ts";
+import { type Action, isAnyOperation, ruleMatches } from "./clauses.ts";
 
 export type Verdict =
   /** `policy` is the ALLOW policy that matched. Undefined if none applies to the workload. */
@@ -127,7 +127,7 @@ function deniedWithoutExtAuthz({ provider, policies }: ExtAuthzRules): Verdict {
 }
 
 function anyRuleMatches({ rules }: AuthorizationRules, input: AuthzInput, action: Action): boolean {
-  for (const rule of rules) if (ruleMiss(rule, input, action) === undefined) return true;
+  for (const rule of rules) if (ruleMatches(rule, input, action)) return true;
   return false;
 }
 

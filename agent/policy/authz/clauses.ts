@@ -1,4 +1,4 @@
-// Evaluates the clauses of an AuthorizationPolicy rule and returns the first that fails.
+// Evaluates the clauses of an AuthorizationPolicy rule.
 // Enforcement (authorize.ts) and partial-call.ts share this code, so they always agree.
 // Results need no allocation.
 // https://istio.io/latest/docs/reference/config/security/authorization-policy/
@@ -21,7 +21,7 @@ import type { InboundPort } from "#agent/policy/local-workload.ts";
 import { type AddressBlocks, addressBlocks } from "#agent/policy/match/address-block.ts";
 import { comparedHost } from "#agent/policy/match/hosts.ts";
 import { matchingSteps, stepsToRead } from "#agent/policy/match/matching-steps.ts";
-import { type Caller, type RequestView, repeatedValues } from "#agent/policy/request-view.ts";
+import { type RequestView, repeatedValues } from "#agent/policy/request-view.ts";
 import type { AuthzInput, ReachedPort } from "./attributes.ts";
 import { clientAddress } from "./client-address.ts";
 import { accountOf, namespaceOf, principalOf, trustDomainOf } from "./identity-parts.ts";
@@ -48,26 +48,16 @@ export const reachedPort = (
 });
 
 export type Action = "allow" | "deny";
-export type SourceClause = keyof SourceMatch;
-export type OperationClause = keyof OperationMatch;
-export type ConditionClause = "values" | "notValues";
-/** `http` means that an ALLOW rule has HTTP conditions and the connection is opaque. */
-export type RulePart = "http" | "from" | "to" | "when";
+type OptionalPatterns = Patterns | undefined;
 
-/** Returns the first part of the rule that fails, or undefined if the rule matches. */
-export function ruleMiss(
-  rule: AuthorizationRule,
-  input: AuthzInput,
-  action: Action,
-): RulePart | undefined {
+export function ruleMatches(rule: AuthorizationRule, input: AuthzInput, action: Action): boolean {
   const { from, to, when } = rule;
   matchingSteps.total += 1 + from.length + when.length;
-  if (isDropped(rule, input, action)) return "http";
-  if (from.length > 0 && !isAnySource(from, input)) return "from";
-  if (to.length > 0 && !isAnyOperation(to, input)) return "to";
-  for (const condition of when)
-    if (conditionMiss(condition, input, action) !== undefined) return "when";
-  return undefined;
+  if (isDropped(rule, input, action)) return false;
+  if (from.length > 0 && !isAnySource(from, input)) return false;
+  if (to.length > 0 && !isAnyOperation(to, input)) return false;
+  for (const condition of when) if (!conditionMatches(condition, input, action)) return false;
+  return true;
 }
 
 /** Istio drops a whole ALLOW rule for TCP if any part of it needs HTTP. */
@@ -88,115 +78,72 @@ export const needsUser = ({ from, when }: AuthorizationRule): boolean =>
   ) || when.some(({ key }) => key.is === "claim" || key.is === "request.auth.principal");
 
 function isAnySource(from: readonly SourceMatch[], input: AuthzInput): boolean {
-  for (const source of from) if (sourceMiss(source, input) === undefined) return true;
+  for (const source of from) if (sourceMatches(source, input)) return true;
   return false;
 }
 
 export function isAnyOperation(to: readonly OperationMatch[], input: AuthzInput): boolean {
   matchingSteps.total += to.length;
-  for (const operation of to) if (operationMiss(operation, input) === undefined) return true;
+  for (const operation of to) if (operationMatches(operation, input)) return true;
   return false;
 }
 
-export const sourceMiss = (source: SourceMatch, input: AuthzInput): SourceClause | undefined =>
-  nameMiss(source, input.caller) ??
-  accountMiss(source, input.caller) ??
-  addressMiss(source, input) ??
-  (input.request === undefined ? undefined : userMiss(source, input.request));
-
-/** Not called for an opaque connection, which has no token. */
-function userMiss(
-  { requestPrincipals, notRequestPrincipals }: SourceMatch,
-  { user }: RequestView,
-): SourceClause | undefined {
-  if (requestPrincipals !== undefined && !isAnyPrincipal(requestPrincipals, user))
-    return "requestPrincipals";
-  return notRequestPrincipals !== undefined && isAnyPrincipal(notRequestPrincipals, user)
-    ? "notRequestPrincipals"
-    : undefined;
+export function sourceMatches(source: SourceMatch, input: AuthzInput): boolean {
+  const { identity, address } = input.caller;
+  const { remoteIpBlocks, notRemoteIpBlocks } = source;
+  return (
+    isListed(source.principals, source.notPrincipals, identity, principalOf) &&
+    isListed(source.namespaces, source.notNamespaces, identity, namespaceOf, matchesAnywhere) &&
+    isListed(
+      source.serviceAccounts,
+      source.notServiceAccounts,
+      identity,
+      accountOf,
+      matchesExactly,
+    ) &&
+    isListed(source.trustDomains, source.notTrustDomains, identity, trustDomainOf) &&
+    addressMatches(source.ipBlocks, source.notIpBlocks, address) &&
+    ((remoteIpBlocks ?? notRemoteIpBlocks) === undefined ||
+      addressMatches(remoteIpBlocks, notRemoteIpBlocks, clientAddress(input))) &&
+    tokenMatches(PRINCIPAL, source.requestPrincipals, source.notRequestPrincipals, input)
+  );
 }
 
-function nameMiss(source: SourceMatch, { identity }: Caller): SourceClause | undefined {
-  const { principals, notPrincipals, namespaces, notNamespaces } = source;
-  if (principals !== undefined || notPrincipals !== undefined) {
-    const principal = principalOf(identity);
-    if (!isAnyOf(principals, principal)) return "principals";
-    if (isExcludedBy(notPrincipals, principal)) return "notPrincipals";
-  }
-  if (namespaces !== undefined || notNamespaces !== undefined) {
-    const namespace = namespaceOf(identity);
-    if (!isAnyOf(namespaces, namespace, matchesAnywhere)) return "namespaces";
-    if (isExcludedBy(notNamespaces, namespace, matchesAnywhere)) return "notNamespaces";
-  }
-  return undefined;
-}
-
-function accountMiss(source: SourceMatch, { identity }: Caller): SourceClause | undefined {
-  const { serviceAccounts, notServiceAccounts, trustDomains, notTrustDomains } = source;
-  if (serviceAccounts !== undefined || notServiceAccounts !== undefined) {
-    const account = accountOf(identity);
-    if (!isAnyOf(serviceAccounts, account, matchesExactly)) return "serviceAccounts";
-    if (isExcludedBy(notServiceAccounts, account, matchesExactly)) return "notServiceAccounts";
-  }
-  if (trustDomains !== undefined || notTrustDomains !== undefined) {
-    const trustDomain = trustDomainOf(identity);
-    if (!isAnyOf(trustDomains, trustDomain)) return "trustDomains";
-    if (isExcludedBy(notTrustDomains, trustDomain)) return "notTrustDomains";
-  }
-  return undefined;
-}
-
-function addressMiss(source: SourceMatch, input: AuthzInput): SourceClause | undefined {
-  const { ipBlocks, notIpBlocks, remoteIpBlocks, notRemoteIpBlocks } = source;
-  if (isOutside(ipBlocks, input.caller.address)) return "ipBlocks";
-  if (isInside(notIpBlocks, input.caller.address)) return "notIpBlocks";
-  if (remoteIpBlocks === undefined && notRemoteIpBlocks === undefined) return undefined;
-  const address = clientAddress(input);
-  if (isOutside(remoteIpBlocks, address)) return "remoteIpBlocks";
-  return isInside(notRemoteIpBlocks, address) ? "notRemoteIpBlocks" : undefined;
-}
+const PRINCIPAL = { is: "request.auth.principal" } as const;
 
 /** For an opaque connection, only ports are checked. */
-export function operationMiss(
-  operation: OperationMatch,
-  { destination, request }: AuthzInput,
-): OperationClause | undefined {
+export function operationMatches(operation: OperationMatch, input: AuthzInput): boolean {
+  const { destination, request } = input;
   const { ports, notPorts } = operation;
   matchingSteps.total += (ports?.length ?? 0) + (notPorts?.length ?? 0);
-  if (ports !== undefined && !ports.includes(destination.port)) return "ports";
-  if (notPorts?.includes(destination.port)) return "notPorts";
-  return request && requestMiss(operation, request);
+  if (ports !== undefined && !ports.includes(destination.port)) return false;
+  if (notPorts?.includes(destination.port)) return false;
+  if (request === undefined) return true;
+  return (
+    isListed(operation.methods, operation.notMethods, request, readMethod) &&
+    isListed(operation.paths, operation.notPaths, request, readPath, matchesPath) &&
+    isListed(operation.hosts, operation.notHosts, request, readHost, matchesHost)
+  );
 }
 
-function requestMiss(operation: OperationMatch, request: RequestView): OperationClause | undefined {
-  const { methods, notMethods, paths, notPaths } = operation;
-  if (methods !== undefined || notMethods !== undefined) {
-    const method = read(request.method);
-    if (!isAnyOf(methods, method)) return "methods";
-    if (isExcludedBy(notMethods, method)) return "notMethods";
-  }
-  if (paths !== undefined || notPaths !== undefined) {
-    const path = read(pathOf(request.path));
-    if (!isAnyOf(paths, path, matchesPath)) return "paths";
-    if (isExcludedBy(notPaths, path, matchesPath)) return "notPaths";
-  }
-  return hostMiss(operation, request);
-}
+/** Reads the value only if a list needs it, because the proxy decodes values lazily. */
+const isListed = <From>(
+  wanted: OptionalPatterns,
+  unwanted: OptionalPatterns,
+  from: From,
+  readValue: (from: From) => string | undefined,
+  matches?: Matcher,
+): boolean =>
+  (wanted ?? unwanted) === undefined || valueMatches(wanted, unwanted, readValue(from), matches);
+
+const readMethod = (request: RequestView): string => read(request.method);
+const readPath = (request: RequestView): string => read(pathOf(request.path));
+const readHost = (request: RequestView): string => comparedHost(read(request.authority));
 
 /**
  * Compares hosts case-insensitively (RFC 9110 4.2.3), including the port if the client sent one.
  * `*` also matches a request without a host, because the app still serves it as some host.
  */
-function hostMiss(
-  { hosts, notHosts }: OperationMatch,
-  request: RequestView,
-): "hosts" | "notHosts" | undefined {
-  if (hosts === undefined && notHosts === undefined) return undefined;
-  const host = comparedHost(read(request.authority));
-  if (!isAnyOf(hosts, host, matchesHost)) return "hosts";
-  return isExcludedBy(notHosts, host, matchesHost) ? "notHosts" : undefined;
-}
-
 const matchesHost: Matcher = (pattern, host) => matchesPresent(comparedHost(pattern), host);
 
 /** Counts one pass over a value of the request, and returns the value. */
@@ -216,34 +163,30 @@ function pathOf(target: string): string {
 }
 
 /** HTTP conditions are skipped for an opaque connection. */
-export function conditionMiss(
+export function conditionMatches(
   { key, values, notValues }: ConditionMatch,
   input: AuthzInput,
   action: Action,
-): ConditionClause | undefined {
-  if (key.is === "claim" || key.is === "request.auth.principal") {
-    if (input.request === undefined) return undefined;
-    const { user } = input.request;
-    if (values !== undefined && !userMatches(key, values, user)) return "values";
-    return notValues !== undefined && userMatches(key, notValues, user) ? "notValues" : undefined;
-  }
+): boolean {
+  if (key.is === "claim" || key.is === "request.auth.principal")
+    return tokenMatches(key, values, notValues, input);
   const value = read(conditionValue(key, input));
   switch (key.is) {
     case "source.ip":
     case "remote.ip":
     case "destination.ip":
-      return blockMiss(values, notValues, value ?? "");
-    case "header":
-      return (
-        input.request &&
-        headerMiss(values, notValues, value, repeatedValues(input.request, key.name, value), action)
-      );
+      return addressMatches(values, notValues, value ?? "");
+    case "header": {
+      if (input.request === undefined) return true;
+      const lines = repeatedValues(input.request, key.name, value);
+      return headerMatches(values, notValues, value, lines, action);
+    }
     case "source.namespace":
-      return valueMiss(values, notValues, value, matchesAnywhere);
+      return valueMatches(values, notValues, value, matchesAnywhere);
     case "source.serviceAccount":
-      return valueMiss(values, notValues, value, matchesExactly);
+      return valueMatches(values, notValues, value, matchesExactly);
     default:
-      return valueMiss(values, notValues, value);
+      return valueMatches(values, notValues, value);
   }
 }
 
@@ -251,21 +194,32 @@ export function conditionMiss(
  * An app may read any one line of a repeated header, or the lines joined (ADR 101). An ALLOW
  * condition must hold for each of these values, and a DENY condition for one of them.
  */
-function headerMiss(
-  values: Patterns | undefined,
-  notValues: Patterns | undefined,
+function headerMatches(
+  values: OptionalPatterns,
+  notValues: OptionalPatterns,
   joined: string | undefined,
   lines: readonly string[] | undefined,
   action: Action,
-): ConditionClause | undefined {
-  if (lines === undefined) return valueMiss(values, notValues, joined, matchesPresent);
+): boolean {
+  if (lines === undefined) return valueMatches(values, notValues, joined, matchesPresent);
   // Finding and joining a line costs more than comparing it.
   matchingSteps.total += 4 * lines.length;
-  const misses = [joined, ...lines].map((value) =>
-    valueMiss(values, notValues, value, matchesPresent),
+  const results = [joined, ...lines].map((value) =>
+    valueMatches(values, notValues, value, matchesPresent),
   );
-  if (action === "deny" && misses.includes(undefined)) return undefined;
-  return misses.find((miss) => miss !== undefined);
+  return action === "deny" ? results.includes(true) : !results.includes(false);
+}
+
+/** Skipped for an opaque connection, which has no token. */
+function tokenMatches(
+  key: ConditionMatch["key"],
+  wanted: OptionalPatterns,
+  unwanted: OptionalPatterns,
+  { request }: AuthzInput,
+): boolean {
+  if (request === undefined) return true;
+  if (wanted !== undefined && !userMatches(key, wanted, request.user)) return false;
+  return unwanted === undefined || !userMatches(key, unwanted, request.user);
 }
 
 function userMatches(
@@ -324,37 +278,17 @@ export function conditionValue(key: ConditionMatch["key"], input: AuthzInput): s
  */
 export const AUTHORITY = ":authority";
 
-function blockMiss(
-  values: Patterns | undefined,
-  notValues: Patterns | undefined,
-  address: string,
-): ConditionClause | undefined {
-  if (isOutside(values, address)) return "values";
-  return isInside(notValues, address) ? "notValues" : undefined;
-}
-
-function valueMiss(
-  values: Patterns | undefined,
-  notValues: Patterns | undefined,
-  value: string | undefined,
-  matches: Matcher = matchesPattern,
-): ConditionClause | undefined {
-  if (!isAnyOf(values, value, matches)) return "values";
-  return isExcludedBy(notValues, value, matches) ? "notValues" : undefined;
-}
-
 /** Without a list everything matches. An absent value matches no pattern, not even `*`. */
-const isAnyOf = (
-  wanted: Patterns | undefined,
+function valueMatches(
+  wanted: OptionalPatterns,
+  unwanted: OptionalPatterns,
   value: string | undefined,
   matches: Matcher = matchesPattern,
-): boolean => wanted === undefined || (value !== undefined && matchesAny(wanted, value, matches));
-
-const isExcludedBy = (
-  unwanted: Patterns | undefined,
-  value: string | undefined,
-  matches: Matcher = matchesPattern,
-): boolean => unwanted !== undefined && value !== undefined && matchesAny(unwanted, value, matches);
+): boolean {
+  if (value === undefined) return wanted === undefined;
+  if (wanted !== undefined && !matchesAny(wanted, value, matches)) return false;
+  return unwanted === undefined || !matchesAny(unwanted, value, matches);
+}
 
 function matchesAny(patterns: Patterns, value: string, matches: Matcher): boolean {
   for (const pattern of patterns) {
@@ -369,10 +303,9 @@ export function barePath(path: string): string {
   return query < 0 ? path : path.slice(0, query);
 }
 
-const isOutside = (blocks: Patterns | undefined, address: string): boolean =>
-  blocks !== undefined && !blocksOf(blocks).has(address);
-const isInside = (blocks: Patterns | undefined, address: string): boolean =>
-  blocks !== undefined && blocksOf(blocks).has(address);
+const addressMatches = (wanted: OptionalPatterns, unwanted: OptionalPatterns, address: string) =>
+  (wanted === undefined || blocksOf(wanted).has(address)) &&
+  (unwanted === undefined || !blocksOf(unwanted).has(address));
 
 /** Keyed by the list itself, which lives as long as its snapshot. */
 const parsedBlocks = new WeakMap<readonly string[], AddressBlocks>();

@@ -16,11 +16,11 @@ import { decide, type Verdict } from "./authorize.ts";
 import {
   type Action,
   AUTHORITY,
-  conditionMiss,
+  conditionMatches,
   isDropped,
-  operationMiss,
-  ruleMiss,
-  sourceMiss,
+  operationMatches,
+  ruleMatches,
+  sourceMatches,
 } from "./clauses.ts";
 import { and, every, not, some, type Truth } from "./truth.ts";
 
@@ -117,7 +117,7 @@ export function scopeTruth(policy: PolicyScope, call: PartialCall): Truth {
 }
 
 export function ruleTruth(rule: AuthorizationRule, call: PartialCall, action: Action): Truth {
-  if (call.missing === undefined) return ruleMiss(rule, call, action) === undefined;
+  if (call.missing === undefined) return ruleMatches(rule, call, action);
   const from = !isDropped(rule, call, action) && alternativesTruth(rule.from, call);
   const to = from !== false && alternativesTruth(rule.to, call);
   if (to === false) return false;
@@ -136,11 +136,11 @@ export const conditionTruth = (
   condition: ConditionMatch,
   call: PartialCall,
   action: Action,
-): Truth => call.missing?.(condition.key) ?? conditionMiss(condition, call, action) === undefined;
+): Truth => call.missing?.(condition.key) ?? conditionMatches(condition, call, action);
 
 export function clauseTruth({ reads, match }: Clause, call: PartialCall): Truth {
   if (reads.is !== "path" || call.request === undefined || call.matchesPath === undefined)
-    return call.missing?.(reads) ?? !(sourceMiss(match, call) ?? operationMiss(match, call));
+    return call.missing?.(reads) ?? (sourceMatches(match, call) && operationMatches(match, call));
   const patterns: Patterns = match.paths ?? match.notPaths ?? [];
   const isListed = some(patterns, call.matchesPath.bind(call));
   return match.paths === undefined ? not(isListed) : isListed;

@@ -2,7 +2,7 @@
 // its time read, and lacks values that were too long or looked like secrets.
 import type { DecisionRecord } from "#agent/api/session/decisions.ts";
 import type { ReachedPort } from "#agent/policy/authz/attributes.ts";
-import { AUTHORITY } from "#agent/policy/authz/clauses.ts";
+import { AUTHORITY, barePath, conditionValue } from "#agent/policy/authz/clauses.ts";
 import { FORWARDED_FOR } from "#agent/policy/authz/client-address.ts";
 import type { Attribute, PartialCall } from "#agent/policy/authz/partial-call.ts";
 import { claimName } from "#agent/policy/authz/recorded-claims.ts";
@@ -49,4 +49,11 @@ export function findUnrecorded(
     default:
       return undefined;
   }
+}
+
+/** Undefined: the call has no such value. */
+export function attributeValue(attribute: Attribute, input: ExplainInput): string | undefined {
+  if (attribute.is === "method") return input.request?.method;
+  if (attribute.is === "path") return input.request && barePath(input.request.path);
+  return conditionValue(attribute, input);
 }

@@ -8,13 +8,7 @@ import {
   type RuleTrace,
 } from "#agent/api/session/explain.ts";
 import type { AuthorizationRule, ConditionMatch } from "#agent/policy/authorization-rules.ts";
-import {
-  type Action,
-  barePath,
-  conditionMiss,
-  conditionValue,
-  isDropped,
-} from "#agent/policy/authz/clauses.ts";
+import { type Action, isDropped } from "#agent/policy/authz/clauses.ts";
 import {
   type Alternative,
   type Attribute,
@@ -25,7 +19,7 @@ import {
   splitClauses,
 } from "#agent/policy/authz/partial-call.ts";
 import type { Truth } from "#agent/policy/authz/truth.ts";
-import type { ExplainInput } from "./explain-input.ts";
+import { attributeValue, type ExplainInput } from "./explain-input.ts";
 
 type Outcome = RuleTrace["outcome"];
 
@@ -79,8 +73,8 @@ function traceConditions(
 ): ClauseMiss[] {
   for (const [i, condition] of when.entries()) {
     if (outcomeOf(conditionTruth(condition, input, action)) !== outcome) continue;
-    const clause =
-      conditionMiss(condition, input, action) ?? (condition.values ? "values" : "notValues");
+    const positive = conditionTruth({ ...condition, notValues: undefined }, input, action);
+    const clause = condition.values !== undefined && positive !== true ? "values" : "notValues";
     const path = `when[${i}].${clause} of ${keyText(condition.key)}`;
     return [clauseMiss(path, condition[clause] ?? [], actualValueOf(condition.key, input))];
   }
@@ -94,11 +88,9 @@ function keyText(key: ConditionMatch["key"]): string {
 
 function actualValueOf(key: Attribute, input: ExplainInput): string {
   if (input.missing?.(key) !== undefined) return "a value that was not recorded";
-  if (key.is === "method") return input.request?.method ?? "";
-  if (key.is === "path") return barePath(input.request?.path ?? "");
   const lines = key.is === "header" ? (input.request?.headerValues(key.name) ?? []) : [];
   if (lines.length > 1) return `${lines.length} lines: ${lines.join(" and ")}`;
-  const value = conditionValue(key, input);
+  const value = attributeValue(key, input);
   const isThere = value !== undefined && (value !== "" || key.is === "header");
   if (isThere) return value;
   return key.is === "claim" && input.request?.user === undefined
@@ -107,7 +99,9 @@ function actualValueOf(key: Attribute, input: ExplainInput): string {
 }
 
 /** Placeholder texts for a value that the call does not have. */
-const ABSENT_TEXTS: Readonly<Record<ConditionMatch["key"]["is"], string>> = {
+const ABSENT_TEXTS: Readonly<Record<Attribute["is"], string>> = {
+  method: "no method",
+  path: "no path",
   header: "no such header",
   "source.ip": "no known address",
   "remote.ip": "no known address",

@@ -9,19 +9,15 @@ import type {
   AuthorizationRule,
   AuthorizationRules,
   ConditionMatch,
-  OperationMatch,
 } from "#agent/policy/authorization-rules.ts";
 import { violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
-import {
-  barePath,
-  conditionMiss,
-  conditionValue,
-  operationMiss,
-  ruleMiss,
-} from "#agent/policy/authz/clauses.ts";
+import { isDropped } from "#agent/policy/authz/clauses.ts";
 import { namespaceOf, principalOf } from "#agent/policy/authz/identity-parts.ts";
 import {
+  type Attribute,
   alternativesTruth,
+  clauseTruth,
+  conditionTruth,
   decideCase,
   type EvaluatedPolicies,
   ruleTruth,
@@ -29,7 +25,7 @@ import {
 } from "#agent/policy/authz/partial-call.ts";
 import type { InboundPort } from "#agent/policy/local-workload.ts";
 import type { Caller } from "#agent/policy/request-view.ts";
-import type { CalledWorkload, ExplainInput } from "./explain-input.ts";
+import { attributeValue, type CalledWorkload, type ExplainInput } from "./explain-input.ts";
 
 export interface Suggestion {
   /** All of these edits are needed together. */
@@ -131,7 +127,7 @@ function allowPlaintext({ name, namespace, labels }: CalledWorkload, port: Inbou
 function exclusions({ policy, rules }: AuthorizationRules, input: ExplainInput): Part[] {
   return rules.flatMap((rule, i) => {
     if (ruleTruth(rule, input, "deny") === false) return [];
-    const excluded = exclusionOf(input.caller);
+    const excluded = sourceOf(input.caller);
     if (excluded === undefined)
       return [
         impossible(
@@ -141,7 +137,8 @@ function exclusions({ policy, rules }: AuthorizationRules, input: ExplainInput):
     const path = `spec.rules[${i}].from`;
     const base = { kind: "AuthorizationPolicy", name: policy } as const;
     const widens = `everything else that ${policy} spec.rules[${i}] denies this client`;
-    const [clause, value] = excluded;
+    const [listed, value] = excluded;
+    const clause = listed === "principals" ? "notPrincipals" : "notIpBlocks";
     if (rule.from.length === 0) {
       const source = { source: { [clause]: [value] } };
       return [{ changes: [{ ...base, edit: "add", path, value: source, widens } as const] }];
@@ -155,15 +152,6 @@ function exclusions({ policy, rules }: AuthorizationRules, input: ExplainInput):
   });
 }
 
-function exclusionOf(
-  caller: Caller,
-): readonly ["notPrincipals" | "notIpBlocks", string] | undefined {
-  const principal = principalOf(caller.identity);
-  if (principal !== undefined)
-    return isLiteral(principal) ? ["notPrincipals", principal] : undefined;
-  return isOneAddress(caller.address) ? ["notIpBlocks", caller.address] : undefined;
-}
-
 // ALLOW edits: extend a rule that misses by one clause, or else add a new rule.
 
 function allowance(namespace: string, allow: Policies, input: ExplainInput): Part {
@@ -172,7 +160,7 @@ function allowance(namespace: string, allow: Policies, input: ExplainInput): Par
     for (const { policy, rules } of allow) {
       for (const [i, rule] of rules.entries()) {
         // No addition can make an HTTP rule match an opaque connection.
-        if (ruleMiss(rule, input, "allow") === "http") continue;
+        if (isDropped(rule, input, "allow")) continue;
         const found = find(rule, input);
         if (found === undefined) continue;
         const at = `spec.rules[${i}]`;
@@ -218,66 +206,38 @@ function sourceOf(caller: Caller): readonly ["principals" | "ipBlocks", string] 
 function byOperation(rule: AuthorizationRule, input: ExplainInput): Found | undefined {
   if (ruleTruth({ ...rule, to: [] }, input, "allow") !== true) return undefined;
   for (const [i, operation] of rule.to.entries()) {
-    const clause = operationMiss(operation, input);
-    if (clause === undefined || !isAdditive(clause)) continue;
-    if (operationMiss({ ...operation, [clause]: undefined }, input) !== undefined) continue;
-    const value = valueFor(clause, input);
-    if (value === undefined || splitClauses(operation).some(({ reads }) => input.missing?.(reads)))
-      continue;
+    const [miss, other] = splitClauses(operation).filter(
+      (clause) => clauseTruth(clause, input) !== true,
+    );
+    const value = miss && valueFor(miss.reads, input);
+    if (value === undefined || other !== undefined || miss?.name.startsWith("not")) continue;
     const widens = (path: string): string =>
       `all clients that ${path} names, to the same operation`;
-    return { path: `to[${i}].operation.${clause}`, value, widens };
+    return { path: `to[${i}].operation.${miss?.name}`, value, widens };
   }
   return undefined;
 }
 
-const ADDITIVE = ["methods", "paths", "ports", "hosts"] as const;
-type Additive = (typeof ADDITIVE)[number];
-const isAdditive = (clause: keyof OperationMatch): clause is Additive =>
-  ADDITIVE.some((one) => one === clause);
-
-function valueFor(clause: Additive, input: ExplainInput): string | undefined {
-  const { destination, request } = input;
-  switch (clause) {
-    case "ports":
-      return String(destination.port);
-    case "methods":
-      return literal(request?.method);
-    case "paths":
-      return input.missing?.({ is: "path" })
-        ? undefined
-        : literal(request && barePath(request.path));
-    case "hosts":
-      return literal(request?.authority);
-  }
+/** The call's value as a policy would list it. One more value cannot admit a repeated header. */
+function valueFor(attribute: Attribute, input: ExplainInput): string | undefined {
+  const lines = attribute.is === "header" ? input.request?.headerValues(attribute.name) : undefined;
+  if (input.missing?.(attribute) !== undefined || (lines?.length ?? 0) > 1) return undefined;
+  const value = attributeValue(attribute, input);
+  return value !== undefined && isLiteral(value) ? value : undefined;
 }
 
 /** Finds an edit if the rule matches in everything but the values of one condition. */
 function byCondition(rule: AuthorizationRule, input: ExplainInput): Found | undefined {
   if (ruleTruth({ ...rule, when: [] }, input, "allow") !== true) return undefined;
-  const missing = rule.when.flatMap((one, i) =>
-    conditionMiss(one, input, "allow") === undefined ? [] : [[one, i] as const],
-  );
-  const [first, ...more] = missing;
-  if (first === undefined || more.length > 0) return undefined;
-  const [condition, i] = first;
-  if (rule.when.some(({ key }) => input.missing?.(key))) return undefined;
-  if (conditionMiss(condition, input, "allow") !== "values") return undefined;
-  if (conditionMiss({ ...condition, values: undefined }, input, "allow") !== undefined)
-    return undefined;
-  const value = literalConditionValue(condition, input);
+  const isMiss = (condition: ConditionMatch) => conditionTruth(condition, input, "allow") !== true;
+  const [miss, other] = rule.when.filter(isMiss);
+  // Sources and destinations have their own fields in `from` and `to`.
+  if (miss?.key.is !== "header" && miss?.key.is !== "connection.sni") return undefined;
+  if (other !== undefined || isMiss({ ...miss, values: undefined })) return undefined;
+  const value = valueFor(miss.key, input);
   const widens = (path: string): string => `all clients that ${path} names, with that value`;
-  return value === undefined ? undefined : { path: `when[${i}].values`, value, widens };
-}
-
-/**
- * Only header and SNI conditions are extended, because sources and destinations have their own
- * fields in `from` and `to`. One more value cannot admit a repeated header.
- */
-function literalConditionValue({ key }: ConditionMatch, input: ExplainInput): string | undefined {
-  if (key.is !== "header" && key.is !== "connection.sni") return undefined;
-  const lines = key.is === "header" ? (input.request?.headerValues(key.name) ?? []) : [];
-  return lines.length > 1 ? undefined : literal(conditionValue(key, input));
+  const path = `when[${rule.when.indexOf(miss)}].values`;
+  return value === undefined ? undefined : { path, value, widens };
 }
 
 /** Builds a new rule that allows only this call. */
@@ -304,7 +264,8 @@ function ownRule(namespace: string, allow: Policies, input: ExplainInput): Part 
 function operationOf(input: ExplainInput): object | undefined {
   const ports = [String(input.destination.port)];
   if (input.request === undefined) return { ports };
-  const [method, path] = [valueFor("methods", input), valueFor("paths", input)];
+  const method = valueFor({ is: "method" }, input);
+  const path = valueFor({ is: "path" }, input);
   return method === undefined || path === undefined
     ? undefined
     : { methods: [method], paths: [path], ...(input.wantsOwnRule === true ? { ports } : {}) };
@@ -317,5 +278,3 @@ const isOneAddress = (address: string): boolean => ipFamily(address) !== 0;
 const isLiteral = (value: string): boolean =>
   // biome-ignore lint/suspicious/noControlCharactersInRegex: nobody should paste them
   value !== "" && !/^\*|\*$|[{}\x00-\x1f\x7f]/.test(value);
-const literal = (value: string | undefined): string | undefined =>
-  value !== undefined && isLiteral(value) ? value : undefined;

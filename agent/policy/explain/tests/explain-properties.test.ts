@@ -8,7 +8,7 @@ import type { AuthorizationPolicySpec } from "#agent/api/security/security.ts";
 import type { ExplainStep } from "#agent/api/session/explain.ts";
 import type { AuthorizationRule } from "#agent/policy/authorization-rules.ts";
 import { dryRunVerdict } from "#agent/policy/authz/authorize.ts";
-import { type Action, AUTHORITY, ruleMiss } from "#agent/policy/authz/clauses.ts";
+import { type Action, AUTHORITY, ruleMatches } from "#agent/policy/authz/clauses.ts";
 import { ruleTruth } from "#agent/policy/authz/partial-call.ts";
 import { explain } from "#agent/policy/explain/explain.ts";
 import {
@@ -37,7 +37,7 @@ import {
 import { edited } from "#test/support/policy/policy-edit.ts";
 
 /** Evaluates one rule alone, as the only rule of an ALLOW or DENY policy. */
-function ruleMatches(
+function matchesAlone(
   workload: CalledWorkload,
   step: ExplainStep,
   path: string,
@@ -64,7 +64,7 @@ const isAboutDryRuns = (note: string): boolean => note.startsWith("if the dry ru
 
 function checkRules(workload: CalledWorkload, step: ExplainStep, call: ExplainInput): void {
   for (const { path, outcome, clauses } of step.rules) {
-    const matches = ruleMatches(workload, step, path, call);
+    const matches = matchesAlone(workload, step, path, call);
     expect([step.name, path, outcome]).toEqual([step.name, path, matches ? "match" : "no_match"]);
     expect(clauses.length > 0).toBe(!matches);
   }
@@ -146,7 +146,7 @@ test("with some values withheld, the verdict and each rule's outcome are either 
       const is = outcomeOf(ruleTruth(rule, withheld, action));
       seen[is === "unknown" ? "unknown" : "known"]++;
       if (is === "unknown") continue;
-      const isTrue = ruleMiss(rule, explainQuery(peer, view), action) === undefined;
+      const isTrue = ruleMatches(rule, explainQuery(peer, view), action);
       expect(is).toBe(isTrue ? "match" : "no_match");
     }
   };
