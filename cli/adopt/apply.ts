@@ -38,9 +38,9 @@ export async function applySteps(
       ? (await readValidFiles({ filename: files, recursive }, terminal)).resources
       : await proposed(client, terminal, sharedAccounts);
   const [{ resources }, { hosts }, grants] = await Promise.all([
-    client.list({}),
-    client.status(),
-    client.grants(),
+    client.v1.resources.$get({ query: {} }),
+    client.v1.status.$get(),
+    client.v1.grants.$get(),
   ]);
   const connected = hosts.filter(({ isConnected }) => isConnected);
   const addresses = new Map(connected.map(({ name, address }) => [name, address]));
@@ -56,13 +56,17 @@ export async function applySteps(
     `A step is rolled back within ${timing.withinMs / 1_000} s unless its checks pass, even if this command ends. \`meshctl adopt promote ID\` or \`abort\` decides sooner.`,
   );
   for (const [i, step] of steps.entries()) {
-    const edited = editedSince(resources, steps.slice(0, i + 1), (await client.list({})).resources);
+    const edited = editedSince(
+      resources,
+      steps.slice(0, i + 1),
+      (await client.v1.resources.$get({ query: {} })).resources,
+    );
     if (edited !== undefined)
       throw new CommandFailure(
         `${titleOf(edited)} has changed since the steps were planned`,
         "run this command again: it plans the remaining steps anew",
       );
-    const started = await client.startStep(step);
+    const started = await client.v1.adoption.steps.$post({ json: step });
     terminal.out(`[${i + 1}/${steps.length}] ${started.title}`);
     const log = (line: string) => terminal.out(`  ${line}`);
     ADOPTION_STEPS.throwIfFailed(
@@ -77,7 +81,9 @@ async function proposed(
   terminal: Terminal,
   sharedAccounts: readonly string[],
 ): Promise<readonly ResourceDocument[]> {
-  const { workloads, observed, separated, yaml } = await client.proposal(sharedAccounts);
+  const { workloads, observed, separated, yaml } = await client.v1.adoption.proposal.$get({
+    query: { shared: sharedAccounts.join() },
+  });
   refuseUnusedNames(sharedAccounts, workloads);
   if (workloads.length === 0)
     throw new CommandFailure(

@@ -8,8 +8,9 @@ export const ADOPTION_STEPS: PendingKind<StepView> = {
   noun: "step",
   command: "meshctl adopt",
   graceMs: 90_000,
-  list: async (client) => (await client.steps()).steps,
-  decide: (client, id, action) => client.decideStep(id, action),
+  list: async (client) => (await client.v1.adoption.steps.$get()).steps,
+  decide: (client, id, action) =>
+    client.v1.adoption.steps[":id"].$post({ param: { id }, json: { action } }),
   progressText: ({ stage, phase }) => stage ?? phase.replace("_", " "),
   throwIfFailed({ phase, title, notes }) {
     if (phase === "rolled_back")

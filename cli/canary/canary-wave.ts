@@ -1,16 +1,18 @@
 // Runs one wave of a canary upgrade: starts the new build, observes it, then promotes it or rolls
 // it back. If this process exits or loses the server, each host rolls back at its own deadline.
+
+import type { HostUpgrade } from "#agent/api/messages/upgrade-report.ts";
 import { EXIT_ROLLED_BACK } from "#agent/api/operator/change-phases.ts";
 import {
   type HostTraffic,
-  type HostUpgrade,
   TRAFFIC_WINDOW_SECONDS_MAX,
   type UpgradeOrder,
 } from "#agent/api/session/upgrades.ts";
 import { CommandFailure, EXIT_FAILED } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
-import { Refusal, type ServerClient } from "#cli/client/server-client.ts";
+import { Refusal } from "#cli/client/server-client.ts";
 import { clean, shortDuration } from "#cli/output/output.ts";
+import type { UpgradeClient } from "./upgrade-client.ts";
 import { callsOfWave, findRegressions } from "./verdict.ts";
 import type { Candidate } from "./waves.ts";
 
@@ -22,7 +24,7 @@ export interface CanaryLimits {
 }
 
 export interface CanaryDeps {
-  readonly client: Pick<ServerClient, "upgrades" | "orderUpgrades" | "hostTraffic">;
+  readonly client: UpgradeClient;
   readonly terminal: Pick<Terminal, "out" | "nowMs" | "sleep">;
 }
 

@@ -36,8 +36,9 @@ export const STAGED_CHANGES: PendingKind<StagedView> = {
     age: ({ startedAtMs }) => shortDuration(Date.now() - startedAtMs),
     version: ({ version }) => `${version}`,
   },
-  list: async (client) => (await client.stages()).changes,
-  decide: (client, id, action) => client.decideStage(id, action),
+  list: async (client) => (await client.v1.stages.$get()).changes,
+  decide: (client, id, action) =>
+    client.v1.stages[":id"].$post({ param: { id }, json: { action } }),
   progressText,
   throwIfFailed,
 };

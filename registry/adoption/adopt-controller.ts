@@ -2,6 +2,7 @@
 // deadline.
 
 import { typeOf } from "#agent/api/kinds.ts";
+import type { StepReport } from "#agent/api/messages/host-requests.ts";
 import { applySetOf, withApplySet } from "#agent/api/operator/apply-set.ts";
 import type { ChangeAction } from "#agent/api/operator/change-phases.ts";
 import { sourceOf } from "#agent/api/operator/discovered.ts";
@@ -9,7 +10,6 @@ import { refOf, titleOf } from "#agent/api/resource.ts";
 import { DEFAULT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import {
   isPendingPhase,
-  type StepReport,
   type StepReportResponse,
   type StepRequest,
   type StepView,

@@ -2,21 +2,23 @@
 // resulting identity.
 
 import { type Context, Hono } from "hono";
-import * as z from "zod";
+import type * as z from "zod";
+import {
+  addressesBody,
+  type CertificateRequest,
+  certificateBody,
+  joinBody,
+  type ReadinessRequest,
+  readinessBody,
+} from "#agent/api/messages/host-requests.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import {
-  ADDRESSES_MAX,
-  type AddressesRequest,
   type AddressesResponse,
-  type CertificateRequest,
   type CertificateResponse,
-  type JoinRequest,
   type JoinResponse,
   type MembershipResponse,
-  PORT_CONFLICTS_MAX,
   PROCESS_HEADER,
   READY_MAX,
-  type ReadinessRequest,
   type SelfResponse,
 } from "#agent/api/session/session.ts";
 import { ROOTS_PATH, type RootsResponse } from "#agent/api/session/trust.ts";
@@ -32,10 +34,11 @@ import { reportAddresses } from "#registry/changes/address-claims.ts";
 import { setReadyWorkloads } from "#registry/changes/host-changes.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
 import type { Refusal } from "#registry/changes/plan/change.ts";
-import { BODY_BYTES_MAX, bounded, readBody, refuse, tooSoon } from "#registry/http/errors.ts";
+import { refuse, tooSoon } from "#registry/http/errors.ts";
 import { hostOf, NOT_A_MEMBER } from "#registry/http/host-of.ts";
 import type { Limits } from "#registry/http/limits.ts";
 import type { Bindings, Peer } from "#registry/http/peer.ts";
+import { BODY_BYTES_MAX, bounded, readBody } from "#registry/http/validation.ts";
 import type { Candidate } from "#registry/push/clone-detector.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import type { MeshSessions } from "#registry/push/mesh-sessions.ts";
@@ -49,9 +52,6 @@ import { HostReturns } from "./host-returns.ts";
 import type { JoinBatches } from "./join-batches.ts";
 import { leave } from "./leave.ts";
 import { senderOfReport } from "./report-sender.ts";
-
-/** Limit on the identities that a host requests at once. */
-export const CSRS_PER_REQUEST_MAX = 64;
 
 export interface AgentRoutesDeps
   extends ReturningLimits,
@@ -76,36 +76,6 @@ export interface AgentRoutesDeps
   /** This server's build version. */
   readonly version: string;
 }
-
-const joinBody: z.ZodType<JoinRequest> = z.object({
-  secret: z.string().max(256),
-  host: z.string().max(256),
-  csr: z.string().max(16_384),
-  wallMs: z.number(),
-});
-const certificateBody: z.ZodType<CertificateRequest> = z.object({
-  csrs: z.array(z.string().max(16_384)).min(1).max(CSRS_PER_REQUEST_MAX),
-  joinKeySignature: z.string().max(128).optional(),
-  isForMetrics: z.boolean().optional(),
-});
-
-const ownAddresses = z.array(z.string().max(64)).max(ADDRESSES_MAX);
-const addressesBody: z.ZodType<AddressesRequest> = z.object({
-  addresses: ownAddresses,
-  portConflicts: z
-    .array(z.string().regex(/^[0-9a-f.:]{2,45} [0-9]{1,5}(\/udp)?$/))
-    .max(PORT_CONFLICTS_MAX)
-    .optional(),
-});
-
-const workloadNames = z
-  .array(z.string().regex(/^[a-z0-9-]{1,63}\/[a-z0-9-]{1,63}$/))
-  .max(READY_MAX);
-const readinessBody: z.ZodType<ReadinessRequest> = z.object({
-  ready: workloadNames,
-  unready: workloadNames,
-  addresses: ownAddresses,
-});
 
 export function agentRoutes(deps: AgentRoutesDeps) {
   const { store, mesh, hub, issuer, clock } = deps;

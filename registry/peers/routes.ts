@@ -1,13 +1,15 @@
 // Lists the mesh's config servers, each with the status that it reports to this one.
+
 import { Hono } from "hono";
-import * as z from "zod";
 import {
-  SERVERS_PATH,
+  FAILURE_CHARS_MAX,
   type ServerStatus,
-  type ServersResponse,
-} from "#agent/api/operator/servers.ts";
+  serverStatus,
+} from "#agent/api/messages/server-status.ts";
+import { SERVERS_PATH, type ServersResponse } from "#agent/api/operator/servers.ts";
 import type { ServerList } from "#agent/api/session/server-list.ts";
 import type { Clock } from "#agent/base/clock.ts";
+import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import { SESSIONS_FRESH_MS } from "#registry/push/mesh-sessions.ts";
@@ -29,16 +31,6 @@ export interface ServerRoutesDeps {
   storeFailure(): StoreUnavailable | undefined;
 }
 
-const FAILURE_CHARS_MAX = 1_024;
-
-const serverStatus: z.ZodType<ServerStatus> = z.object({
-  serverVersion: z.string().max(64),
-  configVersion: z.int().nonnegative(),
-  connectedHosts: z.int().nonnegative(),
-  uptimeMs: z.number().nonnegative(),
-  storeFailure: z.string().max(FAILURE_CHARS_MAX).optional(),
-});
-
 export const ownStatusOf = (deps: ServerRoutesDeps): ServerStatus => ({
   serverVersion: deps.version,
   configVersion: deps.hub.latest?.position.version ?? 0,
@@ -57,10 +49,10 @@ export function serverRoutes(deps: ServerRoutesDeps) {
       .map((urls) => ({ urls, status: shares.find(({ url }) => urls.includes(url))?.share }))
       // After a crash and a restart, the store lists this server's earlier process for a while.
       .filter(({ urls, status }) => status !== undefined || urls.join() !== own.urls.join());
-    return c.json({
+    return reply<ServersResponse>(c, {
       server: deps.ownId,
       servers: [own, ...others],
       missing,
-    } satisfies ServersResponse);
+    });
   });
 }

@@ -1,5 +1,5 @@
 // Query parsing and result texts shared by `meshctl explain` and the dashboard's explain form.
-import type { CallView, ExplainResult, ExplainStep } from "#agent/api/session/explain.ts";
+import type { CallView, ExplainResult, ExplainStep } from "#agent/api/messages/decision.ts";
 
 export type Field = readonly [name: string, value: string];
 

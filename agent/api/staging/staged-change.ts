@@ -38,3 +38,7 @@ export interface StagedChanges {
   /** Newest first. */
   readonly changes: readonly StagedView[];
 }
+
+export const STAGE_EDGES_MAX = 64;
+
+export const OUTCOMES_MAX = 16;

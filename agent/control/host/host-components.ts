@@ -1,8 +1,9 @@
 // Wires the components that watch and configure the host: resolvers, the redirect, port conflicts,
 // containers, task networks and readiness probes.
 
+import type { ReadinessRequest } from "#agent/api/messages/host-requests.ts";
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
-import { ADDRESSES_MAX, type ReadinessRequest } from "#agent/api/session/session.ts";
+import { ADDRESSES_MAX } from "#agent/api/session/session.ts";
 import type { Clock, Random, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { LazySubsystem } from "#agent/control/state/subsystem.ts";

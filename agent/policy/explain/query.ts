@@ -1,13 +1,9 @@
 // Evaluates `meshctl explain --from A --to B`. Resolves the names to identities and ports, and
 // explains the call for each workload that it may reach.
 
+import type { ExplainResponse, ExplainResult } from "#agent/api/messages/decision.ts";
 import { claimPathOf, isHostHeader } from "#agent/api/schema/policy-values.ts";
-import type {
-  ExplainError,
-  ExplainQuery,
-  ExplainResponse,
-  ExplainResult,
-} from "#agent/api/session/explain.ts";
+import type { ExplainError, ExplainQuery } from "#agent/api/session/explain.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { barePath, reachedPort } from "#agent/policy/authz/clauses.ts";
 import { userIn } from "#agent/policy/authz/recorded-claims.ts";
@@ -15,14 +11,13 @@ import { portOf } from "#agent/policy/gateway-ports.ts";
 import type { InboundPort } from "#agent/policy/local-workload.ts";
 import { canonicalAddress } from "#agent/policy/match/address-block.ts";
 import { isMeshHost } from "#agent/policy/match/hosts.ts";
-import type { Caller, RequestView } from "#agent/policy/request-view.ts";
-import { headerReader } from "#agent/policy/request-view.ts";
-import type { KnownCaller } from "./directory.ts";
+import { type Caller, headerReader, type RequestView } from "#agent/policy/request-view.ts";
 import {
   type CompiledWorkload,
   type Directory,
   findCaller,
   findTarget,
+  type KnownCaller,
   type KnownService,
   type KnownTarget,
   type KnownWorkload,

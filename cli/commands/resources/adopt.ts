@@ -21,6 +21,7 @@ import {
   recursiveOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
+import { print } from "#cli/output/output.ts";
 import { addPendingCommands } from "./pending-commands.ts";
 
 /** Each mode is selected by an option, and accepts these other options. */
@@ -165,7 +166,9 @@ async function adopt(
     return terminal.out(writeProposal(proposal, seen));
   }
   if (mode === "apply") return await apply(cli, given);
-  const { observed, workloads, yaml } = await clientOf(cli, given).proposal(shared);
+  const { observed, workloads, yaml } = await clientOf(cli, given).v1.adoption.proposal.$get({
+    query: { shared: shared.join() },
+  });
   if (observed.length === 0)
     throw new CommandFailure(
       "no host has sent an observation",

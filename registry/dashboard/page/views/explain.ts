@@ -1,5 +1,6 @@
 // `meshctl explain` as a form. The URL holds the query, under the names of the command's options.
 
+import type { ExplainStep } from "#agent/api/messages/decision.ts";
 import {
   callText,
   OUTCOME_LABELS,
@@ -7,7 +8,6 @@ import {
   VERDICT_HEALTH,
 } from "#agent/api/operator/explain-parts.ts";
 import type { ExplainPage } from "#agent/api/operator/page-views.ts";
-import type { ExplainStep } from "#agent/api/session/explain.ts";
 import { addressOf, currentAddress, go } from "#registry/dashboard/page/ui/address.ts";
 import { type Child, h, setText } from "#registry/dashboard/page/ui/dom.ts";
 import {
