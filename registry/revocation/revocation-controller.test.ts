@@ -1,8 +1,11 @@
 // Tests the controller's timing and failures with a virtual clock. revocation.test.ts uses real servers.
-import { expect, test } from "bun:test";
+
+import { expect, spyOn, test } from "bun:test";
+import { type KeysVersion, keysStatement } from "#agent/api/session/gossip.ts";
 import { HOUR_MS, type Revocation } from "#agent/api/session/revocations.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { isStatementSigned } from "#agent/pki/signed-statement.ts";
 import { ROUTINE_PAUSE_MS, STEP_MS } from "#registry/keys/gossip-keys.ts";
 import { SecretCipher } from "#registry/keys/secret-cipher.ts";
 import type { MeshState } from "#registry/store/store.ts";
@@ -21,6 +24,7 @@ class Server {
   readonly keyCounts: number[] = [];
   readonly warnings: string[] = [];
   readonly batchSizes: number[] = [];
+  readonly timers = new VirtualClock();
   readonly feeds = new RevocationFeeds(() => this.pushes++);
   readonly controller = new RevocationController(this.state, {
     mesh: {
@@ -38,13 +42,20 @@ class Server {
     },
     hub: {
       revocations: this.feeds,
-      gossip: { setKeys: (keys: string[]) => this.keyCounts.push(keys.length) },
+      gossip: {
+        setKeys: (keys: string[], proof: KeysVersion & { signer: string; signature: string }) => {
+          expect(isStatementSigned(proof.signer, keysStatement(keys, proof), proof.signature)).toBe(
+            true,
+          );
+          this.keyCounts.push(keys.length);
+        },
+      },
       activeSessions: [{ host: "a", revocations: { hasConfirmed: () => true } }, { host: "b" }],
     },
     cipher: new SecretCipher(new Uint8Array(32)),
     gossipSecret: new Uint8Array(32),
     clock: { nowMs: () => this.nowMs, wallMs: () => this.nowMs },
-    timers: new VirtualClock(),
+    timers: this.timers,
     log: {
       ...SILENT_LOG,
       warn: (...parts: unknown[]) => this.warnings.push(JSON.stringify(parts)),
@@ -152,4 +163,19 @@ test("returned entries wait for the store with one warning, and are stored in bo
   expect((await server.pass(0)).warnings).toEqual([expect.stringContaining("unavailable")]);
   server.isStoreDown = false;
   expect((await server.pass(0)).batchSizes).toEqual([500, 1]);
+});
+
+test("a further entry causes only its own signature", async () => {
+  const server = await serverWith("withdrawn");
+  using added = spyOn(server.feeds.list, "add");
+  const first = server.entry("withdrawn");
+  server.publish({ revocations: [first, { ...first, atMs: 1 }] });
+  expect(added).toHaveBeenCalledTimes(1);
+});
+
+test("a controller that stops during its start sets no timer", async () => {
+  const { controller, timers } = new Server();
+  using after = spyOn(timers, "after");
+  await Promise.all([controller.start(), controller.stop()]);
+  expect(after).not.toHaveBeenCalled();
 });

@@ -64,6 +64,7 @@ export const AREAS: Readonly<Record<string, Area>> = {
       "agent/policy/authz/*.test.ts",
       "registry/replay/tests/connections.test.ts",
       "agent/policy/{end-user,explain/explain,compile/workloads/authorization}.test.ts",
+      "agent/proxy/filters/peer-authn.test.ts",
       "agent/proxy/filters/tests/{decisions,http-policy,policy-log}.test.ts",
       "agent/proxy/{gateway/tests/policies,inbound/tests/policy-targets,tests/open-connections}.test.ts",
     ],

@@ -1,5 +1,5 @@
 // Tests a host's revocation list on a real disk, and its transfer between hosts.
-import { afterAll, expect, test } from "bun:test";
+import { afterAll, expect, mock, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -223,4 +223,29 @@ test("of two hosts with different lists, the one with the shorter list pulls", a
   exchange(b, a);
   await b.pull;
   expect(await Promise.race([a.pull, b.pull])).toBe("b");
+});
+
+test("a list drops an entry in the hour of its expiry, and sends no hour that a peer already has", async () => {
+  const host = await newHost("a");
+  host.receive([lineFor("x")]);
+  const { list } = host.revocations;
+  list.expire(NOW_HOUR + 4);
+  expect([list.after(0).length, list.after(0, list.summary).length]).toEqual([1, 0]);
+  list.expire(NOW_HOUR + 5);
+  expect([list.ids.size, list.lines, list.summary]).toEqual([0, [], []]);
+});
+
+test("a restart without the signer enforces the intact lines once, and names the corrupt file", async () => {
+  const { files, clock } = await newHost("a");
+  await files.store("revocations/signer", undefined);
+  await files.store("revocations/7", `${lineFor("x")}\ndamaged\n`);
+  await files.store("revocations/7.old", `${lineFor("y")}\n`);
+  await files.flush();
+  const enforce = mock(async (_: readonly string[]) => undefined);
+  const log = { ...SILENT_LOG, error: mock() };
+  const restarted = new HostRevocations({ files, clock, log, enforce });
+  await restarted.load();
+  restarted.merge([lineFor("x")]);
+  expect(enforce.mock.calls).toEqual([[[membershipIdOf({ name: "x" })]]]);
+  expect(log.error.mock.calls).toEqual([[expect.stringContaining("corrupt"), { file: "7" }]]);
 });

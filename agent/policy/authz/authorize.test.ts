@@ -4,6 +4,7 @@ import { describe, expect, test } from "bun:test";
 import type { Authorization, AuthorizationRule } from "#agent/policy/authorization-rules.ts";
 import { isOpen } from "#agent/policy/authorization-rules.ts";
 import type { ExtAuthzProvider } from "#agent/policy/ext-authz-provider.ts";
+import { matchingSteps } from "#agent/policy/match/matching-steps.ts";
 import type { Caller, RequestView } from "#agent/policy/request-view.ts";
 import { headerReader } from "#agent/policy/request-view.ts";
 import { authorizeConnection, authorizeRequest } from "./authorize.ts";
@@ -262,4 +263,32 @@ test("patterns: exact, prefix*, *suffix, and * for anything that is not empty", 
   // Istio checks the first character first.
   expect(matchesPattern("*b*", "ab*")).toBe(true);
   expect(matchesPattern("*b*", "*bc")).toBe(false);
+});
+
+test("a condition on :authority reads the request's host in lower case", () => {
+  const when = [{ key: { is: "header", name: ":authority" }, values: ["reviews:9080"] }] as const;
+  expect(allows(deny(rule({ when })), PAGE)).toBe(false);
+});
+
+test("remoteIpBlocks match an opaque connection's own address, also behind trusted proxies", () => {
+  const policy = allow(rule({ from: [{ remoteIpBlocks: [PAGE.address] }] }));
+  const at = { ...AT, trustedProxies: 1 };
+  expect([PAGE, CURL].map((caller) => authorizeConnection(policy, caller, at).allowed)).toEqual([
+    true,
+    false,
+  ]);
+});
+
+test("a list of address blocks is parsed only for the first request", () => {
+  const ipBlocks = [PAGE.address];
+  const policy = allow(rule({ from: [{ ipBlocks }] }));
+  expect(allows(policy, PAGE)).toBe(true);
+  ipBlocks.pop();
+  expect(allows(policy, PAGE)).toBe(true);
+});
+
+test("rules and sources count as work even without patterns, so that a large policy must yield", () => {
+  const before = matchingSteps.total;
+  allows(allow(...Array(100).fill(rule({ from: [{ principals: [] }] }))), PAGE);
+  expect(matchingSteps.total - before).toBe(200);
 });
