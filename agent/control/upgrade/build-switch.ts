@@ -16,6 +16,7 @@ import type { HostBuilds, UpgradeReport } from "#agent/api/messages/upgrade-repo
 import type { AgentStatus } from "#agent/api/session/admin.ts";
 import { UPGRADE_TEXT_CHARS_MAX, type UpgradeOrder } from "#agent/api/session/upgrades.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import { sleep } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import type { Builds } from "#agent/os/process/builds.ts";
@@ -246,7 +247,7 @@ export class BuildSwitch {
         this.#abandoned.resolve();
         return;
       }
-      await new Promise<void>((resolve) => timers.after(SUPERVISE_EVERY_MS, resolve));
+      await sleep(timers, SUPERVISE_EVERY_MS);
     }
   }
 
