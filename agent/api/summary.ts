@@ -3,8 +3,7 @@
 import { pluginCodesOf } from "./extensions/plugin-resources.ts";
 import type { ListenersSpec } from "./gateway-api/gateway-api.ts";
 import type { RolloutSpec } from "./ironmesh/rollout.ts";
-import type { Kind } from "./kinds.ts";
-import { isKind, kindOf } from "./kinds.ts";
+import { isKind, type Kind, kindOf } from "./kinds.ts";
 import { specOf, targetingOf } from "./resource.ts";
 import type { ResourceDocument } from "./schema/document.ts";
 import type { AuthorizationPolicySpec } from "./security/security.ts";

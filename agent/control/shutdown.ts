@@ -4,8 +4,7 @@
 
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { GATEWAY_SHUTDOWN_DELAY_MS } from "#agent/api/session/admin.ts";
-import type { Timers } from "#agent/base/clock.ts";
-import { sleep } from "#agent/base/clock.ts";
+import { sleep, type Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { OPEN_CONNECTIONS_SLOT, type Slots } from "#agent/base/slots.ts";
 import type { Notifier } from "#agent/os/process/sd-notify.ts";

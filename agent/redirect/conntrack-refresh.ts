@@ -2,8 +2,7 @@
 // a FIN, conntrack forgets a silent connection within 30 to 120 s, and the redirect ends with it.
 // Keepalive would not do: the kernel sends no probe while it has unacknowledged data (ADR 136).
 import { readFileSync } from "node:fs";
-import type { TaskDeps } from "#agent/base/periodic-task.ts";
-import { PeriodicTask } from "#agent/base/periodic-task.ts";
+import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
 import { ConntrackSocket } from "#agent/os/netlink/conntrack-socket.ts";
 import { HalfClosedSockets } from "#agent/os/netlink/half-closed-sockets.ts";
 import type { GuardPlan } from "./plan/plan.ts";

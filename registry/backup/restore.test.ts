@@ -11,9 +11,9 @@ import type { JoinResponse } from "#agent/api/session/session.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { serverTls } from "#agent/control/client/server-tls.ts";
 import { sendEvidence } from "#agent/control/session/restore-evidence.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { RevocationList } from "#agent/pki/revocation-list.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
 import { createCsr } from "#agent/pki/x509.ts";
 import { type Registry, startRegistry } from "#registry/registry.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
@@ -203,7 +203,7 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
         ["backup", "again"].map(async (name) => {
           const { dump, files } = await readBackup(at(name), at("key"));
           const rows = dump.rows.filter(
-            ([table]) => !["operator", "token", "secret"].includes(table),
+            ([table]) => !["operators", "tokens", "secrets"].includes(table),
           );
           return {
             rows,

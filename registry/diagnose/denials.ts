@@ -2,8 +2,7 @@
 // dashboard is polling, and all dashboards share one round of queries.
 import type { DecisionRecord } from "#agent/api/messages/decision.ts";
 import { type HostGap, RECORDING_LINES_MAX } from "#agent/api/session/recordings.ts";
-import type { Clock, Timers } from "#agent/base/clock.ts";
-import { within } from "#agent/base/clock.ts";
+import { type Clock, type Timers, within } from "#agent/base/clock.ts";
 import { interleave } from "#agent/base/interleave.ts";
 import { err, type Result } from "#agent/base/result.ts";
 import type { Hub } from "#registry/push/hub.ts";

@@ -20,8 +20,6 @@ export interface ServerRoutesDeps {
   readonly hub: Hub;
   readonly others: OtherServers;
   readonly clock: Clock;
-  /** Random for each server process. */
-  readonly ownId: string;
   readonly version: string;
   /** On the monotonic clock. */
   readonly startedMs: number;
@@ -49,10 +47,6 @@ export function serverRoutes(deps: ServerRoutesDeps) {
       .map((urls) => ({ urls, status: shares.find(({ url }) => urls.includes(url))?.share }))
       // After a crash and a restart, the store lists this server's earlier process for a while.
       .filter(({ urls, status }) => status !== undefined || urls.join() !== own.urls.join());
-    return reply<ServersResponse>(c, {
-      server: deps.ownId,
-      servers: [own, ...others],
-      missing,
-    });
+    return reply<ServersResponse>(c, { servers: [own, ...others], missing });
   });
 }

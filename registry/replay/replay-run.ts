@@ -9,20 +9,18 @@ import {
 import type { Role } from "#agent/api/operator/roles.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import type { Clock } from "#agent/base/clock.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
 import { WorkExceeded, WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
 import { type Candidate, dryCompileHost } from "#registry/changes/compile-hosts.ts";
 import { labelOf, referencedNames } from "#registry/changes/rule-references.ts";
 import { WORK_MAX, type WorkLimit } from "#registry/changes/work-limit.ts";
-import {
-  fetchRecords,
-  HOSTS_PER_BATCH,
-  mayTapGroup,
-  type RecordSources,
-  withoutTapData,
-} from "./host-records.ts";
+import { type HostQueryDeps, type HostReplies, queryHosts } from "#registry/push/host-queries.ts";
+import { mayTapGroup, withoutTapData } from "./host-records.ts";
 import { HostReplay } from "./host-replay.ts";
 
-export interface ReplayDeps extends RecordSources {
+/** Bounds the memory of the call records that wait for their replay. */
+const HOSTS_PER_BATCH = 24;
+export interface ReplayDeps extends HostQueryDeps {
   readonly clock: Pick<Clock, "nowMs">;
 }
 
@@ -67,8 +65,7 @@ export class ReplayRun {
 
   get gaps(): string[] {
     return [...this.#gaps].map(([gap, hosts]) => {
-      const more = hosts.length - HOSTS_NAMED_MAX;
-      return `${GAPS[gap]} ${hosts.slice(0, HOSTS_NAMED_MAX).join(", ")}${more > 0 ? ` and ${more} more hosts` : ""}`;
+      return `${GAPS[gap]} ${formatList(hosts, HOSTS_NAMED_MAX, "hosts")}`;
     });
   }
 
@@ -77,14 +74,15 @@ export class ReplayRun {
     hosts: readonly string[],
     visit: (host: string, groups: readonly CallGroup[]) => Promise<void>,
   ): Promise<void> {
-    let records = new Map<string, unknown>();
+    let batch: HostReplies<"calls"> | undefined;
     for (const [i, host] of hosts.entries()) {
       try {
-        if (i % HOSTS_PER_BATCH === 0)
-          records = await this.#pause(() =>
-            fetchRecords(this.#deps, hosts.slice(i, i + HOSTS_PER_BATCH)),
-          );
-        const groups = this.#groupsOf(host, records.get(host));
+        if (i % HOSTS_PER_BATCH === 0) {
+          const requests = hosts.slice(i, i + HOSTS_PER_BATCH).map((host) => ({ host }));
+          batch = await this.#pause(() => queryHosts(this.#deps, "calls", requests));
+        }
+        const reply = batch?.replies.get(host);
+        const groups = this.#groupsOf(host, reply?.ok ? reply.value : undefined);
         if (groups !== undefined) await visit(host, groups);
         if (this.#isDue) await this.#pause(nextIteration);
       } catch (error) {

@@ -201,6 +201,17 @@ test("a server reports the other's agent in its status, and checks that agent's 
   agent.socket.close();
 });
 
+async function untilTwoServers(): Promise<void> {
+  for (const server of [first, second])
+    await eventually("the stopped server leaves the list", async () => {
+      await Bun.sleep(100);
+      return (
+        (await operate<{ servers: unknown[] }>(server, "GET", "/v1/servers")).body.servers
+          .length === 2
+      );
+    });
+}
+
 test("the CLI lists all servers, and fails over from the one that it has just logged in to", async () => {
   cpSync(join(root, "one/ca"), join(root, "brief/ca"), { recursive: true });
   const brief = await start(join(root, "brief"));
@@ -209,6 +220,7 @@ test("the CLI lists all servers, and fails over from the one that it has just lo
   for (const context of ["used", "unused"])
     await cli(
       context,
+      "auth",
       "login",
       brief.url,
       "--ca-sha256",
@@ -229,14 +241,66 @@ test("the CLI lists all servers, and fails over from the one that it has just lo
     exitCode: 0,
     err: expect.stringMatching(/cannot reach the config server .*; using/),
   });
-  for (const server of [first, second])
-    await eventually("the stopped server leaves the list", async () => {
-      await Bun.sleep(100);
-      return (
-        (await operate<{ servers: unknown[] }>(server, "GET", "/v1/servers")).body.servers
-          .length === 2
-      );
-    });
+  await untilTwoServers();
+});
+
+test("taps and upgrade orders reach the other server's agent, within the operator's roles", async () => {
+  const agent = await connected(first, "vm-far", await joined(first, first, "vm-far"));
+  const received: unknown[] = [];
+  const report = { running: "1", installed: "2" };
+  const lines = ["default/tapped", "other/secret"].map((workload) => JSON.stringify({ workload }));
+  const tapped = { lines, skipped: 0, isNew: true, isLogged: true, unseenConnections: 0 };
+  agent.serve("tap", ({ workloads }) => {
+    received.push(workloads);
+    return { result: tapped };
+  });
+  agent.serve("upgrade", (order) => {
+    received.push(order);
+    return { result: report };
+  });
+  const declared = workload("tapped");
+  const documents = [{ ...declared, spec: { ...declared.spec, hosts: ["vm-far"] } }];
+  expect((await operate(second, "POST", "/v1/apply", { documents })).status).toBe(200);
+  const tara = { name: "tara", roles: ["tap:default"] };
+  const { token } = (await operate<{ token: string }>(second, "POST", "/v1/operators", tara)).body;
+  const post = (path: string, body: object) =>
+    apiRequest<{ ticket: string }>(second, "POST", path, body, { operator: token });
+
+  const request = { kind: "tap", target: "tapped", nonce: "n", rate: 1, tail: 0 };
+  const { ticket } = (await post("/v1/taps", request)).body;
+  expect((await post("/v1/taps/calls", { ticket })).body).toMatchObject({
+    hosts: [{ host: "vm-far", calls: [{ workload: "default/tapped" }] }],
+    missing: [],
+  });
+  await operate(second, "PUT", "/v1/operators/tara/roles", { roles: ["tap:other"] });
+  expect((await post("/v1/taps/calls", { ticket })).status).toBe(403);
+
+  const orders = [{ host: "vm-far", order: { action: "revert" } }];
+  expect((await post("/v1/upgrades", { orders })).status).toBe(403);
+  expect((await operate(second, "POST", "/v1/upgrades", { orders })).body).toMatchObject({
+    hosts: [{ report }],
+  });
+  expect(received).toEqual([["default/tapped"], { action: "revert" }]);
+  const traffic = await operate(second, "POST", "/v1/upgrades/traffic", {
+    hosts: [],
+    windowSeconds: 5,
+  });
+  expect(traffic.body).toMatchObject({ otherServers: 1 });
+
+  // The command continues at another server if its own one stops.
+  cpSync(join(root, "one/ca"), join(root, "tapping/ca"), { recursive: true });
+  const brief = await start(join(root, "tapping"));
+  const how = { env: { IRONMESH_CONFIG: join(root, "tapping.json") } };
+  const trust = ["--ca-sha256", first.caSha256, "--token-file", first.operatorTokenFile];
+  await meshctl(["auth", "login", brief.url, ...trust], how);
+  tapped.lines = [];
+  const tapping = meshctl(["tap", "tapped", "--count", "1"], how);
+  await eventually("a poll", () => received.length > 2);
+  await brief.close();
+  tapped.lines = lines;
+  expect(await tapping).toMatchObject({ exitCode: 0, out: expect.stringContaining("vm-far") });
+  await untilTwoServers();
+  agent.socket.close();
 });
 
 test("a server shows the traffic of the other's agent, and hosts and operators cannot use the peer routes", async () => {

@@ -3,8 +3,7 @@
 
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import type { AgentStatus, AgentWarning } from "#agent/api/session/admin.ts";
-import type { Clock, Random, Timers } from "#agent/base/clock.ts";
-import { sleep } from "#agent/base/clock.ts";
+import { type Clock, type Random, sleep, type Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { Serial } from "#agent/base/serial.ts";

@@ -1,7 +1,6 @@
 // Schedules OTLP metric exports. The main thread encodes them, and the first data thread sends them
 // (OtlpExporter).
-import type { Random, Timers } from "#agent/base/clock.ts";
-import { sleep } from "#agent/base/clock.ts";
+import { type Random, sleep, type Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { MetricsTarget } from "#agent/observe/metrics/metric-rules.ts";

@@ -1,8 +1,7 @@
 // Reports readiness, status and watchdog keep-alives to systemd (sd_notify(3)). The main thread
 // feeds the watchdog only if every data thread's loop has run since the last time. An agent that
 // cannot carry traffic therefore counts as dead.
-import type { TaskDeps } from "#agent/base/periodic-task.ts";
-import { PeriodicTask } from "#agent/base/periodic-task.ts";
+import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 
 export interface SystemdStatusDeps extends TaskDeps {

@@ -2,8 +2,7 @@
 // names from Docker and podman. No runtime reports an address that CNI assigned, so these are read
 // from the kernel (agent/os/host/network-namespaces.ts). An address is removed when its veth
 // disappears, regardless of the server's configuration.
-import type { TaskDeps } from "#agent/base/periodic-task.ts";
-import { PeriodicTask } from "#agent/base/periodic-task.ts";
+import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { NetworkOwner, OwnNetwork } from "#agent/os/host/network-namespaces.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";

@@ -6,8 +6,7 @@
 //    retry                   follows its failStrategy, until the module is ready.
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import { Backoff } from "#agent/base/backoff.ts";
-import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
-import { within } from "#agent/base/clock.ts";
+import { type Clock, type Random, type Timer, type Timers, within } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err } from "#agent/base/result.ts";

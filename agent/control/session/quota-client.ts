@@ -1,11 +1,10 @@
 // Connects a host's prepaid tokens (agent/quota/) to its snapshots, data threads and config servers.
 // It keeps running in an old process and during the drain, because both still serve requests.
 import type { AgentWarning } from "#agent/api/session/admin.ts";
-import type { Clock, Random, Timers } from "#agent/base/clock.ts";
-import { sleep } from "#agent/base/clock.ts";
+import { type Clock, type Random, sleep, type Timers } from "#agent/base/clock.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { ThreadHandle } from "#agent/control/supervisor/thread-messages.ts";
-import { sha256Hex } from "#agent/pki/sha256.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { KEY_PARTS } from "#agent/policy/lookup/rate-limits.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { HostTokens } from "#agent/quota/host-tokens.ts";

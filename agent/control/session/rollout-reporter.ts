@@ -2,7 +2,7 @@
 // because the server may have been replaced.
 import { ROLLOUTS_PER_REPORT_MAX } from "#agent/api/ironmesh/rollout-status.ts";
 import type { RolloutReport } from "#agent/api/messages/rollout-report.ts";
-import { type TaskDeps, PeriodicTask } from "#agent/base/periodic-task.ts";
+import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
 import type { Slots } from "#agent/base/slots.ts";
 import { countsOf } from "#agent/policy/rollout-counters.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";

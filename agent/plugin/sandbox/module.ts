@@ -1,6 +1,5 @@
 // Turns a module's bytes into code that the sandbox can run, without stalling the calling thread.
-import type { Timers } from "#agent/base/clock.ts";
-import { sleep } from "#agent/base/clock.ts";
+import { sleep, type Timers } from "#agent/base/clock.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { MIB } from "#agent/plugin/limits.ts";
 import { UnsupportedModule } from "./binary.ts";

@@ -7,18 +7,15 @@ import type { AgentStatus } from "#agent/api/session/admin.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import { type CanaryPlan, runCanary } from "#cli/canary/canary.ts";
-import { allServers } from "#cli/canary/several-servers.ts";
 import { upgradeClient } from "#cli/canary/upgrade-client.ts";
 import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  contextOf,
   contextOption,
   type OptionsOf,
 } from "#cli/client/command-context.ts";
 import { adminOf, adminOption } from "#cli/client/local-agent.ts";
-import { ServerClient } from "#cli/client/server-client.ts";
 import { examples } from "#cli/help/help.ts";
 
 /** Shorter observations see no traffic of the new build, because agents report every 5 s. */
@@ -70,15 +67,10 @@ export const addUpgrade: AddCommand = (program, cli) => {
     refuseMixed(own, options.canary === true);
     if (options.canary !== true) return upgradeHere(cli, options);
     const plan = planOf(options);
-    // Servers of one mesh share the CA and the operators' tokens.
-    const open = (client: ServerClient) => ({
-      ...upgradeClient(client),
-      servers: client.v1.servers.$get,
+    return runCanary(plan, {
+      terminal: cli.terminal,
+      client: upgradeClient(clientOf(cli, options)),
     });
-    const client = await allServers(open(clientOf(cli, options)), (server) =>
-      open(new ServerClient({ ...contextOf(cli, options), server })),
-    );
-    return runCanary(plan, { terminal: cli.terminal, client });
   });
   examples(
     command,
