@@ -9,6 +9,7 @@ import { err, ok, type Result } from "#agent/base/result.ts";
 import { parseMemberChange } from "#agent/control/gossip/gossip-view.ts";
 import { parseCredentials } from "#agent/control/identity/gateway-secrets.ts";
 import { parseDeltaMessage } from "./delta-reader.ts";
+import { CANARY_SECONDS_MAX, CANARY_SECONDS_MIN, isBuildName, type UpgradeOrder } from "#agent/api/session/upgrades.ts";
 
 export function parseServerMessage(text: string): Result<ServerMessage, string> {
   if (text.length > MESSAGE_BYTES_MAX) return err("message too large");
@@ -44,3 +45,33 @@ export function parseServerMessage(text: string): Result<ServerMessage, string> 
 
 const isRequestId = (requestId: unknown): requestId is number =>
   typeof requestId === "number" && Number.isSafeInteger(requestId) && requestId >= 0;
+<<<<<<< ours
+
+const parseQuery = (type: "report" | "calls", requestId: unknown): Result<ServerMessage, string> =>
+  isRequestId(requestId) ? ok({ type, requestId }) : err(`a ${type} request without a request id`);
+
+function parseOrder(value: unknown): UpgradeOrder | undefined {
+  const { action, build, canarySeconds } = (value ?? {}) as { readonly [name: string]: unknown };
+  if (action === "report" || action === "abort") return { action };
+  if (typeof build !== "string" || !isBuildName(build)) return undefined;
+  if (action === "promote") return { action, build };
+  if (action !== "try" || typeof canarySeconds !== "number") return undefined;
+  const isBounded = canarySeconds >= CANARY_SECONDS_MIN && canarySeconds <= CANARY_SECONDS_MAX;
+  return isBounded ? { action, build, canarySeconds } : undefined;
+}
+
+const DECISION_ID_CHARS_MAX = 64;
+
+function parseDecisionRequest({
+  requestId,
+  id,
+}: {
+  readonly [name: string]: unknown;
+}): Result<ServerMessage, string> {
+  if (!isRequestId(requestId)) return err("a decision request without a request id");
+  if (typeof id !== "string" || id.length > DECISION_ID_CHARS_MAX)
+    return err("a decision request without a decision id");
+  return ok({ type: "decision", requestId, id });
+}
+=======
+>>>>>>> theirs
