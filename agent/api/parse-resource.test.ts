@@ -62,7 +62,7 @@ test("an accepted resource keeps the shape it was written in, with the namespace
 
 test("unsupported Istio fields are rejected with their path", () => {
   expect(route({ fault: { delay: { fixedDelay: "1s", exponentialDelay: "1s" } } })).toEqual([
-    "spec.http[0].fault.delay.exponentialDelay is not supported yet: write `fixedDelay`; Istio refuses it too",
+    "spec.http[0].fault.delay.exponentialDelay is not supported yet: write `fixedDelay`; Istio rejects it too",
   ]);
   const tls = { match: [{ sniHosts: ["a.b"], sourceSubnet: "10.0.0.0/8" }], route: [] };
   expect(virtualService({ tls: [tls] })).toEqual([

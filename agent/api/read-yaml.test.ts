@@ -50,7 +50,7 @@ kind: [
   expect(read.problems.map(problemText)).toEqual([
     "mesh.yaml:9: error: document 1, DestinationRule default/reviews: spec.subsets[0].label is not a field here; did you mean `labels`?",
     "mesh.yaml:12: warning: document 2, Deployment default/reviews: kind apps/v1 Deployment is a Kubernetes kind and is skipped",
-    "mesh.yaml:25: error: document 4, VirtualService default/reviews: spec.http[0].fault.abort.http2Error is not supported yet: write `httpStatus`; Istio refuses it too",
+    "mesh.yaml:25: error: document 4, VirtualService default/reviews: spec.http[0].fault.abort.http2Error is not supported yet: write `httpStatus`; Istio rejects it too",
     expect.stringContaining("document 5: is not YAML"),
   ]);
 });

@@ -43,12 +43,12 @@ Generated from the schemas in \`agent/api\` by \`npm run docs\`; do not edit.
 
 Every resource has \`apiVersion\`, \`kind\`, \`metadata\` (\`name\`, \`namespace\`, default \`default\`, \`labels\`, \`annotations\`) and \`spec\`.
 Field names and meanings are Istio's, so files written for Istio work as they are. A field that is not known, or not
-supported yet, is refused by name with its file and line; Kubernetes' own kinds in the same file (\`apps/v1\` Deployment, \`v1\` Service)
+supported yet, is rejected by name with its file and line; Kubernetes' own kinds in the same file (\`apps/v1\` Deployment, \`v1\` Service)
 are skipped with a warning. Durations are written \`1.5s\`, \`250ms\`, \`1h30m\`.`;
 
 function section(kind: Kind, shared: Map<string, Shape>): string {
-  const { group, documentKind: called = kind } = KINDS[kind];
-  const title = called === kind ? kind : `${called} of ${group}`;
+  const { group, documentKind = kind } = KINDS[kind];
+  const title = documentKind === kind ? kind : `${documentKind} of ${group}`;
   const { spec: schema, description, example }: KindSchema = KIND_SCHEMAS[kind];
   const shape: Shape = z.toJSONSchema(schema, {
     io: "input",
@@ -134,7 +134,7 @@ function tableText({ rows, refused }: FieldTable): string {
   ].join("\n");
   return refused.length === 0
     ? table
-    : `${table}\n\nNot supported yet, refused by name: ${refused.join(", ")}.`;
+    : `${table}\n\nNot supported yet, rejected by name: ${refused.join(", ")}.`;
 }
 
 const cell = (text: string): string => text.replaceAll("|", "\\|").replaceAll("\n", " ");

@@ -13,7 +13,7 @@ function fairSetOf(max: number, counts: Readonly<Record<string, number>>): FairS
 }
 
 test("one caller may use all capacity until the set is full", () => {
-  expect(fairSetOf(16, { a: 15 }).admit("a", never)).toBe("room");
+  expect(fairSetOf(16, { a: 15 }).admit("a", never)).toBe("admitted");
 });
 
 test("the oldest entry of the largest caller is evicted first, even for that caller", () => {
@@ -22,7 +22,7 @@ test("the oldest entry of the largest caller is evicted first, even for that cal
     expect(set.admit(caller, always)).toEqual({ evict: "a0" });
   set.delete("a", "a0");
   set.delete("a", "a0"); // A second delete has no effect.
-  expect([set.size, set.admit("new", never)]).toEqual([15, "room"]);
+  expect([set.size, set.admit("new", never)]).toEqual([15, "admitted"]);
 });
 
 test("entries that cannot be evicted are skipped", () => {
@@ -34,7 +34,7 @@ test("with nothing to evict, the largest caller is rejected and others may excee
   const set = fairSetOf(16, { a: 16 });
   expect(set.admit("a", never)).toBe("none");
   for (const caller of ["b", "c"]) {
-    expect(set.admit(caller, never)).toBe("room");
+    expect(set.admit(caller, never)).toBe("admitted");
     set.add(caller, caller);
   }
   expect(set.admit("d", never)).toBe("none");

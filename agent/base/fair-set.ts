@@ -42,17 +42,20 @@ export class FairSet<T> {
   }
 
   /**
-   * Decides whether `caller` can add an entry. Returns "room" (add it), "none" (reject it), or the
+   * Decides whether `caller` can add an entry. Returns "admitted" (add it), "none" (reject it), or the
    * entry to evict first. That is the oldest entry of the largest client that passes `canEvict`.
    */
-  admit(caller: string, canEvict: (entry: T) => boolean): { readonly evict: T } | "room" | "none" {
-    if (this.#size < this.#max) return "room";
+  admit(
+    caller: string,
+    canEvict: (entry: T) => boolean,
+  ): { readonly evict: T } | "admitted" | "none" {
+    if (this.#size < this.#max) return "admitted";
     let largest = this.#byCaller.get(caller) ?? new Set<T>();
     const own = largest.size;
     for (const entries of this.#byCaller.values())
       if (entries.size > largest.size) largest = entries;
     for (const entry of largest) if (canEvict(entry)) return { evict: entry };
     const fairShare = this.#max / (this.#byCaller.size + 1);
-    return own < fairShare && this.#size < this.#max * (1 + RESERVE) ? "room" : "none";
+    return own < fairShare && this.#size < this.#max * (1 + RESERVE) ? "admitted" : "none";
   }
 }

@@ -92,7 +92,8 @@ export async function httpRequest(
   { timeoutMs, bytesMax }: HttpLimits,
 ): Promise<HttpResponse> {
   const deadline = new AbortController();
-  const expire = () => deadline.abort(new HttpError("timeout", `no answer within ${timeoutMs} ms`));
+  const expire = () =>
+    deadline.abort(new HttpError("timeout", `no response within ${timeoutMs} ms`));
   const timer = setTimeout(expire, timeoutMs);
   const signal = AbortSignal.any([deadline.signal, ...(request.signal ? [request.signal] : [])]);
   try {
@@ -167,7 +168,7 @@ function optionsOf(peer: HttpPeer, keepAlive: boolean | Agent): RequestOptions {
 /** A failure on all addresses of a host has a code but no message. */
 const reasonOf = (cause: Error): string =>
   codeOf(cause) === "ECONNRESET"
-    ? `the connection ended without an HTTP answer (${messageOf(cause)})`
+    ? `the connection ended without an HTTP response (${messageOf(cause)})`
     : messageOf(cause) || (codeOf(cause) ?? "failed");
 
 /** Reads a whole body. Above `bytesMax` it ends the stream and throws an HttpError. */

@@ -26,7 +26,7 @@ const claim = fc.record({
 });
 const message: fc.Arbitrary<Message> = fc.oneof(
   fc.record({
-    is: fc.constantFrom("ping" as const, "ping_for_me" as const, "relayed" as const),
+    is: fc.constantFrom("ping" as const, "ping_req" as const, "relayed" as const),
     nonce,
     from: name,
     to: name,

@@ -29,9 +29,9 @@ export type Message =
       /** The sender's wall clock, in whole seconds since the Unix epoch. 32 bits. */
       readonly wallSeconds: number;
     }
-  /** An indirect probe request: ping `to` for us. The reply is `relayed` or `no_answer`. */
+  /** An indirect probe request: ping `to` for us. The reply is `relayed` or `no_response`. */
   | {
-      readonly is: "ping_for_me";
+      readonly is: "ping_req";
       readonly nonce: number;
       readonly from: string;
       readonly to: string;
@@ -68,7 +68,7 @@ export const wallSecondsOf = (wallMs: number): number =>
   Math.min(2 ** 32 - 1, Math.max(0, Math.floor(wallMs / 1_000)));
 
 const KINDS = [
-  ...(["ping", "ack", "ping_for_me", "relayed", "no_response", "gossip", "exchange"] as const),
+  ...(["ping", "ack", "ping_req", "relayed", "no_response", "gossip", "exchange"] as const),
   "heartbeats_wanted",
 ] as const;
 const NAME = /^[A-Za-z0-9._-]+$/;
@@ -137,7 +137,7 @@ function readMessage(reader: Reader): Message | undefined {
   const is = KINDS[reader.u8()];
   switch (is) {
     case "ping":
-    case "ping_for_me":
+    case "ping_req":
     case "relayed":
     case "no_response":
       return { is, nonce: reader.nonce(), from: reader.name(), to: reader.name() };

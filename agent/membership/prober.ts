@@ -323,7 +323,7 @@ export class Prober {
     member.setHelperCount(awaitsMore ? INDIRECT_MEMBERS : helpers.length);
     for (const helper of helpers) {
       const nonce = this.#nonceFor(member, { helper });
-      this.#deps.send(helper, { is: "ping_for_me", nonce, from, to: member.name });
+      this.#deps.send(helper, { is: "ping_req", nonce, from, to: member.name });
     }
   }
 

@@ -281,7 +281,7 @@ export class Swim {
           this.#prober.onAck(message.nonce, from, message.isLeaving),
         );
         return;
-      case "ping_for_me": {
+      case "ping_req": {
         const to = this.#table.get(message.to);
         if (to !== undefined) this.#prober.probeFor(from, to, message.nonce);
         return;

@@ -27,7 +27,7 @@ function submit() {
 }
 
 test("a container's packet is dropped as soon as one thread has its connection, or another from that port", () => {
-  for (const known of ["ours", "another"] as const) {
+  for (const known of ["ours", "other"] as const) {
     const { verdicts, reply } = submit();
     reply("none");
     expect(verdicts).toEqual([]);

@@ -26,8 +26,8 @@ const CALLS_MIN = 1_024;
 
 /** Source and destination as the container sees them. */
 export type CallEnds = Pick<PacketEnds, "from" | "to">;
-/** `another`: the thread has a connection from that port to a different destination. */
-export type FlowOwnership = "ours" | "another" | "none";
+/** `other`: the thread has a connection from that port to a different destination. */
+export type FlowOwnership = "ours" | "other" | "none";
 
 export interface ConntrackRestorerDeps {
   /**
@@ -179,7 +179,7 @@ export class ContainerCalls {
     const one = this.#calls.get(keyOf(ends.from));
     const isIt = one !== undefined && keyOfBoth(one) === keyOfBoth(ends);
     const call = isIt ? one : this.#changed.get(keyOfBoth(ends));
-    if (call === undefined) return one?.stream.isOpen === true ? "another" : "none";
+    if (call === undefined) return one?.stream.isOpen === true ? "other" : "none";
     this.#restore(call);
     return "ours";
   }

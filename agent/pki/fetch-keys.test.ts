@@ -58,7 +58,7 @@ describe("fetching keys", () => {
   });
 
   test("reports timeouts, error statuses, invalid or oversized bodies, secret keys and redirect loops", async () => {
-    expect(await reason(() => {}, 100)).toContain("no answer within 100 ms");
+    expect(await reason(() => {}, 100)).toContain("no response within 100 ms");
     expect(await reason((_, to) => void to.writeHead(503).end())).toContain("status 503");
     expect(await reason((_, to) => void to.end("<html>"))).not.toBe("");
     expect(await reason((_, to) => void to.end("{}"))).toContain("neither a key set nor");

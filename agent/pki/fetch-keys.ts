@@ -46,7 +46,7 @@ export async function fetchKeys(
       return err(`${url} is neither a key set nor a discovery document with a jwks_uri`);
     return usable(parseKeySet(await getText(new URL(next), options, signal)) ?? [], next);
   } catch (cause) {
-    if (signal.aborted) return err(`no answer within ${options.timeoutMs} ms from ${url}`);
+    if (signal.aborted) return err(`no response within ${options.timeoutMs} ms from ${url}`);
     return err(`${url}: ${messageOf(cause)}`);
   }
 }

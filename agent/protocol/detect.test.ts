@@ -45,10 +45,10 @@ describe("first bytes", () => {
     ["need_more", ""],
     ["need_more", "GET"],
     ["need_more", "GET "],
-    ["line_begun", "GET /"],
-    ["line_begun", "OPTIONS *"],
-    ["line_begun", "GET /a?b"],
-    ["line_begun", "GET / HTTP/1.1\r"],
+    ["partial_line", "GET /"],
+    ["partial_line", "OPTIONS *"],
+    ["partial_line", "GET /a?b"],
+    ["partial_line", "GET / HTTP/1.1\r"],
     ["need_more", "PRI * HTTP/2.0"],
     ["need_more", "\x16\x03"],
   ] as const)("are detected as %s: %j", (expected, text) => {
@@ -71,7 +71,7 @@ test("more bytes never change a detected protocol", () => {
       const whole = of(text);
       for (let end = 0; end < text.length; end++) {
         const part = of(text.slice(0, end));
-        if (part === "line_begun") expect(["line_begun", "http1", "opaque"]).toContain(whole);
+        if (part === "partial_line") expect(["partial_line", "http1", "opaque"]).toContain(whole);
         else if (part !== "need_more") expect<string>(part).toBe(whole);
       }
     }),

@@ -7,8 +7,8 @@ import { NEED_MORE } from "./http1/parse-error.ts";
 import { readLineEnd, readVersion } from "./http1/read-fields.ts";
 import { PREFACE } from "./http2/frames/frame.ts";
 
-/** `line_begun`: more bytes are needed, and those so far look like an HTTP request line. */
-export type Detected = "http1" | "http2_preface" | "tls" | "opaque" | "need_more" | "line_begun";
+/** `partial_line`: more bytes are needed, and those so far look like an HTTP request line. */
+export type Detected = "http1" | "http2_preface" | "tls" | "opaque" | "need_more" | "partial_line";
 
 const OPTIONS = bytesOf("options");
 /** Longer than any registered method (UPDATEREDIRECTREF). */
@@ -45,11 +45,11 @@ export function prefaceAt(
   bytes: Uint8Array,
   start: number,
   end: number,
-): "no" | "begins" | "whole" {
+): "no" | "prefix" | "whole" {
   if (bytes[start] !== PREFACE[0]) return "no";
   const same = matchingPreface(bytes, start, end);
   if (same === PREFACE.length) return "whole";
-  return same === end - start ? "begins" : "no";
+  return same === end - start ? "prefix" : "no";
 }
 
 function matchingPreface(bytes: Uint8Array, start: number, end: number): number {
@@ -103,7 +103,7 @@ function endOfTarget(bytes: Uint8Array, target: number, end: number): number {
 
 function detectLineEnd(bytes: Uint8Array, at: number, start: number, end: number): Detected {
   const stop = Math.min(end, start + LINE_BYTES_MAX);
-  const more = end - start >= LINE_BYTES_MAX ? "opaque" : "line_begun";
+  const more = end - start >= LINE_BYTES_MAX ? "opaque" : "partial_line";
   if (at >= stop) return more;
   if (bytes[at] !== 32) return "opaque";
   const version = readVersion(bytes, at + 1, stop);

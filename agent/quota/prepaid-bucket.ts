@@ -186,7 +186,7 @@ export class PrepaidBucket implements Requester {
     // An outage leaves no debt, because it would deny requests long after the servers are back.
     this.#distribute(Math.max(0, grant.tokens - this.#unserved));
     if (grant.retryMs === 0) {
-      table.setWhenEmpty(this.entry, "ask");
+      table.setWhenEmpty(this.entry, "request");
       this.#state = "idle";
       // The server may have granted less in advance than the target.
       if (this.#needed > 0 || (grant.tokens > 0 && this.#isLeaseShort)) this.#enqueue();
@@ -194,7 +194,7 @@ export class PrepaidBucket implements Requester {
       return;
     }
     if (this.#awaitsRefill(grant.retryMs)) {
-      table.setWhenEmpty(this.entry, "ask");
+      table.setWhenEmpty(this.entry, "request");
       this.#backOff(grant.retryMs, () => this.refill());
     } else this.#deny(grant);
   }

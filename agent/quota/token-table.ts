@@ -119,7 +119,7 @@ export class TokenTable {
   }
 
   /** A number denies requests, and is the time in milliseconds after which they may retry. */
-  setWhenEmpty({ index }: EntryRef, action: "ask" | "unavailable" | number): void {
+  setWhenEmpty({ index }: EntryRef, action: "request" | "unavailable" | number): void {
     const seconds = typeof action === "number" ? Math.min(2 ** 30, Math.ceil(action / 1_000)) : 0;
     this.#write(index, WHEN_EMPTY, action === "unavailable" ? -1 : seconds);
   }

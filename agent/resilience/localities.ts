@@ -42,10 +42,10 @@ export function groupsFor(
 
 const distanceFrom =
   (caller: Labels, { labels, failover = [] }: LocalityPolicy = {}) =>
-  ({ labels: there }: Labelled): number =>
+  ({ labels: remote }: Labelled): number =>
     labels === undefined
-      ? distanceTo(localityOf(caller), localityOf(there), failover)
-      : labels.length - commonLabels(labels, caller, there);
+      ? distanceTo(localityOf(caller), localityOf(remote), failover)
+      : labels.length - commonLabels(labels, caller, remote);
 
 /** The nearest first. */
 const inOrder = (byDistance: ReadonlyMap<string, readonly number[]>) =>
@@ -70,12 +70,12 @@ function regionsFor(
   );
   const zones = new Map<string, number[]>();
   for (const at of nearest) {
-    const there = zoneOf(endpoints[at] as Labelled);
-    zones.set(there, [...(zones.get(there) ?? []), at]);
+    const remote = zoneOf(endpoints[at] as Labelled);
+    zones.set(remote, [...(zones.get(remote) ?? []), at]);
   }
-  const here = `${region}/${zone}`;
-  const around = callers.map(zoneOf).filter((there) => there.startsWith(`${region}/`));
-  const shares = nearest.length < endpointsMin ? undefined : sharesByZone(here, zones, around);
+  const local = `${region}/${zone}`;
+  const around = callers.map(zoneOf).filter((remote) => remote.startsWith(`${region}/`));
+  const shares = nearest.length < endpointsMin ? undefined : sharesByZone(local, zones, around);
   const levels = [
     ...(shares ?? [[{ weight: 1, positions: nearest }]]),
     ...others.map((positions) => [{ weight: 1, positions }]),
@@ -109,11 +109,11 @@ const ELSEWHERE = 3;
 
 /** 0: same subzone; 1: same zone; 2: same region. */
 function distanceTo(
-  here: string,
-  there: string,
+  local: string,
+  remote: string,
   failover: readonly { readonly from: string; readonly to: string }[],
 ): number {
-  const [a, b] = [here.split("/"), there.split("/")];
+  const [a, b] = [local.split("/"), remote.split("/")];
   const same = a.findIndex((part, i) => part !== b[i]);
   if (same < 0) return 0;
   if (same > 0) return ELSEWHERE - same;
@@ -125,8 +125,8 @@ function distanceTo(
  * Counts the leading labels that match. `name=value` tests the endpoint alone; `name` compares it
  * with the client's value.
  */
-function commonLabels(wanted: readonly string[], caller: Labels, there: Labels): number {
-  const [mine, its] = [caller, there].map((one) => new Map(Object.entries(withTopology(one))));
+function commonLabels(wanted: readonly string[], caller: Labels, remote: Labels): number {
+  const [mine, its] = [caller, remote].map((one) => new Map(Object.entries(withTopology(one))));
   const differs = wanted.findIndex((text) => {
     const equals = text.indexOf("=");
     const name = equals < 0 ? text : text.slice(0, equals);

@@ -9,9 +9,9 @@ const EJECTION_MS_MAX = 300_000;
 
 /**
  * The outcome of an attempt, for health purposes. `gateway_error` is 502, 503 or 504, which also
- * count as 5xx. So do local origin failures (`no_answer`), unless they are counted separately.
+ * count as 5xx. So do local origin failures (`no_response`), unless they are counted separately.
  */
-export type Verdict = "success" | "server_error" | "gateway_error" | "no_answer";
+export type Verdict = "success" | "server_error" | "gateway_error" | "no_response";
 
 /** `errorCodes` are the statuses that count as errors. The default is 5xx. */
 export function verdictOf(status: number, errorCodes?: readonly number[]): Verdict {
@@ -60,8 +60,8 @@ export class OutlierDetector {
   report(endpoint: Endpoint, verdict: Verdict, nowMs: number): void {
     const { consecutiveLocal } = this.#policy;
     if (consecutiveLocal === undefined)
-      this.#count(endpoint, verdict === "no_answer" ? "gateway_error" : verdict, nowMs);
-    else if (verdict !== "no_answer") {
+      this.#count(endpoint, verdict === "no_response" ? "gateway_error" : verdict, nowMs);
+    else if (verdict !== "no_response") {
       const both = endpoint.slots.consecutiveGatewayErrors;
       const value = this.#slots.read(both);
       if (value >= LOCAL) this.#slots.write(both, value % LOCAL);
@@ -72,7 +72,7 @@ export class OutlierDetector {
     }
   }
 
-  #count(endpoint: Endpoint, verdict: Exclude<Verdict, "no_answer">, nowMs: number): void {
+  #count(endpoint: Endpoint, verdict: Exclude<Verdict, "no_response">, nowMs: number): void {
     const { consecutive5xx, consecutiveGatewayErrors } = endpoint.slots;
     if (verdict !== "gateway_error") this.#clear(consecutiveGatewayErrors);
     if (verdict === "success") {

@@ -79,7 +79,7 @@ export function makeDataPath(context: ThreadContext) {
       tokens: {
         verify: (...args) => loop.waitFor(verifySignature(...args)),
         onJudging: () => loop.yieldSoon(),
-        requestKeys: (url) => send({ type: "keys_wanted", url }),
+        requestKeys: (url) => send({ type: "request_keys", url }),
       },
       isLocalAddress: (address) => isLocalAddress(loop, address),
       hasUnaccepted: (listener) => hasUnaccepted(loop, listener),

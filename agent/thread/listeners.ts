@@ -42,7 +42,7 @@ export function openListeners(path: DataPath) {
     const { startConnectCheck } = await loop.waitFor(import("./connect-check.ts"));
     return startConnectCheck(loop, plane, config.containerPort, {
       onSent: (container) => send({ type: "unknown_flow", container }),
-      queryThreads: (requestId, call) => send({ type: "whose_call", requestId, call }),
+      queryThreads: (requestId, call) => send({ type: "classify_call", requestId, call }),
     });
   });
   const { dns } = config;

@@ -19,131 +19,90 @@ export interface MessageDeps extends ListeningThread {
   readonly lookups: Lazy<DnsRefresher>;
   readonly quotaTokens: Lazy<ThreadTokens>;
   readonly heartbeatSender: HeartbeatSender;
-  readonly handover: RelayHandover;
   readonly rebalancer: Rebalancer;
   readonly drain: Drain;
   onSnapshotPiece(piece: SnapshotPiece): void;
 }
 
+type Handlers = { readonly [M in ToThread as M["type"]]: (message: M) => unknown };
+
 export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
   const { config, loop, plane, meshTls, streams, tunnels, sets, datagrams, calls } = deps;
   const { metrics, telemetry, logs, connectCheck, heartbeatSender } = deps;
   const { handover, rebalancer, drain, send, bug } = deps;
-  const serveQuery = queryHandler(deps);
-  return (message) => {
-    switch (message.type) {
-      case "keys": {
-        const renewed = meshTls.setKeys(message.keys);
-        streams.renewed(renewed);
-        tunnels.renewed(renewed);
-        plane.onCertificatesRenewed(renewed);
-        datagrams.proxy.value?.onCertificatesRenewed(renewed);
-        const revoked = message.keys.identities.filter(({ isRevoked }) => isRevoked);
-        plane.localCallers.setRevoked(new Set(revoked.map(({ identity }) => identity)));
-        if (!plane.isReplaced) sets.openMesh(message.keys);
-        return;
-      }
-      case "revoked":
-        meshTls.setRevoked(message.ids);
-        streams.setRevoked(new Set(message.ids));
-        send({ type: "revoked", requestId: message.requestId });
-        return;
-      case "snapshot":
-        deps.onSnapshotPiece(message.piece);
-        return;
-      case "quota":
-        deps.quotaTokens.value?.onMessage(message.quota);
-        return;
-      case "hosts":
-        plane.hostsChanged();
-        datagrams.proxy.value?.hostsChanged();
-        return;
-      case "shed":
-        plane.shed();
-        return;
-      case "udp_rekey":
-        datagrams.proxy.value?.rekey(message.rekey);
-        return;
-      case "free_series":
-        metrics.free(message.dropped);
-        return;
-      case "metric":
-        telemetry.exportMetric(message).catch(bug);
-        return;
-      case "resolve":
-        updateLookups(deps, message.names, message.dropped);
-        return;
-      case "names":
-        plane.onNamesResolved(message.names);
-        return;
-      case "issuer_keys":
-        jwtAuthenticators(plane).onKeys(message.keys);
-        return;
-      case "unknown_flow":
-        calls.container.restore(message.container);
-        return;
-      case "whose_call": {
-        const { requestId, call } = message;
-        send({ type: "call_known", requestId, known: calls.container.classify(call) });
-        return;
-      }
-      case "call_known":
-        connectCheck.started
-          ?.then((check) => check.onReply(message.requestId, message.known, message.threads))
-          .catch(bug);
-        return;
-      case "unstored_files":
-        useUnstoredFiles(message.files);
-        return;
-      case "containers":
-        plane.containers.update(message.names);
-        plane.clientChanges.check();
-        return;
-      case "selectors":
-        plane.clientChanges.update(message.selectors);
-        return;
-      case "host_names":
-        Object.assign(config, message.names);
-        return;
-      case "heartbeats":
-        heartbeatSender.sendHeartbeats(message.plan);
-        return;
-      case "access_log":
-        logs.setMode(message.mode);
-        return;
-      case "debug":
-        logs.log.isDebug = message.isOn;
-        return;
-      case "query":
-        serveQuery(message);
-        return;
-      case "hand_over":
-        drain.handOver(message.limitMs);
-        return;
-      case "cut":
-        plane.cutAll();
-        return;
-      case "drain":
-        drain.begin(message.sparesMovable);
-        return;
-      case "move_out":
-      case "stop_moving":
-      case "adopt":
-      case "claimed":
-      case "release_link":
-      case "dropped":
-      case "lost":
-        handover.handle(message);
-        return;
-      case "fault":
-        if (config.allowsTestFaults) injectFault(loop, message.fault);
-        return;
-      case "start": // sent once, as the first message
-        return;
-      default:
-        rebalancer.handle(message);
-    }
+  const toHandover = handover.handle.bind(handover);
+  const toRebalancer = rebalancer.handle.bind(rebalancer);
+  const handlers: Handlers = {
+    keys: (message) => {
+      const renewed = meshTls.setKeys(message.keys);
+      streams.renewed(renewed);
+      tunnels.renewed(renewed);
+      plane.onCertificatesRenewed(renewed);
+      datagrams.proxy.value?.onCertificatesRenewed(renewed);
+      const revoked = message.keys.identities.filter(({ isRevoked }) => isRevoked);
+      plane.localCallers.setRevoked(new Set(revoked.map(({ identity }) => identity)));
+      if (!plane.isReplaced) sets.openMesh(message.keys);
+    },
+    revoked: (message) => {
+      meshTls.setRevoked(message.ids);
+      streams.setRevoked(new Set(message.ids));
+      send({ type: "revoked", requestId: message.requestId });
+    },
+    snapshot: (message) => deps.onSnapshotPiece(message.piece),
+    quota: (message) => deps.quotaTokens.value?.onMessage(message.quota),
+    hosts: () => {
+      plane.hostsChanged();
+      datagrams.proxy.value?.hostsChanged();
+    },
+    shed: () => plane.shed(),
+    udp_rekey: (message) => datagrams.proxy.value?.rekey(message.rekey),
+    free_series: (message) => metrics.free(message.dropped),
+    metric: (message) => telemetry.exportMetric(message).catch(bug),
+    resolve: (message) => updateLookups(deps, message.names, message.dropped),
+    names: (message) => plane.onNamesResolved(message.names),
+    issuer_keys: (message) => jwtAuthenticators(plane).onKeys(message.keys),
+    unknown_flow: (message) => calls.container.restore(message.container),
+    classify_call: (message) => {
+      const { requestId, call } = message;
+      send({ type: "call_classified", requestId, known: calls.container.classify(call) });
+    },
+    call_classified: (message) =>
+      connectCheck.started
+        ?.then((check) => check.onReply(message.requestId, message.known, message.threads))
+        .catch(bug),
+    unstored_files: (message) => useUnstoredFiles(message.files),
+    containers: (message) => {
+      plane.containers.update(message.names);
+      plane.clientChanges.check();
+    },
+    selectors: (message) => plane.clientChanges.update(message.selectors),
+    host_names: (message) => Object.assign(config, message.names),
+    heartbeats: (message) => heartbeatSender.sendHeartbeats(message.plan),
+    access_log: (message) => logs.setMode(message.mode),
+    debug: (message) => (logs.log.isDebug = message.isOn),
+    query: queryHandler(deps),
+    hand_over: (message) => drain.handOver(message.limitMs),
+    cut: () => plane.cutAll(),
+    drain: (message) => drain.begin(message.sparesMovable),
+    move_out: toHandover,
+    stop_moving: toHandover,
+    adopt: toHandover,
+    claimed: toHandover,
+    release_link: toHandover,
+    dropped: toHandover,
+    lost: toHandover,
+    fault: (message) => {
+      if (config.allowsTestFaults) injectFault(loop, message.fault);
+    },
+    start() {}, // sent once, as the first message
+    release_listeners: toRebalancer,
+    accept_listeners: toRebalancer,
+    share: toRebalancer,
+    accept_connections: toRebalancer,
+    leave: toRebalancer,
+    cancel_leave: toRebalancer,
   };
+  return (message) => void handlers[message.type](message as never);
 }
 
 /** Only one thread resolves endpoint host names. It loads the code for the first name. */

@@ -40,7 +40,7 @@ export interface RebalancerDeps {
 
 export class Rebalancer {
   readonly #deps: RebalancerDeps;
-  #state: "serves" | "shares" | "leaves" | "ends" = "serves";
+  #state: "serving" | "sharing" | "leaving" | "ending" = "serving";
   #to: readonly ThreadTarget[] = [];
   /** Connections still to be moved. */
   #left = 0;
@@ -55,34 +55,34 @@ export class Rebalancer {
   handle(message: RebalanceToThread): void {
     const { sets, streams, plane, loop, send } = this.#deps;
     switch (message.type) {
-      case "give_listeners": {
+      case "release_listeners": {
         const { set, to } = message;
-        send({ type: "gave_listeners", set, sockets: sets.give(set, to.epoll) });
+        send({ type: "listeners_released", set, sockets: sets.give(set, to.epoll) });
         return;
       }
-      case "take_listeners":
+      case "accept_listeners":
         sets.take(message.set, message.sockets);
         return;
-      case "take_connections":
+      case "accept_connections":
         for (const { fd, workload } of message.connections)
           sets.adopt(fd, workload, (stream) => plane.context.resumed.add(stream));
         return;
       case "share":
-        if (this.#state !== "serves" && this.#state !== "shares") return;
-        this.#begin("shares", message.to, Math.floor(plane.openConnections * message.part));
+        if (this.#state !== "serving" && this.#state !== "sharing") return;
+        this.#begin("sharing", message.to, Math.floor(plane.openConnections * message.part));
         this.#untilMs = loop.nowMs() + SHARES_FOR_MS;
         streams.spread(message.part);
         return;
       case "leave":
-        if (this.#state === "ends") return;
-        this.#begin("leaves", [message.to], Number.POSITIVE_INFINITY);
+        if (this.#state === "ending") return;
+        this.#begin("leaving", [message.to], Number.POSITIVE_INFINITY);
         streams.drain();
         return;
-      case "stay":
-        if (this.#state === "ends") return;
-        this.#state = "serves";
+      case "cancel_leave":
+        if (this.#state === "ending") return;
+        this.#state = "serving";
         streams.resume();
-        send({ type: "stays" });
+        send({ type: "leave_cancelled" });
         return;
     }
   }
@@ -92,10 +92,10 @@ export class Rebalancer {
    * or `share`.
    */
   pause(): void {
-    if (this.#state !== "ends") this.#state = "serves";
+    if (this.#state !== "ending") this.#state = "serving";
   }
 
-  #begin(state: "shares" | "leaves", to: readonly ThreadTarget[], connections: number): void {
+  #begin(state: "sharing" | "leaving", to: readonly ThreadTarget[], connections: number): void {
     this.#state = state;
     this.#to = to;
     this.#left = connections;
@@ -104,15 +104,15 @@ export class Rebalancer {
 
   /** Call at the end of each loop iteration, after its queued writes were sent. */
   poll(): void {
-    if (this.#state === "serves" || this.#state === "ends") return;
+    if (this.#state === "serving" || this.#state === "ending") return;
     const { loop, plane } = this.#deps;
     const nowMs = loop.nowMs();
     if (nowMs < this.#nextMs) return;
-    const everyMs = this.#state === "leaves" ? LEAVES_EVERY_MS : POLL_INTERVAL_MS;
+    const everyMs = this.#state === "leaving" ? LEAVES_EVERY_MS : POLL_INTERVAL_MS;
     this.#nextMs = nowMs + Math.max(everyMs, plane.openConnections / CONNECTIONS_PER_MS);
     this.#give();
-    if (this.#state === "leaves") this.#endIfEmpty();
-    else if (this.#left <= 0 || nowMs > this.#untilMs) this.#state = "serves";
+    if (this.#state === "leaving") this.#endIfEmpty();
+    else if (this.#left <= 0 || nowMs > this.#untilMs) this.#state = "serving";
   }
 
   #give(): void {
@@ -126,7 +126,7 @@ export class Rebalancer {
     });
     this.#left -= released;
     for (const [to, connections] of given)
-      if (connections.length > 0) send({ type: "gave_connections", to, connections });
+      if (connections.length > 0) send({ type: "connections_released", to, connections });
   }
 
   /** The target thread must be able to get the original destination from the kernel alone. */
@@ -141,7 +141,7 @@ export class Rebalancer {
   #endIfEmpty(): void {
     const { plane, streams, hasOthers, end } = this.#deps;
     if (plane.openConnections > 0 || hasOthers() || !streams.pollDrained()) return;
-    this.#state = "ends";
+    this.#state = "ending";
     end();
   }
 }

@@ -5,7 +5,7 @@ import type { Loop } from "#agent/os/loop/loop.ts";
 /** Injects the fault that a test requested. */
 export function injectFault(loop: Loop, fault: ThreadFault): void {
   if (fault === "throw") throw new Error("a test made this thread throw");
-  if (fault === "toil") {
+  if (fault === "busy") {
     busyLoop(loop, loop.nowMs() + BUSY_FOR_MS);
     return;
   }

@@ -89,7 +89,7 @@ export class ThreadSetup {
     );
     threads.start(configs, autoscales ? { threadsMax, quietMs, configOf } : undefined);
     // Close the rest: the earlier process had more threads, or the sockets are not ours.
-    endListeners(inherited.filter((one) => !kept.includes(one)));
+    endListeners(inherited.filter((socket) => !kept.includes(socket)));
   }
 
   /**

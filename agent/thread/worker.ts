@@ -49,7 +49,7 @@ function run(thread: ListeningThread): (message: ToThread) => void {
     return startLookups(loop, network, config, {
       metrics,
       bug,
-      report: (event) => send({ type: "name_news", news: event }),
+      report: (event) => send({ type: "lookup_event", event }),
     });
   });
   const drain = new Drain(thread);
@@ -73,7 +73,7 @@ function run(thread: ListeningThread): (message: ToThread) => void {
   const heartbeatSender = new HeartbeatSender(
     loop,
     beat,
-    (event) => send({ type: "heartbeat_news", news: event }),
+    (event) => send({ type: "heartbeat_event", event }),
     config.demo?.address,
   );
   const collectIfDue = collectWhileBusy(loop);
@@ -110,5 +110,5 @@ export function onMessage(data: ToThread): void {
 function fail(error: unknown): void {
   if (!(error instanceof CannotListen)) throw error;
   handleMessage = undefined;
-  send({ type: "unable", reason: error.message });
+  send({ type: "cannot_listen", reason: error.message });
 }

@@ -129,12 +129,12 @@ export class Attestor {
     const claim = [...addresses, ...names].join();
     if (
       this.#exclusive.get(peer) !== claim &&
-      this.#namespaces.neighboursOf(namespaceFd).some((one) => addresses.includes(one))
+      this.#namespaces.neighboursOf(namespaceFd).some((address) => addresses.includes(address))
     )
       return err("another container on the bridge has an address of this container");
     this.#exclusive.set(peer, claim);
     const [index = -1, other] = new Set(
-      addresses.flatMap((one) => networks.workloadOf(one, names) ?? []),
+      addresses.flatMap((address) => networks.workloadOf(address, names) ?? []),
     );
     return other === undefined
       ? ok(snapshot.workloads[index])

@@ -89,7 +89,7 @@ export class TrafficCounters {
       await new Promise((resolve) => setTimeout(resolve, 50)); // also lets the rest of its error output arrive
       if (!hasFailed) continue;
       counters.stop();
-      const [first = "nft does not answer"] = counters.#stderr.trim().split("\n");
+      const [first = "nft does not respond"] = counters.#stderr.trim().split("\n");
       throw new CommandFailure(
         `calls cannot be counted on this host: ${first}`,
         "this needs nft 1.0 and Linux 5.12; nothing was changed",

@@ -116,7 +116,7 @@ export async function readFacts(
 
 const late = (): Result<never, NotChecked> =>
   err({
-    why: `no answer within ${LOCAL_TIMEOUT_MS} ms`,
+    why: `no response within ${LOCAL_TIMEOUT_MS} ms`,
     hint: "run `meshctl check` again; if this persists, check this host's load",
   });
 
@@ -239,7 +239,7 @@ async function readServers(
   const clock = { nowMs, timeoutMs: NETWORK_TIMEOUT_MS };
   const late = (url: string): ServerFacts => ({
     url,
-    outcome: { is: "unreachable", why: `no answer within ${NETWORK_TIMEOUT_MS} ms` },
+    outcome: { is: "unreachable", why: `no response within ${NETWORK_TIMEOUT_MS} ms` },
   });
   const probeServer = (url: string, roots: string, own: HostFiles["own"]): Promise<ServerFacts> =>
     within(NETWORK_TIMEOUT_MS, readServer({ url, roots, own }, clock), () => late(url));

@@ -52,6 +52,8 @@ test("a truncated response, a missing response and a timeout are errors", async 
     "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n5\r\nhel",
   ])
     await expect(exchange(peer([text]).stream, GET, 1000)).rejects.toThrow("in the middle");
-  await expect(exchange(peer([]).stream, GET, 1000)).rejects.toThrow("without an HTTP answer");
-  await expect(exchange(peer([], false).stream, GET, 20)).rejects.toThrow("no answer within 20 ms");
+  await expect(exchange(peer([]).stream, GET, 1000)).rejects.toThrow("without an HTTP response");
+  await expect(exchange(peer([], false).stream, GET, 20)).rejects.toThrow(
+    "no response within 20 ms",
+  );
 });

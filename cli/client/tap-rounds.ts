@@ -88,7 +88,7 @@ export class TapRounds {
       return response;
     } catch (cause) {
       if (cause instanceof Refusal && FINAL.includes(cause.code)) throw cause;
-      const failure = `the config server ${url} does not answer: ${messageOf(cause)}`;
+      const failure = `the config server ${url} does not respond: ${messageOf(cause)}`;
       if (this.#nowMs() - this.#respondedAtMs > SILENCE_MS_MAX)
         throw new CommandFailure("no config server has answered for a minute", failure);
       this.#urls = [...others, url];

@@ -198,7 +198,7 @@ function armed(host: StepHost, nowMs: number): StepChange {
   const probes = checks.probes.filter((one) => one.host === host.name || ready.includes(one.host));
   const silent = callersOf(host.step)
     .filter((one) => !ready.includes(one))
-    .map((one) => `not verified from ${one}: its agent did not answer`);
+    .map((one) => `not verified from ${one}: its agent did not respond`);
   const notes = [...host.step.notes, ...silent].slice(0, NOTES_MAX);
   const untilMs = nowMs + undoAfterMs(checks);
   return updateStep(

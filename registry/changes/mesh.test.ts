@@ -458,9 +458,9 @@ test("an address change whose store reply was lost is pushed on retry, and makes
   const commit = store.commit.bind(store);
   store.commit = async (change) => {
     await commit(change);
-    throw new StoreUnavailable("Consul did not answer", "look again");
+    throw new StoreUnavailable("Consul did not respond", "look again");
   };
-  await expect(mesh.moveHost("mobile", "10.0.0.7")).rejects.toThrow("did not answer");
+  await expect(mesh.moveHost("mobile", "10.0.0.7")).rejects.toThrow("did not respond");
   expect(hub.recordOf("mobile")?.addresses).not.toEqual(["10.0.0.7"]);
   store.commit = commit;
   await mesh.moveHost("mobile", "10.0.0.7");

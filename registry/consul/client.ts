@@ -200,7 +200,7 @@ export class ConsulClient {
     try {
       return { value: JSON.parse(text || "null"), index };
     } catch {
-      throw unexpectedResponse(this.url, `with no JSON when asked to ${action}`);
+      throw unexpectedResponse(this.url, `with no JSON for the request to ${action}`);
     }
   }
 

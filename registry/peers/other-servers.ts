@@ -244,7 +244,7 @@ export class OtherServers {
         resolve(result);
       };
       const timer = this.#deps.timers.after(deadlineMs, () =>
-        end(err("it did not answer in time")),
+        end(err("it did not respond in time")),
       );
       for (const url of tried)
         void this.#post(query, url, abort.signal).then((result) => {

@@ -75,7 +75,7 @@ export const CLOSE = {
 
 const QUERY_FAILURES: Readonly<Record<QueryFailure, string>> = {
   busy: "its agent has too many pending requests: try again",
-  timeout: "its agent did not answer in time: try again",
+  timeout: "its agent did not respond in time: try again",
   cancelled: "its agent disconnected meanwhile: try again",
 };
 

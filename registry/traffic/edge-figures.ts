@@ -137,7 +137,7 @@ export const describeFlags = (flags: string): string | undefined =>
   FLAGS[flags.split(",")[0] ?? ""];
 
 function describeResponse({ status, flags }: FailedResponse): string {
-  const code = status === 0 ? "no answer" : String(status);
+  const code = status === 0 ? "no response" : String(status);
   if (flags === "-" || flags === "") {
     if (status === 403) return "403 (a policy, or the app)";
     return `${code} (the app's own response)`;

@@ -44,7 +44,7 @@ describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
     const { findings } = JSON.parse(stdout) as { readonly findings: readonly Finding[] };
     const all = findings.filter(isOfTheLab);
     // Retries, because a probe can time out on a busy machine.
-    if (triesLeft > 0 && all.some(({ message: found }) => found.includes("no answer within")))
+    if (triesLeft > 0 && all.some(({ message: found }) => found.includes("no response within")))
       return check(first, triesLeft - 1);
     return { code, all, problems: all.filter(({ level }) => level !== "ok") };
   };

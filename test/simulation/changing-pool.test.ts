@@ -100,7 +100,7 @@ class LoneMember {
         isLeaving: false,
         wallSeconds: Math.floor(this.clock.wallMs() / 1_000),
       });
-    if (message.is !== "ping_for_me") return undefined;
+    if (message.is !== "ping_req") return undefined;
     const isMissed = this.dead.has(message.to) || this.liars.has(from);
     return encode({ ...message, is: isMissed ? "no_response" : "relayed", from });
   }

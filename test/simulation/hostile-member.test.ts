@@ -23,7 +23,7 @@ test("a helper of an indirect probe cannot forge the target's ack", () => {
   const receive = swim.receive.bind(swim);
   swim.receive = (datagram) => {
     const packet = decodePacket(keyring.open(datagram) ?? new Uint8Array());
-    if (packet?.message.is !== "ping_for_me") return receive(datagram);
+    if (packet?.message.is !== "ping_req") return receive(datagram);
     const { nonce, from, to } = packet.message;
     const node = pool.nodes.find(({ name }) => name === from);
     const wallSeconds = Math.floor(pool.clock.wallMs() / 1_000);

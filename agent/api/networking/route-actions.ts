@@ -29,7 +29,7 @@ export const fault = fields({
         .optional()
         .describe("Older form of `percentage`, which takes precedence."),
     },
-    { notYet: { exponentialDelay: "write `fixedDelay`; Istio refuses it too" } },
+    { notYet: { exponentialDelay: "write `fixedDelay`; Istio rejects it too" } },
   )
     .optional()
     .describe("Waits before forwarding."),
@@ -48,7 +48,7 @@ export const fault = fields({
         ),
       percentage,
     },
-    { notYet: { http2Error: "write `httpStatus`; Istio refuses it too" } },
+    { notYet: { http2Error: "write `httpStatus`; Istio rejects it too" } },
   )
     .check(
       across(({ httpStatus, grpcStatus }, report) => {

@@ -134,7 +134,7 @@ export interface DnsNameStatus {
   readonly failure: string | undefined;
 }
 
-/** Paths: GET /status, /snapshot (policy/snapshot.ts Snapshot), /certs, /names (DnsNameStatus[]), /members (agent/api/session/gossip.ts MembersResponse), /metrics, /healthz/ready; PUT /access-log?mode=off|on|errors, /renew, and for tests /fault?thread=N&kind=throw|stall|toil */
+/** Paths: GET /status, /snapshot (policy/snapshot.ts Snapshot), /certs, /names (DnsNameStatus[]), /members (agent/api/session/gossip.ts MembersResponse), /metrics, /healthz/ready; PUT /access-log?mode=off|on|errors, /renew, and for tests /fault?thread=N&kind=throw|stall|busy */
 export const ADMIN_PATHS = {
   status: "/status",
   snapshot: "/snapshot",

@@ -65,8 +65,8 @@ export class AgentLogs implements Subsystem {
 
   /** Changes the log level for `forMs`, then restores the configured level. */
   setLevel(level: LogLevel, forMs: number): void {
-    const use = (one: LogLevel): void => {
-      this.log.level = one;
+    const use = (next: LogLevel): void => {
+      this.log.level = next;
       this.#deps.onLevel();
     };
     this.#levelEnd?.cancel();

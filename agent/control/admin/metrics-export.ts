@@ -193,7 +193,7 @@ export class MetricsExport implements Subsystem {
     deps.log.info("freed idle metric series", { count });
     this.#hasOverflowed &&= deps
       .series()
-      .some(({ series }) => series.some((one) => isOverflow(one.labels)));
+      .some(({ series }) => series.some((entry) => isOverflow(entry.labels)));
   }
 
   /** Starts the sweeps of idle series when needed, and logs the first overflow. */

@@ -38,7 +38,7 @@ export interface AdminSource {
   /** Fault injection for tests: makes a data thread throw, stall, or stay busy for two seconds. */
   fault(
     thread: number,
-    kind: "throw" | "stall" | "toil",
+    kind: "throw" | "stall" | "busy",
   ): "done" | "not_allowed" | "no_such_thread";
 }
 
@@ -133,8 +133,8 @@ export function handleAdminRequest(
 function handleFault(source: AdminSource, params: URLSearchParams): AdminResponse {
   const kind = params.get("kind");
   const thread = params.get("thread") ?? "";
-  if ((kind !== "throw" && kind !== "stall" && kind !== "toil") || !/^[0-9]{1,3}$/.test(thread)) {
-    return text(400, "expected thread=N and kind=throw, stall or toil\n");
+  if ((kind !== "throw" && kind !== "stall" && kind !== "busy") || !/^[0-9]{1,3}$/.test(thread)) {
+    return text(400, "expected thread=N and kind=throw, stall or busy\n");
   }
   const done = source.fault(Number(thread), kind);
   if (done === "done") return json({ thread: Number(thread), kind });

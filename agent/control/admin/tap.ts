@@ -53,7 +53,7 @@ export class TapHandler {
     if (isNew) this.#deps.log.info("operator started a tap or log stream", { kind: tap.kind });
     this.#leases.set(tap.id, { holder, readMs: nowMs });
     const { replies } = await queryThreads(this.#threads, "tap", isNew ? tap : { ...tap, tail: 0 });
-    if (replies.length === 0) return err("its data threads did not answer");
+    if (replies.length === 0) return err("its data threads did not respond");
     // Each line begins with its start time.
     const earlier = replies
       .flatMap((reply) => reply.earlier)
@@ -91,7 +91,7 @@ export class TapHandler {
   async recall(request: unknown): Promise<QueryResult<"recall">> {
     if (!isRecall(request)) return err("it does not support this request: upgrade it");
     const { replies } = await queryThreads(this.#threads, "recall", request);
-    if (replies.length === 0) return err("its data threads did not answer");
+    if (replies.length === 0) return err("its data threads did not respond");
     return ok({ lines: interleave(replies).slice(0, request.linesMax) });
   }
 

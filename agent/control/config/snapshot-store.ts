@@ -198,9 +198,9 @@ export class DiskSnapshotStore implements SnapshotStore {
     const compiled = (await this.#load(COMPILED, true)) as Partial<CompiledSources> | undefined;
     const { workloads } = (compiled?.snapshot ?? {}) as Partial<Snapshot>;
     if (!Array.isArray(workloads)) return [];
-    return workloads.flatMap((one: Partial<Snapshot["workloads"][number]>) =>
-      typeof one.outboundPort === "number"
-        ? [[`${one.namespace}/${one.name}`, one.outboundPort] as const]
+    return workloads.flatMap((workload: Partial<Snapshot["workloads"][number]>) =>
+      typeof workload.outboundPort === "number"
+        ? [[`${workload.namespace}/${workload.name}`, workload.outboundPort] as const]
         : [],
     );
   }

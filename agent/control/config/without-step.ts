@@ -15,8 +15,8 @@ export function withoutStep(
   settled: readonly ConfigUnit[],
 ): readonly ConfigUnit[] | undefined {
   const added = new Set(pending.filter(isStep).flatMap(addedBy));
-  const units = pending.filter((one) => !isStep(one) && !added.has(one.hash)).map(unwrapped);
-  const known = new Set(settled.filter((one) => !isStep(one)).map(({ hash }) => hash));
+  const units = pending.filter((unit) => !isStep(unit) && !added.has(unit.hash)).map(unwrapped);
+  const known = new Set(settled.filter((unit) => !isStep(unit)).map(({ hash }) => hash));
   const isSame = units.length === known.size && units.every(({ hash }) => known.has(hash));
   return isSame ? undefined : units;
 }

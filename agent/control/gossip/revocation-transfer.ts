@@ -112,7 +112,9 @@ export async function respondTo(
   const { publicKey, summary, expiredHour, after } = JSON.parse(query) as Record<string, unknown>;
   if (!isSummary(summary) || !isCount(after) || !isCount(expiredHour))
     throw new Error("malformed request");
-  const due = revocations.list.after(after, summary).filter((one) => one.expiresHour > expiredHour);
+  const due = revocations.list
+    .after(after, summary)
+    .filter((entry) => entry.expiresHour > expiredHour);
   const page = due.slice(0, LINES_PER_MESSAGE_MAX);
   // The keys come last, so that the client has every revocation before it can pass them on.
   const { keys, proof } = list.pool ?? {};

@@ -124,7 +124,7 @@ export class ContainerWatch implements Subsystem {
     if (this.#lastReport?.runtimes.length !== 0) return undefined;
     return {
       code: "container_runtime_unreachable",
-      message: `${found}: neither Docker nor podman answers`,
+      message: `${found}: neither Docker nor podman responds`,
       hint: "systemctl start docker, or: systemctl enable --now podman.socket",
     };
   }

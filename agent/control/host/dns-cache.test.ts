@@ -47,7 +47,7 @@ function setUp(lookup: NameLookup = LOOKUP) {
       resolver: "r",
     });
   const fail = (): void =>
-    cache.onLookupEvent({ is: "failed", name: NAME, reason: "r answers SERVFAIL" });
+    cache.onLookupEvent({ is: "failed", name: NAME, reason: "r responds with SERVFAIL" });
   const last = (): readonly (string | undefined)[] | undefined =>
     updates.at(-1)?.positions?.filter((one) => one !== undefined);
   return { cache, slots, updates, requests, logged, time, resolveTo, fail, last };
@@ -89,7 +89,12 @@ test("the last good result is served as stale while resolvers fail, for at most 
   expect(last()).toEqual(["192.0.2.1"]);
   expect(logged).toEqual(["cannot resolve a host name"]);
   expect(cache.names).toMatchObject([
-    { addresses: ["192.0.2.1"], ageSeconds: 60, resolver: "r", failure: "r answers SERVFAIL" },
+    {
+      addresses: ["192.0.2.1"],
+      ageSeconds: 60,
+      resolver: "r",
+      failure: "r responds with SERVFAIL",
+    },
   ]);
   time.ms += STALE_MS_MAX;
   fail();

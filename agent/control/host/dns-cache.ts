@@ -106,7 +106,7 @@ export class DnsCache implements Subsystem {
 
   /** Whether the snapshot has this name, or a wildcard that covers it. */
   #isConfigured(name: string): boolean {
-    return this.#isNamed(name) || this.#patterns.some((one) => isNameBelow(one, name));
+    return this.#isNamed(name) || this.#patterns.some((pattern) => isNameBelow(pattern, name));
   }
 
   /** Called when a data thread uses the name. */
@@ -254,7 +254,7 @@ const emptyEntry = (): CacheEntry => ({
 });
 
 const addressesOf = ({ addressTable }: CacheEntry): string[] =>
-  addressTable.filter((one) => one !== undefined);
+  addressTable.filter((address) => address !== undefined);
 
 const resolvedHostOf = (name: string, { addressTable, first }: CacheEntry): ResolvedHost => ({
   name,

@@ -204,8 +204,8 @@ export class HostRedirect implements Subsystem {
    */
   async useResolvers(resolvers: readonly string[]): Promise<void> {
     if (!this.#isWanted || resolvers.join() === this.#resolvers.join()) return;
-    const hadFamily = (one: string): boolean =>
-      this.#resolvers.some((other) => other.includes(":") === one.includes(":"));
+    const hadFamily = (resolver: string): boolean =>
+      this.#resolvers.some((other) => other.includes(":") === resolver.includes(":"));
     const hasSets = resolvers.every(hadFamily);
     this.#resolvers = resolvers;
     const applied = await this.#reconciler.useResolvers(resolvers, hasSets);

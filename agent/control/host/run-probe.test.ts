@@ -93,7 +93,7 @@ test.skipIf(isSkipped("exec probes", needsProgram("setpriv")))(
       await run("grep", "-q", "CapAmb:.0000000000000000", "/proc/self/status"),
     ).toBeUndefined();
     expect(await check({ exec: { command: ["sleep", "60"] } }, 100)).toBe(
-      "no answer within 100 ms",
+      "no response within 100 ms",
     );
     const refused = await check({ exec: { command: ["true"] } }, 1_000, {
       ...HOST,
@@ -105,5 +105,5 @@ test.skipIf(isSkipped("exec probes", needsProgram("setpriv")))(
 
 test("an app that does not respond in time is not ready", async () => {
   const port = await listen(createServer(() => {}));
-  expect(await check({ httpGet: { port } }, 100)).toBe("no answer within 100 ms");
+  expect(await check({ httpGet: { port } }, 100)).toBe("no response within 100 ms");
 });

@@ -46,7 +46,7 @@ const REFUSED = /ECONNREFUSED|ConnectionRefused/;
 function within(timeoutMs: number, start: StartProbe): Promise<string | undefined> {
   return new Promise((resolve) => {
     let stop: (() => void) | undefined;
-    const timer = setTimeout(() => end(`no answer within ${timeoutMs} ms`), timeoutMs);
+    const timer = setTimeout(() => end(`no response within ${timeoutMs} ms`), timeoutMs);
     const end: OnProbeEnd = (reason) => {
       clearTimeout(timer);
       resolve(reason);

@@ -88,7 +88,9 @@ export class TaskNetworks implements Subsystem {
 
   /** Counts this poll. Returns true if a workload may still get its address soon. */
   #awaits(found: readonly Found[]): boolean {
-    const pending = found.filter((one) => one.is !== "bridged" || one.addresses.length === 0);
+    const pending = found.filter(
+      (network) => network.is !== "bridged" || network.addresses.length === 0,
+    );
     this.#pollsLeft = new Map(
       pending.map(({ name, is }) => {
         const key = `${name} ${is}`;
@@ -105,8 +107,10 @@ export class TaskNetworks implements Subsystem {
    */
   #holders(): ReadonlyMap<string, string> {
     const byContainer = new Map(
-      this.#workloads.flatMap((one) =>
-        containersOf(one).map((container) => [container, `${one.namespace}/${one.name}`] as const),
+      this.#workloads.flatMap((workload) =>
+        containersOf(workload).map(
+          (container) => [container, `${workload.namespace}/${workload.name}`] as const,
+        ),
       ),
     );
     const holders = new Map<string, string>();
@@ -122,7 +126,9 @@ export class TaskNetworks implements Subsystem {
     const { namespace, name, selector, task } = workload;
     const cgroups = [
       ...cgroupsOf(workload),
-      ...containersOf(workload).flatMap((one) => this.#deps.cgroupOfContainer(one) ?? []),
+      ...containersOf(workload).flatMap(
+        (container) => this.#deps.cgroupOfContainer(container) ?? [],
+      ),
     ];
     if (cgroups.length === 0 && selector.is === "container") return undefined;
     return { name: `${namespace}/${name}`, cgroups, networkNamespace: task?.networkNamespace };
@@ -134,8 +140,10 @@ export class TaskNetworks implements Subsystem {
  * packets do not identify the sender.
  */
 function claimsOf(found: readonly Found[], holders: ReadonlyMap<string, string>) {
-  const all = found.flatMap((one) =>
-    one.is === "bridged" ? one.addresses.map((address) => [one.name, address] as const) : [],
+  const all = found.flatMap((network) =>
+    network.is === "bridged"
+      ? network.addresses.map((address) => [network.name, address] as const)
+      : [],
   );
   const byAddress = Map.groupBy(all, ([, address]) => address);
   const refusalOf = ([name, address]: (typeof all)[number]): string | undefined => {
@@ -150,11 +158,11 @@ function claimsOf(found: readonly Found[], holders: ReadonlyMap<string, string>)
   };
   const conflicts = [
     ...all.flatMap((claim) => refusalOf(claim) ?? []),
-    ...found.flatMap((one) => {
-      if (one.is === "routed")
-        return `workload ${one.name}: its network is not a container-only bridge, so it connects in plaintext and without an identity`;
-      return one.is === "bridged" && one.addresses.length === 0
-        ? `workload ${one.name}: the kernel shows no address of its network (needs Linux 4.20), so it uses the host's identity`
+    ...found.flatMap((network) => {
+      if (network.is === "routed")
+        return `workload ${network.name}: its network is not a container-only bridge, so it connects in plaintext and without an identity`;
+      return network.is === "bridged" && network.addresses.length === 0
+        ? `workload ${network.name}: the kernel shows no address of its network (needs Linux 4.20), so it uses the host's identity`
         : [];
     }),
   ];

@@ -100,8 +100,8 @@ interface Wanted {
   notBeforeMs: number;
 }
 
-const isValid = (one: Validity | undefined, wallMs: number): boolean =>
-  one !== undefined && one.notBeforeMs <= wallMs && wallMs <= one.notAfterMs;
+const isValid = (validity: Validity | undefined, wallMs: number): boolean =>
+  validity !== undefined && validity.notBeforeMs <= wallMs && wallMs <= validity.notAfterMs;
 
 export class CertificateRenewer {
   readonly #config: IdentityConfig;
@@ -174,7 +174,9 @@ export class CertificateRenewer {
 
   /** The latest TrustUpdate, once all certificates are under its issuing root. */
   get trustSequence(): number | undefined {
-    return [...this.#wanted.values()].some((one) => one.hasOtherRoot && !this.#isRevoked(one))
+    return [...this.#wanted.values()].some(
+      (wanted) => wanted.hasOtherRoot && !this.#isRevoked(wanted),
+    )
       ? undefined
       : this.#update?.sequence;
   }
@@ -473,8 +475,8 @@ function readResponse(value: unknown, count: number): CertificateResponse | unde
   const { issued, trust } = (value ?? {}) as { readonly [name: string]: unknown };
   const update = parseTrustUpdate(trust);
   if (!Array.isArray(issued) || issued.length !== count || !update.ok) return undefined;
-  for (const one of issued) {
-    if (!isTexts((one as { certificates?: unknown } | null)?.certificates)) return undefined;
+  for (const entry of issued) {
+    if (!isTexts((entry as { certificates?: unknown } | null)?.certificates)) return undefined;
   }
   return { issued: issued as CertificateResponse["issued"], trust: update.value };
 }

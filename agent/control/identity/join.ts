@@ -280,7 +280,7 @@ async function peek(url: URL): Promise<Result<PeerChain, JoinRefusal>> {
     // throttling this address.
     const fail = (message: string): void => finish(err(unreachable(message, isConnected)));
     const deadline = setTimeout(
-      () => fail(`no answer within ${PEEK_TIMEOUT_MS} ms`),
+      () => fail(`no response within ${PEEK_TIMEOUT_MS} ms`),
       PEEK_TIMEOUT_MS,
     );
     const finish = (result: Result<PeerChain, JoinRefusal>): void => {
@@ -383,7 +383,7 @@ function checkClock(
 function refusalOf(failure: RequestFailure): JoinRefusal {
   if (failure.is === "too_soon") return unreachable(failure.reason, true, failure.retryAfterMs);
   if (failure.is === "unreachable") return unreachable(failure.reason, failure.isBusy === true);
-  const message = `the config server refuses (${failure.code}): ${failure.message}`;
+  const message = `the config server rejected the request (${failure.code}): ${failure.message}`;
   const code =
     failure.code === "name_taken" || failure.code === "group_full" ? failure.code : "refused";
   return { code, message, hint: failure.hint ?? NEW_TOKEN };

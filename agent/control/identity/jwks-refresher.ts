@@ -137,7 +137,8 @@ export class JwksRefresher implements Subsystem {
         log.warn("cannot fetch the keys of a token issuer", {
           url,
           reason: found.error,
-          inUse: source.keys === undefined ? "none: its tokens are refused" : "the last known keys",
+          inUse:
+            source.keys === undefined ? "none: its tokens are rejected" : "the last known keys",
         });
       source.failure = found.error;
     }
@@ -169,7 +170,7 @@ export class JwksRefresher implements Subsystem {
       message: `cannot fetch the keys of a token issuer${more}: ${first.failure}`,
       hint:
         first.keys === undefined
-          ? "its tokens are refused. Let this host or the config server reach that URL, or write the keys into the RequestAuthentication (`jwks`)"
+          ? "its tokens are rejected. Let this host or the config server reach that URL, or write the keys into the RequestAuthentication (`jwks`)"
           : "the last known keys are in use. Let this host or the config server reach that URL",
     };
   }

@@ -76,7 +76,7 @@ export function appCheck({ port, kind }: StepPort, addresses: readonly string[])
   return {
     name: `port ${port}`,
     before: async () => {
-      let result = "no answer";
+      let result = "no response";
       for (const address of found === undefined ? addresses : [found]) {
         result = await probePort({ address, port, kind });
         if (!isResponse(result)) continue;
@@ -95,7 +95,8 @@ export interface Caller {
   identities(): readonly IssuedIdentity[];
 }
 
-const noKey = (): Promise<string> => Promise.resolve("no answer (no certificate for that caller)");
+const noKey = (): Promise<string> =>
+  Promise.resolve("no response (no certificate for that caller)");
 
 /**
  * The step's probes that this host runs. An agent has only its own workloads' keys, so it cannot
@@ -106,7 +107,7 @@ export function callerChecks(step: PendingStep, caller: Caller): readonly Check[
   const { trustDomain } = trust;
   const { namespace, name: workload } = step.workload;
   return step.probes.flatMap(({ host: from, account, port }): readonly Check[] => {
-    const declared = step.ports.find((one) => one.port === port);
+    const declared = step.ports.find((entry) => entry.port === port);
     const [ofNamespace = "", serviceAccount = ""] = account?.split("/") ?? [];
     const identity =
       account === undefined

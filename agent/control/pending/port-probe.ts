@@ -16,7 +16,7 @@ const RESPONSE_TIMEOUT_MS = 5_000;
 const GREETING_MS = 1_500;
 const SILENT = "an open connection";
 const CLOSED = "a closed connection";
-const NO_RESPONSE = "no answer";
+const NO_RESPONSE = "no response";
 
 export interface ProbeAddress {
   readonly address: string;
@@ -47,7 +47,7 @@ export interface ProbeTarget extends ProbeAddress {
 export const isResponse = (result: string): boolean =>
   result !== CLOSED && !result.startsWith(NO_RESPONSE);
 
-/** Never rejects. The result is a short text, such as `HTTP 200` or `no answer (ECONNREFUSED)`. */
+/** Never rejects. The result is a short text, such as `HTTP 200` or `no response (ECONNREFUSED)`. */
 export function probePort(target: ProbeTarget): Promise<string> {
   return new Promise((resolve) => {
     const open: { destroy(): void }[] = [];
@@ -55,12 +55,12 @@ export function probePort(target: ProbeTarget): Promise<string> {
     const end = (result: string): void => {
       clearTimeout(timer);
       resolve(result);
-      for (const one of open.splice(0).reverse()) one.destroy();
+      for (const resource of open.splice(0).reverse()) resource.destroy();
     };
     const probe: Probe = {
       end,
       fail: (error) => end(`${NO_RESPONSE} (${error.code ?? error.message.slice(0, 80)})`),
-      closeAtEnd: (one) => void open.push(one),
+      closeAtEnd: (resource) => void open.push(resource),
       endIn: (ms, result) => {
         clearTimeout(timer);
         timer = setTimeout(() => end(result), ms);

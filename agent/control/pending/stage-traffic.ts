@@ -52,9 +52,10 @@ export class StageTraffic {
     for (const [edge, series] of Map.groupBy(grown, ({ labels }) => this.#edgeOf(labels))) {
       if (edge === undefined) continue;
       const histograms = series.filter(({ name }) => name === DURATIONS).map(bucketsOf);
-      if (stage === "baseline") for (const one of histograms) addInto(edge.latencies, one);
+      if (stage === "baseline")
+        for (const histogram of histograms) addInto(edge.latencies, histogram);
       const from = this.#slowFrom(edge, lateMs);
-      const slow = sum(histograms.flatMap((one) => one.slice(from)));
+      const slow = sum(histograms.flatMap((histogram) => histogram.slice(from)));
       edge.counts[stage] = withSample(edge.counts[stage], sampleOf(series, slow));
     }
   }

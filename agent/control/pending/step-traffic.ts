@@ -35,7 +35,7 @@ export class StepTraffic {
     for (const edge of this.#summary.take(this.#series()).edges)
       if (this.#isOfStep(edge)) this.#count(edge);
     const denied = this.#deniedConnections + this.#deniedOthers() - this.#deniedBefore;
-    const refusal = `the policy refused ${denied} calls that were served before: the agent's log names the callers`;
+    const refusal = `the policy denied ${denied} calls that were served before: the agent's log names the callers`;
     const failing = [...this.#edges].filter(
       ([, { calls, failures }]) =>
         compareSamples(ASSUMED_BASELINE, { calls: Math.max(calls, failures), bad: failures }) ===
@@ -89,7 +89,7 @@ export class StepTraffic {
     let sum = 0;
     for (const { memory, series } of this.#series()) {
       const cells = new Float64Array(memory);
-      for (const one of series) if (counts(one)) sum += cells[one.index] ?? 0;
+      for (const entry of series) if (counts(entry)) sum += cells[entry.index] ?? 0;
     }
     return sum;
   }

@@ -27,7 +27,7 @@ import { StepTraffic } from "./step-traffic.ts";
 
 const UNDO_RECORD_POLL_MS = 200;
 const UNVERIFIED =
-  "no probe got an answer before the step, so only `meshctl adopt --confirm` keeps it";
+  "no probe got a response before the step, so only `meshctl adopt --confirm` keeps it";
 
 /** A reason to undo the step. */
 class StepFailed extends Error {
@@ -107,10 +107,10 @@ export class StepVerification {
     const sockets = listed.ok ? listed.value : [];
     const addresses = this.#deps.hostAddresses();
     const found = appAddressesOf(step, { sockets, addresses, owners: { uidOf } });
-    const ports = step.ports.map((one) => ({ ...one, address: found.get(one.port)?.[0] }));
+    const ports = step.ports.map((entry) => ({ ...entry, address: found.get(entry.port)?.[0] }));
     const appAddresses = ports.map(({ port, address }) => ({ port, address }));
     await this.#run.sendReport("ready", [], appAddresses);
-    const apps = ports.map((one) => appCheck(one, found.get(one.port) ?? []));
+    const apps = ports.map((entry) => appCheck(entry, found.get(entry.port) ?? []));
     return [...apps, ...callerChecks({ ...step, ports }, this.#deps)];
   }
 
@@ -159,7 +159,9 @@ export class StepVerification {
     const isUnverified = run.step.ports.length > 0 && probes.isEmpty;
     await run.sendReport("applied", isUnverified ? [...probes.notes, UNVERIFIED] : []);
     const check = async (comparisons: readonly Comparison[]): Promise<void> => {
-      const found = await Promise.all(comparisons.map((one) => one.differences(run.pause)));
+      const found = await Promise.all(
+        comparisons.map((comparison) => comparison.differences(run.pause)),
+      );
       const regressions = traffic.regressions();
       if (!run.step.isConfirmed)
         failIfAny([...found.flat(), ...(run.step.ignoresTraffic ? [] : regressions)]);

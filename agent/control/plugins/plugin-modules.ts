@@ -109,7 +109,9 @@ export class PluginModules implements Subsystem {
       );
       return {
         ...workload,
-        plugins: workload.plugins.map((one, _, all) => this.#runnable(one, all, before?.plugins)),
+        plugins: workload.plugins.map((plugin, _, all) =>
+          this.#runnable(plugin, all, before?.plugins),
+        ),
       };
     });
     this.#compiled = snapshot;
@@ -169,7 +171,7 @@ export class PluginModules implements Subsystem {
     const all = pluginsOf(this.#compiled).flatMap(
       (plugin, i) => this.#warningOf(plugin, served[i] !== plugin) ?? [],
     );
-    return [...new Map(all.map((one) => [one.message, one])).values()];
+    return [...new Map(all.map((warning) => [warning.message, warning])).values()];
   }
 
   #warningOf(plugin: PluginConfig, runsPrevious: boolean): AgentWarning | undefined {

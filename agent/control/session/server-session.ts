@@ -239,7 +239,7 @@ export class ServerSession {
     this.#setStatus({ state: "connecting", server });
     this.#deps.log.debug("connecting to a config server", { server });
     this.#timer = this.#deps.timers.after(connectTimeoutMs, () =>
-      this.#fail(attempt, `no answer within ${connectTimeoutMs} ms`),
+      this.#fail(attempt, `no response within ${connectTimeoutMs} ms`),
     );
     attempt.connection = this.#deps.transport.connect(server, {
       onOpen: (notAfterMs) => {

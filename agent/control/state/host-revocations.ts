@@ -48,7 +48,7 @@ export class HostRevocations {
       (await files.read(path, FILE_BYTES_MAX).catch(() => undefined))?.trim() ?? "";
     const signer = await read(SIGNER_FILE);
     this.list = new RevocationList(isSigner(signer) ? signer : "");
-    for (const name of (await files.names(DIRECTORY)).filter((one) => /^\d+$/.test(one))) {
+    for (const name of (await files.names(DIRECTORY)).filter((file) => /^\d+$/.test(file))) {
       const lines = (await read(`${DIRECTORY}/${name}`)).split("\n");
       const intact = lines.filter((line) => areLines([line]));
       if (intact.length < lines.length)

@@ -47,7 +47,7 @@ function world(most: number) {
       tid: life,
       handle: { send: (message) => messages.push(message) },
       descriptors: { epoll: 100 + life },
-      stage: index === 0 ? "serves" : "loads",
+      stage: index === 0 ? "serving" : "loading",
     };
     threads.push(thread);
     return thread;
@@ -103,7 +103,7 @@ test("a new thread opens its listeners once it serves the newest version, and is
   on.growth.serves(on.thread(1)); // The thread still serves an old version.
   expect(on.all(1)).toEqual([]);
   on.serves(1);
-  expect(on.all(1)).toEqual(["take_listeners"]);
+  expect(on.all(1)).toEqual(["accept_listeners"]);
   expect(on.last(0)).toEqual({ type: "share", part: 0.5, to: [{ serial: 1, epoll: 101 }] });
 });
 
@@ -122,18 +122,18 @@ test("threads that start together cause one rebalance, when the last of them ser
 test("a retiring thread hands its listeners to the first thread, and gets them back when load returns", () => {
   const on = grown();
   for (let i = 0; i <= QUIET_MS / POLL_MS + 2; i++) on.poll(0, 0);
-  expect(on.last(1)).toEqual({ type: "give_listeners", set: 1, to: { serial: 0, epoll: 100 } });
-  on.sendFrom(1, { type: "gave_listeners", set: 1, sockets: SOCKETS });
-  expect(on.last(0)).toEqual({ type: "take_listeners", set: 1, sockets: SOCKETS });
+  expect(on.last(1)).toEqual({ type: "release_listeners", set: 1, to: { serial: 0, epoll: 100 } });
+  on.sendFrom(1, { type: "listeners_released", set: 1, sockets: SOCKETS });
+  expect(on.last(0)).toEqual({ type: "accept_listeners", set: 1, sockets: SOCKETS });
   expect(on.last(1)).toEqual({ type: "leave", to: { serial: 0, epoll: 100 } });
   expect(on.growth.setsOf(on.thread(0))).toEqual([1]);
   on.poll(0.9);
-  expect([on.last(1)?.type, on.threads.length]).toEqual(["stay", 2]);
-  on.sendFrom(1, { type: "stays" });
-  expect(on.last(0)).toEqual({ type: "give_listeners", set: 1, to: { serial: 1, epoll: 101 } });
-  on.sendFrom(0, { type: "gave_listeners", set: 1, sockets: SOCKETS });
-  expect(on.last(1)).toEqual({ type: "take_listeners", set: 1, sockets: SOCKETS });
-  expect(on.thread(1).stage).toBe("serves");
+  expect([on.last(1)?.type, on.threads.length]).toEqual(["cancel_leave", 2]);
+  on.sendFrom(1, { type: "leave_cancelled" });
+  expect(on.last(0)).toEqual({ type: "release_listeners", set: 1, to: { serial: 1, epoll: 101 } });
+  on.sendFrom(0, { type: "listeners_released", set: 1, sockets: SOCKETS });
+  expect(on.last(1)).toEqual({ type: "accept_listeners", set: 1, sockets: SOCKETS });
+  expect(on.thread(1).stage).toBe("serving");
 });
 
 test("a retiring thread that a peer must reach gets its listeners back, and keeps them for a while", () => {
@@ -142,23 +142,23 @@ test("a retiring thread that a peer must reach gets its listeners back, and keep
     for (let i = 0; i <= QUIET_MS / POLL_MS + 2; i++) on.poll(0, 0);
   };
   stayQuiet();
-  on.sendFrom(1, { type: "gave_listeners", set: 1, sockets: SOCKETS });
+  on.sendFrom(1, { type: "listeners_released", set: 1, sockets: SOCKETS });
   expect([1, 1, 0].map((at) => on.growth.recall(on.thread(at)))).toEqual([true, true, false]);
-  on.sendFrom(1, { type: "stays" });
-  on.sendFrom(0, { type: "gave_listeners", set: 1, sockets: SOCKETS });
+  on.sendFrom(1, { type: "leave_cancelled" });
+  on.sendFrom(0, { type: "listeners_released", set: 1, sockets: SOCKETS });
   stayQuiet();
-  expect(on.all(1)?.slice(-3)).toEqual(["leave", "stay", "take_listeners"]);
+  expect(on.all(1)?.slice(-3)).toEqual(["leave", "cancel_leave", "accept_listeners"]);
   stayQuiet();
-  expect(on.last(1)?.type).toBe("give_listeners");
+  expect(on.last(1)?.type).toBe("release_listeners");
 });
 
 test("connections are forwarded only to a thread that exists", () => {
   const on = grown();
   const connections = [{ fd: 9, workload: "default/client" }];
-  on.sendFrom(0, { type: "gave_connections", to: 1, connections });
-  expect(on.last(1)).toEqual({ type: "take_connections", connections });
-  on.sendFrom(0, { type: "gave_connections", to: 5, connections: [] });
-  expect(on.last(1)).toEqual({ type: "take_connections", connections });
+  on.sendFrom(0, { type: "connections_released", to: 1, connections });
+  expect(on.last(1)).toEqual({ type: "accept_connections", connections });
+  on.sendFrom(0, { type: "connections_released", to: 5, connections: [] });
+  expect(on.last(1)).toEqual({ type: "accept_connections", connections });
 });
 
 test("listener handovers finish before an upgrade, and no new one starts during it", async () => {
@@ -170,33 +170,33 @@ test("listener handovers finish before an upgrade, and no new one starts during 
   });
   await Promise.resolve();
   expect(isStill).toBe(false);
-  on.sendFrom(1, { type: "gave_listeners", set: 1, sockets: SOCKETS });
+  on.sendFrom(1, { type: "listeners_released", set: 1, sockets: SOCKETS });
   await still;
   on.poll(0.9);
   expect(on.last(1)?.type).toBe("leave");
   on.growth.resume();
   on.poll(0.9);
   on.poll(0.9);
-  expect(on.last(1)?.type).toBe("stay");
+  expect(on.last(1)?.type).toBe("cancel_leave");
 });
 
 test("a thread that waits for a dead thread's listeners opens new ones", () => {
   const on = grown();
   for (let i = 0; i <= QUIET_MS / POLL_MS + 2; i++) on.poll(0, 0);
-  on.sendFrom(1, { type: "gave_listeners", set: 1, sockets: SOCKETS });
+  on.sendFrom(1, { type: "listeners_released", set: 1, sockets: SOCKETS });
   on.poll(0.9);
-  on.sendFrom(1, { type: "stays" });
+  on.sendFrom(1, { type: "leave_cancelled" });
   const [first] = on.threads.splice(0, 1);
   if (first === undefined) throw new Error("there was no first thread");
   on.growth.ended(first);
   on.growth.serves(on.thread(0));
-  expect(on.last(1)).toEqual({ type: "take_listeners", set: 1, sockets: [] });
+  expect(on.last(1)).toEqual({ type: "accept_listeners", set: 1, sockets: [] });
 });
 
 test("a thread whose listeners were closed with the first thread opens new ones", () => {
   const on = grown();
   for (let i = 0; i <= QUIET_MS / POLL_MS + 2; i++) on.poll(0, 0);
   for (const first of on.threads.splice(0, 1)) on.growth.ended(first);
-  on.sendFrom(0, { type: "gave_listeners", set: 1, sockets: SOCKETS });
-  expect(on.last(1)).toEqual({ type: "take_listeners", set: 1, sockets: [] });
+  on.sendFrom(0, { type: "listeners_released", set: 1, sockets: SOCKETS });
+  expect(on.last(1)).toEqual({ type: "accept_listeners", set: 1, sockets: [] });
 });

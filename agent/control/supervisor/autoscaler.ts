@@ -2,7 +2,7 @@
 // thread gets its listeners only once it serves the latest version, so it rejects no client. A
 // thread exits only after passing its listeners to the first thread, with no connection left.
 //
-//   loads --serves the newest version, gave_listeners--> serves --quiet, gave_listeners--> leaves --drained--> ended
+//   loads --serves the newest version, listeners_released--> serves --quiet, listeners_released--> leaves --drained--> ended
 //                                                          ^-------- busy again, stays ------/
 import type { Clock } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
@@ -18,7 +18,7 @@ export interface ScaledThread {
   readonly descriptors: { readonly epoll: number } | undefined;
   /** The kernel's thread id. Undefined until the thread reports it. */
   readonly tid: number | undefined;
-  stage: "loads" | "serves" | "leaves";
+  stage: "loading" | "serving" | "leaving";
 }
 
 export interface ThreadAutoscalerDeps {
@@ -60,7 +60,7 @@ export class ThreadAutoscaler {
   readonly #times = new WeakMap<ScaledThread, number>();
   readonly #busy = new WeakMap<ScaledThread, number>();
   #polledMs: number;
-  /** Departing threads that have not replied to `stay` yet. */
+  /** Departing threads that have not replied to `cancel_leave` yet. */
   readonly #staying = new WeakSet<ScaledThread>();
   #recalledMs = Number.NEGATIVE_INFINITY;
   #shareAtMs = Number.POSITIVE_INFINITY;
@@ -82,12 +82,12 @@ export class ThreadAutoscaler {
     const nowMs = this.#deps.clock.nowMs();
     const sinceMs = Math.max(1, nowMs - this.#polledMs);
     this.#polledMs = nowMs;
-    const serving = this.#all("serves").filter((one) => this.#measure(one, sinceMs));
+    const serving = this.#all("serving").filter((thread) => this.#measure(thread, sinceMs));
     if (this.#isPaused || serving.length === 0) return;
-    for (const one of this.#all("loads")) this.serves(one);
-    const isChanging = this.#moving.size + this.#all("loads").length > 0;
-    if (isChanging || serving.length < this.#all("serves").length) return;
-    const busy = serving.map((one) => this.#busy.get(one) ?? 0);
+    for (const thread of this.#all("loading")) this.serves(thread);
+    const isChanging = this.#moving.size + this.#all("loading").length > 0;
+    if (isChanging || serving.length < this.#all("serving").length) return;
+    const busy = serving.map((thread) => this.#busy.get(thread) ?? 0);
     const wanted = this.#demand.threadsFor(busy, nowMs);
     if (wanted > serving.length) this.#grow(wanted - serving.length);
     else if (wanted < serving.length) this.#shrink(serving.length - wanted);
@@ -96,7 +96,7 @@ export class ThreadAutoscaler {
 
   /** True if a thread may soon need help. */
   get isBusy(): boolean {
-    return this.#deps.threads().some((one) => (this.#busy.get(one) ?? 0) >= FAST_POLL_FROM);
+    return this.#deps.threads().some((thread) => (this.#busy.get(thread) ?? 0) >= FAST_POLL_FROM);
   }
 
   /**
@@ -118,12 +118,12 @@ export class ThreadAutoscaler {
   }
 
   #all(stage: ScaledThread["stage"]): readonly ScaledThread[] {
-    return this.#deps.threads().filter((one) => one.stage === stage);
+    return this.#deps.threads().filter((thread) => thread.stage === stage);
   }
 
   #grow(more: number): void {
     this.#deps.log.info("data threads are busy; adding threads", { more });
-    const leaving = this.#all("leaves").slice(0, more);
+    const leaving = this.#all("leaving").slice(0, more);
     for (const thread of leaving) this.#stay(thread);
     const used = new Set(this.#deps.threads().map(({ config }) => config.index));
     for (let index = 1, left = more - leaving.length; left > 0; index++) {
@@ -138,14 +138,14 @@ export class ThreadAutoscaler {
    * Returns false if the thread will accept no connections.
    */
   recall(thread: ScaledThread): boolean {
-    if (this.#isPaused || thread.stage !== "leaves") return false;
+    if (this.#isPaused || thread.stage !== "leaving") return false;
     this.#recalledMs = this.#deps.clock.nowMs();
     this.#stay(thread);
     return true;
   }
 
   #stay(thread: ScaledThread): void {
-    if (!this.#staying.has(thread)) thread.handle.send({ type: "stay" });
+    if (!this.#staying.has(thread)) thread.handle.send({ type: "cancel_leave" });
     this.#staying.add(thread);
   }
 
@@ -153,7 +153,7 @@ export class ThreadAutoscaler {
     const first = this.#first;
     if (first === undefined || this.#deps.clock.nowMs() - this.#recalledMs < RECALL_MS) return;
     this.#deps.log.info("data threads are idle; removing threads", { fewer });
-    const others = this.#all("serves").filter((one) => one !== first);
+    const others = this.#all("serving").filter((thread) => thread !== first);
     for (const { config } of others.slice(-fewer)) this.#move(config.index, first);
   }
 
@@ -163,7 +163,7 @@ export class ThreadAutoscaler {
     const holder = this.#holders.get(set);
     this.#moving.set(set, to);
     if (holder === undefined) this.#moved(set, []);
-    else holder.handle.send({ type: "give_listeners", set, to: target });
+    else holder.handle.send({ type: "release_listeners", set, to: target });
   }
 
   #moved(set: number, sockets: readonly NamedDescriptor[]): void {
@@ -172,31 +172,34 @@ export class ThreadAutoscaler {
     this.#holders.delete(set);
     if (to === undefined || !this.#deps.threads().includes(to)) {
       // The sockets were closed with that thread. A thread that gave its own set opens a new one.
-      for (const one of this.#all("serves")) if (one.config.index === set) this.#reload(one);
+      for (const thread of this.#all("serving"))
+        if (thread.config.index === set) this.#reload(thread);
       return;
     }
-    to.handle.send({ type: "take_listeners", set, sockets });
+    to.handle.send({ type: "accept_listeners", set, sockets });
     this.#holders.set(set, to);
     if (to.config.index === set) this.#began(to);
-    else for (const one of this.#all("serves")) if (one.config.index === set) this.#leave(one, to);
+    else
+      for (const thread of this.#all("serving"))
+        if (thread.config.index === set) this.#leave(thread, to);
   }
 
   #began(thread: ScaledThread): void {
-    thread.stage = "serves";
+    thread.stage = "serving";
     this.#busy.set(thread, 0);
     this.#shareEveryMs = SHARE_AGAIN_MS;
-    if (this.#all("loads").length === 0) this.#rebalance(); // once for all threads that started together
+    if (this.#all("loading").length === 0) this.#rebalance(); // once for all threads that started together
   }
 
   #leave(thread: ScaledThread, to: ScaledThread): void {
     const target = targetOf(to);
-    thread.stage = "leaves";
+    thread.stage = "leaving";
     if (target !== undefined) thread.handle.send({ type: "leave", to: target });
   }
 
   /** Makes threads with above-average load pass some connections to the others. */
   #rebalance(): void {
-    const serving = this.#all("serves").map((thread) => ({
+    const serving = this.#all("serving").map((thread) => ({
       thread,
       busy: this.#busy.get(thread) ?? 0,
     }));
@@ -213,7 +216,7 @@ export class ThreadAutoscaler {
   /** Call when the thread serves a version. */
   serves(thread: ScaledThread): void {
     if (this.#isPaused || !this.#deps.isCurrent(thread)) return;
-    if (thread.stage === "loads") this.#move(thread.config.index, thread);
+    if (thread.stage === "loading") this.#move(thread.config.index, thread);
     else if (thread === this.#first && thread !== this.#lastFirst) {
       this.#lastFirst = thread;
       this.#leaveAll(); // redirect threads that were draining to a first thread that died
@@ -222,23 +225,23 @@ export class ThreadAutoscaler {
 
   #leaveAll(): void {
     const first = this.#first;
-    if (first !== undefined) for (const one of this.#all("leaves")) this.#leave(one, first);
+    if (first !== undefined) for (const thread of this.#all("leaving")) this.#leave(thread, first);
   }
 
   onMessage(thread: ScaledThread, message: RebalanceFromThread): void {
     switch (message.type) {
-      case "gave_listeners":
+      case "listeners_released":
         if (message.sockets === undefined) this.#moving.delete(message.set);
         else this.#moved(message.set, message.sockets);
         this.#resolvePause();
         return;
-      case "gave_connections": {
+      case "connections_released": {
         // If that thread has died since, the connections were closed with it.
         const to = this.#deps.threads().find(({ serial }) => serial === message.to);
-        to?.handle.send({ type: "take_connections", connections: message.connections });
+        to?.handle.send({ type: "accept_connections", connections: message.connections });
         return;
       }
-      case "stays":
+      case "leave_cancelled":
         this.#staying.delete(thread);
         this.#reload(thread);
         return;
@@ -247,7 +250,7 @@ export class ThreadAutoscaler {
 
   /** Gives a thread without listeners its set again. */
   #reload(thread: ScaledThread): void {
-    thread.stage = "loads";
+    thread.stage = "loading";
     this.serves(thread);
   }
 

@@ -117,7 +117,7 @@ export const newThread = (
 ): Thread => ({
   serial,
   tid: undefined,
-  stage: config.opensListeners ? "serves" : "loads",
+  stage: config.opensListeners ? "serving" : "loading",
   handle,
   feed: new SnapshotFeed((piece) => handle.send({ type: "snapshot", piece })),
   config,

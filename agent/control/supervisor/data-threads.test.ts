@@ -359,7 +359,7 @@ test("a replacement uses the latest access log setting", () => {
 
 test("a thread that cannot listen ends the agent with its reason, and is not replaced", () => {
   const { spawned, unable, thread } = start(1);
-  thread(0).events.onMessage({ type: "unable", reason: "port 15001 is taken" });
+  thread(0).events.onMessage({ type: "cannot_listen", reason: "port 15001 is taken" });
   expect([unable, spawned.length]).toEqual([["port 15001 is taken"], 1]);
 });
 
@@ -467,7 +467,7 @@ test("draining ends when every thread has drained or died, and dead threads are 
 });
 
 test.each([
-  ["serves", 2],
+  ["serving", 2],
   ["drains", 1],
   ["drains while an upgrade fails", 1],
 ])("a saturated agent that %s has %d thread(s)", (state, count) => {
@@ -483,7 +483,7 @@ test.each([
   });
   threads.setSnapshot(snapshot(1));
   thread(0).takeAll();
-  if (state !== "serves") void threads.drain();
+  if (state !== "serving") void threads.drain();
   if (state.endsWith("fails")) threads.resume();
   for (let i = 0; i < 20; i++) {
     for (const one of spawned) one.iterate();

@@ -143,7 +143,7 @@ export class DataThreads {
     if (thread.isEnding) return;
     if (!thread.handle.isInterruptible) {
       // An additional thread may load slowly on a busy host, and no client waits for it.
-      if (thread.stage !== "loads") this.#deps.onFatal(new Error(CANNOT_TERMINATE));
+      if (thread.stage !== "loading") this.#deps.onFatal(new Error(CANNOT_TERMINATE));
       return;
     }
     thread.isEnding = true;
@@ -212,7 +212,7 @@ export class DataThreads {
       return;
     }
     const isLast = this.#deaths.isTooOften(this.#deps.clock.nowMs());
-    const isReplaced = !isLast && !isDraining && thread.stage !== "leaves";
+    const isReplaced = !isLast && !isDraining && thread.stage !== "leaving";
     this.#deps.log.error(isReplaced ? "a data thread died and is replaced" : "a data thread died", {
       thread: thread.config.index,
       reason,
@@ -274,45 +274,18 @@ export class DataThreads {
         for (const other of this.#threads) if (other !== thread) other.handle.send(message);
         return;
       case "unknown_flow":
-      case "whose_call":
+      case "classify_call":
         for (const { handle } of this.#threads) handle.send(message);
         return;
-      case "call_known":
+      case "call_classified":
         this.#threads[0]?.handle.send({ ...message, threads: this.#threads.length });
-        return;
-      case "host_changed":
-        this.#deps.onHostChanged();
-        return;
-      case "heartbeat_news":
-        this.#deps.onHeartbeatEvent(message.news);
-        return;
-      case "quota":
-        this.#deps.onQuota?.(thread, message.quota);
-        return;
-      case "name_used":
-        this.#deps.names.used(message.name);
-        return;
-      case "plugin_unavailable":
-        this.#deps.plugins?.value?.onUnavailable(message);
         return;
       case "black_hole":
         this.blackHoles.add(message.address);
         return;
-      case "host_lost":
-        this.#deps.onHostLost(message.host);
-        return;
       case "revoked":
         thread.revokedId = message.requestId;
         this.#notifyRevoked();
-        return;
-      case "keys_wanted":
-        this.#deps.issuerKeys.wanted(message.url);
-        return;
-      case "name_news":
-        this.#deps.names.onLookupEvent(message.news);
-        return;
-      case "unable":
-        this.#deps.onFatal(new Error(message.reason));
         return;
       case "reply":
         thread.queries.onReply(message);
@@ -333,9 +306,9 @@ export class DataThreads {
         this.#autoscaler?.serves(thread);
         this.#notifyServing(message.epoch, message.version);
         return;
-      case "gave_listeners":
-      case "gave_connections":
-      case "stays":
+      case "listeners_released":
+      case "connections_released":
+      case "leave_cancelled":
         this.#autoscaler?.onMessage(thread, message);
         return;
       case "parked":
@@ -346,28 +319,18 @@ export class DataThreads {
       case "link_released":
         this.#deps.onMoving?.(thread, { ...message, holder: this.#recall(thread, message.holder) });
         return;
-      case "audit":
-        this.#deps.writeAudit(message.owner, message.lines);
-        return;
-      case "access":
-        this.#deps.writeAccess(message.lines, message.dropped, message.to);
-        return;
-      case "log":
-        this.#deps.log[message.level](message.message, {
-          ...message.fields,
-          thread: thread.config.index,
-        });
-        return;
       case "bug":
         this.bugs++;
         this.#deps.log.error("internal error closed a connection", { bug: message.message });
         return;
+      default:
+        EVENTS[message.type](this.#deps, message as never, thread);
     }
   }
 
   /** The threads that have listeners. */
   get #accepting(): readonly Thread[] {
-    return this.#threads.filter(({ stage }) => stage !== "loads");
+    return this.#threads.filter(({ stage }) => stage !== "loading");
   }
 
   #notifyServing(epoch: number, version: number): void {
@@ -388,7 +351,7 @@ export class DataThreads {
   }
   #notifyRevoked(): void {
     const id = this.#revoked?.requestId;
-    if (!this.#threads.every((one) => one.isDrained || one.revokedId === id)) return;
+    if (!this.#threads.every((thread) => thread.isDrained || thread.revokedId === id)) return;
     this.#whenRevoked?.resolve();
     this.#whenRevoked = undefined;
   }
@@ -601,3 +564,31 @@ export class DataThreads {
     return this.#threadsMax;
   }
 }
+
+type EventHandlers = {
+  readonly [M in FromThread as M["type"]]?: (
+    deps: DataThreadsDeps,
+    message: M,
+    thread: Thread,
+  ) => void;
+};
+
+/** The messages that concern other components, and change no state of the supervisor. */
+const EVENTS = {
+  host_changed: (deps) => deps.onHostChanged(),
+  heartbeat_event: (deps, message) => deps.onHeartbeatEvent(message.event),
+  quota: (deps, message, thread) => deps.onQuota?.(thread, message.quota),
+  name_used: (deps, message) => deps.names.used(message.name),
+  plugin_unavailable: (deps, message) => deps.plugins?.value?.onUnavailable(message),
+  host_lost: (deps, message) => deps.onHostLost(message.host),
+  request_keys: (deps, message) => deps.issuerKeys.wanted(message.url),
+  lookup_event: (deps, message) => deps.names.onLookupEvent(message.event),
+  cannot_listen: (deps, message) => deps.onFatal(new Error(message.reason)),
+  audit: (deps, message) => deps.writeAudit(message.owner, message.lines),
+  access: (deps, message) => deps.writeAccess(message.lines, message.dropped, message.to),
+  log: (deps, message, thread) =>
+    deps.log[message.level](message.message, {
+      ...message.fields,
+      thread: thread.config.index,
+    }),
+} satisfies EventHandlers;

@@ -24,37 +24,37 @@ export interface MovedConnection {
 
 export type RebalanceToThread =
   /**
-   * The reply is `gave_listeners`. A listener set is identified by the index of the thread that
+   * The reply is `listeners_released`. A listener set is identified by the index of the thread that
    * would open it.
    */
-  | { readonly type: "give_listeners"; readonly set: number; readonly to: ThreadTarget }
+  | { readonly type: "release_listeners"; readonly set: number; readonly to: ThreadTarget }
   /** Listeners missing from `sockets` are opened. */
   | {
-      readonly type: "take_listeners";
+      readonly type: "accept_listeners";
       readonly set: number;
       readonly sockets: readonly NamedDescriptor[];
     }
   /** Moves this fraction of the connections to these threads. */
   | { readonly type: "share"; readonly part: number; readonly to: readonly ThreadTarget[] }
-  | { readonly type: "take_connections"; readonly connections: readonly MovedConnection[] }
+  | { readonly type: "accept_connections"; readonly connections: readonly MovedConnection[] }
   /**
-   * Moves everything to that thread. The reply is `drained` once nothing is left, unless `stay`
+   * Moves everything to that thread. The reply is `drained` once nothing is left, unless `cancel_leave`
    * arrives first.
    */
   | { readonly type: "leave"; readonly to: ThreadTarget }
-  /** The reply is `stays`, unless `drained` was already sent. */
-  | { readonly type: "stay" };
+  /** The reply is `leave_cancelled`, unless `drained` was already sent. */
+  | { readonly type: "cancel_leave" };
 
 export type RebalanceFromThread =
-  | { readonly type: "stays" }
+  | { readonly type: "leave_cancelled" }
   /** `sockets` is undefined if they cannot be transferred. The thread then retains them. */
   | {
-      readonly type: "gave_listeners";
+      readonly type: "listeners_released";
       readonly set: number;
       readonly sockets: readonly NamedDescriptor[] | undefined;
     }
   | {
-      readonly type: "gave_connections";
+      readonly type: "connections_released";
       readonly to: number;
       readonly connections: readonly MovedConnection[];
     };

@@ -131,7 +131,7 @@ export interface PluginUnavailable {
 }
 
 /** Faults that a test can inject. */
-export type ThreadFault = "throw" | "stall" | "toil";
+export type ThreadFault = "throw" | "stall" | "busy";
 
 /**
  * Conntrack has lost a container's connection. The thread that owns it restores the original
@@ -151,13 +151,13 @@ interface UdpRekey {
 
 /** A container sent a packet of a connection that is not in conntrack. */
 interface FlowOwnerQuery {
-  readonly type: "whose_call";
+  readonly type: "classify_call";
   readonly requestId: number;
   readonly call: CallEnds;
 }
 
 interface FlowOwnerReply {
-  readonly type: "call_known";
+  readonly type: "call_classified";
   readonly requestId: number;
   readonly known: FlowOwnership;
 }
@@ -209,14 +209,14 @@ export type ToThread =
       readonly dropped: readonly string[];
     }
   | { readonly type: "names"; readonly names: readonly ResolvedHost[] }
-  /** The reply to `keys_wanted`. Also sent when an issuer's keys change. */
+  /** The reply to `request_keys`. Also sent when an issuer's keys change. */
   | { readonly type: "issuer_keys"; readonly keys: readonly JwksUpdate[] }
   /** Gateway secrets that are not on disk yet. */
   | { readonly type: "unstored_files"; readonly files: readonly FileContent[] }
   | { readonly type: "selectors"; readonly selectors: AppliedSelectors }
   | { readonly type: "containers"; readonly names: ContainerNames }
   | ConntrackEntryLost
-  /** The reply is `call_known`. */
+  /** The reply is `call_classified`. */
   | FlowOwnerQuery
   /** To the first thread, which sent the query. One of `threads` replies. */
   | (FlowOwnerReply & { readonly threads: number })
@@ -266,7 +266,7 @@ export type FromThread =
   | ConntrackEntryLost
   | FlowOwnerQuery
   | FlowOwnerReply
-  | { readonly type: "heartbeat_news"; readonly news: HeartbeatEvent }
+  | { readonly type: "heartbeat_event"; readonly event: HeartbeatEvent }
   /** The thread dials an endpoint with this host name. */
   | { readonly type: "name_used"; readonly name: string }
   /** The path to this peer silently drops large packets. */
@@ -275,13 +275,13 @@ export type FromThread =
   | { readonly type: "host_lost"; readonly host: string }
   | { readonly type: "revoked"; readonly requestId: number }
   /** A token needs newer keys from this URL than the thread has. */
-  | { readonly type: "keys_wanted"; readonly url: string }
-  | { readonly type: "name_news"; readonly news: ResolutionEvent }
+  | { readonly type: "request_keys"; readonly url: string }
+  | { readonly type: "lookup_event"; readonly event: ResolutionEvent }
   /**
    * A fatal error that a replacement thread would hit too, such as a port in use. One sentence for
    * the operator.
    */
-  | { readonly type: "unable"; readonly reason: string }
+  | { readonly type: "cannot_listen"; readonly reason: string }
   /** After `drain` or `hand_over`: all connections are closed, and the last log lines are sent. */
   | { readonly type: "drained"; readonly resources: ThreadResources; readonly calls: CallRecord }
   /** The snapshot is in use and all its listeners are open. */

@@ -39,7 +39,7 @@ export class ThreadRecords {
     const replies = await Promise.all(threads.map((thread) => queryThread(thread, "calls")));
     const records = replies.filter((_, i) => !threads[i]?.isDrained);
     if (records.every((record) => record !== undefined)) return ok(this.#withEnded(records));
-    return err("its data threads did not answer");
+    return err("its data threads did not respond");
   }
 
   #withEnded(records: readonly CallRecord[]): CallRecord {

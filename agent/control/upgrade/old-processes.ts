@@ -95,7 +95,7 @@ export class OldProcesses {
         const { build, replacedSeconds, connections, residentBytes } = report;
         return { pid, build, replacedSeconds, connections, residentBytes };
       })
-      .sort((one, other) => other.replacedSeconds - one.replacedSeconds);
+      .sort((old, other) => other.replacedSeconds - old.replacedSeconds);
   }
 
   /** Metrics that old processes have counted since this one started serving. */
@@ -162,7 +162,10 @@ export class OldProcesses {
    */
   async withRedirectedCalls(own: Promise<ReportedCalls>): Promise<ReportedCalls> {
     const all = await Promise.all([own, ...[...this.#all].map((old) => this.#callsOf(old))]);
-    return { calls: all.flatMap(({ calls }) => calls), isWhole: all.every((one) => one.isWhole) };
+    return {
+      calls: all.flatMap(({ calls }) => calls),
+      isWhole: all.every((reply) => reply.isWhole),
+    };
   }
 
   #callsOf(old: Old): Promise<ReportedCalls> {
@@ -221,7 +224,7 @@ export class OldProcesses {
     const ageOf = ({ report }: Old): number => report?.replacedSeconds ?? 0;
     const lasting = [...this.#all]
       .filter((old) => !old.isEnding && old.report?.connections && ageOf(old) >= LASTING_SECONDS)
-      .sort((one, other) => ageOf(one) - ageOf(other));
+      .sort((old, other) => ageOf(old) - ageOf(other));
     for (const old of lasting.slice(this.#processesMax)) {
       this.#deps.log.warn("more old processes than --upgrade-processes-max: ending the oldest", {
         pid: old.pid,

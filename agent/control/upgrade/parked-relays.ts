@@ -208,7 +208,7 @@ export class ParkedRelays {
       }
       for (const parked of batch)
         if (outcome === "sent") this.#remove(parked);
-        else this.#drop(parked, "not_passed_on");
+        else this.#drop(parked, "handover_failed");
     }
   }
 

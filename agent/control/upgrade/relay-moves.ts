@@ -160,7 +160,7 @@ export class RelayMoves {
   #nextServing(): HandoverThread | undefined {
     const serving = this.#deps
       .threads()
-      .filter(({ stage, serving }) => stage === "serves" && serving.version >= 0);
+      .filter(({ stage, serving }) => stage === "serving" && serving.version >= 0);
     return serving[this.#nextThread++ % serving.length];
   }
 

@@ -53,7 +53,7 @@ export class Upgrade {
   readonly #config: UpgradeConfig;
   readonly #deps: UpgradeDeps;
   readonly #over = Promise.withResolvers<void>();
-  #state: "none" | "under_way" | "done" = "none";
+  #state: "none" | "in_progress" | "done" = "none";
 
   constructor(config: UpgradeConfig, deps: UpgradeDeps) {
     this.#config = config;
@@ -73,7 +73,7 @@ export class Upgrade {
   /** Resolves to the successor's pid, or the reason for the failure. */
   async run(target?: SuccessorTarget): Promise<Result<number, string>> {
     if (this.#state !== "none") return err("an upgrade is already running or has finished");
-    this.#state = "under_way";
+    this.#state = "in_progress";
     const { log } = this.#deps;
     const { drainLimitMs } = this.#config;
     const outcome = await this.#try(target).catch((cause: unknown) => err(messageOf(cause)));

@@ -44,7 +44,7 @@ const UNAFFECTED = "the mesh's traffic is unaffected";
 export const unexpectedResponse = (url: string, what: string): ConsulFailure =>
   new ConsulFailure(
     "unexpected",
-    `Consul at ${url} answered ${what}`,
+    `Consul at ${url} responded ${what}`,
     "check that this address is Consul's HTTP API, and see Consul's log",
   );
 
@@ -149,10 +149,10 @@ export function responseFailure(
   if (status === 403)
     return refused(quote, "check allow_write_http_from and block_endpoints in its http_config");
   if (status < 500 && status !== 429)
-    return unexpectedResponse(url, `${quote} when asked to ${action}`);
+    return unexpectedResponse(url, `${quote} for the request to ${action}`);
   return new ConsulFailure(
     "unreachable",
-    `Consul at ${url} ${status === 429 ? "limits this client" : "cannot be reached or has no leader"} (it answered ${quote})`,
+    `Consul at ${url} ${status === 429 ? "limits this client" : "cannot be reached or has no leader"} (it responded ${quote})`,
     `see Consul's log; ${UNAFFECTED}`,
   );
 }

@@ -63,9 +63,9 @@ export class EdgeSummary {
     for (const table of tables) this.#read(table);
     const current = new Set(tables.map(({ memory }) => memory));
     for (const memory of this.#tables.keys()) if (!current.has(memory)) this.#tables.delete(memory);
-    const { samples: edges, omitted: left } = this.#edges.take();
+    const { samples: edges, omitted: omittedEdges } = this.#edges.take();
     const breakdown = this.#breakdown.take().samples;
-    const omitted = left + this.#unattributed.weight;
+    const omitted = omittedEdges + this.#unattributed.weight;
     this.#unattributed.clear();
     if (hasNewLists) this.#forgetUnusedEdges();
     return { edges, breakdown, omitted };

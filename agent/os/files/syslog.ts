@@ -71,7 +71,7 @@ function tcpWriter(server: Server, messagesOf: (lines: string) => string[]): Lin
         else resolve();
       };
       const timer = setTimeout(
-        () => done(new Error("the syslog server does not answer")),
+        () => done(new Error("the syslog server does not respond")),
         STALL_MS,
       );
       of.once("error", done);

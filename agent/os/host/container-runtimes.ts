@@ -277,7 +277,7 @@ function getJson(path: string, target: string): Promise<unknown> {
       const text = Buffer.concat(pieces).toString();
       const isOk = /^HTTP\/1\.[01] 200 /.test(text);
       try {
-        if (!isOk) throw new Error(`${path} answered ${text.slice(0, 200)}`);
+        if (!isOk) throw new Error(`${path} responded with ${text.slice(0, 200)}`);
         resolve(parseExternalJson(text.slice(text.indexOf("\r\n\r\n"))));
       } catch (error) {
         reject(error);

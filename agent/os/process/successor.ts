@@ -111,7 +111,7 @@ async function untilServing(
   const { promise, resolve } = Promise.withResolvers<Result<number, string>>();
   const fail = (reason: string): void => resolve(err(reason));
   const limit = setTimeout(
-    () => fail(`the new process did not serve within ${withinMs / 1_000} s: its log says why`),
+    () => fail(`the new process did not serve within ${withinMs / 1_000} s: see its log`),
     withinMs,
   );
   const poll = setInterval(() => {
@@ -120,7 +120,7 @@ async function untilServing(
   }, POLL_MS);
   child.on("error", (cause) => fail(`${child.spawnfile} cannot be started: ${cause.message}`));
   child.once("exit", (code, signal) =>
-    fail(`the new process exited with ${code ?? signal}: its log says why`),
+    fail(`the new process exited with ${code ?? signal}: see its log`),
   );
   const outcome = await promise;
   clearTimeout(limit);

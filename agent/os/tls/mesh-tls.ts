@@ -446,8 +446,8 @@ export class MeshTls {
    * Caches the session only when the first byte arrives. A server that rejected us has issued a
    * session too, and would reject its resumption.
    */
-  #onFirstByte(stream: TlsStream, { target, key, issued: given }: Dialling): void {
-    if (given !== undefined && key === this.#sessionKey(target)) this.#sessions.set(key, given);
+  #onFirstByte(stream: TlsStream, { target, key, issued }: Dialling): void {
+    if (issued !== undefined && key === this.#sessionKey(target)) this.#sessions.set(key, issued);
     stream.dialling = undefined;
   }
 

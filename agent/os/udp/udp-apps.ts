@@ -23,7 +23,7 @@ export function callApp(
   const published = isNeighbour ? NEIGHBOUR_MARK : PUBLISHED_MARK;
   const seen = apps.from(from, fromPort ?? 0, address, isPublished ? published : undefined);
   if (seen === undefined) return "EADDRNOTAVAIL";
-  const { isNonLocal: isBorrowed = false, mark } = seen;
+  const { isNonLocal = false, mark } = seen;
   // The agent must forward the reply of an app on loopback, because the kernel sends nothing from
   // loopback to other hosts. The same holds for a container: it is reached by NAT, which conntrack
   // has already decided for the client's own datagrams.
@@ -33,7 +33,7 @@ export function callApp(
   const path = {
     to,
     from: { address: seen.address, port: seen.port ?? 0 },
-    isForeign: isBorrowed,
+    isForeign: isNonLocal,
     mark: repliesDirectly ? undefined : mark,
   };
   const open = (change: Partial<UdpPath>) =>

@@ -69,7 +69,7 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
   readonly #acceptor: UdpAcceptor;
   readonly #halves: Uint16Array;
   readonly #received = new ControlMessages();
-  #state: "reads" | "rests" | "closed" = "reads";
+  #state: "reading" | "throttled" | "closed" = "reading";
   #renewLockAtMs = 0;
   #awaitsLock = false;
   #isPaused = false;
@@ -161,7 +161,7 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
   }
 
   get #isReading(): boolean {
-    return this.#state === "reads" && !this.#isPaused;
+    return this.#state === "reading" && !this.#isPaused;
   }
 
   /** Leaves datagrams in the kernel's queue until resume(). */
@@ -170,7 +170,7 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
   }
   resume(): void {
     this.#isPaused = false;
-    if (this.#state === "reads") this.#loop.again(this);
+    if (this.#state === "reading") this.#loop.again(this);
   }
 
   /** Any error but a conflict counts as success, because datagrams must flow without locks too. */
@@ -211,8 +211,8 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
    * of the socket.
    */
   stopReading(): void {
-    if (this.#state !== "reads") return;
-    this.#state = "rests";
+    if (this.#state !== "reading") return;
+    this.#state = "throttled";
     this.#loop.unwatch(this.fd);
     this.#loop.libc.lockf(this.fd, F_ULOCK, 0);
   }

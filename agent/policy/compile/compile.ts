@@ -361,13 +361,13 @@ interface Views {
 }
 
 const compilePort = (
-  { port, name, protocol, wireProtocol: speaks, takesGrpcWeb, isTls, takesAll }: PortSource,
+  { port, name, protocol, wireProtocol, takesGrpcWeb, isTls, takesAll }: PortSource,
   { common, own }: Views,
 ): ServicePort => ({
   port,
   name,
   protocol,
-  ...(speaks === undefined ? {} : { wireProtocol: speaks }),
+  ...(wireProtocol === undefined ? {} : { wireProtocol }),
   ...(takesGrpcWeb === undefined ? {} : { takesGrpcWeb }),
   ...(isTls === undefined ? {} : { isTls }),
   ...(takesAll === undefined ? {} : { takesAll }),

@@ -168,9 +168,9 @@ function accept(
 /** Splits space-delimited claims into lists. */
 function withSplitClaims(
   { claims }: ParsedToken,
-  { spaceDelimitedClaims: wordClaims }: TokenRule,
+  { spaceDelimitedClaims }: TokenRule,
 ): EndUser["claims"] {
-  const lists = wordClaims.flatMap((name) => {
+  const lists = spaceDelimitedClaims.flatMap((name) => {
     const value = Object.hasOwn(claims, name) ? claims[name] : undefined;
     return typeof value === "string" ? [[name, value.split(" ").filter(Boolean)] as const] : [];
   });

@@ -88,11 +88,11 @@ test("an incomplete, unreadable or 5xx response is an error", () => {
     return read.ok ? "decided" : read.error;
   });
   expect(errors).toEqual([
-    "gave no answer",
+    "gave no response",
     "sent an incomplete response",
     "sent an incomplete response",
     "sent a malformed response",
-    "answered 503",
+    "responded with 503",
   ]);
 });
 
@@ -106,8 +106,8 @@ test("a gRPC response needs status 0 and exactly one complete, uncompressed mess
     return message.ok ? Buffer.from(message.value).toString() : message.error;
   };
   expect(grpc("\0\0\0\0\x02hi", "grpc-status: 0\r\n")).toBe("hi");
-  expect(grpc("\0\0\0\0\x02hi", "grpc-status: 14\r\n")).toBe("answered gRPC status 14");
-  expect(grpc("\0\0\0\0\x02hi", "")).toBe("answered gRPC status (missing)");
+  expect(grpc("\0\0\0\0\x02hi", "grpc-status: 14\r\n")).toBe("responded with gRPC status 14");
+  expect(grpc("\0\0\0\0\x02hi", "")).toBe("responded with gRPC status (missing)");
   expect(grpc("\x01\0\0\0\x02hi", "grpc-status: 0\r\n")).toBe(
     "did not send exactly one gRPC message",
   );
@@ -117,6 +117,6 @@ test("a gRPC response needs status 0 and exactly one complete, uncompressed mess
   const trailersOnly = reply("HTTP/1.1 200 OK\r\ngrpc-status: 12\r\ncontent-length: 0\r\n\r\n");
   expect(trailersOnly.ok && messageIn(trailersOnly.value)).toEqual({
     ok: false,
-    error: "answered gRPC status 12",
+    error: "responded with gRPC status 12",
   });
 });

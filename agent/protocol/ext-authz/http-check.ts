@@ -64,7 +64,7 @@ export function readHttpResult(
   form: HttpForm,
 ): Result<CheckResult, string> {
   const { status } = head;
-  if (status >= 500 || status < 200) return err(`answered ${status}`);
+  if (status >= 500 || status < 200) return err(`responded with ${status}`);
   // A truncated denial is still a denial. An error would let the request pass if the provider fails
   // open.
   if (status === 200 && !isWhole) return err(CUT);

@@ -30,7 +30,7 @@ export function readReply(
   let at = 0;
   do {
     at = readResponseHead(head, bytes, at, bytes.length, HEAD_LIMITS, isHead, false);
-    if (at < 0) return err(bytes.length === 0 ? "gave no answer" : UNREADABLE);
+    if (at < 0) return err(bytes.length === 0 ? "gave no response" : UNREADABLE);
   } while (head.isInterim);
   const body = new BodyReader(true);
   const runs: Uint8Array[] = [];
@@ -55,8 +55,8 @@ export function messageIn({
 }: Reply): Result<Uint8Array, string> {
   if (!isWhole) return err(CUT);
   if (head.status !== 200)
-    return err(`answered ${head.status} (gRPC status ${grpcStatusOfHttp(head.status)})`);
-  if (grpcStatus !== "0") return err(`answered gRPC status ${grpcStatus ?? "(missing)"}`);
+    return err(`responded with ${head.status} (gRPC status ${grpcStatusOfHttp(head.status)})`);
+  if (grpcStatus !== "0") return err(`responded with gRPC status ${grpcStatus ?? "(missing)"}`);
   const length = new DataView(content.buffer, content.byteOffset, content.length);
   const isOne =
     content.length >= PREFIX_BYTES &&

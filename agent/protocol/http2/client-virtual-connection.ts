@@ -95,7 +95,7 @@ export class ClientVirtualConnection extends VirtualConnection {
     this.begin(wire.open(this));
     this.#isHead = head.isHead;
     this.#interim.begin();
-    this.tunnel = isTunnel ? "asked" : "none";
+    this.tunnel = isTunnel ? "requested" : "none";
     this.body.begin(isTunnel ? UNTIL_ITS_END : head);
     this.sending = "body";
     const at = wire.beginBlock(blockBytesMax(head));
@@ -111,7 +111,7 @@ export class ClientVirtualConnection extends VirtualConnection {
     const malformed = readResponseFields(fields, facts);
     if (malformed !== undefined) return malformed;
     if (facts.status < 200) return isLast ? "pseudo_field" : this.#receiveInterim(fields);
-    if (this.tunnel === "asked" && this.#isTunnelOpen(facts.status))
+    if (this.tunnel === "requested" && this.#isTunnelOpen(facts.status))
       return this.#openTunnel(fields, isLast);
     const isBodiless = facts.status === 204 || facts.status === 304 || this.#isHead;
     if (isLast && facts.contentLength > 0 && !isBodiless) return "content_length";

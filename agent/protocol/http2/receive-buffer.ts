@@ -13,7 +13,7 @@ import { CHUNK_END, CHUNK_OVERHEAD, writeChunkSize } from "./to-http1.ts";
 /** The part of a VirtualConnection that its receive buffer uses. */
 interface ReceivingStream extends Stream {
   readonly streamId: number;
-  readonly tunnel: "none" | "asked" | "open";
+  readonly tunnel: "none" | "requested" | "open";
   readonly hasReceived: boolean;
   readonly expectedBytes: number;
   die(reason: CloseReason): void;
@@ -102,7 +102,7 @@ export class ReceiveBuffer {
   /** Called when the peer half-closes a tunnel. */
   end(): void {
     const vconn = this.#vconn;
-    if (vconn.tunnel === "asked" || this.#mustQueue) this.#isEndDue = true;
+    if (vconn.tunnel === "requested" || this.#mustQueue) this.#isEndDue = true;
     else if (vconn.isOpen) vconn.handler.onEnd(vconn);
   }
 
@@ -146,7 +146,7 @@ export class ReceiveBuffer {
       this.#wire.receiveWindow.consumed(content);
       return true;
     }
-    if (this.#vconn.tunnel === "asked" && content > 0) {
+    if (this.#vconn.tunnel === "requested" && content > 0) {
       this.#early ??= new ChunkQueue(this.#chunkBytesMax, this.#wire.deps.frameBuffers);
       this.#early.add(bytes, start, end, kind);
     } else if (this.#mustQueue) this.#enqueue(bytes, start, end, kind);

@@ -50,10 +50,10 @@ export class ServerConnection extends Http2Connection {
   #prefaceLeft = PREFACE.length;
   #left: LeftStream | undefined;
   /**
-   * `asked`: the first GOAWAY and a PING are sent. After the PING's acknowledgement, no stream can
-   * arrive that the client opened before reading the GOAWAY. `said`: the final GOAWAY is sent.
+   * `requested`: the first GOAWAY and a PING are sent. After the PING's acknowledgement, no stream can
+   * arrive that the client opened before reading the GOAWAY. `announced`: the final GOAWAY is sent.
    */
-  #retirement: "none" | "asked" | "said" = "none";
+  #retirement: "none" | "requested" | "announced" = "none";
 
   constructor(
     deps: Http2Deps,
@@ -87,7 +87,7 @@ export class ServerConnection extends Http2Connection {
   }
 
   protected override isIdle(id: number): boolean {
-    return id % 2 === 0 || (id > this.history.last && this.#retirement !== "said");
+    return id % 2 === 0 || (id > this.history.last && this.#retirement !== "announced");
   }
 
   /** Frames for streams above GOAWAY's last stream id are ignored (RFC 9113 6.8). */
@@ -108,7 +108,7 @@ export class ServerConnection extends Http2Connection {
   protected override onNewFields(id: number, isLast: boolean, known?: DecodedHead): void {
     if (id % 2 === 0) this.fail(CODE.protocolError, "stream_id");
     else if (this.history.wasSkipped(id)) this.fail(CODE.protocolError, "stream_id");
-    else if (id <= this.history.last || this.#retirement === "said") this.late(id);
+    else if (id <= this.history.last || this.#retirement === "announced") this.late(id);
     else {
       this.history.began(id);
       this.guard.onProgress();
@@ -177,7 +177,7 @@ export class ServerConnection extends Http2Connection {
    */
   retire(): void {
     if (this.#retirement !== "none" || this.state !== "open") return;
-    this.#retirement = "asked";
+    this.#retirement = "requested";
     this.sendGoaway(STREAM_ID_MAX, CODE.noError);
     this.sendPing();
   }
@@ -189,8 +189,8 @@ export class ServerConnection extends Http2Connection {
   }
 
   protected override onPong(): void {
-    if (this.#retirement !== "asked") return;
-    this.#retirement = "said";
+    if (this.#retirement !== "requested") return;
+    this.#retirement = "announced";
     this.isRetiring = true;
     this.sendGoaway(this.history.last, CODE.noError);
     this.emptied();

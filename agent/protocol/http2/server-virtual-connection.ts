@@ -87,7 +87,7 @@ export class ServerVirtualConnection extends VirtualConnection {
 
   /** Returns the Sec-WebSocket-Key that is sent on the client's behalf, if it requests a tunnel. */
   #requestTunnel(isRequested: boolean): string | undefined {
-    this.tunnel = isRequested ? "asked" : "none";
+    this.tunnel = isRequested ? "requested" : "none";
     const keys = this.wire.deps.webSocketKeys;
     const key = isRequested ? keys.make() : undefined;
     this.awaitsAccept = key === undefined ? undefined : keys.acceptOf(key);
@@ -111,12 +111,13 @@ export class ServerVirtualConnection extends VirtualConnection {
     );
     if (headEnd < 0) return headEnd;
     if (head.status === 101) {
-      if (this.tunnel !== "asked") return REFUSED_UPGRADE;
+      if (this.tunnel !== "requested") return REFUSED_UPGRADE;
       this.#openTunnel(head);
       return headEnd;
     }
     // The client would take a 2xx for an open tunnel (RFC 8441 5).
-    if (this.tunnel === "asked" && head.status >= 200 && head.status < 300) return REFUSED_UPGRADE;
+    if (this.tunnel === "requested" && head.status >= 200 && head.status < 300)
+      return REFUSED_UPGRADE;
     const { out } = this.wire;
     const at = this.wire.beginBlock(blockBytesMax(head));
     const blockEnd = writeResponseBlock(head, out.bytes, at);

@@ -73,7 +73,7 @@ export abstract class VirtualConnection implements Stream {
   /** The callback of the pending checkPeer(). */
   onPeerAlive: (() => void) | undefined;
   /** The extended CONNECT state of the current stream (RFC 8441). */
-  tunnel: "none" | "asked" | "open" = "none";
+  tunnel: "none" | "requested" | "open" = "none";
   protected readonly wire: ParentConnection;
   protected receiving: "none" | "head" | "body" | "done" = "none";
   protected sending: "head" | "body" | "done" = "head";
@@ -230,7 +230,7 @@ export abstract class VirtualConnection implements Stream {
   /** Frees the virtual connection after its stream has closed. */
   protected finish(): void {
     const id = this.streamId;
-    if (this.tunnel === "asked") this.#forgetTunnel();
+    if (this.tunnel === "requested") this.#forgetTunnel();
     this.streamId = 0;
     this.receiving = "none";
     this.sending = "head";
@@ -239,7 +239,7 @@ export abstract class VirtualConnection implements Stream {
   }
 
   #forgetTunnel(): void {
-    if (this.tunnel === "asked") this.input.forget(); // discard the tunnel's early data
+    if (this.tunnel === "requested") this.input.forget(); // discard the tunnel's early data
     this.tunnel = "none";
   }
 

@@ -19,7 +19,7 @@ export class SendBuffer {
   /** True once a stream has accepted any bytes. */
   #hasSent = false;
   /** The behaviour at `#retainMax`. */
-  #atLimit: "discards" | "waits" | "full" | "pinged" = "discards";
+  #atLimit: "discarding" | "waiting" | "full" | "pinged" = "discarding";
 
   constructor(pool: BufferPool) {
     this.#pool = pool;
@@ -32,7 +32,7 @@ export class SendBuffer {
   retain(bytesMax: number): void {
     this.#retainMax = bytesMax;
     this.#hasSent = false;
-    this.#atLimit = "discards";
+    this.#atLimit = "discarding";
   }
 
   /**
@@ -40,7 +40,7 @@ export class SendBuffer {
    * read them all.
    */
   waitAtLimit(): void {
-    if (this.#atLimit === "discards" && this.#retainMax > 0) this.#atLimit = "waits";
+    if (this.#atLimit === "discarding" && this.#retainMax > 0) this.#atLimit = "waiting";
   }
 
   get isRetaining(): boolean {
@@ -76,8 +76,8 @@ export class SendBuffer {
     if (written > 0) this.#hasSent = true;
     const total = this.#end + end - start;
     if (this.#retainMax > 0 && (total > this.#retainMax || !this.#pool.mayRetain(total))) {
-      if (this.#atLimit === "discards") this.stopRetaining();
-      else if (this.#atLimit === "waits") this.#atLimit = "full";
+      if (this.#atLimit === "discarding") this.stopRetaining();
+      else if (this.#atLimit === "waiting") this.#atLimit = "full";
     }
     if (this.#retainMax > 0) {
       this.#append(bytes, start, end);
@@ -102,7 +102,7 @@ export class SendBuffer {
 
   /** Called once everything is written. */
   #acceptsMore(stream: Stream): boolean {
-    if (this.#atLimit === "discards" || this.#atLimit === "waits") return true;
+    if (this.#atLimit === "discarding" || this.#atLimit === "waiting") return true;
     if (this.#atLimit === "full") stream.ping?.();
     this.#atLimit = "pinged";
     if (stream.awaitsPong === true) return false;
@@ -122,13 +122,13 @@ export class SendBuffer {
     this.#sent = 0;
     this.#end = 0;
     this.#retainMax = 0;
-    this.#atLimit = "discards";
+    this.#atLimit = "discarding";
   }
 
   /** Discards the bytes already sent. */
   stopRetaining(): void {
     this.#retainMax = 0;
-    this.#atLimit = "discards";
+    this.#atLimit = "discarding";
     const buffer = this.#buffer;
     if (this.#end === this.#sent) this.clear();
     else if (buffer !== undefined) {

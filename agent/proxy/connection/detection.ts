@@ -61,8 +61,8 @@ class Detection extends FirstBytes {
   }
 
   #isUnsure(found: Detected): found is Unsure {
-    if (found === "line_begun") this.#isLineBegun = true;
-    return found === "need_more" || found === "line_begun";
+    if (found === "partial_line") this.#isLineBegun = true;
+    return found === "need_more" || found === "partial_line";
   }
 
   #decide(protocol: DetectedProtocol, wasSilent = false): boolean {
@@ -82,7 +82,7 @@ class Detection extends FirstBytes {
   }
 }
 
-type Unsure = "need_more" | "line_begun";
+type Unsure = "need_more" | "partial_line";
 
 const protocolOf = (found: Exclude<Detected, Unsure>): DetectedProtocol =>
   found === "http1" ? "http" : found === "http2_preface" ? "http2" : "opaque";

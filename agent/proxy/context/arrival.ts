@@ -158,10 +158,10 @@ export function appTarget(
   arrival: Arrival,
   caller: Pick<Caller, "address">,
 ): PlainTarget & { readonly from: string } {
-  const { appAddress, appPort, isPublished, defaultEndpoint: leadsTo } = at.port;
+  const { appAddress, appPort, isPublished, defaultEndpoint } = at.port;
   const requested = dialledAddress(arrival) ?? appAddress;
-  if (leadsTo !== undefined && (leadsTo.for ?? requested) === requested) {
-    const { address = requested, port } = leadsTo;
+  if (defaultEndpoint !== undefined && (defaultEndpoint.for ?? requested) === requested) {
+    const { address = requested, port } = defaultEndpoint;
     return { is: "plain", address, port, from: caller.address };
   }
   const dialled = isLinkLocal(requested) ? appAddress : requested;
@@ -234,13 +234,15 @@ const ownNamesOf = ({ view, at }: Pick<Inbound, "view" | "at">): readonly string
  * connections cannot be shared between protocols.
  */
 export const appClusterName = (
-  { appPort, appAddress, defaultEndpoint: leadsTo, wireProtocol: speaks }: InboundPort,
+  { appPort, appAddress, defaultEndpoint, wireProtocol }: InboundPort,
   workload: Pick<LocalWorkload, "name" | "namespace">,
 ): string => {
   const address =
-    leadsTo === undefined ? appAddress : `${leadsTo.address ?? appAddress}:${leadsTo.port}`;
+    defaultEndpoint === undefined
+      ? appAddress
+      : `${defaultEndpoint.address ?? appAddress}:${defaultEndpoint.port}`;
   const name = `inbound|${appPort}|${address}|${workload.name}.${workload.namespace}`;
-  return speaks === undefined ? name : `${name}|${speaks}`;
+  return wireProtocol === undefined ? name : `${name}|${wireProtocol}`;
 };
 
 /** Returns the destination as far as it is known before the port is resolved. */

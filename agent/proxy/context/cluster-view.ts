@@ -64,16 +64,7 @@ export function clusterView(
   part: Part = {},
 ): ClusterView {
   const { snapshot } = mesh;
-  const {
-    name,
-    balancer,
-    hashTableSize: hashPlaces,
-    warmup,
-    outlier,
-    limits,
-    slots,
-    preamble: greeting,
-  } = cluster;
+  const { name, balancer, hashTableSize, warmup, outlier, limits, slots, preamble } = cluster;
   const { endsWithHost } = cluster;
   const { only, variant } = part;
   const service = snapshot.services[cluster.service];
@@ -97,7 +88,7 @@ export function clusterView(
     service,
     balancer,
     hashKey,
-    hashTableSize: hashPlaces,
+    hashTableSize,
     outlier,
     limits,
     slots,
@@ -109,7 +100,7 @@ export function clusterView(
     groups,
     endsWithHost,
     serverName: by.plain.tls?.serverName,
-    greetings: greeting && new UpstreamPreamble(greeting, hostAddress),
+    greetings: preamble && new UpstreamPreamble(preamble, hostAddress),
     differs: differsOf(cluster, (one) => remake({ variant: one })),
   };
 }
@@ -126,7 +117,7 @@ function warnOfPlaintext(mesh: Mesh, { service }: Cluster, endpoint: Endpoint): 
   const [entry, own] = [snapshot.services[service], snapshot.services[cluster?.service ?? -1]];
   if (entry === undefined || own === undefined || own === entry) return;
   mesh.warnOnce(
-    `${entry.host} leads to ${endpoint.id}, a workload of ${own.host}, without mTLS: STRICT refuses these calls`,
+    `${entry.host} leads to ${endpoint.id}, a workload of ${own.host}, without mTLS: STRICT denies these calls`,
     `in its ServiceEntry, write resolution: DNS and endpoints: [{ address: ${own.host}, ports: { PORT_NAME: ${cluster?.port} } }]`,
   );
 }
@@ -143,11 +134,11 @@ function instancesOf({ ports }: LocalWorkload, { services, clusters, endpoints }
 }
 
 function differsOf(
-  { tls, wireProtocol: speaks, isOriginalDst, goesByName }: Cluster,
+  { tls, wireProtocol, isOriginalDst, goesByName }: Cluster,
   view: (variant: RequestVariant) => ClusterView,
 ): ClusterView["differs"] {
   const byHost = goesByName === true || (tls !== undefined && tls.serverName === undefined);
-  const byProtocol = speaks === "client";
+  const byProtocol = wireProtocol === "client";
   const isAlike = !byHost && !byProtocol && isOriginalDst === undefined;
   return isAlike ? undefined : { byHost, byProtocol, view };
 }
@@ -378,8 +369,8 @@ function addLookedUp(
 
 function targetOf(endpoint: Endpoint, by: DialSettings, key = endpoint.id): Target {
   const { address, port, mesh } = endpoint;
-  const { wireProtocol: speaks, http2: _terms, tls, ...common } = by.plain;
-  const alpn = speaks === "http2" ? "h2" : "http/1.1";
+  const { wireProtocol, http2: _terms, tls, ...common } = by.plain;
+  const alpn = wireProtocol === "http2" ? "h2" : "http/1.1";
   const app = { is: "plain", address, port } as const;
   const http = { ...app, ...by.plain, ...(tls && { tls: { ...tls, alpn } }) };
   const opaque = { ...app, ...common, ...(tls && { tls }) };

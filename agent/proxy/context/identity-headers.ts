@@ -78,12 +78,9 @@ export function clientOf(inbound: Inbound, caller: Caller, head: RequestHead): s
 }
 
 /** True if the peer is a gateway's agent, which adds the origin to each request. */
-export function isGateway(
-  { view, isSanitizedByPeer: isReadBefore }: Inbound,
-  { identity }: Caller,
-): boolean {
+export function isGateway({ view, isSanitizedByPeer }: Inbound, { identity }: Caller): boolean {
   const { gatewayIdentities } = view.snapshot;
-  if (gatewayIdentities === undefined || identity === undefined || isReadBefore !== true)
+  if (gatewayIdentities === undefined || identity === undefined || isSanitizedByPeer !== true)
     return false;
   return gatewayIdentities.includes(identity);
 }

@@ -47,15 +47,15 @@ export function lookUp(
     }
     new DnsExchange(query, questionEndOf(name), deps.randomId(), {
       timers: deps.timers,
-      next: () => tryResolver(index + 1, "udp", `${resolver} does not answer`),
+      next: () => tryResolver(index + 1, "udp", `${resolver} does not respond`),
       done: (message) => {
         const read = readLookup(message, name, type);
         if (read.ok && isOutsideMesh && read.value.addresses.some(isVirtual))
-          tryResolver(index + 1, "udp", `${resolver} answers with a virtual IP`);
+          tryResolver(index + 1, "udp", `${resolver} responds with a virtual IP`);
         else if (read.ok) done({ is: "resolved", found: read.value, resolver });
         else if (read.error === "truncated" && transport === "udp")
           tryResolver(index, "tcp", reason);
-        else tryResolver(index + 1, "udp", `${resolver} answers ${read.error}`);
+        else tryResolver(index + 1, "udp", `${resolver} responds with ${read.error}`);
       },
     }).start((events) => deps.forwarders.open(resolver, transport, events));
   };

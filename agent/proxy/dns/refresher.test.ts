@@ -142,7 +142,7 @@ test("a dual-stack host queries both families, IPv4 first, and one failure matte
   expect(both.results).toMatchObject([{ addresses: ["192.0.2.1", "2001:db8::2"] }]);
   for (const [answers, news] of [
     [[a("x", "192.0.2.1")], { is: "resolved", addresses: ["192.0.2.1"] }],
-    [[], { is: "failed", reason: "10.0.0.54 answers SERVFAIL" }],
+    [[], { is: "failed", reason: "10.0.0.54 responds with SERVFAIL" }],
   ] as const) {
     const { watch, results } = watching({
       hasIpv6: true,

@@ -77,9 +77,9 @@ export class AttemptHealth {
     if (plan === undefined || !this.#isTimed) return;
     const nowMs = this.#clock.nowMs();
     if (by === "client" || hasClientTimeout(plan))
-      this.#reportWithEvidence(target, "no_answer", nowMs - this.#sentMs);
+      this.#reportWithEvidence(target, "no_response", nowMs - this.#sentMs);
     else if (this.#sentMs - this.#startMs <= SENDING_SHARE_MAX * (nowMs - this.#startMs))
-      plan.cluster?.report(target, "no_answer");
+      plan.cluster?.report(target, "no_response");
   }
 
   #reportWithEvidence(target: Target, verdict: Verdict, allowedMs: number): void {

@@ -240,10 +240,10 @@ export class Attempts implements Waiter {
     if (plan === undefined || cluster === undefined) return;
     this.#stepDueMs = NEVER;
     this.#exchange.timing?.onAttempt();
-    const { pinnedUpstreams: loggedIn } = this.#context;
+    const { pinnedUpstreams } = this.#context;
     const own = this.#wantsNewConnection
       ? undefined
-      : loggedIn.take(this.#exchange.connection, cluster);
+      : pinnedUpstreams.take(this.#exchange.connection, cluster);
     if (own !== undefined && !own.closeIfExpiring()) {
       this.#exchange.isLogin = true;
       this.target = own.target;
@@ -592,7 +592,7 @@ export class Attempts implements Waiter {
 
   /** Reports a missing or malformed response to outlier detection. */
   reportLoss(): void {
-    if (this.target !== undefined) this.#exchange.plan?.cluster?.report(this.target, "no_answer");
+    if (this.target !== undefined) this.#exchange.plan?.cluster?.report(this.target, "no_response");
   }
 
   /**

@@ -604,13 +604,13 @@ export class HttpConnection
   }
 
   release(mayGo: (fd: number) => boolean): boolean {
-    const { config, pinnedUpstreams: loggedIn } = this.context;
+    const { config, pinnedUpstreams } = this.context;
     const isBetween =
       this.#state === "head" && this.#buffered === undefined && this.#exchange === undefined;
     if (!isBetween || this.#hasEnded || this.#requests === 0 || this.#clientChange !== undefined)
       return false;
     // The request count and NTLM pinning exist only on this thread.
-    if (config.requestsPerConnectionMax > 0 || loggedIn.has(this)) return false;
+    if (config.requestsPerConnectionMax > 0 || pinnedUpstreams.has(this)) return false;
     if (this.#stream.release?.(mayGo) !== true) return false;
     this.#finish();
     return true;

@@ -418,7 +418,7 @@ class OutboundTcp implements RelayHooks {
         endpoint: this.#target?.endpoint.id,
         attempt: this.#tried.length,
       });
-    this.#report("no_answer");
+    this.#report("no_response");
     if (code === UNPROCESSED || isRejectedByAgent(this.#target?.dialOpaque, code))
       this.#failovers++;
     const isSpent =
@@ -506,7 +506,7 @@ class OutboundTcp implements RelayHooks {
     return this.#target && { ...this.#target.dialOpaque, ...facts };
   }
 
-  #report(verdict: "success" | "no_answer"): void {
+  #report(verdict: "success" | "no_response"): void {
     this.#awaitsApp = false;
     if (this.#target !== undefined) this.#tcpPlan.cluster.report(this.#target, verdict);
   }
@@ -544,7 +544,7 @@ class OutboundTcp implements RelayHooks {
 
   ended(relay: Relay): void {
     this.#stopWaiting?.();
-    if (this.#awaitsApp && relay.flags === "UF") this.#report("no_answer");
+    if (this.#awaitsApp && relay.flags === "UF") this.#report("no_response");
     else if (this.#awaitsApp && relay.hasUpstreamEnded) this.#report("success");
     this.#tcpPlan.cluster.releaseConnection();
     if (!relay.hasMoved) this.#record(relay); // a moved relay is counted and logged by the process where it ends

@@ -120,7 +120,7 @@ export class GatewayFlows {
     this.#flows.endIf((flow) => {
       const outcome = flow.refresh(gatewayInboundAt(view, flow.port));
       if (outcome === "refused") this.#remember(flow.key, "denied");
-      return outcome !== "continues";
+      return outcome !== "active";
     });
   }
 
@@ -184,12 +184,12 @@ class GatewayFlow implements Flow {
     else this.onward.take(bytes, start, end, ipFields);
   }
 
-  refresh(inbound: Inbound | undefined): "continues" | "refused" | "over" {
+  refresh(inbound: Inbound | undefined): "active" | "refused" | "over" {
     if (inbound === undefined || inbound.workload.identity !== this.#as) return "over";
     if (refusalOf(this.#udp.proxy, inbound, this.#caller, undefined, false) !== undefined)
       return "refused";
     this.#limit.update(inbound);
-    return this.onward.refresh() ? "continues" : "over";
+    return this.onward.refresh() ? "active" : "over";
   }
 
   end(): void {

@@ -247,7 +247,7 @@ export class OutboundFlow implements Flow, SessionUser {
 
   /** Reports a failure. The next datagram picks an endpoint again, possibly the same one. */
   #fail(): void {
-    if (this.#target !== undefined) this.#cluster.report(this.#target, "no_answer");
+    if (this.#target !== undefined) this.#cluster.report(this.#target, "no_response");
     this.#leave();
   }
 

@@ -64,9 +64,8 @@ export class Target {
     this.dialHttp = dialHttp;
     this.dialOpaque = dialOpaque;
     const { mesh } = endpoint;
-    const { wireProtocol: speaks, tls } =
-      dialHttp.is === "plain" ? dialHttp : ({} as Partial<PlainTarget>);
-    this.key = `${id} ${mesh?.port} ${mesh?.serverName} ${mesh?.identity} ${speaks}`;
+    const { wireProtocol, tls } = dialHttp.is === "plain" ? dialHttp : ({} as Partial<PlainTarget>);
+    this.key = `${id} ${mesh?.port} ${mesh?.serverName} ${mesh?.identity} ${wireProtocol}`;
     if (tls !== undefined) this.key += JSON.stringify(tls);
   }
 }

@@ -124,7 +124,7 @@ function matchText(match: Match, family: Family): string {
       return `-p ${match.protocol}`;
     case "syn":
       return "-m tcp --tcp-flags FIN,SYN,RST,ACK SYN";
-    case "opens":
+    case "any_syn":
       return "-m tcp --tcp-flags SYN,ACK SYN";
     case "synack":
       return "-m tcp --tcp-flags FIN,SYN,RST,ACK SYN,ACK";
@@ -140,7 +140,7 @@ function matchText(match: Match, family: Family): string {
       return "-m tcp --tcp-flags FIN,SYN,RST SYN";
     case "owner":
       return ownerMatch(match.owner);
-    case "socket_of_another":
+    case "not_uid":
       return `-m owner --socket-exists ! --uid-owner ${match.uid}`;
     case "to":
       return `-d ${match.cidr}`;
@@ -154,7 +154,7 @@ function matchText(match: Match, family: Family): string {
       return portsText("d", match.ports);
     case "from_ports":
       return portsText("s", match.ports);
-    case "led_to":
+    case "redirected_to":
       return `-m conntrack --ctreplsrc ${LOOPBACK[family]} --ctreplsrcport ${match.range.join(":")}`;
     case "in_set":
       return `-m set --match-set ${setName(match.set, family)} ${match.side === "from" ? "src,src" : "dst,dst"}`;
@@ -168,7 +168,7 @@ function matchText(match: Match, family: Family): string {
       return "! -i lo";
     case "in_interface":
       return `-i ${match.name}`;
-    case "comes_back":
+    case "reverse_path":
       return "-m rpfilter";
     case "marked":
       return `-m mark --mark ${hex(match.mark)}${match.mask === undefined ? "" : `/${hex(match.mask)}`}`;
@@ -178,7 +178,7 @@ function matchText(match: Match, family: Family): string {
       return "-m conntrack --ctstate NEW";
     case "reply":
       return "-m conntrack --ctdir REPLY";
-    case "asks":
+    case "original_direction":
       return "-m conntrack --ctdir ORIGINAL";
     case "transparent_socket":
       return "-m socket --transparent";

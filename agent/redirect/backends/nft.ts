@@ -103,7 +103,7 @@ function ruleLines(rule: Rule, families: readonly Family[]): string[] {
   const only = familyOf(rule);
   if (only !== undefined && !families.includes(only)) return [];
   const written: readonly Family[] =
-    isOfFamily || matches.some((match) => "set" in match || match.is === "led_to")
+    isOfFamily || matches.some((match) => "set" in match || match.is === "redirected_to")
       ? families.filter((family) => only === undefined || family === only)
       : ["ip"];
   return written.flatMap((family) =>
@@ -127,7 +127,7 @@ function matchText(match: Match, family: Family): string {
       return `meta l4proto ${match.protocol}`;
     case "syn":
       return "tcp flags & (fin | syn | rst | ack) == syn";
-    case "opens":
+    case "any_syn":
       return "tcp flags & (syn | ack) == syn";
     case "synack":
       return "tcp flags & (fin | syn | rst | ack) == (syn | ack)";
@@ -143,7 +143,7 @@ function matchText(match: Match, family: Family): string {
       return "tcp flags & (fin | syn | rst) == syn";
     case "owner":
       return ownerMatch(match.owner);
-    case "socket_of_another":
+    case "not_uid":
       return `meta skuid != ${match.uid}`; // does not match if the packet has no socket
     case "to":
       return `${match.cidr.includes(":") ? "ip6" : "ip"} daddr ${match.cidr}`;
@@ -157,7 +157,7 @@ function matchText(match: Match, family: Family): string {
       return `th dport ${portsText(match.ports)}`;
     case "from_ports":
       return `th sport ${portsText(match.ports)}`;
-    case "led_to":
+    case "redirected_to":
       return `ct reply ${family} saddr ${LOOPBACK[family]} ct reply proto-src ${portsText([match.range])}`;
     case "in_set":
       return `${endText(family, match.side ?? "to")} @${nftSet(match.set, family)}`;
@@ -171,7 +171,7 @@ function matchText(match: Match, family: Family): string {
       return 'iif != "lo"';
     case "in_interface":
       return `iifname "${match.name}"`;
-    case "comes_back":
+    case "reverse_path":
       return "fib saddr . iif oif exists";
     case "marked":
       return `meta mark ${match.mask === undefined ? "" : `& ${hex(match.mask)} == `}${hex(match.mark)}`;
@@ -181,7 +181,7 @@ function matchText(match: Match, family: Family): string {
       return "ct state new";
     case "reply":
       return "ct direction reply";
-    case "asks":
+    case "original_direction":
       return "ct direction original";
     case "transparent_socket":
       return "socket transparent 1";

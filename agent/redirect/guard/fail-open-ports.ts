@@ -100,7 +100,7 @@ export class OpenPorts {
     }
     await this.close();
     return err(
-      `cannot redirect the ports that are OPEN while the agent is down: ${feed.lastError || "nft did not answer"}`,
+      `cannot redirect the ports that are OPEN while the agent is down: ${feed.lastError || "nft did not respond"}`,
     );
   }
 

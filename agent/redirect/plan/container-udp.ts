@@ -40,8 +40,8 @@ export function planContainerDatagrams(input: RedirectInput, withDns: boolean): 
       matches: [
         { is: "in_interface", name },
         udp,
-        { is: "asks" },
-        { is: "comes_back" },
+        { is: "original_direction" },
+        { is: "reverse_path" },
         ...matches,
       ],
       verdict,

@@ -197,7 +197,7 @@ const planDns = (input: RedirectInput): Chain[] => [
     table: "first",
     entry: {
       hook: "prerouting",
-      matches: [udp, { is: "not_in_loopback" }, { is: "asks" }, dnsPorts],
+      matches: [udp, { is: "not_in_loopback" }, { is: "original_direction" }, dnsPorts],
     },
     rules: [
       {

@@ -56,7 +56,7 @@ export function planDefaultDeny(input: RedirectInput): Chain[] {
     matches.every((match) => !("ports" in match) || match.ports.length > 0);
   const rules: Rule[] = [
     { matches: [tcp, ports("to_ports", appPorts(input))], verdict: leave, why: "workloads" },
-    { matches: [tcp, { is: "opens" }, ports("to_ports", denied.tcp), local], verdict: drop, why },
+    { matches: [tcp, { is: "any_syn" }, ports("to_ports", denied.tcp), local], verdict: drop, why },
     { matches: [udp, ports("to_ports", udpPorts(input))], verdict: leave, why: "workloads" },
     { matches: [udp, { is: "reply" }], verdict: leave, why: "replies" },
     { matches: [udp, ports("to_ports", denied.udp), local], verdict: drop, why },

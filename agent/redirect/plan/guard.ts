@@ -39,7 +39,7 @@ export function planGuard(input: RedirectInput, withDns: boolean): Chain {
       unreachable,
       ...listenerPorts(input).map(
         (range): Rule => ({
-          matches: [tcp, { is: "syn" }, { is: "led_to", range }],
+          matches: [tcp, { is: "syn" }, { is: "redirected_to", range }],
           verdict: { is: "call", chain: "clients" },
           why: "redirected to a listener",
         }),
@@ -59,7 +59,7 @@ export function planGuard(input: RedirectInput, withDns: boolean): Chain {
           tcp,
           { is: "synack" },
           { is: "from_ports", ports: open },
-          { is: "socket_of_another", uid: input.agentUid },
+          { is: "not_uid", uid: input.agentUid },
         ],
         verdict: { is: "reset" },
         why: "another user on an agent port",
@@ -74,7 +74,7 @@ export function planGuard(input: RedirectInput, withDns: boolean): Chain {
  * owner's listener.
  */
 export function planCallers(input: RedirectInput): Chain {
-  const to = (port: number): Match => ({ is: "led_to", range: [port, port] });
+  const to = (port: number): Match => ({ is: "redirected_to", range: [port, port] });
   const leave = { is: "return" } as const;
   const others = "a listener of another workload";
   const rules = ownerRules(input, tcp, (port) => ({ is: "redirect", port })).flatMap(
@@ -112,7 +112,7 @@ export function planRefusals(
   const toApps = [tcp, { is: "to_ports", ports: apps }, local] as const;
   const ofApps: Rule[] =
     apps.length === 0 ? [] : [{ matches: toApps, verdict, why: "workloads of this host" }];
-  const opens = [tcp, { is: "opens" }] as const;
+  const opens = [tcp, { is: "any_syn" }] as const;
   return [
     {
       name: "refuse_out",

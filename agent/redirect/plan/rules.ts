@@ -33,7 +33,7 @@ export type Match =
    */
   | { readonly is: "syn" }
   /** The same, regardless of its other flags. */
-  | { readonly is: "opens" }
+  | { readonly is: "any_syn" }
   /** A listener's reply. */
   | { readonly is: "synack" }
   /** Neither a SYN nor a reset. */
@@ -48,7 +48,7 @@ export type Match =
   | { readonly is: "handshake" }
   | { readonly is: "owner"; readonly owner: Owner }
   /** Sent by a socket of another user; packets without a socket (SYN cookies) do not match. */
-  | { readonly is: "socket_of_another"; readonly uid: number }
+  | { readonly is: "not_uid"; readonly uid: number }
   | { readonly is: "to"; readonly cidr: string }
   /** The destination that the client dialled, before NAT. */
   | { readonly is: "originally_to"; readonly cidr: string }
@@ -59,7 +59,7 @@ export type Match =
    * Conntrack says that the connection is redirected to these loopback ports. The packet itself may
    * carry the dialled port (agent/redirect/guard/host-firewall.ts).
    */
-  | { readonly is: "led_to"; readonly range: PortRange }
+  | { readonly is: "redirected_to"; readonly range: PortRange }
   /** The destination is in the set; or the source, with `side`. */
   | { readonly is: "in_set"; readonly set: SetName; readonly side?: "from" }
   | { readonly is: "from_remembered"; readonly set: DynamicSetName }
@@ -68,7 +68,7 @@ export type Match =
   | { readonly is: "not_in_loopback" }
   | { readonly is: "in_interface"; readonly name: string }
   /** Reverse path filter: a reply would leave by the incoming interface. */
-  | { readonly is: "comes_back" }
+  | { readonly is: "reverse_path" }
   /** The mark equals `mark` in the bits of `mask`. The default mask is all bits. */
   | { readonly is: "marked"; readonly mark: number; readonly mask?: number }
   | { readonly is: "connection_marked"; readonly mark: number }
@@ -79,7 +79,7 @@ export type Match =
   /** The packet is in conntrack's reply direction. */
   | { readonly is: "reply" }
   /** The packet is tracked, and in conntrack's original direction. */
-  | { readonly is: "asks" }
+  | { readonly is: "original_direction" }
   | { readonly is: "transparent_socket" }
   /** The receiving socket is bound to this specific address, not to the wildcard. */
   | { readonly is: "bound_socket" };

@@ -61,7 +61,11 @@ export function planUdp(
       why: "virtual IPs and mesh endpoints",
     });
   for (const to of vipDatagrams(input))
-    rules.push({ matches: [udp, to, { is: "asks" }], verdict: toUdpOwner, why: "virtual IPs" });
+    rules.push({
+      matches: [udp, to, { is: "original_direction" }],
+      verdict: toUdpOwner,
+      why: "virtual IPs",
+    });
   const mark = (port: number): Verdict => ({ is: "mark", mark: UDP_MARK + port });
   // Setting a mark does not end the chain. The last matching rule wins, so the order is reversed.
   const owners: Rule[] = [
@@ -196,7 +200,10 @@ const planBridged = (
   name: "udp_bridged",
   table: "first",
   // Other packets reach conntrack only later, so they do not match.
-  entry: { hook: "prerouting", matches: [udp, { is: "not_in_loopback" }, { is: "asks" }] },
+  entry: {
+    hook: "prerouting",
+    matches: [udp, { is: "not_in_loopback" }, { is: "original_direction" }],
+  },
   rules: [
     ...ofContainers,
     ...(ports.length > 0

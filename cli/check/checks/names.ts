@@ -55,7 +55,7 @@ const externalLookup = (resolver: string, result: LookupResult): Finding =>
     ? ok("external-name", `${resolver} answers`)
     : warning(
         "external-name",
-        `the resolver ${resolver} does not answer: ${result.why}`,
+        `the resolver ${resolver} does not respond: ${result.why}`,
         `dig @${resolver} . NS # fix it, or remove it from /etc/resolv.conf`,
       );
 
@@ -78,7 +78,7 @@ function mesh({ name, expected, result }: MeshLookup): Finding {
   if (result.is === "silence")
     return error(
       "mesh-name",
-      `${name} gets no answer: ${result.why}`,
+      `${name} gets no response: ${result.why}`,
       "meshctl host redirect status # the agent's log shows whether its DNS sockets are open",
     );
   if (result.addresses.includes(expected)) return ok("mesh-name", `${name} is ${expected}`);

@@ -24,6 +24,8 @@ export function checkNetworks({ gateways }: Facts): readonly Finding[] {
     ok("gateways", `other networks are reached through ${open.map(textOf).join(" or ")}`),
     ...(silent.length === 0
       ? []
-      : [warning("silent", `gateways that do not answer: ${silent.map(textOf).join(", ")}`, next)]),
+      : [
+          warning("silent", `gateways that do not respond: ${silent.map(textOf).join(", ")}`, next),
+        ]),
   ];
 }

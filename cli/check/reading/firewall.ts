@@ -107,7 +107,7 @@ const hasLegacyTables = (): boolean =>
   );
 
 const failed = (command: string, { code, stderr }: ExecResult): NotChecked => ({
-  why: `${command} ${code === TIMED_OUT ? "did not answer in time" : `ended with ${code}: ${stderr.trim().slice(0, 200)}`}`,
+  why: `${command} ${code === TIMED_OUT ? "did not respond in time" : `ended with ${code}: ${stderr.trim().slice(0, 200)}`}`,
   hint: `run \`${command}\` yourself, and fix the error that it reports`,
 });
 

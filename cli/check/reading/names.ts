@@ -68,7 +68,7 @@ export async function queryResolver(
       resolve(result);
     };
     const timer = setTimeout(
-      () => end({ is: "silence", why: `no answer within ${timeoutMs} ms` }),
+      () => end({ is: "silence", why: `no response within ${timeoutMs} ms` }),
       timeoutMs,
     );
     socket.on("error", (error) => end({ is: "silence", why: error.message }));
@@ -88,7 +88,7 @@ export async function queryResolver(
 /** Resolves through libc, like ordinary programs (getent(1)). */
 export async function queryLibc(name: string, timeoutMs: number): Promise<LookupResult> {
   const { code, stdout } = await runProgram(["getent", "ahostsv4", name], timeoutMs);
-  if (code === TIMED_OUT) return { is: "silence", why: `no answer within ${timeoutMs} ms` };
+  if (code === TIMED_OUT) return { is: "silence", why: `no response within ${timeoutMs} ms` };
   return { is: "answer", code: "not found", addresses: [...new Set(stdout.match(/^[0-9.]+/gm))] };
 }
 

@@ -51,7 +51,7 @@ test("a healthy member, and a host ready to join, have only ok findings", () => 
 });
 
 test("an unresponsive agent is not reported as a port conflict on its own ports", () => {
-  const silent = { why: "no answer", hint: "systemctl restart ironmesh-agent" };
+  const silent = { why: "no response", hint: "systemctl restart ironmesh-agent" };
   const found = only(healthyFacts({ agent: { ok: false, error: silent } }));
   expect(found).toMatchObject({ group: "agent", check: "running", level: "warning" });
   const gone = only(healthyFacts({ agent: undefined })); // The admin socket was removed from the disk.
@@ -333,7 +333,7 @@ test("trust checks: modes, owners, damaged files, roots, and expiring, invalid o
 test("DNS checks: no resolver, an uncapturable one, a silent one, and a name that bypasses the agent", () => {
   const names = (more: Partial<Facts["names"]>) =>
     healthyFacts({ names: { ...healthy.names, ...more } });
-  const silence = { is: "silence", why: "no answer within 1200 ms" } as const;
+  const silence = { is: "silence", why: "no response within 1200 ms" } as const;
   expect(only(names({ resolvers: [], external: [], mesh: undefined })).check).toBe("resolvers");
   expect(only(names({ refusal: '"fe80::1%eth0" is no address' })).hint).toContain("no-dns");
   expect(only(names({ external: [{ resolver: "10.0.0.1", result: silence }] })).level).toBe(
@@ -586,7 +586,7 @@ test("cross-network gateways are listed, and unresponsive ones are reported", ()
   expect(findingsFor()).toEqual([]);
   expect(findingsFor(open, silent)).toEqual([
     ["gateways", "ok", "other networks are reached through 203.0.113.1 port 15443"],
-    ["silent", "warning", "gateways that do not answer: 203.0.113.2 port 15443"],
+    ["silent", "warning", "gateways that do not respond: 203.0.113.2 port 15443"],
   ]);
   expect(findingsFor(silent)).toEqual([
     ["gateways", "error", "no gateway of another network answers: 203.0.113.2 port 15443"],

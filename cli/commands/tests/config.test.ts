@@ -122,7 +122,7 @@ test("endpoint host names are shown with their addresses, age and resolver", asy
       name: "primary.db.example",
       addresses: [],
       ageSeconds: 86_400,
-      failure: "10.0.0.53 does not answer",
+      failure: "10.0.0.53 does not respond",
       refused: ["127.0.0.1: loopback"],
     },
     {
@@ -142,7 +142,7 @@ test("endpoint host names are shown with their addresses, age and resolver", asy
   for (const text of [
     `192.0.2.7:443 ${ofPayments}`,
     `[2001:db8::7]:443 ${ofPayments}`,
-    "none (primary.db.example:6432: 24h old, for 60s, from 10.0.0.53; stale: 10.0.0.53 does not answer; not dialled: 127.0.0.1: loopback)",
+    "none (primary.db.example:6432: 24h old, for 60s, from 10.0.0.53; stale: 10.0.0.53 does not respond; not dialled: 127.0.0.1: loopback)",
     "replica.db.example:5432 (not looked up: unused on this host)",
     "192.0.2.7:443 (assets.cdn.example:443: ",
     " 192.0.2.9:5432 ",

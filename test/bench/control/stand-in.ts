@@ -71,7 +71,7 @@ export class StandIn {
   #dial(): void {
     const [url = ""] = this.choice.servers;
     if (this.#report !== undefined)
-      this.#dialTimer = setTimeout(() => this.#fail("no answer"), this.choice.connectTimeoutMs);
+      this.#dialTimer = setTimeout(() => this.#fail("no response"), this.choice.connectTimeoutMs);
     this.#socket = new LightWebSocket(url, addressOfHost(this.index), this.#context, {
       onOpen: () => {
         clearTimeout(this.#dialTimer);

@@ -16,7 +16,7 @@ function call(): Promise<void> {
     const startMs = performance.now();
     let text = "";
     const socket = connect(Number(port), address, () => socket.write(REQUEST));
-    socket.setTimeout(TIMEOUT_MS, () => socket.destroy(new Error("no answer")));
+    socket.setTimeout(TIMEOUT_MS, () => socket.destroy(new Error("no response")));
     socket.on("data", (data: Buffer) => {
       text += data.toString("latin1");
     });

@@ -197,7 +197,7 @@ test("a step is undone when the route to a client is removed", async () => {
 
 test("a step is undone when its policy denies a client that was not observed", async () => {
   const call = async () => expect(await status("c", UID.outside, SHOP)).toBe("403");
-  expect(await sabotaged(call, () => {})).toContain("the policy refused 1 calls");
+  expect(await sabotaged(call, () => {})).toContain("the policy denied 1 calls");
 });
 
 test("a step is undone when a firewall blocks the mesh port for a client", async () => {
@@ -205,7 +205,7 @@ test("a step is undone when a firewall blocks the mesh port for a client", async
   await sh("b", 0, `iptables -I ${rule}`);
   const { stderr } = await adoptShop();
   await sh("b", 0, `iptables -D ${rule}`);
-  expect(stderr).toContain("no answer (port 15008");
+  expect(stderr).toContain("no response (port 15008");
   await expectUndone();
 });
 

@@ -49,7 +49,7 @@ function listen(port: number) {
 async function failThread(changes: Partial<ThreadConfig>): Promise<void> {
   const { promise, resolve, reject } = Promise.withResolvers<void>();
   const thread = startThread<FromThread, ToThread>({
-    onMessage: ({ type }) => type === "unable" && resolve(),
+    onMessage: ({ type }) => type === "cannot_listen" && resolve(),
     onExit: reject,
   });
   const start = ([config]: [ThreadConfig]) =>

@@ -97,7 +97,7 @@ async function flawsOf(lab: PortAccessLab, promised: Readonly<Record<Caller, Out
   return tried.flatMap(({ attempt, isServed }) => {
     const title = `${attempt.caller} -> ${attempt.port} at ${attempt.to}`;
     if (received.has(attempt.marker) && !isOpen(attempt)) return [`reached the app: ${title}`];
-    return isOpen(attempt) && !isServed ? [`no answer: ${title}`] : [];
+    return isOpen(attempt) && !isServed ? [`no response: ${title}`] : [];
   });
 }
 

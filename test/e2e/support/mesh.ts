@@ -424,9 +424,9 @@ export class Mesh {
 
   /** Loads a data thread artificially for two seconds. The agent needs `--test-faults`. */
   async loadThread(host: Member, thread: number): Promise<void> {
-    const path = `http://agent${ADMIN_PATHS.fault}?thread=${thread}&kind=toil`;
+    const path = `http://agent${ADMIN_PATHS.fault}?thread=${thread}&kind=busy`;
     const reply = await fetch(path, { unix: this.#socketOf(host), method: "PUT" });
-    if (!reply.ok) throw new Error(`toil on ${host}: ${await reply.text()}`);
+    if (!reply.ok) throw new Error(`busy on ${host}: ${await reply.text()}`);
   }
 
   /** Limits the access log to errors, so that a long test does not fill the disk. */

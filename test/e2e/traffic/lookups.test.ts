@@ -153,7 +153,7 @@ if (can)
       });
       await setRecord("nobody", [], { fails: true });
       await eventually("the cached answer is reported as stale", async () =>
-        (await lineOf("nobody")).includes("stale: 10.79.1.3 answers SERVFAIL"),
+        (await lineOf("nobody")).includes("stale: 10.79.1.3 responds with SERVFAIL"),
       );
       expect((await mesh.curl("http://nobody.lookup.test/")).body).toBe(ADDRESS.c);
       expect(mesh.log("agent-a")).toContain("cannot resolve a host name");

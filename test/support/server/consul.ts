@@ -256,7 +256,7 @@ function exchange(
         incoming.on("error", reject);
       },
     );
-    outgoing.on("timeout", () => outgoing.destroy(new Error("no answer in time")));
+    outgoing.on("timeout", () => outgoing.destroy(new Error("no response in time")));
     outgoing.on("error", reject);
     outgoing.end(body);
   });

@@ -643,11 +643,11 @@ const variantOf = (query: ClusterQuery, port: PortSource, secured: Secured | und
 const labelOf = ({ port, protocol }: PortSource): string =>
   protocol === "udp" ? `${port}/udp` : `${port}`;
 function conflictsOf(
-  { portConflicts: taken = [] }: EndpointSource,
+  { portConflicts = [] }: EndpointSource,
   port: number,
   isUdp: boolean,
 ): Pick<Endpoint, "conflictAddresses"> {
-  const conflicts = taken
+  const conflicts = portConflicts
     .map(parseListenAddress)
     .filter((one) => one.port === port && one.isUdp === isUdp);
   return conflicts.length === 0

@@ -11,10 +11,10 @@ export const acceptsHbone = ({ hasAgent, labels }: EndpointSource): boolean =>
 /** Returns why the endpoint cannot be dialled with HBONE, or undefined if it can. */
 export function hboneProblem(
   { serviceAccount, lookup }: EndpointSource,
-  { protocol, wireProtocol: speaks }: PortSource,
+  { protocol, wireProtocol }: PortSource,
 ): string | undefined {
   if (serviceAccount === "") return "its identity cannot be verified without a serviceAccount";
   if (lookup !== undefined) return "a host name is not supported yet";
   if (protocol === "udp") return "a UDP port is not supported yet";
-  return speaks === "http2" ? "a port of HTTP2 or GRPC is not supported yet" : undefined;
+  return wireProtocol === "http2" ? "a port of HTTP2 or GRPC is not supported yet" : undefined;
 }

@@ -324,19 +324,19 @@ function retryBudgetOf(
   return { retryBudget: { percent, minConcurrency: minRetryConcurrency, ...recent } };
 }
 
-function outlierOf({ outlierDetection: given }: Sections): OutlierPolicy | undefined {
-  if (given === undefined) return undefined;
+function outlierOf({ outlierDetection }: Sections): OutlierPolicy | undefined {
+  if (outlierDetection === undefined) return undefined;
   return {
-    consecutive5xx: given.consecutive5xxErrors ?? 5,
-    consecutiveGatewayErrors: given.consecutiveGatewayErrors ?? 0,
-    intervalMs: milliseconds(given.interval, 10_000),
-    baseEjectionMs: milliseconds(given.baseEjectionTime, 30_000),
-    maxEjectionPercent: given.maxEjectionPercent ?? 10,
-    minHealthPercent: given.minHealthPercent ?? 0,
-    ...(given.splitExternalLocalOriginErrors === true
-      ? { consecutiveLocal: given.consecutiveLocalOriginFailures || 5 }
+    consecutive5xx: outlierDetection.consecutive5xxErrors ?? 5,
+    consecutiveGatewayErrors: outlierDetection.consecutiveGatewayErrors ?? 0,
+    intervalMs: milliseconds(outlierDetection.interval, 10_000),
+    baseEjectionMs: milliseconds(outlierDetection.baseEjectionTime, 30_000),
+    maxEjectionPercent: outlierDetection.maxEjectionPercent ?? 10,
+    minHealthPercent: outlierDetection.minHealthPercent ?? 0,
+    ...(outlierDetection.splitExternalLocalOriginErrors === true
+      ? { consecutiveLocal: outlierDetection.consecutiveLocalOriginFailures || 5 }
       : {}),
-    ...withValue("errorCodes", given.outlierDetectionHttpErrorCodes),
+    ...withValue("errorCodes", outlierDetection.outlierDetectionHttpErrorCodes),
   };
 }
 

@@ -47,7 +47,7 @@ export function compileAuthorization(
     if (policy === undefined) continue;
     const action = ACTIONS[spec.action ?? "ALLOW"];
     const isDryRunPolicy = isDryRun(annotations);
-    if (action === "ask") {
+    if (action === "custom") {
       // A dry-run CUSTOM policy is skipped, so no provider is called for it.
       if (!isDryRunPolicy) customPolicies.push({ provider: spec.provider?.name ?? "", policy });
       continue;
@@ -122,7 +122,7 @@ function groupByProvider(
   };
 }
 
-const ACTIONS = { ALLOW: "allow", DENY: "deny", AUDIT: "audit", CUSTOM: "ask" } as const;
+const ACTIONS = { ALLOW: "allow", DENY: "deny", AUDIT: "audit", CUSTOM: "custom" } as const;
 const noRules = (): Record<"deny" | "allow" | "audit", AuthorizationRules[]> => ({
   deny: [],
   allow: [],

@@ -366,14 +366,9 @@ function mergeProtocol(
   return { holds: second, other: first };
 }
 
-const protocolName = ({
-  protocol,
-  wireProtocol: speaks,
-  isTls,
-  takesGrpcWeb,
-}: PortProtocol): string => {
+const protocolName = ({ protocol, wireProtocol, isTls, takesGrpcWeb }: PortProtocol): string => {
   if (takesGrpcWeb === true) return "grpc-web";
-  return isTls === true ? "tls" : (speaks ?? protocol);
+  return isTls === true ? "tls" : (wireProtocol ?? protocol);
 };
 
 export const mtlsOf = (

@@ -33,17 +33,17 @@ export class AppConnections implements Network {
   dial(target: DialTarget, handler: StreamHandler): Stream {
     if (target.is !== "plain" || target.wireProtocol !== "http2")
       return this.#network.dial(target, handler);
-    const { address, port, from, source, tls, http2, via, preamble: greeting } = target;
+    const { address, port, from, source, tls, http2, via, preamble } = target;
     const terms = (tls ?? http2 ?? via) === undefined ? "" : JSON.stringify([tls, http2, via]);
     return this.#pool
       .connectionFor(
-        `${address} ${port} ${from ?? source} ${terms}${greeting === undefined ? "" : ` ${greeting}`}`,
+        `${address} ${port} ${from ?? source} ${terms}${preamble === undefined ? "" : ` ${preamble}`}`,
         (connection) =>
           this.#network.dial(
             tls === undefined ? (via ?? target) : target,
-            greeting === undefined || tls !== undefined
+            preamble === undefined || tls !== undefined
               ? connection
-              : new PreambleWriter(greeting, connection),
+              : new PreambleWriter(preamble, connection),
           ),
         http2,
       )

@@ -50,7 +50,7 @@ export class DialledTunnel extends VirtualConnection {
     const { wire } = this;
     const authority = this.#authority;
     this.begin(wire.open(this));
-    this.tunnel = "asked";
+    this.tunnel = "requested";
     this.body.begin(UNTIL_ITS_END);
     const bytesMax = CONNECT.length + authority.length + 2 * fieldBytesMax(0, 0);
     let at = wire.beginBlock(bytesMax);

@@ -38,7 +38,7 @@ export class AcceptedTunnel extends VirtualConnection {
    */
   start(id: number, isLast: boolean): void {
     this.begin(id);
-    this.tunnel = "asked";
+    this.tunnel = "requested";
     this.beginContent("tunnel", 0);
     if (!isLast) return;
     this.receiving = "done";
@@ -47,7 +47,7 @@ export class AcceptedTunnel extends VirtualConnection {
 
   /** Opens the tunnel with a 200. */
   open(): void {
-    if (!this.isAlive || this.tunnel !== "asked") return;
+    if (!this.isAlive || this.tunnel !== "requested") return;
     this.tunnel = "open";
     this.body.begin(UNTIL_ITS_END);
     this.sending = "body";
@@ -62,7 +62,7 @@ export class AcceptedTunnel extends VirtualConnection {
   }
 
   #refuse(): void {
-    if (this.streamId === 0 || this.tunnel !== "asked") return;
+    if (this.streamId === 0 || this.tunnel !== "requested") return;
     this.#sendStatus(this.refusal, true);
     this.sending = "done";
     if (this.receiving !== "done") this.wire.resetStream(this.streamId, CODE.noError);

@@ -108,8 +108,8 @@ export class MuxSession implements StreamHandler, FrameEvents {
   lastId = 0;
   /** True if the session is over, and its streams may resume. */
   isLost = false;
-  /** `asked`: we sent `retire`, and the peer has not acknowledged it yet. */
-  retirement: "none" | "asked" | "retired" = "none";
+  /** `requested`: we sent `retire`, and the peer has not acknowledged it yet. */
+  retirement: "none" | "requested" | "retired" = "none";
   /** The peer has sent `retire`. */
   hasPeerRetired = false;
   readonly #deps: MuxSessionDeps;
@@ -231,7 +231,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
   retire(): void {
     if (this.retirement !== "none" || this.#state === "over") return;
     if (this.target === undefined) {
-      this.retirement = "asked";
+      this.retirement = "requested";
       this.writer.writeControl(FRAME.retire, 0);
       return;
     }
@@ -507,7 +507,8 @@ export class MuxSession implements StreamHandler, FrameEvents {
       this.writer.writeControl(FRAME.sessionPong, 0);
     } else if (kind === FRAME.sessionPong && this.ping.onPong()) {
       if (this.#state === "closing") this.onWritable();
-    } else if (kind === FRAME.retired && this.retirement === "asked") this.retirement = "retired";
+    } else if (kind === FRAME.retired && this.retirement === "requested")
+      this.retirement = "retired";
     else if (kind === FRAME.retire && !this.hasPeerRetired) {
       this.hasPeerRetired = true;
       this.retire();

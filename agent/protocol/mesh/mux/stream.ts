@@ -45,7 +45,7 @@ export interface MuxStreamDeps extends ReceiverDeps, ResumptionDeps<MuxStream> {
 /** The part of a MuxSession (session.ts) that its streams use. */
 interface ParentSession
   extends Pick<Stream, "peerExpiry" | "peerSerial" | "localEnd" | "peerAddress" | "peerPort"> {
-  readonly retirement: "none" | "asked" | "retired";
+  readonly retirement: "none" | "requested" | "retired";
   readonly writer: FrameWriter;
   readonly ping: SessionPing;
   readonly window: SessionWindow;

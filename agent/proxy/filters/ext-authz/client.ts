@@ -332,7 +332,7 @@ export class ExtAuthzCheck implements Pause {
 
   /** The result. Read it only after the pause has ended. */
   get result(): Result<CheckResult, string> {
-    return this.#result ?? err(`did not answer within ${this.provider.timeoutMs} ms`);
+    return this.#result ?? err(`did not respond within ${this.provider.timeoutMs} ms`);
   }
 
   #read(bytes: Uint8Array): Result<CheckResult, string> {

@@ -159,7 +159,7 @@ test("a DNS probe ignores garbage and wrong ids, and reports a timeout", async (
   });
   expect(await query("silent.test", 200)).toEqual({
     is: "silence",
-    why: "no answer within 200 ms",
+    why: "no response within 200 ms",
   });
   resolver.close();
 });
