@@ -8,8 +8,7 @@ import { type SERVER_OPTIONS, TRUST_DOMAIN_DEFAULT } from "#agent/api/options/se
 import { isTrustDomain } from "#agent/api/schema/spiffe.ts";
 import { SERVER_GOSSIP_PORT } from "#agent/api/session/gossip.ts";
 import { SERVER_PORT } from "#agent/api/session/session.ts";
-import type { Log } from "#agent/base/log.ts";
-import { LineLog } from "#agent/base/log.ts";
+import { LineLog, type Log } from "#agent/base/log.ts";
 import { SystemdStatus } from "#agent/control/admin/systemd-status.ts";
 import type { ConsulAccess } from "#agent/io/consul/access.ts";
 import { hostAddresses } from "#agent/os/host/host-facts.ts";

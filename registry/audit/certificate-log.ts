@@ -3,8 +3,7 @@
 import { X509Certificate } from "node:crypto";
 import { setImmediate } from "node:timers/promises";
 import { AUDIT_RECORDS_RETAINED } from "#agent/api/operator/audit.ts";
-import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
-import { within } from "#agent/base/clock.ts";
+import { type Clock, type Timer, type Timers, within } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";

@@ -5,7 +5,7 @@
 //   stable --session from another address--> moving --host is gone from the old address--> moved
 //                                              \--moved too often (flapping): the old address stays until it settles
 //                                              \--another server has its session at the old address: it stays (duplicate-sessions.ts)
-import type { SeenAt } from "#agent/api/operator/operator-api.ts";
+import type { SeenAt } from "#agent/api/messages/session-status.ts";
 import type { Clock, Timers } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";

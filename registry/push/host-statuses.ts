@@ -1,12 +1,9 @@
-// Builds each host's status from this server's sessions, and defines the part of it that servers
-// exchange (ADR 94).
+// Builds each host's status from this server's sessions, and merges those of other servers
+// (ADR 94).
 
-import * as z from "zod";
-import { NACK_REASON_CHARS_MAX, NACK_REASONS_MAX } from "#agent/api/messages/agent-messages.ts";
-import { taskProblemsReport } from "#agent/api/messages/host-report.ts";
-import type { HostStatus, SeenAt } from "#agent/api/operator/operator-api.ts";
+import type { SeenAt, SessionStatus } from "#agent/api/messages/session-status.ts";
+import type { HostStatus } from "#agent/api/operator/operator-api.ts";
 import { type MemberReport, wrongClockOf } from "#agent/api/session/gossip.ts";
-import { STORAGE_PROBLEM_CHARS_MAX } from "#agent/api/session/session.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import type { Hub } from "./hub.ts";
 
@@ -59,30 +56,6 @@ function closedAt({ latest }: Hub, host: string): Pick<HostStatus, "failClosed">
 /** A host can fail closed on every policy, or fail to match every task. It must not fill a response. */
 const LISTED_MAX = 10;
 
-export const wallTime = z.number().min(0).max(1e15);
-const version = z.int().nonnegative();
-const seenAt = z.strictObject({ address: z.string().max(64), sinceMs: wallTime });
-const reasons = z.array(z.string().max(NACK_REASON_CHARS_MAX)).max(NACK_REASONS_MAX + 1);
-const text = z.string().max(1_024);
-
-/** The facts that only the server with a host's session has. */
-export const sessionStatus = z.strictObject({
-  agentVersion: z.string().max(64).optional(),
-  ackedVersion: version.optional(),
-  unstoredFrom: version.optional(),
-  storageProblem: z.string().max(STORAGE_PROBLEM_CHARS_MAX).optional(),
-  taskProblems: taskProblemsReport.shape.problems.readonly().optional(),
-  nack: z.strictObject({ version, reasons: reasons.readonly() }).optional(),
-  certificateExpiresAtMs: wallTime.optional(),
-  failClosed: z
-    .array(z.strictObject({ document: text, unknown: z.array(text).readonly() }))
-    .readonly()
-    .optional(),
-  copies: z.array(seenAt).max(16).readonly().optional(),
-  flappingAddress: seenAt.optional(),
-});
-export type SessionStatus = z.infer<typeof sessionStatus>;
-
 /** The hosts that are connected to this server. `ackedVersion` is absent in another epoch. */
 export function connectedHosts(epoch: number, deps: HostStatusDeps) {
   const { hub } = deps;
@@ -105,22 +78,17 @@ export function connectedHosts(epoch: number, deps: HostStatusDeps) {
  */
 export function withSession(status: HostStatus, session: SessionStatus | undefined): HostStatus {
   if (session === undefined) return status;
-  const { nack: _, failClosed: __, ...own } = status;
-  const { agentVersion, ackedVersion, nack, failClosed, copies, flappingAddress } = session;
+  const { name, address, clockAheadMs, copies, flappingAddress } = status;
   // Either server may have issued the host's latest certificate.
-  const expiries = [own, session].flatMap((one) => one.certificateExpiresAtMs ?? []);
+  const expiries = [status, session].flatMap((facts) => facts.certificateExpiresAtMs ?? []);
   return {
-    ...own,
+    name,
+    address,
+    clockAheadMs,
+    copies,
+    flappingAddress,
+    ...session,
     isConnected: true,
-    agentVersion,
-    ackedVersion,
-    unstoredFrom: session.unstoredFrom,
-    storageProblem: session.storageProblem,
-    taskProblems: session.taskProblems,
     certificateExpiresAtMs: expiries.length === 0 ? undefined : Math.max(...expiries),
-    ...(nack && { nack }),
-    ...(failClosed && { failClosed }),
-    ...(copies && { copies }),
-    ...(flappingAddress && { flappingAddress }),
   };
 }

@@ -2,6 +2,7 @@
 // about "all connected agents" covers every server, or names the servers that it lacks.
 import * as z from "zod";
 import { CAPABILITIES_MAX } from "#agent/api/messages/agent-messages.ts";
+import { sessionStatus, wallTime } from "#agent/api/messages/session-status.ts";
 import type { HostStatus } from "#agent/api/operator/operator-api.ts";
 import { ADDRESSES_MAX } from "#agent/api/session/session.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
@@ -15,14 +16,7 @@ import {
 } from "#registry/peers/other-servers.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import { SILENCE_WHEN_LOST_MAX_MS } from "./clone-detector.ts";
-import {
-  connectedHosts,
-  type HostStatusDeps,
-  hostStatuses,
-  sessionStatus,
-  wallTime,
-  withSession,
-} from "./host-statuses.ts";
+import { connectedHosts, type HostStatusDeps, hostStatuses, withSession } from "./host-statuses.ts";
 import { type Hub, SESSIONS_MAX } from "./hub.ts";
 
 /** `apply --wait` polls the statuses, so this is the delay that other servers add to it. */

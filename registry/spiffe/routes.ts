@@ -5,8 +5,7 @@ import { X509Certificate } from "node:crypto";
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import type { MeshConfigSpec } from "#agent/api/ironmesh/mesh-config.ts";
-import type { JwtSvidRequest } from "#agent/api/messages/host-requests.ts";
-import { svidBody } from "#agent/api/messages/host-requests.ts";
+import { type JwtSvidRequest, svidBody } from "#agent/api/messages/host-requests.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import {
   JWT_SVID_ALGORITHM,

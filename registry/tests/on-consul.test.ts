@@ -201,6 +201,17 @@ test("a server reports the other's agent in its status, and checks that agent's 
   agent.socket.close();
 });
 
+async function untilTwoServers(): Promise<void> {
+  for (const server of [first, second])
+    await eventually("the stopped server leaves the list", async () => {
+      await Bun.sleep(100);
+      return (
+        (await operate<{ servers: unknown[] }>(server, "GET", "/v1/servers")).body.servers
+          .length === 2
+      );
+    });
+}
+
 test("the CLI lists all servers, and fails over from the one that it has just logged in to", async () => {
   cpSync(join(root, "one/ca"), join(root, "brief/ca"), { recursive: true });
   const brief = await start(join(root, "brief"));
@@ -230,14 +241,7 @@ test("the CLI lists all servers, and fails over from the one that it has just lo
     exitCode: 0,
     err: expect.stringMatching(/cannot reach the config server .*; using/),
   });
-  for (const server of [first, second])
-    await eventually("the stopped server leaves the list", async () => {
-      await Bun.sleep(100);
-      return (
-        (await operate<{ servers: unknown[] }>(server, "GET", "/v1/servers")).body.servers
-          .length === 2
-      );
-    });
+  await untilTwoServers();
 });
 
 test("taps and upgrade orders reach the other server's agent, within the operator's roles", async () => {
@@ -262,8 +266,8 @@ test("taps and upgrade orders reach the other server's agent, within the operato
   const post = (path: string, body: object) =>
     apiRequest<{ ticket: string }>(second, "POST", path, body, { operator: token });
 
-  const start = { kind: "tap", target: "tapped", nonce: "n", rate: 1, tail: 0 };
-  const { ticket } = (await post("/v1/taps", start)).body;
+  const request = { kind: "tap", target: "tapped", nonce: "n", rate: 1, tail: 0 };
+  const { ticket } = (await post("/v1/taps", request)).body;
   expect((await post("/v1/taps/calls", { ticket })).body).toMatchObject({
     hosts: [{ host: "vm-far", calls: [{ workload: "default/tapped" }] }],
     missing: [],
@@ -282,6 +286,20 @@ test("taps and upgrade orders reach the other server's agent, within the operato
     windowSeconds: 5,
   });
   expect(traffic.body).toMatchObject({ otherServers: 1 });
+
+  // The command continues at another server if its own one stops.
+  cpSync(join(root, "one/ca"), join(root, "tapping/ca"), { recursive: true });
+  const brief = await start(join(root, "tapping"));
+  const how = { env: { IRONMESH_CONFIG: join(root, "tapping.json") } };
+  const trust = ["--ca-sha256", first.caSha256, "--token-file", first.operatorTokenFile];
+  await meshctl(["auth", "login", brief.url, ...trust], how);
+  tapped.lines = [];
+  const tapping = meshctl(["tap", "tapped", "--count", "1"], how);
+  await eventually("a poll", () => received.length > 2);
+  await brief.close();
+  tapped.lines = lines;
+  expect(await tapping).toMatchObject({ exitCode: 0, out: expect.stringContaining("vm-far") });
+  await untilTwoServers();
   agent.socket.close();
 });
 

@@ -3,9 +3,9 @@
 // (agent/api/session/session.ts).
 
 import type { GatewayApiStatus } from "#agent/api/gateway-api/status.ts";
-import type { TaskProblemsReport } from "#agent/api/messages/host-report.ts";
+import type { SessionStatus } from "#agent/api/messages/session-status.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import type { CaWarning, FailClosedResource } from "#agent/api/session/session.ts";
+import type { CaWarning } from "#agent/api/session/session.ts";
 import type { StagedView } from "#agent/api/staging/staged-change.ts";
 import type { Problem } from "#agent/base/result.ts";
 import type { LoggedRecord } from "./audit.ts";
@@ -309,43 +309,15 @@ export interface SourceStatus {
   /** The items that were skipped, with the reasons. */
   readonly notes: readonly string[];
 }
-export interface HostStatus {
+export interface HostStatus extends SessionStatus {
   readonly name: string;
   readonly address: string | undefined;
   readonly isConnected: boolean;
-  readonly agentVersion: string | undefined;
-  readonly ackedVersion: number | undefined;
-  /** Why the agent rejected the latest version it was sent. */
-  readonly nack?: { readonly version: number; readonly reasons: readonly string[] };
-  /** Versions from this number on are enforced, but may be missing on the host's disk. */
-  readonly unstoredFrom?: number | undefined;
-  /** Why the agent cannot write its state. Absent: no write is failing. */
-  readonly storageProblem?: string | undefined;
-  readonly certificateExpiresAtMs: number | undefined;
-  /**
-   * Resources that the host runs in a stricter, fail-closed form, because its agent cannot enforce
-   * them fully. Absent: none.
-   */
-  readonly failClosed?: readonly FailClosedResource[];
-  /** As its agent reports them. Another server passes on only the first ten. */
-  readonly taskProblems?: TaskProblemsReport["problems"] | undefined;
-  /**
-   * Clones: other machines that presented this host's certificate and were rejected, latest last.
-   */
-  readonly copies?: readonly SeenAt[];
-  /**
-   * The latest address of a host whose address keeps changing. `address` is not updated meanwhile.
-   */
-  readonly flappingAddress?: SeenAt;
   /**
    * The host's clock skew against the majority of the mesh. Set only if the host gets no traffic
    * because of it.
    */
-  readonly clockAheadMs?: number;
-}
-export interface SeenAt {
-  readonly address: string;
-  readonly sinceMs: number;
+  readonly clockAheadMs?: number | undefined;
 }
 
 /** POST /v1/login: checks that the token belongs to an operator. */

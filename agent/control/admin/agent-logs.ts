@@ -2,8 +2,7 @@
 // blocks that thread.
 
 import type { AgentWarning } from "#agent/api/session/admin.ts";
-import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
-import { within } from "#agent/base/clock.ts";
+import { type Clock, type Timer, type Timers, within } from "#agent/base/clock.ts";
 import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import { LineLog, type LineWriter, type LogFields, type LogLevel } from "#agent/base/log.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";

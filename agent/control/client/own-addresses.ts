@@ -2,8 +2,8 @@
 // address when a request with the host's certificate comes from it, so the agent sends one request
 // from each. The requests are independent, because some addresses never reach the server.
 
-import { ADDRESSES_MAX, PORT_CONFLICTS_MAX } from "#agent/api/session/session.ts";
 import type { AddressesRequest } from "#agent/api/messages/host-requests.ts";
+import { ADDRESSES_MAX, PORT_CONFLICTS_MAX } from "#agent/api/session/session.ts";
 import { Backoff } from "#agent/base/backoff.ts";
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";

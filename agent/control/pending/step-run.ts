@@ -12,8 +12,7 @@ import {
   type StepReportResponse,
 } from "#agent/api/session/adoption.ts";
 import type { PendingUnit } from "#agent/api/staging/stage-report.ts";
-import type { Clock, Timers } from "#agent/base/clock.ts";
-import { sleep } from "#agent/base/clock.ts";
+import { type Clock, sleep, type Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import type { ServerClient } from "#agent/control/client/server-client.ts";
 import type { IssuedIdentity } from "#agent/control/identity/identity-files.ts";

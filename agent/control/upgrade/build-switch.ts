@@ -15,8 +15,7 @@
 import type { HostBuilds, UpgradeReport } from "#agent/api/messages/upgrade-report.ts";
 import type { AgentStatus } from "#agent/api/session/admin.ts";
 import { UPGRADE_TEXT_CHARS_MAX, type UpgradeOrder } from "#agent/api/session/upgrades.ts";
-import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
-import { sleep } from "#agent/base/clock.ts";
+import { type Clock, sleep, type Timer, type Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import type { Builds } from "#agent/os/process/builds.ts";

@@ -2,8 +2,7 @@
 // (file-pages.ts). Nothing here changes the process's results.
 import { writeFileSync } from "node:fs";
 import type { Timer } from "#agent/base/clock.ts";
-import type { TaskDeps } from "#agent/base/periodic-task.ts";
-import { PeriodicTask } from "#agent/base/periodic-task.ts";
+import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
 import { isBun } from "./runtime.ts";
 
 /** Collects this thread's heap now. */
