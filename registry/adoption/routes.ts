@@ -5,6 +5,7 @@ import { type Context, Hono } from "hono";
 import { createMiddleware } from "hono/factory";
 import * as z from "zod";
 import { reportBody } from "#agent/api/messages/host-requests.ts";
+import { CHANGE_ACTIONS } from "#agent/api/operator/change-phases.ts";
 import { isHostName, OBSERVATION_PATH, observation } from "#agent/api/operator/observation.ts";
 import { dnsLabel, isAddress, port } from "#agent/api/schema/schema-parts.ts";
 import {
@@ -19,16 +20,14 @@ import {
   type StepView,
 } from "#agent/api/session/adoption.ts";
 import type { Result } from "#agent/base/result.ts";
-import type { Issuer } from "#registry/ca/issuer.ts";
 import { problemsOfAccounts } from "#registry/ca/join-tokens.ts";
+import type { ServerCore } from "#registry/core/core.ts";
 import { refuse, tooSoon } from "#registry/http/errors.ts";
-import type { Limits } from "#registry/http/limits.ts";
 import { type HostEnv, onlyHosts } from "#registry/http/only-hosts.ts";
 import { reply } from "#registry/http/reply.ts";
 import { credentialOf, type OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody, queryParams } from "#registry/http/validation.ts";
 import type { StepRefusal } from "#registry/pending/pending-changes.ts";
-import type { Hub } from "#registry/push/hub.ts";
 import type { Store } from "#registry/store/store.ts";
 import type { AdoptController } from "./adopt-controller.ts";
 import type { Observations } from "./observations.ts";
@@ -39,11 +38,7 @@ export interface AdoptionDeps {
   readonly observations: Observations;
 }
 
-interface HostDeps extends AdoptionDeps {
-  readonly hub: Hub;
-  readonly issuer: Issuer;
-  readonly limits: Limits;
-}
+type HostDeps = ServerCore & AdoptionDeps;
 
 const REPORT_BYTES_MAX = 32_768;
 const hostName = z.string().refine(isHostName, "must be a host's name");
@@ -75,7 +70,7 @@ const stepBody: z.ZodType<StepRequest> = z
   });
 
 const proposalQuery = z.object({ shared: z.string().optional() });
-const decisionBody = z.strictObject({ action: z.enum(["confirm", "undo"]) });
+const decisionBody = z.strictObject({ action: z.enum(CHANGE_ACTIONS) });
 
 /** The routes for hosts, which authenticate by client certificate. */
 export function hostAdoptionRoutes(deps: HostDeps) {
