@@ -164,16 +164,11 @@ async function upgrade(
         nowMs += ms;
       },
     },
-<<<<<<< ours
-    client: servers === undefined ? clientOf() : severalServers(servers.map(clientOf)),
+    client,
   }).catch(
     (cause: CommandFailure) =>
       `${lastLine}\n${cause.message}\n${cause.hint}\nexit ${cause.exitCode}`,
   );
-=======
-    client,
-  }).catch((cause: Error & { hint: string }) => `${lastLine}\n${cause.message}\n${cause.hint}`);
->>>>>>> theirs
   return [failure, Object.values(states).join()];
 }
 
@@ -213,18 +208,8 @@ test("a wave reverts if a server stops, and none starts while a server is missin
 
 test("an upgrade order that the server denies fails with that error", async () => {
   const refusal = new Refusal({ code: "forbidden", message: "this needs the role admin" });
-<<<<<<< ours
-  const server = {
-    orderUpgrades: () => Promise.reject(refusal),
-  } as unknown as CanaryDeps["client"];
-  const send = (order: UpgradeOrder) =>
-    severalServers([server, server]).orderUpgrades({ orders: [{ host: "a", order }] });
-  await expect(send({ action: "try", build: "2", canarySeconds: 60 })).rejects.toBe(refusal);
-  expect((await send({ action: "abort" })).hosts).toMatchObject([{ error: refusal.message }]);
-=======
   const [failure] = await upgrade({}, {}, { orderUpgrades: () => Promise.reject(refusal) });
   expect(failure?.split("\n")[1]).toBe(refusal.message);
->>>>>>> theirs
 });
 
 test("--dry-run changes nothing, and --only-canaries stops after one wave", async () => {

@@ -275,12 +275,12 @@ test("taps and upgrade orders reach the other server's agent, within the operato
   await operate(second, "PUT", "/v1/operators/tara/roles", { roles: ["tap:other"] });
   expect((await post("/v1/taps/calls", { ticket })).status).toBe(403);
 
-  const orders = [{ host: "vm-far", order: { action: "revert" } }];
+  const orders = [{ host: "vm-far", order: { action: "abort" } }];
   expect((await post("/v1/upgrades", { orders })).status).toBe(403);
   expect((await operate(second, "POST", "/v1/upgrades", { orders })).body).toMatchObject({
     hosts: [{ report }],
   });
-  expect(received).toEqual([["default/tapped"], { action: "revert" }]);
+  expect(received).toEqual([["default/tapped"], { action: "abort" }]);
   const traffic = await operate(second, "POST", "/v1/upgrades/traffic", {
     hosts: [],
     windowSeconds: 5,

@@ -44,9 +44,9 @@ export function serverQueries(deps: ServerQueriesDeps): QueryHandlers {
 
 export function parseOrder(value: unknown): UpgradeOrder | undefined {
   const { action, build, canarySeconds } = (value ?? {}) as { readonly [name: string]: unknown };
-  if (action === "report" || action === "revert") return { action };
+  if (action === "report" || action === "abort") return { action };
   if (typeof build !== "string" || !isBuildName(build)) return undefined;
-  if (action === "keep") return { action, build };
+  if (action === "promote") return { action, build };
   if (action !== "try" || typeof canarySeconds !== "number") return undefined;
   const isBounded = canarySeconds >= CANARY_SECONDS_MIN && canarySeconds <= CANARY_SECONDS_MAX;
   return isBounded ? { action, build, canarySeconds } : undefined;

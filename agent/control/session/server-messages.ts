@@ -4,7 +4,12 @@ import { isRevocationsMessage } from "#agent/api/session/revocations.ts";
 import { parseServerList } from "#agent/api/session/server-list.ts";
 import { MESSAGE_BYTES_MAX, type ServerMessage } from "#agent/api/session/session.ts";
 import { parseTrustUpdate } from "#agent/api/session/trust.ts";
-import { CANARY_SECONDS_MAX, CANARY_SECONDS_MIN, isBuildName, type UpgradeOrder } from "#agent/api/session/upgrades.ts";
+import {
+  CANARY_SECONDS_MAX,
+  CANARY_SECONDS_MIN,
+  isBuildName,
+  type UpgradeOrder,
+} from "#agent/api/session/upgrades.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { parseMemberChange } from "#agent/control/gossip/gossip-view.ts";
 import { parseCredentials } from "#agent/control/identity/gateway-secrets.ts";
@@ -48,33 +53,3 @@ export function parseServerMessage(text: string): Result<ServerMessage, string> 
 
 const isRequestId = (requestId: unknown): requestId is number =>
   typeof requestId === "number" && Number.isSafeInteger(requestId) && requestId >= 0;
-<<<<<<< ours
-
-const parseQuery = (type: "report" | "calls", requestId: unknown): Result<ServerMessage, string> =>
-  isRequestId(requestId) ? ok({ type, requestId }) : err(`a ${type} request without a request id`);
-
-function parseOrder(value: unknown): UpgradeOrder | undefined {
-  const { action, build, canarySeconds } = (value ?? {}) as { readonly [name: string]: unknown };
-  if (action === "report" || action === "abort") return { action };
-  if (typeof build !== "string" || !isBuildName(build)) return undefined;
-  if (action === "promote") return { action, build };
-  if (action !== "try" || typeof canarySeconds !== "number") return undefined;
-  const isBounded = canarySeconds >= CANARY_SECONDS_MIN && canarySeconds <= CANARY_SECONDS_MAX;
-  return isBounded ? { action, build, canarySeconds } : undefined;
-}
-
-const DECISION_ID_CHARS_MAX = 64;
-
-function parseDecisionRequest({
-  requestId,
-  id,
-}: {
-  readonly [name: string]: unknown;
-}): Result<ServerMessage, string> {
-  if (!isRequestId(requestId)) return err("a decision request without a request id");
-  if (typeof id !== "string" || id.length > DECISION_ID_CHARS_MAX)
-    return err("a decision request without a decision id");
-  return ok({ type: "decision", requestId, id });
-}
-=======
->>>>>>> theirs
