@@ -44,12 +44,9 @@ export interface VersionFigures {
   readonly p95Ms?: number | undefined;
 }
 
+export const ROLLOUT_ACTIONS = ["pause", ...CHANGE_ACTIONS] as const;
 /**
  * POST /v1/rollouts/:namespace/:name. Responds with the new RolloutStatus, 404 `not_found` or 409
  * `not_possible`.
  */
-export interface RolloutRequest {
-  readonly action: RolloutAction;
-}
-export const ROLLOUT_ACTIONS = ["pause", ...CHANGE_ACTIONS] as const;
 export type RolloutAction = (typeof ROLLOUT_ACTIONS)[number];
