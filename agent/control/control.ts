@@ -4,9 +4,9 @@
 
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import { QUOTA_PATH } from "#agent/api/session/session.ts";
-import type { Clock, Random, Timers } from "#agent/base/clock.ts";
+import type { Random } from "#agent/base/clock.ts";
 import { Lazy } from "#agent/base/lazy.ts";
-import type { Log } from "#agent/base/log.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { Slots } from "#agent/base/slots.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
 import type { TableView } from "#agent/observe/metrics/prometheus.ts";
@@ -54,12 +54,9 @@ export interface ControlConfig {
   readonly slotCapacity: number;
 }
 
-export interface ControlDeps {
+export interface ControlDeps extends RuntimeDeps {
   readonly files: StateFiles;
-  readonly clock: Clock;
-  readonly timers: Timers;
   readonly random: Random;
-  readonly log: Log;
   hostAddresses(): readonly string[];
   /** Workload ports that another program has bound. See AddressesRequest. */
   portConflicts(): readonly string[];

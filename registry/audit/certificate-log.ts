@@ -3,9 +3,9 @@
 import { X509Certificate } from "node:crypto";
 import { setImmediate } from "node:timers/promises";
 import { AUDIT_RECORDS_RETAINED } from "#agent/api/operator/audit.ts";
-import { type Clock, type Timer, type Timers, within } from "#agent/base/clock.ts";
+import { type Timer, within } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
-import type { Log } from "#agent/base/log.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
 import type { Issued } from "#registry/ca/issuer.ts";
 import type { AuditDraft } from "#registry/store/audit/segments.ts";
@@ -18,12 +18,9 @@ export const PENDING_MAX = AUDIT_RECORDS_RETAINED / 2;
 /** A request waits this long for the store. A failed append is retried after the same time. */
 const WAIT_MS = 1_000;
 
-interface CertificateLogDeps {
+interface CertificateLogDeps extends RuntimeDeps {
   readonly store: Pick<Store, "appendAudit">;
   readonly files: Pick<StateFiles, "store" | "read">;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
 }
 
 export class CertificateLog {

@@ -1,8 +1,7 @@
 // The options of a config server, and what it needs from its process.
 
 import type { MeshSettings } from "#agent/api/session/session.ts";
-import type { Clock, Timers } from "#agent/base/clock.ts";
-import type { Log } from "#agent/base/log.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { ConsulAccess } from "#agent/io/consul/access.ts";
 import { hostAddresses } from "#agent/os/host/host-facts.ts";
 import type { BackupConfig } from "#registry/backup/routes.ts";
@@ -46,10 +45,7 @@ export interface RegistryConfig extends BackupConfig {
   readonly gossipPort?: number;
 }
 
-export interface RegistryDeps {
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
+export interface RegistryDeps extends RuntimeDeps {
   /** This machine's addresses. Default: read from the operating system. */
   hostAddresses?(): readonly string[];
 }

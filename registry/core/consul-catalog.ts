@@ -1,8 +1,8 @@
 // Connects the latest version of the mesh to Consul's catalog. The Consul code is loaded only if it
 // is needed.
 import { REGISTRY_SOURCE } from "#agent/api/operator/discovered.ts";
-import { type Clock, SeededRandom, type Timers } from "#agent/base/clock.ts";
-import type { Log } from "#agent/base/log.ts";
+import { SeededRandom } from "#agent/base/clock.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { ConsulAccess } from "#agent/io/consul/access.ts";
 import type { ConsulCatalogLink } from "#registry/catalog/consul.ts";
 import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
@@ -10,16 +10,10 @@ import type { Hub } from "#registry/push/hub.ts";
 import { storedPart } from "#registry/sources/part-change.ts";
 import type { Store } from "#registry/store/store.ts";
 
-interface CatalogSyncDeps {
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
-}
-
 /** Publishes the mesh's services to Consul's catalog. Undefined: Consul is not the registry. */
 export async function startCatalogSync(
   access: ConsulAccess | undefined,
-  { clock, timers, log }: CatalogSyncDeps,
+  { clock, timers, log }: RuntimeDeps,
   { store, hub }: { readonly store: Store; readonly hub: Hub },
 ): Promise<ConsulCatalogLink | undefined> {
   if (access === undefined) return undefined;

@@ -10,11 +10,11 @@
 
 import type { HostStatus } from "#agent/api/operator/operator-api.ts";
 import type { CertificateView } from "#agent/api/session/credentials.ts";
-import { BACKDATE_MS, type Clock, type Random, sleep, type Timers } from "#agent/base/clock.ts";
+import { BACKDATE_MS, type Random, sleep } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
-import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { checkCredential } from "#registry/ca/check-credential.ts";
 import {
   challengeOf,
@@ -49,7 +49,7 @@ const PROPAGATION_POLL_MS = 50;
 const AUTHOR = "server/acme";
 const REASON_CHARS_MAX = 512;
 
-export interface OrdersDeps {
+export interface OrdersDeps extends RuntimeDeps {
   readonly store: Pick<Store, "state" | "access" | "changeAccess" | "position">;
   /** Like store.changeAccess(), but also publishes the change to agents. */
   changeAccess<E extends string>(
@@ -59,10 +59,7 @@ export interface OrdersDeps {
   /** The hosts of all servers. */
   hosts(): Promise<readonly Pick<HostStatus, "name" | "ackedVersion">[]>;
   readonly order: typeof orderCertificate;
-  readonly clock: Clock;
-  readonly timers: Timers;
   readonly random: Random;
-  readonly log: Log;
 }
 
 export class CertificateOrders {

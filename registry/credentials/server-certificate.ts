@@ -1,7 +1,7 @@
 // The config server's own certificate: renews it, and signs agents' manifests with its key.
-import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
-import type { Log } from "#agent/base/log.ts";
+import type { Timer } from "#agent/base/clock.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { openSigningKey, signText } from "#agent/pki/signature.ts";
 import type { Issuer, ServerCredentials } from "#registry/ca/issuer.ts";
 import type { ManifestSigner } from "#registry/push/batch-signer.ts";
@@ -14,12 +14,6 @@ const CHECK_MS = 5_000;
 interface CertifiedNames {
   readonly haveChanged: boolean;
   certify(): Parameters<Issuer["issueServer"]>[0];
-}
-
-interface RenewalDeps {
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
 }
 
 /**
@@ -54,7 +48,7 @@ export function startCertificateRenewal(
   issuer: Issuer,
   names: CertifiedNames,
   first: ServerCredentials,
-  { clock, timers, log }: RenewalDeps,
+  { clock, timers, log }: RuntimeDeps,
   adopt: (renewed: ServerCredentials) => Promise<void>,
 ): Timer & Pick<PeriodicTask, "idle"> {
   let current = first;

@@ -6,9 +6,8 @@ import type { EdgeReport } from "#agent/api/messages/edge-report.ts";
 import type { FailedCall } from "#agent/api/messages/failed-call.ts";
 import { DENIAL_STATUSES, EDGE_REPORT_INTERVAL_MS, UNKNOWN } from "#agent/api/session/edges.ts";
 import { edgeKeyOf } from "#agent/api/session/recordings.ts";
-import type { Clock, Timers } from "#agent/base/clock.ts";
-import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
 import { type RedEdge, redEdges } from "#registry/traffic/edge-graph.ts";
 import type { EdgeHistory } from "#registry/traffic/edge-history.ts";
@@ -64,12 +63,9 @@ export interface Recording {
   readonly witnesses: Witness[];
 }
 
-export interface RecordingsDeps {
+export interface RecordingsDeps extends RuntimeDeps {
   readonly hub: RecallHub;
   readonly edges: Pick<EdgeHistory, "records">;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
 }
 
 export const isOngoing = ({ lastRedAtMs }: Recording, wallMs: number): boolean =>

@@ -10,9 +10,8 @@
 // A host that announced its shutdown by gossip is no sign of a partition. So an orderly scale-in of
 // any size is never deferred.
 import type { MemberReport } from "#agent/api/session/gossip.ts";
-import type { Clock, Timers } from "#agent/base/clock.ts";
-import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { absenceReason } from "#registry/changes/absent-removals.ts";
 import { type ComputeHosts, removeHostsWhere } from "#registry/changes/host-changes.ts";
 import type { HostRecord } from "#registry/store/store.ts";
@@ -27,10 +26,7 @@ export const RECONNECT_GRACE_MS = 60_000;
 /** The audit author of these removals. No operator can have this name. */
 const AUTHOR = "server/absence";
 
-export interface AbsentHostsDeps {
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
+export interface AbsentHostsDeps extends RuntimeDeps {
   hosts(): readonly HostRecord[];
   /** Hosts with a session at this server. */
   connected(): Iterable<string>;

@@ -6,11 +6,10 @@
 //                                              \--moved too often (flapping): the old address stays until it settles
 //                                              \--another server has its session at the old address: it stays (duplicate-sessions.ts)
 import type { SeenAt } from "#agent/api/messages/session-status.ts";
-import type { Clock, Timers } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
-import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { Candidate } from "#registry/push/clone-detector.ts";
 import type { HostRecord } from "#registry/store/store.ts";
 
@@ -38,10 +37,7 @@ export interface ActiveSession extends Candidate {
   readonly ownAddresses: readonly string[];
 }
 
-export interface HostAddressesDeps {
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
+export interface HostAddressesDeps extends RuntimeDeps {
   /** The sessions that currently represent their hosts. */
   activeSessions(): Iterable<ActiveSession>;
   recordOf(host: string): Pick<HostRecord, "addresses" | "areAddressesPinned"> | undefined;

@@ -14,8 +14,8 @@ import {
   QUOTA_PATH,
 } from "#agent/api/session/session.ts";
 import type { Clock, Timers } from "#agent/base/clock.ts";
-import type { Log } from "#agent/base/log.ts";
 import { ipFamily } from "#agent/base/net/ip-text.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { Admission } from "#registry/http/admission.ts";
 import { hostOf } from "#registry/http/host-of.ts";
 import type { Limits } from "#registry/http/limits.ts";
@@ -31,13 +31,10 @@ export const SESSION_PATH = "/v1/session";
 /** A dead agent is detected after at most twice this interval. */
 export const PING_INTERVAL_MS = 10_000;
 
-export interface SessionsDeps {
+export interface SessionsDeps extends RuntimeDeps {
   readonly hub: Hub;
   readonly quotas: Quotas;
   readonly store: Store;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
   readonly limits: Limits;
 }
 

@@ -7,9 +7,8 @@ import {
 } from "#agent/api/session/restore.ts";
 import { isUrlList, SERVERS_MAX } from "#agent/api/session/server-list.ts";
 import type { SignedManifest } from "#agent/api/session/session.ts";
-import type { Clock, Timers } from "#agent/base/clock.ts";
-import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { HostRecord } from "#registry/store/store.ts";
 
 const CHECK_MS = 2_000;
@@ -17,10 +16,7 @@ const PAUSE_MS_MAX = 120_000;
 /** Half of the gossip socket's outbound streams. */
 const BATCH_HOSTS_MAX = 32;
 
-export interface AnnouncerDeps {
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
+export interface AnnouncerDeps extends RuntimeDeps {
   readonly signer: { sign(payload: string): Promise<SignedManifest> };
   readonly issuer: { readonly caSha256: string };
   ownUrls(): readonly string[];

@@ -1,10 +1,9 @@
 // The server's part that steps of `meshctl adopt` and staged changes share: their transitions are
 // transactions, and their deadline is stored. So any server undoes an overdue one, even after a restart.
 import type { StepReportResponse } from "#agent/api/session/adoption.ts";
-import type { Clock, Timers } from "#agent/base/clock.ts";
-import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import type { MeshState, Store } from "#registry/store/store.ts";
@@ -15,13 +14,10 @@ import { PendingClock } from "./pending-clock.ts";
 
 const CHECK_MS = 500;
 
-export interface PendingDeps extends AuthorDeps {
+export interface PendingDeps extends AuthorDeps, RuntimeDeps {
   readonly mesh: Mesh;
   readonly hub: Hub;
   readonly store: Pick<Store, "state" | "operators">;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
 }
 
 export interface StepRefusal {

@@ -35,11 +35,11 @@ import {
   type ServerMessage,
 } from "#agent/api/session/session.ts";
 import type { TrustUpdate } from "#agent/api/session/trust.ts";
-import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Timer } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
-import type { Log } from "#agent/base/log.ts";
 import { PendingQueries, type QueryFailure, type Reply } from "#agent/base/pending-queries.ts";
 import { err, ok } from "#agent/base/result.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { Edit, HostView } from "#registry/model/host-view.ts";
 import type { Publication } from "#registry/model/units.ts";
 import { RevocationFeed, type RevocationFeeds } from "#registry/revocation/revocation-feeds.ts";
@@ -112,14 +112,11 @@ export interface PushMeter {
   rejected(): void;
 }
 
-export interface SessionDeps extends FeedDeps {
+export interface SessionDeps extends FeedDeps, RuntimeDeps {
   readonly meter?: PushMeter;
   /** When `latest` was published, on the monotonic clock. */
   publishedAtMs(): number;
   readonly socket: SessionSocket;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
   latest(): Publication | undefined;
   /** Whether another server may have sent the agent a version that this one has not read yet. */
   mayLag?(): boolean;

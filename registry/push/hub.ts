@@ -12,9 +12,8 @@ import { RESTORE_CLOSE_CODE } from "#agent/api/session/restore.ts";
 import type { ServerList } from "#agent/api/session/server-list.ts";
 import { cloneReason } from "#agent/api/session/session.ts";
 import type { TrustUpdate } from "#agent/api/session/trust.ts";
-import type { Clock, Timers } from "#agent/base/clock.ts";
 import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
-import type { Log } from "#agent/base/log.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { HostCapabilities } from "#registry/model/host-capabilities.ts";
 import type { Publication } from "#registry/model/units.ts";
 import { RevocationFeeds } from "#registry/revocation/revocation-feeds.ts";
@@ -63,7 +62,7 @@ export interface AgentStatus {
   readonly since: number;
 }
 
-export interface HubDeps {
+export interface HubDeps extends RuntimeDeps {
   /** Called for each traffic report, with the host name from the certificate. */
   readonly onEdgeReport?: (host: string, report: EdgeReport) => void;
   readonly onStageReport?: (host: string, report: StageReport) => void;
@@ -77,9 +76,6 @@ export interface HubDeps {
   readonly openSecret?: (secret: SealedSecret) => string | undefined;
   readonly meter?: PushMeter & { published(): void };
   readonly signer: ManifestSigner;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
 }
 
 export class Hub {

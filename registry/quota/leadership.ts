@@ -5,9 +5,9 @@
 //
 // A leader counts its lease from before a write, and a follower from after it has read that write.
 // Two leases therefore never overlap, and the servers' clocks need not agree.
-import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Timer } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
-import type { Log } from "#agent/base/log.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { QuotaStore } from "#registry/store/quota/quota-store.ts";
 import { SERVER_SKEW_MAX_MS } from "#registry/store/store.ts";
 import { Ledger, type StoredLedger } from "./ledger.ts";
@@ -27,11 +27,8 @@ interface Head extends StoredLedger {
   readonly wallMs: number;
 }
 
-export interface LeadershipDeps {
+export interface LeadershipDeps extends RuntimeDeps {
   readonly store: QuotaStore;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
   ownUrls(): readonly string[];
 }
 

@@ -9,10 +9,9 @@ import {
   revocationKey,
   statementOf,
 } from "#agent/api/session/revocations.ts";
-import type { Clock, Timers } from "#agent/base/clock.ts";
-import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { err, ok } from "#agent/base/result.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { RevocationList } from "#agent/pki/revocation-list.ts";
 import {
   createStatementKey,
@@ -35,15 +34,12 @@ const CHECK_MS = 1_000;
 /** The clients of an undone adoption step return to plaintext first, and finish their requests. */
 const UNDO_DRAIN_MS = 30_000;
 
-interface RevocationDeps {
+interface RevocationDeps extends RuntimeDeps {
   readonly mesh: Pick<Mesh, "change" | "changeAccess">;
   readonly hub: Hub;
   readonly cipher: SecretCipher;
   /** MeshKeys.gossip. */
   readonly gossipSecret: Uint8Array;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
 }
 
 export class RevocationController {

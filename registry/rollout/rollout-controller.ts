@@ -10,9 +10,8 @@ import type {
 import { type RolloutReport, serverNote } from "#agent/api/messages/rollout-report.ts";
 import { readRollout } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import type { Clock, Timers } from "#agent/base/clock.ts";
-import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { FAILED, type Group, latencyQuantile, requestsOf } from "#agent/policy/canary-analysis.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
 import type { Publication } from "#registry/model/units.ts";
@@ -25,13 +24,10 @@ const CHECK_MS = 1_000;
 /** After startup, agents get this long to reconnect and report before a Rollout advances. */
 const RETURN_MS = 15_000;
 
-export interface RolloutControllerDeps {
+export interface RolloutControllerDeps extends RuntimeDeps {
   readonly hub: Hub;
   readonly mesh: Mesh;
   readonly store: Pick<Store, "exchange">;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
 }
 
 interface Stored {

@@ -6,11 +6,10 @@ import type { RotationRequest, RotationStatus } from "#agent/api/operator/rotati
 import { REFRESH_SECONDS } from "#agent/api/security/svid.ts";
 import type { CaWarning } from "#agent/api/session/session.ts";
 import type { TrustUpdate } from "#agent/api/session/trust.ts";
-import type { Clock, Timers } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
-import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { Serial } from "#agent/base/serial.ts";
 import { CaChain } from "#registry/ca/ca-chain.ts";
 import { lifetimeMsOf } from "#registry/ca/ca-expiry.ts";
@@ -38,14 +37,11 @@ interface RotationConfig {
   readonly signingSecrets: readonly string[];
 }
 
-interface RotationDeps extends Pick<Store, "changeAccess" | "state"> {
+interface RotationDeps extends Pick<Store, "changeAccess" | "state">, RuntimeDeps {
   readonly roots: SharedRoots;
   readonly issuer: Issuer;
   readonly hub: Hub;
   readonly others: OtherServers;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
   /** Resolves once this server has followed the issuer with its own certificate and files. */
   untilSwitched(): Promise<unknown>;
   /** The rows that end all tokens and sessions after a compromise. */

@@ -1,8 +1,8 @@
 // The interface of a discovery source, which connects the mesh to a platform. A source only reads
 // its platform; SourceRunner (runner.ts) stores its reports.
 import type { DiscoveredService, DiscoveredTask } from "#agent/api/operator/discovered.ts";
-import type { Clock, Random, Timers } from "#agent/base/clock.ts";
-import type { Log } from "#agent/base/log.ts";
+import type { Random, Timers } from "#agent/base/clock.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 
 /** A task before the runner adds its source's name. */
 export type Task = Omit<DiscoveredTask, "source">;
@@ -41,11 +41,8 @@ export interface Sink {
   stored(): Promise<Part>;
 }
 
-export interface SourceDeps {
-  readonly clock: Clock;
-  readonly timers: Timers;
+export interface SourceDeps extends RuntimeDeps {
   readonly random: Random;
-  readonly log: Log;
 }
 
 /** A platform is unavailable or denies access. The message contains no secret. */

@@ -3,9 +3,8 @@
 // to only one server, so the sums of a host that moved add up.
 import type { BreakdownView } from "#agent/api/session/breakdown.ts";
 import { EDGE_REPORT_INTERVAL_MS, type GraphNotes } from "#agent/api/session/edges.ts";
-import type { Clock, Timers } from "#agent/base/clock.ts";
-import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import { fitting, missingDataMessage, type OtherServers } from "#registry/peers/other-servers.ts";
 import { readBreakdown } from "./breakdown-view.ts";
@@ -36,15 +35,12 @@ export interface WholeTraffic extends GraphNotes {
 
 type Minute = ReturnType<typeof minuteShare.parse>;
 
-export interface MeshTrafficDeps {
+export interface MeshTrafficDeps extends RuntimeDeps {
   readonly edges: EdgeHistory;
   readonly series: Pick<TrafficSeries, "recordMinute">;
   readonly others: OtherServers;
   readonly hub: { readonly connectedHosts: readonly string[] };
   facts(): MeshIndex;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
 }
 
 export class MeshTraffic {

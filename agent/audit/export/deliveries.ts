@@ -1,10 +1,9 @@
 // Runs one delivery loop for each audit sink, in agents and servers. A failing sink is retried
 // without end, and delays no other sink.
 import type { AuditSinkSpec } from "#agent/api/telemetry/audit-sinks.ts";
-import type { Clock, Timers } from "#agent/base/clock.ts";
 import { codeOf, messageOf } from "#agent/base/errors.ts";
-import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { type Send, type SinkConfig, type SinkDeps, senderOf } from "./sinks.ts";
 
 /** A batch ends once it passes this size. */
@@ -12,10 +11,7 @@ export const BATCH_CHARS = 4_194_304;
 const INTERVAL_MS = 1_000;
 const RETRY_MAX_MS = 8_000;
 
-export interface DeliveriesDeps extends Pick<SinkDeps, "credentials"> {
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
+export interface DeliveriesDeps extends Pick<SinkDeps, "credentials">, RuntimeDeps {
   /** Sends the sink's next batch, if there is one. True: more records are waiting. */
   deliver(sink: AuditSinkSpec, send: Send): Promise<boolean>;
 }

@@ -3,9 +3,9 @@
 
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import type { AgentStatus, AgentWarning } from "#agent/api/session/admin.ts";
-import { type Clock, type Random, sleep, type Timers } from "#agent/base/clock.ts";
-import type { Log } from "#agent/base/log.ts";
+import { type Random, sleep } from "#agent/base/clock.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { Serial } from "#agent/base/serial.ts";
 import type { Control } from "#agent/control/control.ts";
 import type { OutputCerts } from "#agent/control/identity/output-certs.ts";
@@ -34,7 +34,7 @@ import type { MetricsTls } from "./metrics-tls.ts";
 
 type MetricsConfig = Pick<AgentOptions, "metricsScrapers" | "outputCerts" | "connectionsMax">;
 
-export interface MetricsExportDeps extends Pick<MetricsPusherDeps, "send"> {
+export interface MetricsExportDeps extends Pick<MetricsPusherDeps, "send">, RuntimeDeps {
   /** Encodes as OTLP. The times are wall-clock times. */
   encode(
     families: readonly Family[],
@@ -47,9 +47,6 @@ export interface MetricsExportDeps extends Pick<MetricsPusherDeps, "send"> {
   series(): readonly TableView[];
   status(): AgentStatus;
   isReady(): boolean;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
 }
 
 const OVERFLOW: AgentWarning = {

@@ -8,12 +8,11 @@ import type { CertificateRequest } from "#agent/api/messages/host-requests.ts";
 import { accountOf } from "#agent/api/schema/spiffe.ts";
 import { ADMIN_PATHS, type AgentWarning } from "#agent/api/session/admin.ts";
 import { type CertificateResponse, METRICS_SERVER_NAME } from "#agent/api/session/session.ts";
-import type { Clock, Timers } from "#agent/base/clock.ts";
 import { FairSet } from "#agent/base/fair-set.ts";
-import type { Log } from "#agent/base/log.ts";
 import { networkOf } from "#agent/base/net/ip-text.ts";
 import { isRevoked } from "#agent/base/net/revoked-serials.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { ServerClient } from "#agent/control/client/server-client.ts";
 import type { OwnCertificate } from "#agent/control/client/server-tls.ts";
 import { PkiCertificateMaker } from "#agent/control/identity/csr.ts";
@@ -34,15 +33,12 @@ interface Config {
   readonly metricsScrapers: readonly string[];
 }
 
-interface Deps {
+interface Deps extends RuntimeDeps {
   control():
     | { readonly client: ServerClient; readonly host: { readonly trustDomain: string } }
     | undefined;
   readonly revocations?: Pick<HostRevocations, "list">;
   readonly files: StateFiles;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
 }
 
 interface MetricsCertificate extends OwnCertificate {

@@ -3,8 +3,8 @@
 
 import { GOSSIP_PORT } from "#agent/api/schema/constants.ts";
 import { type MembersResponse, SERVER_MEMBER } from "#agent/api/session/gossip.ts";
-import type { Clock, Random, Timers } from "#agent/base/clock.ts";
-import type { Log } from "#agent/base/log.ts";
+import type { Random } from "#agent/base/clock.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { Slots } from "#agent/base/slots.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { HeartbeatEvent } from "#agent/control/supervisor/thread-messages.ts";
@@ -27,11 +27,9 @@ export interface GossipPoolConfig {
 
 export interface GossipPoolDeps
   extends Pick<GossipDeps, "onAnnouncement">,
-    Pick<SyncDeps, "revocations" | "control"> {
-  readonly clock: Clock;
-  readonly timers: Timers;
+    Pick<SyncDeps, "revocations" | "control">,
+    RuntimeDeps {
   readonly random: Random;
-  readonly log: Log;
   readonly files: StateFiles;
   readonly slots: Slots;
   /** Passes the plan to the data thread that sends heartbeats. See DataThreads. */

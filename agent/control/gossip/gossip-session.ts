@@ -5,9 +5,9 @@ import { GOSSIP_PORT } from "#agent/api/schema/constants.ts";
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import { type MemberReport, SERVER_MEMBER } from "#agent/api/session/gossip.ts";
 import { ANNOUNCEMENT_PREFIX } from "#agent/api/session/restore.ts";
-import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
+import type { Random, Timer } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
-import type { Log } from "#agent/base/log.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { HeartbeatEvent } from "#agent/control/supervisor/thread-messages.ts";
 import { STREAM_BYTES_MAX } from "#agent/membership/codec.ts";
 import type { GossipNet } from "#agent/membership/gossip-net.ts";
@@ -31,11 +31,8 @@ export interface GossipConfig {
   readonly address?: string | undefined;
 }
 
-export interface GossipDeps {
-  readonly clock: Clock;
-  readonly timers: Timers;
+export interface GossipDeps extends RuntimeDeps {
   readonly random: Random;
-  readonly log: Log;
   readonly heartbeats: HeartbeatEndpoint | undefined;
   /** See Announcements.receive(). */
   onAnnouncement?(text: string, address: string, forward: () => void): string | undefined;

@@ -4,8 +4,8 @@
 import type { ReadinessRequest } from "#agent/api/messages/host-requests.ts";
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { ADDRESSES_MAX } from "#agent/api/session/session.ts";
-import type { Clock, Random, Timers } from "#agent/base/clock.ts";
-import type { Log } from "#agent/base/log.ts";
+import type { Random } from "#agent/base/clock.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { LazySubsystem } from "#agent/control/state/subsystem.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
 import { ContainerCgroups } from "#agent/os/host/container-cgroups.ts";
@@ -27,11 +27,8 @@ import { SelectorPublisher } from "./selector-publisher.ts";
 import { TaskNetworks } from "./task-networks.ts";
 import { TaskProblems, type TaskProblemsDeps } from "./task-problems.ts";
 
-export interface HostDeps {
-  readonly clock: Clock;
-  readonly timers: Timers;
+export interface HostDeps extends RuntimeDeps {
   readonly random: Random;
-  readonly log: Log;
   readonly files: StateFiles;
   readonly hasIpv6: boolean;
   /** True if a service manager holds the agent's sockets and restarts it. */

@@ -17,12 +17,12 @@ import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import type { CertificateResponse } from "#agent/api/session/session.ts";
 import { parseTrustUpdate, type Successor, type TrustUpdate } from "#agent/api/session/trust.ts";
 import { Backoff } from "#agent/base/backoff.ts";
-import { BACKDATE_MS, type Clock, type Random, type Timers } from "#agent/base/clock.ts";
+import { BACKDATE_MS, type Random } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { isTexts } from "#agent/base/format/json-values.ts";
-import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { RequestFailure, ServerClient } from "#agent/control/client/server-client.ts";
 import { endsAtRoot, type TrustBundle } from "#agent/pki/trust-bundle.ts";
 import type { IdentityFiles, IssuedIdentity, StoredIdentity } from "./identity-files.ts";
@@ -43,16 +43,13 @@ export interface CertificateMaker {
 export interface IdentityConfig {
   readonly host: string;
 }
-export interface IdentityDeps {
+export interface IdentityDeps extends RuntimeDeps {
   readonly files: IdentityFiles;
   readonly client: ServerClient;
   readonly maker: CertificateMaker;
   readonly revocations?: { isRevoked(issued: IssuedIdentity): boolean } | undefined;
   readonly trust: TrustBundle;
-  readonly clock: Clock;
-  readonly timers: Timers;
   readonly random: Random;
-  readonly log: Log;
   /**
    * Receives all usable identities, the host's own first. Called after boot() and after every
    * change.

@@ -5,10 +5,10 @@
 import type { PublicKey } from "#agent/api/security/jwks.ts";
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import { Backoff } from "#agent/base/backoff.ts";
-import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
+import type { Random, Timer } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
-import type { Log } from "#agent/base/log.ts";
 import { err, type Result } from "#agent/base/result.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { JwksUpdate } from "#agent/policy/jwt/jwks-cache.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
@@ -29,11 +29,8 @@ export interface KeyStore {
   write(keys: Readonly<Record<string, readonly PublicKey[]>>): void;
 }
 
-export interface JwksRefresherDeps {
-  readonly clock: Clock;
-  readonly timers: Timers;
+export interface JwksRefresherDeps extends RuntimeDeps {
   readonly random: Random;
-  readonly log: Log;
   readonly store: KeyStore;
   fetch(url: string, timeoutMs: number): Promise<Result<readonly PublicKey[], string>>;
   /** Sends the keys to all data threads. */

@@ -12,8 +12,8 @@ import {
   type StepReportResponse,
 } from "#agent/api/session/adoption.ts";
 import type { PendingUnit } from "#agent/api/staging/stage-report.ts";
-import { type Clock, sleep, type Timers } from "#agent/base/clock.ts";
-import type { Log } from "#agent/base/log.ts";
+import { sleep } from "#agent/base/clock.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { ServerClient } from "#agent/control/client/server-client.ts";
 import type { IssuedIdentity } from "#agent/control/identity/identity-files.ts";
 import type { TableView } from "#agent/observe/metrics/prometheus.ts";
@@ -25,7 +25,7 @@ export interface RedirectView {
   readonly status: Omit<AgentStatus["redirect"], "bridged">;
 }
 
-export interface StepDeps {
+export interface StepDeps extends RuntimeDeps {
   readonly host: string;
   readonly stateDir: string;
   readonly trust: TrustRoots;
@@ -33,9 +33,6 @@ export interface StepDeps {
    * Opens a new connection for each request, so a response proves that the server is reachable now.
    */
   readonly client: ServerClient;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
   readonly redirect?: RedirectView | undefined;
   identities(): readonly IssuedIdentity[];
   hostAddresses(): readonly string[];

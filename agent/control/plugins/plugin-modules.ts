@@ -6,10 +6,10 @@
 //    retry                   follows its failStrategy, until the module is ready.
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import { Backoff } from "#agent/base/backoff.ts";
-import { type Clock, type Random, type Timer, type Timers, within } from "#agent/base/clock.ts";
+import { type Random, type Timer, within } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
-import type { Log } from "#agent/base/log.ts";
 import { err } from "#agent/base/result.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type {
   PluginUnavailable,
@@ -28,12 +28,9 @@ const RETRY = { baseMs: 100, maxMs: 15_000 };
 export const UNUSED_MS = 600_000;
 const FAILURE_SHOWN_MS = 60_000;
 
-interface ModulesDeps {
+interface ModulesDeps extends RuntimeDeps {
   readonly loader: Pick<ModuleLoader, "load" | "retain">;
-  readonly clock: Clock;
-  readonly timers: Timers;
   readonly random: Random;
-  readonly log: Log;
   /** False while a restart would use an older snapshot. */
   isSnapshotStored(): boolean;
   /** Sends the snapshot to the threads again, through resolve(). */

@@ -26,11 +26,11 @@ import {
   type ServerMessage,
 } from "#agent/api/session/session.ts";
 import type { TrustUpdate } from "#agent/api/session/trust.ts";
-import { type Clock, type Random, SLACK_MS, type Timer, type Timers } from "#agent/base/clock.ts";
+import { type Random, SLACK_MS, type Timer } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
-import type { Log } from "#agent/base/log.ts";
 import type { Query } from "#agent/base/pending-queries.ts";
 import { err, type Result } from "#agent/base/result.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { Serial } from "#agent/base/serial.ts";
 import { type ConfigApplier, isAbandoned, reasonsOf } from "#agent/control/config/applier.ts";
 import type { PoolList } from "#agent/control/gossip/member-list.ts";
@@ -74,7 +74,7 @@ export interface SessionConfig {
   readonly servers: readonly string[];
 }
 
-export interface SessionDeps {
+export interface SessionDeps extends RuntimeDeps {
   readonly transport: Transport;
   readonly applier: ConfigApplier;
   readonly verifySigned: VerifySigned;
@@ -96,10 +96,7 @@ export interface SessionDeps {
   onRemoved?: (() => void) | undefined;
   /** Called with the URL of a server that rejected the session because it was restored. */
   onRestorePending?(server: string): void;
-  readonly clock: Clock;
-  readonly timers: Timers;
   readonly random: Random;
-  readonly log: Log;
 }
 
 export const PING_INTERVAL_MS = 1_000;

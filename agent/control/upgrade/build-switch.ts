@@ -15,13 +15,13 @@
 import type { HostBuilds, UpgradeReport } from "#agent/api/messages/upgrade-report.ts";
 import type { AgentStatus } from "#agent/api/session/admin.ts";
 import { UPGRADE_TEXT_CHARS_MAX, type UpgradeOrder } from "#agent/api/session/upgrades.ts";
-import { type Clock, sleep, type Timer, type Timers } from "#agent/base/clock.ts";
-import type { Log } from "#agent/base/log.ts";
+import { sleep, type Timer } from "#agent/base/clock.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { Builds } from "#agent/os/process/builds.ts";
 import type { SuccessorTarget } from "#agent/os/process/successor.ts";
 
-export interface BuildSwitchDeps {
+export interface BuildSwitchDeps extends RuntimeDeps {
   /** Undefined if this executable was not installed from a package. */
   readonly builds: Builds | undefined;
   /** Resolves to the successor's pid. Without a target, the successor starts from this process's own path. */
@@ -30,9 +30,6 @@ export interface BuildSwitchDeps {
   signal(pid: number, signal: "SIGKILL" | 0): boolean;
   /** Returns why this agent is unhealthy, or undefined if it is healthy. */
   healthProblem(): string | undefined;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
 }
 
 /**

@@ -2,9 +2,8 @@
 // After its own upgrade, it takes its configuration from its successor.
 
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
-import type { Clock, Timers } from "#agent/base/clock.ts";
-import type { Log } from "#agent/base/log.ts";
 import { err, ok } from "#agent/base/result.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { reasonsOf } from "#agent/control/config/applier.ts";
 import type { Control } from "#agent/control/control.ts";
 import type { DataThreads } from "#agent/control/supervisor/data-threads.ts";
@@ -15,15 +14,14 @@ import { pidOfSocket, socketDirectory, socketPath } from "./old-process-messages
 import { OldProcesses } from "./old-processes.ts";
 import { ReplacedProcess } from "./replaced-process.ts";
 
-export interface GenerationsDeps extends Pick<LimitCountersDeps, "slots" | "callerSlots"> {
+export interface GenerationsDeps
+  extends Pick<LimitCountersDeps, "slots" | "callerSlots">,
+    RuntimeDeps {
   readonly threads: DataThreads;
   /** Undefined while the agent starts. */
   control(): Control | undefined;
   build(): string;
   readonly isManaged: boolean;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
 }
 
 export interface Generations {

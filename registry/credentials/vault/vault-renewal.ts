@@ -1,10 +1,10 @@
 // Lets Vault sign the server's intermediate, and renews it at half of its lifetime (ADR 128). It only
 // writes the CA's files, which Issuer.renew() adopts. No certificate therefore waits for Vault.
 import { X509Certificate } from "node:crypto";
-import { BACKDATE_MS, type Clock, type Timers } from "#agent/base/clock.ts";
+import { BACKDATE_MS } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
-import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { Intermediate } from "#registry/ca/ca-chain.ts";
 import { lifetimeMsOf, type VaultStatus } from "#registry/ca/ca-expiry.ts";
 import type { Ca, CaFiles } from "#registry/ca/ca-files.ts";
@@ -23,11 +23,8 @@ import {
 const CHECK_MS = { normal: 300_000, unavailable: 30_000, unstored: 10_000, min: 1_000 };
 const CHECKS_PER_LIFETIME = 20;
 
-interface RenewalDeps {
+interface RenewalDeps extends RuntimeDeps {
   readonly files: CaFiles;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
 }
 
 export class VaultRenewal implements VaultStatus {
