@@ -12,7 +12,6 @@ import { meshctl } from "#test/support/base/cli-terminal.ts";
 import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 import { type CanaryPlan, runCanary } from "./canary.ts";
 import type { CanaryDeps } from "./canary-wave.ts";
-import { severalServers } from "./several-servers.ts";
 import { findRegressions } from "./verdict.ts";
 import { planWaves } from "./waves.ts";
 
