@@ -3,8 +3,8 @@
 import { createSocket } from "node:dgram";
 import { isIP, isIPv6 } from "node:net";
 import type { DecodedPacket } from "dns-packet";
+import { readText } from "#agent/io/host-files.ts";
 import { runProgram, TIMED_OUT } from "#agent/io/program.ts";
-import { readText } from "#cli/host/text.ts";
 
 export interface NamesFacts {
   /** At most three, as in glibc. */
@@ -68,7 +68,7 @@ export async function queryResolver(
       resolve(result);
     };
     const timer = setTimeout(
-      () => end({ is: "silence", why: `no answer within ${timeoutMs} ms` }),
+      () => end({ is: "silence", why: `no response within ${timeoutMs} ms` }),
       timeoutMs,
     );
     socket.on("error", (error) => end({ is: "silence", why: error.message }));
@@ -88,7 +88,7 @@ export async function queryResolver(
 /** Resolves through libc, like ordinary programs (getent(1)). */
 export async function queryLibc(name: string, timeoutMs: number): Promise<LookupResult> {
   const { code, stdout } = await runProgram(["getent", "ahostsv4", name], timeoutMs);
-  if (code === TIMED_OUT) return { is: "silence", why: `no answer within ${timeoutMs} ms` };
+  if (code === TIMED_OUT) return { is: "silence", why: `no response within ${timeoutMs} ms` };
   return { is: "answer", code: "not found", addresses: [...new Set(stdout.match(/^[0-9.]+/gm))] };
 }
 
