@@ -173,9 +173,11 @@ test("a further entry causes only its own signature", async () => {
   expect(added).toHaveBeenCalledTimes(1);
 });
 
-test("a controller that stops during its start sets no timer", async () => {
-  const { controller, timers } = new Server();
-  using after = spyOn(timers, "after");
-  await Promise.all([controller.start(), controller.stop()]);
-  expect(after).not.toHaveBeenCalled();
+test("a controller that stops during its start writes nothing later", async () => {
+  const server = new Server();
+  await Promise.all([server.controller.start(), server.controller.stop()]);
+  server.feeds.returned.push(server.entry("left"));
+  server.timers.pass(5_000);
+  await new Promise(setImmediate);
+  expect(server.batchSizes).toEqual([]);
 });
