@@ -28,7 +28,7 @@ export class ListenerSets {
     ({ gateways = [], workloads }) =>
       gateways.length > 0 ||
       workloads.some(({ ports }) => ports.some((port) => port.endsTls !== undefined)),
-    () => import("./gateway/gateways.ts"),
+    () => this.#deps.loop.waitFor(import("./gateway/gateways.ts")),
   );
   readonly #deps: ListenerSetsDeps;
   readonly #sets = new Map<number, ListenerSet>();

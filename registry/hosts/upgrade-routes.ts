@@ -1,11 +1,22 @@
 // Relays an operator's upgrade orders to agents (ADR 74). The server stores no upgrade state; each
 // agent tracks its own deadline.
 
-import * as z from "zod";
 import { Hono } from "hono";
-import { buildName, type HostUpgrade, type UpgradesResponse } from "#agent/api/messages/upgrade-report.ts";
+import * as z from "zod";
+import {
+  buildName,
+  type HostUpgrade,
+  type UpgradesResponse,
+} from "#agent/api/messages/upgrade-report.ts";
 import { isHostName } from "#agent/api/session/join-token.ts";
-import { CANARY_SECONDS_MAX, CANARY_SECONDS_MIN, NOT_CONNECTED, TRAFFIC_WINDOW_SECONDS_MAX, type UpgradesRequest } from "#agent/api/session/upgrades.ts";
+import {
+  CANARY_SECONDS_MAX,
+  CANARY_SECONDS_MIN,
+  NOT_CONNECTED,
+  TRAFFIC_WINDOW_SECONDS_MAX,
+  type UpgradesRequest,
+} from "#agent/api/session/upgrades.ts";
+import { andMore } from "#agent/base/format/list-format.ts";
 import { err, ok } from "#agent/base/result.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
 import { refuse } from "#registry/http/errors.ts";
@@ -18,7 +29,6 @@ import { queryHosts } from "#registry/push/host-queries.ts";
 import { SESSIONS_MAX } from "#registry/push/hub.ts";
 import { hostTraffic, meshHostTraffic } from "#registry/traffic/host-traffic.ts";
 import type { GraphDeps } from "#registry/traffic/routes.ts";
-import { andMore } from "#agent/base/format/list-format.ts";
 
 export interface UpgradeRoutesDeps extends GraphDeps {
   readonly mesh: Mesh;

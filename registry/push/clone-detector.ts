@@ -10,10 +10,10 @@
 // If both machines respond, the one at the stored address wins, because the clone may connect first
 // after a server restart.
 import type { SeenAt } from "#agent/api/messages/session-status.ts";
+import { BoundedMap } from "#agent/base/bounded-map.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { Serial } from "#agent/base/serial.ts";
-import { BoundedMap } from "#agent/base/bounded-map.ts";
 
 /**
  * How long a session may be silent before another machine replaces it. An agent that is compiling

@@ -358,7 +358,7 @@ export class CertificateRenewer {
         .catch((cause: unknown) => this.#postpone(due, messageOf(cause)))
         .finally(() => {
           this.#isRequesting = false;
-          return this.#task.request();
+          void this.#task.request();
         });
       return;
     }
