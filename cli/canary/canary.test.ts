@@ -6,11 +6,13 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { HostUpgrade, TrafficRow } from "#agent/api/messages/upgrade-report.ts";
 import { NOT_CONNECTED, type UpgradeOrder } from "#agent/api/session/upgrades.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
 import { Refusal } from "#cli/client/server-client.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
 import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 import { type CanaryPlan, runCanary } from "./canary.ts";
 import type { CanaryDeps } from "./canary-wave.ts";
+import { severalServers } from "./several-servers.ts";
 import { findRegressions } from "./verdict.ts";
 import { planWaves } from "./waves.ts";
 
@@ -94,7 +96,7 @@ async function upgrade(
   const states: Record<string, "old" | "canary" | "kept"> = { a: "old", b: "old", c: "old" };
   const triedAtMs = new Map<string, number>();
   let nowMs = 0;
-  const AFTER = { try: "canary", keep: "kept", revert: "old" } as const;
+  const AFTER = { try: "canary", promote: "kept", abort: "old" } as const;
   /** Faults begin 3 s after the new build starts. */
   const faultOf = (host: string): Behaviour | undefined =>
     states[host] === "canary" && nowMs > (triedAtMs.get(host) ?? 0) + 3_000
@@ -163,7 +165,10 @@ async function upgrade(
       },
     },
     client,
-  }).catch((cause: Error & { hint: string }) => `${lastLine}\n${cause.message}\n${cause.hint}`);
+  }).catch(
+    (cause: CommandFailure) =>
+      `${lastLine}\n${cause.message}\n${cause.hint}\nexit ${cause.exitCode}`,
+  );
   return [failure, Object.values(states).join()];
 }
 
@@ -177,10 +182,12 @@ test.each<[Record<string, Behaviour>, string | undefined, string]>([
   ],
   [{ a: "failing" }, "rose from 0.0% to 20.0%", "old,old,old"],
   [{ b: "failing" }, "b: inbound calls", "kept,old,old"],
+  [{ a: "failing" }, "exit 3", "old,old,old"],
+  [{ a: "silent" }, "exit 1", "canary,old,old"],
   [{ a: "idle" }, "inconclusive", "old,old,old"],
   [{ a: "crashing" }, "crashed or was restarted", "old,old,old"],
-  [{ a: "silent" }, "a did not confirm the revert", "canary,old,old"],
-  [{ a: "irreversible" }, "a cannot revert: no old build", "canary,old,old"],
+  [{ a: "silent" }, "a did not confirm the rollback", "canary,old,old"],
+  [{ a: "irreversible" }, "a cannot roll back: no old build", "canary,old,old"],
 ])("an upgrade with %j", async (behaviours, failure, states) => {
   expect(await upgrade(behaviours)).toEqual([failure && expect.stringContaining(failure), states]);
 });

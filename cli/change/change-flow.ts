@@ -14,7 +14,8 @@ import { clean, print, type Table } from "#cli/output/output.ts";
 import { predictionLines } from "#cli/output/prediction-text.ts";
 import type { ChangeQuery } from "#registry/changes/routes.ts";
 import type { ChangeOptions } from "./change-options.ts";
-import { followStages, inTurn, throwIfFailed } from "./staged-change.ts";
+import { followChange } from "./follow-change.ts";
+import { inTurn, STAGED_CHANGES, throwIfFailed } from "./staged-change.ts";
 
 const DEFAULT_WAIT_MS = 30_000;
 
@@ -60,12 +61,13 @@ export async function runChange(
     ),
   };
   const started = await inTurn(terminal, () => send(terminal, change, how, plan.warnings));
-  const staged = started.staged && (await followStages(terminal, client, started.staged));
+  const staged =
+    started.staged && (await followChange(STAGED_CHANGES, client, terminal, started.staged));
   const applied = staged ? { ...started, staged, version: staged.version } : started;
   const result = { ...applied, prediction: plan.prediction };
   await print(terminal, options.output, result, () =>
-    staged?.state === "reverted"
-      ? tableOf(applied, " (reverted)")
+    staged?.phase === "rolled_back"
+      ? tableOf(applied, " (rolled back)")
       : (change.table?.(applied) ?? tableOf(applied)),
   );
   try {

@@ -37,7 +37,11 @@ export const AREAS: Readonly<Record<string, Area>> = {
       "registry/auth/{escalation-check,operator-token,workload-rules,writer-rules}.ts",
       "registry/http/{require-operator,route-roles}.ts",
     ],
-    tests: ["registry/auth/*.test.ts", "registry/tests/{operators,roles}.test.ts"],
+    tests: [
+      "registry/auth/*.test.ts",
+      "registry/http/require-operator.test.ts",
+      "registry/tests/{operators,roles}.test.ts",
+    ],
   },
   revocation: {
     sources: [
@@ -45,20 +49,22 @@ export const AREAS: Readonly<Record<string, Area>> = {
       "agent/pki/revocation-list.ts",
       "agent/control/state/host-revocations.ts",
       "registry/ca/membership-serial.ts",
-      "registry/**/{ended-identities,revocation-changes,revocation-controller}.ts",
+      "registry/revocation/{ended-identities,revocation-changes,revocation-controller}.ts",
     ],
     tests: ["{agent,registry}/**/revocation*.test.ts"],
   },
   authorization: {
     sources: [
-      "agent/policy/authz/{authorize,clauses,client-address,identity-parts,patterns}.ts",
+      "agent/policy/authz/{authorize,clauses,client-address,identity-parts,partial-call,patterns}.ts",
       "agent/policy/policy-scope.ts",
       "agent/policy/compile/workloads/authorization.ts",
       "agent/proxy/filters/{peer-authn,rbac}.ts",
     ],
     tests: [
       "agent/policy/authz/*.test.ts",
+      "registry/replay/tests/connections.test.ts",
       "agent/policy/{end-user,explain/explain,compile/workloads/authorization}.test.ts",
+      "agent/proxy/filters/peer-authn.test.ts",
       "agent/proxy/filters/tests/{decisions,http-policy,policy-log}.test.ts",
       "agent/proxy/{gateway/tests/policies,inbound/tests/policy-targets,tests/open-connections}.test.ts",
     ],

@@ -11,15 +11,7 @@ import { hostRunner } from "#agent/os/process/exec.ts";
 import { withRedirectLock } from "#agent/redirect/lock.ts";
 import { guardOwnerConfigOf } from "#agent/redirect/redirect-input.ts";
 import { arm } from "#agent/redirect/undo-arming.ts";
-import {
-  isPending,
-  leftMs,
-  readRecords,
-  reread,
-  ruleOptionsOf,
-  transition,
-  type UndoRecord,
-} from "#agent/redirect/undo-records.ts";
+import { isPending, leftMs, readRecords, reread, ruleOptionsOf, transition, type UndoRecord } from "#agent/redirect/undo-records.ts";
 import { appAddressesOf } from "./app-addresses.ts";
 import { appCheck, type Check, Comparison, callerChecks, routeCheck } from "./comparison.ts";
 import { type RedirectView, report, type StepDeps, StepOver, type StepRun } from "./step-run.ts";
@@ -27,7 +19,7 @@ import { StepTraffic } from "./step-traffic.ts";
 
 const UNDO_RECORD_POLL_MS = 200;
 const UNVERIFIED =
-  "no probe got a response before the step, so only `meshctl adopt --confirm` keeps it";
+  "no probe got a response before the step, so only `meshctl adopt promote ID` keeps it";
 
 /** A reason to undo the step. */
 class StepFailed extends Error {
@@ -141,7 +133,7 @@ export class StepVerification {
       if (record?.state === "confirmed") return ["confirmed by `meshctl host redirect confirm`"];
       if (record !== undefined && leftMs(record) === 0)
         throw new StepFailed(["the step was not confirmed in time"]);
-      if (record?.state !== "armed") throw new StepFailed(["undone by root on the host"]);
+      if (record?.state !== "armed") throw new StepFailed(["aborted by root on the host"]);
       await this.#run.pause(UNDO_RECORD_POLL_MS);
     }
     return [];
