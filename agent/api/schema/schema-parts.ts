@@ -5,7 +5,6 @@
 import * as z from "zod";
 import { isAscii } from "#agent/base/bytes.ts";
 import { parseDuration, parsePeriod } from "./duration.ts";
-import { LABEL_VALUE } from "./metadata.ts";
 import { regexReason } from "./regex.ts";
 import { suggest } from "./suggest.ts";
 
@@ -204,6 +203,7 @@ export const asciiReason = (value: string): string | undefined =>
     ? undefined
     : "must be ASCII, as requests are: percent-encode a path (`/caf%C3%A9`), and write a host in Punycode";
 
+const LABEL_VALUE = /^(?:[a-z0-9](?:[-a-z0-9_.]{0,61}[a-z0-9])?)?$/i;
 const LABEL_KEY =
   /^(?:[a-z0-9](?:[-a-z0-9.]{0,251}[a-z0-9])?\/)?[a-z0-9](?:[-a-z0-9_.]{0,61}[a-z0-9])?$/i;
 
