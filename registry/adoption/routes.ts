@@ -5,6 +5,7 @@ import { type Context, Hono } from "hono";
 import { createMiddleware } from "hono/factory";
 import * as z from "zod";
 import { reportBody } from "#agent/api/messages/host-requests.ts";
+import { CHANGE_ACTIONS } from "#agent/api/operator/change-phases.ts";
 import { isHostName, OBSERVATION_PATH, observation } from "#agent/api/operator/observation.ts";
 import { dnsLabel, isAddress, port } from "#agent/api/schema/schema-parts.ts";
 import {
@@ -69,7 +70,7 @@ const stepBody: z.ZodType<StepRequest> = z
   });
 
 const proposalQuery = z.object({ shared: z.string().optional() });
-const decisionBody = z.strictObject({ action: z.enum(["confirm", "undo"]) });
+const decisionBody = z.strictObject({ action: z.enum(CHANGE_ACTIONS) });
 
 /** The routes for hosts, which authenticate by client certificate. */
 export function hostAdoptionRoutes(deps: HostDeps) {

@@ -2,6 +2,7 @@
 
 import { Hono } from "hono";
 import * as z from "zod";
+import { CHANGE_ACTIONS } from "#agent/api/operator/change-phases.ts";
 import { isAdmin } from "#agent/api/operator/roles.ts";
 import { STAGES_PATH, type StagedChanges } from "#agent/api/staging/staged-change.ts";
 import { refuse } from "#registry/http/errors.ts";
@@ -10,7 +11,7 @@ import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody } from "#registry/http/validation.ts";
 import type { StagedApplyDeps } from "./staged-apply.ts";
 
-const decisionBody = z.strictObject({ action: z.enum(["confirm", "undo"]) });
+const decisionBody = z.strictObject({ action: z.enum(CHANGE_ACTIONS) });
 
 export function stageRoutes({ stages }: Pick<StagedApplyDeps, "stages">) {
   const viewOf = async (id: string) => (await stages.views()).find((one) => one.id === id);
@@ -24,7 +25,7 @@ export function stageRoutes({ stages }: Pick<StagedApplyDeps, "stages">) {
           c,
           404,
           "not_found",
-          "there is no such staged change: see `meshctl rollout stage list`",
+          "there is no such staged change: see `meshctl rollout stage status`",
         );
       if (author.isByWriter && found.by !== author.user)
         return refuse(c, 403, "forbidden", `only ${found.by} or an admin may end this change`);

@@ -11,15 +11,7 @@ import { hostRunner } from "#agent/os/process/exec.ts";
 import { withRedirectLock } from "#agent/redirect/lock.ts";
 import { guardOwnerConfigOf } from "#agent/redirect/redirect-input.ts";
 import { arm } from "#agent/redirect/undo-arming.ts";
-import {
-  isPending,
-  leftMs,
-  readRecords,
-  reread,
-  ruleOptionsOf,
-  transition,
-  type UndoRecord,
-} from "#agent/redirect/undo-records.ts";
+import { isPending, leftMs, readRecords, reread, ruleOptionsOf, transition, type UndoRecord } from "#agent/redirect/undo-records.ts";
 import { appAddressesOf } from "./app-addresses.ts";
 import { appCheck, type Check, Comparison, callerChecks, routeCheck } from "./comparison.ts";
 import { type RedirectView, report, type StepDeps, StepOver, type StepRun } from "./step-run.ts";
@@ -27,7 +19,7 @@ import { StepTraffic } from "./step-traffic.ts";
 
 const UNDO_RECORD_POLL_MS = 200;
 const UNVERIFIED =
-  "no probe got an answer before the step, so only `meshctl adopt --confirm` keeps it";
+  "no probe got a response before the step, so only `meshctl adopt promote ID` keeps it";
 
 /** A reason to undo the step. */
 class StepFailed extends Error {
@@ -107,10 +99,10 @@ export class StepVerification {
     const sockets = listed.ok ? listed.value : [];
     const addresses = this.#deps.hostAddresses();
     const found = appAddressesOf(step, { sockets, addresses, owners: { uidOf } });
-    const ports = step.ports.map((one) => ({ ...one, address: found.get(one.port)?.[0] }));
+    const ports = step.ports.map((entry) => ({ ...entry, address: found.get(entry.port)?.[0] }));
     const appAddresses = ports.map(({ port, address }) => ({ port, address }));
     await this.#run.sendReport("ready", [], appAddresses);
-    const apps = ports.map((one) => appCheck(one, found.get(one.port) ?? []));
+    const apps = ports.map((entry) => appCheck(entry, found.get(entry.port) ?? []));
     return [...apps, ...callerChecks({ ...step, ports }, this.#deps)];
   }
 
@@ -141,7 +133,7 @@ export class StepVerification {
       if (record?.state === "confirmed") return ["confirmed by `meshctl host redirect confirm`"];
       if (record !== undefined && leftMs(record) === 0)
         throw new StepFailed(["the step was not confirmed in time"]);
-      if (record?.state !== "armed") throw new StepFailed(["undone by root on the host"]);
+      if (record?.state !== "armed") throw new StepFailed(["aborted by root on the host"]);
       await this.#run.pause(UNDO_RECORD_POLL_MS);
     }
     return [];
@@ -159,7 +151,9 @@ export class StepVerification {
     const isUnverified = run.step.ports.length > 0 && probes.isEmpty;
     await run.sendReport("applied", isUnverified ? [...probes.notes, UNVERIFIED] : []);
     const check = async (comparisons: readonly Comparison[]): Promise<void> => {
-      const found = await Promise.all(comparisons.map((one) => one.differences(run.pause)));
+      const found = await Promise.all(
+        comparisons.map((comparison) => comparison.differences(run.pause)),
+      );
       const regressions = traffic.regressions();
       if (!run.step.isConfirmed)
         failIfAny([...found.flat(), ...(run.step.ignoresTraffic ? [] : regressions)]);

@@ -9,6 +9,7 @@ import { err, ok, type Result } from "#agent/base/result.ts";
 import { parseMemberChange } from "#agent/control/gossip/gossip-view.ts";
 import { parseCredentials } from "#agent/control/identity/gateway-secrets.ts";
 import { parseDeltaMessage } from "./delta-reader.ts";
+import { CANARY_SECONDS_MAX, CANARY_SECONDS_MIN, isBuildName, type UpgradeOrder } from "#agent/api/session/upgrades.ts";
 
 export function parseServerMessage(text: string): Result<ServerMessage, string> {
   if (text.length > MESSAGE_BYTES_MAX) return err("message too large");
