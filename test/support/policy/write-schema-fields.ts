@@ -8,7 +8,7 @@ const rows = Object.entries(deriveFields()).flatMap(([parent, fields]) => [
   "  },\n",
 ]);
 const text = `// Generated from the resource schemas by \`npm run generate\` (derive-fields.ts). Do not edit.
-import type { FieldForm } from "#agent/policy/fail-closed/value-forms.ts";
+import type { FieldForm } from "./value-forms.ts";
 
 // biome-ignore format: generated, with one field on each line
 export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, FieldForm>>>> = {

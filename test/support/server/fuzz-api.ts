@@ -67,7 +67,7 @@ const { version } = await send("POST", "/v1/apply", { documents: [app("undone")]
 /** Requests that succeed. Random ones would seldom name something that exists. */
 const EXAMPLES: Record<string, Record<string, unknown>> = {
   "post /v1/apply": { dryRun: "1", body: { documents: [allowing("other")] } },
-  "post /v1/stages/{id}": { id: staged.id, body: { action: "undo" } },
+  "post /v1/stages/{id}": { id: staged.id, body: { action: "abort" } },
   "post /v1/validate": { body: { documents: [{ kind: "Unknown" }] } },
   "post /v1/changes/{id}/undo": { id: `${version}` },
   "delete /v1/resources/{apiVersion}/{kind}/{namespace}/{name}": {
