@@ -92,7 +92,7 @@ export function createRoutes(core: ServerCore, features: Features) {
   const operator = operatorRoutes(core, features);
   let openApi: object | undefined;
   return createApp(core)
-    .route("/", backupRoutes(core.config, { ...core, ...features.peers, ...features.revocation }))
+    .route("/", backupRoutes({ ...core, ...features.peers, ...features.revocation }))
     .route("/", features.hosts.publicRoutes)
     .route("/", features.adoption.publicRoutes)
     .route("/", features.credentials.publicRoutes)

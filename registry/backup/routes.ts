@@ -33,17 +33,11 @@ const evidenceBody = z.strictObject({
 });
 const confirmBody = z.strictObject({ id: z.string().optional(), reinstate: z.array(z.string()) });
 
-export interface BackupConfig {
-  readonly stateDir: string;
-  /** The server's options, as the lines of an options file. */
-  readonly optionLines?: readonly string[] | undefined;
-}
-
 export type BackupDeps = ServerCore & ReviewDeps;
 
 type Env = { Bindings: Bindings };
 
-export function backupRoutes(config: BackupConfig, deps: BackupDeps) {
+export function backupRoutes(deps: BackupDeps) {
   const reviewer = new RestoreReviewer(deps);
   return new Hono<Env>()
     .use("/v1/server/*", async (c, next) =>
@@ -51,7 +45,7 @@ export function backupRoutes(config: BackupConfig, deps: BackupDeps) {
         ? next()
         : refuse(c, 403, "forbidden", "this needs access to the server's state directory"),
     )
-    .post(BACKUP_PATH, async (c) => c.body(await takeBackup(config, deps)))
+    .post(BACKUP_PATH, async (c) => c.body(await takeBackup(deps)))
     .get(RESTORE_PATH, async (c) => reply(c, await reviewer.review()))
     .post(RESTORE_PATH, jsonBody(confirmBody), async (c) => {
       const confirmed = await reviewer.confirm(c.req.valid("json"));
@@ -81,7 +75,7 @@ function isLocal(c: Context<Env>, { localSha256, hostAddresses }: BackupDeps): b
   return isHere && areEqualHashes(localSha256(), hashOfSecret(bearerOf(c) ?? ""));
 }
 
-async function takeBackup(config: BackupConfig, { store, issuer, clock }: BackupDeps) {
+async function takeBackup({ config, store, issuer, clock }: BackupDeps) {
   const { writeArchive } = await import("./archive.ts");
   const createdAtMs = clock.wallMs();
   const time = new Date(createdAtMs).toISOString();

@@ -4,11 +4,13 @@ import type { MeshSettings } from "#agent/api/session/session.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { ConsulAccess } from "#agent/io/consul/access.ts";
 import { hostAddresses } from "#agent/os/host/host-facts.ts";
-import type { BackupConfig } from "#registry/backup/routes.ts";
 import type { VaultCaConfig } from "#registry/credentials/vault/vault-pki.ts";
 import type { SourcesFile } from "#registry/sources/sources-file.ts";
 
-export interface RegistryConfig extends BackupConfig {
+export interface RegistryConfig {
+  readonly stateDir: string;
+  /** The server's options, as the lines of an options file. */
+  readonly optionLines?: readonly string[] | undefined;
   /** The directory of file sinks for audit records. Default: `log` in the state directory. */
   readonly logDir?: string | undefined;
   readonly listen: { readonly address: string; readonly port: number };
