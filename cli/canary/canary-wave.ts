@@ -1,7 +1,7 @@
 // Runs one wave of a canary upgrade: starts the new build, observes it, then promotes it or rolls
 // it back. If this process exits or loses the server, each host rolls back at its own deadline.
 
-import type { HostUpgrade, HostTraffic } from "#agent/api/messages/upgrade-report.ts";
+import type { HostTraffic, HostUpgrade } from "#agent/api/messages/upgrade-report.ts";
 import { EXIT_ROLLED_BACK } from "#agent/api/operator/change-phases.ts";
 import { TRAFFIC_WINDOW_SECONDS_MAX, type UpgradeOrder } from "#agent/api/session/upgrades.ts";
 import { CommandFailure, EXIT_FAILED } from "#cli/base/failure.ts";

@@ -6,7 +6,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { HostUpgrade, TrafficRow } from "#agent/api/messages/upgrade-report.ts";
 import { NOT_CONNECTED, type UpgradeOrder } from "#agent/api/session/upgrades.ts";
-import { CommandFailure } from "#cli/base/failure.ts";
+import type { CommandFailure } from "#cli/base/failure.ts";
 import { Refusal } from "#cli/client/server-client.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
 import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";

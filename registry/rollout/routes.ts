@@ -1,7 +1,13 @@
 // API routes that list Rollouts, and pause, promote or abort one.
 
 import { Hono } from "hono";
-import { ROLLOUT_ACTIONS, type RolloutStatus, type RolloutsResponse, type RolloutView } from "#agent/api/ironmesh/rollout-status.ts";
+import * as z from "zod";
+import {
+  ROLLOUT_ACTIONS,
+  type RolloutStatus,
+  type RolloutsResponse,
+  type RolloutView,
+} from "#agent/api/ironmesh/rollout-status.ts";
 import { isAdmin } from "#agent/api/operator/roles.ts";
 import { writerCheck } from "#registry/auth/writer-rules.ts";
 import type { ServerCore } from "#registry/core/core.ts";
@@ -10,7 +16,6 @@ import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody } from "#registry/http/validation.ts";
 import { applyRolloutAction, type RolloutUpdate } from "./rollout-steps.ts";
-import * as z from "zod";
 
 export interface RolloutRoutesDeps extends ServerCore {
   rollouts(): readonly RolloutView[];

@@ -11,7 +11,15 @@ import { hostRunner } from "#agent/os/process/exec.ts";
 import { withRedirectLock } from "#agent/redirect/lock.ts";
 import { guardOwnerConfigOf } from "#agent/redirect/redirect-input.ts";
 import { arm } from "#agent/redirect/undo-arming.ts";
-import { isPending, leftMs, readRecords, reread, ruleOptionsOf, transition, type UndoRecord } from "#agent/redirect/undo-records.ts";
+import {
+  isPending,
+  leftMs,
+  readRecords,
+  reread,
+  ruleOptionsOf,
+  transition,
+  type UndoRecord,
+} from "#agent/redirect/undo-records.ts";
 import { appAddressesOf } from "./app-addresses.ts";
 import { appCheck, type Check, Comparison, callerChecks, routeCheck } from "./comparison.ts";
 import { type RedirectView, report, type StepDeps, StepOver, type StepRun } from "./step-run.ts";

@@ -4,12 +4,17 @@ import { isRevocationsMessage } from "#agent/api/session/revocations.ts";
 import { parseServerList } from "#agent/api/session/server-list.ts";
 import { MESSAGE_BYTES_MAX, type ServerMessage } from "#agent/api/session/session.ts";
 import { parseTrustUpdate } from "#agent/api/session/trust.ts";
+import {
+  CANARY_SECONDS_MAX,
+  CANARY_SECONDS_MIN,
+  isBuildName,
+  type UpgradeOrder,
+} from "#agent/api/session/upgrades.ts";
 import { tryParseJson } from "#agent/base/format/json.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { parseMemberChange } from "#agent/control/gossip/gossip-view.ts";
 import { parseCredentials } from "#agent/control/identity/gateway-secrets.ts";
 import { parseDeltaMessage } from "./delta-reader.ts";
-import { CANARY_SECONDS_MAX, CANARY_SECONDS_MIN, isBuildName, type UpgradeOrder } from "#agent/api/session/upgrades.ts";
 
 export function parseServerMessage(text: string): Result<ServerMessage, string> {
   if (text.length > MESSAGE_BYTES_MAX) return err("message too large");
