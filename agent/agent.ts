@@ -99,11 +99,12 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
 async function startThreads({ workers }: AgentOptions, agent: AgentComponents): Promise<void> {
   const threadsMax = workers > 0 ? workers : await agent.threadCount.read(availableParallelism());
   const listeners = agent.inherited.filter((descriptor) => !holdsRelays(descriptor));
-  agent.setup.startThreads(agent.threads, threadsMax, listeners, () => ({
+  const facts = () => ({
     listensIpv6: agent.hasIpv6,
     names: agent.host.resolvers.names,
     notifySocket: agent.manager.notifySocket,
-  }));
+  });
+  agent.setup.startThreads(agent.threads, threadsMax, listeners, facts, agent.upgrade.takenOver);
 }
 
 /** Connects the config server's messages and queries to the components. */

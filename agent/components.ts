@@ -172,6 +172,11 @@ function addTraffic(core: Core, agent: Later) {
     issuerKeys,
     spawn: (events) => startThread<FromThread, ToThread>(events),
     closeLeftBehind: (left, sets) => {
+      // The predecessor still accepts on the dead thread's listeners, so they must not be shut down.
+      if (agent().upgrade.isSuccessor)
+        return core.fatalError.reject(
+          new Error("a data thread died during the upgrade: see the log"),
+        );
       // systemd's copies of a dead thread's listeners must close too, or connections would hang.
       // After an upgrade, these listeners belong to the successor.
       for (const set of agent().upgrade.isReplaced ? [] : sets)

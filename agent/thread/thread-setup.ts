@@ -78,6 +78,7 @@ export class ThreadSetup {
     threadsMax: number,
     inherited: readonly NamedDescriptor[],
     facts: () => Omit<ThreadFacts, "kept">,
+    takenOver: Promise<void>,
   ): void {
     const { workers, quietMs } = this.#options;
     const autoscales = workers === 0 && threadsMax > 1;
@@ -89,7 +90,8 @@ export class ThreadSetup {
     );
     threads.start(configs, autoscales ? { threadsMax, quietMs, configOf } : undefined);
     // Close the rest: the earlier process had more threads, or the sockets are not ours.
-    endListeners(inherited.filter((socket) => !kept.includes(socket)));
+    // That ends a predecessor's copies too, which it needs if this start fails.
+    void takenOver.then(() => endListeners(inherited.filter((socket) => !kept.includes(socket))));
   }
 
   /**

@@ -49,6 +49,9 @@ export interface CoordinatorDeps extends Omit<GenerationsDeps, "build" | "isMana
 }
 
 export class UpgradeCoordinator implements Subsystem {
+  readonly #takenOver = Promise.withResolvers<void>();
+  /** Resolves when this process becomes the host's agent. */
+  readonly takenOver = this.#takenOver.promise;
   readonly moves: RelayMoves;
   readonly generations: Generations;
   readonly builds: BuildSwitch;
@@ -157,6 +160,7 @@ export class UpgradeCoordinator implements Subsystem {
 
   /** From here on, this process accepts upgrades and supervises the old processes. */
   becomeServingAgent(): void {
+    this.#takenOver.resolve();
     this.builds.begin();
     this.generations.older.attach();
   }

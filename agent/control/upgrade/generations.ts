@@ -7,7 +7,8 @@ import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { reasonsOf } from "#agent/control/config/applier.ts";
 import type { Control } from "#agent/control/control.ts";
 import type { DataThreads } from "#agent/control/supervisor/data-threads.ts";
-import { connectForLines, listenForLines, socketsIn } from "#agent/os/files/line-socket.ts";
+import { namesIn } from "#agent/io/host-files.ts";
+import { connectForLines, listenForLines } from "#agent/os/files/line-socket.ts";
 import { signalProcess } from "#agent/os/process/builds.ts";
 import { LimitCounters, type LimitCountersDeps } from "./limit-usage.ts";
 import { pidOfSocket, socketDirectory, socketPath } from "./old-process-messages.ts";
@@ -42,7 +43,7 @@ export function makeGenerations(options: AgentOptions, deps: GenerationsDeps): G
     {
       ...deps,
       usage,
-      pids: () => socketsIn(socketDirectory(stateDir)).flatMap((name) => pidOfSocket(name) ?? []),
+      pids: () => namesIn(socketDirectory(stateDir)).flatMap((name) => pidOfSocket(name) ?? []),
       connect: (pid, events) => connectForLines(socketPath(stateDir, pid), events),
       kill: (pid) => void signalProcess(pid, "SIGKILL"),
       state: () => ({

@@ -1,6 +1,6 @@
 // Line-delimited JSON messages between two agent processes on one host. They use a unix socket in a
 // directory that only the agent's user can open.
-import { mkdirSync, readdirSync, rmSync } from "node:fs";
+import { mkdirSync, rmSync } from "node:fs";
 import type { Socket } from "node:net";
 import { dirname } from "node:path";
 
@@ -46,15 +46,6 @@ export function connectForLines<In, Out>(path: string, events: LineEvents<In>): 
     if (code === "ECONNREFUSED" || code === "ENOENT") rmSync(path, { force: true });
   });
   return channelOf(socket, () => events);
-}
-
-/** Empty if the directory is missing. */
-export function socketsIn(directory: string): readonly string[] {
-  try {
-    return readdirSync(directory);
-  } catch {
-    return []; // this host was never upgraded in place
-  }
 }
 
 function channelOf<In, Out>(socket: Socket, events: () => LineEvents<In>): LineChannel<Out> {

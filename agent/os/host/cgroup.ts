@@ -1,7 +1,9 @@
 // Finds out how a redirect rule can match the processes of a cgroup. With cgroups v2 the rule names the path. With cgroups v1 netfilter
 // sees only the class id of the net_cls controller, which Mesos' `cgroups/net_cls` isolator gives each container (cgroups(7)).
+
 import { readFileSync, statSync } from "node:fs";
 import { dirname, join } from "node:path";
+import { readText } from "#agent/io/host-files.ts";
 
 export interface CgroupMounts {
   readonly unified: string | undefined;
@@ -50,11 +52,7 @@ export function inodeOf(directory: string): number | undefined {
 }
 
 export function classIdOf(directory: string): number {
-  try {
-    return Number(readFileSync(join(directory, "net_cls.classid"), "utf8"));
-  } catch {
-    return 0; // the cgroup does not exist
-  }
+  return Number(readText(join(directory, "net_cls.classid")) ?? 0); // the cgroup may not exist
 }
 
 export type Owner =

@@ -1,8 +1,10 @@
 // Finds the bridges of container runtimes (Docker, podman, CNI): those whose ports are all veth(4)
 // devices. A bridge with a NIC, VM or tunnel port leads to other machines, whose traffic this host
 // only forwards.
-import { existsSync, readdirSync, readFileSync } from "node:fs";
+
+import { existsSync, readFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
+import { namesIn } from "#agent/io/host-files.ts";
 
 export interface ContainerBridge {
   readonly name: string;
@@ -14,11 +16,11 @@ const NAMEABLE = /^[A-Za-z0-9_.:@-]{1,15}$/;
 
 /** Sorted by name. Includes bridges without ports, which are waiting for their first container. */
 export function containerBridges(root = "/sys/class/net"): readonly ContainerBridge[] {
-  const names = list(root).filter(
+  const names = namesIn(root).filter(
     (name) =>
       NAMEABLE.test(name) &&
       existsSync(`${root}/${name}/bridge`) &&
-      list(`${root}/${name}/brif`).every((port) => isVeth(`${root}/${port}`)),
+      namesIn(`${root}/${name}/brif`).every((port) => isVeth(`${root}/${port}`)),
   );
   if (names.length === 0) return [];
   const all = networkInterfaces();
@@ -32,7 +34,7 @@ export function containerBridges(root = "/sys/class/net"): readonly ContainerBri
  * and no peer outside this machine.
  */
 function isVeth(port: string): boolean {
-  const files = list(port);
+  const files = namesIn(port);
   if (files.some((file) => ["device", "tun_flags"].includes(file) || file.startsWith("lower_")))
     return false;
   try {
@@ -40,13 +42,5 @@ function isVeth(port: string): boolean {
     return !read("uevent").includes("DEVTYPE=") && read("iflink").trim() !== "0";
   } catch {
     return true; // it was removed meanwhile
-  }
-}
-
-function list(directory: string): string[] {
-  try {
-    return readdirSync(directory);
-  } catch {
-    return [];
   }
 }

@@ -2,13 +2,15 @@
 // to their sockets is equivalent to root, so this runs in a dedicated process (`meshctl
 // containers`). Both runtimes serve Docker's API. HTTP/1.0 is used because a response then ends
 // with its connection and needs no further parsing.
-import { existsSync, readFileSync } from "node:fs";
+
+import { existsSync } from "node:fs";
 import { connect, type Socket } from "node:net";
 import { Backoff } from "#agent/base/backoff.ts";
 import { parseExternalJson } from "#agent/base/format/external-json.ts";
 import { isCgroupPath } from "#agent/base/net/cgroup-path.ts";
 import { type ContainersLine, isContainerName } from "#agent/base/net/containers-line.ts";
 import { ipFamily } from "#agent/base/net/ip-text.ts";
+import { readText } from "#agent/io/host-files.ts";
 import { readLines } from "#agent/os/files/lines.ts";
 
 interface RuntimeEndpoint {
@@ -236,11 +238,7 @@ function containerOf({
 }
 
 function cgroupsOfProcess(pid: number): string {
-  try {
-    return readFileSync(`/proc/${Number(pid)}/cgroup`, "utf8");
-  } catch {
-    return ""; // the container has ended
-  }
+  return readText(`/proc/${Number(pid)}/cgroup`) ?? ""; // the container may have ended
 }
 
 /**

@@ -1,7 +1,9 @@
 // Read-only facts about this host: addresses, IPv6 support, users and groups.
+
 import { existsSync, readFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 import { isLoopback } from "#agent/base/net/ip-text.ts";
+import { readText } from "#agent/io/host-files.ts";
 
 /**
  * Addresses of this host that other hosts may dial. Excludes the loopback and link-local ranges.
@@ -31,11 +33,7 @@ export const hasIpv6 = (addresses: readonly string[]): boolean =>
 
 /** Programs of this host can reach each other by ::1, and neighbours reach it by its link-local addresses. */
 export function listensIpv6(path = "/proc/net/if_inet6"): boolean {
-  try {
-    return /^0{31}1 /m.test(readFileSync(path, "utf8"));
-  } catch {
-    return false; // a kernel without IPv6
-  }
+  return /^0{31}1 /m.test(readText(path) ?? ""); // a kernel without IPv6 lacks the file
 }
 
 /** The kernel supports IPv6, so a host that is still booting may get an address later. */

@@ -1,9 +1,10 @@
 // Finds the DNS resolvers that this host's programs use. Most use those in /etc/resolv.conf
 // (resolv.conf(5)). If nsswitch.conf lists `resolve`, programs call systemd-resolved without DNS
 // (nss-resolve(8)), and it queries its own servers (systemd-resolved.service(8)).
-import { readFileSync } from "node:fs";
+
 import { hostname } from "node:os";
 import { ipFamily } from "#agent/base/net/ip-text.ts";
+import { readText } from "#agent/io/host-files.ts";
 
 export interface HostResolvers {
   /** From resolv.conf; at most three, as in glibc (MAXNS). */
@@ -52,11 +53,7 @@ const usesNssResolve = ({ nsswitch }: ResolverFiles): boolean =>
   /^\s*hosts:.*\sresolve(\s|$)/m.test(textOf(nsswitch));
 
 function textOf(path: string): string {
-  try {
-    return readFileSync(path, "utf8");
-  } catch {
-    return ""; // a host without the file
-  }
+  return readText(path) ?? ""; // a host may lack the file
 }
 
 const serversIn = (text: string): readonly string[] =>

@@ -1,7 +1,7 @@
 // Resolves user names to uids, from /etc/passwd and from NSS (LDAP, SSSD, extrausers, systemd's
 // DynamicUser). NSS lookups run in a getent(1) process, so an unresponsive directory server blocks
 // nothing here.
-import { readlinkSync } from "node:fs";
+import { numberIn, readLink } from "#agent/io/host-files.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { type CgroupMounts, cgroupMounts, readCgroup } from "./cgroup.ts";
 import { containerBridges } from "./container-bridges.ts";
@@ -34,12 +34,7 @@ export const DYNAMIC_USERS = "/run/systemd/dynamic-uid";
 export function knownUidOf(user: string, dynamic = DYNAMIC_USERS): number | undefined {
   const uid = uidOf(user);
   if (uid !== undefined || user.includes("/")) return uid;
-  try {
-    const link = readlinkSync(`${dynamic}/direct:${user}`);
-    return /^\d+$/.test(link) ? Number(link) : undefined;
-  } catch {
-    return undefined; // its unit does not run, or there is none
-  }
+  return numberIn(readLink(`${dynamic}/direct:${user}`)); // the link exists while its unit runs
 }
 
 /** The lookups of users, slices, cgroups and bridges that the redirect needs. */

@@ -1,6 +1,8 @@
 // Finds the cgroup of a process in the cgroup file system, because ProtectProc= hides /proc/PID/cgroup.
-import { readdirSync, readFileSync, statSync } from "node:fs";
+
+import { readdirSync, statSync } from "node:fs";
 import { join } from "node:path";
+import { readText } from "#agent/io/host-files.ts";
 import { inodeOf } from "./cgroup.ts";
 
 const DIRECTORIES_MAX = 4_096;
@@ -29,11 +31,8 @@ export function cgroupIdsBelow(directory: string): ReadonlySet<number> | undefin
 }
 
 export function isInCgroup(directory: string, pid: number): boolean {
-  try {
-    return `\n${readFileSync(join(directory, "cgroup.procs"), "latin1")}`.includes(`\n${pid}\n`);
-  } catch {
-    return false; // the cgroup was removed, or is threaded
-  }
+  // The file is unreadable if the cgroup was removed, or is threaded.
+  return `\n${readText(join(directory, "cgroup.procs")) ?? ""}`.includes(`\n${pid}\n`);
 }
 
 /** Visits sibling trees in turns, so that a tenant with a large delegated tree hides no other. */

@@ -2,7 +2,9 @@
 // their thread, but ours belong to the process. A leaked listener would keep its share of
 // connections (SO_REUSEPORT), and those clients would hang. The thread's epoll set holds exactly
 // these descriptors, plus the runtime's own epoll fd.
-import { readFileSync, readlinkSync } from "node:fs";
+
+import { readFileSync } from "node:fs";
+import { readLink } from "#agent/io/host-files.ts";
 import {
   type Arena,
   mapArena,
@@ -116,11 +118,7 @@ function isDatagrams(libc: Libc, fd: number, { base, words }: Arena): boolean {
  * Another thread's socket may have that number by now. Old kernels do not list the inode.
  */
 function isOurs(fd: number, inodeHex: string | undefined): boolean {
-  try {
-    const link = readlinkSync(`/proc/self/fd/${fd}`);
-    const inode = inodeHex === undefined ? "" : `[${Number.parseInt(inodeHex, 16)}]`;
-    return link.startsWith(`socket:${inode}`) || link === "anon_inode:inotify";
-  } catch {
-    return false; // closed with its thread
-  }
+  const link = readLink(`/proc/self/fd/${fd}`) ?? ""; // it may have closed with its thread
+  const inode = inodeHex === undefined ? "" : `[${Number.parseInt(inodeHex, 16)}]`;
+  return link.startsWith(`socket:${inode}`) || link === "anon_inode:inotify";
 }

@@ -1,5 +1,7 @@
 // Finds the runtime's epoll fd, which loop.ts registers in its own epoll set. Neither runtime exposes it.
-import { readdirSync, readFileSync, readlinkSync } from "node:fs";
+
+import { readdirSync } from "node:fs";
+import { readLink, readText } from "#agent/io/host-files.ts";
 import { readSocketTable } from "#agent/io/socket-table.ts";
 import { isBun } from "#agent/os/sys/runtime.ts";
 
@@ -19,12 +21,12 @@ export async function findRuntimeEpoll(): Promise<number> {
   try {
     // Another set lists the same number while a copy of an earlier socket is open, for example in a
     // child process. Old kernels do not list the inode.
-    const inodeHex = Number(readLink(`${probe.fd}`).replace(/\D/g, "")).toString(16);
+    const inodeHex = Number(targetOf(`${probe.fd}`).replace(/\D/g, "")).toString(16);
     const listed = new RegExp(`^tfd: +${probe.fd} (?!.* ino:(?!${inodeHex} ))`, "m");
     for (const name of readdirSync("/proc/self/fd")) {
       if (
-        readLink(name) === "anon_inode:[eventpoll]" &&
-        listed.test(readText(`/proc/self/fdinfo/${name}`))
+        targetOf(name) === "anon_inode:[eventpoll]" &&
+        listed.test(readText(`/proc/self/fdinfo/${name}`) ?? "")
       ) {
         return Number(name);
       }
@@ -67,23 +69,11 @@ function findListenerFd(port: number): number {
   const inode = readSocketTable("tcp", "listen").find(
     ({ local }) => local.address === "127.0.0.1" && local.port === port,
   )?.inode;
-  const fd = readdirSync("/proc/self/fd").find((name) => readLink(name) === `socket:[${inode}]`);
+  const fd = readdirSync("/proc/self/fd").find((name) => targetOf(name) === `socket:[${inode}]`);
   if (fd === undefined) throw new Error("found no fd of the probe socket in /proc/self/fd");
   return Number(fd);
 }
 
-function readLink(name: string): string {
-  try {
-    return readlinkSync(`/proc/self/fd/${name}`);
-  } catch {
-    return ""; // the directory's own fd is already closed
-  }
-}
-
-function readText(path: string): string {
-  try {
-    return readFileSync(path, "latin1");
-  } catch {
-    return "";
-  }
+function targetOf(name: string): string {
+  return readLink(`/proc/self/fd/${name}`) ?? ""; // the directory's own fd is already closed
 }

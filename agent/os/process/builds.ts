@@ -9,9 +9,11 @@
 // Readers use only the last part of a link's target, so the agent's user cannot select a file
 // outside builds/. systemd/packages/launcher.sh starts the pinned build, and
 // systemd/packages/on-host.sh deletes builds without a link.
-import { existsSync, lstatSync, readlinkSync, rmSync } from "node:fs";
+
+import { existsSync, lstatSync, rmSync } from "node:fs";
 import { basename, dirname } from "node:path";
 import { flushSync, symlinkAtomicSync } from "#agent/io/atomic-file.ts";
+import { readLink } from "#agent/io/host-files.ts";
 
 export type BuildLink = "pinned" | "previous" | "canary" | "unproven";
 
@@ -89,12 +91,8 @@ export class Builds {
 }
 
 function nameAt(link: string): string | undefined {
-  try {
-    const name = basename(readlinkSync(link));
-    return /^[0-9]/.test(name) ? name : undefined;
-  } catch {
-    return undefined; // the link is missing, or is no link
-  }
+  const name = basename(readLink(link) ?? "");
+  return /^[0-9]/.test(name) ? name : undefined;
 }
 
 /** Sends a signal, or with 0 only tests for the process. Returns false if the process has ended. */

@@ -1,8 +1,9 @@
 // Chooses the source address for dialling a local app, so that the app sees its client's address.
 // That address usually belongs to another host (ip(7), IP_TRANSPARENT; ADR 46).
-import { readFileSync } from "node:fs";
+
 import { networkInterfaces } from "node:os";
 import { isIpv6Text, isLinkLocal, isLoopback } from "#agent/base/net/ip-text.ts";
+import { readText } from "#agent/io/host-files.ts";
 import { CALLER_SYSCTLS, pathOf } from "#agent/os/host/fwmark-accept.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import type { DialFrom } from "#agent/os/loop/socket.ts";
@@ -102,11 +103,7 @@ export class AppDials {
 
 /** A sysctl that this kernel lacks counts as on. */
 function isOn(sysctl: string): boolean {
-  try {
-    return readFileSync(pathOf(sysctl), "latin1").trim() !== "0";
-  } catch {
-    return true;
-  }
+  return readText(pathOf(sysctl))?.trim() !== "0";
 }
 
 /** Returns a non-loopback address of this host if it has one, because an app may trust loopback. */

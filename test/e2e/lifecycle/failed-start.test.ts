@@ -66,6 +66,7 @@ async function failThread(changes: Partial<ThreadConfig>): Promise<void> {
     1,
     [],
     () => ({ listensIpv6: false, names, notifySocket: undefined }),
+    Promise.resolve(),
   );
   await promise.finally(thread.stop);
 }
@@ -88,6 +89,36 @@ test("a successor that cannot start leaves its predecessor's listeners and admin
   expect(listeningPorts()).toEqual([15001]);
   expect(existsSync(adminSocket)).toBe(true);
 }, 60_000);
+
+/** Every data thread throws as soon as it has adopted its listeners. The start waits meanwhile. */
+const WITH_CRASH = `
+  const { DataThreads } = await import("#agent/control/supervisor/data-threads.ts");
+  const { HostRevocations } = await import("#agent/control/state/host-revocations.ts");
+  const { start } = DataThreads.prototype;
+  DataThreads.prototype.start = function (configs) {
+    start.call(this, configs.map((config) => ({ ...config, allowsTestFaults: true })));
+    this.all[0].handle.send({ type: "fault", fault: "throw" });
+  };
+  HostRevocations.prototype.load = () => Bun.sleep(5_000);
+  ${START}
+  process.exit();`;
+
+test.each([
+  ["has fewer threads", "t1", START],
+  ["loses a data thread", "t0", WITH_CRASH],
+])(
+  "a failed successor that %s leaves its predecessor's listeners",
+  async (_, name, script) => {
+    using shared = listen(15001);
+    const options = { withinMs: 50_000, env: {}, seed: [1, 2], unstored: [] } as const;
+    const outcome = await startSuccessor(["-e", script], [{ fd: shared.fd, name }], options, {
+      executable: process.execPath,
+    });
+    expect(outcome.ok).toBe(false);
+    expect(listeningPorts()).toEqual([15001]);
+  },
+  60_000,
+);
 
 test("a thread that cannot open its last listener closes the earlier ones", async () => {
   using _other = listen(15007);
