@@ -31,6 +31,7 @@ export class TapRounds {
   readonly #nowMs: () => number;
   /** The URLs of all servers. The first is polled, and moves to the end if it fails. */
   #urls: readonly string[];
+  #rejections = 0;
   #ticket = "";
   #respondedAtMs: number;
   /** Hosts that have responded at least once. */
@@ -87,7 +88,9 @@ export class TapRounds {
       this.#learn(response.servers);
       return response;
     } catch (cause) {
-      if (cause instanceof Refusal && FINAL.includes(cause.code)) throw cause;
+      const isFinal = cause instanceof Refusal && FINAL.includes(cause.code);
+      // Another server may not have a new token or service yet.
+      if (isFinal && (url === this.#context.server || ++this.#rejections > 2)) throw cause;
       const failure = `the config server ${url} does not respond: ${messageOf(cause)}`;
       if (this.#nowMs() - this.#respondedAtMs > SILENCE_MS_MAX)
         throw new CommandFailure("no config server has answered for a minute", failure);

@@ -86,7 +86,7 @@ export function hostAdoptionRoutes(deps: HostDeps) {
     return waitMs > 0 ? tooSoon(c, waitMs, `${name} sends observations too often`) : next();
   });
   return new Hono<HostEnv>()
-    .post(STEP_REPORT_PATH, member, original, jsonBody(reportBody, REPORT_BYTES_MAX), async (c) =>
+    .post(STEP_REPORT_PATH, member, jsonBody(reportBody, REPORT_BYTES_MAX), original, async (c) =>
       reply(c, await deps.steps.onReport(c.var.host.name, c.req.valid("json"))),
     )
     .put(OBSERVATION_PATH, member, original, withinRate, jsonBody(observation), async (c) => {

@@ -19,8 +19,10 @@ export function auditFeature(core: ServerCore) {
     auditFailures,
     routes: auditRoutes({ ...core, auditLogs, auditFailures }),
     async start() {
-      core.events.on("published", (state) => exporter.update(state));
-      exporter.update(await core.state());
+      // Reads the store, because a staged MeshConfig must not redirect the records.
+      const update = async () => exporter.update(await core.state());
+      core.events.on("published", () => void update());
+      await update();
     },
   };
 }

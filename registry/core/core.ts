@@ -41,7 +41,7 @@ import { openState, type ServerState } from "./state.ts";
 /** What the core reports to features. Listeners run synchronously, in the order of the features. */
 interface ServerEvents {
   listening: [];
-  /** The hub has received the version with this state. */
+  /** The hub has received the version with this state, which includes a pending change. */
   published: [state: MeshState];
   serversChanged: [];
   /** An operator's token or a user's session was revoked. */

@@ -90,6 +90,8 @@ export class LiveFeed {
    * Rechecks sessions now, so that dashboards with a revoked token are closed before the next push.
    */
   recheckSessions(): void {
+    // A running push may have checked them already, and now wait for other servers.
+    for (const viewer of this.#viewers) this.#isLoggedIn(viewer).catch(() => viewer.ws.terminate());
     if (this.#viewers.size > 0) this.#task.schedule(0);
   }
 

@@ -44,32 +44,29 @@ const rotationBody: z.ZodType<JwtRotationRequest> = z.strictObject({
 export function spiffeRoutes(deps: SpiffeRoutesDeps) {
   const { store, issuer, jwtAuthority } = deps;
   const member = onlyHosts(issuer, store);
-  return (
-    new Hono<{ Bindings: Bindings }>()
-      .get(SPIFFE_PATHS.discovery, async (c) => {
-        const url = await jwtIssuerIn(store);
-        if (url !== undefined) return c.json(discoveryDocument(url), 200, CACHED);
-        const hint = "set `jwtIssuer` in the MeshConfig";
-        return refuse(c, 404, "no_jwt_issuer", "the mesh has no issuer URL", { hint });
-      })
-      .get(SPIFFE_PATHS.keys, async (c) =>
-        c.json({ keys: await jwtAuthority.publicKeys("sig") }, 200, CACHED),
-      )
-      .get(SPIFFE_PATHS.bundle, async (c) => {
-        const keys = [
-          ...issuer.trustBundle.map(jwkOfRoot),
-          ...(await jwtAuthority.publicKeys("jwt-svid")),
-        ];
-        return c.json({ keys, spiffe_refresh_hint: REFRESH_SECONDS }, 200, CACHED);
-      })
-      .post("/v1/spiffe/keys", member, async (c) =>
-        reply<JwtKeysResponse>(c, { keys: await jwtAuthority.publicKeys("jwt-svid") }),
-      )
-      // The second check is needed, because a host could delay its body until its grant has ended.
-      .post("/v1/spiffe/jwt-svids", member, jsonBody(svidBody), member, (c) =>
-        issue(c, c.req.valid("json"), deps),
-      )
-  );
+  return new Hono<{ Bindings: Bindings }>()
+    .get(SPIFFE_PATHS.discovery, async (c) => {
+      const url = await jwtIssuerIn(store);
+      if (url !== undefined) return c.json(discoveryDocument(url), 200, CACHED);
+      const hint = "set `jwtIssuer` in the MeshConfig";
+      return refuse(c, 404, "no_jwt_issuer", "the mesh has no issuer URL", { hint });
+    })
+    .get(SPIFFE_PATHS.keys, async (c) =>
+      c.json({ keys: await jwtAuthority.publicKeys("sig") }, 200, CACHED),
+    )
+    .get(SPIFFE_PATHS.bundle, async (c) => {
+      const keys = [
+        ...issuer.trustBundle.map(jwkOfRoot),
+        ...(await jwtAuthority.publicKeys("jwt-svid")),
+      ];
+      return c.json({ keys, spiffe_refresh_hint: REFRESH_SECONDS }, 200, CACHED);
+    })
+    .post("/v1/spiffe/keys", member, async (c) =>
+      reply<JwtKeysResponse>(c, { keys: await jwtAuthority.publicKeys("jwt-svid") }),
+    )
+    .post("/v1/spiffe/jwt-svids", member, jsonBody(svidBody), (c) =>
+      issue(c, c.req.valid("json"), deps),
+    );
 }
 
 export const spiffeOperatorRoutes = ({ jwtAuthority }: SpiffeRoutesDeps) =>

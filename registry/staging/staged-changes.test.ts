@@ -1,8 +1,10 @@
 // Tests the server's half of `meshctl apply --staged`, with stub hosts that only send reports.
 // test/e2e/lifecycle/staged.test.ts has real agents.
-import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
+
+import { afterAll, afterEach, beforeAll, expect, spyOn, test } from "bun:test";
 import type { ApplyResponse, ListResponse } from "#agent/api/operator/operator-api.ts";
 import type { StagedChanges, StagedView } from "#agent/api/staging/staged-change.ts";
+import { ExportSwitch } from "#registry/audit/export-switch.ts";
 import { keyOf } from "#registry/store/store.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import { apiRequest } from "#test/support/server/config-server-client.ts";
@@ -64,6 +66,23 @@ test("a prune is stored only after its last stage, is audited, and can be undone
     expect(audit).toContain(`stage ${id}: ${line}`);
   await post(`/v1/changes/${(await latest()).version}/undo`, {});
   expect([await isStored("old"), await isStored("new")]).toEqual([true, false]);
+});
+
+test("the server's audit export does not follow a staged MeshConfig", async () => {
+  using update = spyOn(ExportSwitch.prototype, "update");
+  const metadata = { name: "default", namespace: "istio-system" };
+  const spec = { audit: { sinks: [{ name: "unproven", file: {} }] } };
+  const { body } = await apply("staged=1", {
+    apiVersion: "ironmesh.dev/v1",
+    kind: "MeshConfig",
+    metadata,
+    spec,
+  });
+  expect(body).toHaveProperty("staged");
+  expect(update).toHaveBeenCalled();
+  expect(JSON.stringify(update.mock.calls.map(([state]) => state.resources))).not.toContain(
+    "unproven",
+  );
 });
 
 test("an urgent change is stored at once and outlasts the rollback, while another staged one must wait", async () => {

@@ -92,7 +92,7 @@ test("a write whose audit record fails leaves no row in memory or on the disk", 
     const store = new SqliteStore({ path, epoch: 7 });
     const putSecrets = [{ name: "key", sealed: "x" }];
     const change = { putSecrets, user: "ann", actions: ["put"], atMs: Number.NaN };
-    await expect(store.changeAccess(() => ok(change))).rejects.toThrow();
+    expect(await store.changeAccess(() => ok(change)).catch(() => "rejected")).toBe("rejected");
     expect(await store.state()).toMatchObject({ version: 0, secrets: [] });
     await store.close();
     const reopened = new SqliteStore({ path, epoch: 7 });

@@ -234,7 +234,7 @@ describe("dashboard with six services", () => {
       await mesh.request("POST", "/v1/rollouts/default/page", { action: "abort" });
       await page.waitForSelector(".rollouts li[data-health=failing]");
       const after = await textOf(page, ".rollouts li");
-      for (const part of ["returned, 0 %", "aborted by"]) expect(after).toContain(part);
+      for (const part of ["rolled_back, 0 %", "aborted by"]) expect(after).toContain(part);
     },
     TIMEOUT_MS,
   );

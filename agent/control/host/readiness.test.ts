@@ -12,7 +12,7 @@ function appWith(probe: ReadinessProbe) {
   const clock = new VirtualClock();
   const reports: Omit<ReadinessRequest, "addresses">[] = [];
   const app = { isReady: true, probes: 0, timeoutMs: 0 };
-  const server = { isReachable: true };
+  const server = { isReachable: true, stall: Promise.resolve() };
   const readiness = new Readiness({
     timers: clock,
     log: SILENT_LOG,
@@ -22,6 +22,7 @@ function appWith(probe: ReadinessProbe) {
       return app.isReady ? undefined : "down";
     },
     report: async (request) => {
+      await server.stall;
       if (!server.isReachable) return err({ is: "unreachable", reason: "" });
       reports.push(request);
       return ok({});
@@ -90,4 +91,19 @@ test("readiness reports are retried and repeated, and a removed workload is repo
   await pass(1);
   expect(reports.at(-1)).toEqual(UNREADY);
   readiness.stop();
+});
+
+test("a report that fails across a failed upgrade is repeated", async () => {
+  const { server, reports, pass, readiness } = appWith({ tcpSocket });
+  const stall = Promise.withResolvers<void>();
+  Object.assign(server, { isReachable: false, stall: stall.promise });
+  await pass(1);
+  readiness.pause();
+  readiness.resume();
+  await pass(1);
+  stall.resolve();
+  await pass(1);
+  server.isReachable = true;
+  await pass(30);
+  expect(reports).toEqual([READY]);
 });

@@ -88,7 +88,8 @@ export class Readiness implements Subsystem {
 
   #onChange(): void {
     this.#hasChanges = true;
-    if (!this.#isReporting) void this.#task.start().request();
+    this.#task.start(); // a report from before a pause may still be in flight
+    if (!this.#isReporting) void this.#task.request();
   }
 
   async #report(): Promise<void> {
