@@ -78,7 +78,7 @@ test("the server's audit export does not follow a staged MeshConfig", async () =
     metadata,
     spec,
   });
-  expect(body).toHaveProperty("staged");
+  expect(body).toMatchObject({ staged: { phase: "running" } });
   expect(update).toHaveBeenCalled();
   expect(JSON.stringify(update.mock.calls.map(([state]) => state.resources))).not.toContain(
     "unproven",
