@@ -1,6 +1,8 @@
 // Strict PEM (RFC 7468) reading and writing. Accepts only a single, size-limited block with the
 // expected label.
+import type { DetailedPeerCertificate, TLSSocket } from "node:tls";
 import { sha256Hex } from "#agent/io/sha256.ts";
+import { CHAIN_LENGTH_MAX } from "./chain-length.ts";
 
 export type PemLabel = "CERTIFICATE" | "CERTIFICATE REQUEST" | "PRIVATE KEY";
 
@@ -31,4 +33,16 @@ export function writePem(der: Uint8Array | ArrayBuffer, label: PemLabel): string
 export function sha256OfCertificate(certificatePem: string): string | undefined {
   const der = readPem(certificatePem, "CERTIFICATE");
   return der === undefined ? undefined : sha256Hex(der);
+}
+
+/** The certificates that the peer presented, leaf first, as PEM. They are not verified. */
+export function readPeerChain(socket: TLSSocket, lengthMax = CHAIN_LENGTH_MAX): readonly string[] {
+  const chain: string[] = [];
+  // Under Deno, getPeerX509Certificate() links only the first issuer.
+  let at: DetailedPeerCertificate | undefined = socket.getPeerCertificate(true);
+  while (at?.raw !== undefined && chain.length < lengthMax) {
+    chain.push(writePem(at.raw, "CERTIFICATE"));
+    at = at.issuerCertificate === at ? undefined : at.issuerCertificate;
+  }
+  return chain;
 }

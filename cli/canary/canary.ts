@@ -3,7 +3,7 @@
 
 import type { HostUpgrade } from "#agent/api/messages/upgrade-report.ts";
 import { NOT_CONNECTED, TRAFFIC_WINDOW_SECONDS_MAX } from "#agent/api/session/upgrades.ts";
-import { andMore } from "#agent/base/format/list-format.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import { clean, shortDuration } from "#cli/output/output.ts";
 import { type CanaryDeps, type CanaryLimits, CanaryWave } from "./canary-wave.ts";
@@ -146,7 +146,6 @@ function hostCountsOf(hosts: readonly HostUpgrade[]): ReadonlyMap<string, number
 }
 
 function namesOf(hosts: readonly { readonly host: string }[]): string {
-  const names = hosts.slice(0, NAMES_MAX).map(({ host }) => host);
-  const more = hosts.length - names.length;
-  return `${names.join(", ")}${andMore(more)}`;
+  const names = hosts.map(({ host }) => host);
+  return formatList(names, NAMES_MAX);
 }

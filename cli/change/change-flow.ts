@@ -136,7 +136,7 @@ function risksOf(is: Change["is"], plan: ApplyResponse): string[] {
   return [
     ...(prunes ? ["deletes resources"] : []),
     ...(plan.opened ? ["opens workloads to all clients"] : []),
-    ...(plan.prediction && breaksLiveCalls(plan.prediction) ? ["breaks live calls"] : []),
+    ...(breaksLiveCalls(plan.prediction) ? ["breaks live calls"] : []),
   ];
 }
 

@@ -8,6 +8,7 @@ import { problemText } from "#agent/api/problem-text.ts";
 import { isUrlList } from "#agent/api/session/server-list.ts";
 import type { ApiError } from "#agent/api/session/session.ts";
 import { messageOf } from "#agent/base/errors.ts";
+import { tryParseJson } from "#agent/base/format/json.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { httpRequest } from "#agent/io/http-client.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
@@ -169,15 +170,12 @@ export class ServerClient {
 }
 
 function parseResponse<T>({ status, body }: HttpResponse, requestLine: string): T {
-  let value: unknown;
-  try {
-    value = JSON.parse(body);
-  } catch {
+  const value = tryParseJson(body);
+  if (value === undefined)
     throw new CommandFailure(
       `${requestLine}: the server answered ${status} without JSON`,
       "is there a config server of this version at that address? compare `meshctl version`",
     );
-  }
   if (status >= 200 && status < 300) return value as T; // both ends are one executable; the route defines the shape
   if (isApiError(value)) throw new Refusal(value.error);
   throw new CommandFailure(`${requestLine}: the server answered ${status}`);

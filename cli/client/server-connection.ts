@@ -1,7 +1,7 @@
 // Opens TLS to a config server, and verifies it before sending anything. The chain must end in the
 // context's CA, and the SPIFFE ID must be the config server's, because every agent has a
 // certificate from the same CA. Trust starts with the trust anchor's SHA-256.
-import { connect, type DetailedPeerCertificate, type TLSSocket } from "node:tls";
+import { connect, type TLSSocket } from "node:tls";
 import { parseSpiffeId, SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
 import {
   claimedAnchors,
@@ -9,7 +9,7 @@ import {
   sha256OfAnchor,
   splitAnchors,
 } from "#agent/io/trust-anchor.ts";
-import { writePem } from "#agent/pki/pem.ts";
+import { readPeerChain } from "#agent/pki/pem.ts";
 import { fetchSuccessor } from "#agent/pki/root-succession.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 
@@ -119,7 +119,7 @@ async function dialUnder(url: URL, caPem: string, options: DialOptions): Promise
 export async function fetchRoot(url: URL, caSha256: string): Promise<string> {
   const socket = await handshake(url, undefined);
   try {
-    for (const anchor of claimedAnchors(chainOf(socket)))
+    for (const anchor of claimedAnchors(readPeerChain(socket)))
       if (sha256OfAnchor(anchor) === caSha256) return anchor;
   } finally {
     socket.destroy();
@@ -130,17 +130,6 @@ export async function fetchRoot(url: URL, caSha256: string): Promise<string> {
     `${url.host} shows no certificate with SHA-256 ${caSha256}: it is not the server you mean, or the hash is wrong`,
     "compare the hash with the one the server prints when it starts; do not go on before they are equal",
   );
-}
-
-function chainOf(socket: TLSSocket): string[] {
-  const chain: string[] = [];
-  let certificate: DetailedPeerCertificate | undefined = socket.getPeerCertificate(true);
-  while (certificate?.raw !== undefined && chain.length < 8) {
-    chain.push(writePem(certificate.raw, "CERTIFICATE"));
-    const issuer: DetailedPeerCertificate | undefined = certificate.issuerCertificate;
-    certificate = issuer === certificate ? undefined : issuer;
-  }
-  return chain;
 }
 
 function handshake(

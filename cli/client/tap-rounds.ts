@@ -4,7 +4,7 @@ import { randomUUID } from "node:crypto";
 import type { HostCalls, TappedCalls } from "#agent/api/messages/tap-result.ts";
 import type { TapRequest, TapResponse } from "#agent/api/session/taps.ts";
 import { messageOf } from "#agent/base/errors.ts";
-import { andMore } from "#agent/base/format/list-format.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
 import type { AccessRecord } from "#agent/base/format/logged-call.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Context } from "./contexts.ts";
@@ -113,7 +113,9 @@ export class TapRounds {
     const covered = reports.filter(({ isCovered }) => isCovered).length;
     const problems = [...Map.groupBy(reports, ({ problem }) => problem)].flatMap(
       ([problem, some]) =>
-        problem === undefined ? [] : `${named(some.map(({ host }) => host))}: ${problem}`,
+        problem === undefined
+          ? []
+          : `${formatList(some.map(({ host }) => host).sort(), HOSTS_NAMED_MAX)}: ${problem}`,
     );
     const isComplete = covered === hosts.length && (covered > 0 || failures.length === 0);
     const summary = `covering ${covered} of ${hosts.length} hosts`;
@@ -132,9 +134,4 @@ function reportOf(response: HostCalls, { kind }: TapRequest) {
     return { isCovered: true, problem: "the access log is off; `meshctl tap` needs none" };
   const unseen = "connections that stayed in an old process after an upgrade are not covered";
   return { isCovered: true, problem: response.unseenConnections > 0 ? unseen : undefined };
-}
-
-function named(hosts: readonly string[]): string {
-  const more = hosts.length - HOSTS_NAMED_MAX;
-  return hosts.toSorted().slice(0, HOSTS_NAMED_MAX).join(", ") + andMore(more);
 }

@@ -22,7 +22,7 @@ export async function readFiles(
   { filename: paths, recursive }: FileOptions,
   terminal: Terminal,
 ): Promise<FromFiles> {
-  if (paths.length === 0) throw usage("which file?", "give -f FILE, -f DIRECTORY or -f -");
+  if (paths.length === 0) throw usage("the file is missing", "give -f FILE, -f DIRECTORY or -f -");
   const {
     readResources,
     findDuplicates: findTwice,

@@ -42,7 +42,7 @@ export async function readSecrets(text: string, file: string): Promise<readonly 
   if (broken !== undefined)
     throw new CommandFailure(
       `${file} is not YAML`,
-      "is it what `kubectl get secret -o yaml` printed?",
+      "give the output of `kubectl get secret -o yaml`",
     );
   const values = documents.flatMap((document): unknown[] => {
     const value: unknown = document.toJS({ maxAliasCount: 0 });

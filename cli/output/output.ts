@@ -19,7 +19,7 @@ export interface Table {
   /** Returns a row's colour function, or undefined for no colour. */
   readonly paint?: (row: number) => ((cell: string) => string) | undefined;
   /** Printed instead of the table if there are no rows. */
-  readonly empty: string;
+  readonly empty?: string | undefined;
 }
 
 /** Prints `value` for JSON and YAML, and otherwise `table`, which may be a message. */
@@ -59,7 +59,7 @@ const NO_BORDERS = {
 };
 
 export async function tableText(table: Table, isColour: boolean): Promise<string> {
-  if (table.rows.length === 0) return table.empty;
+  if (table.rows.length === 0) return table.empty ?? "";
   const [{ CliTable }, { bold }] = await Promise.all([
     import("./table-package.ts"),
     colours(isColour),

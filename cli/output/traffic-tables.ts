@@ -158,7 +158,6 @@ export function breakdownTable(
       colours,
       rows.map(({ health }) => health),
     ),
-    empty: "",
   };
 }
 

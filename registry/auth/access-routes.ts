@@ -56,27 +56,19 @@ export const rolesField = (countMin: number) =>
     .max(ROLES_MAX)
     .transform((roles) => normalizeRoles(roles.filter(isRole)));
 const rolesBody = z.strictObject({ roles: rolesField(1) });
-const operatorBody = z
-  .strictObject({
-    name: z
-      .string()
-      .refine(isOperatorName, "must be 1 to 64 letters, digits, `.`, `_`, `@` or `-`"),
-    ttlSeconds,
-    roles: rolesField(1)
-      .optional()
-      .describe(
-        "Default: the roles of the operator whose token this replaces, or admin for a new operator.",
-      ),
-    isReadOnly: z.boolean().default(false).describe("The same as the role `read`."),
-    replaces: z
-      .boolean()
-      .default(false)
-      .describe("Replaces the token of the existing operator with this name."),
-  })
-  .refine(
-    ({ roles, isReadOnly }) => roles === undefined || !isReadOnly,
-    "give roles or isReadOnly, not both",
-  );
+const operatorBody = z.strictObject({
+  name: z.string().refine(isOperatorName, "must be 1 to 64 letters, digits, `.`, `_`, `@` or `-`"),
+  ttlSeconds,
+  roles: rolesField(1)
+    .optional()
+    .describe(
+      "Default: the roles of the operator whose token this replaces, or admin for a new operator.",
+    ),
+  replaces: z
+    .boolean()
+    .default(false)
+    .describe("Replaces the token of the existing operator with this name."),
+});
 const extendBody = z.strictObject({ ttlSeconds });
 
 export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDeps) {
@@ -87,13 +79,12 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
       return reply<OperatorsResponse>(c, { operators });
     })
     .post("/v1/operators", jsonBody(operatorBody), async (c) => {
-      const { ttlSeconds: seconds, isReadOnly, roles, ...wanted } = c.req.valid("json");
+      const { ttlSeconds: seconds, ...wanted } = c.req.valid("json");
       const token = makeSecret();
       const secretSha256 = hashOfSecret(token);
       const by = byOf(c.get("operator"));
       const operator = {
         ...wanted,
-        roles: isReadOnly ? (["read"] as const) : roles,
         ttlMs: seconds * 1000,
         secretSha256,
       };

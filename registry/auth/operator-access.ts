@@ -28,7 +28,7 @@ export interface NewOperator {
   readonly name: string;
   readonly ttlMs: number;
   /** Undefined: keep the existing roles when replacing a token; admin for a new operator. */
-  readonly roles: readonly Role[] | undefined;
+  readonly roles?: readonly Role[] | undefined;
   /** True: an existing operator of that name gets this token, and the old token is revoked. */
   readonly replaces: boolean;
   readonly secretSha256: string;

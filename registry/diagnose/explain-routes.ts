@@ -11,7 +11,7 @@ import { explainQuery } from "#agent/policy/explain/query.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
 import type { ServerCore } from "#registry/core/core.ts";
 import { auditReading } from "#registry/http/call-audit.ts";
-import { type ErrorResponse, refuse } from "#registry/http/errors.ts";
+import { type ErrorResponse, noVersion, refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody } from "#registry/http/validation.ts";
@@ -111,12 +111,7 @@ type ExplainOutcome = Result<ExplainResponse, ErrorResponse>;
 
 function evaluate(c: Context, { hub, mesh }: ExplainDeps, query: ExplainQuery): ExplainOutcome {
   const { latest } = hub;
-  if (latest === undefined)
-    return err(
-      refuse(c, 503, "no_version", "the server has not published a configuration yet", {
-        hint: "try again",
-      }),
-    );
+  if (latest === undefined) return err(noVersion(c));
   const result = explainQuery(meshDirectory(latest, mesh.settings), query);
   if (result.ok) return result;
   const { code, message, hint } = result.error;

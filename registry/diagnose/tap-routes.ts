@@ -24,7 +24,7 @@ import { LINE_BYTES_MAX } from "#agent/base/format/logged-call.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { hashOfSecret } from "#registry/ca/secrets.ts";
 import type { ServerCore } from "#registry/core/core.ts";
-import { type ErrorResponse, refuse, tooSoon } from "#registry/http/errors.ts";
+import { type ErrorResponse, noVersion, refuse, tooSoon } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody } from "#registry/http/validation.ts";
@@ -123,12 +123,7 @@ function permittedPlan(
   request: TapRequest,
 ): Result<TapPlan, ErrorResponse> {
   const { latest } = hub;
-  if (latest === undefined)
-    return err(
-      refuse(c, 503, "no_version", "the server has not published a configuration yet", {
-        hint: "try again",
-      }),
-    );
+  if (latest === undefined) return err(noVersion(c));
   const plan = planTap(request, meshDirectory(latest, mesh.settings), latest.facts);
   if (!plan.ok) {
     const { code, message, hint } = plan.error;

@@ -16,7 +16,7 @@ import {
   TRAFFIC_WINDOW_SECONDS_MAX,
   type UpgradesRequest,
 } from "#agent/api/session/upgrades.ts";
-import { andMore } from "#agent/base/format/list-format.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
 import { err, ok } from "#agent/base/result.ts";
 import type { ServerCore } from "#registry/core/core.ts";
 import { refuse } from "#registry/http/errors.ts";
@@ -105,10 +105,9 @@ async function relay(deps: UpgradeRoutesDeps, orders: Orders): Promise<UpgradesR
 function auditLines(orders: Orders): string[] {
   const changes = orders.filter(({ order }) => order.action !== "report");
   return [...Map.groupBy(changes, ({ order }) => order.action)].map(([action, some]) => {
-    const hosts = some
-      .slice(0, AUDITED_HOSTS_MAX)
-      .map(({ host, order }) => ("build" in order ? `${host} (${order.build})` : host));
-    const more = some.length - hosts.length;
-    return `upgrade: ${action} on ${hosts.join(", ")}${andMore(more, "hosts")}`;
+    const hosts = some.map(({ host, order }) =>
+      "build" in order ? `${host} (${order.build})` : host,
+    );
+    return `upgrade: ${action} on ${formatList(hosts, AUDITED_HOSTS_MAX, "hosts")}`;
   });
 }

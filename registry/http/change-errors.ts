@@ -4,38 +4,25 @@ import type { Refusal } from "#registry/changes/plan/change.ts";
 export function errorResponseOf({
   code,
 }: Refusal): [status: 400 | 403 | 404 | 409, code: string, message: string] {
-  switch (code) {
-    case "invalid_resource":
-      return [400, code, "nothing was applied: correct the listed problems"];
-    case "agents_cannot_run":
-      return [409, code, "nothing was applied: connected agents cannot enforce all of it"];
-    case "forbidden":
-      return [403, code, "nothing was changed: your roles do not allow all of it"];
-    case "not_found":
-      return [404, code, "there is no such resource: see `meshctl get all`"];
-    case "changed_since":
-      return [409, code, "nothing was undone: undo the later changes first, the newest first"];
-    case "tests_failed":
-      return [
-        409,
-        code,
-        "nothing was changed: a PolicyTest fails. Correct the change, or update the test in the same change",
-      ];
-    case "plan_changed":
-      return [
-        409,
-        code,
-        "nothing was changed: the deletions or the opened workloads differ from the dry run. Run the command again",
-      ];
-    case "change_pending":
-      return [409, code, "nothing was changed: another change is pending. Wait, or use --now"];
-    case "unconfirmed":
-      return [
-        409,
-        code,
-        "nothing was changed: this change breaks live calls. Confirm that with --yes",
-      ];
-    case "conflict":
-      return [409, code, "conflict with concurrent changes to the mesh: try again"];
-  }
+  const [status, message] = RESPONSES[code];
+  return [status, code, message];
 }
+
+const RESPONSES = {
+  invalid_resource: [400, "nothing was applied: correct the listed problems"],
+  agents_cannot_run: [409, "nothing was applied: connected agents cannot enforce all of it"],
+  forbidden: [403, "nothing was changed: your roles do not allow all of it"],
+  not_found: [404, "there is no such resource: see `meshctl get all`"],
+  changed_since: [409, "nothing was undone: undo the later changes first, the newest first"],
+  tests_failed: [
+    409,
+    "nothing was changed: a PolicyTest fails. Correct the change, or update the test in the same change",
+  ],
+  plan_changed: [
+    409,
+    "nothing was changed: the deletions or the opened workloads differ from the dry run. Run the command again",
+  ],
+  change_pending: [409, "nothing was changed: another change is pending. Wait, or use --now"],
+  unconfirmed: [409, "nothing was changed: this change breaks live calls. Confirm that with --yes"],
+  conflict: [409, "conflict with concurrent changes to the mesh: try again"],
+} as const;

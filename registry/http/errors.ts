@@ -1,7 +1,6 @@
 // Error responses in one common JSON shape.
 import type { Context, TypedResponse } from "hono";
 import type { ClientErrorStatusCode, ServerErrorStatusCode } from "hono/utils/http-status";
-import type * as z from "zod";
 import type { ApiError } from "#agent/api/session/session.ts";
 import type { Problem } from "#agent/base/result.ts";
 
@@ -32,3 +31,8 @@ export function tooSoon(c: Context, waitMs: number, what: string): ErrorResponse
 
 export const noSuchRoute = (c: Context) =>
   refuse(c, 404, "no_such_route", `there is no ${c.req.method} ${c.req.path}`);
+
+export const noVersion = (c: Context) =>
+  refuse(c, 503, "no_version", "the server has not published a configuration yet", {
+    hint: "try again",
+  });

@@ -1,10 +1,9 @@
 // The peer identity of a TLS connection, which the listener passes to the routes.
 import type { X509Certificate } from "node:crypto";
-import type { DetailedPeerCertificate, TLSSocket } from "node:tls";
+import type { TLSSocket } from "node:tls";
 import { parseSpiffeId } from "#agent/api/schema/spiffe.ts";
 import { identityRefusal } from "#agent/io/trust-anchor.ts";
-import { CHAIN_LENGTH_MAX } from "#agent/pki/chain-length.ts";
-import { writePem } from "#agent/pki/pem.ts";
+import { readPeerChain } from "#agent/pki/pem.ts";
 import type { TrustRoots } from "#agent/pki/trust-bundle.ts";
 import { type CertificateFacts, readCertificate } from "#agent/pki/verify-chain.ts";
 
@@ -52,15 +51,15 @@ export function peerOf(socket: TLSSocket, trust: TrustRoots): Peer {
       Date.parse(certificate.validTo) <= Date.now() ||
       Date.now() < Date.parse(certificate.validFrom);
     return isOutOfDate || reason === "CERT_HAS_EXPIRED" || reason === "CERT_NOT_YET_VALID"
-      ? { is: "expired", chain: chainOf(socket) }
-      : { is: "refused", reason, chain: chainOf(socket) };
+      ? { is: "expired", chain: readPeerChain(socket) }
+      : { is: "refused", reason, chain: readPeerChain(socket) };
   }
   const facts = plainFactsOf(certificate) ?? readCertificate(certificate.toString());
   if (facts?.identity === undefined) return { is: "refused", reason: "it names no SPIFFE ID" };
   const reason = identityRefusal(facts.identity, certificate, trust);
-  if (reason !== undefined) return { is: "refused", reason, chain: chainOf(socket) };
+  if (reason !== undefined) return { is: "refused", reason, chain: readPeerChain(socket) };
   // The connection may be older than the certificate's end. Our CA ends no leaf after its issuer.
-  if (facts.notAfterMs <= Date.now()) return { is: "expired", chain: chainOf(socket) };
+  if (facts.notAfterMs <= Date.now()) return { is: "expired", chain: readPeerChain(socket) };
   return { is: "verified", ...facts, identity: facts.identity };
 }
 
@@ -75,17 +74,6 @@ function plainFactsOf(certificate: X509Certificate): CertificateFacts | undefine
   const notAfterMs = Date.parse(certificate.validTo);
   if (Number.isNaN(notBeforeMs + notAfterMs)) return undefined;
   return { identity, notBeforeMs, notAfterMs, serial: certificate.serialNumber.toLowerCase() };
-}
-
-/** Under Deno, getPeerX509Certificate() links only the first issuer. */
-function chainOf(socket: TLSSocket): readonly string[] {
-  const chain: string[] = [];
-  let at: DetailedPeerCertificate | undefined = socket.getPeerCertificate(true);
-  while (at?.raw !== undefined && chain.length < CHAIN_LENGTH_MAX) {
-    chain.push(writePem(at.raw, "CERTIFICATE"));
-    at = at.issuerCertificate === at ? undefined : at.issuerCertificate;
-  }
-  return chain;
 }
 
 export function remoteAddressOf(socket: Pick<TLSSocket, "remoteAddress">): string | undefined {

@@ -6,7 +6,7 @@ import {
   type ServerStatus,
   serverStatus,
 } from "#agent/api/messages/server-status.ts";
-import { SERVERS_PATH, type ServersResponse } from "#agent/api/operator/servers.ts";
+import type { ServersResponse } from "#agent/api/operator/servers.ts";
 import type { ServerCore } from "#registry/core/core.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
@@ -21,7 +21,7 @@ export const ownStatusOf = (deps: ServerCore): ServerStatus => ({
 });
 
 export function serverRoutes(deps: ServerCore) {
-  return new Hono<OperatorEnv>().get(SERVERS_PATH, async (c) => {
+  return new Hono<OperatorEnv>().get("/v1/servers", async (c) => {
     const query = { topic: "server", body: {}, schema: serverStatus, freshMs: SESSIONS_FRESH_MS };
     const { shares, missing } = await deps.others.query(query);
     const own = { urls: deps.ownUrls(), status: ownStatusOf(deps) };

@@ -1,6 +1,6 @@
 // Lists the use of mesh-wide limits. Keys name end users and their addresses, so they need the tap
 // role of the limit's namespace, as single requests do.
-import type { QuotaRow, QuotasQuery, QuotasResponse } from "#agent/api/operator/quotas.ts";
+import type { QuotaRow, QuotasResponse } from "#agent/api/operator/quotas.ts";
 import { mayTap, type Role } from "#agent/api/operator/roles.ts";
 import type { Bucket } from "./bucket.ts";
 import type { Ledger } from "./ledger.ts";
@@ -9,7 +9,10 @@ import type { DescribedLimit } from "./mesh-limits.ts";
 /** The matching limits share these rows equally. */
 const ROWS_MAX = 2_000;
 
-export interface UsageQuery extends QuotasQuery {
+/** `limit` and `consumer` are texts that the name must contain. */
+export interface UsageQuery {
+  readonly limit?: string | undefined;
+  readonly consumer?: string | undefined;
   readonly roles: readonly Role[];
 }
 

@@ -1,7 +1,7 @@
 // Tests operators over real sockets: creation, listing, expiry, immediate revocation, and recovery
 // from a lockout.
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import { existsSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
+import { existsSync, mkdtempSync, readFileSync, rmSync, statSync } from "node:fs";
 import { request } from "node:https";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -17,11 +17,8 @@ import type {
 import { parseJoinToken } from "#agent/api/session/join-token.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
-import { ok } from "#agent/base/result.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
-import { hashOfSecret } from "#registry/ca/secrets.ts";
 import { type Registry, startRegistry } from "#registry/registry.ts";
-import { SqliteStore } from "#registry/store/sqlite.ts";
 import { apiRequest } from "#test/support/server/config-server-client.ts";
 
 const DAY_MS = 86_400_000;
@@ -164,7 +161,7 @@ test("an operator token expires, and can be extended before that", async () => {
 });
 
 test("a read-only operator sees everything and changes nothing", async () => {
-  const viewer = await make(fileToken(), "viewer", { isReadOnly: true });
+  const viewer = await make(fileToken(), "viewer", { roles: ["read"] });
   const documents: unknown[] = [];
   for (const [method, path, body] of [
     ["GET", "/v1/status", undefined],

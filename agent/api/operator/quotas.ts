@@ -2,12 +2,6 @@
 import * as z from "zod";
 import type { Parsed } from "#agent/api/messages/parsed.ts";
 
-/** The query of GET /v1/quotas. Each value is a text that the name must contain. */
-export interface QuotasQuery {
-  readonly limit?: string | undefined;
-  readonly consumer?: string | undefined;
-}
-
 const figure = z.number().min(0);
 
 export const quotasResponse = z.object({

@@ -1,8 +1,6 @@
 // The list of a mesh's config servers, for `meshctl server list`.
 import type { ServerStatus } from "#agent/api/messages/server-status.ts";
 
-export const SERVERS_PATH = "/v1/servers";
-
 export interface ListedServer {
   readonly urls: readonly string[];
   /** Absent: the server did not respond. */

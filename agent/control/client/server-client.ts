@@ -1,7 +1,9 @@
 // HTTPS client for one-off requests to the config server. Requests have a timeout and a size limit,
 // and failures are returned as values.
+
 import type { ApiError } from "#agent/api/session/session.ts";
 import { messageOf } from "#agent/base/errors.ts";
+import { tryParseJson } from "#agent/base/format/json.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { HttpError, httpRequest, targetOf } from "#agent/io/http-client.ts";
 import { processHeader } from "./process-header.ts";
@@ -110,15 +112,12 @@ function tooSoon(retryAfter: string | undefined): RequestFailure {
 }
 
 function parseResponse(status: number, bytes: Buffer): Result<unknown, RequestFailure> {
-  let value: unknown;
-  try {
-    value = JSON.parse(bytes.toString("utf8"));
-  } catch {
+  const value = tryParseJson(bytes.toString("utf8"));
+  if (value === undefined)
     return err({
       is: "unreachable",
       reason: `status ${status} with a body that is not JSON: is this a config server?`,
     });
-  }
   if (status >= 200 && status < 300) return ok(value);
   const error = (value as Partial<ApiError> | null)?.error;
   if (status >= 500 || error === undefined)

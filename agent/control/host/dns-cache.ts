@@ -66,15 +66,9 @@ export class DnsCache implements Subsystem {
   apply({ services, endpoints, parts }: Pick<Snapshot, "services" | "endpoints" | "parts">): void {
     this.#passing = new Set(passingHosts(services));
     this.#packed = parts?.table;
-    const byName = new Map<string, Endpoint[]>();
-    for (const endpoint of endpoints) {
-      if (endpoint.lookup === undefined) continue;
-      const there = byName.get(endpoint.address);
-      if (there === undefined) byName.set(endpoint.address, [endpoint]);
-      else there.push(endpoint);
-    }
-    this.#endpoints = byName;
-    this.#patterns = [...byName.keys()].filter((name) => name.startsWith("*"));
+    const lookups = endpoints.filter(({ lookup }) => lookup !== undefined);
+    this.#endpoints = Map.groupBy(lookups, ({ address }) => address);
+    this.#patterns = [...this.#endpoints.keys()].filter((name) => name.startsWith("*"));
     for (const name of this.#entries.keys()) if (!this.#isConfigured(name)) this.#forget(name);
   }
 

@@ -7,7 +7,7 @@ import { rm } from "node:fs/promises";
 import { hostname } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import type { ConnectionOptions, DetailedPeerCertificate } from "node:tls";
+import type { ConnectionOptions } from "node:tls";
 import type { JoinRequest } from "#agent/api/messages/host-requests.ts";
 import { hostIdentity, parseSpiffeId } from "#agent/api/schema/spiffe.ts";
 import { isNamePattern, matchesPattern, parseJoinToken } from "#agent/api/session/join-token.ts";
@@ -28,7 +28,7 @@ import {
 import { removeDurably, writeDurably } from "#agent/io/atomic-file.ts";
 import { claimedAnchors, sha256OfAnchor } from "#agent/io/trust-anchor.ts";
 import { isBun } from "#agent/os/sys/runtime.ts";
-import { writePem } from "#agent/pki/pem.ts";
+import { readPeerChain } from "#agent/pki/pem.ts";
 import { fetchSuccessor } from "#agent/pki/root-succession.ts";
 import { PkiCertificateMaker } from "./csr.ts";
 import { namesFor } from "./group-names.ts";
@@ -273,7 +273,8 @@ async function peek(url: URL): Promise<Result<PeerChain, JoinRefusal>> {
     const socket = connect(options, () => {
       const leaf = socket.getPeerCertificate(true);
       const validMs = [Date.parse(leaf.valid_from), Date.parse(leaf.valid_to)] as const;
-      finish(ok({ chain: chainOf(leaf), identity: uriIn(leaf.subjectaltname ?? ""), validMs }));
+      const chain = readPeerChain(socket, CHAIN_CERTIFICATES_MAX);
+      finish(ok({ chain, identity: uriIn(leaf.subjectaltname ?? ""), validMs }));
     });
     let isConnected = false;
     // A server that accepts a connection and then stalls or resets it is overloaded, or is
@@ -300,16 +301,6 @@ async function peek(url: URL): Promise<Result<PeerChain, JoinRefusal>> {
 
 function unreachable(message: string, isBusy: boolean, retryAfterMs = 0): JoinRefusal {
   return { code: "unreachable", message, hint: "", ...(isBusy ? { retryAfterMs } : {}) };
-}
-
-function chainOf(leaf: DetailedPeerCertificate): string[] {
-  const chain: string[] = [];
-  let at: DetailedPeerCertificate | undefined = leaf;
-  while (at?.raw !== undefined && chain.length < CHAIN_CERTIFICATES_MAX) {
-    chain.push(writePem(at.raw, "CERTIFICATE"));
-    at = at.issuerCertificate === at ? undefined : at.issuerCertificate;
-  }
-  return chain;
 }
 
 /**

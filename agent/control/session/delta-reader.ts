@@ -1,5 +1,6 @@
 // Applies configuration deltas (agent/api/session/deltas.ts): rebuilds the full version and
 // verifies it against the server's signature.
+
 import {
   applyPieces,
   type DeltaMessage,
@@ -17,6 +18,7 @@ import {
   type SignedManifest,
   UNIT_BYTES_MAX,
 } from "#agent/api/session/session.ts";
+import { tryParseJson } from "#agent/base/format/json.ts";
 import { isCount } from "#agent/base/format/json-values.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
@@ -163,12 +165,8 @@ export function parseDeltaMessage(message: Fields): Result<PacksMessage | DeltaM
 }
 
 function parseBatch(payload: string): SignedBatch | undefined {
-  try {
-    const { root, issuedAtMs } = JSON.parse(payload) as Fields;
-    return isHash(root) && isCount(issuedAtMs) ? { root, issuedAtMs } : undefined;
-  } catch {
-    return undefined; // The payload is not a JSON object.
-  }
+  const { root, issuedAtMs } = (tryParseJson(payload) ?? {}) as Fields;
+  return isHash(root) && isCount(issuedAtMs) ? { root, issuedAtMs } : undefined;
 }
 
 export const isHash = (value: unknown): value is string =>

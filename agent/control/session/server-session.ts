@@ -29,7 +29,7 @@ import type { TrustUpdate } from "#agent/api/session/trust.ts";
 import { type Random, SLACK_MS, type Timer } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { Query } from "#agent/base/pending-queries.ts";
-import { err, type Result } from "#agent/base/result.ts";
+import { err } from "#agent/base/result.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { Serial } from "#agent/base/serial.ts";
 import { type ConfigApplier, isAbandoned, reasonsOf } from "#agent/control/config/applier.ts";
@@ -37,7 +37,7 @@ import type { PoolList } from "#agent/control/gossip/member-list.ts";
 import type { GatewaySecrets } from "#agent/control/identity/gateway-secrets.ts";
 import type { HostRevocations } from "#agent/control/state/host-revocations.ts";
 import { RECONNECT_MAX_MS, ServerChoice } from "#agent/control/state/server-choice.ts";
-import { type ArrivedVersion, DeltaReader, type VerifySigned } from "./delta-reader.ts";
+import { DeltaReader, type VerifySigned } from "./delta-reader.ts";
 import { parseServerMessage } from "./server-messages.ts";
 
 export interface Connection {
@@ -386,10 +386,6 @@ export class ServerSession {
 
   async #readDelta(attempt: Attempt, delta: DeltaMessage): Promise<void> {
     const verified = await this.#deltas.read(delta, this.#deps.applier.unitHashes);
-    await this.#applyVersion(attempt, verified);
-  }
-
-  async #applyVersion(attempt: Attempt, verified: Result<ArrivedVersion, string>): Promise<void> {
     if (this.#attempt !== attempt) return;
     if (!verified.ok) {
       // No nack: without a verified manifest there is no version to reject, and the sender is not

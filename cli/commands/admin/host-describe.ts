@@ -65,7 +65,6 @@ export const addHostDescribe: AddCommand = (host, cli) => {
           ...configProblems(status).map((text) => ["problem", text]),
           ...hostWarnings(status, nowMs).map((text) => ["warning", text]),
         ],
-        empty: "",
       }));
     });
   examples(command, "meshctl host describe vm1");

@@ -98,7 +98,7 @@ async function login(
   terminal.out(
     `logged in to ${client.server} as ${self.operator}; context ${name} is now the one in use (${file})`,
   );
-  if (self.roles !== undefined) terminal.out(`roles: ${self.roles.join(", ")}`);
+  terminal.out(`roles: ${self.roles.join(", ")}`);
 }
 
 function newTarget(server: string, options: LoginOptions): Target {

@@ -140,7 +140,6 @@ const show = (
       ["device flow", view.hasDeviceFlow ? "if the provider allows it" : "no"],
       ...view.bindings.map(({ subject, roles }) => [subject, roles.join(", ")]),
     ],
-    empty: "",
   }));
 
 function parseSubject(text: string): string {

@@ -62,8 +62,7 @@ const addCreate: AddCommand = (operator, cli) => {
       const request = {
         name: checked(name),
         ttlSeconds: Math.floor(options.ttl / 1000),
-        roles: options.role,
-        isReadOnly: options.readOnly === true,
+        roles: options.readOnly ? (["read"] as const) : options.role,
         replaces: options.replace === true,
       };
       const made = await clientFor(cli, options).v1.operators.$post({ json: request });

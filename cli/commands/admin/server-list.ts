@@ -24,7 +24,6 @@ export const addServerList: AddCommand = (server, cli) => {
       await print(cli.terminal, options.output, { servers, missing }, () => ({
         columns: ["server", "state", "release", "version", "hosts", "uptime"],
         rows: servers.map(rowOf),
-        empty: "",
       }));
       const failures = servers.flatMap(({ urls, status }) =>
         status?.storeFailure === undefined ? [] : `${urls[0]}: ${status.storeFailure}`,

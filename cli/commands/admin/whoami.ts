@@ -30,7 +30,6 @@ export const addWhoami: AddCommand = (program, cli) => {
           ...(expiresAtMs === undefined ? [] : [["until", new Date(expiresAtMs).toISOString()]]),
           ...subjects.map((subject) => ["subject", subject]),
         ],
-        empty: "",
       }));
     });
   examples(command, "meshctl auth whoami");

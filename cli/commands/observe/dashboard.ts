@@ -61,7 +61,6 @@ async function dashboard(cli: CommandContext, options: DashboardOptions): Promis
       ["log in", "at your OpenID provider, or with an operator token: meshctl dashboard --token"],
       ["trust it", "meshctl dashboard --ca > mesh-ca.pem, and import that into the browser"],
     ],
-    empty: "",
   }));
 }
 

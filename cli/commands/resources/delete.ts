@@ -78,14 +78,18 @@ async function targetsOf(
   options: DeleteOptions,
 ): Promise<readonly Target[]> {
   if (first === undefined) {
-    if (options.filename.length === 0) throw usage("which resource?", "give KIND NAME, or -f FILE");
+    if (options.filename.length === 0)
+      throw usage("the resource is missing", "give KIND NAME, or -f FILE");
     return (await readValidFiles(options, terminal)).resources;
   }
   if (options.filename.length > 0) throw usage("give KIND NAME or -f FILE, not both");
   const [word, name] = splitTarget(first, second);
   const kind = parseKind(word);
   if (name === undefined)
-    throw usage(`which ${kind}?`, `give its name; \`meshctl get ${first}\` lists them`);
+    throw usage(
+      `the name of the ${kind} is missing`,
+      `give its name; \`meshctl get ${first}\` lists them`,
+    );
   return [
     { ...typeOf(kind), metadata: { name, namespace: namespaceFor(kind, name, options.namespace) } },
   ];

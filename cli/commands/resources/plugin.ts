@@ -94,7 +94,6 @@ async function test(cli: CommandContext, file: string, options: TestOptions): Pr
       `${cost.startCpuMs.toFixed(1)} ms`,
       `${Math.ceil(cost.memoryBytes / 1_024)} KiB`,
     ]),
-    empty: "",
   }));
 }
 

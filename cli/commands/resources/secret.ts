@@ -144,7 +144,8 @@ async function readGiven(
   }
   if (name === undefined)
     throw usage("the secret's name is missing", "use the Gateway's `credentialName`");
-  if (parts.length === 0) throw usage("which certificate?", "give --cert FILE and --key FILE");
+  if (parts.length === 0)
+    throw usage("the certificate is missing", "give --cert FILE and --key FILE");
   if (parts.filter((one) => one === "-").length > 1)
     throw usage("only one of the files can be standard input");
   const read = async (file: string | undefined) =>

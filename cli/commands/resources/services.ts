@@ -76,7 +76,6 @@ export async function describeService(
   await print(terminal, options.output, { ...services[0], edges }, () => ({
     columns: [],
     rows: services.flatMap(cellsOf).map((cell, i) => [COLUMNS[i % COLUMNS.length] ?? "", cell]),
-    empty: "",
   }));
   if (options.output !== "table") return;
   const traffic = { ...edgesTable({ ...graph, edges }), empty: "none" };
