@@ -70,7 +70,7 @@ test("a prune is stored only after its last stage, is audited, and can be undone
 
 test("the server's audit export does not follow a staged MeshConfig", async () => {
   using update = spyOn(ExportSwitch.prototype, "update");
-  const metadata = { name: "default", namespace: "istio-system" };
+  const metadata = { name: "mesh", namespace: "istio-system" };
   const spec = { audit: { sinks: [{ name: "unproven", file: {} }] } };
   const { body } = await apply("staged=1", {
     apiVersion: "ironmesh.dev/v1",
