@@ -26,6 +26,7 @@ export const AREAS: Readonly<Record<string, Area>> = {
     ],
     tests: [
       "agent/pki/*.test.ts",
+      "agent/io/trust-anchor.test.ts",
       "agent/os/tls/mesh-*.test.ts",
       "registry/ca/issuer.test.ts",
       "registry/tests/shared-root.test.ts",
