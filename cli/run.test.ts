@@ -27,6 +27,11 @@ test("the help of leave lists only the agent options that apply to it", async ()
 test("a usage error exits with 2 and suggests the correct usage", async () => {
   const wrong: [words: string[], message: string][] = [
     [["aply"], "Did you mean apply?"],
+    [["login"], "Did you mean `meshctl auth login`?"],
+    [["help", "backup"], "Did you mean `meshctl server backup`?"],
+    [["server", "bakup"], "Did you mean backup?"],
+    [["adopt", "stauts"], "Did you mean status?"],
+    [["explain", "3h7k2q-0a1b2-c", "--header", "a=b"], "an id cannot be combined"],
     [["apply", "--dryrun", "-f", "x"], "--dry-run"],
     [["get"], "missing required argument"],
     [["get", "virtualservicee"], "did you mean virtualservice?"],

@@ -57,6 +57,7 @@ import { addUndo } from "./commands/resources/undo.ts";
 import { addValidate } from "./commands/resources/validate.ts";
 import { addVersion } from "./commands/version.ts";
 import { type CommandHelp, examples, helpOf, styleHelp } from "./help/help.ts";
+import { requireKnownCommand } from "./help/unknown-command.ts";
 import type { Programs } from "./options/programs.ts";
 import { cleanLines, colours } from "./output/output.ts";
 
@@ -126,7 +127,10 @@ export async function runCli(
     },
   };
   try {
-    await programOf(cli).parseAsync([...args], { from: "user" });
+    const program = programOf(cli);
+    const words = args[0] === "help" ? [...args.slice(1), "--help"] : [...args];
+    requireKnownCommand(program, words, treeOf(program));
+    await program.parseAsync(words, { from: "user" });
     return exitCode;
   } catch (error) {
     return Math.max(exitCode, await reportFailure(error, terminal));

@@ -152,7 +152,7 @@ function planText(step: StepRequest): string {
  */
 async function promptForApproval(terminal: Terminal): Promise<void> {
   if (terminal.confirm === undefined)
-    throw usage(
+    throw new CommandFailure(
       "nothing was changed: these steps need your approval",
       "add --yes; if you distrust a host, read `meshctl adopt > mesh.yaml` and apply that with -f",
     );

@@ -92,7 +92,7 @@ export class ServerClient {
     if (status === 200 && body.includes("/dashboard/page.js")) return `https://${this.#url.host}/`;
     throw new CommandFailure(
       `the config server at ${this.#url.host} has no dashboard (it answered ${status})`,
-      "is it of this version? compare `meshctl version` on both",
+      "compare `meshctl version` on both",
     );
   }
 

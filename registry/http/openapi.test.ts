@@ -18,6 +18,9 @@ test("the document gives a route's role, parameters, body and response", async (
       responses: { 200: json({ $ref: "#/components/schemas/GrantResponse" }) },
     },
   });
+  expect(body.paths["/v1/decisions/{id}"]).toMatchObject({
+    get: { security: [{ token: ["tap"] }] },
+  });
   const window = { in: "query", name: "window", schema: { maximum: 3_600 } };
   expect(body.paths["/v1/graph"]).toMatchObject({ get: { parameters: [window, { name: "by" }] } });
 });

@@ -11,6 +11,12 @@ import { INPUT_SCHEMAS } from "./validation.ts";
 
 const RESPONSES: Readonly<Record<string, object>> = generated.responses;
 
+/** The handlers of these routes require more than route-roles.ts does. */
+const STRICTER_ROLES: Readonly<Record<string, string>> = {
+  "GET /v1/decisions/:id": "tap",
+  "POST /v1/ca/rotation": "root on the config server",
+};
+
 const json = (schema: object) => ({ content: { "application/json": { schema } } });
 const error = (description: string) => ({
   description,
@@ -50,7 +56,7 @@ function describeRoutes(routes: readonly RouterRoute[], needsToken: boolean): Ro
       method: method.toLowerCase() as RouteConfig["method"],
       path: path.replace(/:(\w+)/g, "{$1}"),
       tags: path.split("/").slice(2, 3),
-      security: needsToken ? [{ token: [roleOfRoute(route)] }] : [],
+      security: needsToken ? [{ token: [STRICTER_ROLES[route] ?? roleOfRoute(route)] }] : [],
       request: {
         params: z.object(Object.fromEntries(params)),
         query: inputs.query,

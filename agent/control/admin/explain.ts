@@ -13,7 +13,7 @@ export interface ExplainHandlerDeps {
 }
 
 const UNKNOWN_DECISION =
-  "this agent does not know that decision: it keeps only the last few hundred distinct denials, and none across a restart; repeat the request and explain the new id";
+  "this agent does not know that decision: it keeps only each client's last few distinct denials, and none across a restart; repeat the request and explain the new id";
 
 export class ExplainHandler {
   readonly #deps: ExplainHandlerDeps;

@@ -240,6 +240,9 @@ function byCondition(rule: AuthorizationRule, input: ExplainInput): Found | unde
   return value === undefined ? undefined : { path, value, widens };
 }
 
+const UNCONDITIONAL =
+  "the new rule admits the client without the key, token or other condition that an existing rule requires";
+
 /** Builds a new rule that allows only this call. */
 function ownRule(namespace: string, allow: Policies, input: ExplainInput): Part {
   const policy = (allow.find((one) => one.policy.startsWith(`${namespace}/`)) ?? allow[0])?.policy;
@@ -255,10 +258,14 @@ function ownRule(namespace: string, allow: Policies, input: ExplainInput): Part 
   const rule = { from: [{ source: { [clause]: [value] } }], to: [{ operation }] };
   const base = { kind: "AuthorizationPolicy", name: policy, edit: "add" } as const;
   const change = { ...base, path: "spec.rules", value: rule };
-  if (input.wantsOwnRule !== true) return { changes: [change] };
+  const hasConditions = allow
+    .flatMap(({ rules }) => rules)
+    .some(({ from, when }) => when.length > 0 || from.some((source) => source.requestPrincipals));
+  const notes = hasConditions ? [UNCONDITIONAL] : [];
+  if (input.wantsOwnRule !== true) return { changes: [change], notes };
   const callers = clause === "ipBlocks" ? "at that address" : "with that identity";
   const note = `the rule admits every program ${callers}, to every workload that ${policy} selects`;
-  return { changes: [change], notes: [note] };
+  return { changes: [change], notes: [note, ...notes] };
 }
 
 function operationOf(input: ExplainInput): object | undefined {

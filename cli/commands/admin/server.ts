@@ -16,7 +16,7 @@ import { addServerRotateSecret } from "./server-rotate-secret.ts";
 export const addServer: AddCommand = (program, cli) => {
   const { programs, setExitCode, terminal } = cli;
   const command = addServerOptions(program.command("server"))
-    .summary("run or install the config server")
+    .summary("run, install, back up or restore the config server")
     .description(
       "Runs the config server in the foreground until it receives SIGTERM or SIGINT. At its first start, it creates the mesh's CA and the first operator token, and prints the login command.",
     )

@@ -92,7 +92,10 @@ export const addExplain: AddCommand = (program, cli) => {
 
 async function explain(cli: CommandContext, options: ExplainOptions): Promise<void> {
   const { terminal } = cli;
-  const response = await runQuery(cli, queryOf(options), options);
+  const { from, to } = options;
+  if (from === undefined || to === undefined)
+    throw usage("give a decision id, or both --from CLIENT and --to DESTINATION");
+  const response = await runQuery(cli, { ...queryOf(options), from, to }, options);
   const isDenied = response.results.some(({ explanation }) => explanation.verdict === "denied");
   if (isDenied) cli.setExitCode(EXIT_FAILED);
   if (options.output === "table")
@@ -105,8 +108,11 @@ async function explainDecision(
   id: string,
   options: ExplainOptions,
 ): Promise<void> {
-  if (options.from !== undefined || options.to !== undefined)
-    throw usage("an id cannot be combined with --from or --to");
+  if (Object.values(queryOf(options)).some((value) => value !== undefined))
+    throw usage(
+      "an id cannot be combined with --from or --to, or with the options that describe a request",
+      "to try other values, replace the id with --from CLIENT --to DESTINATION",
+    );
   const { terminal } = cli;
   const response = usesAgent(cli, options)
     ? await localDecision(adminOf(cli, options), id)
@@ -147,23 +153,11 @@ async function runQuery(
   throw new CommandFailure(response.error.message, response.error.hint);
 }
 
-function queryOf(options: ExplainOptions): ExplainQuery {
+function queryOf(options: ExplainOptions) {
   const { from, to, port, method, path, host, header, claim, address, sni, tcp } = options;
-  const headers = [...header, ...claimFields(claim)];
-  if (from === undefined || to === undefined)
-    throw usage("give a decision id, or both --from CLIENT and --to DESTINATION");
-  return {
-    from,
-    to,
-    ...(port === undefined ? {} : { port }),
-    ...(method === undefined ? {} : { method }),
-    ...(path === undefined ? {} : { path }),
-    ...(host === undefined ? {} : { host }),
-    ...(headers.length === 0 ? {} : { headers }),
-    ...(address === undefined ? {} : { address }),
-    ...(sni === undefined ? {} : { serverName: sni }),
-    ...(tcp === undefined ? {} : { isTcp: true }),
-  };
+  const fields = [...header, ...claimFields(claim)];
+  const headers = fields.length === 0 ? undefined : fields;
+  return { from, to, port, method, path, host, headers, address, serverName: sni, isTcp: tcp };
 }
 
 function addHeader(text: string, before: Pairs): Pairs {

@@ -1,0 +1,40 @@
+// Rejects an unknown command. Commander would suggest only its siblings, or take it for an argument.
+import { existsSync } from "node:fs";
+import type { CommandUnknownOpts } from "commander";
+import { suggest } from "#agent/api/schema/suggest.ts";
+import { usage } from "#cli/base/failure.ts";
+
+/** `all` are the commands at every depth. Throws a usage error. */
+export function requireKnownCommand(
+  parent: CommandUnknownOpts,
+  [word = "", ...rest]: readonly string[],
+  all: readonly CommandUnknownOpts[],
+): void {
+  if (parent.commands.length === 0 || !/^[a-z][a-z-]*$/.test(word)) return;
+  const child = parent.commands.find((command) =>
+    [command.name(), ...command.aliases()].includes(word),
+  );
+  if (child !== undefined) {
+    requireKnownCommand(child, rest, all);
+    return;
+  }
+  const near = suggest(
+    word,
+    parent.commands.map((command) => command.name()),
+  );
+  // `adopt` also takes files.
+  if (parent.registeredArguments.length > 0 && (near === undefined || existsSync(word))) return;
+  const prefix = fullName(parent);
+  const nested = all
+    .filter((command) => command.name() === word)
+    .map(fullName)
+    .filter((name) => name.startsWith(prefix));
+  const meant = nested.length > 0 ? `\`${nested.join("` or `")}\`` : near;
+  throw usage(
+    `unknown command '${word}'`,
+    meant === undefined ? `\`${prefix} --help\` lists the commands` : `Did you mean ${meant}?`,
+  );
+}
+
+const fullName = (command: CommandUnknownOpts): string =>
+  command.parent === null ? command.name() : `${fullName(command.parent)} ${command.name()}`;
