@@ -101,8 +101,8 @@ export const meshctl = (...args: readonly string[]): string => meshctlOf(SITE, .
 function meshctlOf(site: Site, ...args: readonly string[]): string {
   const run = (given: readonly string[]): string =>
     runToEnd(site.b, [programOf(site.b), ...given], { core: LOAD_CORE, env: contextOf(site) });
-  // The executable of --old may have `login` and `token` at the top level.
-  const isFlat = site !== SITE && /^ {2}login /m.test(run(["--help"]));
+  // An executable of --old or --meshctl may have `login` and `token` at the top level.
+  const isFlat = /^ {2}login /m.test(run(["--help"]));
   return run(isFlat && /^(?:auth|host)$/.test(args[0] ?? "") ? args.slice(1) : args);
 }
 

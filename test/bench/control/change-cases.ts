@@ -78,26 +78,27 @@ export async function oneHost(fleets: Fleets, rounds: number): Promise<Figure[]>
   );
 }
 
-/** `mesh` has all resources and no hosts. */
+/** Each prepared mesh has all resources and no hosts. */
 export async function rollout(
   contenders: readonly Contender[],
-  mesh: PreparedMesh,
+  sizes: PreparedMesh["sizes"],
+  prepare: (contender: Contender) => Promise<PreparedMesh>,
 ): Promise<Figure[]> {
   const costs: Results<Cost[]> = {};
   const hosts: Results<number> = {};
   for (const contender of contenders) {
-    const fleet = await Fleet.start(contender, mesh);
+    const fleet = await Fleet.start(contender, await prepare(contender));
     const untilMs = performance.now() + ROLLOUT_MAX_MS;
     const arrive = async (i: number): Promise<void> => {
       if (performance.now() > untilMs) return;
       await fleet.add(i, await joinPatiently(fleet, i));
     };
-    const all = () => inLanes(mesh.sizes.agents, ROLLOUT_AT_ONCE, arrive);
+    const all = () => inLanes(sizes.agents, ROLLOUT_AT_ONCE, arrive);
     costs[contender.name] = [await fleet.measure(all)];
     hosts[contender.name] = fleet.standIns.size;
     await fleet.stop();
   }
-  const name = `roll-out, ${titleOf(mesh.sizes)}`;
+  const name = `roll-out, ${titleOf(sizes)}`;
   return [
     { name, measure: `hosts started within ${ROLLOUT_MAX_MS / 1_000} s`, ...both(hosts, (n) => n) },
     { name, ...medians(costs, BYTES), isRatio: true, must: 1 / 50, goal: 1 / 200 },

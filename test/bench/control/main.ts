@@ -105,13 +105,10 @@ const directory = mkdtempSync(`${tmpdir()}/ironmesh-bench-control-`);
 process.on("exit", () => rmSync(directory, { recursive: true, force: true }));
 for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
 const kept = resolve(values.keep ?? directory);
-mkdirSync(kept, { recursive: true });
 const now: Contender = { name: "now", meshctl: commandOf(values.meshctl ?? buildNow()), directory };
 const old = values.old ?? BEFORE;
 const contenders: readonly Contender[] =
   old === "none" ? [now] : [{ name: "before", meshctl: commandOf(old), directory }, now];
-/** The older executable makes the state, because the newer one must read it. */
-const maker = (contenders[0] ?? now).meshctl;
 const figures: Figure[] = [];
 
 async function timed<T>(name: string, task: () => Promise<T>): Promise<T> {
@@ -152,21 +149,31 @@ async function run(name: Case, task: () => Promise<Figure[]>): Promise<void> {
   writeFileSync(PAGE, withCase(readFileSync(PAGE, "utf8"), layout, TITLES[name], part));
 }
 
-const joinedMesh = () => timed("preparing", () => prepareMesh(maker, kept, sizes, sizes.agents));
-
-const emptyMesh = () => timed("preparing", () => prepareMesh(maker, kept, rolloutSizes, 0));
+/** Each executable prepares its own state, because the formats of their stores may differ. */
+function prepare({ name, meshctl }: Contender, meshSizes: typeof sizes, joinedHosts: number) {
+  mkdirSync(`${kept}/${name}`, { recursive: true });
+  return timed(`preparing (${name})`, () =>
+    prepareMesh(meshctl, `${kept}/${name}`, meshSizes, joinedHosts),
+  );
+}
+const joinedMesh = (contender: Contender) => prepare(contender, sizes, sizes.agents);
+const emptyMesh = (contender: Contender) => prepare(contender, rolloutSizes, 0);
 const usesFleets = ["change", "host", "memory", "restart"].some((name) => wanted.has(name));
 
 if (values.prepare) {
-  if (usesFleets || wanted.has("failover") || wanted.has("joins")) await joinedMesh();
-  if (wanted.has("rollout")) await emptyMesh();
+  for (const contender of contenders) {
+    if (usesFleets || wanted.has("failover") || wanted.has("joins")) await joinedMesh(contender);
+    if (wanted.has("rollout")) await emptyMesh(contender);
+  }
   process.exit(0);
 }
 if (usesFleets) {
-  const mesh = await joinedMesh();
   const fleets = new Map<Contender["name"], Fleet>();
-  for (const one of contenders)
-    fleets.set(one.name, await timed(`connecting (${one.name})`, () => Fleet.start(one, mesh)));
+  for (const contender of contenders) {
+    const { name } = contender;
+    const mesh = await joinedMesh(contender);
+    fleets.set(name, await timed(`connecting (${name})`, () => Fleet.start(contender, mesh)));
+  }
   await run("change", () => smallChanges(fleets, rounds));
   await run("host", () => oneHost(fleets, rounds));
   await run("memory", () => atRest(fleets));
@@ -180,9 +187,9 @@ if (usesFleets) {
   });
   for (const fleet of fleets.values()) await fleet.stop();
 }
-await run("failover", async () => failover(now, await joinedMesh()));
-await run("joins", async () => bulkJoins(now, await joinedMesh()));
-await run("rollout", async () => rollout(contenders, await emptyMesh()));
+await run("failover", async () => failover(now, await joinedMesh(now)));
+await run("joins", async () => bulkJoins(now, await joinedMesh(now)));
+await run("rollout", () => rollout(contenders, rolloutSizes, emptyMesh));
 await run("agent", () => agentBySize(contenders));
 await run("traffic", () => traffic(now, realAgents, !values["no-probe"]));
 
