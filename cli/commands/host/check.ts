@@ -26,7 +26,7 @@ const defineCheck = (program: Command) =>
     .command("check")
     .summary("diagnose this host and suggest fixes")
     .description(
-      "Checks this host's kernel, firewall, clock, DNS, keys, agent and config server, within 3 seconds. It changes nothing. Each warning and error comes with a next step. It also runs before a join, and without root, where it lists the checks that it skipped. Exits with 1 if it finds an error.",
+      "Checks this host's kernel, firewall, clock, DNS, keys, agent and config server. It changes nothing. Each warning and error comes with a next step. It also runs before a join, and without root, where it lists the checks that it skipped. Exits with 1 if it finds an error.",
     )
     .option(
       "--token <->",
