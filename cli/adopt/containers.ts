@@ -39,11 +39,7 @@ export class Containers {
   }
 
   /** Published ports with their clients, and the containers' own outbound calls. */
-  callsIn({ published, ofContainers }: Counted): {
-    readonly listeners: readonly Listener[];
-    readonly received: CallCounts["received"];
-    readonly opened: Observation["opened"];
-  } {
+  callsIn({ published, ofContainers }: Counted): CallCounts & { listeners: readonly Listener[] } {
     const listeners = new Map<string, Listener>();
     for (const { to, protocol, port } of published) {
       const container = this.#nameOf(to);
@@ -53,12 +49,7 @@ export class Containers {
     }
     return {
       listeners: [...listeners.values()],
-      received: published.map(({ from, protocol, port, count }) => ({
-        from,
-        protocol,
-        port,
-        count,
-      })),
+      received: published.map(({ to: _, ...call }) => call),
       // A container without a unique name counts as root, and so is admitted by its host's address.
       opened: ofContainers.map(({ from, to, protocol, port, count }) => {
         const container = this.#nameOf(from);

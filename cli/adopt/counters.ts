@@ -3,7 +3,7 @@
 // (`flags owner`, Linux 5.12, nft 1.0). This also counts millisecond connections, which polling
 // open sockets would miss.
 import { type ChildProcess, spawn } from "node:child_process";
-import { OPENINGS, type Opening } from "#agent/api/operator/observation.ts";
+import { type Observation, OPENINGS, type Opening } from "#agent/api/operator/observation.ts";
 import { type ListedTable, parseListing } from "#agent/base/format/nft-listing.ts";
 import { runProgram } from "#agent/io/program.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
@@ -15,22 +15,7 @@ const TABLE = `ironmesh_observed_${process.pid}`;
 type Protocol = "tcp" | "udp";
 const UDP: Protocol = "udp";
 
-export interface CallCounts {
-  readonly received: readonly {
-    readonly from: string;
-    readonly protocol: Protocol;
-    readonly port: number;
-    readonly count: number;
-  }[];
-  readonly opened: readonly {
-    readonly uid: number;
-    /** Default: TCP. */
-    readonly protocol?: Protocol;
-    readonly to: string;
-    readonly port: number;
-    readonly count: number;
-  }[];
-}
+export type CallCounts = Pick<Observation, "received" | "opened">;
 
 /** A call to or from a container. */
 export interface ContainerCall {

@@ -13,8 +13,8 @@ export function establishedIn(
   rows: readonly SocketRow[],
   isServed: (port: number) => boolean,
 ): CallCounts {
-  const received: CallCounts["received"][number][] = [];
-  const opened: CallCounts["opened"][number][] = [];
+  const received: CallCounts["received"] = [];
+  const opened: CallCounts["opened"] = [];
   for (const {
     local: { port },
     peer,
@@ -31,7 +31,7 @@ export function withEstablished(counted: CallCounts, before: CallCounts): CallCo
   const merge = <Call extends { readonly count: number }>(
     calls: readonly Call[],
     older: readonly Call[],
-  ): readonly Call[] => {
+  ): Call[] => {
     const keyOf = ({ count: _, ...call }: Call): string =>
       JSON.stringify(Object.entries(call).toSorted());
     const all = new Map(older.map((call) => [keyOf(call), call]));

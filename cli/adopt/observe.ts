@@ -127,7 +127,7 @@ function callsAmong(
   { received, opened }: CallCounts,
   listeners: readonly Listener[],
   names: UserNames,
-): Pick<Observation, "received" | "opened"> {
+): CallCounts {
   const served = new Set(listeners.map(({ protocol, port }) => `${protocol} ${port}`));
   return {
     received: received.filter(({ protocol, port }) => served.has(`${protocol} ${port}`)),

@@ -1,6 +1,7 @@
 // Implements `meshctl adopt --observe`: wires the observation to the kernel, the container
 // runtimes, a file and the server.
 import { hostname } from "node:os";
+import { setTimeout as sleep } from "node:timers/promises";
 import { isHostName, type Observation } from "#agent/api/operator/observation.ts";
 import { writeAtomicSync } from "#agent/io/atomic-file.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
@@ -56,7 +57,7 @@ export async function watch(cli: CommandContext, given: WatchOptions): Promise<O
         counters,
         containers,
         nowMs: terminal.nowMs,
-        sleep: (ms) => sleep(ms, over.signal),
+        sleep: (ms) => sleep(ms, undefined, { signal: over.signal }).catch(() => undefined), // aborted
         isOver: () => over.signal.aborted,
         declared: () => declaredPorts(adminOf(cli, given)),
         onProgress: (seen) => {
@@ -81,7 +82,7 @@ async function uploadLast(stateDir: string, seen: Observation): Promise<string |
   for (let tries = 1; ; tries++) {
     const failure = await upload(stateDir, seen);
     if (failure === undefined || tries === UPLOADS_MAX) return failure;
-    await new Promise((resolve) => setTimeout(resolve, 1_000));
+    await sleep(1_000);
   }
 }
 
@@ -89,18 +90,6 @@ const uploadText = (failure: string | undefined): string =>
   failure === undefined
     ? "The config server has this observation. Next, as an operator: `meshctl adopt` shows the proposal for all hosts, and `meshctl adopt --apply` applies it."
     : `warning: failed to send the observation to the config server: ${failure}. The proposal below, and the file of --save, are complete.`;
-
-function sleep(ms: number, signal: AbortSignal): Promise<void> {
-  return new Promise((resolve) => {
-    const end = (): void => {
-      clearTimeout(timer);
-      signal.removeEventListener("abort", end);
-      resolve();
-    };
-    const timer = setTimeout(end, signal.aborted ? 0 : ms);
-    signal.addEventListener("abort", end);
-  });
-}
 
 /** Empty if no agent responds, as on a host that has not joined. */
 async function declaredPorts(agent: AdminClient): Promise<ReadonlySet<string>> {

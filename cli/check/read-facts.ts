@@ -7,7 +7,6 @@ import { parseJoinToken } from "#agent/api/session/join-token.ts";
 import type { JoinToken } from "#agent/api/session/session.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { RedirectOutcome } from "#agent/redirect/command.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import { VERSION } from "#cli/base/version.ts";
@@ -60,6 +59,7 @@ export async function readFacts(
   const nowMs = (): number => terminal.nowMs();
   const first = parseAgentOptions(given.args);
   const processes = readProcesses();
+  const pids = processes.map(({ pid }) => pid);
   const agent = await readAgent(first.adminSocket, processes);
   const options = optionsOf(first, agent, processes);
   const files = readHostFiles(options.stateDir);
@@ -75,7 +75,7 @@ export async function readFacts(
   const [servers, names, firewall, units, callers, gateways, redirect, dryRun] = await Promise.all([
     readServers(known, token, nowMs),
     readNames(options, agent, programs.refuseHost),
-    probed(LOCAL_TIMEOUT_MS, () => readFirewall(LOCAL_TIMEOUT_MS)),
+    probed(() => readFirewall(LOCAL_TIMEOUT_MS)),
     readUnits(LOCAL_TIMEOUT_MS),
     readCallers(processes, LOCAL_TIMEOUT_MS),
     readGateways(agent?.ok === true ? agent.value.snapshot : undefined, NETWORK_TIMEOUT_MS),
@@ -94,13 +94,10 @@ export async function readFacts(
     selinux: await selinux,
     gaps: await gaps,
     processes,
-    sockets: readListening(agentFirst(processes, status?.pid)),
+    sockets: readListening(agentFirst(pids, status?.pid)),
     agent,
     callers,
-    agentPids: listenersAt(
-      options.adminSocket,
-      processes.map(({ pid }) => pid),
-    ),
+    agentPids: listenersAt(options.adminSocket, pids),
     units,
     files,
     token: token && { host: token.host, expiresAtMs: token.expiresAtMs },
@@ -132,13 +129,13 @@ async function settled(probe: () => Promise<RedirectOutcome>): Promise<RedirectO
 }
 
 const asRoot = <T>(probe: () => Promise<T>): Promise<Probed<T>> | Probed<T> =>
-  isRoot() ? probed(LOCAL_TIMEOUT_MS, async () => ok(await probe())) : err(AS_ROOT);
+  isRoot() ? probed(async () => ok(await probe())) : err(AS_ROOT);
 
 /**
  * Turns a failure or timeout into a reported result, so that the other checks are still printed.
  */
-const probed = <T>(ms: number, probe: () => Promise<Probed<T>>): Promise<Probed<T>> =>
-  within(ms, probe().catch(failed), late);
+const probed = <T>(probe: () => Promise<Probed<T>>): Promise<Probed<T>> =>
+  within(LOCAL_TIMEOUT_MS, probe().catch(failed), late);
 
 const failed = (error: unknown): Result<never, NotChecked> =>
   err({
@@ -154,13 +151,8 @@ function within<T>(ms: number, wanted: Promise<T>, instead: () => T): Promise<T>
 }
 
 /** Puts the agent first, because it owns most of the relevant sockets. */
-const agentFirst = (
-  processes: readonly Process[],
-  agent: number | undefined,
-): readonly number[] => {
-  const pids = processes.map(({ pid }) => pid);
-  return agent === undefined ? pids : [agent, ...pids.filter((pid) => pid !== agent)];
-};
+const agentFirst = (pids: readonly number[], agent: number | undefined): readonly number[] =>
+  agent === undefined ? pids : [agent, ...pids.filter((pid) => pid !== agent)];
 
 /** Resolves to undefined if there is no agent. */
 async function readAgent(
@@ -186,7 +178,7 @@ async function queryAgent(
     const status = await admin.status();
     const isServing = status.version !== undefined;
     const [snapshot, certificates, members] = await Promise.all([
-      isServing ? admin.snapshot() : Promise.resolve<Snapshot | undefined>(undefined),
+      isServing ? admin.snapshot() : undefined,
       admin.certificates(),
       admin.members(),
     ]);
@@ -278,20 +270,12 @@ async function readNames(
       ? undefined
       : resolveMeshName(resolver, service),
     service === undefined || !usesNssResolve() ? undefined : resolveByLibc(service),
-    ...resolvers.map((one) =>
-      queryResolver(one, { name: EXTERNAL_NAME, type: "NS" }, NETWORK_TIMEOUT_MS),
-    ),
+    ...resolvers.map(async (one) => ({
+      resolver: one,
+      result: await queryResolver(one, { name: EXTERNAL_NAME, type: "NS" }, NETWORK_TIMEOUT_MS),
+    })),
   ]);
-  return {
-    resolvers,
-    refusal,
-    mesh,
-    byResolved,
-    external: resolvers.flatMap((one, i) => {
-      const result = external[i];
-      return result === undefined ? [] : [{ resolver: one, result }];
-    }),
-  };
+  return { resolvers, refusal, mesh, byResolved, external };
 }
 
 interface MeshService {

@@ -25,23 +25,23 @@ export class AdminClient {
   }
 
   status(): Promise<AgentStatus> {
-    return this.#get(ADMIN_PATHS.status);
+    return this.#request("GET", ADMIN_PATHS.status);
   }
   snapshot(): Promise<Snapshot> {
-    return this.#get(ADMIN_PATHS.snapshot);
+    return this.#request("GET", ADMIN_PATHS.snapshot);
   }
   members(): Promise<MembersResponse> {
-    return this.#get(ADMIN_PATHS.members);
+    return this.#request("GET", ADMIN_PATHS.members);
   }
   names(): Promise<readonly DnsNameStatus[]> {
-    return this.#get(ADMIN_PATHS.names);
+    return this.#request("GET", ADMIN_PATHS.names);
   }
   certificates(): Promise<readonly AgentCertificate[]> {
-    return this.#get(ADMIN_PATHS.certificates);
+    return this.#request("GET", ADMIN_PATHS.certificates);
   }
 
   decision(id: string): Promise<DecisionResponse> {
-    return this.#get(`${ADMIN_PATHS.decisions}${encodeURIComponent(id)}`);
+    return this.#request("GET", `${ADMIN_PATHS.decisions}${encodeURIComponent(id)}`);
   }
 
   renew(): Promise<{ readonly requested: number }> {
@@ -60,10 +60,6 @@ export class AdminClient {
   /** Like upgrade(), but starts the previous build. */
   rollBack(): Promise<{ readonly pid: number }> {
     return this.#request("PUT", ADMIN_PATHS.rollback, UPGRADE_TIMEOUT_MS);
-  }
-
-  #get<T>(path: string): Promise<T> {
-    return this.#request("GET", path);
   }
 
   async #request<T>(

@@ -50,7 +50,7 @@ export interface DialOptions {
   /** Default CONNECT_TIMEOUT_MS. */
   readonly timeoutMs?: number | undefined;
   /** The host's own certificate in PEM, for host-only endpoints. */
-  readonly own?: { readonly cert: string; readonly key: string };
+  readonly own?: { readonly cert: string; readonly key: string } | undefined;
   /** Called with the PEM root that a planned rotation has put in place of the given one. */
   onNewRoot?(caPem: string): void;
 }

@@ -78,7 +78,7 @@ export const alternatives = (words: readonly string[]): string =>
 export function helpOf(command: CommandUnknownOpts): CommandHelp {
   const help = command.createHelp();
   return {
-    name: nameOf(command),
+    name: fullName(command),
     group: command.parent?.parent ? "" : command.helpGroup().replace(/:$/, ""),
     summary: command.summary(),
     description: command.description(),
@@ -95,8 +95,8 @@ export function helpOf(command: CommandUnknownOpts): CommandHelp {
   };
 }
 
-const nameOf = (command: CommandUnknownOpts): string =>
-  command.parent === null ? command.name() : `${nameOf(command.parent)} ${command.name()}`;
+export const fullName = (command: CommandUnknownOpts): string =>
+  command.parent === null ? command.name() : `${fullName(command.parent)} ${command.name()}`;
 
 /** The command, followed by all its subcommands, depth first. */
 export const allCommands = (help: CommandHelp): CommandHelp[] => [

@@ -3,6 +3,7 @@ import { existsSync } from "node:fs";
 import type { CommandUnknownOpts } from "commander";
 import { suggest } from "#agent/api/schema/suggest.ts";
 import { usage } from "#cli/base/failure.ts";
+import { fullName } from "./help.ts";
 
 /** `all` are the commands at every depth. Throws a usage error. */
 export function requireKnownCommand(
@@ -35,6 +36,3 @@ export function requireKnownCommand(
     meant === undefined ? `\`${prefix} --help\` lists the commands` : `Did you mean ${meant}?`,
   );
 }
-
-const fullName = (command: CommandUnknownOpts): string =>
-  command.parent === null ? command.name() : `${fullName(command.parent)} ${command.name()}`;

@@ -59,11 +59,7 @@ export const findingsFor = (group: Group): FindingFactory => ({
 
 export const AS_ROOT: NotChecked = { why: "it needs root", hint: "sudo meshctl check" };
 
-export interface Counts {
-  readonly ok: number;
-  readonly warning: number;
-  readonly error: number;
-}
+export type Counts = Readonly<Record<Level, number>>;
 export function countsOf(findings: readonly Finding[]): Counts {
   const counts = { ok: 0, warning: 0, error: 0 };
   for (const { level } of findings) counts[level]++;

@@ -14,12 +14,10 @@ import type { ServerOptions } from "#registry/main.ts";
 
 type Server = typeof server;
 
-export type JoinOutcome =
-  | { readonly ok: true; readonly value: { readonly host: string; readonly trustDomain: string } }
-  | {
-      readonly ok: false;
-      readonly error: { readonly code?: string; readonly message: string; readonly hint: string };
-    };
+type JoinOutcome = Result<
+  { readonly host: string; readonly trustDomain: string },
+  { readonly code?: string; readonly message: string; readonly hint: string }
+>;
 
 export interface ApplyOptions {
   /** The host's network is not up yet, so its addresses may still change. */

@@ -4,10 +4,11 @@ import type { DecisionResponse } from "#agent/api/messages/decision.ts";
 import type { AuthorizationRule } from "#agent/policy/authorization-rules.ts";
 import { explainDecision } from "#agent/policy/explain/explain-decision.ts";
 import { serverWorkload, snapshot } from "#test/support/mesh/mesh-fixture.ts";
-import { decisionText, type ExplainColours } from "./explain-text.ts";
+import { decisionText } from "./explain-text.ts";
+import type { Colours } from "./output.ts";
 
 const plain = (text: string): string => text;
-const COLOURS: ExplainColours = {
+const COLOURS: Colours = {
   red: plain,
   green: plain,
   yellow: plain,

@@ -16,20 +16,11 @@ import {
   VERDICT_HEALTH,
 } from "#agent/api/operator/explain-parts.ts";
 import type { PolicyChange } from "#agent/api/session/explain.ts";
-import { clean, shortDuration, yamlText } from "./output.ts";
-
-type Paint = (text: string) => string;
-export interface ExplainColours {
-  readonly red: Paint;
-  readonly green: Paint;
-  readonly yellow: Paint;
-  readonly dim: Paint;
-  readonly bold: Paint;
-}
+import { type Colours, clean, shortDuration, yamlText } from "./output.ts";
 
 export async function explainResponseText(
   { results, notes }: ExplainResponse,
-  colours: ExplainColours,
+  colours: Colours,
 ): Promise<string> {
   const parts: string[] = [];
   for (const alike of groupedResults(results)) {
@@ -48,7 +39,7 @@ export async function explainResponseText(
 export async function decisionText(
   { host, record, reason, hint, explanation, now }: DecisionResponse,
   nowMs: number,
-  colours: ExplainColours,
+  colours: Colours,
 ): Promise<string> {
   const { bold, red, green } = colours;
   const { id, firstAtMs, lastAtMs, times, epoch, version } = record;
@@ -90,7 +81,7 @@ function recordText({ from, to, request }: DecisionResponse["record"]): string {
 export async function explanationText(
   explanation: Explanation,
   also: readonly string[],
-  colours: ExplainColours,
+  colours: Colours,
 ): Promise<string> {
   const { verdict, reason, query, steps, admit, notes } = explanation;
   const { bold } = colours;
@@ -109,14 +100,14 @@ export async function explanationText(
 
 const COLOURS = { ok: "green", failing: "red", degraded: "yellow", idle: "dim" } as const;
 
-function stepLines(step: ExplainStep, colours: ExplainColours): string[] {
+function stepLines(step: ExplainStep, colours: Colours): string[] {
   const title = clean(`${step.kind} ${step.name ?? "(none: the default)"} ${step.setting}`);
   const [text, health] = OUTCOME_LABELS[step.outcome];
   const rules = ruleLines(step).map((line) => `    ${clean(line)}`);
   return [`  ${title}: ${colours[COLOURS[health]](text)}`, ...rules];
 }
 
-async function changeLines(change: PolicyChange, colours: ExplainColours): Promise<string[]> {
+async function changeLines(change: PolicyChange, colours: Colours): Promise<string[]> {
   const { kind, name, edit, path, value, widens } = change;
   const { green, yellow } = colours;
   const yaml = (await yamlText(edit === "add" ? [value] : value)).trimEnd().split("\n");

@@ -5,6 +5,7 @@ import type { Terminal } from "#cli/base/terminal.ts";
 
 export const FORMATS = ["table", "json", "yaml"] as const;
 export type Format = (typeof FORMATS)[number];
+export type Colours = Record<"red" | "green" | "yellow" | "dim" | "bold", (text: string) => string>;
 
 export function parseFormat(text: string): Format {
   const found = FORMATS.find((format) => format === text);

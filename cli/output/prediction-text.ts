@@ -6,8 +6,7 @@ import { unreachable } from "#agent/base/assert.ts";
 const EFFECTS_PRINTED_MAX = 40;
 
 /** Returns one line for each effect and gap. Empty if no call was recorded and nothing is missing. */
-export function predictionLines(prediction: Prediction | undefined): string[] {
-  if (prediction === undefined) return [];
+export function predictionLines(prediction: Prediction): string[] {
   const { effects, replayed, gaps, overMs = 0 } = prediction;
   const omitted = prediction.omitted + Math.max(0, effects.length - EFFECTS_PRINTED_MAX);
   const isUnchanged = effects.length === 0 && replayed > 0;

@@ -11,14 +11,7 @@ import type {
   NodeView,
 } from "#agent/api/session/edges.ts";
 import { usage } from "#cli/base/failure.ts";
-import type { Table } from "./output.ts";
-
-type Paint = (text: string) => string;
-export interface HealthColours {
-  readonly red: Paint;
-  readonly yellow: Paint;
-  readonly dim: Paint;
-}
+import type { Colours, Table } from "./output.ts";
 
 const WINDOW = /^(\d+)(s|m|h)?$/;
 const SECONDS = { s: 1, m: 60, h: 3_600 } as const;
@@ -45,13 +38,10 @@ export function ofNamespace(graph: GraphView, namespace: string | undefined): Gr
   return { ...graph, edges, nodes: graph.nodes.filter(({ id }) => touched.has(id)) };
 }
 
-export function edgesTable(graph: GraphView, colours?: HealthColours): Table {
+export function edgesTable(graph: GraphView, colours?: Colours): Table {
   const names = new Map(graph.nodes.map((node) => [node.id, nameOf(node)]));
   return {
-    columns: [
-      ...["from", "to", "protocol", "rate", "success", "refused"],
-      ...["p50", "p95", "p99", "mtls", "problem"],
-    ],
+    columns: ["from", "to", "protocol", "rate", ...OUTCOME_COLUMNS, "mtls", "problem"],
     rows: graph.edges.map((edge) => {
       const { figures } = edge;
       return [
@@ -59,22 +49,17 @@ export function edgesTable(graph: GraphView, colours?: HealthColours): Table {
         names.get(edge.destination) ?? edge.destination,
         edge.protocol,
         rateText(figures, edge.protocol),
-        successText(figures),
-        refusedText(figures),
-        ...latencies(figures),
+        ...outcomeCells(figures),
         MTLS[edge.mtls],
         edge.problem ?? "",
       ];
     }),
-    ...paintOf(
-      colours,
-      graph.edges.map(({ health }) => health),
-    ),
+    ...paintOf(colours, graph.edges),
     empty: NOTHING,
   };
 }
 
-export function statTable({ nodes, edges }: GraphView, colours?: HealthColours): Table {
+export function statTable({ nodes, edges }: GraphView, colours?: Colours): Table {
   const callers = (id: string): number =>
     new Set(edges.filter((e) => e.destination === id).map(({ source }) => source)).size;
   const called = nodes.filter(
@@ -87,11 +72,7 @@ export function statTable({ nodes, edges }: GraphView, colours?: HealthColours):
       "versions",
       "callers",
       "rate",
-      "success",
-      "refused",
-      "p50",
-      "p95",
-      "p99",
+      ...OUTCOME_COLUMNS,
       "bytes out",
     ],
     rows: called.map((node) => {
@@ -103,18 +84,13 @@ export function statTable({ nodes, edges }: GraphView, colours?: HealthColours):
         node.versions.join(", ") || "-",
         String(callers(node.id)),
         rateText(figures, isTcp ? "tcp" : "http"),
-        successText(figures),
-        refusedText(figures),
-        ...latencies(figures),
+        ...outcomeCells(figures),
         isTcp && figures.sentBytesPerSecond > 0
           ? `${bytesText(figures.sentBytesPerSecond)}/s`
           : "-",
       ];
     }),
-    ...paintOf(
-      colours,
-      called.map(({ health }) => health),
-    ),
+    ...paintOf(colours, called),
     empty:
       "no service is declared yet: apply a Workload (/usr/share/doc/ironmesh/docs/reference/resources.md)",
   };
@@ -125,23 +101,12 @@ export function breakdownTable(
   { nodes }: GraphView,
   by: Dimension,
   rows: readonly BreakdownRow[],
-  colours?: HealthColours,
+  colours?: Colours,
 ): Table {
   const names = new Map(nodes.map((node) => [node.id, nameOf(node)]));
   const details = by === "endpoint" ? (["host", "version"] as const) : [];
   return {
-    columns: [
-      "service",
-      by,
-      ...details,
-      "share",
-      "rate",
-      "success",
-      "refused",
-      "p50",
-      "p95",
-      "p99",
-    ],
+    columns: ["service", by, ...details, "share", "rate", ...OUTCOME_COLUMNS],
     rows: rows.map(({ figures, ...row }) => [
       names.get(`service/${row.service}`) ?? row.service,
       row.name,
@@ -150,14 +115,9 @@ export function breakdownTable(
       figures.requestsPerSecond > 0
         ? rateText(figures, "http")
         : `${decimal(figures.connectionsPerSecond)} conn/s`,
-      successText(figures),
-      refusedText(figures),
-      ...latencies(figures),
+      ...outcomeCells(figures),
     ]),
-    ...paintOf(
-      colours,
-      rows.map(({ health }) => health),
-    ),
+    ...paintOf(colours, rows),
   };
 }
 
@@ -180,23 +140,17 @@ const MTLS: Readonly<Record<EdgeView["mtls"], string>> = {
   unknown: "-",
 };
 
-const KINDS: Readonly<Record<NodeView["kind"], string>> = {
-  service: "",
-  workload: "",
-  host: "host ",
-  external: "",
-};
 const nameOf = ({ kind, name, namespace }: NodeView): string =>
-  `${KINDS[kind]}${name}${namespace === "" || namespace === "default" || name.includes(".") ? "" : `.${namespace}`}`;
+  `${kind === "host" ? "host " : ""}${name}${namespace === "" || namespace === "default" || name.includes(".") ? "" : `.${namespace}`}`;
 
 function paintOf(
-  colours: HealthColours | undefined,
-  healths: readonly Health[],
+  colours: Colours | undefined,
+  rows: readonly { readonly health: Health }[],
 ): Pick<Table, "paint"> {
   if (colours === undefined) return {};
   const { red, yellow, dim } = colours;
   const paints = { failing: red, degraded: yellow, ok: undefined, idle: dim } as const;
-  return { paint: (row) => paints[healths[row] ?? "ok"] };
+  return { paint: (row) => paints[rows[row]?.health ?? "ok"] };
 }
 
 export function rateText(figures: Figures, protocol: EdgeView["protocol"]): string {
@@ -223,7 +177,12 @@ export function refusedText({ refusedRatio = 0 }: Figures): string {
   return percent === 0 ? "<0.1 %" : `${percent} %`;
 }
 
-const latencies = ({ p50Ms, p95Ms, p99Ms }: Figures): string[] => [p50Ms, p95Ms, p99Ms].map(msText);
+const OUTCOME_COLUMNS = ["success", "refused", "p50", "p95", "p99"];
+const outcomeCells = (figures: Figures): string[] => [
+  successText(figures),
+  refusedText(figures),
+  ...[figures.p50Ms, figures.p95Ms, figures.p99Ms].map(msText),
+];
 
 export function msText(ms: number | undefined): string {
   if (ms === undefined) return "-";

@@ -1,7 +1,7 @@
 // Deregisters a leaving host at its config server, authenticated by the host's certificate. On
 // failure, the result names the host so that an operator can remove it.
 import type { ApiError } from "#agent/api/session/session.ts";
-import { CommandFailure } from "#cli/base/failure.ts";
+import { tryParseJson } from "#agent/base/format/json.ts";
 import { exchange } from "#cli/client/exchange.ts";
 import { dialServer, parseServerUrl } from "#cli/client/server-connection.ts";
 import { readHostFiles } from "#cli/host/state.ts";
@@ -53,13 +53,11 @@ async function sendDelete(
     const request = { method: "DELETE", path: "/v1/self", host: url.host };
     const { status, body } = await exchange(socket, request, RESPONSE_TIMEOUT_MS);
     if (status === 200) return undefined;
-    const { code, message } = errorIn(body);
+    const response = tryParseJson(body) as Partial<ApiError> | undefined;
+    const { code = "", message = "without a reason" } = response?.error ?? {};
     return { code, why: `${status} ${message}` };
   } catch (error) {
-    if (
-      error instanceof CommandFailure ||
-      (error instanceof Error && !(error instanceof TypeError))
-    )
+    if (error instanceof Error && !(error instanceof TypeError))
       return { code: "", why: error.message };
     throw error;
   }
@@ -68,13 +66,4 @@ async function sendDelete(
 interface Refusal {
   readonly code: string;
   readonly why: string;
-}
-
-function errorIn(body: string): { readonly code: string; readonly message: string } {
-  const unknown = { code: "", message: "without a reason" };
-  try {
-    return { ...unknown, ...(JSON.parse(body) as Partial<ApiError>).error };
-  } catch {
-    return unknown;
-  }
 }

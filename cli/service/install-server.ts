@@ -58,8 +58,7 @@ function preflight(lines: readonly string[]): void {
         ? "run `meshctl server` with this machine's service manager"
         : "sudo meshctl server install",
     );
-  const refusal = refuseSelfInstall("run `meshctl server` yourself");
-  if (refusal !== undefined) throw refusal;
+  refuseSelfInstall("run `meshctl server` yourself");
   const isOther =
     existsSync(SERVER_CONFIG) && readFileSync(SERVER_CONFIG, "utf8") !== configText(lines);
   if (lines.length > 0 && isOther)

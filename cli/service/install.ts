@@ -42,38 +42,34 @@ function hasSystemDeno(): boolean {
 }
 
 /**
- * Returns a failure if this program cannot install itself as a service. The sources cannot be
+ * Throws if this program cannot install itself as a service. The sources cannot be
  * copied, and only the packages have the SELinux module.
  */
-export function refuseSelfInstall(instead: string): CommandFailure | undefined {
+export function refuseSelfInstall(instead: string): void {
   if (selinuxMode() === "enforcing" && !isPackaged())
-    return new CommandFailure(
+    throw new CommandFailure(
       "SELinux is enforcing, and only the Ironmesh packages have the policy module",
       "install the .rpm or the .deb, then run the same command with /usr/bin/meshctl",
     );
   if (programForm() === "script" && !isPackaged() && !hasSystemDeno())
-    return new CommandFailure(
+    throw new CommandFailure(
       "the services need Deno in /usr/local/bin or /usr/bin, owned by root and outside home directories",
       `as root, run: install -m 755 YOUR_DENO ${DENO_PATHS[0]}`,
     );
-  if (programForm() !== "sources") return undefined;
-  return new CommandFailure(
+  if (programForm() !== "sources") return;
+  throw new CommandFailure(
     "only the built executable can install itself as a service",
     `build it (\`npm run build\`), or ${instead}`,
   );
 }
 
-/**
- * Checks, before any change, whether this host can run the service. Returns the obstacle, or
- * undefined.
- */
-export function refuseInstall(): CommandFailure | undefined {
-  const refusal = refuseSelfInstall("join with --no-service and run the agent yourself");
-  if (refusal !== undefined) return refusal;
+/** Throws, before any change, if this host cannot run the service. */
+export function refuseInstall(): void {
+  refuseSelfInstall("join with --no-service and run the agent yourself");
   const directories = ["/usr/sbin", "/sbin", "/usr/bin", "/bin"];
   const has = (name: string): boolean => directories.some((d) => existsSync(`${d}/${name}`));
-  if (has("nft") || (has("iptables") && has("ipset"))) return undefined;
-  return new CommandFailure(
+  if (has("nft") || (has("iptables") && has("ipset"))) return;
+  throw new CommandFailure(
     "the redirect needs nft, or iptables and ipset, and this host has neither",
     installCommand(["nftables"]),
   );
@@ -103,8 +99,7 @@ export function installService(): void {
  * during boot.
  */
 export function installJoinUnit(): void {
-  const refusal = refuseSelfInstall("run `meshctl join --wait` from a unit of your own");
-  if (refusal !== undefined) throw refusal;
+  refuseSelfInstall("run `meshctl join --wait` from a unit of your own");
   if (!isRoot())
     throw new CommandFailure("only root can install units", "sudo meshctl join --at-boot");
   const again = "correct that, then run `meshctl join --at-boot` again";

@@ -68,39 +68,23 @@ export interface UnitFile {
   readonly text: string;
 }
 
+function unitFile(source: string, text: string): UnitFile {
+  return { path: `/etc/systemd/system/${source}`, source, text };
+}
+
 export const JOIN_FILES: readonly UnitFile[] = [
-  { path: `/etc/systemd/system/${JOIN_UNIT}`, source: JOIN_UNIT, text: joinUnit },
-  {
-    path: "/etc/systemd/system/ironmesh-join.timer",
-    source: "ironmesh-join.timer",
-    text: joinTimer,
-  },
+  unitFile(JOIN_UNIT, joinUnit),
+  unitFile("ironmesh-join.timer", joinTimer),
 ];
 
 export const AGENT_FILES: readonly UnitFile[] = [
-  {
-    path: `/etc/systemd/system/${AGENT_UNIT}`,
-    source: "ironmesh-agent.service",
-    text: agentUnit,
-  },
-  {
-    path: `/etc/systemd/system/${REDIRECT_UNIT}`,
-    source: "ironmesh-redirect.service",
-    text: redirectUnit,
-  },
-  {
-    path: `/etc/systemd/system/${CONTAINERS_UNIT}`,
-    source: CONTAINERS_UNIT,
-    text: containersSocket,
-  },
-  {
-    path: "/etc/systemd/system/ironmesh-containers@.service",
-    source: "ironmesh-containers@.service",
-    text: containersUnit,
-  },
+  unitFile(AGENT_UNIT, agentUnit),
+  unitFile(REDIRECT_UNIT, redirectUnit),
+  unitFile(CONTAINERS_UNIT, containersSocket),
+  unitFile("ironmesh-containers@.service", containersUnit),
   ...JOIN_FILES,
-  { path: `/etc/systemd/system/${UNDO_UNITS[0]}`, source: UNDO_UNITS[0], text: undoPath },
-  { path: `/etc/systemd/system/${UNDO_UNITS[1]}`, source: UNDO_UNITS[1], text: undoUnit },
+  unitFile(UNDO_UNITS[0], undoPath),
+  unitFile(UNDO_UNITS[1], undoUnit),
   { path: SYSUSERS, source: "ironmesh-agent.sysusers.conf", text: agentSysusers },
   { path: SYSCTLS, source: "ironmesh-agent.sysctl.conf", text: agentSysctl },
   { path: TMPFILES, source: "ironmesh-agent.tmpfiles.conf", text: agentTmpfiles },

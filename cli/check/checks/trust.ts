@@ -106,7 +106,7 @@ function checkCertificate(
   return ok("certificate", `${identity}, until ${date(notAfterMs)}`);
 }
 
-function missing(facts: Facts, { certificates }: HostFiles): readonly Finding[] {
+function missing(facts: Facts, { host, certificates }: HostFiles): readonly Finding[] {
   const certified = new Set(certificates.map(({ identity }) => identity));
   const lacking = (agentOf(facts)?.snapshot?.workloads ?? []).filter(
     ({ identity }) => !certified.has(identity),
@@ -117,7 +117,7 @@ function missing(facts: Facts, { certificates }: HostFiles): readonly Finding[] 
       `there is no certificate for ${identity}: its workload cannot use mTLS`,
       isGranted(facts, `${namespace}/${serviceAccount}`)
         ? "meshctl host renew # the account is granted; the agent's log shows why the request failed"
-        : `meshctl host grant add ${filesHost(facts)} ${namespace}/${serviceAccount} # on an operator's machine`,
+        : `meshctl host grant add ${host} ${namespace}/${serviceAccount} # on an operator's machine`,
     ),
   );
 }
@@ -127,5 +127,3 @@ const isGranted = ({ servers }: Facts, account: string): boolean =>
     ({ outcome }) =>
       outcome.is === "answered" && outcome.self?.serviceAccounts.includes(account) === true,
   );
-
-const filesHost = ({ files }: Facts): string => (files?.ok === true ? files.value.host : "HOST");

@@ -7,6 +7,7 @@ import { readSocketTable } from "#agent/io/socket-table.ts";
 import { isSystemdHost } from "#cli/service/system.ts";
 import type { Process } from "./processes.ts";
 import { holdersOf } from "./sockets.ts";
+import { parseProperties } from "./units.ts";
 
 /**
  * A connected socket that root created and another user's process holds. The kernel still
@@ -68,10 +69,7 @@ async function readConfined(timeoutMs: number): Promise<readonly string[]> {
 
 /** The address lists of a unit and of its parent slices apply together. */
 export function confinedIn(text: string): readonly string[] {
-  const units = text
-    .trim()
-    .split("\n\n")
-    .map((block) => new Map(block.split("\n").map(fieldOf)));
+  const units = parseProperties(text);
   const slices = units.filter((unit) => unit.get("Id")?.endsWith(".slice"));
   return units.flatMap((unit) => {
     const [name = "", slice = ""] = [unit.get("Id"), unit.get("Slice")];
@@ -85,10 +83,6 @@ export function confinedIn(text: string): readonly string[] {
   });
 }
 
-const fieldOf = (line: string): [string, string] => {
-  const at = line.indexOf("=");
-  return [line.slice(0, at), line.slice(at + 1)];
-};
 const isAll = (block: string): boolean => block === "0.0.0.0/0";
 const hasLoopback = (block: string): boolean => isAll(block) || block.startsWith("127.");
 /** `a.slice` contains `a-b.slice`, and `-.slice` contains all. */

@@ -45,10 +45,7 @@ export async function readServer(
 ): Promise<ServerFacts> {
   try {
     const url = parseServerUrl(text);
-    const socket = await dialServer(url, roots, {
-      timeoutMs,
-      ...(own === undefined ? {} : { own }),
-    });
+    const socket = await dialServer(url, roots, { timeoutMs, own });
     const request = { method: "GET", path: "/v1/self", host: url.host };
     const begunMs = nowMs();
     const { status, body, date } = await exchange(socket, request, timeoutMs);

@@ -31,20 +31,22 @@ export async function readUnits(timeoutMs: number): Promise<readonly Unit[] | un
 }
 
 export function parseUnits(text: string): readonly Unit[] {
-  return text
-    .trim()
-    .split("\n\n")
-    .map((block) => new Map(block.split("\n").map((line) => splitOnce(line, "="))))
-    .map((fields) => ({
-      name: fields.get("Id") ?? "",
-      active: fields.get("ActiveState") ?? "",
-      enabled: fields.get("UnitFileState") ?? "",
-      result: fields.get("Result") ?? "",
-      restarts: Number(fields.get("NRestarts") ?? 0),
-    }));
+  return parseProperties(text).map((fields) => ({
+    name: fields.get("Id") ?? "",
+    active: fields.get("ActiveState") ?? "",
+    enabled: fields.get("UnitFileState") ?? "",
+    result: fields.get("Result") ?? "",
+    restarts: Number(fields.get("NRestarts") ?? 0),
+  }));
 }
 
-function splitOnce(line: string, separator: string): [string, string] {
-  const at = line.indexOf(separator);
-  return at < 0 ? [line, ""] : [line.slice(0, at), line.slice(at + separator.length)];
+/** Parses the output of `systemctl show` into one map for each unit. */
+export function parseProperties(text: string): readonly ReadonlyMap<string, string>[] {
+  const blocks = text.trim().split("\n\n");
+  return blocks.map((block) => new Map(block.split("\n").map(propertyOf)));
+}
+
+function propertyOf(line: string): [string, string] {
+  const at = line.indexOf("=");
+  return at < 0 ? [line, ""] : [line.slice(0, at), line.slice(at + 1)];
 }

@@ -93,11 +93,6 @@ async function join(
     installService();
   }
   terminal.out(await useToken(cli, token, given));
-  if (run === true) {
-    if (given.check) await printHostProblems(cli, ["--state-dir", stateDir], "to_come");
-    await programs.agent(parseAgentOptions(["--state-dir", stateDir]));
-    return;
-  }
   if (installs) {
     startService(stateDir);
     terminal.out(
@@ -108,6 +103,7 @@ async function join(
     return;
   }
   if (given.check) await printHostProblems(cli, ["--state-dir", stateDir], "to_come");
+  if (run === true) return programs.agent(parseAgentOptions(["--state-dir", stateDir]));
   const where = stateDir === STATE_DIR ? "" : ` --state-dir ${stateDir}`;
   terminal.err(`next: meshctl agent${where}`);
 }
@@ -176,8 +172,7 @@ async function readToken(
 }
 
 async function preflight({ programs }: CommandContext): Promise<void> {
-  const refusal = refuseInstall();
-  if (refusal !== undefined) throw refusal;
+  refuseInstall();
   const options = parseAgentOptions(orInstalledConfig([]));
   // On an old kernel, dry-run the redirect first. Missing features are only warnings, which the
   // check after the join prints.

@@ -62,8 +62,7 @@ async function top(cli: CommandContext, options: OptionsOf<typeof defineTop>) {
     });
     const graph = ofNamespace(all, options.namespace);
     if (options.output === "json") terminal.out(jsonText(graph));
-    else if (options.output === "yaml")
-      await print(terminal, "yaml", graph, () => edgesTable(graph));
+    else if (options.output === "yaml") await print(terminal, "yaml", graph);
     else {
       const table = await tableText(edgesTable(graph, paint), terminal.isColour);
       const time = new Date(graph.atMs).toISOString().slice(11, 19);

@@ -88,7 +88,7 @@ async function describeResource(
   const description = { resource, status, problems, changes: changes.slice(0, CHANGES_MAX) };
   const { terminal } = cli;
   if (options.output === "table") terminal.out(await descriptionText(description));
-  else await print(terminal, options.output, description, () => metadataTable(resource));
+  else await print(terminal, options.output, description);
 }
 
 const metadataTable = (resource: ResourceDocument) => {

@@ -1,6 +1,6 @@
 // Implements `meshctl get`: lists stored resources.
 import type { Command } from "commander";
-import { type Kind, kindOf, typeOf } from "#agent/api/kinds.ts";
+import { kindOf, typeOf } from "#agent/api/kinds.ts";
 import type { ListResponse } from "#agent/api/operator/operator-api.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { summaryOf } from "#agent/api/summary.ts";
@@ -52,10 +52,12 @@ async function get(
 ): Promise<void> {
   const [word, name] = splitTarget(first, second);
   if (isServiceWord(word)) return getServices(cli, name, options);
-  const { only, ...filter } = filterOf(word, name, options);
+  if (word === "all" && name !== undefined) throw usage("give a KIND with a name");
+  const only = word === "all" ? undefined : parseKind(word);
   const listed = await clientOf(cli, options).v1.resources.$get({
-    query: { ...filter, status: "1" },
+    query: { kind: only && typeOf(only).kind, namespace: options.namespace, name, status: "1" },
   });
+  // Two API groups have a kind of the same name, and the server returns both.
   const resources = listed.resources.filter((doc) => only === undefined || kindOf(doc) === only);
   if (name !== undefined && resources.length === 0)
     throw new CommandFailure(
@@ -74,22 +76,6 @@ async function get(
       ? items[0]
       : { apiVersion: "v1", kind: "List", items };
   await print(cli.terminal, options.output, value, () => tableOf(resources, listed));
-}
-
-function filterOf(
-  word: string,
-  name: string | undefined,
-  { namespace }: GetOptions,
-): { kind?: string; namespace?: string; name?: string; only?: Kind } {
-  const where = namespace === undefined ? {} : { namespace };
-  if (word === "all") {
-    if (name !== undefined) throw usage("give a KIND with a name");
-    return where;
-  }
-  const kind = parseKind(word);
-  // Two API groups have a kind of the same name, and the server returns both.
-  const wanted = { kind: typeOf(kind).kind, only: kind };
-  return { ...wanted, ...where, ...(name === undefined ? {} : { name }) };
 }
 
 /** The last column appears only if some resource has a status. */

@@ -71,16 +71,12 @@ export function startProgram(
 
 /** Starts the ext_authz service, which only one step uses. */
 export const startGatekeeper = (lab: Lab): ChildProcess =>
-  lab.spawn(namespaceOf(hostOf("echo")), [EXECUTABLE_IN_HOST, `${APPS}/gatekeeper.ts`], {
-    uid: UID.gatekeeper,
-    log: logPath("gatekeeper"),
-    env: {
-      ...SCRIPT_ENVIRONMENT,
-      HOME: "/nonexistent",
-      PORT: "9082",
-      ...rootlessEnvironment(hostOf("echo"), UID.gatekeeper),
-    },
-  });
+  startProgram(
+    lab,
+    { name: "gatekeeper", script: "gatekeeper.ts", port: 9082 },
+    {},
+    hostOf("echo"),
+  );
 
 export const partCommand = (lab: Lab, part: PartName, input: unknown): readonly string[] =>
   lab.demoExecutable("demo", "part", part, JSON.stringify(input));

@@ -22,6 +22,7 @@ export type ProgramName =
   | "reviews-v2"
   | "reviews-v3"
   | "echo"
+  | "gatekeeper"
   | "visitor";
 
 /** Uids without an entry in /etc/passwd, high enough to be unused. */

@@ -2,7 +2,13 @@
 // counted. It runs three kinds of traffic at once: a keep-alive connection, fresh connections, and
 // one long-lived TCP echo. Prints its counts as JSON lines.
 import { connect } from "node:net";
-import { failureOf, HttpConnection, type HttpReply, TrafficError } from "./http-client.ts";
+import {
+  failureOf,
+  HttpConnection,
+  type HttpReply,
+  requestOnce,
+  TrafficError,
+} from "./http-client.ts";
 
 export interface LoadConfig {
   readonly page: { readonly host: string; readonly port: number };
@@ -57,13 +63,9 @@ export class Load {
 
   async #runFresh(): Promise<void> {
     await this.#paced(2_000 / this.#config.rate, async () => {
-      const connection = await HttpConnection.open(this.#config.page, this.#config.timeoutMs);
-      try {
-        const request = { path: "/productpage", host: this.#authority(), isLast: true };
-        if (this.#isWhole(await connection.send(request))) this.counts.fresh += 1;
-      } finally {
-        connection.close();
-      }
+      const { page, timeoutMs } = this.#config;
+      const request = { path: "/productpage", host: this.#authority() };
+      if (this.#isWhole(await requestOnce(page, request, timeoutMs))) this.counts.fresh += 1;
     });
   }
 
