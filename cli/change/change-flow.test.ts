@@ -125,6 +125,16 @@ test.each(["delete ap readers", `apply ${SET}`])(
   },
 );
 
+test("apply and undo open a workload only with --yes", async () => {
+  const refusal = ending(1, "this change opens workloads");
+  const open = input(policy("readers", { ...admitting("shop"), rules: [{}] }));
+  expect(await repo.admin("apply -f -", open)).toMatchObject(refusal);
+  expect(await repo.admin("apply -f - --yes", open)).toMatchObject({ exitCode: 0 });
+  const { version } = JSON.parse((await repo.admin(`apply ${SET} -o json`)).out);
+  expect(await repo.admin(`resource undo ${version}`)).toMatchObject(refusal);
+  expect(await repo.admin(`resource undo ${version} --yes`)).toMatchObject({ exitCode: 0 });
+});
+
 const hello = app("hello");
 const changed = (spec: object) => [hello, policy("readers", { ...admitting("shop"), ...spec })];
 const targeting = (name: string) =>

@@ -20,8 +20,8 @@ import { inTurn, STAGED_CHANGES, throwIfFailed } from "./staged-change.ts";
 const DEFAULT_WAIT_MS = 30_000;
 
 export interface Change {
-  /** `delete` and `prune` open no workload without confirmation. `prune` also lists its deletions. */
-  readonly is: "apply" | "undo" | "delete" | "prune";
+  /** The command line does not name the deleted resources, so a terminal confirms them. */
+  readonly isPrune?: boolean;
   /** Sends the request: once as a dry run, and once to commit it. */
   send(how: ChangeQuery): Promise<ApplyResponse>;
   /** Adds file and line to a problem. */
@@ -112,11 +112,11 @@ async function send(
 
 async function confirmChange(
   terminal: Terminal,
-  { is }: Change,
+  change: Change,
   plan: ApplyResponse,
   { yes }: ChangeOptions,
 ): Promise<void> {
-  const risks = risksOf(is, plan);
+  const risks = risksOf(change, plan);
   for (const { ref, change } of risks.length > 0 ? plan.results : [])
     if (change !== "unchanged") terminal.err(clean(`${titleOfRef(ref)} will be ${change}`));
   printEffects(terminal, plan);
@@ -124,15 +124,15 @@ async function confirmChange(
   if (terminal.confirm !== undefined) {
     if (!(await terminal.confirm(`This change ${risks.join(" and ")}. Continue?`)))
       throw new CommandFailure("nothing was changed");
-  } else if (plan.opened !== undefined && (is === "delete" || is === "prune"))
+  } else if (plan.opened !== undefined)
     throw new CommandFailure(
       "nothing was changed: this change opens workloads to all clients",
       "keep an ALLOW policy for them, or confirm the change with --yes",
     );
 }
 
-function risksOf(is: Change["is"], plan: ApplyResponse): string[] {
-  const prunes = is === "prune" && plan.results.some(({ change }) => change === "deleted");
+function risksOf({ isPrune }: Change, plan: ApplyResponse): string[] {
+  const prunes = isPrune && plan.results.some(({ change }) => change === "deleted");
   return [
     ...(prunes ? ["deletes resources"] : []),
     ...(plan.opened ? ["opens workloads to all clients"] : []),

@@ -35,7 +35,7 @@ export async function readChange(cli: CommandContext, options: FileChangeOptions
     );
   const client = clientOf(cli, options);
   const change: Change = {
-    is: options.prune === true ? "prune" : "apply",
+    isPrune: options.prune === true,
     send: (how) => client.v1.apply.$post({ json: { documents: resources, applySet }, query: how }),
     locate,
   };

@@ -112,7 +112,9 @@ afterAll(async () => {
 });
 
 const apply = (resources: string): Promise<string> =>
-  c.sh(`cat > /root/some.yaml <<'EOF'\n${resources}\nEOF\nmeshctl apply --wait -f /root/some.yaml`);
+  c.sh(
+    `cat > /root/some.yaml <<'EOF'\n${resources}\nEOF\nmeshctl apply --yes --wait -f /root/some.yaml`,
+  );
 
 const MOUNTS = "-v /usr:/usr:ro -v /etc:/etc:ro -v /srv:/srv:ro";
 /** Runs a bash script in a container and returns its output. */

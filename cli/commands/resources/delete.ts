@@ -58,7 +58,6 @@ async function remove(
   }));
   const request = { documents: [], delete: keys, ignoresNotFound: options.ignoreNotFound };
   const change: Change = {
-    is: "delete",
     send: (how) => client.v1.apply.$post({ json: request, query: how }),
     table: ({ results }) => {
       const deleted = new Set(results.map(({ ref }) => ref));

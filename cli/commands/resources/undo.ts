@@ -21,7 +21,6 @@ export const addUndo: AddCommand = (program, cli) => {
         );
       const client = clientOf(cli, options);
       const change: Change = {
-        is: "undo",
         send: (how) => client.v1.changes[":id"].undo.$post({ param: { id }, query: how }),
       };
       await runChange(cli.terminal, client, change, options);

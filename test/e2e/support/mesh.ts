@@ -306,7 +306,7 @@ export class Mesh {
   /** Resolves when every connected agent has applied the configuration. */
   async apply(yaml: string): Promise<void> {
     writeFileSync(`${this.hosts.directory}/resources.yaml`, yaml);
-    await this.meshctl("apply", "-f", `${this.hosts.directory}/resources.yaml`, "--wait");
+    await this.meshctl("apply", "-f", `${this.hosts.directory}/resources.yaml`, "--wait", "--yes");
   }
 
   remote(host: HostName, uid: number): Promise<Remote> {
