@@ -42,22 +42,17 @@ const STOP_MAX_MS = 10_000;
  */
 export async function runServer(options: ServerOptions): Promise<number> {
   enableFetchCas();
-  const clock = systemClock();
-  const log = new LineLog(options.logLevel, {
-    write: (line) => process.stderr.write(line),
-    wallMs: () => clock.wallMs(),
-  });
+  const deps = systemDeps(options.logLevel);
+  const { log } = deps;
   const stopped = new Promise<void>((resolve) => {
     process.once("SIGTERM", () => resolve());
     process.once("SIGINT", () => resolve());
   });
   const config = await loadServerConfig(options);
-  const registry = await startRegistry(config, { clock, timers: systemTimers(), log }).catch(
-    (cause: unknown) => {
-      if (!(cause instanceof VaultRejection)) throw cause;
-      process.stderr.write(`error: ${cause.message}, then start the server again\n`);
-    },
-  );
+  const registry = await startRegistry(config, deps).catch((cause: unknown) => {
+    if (!(cause instanceof VaultRejection)) throw cause;
+    process.stderr.write(`error: ${cause.message}, then start the server again\n`);
+  });
   // systemd does not restart after code 2. Each restart would sign a CA, or fail another login.
   if (registry === undefined) return 2;
   const collections = collectOnGrowth({ timers: systemTimers(), log });
@@ -136,7 +131,7 @@ export async function migrateServer(options: ServerOptions): Promise<MigrationSu
   if (consul === undefined) throw new Error("the options name no Consul: add --registry consul");
   return migrateToConsul(
     { ...consul, stateDir, epoch: 0, sealKey: openMeshKeys(stateDir).store },
-    commandDeps(),
+    systemDeps(),
   );
 }
 
@@ -146,7 +141,7 @@ export async function rotateSecret(options: ServerOptions): Promise<string> {
   const stateDir = resolve(options.stateDir);
   const { consul } = options;
   const restoreIds = switchToOwnerOf(stateDir);
-  await rotateMeshSecret({ stateDir, consul }, commandDeps()).finally(restoreIds);
+  await rotateMeshSecret({ stateDir, consul }, systemDeps()).finally(restoreIds);
   return resolve(stateDir, MESH_SECRET_FILE);
 }
 
@@ -159,17 +154,17 @@ export async function openBackups() {
     const restore = (options: ServerOptions): Promise<boolean> => {
       const { stateDir, consul } = options;
       const restoreIds = switchToOwnerOf(stateDir);
-      return restoreState(archive, { stateDir, consul }, commandDeps()).finally(restoreIds);
+      return restoreState(archive, { stateDir, consul }, systemDeps()).finally(restoreIds);
     };
     return { summary: archive.summary, restore };
   };
   return { createKey, read, write: writeBackup };
 }
 
-function commandDeps(): RegistryDeps {
+function systemDeps(level: ServerOptions["logLevel"] = "warn"): RegistryDeps {
   const clock = systemClock();
   const write = (line: string): void => void process.stderr.write(line);
-  const log = new LineLog("warn", { write, wallMs: () => clock.wallMs() });
+  const log = new LineLog(level, { write, wallMs: () => clock.wallMs() });
   return { clock, timers: systemTimers(), log };
 }
 

@@ -28,17 +28,13 @@ import { reply } from "#registry/http/reply.ts";
 import { credentialOf, type OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody, queryParams } from "#registry/http/validation.ts";
 import type { StepRefusal } from "#registry/pending/pending-changes.ts";
-import type { Store } from "#registry/store/store.ts";
 import type { AdoptController } from "./adopt-controller.ts";
 import type { Observations } from "./observations.ts";
 
-export interface AdoptionDeps {
-  readonly store: Store;
+export interface AdoptionDeps extends ServerCore {
   readonly steps: AdoptController;
   readonly observations: Observations;
 }
-
-type HostDeps = ServerCore & AdoptionDeps;
 
 const REPORT_BYTES_MAX = 32_768;
 const hostName = z.string().refine(isHostName, "must be a host's name");
@@ -73,7 +69,7 @@ const proposalQuery = z.object({ shared: z.string().optional() });
 const decisionBody = z.strictObject({ action: z.enum(CHANGE_ACTIONS) });
 
 /** The routes for hosts, which authenticate by client certificate. */
-export function hostAdoptionRoutes(deps: HostDeps) {
+export function hostAdoptionRoutes(deps: AdoptionDeps) {
   const member = onlyHosts(deps.issuer, deps.store);
   const original = createMiddleware<HostEnv>(async (c, next) =>
     deps.hub.cloneDetector.isCopy({ host: c.var.host.name, remoteAddress: c.env.remoteAddress })

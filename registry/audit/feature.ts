@@ -14,10 +14,9 @@ export function auditFeature(core: ServerCore) {
     { ...core, logs: auditLogs, credentials: () => core.signer.credentials },
   );
   core.stack.defer(() => exporter.stop());
-  const auditFailures = () => exporter.failures;
   return {
-    auditFailures,
-    routes: auditRoutes({ ...core, auditLogs, auditFailures }),
+    auditFailures: () => exporter.failures,
+    routes: auditRoutes(core.store, auditLogs),
     async start() {
       // Reads the store, because a staged MeshConfig must not redirect the records.
       const update = async () => exporter.update(await core.state());

@@ -21,14 +21,7 @@ const searchQuery = z.object({
 });
 const pageQuery = z.object({ log: z.enum(AUDIT_LOGS), from: queryNumber.default(0) });
 
-export interface AuditRoutesDeps {
-  readonly store: Store;
-  readonly auditLogs: AuditSource;
-  /** One text for each sink that fails now. */
-  auditFailures(): readonly string[];
-}
-
-export function auditRoutes({ store, auditLogs }: AuditRoutesDeps) {
+export function auditRoutes(store: Store, auditLogs: AuditSource) {
   return new Hono<OperatorEnv>()
     .get("/v1/audit", queryParams(searchQuery), async (c) => {
       const { limit, ...filter } = c.req.valid("query");

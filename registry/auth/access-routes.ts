@@ -39,11 +39,6 @@ import {
 } from "./operator-access.ts";
 import { isExpired } from "./operator-token.ts";
 
-export interface AccessRoutesDeps extends ServerCore {
-  /** Called when an operator's token is revoked, so that its open sessions end at once. */
-  accessEnded(): void;
-}
-
 const ttlSeconds = z
   .int()
   .min(OPERATOR_TTL_MIN_MS / 1000)
@@ -71,7 +66,7 @@ const operatorBody = z.strictObject({
 });
 const extendBody = z.strictObject({ ttlSeconds });
 
-export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDeps) {
+export function accessRoutes({ store, mesh, clock, events }: ServerCore) {
   const byOf = (user: string) => ({ user, atMs: clock.wallMs() });
   return new Hono<OperatorEnv>()
     .get("/v1/operators", async (c) => {
@@ -91,7 +86,7 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
       const { tokens } = await store.access();
       const created = await mesh.changeAccess(withCredential(c, createOperator(operator, by)));
       if (created.ok) {
-        accessEnded();
+        events.emit("accessEnded");
         const expiresAtMs = by.atMs + operator.ttlMs;
         const surviving = groupTokensOf(wanted.name, (await store.access()).tokens, by.atMs);
         return reply<OperatorResponse>(c, {
@@ -139,7 +134,7 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
       const by = byOf(c.get("operator"));
       const revoked = await mesh.changeAccess(revokeOperator(name, by));
       if (!revoked.ok) return refuse(c, 404, revoked.error, ...noOperator(name));
-      accessEnded();
+      events.emit("accessEnded");
       const gone = new Set(revoked.value.removeTokens);
       const left = before.filter((one) => one.name !== name && !isExpired(one, by.atMs));
       return reply<RevokeResponse>(c, {

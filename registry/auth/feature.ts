@@ -8,7 +8,7 @@ import { oidcRoutes } from "./oidc-routes.ts";
 
 export function authFeature(core: ServerCore) {
   const logins = new Logins({ ...core, sessions: core.userSessions });
-  const deps = { ...core, logins, accessEnded: () => core.events.emit("accessEnded") };
+  const deps = { ...core, logins };
   return {
     logins,
     routes: accessRoutes(deps).route("/", oidcRoutes(deps)),

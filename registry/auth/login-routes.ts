@@ -5,6 +5,7 @@ import { type Context, Hono } from "hono";
 import { createMiddleware } from "hono/factory";
 import * as z from "zod";
 import type { FinishRequest } from "#agent/api/operator/oidc.ts";
+import type { ServerCore } from "#registry/core/core.ts";
 import { refuse, tooSoon } from "#registry/http/errors.ts";
 import type { Limits } from "#registry/http/limits.ts";
 import type { Bindings } from "#registry/http/peer.ts";
@@ -12,9 +13,8 @@ import { reply } from "#registry/http/reply.ts";
 import { jsonBody } from "#registry/http/validation.ts";
 import type { LoginFailure, Logins } from "./logins.ts";
 
-export interface LoginRoutesDeps {
+export interface LoginRoutesDeps extends ServerCore {
   readonly logins: Logins;
-  readonly limits: Limits;
 }
 
 export const OIDC_BODY_BYTES_MAX = 32_768;

@@ -15,24 +15,13 @@ import { refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
 import { bearerOf, type OperatorEnv, requireCredential } from "#registry/http/require-operator.ts";
 import { jsonBody } from "#registry/http/validation.ts";
-import { type AccessRoutesDeps, rolesField } from "./access-routes.ts";
-import { refuseLogin } from "./login-routes.ts";
-import { type Logins, NO_PROVIDER } from "./logins.ts";
+import { rolesField } from "./access-routes.ts";
+import { type LoginRoutesDeps, refuseLogin } from "./login-routes.ts";
+import { NO_PROVIDER } from "./logins.ts";
 import { boundRoles } from "./oidc-user.ts";
 import { revokedGroupTokens, revokeJoinTokensOf } from "./operator-access.ts";
 import { isSafeUrl } from "./provider-fetch.ts";
-import {
-  haveSameSubjects,
-  isLoginSecret,
-  type Provider,
-  type SessionStore,
-} from "./session-store.ts";
-
-export interface OidcRoutesDeps
-  extends Pick<AccessRoutesDeps, "store" | "mesh" | "clock" | "accessEnded"> {
-  readonly userSessions: SessionStore;
-  readonly logins: Logins;
-}
+import { haveSameSubjects, isLoginSecret, type Provider } from "./session-store.ts";
 
 export const BINDINGS_MAX = 1_000;
 
@@ -76,8 +65,8 @@ const bindingBody = z.strictObject({
   roles: rolesField(0),
 });
 
-export function oidcRoutes(deps: OidcRoutesDeps) {
-  const { mesh, userSessions, clock, accessEnded } = deps;
+export function oidcRoutes(deps: LoginRoutesDeps) {
+  const { mesh, userSessions, clock, events } = deps;
   return new Hono<OperatorEnv>()
     .get("/v1/oidc", async (c) => {
       const provider = await userSessions.provider();
@@ -97,7 +86,7 @@ export function oidcRoutes(deps: OidcRoutesDeps) {
           atMs: clock.wallMs(),
         });
       });
-      accessEnded();
+      events.emit("accessEnded");
       return removed.ok ? reply(c, {}) : refuseLogin(c, NO_PROVIDER);
     })
     .get("/v1/oidc/sessions", async (c) => reply(c, await sessionsOf(deps)))
@@ -116,7 +105,7 @@ const viewOf = ({ clientSecret, caPem, ...rest }: Provider): ProviderView => ({
 async function setProvider(
   c: Context<OperatorEnv>,
   wanted: z.output<typeof providerBody>,
-  deps: OidcRoutesDeps,
+  deps: LoginRoutesDeps,
 ) {
   const { mesh, userSessions, logins, clock } = deps;
   const checked = await logins.check(wanted);
@@ -146,7 +135,7 @@ async function setProvider(
       atMs: clock.wallMs(),
     });
   });
-  deps.accessEnded();
+  deps.events.emit("accessEnded");
   if (stored.ok) return reply(c, viewOf(provider));
   return refuse(c, 409, stored.error, "the bindings name groups and users of another issuer", {
     hint: "note them (`meshctl auth oidc show`), run `meshctl auth oidc remove`, then set the new provider and bind again",
@@ -156,7 +145,7 @@ async function setProvider(
 async function bind(
   c: Context<OperatorEnv>,
   body: z.output<typeof bindingBody>,
-  deps: OidcRoutesDeps,
+  deps: LoginRoutesDeps,
 ) {
   const { mesh, userSessions, clock } = deps;
   const { subject, roles } = body;
@@ -180,7 +169,7 @@ async function bind(
       });
     },
   );
-  deps.accessEnded();
+  deps.events.emit("accessEnded");
   if (stored.ok) return reply(c, { subject, roles });
   if (stored.error === "none") return refuseLogin(c, NO_PROVIDER);
   const hint = "`meshctl auth oidc show` lists the bindings";
@@ -193,7 +182,7 @@ async function sessionsOf({
   store,
   userSessions,
   clock,
-}: OidcRoutesDeps): Promise<SessionsResponse> {
+}: LoginRoutesDeps): Promise<SessionsResponse> {
   const { secrets } = await store.access();
   const bindings = userSessions.providerIn(secrets)?.bindings ?? [];
   const live = userSessions.sessionsIn(secrets).filter((one) => clock.wallMs() < one.expiresAtMs);
@@ -206,7 +195,7 @@ async function sessionsOf({
 }
 
 /** Ends a user's sessions. Also revokes the user's unused join tokens, which outlive sessions. */
-async function endSessions(c: Context<OperatorEnv>, deps: OidcRoutesDeps) {
+async function endSessions(c: Context<OperatorEnv>, deps: LoginRoutesDeps) {
   const { store, mesh, userSessions, clock } = deps;
   const name = c.req.param("operator") ?? "";
   const { operators, tokens: before } = await store.access();
@@ -225,7 +214,7 @@ async function endSessions(c: Context<OperatorEnv>, deps: OidcRoutesDeps) {
       atMs,
     });
   });
-  deps.accessEnded();
+  deps.events.emit("accessEnded");
   if (done.ok)
     return reply<EndSessionsResponse>(c, {
       ...revokedGroupTokens(before, done.value),

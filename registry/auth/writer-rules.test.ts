@@ -6,7 +6,7 @@ import { refOf, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { compile } from "#agent/policy/compile/compile.ts";
 import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
-import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import { buildCatalog } from "#registry/catalog/embedded.ts";
 import { escalationCheck } from "./escalation-check.ts";
 import { NAMESPACE_RESOURCES_MAX, writerCheck } from "./writer-rules.ts";
 
@@ -468,7 +468,7 @@ function bankSnapshot(...more: readonly ResourceDocument[]): unknown {
     addresses: [`10.0.0.${i + 1}`],
     serviceAccounts: [account],
   }));
-  const catalog = new EmbeddedCatalog().view({
+  const catalog = buildCatalog({
     resources,
     hosts,
     reservations: [],

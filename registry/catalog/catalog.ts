@@ -1,17 +1,17 @@
-// Interface of the service catalog, which computes the mesh's services and endpoints. Workload
+// Types of the service catalog, which computes the mesh's services and endpoints. Workload
 // resources and joined hosts declare them. Discovery sources (registry/sources) only add services
 // that no resource declares.
 
 import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { AddressClaim, CatalogEndpoint, CatalogService } from "#agent/api/session/session.ts";
-import type { Problem, Result } from "#agent/base/result.ts";
+import type { Problem } from "#agent/base/result.ts";
 import type { Reservation } from "./virtual-addresses.ts";
 
-/** A joined host and its grant. */
 export const claimOf = ({ claims }: CatalogHost, address: string): AddressClaim | undefined =>
   claims?.find((claim) => claim.address === address);
 
+/** A joined host and its grant. */
 export interface CatalogHost {
   readonly name: string;
   /** `NAMESPACE/ACCOUNT` */
@@ -43,12 +43,4 @@ export interface CatalogView {
   readonly reservationsChanged: readonly Reservation[];
   /** Declarations that have no effect yet, each with the reason. */
   readonly warnings: readonly Problem[];
-}
-
-export interface Catalog {
-  /**
-   * Computes the catalog. An error names the conflicting resources, and rejects the change that
-   * produced this input.
-   */
-  view(input: CatalogInput): Result<CatalogView, readonly Problem[]>;
 }

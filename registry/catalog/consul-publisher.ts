@@ -169,11 +169,7 @@ export class ConsulPublisher {
     if (!isLive) this.#publishedHosts = "";
     const session = isLive
       ? current
-      : await consul.createSession({
-          name: "ironmesh config server",
-          ttlMs: SESSION_TTL_MS,
-          behavior: "delete",
-        });
+      : await consul.createSession("ironmesh config server", SESSION_TTL_MS);
     this.#session = session;
     this.#renewedAtMs = clock.nowMs();
     this.#isWriter = await this.#holdsLock(session);

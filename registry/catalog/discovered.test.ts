@@ -4,7 +4,7 @@ import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { dnsNames } from "#agent/policy/match/hosts.ts";
 import type { CatalogHost } from "./catalog.ts";
-import { EmbeddedCatalog } from "./embedded.ts";
+import { buildCatalog } from "./embedded.ts";
 
 const HOST: CatalogHost = {
   name: "vm-1",
@@ -33,7 +33,7 @@ function view(
   resources: readonly ResourceDocument[],
   host = HOST,
 ) {
-  const made = new EmbeddedCatalog().view({
+  const made = buildCatalog({
     resources,
     hosts: [host],
     reservations: [],

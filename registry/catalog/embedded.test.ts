@@ -3,7 +3,7 @@
 import { expect, test } from "bun:test";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { CatalogHost } from "./catalog.ts";
-import { EmbeddedCatalog } from "./embedded.ts";
+import { buildCatalog } from "./embedded.ts";
 
 const workload = (name: string, spec: object): ResourceDocument => ({
   apiVersion: "ironmesh.dev/v1",
@@ -18,7 +18,7 @@ const host = (name: string, address: string, accounts = ["default/reviews"]): Ca
   addresses: [address],
 });
 const view = (resources: readonly ResourceDocument[], hosts: readonly CatalogHost[]) =>
-  new EmbeddedCatalog().view({ resources, hosts, reservations: [], discovered: [], nowMs: 0 });
+  buildCatalog({ resources, hosts, reservations: [], discovered: [], nowMs: 0 });
 
 test("each joined host of each workload is an endpoint of the service they back", () => {
   const found = view(

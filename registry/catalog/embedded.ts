@@ -16,48 +16,50 @@ import { addTo } from "#agent/base/add-to.ts";
 import { parseListenAddress } from "#agent/base/net/listen-address.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { type WorkloadPort, withAddressOwners } from "./address-owners.ts";
-import type { Catalog, CatalogHost, CatalogInput, CatalogView } from "./catalog.ts";
+import type { CatalogHost, CatalogInput, CatalogView } from "./catalog.ts";
 import { addDiscovered } from "./discovered.ts";
 import type { Draft, Gathered } from "./draft.ts";
 import { serviceHostOf } from "./draft.ts";
 import { allocateVirtualIps, VIRTUAL_ADDRESSES_MAX, vip4Of, vip6Of } from "./virtual-addresses.ts";
 
-export class EmbeddedCatalog implements Catalog {
-  view(input: CatalogInput): Result<CatalogView, readonly Problem[]> {
-    const gathered = gather(input);
-    if (gathered.errors.length > 0) return err(gathered.errors);
-    const { drafts, warnings } = gathered;
-    const addressed = [...drafts.values()].filter((one) => !one.isNameOnly && !one.isHeadless);
-    const hosts = addressed.map(({ host }) => host);
-    const allocation = allocateVirtualIps(
-      input.reservations,
-      hosts,
-      input.nowMs,
-      (host) => drafts.get(host)?.source,
-    );
-    if (!allocation.ok) {
-      const reason = `no virtual address is free for another service: at most ${VIRTUAL_ADDRESSES_MAX}, and a removed service keeps its own for a day`;
-      return err([{ path: "", reason, severity: "error" }]);
-    }
-    const { indexOf, changed } = allocation.value;
-    const sorted = [...drafts.values()].sort((a, b) => (a.host < b.host ? -1 : 1));
-    const former = formerOwners(input.hosts);
-    return ok({
-      services: sorted.map((draft) => serviceOf(draft, indexOf.get(draft.host))),
-      endpoints: new Map(
-        sorted.map((draft) => [
-          draft.host,
-          truncateToUnit(
-            draft.host,
-            inNetworks(moveToEnd(former, draft.endpoints), gathered.networks),
-            warnings,
-          ),
-        ]),
-      ),
-      reservationsChanged: changed,
-      warnings,
-    });
+/**
+ * Computes the catalog. An error names the conflicting resources, and rejects the change that
+ * produced this input.
+ */
+export function buildCatalog(input: CatalogInput): Result<CatalogView, readonly Problem[]> {
+  const gathered = gather(input);
+  if (gathered.errors.length > 0) return err(gathered.errors);
+  const { drafts, warnings } = gathered;
+  const addressed = [...drafts.values()].filter((one) => !one.isNameOnly && !one.isHeadless);
+  const hosts = addressed.map(({ host }) => host);
+  const allocation = allocateVirtualIps(
+    input.reservations,
+    hosts,
+    input.nowMs,
+    (host) => drafts.get(host)?.source,
+  );
+  if (!allocation.ok) {
+    const reason = `no virtual address is free for another service: at most ${VIRTUAL_ADDRESSES_MAX}, and a removed service keeps its own for a day`;
+    return err([{ path: "", reason, severity: "error" }]);
   }
+  const { indexOf, changed } = allocation.value;
+  const sorted = [...drafts.values()].sort((a, b) => (a.host < b.host ? -1 : 1));
+  const former = formerOwners(input.hosts);
+  return ok({
+    services: sorted.map((draft) => serviceOf(draft, indexOf.get(draft.host))),
+    endpoints: new Map(
+      sorted.map((draft) => [
+        draft.host,
+        truncateToUnit(
+          draft.host,
+          inNetworks(moveToEnd(former, draft.endpoints), gathered.networks),
+          warnings,
+        ),
+      ]),
+    ),
+    reservationsChanged: changed,
+    warnings,
+  });
 }
 
 /** Hosts whose first address is also that of a host that joined later. Scaling groups reuse the addresses of dead hosts. */

@@ -1,7 +1,7 @@
 // Tests hosts' address reports, and the endpoints that the catalog then lists at an address.
 import { expect, test } from "bun:test";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import { buildCatalog } from "#registry/catalog/embedded.ts";
 import type { HostRecord } from "#registry/store/store.ts";
 import { type AddressReport, forgetAddress, reportAddresses } from "./address-claims.ts";
 import { type ComputeHosts, setHostAddress, setReadyWorkloads } from "./host-changes.ts";
@@ -51,7 +51,7 @@ function world({ resources = RESOURCES, areAddressesPinned = false } = {}) {
     );
   };
   const view = () => {
-    const result = new EmbeddedCatalog().view({
+    const result = buildCatalog({
       resources,
       hosts,
       discovered: [],

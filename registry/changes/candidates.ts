@@ -7,7 +7,7 @@ import type { MeshSettings } from "#agent/api/session/session.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
-import type { Catalog } from "#registry/catalog/catalog.ts";
+import { buildCatalog } from "#registry/catalog/embedded.ts";
 import { withGroupMembers } from "#registry/model/group-members.ts";
 import type { HostCapabilities } from "#registry/model/host-capabilities.ts";
 import { networkGateways } from "#registry/model/network-gateways.ts";
@@ -24,7 +24,6 @@ import type { Allocation, MeshState } from "#registry/store/store.ts";
 import type { Candidate } from "./compile-hosts.ts";
 
 export interface CandidatesDeps {
-  readonly catalog: Catalog;
   readonly forms: HostCapabilities;
   readonly clock: Clock;
 }
@@ -95,7 +94,7 @@ export class Candidates {
   #build(stored: MeshState, overlay?: Overlay<Publication>): Result<Candidate, readonly Problem[]> {
     const { state: fresh, unready, report } = withAllWorkloads(stored);
     const state = this.#withKnownDocuments(fresh, stored);
-    const catalog = this.#deps.catalog.view({
+    const catalog = buildCatalog({
       resources: state.resources.map(({ document }) => document),
       hosts: state.hosts,
       reservations: state.allocations,

@@ -6,7 +6,6 @@ import { parseAllDocuments } from "yaml";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { UnitBody } from "#agent/api/session/session.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
-import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
 import { Hub } from "#registry/push/hub.ts";
 import { SqliteStore } from "#registry/store/sqlite.ts";
 import { keyOf, StoreUnavailable } from "#registry/store/store.ts";
@@ -29,8 +28,7 @@ beforeEach(async () => {
     rootNamespace: "istio-system",
     outboundPolicy: "allow_any" as const,
   };
-  const catalog = new EmbeddedCatalog();
-  mesh = new Mesh({ settings }, { store, catalog, hub, clock, log: SILENT_LOG });
+  mesh = new Mesh({ settings }, { store, hub, clock, log: SILENT_LOG });
   await mesh.open();
 });
 
@@ -408,10 +406,7 @@ test("a version has the same config units after a restart", async () => {
   await join("a", ["default/web"]);
   await apply([workload("web", ["a"]), workload("api", ["a"]), workload("db", ["b"])]);
   const before = hub.latest?.unitsFor("a").map(({ hash }) => hash);
-  const again = new Mesh(
-    { settings: mesh.settings },
-    { store, catalog: new EmbeddedCatalog(), hub, clock, log: SILENT_LOG },
-  );
+  const again = new Mesh({ settings: mesh.settings }, { store, hub, clock, log: SILENT_LOG });
   await again.open();
   expect(hub.latest?.unitsFor("a").map(({ hash }) => hash)).toEqual(before ?? []);
 });

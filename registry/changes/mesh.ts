@@ -13,7 +13,6 @@ import { sleep, type Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { Serial } from "#agent/base/serial.ts";
-import type { Catalog } from "#registry/catalog/catalog.ts";
 import { type EditCheck, editsOf, refusedEdits } from "#registry/model/edits.ts";
 import type { TaskReport } from "#registry/model/task-report.ts";
 import { admitPlugins, type PluginDeps } from "#registry/plugins/admit-plugins.ts";
@@ -52,7 +51,6 @@ const YIELD_PER_WORK = 2;
 const YIELD_MAX_MS = 1_000;
 
 export interface MeshDeps extends PluginDeps, ValidatorDeps {
-  readonly catalog: Catalog;
   readonly hub: Hub;
   /** Absent: there is no other server. */
   readonly meshSessions?: Pick<MeshSessions, "remoteCapabilities">;
@@ -180,7 +178,7 @@ export class Mesh {
         const put = status === undefined ? [] : [{ ...found, status }];
         const actions = status === undefined ? [] : [`${titleOf(found)}: ${status.reason}`];
         const change = { put, remove: [], putHosts: [], actions };
-        return ok({ change, results: [], titles: [], problems: [] });
+        return ok({ change, problems: [] });
       }),
     );
   }
@@ -200,7 +198,7 @@ export class Mesh {
         const review = by.isDryRun
           ? { ...by, edits: editsOf(state, change.put, change.remove) }
           : undefined;
-        return ok({ change, results: [], titles: [], problems: [], review });
+        return ok({ change, problems: [], review });
       }),
     );
   }
@@ -251,7 +249,7 @@ export class Mesh {
       const changed = compute(hosts);
       if (changed === undefined) return err({ code: "not_found", problems: [] });
       const change = { put: [], remove: [], ...changed };
-      return ok({ change, results: [], titles: [], problems: [] });
+      return ok({ change, problems: [] });
     });
   }
 
@@ -268,12 +266,7 @@ export class Mesh {
             ? undefined
             : revokeLeftHost(state, name, this.#deps.clock.wallMs()));
         if (changed === undefined) return err({ code: "not_found", problems: [] });
-        return ok({
-          change: { put: [], remove: [], ...changed },
-          results: [],
-          titles: [],
-          problems: [],
-        });
+        return ok({ change: { put: [], remove: [], ...changed }, problems: [] });
       }),
     );
   }
@@ -303,7 +296,7 @@ export class Mesh {
         // Tasks change constantly, and would push operators' changes out of the audit log.
         const isUnaudited = source !== REGISTRY_SOURCE;
         const change = { put: [], remove: [], putHosts: [], ...found, actions, isUnaudited };
-        return ok({ change, results: [], titles: [], problems: [] });
+        return ok({ change, problems: [] });
       }),
     );
   }
@@ -335,7 +328,7 @@ export class Mesh {
       const planned = await this.#validator.validate(state, computed.value, by);
       if (!planned.ok) return planned;
       const { candidate, change, review, adopt } = planned.value;
-      const { results } = computed.value;
+      const { results = [] } = computed.value;
       const isEmpty = change.actions.length === 0;
       const { epoch, version } = by.isDryRun ? state : candidate.state;
       const done = ok({ epoch, version, results, ...review });

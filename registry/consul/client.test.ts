@@ -186,7 +186,7 @@ test("a token without permission fails as denied, and appears in no message", as
   const failures = [
     await failureOf(reader.putKey("a", "1")),
     await failureOf(reader.transact([{ verb: "cas", key: "a", value: "1", index: 0 }])),
-    await failureOf(reader.createSession({ name: "a", ttlMs: 10_000, behavior: "delete" })),
+    await failureOf(reader.createSession("a", 10_000)),
   ];
   expect(failures.map(({ is }) => is)).toEqual(["refused", "refused", "refused"]);
   expect(failures.map(({ hint }) => /\w+_prefix/.exec(hint)?.[0])).toEqual([
@@ -241,10 +241,9 @@ test("a blocking query returns at the next change, and can be cancelled", async 
 
 test("a lock belongs to one session, and a `delete` session's key is deleted when the session ends", async () => {
   const client = as(consul.managementToken);
-  const options = { name: "test", ttlMs: 10_000, behavior: "delete" } as const;
   const [first, second] = [
-    await client.createSession(options),
-    await client.createSession(options),
+    await client.createSession("test", 10_000),
+    await client.createSession("test", 10_000),
   ];
   expect(await client.acquire("lock", "one", first)).toBe(true);
   expect(await client.acquire("lock", "two", second)).toBe(false);

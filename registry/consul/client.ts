@@ -79,10 +79,9 @@ export class ConsulClient {
   /**
    * Reads every entry under a prefix. Consul silently omits entries that the token may not read.
    */
-  async getBelow(key: string, blocking?: Blocking): Promise<Indexed<readonly Entry[]>> {
-    const { value, index } = await this.#read(
-      ({ kv }, options) => kv.get({ ...options, key, recurse: true }),
-      blocking,
+  async getBelow(key: string): Promise<Indexed<readonly Entry[]>> {
+    const { value, index } = await this.#read(({ kv }, options) =>
+      kv.get({ ...options, key, recurse: true }),
     );
     return { value: value.flatMap((item) => entryOf(item) ?? []), index };
   }
@@ -123,21 +122,17 @@ export class ConsulClient {
 
   /**
    * Creates a session and returns its id. `ttlMs` must be at least 10 s; Consul takes up to twice
-   * that to expire it. With `delete`, its locked keys are deleted when it ends.
+   * that to expire it. Its locked keys are deleted when it ends.
    */
-  async createSession(options: {
-    readonly name: string;
-    readonly ttlMs: number;
-    readonly behavior: "release" | "delete";
-  }): Promise<string> {
+  async createSession(name: string, ttlMs: number): Promise<string> {
     const { value } = await this.request({
       action: "create a session",
       rule: SESSION_RULE,
       endpoint: ({ session }) =>
         session.create({
-          name: options.name,
-          ttl: `${Math.ceil(options.ttlMs / 1000)}s`,
-          behavior: options.behavior,
+          name,
+          ttl: `${Math.ceil(ttlMs / 1000)}s`,
+          behavior: "delete",
           lockdelay: "1s",
         }),
     });

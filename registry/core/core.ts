@@ -18,7 +18,6 @@ import { WATCHED_BY_OTHERS } from "#agent/membership/neighbours.ts";
 import { hostAddresses, listensIpv6 } from "#agent/os/host/host-facts.ts";
 import { SessionStore } from "#registry/auth/session-store.ts";
 import type { ConsulCatalogLink } from "#registry/catalog/consul.ts";
-import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
 import { Mesh } from "#registry/changes/mesh.ts";
 import { RETURN_GRACE_DEFAULT_MS } from "#registry/hosts/expired-renewal.ts";
 import { HostAddresses } from "#registry/hosts/host-addresses.ts";
@@ -44,7 +43,7 @@ interface ServerEvents {
   /** The hub has received the version with this state, which includes a pending change. */
   published: [state: MeshState];
   serversChanged: [];
-  /** An operator's token or a user's session was revoked. */
+  /** An operator's token or a user's session was revoked. Its open sessions must end at once. */
   accessEnded: [];
   edgeReport: [host: string, report: EdgeReport];
   stageReport: [host: string, report: StageReport];
@@ -102,7 +101,6 @@ export async function openCore(
     { settings: { trustDomain, rootNamespace: ROOT_NAMESPACE, outboundPolicy } },
     {
       ...state,
-      catalog: new EmbeddedCatalog(),
       hub,
       meshSessions,
       admitPlugins: pluginAdmission(config, library),

@@ -13,7 +13,7 @@ import type { CertificateView } from "#agent/api/session/credentials.ts";
 import { BACKDATE_MS, type Random, sleep } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
-import { err, ok, type Result } from "#agent/base/result.ts";
+import { err, ok } from "#agent/base/result.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { checkCredential } from "#registry/ca/check-credential.ts";
 import {
@@ -22,7 +22,7 @@ import {
   orderOf,
   secretOf,
 } from "#registry/model/gateway-secrets.ts";
-import type { Access, AccessChange, MeshState, Store } from "#registry/store/store.ts";
+import type { AccessChange, MeshState, Store } from "#registry/store/store.ts";
 import {
   AcmeFailure,
   type Challenge,
@@ -52,9 +52,7 @@ const REASON_CHARS_MAX = 512;
 export interface OrdersDeps extends RuntimeDeps {
   readonly store: Pick<Store, "state" | "access" | "changeAccess" | "position">;
   /** Like store.changeAccess(), but also publishes the change to agents. */
-  changeAccess<E extends string>(
-    compute: (access: Access) => Result<AccessChange, E>,
-  ): Promise<Result<AccessChange, E>>;
+  readonly changeAccess: Store["changeAccess"];
   readonly secretCodec: SecretCodec;
   /** The hosts of all servers. */
   hosts(): Promise<readonly Pick<HostStatus, "name" | "ackedVersion">[]>;

@@ -2,6 +2,7 @@
 // upgrade requires the dashboard's Origin and a session cookie, and the first message that
 // session's CSRF token. Another site can send the cookie, but not the other two. The token is never
 // in a URL, because proxies log URLs.
+
 import type { IncomingMessage } from "node:http";
 import type { TLSSocket } from "node:tls";
 import { parse } from "hono/utils/cookie";
@@ -9,6 +10,7 @@ import { type WebSocket, WebSocketServer } from "ws";
 import type { RolloutView } from "#agent/api/ironmesh/rollout-status.ts";
 import type { GraphView, LiveView } from "#agent/api/session/edges.ts";
 import type { Timers } from "#agent/base/clock.ts";
+import { tryParseJson } from "#agent/base/format/json.ts";
 import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { keepAlive } from "#registry/hosts/sessions.ts";
@@ -189,16 +191,12 @@ export class LiveFeed {
 function parseMessage(
   text: string,
 ): { windowSeconds: number; isResting: boolean; csrf: string | undefined } | undefined {
-  try {
-    const value = JSON.parse(text) as { readonly [name: string]: unknown } | null;
-    if (typeof value?.["window"] !== "number") return undefined;
-    const parsed = windowQuery.safeParse(value);
-    const csrf = typeof value["csrf"] === "string" ? value["csrf"] : undefined;
-    const isResting = value["resting"] === true;
-    return parsed.success ? { windowSeconds: parsed.data.window, isResting, csrf } : undefined;
-  } catch {
-    return undefined; // not JSON
-  }
+  const value = tryParseJson(text) as { readonly [name: string]: unknown } | null | undefined;
+  if (typeof value?.["window"] !== "number") return undefined;
+  const parsed = windowQuery.safeParse(value);
+  const csrf = typeof value["csrf"] === "string" ? value["csrf"] : undefined;
+  const isResting = value["resting"] === true;
+  return parsed.success ? { windowSeconds: parsed.data.window, isResting, csrf } : undefined;
 }
 
 function refuse(socket: TLSSocket, status: string): void {

@@ -25,7 +25,6 @@ import {
   OPERATOR_REFUSALS,
   operatorOf,
 } from "#registry/auth/operator-token.ts";
-import type { ServerCore } from "#registry/core/core.ts";
 import { explainEdge } from "#registry/diagnose/explain-routes.ts";
 import { refuse } from "#registry/http/errors.ts";
 import type { Bindings } from "#registry/http/peer.ts";
@@ -49,8 +48,7 @@ import { serviceView } from "./views/service-view.ts";
 
 const LOGIN_BYTES_MAX = 4_096;
 
-export type DashboardDeps = ServerCore &
-  AdoptionDeps &
+export type DashboardDeps = AdoptionDeps &
   LoginRoutesDeps & {
     readonly series: TrafficSeries;
     readonly traffic: MeshTraffic;

@@ -8,7 +8,6 @@ import { mayTap, tapperOf } from "#agent/api/operator/roles.ts";
 import type { ExplainError, ExplainQuery } from "#agent/api/session/explain.ts";
 import { err, type Result } from "#agent/base/result.ts";
 import { explainQuery } from "#agent/policy/explain/query.ts";
-import type { Mesh } from "#registry/changes/mesh.ts";
 import type { ServerCore } from "#registry/core/core.ts";
 import { auditReading } from "#registry/http/call-audit.ts";
 import { type ErrorResponse, noVersion, refuse } from "#registry/http/errors.ts";
@@ -16,15 +15,9 @@ import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody } from "#registry/http/validation.ts";
 import { withoutHeaderValues } from "#registry/model/redact.ts";
-import type { Hub } from "#registry/push/hub.ts";
 import { namespaceOf } from "./denial-view.ts";
 import { meshDirectory } from "./explain-mesh.ts";
 import { findDecision } from "./find-decision.ts";
-
-export interface ExplainDeps {
-  readonly hub: Hub;
-  readonly mesh: Pick<Mesh, "settings">;
-}
 
 const name = z.string().min(1).max(1_024);
 const querySchema = z.strictObject({
@@ -86,7 +79,7 @@ async function showDecision(c: Context<OperatorEnv>, deps: ServerCore, id: strin
  * Explains an edge of the dashboard's graph. The query string names only the client and the
  * destination.
  */
-export function explainEdge(c: Context, deps: ExplainDeps) {
+export function explainEdge(c: Context, deps: ServerCore) {
   const result = explainBody(c, deps, c.req.query());
   if (!result.ok) return result.error;
   const results = result.value.results.map(({ hosts, explanation }) => ({
@@ -100,7 +93,7 @@ export function explainEdge(c: Context, deps: ExplainDeps) {
  * Validates and evaluates `body` as POST /v1/explain does. The message for a malformed field starts
  * with the field's name.
  */
-export function explainBody(c: Context, deps: ExplainDeps, body: unknown): ExplainOutcome {
+export function explainBody(c: Context, deps: ServerCore, body: unknown): ExplainOutcome {
   const query = querySchema.safeParse(body);
   if (query.success) return evaluate(c, deps, query.data);
   const [issue] = query.error.issues;
@@ -109,7 +102,7 @@ export function explainBody(c: Context, deps: ExplainDeps, body: unknown): Expla
 
 type ExplainOutcome = Result<ExplainResponse, ErrorResponse>;
 
-function evaluate(c: Context, { hub, mesh }: ExplainDeps, query: ExplainQuery): ExplainOutcome {
+function evaluate(c: Context, { hub, mesh }: ServerCore, query: ExplainQuery): ExplainOutcome {
   const { latest } = hub;
   if (latest === undefined) return err(noVersion(c));
   const result = explainQuery(meshDirectory(latest, mesh.settings), query);

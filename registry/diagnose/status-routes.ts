@@ -3,7 +3,6 @@
 import { Hono } from "hono";
 import type { LoginResponse, MeshStatus, SourceStatus } from "#agent/api/operator/operator-api.ts";
 import { type MembersResponse, SERVER_MEMBER } from "#agent/api/session/gossip.ts";
-import type { AuditRoutesDeps } from "#registry/audit/routes.ts";
 import { caWarningsOf } from "#registry/ca/ca-expiry.ts";
 import type { ServerCore } from "#registry/core/core.ts";
 import type { SecretCodec } from "#registry/credentials/stored-secrets.ts";
@@ -15,7 +14,9 @@ import { type TaskReport, withHostProblems } from "#registry/model/task-report.t
 import type { RootRotation } from "#registry/rotation/root-rotation.ts";
 import type { MeshState } from "#registry/store/store.ts";
 
-export interface StatusDeps extends ServerCore, Pick<AuditRoutesDeps, "auditFailures"> {
+export interface StatusDeps extends ServerCore {
+  /** One text for each sink that fails now. */
+  auditFailures(): readonly string[];
   readonly rotation: RootRotation;
   readonly secrets: SecretCodec;
   readonly absent: AbsentHosts;

@@ -39,7 +39,7 @@ import { BODY_BYTES_MAX, bounded, readBody } from "#registry/http/validation.ts"
 import type { Candidate } from "#registry/push/clone-detector.ts";
 import { REVOCATIONS_MAX } from "#registry/revocation/revocation-feeds.ts";
 import { joinKeyOf, underFormerRoot } from "#registry/rotation/former-root.ts";
-import type { RotationRoutesDeps } from "#registry/rotation/routes.ts";
+import type { RootRotation } from "#registry/rotation/root-rotation.ts";
 import type { HostRecord } from "#registry/store/store.ts";
 import { checkJoin, type JoinCheckDeps, NEW_TOKEN, refuseJoin } from "./check-join.ts";
 import { type Returning, returningHost } from "./expired-renewal.ts";
@@ -49,8 +49,8 @@ import { leave } from "./leave.ts";
 import { senderOfReport } from "./report-sender.ts";
 
 export type AgentRoutesDeps = ServerCore &
-  JoinCheckDeps &
-  RotationRoutesDeps & {
+  JoinCheckDeps & {
+    readonly rotation: RootRotation;
     readonly joins: JoinBatches;
   };
 

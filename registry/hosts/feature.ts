@@ -11,7 +11,7 @@ import {
 } from "#registry/push/mesh-sessions.ts";
 import type { Quotas } from "#registry/quota/quotas.ts";
 import type { RootRotation } from "#registry/rotation/root-rotation.ts";
-import type { GraphDeps } from "#registry/traffic/routes.ts";
+import type { EdgeHistory } from "#registry/traffic/edge-history.ts";
 import { AbsentHosts } from "./absent-hosts.ts";
 import { agentRoutes } from "./agent-routes.ts";
 import { DuplicateSessions } from "./duplicate-sessions.ts";
@@ -24,7 +24,7 @@ import { upgradeRoutes, upgradeTopics } from "./upgrade-routes.ts";
 
 export function hostsFeature(
   core: ServerCore,
-  uses: Pick<GraphDeps, "edges" | "traffic"> & { rotation: RootRotation; quotas: Quotas },
+  uses: { edges: EdgeHistory; rotation: RootRotation; quotas: Quotas },
 ) {
   const { config, hub, mesh, addresses } = core;
   const absent = new AbsentHosts(

@@ -26,10 +26,10 @@ import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody } from "#registry/http/validation.ts";
 import { queryHosts } from "#registry/push/host-queries.ts";
 import { SESSIONS_MAX } from "#registry/push/hub.ts";
+import type { EdgeHistory } from "#registry/traffic/edge-history.ts";
 import { hostTraffic, meshHostTraffic } from "#registry/traffic/host-traffic.ts";
-import type { GraphDeps } from "#registry/traffic/routes.ts";
 
-export type UpgradeRoutesDeps = ServerCore & GraphDeps;
+export type UpgradeRoutesDeps = ServerCore & { readonly edges: EdgeHistory };
 
 /** Large enough for an order for each of SESSIONS_MAX hosts. */
 const BODY_BYTES_MAX = 4_194_304;

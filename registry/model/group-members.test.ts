@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { readResources } from "#agent/api/read-yaml.ts";
 import { readWorkload } from "#agent/api/resource.ts";
-import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import { buildCatalog } from "#registry/catalog/embedded.ts";
 import type { HostRecord, MeshState } from "#registry/store/store.ts";
 import { withGroupMembers } from "./group-members.ts";
 
@@ -48,7 +48,7 @@ function meshOf(yaml: string, ...hosts: readonly HostRecord[]) {
   const state = withGroupMembers({ resources: stored, hosts } as unknown as MeshState);
   const all = state.resources.map(({ document }) => document);
   const input = { resources: all, hosts, reservations: [], discovered: [], nowMs: 0 };
-  const view = new EmbeddedCatalog().view(input);
+  const view = buildCatalog(input);
   if (!view.ok) throw new Error(JSON.stringify(view.error));
   return {
     workloads: all.filter(({ kind }) => kind === "Workload"),

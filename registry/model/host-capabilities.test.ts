@@ -8,7 +8,6 @@ import type { UnitBody } from "#agent/api/session/session.ts";
 import { SESSION_PROTOCOL } from "#agent/api/session/session.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { ANNOUNCED, ENFORCED } from "#agent/policy/fail-closed/enforced-fields.ts";
-import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
 import { Mesh } from "#registry/changes/mesh.ts";
 import { Hub } from "#registry/push/hub.ts";
 import { SqliteStore } from "#registry/store/sqlite.ts";
@@ -31,8 +30,7 @@ beforeEach(async () => {
     rootNamespace: "istio-system",
     outboundPolicy: "allow_any" as const,
   };
-  const catalog = new EmbeddedCatalog();
-  mesh = new Mesh({ settings }, { store, catalog, hub, clock, log: SILENT_LOG });
+  mesh = new Mesh({ settings }, { store, hub, clock, log: SILENT_LOG });
   await mesh.open();
 });
 

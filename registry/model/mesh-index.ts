@@ -1,10 +1,12 @@
 // Name index of one config version. The server uses it to validate hosts' traffic reports and to
 // resolve names in the graph. It is built only from resources and grants, never from what a host
 // reports.
+
 import { readWorkload } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { hostIdentity, spiffeIdOf } from "#agent/api/schema/spiffe.ts";
 import type { CatalogEndpoint, CatalogService } from "#agent/api/session/session.ts";
+import { addTo } from "#agent/base/add-to.ts";
 import type { CatalogView } from "#registry/catalog/catalog.ts";
 import type { MeshState } from "#registry/store/store.ts";
 
@@ -44,9 +46,7 @@ export class MeshIndex {
       if (document.kind !== "Workload") continue;
       const facts = workloadFacts(document, grants, trustDomain);
       this.#workloads.set(`${facts.namespace}/${facts.name}`, facts);
-      const alike = this.#byIdentity.get(facts.identity);
-      if (alike === undefined) this.#byIdentity.set(facts.identity, [facts]);
-      else alike.push(facts);
+      addTo(this.#byIdentity, facts.identity, facts);
     }
   }
 

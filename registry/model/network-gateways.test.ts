@@ -4,7 +4,7 @@ import { readResources } from "#agent/api/read-yaml.ts";
 import { compile } from "#agent/policy/compile/compile.ts";
 import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
-import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import { buildCatalog } from "#registry/catalog/embedded.ts";
 import type { HostRecord } from "#registry/store/store.ts";
 import { HostNetworks, networkGateways } from "./network-gateways.ts";
 
@@ -70,7 +70,7 @@ function meshOf(text: string) {
     resources: read.resources.map((document) => ({ document, revision: 1 })),
     hosts: HOSTS,
   };
-  const catalog = new EmbeddedCatalog().view({
+  const catalog = buildCatalog({
     resources: read.resources,
     hosts: HOSTS,
     reservations: [],

@@ -8,7 +8,7 @@ import { UNKNOWN } from "#agent/api/session/edges.ts";
 import { LOCATIONS_ANNOTATION, readTaskLocations, TASK_LABEL } from "#agent/base/task-mark.ts";
 import { compile } from "#agent/policy/compile/compile.ts";
 import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
-import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import { buildCatalog } from "#registry/catalog/embedded.ts";
 import { dryCompileHost } from "#registry/changes/compile-hosts.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import { refusalOf } from "#registry/traffic/edge-admission.ts";
@@ -69,7 +69,7 @@ function meshOf(documents: readonly ResourceDocument[], tasks: readonly Discover
   };
   const { state, unready, report } = withTaskMembers(stored);
   const resources = state.resources.map(({ document }) => document);
-  const view = new EmbeddedCatalog().view({
+  const view = buildCatalog({
     ...state,
     resources,
     reservations: [],

@@ -4,6 +4,7 @@
 
 import * as z from "zod";
 import type { ServerList } from "#agent/api/session/server-list.ts";
+import { BoundedMap } from "#agent/base/bounded-map.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
 import { DynamicQuota } from "#agent/base/dynamic-quota.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
@@ -103,7 +104,9 @@ export class OtherServers {
   readonly #quota = new DynamicQuota(ALL_QUERIES_MAX);
   readonly #uncachedQuota = new DynamicQuota(ALL_QUERIES_MAX);
   /** By server id, in the order of their last responses. */
-  readonly #lastSeen = new Map<string, { readonly url: string; readonly atMs: number }>();
+  readonly #lastSeen = new BoundedMap<string, { readonly url: string; readonly atMs: number }>(
+    REMEMBERED_MAX,
+  );
   /** The URL that last worked, by the server's list of URLs. */
   readonly #working = new WeakMap<readonly string[], string>();
   readonly #expiries = new Set<Timer>();
@@ -185,12 +188,8 @@ export class OtherServers {
     const responses = new Map(
       results.flatMap((one) => (one.ok ? [[one.value.server, one.value]] : [])),
     );
-    for (const { server, url } of responses.values()) {
-      this.#lastSeen.delete(server);
+    for (const { server, url } of responses.values())
       this.#lastSeen.set(server, { url, atMs: this.#deps.clock.wallMs() });
-    }
-    for (const id of [...this.#lastSeen.keys()].slice(0, -REMEMBERED_MAX))
-      this.#lastSeen.delete(id);
     const own = this.#deps.ownUrls();
     const failed = servers.flatMap((urls, i) => {
       const result = results[i];

@@ -44,6 +44,7 @@ import type { Edit, HostView } from "#registry/model/host-view.ts";
 import type { Publication } from "#registry/model/units.ts";
 import { RevocationFeed, type RevocationFeeds } from "#registry/revocation/revocation-feeds.ts";
 import type { HostRecord, Position, SealedSecret } from "#registry/store/store.ts";
+import type { Candidate } from "./clone-detector.ts";
 import { CredentialOffer } from "./credential-offer.ts";
 import type { GossipPool, MemberFeed } from "./gossip-pool.ts";
 import { PushThrottle } from "./push-throttle.ts";
@@ -112,7 +113,19 @@ export interface PushMeter {
   rejected(): void;
 }
 
-export interface SessionDeps extends FeedDeps, RuntimeDeps {
+/** The hub passes these on to each session. */
+export interface SessionHooks extends Pick<FeedDeps, "receiptFor"> {
+  /** Called with the unverified receipt of a hello. Returns whether it is valid. */
+  readonly onReceipt?: (receipt: string) => boolean;
+  /** Called for each traffic report, with the host name from the certificate. */
+  readonly onEdgeReport?: (host: string, report: EdgeReport) => void;
+  readonly onStageReport?: (host: string, report: StageReport) => void;
+  readonly onRolloutReport?: (host: string, report: RolloutReport) => void;
+  /** Returns undefined if the secret cannot be decrypted. Absent: no agent receives secrets. */
+  openSecret?(secret: SealedSecret): string | undefined;
+}
+
+export interface SessionDeps extends SessionHooks, FeedDeps, RuntimeDeps {
   readonly meter?: PushMeter;
   /** When `latest` was published, on the monotonic clock. */
   publishedAtMs(): number;
@@ -126,15 +139,8 @@ export interface SessionDeps extends FeedDeps, RuntimeDeps {
   isOfferDue(): boolean;
   /** Records the hello's capabilities, which determine what `latest` contains for this host. */
   recordCapabilities(capabilities: readonly string[]): void;
-  /** Called with the unverified receipt of a hello. Returns whether it is valid. */
-  readonly onReceipt?: (receipt: string) => boolean;
-  readonly onEdgeReport?: (host: string, report: EdgeReport) => void;
-  readonly onStageReport?: (host: string, report: StageReport) => void;
-  readonly onRolloutReport?: (host: string, report: RolloutReport) => void;
   readonly gossip: GossipPool;
   readonly revocations: RevocationFeeds;
-  /** Decrypts a secret. Undefined: it cannot be decrypted. */
-  openSecret?(secret: SealedSecret): string | undefined;
   /** Called after a valid hello. The hub must call admit() or close(), now or later. */
   claim(session: AgentSession): void;
   /** Called on admission, after each ack, nack and storage report, and at the end. */
@@ -147,15 +153,9 @@ export interface Nack extends Position {
 }
 
 /** The authenticated peer of a session. */
-export interface AgentPeer {
-  readonly host: string;
-  readonly remoteAddress: string | undefined;
+export interface AgentPeer extends Candidate {
   /** The address at which it reached this server. */
   readonly localAddress?: string | undefined;
-  /** The addresses that the machine reports as its own; see ADDRESSES_HEADER. */
-  readonly ownAddresses?: readonly string[];
-  /** See PROCESS_HEADER. */
-  readonly processId?: string | undefined;
 }
 
 export class AgentSession {

@@ -36,7 +36,7 @@ export interface Candidate {
   readonly host: string;
   /** Undefined: loopback. */
   readonly remoteAddress: string | undefined;
-  /** The addresses that the machine reports as its own. */
+  /** The addresses that the machine reports as its own; see ADDRESSES_HEADER. */
   readonly ownAddresses?: readonly string[] | undefined;
   /** See PROCESS_HEADER. */
   readonly processId?: string | undefined;

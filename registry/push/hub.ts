@@ -3,9 +3,6 @@
 // the pause share the next push.
 
 import type { StorageReport } from "#agent/api/messages/agent-messages.ts";
-import type { EdgeReport } from "#agent/api/messages/edge-report.ts";
-import type { RolloutReport } from "#agent/api/messages/rollout-report.ts";
-import type { StageReport } from "#agent/api/messages/stage-report.ts";
 import { RESTORE_PENDING } from "#agent/api/operator/restore.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { RESTORE_CLOSE_CODE } from "#agent/api/session/restore.ts";
@@ -17,12 +14,14 @@ import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { HostCapabilities } from "#registry/model/host-capabilities.ts";
 import type { Publication } from "#registry/model/units.ts";
 import { RevocationFeeds } from "#registry/revocation/revocation-feeds.ts";
-import type { HostRecord, Position, SealedSecret } from "#registry/store/store.ts";
+import type { HostRecord, Position } from "#registry/store/store.ts";
 import {
   type AgentPeer,
   AgentSession,
   CLOSE,
+  type Nack,
   type PushMeter,
+  type SessionHooks,
   type SessionSocket,
 } from "./agent-session.ts";
 import { BatchSigner, type ManifestSigner } from "./batch-signer.ts";
@@ -56,24 +55,15 @@ export interface AgentStatus {
   /** The version that it last acknowledged, in this session or the previous one. */
   readonly acked?: Position;
   /** Why it runs an older version than it was sent. */
-  readonly nack?: Position & { readonly reasons: readonly string[]; readonly atMs: number };
+  readonly nack?: Nack;
   /** Its last report in its last session. */
   readonly storage?: StorageReport | undefined;
   readonly since: number;
 }
 
-export interface HubDeps extends RuntimeDeps {
-  /** Called for each traffic report, with the host name from the certificate. */
-  readonly onEdgeReport?: (host: string, report: EdgeReport) => void;
-  readonly onStageReport?: (host: string, report: StageReport) => void;
-  readonly onRolloutReport?: (host: string, report: RolloutReport) => void;
-  /** See Receipts. */
-  readonly receiptFor?: (position: Position, digest: string, host: string) => string | undefined;
-  readonly onReceipt?: (receipt: string) => boolean;
+export interface HubDeps extends SessionHooks, RuntimeDeps {
   /** See CloneDetectorDeps. */
   readonly isSilent?: (host: string) => boolean;
-  /** Undefined: no agent receives secrets. */
-  readonly openSecret?: (secret: SealedSecret) => string | undefined;
   readonly meter?: PushMeter & { published(): void };
   readonly signer: ManifestSigner;
 }

@@ -1,7 +1,9 @@
 // Gossip member lists, tagged by a hash of their content, and the deltas between recent ones. All
 // sessions share these values.
+
 import { createHash } from "node:crypto";
 import { GOSSIP_MEMBERS_MAX, type MemberChange } from "#agent/api/session/gossip.ts";
+import { BoundedMap } from "#agent/base/bounded-map.ts";
 import type { HostRecord } from "#registry/store/store.ts";
 
 export type ListedHost = Pick<HostRecord, "name" | "addresses" | "memberSinceMs">;
@@ -28,7 +30,7 @@ export const nameOfEntry = (entry: string): string => entry.slice(0, entry.index
 
 export class MemberLists {
   /** By tag, the most recently used last. */
-  readonly #lists = new Map<string, MemberList>();
+  readonly #lists = new BoundedMap<string, MemberList>(LISTS_CACHED);
   /** By both tags. */
   readonly #changes = new Map<string, MemberChange>();
   #strings = new Map<string, string>();
@@ -49,12 +51,7 @@ export class MemberLists {
   /** Tags and caches a list. `entries` must be sorted. */
   of(entries: readonly string[]): MemberList {
     const list = { tag: tagOf(entries), entries };
-    this.#lists.delete(list.tag);
     this.#lists.set(list.tag, list);
-    for (const tag of this.#lists.keys()) {
-      if (this.#lists.size <= LISTS_CACHED) break;
-      this.#lists.delete(tag);
-    }
     return list;
   }
 

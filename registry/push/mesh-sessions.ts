@@ -174,7 +174,7 @@ export function capabilitiesShareOf(hub: Hub) {
   return { builds, isCut: builds.length < all.length };
 }
 
-const missingIn = ({ shares, missing }: Shares<{ readonly isCut: boolean }>): string[] => [
+export const missingIn = ({ shares, missing }: Shares<{ readonly isCut: boolean }>): string[] => [
   ...missing,
   ...shares.flatMap(({ url, share }) =>
     share.isCut ? missingDataMessage(url, "its list of hosts was truncated") : [],

@@ -3,16 +3,15 @@
 import { type Context, Hono } from "hono";
 import type * as z from "zod";
 import type { Role } from "#agent/api/operator/roles.ts";
+import type { ServerCore } from "#registry/core/core.ts";
 import { refuse, tooSoon } from "#registry/http/errors.ts";
-import type { Limits } from "#registry/http/limits.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { queryParams } from "#registry/http/validation.ts";
 import { type Quotas, usageQuery } from "./quotas.ts";
 
-export interface QuotaRoutesDeps {
+export interface QuotaRoutesDeps extends ServerCore {
   readonly quotas: Quotas;
-  readonly limits: Limits;
 }
 
 export const quotaQuery = usageQuery.omit({ roles: true });

@@ -6,7 +6,6 @@ import type { RolloutFigures } from "#agent/api/messages/rollout-report.ts";
 import { readResources } from "#agent/api/read-yaml.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { GROUP_SIZE, latencyIndex } from "#agent/policy/canary-analysis.ts";
-import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
 import { Mesh } from "#registry/changes/mesh.ts";
 import { Hub } from "#registry/push/hub.ts";
 import { SqliteStore } from "#registry/store/sqlite.ts";
@@ -75,8 +74,7 @@ class Server {
       rootNamespace: "istio-system",
       outboundPolicy: "allow_any" as const,
     };
-    const catalog = new EmbeddedCatalog();
-    this.mesh = new Mesh({ settings }, { store, catalog, hub: this.#hub, ...deps });
+    this.mesh = new Mesh({ settings }, { store, hub: this.#hub, ...deps });
     Object.defineProperty(this.#hub, "connectedHosts", { get: () => this.connectedHosts });
     const exchange = (text: string) => {
       published.set(this, text);

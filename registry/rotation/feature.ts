@@ -24,7 +24,7 @@ export function rotationFeature(core: ServerCore) {
   core.stack.defer(() => rotation.stop());
   return {
     rotation,
-    routes: rotationRoutes({ rotation }),
+    routes: rotationRoutes(rotation),
     topics: { rotation: async () => rotationShareOf(core.roots.record, core.hub) },
     start() {
       core.store.onForeignWrite(() => rotation.reload());

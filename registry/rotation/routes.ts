@@ -16,10 +16,6 @@ import { LOCAL_OPERATOR, type OperatorEnv } from "#registry/http/require-operato
 import { jsonBody } from "#registry/http/validation.ts";
 import type { RootRotation } from "./root-rotation.ts";
 
-export interface RotationRoutesDeps {
-  readonly rotation: RootRotation;
-}
-
 const pem = z.string().max(PEM_BYTES_MAX);
 const ca = z.strictObject({
   root: z.strictObject({ certificatePem: pem, keyPem: pem.optional() }),
@@ -42,7 +38,7 @@ const request: z.ZodType<RotationRequest> = z.discriminatedUnion("action", [
   z.strictObject({ action: z.enum(["abort", "resume"]) }),
 ]);
 
-export const rotationRoutes = ({ rotation }: RotationRoutesDeps) =>
+export const rotationRoutes = (rotation: RootRotation) =>
   new Hono<OperatorEnv>()
     .get(ROTATION_PATH, async (c) => reply(c, await rotation.status()))
     .post(ROTATION_PATH, jsonBody(request), async (c) => {

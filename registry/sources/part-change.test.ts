@@ -1,7 +1,7 @@
 // Tests the quotas on the services, endpoints, tasks and virtual addresses of discovery sources.
 import { expect, test } from "bun:test";
 import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
-import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import { buildCatalog } from "#registry/catalog/embedded.ts";
 import { REUSE_AFTER_MS, type Reservation } from "#registry/catalog/virtual-addresses.ts";
 import {
   ALL_SERVICES_MAX,
@@ -90,7 +90,7 @@ test("a source that churns its names exhausts only its own virtual addresses, fo
     const part = partOf(...names.map((name) => service(name, 0)));
     const { putDiscovered } = changeOfPart(source, part, { ...EMPTY, allocations }, nowMs).change;
     const mesh = { resources: [], hosts: [], reservations: allocations, nowMs };
-    const view = new EmbeddedCatalog().view({ ...mesh, discovered: putDiscovered });
+    const view = buildCatalog({ ...mesh, discovered: putDiscovered });
     for (const one of view.ok ? view.value.reservationsChanged : []) reserved.set(one.service, one);
     return putDiscovered.length;
   };

@@ -59,11 +59,7 @@ export class ConsulExchange {
     const isLive = current !== undefined && (await consul.renewSession(current));
     const session = isLive
       ? current
-      : await consul.createSession({
-          name: "ironmesh config server's exchange",
-          ttlMs: SESSION_TTL_MS,
-          behavior: "delete",
-        });
+      : await consul.createSession("ironmesh config server's exchange", SESSION_TTL_MS);
     if (!isLive) this.#published = undefined;
     this.#session = session;
     this.#renewedAtMs = clock.nowMs();

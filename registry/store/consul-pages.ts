@@ -12,9 +12,9 @@
 // SEQUENCE counts heads. An unreferenced page whose sequence the head has reached can never be
 // referenced again. That makes sweeping safe while other servers write.
 
-import { createHash } from "node:crypto";
 import * as z from "zod";
 import { tryParseJson } from "#agent/base/format/json.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import type { RowChange, Table } from "./store.ts";
 
 export const BUCKETS = 128;
@@ -55,13 +55,10 @@ export function parseHead(text: string): Head | undefined {
   return parsed.success ? parsed.data : undefined;
 }
 
-export const sha256Of = (text: string | Uint8Array): string =>
-  createHash("sha256").update(text).digest("hex");
-
 export const rowId = (table: Table, key: string): string => `${table} ${key}`;
 
 export const bucketOf = (table: Table, key: string): number =>
-  Number.parseInt(sha256Of(rowId(table, key)).slice(0, 8), 16) % BUCKETS;
+  Number.parseInt(sha256Hex(rowId(table, key)).slice(0, 8), 16) % BUCKETS;
 
 /** Serializes a bucket deterministically. */
 export const writeBucket = (bucket: Bucket): string =>

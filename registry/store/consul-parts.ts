@@ -3,6 +3,7 @@
 
 import { forEachConcurrently } from "#agent/base/for-each-concurrently.ts";
 import { ConsulFailure } from "#agent/io/consul/failure.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { type ConsulClient, TRANSACTION_OPERATIONS_MAX } from "#registry/consul/client.ts";
 import {
   type Bucket,
@@ -11,7 +12,6 @@ import {
   type PartName,
   partsOf,
   readBucket,
-  sha256Of,
 } from "./consul-pages.ts";
 import { StoreUnavailable } from "./store.ts";
 
@@ -33,7 +33,7 @@ export class ConsulParts {
   async write(kind: PartKind, name: string, text: string): Promise<readonly PartName[]> {
     const parts = [...partsOf(text)].map((part, i) => ({
       part,
-      named: { name: `${name}-${i}`, sha256: sha256Of(part) },
+      named: { name: `${name}-${i}`, sha256: sha256Hex(part) },
     }));
     await forEachConcurrently(PARTS_AT_ONCE, parts, ({ part, named }) =>
       this.#consul.putKey(this.#key(kind, named.name), part),
@@ -46,7 +46,7 @@ export class ConsulParts {
     const texts = new Map<string, string>();
     await forEachConcurrently(PARTS_AT_ONCE, parts, async ({ name, sha256 }) => {
       const { value } = await this.#consul.getKey(this.#key(kind, name));
-      if (value !== undefined && sha256Of(value.value) === sha256) texts.set(name, value.value);
+      if (value !== undefined && sha256Hex(value.value) === sha256) texts.set(name, value.value);
     });
     if (texts.size !== parts.length) return undefined;
     return parts.map(({ name }) => texts.get(name) ?? "").join("");
@@ -65,7 +65,7 @@ export class ConsulParts {
     return lists.map((parts) => {
       const found = parts.flatMap(({ name, sha256 }) => {
         const text = texts.get(this.#key(kind, name));
-        return text !== undefined && sha256Of(text) === sha256 ? text : [];
+        return text !== undefined && sha256Hex(text) === sha256 ? text : [];
       });
       return found.length === parts.length ? found.join("") : undefined;
     });

@@ -200,9 +200,8 @@ export class ConsulStore extends RowStore implements Store {
     return withStoreErrors(this.#audit.rewriteSealedEdits(rewrite), "the undo data is not updated");
   }
 
-  onForeignWrite(listener: () => void): () => void {
+  onForeignWrite(listener: () => void): void {
     this.#listeners.add(listener);
-    return () => this.#listeners.delete(listener);
   }
 
   exchange(text: string, topic: ExchangeTopic = "rollouts"): Promise<readonly string[]> {

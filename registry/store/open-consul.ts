@@ -9,14 +9,10 @@ import { StateFiles } from "#agent/io/state-files.ts";
 import { ConsulClient } from "#registry/consul/client.ts";
 import { reloadingCredentials } from "#registry/consul/credentials.ts";
 import { ConsulStore, type ConsulStoreDeps, type InitialState, PREFIX_DEFAULT } from "./consul.ts";
-import { consulNote, embeddedFile } from "./open-embedded.ts";
-import { type OnNewEpoch, type Position, type Store, StoreUnavailable } from "./store.ts";
+import { consulNote, embeddedFile, type StoreOptions } from "./open-embedded.ts";
+import { type Position, type Store, StoreUnavailable } from "./store.ts";
 
-export interface ConsulStoreOptions extends ConsulAccess {
-  readonly stateDir: string;
-  readonly epoch: number;
-  readonly replaceEpoch: boolean;
-  readonly onNewEpoch?: OnNewEpoch;
+export interface ConsulStoreOptions extends ConsulAccess, StoreOptions {
   readonly sealKey: Uint8Array;
   /** A mesh to import if Consul has none yet. */
   readonly first?: () => InitialState;

@@ -18,7 +18,7 @@ export const embeddedFile = (stateDir: string): string => join(stateDir, "store.
 
 const PAGE_BYTES_MIN = 512;
 
-export interface EmbeddedOptions {
+export interface StoreOptions {
   readonly stateDir: string;
   readonly epoch: number;
   readonly replaceEpoch: boolean;
@@ -30,7 +30,7 @@ export async function openEmbeddedStore({
   epoch,
   replaceEpoch,
   onNewEpoch,
-}: EmbeddedOptions): Promise<Store> {
+}: StoreOptions): Promise<Store> {
   const note = consulNote(stateDir);
   if (existsSync(note) && !replaceEpoch)
     throw Object.assign(new Error(`this server's mesh is in Consul, as ${note} says`), {

@@ -246,9 +246,7 @@ export class SqliteStore extends RowStore implements Store {
   }
 
   /** Only one process has the file open, so there is no other writer. */
-  onForeignWrite(): () => void {
-    return () => undefined;
-  }
+  onForeignWrite(): void {}
 
   protected catchUp(): Promise<void> {
     return Promise.resolve();

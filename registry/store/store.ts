@@ -426,11 +426,8 @@ export interface Store {
   undoVersions(): Promise<readonly number[]>;
   /** Replaces each retained Commit.sealedEdits. After a rejection, some may be replaced. */
   rewriteSealedEdits(rewrite: EditsRewrite): Promise<void>;
-  /**
-   * Calls `listener` after another server's write is visible in state(). Returns a function that
-   * unsubscribes.
-   */
-  onForeignWrite(listener: () => void): () => void;
+  /** Calls `listener` after another server's write is visible in state(). */
+  onForeignWrite(listener: () => void): void;
   /**
    * Publishes `text` to the other servers on this store, replacing the previous one, and returns
    * theirs. A text disappears soon after its server stops. Each topic has its own texts.

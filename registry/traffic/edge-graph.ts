@@ -174,20 +174,16 @@ function countedOnce(history: History, window: Window): WindowSum[] {
 
 /** Where both ends reported the same traffic, picks one end's records. */
 function preferSourceReports(sums: readonly WindowSum[]): WindowSum[] {
-  const groups = new Map<string, WindowSum[]>();
-  for (const one of sums) {
-    const { source, destination, service, protocol } = one.record.facts;
-    const key = JSON.stringify([
+  const groups = Map.groupBy(sums, ({ record }) => {
+    const { source, destination, service, protocol } = record.facts;
+    return JSON.stringify([
       source.identity,
       service,
       destination.namespace,
       destination.workload,
       protocol,
     ]);
-    const group = groups.get(key);
-    if (group === undefined) groups.set(key, [one]);
-    else group.push(one);
-  }
+  });
   return [...groups.values()].flatMap((group) => {
     const bySource = group.filter(({ record }) => record.facts.reporter === "source");
     const byDestination = group.filter(({ record }) => record.facts.reporter === "destination");

@@ -33,7 +33,7 @@ export function trafficFeature(core: ServerCore) {
     edges,
     series,
     traffic,
-    routes: graphRoutes({ ...core, edges, traffic }),
+    routes: graphRoutes({ ...core, traffic }),
     topics: {
       traffic: topic(windowShape, (window) => trafficShareOf(edges, hub.connectedHosts, window)),
       breakdown: topic(breakdownQuery, (query) => breakdownShareOf(edges.breakdown, query)),

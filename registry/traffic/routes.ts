@@ -9,28 +9,23 @@ import {
   WINDOW_SECONDS_MAX,
   WINDOW_SECONDS_MIN,
 } from "#agent/api/session/edges.ts";
-import type { Clock } from "#agent/base/clock.ts";
+import type { ServerCore } from "#registry/core/core.ts";
 import { refuse } from "#registry/http/errors.ts";
 import type { Bindings } from "#registry/http/peer.ts";
 import { reply } from "#registry/http/reply.ts";
 import { queryNumber, queryParams } from "#registry/http/validation.ts";
 import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
-import type { Hub } from "#registry/push/hub.ts";
 import { graphOf } from "./edge-graph.ts";
-import type { EdgeHistory } from "./edge-history.ts";
 import { windowBefore } from "./edge-record.ts";
 import type { MeshTraffic } from "./mesh-traffic.ts";
 
-export interface GraphDeps {
-  readonly hub: Hub;
-  readonly edges: EdgeHistory;
+export interface GraphDeps extends ServerCore {
   readonly traffic: MeshTraffic;
-  readonly clock: Clock;
 }
 
 /** The graph over all servers. `connected` counts the hosts with a session on any of them. */
 export async function graphNow(
-  { hub, traffic, clock }: Omit<GraphDeps, "edges">,
+  { hub, traffic, clock }: GraphDeps,
   windowSeconds: number,
   by: "service" | "workload",
 ): Promise<{ graph: GraphView; connected: number }> {
@@ -57,7 +52,7 @@ const graphQuery = windowQuery.extend({ by: z.enum(["service", "workload"]).defa
 export async function serveBreakdown(
   c: Context,
   query: z.output<typeof breakdownQuery>,
-  { hub, traffic, clock }: Omit<GraphDeps, "edges">,
+  { hub, traffic, clock }: GraphDeps,
 ) {
   const service = query.service || undefined;
   if (service !== undefined && !hub.latest?.facts.services.has(service))

@@ -9,7 +9,7 @@ import { readWorkload } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { compile } from "#agent/policy/compile/compile.ts";
 import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
-import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import { buildCatalog } from "#registry/catalog/embedded.ts";
 
 const cases = readdirSync(import.meta.dir, { withFileTypes: true })
   .filter((entry) => entry.isDirectory())
@@ -36,7 +36,7 @@ function catalogOf(resources: readonly ResourceDocument[]) {
     serviceAccounts: accounts,
     addresses: [`10.0.0.${i + 1}`, `fd00::${i + 1}`],
   }));
-  const view = new EmbeddedCatalog().view({
+  const view = buildCatalog({
     resources,
     hosts,
     reservations: [],

@@ -2,10 +2,10 @@
 // signatures and time. The server's store and each agent's disk survive restarts. All randomness
 // comes from the seed.
 import { SUPPORTED_KINDS } from "#agent/api/kinds.ts";
-import type { Manifest, SignedManifest } from "#agent/api/session/session.ts";
+import type { SignedManifest } from "#agent/api/session/session.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
-import { err, ok } from "#agent/base/result.ts";
+import { ok } from "#agent/base/result.ts";
 import { ConfigApplier, isLower, type Position } from "#agent/control/config/applier.ts";
 import type {
   CompiledSources,
@@ -15,7 +15,6 @@ import type {
 import { ServerSession } from "#agent/control/session/server-session.ts";
 import { compile } from "#agent/policy/compile/compile.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
-import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
 import { Mesh } from "#registry/changes/mesh.ts";
 import { Hub } from "#registry/push/hub.ts";
 import { SqliteStore } from "#registry/store/sqlite.ts";
@@ -84,10 +83,7 @@ export class SimulatedMesh {
       rootNamespace: "istio-system",
       outboundPolicy: "allow_any" as const,
     };
-    const mesh = new Mesh(
-      { settings },
-      { ...common, store: this.#store, catalog: new EmbeddedCatalog(), hub },
-    );
+    const mesh = new Mesh({ settings }, { ...common, store: this.#store, hub });
     await mesh.open();
     this.#server = { hub, mesh };
     this.network.accept = (host, socket) => hub.connect({ host, remoteAddress: undefined }, socket);

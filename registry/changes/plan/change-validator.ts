@@ -132,7 +132,7 @@ export class ChangeValidator {
   /** Builds and validates the candidate for a change, or returns the reason to reject it. */
   async #plan(
     state: MeshState,
-    { change, titles, onPlanned, problems, isByWriter = false, workLimit }: Computed,
+    { change, titles = [], onPlanned, problems, isByWriter = false, workLimit }: Computed,
   ): Promise<Result<{ candidate: Candidate; warnings: Problem[]; adopt(): void }, Refusal>> {
     const isEmpty = change.actions.length === 0;
     const current = this.#candidates.ofStored(state);

@@ -89,10 +89,9 @@ export interface Computed extends OtherChange {
   readonly review?: ReviewRequest | undefined;
   readonly onPlanned?: (versions: Versions) => void;
   readonly change: Change;
-  readonly results: readonly AppliedResource[];
+  readonly results?: readonly AppliedResource[];
   /** The resources for which the client wants warnings. */
-  readonly titles: readonly string[];
-  readonly problems: readonly Problem[];
+  readonly titles?: readonly string[];
   readonly isByWriter?: boolean;
   readonly workLimit?: WorkLimit | undefined;
 }

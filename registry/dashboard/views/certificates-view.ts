@@ -3,11 +3,8 @@
 import type { CertificateRow, CertificatesPage, Expiry } from "#agent/api/operator/page-views.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import { EXPIRES_SOON_MS } from "#agent/api/session/credentials.ts";
-import type { Clock } from "#agent/base/clock.ts";
-import { type Issuer, isGranted } from "#registry/ca/issuer.ts";
+import { isGranted } from "#registry/ca/issuer.ts";
 import type { CredentialRoutesDeps } from "#registry/credentials/routes.ts";
-import type { OtherServers } from "#registry/peers/other-servers.ts";
-import type { Hub } from "#registry/push/hub.ts";
 import type { HostRecord, MeshState } from "#registry/store/store.ts";
 import type { AgentReports, Reported } from "./agent-reports.ts";
 import { meshReports } from "./host-share.ts";
@@ -17,12 +14,9 @@ const OVERDUE_SHARE = 0.3;
 /** Limit on host and workload certificates in one response. */
 const LEAVES_MAX = 10_000;
 
-export interface CertificatesDeps extends Pick<CredentialRoutesDeps, "store" | "secrets"> {
-  readonly hub: Hub;
-  readonly issuer: Issuer;
+export interface CertificatesDeps
+  extends Pick<CredentialRoutesDeps, "store" | "secrets" | "hub" | "issuer" | "others" | "clock"> {
   readonly reports: AgentReports;
-  readonly others: OtherServers;
-  readonly clock: Clock;
   /** The certificate that this server currently presents. */
   serverCertificate(): { readonly name: string; readonly notAfterMs: number };
 }

@@ -5,13 +5,9 @@ import * as z from "zod";
 import { hostReport } from "#agent/api/messages/host-report.ts";
 import { sessionStatus, wallTime } from "#agent/api/messages/session-status.ts";
 import { err, ok } from "#agent/base/result.ts";
-import {
-  AGENTS_WITHIN_MS,
-  fitting,
-  missingDataMessage,
-  type OtherServers,
-} from "#registry/peers/other-servers.ts";
+import { AGENTS_WITHIN_MS, fitting, type OtherServers } from "#registry/peers/other-servers.ts";
 import { connectedHosts, type HostStatusDeps } from "#registry/push/host-statuses.ts";
+import { missingIn } from "#registry/push/mesh-sessions.ts";
 import { hostName, SHARED_HOSTS_MAX } from "#registry/traffic/traffic-share.ts";
 import type { AgentReports, Reported } from "./agent-reports.ts";
 
@@ -56,14 +52,10 @@ export async function meshReports(
   const reports = new Map(own);
   for (const { name, report } of hosts)
     reports.set(name, typeof report === "string" ? err(report) : ok(report));
-  const cut = shares.filter(({ share }) => share.isCut);
   return {
     reports,
     remote: new Map(hosts.map((one) => [one.name, one])),
-    missing: [
-      ...missing,
-      ...cut.map(({ url }) => missingDataMessage(url, "its list of hosts was truncated")),
-    ],
+    missing: missingIn({ shares, missing }),
   };
 }
 

@@ -3,7 +3,7 @@
 import { describe, expect, test } from "bun:test";
 import type { Condition, GatewayApiStatus } from "#agent/api/gateway-api/status.ts";
 import type { HostStatus } from "#agent/api/operator/operator-api.ts";
-import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import { buildCatalog } from "#registry/catalog/embedded.ts";
 import { secretOf } from "#registry/model/gateway-secrets.ts";
 import { MeshIndex } from "#registry/model/mesh-index.ts";
 import { gateway, HTTP, namespace, route, to } from "#test/support/gateway/gateway-api-yaml.ts";
@@ -35,7 +35,7 @@ function statuses(yaml: string, { edge, grants = ["istio-system/edge"] }: Option
   const documents = readAll(GATEWAY_WORKLOAD + APPS + yaml);
   const joined = { areAddressesPinned: false, joinedAtMs: 0, memberSinceMs: 0 };
   const hosts = [{ name: "edge", addresses: ["10.0.0.1"], serviceAccounts: grants, ...joined }];
-  const catalog = new EmbeddedCatalog().view({
+  const catalog = buildCatalog({
     resources: documents,
     hosts,
     reservations: [],

@@ -7,7 +7,6 @@ import { tmpdir } from "node:os";
 import { SeededRandom } from "#agent/base/clock.ts";
 import type { Problem, Result } from "#agent/base/result.ts";
 import { ANNOUNCED } from "#agent/policy/fail-closed/enforced-fields.ts";
-import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
 import { Candidates } from "#registry/changes/candidates.ts";
 import { dryCompile, problemKey } from "#registry/changes/compile-hosts.ts";
 import {
@@ -249,7 +248,7 @@ async function change(world: PushedMesh, oracle: PushedMesh, dice: Dice): Promis
  * and needs no fewer counters.
  */
 async function compareHostClasses({ mesh, hub, clock, store }: PushedMesh): Promise<void> {
-  const deps = { catalog: new EmbeddedCatalog(), forms: hub.capabilities, clock };
+  const deps = { forms: hub.capabilities, clock };
   const made = new Candidates(mesh.settings, deps).make(await store.state());
   if (!made.ok) throw new Error("the stored state has no catalog");
   const [all, some] = [

@@ -12,7 +12,7 @@ import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/alloc
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { ServerConnection } from "#agent/protocol/http2/server-connection.ts";
 import type { DataPlaneConfig } from "#agent/proxy/connection/config.ts";
-import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import { buildCatalog } from "#registry/catalog/embedded.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import { MeshFixture } from "#test/support/mesh/mesh-fixture.ts";
 import { helloFor } from "#test/support/network/client-hello-bytes.ts";
@@ -219,7 +219,7 @@ export function compileFor(
     serviceAccounts,
     addresses: [address],
   }));
-  const catalog = new EmbeddedCatalog().view({
+  const catalog = buildCatalog({
     resources,
     hosts,
     reservations: [],

@@ -9,7 +9,7 @@ import type { Problem } from "#agent/base/result.ts";
 import { compile } from "#agent/policy/compile/compile.ts";
 import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
-import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import { buildCatalog } from "#registry/catalog/embedded.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import { type FixtureOptions, MeshFixture } from "./mesh-fixture.ts";
 
@@ -51,7 +51,7 @@ export function compileDocuments(
   readonly problems: readonly Problem[];
 } {
   const read = readResources(`${workloads(callerLabels)}---\n${text}`, "documents");
-  const catalog = new EmbeddedCatalog().view({
+  const catalog = buildCatalog({
     resources: read.resources,
     hosts: HOSTS,
     reservations: [],

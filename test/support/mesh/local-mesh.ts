@@ -17,7 +17,7 @@ import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { startOnce } from "#agent/thread/plugins/sandbox-start.ts";
 import { startPlugins } from "#agent/thread/plugins/start-plugins.ts";
 import { ThreadModules } from "#agent/thread/plugins/thread-modules.ts";
-import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
+import { buildCatalog } from "#registry/catalog/embedded.ts";
 import { admitLocally } from "#registry/plugins/local-admission.ts";
 import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
 import { type RealPlane, realPlane } from "./real-proxy.ts";
@@ -53,7 +53,7 @@ async function load(file: string, meshPort: number): Promise<ThreadSnapshot | un
   );
   const host = { name: HOST, serviceAccounts, addresses: [HERE] };
   const input = { resources, hosts: [host], reservations: [], discovered: [], nowMs: 0 };
-  const catalog = new EmbeddedCatalog().view(input);
+  const catalog = buildCatalog(input);
   if (!catalog.ok) {
     printProblems([...read.problems, ...catalog.error]);
     return undefined;

@@ -5,7 +5,6 @@ import { ok } from "#agent/base/result.ts";
 import { DeltaReader } from "#agent/control/session/delta-reader.ts";
 import { parseServerMessage } from "#agent/control/session/server-messages.ts";
 import { ANNOUNCED } from "#agent/policy/fail-closed/enforced-fields.ts";
-import { EmbeddedCatalog } from "#registry/catalog/embedded.ts";
 import { Mesh } from "#registry/changes/mesh.ts";
 import type { AgentSession } from "#registry/push/agent-session.ts";
 import { GATHER_MAX_MS, Hub } from "#registry/push/hub.ts";
@@ -35,8 +34,7 @@ export class PushedMesh {
     const deps = { clock, log: SILENT_LOG };
     this.store = store;
     this.hub = new Hub({ ...deps, timers: clock, signer: { sign } });
-    const catalog = new EmbeddedCatalog();
-    this.mesh = new Mesh({ settings: SETTINGS }, { ...deps, store, catalog, hub: this.hub });
+    this.mesh = new Mesh({ settings: SETTINGS }, { ...deps, store, hub: this.hub });
   }
 
   async join(host: string, serviceAccounts: readonly string[], address: string): Promise<void> {
