@@ -13,7 +13,10 @@
 //
 // A large pool (member-table.ts) differs in three ways: news does not speed up probes, exchanges
 // carry only bad news, and suspicions may stay local to the accuser (follow-ups.ts).
+
 import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
+import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { Awareness } from "./awareness.ts";
 import { BroadcastQueue } from "./broadcast-queue.ts";
 import { type Claim, INCARNATION_MAX, overrides, type Status } from "./claim.ts";
@@ -41,6 +44,7 @@ export interface SwimDeps {
   readonly clock: Clock;
   readonly timers: Timers;
   readonly random: Random;
+  readonly log: Log;
   randomBytes(count: number): Uint8Array;
   readonly keyring: Keyring;
   readonly net: GossipNet;
@@ -100,6 +104,7 @@ export class Swim {
   readonly #prober: Prober;
   readonly #neighbours: Neighbours;
   readonly #clock: PoolClock;
+  readonly #exchangeTask: PeriodicTask;
   /** Subjects of rumours that this member did not check, because it sends them no traffic. */
   readonly #unchecked = new Set<Member>();
   #incarnation = 0;
@@ -123,6 +128,7 @@ export class Swim {
     this.#deps = deps;
     this.#table = new MemberTable(config, deps.random);
     this.#clock = new PoolClock(deps.clock);
+    this.#exchangeTask = new PeriodicTask({}, deps, () => this.#exchange());
     this.#neighbours = new Neighbours({
       ...deps,
       table: this.#table,
@@ -148,12 +154,13 @@ export class Swim {
 
   start(): void {
     this.#prober.start();
-    this.#exchangeAfter(this.#deps.random.unit() * EXCHANGE_SOON_MS);
+    this.#exchangeTask.schedule(this.#deps.random.unit() * EXCHANGE_SOON_MS);
   }
 
   stop(): void {
     this.#isStopped = true;
     this.#prober.stop();
+    this.#exchangeTask.stop();
   }
 
   /** Announces that this member wants no more traffic. It keeps replying until stop(). */
@@ -552,21 +559,20 @@ export class Swim {
     this.#spreadAfter(Math.max(NEWS_EVERY_MS, backoffMs));
   }
 
-  #exchangeAfter(ms: number): void {
-    this.#deps.timers.after(ms, () => {
-      if (this.#isStopped) return;
-      const scale = Math.max(1, Math.log2((this.#table.size + 1) / 32));
-      const vary = 0.5 + this.#deps.random.unit();
-      const next = (hasResponse: boolean): void => {
-        if (hasResponse) this.#exchanges++;
-        const isSettled = hasResponse && this.#exchanges >= EXCHANGES_SOON;
-        if (isSettled) this.#table.sweep();
-        this.#exchangeAfter((isSettled ? EXCHANGE_EVERY_MS * scale : EXCHANGE_SOON_MS) * vary);
-      };
-      const [partner] = this.#table.sample(1, (one) => !one.isUnreachable);
-      if (partner === undefined) next(false);
-      else this.#request(partner, this.#fullState([]), next);
-    });
+  #exchange(): void {
+    const scale = Math.max(1, Math.log2((this.#table.size + 1) / 32));
+    const vary = 0.5 + this.#deps.random.unit();
+    const next = (hasResponse: boolean): void => {
+      if (hasResponse) this.#exchanges++;
+      const isSettled = hasResponse && this.#exchanges >= EXCHANGES_SOON;
+      this.#exchangeTask.schedule(
+        (isSettled ? EXCHANGE_EVERY_MS * scale : EXCHANGE_SOON_MS) * vary,
+      );
+      if (isSettled) this.#table.sweep();
+    };
+    const [partner] = this.#table.sample(1, (one) => !one.isUnreachable);
+    if (partner === undefined) next(false);
+    else this.#request(partner, this.#fullState([]), next);
   }
 
   /**
@@ -626,10 +632,16 @@ export class Swim {
       return;
     }
     this.#deps.net.request(to, sealed, (bytes) => {
-      const respond = bytes === undefined ? undefined : this.#open(bytes);
-      const isFromTarget = respond !== undefined && respond.message.from === to.name;
-      if (isFromTarget) this.#onPacket(respond);
-      onDone(isFromTarget);
+      let hasResponse = false;
+      try {
+        const response = bytes === undefined ? undefined : this.#open(bytes);
+        if (response?.message.from !== to.name) return;
+        this.#onPacket(response);
+        hasResponse = true;
+      } finally {
+        // Also after an exception, because the next exchange depends on it.
+        onDone(hasResponse);
+      }
     });
   }
 }

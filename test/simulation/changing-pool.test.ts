@@ -1,7 +1,9 @@
 // Tests one real gossip member among scripted ones, on paths that a fixed member list never takes:
 // moves, removals and changes of the pool's size.
 import { expect, test } from "bun:test";
+import { assert } from "#agent/base/assert.ts";
 import { SeededRandom, type Timer } from "#agent/base/clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
 import { type Claim, STATUSES } from "#agent/membership/claim.ts";
 import { decodePacket, encodePacket, type GossipPacket } from "#agent/membership/codec.ts";
 import { Keyring } from "#agent/membership/keyring.ts";
@@ -40,6 +42,7 @@ class LoneMember {
         clock,
         random,
         randomBytes,
+        log: { ...SILENT_LOG, error: (_, fields) => assert(false, String(fields?.["bug"])) },
         timers: { after: (ms, task) => this.#after(ms, task) },
         keyring: Object.assign(new Keyring([], randomBytes), { seal: same, open: same }),
         heartbeats: {

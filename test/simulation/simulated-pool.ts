@@ -1,6 +1,8 @@
 // Simulates a gossip pool in virtual time. Every member runs the agents' real state machine,
 // including encryption. The network loses and delays packets, and can be cut in one direction.
+import { assert } from "#agent/base/assert.ts";
 import { type Random, SeededRandom } from "#agent/base/clock.ts";
+import { SILENT_LOG } from "#agent/base/log.ts";
 import type { GossipNet } from "#agent/membership/gossip-net.ts";
 import { HEARTBEAT_MS, type HeartbeatPlan, Heartbeats } from "#agent/membership/heartbeats.ts";
 import { KEY_BYTES, Keyring, SEAL_BYTES } from "#agent/membership/keyring.ts";
@@ -260,6 +262,7 @@ export class SimulatedNode implements GossipNet {
         randomBytes: (count) => this.#pool.randomBytes(count),
         keyring: this.#pool.keyring(),
         net: this,
+        log: { ...SILENT_LOG, error: (_, fields) => assert(false, String(fields?.["bug"])) },
         onOwnClock: (aheadMs) => {
           this.knownAheadMs = aheadMs;
         },
