@@ -31,10 +31,6 @@ export class Awareness {
     return this.#stallsMs.length === STALLS && nowMs - first < STARVED_WITHIN_MS;
   }
 
-  get score(): number {
-    return this.#score;
-  }
-
   adjust(delta: number): void {
     this.#score = Math.min(SCORE_MAX, Math.max(0, this.#score + delta));
   }

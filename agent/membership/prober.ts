@@ -185,7 +185,7 @@ export class Prober {
     const pending = this.#pending.get(nonce);
     if (pending === undefined || pending.member !== from || pending.helper !== undefined)
       return undefined;
-    this.#forget(nonce);
+    this.#pending.delete(nonce);
     if (pending.timeout !== undefined) {
       pending.timeout.cancel();
       this.#deps.awareness.adjust(-1);
@@ -202,7 +202,7 @@ export class Prober {
   onIndirectResult(nonce: number, helper: Member, to: Member, wasReached: boolean): void {
     const pending = this.#pending.get(nonce);
     if (pending?.member !== to || pending.helper !== helper) return;
-    this.#forget(nonce);
+    this.#pending.delete(nonce);
     this.#helperRepliedMs = this.#now;
     const wasSilent = to.isSilent;
     if (wasReached) to.relayedMs = this.#now;
@@ -438,19 +438,15 @@ export class Prober {
     const overdueMs = this.#now - PENDING_TTL_MS;
     for (const [nonce, { sentMs }] of this.#pending) {
       if (sentMs > overdueMs) break;
-      this.#forget(nonce);
+      this.#pending.delete(nonce);
     }
   }
   #forgetOldest(): void {
     for (const nonce of this.#pending.keys()) {
-      this.#forget(nonce);
+      this.#pending.delete(nonce);
       return;
     }
   }
-  #forget(nonce: number): void {
-    this.#pending.delete(nonce);
-  }
-
   /** This member has just resumed after a stall, and has not read its socket yet. */
   get #hasJustResumed(): boolean {
     return this.#now - this.#stallEndMs < VERIFY_STEP_MS;

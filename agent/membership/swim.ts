@@ -13,13 +13,12 @@
 //
 // A large pool (member-table.ts) differs in three ways: news does not speed up probes, exchanges
 // carry only bad news, and suspicions may stay local to the accuser (follow-ups.ts).
-
 import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { Awareness } from "./awareness.ts";
 import { BroadcastQueue } from "./broadcast-queue.ts";
-import { type Claim, INCARNATION_MAX, overrides, type Status } from "./claim.ts";
+import { type Claim, INCARNATION_MAX, overrides } from "./claim.ts";
 import {
   claimBytes,
   DATAGRAM_BYTES_MAX,
@@ -230,9 +229,6 @@ export class Swim {
   /** Whether the member is down because it does not reply at its address. */
   isSilent(name: string): boolean {
     return this.#table.peek(name)?.isSilent ?? false;
-  }
-  get awareness(): number {
-    return this.#awareness.score;
   }
 
   receive(datagram: Uint8Array): void {

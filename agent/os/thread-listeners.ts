@@ -16,6 +16,7 @@ export interface ListenerPorts {
   readonly inboundPort: number;
   readonly containerPort: number;
   readonly meshPort: number;
+  /** Local programs or neighbouring hosts can connect by IPv6. */
   readonly listensIpv6: boolean;
   /** Set only in the demo's rootless mode. */
   readonly demo?: DemoHostConfig | undefined;

@@ -25,6 +25,7 @@ import {
 } from "./plan/input.ts";
 import { rankOf } from "./plan/parts.ts";
 import type { RedirectPlan } from "./plan/plan.ts";
+import type { RuleOptions } from "./undo-records.ts";
 
 export const VIP4_RANGE = "240.240.0.0/16";
 export const VIP6_RANGE = "2001:2::/48";
@@ -33,14 +34,9 @@ export const VIP6_RANGE = "2001:2::/48";
 export const WITHHELD =
   "no rules are installed, because `meshctl host redirect apply --confirm-within` was undone; `meshctl host redirect apply` installs them";
 
-export interface RedirectSettings extends Omit<AgentPorts, "listenerRange"> {
-  readonly backend: "auto" | "iptables" | "nft";
-  readonly mode: "declared" | "all";
+export interface RedirectSettings extends Omit<AgentPorts, "listenerRange">, RuleOptions {
   readonly agentUid: number;
-  readonly resolvers: readonly string[];
   readonly hasIpv6: boolean;
-  readonly exclusions: RedirectInput["exclusions"];
-  readonly defaultDenyPorts?: RedirectInput["defaultDenyPorts"];
   /** Path of the command pipe of the guard's owner process. */
   readonly guardPipe: string;
 }

@@ -140,12 +140,5 @@ function groupBy(
   endpoints: readonly Labelled[],
   keyOf: (endpoint: Labelled) => string,
 ): ReadonlyMap<string, readonly number[]> {
-  const groups = new Map<string, number[]>();
-  endpoints.forEach((endpoint, at) => {
-    const key = keyOf(endpoint);
-    const known = groups.get(key);
-    if (known === undefined) groups.set(key, [at]);
-    else known.push(at);
-  });
-  return groups;
+  return Map.groupBy(endpoints.keys(), (at) => keyOf(endpoints[at] as Labelled));
 }

@@ -13,18 +13,12 @@ import {
   STEP_PREFIX,
 } from "#agent/api/session/session.ts";
 import type { PendingUnit } from "#agent/api/staging/stage-report.ts";
-import type { Log } from "#agent/base/log.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { Serial } from "#agent/base/serial.ts";
 import type { Compiled, CompileInput } from "#agent/policy/compile/compile.ts";
 import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
-import {
-  type CompiledSources,
-  hashOfManifest,
-  type SnapshotStore,
-  type Sources,
-} from "./snapshot-store.ts";
+import { type CompiledSources, hashOfManifest, type Sources } from "./snapshot-store.ts";
 import { cachedUnit, openSources, type UnitCache } from "./unit-cache.ts";
 import { CompactManifest, changeBetween } from "./unit-list.ts";
 import {
@@ -34,7 +28,13 @@ import {
   type ThreadCompiler,
   type VersionChange,
 } from "./version-compiler.ts";
-import { portsOf, type RunningVersion, unitsIn, VersionWriter } from "./version-writer.ts";
+import {
+  portsOf,
+  type RunningVersion,
+  unitsIn,
+  VersionWriter,
+  type VersionWriterDeps,
+} from "./version-writer.ts";
 
 export interface Position {
   readonly epoch: number;
@@ -58,8 +58,7 @@ export interface ConfigApplierConfig {
   readonly packsFromServices?: number | undefined;
 }
 
-export interface ConfigApplierDeps {
-  readonly store: SnapshotStore;
+export interface ConfigApplierDeps extends VersionWriterDeps {
   /** The compiler. loadCompiler() loads it lazily. */
   compile(input: CompileInput): Promise<Compiled> | Compiled;
   /** Runs full compiles of large versions off the main thread. */
@@ -70,11 +69,8 @@ export interface ConfigApplierDeps {
   clearSlots(slots: readonly number[]): void;
   /** Resolves when the snapshot is served. The ack to the server follows. */
   onSnapshot(snapshot: Snapshot): Promise<void> | void;
-  /** Called after each attempt to write a version. */
-  onWritten?(): void;
   /** If absent, versions with a pending change are rejected. */
   readonly steps?: StepGate | undefined;
-  readonly log: Log;
 }
 
 export interface StepGate {

@@ -5,7 +5,6 @@ import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import type { HttpOptions } from "#agent/api/options/agent-options.ts";
 import type { LogFields } from "#agent/base/log.ts";
 import type { SessionRekey } from "#agent/base/net/datagrams.ts";
-import type { DemoHostConfig } from "#agent/base/net/demo-address.ts";
 import type { OriginalDestination } from "#agent/base/net/net.ts";
 import type { Query, Reply } from "#agent/base/pending-queries.ts";
 import type { FileContent } from "#agent/io/state-files.ts";
@@ -15,6 +14,7 @@ import type { DroppedSeries, SeriesAnnouncement } from "#agent/observe/metrics/s
 import type { CallEnds, FlowOwnership } from "#agent/os/container-conntrack.ts";
 import type { LoopDescriptors } from "#agent/os/loop/leaked-fds.ts";
 import type { ThreadResources } from "#agent/os/sys/ffi.ts";
+import type { ListenerPorts } from "#agent/os/thread-listeners.ts";
 import type { HeartbeatPorts } from "#agent/os/udp/heartbeat-sockets.ts";
 import type { PreparedModule } from "#agent/plugin/sandbox/module.ts";
 import type { JwksUpdate } from "#agent/policy/jwt/jwks-cache.ts";
@@ -41,7 +41,7 @@ export interface ThreadKeys {
   readonly trustBundle: readonly string[];
 }
 
-export interface ThreadConfig {
+export interface ThreadConfig extends ListenerPorts {
   readonly index: number;
   readonly seed: number;
   readonly slots: SharedArrayBuffer;
@@ -69,16 +69,8 @@ export interface ThreadConfig {
   /** Connections still open this long after `drain` are cut. */
   readonly drainTimeoutMs: number;
   readonly accessLog: AccessLogMode;
-  readonly hostListenerPort: number;
-  readonly inboundPort: number;
-  readonly containerPort: number;
-  readonly meshPort: number;
-  /** Set only in the demo's rootless mode. */
-  readonly demo?: DemoHostConfig | undefined;
   /** Other hosts are reachable by IPv6. */
   readonly hasIpv6: boolean;
-  /** Local programs or neighbouring hosts can connect by IPv6. */
-  readonly listensIpv6: boolean;
   readonly usesUring: boolean;
   readonly resumesSessions: boolean;
   /** Whether this thread reports host changes by other programs (agent/os/host/host-changes.ts). */

@@ -35,13 +35,7 @@ export interface CallTags {
 }
 
 /** The source or destination of a request. Missing values are "unknown", as in Istio. */
-export interface Party {
-  readonly workload: string;
-  readonly namespace: string;
-  readonly principal: string;
-  readonly app: string;
-  readonly version: string;
-}
+export type Party = LoggedCall["traffic"]["source"];
 export const UNKNOWN_PARTY: Party = {
   workload: "unknown",
   namespace: "unknown",

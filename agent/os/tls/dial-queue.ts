@@ -5,6 +5,7 @@
 //
 // The window grows while handshakes are fast, because a distant host needs many in parallel. It
 // halves when they are slow, which means that the host is overloaded.
+import { addTo } from "#agent/base/add-to.ts";
 import type { Clock } from "#agent/base/clock.ts";
 
 export const WINDOW_MIN = 4;
@@ -40,9 +41,7 @@ export class DialQueue {
       waiting: new Map(),
     };
     this.#hosts.set(address, host);
-    const waiting = host.waiting.get(caller);
-    if (waiting === undefined) host.waiting.set(caller, [begin]);
-    else waiting.push(begin);
+    addTo(host.waiting, caller, begin);
     this.#drain(address, host);
   }
 

@@ -4,6 +4,7 @@
 
 import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
 import { hostLabel, parseServerName } from "#agent/api/session/mesh-wire.ts";
+import { addTo } from "#agent/base/add-to.ts";
 import { isLoopback, isVirtual } from "#agent/base/net/ip-text.ts";
 import { formatListenAddress } from "#agent/base/net/listen-address.ts";
 import { addressesOf, allEndpointsOf, type Endpoint } from "#agent/policy/clusters.ts";
@@ -391,9 +392,7 @@ export class Tables {
       for (const port of ports) {
         const at: InboundAt = { workload, port, service: port.services[0]?.service };
         const byPort = port.protocol === "udp" ? this.#udpInboundByPort : this.#inboundByPort;
-        const there = byPort.get(port.appPort);
-        if (there === undefined) byPort.set(port.appPort, [at]);
-        else there.push(at);
+        addTo(byPort, port.appPort, at);
       }
     });
   }

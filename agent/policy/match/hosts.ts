@@ -1,5 +1,6 @@
 // Service naming: resolves the hosts in rules, lists each service's DNS names, builds its SNI name,
 // and matches wildcards.
+import { addTo } from "#agent/base/add-to.ts";
 import { isPublicTopLevel } from "./public-top-level.ts";
 
 interface Named {
@@ -96,9 +97,7 @@ export class HostResolver {
     this.#byHost = new Map(services.map(({ host }, i) => [host, i]));
     this.#found = new Set(services.flatMap(({ host, isDiscovered }) => (isDiscovered ? host : [])));
     for (const service of withConsulName(services.filter(isMeshHost))) {
-      const known = this.#namespacesOf.get(service.name);
-      if (known === undefined) this.#namespacesOf.set(service.name, [service.namespace]);
-      else known.push(service.namespace);
+      addTo(this.#namespacesOf, service.name, service.namespace);
     }
   }
 

@@ -61,11 +61,7 @@ export class Lingering extends ErrorBoundary implements OpenConnection, Due {
   }
 
   onDue(): void {
-    try {
-      this.#close();
-    } catch (error) {
-      this.onInternalError(error);
-    }
+    this.runProtected(() => this.#close());
   }
 
   drain(): void {}

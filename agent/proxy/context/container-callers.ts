@@ -1,5 +1,6 @@
 // Maps a local container's address to its workload. The container runtime reports names and
 // addresses a few milliseconds after a container starts, so an earlier connection waits for them.
+import { addTo } from "#agent/base/add-to.ts";
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import type { ContainerNames } from "#agent/policy/lookup/container-networks.ts";
 import type { MeshView } from "./mesh-view.ts";
@@ -30,9 +31,7 @@ export class ContainerCallers {
     this.#names.clear();
     for (const [name, address] of containers) {
       this.#unknownAddresses.delete(address);
-      const names = this.#names.get(address);
-      if (names === undefined) this.#names.set(address, [name]);
-      else names.push(name);
+      addTo(this.#names, address, name);
     }
     for (const [resume, { address, timer }] of [...this.#waiting]) {
       if (isLive && !this.#names.has(address)) continue;

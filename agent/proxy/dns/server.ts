@@ -1,12 +1,12 @@
 // The agent's DNS proxy. It resolves mesh names from the snapshot, and forwards all other queries
 // unchanged to the resolver that the program addressed. It keeps working when all config servers
 // are down. RFC 1035; RFC 5452 (random ids and ports).
-import type { Timers } from "#agent/base/clock.ts";
 import { labelOf, type Part } from "#agent/policy/lookup/snapshot-parts.ts";
 import { idsAt, type PackedTable, readRow } from "#agent/policy/packed-table.ts";
 import type { Service, Snapshot } from "#agent/policy/snapshot.ts";
 import { type DnsQuery, parseQuery, writeResponse } from "#agent/protocol/dns.ts";
-import { DnsExchange, type Forwarders, RESOLVER_TIMEOUT_MS } from "./forwarder.ts";
+import { DnsExchange, RESOLVER_TIMEOUT_MS } from "./forwarder.ts";
+import type { LookupDeps } from "./lookup.ts";
 import { ZoneNames } from "./zone-names.ts";
 
 /**
@@ -46,12 +46,8 @@ export interface DnsServerConfig {
   readonly searchDomains: readonly string[];
   readonly hasIpv6: boolean;
 }
-export interface DnsServerDeps {
+export interface DnsServerDeps extends LookupDeps {
   readonly resolveName: ResolveName;
-  readonly forwarders: Forwarders;
-  readonly timers: Timers;
-  /** 16 bits from a cryptographic source. */
-  randomId(): number;
 }
 
 export interface DnsCounts {

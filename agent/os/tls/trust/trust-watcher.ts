@@ -1,6 +1,7 @@
 // Resets open connections when a CA or CRL file no longer admits their peer (ADR 100). Other
 // connections stay open, so a routine CRL update or an added CA loses no traffic. Requests pay
 // nothing for this, because a timer checks the files.
+import { addTo } from "#agent/base/add-to.ts";
 import type { Timers } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
@@ -48,9 +49,7 @@ export class TrustWatcher {
 
   /** `trust` is the one that verified the stream's peer, even if it is outdated by now. */
   watch(stream: VerifiedStream, trust: Trust): void {
-    const streams = this.#streams.get(trust);
-    if (streams === undefined) this.#streams.set(trust, [stream]);
-    else streams.push(stream);
+    addTo(this.#streams, trust, stream);
     if (this.#isScheduled) return;
     this.#isScheduled = true;
     this.#timers.after(CHECK_EVERY_MS, () => this.#step());

@@ -3,6 +3,7 @@
 // https://istio.io/latest/docs/reference/config/security/peer_authentication/
 
 import type { PeerAuthenticationSpec } from "#agent/api/security/security.ts";
+import { addTo } from "#agent/base/add-to.ts";
 import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
 import { COMPARISON_WORK, type WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
 import type { InboundPort, MtlsSource } from "#agent/policy/local-workload.ts";
@@ -69,9 +70,7 @@ export class PeerAuthentications {
       );
       return;
     }
-    const there = this.#workloads.get(policy.namespace);
-    if (there === undefined) this.#workloads.set(policy.namespace, [policy]);
-    else there.push(policy);
+    addTo(this.#workloads, policy.namespace, policy);
   }
 
   #warnIfDuplicate(first: Policy | undefined, policy: Policy, problems: ProblemList): void {

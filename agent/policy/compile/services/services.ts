@@ -7,10 +7,9 @@ import { isUdpPort } from "#agent/api/schema/port-protocol.ts";
 import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
 import type { CatalogEndpoint, CatalogService, EndpointPort } from "#agent/api/session/session.ts";
 import { addTo } from "#agent/base/add-to.ts";
-import { portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
+import { type PortProtocol, portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
 import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
 import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
-import type { Protocol } from "#agent/policy/local-workload.ts";
 import { canonicalAddress } from "#agent/policy/match/address-block.ts";
 import { isExportedTo, namespaceOf } from "#agent/policy/match/exported.ts";
 import { isDiscoveredName, meshHost } from "#agent/policy/match/hosts.ts";
@@ -62,13 +61,9 @@ export type EndpointSource = CatalogEndpoint & { readonly lookup?: Lookup };
 /** Whether all addresses of the name are used, or only the first. */
 export type Lookup = "all" | "first";
 
-export interface PortSource {
+export interface PortSource extends PortProtocol {
   readonly port: number;
   readonly name: string;
-  readonly protocol: Protocol;
-  readonly wireProtocol?: "http2";
-  readonly takesGrpcWeb?: true;
-  readonly isTls?: true;
   /** See ServicePort. */
   readonly takesAll?: true;
 }
