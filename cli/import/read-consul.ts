@@ -3,6 +3,7 @@
 // https://developer.hashicorp.com/consul/api-docs/config
 import { isMapping } from "#agent/api/schema/document.ts";
 import { messageOf } from "#agent/base/errors.ts";
+import { forEachConcurrently } from "#agent/base/for-each-concurrently.ts";
 import {
   CONSUL_VARIABLES,
   type ConsulAccess,
@@ -222,18 +223,15 @@ function settle(found: Verdict | undefined, given: Verdict | undefined): Verdict
 
 async function readCatalog(api: Api, losses: Loss[]): Promise<ReadonlyMap<string, Registered>> {
   const listed = await api.read("/v1/catalog/services");
-  const left = Object.keys(isMapping(listed) ? listed : {});
-  if (left.length > SERVICES_MAX)
+  const names = Object.keys(isMapping(listed) ? listed : {});
+  if (names.length > SERVICES_MAX)
     throw new CommandFailure(`Consul has more than ${SERVICES_MAX} services`, "import files (-f)");
   const found = new Map<string, Registered>();
-  const worker = async (): Promise<void> => {
-    for (let name = left.pop(); name !== undefined; name = left.pop()) {
-      const path = `/v1/catalog/service/${encodeURIComponent(name)}`;
-      for (const value of await api.list(path))
-        addInstance(found, new Fields(value, { location: undefined, entry: path, losses }));
-    }
-  };
-  await Promise.all(Array.from({ length: REQUESTS_AT_ONCE }, worker));
+  await forEachConcurrently(REQUESTS_AT_ONCE, names.reverse(), async (name) => {
+    const path = `/v1/catalog/service/${encodeURIComponent(name)}`;
+    for (const value of await api.list(path))
+      addInstance(found, new Fields(value, { location: undefined, entry: path, losses }));
+  });
   return found;
 }
 

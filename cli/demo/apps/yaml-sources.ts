@@ -18,22 +18,9 @@ import reviewsOnlyProductpage from "#cli/demo/examples/reviews-only-productpage.
 };
 import strict from "#cli/demo/examples/strict.yaml" with { type: "text" };
 
-export type ExampleName =
-  | "bookstore.yaml"
-  | "canary-90-10.yaml"
-  | "canary-50-50.yaml"
-  | "details-by-gatekeeper.yaml"
-  | "details-need-a-token.yaml"
-  | "fair-shares.yaml"
-  | "header-jason.yaml"
-  | "plugin-maintenance.yaml"
-  | "strict.yaml"
-  | "permissive.yaml"
-  | "quota.yaml"
-  | "ratings-fail.yaml"
-  | "reviews-only-productpage.yaml";
+export type ExampleName = keyof typeof YAML_SOURCES;
 
-export const YAML_SOURCES: { readonly [file in ExampleName]: string } = {
+export const YAML_SOURCES = {
   "bookstore.yaml": bookstore,
   "canary-90-10.yaml": canary9010,
   "canary-50-50.yaml": canary5050,

@@ -49,16 +49,13 @@ export class HttpConnection {
       this.#received = Buffer.concat([this.#received, bytes]);
       this.#wake();
     });
-    socket.on("end", () => {
-      this.#hasEnded = true;
-      this.#wake();
-    });
+    for (const event of ["end", "close"])
+      socket.on(event, () => {
+        this.#hasEnded = true;
+        this.#wake();
+      });
     socket.on("error", (cause) => {
       this.#failure = failureOf(cause);
-      this.#wake();
-    });
-    socket.on("close", () => {
-      this.#hasEnded = true;
       this.#wake();
     });
   }
