@@ -66,22 +66,12 @@ interface MeshIndex {
 
 export class NamespaceView {
   readonly name: string;
-  readonly #byKind: MeshIndex["byKind"];
-  readonly #hosts: HostResolver;
-  readonly #labelsOf: NamespaceLabels;
-  readonly #providers: MeshIndex["providers"];
+  readonly #index: MeshIndex;
   readonly #allowsDangling: boolean;
 
-  private constructor(
-    name: string,
-    { byKind, hosts, labelsOf, providers }: MeshIndex,
-    allowsDangling: boolean,
-  ) {
+  private constructor(name: string, index: MeshIndex, allowsDangling: boolean) {
     this.name = name;
-    this.#byKind = byKind;
-    this.#hosts = hosts;
-    this.#labelsOf = labelsOf;
-    this.#providers = providers;
+    this.#index = index;
     this.#allowsDangling = allowsDangling;
   }
 
@@ -104,8 +94,9 @@ export class NamespaceView {
 
   /** A provider with secret headers that workloads of this namespace may serve, if any. */
   get providerWithHeaders(): string | undefined {
-    return this.#providers.find(({ hasHeaders, hosts }) => hasHeaders && hosts.some(this.#mayServe))
-      ?.service;
+    return this.#index.providers.find(
+      ({ hasHeaders, hosts }) => hasHeaders && hosts.some(this.#mayServe),
+    )?.service;
   }
 
   /** A guarded provider to which a DestinationRule of this namespace for `host` may apply, if any. */
@@ -115,7 +106,7 @@ export class NamespaceView {
       one === pattern ||
       wildcardMatches(pattern, one) ||
       (one.endsWith(ANY_NAMESPACE) && mayMeanConsulName(pattern, one));
-    return this.#providers.find(({ hosts }) => hosts.some(matches))?.service;
+    return this.#index.providers.find(({ hosts }) => hosts.some(matches))?.service;
   }
 
   readonly #mayServe = (host: string): boolean =>
@@ -139,16 +130,16 @@ export class NamespaceView {
    * Undefined: it is no mesh service, or a later ServiceEntry could change its meaning.
    */
   namespaceOf(host: string, within = this.name): string | undefined {
-    const isStable = FULL_NAME.test(host) || this.#hosts.find(host, within) !== undefined;
+    const isStable = FULL_NAME.test(host) || this.#index.hosts.find(host, within) !== undefined;
     if (!isStable && !this.#allowsDangling) return undefined;
-    return /^[^.]+\.([^.]+)\.mesh$/.exec(this.#hosts.resolve(host, within))?.[1];
+    return /^[^.]+\.([^.]+)\.mesh$/.exec(this.#index.hosts.resolve(host, within))?.[1];
   }
 
   /** True for a service of the mesh, and for a host of a ServiceEntry that is exported to this namespace. */
   sees(host: string): boolean {
     if (this.namespaceOf(host) !== undefined) return true;
-    const meant = this.#hosts.resolve(host, this.name);
-    const isDeclared = this.#hosts.find(host, this.name) !== undefined;
+    const meant = this.#index.hosts.resolve(host, this.name);
+    const isDeclared = this.#index.hosts.find(host, this.name) !== undefined;
     return this.#all("ServiceEntry").some(
       (entry) =>
         hostsOf(entry).some(
@@ -177,7 +168,7 @@ export class NamespaceView {
 
   /** Resolves a host in a rule of this namespace to its canonical name. */
   resolve(host: string): string {
-    return this.#hosts.resolve(host, this.name);
+    return this.#index.hosts.resolve(host, this.name);
   }
 
   /**
@@ -193,7 +184,7 @@ export class NamespaceView {
         spec.allowedRoutes?.namespaces ?? {},
         found.metadata.namespace,
         namespace,
-        this.#labelsOf,
+        this.#index.labelsOf,
       );
     return accepts(this.name) && !accepts(UNRELATED_NAMESPACE);
   }
@@ -206,7 +197,7 @@ export class NamespaceView {
   }
 
   #all(kind: string): readonly ResourceDocument[] {
-    return this.#byKind.get(kind) ?? [];
+    return this.#index.byKind.get(kind) ?? [];
   }
 
   #find(kind: string, qualifiedName: string): ResourceDocument | undefined {

@@ -63,15 +63,14 @@ export const createOperator =
     const limits = isAdmin(roles) ? "" : ` (${operator.roles.join(", ")})`;
     // An admin's group tokens survive, because routine rotation must not stop a fleet from scaling.
     // After a leak, revoke the operator instead.
-    const joinTokens = joinTokensCreatedBy(name, tokens, atMs).filter(
-      ({ group }) => group === undefined || !isAdmin(roles),
-    );
+    const revocable = tokens.filter(({ group }) => group === undefined || !isAdmin(roles));
+    const { removeTokens, actions } = revokeJoinTokensOf(name, revocable, atMs);
     return ok({
       putOperators: [operator],
       removeOperators: dead.map((one) => one.name),
-      removeTokens: joinTokens.map(({ secretSha256 }) => secretSha256),
+      removeTokens,
       user,
-      actions: [`${verb} ${name}${limits}`, ...joinTokens.map(revokedLine)],
+      actions: [`${verb} ${name}${limits}`, ...actions],
       atMs,
     });
   };
@@ -86,16 +85,13 @@ export const setRoles =
     const before = operators.find((one) => one.name === name);
     if (before === undefined) return err("not_found");
     const operator = { ...before, roles: normalizeRoles(roles) };
-    const joinTokens = isAdmin(roles) ? [] : joinTokensCreatedBy(name, tokens, atMs);
+    const { removeTokens, actions } = revokeJoinTokensOf(name, isAdmin(roles) ? [] : tokens, atMs);
     const [old, now] = [before, operator].map((one) => one.roles.join(", "));
     return ok({
       putOperators: [operator],
-      removeTokens: joinTokens.map(({ secretSha256 }) => secretSha256),
+      removeTokens,
       user,
-      actions: [
-        `change the roles of operator ${name} from ${old} to ${now}`,
-        ...joinTokens.map(revokedLine),
-      ],
+      actions: [`change the roles of operator ${name} from ${old} to ${now}`, ...actions],
       atMs,
     });
   };
@@ -116,12 +112,12 @@ export const revokeOperator =
   (name: string, { user, atMs }: Actor) =>
   ({ operators, tokens }: Access): Result<AccessChange, "not_found"> => {
     if (!operators.some((one) => one.name === name)) return err("not_found");
-    const joinTokens = joinTokensCreatedBy(name, tokens, atMs);
+    const { removeTokens, actions } = revokeJoinTokensOf(name, tokens, atMs);
     return ok({
       removeOperators: [name],
-      removeTokens: joinTokens.map(({ secretSha256 }) => secretSha256),
+      removeTokens,
       user,
-      actions: [`revoke operator ${name}`, ...joinTokens.map(revokedLine)],
+      actions: [`revoke operator ${name}`, ...actions],
       atMs,
     });
   };

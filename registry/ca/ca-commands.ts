@@ -7,7 +7,7 @@ import { createCaCsr, createIntermediate, createRoot } from "#agent/pki/x509.ts"
 import { CaChain, subjectOf } from "./ca-chain.ts";
 import { caWarningsOf, expiriesOf, isBuiltIn } from "./ca-expiry.ts";
 import { CaFiles, type Root } from "./ca-files.ts";
-import { type CheckedCa, readCacerts, readKeyOf } from "./cacerts.ts";
+import { type CheckedCa, readCacerts, readKeyOf, type ServerState } from "./cacerts.ts";
 import { type ChainUse, checkChain } from "./check-chain.ts";
 import { INTERMEDIATE_LIFETIME_MS, ROOT_LIFETIME_MS } from "./issuer.ts";
 
@@ -46,7 +46,6 @@ export class CaCommands {
   }
 
   async import(directory: string) {
-    const { nowMs } = this.#config;
     const { root, caSha256, csrKey, current, trustDomain } = this.#withFiles((files) => ({
       trustDomain: files.readTrustDomain(undefined),
       root: files.readRoot(),
@@ -56,12 +55,8 @@ export class CaCommands {
     }));
     const keys = [csrKey, current?.keyPem].filter((key) => key !== undefined);
     const endorsementKeyPem = this.#withFiles((files) => files.readEndorsementKey());
-    const given = readCacerts(directory, { caSha256, endorsementKeyPem, keys, nowMs });
-    if (!given.ok) throw new Error(given.error);
-    const { rootPem, intermediate } = given.value;
-    const chain = new CaChain(this.#trustDomain, rootPem, intermediate);
-    const checked = await checkChain(chain, this.#config);
-    if (!checked.ok) throw new Error(`${directory}/ca-cert.pem: ${checked.error}`);
+    const given = await this.#readChain(directory, { caSha256, endorsementKeyPem, keys });
+    const { rootPem, intermediate } = given.chain;
     this.#createParent();
     await this.#withFiles((files) => {
       if (files.readCaSha256() !== caSha256)
@@ -73,11 +68,11 @@ export class CaCommands {
     if (csrKey === intermediate.keyPem) this.#withFiles((files) => files.removeCsrKey());
     const before = [current?.certificatePem, ...(current?.issuers ?? [])];
     return {
-      ...this.#summaryOf(chain, root, [...given.value.warnings, ...checked.value]),
+      ...this.#summaryOf(given.chain, root, given.warnings),
       isChanged:
         root === undefined ||
         trustDomain !== this.#trustDomain ||
-        before.join() !== chain.certificates.join(),
+        before.join() !== given.chain.certificates.join(),
     };
   }
 
@@ -92,17 +87,20 @@ export class CaCommands {
   /** Reads and validates the operator's CA for a rotation. Changes nothing. */
   async readNewCa(directory: string) {
     const keys = this.#withFiles((files) => [files.readCsrKey() ?? []].flat());
-    const given = readCacerts(directory, { caSha256: undefined, keys, nowMs: this.#config.nowMs });
+    const given = await this.#readChain(directory, { caSha256: undefined, keys });
+    const { rootPem, intermediate } = given.chain;
+    const { warnings } = this.#summaryOf(given.chain, undefined, given.warnings);
+    return { ca: { root: { certificatePem: rootPem }, intermediate }, warnings };
+  }
+
+  async #readChain(directory: string, state: Omit<ServerState, "nowMs">) {
+    const given = readCacerts(directory, { ...state, nowMs: this.#config.nowMs });
     if (!given.ok) throw new Error(given.error);
     const { rootPem, intermediate } = given.value;
     const chain = new CaChain(this.#trustDomain, rootPem, intermediate);
     const checked = await checkChain(chain, this.#config);
     if (!checked.ok) throw new Error(`${directory}/ca-cert.pem: ${checked.error}`);
-    const { warnings } = this.#summaryOf(chain, undefined, [
-      ...given.value.warnings,
-      ...checked.value,
-    ]);
-    return { ca: { root: { certificatePem: rootPem }, intermediate }, warnings };
+    return { chain, warnings: [...given.value.warnings, ...checked.value] };
   }
 
   /** Lets Vault sign an intermediate for a rotation. Changes nothing on this server. */

@@ -29,7 +29,7 @@ export interface CheckedCa {
   readonly warnings: readonly string[];
 }
 
-interface ServerState {
+export interface ServerState {
   /** SHA-256 of the mesh's trust anchor. Undefined: the server has no root yet. */
   readonly caSha256: string | undefined;
   /** Absent: `caSha256` covers only the root. */

@@ -93,10 +93,7 @@ export interface IssuerRoots {
 export class Issuer {
   readonly trustDomain: string;
   readonly leafLifetimeMs: number;
-  readonly #files: CaFiles;
-  readonly #vault: VaultStatus | undefined;
-  readonly #nowMs: () => number;
-  readonly #onRequest: IssuerDeps["onRequest"];
+  readonly #deps: IssuerDeps;
   #chain: CaChain;
   #hasRootKey: boolean;
   #next: CaChain | undefined;
@@ -110,10 +107,7 @@ export class Issuer {
     this.trustDomain = chain.trustDomain;
     this.#chain = chain;
     this.#hasRootKey = hasRootKey;
-    this.#files = deps.files;
-    this.#vault = deps.vault;
-    this.#nowMs = deps.nowMs;
-    this.#onRequest = deps.onRequest;
+    this.#deps = deps;
     this.leafLifetimeMs = deps.leafLifetimeMs ?? LEAF_LIFETIME_MS;
   }
 
@@ -233,7 +227,7 @@ export class Issuer {
   }
 
   get expiries(): readonly CaExpiry[] {
-    return expiriesOf(this.#chain, this.#hasRootKey, this.#vault);
+    return expiriesOf(this.#chain, this.#hasRootKey, this.#deps.vault);
   }
 
   /**
@@ -246,7 +240,7 @@ export class Issuer {
     isForMetrics = false,
   ): Promise<Result<Issued, IssueRefusal>> {
     const issued = await this.#issue(csrPem, grant, isForMetrics);
-    this.#onRequest?.(issued.ok ? undefined : issued.error);
+    this.#deps.onRequest?.(issued.ok ? undefined : issued.error);
     return issued;
   }
 
@@ -291,16 +285,16 @@ export class Issuer {
   }
 
   async #renew(): Promise<boolean> {
-    if (this.#unstored !== undefined) await this.#files.replace(this.#unstored);
+    if (this.#unstored !== undefined) await this.#deps.files.replace(this.#unstored);
     this.#unstored = undefined;
-    const [{ trustDomain, rootPem, certificates }, nowMs] = [this.#chain, this.#nowMs()];
-    const root = this.#files.readRoot();
+    const [{ trustDomain, rootPem, certificates }, nowMs] = [this.#chain, this.#deps.nowMs()];
+    const root = this.#deps.files.readRoot();
     if (root?.certificatePem !== rootPem)
       throw new Error(
         "ca/root-private.pem is missing or has another root: restore it from your backup",
       );
     this.#hasRootKey = root.keyPem !== undefined;
-    const stored = await loadIntermediate(this.#files, root, trustDomain, nowMs);
+    const stored = await loadIntermediate(this.#deps.files, root, trustDomain, nowMs);
     if ([stored.certificatePem, ...(stored.issuers ?? [])].join() === certificates.join()) {
       if (this.#chain.notBeforeMs <= nowMs && nowMs <= this.notAfterMs) return false;
       if (this.#hasRootKey) return false; // a corrected clock is enough
@@ -335,7 +329,7 @@ export class Issuer {
     },
   ): Promise<Issued> {
     const names = await chain.permitted({ dns, ips });
-    const issuedAtMs = this.#nowMs();
+    const issuedAtMs = this.#deps.nowMs();
     const leaf = await issueCertificate(chain.intermediate, {
       publicKey,
       identity,

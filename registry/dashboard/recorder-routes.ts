@@ -13,9 +13,8 @@ import {
   type RefusalsPage,
   withoutParameters,
 } from "#agent/api/session/recordings.ts";
-import type { Clock, Timers } from "#agent/base/clock.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import type { Mesh } from "#registry/changes/mesh.ts";
+import type { ServerCore } from "#registry/core/core.ts";
 import { namespaceOf, refusalPage, refusalRows } from "#registry/diagnose/denial-view.ts";
 import type { DenialCollector, Refusal } from "#registry/diagnose/denials.ts";
 import { compiledOn, findDecision } from "#registry/diagnose/find-decision.ts";
@@ -33,24 +32,17 @@ import {
 import type { Recordings } from "#registry/diagnose/recordings.ts";
 import { auditReading } from "#registry/http/call-audit.ts";
 import { refuse, tooSoon } from "#registry/http/errors.ts";
-import type { Limits } from "#registry/http/limits.ts";
 import { topic } from "#registry/http/peers.ts";
-import { AGENTS_WITHIN_MS, type OtherServers } from "#registry/peers/other-servers.ts";
-import type { Hub } from "#registry/push/hub.ts";
+import { AGENTS_WITHIN_MS } from "#registry/peers/other-servers.ts";
 import { onlySessions, type SessionEnv } from "./only-sessions.ts";
 import type { OperatorSessions } from "./sessions.ts";
 import { recordingPage, summaryOf } from "./views/recording-view.ts";
 
-export interface RecorderDeps {
-  readonly hub: Hub;
-  readonly mesh: Pick<Mesh, "settings" | "changeAccess">;
+export interface RecorderDeps
+  extends Pick<ServerCore, "hub" | "mesh" | "others" | "limits" | "clock" | "timers"> {
   readonly recordings: Recordings;
   readonly refusals: DenialCollector;
-  readonly others: OtherServers;
   readonly sessions: OperatorSessions;
-  readonly limits: Limits;
-  readonly clock: Clock;
-  readonly timers: Timers;
 }
 
 const NO_SUCH_RECORDING =

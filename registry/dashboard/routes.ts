@@ -9,7 +9,7 @@ import * as z from "zod";
 import type { ProposalPage } from "#agent/api/operator/proposal.ts";
 import type { SeriesPage } from "#agent/api/operator/series.ts";
 import { readWorkload } from "#agent/api/resource.ts";
-import { DEFAULT_NAMESPACE, ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
+import { DEFAULT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import type { ServiceView } from "#agent/api/session/edges.ts";
 import { assert } from "#agent/base/assert.ts";
 import type { AdoptionDeps } from "#registry/adoption/routes.ts";
@@ -158,7 +158,6 @@ async function serviceResponse(
   const { connected } = await traffic.lastMinute();
   const view = serviceView(hub.latest?.facts ?? EMPTY_MESH_INDEX, {
     host: c.req.query("host") ?? "",
-    rootNamespace: ROOT_NAMESPACE,
     connectedHosts: [...connected],
     changes: (await changes.read()).changes,
   });

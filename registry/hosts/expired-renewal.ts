@@ -21,14 +21,11 @@ export const RETURN_GRACE_DEFAULT_MS = durationMs(SERVER_OPTIONS.returnGraceMs.d
  */
 export const HOSTS_FIRST_MS = 15_000;
 
-export interface ReturningLimits {
+export interface ReturningDeps {
   /** How long after its certificate expired a host may renew. 0 disables it. */
   readonly returnGraceMs: number;
   /** This server's start time, on the monotonic clock. */
   readonly startedMs: number;
-}
-
-export interface ReturningDeps extends ReturningLimits {
   readonly store: Store;
   readonly hub: Hub;
   readonly issuer: Issuer;

@@ -25,7 +25,8 @@ export interface WorkloadFacts {
 export class MeshIndex {
   readonly resources: readonly ResourceDocument[];
   readonly services: ReadonlyMap<string, CatalogService>;
-  readonly #endpoints: ReadonlyMap<string, readonly CatalogEndpoint[]>;
+  /** By the service's host. Includes the unready ones. */
+  readonly endpoints: ReadonlyMap<string, readonly CatalogEndpoint[]>;
   readonly #readyEndpoints = new Map<string, readonly CatalogEndpoint[]>();
   readonly #workloads = new Map<string, WorkloadFacts>();
   readonly #byIdentity = new Map<string, WorkloadFacts[]>();
@@ -38,7 +39,7 @@ export class MeshIndex {
   ) {
     this.resources = resources.map(({ document }) => document);
     this.services = new Map(catalog.services.map((service) => [service.host, service]));
-    this.#endpoints = catalog.endpoints;
+    this.endpoints = catalog.endpoints;
     const grants = new Map(hosts.map(({ name, serviceAccounts }) => [name, serviceAccounts]));
     for (const name of grants.keys())
       this.#hostByIdentity.set(hostIdentity(trustDomain, name), name);
@@ -64,10 +65,6 @@ export class MeshIndex {
   get hostCount(): number {
     return this.#hostByIdentity.size;
   }
-  /** By the service's host. Includes the unready ones. */
-  get endpoints(): ReadonlyMap<string, readonly CatalogEndpoint[]> {
-    return this.#endpoints;
-  }
   get workloads(): IterableIterator<WorkloadFacts> {
     return this.#workloads.values();
   }
@@ -75,7 +72,7 @@ export class MeshIndex {
   endpointsOf(service: string): readonly CatalogEndpoint[] {
     const known = this.#readyEndpoints.get(service);
     if (known !== undefined) return known;
-    const all = this.#endpoints.get(service);
+    const all = this.endpoints.get(service);
     if (all === undefined) return [];
     const ready = all.filter(({ isUnready }) => !isUnready);
     this.#readyEndpoints.set(service, ready);

@@ -5,7 +5,7 @@ import { windowOf } from "./graph/graph-tools.ts";
 import { VIEWS } from "./navigation.ts";
 import { Search } from "./search.ts";
 import { addressOf, addressWith, currentAddress, link } from "./ui/address.ts";
-import { h, setAttribute, setText, svg } from "./ui/dom.ts";
+import { actionButton, h, setAttribute, setText, svg } from "./ui/dom.ts";
 import { nameOf } from "./ui/format.ts";
 import { LiveConnection, logOut, type Session } from "./ui/server.ts";
 import { emptyState, type Found, type View, type ViewKind } from "./ui/view.ts";
@@ -48,8 +48,8 @@ export class Frame {
         onOver("Your session has ended: log in again.");
       },
     });
-    const skip = h("button", { type: "button", class: "skip" }, "Skip to the content");
-    skip.addEventListener("click", () => this.#heading.focus());
+    const toContent = (): void => this.#heading.focus();
+    const skip = actionButton({ class: "skip" }, toContent, "Skip to the content");
     const navigation = h("nav", { "aria-label": "Views" }, ...this.#links.values());
     const header = h("header", {}, skip, this.#bar(session, onOver), navigation);
     this.element = h("div", { class: "mesh" }, header, this.#main);
@@ -125,12 +125,11 @@ export class Frame {
   }
 
   #bar(session: Session, onOver: () => void): HTMLElement {
-    const out = h("button", { type: "button", class: "quiet-button" }, "Log out");
-    out.addEventListener("click", () => {
+    const leave = (): void => {
       this.#close();
       const over = (): void => onOver();
       logOut(session).then(over, over);
-    });
+    };
     const search = new Search(
       {
         known: () => this.#known(),
@@ -156,7 +155,7 @@ export class Frame {
         this.#pause(),
       ),
       h("span", { class: "operator-name" }, session.operator),
-      out,
+      actionButton({ class: "quiet-button" }, leave, "Log out"),
     );
   }
 

@@ -2,7 +2,7 @@
 // exchange for an HttpOnly cookie.
 
 import { providerName, visitProvider } from "./provider-login.ts";
-import { h, setText } from "./ui/dom.ts";
+import { actionButton, h, setText } from "./ui/dom.ts";
 import { logIn, type Session } from "./ui/server.ts";
 
 export function loginForm(onSession: (session: Session) => void, reason?: string): HTMLElement {
@@ -67,16 +67,11 @@ export function loginForm(onSession: (session: Session) => void, reason?: string
 }
 
 function providerButton(name: string, message: HTMLElement): HTMLElement {
-  const button = h(
-    "button",
-    { id: "provider", type: "button", class: "primary" },
-    `Log in at ${name}`,
-  );
-  button.addEventListener("click", () => {
+  const visit = (): void => {
     visitProvider().then(
       (refusal) => setText(message, refusal ?? ""),
       () => setText(message, "the server is not responding"),
     );
-  });
-  return button;
+  };
+  return actionButton({ id: "provider", class: "primary" }, visit, `Log in at ${name}`);
 }

@@ -10,6 +10,7 @@ import {
   readWorkload,
   titleOf,
 } from "#agent/api/resource.ts";
+import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { EndpointView, ServiceView } from "#agent/api/session/edges.ts";
 import type { CatalogService } from "#agent/api/session/session.ts";
@@ -23,7 +24,6 @@ const CHANGES_MAX = 10;
 
 export interface ServiceQuery {
   readonly host: string;
-  readonly rootNamespace: string;
   readonly connectedHosts: readonly string[];
   /** Newest first. */
   readonly changes: readonly IndexedChange[];
@@ -33,7 +33,7 @@ export interface ServiceQuery {
 export function serviceView(facts: MeshIndex, query: ServiceQuery): ServiceView | undefined {
   const service = facts.services.get(query.host);
   if (service === undefined) return undefined;
-  const concerned = facts.resources.filter(concerning(service, facts, query.rootNamespace));
+  const concerned = facts.resources.filter(concerning(service, facts));
   const { host, name, namespace, vip4, vip6, ports } = service;
   return {
     host,
@@ -76,7 +76,6 @@ function endpointsOf(
 function concerning(
   { host }: CatalogService,
   facts: MeshIndex,
-  rootNamespace: string,
 ): (document: ResourceDocument) => boolean {
   const resolver = new HostResolver([...facts.services.values()]);
   const names = (written: string, namespace: string): boolean => {
@@ -89,7 +88,7 @@ function concerning(
   const selects = (namespace: string, wanted: { readonly [name: string]: string }): boolean =>
     backing.some(
       (one) =>
-        (namespace === rootNamespace || namespace === one.namespace) &&
+        (namespace === ROOT_NAMESPACE || namespace === one.namespace) &&
         labelsMatch(wanted, one.labels),
     );
   const workloadNames = new Set(backing.map(({ namespace, name }) => `${namespace}/${name}`));

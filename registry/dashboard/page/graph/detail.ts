@@ -3,7 +3,7 @@
 import type { BreakdownView } from "#agent/api/session/breakdown.ts";
 import type { EdgeView, GraphView, NodeView, ServiceView } from "#agent/api/session/edges.ts";
 import { addressOf, addressWith, link } from "#registry/dashboard/page/ui/address.ts";
-import { h, setAttribute, setText } from "#registry/dashboard/page/ui/dom.ts";
+import { actionButton, h, setAttribute, setText } from "#registry/dashboard/page/ui/dom.ts";
 import {
   agoText,
   bytesText,
@@ -27,6 +27,9 @@ export interface DetailEvents {
   onSelect(node: NodeView): void;
 }
 
+export const closeButton = ({ onClose }: DetailEvents): HTMLElement =>
+  actionButton({ class: "close", "aria-label": "Back to the overview" }, onClose, "✕");
+
 export class Detail {
   readonly element: HTMLElement;
   readonly id: string;
@@ -37,16 +40,12 @@ export class Detail {
   readonly #versions = h("div");
   readonly #calls = h("div", { class: "calls" });
   readonly #stored = h("div", { class: "stored" });
-  readonly #close = h(
-    "button",
-    { type: "button", class: "close", "aria-label": "Back to the overview" },
-    "✕",
-  );
+  readonly #close: HTMLElement;
 
   constructor(node: NodeView, events: DetailEvents) {
     this.id = node.id;
     this.#events = events;
-    this.#close.addEventListener("click", () => events.onClose());
+    this.#close = closeButton(events);
     this.element = h(
       "div",
       { class: "detail" },
@@ -95,12 +94,8 @@ export class Detail {
     if (edges.length === 0) return [];
     const items = edges.map((edge) => {
       const node = other(edge);
-      const button = h(
-        "button",
-        { type: "button", class: "link" },
-        node === undefined ? "?" : nameOf(node),
-      );
-      if (node !== undefined) button.addEventListener("click", () => this.#events.onSelect(node));
+      const select = () => node && this.#events.onSelect(node);
+      const button = actionButton({ class: "link" }, select, node ? nameOf(node) : "?");
       const summary =
         edge.health === "idle"
           ? "no traffic"

@@ -4,7 +4,7 @@ import { addressWith, link } from "#registry/dashboard/page/ui/address.ts";
 import { h, setAttribute, setText } from "#registry/dashboard/page/ui/dom.ts";
 import { edgeLabel, MTLS_LABELS, nameOf } from "#registry/dashboard/page/ui/format.ts";
 import { recordingLink } from "#registry/dashboard/page/views/recordings.ts";
-import { type DetailEvents, figuresOf } from "./detail.ts";
+import { closeButton, type DetailEvents, figuresOf } from "./detail.ts";
 
 export class EdgeDetail {
   readonly element: HTMLElement;
@@ -13,15 +13,11 @@ export class EdgeDetail {
   readonly #where = h("p", { class: "where" });
   readonly #figures = h("dl", { class: "figures" });
   readonly #problem = h("p", { class: "problem" });
-  readonly #close = h(
-    "button",
-    { type: "button", class: "close", "aria-label": "Back to the overview" },
-    "✕",
-  );
+  readonly #close: HTMLElement;
 
   constructor(edge: EdgeView, graph: GraphView, events: DetailEvents) {
     this.id = edge.id;
-    this.#close.addEventListener("click", () => events.onClose());
+    this.#close = closeButton(events);
     const end = (id: string): HTMLElement => {
       const node = graph.nodes.find((one) => one.id === id);
       return link(addressWith({ node: id, edge: undefined }), node ? nameOf(node) : id);

@@ -2,7 +2,7 @@
 // nodes or edges change; figures update in place. Health is shown by colour, symbol and text, never
 // by colour alone.
 import type { EdgeView, GraphView, NodeView } from "#agent/api/session/edges.ts";
-import { h, setAttribute, svg } from "#registry/dashboard/page/ui/dom.ts";
+import { actionButton, h, setAttribute, svg } from "#registry/dashboard/page/ui/dom.ts";
 import { cardTowards } from "./card-keys.ts";
 import { type DrawnNode, drawNode } from "./graph-card.ts";
 import { type DrawnEdge, drawEdge } from "./graph-edge.ts";
@@ -169,11 +169,11 @@ export class GraphDrawing {
     if (quiet.length === 0) return;
     this.#quiet.replaceChildren(
       h("span", {}, "Without traffic:"),
-      ...quiet.slice(0, QUIET_LISTED_MAX).map((node) => {
-        const chip = h("button", { type: "button", class: "chip" }, node.name);
-        chip.addEventListener("click", () => this.#events.onSelect(node));
-        return chip;
-      }),
+      ...quiet
+        .slice(0, QUIET_LISTED_MAX)
+        .map((node) =>
+          actionButton({ class: "chip" }, () => this.#events.onSelect(node), node.name),
+        ),
       quiet.length > QUIET_LISTED_MAX ? `and ${quiet.length - QUIET_LISTED_MAX} more` : "",
     );
   }

@@ -2,7 +2,13 @@
 // information as the drawing.
 import type { EdgeView, GraphView, LiveView, NodeView } from "#agent/api/session/edges.ts";
 import { addressWith } from "#registry/dashboard/page/ui/address.ts";
-import { h, KeyedChildren, setAttribute, setText } from "#registry/dashboard/page/ui/dom.ts";
+import {
+  actionButton,
+  h,
+  KeyedChildren,
+  setAttribute,
+  setText,
+} from "#registry/dashboard/page/ui/dom.ts";
 import {
   edgeLabel,
   HEALTH_ORDER,
@@ -113,13 +119,8 @@ function problemItem(edge: EdgeView, name: NameOf, choose: Choose) {
   const names = h("strong");
   const problem = h("span", { class: "problem" });
   const state = h("span", { class: "state" });
-  const button = h(
-    "button",
-    { type: "button" },
-    h("span", { class: "row" }, names, state),
-    problem,
-  );
-  button.addEventListener("click", () => choose(edge.destination));
+  const head = h("span", { class: "row" }, names, state);
+  const button = actionButton({}, () => choose(edge.destination), head, problem);
   const element = h("li", {}, button);
   const update = (now: EdgeView): void => {
     setAttribute(element, "data-health", now.health);
@@ -131,11 +132,9 @@ function problemItem(edge: EdgeView, name: NameOf, choose: Choose) {
 }
 
 function edgeRow(edge: EdgeView, name: NameOf, choose: Choose) {
-  const [from, to] = [edge.source, edge.destination].map((id) => {
-    const button = h("button", { type: "button", class: "link" });
-    button.addEventListener("click", () => choose(id));
-    return button;
-  });
+  const [from, to] = [edge.source, edge.destination].map((id) =>
+    actionButton({ class: "link" }, () => choose(id)),
+  );
   const [rate, success, refused, p95] = [h("a", { class: "link" }), h("td"), h("td"), h("td")];
   const icon = lockIcon();
   const cells = [

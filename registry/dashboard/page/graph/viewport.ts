@@ -1,6 +1,6 @@
 // Pans and zooms the drawing by drag, wheel, pinch (as wheel events), keys and buttons. Fits the
 // drawing automatically until the user moves it.
-import { h, setAttribute, svg } from "#registry/dashboard/page/ui/dom.ts";
+import { actionButton, h, setAttribute, svg } from "#registry/dashboard/page/ui/dom.ts";
 
 const ZOOM_MAX = 2.5;
 const ZOOM_MIN = 0.02;
@@ -96,9 +96,7 @@ export class Viewport {
   }
 
   #button(label: string, sign: string, run: () => void): HTMLButtonElement {
-    const button = h("button", { type: "button", title: label, "aria-label": label }, sign);
-    button.addEventListener("click", run);
-    return button;
+    return actionButton({ title: label, "aria-label": label }, run, sign);
   }
 
   #wheel(event: WheelEvent): void {

@@ -11,6 +11,13 @@ export function h<K extends keyof HTMLElementTagNameMap>(
   return filled(document.createElement(tag), attributes, children);
 }
 
+/** A button that runs `onClick`, and never submits a form. */
+export function actionButton(attributes: Attributes, onClick: () => void, ...children: Child[]) {
+  const button = h("button", { type: "button", ...attributes }, ...children);
+  button.addEventListener("click", onClick);
+  return button;
+}
+
 export function svg<K extends keyof SVGElementTagNameMap>(
   tag: K,
   attributes: Attributes = {},

@@ -1,7 +1,7 @@
 // UI parts shared by the views of hosts, policies, certificates and changes.
 import type { Author, NamesPage, ResourceName } from "#agent/api/operator/page-views.ts";
 import { addressOf, link } from "./address.ts";
-import { type Child, h, setText } from "./dom.ts";
+import { actionButton, type Child, h, setText } from "./dom.ts";
 import { agoText } from "./format.ts";
 import { get } from "./server.ts";
 import { loadedView, type Source, type View } from "./view.ts";
@@ -87,6 +87,9 @@ export const remarks = (texts: readonly (string | undefined)[], health = "idle")
 export const badge = (text: string, health: string): HTMLElement =>
   h("span", { class: "mark", "data-health": health }, text);
 
+export const stateLabel = (text: string, health: string): HTMLElement =>
+  h("span", { class: "state", "data-health": health }, text);
+
 /** A cell with a second, muted line. */
 export const twoLines = (first: Child, ...second: readonly Child[]): HTMLElement =>
   h(
@@ -154,16 +157,11 @@ export const changeLink = (
 /** A block of text with a button that copies it. Without access to the clipboard, the button selects the text. */
 export function copyable(text: string, label: string): HTMLElement {
   const code = h("pre", { tabindex: 0, role: "group", "aria-label": label }, h("code", {}, text));
-  const button = h(
-    "button",
-    { type: "button", class: "quiet-button", "aria-live": "polite" },
-    "Copy",
-  );
-  button.addEventListener("click", () =>
+  const copy = (): Promise<void> =>
     navigator.clipboard.writeText(text).then(
       () => setText(button, "Copied"),
       () => getSelection()?.selectAllChildren(code),
-    ),
-  );
+    );
+  const button = actionButton({ class: "quiet-button", "aria-live": "polite" }, copy, "Copy");
   return h("div", { class: "copyable" }, code, button);
 }

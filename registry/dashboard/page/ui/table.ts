@@ -1,7 +1,7 @@
 // A table with sorting, filtering and paging. The order and filter are stored in the URL. On a
 // phone each row becomes a card.
 import { addressWith, currentAddress, go } from "./address.ts";
-import { type Child, h, KeyedChildren, setAttribute, setText } from "./dom.ts";
+import { actionButton, type Child, h, KeyedChildren, setAttribute, setText } from "./dom.ts";
 import { emptyState } from "./view.ts";
 
 const PAGE_ROWS = 50;
@@ -108,12 +108,9 @@ export class Table<T> {
   #head({ title, sortBy, isNumeric }: Column<T>): HTMLElement {
     const attributes = { scope: "col", class: isNumeric ? "numeric" : undefined };
     if (sortBy === undefined) return h("th", attributes, title);
-    const button = h("button", { type: "button" }, title);
     const [first, second] = isNumeric ? [`-${title}`, title] : [title, `-${title}`];
-    button.addEventListener("click", () =>
-      this.#set("sort", this.#get("sort") === first ? second : first),
-    );
-    return h("th", attributes, button);
+    const sort = (): void => this.#set("sort", this.#get("sort") === first ? second : first);
+    return h("th", attributes, actionButton({}, sort, title));
   }
 }
 

@@ -5,6 +5,7 @@ import { PHASE_HEALTH, phaseText } from "#agent/api/operator/change-phases.ts";
 import type { ProposalPage, ProposedPort, ProposedWorkload } from "#agent/api/operator/proposal.ts";
 import type { StepView } from "#agent/api/session/adoption.ts";
 import { h } from "#registry/dashboard/page/ui/dom.ts";
+import { stateLabel } from "#registry/dashboard/page/ui/parts.ts";
 import { emptyState, loadedView, type ViewKind } from "#registry/dashboard/page/ui/view.ts";
 
 const REFRESH_MS = 3_000;
@@ -69,11 +70,7 @@ function parts({
 }
 
 function card({ name, hosts, process: owner, services }: ProposedWorkload, isAdopted: boolean) {
-  const state = h(
-    "span",
-    { class: "state", "data-health": isAdopted ? "ok" : "idle" },
-    isAdopted ? "in the mesh" : "proposed",
-  );
+  const state = isAdopted ? stateLabel("in the mesh", "ok") : stateLabel("proposed", "idle");
   return h(
     "article",
     {},

@@ -16,6 +16,7 @@ import {
 } from "#registry/dashboard/page/ui/call-parts.ts";
 import { type Child, h } from "#registry/dashboard/page/ui/dom.ts";
 import { msText } from "#registry/dashboard/page/ui/format.ts";
+import { stateLabel } from "#registry/dashboard/page/ui/parts.ts";
 import { Table } from "#registry/dashboard/page/ui/table.ts";
 import { loadedView, type ViewKind } from "#registry/dashboard/page/ui/view.ts";
 
@@ -55,11 +56,7 @@ const edgeText = ({ source, destination }: RecordingSummary): string =>
   `${source} → ${destination}`;
 
 const stateOf = ({ isOngoing, health }: RecordingSummary): HTMLElement =>
-  h(
-    "span",
-    { class: "state", "data-health": isOngoing ? health : "idle" },
-    isOngoing ? "recording" : "ended",
-  );
+  isOngoing ? stateLabel("recording", health) : stateLabel("ended", "idle");
 
 const listTable = () =>
   new Table<RecordingSummary>({

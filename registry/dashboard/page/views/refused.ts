@@ -17,7 +17,7 @@ import {
   twoLines,
 } from "#registry/dashboard/page/ui/call-parts.ts";
 import { type Child, h } from "#registry/dashboard/page/ui/dom.ts";
-import { withCode } from "#registry/dashboard/page/ui/parts.ts";
+import { stateLabel, withCode } from "#registry/dashboard/page/ui/parts.ts";
 import { Table } from "#registry/dashboard/page/ui/table.ts";
 import { loadedView, type ViewKind } from "#registry/dashboard/page/ui/view.ts";
 
@@ -120,11 +120,9 @@ function coverageOf({ hosts, hostsResponded, gaps, isCut, missing }: RefusalsPag
 
 function detailOf(page: RefusalPage): HTMLElement {
   const { call, identity, service, reason, times, lastAtMs, now, edits, notes } = page;
-  const state = h(
-    "span",
-    { class: "state", "data-health": now?.isAdmitted ? "ok" : "degraded" },
-    now?.isAdmitted ? "admitted now" : "refused",
-  );
+  const state = now?.isAdmitted
+    ? stateLabel("admitted now", "ok")
+    : stateLabel("refused", "degraded");
   return h(
     "section",
     { class: "subject" },

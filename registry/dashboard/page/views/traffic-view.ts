@@ -22,7 +22,7 @@ import {
   refusedText,
   successText,
 } from "#registry/dashboard/page/ui/format.ts";
-import { changeLink } from "#registry/dashboard/page/ui/parts.ts";
+import { changeLink, stateLabel } from "#registry/dashboard/page/ui/parts.ts";
 import { type Column, Table } from "#registry/dashboard/page/ui/table.ts";
 import { loadedView, type View, type ViewKind } from "#registry/dashboard/page/ui/view.ts";
 import { breakdownTables } from "./breakdown.ts";
@@ -259,8 +259,7 @@ function serviceTable(): Table<NodeView> {
       { title: "Namespace", cell: (row) => row.namespace, sortBy: (row) => row.namespace },
       {
         title: "Health",
-        cell: ({ health }) =>
-          h("span", { class: "state", "data-health": health }, HEALTH_LABELS[health]),
+        cell: ({ health }) => stateLabel(HEALTH_LABELS[health], health),
         sortBy: ({ health }) => HEALTH_ORDER[health],
       },
       figure("Rate", rateText, "requestsPerSecond"),
