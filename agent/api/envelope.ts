@@ -34,14 +34,6 @@ export interface Envelope {
   readonly findings: readonly Finding[];
 }
 
-/** Istio and Gateway API kinds that are planned but not supported yet. */
-const NOT_YET: Readonly<Record<string, Readonly<Record<string, string>>>> = {
-  "networking.istio.io": {},
-  "telemetry.istio.io": {},
-  "extensions.istio.io": {},
-  "gateway.networking.k8s.io": {},
-};
-
 export function envelopeOf(document: unknown): Envelope {
   const findings: Finding[] = [];
   const refuse = (path: readonly string[], reason: string): void => {
@@ -93,9 +85,6 @@ function findKind(apiVersion: string, kind: string, findings: Finding[]): Kind |
     findings.push({ path: [path], reason, severity: "error" });
     return undefined;
   };
-  const instead = NOT_YET[group]?.[kind];
-  if (instead !== undefined)
-    return refuse("kind", `${kind} is not supported yet${instead && `: ${instead}`}`);
   const known = kindNamed(apiVersion, kind);
   if (known !== undefined) {
     if (apiVersionsOf(known).includes(apiVersion)) return known;
@@ -104,9 +93,9 @@ function findKind(apiVersion: string, kind: string, findings: Finding[]): Kind |
   }
   // The other kinds of the core group are Kubernetes' own.
   const ours = KIND_NAMES.filter((name) => group !== "" && KINDS[name].group === group);
-  if (ours.length > 0 || NOT_YET[group] !== undefined) {
+  if (ours.length > 0) {
     const names = ours.map((one) => typeOf(one).kind);
-    const near = suggest(kind, [...names, ...Object.keys(NOT_YET[group] ?? {})]);
+    const near = suggest(kind, names);
     return refuse(
       "kind",
       `${kind} is not a kind of ${group}${near === undefined ? "" : `; did you mean \`${near}\`?`}`,

@@ -3,7 +3,7 @@
 // https://gateway-api.sigs.k8s.io/reference/spec/#httproute
 
 import * as z from "zod";
-import { parseDuration } from "#agent/api/schema/duration.ts";
+import { milliseconds } from "#agent/api/schema/duration.ts";
 import { headerName } from "#agent/api/schema/http-fields.ts";
 import { regexReason } from "#agent/api/schema/regex.ts";
 import {
@@ -107,10 +107,7 @@ const timeouts = fields({
     ),
 }).check(
   across(({ request = "0s", backendRequest = "0s" }, report) => {
-    const [whole, each] = [request, backendRequest].map((text) => {
-      const parsed = parseDuration(text);
-      return parsed.ok ? parsed.value : 0;
-    });
+    const [whole, each] = [request, backendRequest].map((text) => milliseconds(text, 0));
     if (whole && each && each > whole) report("must not be longer than request", "backendRequest");
   }),
 );

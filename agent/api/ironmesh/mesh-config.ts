@@ -13,6 +13,7 @@ import {
   list,
   nonEmpty,
   nonEmptyList,
+  type Report,
   uniqueNames,
 } from "#agent/api/schema/schema-parts.ts";
 import { isStageDuration, STAGE_RANGE } from "#agent/api/staging/staged-change.ts";
@@ -159,10 +160,7 @@ const extensionProvider = fields(
   }),
 );
 
-function addedHeaders(
-  headers: Record<string, string>,
-  report: (reason: string, ...path: string[]) => void,
-): void {
+function addedHeaders(headers: Record<string, string>, report: Report): void {
   for (const [name, value] of Object.entries(headers)) {
     if (!/^[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,256}$/.test(name))
       report("is not the name of a header", name);

@@ -3,7 +3,7 @@
 // EnvoyFilter. Fields follow AuthorizationPolicy where the meaning is the same.
 
 import * as z from "zod";
-import { parseDuration, parsePeriod } from "#agent/api/schema/duration.ts";
+import { milliseconds, parsePeriod } from "#agent/api/schema/duration.ts";
 import {
   across,
   atLeast,
@@ -12,6 +12,7 @@ import {
   fields,
   nonEmptyList,
   period,
+  type Report,
   uniqueNames,
 } from "#agent/api/schema/schema-parts.ts";
 import { operation, selector } from "#agent/api/security/security.ts";
@@ -153,8 +154,6 @@ export const failsOpen = ({ failureMode, dryRun }: LimitSpec): boolean =>
 export const timeoutOf = (limit: LimitSpec): string =>
   limit.timeout ?? (failsOpen(limit) ? "1s" : "10s");
 
-type Report = (reason: string, ...path: string[]) => void;
-
 const limit = limitFields.check(
   across((given, report) => {
     for (const key of ["address", "claim"] as const)
@@ -173,8 +172,7 @@ function checkMeshScope(given: LimitSpec, perMs: number, report: Report): void {
     report(`must be at least ${burstMin} with \`scope: MESH\`: the requests of 100ms`, "burst");
   if ((burst / requests) * perMs > MESH_REFILL_MS_MAX)
     report("must refill within 31 days: raise requests, or lower per or burst");
-  const timeout = parseDuration(timeoutOf(given));
-  if (timeout.ok && timeout.value > TIMEOUT_MS_MAX) report("must be at most 10s", "timeout");
+  if (milliseconds(timeoutOf(given), 0) > TIMEOUT_MS_MAX) report("must be at most 10s", "timeout");
 }
 
 function checkHostScope(given: LimitSpec, perMs: number, report: Report): void {

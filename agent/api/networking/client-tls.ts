@@ -41,7 +41,7 @@ const READ_BY = {
   ],
 } as const satisfies Readonly<Record<string, readonly string[]>>;
 
-export const clientTls = fields(
+const tlsFields = fields(
   {
     mode: z
       .enum(["DISABLE", "SIMPLE", "MUTUAL", "ISTIO_MUTUAL"])
@@ -89,18 +89,11 @@ export const clientTls = fields(
   {
     named: "ClientTls",
   },
-).check(across(checkFiles), across(checkSkipVerify));
+);
 
-interface ClientTlsFields {
-  readonly mode: string;
-  readonly insecureSkipVerify?: boolean | undefined;
-  readonly credentialName?: string | undefined;
-  readonly caCertificates?: string | undefined;
-  readonly caCrl?: string | undefined;
-  readonly clientCertificate?: string | undefined;
-  readonly privateKey?: string | undefined;
-  readonly subjectAltNames?: readonly string[] | undefined;
-}
+export const clientTls = tlsFields.check(across(checkFiles), across(checkSkipVerify));
+
+type ClientTlsFields = z.infer<typeof tlsFields>;
 
 function checkFiles(given: ClientTlsFields, report: Report): void {
   if (given.credentialName !== undefined) {

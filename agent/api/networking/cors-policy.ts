@@ -2,7 +2,7 @@
 // (CORS).
 // https://istio.io/latest/docs/reference/config/networking/virtual-service/#CorsPolicy
 import * as z from "zod";
-import { parseDuration } from "#agent/api/schema/duration.ts";
+import { milliseconds } from "#agent/api/schema/duration.ts";
 import { headerName } from "#agent/api/schema/http-fields.ts";
 import { across, duration, fields, list } from "#agent/api/schema/schema-parts.ts";
 import { singleStringMatch } from "./http-match.ts";
@@ -44,8 +44,7 @@ export const corsPolicy = fields({
   maxAge: duration
     .check(
       across((text, report) => {
-        const parsed = parseDuration(text);
-        if (parsed.ok && parsed.value % 1_000 !== 0) report("must be whole seconds");
+        if (milliseconds(text, 0) % 1_000 !== 0) report("must be whole seconds");
       }),
     )
     .optional()

@@ -279,43 +279,38 @@ const trafficPolicy = fields(
   }),
 );
 
-export const destinationRuleSpec = fields(
-  {
-    host: wildcardHost.describe(
-      "Service that the rule is for. A short name is looked up in this resource's namespace.",
+export const destinationRuleSpec = fields({
+  host: wildcardHost.describe(
+    "Service that the rule is for. A short name is looked up in this resource's namespace.",
+  ),
+  trafficPolicy: trafficPolicy
+    .optional()
+    .describe("Applies to all endpoints. A subset's policy overrides it section by section."),
+  subsets: list(
+    fields({
+      name: subsetName.describe("Name by which VirtualServices refer to the subset."),
+      labels: labels
+        .optional()
+        .describe("Labels that an endpoint must have to be in the subset. Default: all endpoints."),
+      trafficPolicy: trafficPolicy.optional().describe("Overrides the rule's own policy."),
+    }),
+  )
+    .check(uniqueNames)
+    .optional()
+    .describe("Named groups of endpoints selected by label, for example versions."),
+  workloadSelector: fields({
+    matchLabels: labels.optional().describe("The client must have all of these labels."),
+  })
+    .optional()
+    .describe(
+      "Restricts the rule to these client workloads in its own namespace. For them it replaces every other rule. Default: all clients.",
     ),
-    trafficPolicy: trafficPolicy
-      .optional()
-      .describe("Applies to all endpoints. A subset's policy overrides it section by section."),
-    subsets: list(
-      fields({
-        name: subsetName.describe("Name by which VirtualServices refer to the subset."),
-        labels: labels
-          .optional()
-          .describe(
-            "Labels that an endpoint must have to be in the subset. Default: all endpoints.",
-          ),
-        trafficPolicy: trafficPolicy.optional().describe("Overrides the rule's own policy."),
-      }),
-    )
-      .check(uniqueNames)
-      .optional()
-      .describe("Named groups of endpoints selected by label, for example versions."),
-    workloadSelector: fields({
-      matchLabels: labels.optional().describe("The client must have all of these labels."),
-    })
-      .optional()
-      .describe(
-        "Restricts the rule to these client workloads in its own namespace. For them it replaces every other rule. Default: all clients.",
-      ),
-    exportTo: exportedTo
-      .optional()
-      .describe(
-        'Namespaces whose workloads the rule applies to: names, `"."` for its own, or `"*"` for all (default). It always applies in its own namespace.',
-      ),
-  },
-  { notYet: {} },
-);
+  exportTo: exportedTo
+    .optional()
+    .describe(
+      'Namespaces whose workloads the rule applies to: names, `"."` for its own, or `"*"` for all (default). It always applies in its own namespace.',
+    ),
+});
 
 export type DestinationRuleSpec = z.infer<typeof destinationRuleSpec>;
 export type TrafficPolicySpec = z.infer<typeof trafficPolicy>;

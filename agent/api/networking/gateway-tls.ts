@@ -25,7 +25,7 @@ export const cipherSuite = z.string().regex(SUITE, {
   error: "must be a cipher suite as OpenSSL names it, such as ECDHE-ECDSA-AES128-GCM-SHA256",
 });
 
-export const gatewayTls = fields({
+const tlsFields = fields({
   httpsRedirect: z
     .boolean()
     .optional()
@@ -108,9 +108,11 @@ export const gatewayTls = fields({
     .describe(
       "Cipher suites for TLS 1.2 and older. TLS 1.3 suites (`TLS_...`) are not configurable and are ignored, as in Istio. Default: the secure suites.",
     ),
-}).check(across(checkTls));
+});
 
-function checkTls(given: TlsSpec, report: Report): void {
+export const gatewayTls = tlsFields.check(across(checkTls));
+
+function checkTls(given: GatewayTlsSpec, report: Report): void {
   const { mode = "PASSTHROUGH", privateKey, serverCertificate } = given;
   if ((privateKey === undefined) !== (serverCertificate === undefined))
     report("must have both serverCertificate and privateKey, or neither");
@@ -133,16 +135,4 @@ function checkTls(given: TlsSpec, report: Report): void {
     report(`needs CA certificates to verify clients for ${mode}`, "caCertificates");
 }
 
-interface TlsSpec {
-  readonly mode?: string | undefined;
-  readonly httpsRedirect?: boolean | undefined;
-  readonly credentialName?: unknown;
-  readonly credentialNames?: unknown;
-  readonly serverCertificate?: unknown;
-  readonly privateKey?: unknown;
-  readonly tlsCertificates?: unknown;
-  readonly caCertificates?: unknown;
-  readonly caCertCredentialName?: unknown;
-  readonly caCertCredentialNames?: unknown;
-}
-export type GatewayTlsSpec = z.infer<typeof gatewayTls>;
+export type GatewayTlsSpec = z.infer<typeof tlsFields>;

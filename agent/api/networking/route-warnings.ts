@@ -3,7 +3,7 @@ import type { HeaderOperationsSpec } from "#agent/api/schema/http-fields.ts";
 import { RETRY_NEVER } from "#agent/api/schema/policy-values.ts";
 import { isAddress } from "#agent/api/schema/schema-parts.ts";
 import type { HttpMatchSpec } from "./http-match.ts";
-import type { Warning } from "./policy-warnings.ts";
+import { type Warning, warningIf } from "./policy-warnings.ts";
 import type { HttpRouteSpec, VirtualServiceSpec } from "./virtual-service.ts";
 
 export const routeWarnings = ({ http = [], tcp = [], tls = [] }: VirtualServiceSpec): Warning[] => [
@@ -12,14 +12,10 @@ export const routeWarnings = ({ http = [], tcp = [], tls = [] }: VirtualServiceS
   ...tls.flatMap(({ match }, i) =>
     match.flatMap(({ sniHosts }, j) =>
       sniHosts.flatMap((host, k): Warning[] =>
-        isAddress(host)
-          ? [
-              [
-                ["spec", "tls", i, "match", j, "sniHosts", k],
-                "is an IP address, which few clients send as SNI: match by destinationSubnets",
-              ],
-            ]
-          : [],
+        warningIf(isAddress(host), [
+          ["spec", "tls", i, "match", j, "sniHosts", k],
+          "is an IP address, which few clients send as SNI: match by destinationSubnets",
+        ]),
       ),
     ),
   ),
@@ -37,14 +33,10 @@ export const routeWarnings = ({ http = [], tcp = [], tls = [] }: VirtualServiceS
   ),
   ...[http, tcp].flatMap((routes, kind) =>
     routes.flatMap(({ route = [] }, i): Warning[] =>
-      route.length === 1 && route[0]?.weight === 0
-        ? [
-            [
-              ["spec", kind === 0 ? "http" : "tcp", i, "route", 0, "weight"],
-              "is not used: the only destination gets everything",
-            ],
-          ]
-        : [],
+      warningIf(route.length === 1 && route[0]?.weight === 0, [
+        ["spec", kind === 0 ? "http" : "tcp", i, "route", 0, "weight"],
+        "is not used: the only destination gets everything",
+      ]),
     ),
   ),
   ...http.flatMap(({ headers, route = [] }, i) => [
@@ -55,28 +47,20 @@ export const routeWarnings = ({ http = [], tcp = [], tls = [] }: VirtualServiceS
   ]),
   ...tcp.flatMap(({ match = [] }, i) =>
     match.flatMap(({ sourceSubnet }, j): Warning[] =>
-      sourceSubnet === undefined
-        ? []
-        : [
-            [
-              ["spec", "tcp", i, "match", j, "sourceSubnet"],
-              "is ignored, as in Istio: match clients by sourceLabels or sourceNamespace",
-            ],
-          ],
+      warningIf(sourceSubnet !== undefined, [
+        ["spec", "tcp", i, "match", j, "sourceSubnet"],
+        "is ignored, as in Istio: match clients by sourceLabels or sourceNamespace",
+      ]),
     ),
   ),
   ...http.flatMap(({ corsPolicy = {} }, i): Warning[] => {
     const { allowOrigin, allowOrigins = allowOrigin?.map((exact) => ({ exact })) } = corsPolicy;
     const isForAll = allowOrigins?.some(({ exact }) => exact === "*") === true;
     const path = ["spec", "http", i, "corsPolicy", "allowCredentials"];
-    return isForAll && corsPolicy.allowCredentials === true
-      ? [
-          [
-            path,
-            "lets pages of every origin send requests with their visitors' credentials: list the origins",
-          ],
-        ]
-      : [];
+    return warningIf(isForAll && corsPolicy.allowCredentials === true, [
+      path,
+      "lets pages of every origin send requests with their visitors' credentials: list the origins",
+    ]);
   }),
 ];
 
@@ -137,12 +121,8 @@ const ignoredSourceMatches = (
   path: readonly (string | number)[],
 ): Warning[] =>
   (["sourceLabels", "sourceNamespace"] as const).flatMap((name) =>
-    gateways.length === 0 || match[name] === undefined
-      ? []
-      : [
-          [
-            [...path, name],
-            "is not used together with `gateways`: remove `gateways` to match clients by it",
-          ],
-        ],
+    warningIf(gateways.length > 0 && match[name] !== undefined, [
+      [...path, name],
+      "is not used together with `gateways`: remove `gateways` to match clients by it",
+    ]),
   );

@@ -47,3 +47,13 @@ export function parsePeriod(text: string): Result<number, string> {
   const parsed = parseDuration(hours, 31 * DAY_MS);
   return parsed.ok && parsed.value < 1 ? err("must be at least 1ms") : parsed;
 }
+
+/** An absent or invalid duration yields `fallback`. The schemas report invalid ones. */
+export function milliseconds<D extends number | undefined>(
+  text: string | undefined,
+  fallback: D,
+): number | D {
+  if (text === undefined) return fallback;
+  const parsed = parseDuration(text);
+  return parsed.ok ? parsed.value : fallback;
+}

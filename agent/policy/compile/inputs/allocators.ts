@@ -28,165 +28,27 @@ export interface AllocatorChange {
   readonly next: number;
 }
 
-/** Tentative slot allocations for one compile. Discarding a draft changes nothing. */
-export class SlotDraft {
-  readonly #numbers: NumberDraft;
-  constructor(numbers: NumberDraft) {
-    this.#numbers = numbers;
-  }
-
-  /** Returns the first slot of the key's block, or undefined if no block is free. */
-  take(key: string): number | undefined {
-    return this.#numbers.take(key);
-  }
-
-  get allocated(): ReadonlyMap<string, number> {
-    return this.#numbers.allocated;
-  }
-
-  /**
-   * `forgotten` lists keys whose entries the caller tracks from now on. Their slots stay in use.
-   */
-  change(forgotten: readonly string[] = []): AllocatorChange {
-    return this.#numbers.change(new Set(forgotten));
-  }
-}
-
-export class SlotAllocator {
-  readonly #allocator: NumberAllocator;
-
-  /**
-   * Blocks lie in [first, capacity). `known` is the value of `entries` when the last good snapshot
-   * was written.
-   */
-  constructor(
-    first: number,
-    capacity: number,
-    known: Iterable<readonly [key: string, slot: number]> = [],
-  ) {
-    this.#allocator = new NumberAllocator(first, capacity - SLOTS_PER_BLOCK, SLOTS_PER_BLOCK);
-    this.#allocator.remember(known);
-  }
-
-  static of(state: AllocatorState): SlotAllocator {
-    const allocator = new SlotAllocator(state.first, state.last + SLOTS_PER_BLOCK);
-    allocator.#allocator.restore(state);
-    return allocator;
-  }
-
-  get state(): AllocatorState {
-    return this.#allocator.state;
-  }
-
-  /**
-   * The key and first slot of every block in use. Persisted beside the snapshot, so that both
-   * survive a restart together.
-   */
-  get entries(): readonly (readonly [key: string, slot: number])[] {
-    return this.#allocator.entries;
-  }
-
-  /**
-   * `forgotten` restores entries handed over by forget() for this draft. The draft frees those that
-   * it does not take.
-   */
-  draft(forgotten: readonly (readonly [key: string, slot: number])[] = []): SlotDraft {
-    return new SlotDraft(this.#allocator.draft(forgotten));
-  }
-
-  /** Hands these entries over to the caller. Their slots stay in use. */
-  forget(keys: readonly string[]): void {
-    this.#allocator.forget(keys);
-  }
-
-  /**
-   * Commits a draft whose snapshot goes live. Returns the reused slots, which must be zeroed before
-   * the swap.
-   */
-  adopt(change: AllocatorChange): readonly number[] {
-    this.#allocator.adopt(change);
-    return change.reused.flatMap((first) =>
-      Array.from({ length: SLOTS_PER_BLOCK }, (_, i) => first + i),
-    );
-  }
-}
-
-export class PortDraft {
-  readonly #numbers: NumberDraft;
-  constructor(numbers: NumberDraft) {
-    this.#numbers = numbers;
-  }
-
-  /**
-   * Declares all workloads of this draft. When no other port is free, take() reuses the ports of
-   * removed workloads.
-   */
-  keepOnly(workloads: readonly string[]): void {
-    this.#numbers.keepOnly(new Set(workloads));
-  }
-
-  /**
-   * Returns the port for a local workload (`NAMESPACE/NAME`), or undefined if all 99 ports are in
-   * use.
-   */
-  take(workload: string): number | undefined {
-    return this.#numbers.take(workload);
-  }
-
-  change(): AllocatorChange {
-    return this.#numbers.change(new Set());
-  }
-}
-
-export class PortAllocator {
-  readonly #allocator = new NumberAllocator(OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST, 1);
-
-  /**
-   * `known` lists ports already in use, for example from the last good snapshot, so that they
-   * survive a restart.
-   */
-  constructor(known: Iterable<readonly [workload: string, port: number]> = []) {
-    this.#allocator.remember(known);
-  }
-
-  static of(state: AllocatorState): PortAllocator {
-    const allocator = new PortAllocator();
-    allocator.#allocator.restore(state);
-    return allocator;
-  }
-
-  get state(): AllocatorState {
-    return this.#allocator.state;
-  }
-
-  draft(): PortDraft {
-    return new PortDraft(this.#allocator.draft());
-  }
-
-  adopt(change: AllocatorChange): void {
-    this.#allocator.adopt(change);
-  }
-}
+/** Maps each key to the first slot of its block. */
+export type SlotDraft = Pick<NumberDraft, "take" | "allocated" | "change">;
+/** Maps each local workload (`NAMESPACE/NAME`) to one of the 99 outbound ports. */
+export type PortDraft = Pick<NumberDraft, "take" | "keepOnly" | "change">;
 
 /** Allocates the numbers `first`, `first + step`, ... up to `last`, by key. */
 class NumberAllocator {
   readonly #first: number;
   readonly #last: number;
   readonly #step: number;
-  #byKey: ReadonlyMap<string, number> = new Map();
+  #byKey: ReadonlyMap<string, number>;
   /** Freed numbers, oldest first. */
-  #free: number[] = [];
+  #free: number[];
   /** No number from here on was ever used. */
   #next: number;
 
-  constructor(first: number, last: number, step: number) {
+  constructor(first: number, last: number, step: number, known: Iterable<Entry>) {
     this.#first = first;
     this.#last = last;
     this.#step = step;
-    this.#next = first;
-  }
 
-  remember(known: Iterable<readonly [string, number]>): void {
     const byKey = new Map<string, number>();
     const allocated = new Set<number>();
     let next = this.#first;
@@ -203,6 +65,10 @@ class NumberAllocator {
     this.#next = next;
   }
 
+  /**
+   * Every key in use, with its number. Slot entries are persisted beside the snapshot, so that both
+   * survive a restart together.
+   */
   get entries(): readonly (readonly [string, number])[] {
     return [...this.#byKey];
   }
@@ -212,7 +78,7 @@ class NumberAllocator {
     return { first: this.#first, last: this.#last, entries, free: this.#free, next: this.#next };
   }
 
-  restore({ entries, free, next }: AllocatorState): void {
+  protected restore({ entries, free, next }: AllocatorState): void {
     this.#byKey = new Map(entries);
     this.#free = [...free];
     this.#next = next;
@@ -223,12 +89,17 @@ class NumberAllocator {
     return Number.isInteger(steps) && steps >= 0 && number <= this.#last;
   }
 
+  /** Hands these entries over to the caller. Their numbers stay in use. */
   forget(keys: readonly string[]): void {
     if (keys.length === 0) return;
     const forgotten = new Set(keys);
     this.#byKey = new Map([...this.#byKey].filter(([key]) => !forgotten.has(key)));
   }
 
+  /**
+   * `more` restores entries handed over by forget() for this draft. The draft frees those that
+   * it does not take.
+   */
   draft(more: readonly (readonly [string, number])[] = []): NumberDraft {
     const before = more.length === 0 ? this.#byKey : new Map([...this.#byKey, ...more]);
     return new NumberDraft(before, this.#free, {
@@ -247,6 +118,54 @@ class NumberAllocator {
   }
 }
 
+export class SlotAllocator extends NumberAllocator {
+  /**
+   * Blocks lie in [first, capacity). `known` is the value of `entries` when the last good snapshot
+   * was written.
+   */
+  constructor(
+    first: number,
+    capacity: number,
+    known: Iterable<readonly [key: string, slot: number]> = [],
+  ) {
+    super(first, capacity - SLOTS_PER_BLOCK, SLOTS_PER_BLOCK, known);
+  }
+
+  static of(state: AllocatorState): SlotAllocator {
+    const allocator = new SlotAllocator(state.first, state.last + SLOTS_PER_BLOCK);
+    allocator.restore(state);
+    return allocator;
+  }
+
+  /**
+   * Commits a draft whose snapshot goes live. Returns the reused slots, which must be zeroed before
+   * the swap.
+   */
+  override adopt(change: AllocatorChange): readonly number[] {
+    super.adopt(change);
+    return change.reused.flatMap((first) =>
+      Array.from({ length: SLOTS_PER_BLOCK }, (_, i) => first + i),
+    );
+  }
+}
+
+export class PortAllocator extends NumberAllocator {
+  /**
+   * `known` lists ports already in use, for example from the last good snapshot, so that they
+   * survive a restart.
+   */
+  constructor(known: Iterable<readonly [workload: string, port: number]> = []) {
+    super(OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST, 1, known);
+  }
+
+  static of(state: AllocatorState): PortAllocator {
+    const allocator = new PortAllocator();
+    allocator.restore(state);
+    return allocator;
+  }
+}
+
+/** Tentative allocations for one compile. Discarding a draft changes nothing. */
 class NumberDraft {
   readonly allocated = new Map<string, number>();
   readonly reused: number[] = [];
@@ -271,12 +190,14 @@ class NumberDraft {
     this.next = range.next;
   }
 
+  /** Declares all keys. When no other number is free, take() reuses those of removed keys. */
   keepOnly(keys: ReadonlySet<string>): void {
     this.#dropped = [...this.before].flatMap(([key, number]) =>
       keys.has(key) || this.reused.includes(number) ? [] : number,
     );
   }
 
+  /** Returns the key's number, or undefined if none is free. */
   take(key: string): number | undefined {
     const known = this.allocated.get(key) ?? this.before.get(key);
     const number = known ?? this.#fresh();
@@ -284,7 +205,9 @@ class NumberDraft {
     return number;
   }
 
-  change(forgotten: ReadonlySet<string>): AllocatorChange {
+  /** The caller tracks the entries of `forgottenKeys` from now on. Their numbers stay in use. */
+  change(forgottenKeys: readonly string[] = []): AllocatorChange {
+    const forgotten = new Set(forgottenKeys);
     const { allocated, reused, next } = this;
     const reusedSet = new Set(reused);
     const freed: number[] = [];

@@ -1,4 +1,5 @@
 // Compiles HTTPRoute rules into data path routes.
+
 import type { HttpRouteRuleSpec, HttpRouteSpec } from "#agent/api/gateway-api/http-route.ts";
 import type {
   CorsFilterSpec,
@@ -7,7 +8,7 @@ import type {
   PathModifierSpec,
   RedirectFilterSpec,
 } from "#agent/api/gateway-api/route-filters.ts";
-import { milliseconds } from "#agent/policy/compile/services/destination-rules.ts";
+import { milliseconds } from "#agent/api/schema/duration.ts";
 import { DEFAULT_RETRY, NO_HEADERS } from "#agent/policy/default-route.ts";
 import type {
   CorsPolicy,

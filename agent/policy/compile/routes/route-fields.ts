@@ -1,7 +1,9 @@
 // Compiles the fields of a VirtualService route into the data path's form.
+
 import type { CorsPolicySpec } from "#agent/api/networking/cors-policy.ts";
 import type { HttpMatchSpec, StringMatchSpec } from "#agent/api/networking/http-match.ts";
 import type { HttpRouteSpec } from "#agent/api/networking/virtual-service.ts";
+import { milliseconds } from "#agent/api/schema/duration.ts";
 import type { HeaderOperationsSpec } from "#agent/api/schema/http-fields.ts";
 import {
   isHostHeader,
@@ -10,7 +12,6 @@ import {
   routeClaimOf,
 } from "#agent/api/schema/policy-values.ts";
 import { GRPC_STATUSES } from "#agent/base/net/grpc-status.ts";
-import { milliseconds } from "#agent/policy/compile/services/destination-rules.ts";
 import { DEFAULT_RETRY, NO_HEADERS } from "#agent/policy/default-route.ts";
 import type {
   ClaimMatch,

@@ -8,14 +8,14 @@ import type {
   TcpRouteSpec,
   TlsRouteSpec,
 } from "#agent/api/networking/virtual-service.ts";
+import { milliseconds } from "#agent/api/schema/duration.ts";
 import type { WholeVirtualService } from "#agent/policy/compile/inputs/delegates.ts";
 import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
 import { COMPARISON_WORK } from "#agent/policy/compile/inputs/work-meter.ts";
 import type { Clusters } from "#agent/policy/compile/services/clusters.ts";
-import { milliseconds } from "#agent/policy/compile/services/destination-rules.ts";
 import type { PortSource, ServiceSource } from "#agent/policy/compile/services/services.ts";
 import { canonicalHost } from "#agent/policy/compile/services/services.ts";
-import { defaultHttpRoute, defaultTcpRoute, NO_HEADERS } from "#agent/policy/default-route.ts";
+import { defaultHttpRoute, defaultTcpRoute } from "#agent/policy/default-route.ts";
 import { isExportedTo } from "#agent/policy/match/exported.ts";
 import { type HostResolver, wildcardMatches } from "#agent/policy/match/hosts.ts";
 import type { Labels } from "#agent/policy/match/labels.ts";
@@ -142,17 +142,6 @@ export class Routes {
     };
   }
 
-  /** The HTTP routes of one VirtualService at a gateway. */
-  httpAt(rule: VirtualService, context: RouteContext): HttpRoute[] {
-    return this.#httpRoutesOf(rule, context);
-  }
-  tcpAt(rule: VirtualService, context: RouteContext): TcpRoute[] {
-    return this.#tcpRoutesOf(rule, context);
-  }
-  tlsAt(rule: VirtualService, context: RouteContext): TcpRoute[] {
-    return this.#tlsRoutesOf(rule, context);
-  }
-
   #add(rule: VirtualService, at: number): void {
     const { hosts, problems } = this.#deps;
     const host = hosts.resolve(rule.spec.hosts[at] ?? "", rule.namespace);
@@ -242,13 +231,14 @@ export class Routes {
   /** Only one VirtualService applies per host and port: the first that has HTTP rules for it. */
   #httpRoutes(rules: readonly VirtualService[], context: RouteContext): HttpRoute[] | undefined {
     for (const rule of rules) {
-      const routes = this.#httpRoutesOf(rule, context);
+      const routes = this.httpAt(rule, context);
       if (routes.length > 0) return routes;
     }
     return undefined;
   }
 
-  #httpRoutesOf(rule: VirtualService, context: RouteContext): HttpRoute[] {
+  /** The HTTP routes of one VirtualService, in the mesh or at a gateway. */
+  httpAt(rule: VirtualService, context: RouteContext): HttpRoute[] {
     this.#deps.problems.work?.spendOn(rule.spec.http);
     const routes = (rule.spec.http ?? []).flatMap((spec, i) => {
       const matches = httpMatchesAt(spec, rule, context);
@@ -334,11 +324,11 @@ export class Routes {
     cluster: number,
     attached: readonly TcpRoute[],
   ): TcpRoute[] {
-    const routes = rules.flatMap((rule) => this.#tcpRoutesOf(rule, context));
+    const routes = rules.flatMap((rule) => this.tcpAt(rule, context));
     return reachable([...routes, ...attached, defaultTcpRoute(cluster)]);
   }
 
-  #tcpRoutesOf(rule: VirtualService, context: RouteContext): TcpRoute[] {
+  tcpAt(rule: VirtualService, context: RouteContext): TcpRoute[] {
     this.#deps.problems.work?.spendOn(rule.spec.tcp);
     return (rule.spec.tcp ?? []).flatMap((spec, i) => {
       const matches = tcpMatchesAt(spec, rule, context);
@@ -362,11 +352,11 @@ export class Routes {
     context: RouteContext,
     attached: readonly TcpRoute[],
   ): Pick<PortView, "tlsRoutes"> {
-    const routes = [...rules.flatMap((rule) => this.#tlsRoutesOf(rule, context)), ...attached];
+    const routes = [...rules.flatMap((rule) => this.tlsAt(rule, context)), ...attached];
     return routes.length === 0 ? {} : { tlsRoutes: routes };
   }
 
-  #tlsRoutesOf(rule: VirtualService, context: RouteContext): TcpRoute[] {
+  tlsAt(rule: VirtualService, context: RouteContext): TcpRoute[] {
     this.#deps.problems.work?.spendOn(rule.spec.tls);
     return (rule.spec.tls ?? []).flatMap((spec, i) => {
       this.#checkSniHosts(rule, spec, `spec.tls[${i}]`);
@@ -412,7 +402,7 @@ export class Routes {
     return specs.map((spec, i) => ({
       cluster: this.#cluster(rule, spec.destination, `${path}[${i}].destination`, context),
       weight: specs.length === 1 ? 100 : (spec.weight ?? 0),
-      headers: spec.headers === undefined ? NO_HEADERS : compileHeaders(spec.headers),
+      headers: compileHeaders(spec.headers),
       ...(authorityIn(spec.headers) === undefined ? {} : { authority: authorityIn(spec.headers) }),
     }));
   }

@@ -32,13 +32,7 @@ import {
   type ServiceSource,
   sourceFor,
 } from "./services.ts";
-import {
-  type ClusterPolicy,
-  DEFAULT_LIMITS,
-  findSubset,
-  policyOf,
-  subsetLabels,
-} from "./traffic-policy.ts";
+import { type ClusterPolicy, DEFAULT_LIMITS, policyOf } from "./traffic-policy.ts";
 
 /**
  * Connect timeout from a gateway to a host in its own network. It is short because the client is
@@ -161,13 +155,7 @@ export class Clusters {
     const endpoints = service.isExternal ? [external] : service.endpoints;
     const source = { port, name: "", protocol: "tcp" } as const;
     const made = this.#make(query, { ...service, endpoints }, source, undefined, true);
-    const first = this.#slots(name);
-    const slots = {
-      connections: first,
-      pending: first + 1,
-      requests: first + 2,
-      retries: first + 3,
-    };
+    const slots = clusterSlotsFrom(this.#slots(name));
     this.#clusterByKey.set(name, this.clusters.length);
     this.clusters.push({ ...(made as Cluster), name, slots });
     return this.clusters.length - 1;
@@ -202,7 +190,7 @@ export class Clusters {
       balancer: "round_robin",
       outlier: undefined,
       limits: { ...DEFAULT_LIMITS, connectTimeoutMs: PASSTHROUGH_CONNECT_TIMEOUT_MS },
-      slots: { connections: first, pending: first + 1, requests: first + 2, retries: first + 3 },
+      slots: clusterSlotsFrom(first),
     });
     return this.clusters.length - 1;
   }
@@ -216,11 +204,12 @@ export class Clusters {
     secured?: Secured,
   ): Cluster | undefined {
     const { service: index, subset, clientNamespace } = query;
-    const chosen = subset === undefined ? undefined : findSubset(rule, subset);
+    const chosen =
+      subset === undefined ? undefined : rule?.subsets.find(({ name }) => name === subset);
     if (subset !== undefined && chosen === undefined) return undefined;
     const policy = this.#secure(policyOf(rule, chosen, port.port), secured, rule);
     if (policy === undefined) return undefined;
-    const labels = chosen === undefined ? {} : subsetLabels(chosen);
+    const labels = chosen?.labels ?? {};
     const name = `outbound|${labelOf(port)}|${subset ?? ""}|${service.host}`;
     const variant = variantOf(query, port, secured);
     const key = `${name}${isCommon ? "" : `@${clientNamespace}`}${variant}`;
@@ -250,10 +239,7 @@ export class Clusters {
         ? {}
         : { tls: { names: service.certificateNames, ...clientTls } }),
       slots: {
-        connections: first,
-        pending: first + 1,
-        requests: first + 2,
-        retries: first + 3,
+        ...clusterSlotsFrom(first),
         ...(overMs && { recent: { first: this.#slots(`recent|${key}`), overMs } }),
       },
     };
@@ -660,3 +646,10 @@ function endpointAddress(written: string, port: number, network: string | undefi
   const address = written.includes(":") ? (canonicalAddress(written) ?? written) : written;
   return { address, id: `${network === undefined ? "" : `${network}/`}${hostPort(address, port)}` };
 }
+
+const clusterSlotsFrom = (first: number): Cluster["slots"] => ({
+  connections: first,
+  pending: first + 1,
+  requests: first + 2,
+  retries: first + 3,
+});

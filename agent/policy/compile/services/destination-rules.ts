@@ -4,7 +4,6 @@ import type {
   DestinationRuleSpec,
   TrafficPolicySpec,
 } from "#agent/api/networking/destination-rule.ts";
-import { parseDuration } from "#agent/api/schema/duration.ts";
 import type { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
 import type { DestinationRule } from "#agent/policy/compile/inputs/sources.ts";
 import { COMPARISON_WORK, type WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
@@ -223,17 +222,4 @@ function merge(
     policy: before.policy ?? spec.trafficPolicy,
     subsets: [...before.subsets, ...added],
   };
-}
-
-/**
- * Durations were validated when the resource was accepted. An absent or invalid one yields
- * `fallback`.
- */
-export function milliseconds<D extends number | undefined>(
-  text: string | undefined,
-  fallback: D,
-): number | D {
-  if (text === undefined) return fallback;
-  const parsed = parseDuration(text);
-  return parsed.ok ? parsed.value : fallback;
 }

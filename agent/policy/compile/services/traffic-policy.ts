@@ -1,6 +1,8 @@
 // Compiles a DestinationRule's traffic policy for one cluster.
 // https://istio.io/latest/docs/reference/config/networking/destination-rule/#TrafficPolicy
+
 import type { TrafficPolicySpec } from "#agent/api/networking/destination-rule.ts";
+import { milliseconds } from "#agent/api/schema/duration.ts";
 import { isIpv6Text } from "#agent/base/net/ip-text.ts";
 import type { KeepaliveTimes } from "#agent/base/net/net.ts";
 import type {
@@ -13,8 +15,7 @@ import type {
   Preamble,
   Warmup,
 } from "#agent/policy/clusters.ts";
-import type { Labels } from "#agent/policy/match/labels.ts";
-import { type MergedRule, milliseconds, type Subset } from "./destination-rules.ts";
+import type { MergedRule, Subset } from "./destination-rules.ts";
 
 type PortPolicy = NonNullable<TrafficPolicySpec["portLevelSettings"]>[number];
 /** The sections that are overridden as a whole. */
@@ -39,12 +40,6 @@ export interface ClusterPolicy {
   /** With `mutual`, the accepted identities. Undefined: each endpoint's own. */
   readonly peers: readonly string[] | undefined;
 }
-
-export function findSubset(rule: MergedRule | undefined, name: string): Subset | undefined {
-  return rule?.subsets.find((subset) => subset.name === name);
-}
-
-export const subsetLabels = (subset: Subset): Labels => subset.labels ?? {};
 
 export function policyOf(
   rule: MergedRule | undefined,

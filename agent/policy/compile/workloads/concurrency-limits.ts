@@ -1,11 +1,12 @@
 // Selects and compiles a workload's ConcurrencyLimit. Only one applies: the workload's namespace
 // beats the root namespace, and within a namespace a selector beats none.
+
 import type { ConcurrencyLimitSpec } from "#agent/api/ironmesh/concurrency-limit.ts";
-import { parseDuration } from "#agent/api/schema/duration.ts";
+import { milliseconds } from "#agent/api/schema/duration.ts";
 import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
-import { labelsMatch } from "#agent/policy/match/labels.ts";
 import { principals } from "./authorization.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
+import { selectsWorkload } from "./rate-limits.ts";
 
 declare module "../../local-workload.ts" {
   interface FilterConfigs {
@@ -45,11 +46,9 @@ export function compileConcurrencyLimit({
 }: FilterInputs): ConcurrencyLimit | undefined {
   const rankOf = ({ namespace, spec }: Rule<ConcurrencyLimitSpec>): number =>
     (namespace === workload.namespace ? 0 : 2) + (spec.selector === undefined ? 1 : 0);
-  const [first, second] = sources.ConcurrencyLimit.filter(({ namespace }) =>
-    [workload.namespace, mesh.rootNamespace].includes(namespace),
-  )
-    .filter(({ spec }) => labelsMatch(spec.selector?.matchLabels ?? {}, workload.labels))
-    .sort((a, b) => rankOf(a) - rankOf(b));
+  const [first, second] = sources.ConcurrencyLimit.filter((one) =>
+    selectsWorkload(one, workload, mesh.rootNamespace),
+  ).sort((a, b) => rankOf(a) - rankOf(b));
   if (first === undefined) return undefined;
   const owner = `${workload.namespace}/${workload.name}`;
   if (second !== undefined && rankOf(second) === rankOf(first))
@@ -71,12 +70,11 @@ export function compileConcurrencyLimit({
     return undefined;
   }
   const { maxRequests, queue, weights = [] } = first.spec;
-  const timeout = parseDuration(queue?.timeout ?? "1s");
   return {
     name: `${first.namespace}/${first.name}`,
     ...(maxRequests === undefined ? {} : { maxRequests }),
     queueRequests: queue?.maxRequests ?? QUEUE_REQUESTS,
-    queueMs: timeout.ok ? timeout.value : 1_000,
+    queueMs: milliseconds(queue?.timeout, 1_000),
     weights: weights.map(({ weight, principals: named }) => ({
       weight,
       principals: principals(named, { ...mesh, namespace: first.namespace }) ?? [],

@@ -2,7 +2,7 @@
 // services.
 
 import type { ExtensionProviderSpec } from "#agent/api/ironmesh/mesh-config.ts";
-import { parseDuration } from "#agent/api/schema/duration.ts";
+import { milliseconds } from "#agent/api/schema/duration.ts";
 import type { Authorization } from "#agent/policy/authorization-rules.ts";
 import type { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
 import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
@@ -114,11 +114,10 @@ function compileExtAuthzProvider(
   if (spec === undefined) return undefined;
   const found = findProviderPort(spec, ownNamespace, mesh, grpc !== undefined);
   if (typeof found === "string") return found;
-  const timeout = parseDuration(spec.timeout ?? "");
   const common = {
     name,
     ...found,
-    timeoutMs: timeout.ok ? timeout.value : TIMEOUT_MS,
+    timeoutMs: milliseconds(spec.timeout, TIMEOUT_MS),
     failsOpen: spec.failOpen ?? false,
     statusOnError: Number(spec.statusOnError ?? FORBIDDEN),
     ...bodyOf(spec),

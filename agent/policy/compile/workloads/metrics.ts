@@ -1,6 +1,6 @@
 // Compiles `metrics` of a workload's Telemetry resources. As in Istio, the last list of providers
 // replaces the earlier ones. An entry without providers applies to those of the previous entry.
-import { parseDuration } from "#agent/api/schema/duration.ts";
+import { milliseconds } from "#agent/api/schema/duration.ts";
 import { ISTIO_METRICS, literalOf } from "#agent/api/telemetry/metric-tags.ts";
 import type { TelemetrySpec } from "#agent/api/telemetry/telemetry.ts";
 import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
@@ -54,11 +54,9 @@ export function compileMetrics(
     const collector = providers.named(name)?.opentelemetry && providers.collector(name);
     if (collector === undefined && !isScraped(name, providers)) return [];
     const own = scoped.flatMap((one) => (one.names.includes(name) ? one.entry : []));
-    const interval = parseDuration(
-      own.findLast((one) => one.reportingInterval)?.reportingInterval ?? "",
-    );
+    const interval = own.findLast((one) => one.reportingInterval)?.reportingInterval;
     const overrides = own.flatMap((one) => one.overrides ?? []).map(overrideOf);
-    const intervalMs = interval.ok ? interval.value : INTERVAL_MS;
+    const intervalMs = milliseconds(interval, INTERVAL_MS);
     return [{ overrides, ...(collector && { export: { collector, intervalMs } }) }];
   });
   return { metrics };

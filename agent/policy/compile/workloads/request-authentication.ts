@@ -1,7 +1,7 @@
 // Compiles the RequestAuthentications that apply to a workload or to some of its calls. Their rules
 // are combined.
 // https://istio.io/latest/docs/reference/config/security/request_authentication/
-import { parseDuration } from "#agent/api/schema/duration.ts";
+import { milliseconds } from "#agent/api/schema/duration.ts";
 import type {
   JwtRuleSpec,
   RequestAuthenticationSpec,
@@ -71,8 +71,7 @@ const KEYS_TIMEOUT_MS = 5_000;
 
 function keySource({ issuer = "", jwks, jwksUri, jwks_uri, timeout }: JwtRuleSpec): KeySource {
   if (jwks !== undefined) return { is: "inline", keySet: jwks };
-  const given = timeout === undefined ? undefined : parseDuration(timeout);
-  const timeoutMs = given?.ok ? given.value : KEYS_TIMEOUT_MS;
+  const timeoutMs = milliseconds(timeout, KEYS_TIMEOUT_MS);
   // OpenID Connect Discovery 1.0, 4.1.
   const discovery = `${issuer.replace(/\/$/, "")}/.well-known/openid-configuration`;
   return { is: "url", url: jwksUri ?? jwks_uri ?? discovery, timeoutMs };

@@ -1,7 +1,7 @@
 // Provider lookup and side matching, shared by the metrics, tracing and access log compilers.
 
 import type { ExtensionProviderSpec } from "#agent/api/ironmesh/mesh-config.ts";
-import { parseDuration } from "#agent/api/schema/duration.ts";
+import { milliseconds } from "#agent/api/schema/duration.ts";
 import type { OtlpEndpointSpec } from "#agent/api/telemetry/otlp-provider.ts";
 import type { WorkloadMode } from "#agent/api/telemetry/telemetry.ts";
 import type { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
@@ -71,7 +71,6 @@ function collectorOf(
   { grpc, http }: OtlpEndpointSpec,
   { host, port }: Pick<Collector, "host" | "port">,
 ): Collector {
-  const timeout = parseDuration((http ?? grpc)?.timeout ?? "");
   const headers = http?.headers ?? grpc?.initialMetadata ?? [];
   const encoding = http?.encoding === "JSON" ? "json" : "protobuf";
   return {
@@ -81,6 +80,6 @@ function collectorOf(
     form: http === undefined ? "grpc" : encoding,
     ...(http?.path === undefined ? {} : { path: http.path }),
     headers: headers.map((one) => [one.name.toLowerCase(), one.value]),
-    timeoutMs: timeout.ok ? timeout.value : TIMEOUT_MS,
+    timeoutMs: milliseconds((http ?? grpc)?.timeout, TIMEOUT_MS),
   };
 }

@@ -85,7 +85,7 @@ export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
   const compiled: LocalWorkload[] = [];
   const seen = new Map<string, string>();
   const local = localWorkloads(deps.host.name, deps.sources);
-  deps.ports.keepOnly(local.map(({ namespace, name }) => `${namespace}/${name}`));
+  deps.ports.keepOnly(new Set(local.map(({ namespace, name }) => `${namespace}/${name}`)));
   for (const workload of local) {
     const { name, namespace, labels, title, spec } = workload;
     const selector = selectorOf(spec);
