@@ -1,5 +1,5 @@
 // The command table of `meshctl`, and the one place that turns errors into messages and exit codes:
-// 0 for success, 1 for a failure or differences found, 2 for a usage error or a failed `diff`.
+// 0 for success, 1 for a failure or a finding, 2 for a usage error or a failed `diff` or `explain`.
 
 import { Command, CommanderError, type CommandUnknownOpts } from "commander";
 import { stackOf } from "#agent/base/errors.ts";

@@ -68,6 +68,17 @@ afterAll(async () => {
   rmSync(stateDir, { recursive: true });
 });
 
+test.each([
+  ["127.0.0.1", "EADDRINUSE; another process"],
+  ["192.0.2.99", "use an address of this host"],
+])("a first start that cannot listen on %s creates no state", async (address, message) => {
+  const listen = { address, port: registry.port };
+  const config = { stateDir: join(stateDir, "new"), listen, advertise: [], trustDomain: "typo" };
+  const deps = { clock: systemClock(), timers: systemTimers(), log: SILENT_LOG };
+  await expect(startRegistry(config, deps)).rejects.toThrow(message);
+  expect(existsSync(config.stateDir)).toBe(false);
+});
+
 const operate = <T>(method: string, path: string, body?: unknown) =>
   apiRequest<T>(registry, method, path, body, { operator: operatorToken });
 

@@ -1,6 +1,9 @@
 // Starts the config server: the core, then the features, then the HTTP API and the agents' sessions
 // on one port. Contains no policy.
 
+import { once } from "node:events";
+import { createServer } from "node:net";
+import { CannotListen } from "#agent/os/loop/listen-error.ts";
 import type { RegistryConfig, RegistryDeps } from "./core/config.ts";
 import { openCore } from "./core/core.ts";
 import { isLive } from "./dashboard/live.ts";
@@ -21,6 +24,7 @@ export interface Registry {
 
 /** If a step fails, it stops everything that it has started, and rejects with that step's error. */
 export async function startRegistry(config: RegistryConfig, deps: RegistryDeps): Promise<Registry> {
+  await probePort(config.listen);
   await using stack = new AsyncDisposableStack();
   const core = await openCore(config, deps, stack);
   const features = await createFeatures(core);
@@ -52,4 +56,13 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     routes: routesOf(app),
     close: () => running.disposeAsync(),
   };
+}
+
+/** Runs before the core opens, because a first start creates the CA, which fixes the trust domain. */
+async function probePort({ address, port }: RegistryConfig["listen"]): Promise<void> {
+  const probe = createServer((socket) => socket.destroy());
+  await once(probe.listen(port, address), "listening").catch((error: NodeJS.ErrnoException) => {
+    throw new CannotListen(address, port, error.code ?? error.message);
+  });
+  await once(probe.close(), "close");
 }

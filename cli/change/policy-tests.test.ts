@@ -59,7 +59,7 @@ test.each([
   [{ to: "helo" }, "did you mean hello?"],
   [{ port: 81 }, "has no port 81"],
   [{ method: "GTE" }, "method"],
-  [{ path: "admin" }, "must begin with"],
+  [{ path: "admin" }, "400 target_invalid"],
 ])("a DENY case with the typo %j fails", async (wrong, text) => {
   const broken = testOf("default", { ...VISITOR, ...wrong });
   expect(await offline(readers, broken)).toMatchObject(ending(1, text));

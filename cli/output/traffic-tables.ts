@@ -201,12 +201,12 @@ function bytesText(bytes: number): string {
   return `${(bytes / 1_000_000).toFixed(1)} MB`;
 }
 
-/** One `meshctl explain` command for each edge with denied calls. */
+/** Points to real requests, because a denial may depend on their method, path or headers. */
 export const whyRefused = ({ edges }: GraphView): string[] =>
   edges.flatMap(({ explain }) =>
     explain === undefined
       ? []
-      : [`why refused: meshctl explain --from ${explain.from} --to ${explain.to}`],
+      : `why refused: \`meshctl tap ${explain.to} --from ${explain.from} --failed\` shows ids for \`meshctl explain ID\``,
   );
 
 /** One line for each kind of data missing from the figures. Empty if they are complete. */

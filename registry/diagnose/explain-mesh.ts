@@ -33,7 +33,7 @@ export function meshDirectory(publication: Publication, mesh: MeshSettings): Dir
       const workload = known.workloads.find(
         (one) => one.namespace === namespace && one.name === name,
       );
-      return workload && { workload, services: known.services };
+      return workload && { ...known, workload };
     },
   };
 }

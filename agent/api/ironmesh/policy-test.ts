@@ -24,10 +24,10 @@ const testCase = fields({
     .optional()
     .describe("Port of the service or gateway. Default: the only port, or the only HTTP port."),
   method: z
-    .enum(["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "TRACE", "CONNECT"])
+    .enum(["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "TRACE"])
     .optional()
     .describe("HTTP method. Default GET."),
-  path: text.optional().describe("Normalised request path. Default `/`."),
+  path: text.optional().describe("Request path, as the client sends it. Default `/`."),
   host: text.optional().describe("Host of the request. Default: the service's name and port."),
   headers: z
     .record(z.string().regex(/^[\w-]{1,128}$/), text)

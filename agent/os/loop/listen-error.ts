@@ -13,8 +13,8 @@ export class CannotListen extends Error {
 }
 
 function hintFor(code: string, port: number): string {
-  if (code === "EACCES") return "the agent needs CAP_NET_BIND_SERVICE";
+  if (code === "EACCES") return "use a port above 1023, or grant CAP_NET_BIND_SERVICE";
   if (code === "EPERM") return "the agent needs CAP_NET_ADMIN for transparent sockets";
-  if (code !== "EADDRINUSE") return "is the address on this host?";
+  if (code !== "EADDRINUSE") return "use an address of this host (`ip address` lists them)";
   return `another process has port ${port}: stop it (\`ss -ltunp 'sport = :${port}'\` names it) and start again`;
 }

@@ -73,9 +73,7 @@ export interface Compiled {
  * so it costs a fraction of a full compile in a large mesh. The ports' `services` index the
  * returned service list.
  */
-export function compileWorkloadsOf(
-  input: CompileInput,
-): Pick<Snapshot, "workloads"> & { readonly services: readonly Pick<Service, "host">[] } {
+export function compileWorkloadsOf(input: CompileInput) {
   const problems = new ProblemList();
   const sources = sortSources(input.resources, problems);
   const namespaces = clientNamespaces(input.host.name, sources);
@@ -99,7 +97,7 @@ export function compileWorkloadsOf(
     ),
     problems,
   });
-  return { workloads, services };
+  return { workloads, services, pathNormalization: pathNormalizationOf(sources.MeshConfig) };
 }
 
 /**

@@ -9,6 +9,7 @@ import type { GatewayAddress } from "#agent/base/net/net.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { principalOf } from "#agent/policy/authz/identity-parts.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 
 export interface KnownWorkload {
   readonly name: string;
@@ -30,6 +31,7 @@ export interface KnownHost {
 
 /** A workload as its host's agent compiles it. */
 export interface CompiledWorkload {
+  readonly pathNormalization: Snapshot["pathNormalization"];
   readonly workload: LocalWorkload;
   /** The ports' `services` index this list. */
   readonly services: readonly { readonly host: string }[];

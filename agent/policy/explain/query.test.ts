@@ -1,32 +1,46 @@
-// Tests that `explain` rejects a request that the data path would see in another form.
+// Tests that `explain` validates and normalises a request as the proxy does.
 import { expect, test } from "bun:test";
 import type { ExplainQuery } from "#agent/api/session/explain.ts";
 import { hostOf } from "#test/support/policy/guarded-host.ts";
 import { explainQuery } from "./query.ts";
 import { snapshotDirectory } from "./snapshot-directory.ts";
 
-const directory = snapshotDirectory(hostOf([]));
-
-function outcomeOf(request: Partial<ExplainQuery>): string {
-  const result = explainQuery(directory, {
-    from: "plaintext",
-    to: "reviews",
-    port: 9080,
-    ...request,
-  });
-  return result.ok ? "explained" : result.error.code;
+function outcomeOf(request: Partial<ExplainQuery>, normalization = "DEFAULT") {
+  const config = {
+    apiVersion: "ironmesh.dev/v1",
+    kind: "MeshConfig",
+    metadata: { name: "default", namespace: "istio-system" },
+    spec: { pathNormalization: { normalization } },
+  };
+  const query = { from: "plaintext", to: "reviews", port: 9080, ...request };
+  const result = explainQuery(snapshotDirectory(hostOf([config])), query);
+  return result.ok ? result.value.results[0]?.explanation : result.error.message;
 }
 
-test.each(["/%61", "/%7euser", "/%5F", "/a%2", "/%zz", "/%00", "/a#b", "/a/../b", "/a%2fb"])(
-  "the path %s is rejected, because the agent would change or reject it",
-  (path) => expect(outcomeOf({ path })).toBe("invalid_question"),
-);
+test.each([
+  ["DEFAULT", "//admin", "//admin"],
+  ["DEFAULT", "/p%2fx", "/p%2fx"],
+  ["DEFAULT", "/x/../admin", "/admin"],
+  ["DEFAULT", "/%61dmin", "/admin"],
+  ["DEFAULT", "/p\\x", "/p/x"],
+  ["NONE", "/%61", "/%61"],
+  ["MERGE_SLASHES", "//admin", "/admin"],
+])("under %s, policies see %s as %s", (mode, sent, path) => {
+  const notes = sent === path ? [] : [`the proxy normalises the path ${sent} to ${path}`];
+  expect(outcomeOf({ path: sent }, mode)).toMatchObject({ query: { request: { path } }, notes });
+});
 
-test.each(["/a", "/caf%C3%A9", "/a%20b", "/a?to=http://b/../%61"])(
-  "the path %s is explained",
-  (path) => expect(outcomeOf({ path })).toBe("explained"),
-);
+test.each<[Partial<ExplainQuery>, string]>([
+  [{ method: "delete" }, "400 method_invalid"],
+  [{ path: "/%00" }, "400 target_invalid"],
+  [{ path: "/?a#b" }, "400 target_invalid"],
+  [{ host: "a b" }, "400 host_invalid"],
+  [{ headers: [["a", "\0"]] }, "400 field_value_invalid"],
+  [{ host: "a\r\nb: c" }, "line break"],
+])("the request %j is rejected: %s", (request, reason) => {
+  expect(outcomeOf(request)).toContain(reason);
+});
 
 test("Host is rejected as a header, because policies read the host instead", () => {
-  expect(outcomeOf({ headers: [["Host", "a"]] })).toBe("invalid_question");
+  expect(outcomeOf({ headers: [["Host", "a"]] })).toContain("--host");
 });

@@ -4,14 +4,19 @@
 import type { ExplainResponse, ExplainResult } from "#agent/api/messages/decision.ts";
 import { claimPathOf, isHostHeader } from "#agent/api/schema/policy-values.ts";
 import type { ExplainError, ExplainQuery } from "#agent/api/session/explain.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { barePath, reachedPort } from "#agent/policy/authz/clauses.ts";
+import { reachedPort } from "#agent/policy/authz/clauses.ts";
 import { userIn } from "#agent/policy/authz/recorded-claims.ts";
 import { portOf } from "#agent/policy/gateway-ports.ts";
 import type { InboundPort } from "#agent/policy/local-workload.ts";
 import { canonicalAddress } from "#agent/policy/match/address-block.ts";
 import { isMeshHost } from "#agent/policy/match/hosts.ts";
-import { type Caller, headerReader, type RequestView } from "#agent/policy/request-view.ts";
+import type { Caller, RequestView } from "#agent/policy/request-view.ts";
+import { FORGEABLE, HEAD_LIMITS, RequestHead } from "#agent/protocol/http1/head.ts";
+import { normalizeTarget, type PathNormalization } from "#agent/protocol/http1/normalize.ts";
+import { refusalOf } from "#agent/protocol/http1/parse-error.ts";
+import { readRequestHead } from "#agent/protocol/http1/read-request.ts";
 import {
   type CompiledWorkload,
   type Directory,
@@ -57,7 +62,8 @@ export function explainQuery(
   for (const candidate of candidates) {
     const found = inboundPort(candidate, target.value.service, port.value);
     if (found === undefined) continue;
-    const request = requestOf(found, query);
+    const { workload, pathNormalization } = candidate.compiled;
+    const request = requestAt(found, query, pathNormalization);
     if (!request.ok) return request;
     const service = serviceOf(candidate, found, target.value.service);
     const authority = query.host ?? authorityOf(directory, service, port.value);
@@ -68,10 +74,10 @@ export function explainQuery(
       service,
       serverName: nameIn(query),
     };
-    const { workload } = candidate.compiled;
     const explanation = explain(workload, found, input);
     const call = { service: namedService, authority: input.request?.authority };
     const notes = [
+      ...pathNotes(query, input.request),
       ...explanation.notes,
       ...pluginNotes(sender, "outbound", { ...call, port: port.value }),
       ...pluginNotes(workload, "inbound", { ...call, port: found.appPort }),
@@ -259,22 +265,14 @@ function authorityOf({ services }: Directory, host: string | undefined, port: nu
 
 const nameIn = ({ serverName }: ExplainQuery): string | undefined => serverName?.toLowerCase();
 
-/** Returns an error if the query has an SNI and the port is not TLS, otherwise undefined. */
-const serverNameError = (
-  { appPort, isTls }: InboundPort,
-  { serverName }: ExplainQuery,
-): Result<never, ExplainError> | undefined =>
-  serverName === undefined || isTls === true
-    ? undefined
-    : err(invalid(`port ${appPort} is not a TLS port, so its clients send no server name`));
-
-const requestOf = (port: InboundPort, query: ExplainQuery) =>
-  serverNameError(port, query) ?? requestAt(port, query);
-
 function requestAt(
-  { protocol, appPort }: InboundPort,
-  { method, path, headers, host, isTcp }: ExplainQuery,
+  { protocol, appPort, isTls }: InboundPort,
+  query: ExplainQuery,
+  normalization: PathNormalization | undefined,
 ): Result<Omit<RequestView, "authority"> | undefined, ExplainError> {
+  const { method, path, headers, host, isTcp, serverName } = query;
+  if (serverName !== undefined && isTls !== true)
+    return err(invalid(`port ${appPort} is not a TLS port, so its clients send no server name`));
   const isRequest = [method, path, headers, host].some((part) => part !== undefined);
   if (isTcp === true && isRequest)
     return err(invalid("an opaque connection has no method, path, host or headers"));
@@ -288,54 +286,50 @@ function requestAt(
   if (protocol === "http" && isTcp === true)
     return err(invalid(`port ${appPort} speaks HTTP: there are no opaque connections to it`));
   if (isOpaque || isTcp === true) return ok(undefined);
-  return ok(requestWith(headers ?? [], method, path));
+  return parseRequest(query, normalization);
 }
 
-function requestWith(
-  headers: NonNullable<ExplainQuery["headers"]>,
-  method = "GET",
-  path = "/",
-): Omit<RequestView, "authority"> {
-  return {
+/** Uses the proxy's parser, so that policies see the same request here as on the data path. */
+function parseRequest(
+  { method = "GET", path = "/", host = "", headers = [] }: ExplainQuery,
+  normalization: PathNormalization | undefined,
+): Result<Omit<RequestView, "authority">, ExplainError> {
+  const fields = headers.filter(([name]) => claimPathOf(name) === undefined);
+  const lines = [`${method} ${path} HTTP/1.1`, `host:${host}`, ...fields.map((it) => it.join(":"))];
+  if (lines.some((line) => line.includes("\n")))
+    return err(invalid("a method, path, host or header cannot contain a line break"));
+  const bytes = bytesOf(`${lines.join("\r\n")}\r\n\r\n`);
+  const head = new RequestHead(HEAD_LIMITS.headersMax, FORGEABLE);
+  const end = readRequestHead(head, bytes, 0, bytes.length, HEAD_LIMITS);
+  const code = end < 0 ? end : normalizeTarget(head, normalization);
+  if (code < 0) {
+    const { status, reason } = refusalOf(code);
+    const message = `the proxy would reject the request before any policy: ${status} ${reason}`;
+    return err(invalid(message, "docs/operations/troubleshooting.md describes each reason"));
+  }
+  return ok({
     method,
-    path,
-    scheme: "http",
+    path: head.target,
+    scheme: head.scheme,
     user: userIn(headers),
-    ...headerReader(headers.map(([name, value]) => [name.toLowerCase(), value])),
-  };
+    header: (name) => head.joined(name),
+    headerValues: (name) => head.values(name),
+  });
 }
+
+const pathNotes = ({ path = "/" }: ExplainQuery, request: RequestView | undefined): string[] =>
+  request === undefined || request.path === path
+    ? []
+    : [`the proxy normalises the path ${path} to ${request.path}`];
 
 const TOKEN = /^[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,128}$/;
 const SERVER_NAME = /^[a-zA-Z0-9_.-]{1,255}$/;
-const NOT_NORMAL = /\/\.{1,2}(?:[/;]|$)|\/\/|\\|%(?![0-9a-f]{2})/i;
-/** The bytes whose percent-encoded form the agent decodes or rejects. */
-const DECODED = /[\w.~/\\\0-]/;
 
-/**
- * The agent normalises paths before policies see them (RFC 3986 6.2.2), but this code does not. It
- * does not change the query.
- */
-function isNormal(target: string): boolean {
-  const path = barePath(target);
-  if (!path.startsWith("/") || /[^\x21-\x7e]|#/.test(target) || NOT_NORMAL.test(path)) return false;
-  const codes = (path.match(/%../g) ?? []).map((triplet) => Number.parseInt(triplet.slice(1), 16));
-  return !codes.some((code) => DECODED.test(String.fromCharCode(code)));
+function invalid(message: string, hint = "`meshctl explain --help` has examples"): ExplainError {
+  return { code: "invalid_question", message, hint };
 }
 
-const invalid = (message: string): ExplainError => ({
-  code: "invalid_question",
-  message,
-  hint: "`meshctl explain --help` has examples",
-});
-
-function queryProblem(query: ExplainQuery): ExplainError | undefined {
-  const { method, path, headers, address, serverName } = query;
-  if (method !== undefined && !TOKEN.test(method))
-    return invalid("the method is not a valid HTTP method");
-  if (path !== undefined && !isNormal(path))
-    return invalid(
-      "the path must begin with `/` and be normalised: no `.`, `..` or empty segments, all but visible ASCII percent-encoded, and no letter, digit or slash percent-encoded",
-    );
+function queryProblem({ headers, address, serverName }: ExplainQuery): ExplainError | undefined {
   const field = headers?.find(([name]) => !TOKEN.test(name) && claimPathOf(name) === undefined);
   if (field !== undefined) return invalid(`${JSON.stringify(field[0])} is not a header name`);
   if (headers?.some(([name]) => isHostHeader(name)))

@@ -5,7 +5,7 @@ import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { Directory, KnownWorkload } from "./directory.ts";
 
 export function snapshotDirectory(snapshot: Snapshot): Directory {
-  const { epoch, version, trustDomain, services, host } = snapshot;
+  const { epoch, version, trustDomain, services, host, pathNormalization } = snapshot;
   return {
     epoch,
     version,
@@ -21,7 +21,7 @@ export function snapshotDirectory(snapshot: Snapshot): Directory {
       const workload = snapshot.workloads.find(
         (one) => one.namespace === namespace && one.name === name,
       );
-      return on === host.name && workload !== undefined ? { workload, services } : undefined;
+      return on === host.name && workload ? { workload, services, pathNormalization } : undefined;
     },
   };
 }

@@ -23,6 +23,9 @@ export const HEAD_LIMITS: HeadLimits = {
 /** Bytes that an agent accepts from another agent beyond HEAD_LIMITS, for the fields that it added. */
 export const ADDED_BYTES_MAX = 8192;
 
+/** Identity headers that only the agent may set, regardless of the sender. */
+export const FORGEABLE = ["x-forwarded-client-cert"];
+
 /** How the body is delimited, RFC 9112 6.3. */
 export type BodyKind = "none" | "length" | "chunked" | "until_close";
 

@@ -7,6 +7,7 @@ import type { Stream } from "#agent/base/net/net.ts";
 import type { MovedRelay } from "#agent/base/net/relay-state.ts";
 import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
 import {
+  FORGEABLE,
   HEAD_LIMITS,
   type HeadLimits,
   RequestHead,
@@ -24,9 +25,6 @@ import {
   OpenConnections,
 } from "./open-connections.ts";
 import { ResolvedHosts } from "./resolved-hosts.ts";
-
-/** Identity headers that only the agent may set, regardless of the sender. */
-const FORGEABLE = ["x-forwarded-client-cert"];
 
 /** Maximum fields that one agent may add to a head: identity, ids, and those of a route. */
 const TAIL_FIELDS_MAX = 64;

@@ -7,7 +7,7 @@ import { claimFields, readClaim, readHeader } from "#agent/api/operator/explain-
 import { wholeNumber } from "#agent/api/options/option-table.ts";
 import { hostTag, tagOf } from "#agent/api/session/decisions.ts";
 import type { ExplainQuery } from "#agent/api/session/explain.ts";
-import { CommandFailure, EXIT_FAILED, usage } from "#cli/base/failure.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
 import type { AdminClient } from "#cli/client/admin-client.ts";
 import {
   type AddCommand,
@@ -23,6 +23,8 @@ import { examples } from "#cli/help/help.ts";
 import { decisionText, explainResponseText } from "#cli/output/explain-text.ts";
 import { colours, print } from "#cli/output/output.ts";
 
+const EXIT = { explained: 0, denied: 1, failed: 2 };
+
 type Pairs = readonly (readonly [name: string, value: string])[];
 
 const defineExplain = (program: Command) =>
@@ -34,7 +36,7 @@ const defineExplain = (program: Command) =>
     )
     .summary("explain why a request is denied, and how to allow it")
     .description(
-      "With an id, explains a recorded denial; this needs the tap role in the destination's namespace. With --from and --to, evaluates a hypothetical request against the policies. The output shows the first failing clause of each rule. On a meshed host without a context, it queries the local agent, which knows only its own denials and workloads. Exits with 1 if the id is unknown, or the hypothetical request is denied.",
+      "With an id, explains a recorded denial; this needs the tap role in the destination's namespace. With --from and --to, evaluates a hypothetical request against the policies. The output shows the first failing clause of each rule. On a meshed host without a context, it queries the local agent, which knows only its own denials and workloads. Exits with 1 if the hypothetical request is denied. Exits with 2 if the command fails, or the proxy would reject the request as invalid.",
     )
     .option(
       "--from <client>",
@@ -47,7 +49,7 @@ const defineExplain = (program: Command) =>
       parser("--port", wholeNumber(1, 65_535)),
     )
     .option("--method <method>", "method of the request (default: GET)")
-    .option("--path <path>", "path of the request (default: /)")
+    .option("--path <path>", "path and query, as the client sends them (default: /)")
     .option("--host <authority>", "value of the Host header (default: the service's name)")
     .addOption(
       new Option(
@@ -78,9 +80,10 @@ const defineExplain = (program: Command) =>
 type ExplainOptions = OptionsOf<typeof defineExplain>;
 
 export const addExplain: AddCommand = (program, cli) => {
-  const command = defineExplain(program).action((id, options) =>
-    id === undefined ? explain(cli, options) : explainDecision(cli, id, options),
-  );
+  const command = defineExplain(program).action((id, options) => {
+    cli.setExitCode(EXIT.failed); // for any error below
+    return id === undefined ? explain(cli, options) : explainDecision(cli, id, options);
+  });
   examples(
     command,
     "meshctl explain 3h7k2q-0a1b2-c",
@@ -97,10 +100,10 @@ async function explain(cli: CommandContext, options: ExplainOptions): Promise<vo
     throw usage("give a decision id, or both --from CLIENT and --to DESTINATION");
   const response = await runQuery(cli, { ...queryOf(options), from, to }, options);
   const isDenied = response.results.some(({ explanation }) => explanation.verdict === "denied");
-  if (isDenied) cli.setExitCode(EXIT_FAILED);
   if (options.output === "table")
     terminal.out(await explainResponseText(response, await colours(terminal.isColour)));
   else await print(terminal, options.output, response);
+  cli.setExitCode(isDenied ? EXIT.denied : EXIT.explained);
 }
 
 async function explainDecision(
@@ -121,6 +124,7 @@ async function explainDecision(
     const paint = await colours(terminal.isColour);
     terminal.out(await decisionText(response, terminal.nowMs(), paint));
   } else await print(terminal, options.output, response);
+  cli.setExitCode(EXIT.explained);
 }
 
 /**

@@ -113,30 +113,29 @@ test("--from HOST uses the host's identity, and --from plaintext uses none", asy
 });
 
 test("an invalid explain query fails with a suggestion", async () => {
-  const cases: [words: string[], exitCode: number, message: string][] = [
-    [["--from", "bacth", "--to", "shop"], 1, "did you mean batch?"],
-    [["--from", "web", "--to", "shpo"], 1, "did you mean shop?"],
-    [["--from", "web", "--to", "shop", "--port", "81"], 1, "its ports: 80; choose one with --port"],
-    [["--from", "web", "--to", "shop", "--tcp"], 1, "port 20002 speaks HTTP"],
-    [["--from", "web", "--to", "shop", "--sni", "shop"], 1, "port 20002 is not a TLS port"],
-    [["--from", "web", "--to", "shop", "--sni", "a/b"], 1, '"a/b" is not a server name'],
-    [["--from", "web", "--to", "shop", "--path", "a"], 1, "must begin with `/`"],
-    [["nonsense"], 1, "x-ironmesh-decision or the agent's log"],
-    [["000000-00000-1"], 1, "no host of this mesh has made that decision"],
-    [["000000-00000-1", "--from", "web"], 2, "cannot be combined with --from or --to"],
-    [["--from", "web"], 2, "give a decision id, or both"],
+  const cases: [words: string[], message: string][] = [
+    [["--from", "bacth", "--to", "shop"], "did you mean batch?"],
+    [["--from", "web", "--to", "shpo"], "did you mean shop?"],
+    [["--from", "web", "--to", "shop", "--port", "81"], "its ports: 80; choose one with --port"],
+    [["--from", "web", "--to", "shop", "--tcp"], "port 20002 speaks HTTP"],
+    [["--from", "web", "--to", "shop", "--sni", "shop"], "port 20002 is not a TLS port"],
+    [["--from", "web", "--to", "shop", "--sni", "a/b"], '"a/b" is not a server name'],
+    [["--from", "web", "--to", "shop", "--path", "a"], "400 target_invalid"],
+    [["nonsense"], "x-ironmesh-decision or the agent's log"],
+    [["000000-00000-1"], "no host of this mesh has made that decision"],
+    [["000000-00000-1", "--from", "web"], "cannot be combined with --from or --to"],
+    [["--from", "web"], "give a decision id, or both"],
     [
       ["--from", "web", "--to", "shop", "--port", "many"],
-      2,
       "--port must be a whole number from 1 to 65535",
     ],
-    [["--from", "web", "--to", "shop", "--header", "x"], 2, "write NAME=VALUE"],
+    [["--from", "web", "--to", "shop", "--header", "x"], "write NAME=VALUE"],
   ];
-  for (const [words, exitCode, message] of cases) {
+  for (const [words, message] of cases) {
     const ran = await explain(...words);
     expect({ words, ...ran }).toEqual({
       words,
-      exitCode,
+      exitCode: 2,
       out: "",
       err: expect.stringContaining(message),
     });

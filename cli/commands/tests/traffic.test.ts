@@ -131,19 +131,19 @@ test("a sample for another host's workload is rejected, counted and reported by 
   expect(err).toContain("1 samples were refused (not its workload)");
 });
 
-test("an edge with only denied requests has no success rate, and comes with an explain command", async () => {
+test("an edge with only denied requests has no success rate, and comes with a tap command", async () => {
   mesh.pass(120_000);
   const refused = { failedResponses: [{ status: 403, flags: "-", count: 600 }] };
   await mesh.steady({ vm1: [sample("web", "shop", refused)] });
   const edges = await meshctl("edges");
   expect(edges.exitCode).toBe(0);
   expect(edges.out).toMatch(/^web +shop +http +10\.0\/s +- +100 % .* 100 % refused, most by 403/m);
-  const why = "meshctl explain --from web.default.mesh --to shop.default.mesh";
+  const why = "meshctl tap shop.default.mesh --from web.default.mesh --failed";
   expect(edges.err).toContain(why);
   const stat = await meshctl("stat");
   expect(stat.out).toMatch(/^shop +1 +v1 +1 +10\.0\/s +- +100 %/m);
   expect(stat.err).toContain(why);
-  expect(await meshctl(...why.split(" ").slice(1))).toMatchObject({ exitCode: 0 });
+  expect(await meshctl(...why.split(" ").slice(1), "--for=1ms")).toMatchObject({ exitCode: 0 });
 });
 
 test("dashboard prints the URL and CA hash, and the token only with --token", async () => {

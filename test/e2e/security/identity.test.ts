@@ -197,12 +197,12 @@ describe.skipIf(!can)("meshctl explain", () => {
     expect([exit, JSON.parse(stdout)]).toEqual([0, viaServer]);
     const elsewhere = await mesh.explainThere("a", id);
     expect([elsewhere.code, elsewhere.stderr]).toEqual([
-      1,
+      2,
       expect.stringContaining("host b denied this request"),
     ]);
     const unknown = await mesh.explainThere("b", id.replace(/-\w+-/, "-00000-"));
     expect([unknown.code, unknown.stderr]).toEqual([
-      1,
+      2,
       expect.stringContaining("does not know that decision"),
     ]);
   });

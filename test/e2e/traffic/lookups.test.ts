@@ -139,7 +139,7 @@ if (can)
       const args = ["--from", "client", "--to", "api.lookup.test", "--method", "GET"];
       const { code, stderr } = await mesh.explainThere("a", ...args);
       expect([code, stderr]).toEqual([
-        1,
+        2,
         expect.stringContaining("is a ServiceEntry with no mesh workload"),
       ]);
       expect(stderr).toContain("meshctl config endpoints");
