@@ -26,6 +26,11 @@ test("the help of leave lists only the agent options that apply to it", async ()
 
 test("a usage error exits with 2 and suggests the correct usage", async () => {
   const wrong: [words: string[], message: string][] = [
+    [["rollout", "undo"], "`meshctl rollout abort`"],
+    [["rollout", "resume"], "`meshctl rollout promote`"],
+    [["proxy-status"], "`meshctl status`"],
+    [["create"], "`meshctl apply -f FILE`"],
+    [["get", "workloadz"], "did you mean workload?"],
     [["aply"], "Did you mean apply?"],
     [["login"], "Did you mean `meshctl auth login`?"],
     [["help", "backup"], "Did you mean `meshctl server backup`?"],

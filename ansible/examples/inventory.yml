@@ -25,4 +25,4 @@ all:
           mesh_agent_service_accounts: [default/ratings]
           mesh_agent_options:
             - access-log errors
-            - drain-seconds 5
+            - drain-timeout 5s

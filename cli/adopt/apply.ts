@@ -9,7 +9,7 @@ import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { type StepRequest, stepTitle } from "#agent/api/session/adoption.ts";
 import { separatedText } from "#agent/policy/adopt/accounts.ts";
 import { SharedAccounts } from "#agent/policy/adopt/shared-accounts.ts";
-import { CommandFailure, usage } from "#cli/base/failure.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { followChange } from "#cli/change/follow-change.ts";
 import type { ServerClient } from "#cli/client/server-client.ts";
@@ -32,7 +32,7 @@ export async function applySteps(
   client: ServerClient,
   terminal: Terminal,
   { files, recursive, isDryRun, isApproved, sharedAccounts, ...timing }: ApplyOptions,
-): Promise<void> {
+): Promise<{ steps: string[] }> {
   const wanted =
     files.length > 0
       ? (await readValidFiles({ filename: files, recursive }, terminal)).resources
@@ -45,11 +45,11 @@ export async function applySteps(
   const connected = hosts.filter(({ isConnected }) => isConnected);
   const addresses = new Map(connected.map(({ name, address }) => [name, address]));
   const steps = planSteps(wanted, resources, addresses, timing);
-  if (steps.length === 0)
-    return terminal.out("nothing to do: the mesh already has all these resources");
-  for (const [i, step] of steps.entries()) terminal.out(`${i + 1}. ${planText(step)}`);
+  const result = { steps: steps.map(planText) };
+  if (steps.length === 0) terminal.out("nothing to do: the mesh already has all these resources");
+  for (const [i, text] of result.steps.entries()) terminal.out(`${i + 1}. ${text}`);
   const shared = warnOfShared(steps, new SharedAccounts(grants.hosts, resources), terminal);
-  if (isDryRun) return;
+  if (isDryRun || steps.length === 0) return result;
   if (files.length === 0)
     await (isApproved ? refuseShared(shared, sharedAccounts) : promptForApproval(terminal));
   terminal.err(
@@ -74,6 +74,7 @@ export async function applySteps(
     );
   }
   terminal.out(`all ${steps.length} steps are promoted. \`meshctl dashboard\` shows the traffic.`);
+  return result;
 }
 
 async function proposed(
@@ -110,7 +111,7 @@ export function refuseUnusedNames(
 ): void {
   const unused = names.filter((name) => !workloads.some(({ account }) => account === name));
   if (unused.length > 0)
-    throw usage(
+    throw new CommandFailure(
       `--share-accounts: the proposal has no user or container ${unused.join(", ")}`,
       "`meshctl adopt` prints the names that several hosts have",
     );
@@ -133,7 +134,7 @@ function warnOfShared(
 
 function refuseShared(shared: readonly string[], allowed: readonly string[]): void {
   if (shared.every((one) => allowed.includes(one))) return;
-  throw usage(
+  throw new CommandFailure(
     "nothing was changed: --yes does not grant accounts that the mesh already uses",
     `a host can claim any user's name; if you trust these hosts, add --share-accounts ${[...new Set([...allowed, ...shared])].join(",")}`,
   );

@@ -16,6 +16,7 @@ export class CommandFailure extends Error {
   }
 }
 
+/** For a command line that is wrong whatever the mesh holds. An unknown name is a plain failure. */
 export const usage = (message: string, hint?: string): CommandFailure =>
   new CommandFailure(message, hint, EXIT_USAGE);
 

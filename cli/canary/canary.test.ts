@@ -164,7 +164,8 @@ async function upgrade(
       },
     },
     client,
-  }).catch(
+  }).then(
+    () => undefined,
     (cause: CommandFailure) =>
       `${lastLine}\n${cause.message}\n${cause.hint}\nexit ${cause.exitCode}`,
   );
@@ -211,6 +212,11 @@ test("an upgrade order that the server denies fails with that error", async () =
   expect(failure?.split("\n")[1]).toBe(refusal.message);
 });
 
+test("--dry-run exits with 1 if the upgrade would skip a host", async () => {
+  const [failure] = await upgrade({ b: "offline" }, { isDryRun: true });
+  expect(failure).toMatch(/would skip b.*exit 1/s);
+});
+
 test("--dry-run changes nothing, and --only-canaries stops after one wave", async () => {
   expect(await upgrade({}, { isDryRun: true })).toEqual([undefined, "old,old,old"]);
   expect(await upgrade({}, { stopsAfterCanaries: true })).toEqual([undefined, "kept,old,old"]);
@@ -219,7 +225,7 @@ test("--dry-run changes nothing, and --only-canaries stops after one wave", asyn
 test.each([
   ["--dry-run", "--dry-run needs --canary"],
   ["--canary --rollback", "--rollback cannot be used with --canary"],
-  ["--canary --observe 5s", "from 20s to 24h"],
+  ["--canary --stage-duration 5s", "from 20s to 24h"],
   ["--canary --percent 0", "give a number from 0.01 to 100"],
 ])("upgrade %s is rejected", async (words, message) => {
   const { exitCode, err } = await meshctl(["upgrade", ...words.split(" ")]);
@@ -234,8 +240,9 @@ test("an upgrade with one server uses the context's URL", async () => {
     ["auth", "login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile],
     how,
   );
-  const done = await meshctl(["upgrade", "--canary"], how);
+  const done = await meshctl(["upgrade", "--canary", "-o", "json"], how);
   await mesh.close();
   rmSync(directory, { recursive: true });
-  expect(done).toMatchObject({ exitCode: 0, out: expect.stringContaining("nothing to upgrade") });
+  expect(done).toMatchObject({ exitCode: 0, err: expect.stringContaining("nothing to upgrade") });
+  expect(JSON.parse(done.out)).toEqual({ phase: "promoted", waves: [] });
 });

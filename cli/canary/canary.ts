@@ -4,7 +4,7 @@
 import type { HostUpgrade } from "#agent/api/messages/upgrade-report.ts";
 import { NOT_CONNECTED, TRAFFIC_WINDOW_SECONDS_MAX } from "#agent/api/session/upgrades.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
-import { CommandFailure, usage } from "#cli/base/failure.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
 import { clean, shortDuration } from "#cli/output/output.ts";
 import { type CanaryDeps, type CanaryLimits, CanaryWave } from "./canary-wave.ts";
 import { type Candidate, planWaves, type WaveLimits } from "./waves.ts";
@@ -23,21 +23,24 @@ const RECONNECT_POLL_MS = 1_000;
  * Throws a CommandFailure at the first wave that fails. That wave rolls back; earlier waves keep the
  * new build. Also throws at the end if hosts were skipped.
  */
-export async function runCanary(plan: CanaryPlan, deps: CanaryDeps): Promise<void> {
+export async function runCanary(
+  plan: CanaryPlan,
+  deps: CanaryDeps,
+): Promise<{ waves: string[][] }> {
   const { terminal } = deps;
   const hosts = await afterReconnects(deps);
   refuseRunningCanary(hosts);
   const candidates = await candidatesOf(hosts, deps);
   const unknown = plan.canaries?.filter((name) => !candidates.some(({ host }) => host === name));
   if (unknown !== undefined && unknown.length > 0)
-    throw usage(
+    throw new CommandFailure(
       `--hosts: ${unknown.join(", ")} cannot be upgraded`,
       "`meshctl upgrade --canary --dry-run` lists the hosts that can",
     );
   if (candidates.length === 0) {
     refuseSkipped(plan, hosts, []);
     terminal.out("nothing to upgrade: no reachable host has a build installed that is not running");
-    return;
+    return { waves: [] };
   }
   const waves = planWaves(candidates, hostCountsOf(hosts), plan);
   const planned = new Set(waves.flat());
@@ -45,7 +48,8 @@ export async function runCanary(plan: CanaryPlan, deps: CanaryDeps): Promise<voi
   if (untried.length > 0) terminal.out(`skipped ${namesOf(untried)}: no canary has their build`);
   const total = hosts.filter((one) => !isCurrent(one)).length;
   let upgraded = 0;
-  for (const [at, wave] of waves.slice(0, plan.stopsAfterCanaries ? 1 : undefined).entries()) {
+  const chosen = plan.stopsAfterCanaries ? waves.slice(0, 1) : waves;
+  for (const [at, wave] of chosen.entries()) {
     const builds = [...new Set(wave.map(({ build }) => build))].join(", ");
     const title = at === 0 ? "canaries" : `wave ${at + 1} of ${waves.length}`;
     terminal.out(`${title}: ${namesOf(wave)} -> ${builds}, for ${shortDuration(plan.observeMs)}`);
@@ -56,6 +60,7 @@ export async function runCanary(plan: CanaryPlan, deps: CanaryDeps): Promise<voi
     terminal.out(`  promoted: ${upgraded} of ${total} hosts run the new build`);
   }
   refuseSkipped(plan, hosts, [...planned]);
+  return { waves: chosen.map((wave) => wave.map(({ host }) => host)) };
 }
 
 /** Returns all hosts, once they are connected or RECONNECT_WITHIN_MS has passed. */
@@ -78,7 +83,7 @@ async function afterReconnects({ client, terminal }: CanaryDeps): Promise<readon
 const isCurrent = ({ report }: HostUpgrade): boolean =>
   report !== undefined && report.running === report.installed;
 
-/** A script must not take a partial upgrade for a complete one. */
+/** A script must not take a partial upgrade for a complete one. A dry run predicts this. */
 function refuseSkipped(
   plan: CanaryPlan,
   hosts: readonly HostUpgrade[],
@@ -86,9 +91,9 @@ function refuseSkipped(
 ): void {
   const done = new Set(upgraded.map(({ host }) => host));
   const skipped = hosts.filter((one) => !isCurrent(one) && !done.has(one.host));
-  if (skipped.length === 0 || plan.isDryRun || plan.stopsAfterCanaries) return;
+  if (skipped.length === 0 || plan.stopsAfterCanaries) return;
   throw new CommandFailure(
-    `the upgrade is incomplete: it skipped ${namesOf(skipped)}`,
+    `the upgrade ${plan.isDryRun ? "would skip" : "is incomplete: it skipped"} ${namesOf(skipped)}`,
     "the lines above give the reasons. Repair or remove these hosts, then run the command again",
   );
 }

@@ -10,7 +10,7 @@ import { codeOf } from "#agent/base/errors.ts";
 import { tryParseJson } from "#agent/base/format/json.ts";
 import { writeAtomicSync } from "#agent/io/atomic-file.ts";
 import { sha256OfAnchor, splitAnchors } from "#agent/io/trust-anchor.ts";
-import { CommandFailure, usage } from "#cli/base/failure.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
 
 export interface Context {
   /** https URL of the config server. */
@@ -168,7 +168,7 @@ export function chooseContext(env: Env, requested: string | undefined): Context 
         );
   const found = Object.hasOwn(contexts, name) ? contexts[name] : undefined;
   if (found === undefined)
-    throw usage(
+    throw new CommandFailure(
       `there is no context ${JSON.stringify(name)}; known are ${known || "none"}`,
       "create it with `meshctl auth login https://SERVER:15010 --ca-sha256 HASH --context NAME`",
     );

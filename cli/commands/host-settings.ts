@@ -16,9 +16,9 @@ export function addLabel(text: string, before: Labels = {}): Labels {
   return { ...before, [name]: value };
 }
 
-/** Whole seconds of `90s`, `15m`, `12h` or `30d`, at least 1. `option` names the option in errors. */
-export const parseSeconds = (flag: string, text: string): number =>
-  Math.floor(parser(flag, duration("1s", "9999d"))(text) / 1_000);
+/** Whole seconds of `90s`, `15m`, `12h` or `30d`. `flag` names the option in errors. */
+export const parseSeconds = (flag: string, text: string, min = "1s", max = "366d"): number =>
+  Math.floor(parser(flag, duration(min, max))(text) / 1_000);
 
 export const removalText = (afterMs: number | undefined): string =>
   afterMs === undefined ? "never" : shortDuration(afterMs);

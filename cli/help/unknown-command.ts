@@ -5,6 +5,25 @@ import { suggest } from "#agent/api/schema/suggest.ts";
 import { usage } from "#cli/base/failure.ts";
 import { fullName } from "./help.ts";
 
+/** Our commands, each with its names in kubectl, istioctl, linkerd and Argo Rollouts. */
+const EQUIVALENTS = Object.entries({
+  "apply -f FILE": ["create", "edit", "patch", "replace", "label", "annotate"],
+  "resource validate": ["analyze", "lint", "rollout lint"],
+  "resource schema": ["api-resources"],
+  "resource undo": ["rollback", "rollout undo"],
+  "rollout abort": ["rollback", "rollout undo"],
+  "rollout promote": ["resume", "retry", "rollout resume", "rollout retry", "rollout restart"],
+  "rollout status": ["rollout get", "rollout list"],
+  "auth audit": ["events", "rollout history"],
+  "auth context": ["config use-context", "config get-contexts", "config current-context"],
+  status: ["proxy-status", "ps", "cluster-info"],
+  config: ["proxy-config", "pc", "diagnostics"],
+  check: ["precheck", "verify-install"],
+  adopt: ["inject", "kube-inject"],
+  explain: ["authz"],
+  dashboard: ["viz"],
+});
+
 /** `all` are the commands at every depth. Throws a usage error. */
 export function requireKnownCommand(
   parent: CommandUnknownOpts,
@@ -30,7 +49,10 @@ export function requireKnownCommand(
     .filter((command) => command.name() === word)
     .map(fullName)
     .filter((name) => name.startsWith(prefix));
-  const meant = nested.length > 0 ? `\`${nested.join("` or `")}\`` : near;
+  const typed = `${prefix} ${word}`.replace("meshctl ", "");
+  const ours = EQUIVALENTS.filter(([, theirs]) => theirs.includes(typed));
+  const names = [...ours.map(([name]) => `meshctl ${name}`), ...nested];
+  const meant = names.length > 0 ? `\`${names.join("` or `")}\`` : near;
   throw usage(
     `unknown command '${word}'`,
     meant === undefined ? `\`${prefix} --help\` lists the commands` : `Did you mean ${meant}?`,

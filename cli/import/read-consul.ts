@@ -211,10 +211,13 @@ async function isDeniedByDefault(api: Api, entries: readonly unknown[]): Promise
 
 function settle(found: Verdict | undefined, given: Verdict | undefined): Verdict {
   if (found === "deny" && given === "allow")
-    throw usage("--default-policy is allow, but this Consul denies by default", "omit the option");
+    throw new CommandFailure(
+      "--default-policy is allow, but this Consul denies by default",
+      "omit the option",
+    );
   const verdict = given ?? found;
   if (verdict !== undefined) return verdict;
-  throw usage(
+  throw new CommandFailure(
     "cannot read Consul's default policy for intentions",
     "give --default-policy allow or deny, or use an agent of that datacenter and a token with `agent:read`",
   );

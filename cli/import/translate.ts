@@ -1,7 +1,7 @@
 // Translates Consul's config entries and intentions into our resources, and lists the losses (ADR
 // 78).
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import { usage } from "#cli/base/failure.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
 import { writeApiGateways } from "./api-gateways.ts";
 import { Chains } from "./chains.ts";
 import type { ConsulInput, Upstream } from "./consul/input.ts";
@@ -79,7 +79,8 @@ export function translate(input: ConsulInput, options: ImportOptions): Imported 
   if (services.length > 0) reportMigration(draft);
   draft.entries.loseRest();
   const idle = [...options.renames].find(([old, name]) => draft.names.get(name) !== old);
-  if (idle !== undefined) throw usage(`--rename: no entry names the service ${idle[0]}`);
+  if (idle !== undefined)
+    throw new CommandFailure(`--rename: no entry names the service ${idle[0]}`);
 
   const destinations = new Set(intentions.destinations());
   const expected = [...draft.names].map(([name, service]): ExpectedService => {

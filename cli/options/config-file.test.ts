@@ -39,14 +39,14 @@ test("HTTP limits have defaults and bounds", () => {
   const words = [
     "--http-headers-max",
     "250",
-    "--http-header-seconds",
-    "3",
-    "--http-body-seconds",
-    "60",
-    "--stream-idle-seconds",
-    "300",
-    "--tcp-idle-seconds",
-    "3600",
+    "--http-header-timeout",
+    "3s",
+    "--http-body-timeout",
+    "60s",
+    "--stream-idle-timeout",
+    "300s",
+    "--tcp-idle-timeout",
+    "3600s",
   ];
   expect(parseAgentOptions(words).http).toEqual({
     headersMax: 250,
@@ -56,7 +56,7 @@ test("HTTP limits have defaults and bounds", () => {
     tcpIdleTimeoutMs: 3_600_000,
   });
   expect(() => parseAgentOptions(["--http-headers-max", "1001"])).toThrow("from 10 to 1000");
-  expect(() => parseAgentOptions(["--http-header-seconds", "3601"])).toThrow("from 0 to 3600");
+  expect(() => parseAgentOptions(["--http-header-timeout", "3601s"])).toThrow("from 0s to 1h");
 });
 
 const REFUSED: readonly [name: string, text: string, says: string][] = [

@@ -10,23 +10,12 @@ import type {
   Health,
   NodeView,
 } from "#agent/api/session/edges.ts";
-import { usage } from "#cli/base/failure.ts";
+import { parseSeconds } from "#cli/commands/host-settings.ts";
 import type { Colours, Table } from "./output.ts";
 
-const WINDOW = /^(\d+)(s|m|h)?$/;
-const SECONDS = { s: 1, m: 60, h: 3_600 } as const;
-
-/** Parses `90`, `90s`, `5m` or `1h` into seconds. The server validates the range. */
-function parseWindow(text: string): number {
-  const [, digits, unit] = WINDOW.exec(text) ?? [];
-  if (digits === undefined)
-    throw usage(`${JSON.stringify(text)} is not a valid window; write 90s, 5m or 1h`);
-  return Number(digits) * SECONDS[(unit ?? "s") as keyof typeof SECONDS];
-}
-
 export const windowOption = (seconds: number) =>
-  new Option("-w, --window <time>", "time window of the figures, from 10s to 1h")
-    .argParser(parseWindow)
+  new Option("-w, --window <duration>", "time window of the figures, from 10s to 1h")
+    .argParser((text) => parseSeconds("--window", text, "10s", "1h"))
     .default(seconds, `${seconds}s`);
 
 /** Filters to edges with either end in the namespace. Without a namespace, returns everything. */

@@ -68,7 +68,7 @@ describe.each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => {
     const args = ["ironmesh.mesh.site", "--check", "--diff", ...local()];
     const { stdout, stderr } = await ansible.play(example("inventory.yml"), ...args);
     expect(stdout).toContain("\n+advertise 10.0.0.5\n+log-level info\n");
-    expect(stdout).toContain("\n+access-log errors\n+drain-seconds 5\n");
+    expect(stdout).toContain("\n+access-log errors\n+drain-timeout 5s\n");
     expect(stdout).toContain(
       "The operator's context is in /etc/ironmesh/operator.json on control-1",
     );

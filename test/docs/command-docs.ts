@@ -12,7 +12,7 @@ This page lists every command, as \`meshctl COMMAND --help\` and \`man meshctl\`
 | --- | --- |
 | 0 | success |
 | 1 | the command failed, or found a problem or a difference |
-| 2 | the command line is invalid |
+| 2 | the command line is invalid, whatever the mesh holds; an unknown name gives 1 |
 | 3 | a [checked change](../tasks/safe-changes.md) was rolled back |
 | 4 | a staged change was promoted, but may harm traffic |
 

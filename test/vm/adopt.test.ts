@@ -44,7 +44,7 @@ const steps = (): Promise<string> => c.sh("meshctl adopt status");
 
 /** Promotes the steps before PostgreSQL's, and resolves when that one is pending. */
 async function adoptUntilPostgres() {
-  const adopting = company.adopt("--watch 10s");
+  const adopting = company.adopt("--stage-duration 10s");
   const isThere = async (): Promise<boolean> => {
     const status = await steps();
     if (/postgresql on b .* watching/.test(status)) return true;
@@ -99,7 +99,7 @@ test.skipIf(!isHere)(
 test.skipIf(!isHere)(
   "a second run resumes, all programs respond as before, and edges use mTLS",
   async () => {
-    expect(await company.adopt("--watch 1s")).toMatchObject({ code: 0 });
+    expect(await company.adopt("--stage-duration 1s")).toMatchObject({ code: 0 });
     expect(await company.runProbes()).toEqual(new Map(before));
     await eventually(
       "the edges use mTLS",

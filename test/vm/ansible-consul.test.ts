@@ -78,7 +78,7 @@ describe.skipIf(!isHere).each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => 
       mesh_binary: resolve("dist/meshctl"),
       vault_consul_token: TOKEN,
       ...tls,
-      mesh_agent_options: ["access-log errors", "drain-seconds 5"],
+      mesh_agent_options: ["access-log errors", "drain-timeout 5s"],
       mesh_server_resources: resources.map(resourceFile),
     }),
   ];
@@ -126,7 +126,7 @@ describe.skipIf(!isHere).each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => 
       );
     }
     expect(await c.sh("grep -v '^#' /etc/ironmesh/agent.conf")).toBe(
-      "access-log errors\ndrain-seconds 5",
+      "access-log errors\ndrain-timeout 5s",
     );
     const logs = [stdout, stderr, await a.sh("journalctl"), await b.sh("journalctl")].join();
     const caInBase64 = await a.sh("base64 -w0 /var/lib/ironmesh/server/ca/root-private.pem");

@@ -22,7 +22,7 @@ const fails = () => fs.existsSync("/srv/fails") && fs.readdirSync("/var/lib/iron
 Bun.serve({ port: 9080, fetch: () => new Response("", { status: n++ % 4 === 0 && fails() ? 500 : 200 }) });\n`;
 const APP_UNIT = `[Service]\nExecStart=${RUNTIME} /srv/app.js\nUser=reviews\nAmbientCapabilities=CAP_DAC_READ_SEARCH\n[Install]\nWantedBy=multi-user.target\n`;
 const REVIEWS = "http://reviews:9080/";
-const CANARY = "meshctl upgrade --canary --observe 20s --min-calls 10";
+const CANARY = "meshctl upgrade --canary --stage-duration 20s --min-calls 10";
 
 const directory = mkdtempSync(join(tmpdir(), "im-canary-"));
 let hosts: Hosts;

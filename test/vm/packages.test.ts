@@ -142,7 +142,7 @@ test.skipIf(!isHere)("a package takes over an installation made by join, under l
   await a.sh(
     `echo ${await joinToken(c, "a", ["reviews"])} | /root/meshctl join -; rm /root/meshctl`,
   );
-  await a.sh("echo drain-seconds 9 >> /etc/ironmesh/agent.conf");
+  await a.sh("echo drain-timeout 9s >> /etc/ironmesh/agent.conf");
   expect(await fragmentOf(a, "ironmesh-agent")).toStartWith("/etc/");
   await isCalled();
   const pid = await pidOf(a);
@@ -156,7 +156,7 @@ test.skipIf(!isHere)("a package takes over an installation made by join, under l
   expect(await a.sh("systemctl is-enabled ironmesh-agent ironmesh-redirect")).toBe(
     "enabled\nenabled",
   );
-  expect(await a.sh("tail -1 /etc/ironmesh/agent.conf")).toBe("drain-seconds 9");
+  expect(await a.sh("tail -1 /etc/ironmesh/agent.conf")).toBe("drain-timeout 9s");
 });
 
 test.skipIf(!isHere)("package upgrades and downgrades in a row lose no request", async () => {
@@ -168,7 +168,7 @@ test.skipIf(!isHere)("package upgrades and downgrades in a row lose no request",
     });
     expect(await pidOf(machine)).not.toBe(pid);
   }
-  expect(await a.sh("tail -1 /etc/ironmesh/agent.conf")).toBe("drain-seconds 9");
+  expect(await a.sh("tail -1 /etc/ironmesh/agent.conf")).toBe("drain-timeout 9s");
 });
 
 test.skipIf(!isHere)("the old agent keeps serving if the new executable fails", async () => {
@@ -217,7 +217,7 @@ test.skipIf(!isHere)(
     expect(await a.sh("curl -sS http://127.0.0.1:9080/")).toBe("nobody");
     await install(a, deb);
     await isCalled();
-    expect(await a.sh("tail -1 /etc/ironmesh/agent.conf")).toBe("drain-seconds 9");
+    expect(await a.sh("tail -1 /etc/ironmesh/agent.conf")).toBe("drain-timeout 9s");
     // An agent that an admin has stopped stays stopped.
     await a.sh("systemctl stop ironmesh-agent");
     await install(a, await repack("9.0.5"));

@@ -51,7 +51,7 @@ export const connectionPool = fields(
       idleTimeout: durationOrZero
         .optional()
         .describe(
-          "How long a TCP connection may be idle in both directions. `0s` disables the timeout. Also applies to `http` if that sets none. Default: `--tcp-idle-seconds` of the client's agent.",
+          "How long a TCP connection may be idle in both directions. `0s` disables the timeout. Also applies to `http` if that sets none. Default: `--tcp-idle-timeout` of the client's agent.",
         ),
       maxConnectionDuration: duration
         .optional()

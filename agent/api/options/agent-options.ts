@@ -5,13 +5,13 @@ import { WORKLOAD_API_SOCKET } from "#agent/api/security/svid.ts";
 import { ADMIN_SOCKET, LOG_DIR } from "#agent/api/session/admin.ts";
 import type { DemoHostConfig, DemoPort } from "#agent/base/net/demo-address.ts";
 import { ipFamily } from "#agent/base/net/ip-text.ts";
+import { duration } from "./duration-type.ts";
 import {
   CONFIG_OPTION,
   choice,
   LOG_LEVEL_OPTION,
   type OptionTable,
   type OptionValues,
-  seconds,
   wholeNumber,
 } from "./option-table.ts";
 
@@ -192,21 +192,21 @@ export const AGENT_OPTIONS = {
    * connections, which never end by themselves, and leaves apps without the mesh meanwhile.
    */
   drainTimeoutMs: {
-    flags: "--drain-seconds <n>",
+    flags: "--drain-timeout <duration>",
     help: "time that open requests get to finish at shutdown",
-    type: seconds(0, 3_600),
-    default: "10",
+    type: duration("0s", "1h"),
+    default: "10s",
   },
   shutdownDelayMs: {
-    flags: "--shutdown-delay-seconds <n>",
-    help: "time that the agent keeps accepting after SIGTERM, while /healthz/ready fails (default: 7 on a gateway, otherwise 0)",
-    type: seconds(0, 3_600),
+    flags: "--shutdown-delay <duration>",
+    help: "time that the agent keeps accepting after SIGTERM, while /healthz/ready fails (default: 7s on a gateway, otherwise 0s)",
+    type: duration("0s", "1h"),
   },
   /** A limit cuts long streams, and frees that process's memory. */
   upgradeDrainMs: {
-    flags: "--upgrade-drain-seconds <n>",
+    flags: "--upgrade-drain-timeout <duration>",
     help: "time that the old process may keep its connections after an upgrade (default: no limit)",
-    type: seconds(0, 86_400),
+    type: duration("0s", "24h"),
   },
   upgradeProcessesMax: {
     flags: "--upgrade-processes-max <n>",
@@ -243,7 +243,7 @@ export const AGENT_OPTIONS = {
     help: "allow exec probes, which let anyone who can write a Workload run programs on this host",
   },
   /** For tests: how long fewer threads must have been enough before some end. */
-  quietMs: { flags: "--test-quiet-seconds <n>", type: seconds(1, 86_400), default: "300" },
+  quietMs: { flags: "--test-quiet-time <duration>", type: duration("1s", "24h"), default: "300s" },
   /** For tests: the admin socket may make a data thread throw or stall. */
   allowsTestFaults: { flags: "--test-faults" },
 } as const satisfies OptionTable;
@@ -257,28 +257,28 @@ export const HTTP_OPTIONS = {
     default: "100",
   },
   headerTimeoutMs: {
-    flags: "--http-header-seconds <n>",
-    help: "timeout for receiving a request's headers; 0 means 10 for a gateway's external clients, and otherwise 960",
-    type: seconds(0, 3_600),
-    default: "0",
+    flags: "--http-header-timeout <duration>",
+    help: "timeout for receiving a request's headers; 0s means 10s for a gateway's external clients, and otherwise 960s",
+    type: duration("0s", "1h"),
+    default: "0s",
   },
   bodyTimeoutMs: {
-    flags: "--http-body-seconds <n>",
-    help: "idle timeout for receiving a request's body; 0 means 60 for a gateway's external clients, and otherwise leaves it to the app",
-    type: seconds(0, 86_400),
-    default: "0",
+    flags: "--http-body-timeout <duration>",
+    help: "idle timeout for receiving a request's body; 0s means 60s for a gateway's external clients, and otherwise leaves it to the app",
+    type: duration("0s", "24h"),
+    default: "0s",
   },
   streamIdleTimeoutMs: {
-    flags: "--stream-idle-seconds <n>",
-    help: "idle timeout of a request, like Envoy's stream_idle_timeout; 0 disables it",
-    type: seconds(0, 604_800),
-    default: "0",
+    flags: "--stream-idle-timeout <duration>",
+    help: "idle timeout of a request, like Envoy's stream_idle_timeout; 0s disables it",
+    type: duration("0s", "7d"),
+    default: "0s",
   },
   tcpIdleTimeoutMs: {
-    flags: "--tcp-idle-seconds <n>",
-    help: "idle timeout of TCP connections and WebSockets; 0 disables it",
-    type: seconds(0, 604_800),
-    default: "0",
+    flags: "--tcp-idle-timeout <duration>",
+    help: "idle timeout of TCP connections and WebSockets; 0s disables it",
+    type: duration("0s", "7d"),
+    default: "0s",
   },
 } as const satisfies OptionTable;
 

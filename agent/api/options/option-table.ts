@@ -63,17 +63,11 @@ export function optionHelp(row: OptionRow): [flags: string, text: string] {
   return [row.flags, `${row.help}${row.isRepeatable ? "; repeatable" : ""}${usual}`];
 }
 
-/** The value is the number times `unit`. */
-export const wholeNumber = (min: number, max: number, unit = 1): ValueType<number> => ({
+export const wholeNumber = (min: number, max: number): ValueType<number> => ({
   expected: `a whole number from ${min} to ${max}`,
   parse: (text) =>
-    /^[0-9]+$/.test(text) && Number(text) >= min && Number(text) <= max
-      ? Number(text) * unit
-      : undefined,
+    /^[0-9]+$/.test(text) && Number(text) >= min && Number(text) <= max ? Number(text) : undefined,
 });
-
-/** The value is in milliseconds. */
-export const seconds = (min: number, max: number) => wholeNumber(min, max, 1_000);
 
 /** The `help` and `type` of an option that takes one of some words. */
 export function choice<const T extends string>(help: string, ...words: readonly T[]) {

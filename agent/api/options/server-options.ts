@@ -2,7 +2,7 @@
 
 import { SERVER_PORT } from "#agent/api/session/session.ts";
 import { duration } from "./duration-type.ts";
-import { choice, LOG_LEVEL_OPTION, type OptionTable, seconds } from "./option-table.ts";
+import { choice, LOG_LEVEL_OPTION, type OptionTable } from "./option-table.ts";
 
 export const SERVER_STATE_DIR = "/var/lib/ironmesh/server";
 // The server applies these defaults itself, because it must know whether the option was given.
@@ -116,9 +116,9 @@ export const SERVER_OPTIONS = {
   },
   /** The bounds must match registry/ca/issuer.ts. */
   certificateLifetimeMs: {
-    flags: "--certificate-lifetime <seconds>",
-    help: "lifetime of all certificates in seconds, from 10; meant for tests (default: one day)",
-    type: seconds(10, 86_400),
+    flags: "--certificate-lifetime <duration>",
+    help: "lifetime of all certificates, from 10s; meant for tests (default: one day)",
+    type: duration("10s", "24h"),
   },
   returnGraceMs: {
     flags: "--return-grace <duration>",

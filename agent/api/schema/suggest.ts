@@ -14,8 +14,9 @@ export function suggest(word: string, candidates: readonly string[]): string | u
   for (const candidate of candidates) {
     const known = fold(candidate);
     // The same stem with another ending is close: `retry` for `retries`, `match` for `matches`.
+    // It ranks behind a single typo, so `workloadz` means `workload`, not `workloadentry`.
     const isStem = wanted.length >= 4 && known.startsWith(wanted.slice(0, -1));
-    const distance = isStem ? 1 : editDistance(wanted, known, bestDistance);
+    const distance = Math.min(isStem ? 1.5 : Infinity, editDistance(wanted, known, bestDistance));
     if (distance < bestDistance) {
       best = candidate;
       bestDistance = distance;

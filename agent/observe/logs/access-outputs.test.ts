@@ -326,14 +326,14 @@ test("a tap shows only the calls that meet all of its conditions", () => {
   expect(isShown({}, { workloads: ["default/other"] })).toBe(false);
 });
 
-test("tailing the logs returns only logged calls, including earlier ones", () => {
+test("tailing the logs returns only logged calls, also earlier ones, without queries", () => {
   const filter = { expression: "request.path != '/a-quiet'" };
   const { outputs, request } = logged(logging("default/a", { ...to("envoy"), filter }));
   const tap: Tap = { ...TAP, kind: "logs", tail: 5, filter: { pathPrefix: "/a" } };
   const paths = (lines: readonly string[]) => lines.map((line) => JSON.parse(line).path);
-  for (const path of ["/a1", "/a-quiet", "/other"]) request(path);
+  for (const path of ["/a1?secret=1", "/a-quiet", "/other"]) request(path);
   expect(paths(outputs.read(tap).earlier)).toEqual(["/a1"]);
-  for (const path of ["/a2", "/a-quiet", "/other"]) request(path);
+  for (const path of ["/a2?secret=1", "/a-quiet", "/other"]) request(path);
   expect(paths(outputs.read(tap).lines)).toEqual(["/a2"]);
 });
 

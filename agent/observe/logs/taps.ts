@@ -71,7 +71,7 @@ export class Taps {
         one.skipped++;
         continue;
       }
-      const output = isTap || line === undefined ? tapLine(call) : line;
+      const output = isTap || line === undefined ? tapLine(call) : logLine(line);
       one.lines.push(output);
       one.chars += output.length;
     }
@@ -113,7 +113,7 @@ export class Taps {
       .filter(({ traffic, isFailed, line }) =>
         isTapped(recordedCall(traffic, isFailed, JSON.parse(line)), tap),
       )
-      .map(({ line }) => line);
+      .map(({ line }) => logLine(line));
   }
 }
 
@@ -146,6 +146,12 @@ const TAPPED = [
   ...["upstream_host", "request_id", "trace_id", "decision_id"],
   ...PHASES.map(phaseField),
 ];
+
+/** Omits the query string, which the same role cannot tap, and the log's own format may omit. */
+function logLine(line: string): string {
+  const record = JSON.parse(line);
+  return jsonLine({ ...record, path: withoutQuery(record.path ?? undefined) });
+}
 
 /** Formats a call for a tap. Omits the query string, which may contain secrets. */
 const tapLine = (call: LoggedCall): string =>

@@ -50,11 +50,11 @@ import { replyToChallenge } from "./acme-challenge.ts";
 import { dropForged } from "./sanitize-headers.ts";
 
 /**
- * For clients without an identity, unless `--http-body-seconds` sets a time. nginx has the same
+ * For clients without an identity, unless `--http-body-timeout` sets a time. nginx has the same
  * default (client_body_timeout).
  */
 const EXTERNAL_BODY_TIMEOUT_MS = 60_000;
-/** The same for `--http-header-seconds`. */
+/** The same for `--http-header-timeout`. */
 const EXTERNAL_HEADER_TIMEOUT_MS = 10_000;
 
 export class GatewayHandler implements RequestHandler {

@@ -173,7 +173,7 @@ async function setHost(cli: CommandContext, name: string, options: SetOptions): 
   if (Object.keys(labels).length === 0 && after === undefined)
     throw usage("there is nothing to change", "give --label, --unlabel or --remove-after");
   const seconds =
-    after === undefined || after === "never" ? null : parseSeconds("--remove-after", after);
+    after === undefined || after === "never" ? null : parseSeconds("--remove-after", after, "10s");
   const response = await clientOf(cli, options).v1.hosts[":name"].settings.$post({
     param: { name },
     json: {

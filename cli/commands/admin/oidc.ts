@@ -90,7 +90,7 @@ const addSet: AddCommand = (oidc, cli) => {
 
 async function set(cli: CommandContext, options: SetOptions): Promise<void> {
   const { issuer, clientId, clientSecretFile, caFile, groupsClaim } = options;
-  const sessionSeconds = parseSeconds("--session", options.session);
+  const sessionSeconds = parseSeconds("--session", options.session, "1m", "168h");
   if (clientSecretFile === undefined && options.publicClient !== true)
     throw usage("the client's secret is missing", "give --client-secret-file, or --public-client");
   const view = await clientOf(cli, options).v1.oidc.$put({

@@ -70,7 +70,7 @@ const defineCreate = (token: Command) =>
     .option(
       "--remove-after <duration>",
       "remove the host after it has been disconnected for this long (default: never)",
-      (text) => parseSeconds("--remove-after", text),
+      (text) => parseSeconds("--remove-after", text, "10s"),
     )
     .option(
       "--address <ip>",

@@ -2,8 +2,8 @@
 
 import { Option } from "commander";
 import { AUDIT_LOGS, type FieldChange } from "#agent/api/operator/audit.ts";
+import { duration } from "#agent/api/options/duration-type.ts";
 import { wholeNumber } from "#agent/api/options/option-table.ts";
-import { parseDuration } from "#agent/api/schema/duration.ts";
 import { usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
@@ -76,8 +76,8 @@ export const addAudit: AddCommand = (program, cli) => {
 };
 
 function parseSince(text: string, nowMs: number): number {
-  const ago = parseDuration(text);
-  const ms = ago.ok ? nowMs - ago.value : /^\d{4}-/.test(text) ? Date.parse(text) : Number.NaN;
+  const ago = duration("0s", "9999d").parse(text);
+  const ms = ago !== undefined ? nowMs - ago : /^\d{4}-/.test(text) ? Date.parse(text) : Number.NaN;
   if (Number.isNaN(ms))
     throw usage("--since must be a duration such as 24h, or a time such as 2026-01-31T12:00Z");
   return Math.max(0, Math.floor(ms));

@@ -2,25 +2,27 @@
 // upgrade of the fleet.
 
 import type { Command, CommandUnknownOpts } from "commander";
-import { parseDuration } from "#agent/api/schema/duration.ts";
+import { duration } from "#agent/api/options/duration-type.ts";
 import type { AgentStatus } from "#agent/api/session/admin.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import { type CanaryPlan, runCanary } from "#cli/canary/canary.ts";
 import { upgradeClient } from "#cli/canary/upgrade-client.ts";
+import { printOutcome } from "#cli/change/outcome.ts";
 import {
   type AddCommand,
   type CommandContext,
   clientOf,
   contextOption,
   type OptionsOf,
+  outputOption,
+  parser,
 } from "#cli/client/command-context.ts";
 import { adminOf, adminOption } from "#cli/client/local-agent.ts";
 import { examples } from "#cli/help/help.ts";
 
 /** Shorter observations see no traffic of the new build, because agents report every 5 s. */
-const OBSERVE_MIN_MS = 20_000;
-const OBSERVE_MAX_MS = 86_400_000;
+const STAGE_DURATION = duration("20s", "24h");
 const LOCAL_OPTIONS = ["admin", "rollback"];
 
 const defineUpgrade = (program: Command) =>
@@ -46,7 +48,7 @@ const defineUpgrade = (program: Command) =>
       "with --canary: percentage of the hosts in each later wave",
       "25",
     )
-    .option("--observe <duration>", "with --canary: how long to observe each wave", "2m")
+    .option("--stage-duration <duration>", "with --canary: how long to observe each wave", "2m")
     .option(
       "--max-error-increase <points>",
       "with --canary: allowed rise of an error rate, in percentage points",
@@ -59,6 +61,7 @@ const defineUpgrade = (program: Command) =>
     )
     .option("--only-canaries", "with --canary: stop after the first wave")
     .option("--dry-run", "with --canary: print the waves and change nothing")
+    .addOption(outputOption())
     .addOption(contextOption());
 type UpgradeOptions = OptionsOf<typeof defineUpgrade>;
 
@@ -67,17 +70,15 @@ export const addUpgrade: AddCommand = (program, cli) => {
     refuseMixed(own, options.canary === true);
     if (options.canary !== true) return upgradeHere(cli, options);
     const plan = planOf(options);
-    return runCanary(plan, {
-      terminal: cli.terminal,
-      client: upgradeClient(clientOf(cli, options)),
-    });
+    const client = upgradeClient(clientOf(cli, options));
+    return printOutcome(cli.terminal, options, (terminal) => runCanary(plan, { terminal, client }));
   });
   examples(
     command,
     "meshctl upgrade",
     "meshctl upgrade --rollback",
     "meshctl upgrade --canary",
-    "meshctl upgrade --canary --hosts web-1,db-2 --observe 10m",
+    "meshctl upgrade --canary --hosts web-1,db-2 --stage-duration 10m",
   );
 };
 
@@ -115,16 +116,13 @@ const versionOf = ({ builds, agentVersion }: AgentStatus): string =>
   builds?.running ?? agentVersion;
 
 function planOf(options: UpgradeOptions): CanaryPlan {
-  const observe = parseDuration(options.observe);
-  if (!observe.ok || observe.value < OBSERVE_MIN_MS || observe.value > OBSERVE_MAX_MS)
-    throw usage(`--observe ${options.observe}: give a duration from 20s to 24h`);
   const canaries = options.hosts?.split(",").map((name) => name.trim());
   if (canaries?.includes("")) throw usage("--hosts: give host names, separated by commas");
   return {
     canaries,
     canaryPercent: numberOf("--percent", options.percent, 0.01, 100),
     batchPercent: numberOf("--batch-percent", options.batchPercent, 0.01, 100),
-    observeMs: observe.value,
+    observeMs: parser("--stage-duration", STAGE_DURATION)(options.stageDuration),
     increasePercentMax: numberOf("--max-error-increase", options.maxErrorIncrease, 0, 100),
     callsMin: numberOf("--min-calls", options.minCalls, 0, 1e9),
     stopsAfterCanaries: options.onlyCanaries === true,

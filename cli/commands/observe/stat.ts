@@ -2,7 +2,7 @@
 
 import type { Command } from "commander";
 import { DIMENSIONS, type GraphView } from "#agent/api/session/edges.ts";
-import { usage } from "#cli/base/failure.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -91,7 +91,7 @@ function findService({ nodes }: GraphView, name: string, namespace = "default"):
     nodes.some(({ id }) => id === `service/${one}`),
   );
   if (host !== undefined) return host;
-  throw usage(
+  throw new CommandFailure(
     `no service is named ${JSON.stringify(name)} in the namespace ${namespace}; \`meshctl stat\` lists all services`,
   );
 }

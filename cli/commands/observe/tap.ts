@@ -48,7 +48,7 @@ export const addLogs: AddCommand = (program, cli) => {
   const command = withFilters(program.command("logs"))
     .summary("show a service's access log from all hosts")
     .description(
-      `Prints the latest access log entries of a service. Without -f, it exits with 1 if a host's entries are missing. ${NEEDS}`,
+      `Prints the latest access log entries of a service, without query strings. Without -f, it exits with 1 if a host's entries are missing. ${NEEDS}`,
     )
     .option("-f, --follow", "keep printing new entries")
     .option(
@@ -81,7 +81,7 @@ const withFilters = (command: Command) =>
       "show only requests with a status of 400 or higher, a response flag or a gRPC error",
     )
     .option(
-      "--min-duration <time>",
+      "--min-duration <duration>",
       "show only requests that took at least this long, such as 250ms",
       parser("--min-duration", duration("1ms")),
     )
@@ -104,7 +104,11 @@ const withFilters = (command: Command) =>
       "exit after this many requests",
       parser("--count", wholeNumber(1, 2 ** 31)),
     )
-    .option("--for <time>", "exit after this time, such as 30s", parser("--for", duration("1ms")))
+    .option(
+      "--for <duration>",
+      "exit after this time, such as 30s",
+      parser("--for", duration("1ms")),
+    )
     .addOption(
       new Option("-o, --output <format>", "output format, one request per line")
         .choices(["text", "json"])

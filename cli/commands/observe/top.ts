@@ -2,7 +2,8 @@
 // redrawn in place. In a pipe, each round is printed once with its time, so that a script can read
 // it.
 
-import type { Command } from "commander";
+import { type Command, Option } from "commander";
+import { duration } from "#agent/api/options/duration-type.ts";
 import { wholeNumber } from "#agent/api/options/option-table.ts";
 import {
   type AddCommand,
@@ -28,11 +29,10 @@ const defineTop = (program: Command) =>
     )
     .addOption(windowOption(30))
     .option("-n, --namespace <name>", "show only edges from or to this namespace (default: all)")
-    .option(
-      "--every <seconds>",
-      "refresh interval in seconds",
-      parser("--every", wholeNumber(1, 86_400)),
-      2,
+    .addOption(
+      new Option("--every <duration>", "refresh interval")
+        .argParser(parser("--every", duration("1s", "24h")))
+        .default(2_000, "2s"),
     )
     .option(
       "--rounds <count>",
@@ -47,7 +47,7 @@ export const addTop: AddCommand = (program, cli) => {
   examples(
     command,
     "meshctl top",
-    "meshctl top -n shop --every 5",
+    "meshctl top -n shop --every 5s",
     "meshctl top -o json --rounds 1",
   );
 };
@@ -71,6 +71,6 @@ async function top(cli: CommandContext, options: OptionsOf<typeof defineTop>) {
       terminal.out(`${terminal.isColour ? HOME_AND_CLEAR : ""}${head}\n${table}`);
     }
     if (options.rounds !== undefined && round >= options.rounds) return;
-    await terminal.sleep(options.every * 1_000);
+    await terminal.sleep(options.every);
   }
 }

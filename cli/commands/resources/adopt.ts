@@ -11,6 +11,7 @@ import { STEP_WITHIN_MAX_MS, STEP_WITHIN_MIN_MS } from "#agent/api/session/adopt
 import { ADOPTION_STEPS } from "#cli/adopt/pending-steps.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import { yesOption } from "#cli/change/change-options.ts";
+import { printOutcome } from "#cli/change/outcome.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -18,11 +19,11 @@ import {
   contextOption,
   filenameOption,
   type OptionsOf,
+  outputOption,
   parser,
   recursiveOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
-import { print } from "#cli/output/output.ts";
 import { addPendingCommands } from "./pending-commands.ts";
 
 /** Each mode is selected by an option, and accepts these other options. */
@@ -32,7 +33,8 @@ const MODES = {
     "filename",
     "recursive",
     "confirmWithin",
-    "watch",
+    "stageDuration",
+    "output",
     "ignoreTraffic",
     "dryRun",
     "yes",
@@ -72,6 +74,7 @@ const defineAdopt = (program: Command) =>
     .addOption(filenameOption())
     .addOption(recursiveOption())
     .addOption(contextOption())
+    .addOption(outputOption())
     .addOption(yesOption())
     .addOption(
       new Option(
@@ -82,9 +85,9 @@ const defineAdopt = (program: Command) =>
         .default(60_000, "1m"),
     )
     .option(
-      "--watch <duration>",
+      "--stage-duration <duration>",
       "with --apply: how long a step's checks must pass (default: 10s)",
-      parser("--watch", duration("1s")),
+      parser("--stage-duration", duration("1s")),
     )
     .option("--ignore-traffic", "with --apply: keep a step even if real clients are denied or fail")
     .option("--dry-run", "with --apply: list the steps and change nothing")
@@ -171,25 +174,32 @@ async function adopt(
 }
 
 async function apply(cli: CommandContext, given: AdoptOptions): Promise<void> {
-  const { confirmWithin: withinMs, watch: watchMs = Math.min(WATCH_MS, Math.floor(withinMs / 2)) } =
-    given;
+  const {
+    confirmWithin: withinMs,
+    stageDuration: watchMs = Math.min(WATCH_MS, Math.floor(withinMs / 2)),
+  } = given;
   if (withinMs < STEP_WITHIN_MIN_MS || withinMs > STEP_WITHIN_MAX_MS)
     throw usage("--confirm-within must be from 10s to 1h");
   if (watchMs * 2 > withinMs)
-    throw usage("--watch must be at most half of --confirm-within", "raise --confirm-within");
+    throw usage(
+      "--stage-duration must be at most half of --confirm-within",
+      "raise --confirm-within",
+    );
   if (given.shareAccounts !== undefined && given.filename.length > 0)
     throw usage("--share-accounts has no effect with -f", "give it when you write the file");
   const { applySteps } = await import("#cli/adopt/apply.ts");
-  await applySteps(clientOf(cli, given), cli.terminal, {
-    files: given.filename,
-    recursive: given.recursive,
-    withinMs,
-    watchMs,
-    ignoresTraffic: given.ignoreTraffic === true,
-    isDryRun: given.dryRun === true,
-    isApproved: given.yes === true,
-    sharedAccounts: given.shareAccounts?.split(",") ?? [],
-  });
+  await printOutcome(cli.terminal, given, (terminal) =>
+    applySteps(clientOf(cli, given), terminal, {
+      files: given.filename,
+      recursive: given.recursive,
+      withinMs,
+      watchMs,
+      ignoresTraffic: given.ignoreTraffic === true,
+      isDryRun: given.dryRun === true,
+      isApproved: given.yes === true,
+      sharedAccounts: given.shareAccounts?.split(",") ?? [],
+    }),
+  );
 }
 
 async function read(files: readonly string[]): Promise<readonly Observation[]> {
@@ -204,6 +214,6 @@ async function read(files: readonly string[]): Promise<readonly Observation[]> {
   });
   const twice = all.find(({ host }, i) => all.findIndex((one) => one.host === host) !== i);
   if (twice !== undefined)
-    throw usage(`two files are of host ${twice.host}`, "give one a host, or watch with --host");
+    throw usage(`two files are of host ${twice.host}`, "give one a host, or observe with --host");
   return all;
 }

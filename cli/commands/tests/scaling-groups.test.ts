@@ -73,11 +73,11 @@ test.each([
   ["host token create --group web --ttl 1d", "needs --max-hosts and --ttl"],
   ["host token create --group web --max-hosts 2", "needs --max-hosts and --ttl"],
   ["host token create --group web --names * --max-hosts 2 --ttl 1d", "not a valid name pattern"],
-  ["host token create --group web --max-hosts 2 --ttl 400d", "ttlMs"],
+  ["host token create --group web --max-hosts 2 --ttl 400d", "to 366d"],
   ["host token create --host vm1 --max-hosts 2", "cannot be used with"],
   ["host token create --host vm1 --label role", "NAME=VALUE"],
   ["host token create --host vm1 --label role=*", "must be a label value"],
-  ["host token create --host vm1 --remove-after 2s", "at least 10 s"],
+  ["host token create --host vm1 --remove-after 2s", "from 10s"],
   ["join --wait", "--token-file"],
 ])("`%s` is rejected with `%s`", async (line, said) => {
   const { exitCode, err } = await run(line);

@@ -30,5 +30,5 @@ test("stat shows one service's endpoints and routes, and rejects an unknown serv
   expect(out).toMatch(/^reviews +default +100 % /m);
   const json = JSON.parse((await meshctl("stat", "reviews.default", "-o", "json")).out);
   expect([json.nodes.length, json.breakdown.length, json.slowEdges.length]).toEqual([1, 5, 1]);
-  expect((await meshctl("stat", "reviews", "-n", "other")).exitCode).toBe(2);
+  expect((await meshctl("stat", "reviews", "-n", "other")).exitCode).toBe(1);
 });

@@ -100,21 +100,25 @@ test("stat sums all clients of a service", async () => {
 });
 
 test("top prints the requested number of rounds, and redraws only on a terminal", async () => {
-  const piped = await meshctl("top", "--rounds", "2", "--every", "1", "-w", "60s");
+  const piped = await meshctl("top", "--rounds", "2", "--every", "1s", "-w", "60s");
   expect(piped.out.match(/UTC {3}last 60 s/g)).toHaveLength(2);
   expect(piped.out).not.toContain("\x1b");
   const terminal = await runMeshctl(["top", "--rounds", "1"], { env, isColour: true });
   expect(terminal.out.startsWith("\x1b[H\x1b[J")).toBe(true);
 });
 
+test("an unknown service exits with 1", async () => {
+  expect(await meshctl("stat", "nope")).toMatchObject({ exitCode: 1 });
+});
+
 test("an invalid window or interval is rejected", async () => {
   expect(await meshctl("edges", "-w", "5 minutes")).toMatchObject({
     exitCode: 2,
-    err: expect.stringContaining("is not a valid window"),
+    err: expect.stringContaining("must be a duration"),
   });
   expect(await meshctl("edges", "-w", "2h")).toMatchObject({
-    exitCode: 1,
-    err: expect.stringContaining("from 10 to 3600"),
+    exitCode: 2,
+    err: expect.stringContaining("from 10s to 1h"),
   });
   expect(await meshctl("top", "--every", "0")).toMatchObject({ exitCode: 2 });
 });

@@ -19,7 +19,7 @@ export const rotation: Step = {
   number: 8,
   claim: `certificates of ${LIFETIME_S} s rotate ${ROTATIONS} times under load, including the server's`,
   async run(context) {
-    await restartServer(context, ["--certificate-lifetime", `${LIFETIME_S}`]);
+    await restartServer(context, ["--certificate-lifetime", `${LIFETIME_S}s`]);
     const figures = await underLoad(context, () => rotate(context));
     await restartServer(context, []);
     const lives = (await certificates()).map((one) => one.notAfterMs - one.issuedAtMs);

@@ -40,7 +40,7 @@ export const upgrade: Step = {
   async run(context) {
     const { demo, log } = context;
     log("agents with a short drain limit, and a new executable");
-    demo.agentOptions = ["--upgrade-drain-seconds", `${DRAIN_LIMIT_S}`];
+    demo.agentOptions = ["--upgrade-drain-timeout", `${DRAIN_LIMIT_S}s`];
     await Promise.all(HOSTS.map((host) => demo.agentOn(host).stop("SIGTERM")));
     await Promise.all(HOSTS.map((host) => demo.agentOn(host).start()));
     demo.agentOptions = [];

@@ -86,8 +86,8 @@ export class FaultLab {
   ): Promise<FaultLab> {
     const mesh = await Mesh.up(
       [],
-      ["--redirect", backend, "--drain-seconds", "2"],
-      ["--certificate-lifetime", `${certificateSeconds}`],
+      ["--redirect", backend, "--drain-timeout", "2s"],
+      ["--certificate-lifetime", `${certificateSeconds}s`],
       undefined,
       async ({ directory }) => {
         for (const host of MEMBERS) {

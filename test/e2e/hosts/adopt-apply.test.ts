@@ -104,7 +104,7 @@ async function expectUndone(): Promise<void> {
 
 /** Runs a step, sabotages it, and expects it to be rolled back. Returns the command's stderr. */
 async function sabotaged(sabotage: () => unknown, repair: () => unknown): Promise<string> {
-  const adopting = adoptShop("--watch", "8s");
+  const adopting = adoptShop("--stage-duration", "8s");
   await untilPending().catch(async (cause) => {
     throw new Error(JSON.stringify(await adopting), { cause });
   });
@@ -135,7 +135,13 @@ test("observed hosts are meshed in steps, with no YAML written by hand", async (
   expect(yaml).toContain(`1 datagram by uid ${UID.versionTwo} on a`);
   expect((await mesh.operate("adopt", "--apply")).stderr).toContain("need your approval");
 
-  const { code, stdout, stderr } = await mesh.operate("adopt", "--apply", "--yes", "--watch", "1s");
+  const { code, stdout, stderr } = await mesh.operate(
+    "adopt",
+    "--apply",
+    "--yes",
+    "--stage-duration",
+    "1s",
+  );
   expect({ code, stderr }).toMatchObject({ code: 0 });
   const caller = `for default/uid-${UID.versionTwo} on a`;
   expect(stdout).toContain(`port ${APPS} ${caller}: HTTP 200, as before`);
@@ -176,7 +182,14 @@ test("an app is probed at its own address, though another program has its port a
   );
   const yaml = SHOP_YAML.replaceAll("shop", "twin").replace(`${SHOP}`, `${TWIN}`);
   writeFileSync(file("twin.yaml"), yaml.replace(`${UID.secureOne}`, `${UID.versionTwo}`));
-  const output = await mesh.meshctl("adopt", "--apply", "-f", file("twin.yaml"), "--watch", "1s");
+  const output = await mesh.meshctl(
+    "adopt",
+    "--apply",
+    "-f",
+    file("twin.yaml"),
+    "--stage-duration",
+    "1s",
+  );
   expect(output).toContain(`port ${TWIN} for default/client on a: HTTP 200, as before`);
 });
 
@@ -213,7 +226,7 @@ test("a step is rolled back when a firewall blocks the mesh port for a client", 
 });
 
 test("a step is rolled back on the host and its clients when the agent and the server are killed", async () => {
-  const adopting = adoptShop("--confirm-within", WITHIN, "--watch", "7s");
+  const adopting = adoptShop("--confirm-within", WITHIN, "--stage-duration", "7s");
   await untilPending();
   // An unrelated change made during the step survives the undo.
   writeFileSync(file("other.yaml"), OTHER_YAML);
@@ -232,7 +245,7 @@ test("a step is rolled back on the host and its clients when the agent and the s
 });
 
 test("an operator can abort or promote a step early, and a concurrent step is rejected", async () => {
-  const slowly = ["--confirm-within", "10m", "--watch", "5m"];
+  const slowly = ["--confirm-within", "10m", "--stage-duration", "5m"];
   const first = adoptShop(...slowly);
   await untilPending();
   expect((await adoptShop()).stderr).toMatch(/is adopting shop on b, with up to \d+ s left/);

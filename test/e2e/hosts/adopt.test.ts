@@ -79,7 +79,9 @@ spec: { hosts: [a], serviceAccount: client, process: { uid: ${UID.versionOne} } 
   await mesh.apply(workload("name: shop"));
   const file = `${mesh.hosts.directory}/shop.yaml`;
   await Bun.write(file, workload("name: shop, labels: { app: shop }"));
-  expect(await mesh.operate("adopt", "--apply", "-f", file, "--watch", "1s")).toMatchObject({
+  expect(
+    await mesh.operate("adopt", "--apply", "-f", file, "--stage-duration", "1s"),
+  ).toMatchObject({
     code: 0,
   });
   expect(await mesh.meshctl("get", "workload", "shop", "-o", "yaml")).toContain("app: shop");

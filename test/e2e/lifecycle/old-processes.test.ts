@@ -78,7 +78,7 @@ let holders = 0;
 
 if (can)
   beforeAll(async () => {
-    const args = ["--drain-seconds", "1", "--shutdown-delay-seconds", "0", "--workers", "3"];
+    const args = ["--drain-timeout", "1s", "--shutdown-delay", "0s", "--workers", "3"];
     mesh = await Mesh.up(["--upgrade-processes-max", "2"], args, [], undefined, async (hosts) => {
       container = await addContainer(hosts, "a");
     });

@@ -16,7 +16,7 @@ afterEach(() => mesh?.hosts.down());
 test.skipIf(!can)(
   "agents with expired certificates find a restored server, and hand back their changes",
   async () => {
-    const serverArgs = ["--certificate-lifetime", `${LIFETIME_SECONDS}`];
+    const serverArgs = ["--certificate-lifetime", `${LIFETIME_SECONDS}s`];
     mesh = await Mesh.up([], [], serverArgs);
     const [state, key, file] = [
       mesh.stateOf("server"),
@@ -38,7 +38,7 @@ test.skipIf(!can)(
     const expired = Bun.sleep(LIFETIME_SECONDS * 1_000);
     rmSync(state, { recursive: true });
     await local("restore", file, "--identity", key, "--listen", "0.0.0.0:15011");
-    expect(readFileSync(`${state}/server.conf`, "utf8")).toContain("certificate-lifetime 20");
+    expect(readFileSync(`${state}/server.conf`, "utf8")).toContain("certificate-lifetime 20s");
     execFileSync("chown", ["-R", `${UID.server}:${UID.server}`, state]);
     // The announcement can reach b only through a.
     const block = `add table ip t; add chain ip t c { type filter hook output priority 0; }; add rule ip t c ip daddr ${ADDRESS.b} tcp dport 15946 reject`;

@@ -10,7 +10,7 @@ const LIFETIME_SECONDS = 10;
 let mesh: Mesh;
 
 beforeAll(async () => {
-  if (can) mesh = await Mesh.up([], [], ["--certificate-lifetime", String(LIFETIME_SECONDS)]);
+  if (can) mesh = await Mesh.up([], [], ["--certificate-lifetime", `${LIFETIME_SECONDS}s`]);
 });
 afterAll(() => mesh?.down());
 

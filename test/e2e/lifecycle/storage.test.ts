@@ -21,7 +21,7 @@ import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("full disks"));
 const test = fullTierTest(can);
 const mounts: string[] = [];
-const serverArgs = ["--certificate-lifetime", "24"];
+const serverArgs = ["--certificate-lifetime", "24s"];
 let mesh: Mesh;
 
 beforeAll(async () => {

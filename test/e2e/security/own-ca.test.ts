@@ -41,7 +41,7 @@ beforeAll(async () => {
   mesh = await Mesh.up(
     [],
     [],
-    ["--certificate-lifetime", `${LIFETIME_SECONDS}`],
+    ["--certificate-lifetime", `${LIFETIME_SECONDS}s`],
     undefined,
     async ({ directory }, early) => {
       const root = opensslCa(directory, undefined, { key: "RSA" });

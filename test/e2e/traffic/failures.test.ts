@@ -18,10 +18,10 @@ beforeAll(async () => {
   const http = [
     "--http-headers-max",
     "120",
-    "--http-header-seconds",
-    "2",
-    "--http-body-seconds",
-    "2",
+    "--http-header-timeout",
+    "2s",
+    "--http-body-timeout",
+    "2s",
   ];
   mesh = await Mesh.up(["--connections-max", `${CONNECTIONS_MAX}`, ...http]);
   client = await mesh.remote("a", UID.client);
@@ -188,7 +188,7 @@ describe.skipIf(!can)("limits apply across four threads", () => {
     expect(await counted(18 + 18 + 24, limited)).toBe(18 + 18 + 24);
   });
 
-  test("--http-headers-max, --http-header-seconds and --http-body-seconds apply to the agent's clients", async () => {
+  test("--http-headers-max, --http-header-timeout and --http-body-timeout apply to the agent's clients", async () => {
     const { vip4 } = await mesh.vipOf("web.default.mesh");
     const fields = (count: number): string =>
       Array.from({ length: count }, (_, i) => `x-${i}: 1\r\n`).join("");

@@ -15,7 +15,7 @@ let vault: TestVault;
 let rootPem: string;
 let config: string;
 let call: () => Promise<void>;
-const serverArgs = ["--certificate-lifetime", `${LEAF_SECONDS}`];
+const serverArgs = ["--certificate-lifetime", `${LEAF_SECONDS}s`];
 
 beforeAll(async () => {
   if (!can) return;

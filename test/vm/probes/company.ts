@@ -122,7 +122,7 @@ export class Company {
       const proposal = await c.sh("meshctl adopt");
       const missing = adopted.filter((text) => !proposal.includes(text));
       if (missing.length > 0) throw new Error(`${missing.join("; ")}: not in\n${proposal}`);
-      const { code, log } = await this.adopt("--watch 1s");
+      const { code, log } = await this.adopt("--stage-duration 1s");
       if (code !== 0) throw new Error(`${log}\n${proposal}`);
     }
     await Bun.sleep(ADDRESSES_REPORTED_MS);
