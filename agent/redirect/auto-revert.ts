@@ -2,6 +2,7 @@
 // watchdog. An undo reads only local files: the stored snapshot, which never holds an unconfirmed
 // step, and the undo record (agent/redirect/undo-records.ts).
 import { dirname } from "node:path";
+import { signalProcess } from "#agent/os/process/builds.ts";
 import { type RedirectOutcome, type RedirectToolDeps, runRedirect } from "./command.ts";
 import { isRemoved } from "./guard/removal.ts";
 import { withRedirectLock } from "./lock.ts";
@@ -240,12 +241,4 @@ export class RedirectCommand {
   }
 }
 
-function hasEnded(pid: number | undefined): boolean {
-  if (pid === undefined) return false;
-  try {
-    process.kill(pid, 0);
-    return false;
-  } catch {
-    return true; // also EPERM: the pid now belongs to another user's process
-  }
-}
+const hasEnded = (pid: number | undefined): boolean => pid !== undefined && !signalProcess(pid, 0);

@@ -68,17 +68,16 @@ export async function runRedirect(
     return await startOwnerOnly(guardOwner, runner);
   const planned = await planOf(settings, deps);
   if (!planned.ok) return { is: "failed", reason: planned.error };
-  const { exceptions } = planned.value;
-  const plan = ok(planned.value.plan);
+  const { plan, exceptions } = planned.value;
   const without = exceptions.length === 0 ? "" : `; ${exceptions.join("; ")}`;
   if (verb === "plan")
     return {
       is: "done",
-      text: `${describePlan(plan.value)}${exceptions.map((one) => `# ${one}\n`).join("")}`,
+      text: `${describePlan(plan)}${exceptions.map((one) => `# ${one}\n`).join("")}`,
     };
   if (verb === "apply") {
     const how = { conntrack: new ConntrackSocket() };
-    const applied = await applyGuarded(plan.value, undefined, guardOwner, runner, how);
+    const applied = await applyGuarded(plan, undefined, guardOwner, runner, how);
     if (!applied.ok) return { is: "failed", reason: `${applied.error}; the host is unchanged` };
     const { weakness } = applied.value;
     return {

@@ -89,15 +89,11 @@ function declaredPorts(
   { workloads }: Snapshot,
   owners: HostSockets["owners"],
 ): Iterable<Declared[]> {
-  const found = new Map<string, Declared[]>();
-  for (const { selector, ports } of workloads) {
+  const declared = workloads.flatMap(({ selector, ports }) => {
     const uid = uidIn(selector, owners);
-    for (const port of ports) {
-      const key = listenAddressOf(port, "");
-      found.set(key, [...(found.get(key) ?? []), { port, selector, uid }]);
-    }
-  }
-  return found.values();
+    return ports.map((port) => ({ port, selector, uid }));
+  });
+  return Map.groupBy(declared, ({ port }) => listenAddressOf(port, "")).values();
 }
 
 function conflictsOf(

@@ -446,13 +446,10 @@ export class RedirectReconciler {
   async chooseBackend(): Promise<Result<RedirectPlan["backend"], string>> {
     if (this.#backend === undefined) {
       const wanted = this.#settings.backend;
-      const chosen =
-        wanted === "auto"
-          ? await chooseBackend(this.#runner)
-          : { ok: true as const, value: wanted };
+      const chosen = wanted === "auto" ? await chooseBackend(this.#runner) : ok(wanted);
       if (!chosen.ok) return chosen;
       this.#backend = chosen.value;
     }
-    return { ok: true, value: this.#backend };
+    return ok(this.#backend);
   }
 }

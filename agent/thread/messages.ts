@@ -12,7 +12,6 @@ import type { HeartbeatSender } from "./heartbeats.ts";
 import type { ListeningThread } from "./listeners.ts";
 import { queryHandler } from "./queries.ts";
 import type { Rebalancer } from "./rebalance.ts";
-import type { RelayHandover } from "./relay-handover.ts";
 import { injectFault } from "./test-faults.ts";
 
 export interface MessageDeps extends ListeningThread {

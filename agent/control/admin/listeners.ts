@@ -33,6 +33,15 @@ export interface AdminListenersConfig {
   readonly metricsListener: { readonly address: string; readonly port: number };
 }
 
+interface AdminListenersDeps {
+  readonly source: AdminSource;
+  readonly builds: BuildSwitch;
+  readonly explainHandler: ExplainHandler;
+  readonly metrics: Pick<MetricsExport, "tls">;
+  readonly log: Log;
+  readonly timers: Timers;
+}
+
 const RETRY_MS = 5_000;
 
 type Name = "metrics" | "admin";
@@ -41,35 +50,15 @@ export const isAdminListener = ({ name }: NamedDescriptor): boolean => NAMES.inc
 
 export class AdminListeners implements Subsystem {
   readonly #config: AdminListenersConfig;
-  readonly #source: AdminSource;
-  readonly #builds: BuildSwitch;
-  readonly #explainHandler: ExplainHandler;
-  readonly #deps: {
-    readonly log: Log;
-    readonly timers: Timers;
-    readonly metrics: Pick<MetricsExport, "tls">;
-  };
+  readonly #deps: AdminListenersDeps;
   #retry: Timer | undefined;
   /** Listening sockets that have no HTTP server yet. Clients wait in the backlog. */
   readonly #listening = new Map<Name, number>();
   readonly #servers = new Map<Name, LocalServer>();
 
-  constructor(
-    config: AdminListenersConfig,
-    deps: {
-      readonly source: AdminSource;
-      readonly builds: BuildSwitch;
-      readonly explainHandler: ExplainHandler;
-      readonly metrics: Pick<MetricsExport, "tls">;
-      readonly log: Log;
-      readonly timers: Timers;
-    },
-  ) {
+  constructor(config: AdminListenersConfig, deps: AdminListenersDeps) {
     this.#deps = deps;
     this.#config = config;
-    this.#source = deps.source;
-    this.#builds = deps.builds;
-    this.#explainHandler = deps.explainHandler;
   }
 
   /**
@@ -124,17 +113,18 @@ export class AdminListeners implements Subsystem {
    * Starts the HTTP servers. Call only once traffic flows, because loading the HTTP module is slow.
    */
   async serve(): Promise<void> {
-    const tls = await this.#deps.metrics.tls();
+    const { source, builds, explainHandler, metrics } = this.#deps;
+    const tls = await metrics.tls();
     const handlers: { readonly [name in Name]: LocalHandler } = {
       metrics: (method, target, socket) =>
-        tls?.authorize(socket, target) ?? handleMetricsRequest(this.#source, method, target),
+        tls?.authorize(socket, target) ?? handleMetricsRequest(source, method, target),
       admin: async (method, target) => {
-        if (isUpgrade(method, target)) return upgradeResponse(await this.#builds.upgrade());
-        if (isRollback(method, target)) return upgradeResponse(await this.#builds.rollBack());
+        if (isUpgrade(method, target)) return upgradeResponse(await builds.upgrade());
+        if (isRollback(method, target)) return upgradeResponse(await builds.rollBack());
         const decision = decisionIdIn(method, target);
         return decision === undefined
-          ? handleAdminRequest(this.#source, method, target)
-          : decisionResponse(await this.#explainHandler.explain(decision));
+          ? handleAdminRequest(source, method, target)
+          : decisionResponse(await explainHandler.explain(decision));
       },
     };
     const { serveLocally } = await import("#agent/os/tcp/local-http.ts");

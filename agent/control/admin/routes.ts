@@ -12,6 +12,8 @@ import {
 import type { MembersResponse } from "#agent/api/session/gossip.ts";
 import { isUrlList } from "#agent/api/session/server-list.ts";
 import { isLogLevel, type LogLevel } from "#agent/base/log.ts";
+import type { Result } from "#agent/base/result.ts";
+import type { ThreadFault } from "#agent/control/supervisor/thread-messages.ts";
 import type { AccessLogMode } from "#agent/observe/logs/access-log.ts";
 import { PROMETHEUS_TEXT } from "#agent/observe/metrics/prometheus.ts";
 import type { LocalResponse } from "#agent/os/tcp/local-http.ts";
@@ -37,10 +39,7 @@ export interface AdminSource {
   /** Stores a config server's URL, and connects to it. */
   reconnect(url: string): void;
   /** Fault injection for tests: makes a data thread throw, stall, or stay busy for two seconds. */
-  fault(
-    thread: number,
-    kind: "throw" | "stall" | "busy",
-  ): "done" | "not_allowed" | "no_such_thread";
+  fault(thread: number, kind: ThreadFault): "done" | "not_allowed" | "no_such_thread";
 }
 
 const json = (value: unknown): LocalResponse => ({
@@ -85,11 +84,8 @@ export const isUpgrade = (method: string, target: string): boolean =>
 export const isRollback = (method: string, target: string): boolean =>
   method === "PUT" && target === ADMIN_PATHS.rollback;
 
-export const upgradeResponse = (
-  outcome:
-    | { readonly ok: true; readonly value: number }
-    | { readonly ok: false; readonly error: string },
-): LocalResponse => (outcome.ok ? json({ pid: outcome.value }) : text(500, `${outcome.error}\n`));
+export const upgradeResponse = (outcome: Result<number, string>): LocalResponse =>
+  outcome.ok ? json({ pid: outcome.value }) : text(500, `${outcome.error}\n`);
 
 /** Returns the requested decision id, or undefined for any other request. */
 export const decisionIdIn = (method: string, target: string): string | undefined =>
@@ -97,11 +93,8 @@ export const decisionIdIn = (method: string, target: string): string | undefined
     ? target.slice(ADMIN_PATHS.decisions.length)
     : undefined;
 
-export const decisionResponse = (
-  found:
-    | { readonly ok: true; readonly value: DecisionResponse }
-    | { readonly ok: false; readonly error: string },
-): LocalResponse => (found.ok ? json(found.value) : text(404, `${found.error}\n`));
+export const decisionResponse = (found: Result<DecisionResponse, string>): LocalResponse =>
+  found.ok ? json(found.value) : text(404, `${found.error}\n`);
 
 /** Handles a request on the admin socket. */
 export function handleAdminRequest(

@@ -101,7 +101,6 @@ const isValid = (validity: Validity | undefined, wallMs: number): boolean =>
   validity !== undefined && validity.notBeforeMs <= wallMs && wallMs <= validity.notAfterMs;
 
 export class CertificateRenewer {
-  readonly #config: IdentityConfig;
   readonly #deps: IdentityDeps;
   readonly #own: string;
   readonly #wanted = new Map<string, Wanted>();
@@ -115,14 +114,9 @@ export class CertificateRenewer {
   #waiting: (() => void) | undefined;
 
   constructor(config: IdentityConfig, deps: IdentityDeps) {
-    this.#config = config;
     this.#deps = deps;
     this.#own = hostIdentity(deps.trust.trustDomain, config.host);
     this.#task = new PeriodicTask({}, deps, () => this.#poll());
-  }
-
-  get host(): string {
-    return this.#config.host;
   }
 
   get identities(): readonly IssuedIdentity[] {

@@ -1,6 +1,7 @@
 // Persists a join request until its response is stored. The server accepts a repeat of the same
 // request, so a lost response does not waste the token.
 import { join } from "node:path";
+import { tryParseJson } from "#agent/base/format/json.ts";
 import { readIfExists, removeDurably, writeDurably } from "#agent/io/atomic-file.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 
@@ -45,9 +46,6 @@ export const forgetAttempt = (stateDir: string): Promise<void> => removeDurably(
 
 /** Returns undefined for a missing or corrupt file, which is then overwritten. */
 async function readAttempt(stateDir: string): Promise<StoredAttempt | undefined> {
-  try {
-    return JSON.parse((await readIfExists(pathIn(stateDir), BYTES_MAX)) ?? "") as StoredAttempt;
-  } catch {
-    return undefined;
-  }
+  const text = await readIfExists(pathIn(stateDir), BYTES_MAX).catch(() => undefined);
+  return tryParseJson(text ?? "") as StoredAttempt | undefined;
 }

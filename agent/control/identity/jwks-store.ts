@@ -2,6 +2,7 @@
 // is unavailable.
 import { isMapping } from "#agent/api/schema/document.ts";
 import { parseKeySet } from "#agent/api/security/jwks.ts";
+import { tryParseJson } from "#agent/base/format/json.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
 import type { KeyStore } from "./jwks-refresher.ts";
 
@@ -20,13 +21,9 @@ export function issuerKeyStore(files: StateFiles): KeyStore {
 
 /** Skips unreadable entries, which are fetched again. */
 function keysIn(text: string) {
-  try {
-    const found: unknown = JSON.parse(text);
-    const sets = Object.entries(isMapping(found) ? found : {}).map(([url, keys]) => {
-      return [url, parseKeySet(JSON.stringify({ keys })) ?? []] as const;
-    });
-    return Object.fromEntries(sets.filter(([, keys]) => keys.length > 0));
-  } catch {
-    return {};
-  }
+  const found = tryParseJson(text);
+  const sets = Object.entries(isMapping(found) ? found : {}).map(([url, keys]) => {
+    return [url, parseKeySet(JSON.stringify({ keys })) ?? []] as const;
+  });
+  return Object.fromEntries(sets.filter(([, keys]) => keys.length > 0));
 }

@@ -4,13 +4,8 @@ import { isRevocationsMessage } from "#agent/api/session/revocations.ts";
 import { parseServerList } from "#agent/api/session/server-list.ts";
 import { MESSAGE_BYTES_MAX, type ServerMessage } from "#agent/api/session/session.ts";
 import { parseTrustUpdate } from "#agent/api/session/trust.ts";
-import {
-  CANARY_SECONDS_MAX,
-  CANARY_SECONDS_MIN,
-  isBuildName,
-  type UpgradeOrder,
-} from "#agent/api/session/upgrades.ts";
 import { tryParseJson } from "#agent/base/format/json.ts";
+import { isCount } from "#agent/base/format/json-values.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { parseMemberChange } from "#agent/control/gossip/gossip-view.ts";
 import { parseCredentials } from "#agent/control/identity/gateway-secrets.ts";
@@ -34,7 +29,7 @@ export function parseServerMessage(text: string): Result<ServerMessage, string> 
       return isRevocationsMessage(message) ? ok(message) : err("malformed revocations");
     case "query": {
       const { name, requestId, body } = message;
-      if (typeof name !== "string" || !isRequestId(requestId)) return err("a query is malformed");
+      if (typeof name !== "string" || !isCount(requestId)) return err("a query is malformed");
       return ok({ type: "query", name, requestId, body });
     }
     case "trust":
@@ -47,6 +42,3 @@ export function parseServerMessage(text: string): Result<ServerMessage, string> 
       return err("message of an unknown type");
   }
 }
-
-const isRequestId = (requestId: unknown): requestId is number =>
-  typeof requestId === "number" && Number.isSafeInteger(requestId) && requestId >= 0;

@@ -82,7 +82,6 @@ export class DataThreads {
   #threadsMax = 0;
   #nextSerial = 0;
   restarts = 0;
-  bugs = 0;
 
   constructor(deps: DataThreadsDeps) {
     this.#deps = deps;
@@ -320,7 +319,6 @@ export class DataThreads {
         this.#deps.onMoving?.(thread, { ...message, holder: this.#recall(thread, message.holder) });
         return;
       case "bug":
-        this.bugs++;
         this.#deps.log.error("internal error closed a connection", { bug: message.message });
         return;
       default:
@@ -368,17 +366,19 @@ export class DataThreads {
     this.#snapshot = snapshot;
     for (const thread of this.#threads) thread.feed.offer(snapshot);
   }
+  get #first(): Thread | undefined {
+    return this.#threads.find(({ config }) => config.index === FIRST);
+  }
   exportMetric(message: Extract<ToThread, { type: "metric" }>): void {
-    this.#threads.find(({ config }) => config.index === FIRST)?.handle.send(message);
+    this.#first?.handle.send(message);
   }
   /** Starts and stops lookups on the one thread that resolves names for all. */
   lookUp(names: readonly string[], dropped: readonly string[]): void {
-    const thread = this.#threads.find(({ config }) => config.index === FIRST);
-    thread?.handle.send({ type: "resolve", names, dropped });
+    this.#first?.handle.send({ type: "resolve", names, dropped });
   }
   /** Sends this host's current DNS settings. */
   useHostNames(names: ThreadNamesConfig): void {
-    const thread = this.#threads.find(({ config }) => config.index === FIRST);
+    const thread = this.#first;
     if (thread === undefined) return;
     thread.config = { ...thread.config, ...names };
     thread.handle.send({ type: "host_names", names });
@@ -386,8 +386,7 @@ export class DataThreads {
   /** An undefined plan stops this process's heartbeats. */
   sendHeartbeats(plan: HeartbeatPlan | undefined): void {
     this.#heartbeats = plan;
-    const thread = this.#threads.find(({ config }) => config.index === FIRST);
-    thread?.handle.send({ type: "heartbeats", plan });
+    this.#first?.handle.send({ type: "heartbeats", plan });
   }
   publishNames(names: readonly ResolvedHost[]): void {
     for (const thread of this.#threads) thread.handle.send({ type: "names", names });
@@ -441,11 +440,7 @@ export class DataThreads {
     // A thread started later would never drain, and a restart would wait for it instead of storing
     // relays.
     void this.#autoscaler?.pause();
-    return new Promise((resolve) => {
-      this.#whenDrained = resolve;
-      for (const thread of this.#threads) thread.handle.send({ type: "drain", ...how });
-      this.#notifyDrained();
-    });
+    return this.#drainBy({ type: "drain", ...how });
   }
   /**
    * All listening sockets, for a successor. Never resolves if a thread dies meanwhile, so the
@@ -475,9 +470,12 @@ export class DataThreads {
    * once more.
    */
   handOver(limitMs: number): Promise<void> {
+    return this.#drainBy({ type: "hand_over", limitMs });
+  }
+  #drainBy(message: ToThread): Promise<void> {
     return new Promise((resolve) => {
       this.#whenDrained = resolve;
-      for (const thread of this.#threads) thread.handle.send({ type: "hand_over", limitMs });
+      for (const thread of this.#threads) thread.handle.send(message);
       this.#notifyDrained();
     });
   }

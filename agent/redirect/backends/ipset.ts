@@ -1,11 +1,8 @@
-// Manages the ipset(8) sets that our iptables rules match against.
-import { isIpv6Text } from "#agent/base/net/ip-text.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { type ExecError, execError } from "#agent/os/process/exec-error.ts";
-import type { Family } from "#agent/os/sys/marks.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
-import { createSets, endpointElement, setName } from "./iptables.ts";
+import { createSets, plannedMembers, setName } from "./iptables.ts";
 
 /**
  * Replaces protocol names with IANA numbers. ipset resolves names through /etc/protocols, which
@@ -39,11 +36,6 @@ export async function setChanges(
   }
   return ok(changes);
 }
-
-const plannedMembers = (plan: RedirectPlan, family: Family): string[] =>
-  plan.endpoints
-    .filter(([address]) => isIpv6Text(address) === (family === "ip6"))
-    .map(endpointElement);
 
 async function membersOf(name: string, runner: Runner): Promise<Set<string>> {
   const saved = await runner.run(["ipset", "save", name]);
@@ -91,17 +83,16 @@ export async function undoSets(
   });
   // One by one, so that a set that was never created does not block the others.
   for (const name of created) await runner.run(["ipset", "destroy", name]);
-  const undone = swapped.length === 0 ? ok(true) : await restoreSets(swapped.reverse(), runner);
-  return undone.ok ? ok(undefined) : undone;
+  return swapped.length === 0 ? ok(undefined) : await restoreSets(swapped.reverse(), runner);
 }
 
 export async function restoreSets(
   lines: readonly string[],
   runner: Runner,
-): Promise<Result<boolean, ExecError>> {
+): Promise<Result<void, ExecError>> {
   const argv = ["ipset", "-exist", "restore"];
   const result = await runner.run(argv, `${lines.map(byNumber).join("\n")}\n`);
-  return result.code === 0 ? ok(true) : err(execError(argv, result));
+  return result.code === 0 ? ok(undefined) : err(execError(argv, result));
 }
 
 /** Destroys all our sets. Rules that refer to them must already be removed. */
@@ -110,9 +101,8 @@ export async function destroySets(runner: Runner): Promise<Result<void, ExecErro
   if (result.code === 127) return ok(undefined);
   const doomed = result.stdout.split("\n").filter((name) => name.startsWith("ironmesh_"));
   if (doomed.length === 0) return ok(undefined);
-  const done = await restoreSets(
+  return await restoreSets(
     doomed.map((name) => `destroy ${name}`),
     runner,
   );
-  return done.ok ? ok(undefined) : done;
 }

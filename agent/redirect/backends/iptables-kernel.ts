@@ -220,6 +220,5 @@ async function updateEndpoints(
   const line = (verb: string, endpoint: AddressPort): string =>
     `${verb} ${setName("endpoints", endpoint[0].includes(":") ? "ip6" : "ip")} ${endpointElement(endpoint)}`;
   const lines = [...add.map((e) => line("add", e)), ...remove.map((e) => line("del", e))];
-  const done = await restoreSets(lines, runner);
-  return done.ok ? ok(undefined) : done;
+  return await restoreSets(lines, runner);
 }

@@ -293,9 +293,13 @@ export const createSets = (plan: RedirectPlan, family: Family): string[] => {
 export const endpointElement = ([address, port, protocol = "tcp"]: AddressPort): string =>
   `${address},${protocol}:${port}`;
 
-function setsText(plan: RedirectPlan, family: Family): string[] {
-  const members = plan.endpoints
+export const plannedMembers = (plan: RedirectPlan, family: Family): string[] =>
+  plan.endpoints
     .filter(([address]) => isIpv6Text(address) === (family === "ip6"))
-    .map((endpoint) => `add ${setName("endpoints", family)} ${endpointElement(endpoint)}`);
+    .map(endpointElement);
+
+function setsText(plan: RedirectPlan, family: Family): string[] {
+  const name = setName("endpoints", family);
+  const members = plannedMembers(plan, family).map((element) => `add ${name} ${element}`);
   return [...createSets(plan, family), ...members];
 }

@@ -2,7 +2,6 @@
 // stamps in its rules' comments.
 
 import { parseListing } from "#agent/base/format/nft-listing.ts";
-import { isIpv6Text } from "#agent/base/net/ip-text.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { type ExecError, execError } from "#agent/os/process/exec-error.ts";
@@ -10,7 +9,7 @@ import type { AddressPort } from "#agent/redirect/plan/input.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { readStamp } from "#agent/redirect/plan/stamp.ts";
 import type { EndpointChanges, FirewallBackend } from "./firewall-backend.ts";
-import { NFT_TABLE, nftChains, nftElement, nftSet, nftText } from "./nft.ts";
+import { NFT_TABLE, nftChains, nftElement, nftElements, nftSet, nftText } from "./nft.ts";
 import { hookDifferences, type TableHooks } from "./nft-hooks.ts";
 import { addQueueRule } from "./queue-rule.ts";
 
@@ -98,11 +97,6 @@ async function list(
   });
 }
 
-const plannedElements = (plan: RedirectPlan, family: string): string[] =>
-  plan.endpoints
-    .filter(([address]) => isIpv6Text(address) === (family === "ip6"))
-    .map(([address, port, protocol = "tcp"]) => nftElement(address, protocol, port));
-
 async function nftDifferences(
   plan: RedirectPlan,
   runner: Runner,
@@ -153,7 +147,7 @@ const endpointChanges = (plan: RedirectPlan, { sets }: TableView): ElementChange
   plan.families.flatMap((family) => {
     const set = nftSet("endpoints", family);
     const now = new Set(sets.get(set));
-    const wanted = new Set(plannedElements(plan, family));
+    const wanted = new Set(nftElements(plan.endpoints, family === "ip6"));
     return [
       ...[...wanted.difference(now)].map((element) => ({ verb: "add" as const, set, element })),
       ...[...now.difference(wanted)].map((element) => ({ verb: "delete" as const, set, element })),

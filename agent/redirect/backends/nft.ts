@@ -3,6 +3,7 @@ import { isIpv6Text } from "#agent/base/net/ip-text.ts";
 import type { Owner } from "#agent/os/host/cgroup.ts";
 import { slicePath } from "#agent/os/host/slice.ts";
 import { type Family, HOLD_QUEUE } from "#agent/os/sys/marks.ts";
+import type { AddressPort } from "#agent/redirect/plan/input.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import {
   CALLERS_MAX,
@@ -24,7 +25,7 @@ import {
 import { comment } from "#agent/redirect/plan/stamp.ts";
 
 export const NFT_TABLE = "inet ironmesh";
-export const nftSet = (set: SetName, family: Family): string => `${set}_${family}`;
+export const nftSet = (set: SetName | DynamicSetName, family: Family): string => `${set}_${family}`;
 
 /**
  * Just before iptables' priorities, so that Docker's rules for local addresses do not capture our
@@ -162,7 +163,7 @@ function matchText(match: Match, family: Family): string {
     case "in_set":
       return `${endText(family, match.side ?? "to")} @${nftSet(match.set, family)}`;
     case "from_remembered":
-      return `${networkText(family)} @${memorySet(match.set, family)}`;
+      return `${networkText(family)} @${nftSet(match.set, family)}`;
     case "out_loopback":
       return 'oif "lo"';
     case "in_loopback":
@@ -257,9 +258,9 @@ function verdictText(verdict: Exclude<Verdict, { readonly is: "tproxy" }>, famil
     case "remember":
       return `update @${nftSet("clients", family)} { ${endText(family, verdict.side)} }`;
     case "learn":
-      return `update @${memorySet(verdict.set, family)} { ${networkText(family)} }`;
+      return `update @${nftSet(verdict.set, family)} { ${networkText(family)} }`;
     case "forget":
-      return `delete @${memorySet(verdict.set, family)} { ${networkText(family)} }`;
+      return `delete @${nftSet(verdict.set, family)} { ${networkText(family)} }`;
     case "drop":
       return "drop";
     case "reset":
@@ -271,8 +272,6 @@ function verdictText(verdict: Exclude<Verdict, { readonly is: "tproxy" }>, famil
   }
 }
 
-const memorySet = (set: DynamicSetName, family: Family): string => `${set}_${family}`;
-
 const networkText = (family: Family): string =>
   family === "ip" ? "ip saddr & 255.255.255.0" : "ip6 saddr & ffff:ffff:ffff:ffff::";
 
@@ -282,13 +281,18 @@ function memoryTexts(plan: RedirectPlan): string[] {
   return plan.families.flatMap((family) =>
     sets.map(
       ({ set, seconds }) =>
-        `  set ${memorySet(set, family)} { type ${family === "ip" ? "ipv4_addr" : "ipv6_addr"}; size 4096; flags dynamic,timeout; timeout ${seconds}s; }`,
+        `  set ${nftSet(set, family)} { type ${family === "ip" ? "ipv4_addr" : "ipv6_addr"}; size 4096; flags dynamic,timeout; timeout ${seconds}s; }`,
     ),
   );
 }
 
 export const nftElement = (address: string, protocol: "tcp" | "udp", port: number): string =>
   `${address} . ${protocol} . ${port}`;
+
+export const nftElements = (endpoints: readonly AddressPort[], isIpv6: boolean): string[] =>
+  endpoints
+    .filter(([address]) => isIpv6Text(address) === isIpv6)
+    .map(([address, port, protocol = "tcp"]) => nftElement(address, protocol, port));
 
 function setText(plan: RedirectPlan, set: SetName, family: Family, leased: Leased): string {
   const name = nftSet(set, family);
@@ -297,9 +301,7 @@ function setText(plan: RedirectPlan, set: SetName, family: Family, leased: Lease
     return `  set ${name} { ${type} flags timeout; timeout 1s;${elementsText([...(leased.get(name) ?? [])])} }`;
   if (set === "clients")
     return `  set ${name} { ${type} size ${CALLERS_MAX}; flags dynamic,timeout; timeout ${CALLERS_SECONDS}s;${elementsText([...(leased.get(name) ?? [])])} }`;
-  const members = plan.endpoints
-    .filter(([address]) => isIpv6Text(address) === (family === "ip6"))
-    .map(([address, port, protocol = "tcp"]) => nftElement(address, protocol, port));
+  const members = nftElements(plan.endpoints, family === "ip6");
   return `  set ${name} { ${type} size 65536;${elementsText(members)} }`;
 }
 

@@ -1,8 +1,3 @@
-// The guard's nftables rules (docs/design/redirect.md). The guard rejects packets that the redirect should have
-// captured but did not, regardless of the state of conntrack and the NAT chains. It therefore
-// checks the packet itself: a redirected packet already has the agent's port when the guard sees
-// it. The rules are static; only the elements of their sets change.
-import { isIpv6Text } from "#agent/base/net/ip-text.ts";
 import {
   APP_MARK,
   APP_ZONE,
@@ -15,7 +10,7 @@ import {
   UDP_MASK,
   UNREACHABLE_MARK,
 } from "#agent/os/sys/marks.ts";
-import { nftChains, nftElement, portsText } from "#agent/redirect/backends/nft.ts";
+import { nftChains, nftElements, portsText } from "#agent/redirect/backends/nft.ts";
 import { hookDifferences } from "#agent/redirect/backends/nft-hooks.ts";
 import type { TableView } from "#agent/redirect/backends/nft-kernel.ts";
 import type { AddressPort } from "#agent/redirect/plan/input.ts";
@@ -599,10 +594,10 @@ function plannedElements(plan: RedirectPlan): Record<GuardSet, readonly string[]
     tcp_ports: plan.guard.tcpPorts.map((port) => `${port}`),
     udp_ports: plan.guard.udpPorts.map((port) => `${port}`),
     broadcast_ports: plan.guard.broadcastPorts.map((port) => `${port}`),
-    endpoints_ip: elementsOf(plan.endpoints, false),
-    endpoints_ip6: elementsOf(plan.endpoints, true),
-    conflicts_ip: elementsOf(plan.guard.portConflicts, false),
-    conflicts_ip6: elementsOf(plan.guard.portConflicts, true),
+    endpoints_ip: nftElements(plan.endpoints, false),
+    endpoints_ip6: nftElements(plan.endpoints, true),
+    conflicts_ip: nftElements(plan.guard.portConflicts, false),
+    conflicts_ip6: nftElements(plan.guard.portConflicts, true),
     tproxy_ports: plan.guard.tproxyPorts.map((port) => `${port}`),
     bridges: plan.guard.containerBridges,
   };
@@ -669,17 +664,12 @@ export const endpointCommands = (
 ): string[] =>
   ([false, true] as const).flatMap((isIpv6) => {
     const set = isIpv6 ? "endpoints_ip6" : "endpoints_ip";
-    const elements = elementsOf(endpoints, isIpv6);
+    const elements = nftElements(endpoints, isIpv6);
     const lines = (word: string): string[] =>
       linesOf(`${word} element ${GUARD_TABLE[form]} ${set}`, elements);
     // nft fails to delete a missing element, so it is added first.
     return [...lines("add"), ...(verb === "delete" ? lines("delete") : [])];
   });
-
-const elementsOf = (endpoints: readonly AddressPort[], isIpv6: boolean): string[] =>
-  endpoints
-    .filter(([address]) => isIpv6Text(address) === isIpv6)
-    .map(([address, port, protocol = "tcp"]) => nftElement(address, protocol, port));
 
 const linesOf = (command: string, elements: readonly string[]): string[] =>
   batchesOf(elements, command.length + 8).map((some) => `${command} { ${some.join(", ")} }`);

@@ -8,7 +8,7 @@
 
 import { BYPASS_MARK, CONTAINER_MARK, DNS_MARK, REFUSED_MARK } from "#agent/os/sys/marks.ts";
 import type { RedirectInput } from "./input.ts";
-import { appPorts, dnsPorts, local, rangesOf, tcp, udp } from "./parts.ts";
+import { appPorts, dnsPorts, local, rangesOf, tcp, toApps, toOthers, udp } from "./parts.ts";
 import type { Chain, DynamicSetName, Match, PortRange, Rule, Verdict } from "./rules.ts";
 
 const NAMES_MARK = CONTAINER_MARK + DNS_MARK;
@@ -60,7 +60,7 @@ export function planContainers(input: RedirectInput, withDns: boolean): Chain[] 
       name: "containers",
       table: "nat",
       entry: undefined,
-      rules: [...toOthers(input, verdict), ...(apps.length > 0 ? toApps(apps, verdict) : [])],
+      rules: [...toOthers(input, verdict), ...toApps(apps, verdict)],
     },
     {
       name: "nfqueue_containers",
@@ -142,16 +142,6 @@ function planUnknownFlows(input: RedirectInput, apps: readonly PortRange[]): Cha
   ];
 }
 
-/** Matches all mesh destinations except this host's own workloads. */
-export function toOthers({ vip4, vip6, hasIpv6 }: RedirectInput, verdict: Verdict): Rule[] {
-  const to = (why: string, match: Match): Rule => ({ matches: [tcp, match], verdict, why });
-  return [
-    to("virtual IPs", { is: "to", cidr: vip4 }),
-    ...(hasIpv6 ? [to("virtual IPs", { is: "to", cidr: vip6 })] : []),
-    to("mesh endpoints", { is: "in_set", set: "endpoints" }),
-  ];
-}
-
 /**
  * For fail-open ports. They need no probe, because their clients' packets were input before the
  * redirect too.
@@ -165,10 +155,6 @@ export const planContainersToOpen = (
     ? [{ name: "containers", table: "nat", entry: undefined, rules: toApps(ports, verdict) }]
     : [];
 };
-
-const toApps = (ports: readonly PortRange[], verdict: Verdict): Rule[] => [
-  { matches: [tcp, { is: "to_ports", ports }, local], verdict, why: "workloads of this host" },
-];
 
 /**
  * Like the chain `dns`, for containers. Docker's resolver queries the host's resolvers from its

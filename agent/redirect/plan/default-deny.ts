@@ -1,6 +1,6 @@
 // Plans `--default-deny-ports`. See agent/redirect/guard/default-deny.ts for the rule.
 import type { AddressPort, RedirectInput } from "./input.ts";
-import { appPorts, exempt, local, tcp, udp } from "./parts.ts";
+import { appPorts, exempt, local, merged, tcp, udp } from "./parts.ts";
 import type { Chain, Match, PortRange, Rule } from "./rules.ts";
 import { udpPorts } from "./udp.ts";
 
@@ -20,19 +20,7 @@ export function defaultDenyOf(input: RedirectInput): DefaultDeny {
     .flatMap(({ listensAt = [] }) => listensAt)
     .filter(([address]) => input.hasIpv6 || !address.includes(":"))
     .filter(([, port]) => ranges.some(([first, last]) => first <= port && port <= last));
-  return { tcp: open.reduce(withoutPort, ranges), udp: ranges, listeners };
-}
-
-/** nft rejects overlapping ranges. */
-function merged(ranges: readonly PortRange[]): readonly PortRange[] {
-  const result: [number, number][] = [];
-  for (const [first, last] of ranges.toSorted((a, b) => a[0] - b[0])) {
-    const previous = result.at(-1);
-    if (previous !== undefined && first <= previous[1] + 1)
-      previous[1] = Math.max(previous[1], last);
-    else result.push([first, last]);
-  }
-  return result;
+  return { tcp: open.reduce<readonly PortRange[]>(withoutPort, ranges), udp: ranges, listeners };
 }
 
 const withoutPort = (ranges: readonly PortRange[], port: number): readonly PortRange[] =>

@@ -2,7 +2,6 @@
 // on hosts without nft, traffic that escaped the redirect.
 
 import { APP_MARK, DNS_MARK, UDP_MARK, UDP_MASK } from "#agent/os/sys/marks.ts";
-import { toOthers } from "./containers.ts";
 import type { RedirectInput } from "./input.ts";
 import { unreachable } from "./nfqueue.ts";
 import {
@@ -15,9 +14,12 @@ import {
   rangesOf,
   skipPortConflicts,
   tcp,
+  toApps,
+  toOthers,
+  toVirtualIps,
   udp,
 } from "./parts.ts";
-import type { Chain, Match, Rule, Verdict } from "./rules.ts";
+import type { Chain, Match, Rule } from "./rules.ts";
 import { udpPorts } from "./udp.ts";
 
 /**
@@ -109,9 +111,7 @@ export function planRefusals(
     { matches: [tcp, { is: "in_set", set: "endpoints" }], verdict, why: "mesh endpoints" },
     ...toVirtualIps(input, "to", [tcp], verdict),
   ];
-  const toApps = [tcp, { is: "to_ports", ports: apps }, local] as const;
-  const ofApps: Rule[] =
-    apps.length === 0 ? [] : [{ matches: toApps, verdict, why: "workloads of this host" }];
+  const ofApps = toApps(apps, verdict);
   const opens = [tcp, { is: "any_syn" }] as const;
   return [
     {
@@ -143,19 +143,6 @@ export function planRefusals(
     ...(withUdp ? planUdpRefusals(input, withDns) : []),
   ];
 }
-
-/** As refuseVirtualIps() in agent/redirect/guard/ruleset.ts. */
-const toVirtualIps = (
-  { vip4, vip6, hasIpv6 }: RedirectInput,
-  is: "to" | "originally_to",
-  matches: readonly Match[],
-  verdict: Verdict,
-): Rule[] =>
-  [vip4, ...(hasIpv6 ? [vip6] : [])].map((cidr) => ({
-    matches: [...matches, { is, cidr }],
-    verdict,
-    why: "virtual IPs",
-  }));
 
 /**
  * The fallback for agent/redirect/guard/egress.ts. A reply from the endpoint proves that a
@@ -209,7 +196,7 @@ function planUdpRefusals(input: RedirectInput, withDns: boolean): Chain[] {
   const ports = udpPorts(input);
   const leave = { is: "return" } as const;
   const verdict = { is: "drop" } as const;
-  const toApps = [udp, { is: "to_ports", ports }] as const;
+  const toPorts = [udp, { is: "to_ports", ports }] as const;
   const why = "workloads of this host";
   const redirected = { is: "marked", mark: UDP_MARK, mask: UDP_MASK } as const;
   const out: Rule[] = [
@@ -241,11 +228,11 @@ function planUdpRefusals(input: RedirectInput, withDns: boolean): Chain[] {
   ];
   if (ports.length > 0) {
     out.push(
-      { matches: [...toApps, local], verdict, why },
+      { matches: [...toPorts, local], verdict, why },
       // Loopback also delivers broadcast, multicast and anycast addresses.
-      { matches: [...toApps, { is: "out_loopback" }], verdict, why },
+      { matches: [...toPorts, { is: "out_loopback" }], verdict, why },
     );
-    arrived.push({ matches: toApps, verdict, why });
+    arrived.push({ matches: toPorts, verdict, why });
   }
   return [
     {

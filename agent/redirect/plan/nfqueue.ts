@@ -9,7 +9,7 @@
 
 import { PROBE_BIT, REFUSED_MARK, UNREACHABLE_MARK } from "#agent/os/sys/marks.ts";
 import type { RedirectInput } from "./input.ts";
-import { local, rangesOf, skipPortConflicts, tcp } from "./parts.ts";
+import { local, rangesOf, skipPortConflicts, tcp, toApps } from "./parts.ts";
 import type { Chain, Match, Rule } from "./rules.ts";
 
 const hold = { is: "call", chain: "nfqueue" } as const;
@@ -24,12 +24,6 @@ const retransmitted: Rule = {
   why: "retransmitted SYN",
 };
 
-const appsOf = (input: RedirectInput): Match[] => [
-  tcp,
-  { is: "to_ports", ports: rangesOf(input.workloads.flatMap((one) => one.appPorts)) },
-  local,
-];
-
 /**
  * Queues every SYN that the chain `out` would redirect to the agent's listeners. Its first rule
  * exempts the agent's own connections, including those made on a client's behalf. `ofContainers`
@@ -42,7 +36,7 @@ export function planHolds(
 ): Chain[] {
   const syn = { is: "syn" } as const;
   const [exempt, ...redirected] = out.rules;
-  const why = "workloads of this host";
+  const apps = rangesOf(input.workloads.flatMap((one) => one.appPorts));
   return [
     planProbes(input),
     {
@@ -72,9 +66,7 @@ export function planHolds(
       entry: { hook: "prerouting", matches: [tcp, { is: "not_in_loopback" }, syn] },
       rules: [
         retransmitted,
-        ...(hasApps(input)
-          ? [...skipPortConflicts(input, "tcp"), { matches: appsOf(input), verdict: hold, why }]
-          : []),
+        ...(apps.length > 0 ? [...skipPortConflicts(input, "tcp"), ...toApps(apps, hold)] : []),
         ...ofContainers,
       ],
     },
@@ -93,9 +85,6 @@ const planProbes = ({ agentUid: uid }: RedirectInput): Chain => ({
     },
   ],
 });
-
-const hasApps = ({ workloads }: RedirectInput): boolean =>
-  workloads.some(({ appPorts }) => appPorts.length > 0);
 
 /** Rejects with "host unreachable" where the guard cannot. */
 export const unreachable: Rule = {

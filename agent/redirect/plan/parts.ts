@@ -18,14 +18,19 @@ export const exempt = (input: RedirectInput): Rule => ({
  * Sorts, deduplicates and merges ports into ranges, so that the same ports always give the same
  * text.
  */
-export function rangesOf(ports: readonly number[]): PortRange[] {
-  const ranges: [number, number][] = [];
-  for (const port of [...new Set(ports)].sort((a, b) => a - b)) {
-    const last = ranges.at(-1);
-    if (last !== undefined && last[1] + 1 === port) last[1] = port;
-    else ranges.push([port, port]);
+export const rangesOf = (ports: readonly number[]): PortRange[] =>
+  merged(ports.map((port) => [port, port]));
+
+/** nft rejects overlapping ranges. */
+export function merged(ranges: readonly PortRange[]): PortRange[] {
+  const result: [number, number][] = [];
+  for (const [first, last] of ranges.toSorted((a, b) => a[0] - b[0])) {
+    const previous = result.at(-1);
+    if (previous !== undefined && first <= previous[1] + 1)
+      previous[1] = Math.max(previous[1], last);
+    else result.push([first, last]);
   }
-  return ranges;
+  return result;
 }
 
 /** Where two rules match, the first one decides. A task's cgroup is the most specific owner, since many tasks share a uid. */
@@ -99,3 +104,27 @@ export const vipDatagrams = (input: RedirectInput): Match[] =>
   input.capturesVipDatagrams === true
     ? [input.vip4, ...(input.hasIpv6 ? [input.vip6] : [])].map((cidr) => ({ is: "to", cidr }))
     : [];
+
+/** As refuseVirtualIps() in agent/redirect/guard/ruleset.ts. */
+export const toVirtualIps = (
+  { vip4, vip6, hasIpv6 }: RedirectInput,
+  is: "to" | "originally_to",
+  matches: readonly Match[],
+  verdict: Verdict,
+): Rule[] =>
+  [vip4, ...(hasIpv6 ? [vip6] : [])].map((cidr) => ({
+    matches: [...matches, { is, cidr }],
+    verdict,
+    why: "virtual IPs",
+  }));
+
+/** Matches all mesh destinations except this host's own workloads. */
+export const toOthers = (input: RedirectInput, verdict: Verdict): Rule[] => [
+  ...toVirtualIps(input, "to", [tcp], verdict),
+  { matches: [tcp, { is: "in_set", set: "endpoints" }], verdict, why: "mesh endpoints" },
+];
+
+export function toApps(ports: readonly PortRange[], verdict: Verdict): Rule[] {
+  const matches = [tcp, { is: "to_ports", ports }, local] as const;
+  return ports.length === 0 ? [] : [{ matches, verdict, why: "workloads of this host" }];
+}

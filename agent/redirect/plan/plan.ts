@@ -42,6 +42,8 @@ import {
   rangesOf,
   skipPortConflicts,
   tcp,
+  toApps,
+  toOthers,
   udp,
 } from "./parts.ts";
 import { planPublished } from "./published-ports.ts";
@@ -183,17 +185,15 @@ const tproxyPorts = ({ workloads }: RedirectInput): number[] => [
 function planOpen(input: RedirectInput): Chain[] {
   const ports = rangesOf(input.workloads.flatMap(({ openPorts = [] }) => openPorts));
   if (ports.length === 0) return [];
-  const matches = [tcp, { is: "to_ports", ports }, local] as const;
-  const why = "workloads of this host";
   const inbound = { is: "change_port", port: input.inboundPort } as const;
   const conflictRules = skipPortConflicts(input, "tcp");
   return [
     withRefused(input, planOwner(input)),
-    { ...OUT, rules: [exempt(input), ...conflictRules, { matches, verdict: toOwner, why }] },
+    { ...OUT, rules: [exempt(input), ...conflictRules, ...toApps(ports, toOwner)] },
     ...planContainersToOpen(input, ports),
     withRefused(input, {
       ...IN,
-      rules: [...conflictRules, ...fromContainers(input), { matches, verdict: inbound, why }],
+      rules: [...conflictRules, ...fromContainers(input), ...toApps(ports, inbound)],
     }),
   ];
 }
@@ -224,29 +224,7 @@ function planOut(input: RedirectInput, withDns: boolean): Chain {
       why: "DNS over TCP",
     });
   }
-  rules.push({
-    matches: [tcp, { is: "to", cidr: input.vip4 }],
-    verdict: toOwner,
-    why: "virtual IPs",
-  });
-  if (input.hasIpv6)
-    rules.push({
-      matches: [tcp, { is: "to", cidr: input.vip6 }],
-      verdict: toOwner,
-      why: "virtual IPs",
-    });
-  rules.push({
-    matches: [tcp, { is: "in_set", set: "endpoints" }],
-    verdict: toOwner,
-    why: "mesh endpoints",
-  });
-  if (apps.length > 0) {
-    rules.push({
-      matches: [tcp, { is: "to_ports", ports: apps }, local],
-      verdict: toOwner,
-      why: "workloads of this host",
-    });
-  }
+  rules.push(...toOthers(input, toOwner), ...toApps(apps, toOwner));
   rules.push(directDials(input));
   if (input.mode === "all") rules.push(...planAll(input));
   return { ...OUT, rules };
@@ -332,13 +310,7 @@ function planOwner(input: RedirectInput): Chain {
 function planIn(input: RedirectInput): Chain {
   const apps = appPorts(input);
   const rules = [...skipPortConflicts(input, "tcp"), ...fromContainers(input)];
-  if (apps.length > 0) {
-    rules.push({
-      matches: [tcp, { is: "to_ports", ports: apps }, local],
-      verdict: { is: "change_port", port: input.inboundPort },
-      why: "workloads of this host",
-    });
-  }
+  rules.push(...toApps(apps, { is: "change_port", port: input.inboundPort }));
   rules.push(directDials(input));
   return { ...IN, rules };
 }
