@@ -1,14 +1,5 @@
 // Authenticates operator tokens. Tokens are 256 random bits and stored as hashes, so they cannot be
 // guessed and need no slow hash.
-import {
-  isAdmin,
-  normalizeRoles,
-  type Role,
-  tappableNamespaces,
-  tapperOf,
-  writableNamespaces,
-  writerOf,
-} from "#agent/api/operator/roles.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { areEqualHashes, hashOfSecret } from "#registry/ca/secrets.ts";
 import type { OperatorRecord, Store } from "#registry/store/store.ts";

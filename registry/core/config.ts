@@ -3,7 +3,6 @@
 import type { MeshSettings } from "#agent/api/session/session.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { ConsulAccess } from "#agent/io/consul/access.ts";
-import { hostAddresses } from "#agent/os/host/host-facts.ts";
 import type { VaultCaConfig } from "#registry/credentials/vault/vault-pki.ts";
 import type { SourcesFile } from "#registry/sources/sources-file.ts";
 

@@ -4,7 +4,6 @@
 import type { Context } from "hono";
 import { createMiddleware } from "hono/factory";
 import { HTTPException } from "hono/http-exception";
-import type * as z from "zod";
 import { EXPIRES_FIELD, type LoginResponse } from "#agent/api/operator/operator-api.ts";
 import type { Role } from "#agent/api/operator/roles.ts";
 import type { Clock } from "#agent/base/clock.ts";

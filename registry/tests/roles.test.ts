@@ -6,7 +6,6 @@ import type {
   LoginResponse,
   OperatorResponse,
 } from "#agent/api/operator/operator-api.ts";
-import { hashOfSecret } from "#registry/ca/secrets.ts";
 import { fullTierTest } from "#test/support/base/full-tier.ts";
 import { apiRequest } from "#test/support/server/config-server-client.ts";
 import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";

@@ -1,6 +1,6 @@
 // The views of hosts, policies, explain, certificates and changes in Chromium, against a real server. Full tier, as dashboard.test.ts.
 // With IRONMESH_SCREENSHOTS=DIRECTORY it saves each view, wide and light, and on a phone and dark.
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import * as z from "zod";
 import { KIND_SCHEMAS } from "#agent/api/kind-schemas.ts";
-import { isKind, kindsWith, SUPPORTED_KINDS, typeOf } from "#agent/api/kinds.ts";
+import { isKind, kindsWith, typeOf } from "#agent/api/kinds.ts";
 import { failClosedForm } from "./closed-form.ts";
 import { deriveFields } from "./derive-fields.ts";
 import { Capabilities } from "./document-reader.ts";

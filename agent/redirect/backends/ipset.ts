@@ -1,3 +1,4 @@
+// Manages the ipset(8) sets that our iptables rules match against.
 import { err, ok, type Result } from "#agent/base/result.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { type ExecError, execError } from "#agent/os/process/exec-error.ts";

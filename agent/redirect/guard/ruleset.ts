@@ -1,3 +1,7 @@
+// The guard's nftables rules (docs/design/redirect.md). The guard rejects packets that the redirect should have
+// captured but did not, regardless of the state of conntrack and the NAT chains. It therefore
+// checks the packet itself: a redirected packet already has the agent's port when the guard sees
+// it. The rules are static; only the elements of their sets change.
 import {
   APP_MARK,
   APP_ZONE,

@@ -2,7 +2,7 @@
 // of every kind keep their sessions.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { DatagramMesh } from "#test/e2e/support/datagram-mesh.ts";
-import { DATAGRAMS, UID } from "#test/e2e/support/ports.ts";
+import { UID } from "#test/e2e/support/ports.ts";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import type { Remote } from "#test/support/hosts/remote.ts";
 

@@ -162,6 +162,10 @@ export function copyable(text: string, label: string): HTMLElement {
       () => setText(button, "Copied"),
       () => getSelection()?.selectAllChildren(code),
     );
-  const button = actionButton({ class: "quiet-button", "aria-live": "polite" }, copy, "Copy");
+  const button = actionButton(
+    { class: "quiet-button", "aria-live": "polite" },
+    () => void copy(),
+    "Copy",
+  );
   return h("div", { class: "copyable" }, code, button);
 }
