@@ -305,7 +305,7 @@ function parseRequest(
   if (code < 0) {
     const { status, reason } = refusalOf(code);
     const message = `the proxy would reject the request before any policy: ${status} ${reason}`;
-    return err(invalid(message, "docs/operations/troubleshooting.md describes each reason"));
+    return err(invalid(message, "see /usr/share/doc/ironmesh/docs/operations/troubleshooting.md"));
   }
   return ok({
     method,

@@ -65,7 +65,7 @@ test("context use selects the server of later commands, and context list prints 
   expect((await run("auth context list")).out).toMatch(/^ +a +https:.*\n\* +b +https:/m);
   expect((await run("auth context list -o json")).out).not.toContain(real.token);
   expect((await run("auth whoami")).exitCode).toBe(1);
-  expect((await run("auth context use c")).exitCode).toBe(2);
+  expect((await run("auth context use c")).exitCode).toBe(1);
   expect(await run("auth context use a")).toMatchObject({ exitCode: 0, err: "" });
   expect((await run("auth whoami")).exitCode).toBe(0);
   expect((await run("auth context use a", { IRONMESH_CONTEXT: "b" })).err).toContain(

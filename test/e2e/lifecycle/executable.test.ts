@@ -64,6 +64,7 @@ test.skipIf(!isBuilt)(
     const names = sections.map((text) => text.split(" ")[0]);
     expect(names).toEqual(expect.arrayContaining(["Ironmesh", "Bun", "hono", "uplot", "lua"]));
     expect(sections.filter((text) => text.length < 200)).toEqual([]);
+    expect(sections[names.indexOf("agent-base")]).toMatch(/Copyright \(c\) \d{4}/);
     expect(stdout).toContain("GNU LIBRARY GENERAL PUBLIC LICENSE");
     expect(stdout).toContain("GNU LESSER GENERAL PUBLIC LICENSE");
   },
