@@ -1,4 +1,5 @@
 // The server's HTTPS port, with its names, its certificate and the file for local access.
+import { serverIdentity } from "#agent/api/schema/spiffe.ts";
 import { hostAddresses } from "#agent/os/host/host-facts.ts";
 import { continueInBatches } from "#agent/os/tcp/accept-in-batches.ts";
 import { clampMssOfPort } from "#agent/os/tcp/listening-socket.ts";
@@ -21,7 +22,7 @@ export async function openEndpoint(
   const { issuer } = state;
   const names = new ServerNames(config.advertise, state.hostAddresses ?? hostAddresses);
   const signer = new ServerSigner();
-  const limits = new Limits(state.clock);
+  const limits = new Limits(state.clock, serverIdentity(issuer.trustDomain));
   const certificateLog = new CertificateLog(state);
   stack.defer(() => certificateLog.close());
   await certificateLog.open();

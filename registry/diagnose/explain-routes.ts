@@ -10,7 +10,7 @@ import { err, type Result } from "#agent/base/result.ts";
 import { explainQuery } from "#agent/policy/explain/query.ts";
 import type { ServerCore } from "#registry/core/core.ts";
 import { auditReading } from "#registry/http/call-audit.ts";
-import { type ErrorResponse, noVersion, refuse } from "#registry/http/errors.ts";
+import { type ErrorResponse, noVersion, refuse, tooSoon } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody } from "#registry/http/validation.ts";
@@ -61,6 +61,8 @@ const WITHOUT_ROLE =
  * So it requires the tap role and an audit record.
  */
 async function showDecision(c: Context<OperatorEnv>, deps: ServerCore, id: string) {
+  const waitMs = deps.limits.poll(c.get("operator"));
+  if (waitMs > 0) return tooSoon(c, waitMs, "too many queries to agents by this operator");
   const found = await findDecision({ ...deps, mesh: deps.mesh.settings }, id);
   if (!found.ok) {
     const { code, message, hint } = found.error;

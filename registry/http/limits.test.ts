@@ -36,6 +36,17 @@ test("a host's requests share one limit across addresses, separate from anonymou
   expect(limits.request(at("b", "10.0.0.1"))).toBe(0);
 });
 
+test("another server's queries use up neither requests nor connections", () => {
+  const limits = new Limits(new VirtualClock(), "server");
+  const isLimited = (identity: string, remoteAddress: string) =>
+    Array.from(
+      { length: 2 * REQUESTS.burst },
+      () =>
+        limits.connection(remoteAddress) + limits.request({ peer: peer(identity), remoteAddress }),
+    ).some((waitMs) => waitMs > 0);
+  expect([isLimited("server", "10.0.0.1"), isLimited("host", "10.0.0.2")]).toEqual([false, true]);
+});
+
 test("a host with 64 workloads can fetch and renew its certificates, also one by one, without being limited", () => {
   const clock = new VirtualClock();
   const limits = new Limits(clock);

@@ -67,7 +67,7 @@ const WRITE_REQUEST_COST = 10;
  * time, so one operator gets about a tenth of it.
  */
 export const VALIDATIONS: Budget = { burst: 40_000, refillMs: 10 };
-/** Polls of one operator's taps, each of which queries agents. A tap polls twice a second. */
+/** One operator's queries to agents, for taps and denials. A tap polls twice a second. */
 const POLLS: Budget = { burst: 100, refillMs: 50 };
 /**
  * As for taps, the audit log gets one record per hour in which an operator reads individual
@@ -115,8 +115,10 @@ export class Limits {
   readonly #readiness: KeyedRateLimiter;
   readonly #observations: KeyedRateLimiter;
   readonly #sessionKib: KeyedRateLimiter;
+  readonly #serverIdentity: string | undefined;
 
-  constructor(clock: Pick<Clock, "nowMs">) {
+  constructor(clock: Pick<Clock, "nowMs">, serverIdentity?: string) {
+    this.#serverIdentity = serverIdentity;
     this.readings = new KeyedRateLimiter(READINGS, clock);
     this.validations = new KeyedRateLimiter(VALIDATIONS, clock);
     this.#connections = new KeyedRateLimiter(CONNECTIONS, clock);
@@ -144,6 +146,12 @@ export class Limits {
     return remoteAddress === undefined ? 0 : this.#takeFrom(this.#connections, remoteAddress);
   }
   request({ peer, remoteAddress }: Bindings): number {
+    // Another server has limited each of its operators. With a shared limit here, one of them could
+    // block that server's own queries.
+    if (peer.is === "verified" && peer.identity === this.#serverIdentity) {
+      if (remoteAddress !== undefined) this.#connections.refund(networkOf(remoteAddress));
+      return 0;
+    }
     if (peer.is === "verified")
       return this.#chargeRejection(this.#requests.take(peer.identity), remoteAddress);
     if (remoteAddress === undefined) return 0;
