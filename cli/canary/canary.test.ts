@@ -47,6 +47,7 @@ const OTHERS = undefined;
 
 test.each<[string, TrafficRow[], TrafficRow[], string | undefined]>([
   ["errors on the canary", [row("a", 500, 0)], [row("a", 500, 25)], "a: inbound calls to web"],
+  ["errors after a short baseline", [row("a", 20, 0)], [row("a", 1_000, 150)], "a: inbound calls"],
   ["two errors", [row("a", 50, 0)], [row("a", 50, 2)], undefined],
   ["as many errors as before", [row("a", 500, 50)], [row("a", 100, 14)], undefined],
   [
@@ -80,6 +81,7 @@ type Behaviour =
   | "silent"
   | "crashing"
   | "irreversible"
+  | "revoking"
   | "reconnecting"
   | "offline";
 
@@ -139,8 +141,10 @@ async function upgrade(
   const isAbsent = (host: string): boolean =>
     behaviours[host] === "offline" || (behaviours[host] === "reconnecting" && nowMs < 5_000);
   const has = (host: string): boolean => !isAbsent(host);
-  const sendOrder = (host: string, order: UpgradeOrder = { action: "report" }): HostUpgrade =>
-    has(host) ? obey(host, order) : { host, services: [], error: NOT_CONNECTED };
+  const sendOrder = (host: string, order: UpgradeOrder = { action: "report" }): HostUpgrade => {
+    if (faultOf(host) === "revoking") throw new Refusal({ code: "forbidden", message: "revoked" });
+    return has(host) ? obey(host, order) : { host, services: [], error: NOT_CONNECTED };
+  };
   const client: CanaryDeps["client"] = {
     upgrades: async () => ({ hosts: ["a", "b", "c"].map((host) => sendOrder(host)) }),
     orderUpgrades: async ({ orders }) => ({
@@ -210,6 +214,13 @@ test("an upgrade order that the server denies fails with that error", async () =
   const refusal = new Refusal({ code: "forbidden", message: "this needs the role admin" });
   const [failure] = await upgrade({}, {}, { orderUpgrades: () => Promise.reject(refusal) });
   expect(failure?.split("\n")[1]).toBe(refusal.message);
+});
+
+test("a rollback that the server denies names each host that still runs the new build", async () => {
+  expect(await upgrade({ a: "revoking" })).toEqual([
+    expect.stringContaining("a did not confirm the rollback"),
+    "canary,old,old",
+  ]);
 });
 
 test("--dry-run exits with 1 if the upgrade would skip a host", async () => {

@@ -66,7 +66,7 @@ export async function runCanary(
 /** Returns all hosts, once they are connected or RECONNECT_WITHIN_MS has passed. */
 async function afterReconnects({ client, terminal }: CanaryDeps): Promise<readonly HostUpgrade[]> {
   const hosts = new Map((await client.upgrades()).hosts.map((one) => [one.host, one]));
-  const absent = () => [...hosts.values()].filter(({ error }) => error === NOT_CONNECTED);
+  const absent = () => [...hosts.values()].filter(({ error }) => error?.startsWith(NOT_CONNECTED));
   if (absent().length > 0)
     terminal.out(
       `waiting up to ${shortDuration(RECONNECT_WITHIN_MS)} for ${namesOf(absent())} to connect`,

@@ -95,8 +95,10 @@ function describeRegression(
   const now = { ...during, calls: Math.max(during.calls, during.bad) };
   const usable = references.filter(({ calls }) => calls >= CALLS_MIN);
   const reference = Math.max(0, ...usable.map(rateOf));
-  const calls = usable.reduce((total, counts) => total + counts.calls, 0);
-  const baseline = calls === 0 ? ASSUMED_BASELINE : { calls, bad: reference * calls };
+  const measured = usable.reduce((total, counts) => total + counts.calls, 0);
+  // A short baseline, as after a server's restart, must not excuse the errors of a busy wave.
+  const calls = Math.max(measured, now.calls);
+  const baseline = measured === 0 ? ASSUMED_BASELINE : { calls, bad: reference * calls };
   const criteria = {
     ...DEFAULT_CRITERIA,
     tolerance: percentMax / 100,

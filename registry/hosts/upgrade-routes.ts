@@ -93,9 +93,11 @@ async function relay(deps: UpgradeRoutesDeps, orders: Orders): Promise<UpgradesR
     for (const { host } of endpoints.filter(({ isUnready }) => !isUnready))
       services.set(host, (services.get(host) ?? new Set<string>()).add(service));
   const requests = orders.map(({ host, order }) => ({ host, body: order }));
-  const { replies } = await queryHosts(deps, "upgrade", requests);
+  const { replies, missing } = await queryHosts(deps, "upgrade", requests);
+  const absence =
+    missing.length === 0 ? NOT_CONNECTED : `${NOT_CONNECTED} that responded. ${missing.join(" ")}`;
   const hosts = orders.map(({ host }): HostUpgrade => {
-    const reply = replies.get(host) ?? err(NOT_CONNECTED);
+    const reply = replies.get(host) ?? err(absence);
     const outcome = reply.ok ? { report: reply.value } : { error: reply.error };
     return { host, services: [...(services.get(host) ?? [])], ...outcome };
   });
