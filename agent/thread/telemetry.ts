@@ -20,7 +20,8 @@ export class ThreadTelemetry {
   });
   readonly tracer = new LazySubsystem(
     ({ host, workloads }) => [host, ...workloads].some(({ telemetry }) => telemetry?.tracing),
-    () => this.#startTracer(),
+    // Traffic continues without a tracer.
+    () => this.#startTracer().catch(this.#plane.deps.bug),
   );
 
   constructor(loop: Loop, plane: ProxyContext) {
