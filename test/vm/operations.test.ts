@@ -53,7 +53,7 @@ async function install(version: string, machines: readonly Machine[]): Promise<v
   const directory = testPackages(hosts.directory, version, "dist/meshctl");
   for (const machine of machines) {
     await runOrThrow(["sh", "-c", `cp ${directory}/*.deb ${machine.path("root")}`]);
-    await runCode(machine, "installing", "apt-get install ./");
+    await runCode(machine, "../guide/install", "apt-get install -y ./");
     await machine.sh("rm /root/*.deb");
   }
 }
@@ -90,15 +90,17 @@ describe.skipIf(!isHere)("docs/operations", () => {
     await until(a, `${CURL} 127.0.0.1:15020/healthz/ready`, /200/);
   });
 
-  test("strict-mtls: STRICT rejects a plaintext client", async () => {
+  test("secure: STRICT rejects a plaintext client", async () => {
+    const page = "../guide/secure";
     await until(c, PLAINTEXT, /200/);
-    await until(c, codeOf("strict-mtls", "edges -w"), /reviews/);
-    c.write("root/port.yaml", codeOf("strict-mtls", "9090").replace("9090", "9080"));
-    c.write("root/strict.yaml", codeOf("strict-mtls", "kind:"));
+    await until(c, codeOf(page, "edges -w"), /reviews/);
+    const strict = codeOf(page, "kind: PeerAuthentication");
+    c.write("root/port.yaml", `${strict}  ${codeOf(page, "9090").replace("9090", "9080")}`);
+    c.write("root/strict.yaml", strict);
     await c.sh(`meshctl apply --wait -f /root/port.yaml && ${PLAINTEXT}`);
-    await until(c, `cd; ${codeOf("strict-mtls", "apply -f")}`, /STRICT/);
+    await until(c, `cd; ${codeOf(page, "apply -f strict.yaml")}`, /STRICT/);
     await until(c, PLAINTEXT, /000/);
-    await runCode(c, "strict-mtls", "delete -f");
+    await runCode(c, page, "delete -f");
     await until(c, PLAINTEXT, /200/);
     await c.sh("meshctl apply --wait -f /root/strict.yaml");
     await expectTraffic();
@@ -122,14 +124,14 @@ describe.skipIf(!isHere)("docs/operations", () => {
     await expectTraffic();
   });
 
-  test("troubleshooting, production-checklist and sizing: the diagnostics work", async () => {
+  test("troubleshooting, production and sizing: the diagnostics work", async () => {
     for (const line of codeOf("troubleshooting", "host describe").trim().split("\n")) {
       const command = line.replace("HOST", "a").replace("KIND NAME", "workload reviews");
       await runScript(line.includes("on the host") ? a : c, command);
     }
     const configs = ["endpoints", "policies", "routes"].map((name) => `meshctl config ${name}`);
     await runCode(a, "troubleshooting", ...configs, "meshctl host renew", "agent --check-config");
-    await runCode(b, "production-checklist", "meshctl check");
+    await runCode(b, "../guide/production", "meshctl check");
     a.write("etc/systemd/system/ironmesh-agent.service.d/low.conf", "[Service]\nLimitNOFILE=9000");
     await a.sh("systemctl daemon-reload");
     await runScript(a, codeOf("troubleshooting", "ln -sfnT").replace("NAME", "$(ls $_)"));

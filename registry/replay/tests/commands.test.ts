@@ -159,6 +159,7 @@ test("a client cannot gain every path by calling many, or by `OPTIONS *`", async
 
 test("only --no-prediction skips the replay", async () => {
   const apply = (flags: string) => repo.admin(`apply -f - ${flags}`, input(denying("/BSD")));
-  expect((await apply("--now --yes --dry-run")).err).toContain("refuses shop");
+  expect(await apply("--no-prediction --dry-run")).toMatchObject({ exitCode: 0, err: "" });
+  expect((await apply("--now --yes")).err).toContain("refuses shop");
   expect(await apply("--no-prediction --yes")).toMatchObject({ exitCode: 0, err: "" });
 });

@@ -113,7 +113,7 @@ export const explainQuery = (
       missing: (attribute) =>
         findUnrecorded(
           attribute,
-          { inspected: ["x-team", "x-forwarded-for"], notRecorded },
+          { inspected: ["x-team", "x-forwarded-for", ...notRecorded], notRecorded },
           reachedPort(PORT),
         ),
     }),
