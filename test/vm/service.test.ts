@@ -292,8 +292,9 @@ test.skipIf(!isHere)(
       console.log(
         `kill -9 of the agent on ${machine.name}: ${statuses.length} calls, ${failed.length} failed, the longest took ${longestMs.toFixed(0)} ms`,
       );
-      expect(failed.length).toBeLessThanOrEqual(1); // the request that was in flight
-      expect(complaints).not.toMatch(/refused|resolv/i);
+      const log = await machine.sh("journalctl -u ironmesh-agent -o short-precise -n 30");
+      expect(failed.length, log).toBeLessThanOrEqual(1); // the request that was in flight
+      expect(complaints, log).not.toMatch(/refused|resolv/i);
     }
   },
 );
