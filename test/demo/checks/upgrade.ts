@@ -1,7 +1,9 @@
 // Step 10: upgrades every agent in place, one at a time, under load. No request may fail. The old
 // processes finish their connections and exit.
+
 import { spawnSync } from "node:child_process";
 import { statSync } from "node:fs";
+import { AdminClient } from "#cli/client/admin-client.ts";
 import { adminSocketOf, agentStatus, isAgentReady } from "#cli/demo/lab/agents.ts";
 import { isRunning } from "#cli/demo/lab/daemon.ts";
 import { SCRIPT_IN_HOST } from "#cli/demo/lab/deno.ts";
@@ -91,8 +93,9 @@ async function upgradeAll(context: CheckContext, old: number[]): Promise<string>
     () => `health checks: ${formatOutcomes(metrics.outcomes)}`,
   );
   assertThat(
-    admin.failed === 0,
-    () => `the admin socket failed ${admin.failed} of ${admin.requestCount} times`,
+    admin.failures.length === 0,
+    () =>
+      `the admin socket failed ${admin.failures.length} of ${admin.requestCount} times: ${admin.failures[0]}`,
   );
   return `${old.length} agents upgraded, the slowest in ${Math.round(Math.max(...tookMs))} ms; meanwhile ${requestCount} health checks and ${admin.requestCount} requests to the admin socket, 0 failed`;
 }
@@ -136,10 +139,10 @@ function scriptOf(pid: number): string {
   return spawnSync("find", args, { encoding: "utf8" }).stdout;
 }
 
-/** Polls an agent's admin socket and counts failures. */
+/** Polls an agent's admin socket with the client and the timeout of `meshctl`. */
 class AdminPoller {
   requestCount = 0;
-  failed = 0;
+  readonly failures: unknown[] = [];
   #isStopped = false;
   readonly #done: Promise<void>;
 
@@ -148,9 +151,10 @@ class AdminPoller {
   }
 
   async #run(host: DemoHost): Promise<void> {
+    const client = new AdminClient(adminSocketOf(host));
     while (!this.#isStopped) {
       this.requestCount += 1;
-      if ((await agentStatus(host)) === undefined) this.failed += 1;
+      await client.status().catch((error) => this.failures.push(error));
       await new Promise((resolve) => setTimeout(resolve, 25));
     }
   }
