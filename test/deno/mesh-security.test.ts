@@ -26,7 +26,7 @@ if (suite !== undefined) {
   });
 
   test("go-spiffe uses the Workload API and the bundle endpoint", () => {
-    expect(suite("security/spiffe", "^go-spiffe|its opener|a container|a renewal")).toBe(5);
+    expect(suite("security/spiffe", "^go-spiffe|its opener|a container|a renewal")).toBe(6);
   });
 
   test("a revocation reaches every agent, by session or by gossip", () => {

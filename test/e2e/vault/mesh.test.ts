@@ -108,6 +108,8 @@ describe.skipIf(!can)("a mesh with Vault", () => {
       state,
       "--vault-pki-mount",
       "other",
+      "--listen",
+      "127.0.0.1:15011",
     );
     expect(ran.stderr).toContain("policy denies");
     expect([ran.code, existsSync(`${state}/ca`)]).toEqual([2, false]);
