@@ -84,6 +84,11 @@ export interface OldProcessStatus {
   readonly residentBytes: number;
 }
 export interface AgentWarning {
+  /**
+   * Set if traffic fails because of it: the resource that cannot serve, as `KIND NAMESPACE/NAME`,
+   * optionally followed by a part, such as ` port 443`. It stays the same while the cause lasts.
+   */
+  readonly unavailable?: string | undefined;
   /** A stable id for programs. */
   readonly code:
     | "access_log_failed"
