@@ -23,6 +23,7 @@ import { watchUnstoredSecrets } from "./control/identity/gateway-secrets.ts";
 import { JwksRefresher } from "./control/identity/jwks-refresher.ts";
 import { issuerKeyStore } from "./control/identity/jwks-store.ts";
 import type { QuotaAccess } from "./control/session/quota-client.ts";
+import { warningReporter } from "./control/session/warning-reporter.ts";
 import { HostRevocations } from "./control/state/host-revocations.ts";
 import { LazySubsystem, Subsystems } from "./control/state/subsystem.ts";
 import type { Components } from "./control/subsystems.ts";
@@ -290,5 +291,18 @@ function addAdmin(options: AgentOptions, core: Host) {
     builds: upgrade.builds,
     explainHandler,
   });
-  return { ...core, systemd, metrics, activator, source, queries, adminListeners };
+  return {
+    ...core,
+    systemd,
+    metrics,
+    activator,
+    source,
+    queries,
+    adminListeners,
+    warningReporter: warningReporter({
+      ...core,
+      read: () => core.subsystems.warnings,
+      send: (report) => core.control()?.session.reportWarnings(report),
+    }),
+  };
 }

@@ -35,6 +35,7 @@ export interface Components {
   readonly workloadApi: Subsystem;
   readonly issuerKeys: Subsystem;
   readonly metrics: Subsystem;
+  readonly warningReporter: Subsystem;
   readonly logs: AgentLogs;
   readonly audit: AgentAudit;
   readonly adminListeners: AdminListeners;
@@ -80,6 +81,7 @@ export function listSubsystems(
     host.probes,
     agent.logs,
     agent.audit,
+    agent.warningReporter,
     agent.adminListeners,
     { shrink: () => memoryTrimmer.soon(), stop: () => memoryTrimmer.stop() },
   ];

@@ -17,7 +17,7 @@ import {
   type StorageReport,
 } from "#agent/api/messages/agent-messages.ts";
 import type { EdgeReport } from "#agent/api/messages/edge-report.ts";
-import type { TaskProblemsReport } from "#agent/api/messages/host-report.ts";
+import type { TaskProblemsReport, WarningsReport } from "#agent/api/messages/host-report.ts";
 import {
   QUERY_NAMES,
   type QueryBodies,
@@ -27,6 +27,7 @@ import {
 } from "#agent/api/messages/queries.ts";
 import type { RolloutReport } from "#agent/api/messages/rollout-report.ts";
 import type { StageReport } from "#agent/api/messages/stage-report.ts";
+import { REPORT_TEXT_CHARS_MAX } from "#agent/api/session/host-report.ts";
 import type { ServerList } from "#agent/api/session/server-list.ts";
 import {
   CLONE_CLOSE_CODE,
@@ -41,6 +42,7 @@ import { PendingQueries, type QueryFailure, type Reply } from "#agent/base/pendi
 import { err, ok } from "#agent/base/result.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { Edit, HostView } from "#registry/model/host-view.ts";
+import { withoutUrlSecrets } from "#registry/model/redact.ts";
 import type { Publication } from "#registry/model/units.ts";
 import { RevocationFeed, type RevocationFeeds } from "#registry/revocation/revocation-feeds.ts";
 import type { HostRecord, Position, SealedSecret } from "#registry/store/store.ts";
@@ -194,6 +196,8 @@ export class AgentSession {
   #storage: StorageReport | undefined;
   /** The agent's latest report. */
   taskProblems: TaskProblemsReport["problems"] | undefined;
+  /** The agent's latest report. Undefined: it has none. */
+  warnings: WarningsReport["warnings"] | undefined;
   #agentVersion = "";
   #members: MemberFeed | undefined;
   readonly #credentials = new CredentialOffer();
@@ -257,6 +261,7 @@ export class AgentSession {
       message.value.type === "stage"
     )
       this.#onReport(message.value);
+    else if (message.value.type === "warnings") this.#onWarnings(message.value);
     else if (message.value.type === "reply") this.#onReply(message.value);
     else if (message.value.type === "storage") this.#onStorage();
     else if (message.value.type === "revocations") this.#onRevocations(message.value);
@@ -267,6 +272,17 @@ export class AgentSession {
     if (this.revocations === undefined || !this.#deps.revocations.handBack(this.host, lines))
       this.close(CLOSE.badMessage, "unexpected or forged revocations");
     else if (confirmed !== undefined) this.revocations.confirmed = confirmed;
+  }
+
+  /** A pending session stores them too, because the agent does not repeat them. */
+  #onWarnings({ warnings }: WarningsReport): void {
+    if (this.#state === "awaiting_hello") this.close(CLOSE.badMessage, "warnings before hello");
+    // Every reader sees them. Redaction can lengthen a text, which other servers would reject.
+    const redacted = warnings.map((warning) => ({
+      ...warning,
+      message: withoutUrlSecrets(warning.message).slice(0, REPORT_TEXT_CHARS_MAX),
+    }));
+    this.warnings = redacted.length === 0 ? undefined : redacted;
   }
 
   #onStorage(): void {

@@ -38,6 +38,7 @@ export function hostStatuses(
       unstoredFrom: status?.storage?.unstoredFrom,
       storageProblem: status?.storage?.problem,
       taskProblems: hub.sessionOf(name)?.taskProblems,
+      warnings: hub.sessionOf(name)?.warnings,
       certificateExpiresAtMs: hub.certificateExpiryOf(name),
       // A host without a session may have been upgraded since it announced its capabilities.
       ...(status?.isConnected ? closedAt(hub, name) : {}),

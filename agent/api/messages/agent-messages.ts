@@ -9,7 +9,7 @@ import { STORAGE_PROBLEM_CHARS_MAX } from "#agent/api/session/session.ts";
 import { tryParseJson } from "#agent/base/format/json.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { edgeReport } from "./edge-report.ts";
-import { taskProblemsReport } from "./host-report.ts";
+import { taskProblemsReport, warningsReport } from "./host-report.ts";
 import type { Parsed } from "./parsed.ts";
 import { queryReply } from "./queries.ts";
 import { rolloutReport } from "./rollout-report.ts";
@@ -81,6 +81,7 @@ const message = z.discriminatedUnion("type", [
   // Sent when the report differs from the last one.
   z.strictObject({ type: z.literal("storage"), storage }),
   taskProblemsReport,
+  warningsReport,
   edgeReport,
   rolloutReport,
   stageReport,

@@ -7,6 +7,7 @@ import {
   REPORT_PROBLEMS_MAX,
   REPORT_TEXT_CHARS_MAX,
   TASK_PROBLEMS_MAX,
+  WARNINGS_MAX,
 } from "#agent/api/session/host-report.ts";
 import type { Parsed } from "./parsed.ts";
 
@@ -26,7 +27,7 @@ export const hostReport = z.object({
   threads: amount,
   /** `backend` is `none` if the agent was started without a redirect. */
   redirect: z.object({ backend: word, mode: word, isApplied: z.boolean() }),
-  /** As `meshctl status --agent` prints them. */
+  /** Those of the redirect, as `meshctl status --agent` prints them. */
   problems: z.array(text).max(REPORT_PROBLEMS_MAX),
   /** The certificates in use. */
   certificates: z
@@ -45,3 +46,13 @@ export const taskProblemsReport = z.strictObject({
 });
 /** The host's tasks that the redirect cannot match. It replaces the session's previous report. */
 export type TaskProblemsReport = Parsed<typeof taskProblemsReport>;
+
+export const warningsReport = z.strictObject({
+  type: z.literal("warnings"),
+  /** See AgentWarning. A newer agent may have more codes. */
+  warnings: z
+    .array(z.strictObject({ code: word, unavailable: text.optional(), message: text, hint: text }))
+    .max(WARNINGS_MAX),
+});
+/** The agent's current warnings. It replaces the session's previous report. */
+export type WarningsReport = Parsed<typeof warningsReport>;

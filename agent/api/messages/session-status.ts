@@ -2,7 +2,7 @@
 import * as z from "zod";
 import { STORAGE_PROBLEM_CHARS_MAX } from "#agent/api/session/session.ts";
 import { NACK_REASON_CHARS_MAX, NACK_REASONS_MAX } from "./agent-messages.ts";
-import { taskProblemsReport } from "./host-report.ts";
+import { taskProblemsReport, warningsReport } from "./host-report.ts";
 import type { Parsed } from "./parsed.ts";
 
 export const wallTime = z.number().min(0).max(1e15);
@@ -23,6 +23,8 @@ export const sessionStatus = z.strictObject({
   storageProblem: z.string().max(STORAGE_PROBLEM_CHARS_MAX).optional(),
   /** As its agent reports them. Another server passes on only the first ten. */
   taskProblems: taskProblemsReport.shape.problems.optional(),
+  /** As its agent reports them, outages first. Absent: none. */
+  warnings: warningsReport.shape.warnings.optional(),
   /** Why the agent rejected the latest version it was sent. */
   nack: z.strictObject({ version, reasons: reasons }).optional(),
   certificateExpiresAtMs: wallTime.optional(),

@@ -8,3 +8,6 @@ export const REPORT_CERTIFICATES_MAX = 100;
 
 /** A host has fewer workloads than this. */
 export const TASK_PROBLEMS_MAX = 100;
+
+/** The warnings that an agent pushes to its server. */
+export const WARNINGS_MAX = 16;

@@ -14,12 +14,7 @@ export function ownReport(
   certificates: readonly AgentCertificate[],
 ): HostReport {
   const { backend, mode, isApplied, problem, missing = [], conflicts = [] } = status.redirect;
-  const problems = [
-    ...(problem === undefined ? [] : [problem]),
-    ...missing,
-    ...conflicts,
-    ...status.warnings.map(({ message, hint }) => `${message}; next: ${hint}`),
-  ];
+  const problems = [...(problem === undefined ? [] : [problem]), ...missing, ...conflicts];
   return {
     uptimeSeconds: status.uptimeSeconds,
     loadAverage: loadavg()[0] ?? 0,

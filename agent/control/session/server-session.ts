@@ -10,7 +10,7 @@
 
 import type { AgentMessage, StorageReport } from "#agent/api/messages/agent-messages.ts";
 import type { EdgeReport } from "#agent/api/messages/edge-report.ts";
-import type { TaskProblemsReport } from "#agent/api/messages/host-report.ts";
+import type { TaskProblemsReport, WarningsReport } from "#agent/api/messages/host-report.ts";
 import type { QueryHandlers, QueryName } from "#agent/api/messages/queries.ts";
 import type { RolloutReport } from "#agent/api/messages/rollout-report.ts";
 import type { StageReport } from "#agent/api/messages/stage-report.ts";
@@ -135,6 +135,8 @@ interface Attempt {
   /** When to reconnect, because a certificate of this connection ends (monotonic clock). */
   replaceAtMs: number;
   readonly queue: Serial;
+  /** The warnings that this session has sent last, as JSON. */
+  warningsText?: string;
   /** The last StorageReport sent, as JSON. */
   storageText?: string;
   storageTimer?: Timer | undefined;
@@ -200,6 +202,15 @@ export class ServerSession {
     if (attempt === undefined || this.#status.state !== "open") return false;
     this.#send(attempt, report);
     return true;
+  }
+
+  /** Sends the report if it has changed. A new session begins without warnings. */
+  reportWarnings(report: WarningsReport): void {
+    const attempt = this.#attempt;
+    if (attempt === undefined || this.#status.state !== "open") return;
+    const text = JSON.stringify(report.warnings);
+    if (text !== (attempt.warningsText ?? "[]")) this.#send(attempt, report);
+    attempt.warningsText = text;
   }
 
   /** Sends the storage report soon if it has changed, unless an ack carries it first. */

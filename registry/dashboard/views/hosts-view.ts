@@ -135,7 +135,11 @@ function evaluateHealth(
     certificates.flatMap((one) =>
       one.state === wanted ? `the certificate of ${one.name} ${message}` : [],
     );
-  const failures = [...failuresOf(status, report), ...late("expired", "has expired")];
+  const failures = [
+    ...failuresOf(status, report),
+    ...reportedWarnings(status, true),
+    ...late("expired", "has expired"),
+  ];
   const warnings = [
     ...late("overdue", "was not renewed in time"),
     ...warningsOf(status, report, version),
@@ -151,6 +155,11 @@ function evaluateHealth(
 }
 
 const figuresOf = ({ problems: _, certificates: __, ...figures }: HostReport) => figures;
+
+const reportedWarnings = ({ warnings = [] }: HostStatus, isOutage: boolean): string[] =>
+  warnings
+    .filter(({ unavailable }) => Boolean(unavailable) === isOutage)
+    .map(({ message, hint }) => `the agent reports: ${message}; next: ${hint}`);
 
 function failuresOf(
   { isConnected, nack, clockAheadMs }: HostStatus,
@@ -178,6 +187,7 @@ function warningsOf(status: HostStatus, report: HostReport | undefined, version:
   const isBehind = isConnected && nack === undefined && ackedVersion < version;
   return [
     ...(report?.problems ?? []).map((text) => `the agent reports: ${text}`),
+    ...reportedWarnings(status, false),
     ...closed.map(
       ({ document }) => `the agent cannot enforce all of ${document} and fails closed: upgrade it`,
     ),
