@@ -30,6 +30,7 @@ import type { Components } from "./control/subsystems.ts";
 import { DataThreads } from "./control/supervisor/data-threads.ts";
 import { ThreadCount } from "./control/supervisor/thread-count.ts";
 import type { FromThread, ToThread } from "./control/supervisor/thread-messages.ts";
+import { queryThread } from "./control/supervisor/thread-queries.ts";
 import { UpgradeCoordinator } from "./control/upgrade/coordinator.ts";
 import { StateFiles } from "./io/state-files.ts";
 import { listensIpv6 } from "./os/host/host-facts.ts";
@@ -200,8 +201,32 @@ function addTraffic(core: Core, agent: Later) {
     onFatal: core.fatalError.reject,
   });
   watchUnstoredSecrets(files, (unstored) => threads.publishUnstoredFiles(unstored));
-  return { ...core, names, plugins, issuerKeys, quotaAccess, quotas, threads };
+  return {
+    ...core,
+    gateways: lazyGatewayHealth(core, threads),
+    names,
+    plugins,
+    issuerKeys,
+    quotaAccess,
+    quotas,
+    threads,
+  };
 }
+
+const lazyGatewayHealth = (core: Core, threads: DataThreads) =>
+  new LazySubsystem(
+    ({ workloads }) => workloads.some(({ selector }) => selector.is === "agent"),
+    async () => {
+      const { GatewayHealth } = await import("./control/host/gateway-health.ts");
+      return new GatewayHealth({
+        ...core,
+        inspect: async (settings) =>
+          threads.all[0] && queryThread(threads.all[0], "gateways", settings),
+        certificates: () => core.control()?.identities.identities,
+        ordered: () => core.control()?.credentials.ordered ?? new Set(),
+      });
+    },
+  );
 
 /** The state that only one process of a host may own, and its handover in an upgrade. */
 function addHost(options: AgentOptions, core: Traffic, agent: Later) {

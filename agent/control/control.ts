@@ -118,7 +118,7 @@ export class Control implements Subsystem {
   readonly trust: TrustBundle;
   readonly #deps: ControlDeps;
   readonly #storage: StorageReporter;
-  readonly #credentials: GatewaySecrets;
+  readonly credentials: GatewaySecrets;
   readonly #edges: EdgeReporter;
   readonly #rollouts: RolloutReporter;
   /** Loaded when the server first sends a pending change. */
@@ -151,7 +151,7 @@ export class Control implements Subsystem {
       trustSequence: () => this.identities.trustSequence,
       onChange: () => this.session.reportStorage(),
     });
-    this.#credentials = new GatewaySecrets(deps);
+    this.credentials = new GatewaySecrets(deps);
     this.session = this.#makeSession(config, choice);
     const snapshot = () => this.applier.snapshot;
     const report = this.session.report.bind(this.session);
@@ -217,7 +217,7 @@ export class Control implements Subsystem {
     this.#edges.stop();
     this.#rollouts.stop();
     this.session.stop();
-    this.#credentials.stop();
+    this.credentials.stop();
     this.identities.stop();
     await this.applier.flush();
     await this.#deps.files.flush();
@@ -309,7 +309,7 @@ export class Control implements Subsystem {
         ...deps,
         transport: new WebSocketTransport({ ...deps, tls }),
         applier,
-        credentials: this.#credentials,
+        credentials: this.credentials,
         storage: this.#storage,
         choice,
         onTrustUpdate: (update) => {

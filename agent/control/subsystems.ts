@@ -30,6 +30,7 @@ export interface Components {
   /** Undefined while the agent starts. */
   control(): Control | undefined;
   readonly plugins: Lazy<Subsystem>;
+  readonly gateways: Lazy<Subsystem>;
   readonly names: Subsystem;
   readonly quotas: Lazy<Subsystem>;
   readonly workloadApi: Subsystem;
@@ -74,6 +75,7 @@ export function listSubsystems(
     host.taskProblems,
     agent.plugins,
     agent.quotas,
+    agent.gateways,
     agent.workloadApi,
     agent.names,
     agent.issuerKeys,

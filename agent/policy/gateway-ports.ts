@@ -26,6 +26,21 @@ export interface GatewayPort {
    * `serves`.
    */
   readonly members?: GatewayHttp | GatewayTcp | undefined;
+  readonly listeners: readonly DeclaredListener[];
+}
+
+/** A server of Istio's Gateway, or a listener of the Gateway API. Only diagnostics read it. */
+export interface DeclaredListener {
+  /** `KIND NAMESPACE/NAME`. */
+  readonly resource: string;
+  readonly protocol: string;
+  readonly hostnames: readonly string[];
+  /** The names of its routes. */
+  readonly routes: readonly string[];
+  /** Index into GatewayTls.servers. */
+  readonly tlsServer?: number | undefined;
+  /** `redirect`: to HTTPS. `east_west`: forwards mesh mTLS, without the gateway's identity. */
+  readonly role?: "redirect" | "east_west" | undefined;
 }
 
 /** A UDP gateway port, on every address of the host. */
@@ -35,6 +50,7 @@ export interface GatewayDatagrams {
   readonly at: InboundPort;
   /** The first route applies. If there is none, datagrams are dropped. */
   readonly routes: readonly TcpRoute[];
+  readonly listeners: readonly DeclaredListener[];
 }
 
 /**

@@ -115,6 +115,11 @@ export class ListenerSets {
     set.store.retireRest("gateways");
   }
 
+  /** Those of the first set. All sets serve the same ports. */
+  get gateways(): ThreadGateways | undefined {
+    return this.#sets.values().next().value?.gateways;
+  }
+
   /** The sockets to pass to a successor. */
   get sockets(): readonly NamedDescriptor[] {
     return [...this.#sets.values()].flatMap(socketsOf);

@@ -24,6 +24,12 @@ export function queryHandler(deps: QueryDeps): (query: Query<ThreadQueryName>) =
     recall: (reply, query) => reply(logs.recorder.recall(query, decisions)),
     calls: (reply) => reply(readCalls()),
     redirected: (reply) => reply(calls.redirected.list()),
+    gateways: (reply, settings) =>
+      reply({
+        credentials: settings.map((terms) => sets.gateways?.inspect(terms)),
+        unboundTcp: sets.gateways?.unbound ?? [],
+        unboundUdp: datagrams.unbound,
+      }),
     sockets(reply) {
       rebalancer.pause();
       reply([...sets.sockets, ...datagrams.sockets(), ...(names?.sockets() ?? [])]);

@@ -6,6 +6,7 @@ import type { SessionRekey } from "#agent/base/net/datagrams.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { LazySubsystem } from "#agent/control/state/subsystem.ts";
 import type { ThreadConfig } from "#agent/control/supervisor/thread-messages.ts";
+import type { UnboundPort } from "#agent/control/supervisor/thread-queries.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
 import type { ListenerStore } from "#agent/os/tcp/listener-store.ts";
@@ -85,6 +86,10 @@ export class ThreadUdp {
     if (this.proxy.value !== undefined) this.proxy.value.acceptMesh(stream);
     // The peer tries again.
     else this.#deps.plane.refuse(stream, "no_snapshot", { destination: { address: "", port: 0 } });
+  }
+
+  get unbound(): readonly UnboundPort[] {
+    return this.#gateways?.unbound ?? [];
   }
 
   /** The sockets to pass to a successor. */

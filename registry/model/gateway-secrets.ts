@@ -23,6 +23,8 @@ export const orderOf = (credential: string): string => `order/${credential}`;
  */
 export const challengeOf = (credential: string, token: string): string =>
   `challenge/${credential}/${token}`;
+export const orderedCredentialOf = (secret: string): string | undefined =>
+  /^order\/(.+)$/.exec(secret)?.[1];
 export const tokenOf = (secret: string): string | undefined =>
   /^challenge\/[^/]+\/(.+)$/.exec(secret)?.[1];
 export const credentialOf = (secret: string): string | undefined =>

@@ -25,6 +25,7 @@ import {
   credentialsByHost,
   gatewayIdentities,
   type NeededSecret,
+  orderOf,
   secretOf,
 } from "./gateway-secrets.ts";
 import { type FailClosedUnit, HostCapabilities } from "./host-capabilities.ts";
@@ -413,6 +414,7 @@ function secretsByHost(state: MeshState): ReadonlyMap<string, readonly NeededSec
   if (state.secrets.length === 0) return new Map();
   const given = [...credentialsByHost(state)].map(([host, needed]) => {
     const wanted = new Map([...needed].map(([name, part]) => [secretOf(name), part]));
+    for (const [name, part] of needed) if (part === "all") wanted.set(orderOf(name), part);
     const challenges = [...needed.keys()].map(challengesOf);
     const secrets = state.secrets.flatMap((secret) => {
       const isChallenge = challenges.some((one) => secret.name.startsWith(one));

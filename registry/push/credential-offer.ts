@@ -6,6 +6,7 @@ import {
   type CredentialPart,
   credentialOf,
   type NeededSecret,
+  orderedCredentialOf,
   tokenOf,
 } from "#registry/model/gateway-secrets.ts";
 import type { SealedSecret } from "#registry/store/store.ts";
@@ -37,7 +38,10 @@ export class CredentialOffer {
       if (token !== undefined) challenges.push({ token, keyAuthorization: text });
       else if (name !== undefined) given.push(...neededOf(name, text, part));
     }
-    return messagesOf(given, challenges);
+    const byName = new Map(given.map((credential) => [credential.name, credential]));
+    for (const name of secrets.flatMap(({ secret }) => orderedCredentialOf(secret.name) ?? []))
+      byName.set(name, { ...byName.get(name), name, isOrdered: true });
+    return messagesOf([...byName.values()], challenges);
   }
 }
 

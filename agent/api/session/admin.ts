@@ -1,6 +1,7 @@
 // Paths and response types of the agent's admin API: JSON over HTTP on a unix socket that only its
 // group may open. Used by `meshctl status`, `meshctl config` and scripts.
 
+import type { GatewayProblem } from "#agent/api/messages/gateway-report.ts";
 import type { HostBuilds } from "#agent/api/messages/upgrade-report.ts";
 import type { FailClosedResource } from "./session.ts";
 
@@ -91,6 +92,7 @@ export interface AgentWarning {
   readonly unavailable?: string | undefined;
   /** A stable id for programs. */
   readonly code:
+    | GatewayProblem["code"]
     | "access_log_failed"
     | "audit_sink_failed"
     | "app_not_ready"
@@ -112,6 +114,10 @@ export interface AgentWarning {
   /** The action that the operator should take. */
   readonly hint: string;
 }
+
+/** True for a gateway whose setup is incomplete, which is not a failure of its host. */
+export const isSetupWarning = ({ code, unavailable }: AgentWarning): boolean =>
+  code.startsWith("gateway_") && unavailable === undefined;
 
 export interface AgentCertificate {
   readonly identity: string;

@@ -16,6 +16,8 @@ export interface HostCredential {
   readonly pair?: string | undefined;
   /** CA certificates for verifying clients. */
   readonly authorities?: string | undefined;
+  /** The server obtains and renews it by ACME. `pair` is absent until the first order succeeds. */
+  readonly isOrdered?: true;
 }
 
 /**

@@ -67,3 +67,18 @@ export interface CertificateFacts {
   readonly fromMs: number;
   readonly untilMs: number;
 }
+
+/** A certificate that a gateway presents. */
+export interface ServedCertificate {
+  /** DNS names in lower case, and IP addresses. */
+  readonly names: readonly string[];
+  readonly notBeforeMs: number;
+  readonly notAfterMs: number;
+}
+
+/** Whether a data thread can use the files of a TlsSettings. */
+export type CredentialState =
+  /** In the order of the credentials. */
+  | { readonly is: "usable"; readonly certificates: readonly ServedCertificate[] }
+  | { readonly is: "missing"; readonly file: string }
+  | { readonly is: "unusable"; readonly reason: string };

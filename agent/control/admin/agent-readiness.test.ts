@@ -14,6 +14,7 @@ const reasonWith = (changes: Partial<ReadinessFacts>): string | undefined =>
     isServing: true,
     snapshot: SNAPSHOT,
     certificates: [host, app, edge].map(valid),
+    gatewayReason: undefined,
     wallMs: 1_000,
     ...changes,
   });
@@ -24,10 +25,10 @@ test("an agent is ready only while it serves and is not stopping", () => {
   expect(reasonWith({ isServing: false })).toContain("no snapshot");
 });
 
-test("an agent is not ready without a valid certificate for its host, or with an expired one for a gateway", () => {
+test("an agent is not ready without a valid certificate for its host, or if no gateway can serve", () => {
   expect(reasonWith({ certificates: [expired(host), valid(edge)] })).toContain(host.identity);
   expect(reasonWith({ certificates: [valid(edge)] })).toContain(host.identity);
-  expect(reasonWith({ certificates: [valid(host), expired(edge)] })).toContain(edge.identity);
+  expect(reasonWith({ gatewayReason: "no listener" })).toBe("no listener");
 });
 
 test("one namespace's workload without a valid certificate leaves the host ready", () => {

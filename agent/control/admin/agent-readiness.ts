@@ -6,8 +6,10 @@ export interface ReadinessFacts {
   readonly isStopping: boolean;
   /** True if every thread serves the snapshot, and the redirect is in place. */
   readonly isServing: boolean;
-  readonly snapshot: Pick<Snapshot, "host" | "workloads"> | undefined;
+  readonly snapshot: Pick<Snapshot, "host"> | undefined;
   readonly certificates: readonly { readonly identity: string; readonly notAfterMs: number }[];
+  /** Set if the host has gateways, and none can serve. */
+  readonly gatewayReason: string | undefined;
   readonly wallMs: number;
 }
 
@@ -17,12 +19,10 @@ export function notReadyReason(facts: ReadinessFacts): string | undefined {
   if (facts.isStopping) return "the agent is shutting down";
   if (!facts.isServing || snapshot === undefined)
     return "no snapshot is served yet, or the redirect is being restored";
-  const isValid = new Map(certificates.map((one) => [one.identity, one.notAfterMs > wallMs]));
-  // Other workloads do not count, nor does a gateway that never had a certificate. A namespace's
-  // writer could otherwise take the whole host out of its load balancer.
-  const expired = snapshot.workloads.find(
-    ({ selector, identity }) => selector.is === "agent" && isValid.get(identity) === false,
-  );
-  const identity = isValid.get(snapshot.host.identity) ? expired?.identity : snapshot.host.identity;
-  return identity && `no valid certificate for ${identity}; see \`meshctl status --agent\``;
+  // Workloads other than gateways do not count. A namespace's writer could otherwise take the whole
+  // host out of its load balancer.
+  const { identity } = snapshot.host;
+  return certificates.some((own) => own.identity === identity && own.notAfterMs > wallMs)
+    ? facts.gatewayReason
+    : `no valid certificate for ${identity}; see \`meshctl status --agent\``;
 }

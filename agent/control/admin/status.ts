@@ -3,11 +3,13 @@
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import type { AgentStatus } from "#agent/api/session/admin.ts";
 import type { Clock } from "#agent/base/clock.ts";
+import type { Lazy } from "#agent/base/lazy.ts";
 import { OPEN_CONNECTIONS_SLOT, type Slots } from "#agent/base/slots.ts";
 import type { SnapshotActivator } from "#agent/control/activate.ts";
 import type { Control } from "#agent/control/control.ts";
 import type { GossipPool } from "#agent/control/gossip/gossip-pool.ts";
 import type { DnsCache } from "#agent/control/host/dns-cache.ts";
+import type { GatewayHealth } from "#agent/control/host/gateway-health.ts";
 import type { HostComponents } from "#agent/control/host/host-components.ts";
 import { AGENT_VERSION } from "#agent/control/state/options.ts";
 import type { Subsystems } from "#agent/control/state/subsystem.ts";
@@ -33,6 +35,7 @@ export interface StatusDeps {
   readonly threads: DataThreads;
   readonly host: HostComponents;
   readonly upgrade: UpgradeCoordinator;
+  readonly gateways: Lazy<GatewayHealth>;
   readonly pool: GossipPool;
   readonly names: DnsCache;
   readonly metrics: MetricsExport;
@@ -63,6 +66,7 @@ export function adminSource(options: AgentOptions, deps: StatusDeps): AdminSourc
         isServing: activator.isReady,
         snapshot: control()?.applier.snapshot,
         certificates: control()?.identities.identities ?? [],
+        gatewayReason: deps.gateways.value?.notReadyReason,
         wallMs: deps.clock.wallMs(),
       }),
     setAccessLog: (mode) => threads.setAccessLog(mode),

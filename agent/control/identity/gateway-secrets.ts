@@ -40,6 +40,8 @@ export interface GatewaySecretsDeps {
 }
 
 export class GatewaySecrets {
+  /** The credentials that have an ACME order. */
+  ordered: ReadonlySet<string> = new Set();
   readonly #deps: GatewaySecretsDeps;
   /** Credentials accumulated until the last message of a batch. */
   #received: HostCredential[] = [];
@@ -56,6 +58,7 @@ export class GatewaySecrets {
     if (!isLast) return;
     const given = this.#received;
     this.#received = [];
+    this.ordered = new Set(given.flatMap(({ name, isOrdered }) => (isOrdered ? name : [])));
     for (const one of given) await this.#store(one);
     await this.#storeChallenges(challenges);
     const names = new Set(given.map(({ name }) => name));
@@ -153,11 +156,11 @@ export function parseCredentials(message: {
     return err("too many credentials at once");
   const parsed: HostCredential[] = [];
   for (const one of credentials) {
-    const { name, pair, authorities } = isMapping(one) ? one : {};
+    const { name, pair, authorities, isOrdered } = isMapping(one) ? one : {};
     if (typeof name !== "string" || !CREDENTIAL_NAME.test(name))
       return err("a credential without a name");
     if (!isPart(pair) || !isPart(authorities)) return err("a credential is not text");
-    parsed.push({ name, pair, authorities });
+    parsed.push({ name, pair, authorities, ...(isOrdered === true ? { isOrdered } : {}) });
   }
   if (
     !Array.isArray(challenges) ||

@@ -2,11 +2,19 @@
 import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import type { RecordingQuery } from "#agent/api/session/recordings.ts";
 import type { Tap } from "#agent/api/session/taps.ts";
+import type { CredentialState, TlsSettings } from "#agent/base/net/tls-settings.ts";
 import type { PendingQueries } from "#agent/base/pending-queries.ts";
 import type { Decision } from "#agent/observe/logs/denial-log.ts";
 import type { ThreadCalls } from "#agent/observe/logs/taps.ts";
 import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
 import type { RedirectedCall } from "#agent/os/tcp/original-destinations.ts";
+
+export interface UnboundPort {
+  readonly address: string | undefined;
+  readonly port: number;
+  /** The errno name. */
+  readonly code: string;
+}
 
 export interface ThreadQueries {
   decision(id: string): Decision | undefined;
@@ -14,6 +22,11 @@ export interface ThreadQueries {
   /** Each line is JSON. */
   recall(query: RecordingQuery): readonly string[];
   calls(): CallRecord;
+  gateways(settings: readonly TlsSettings[]): {
+    readonly credentials: readonly (CredentialState | undefined)[];
+    readonly unboundTcp: readonly UnboundPort[];
+    readonly unboundUdp: readonly UnboundPort[];
+  };
   /** The listening sockets, for a successor. */
   sockets(): readonly NamedDescriptor[];
   redirected(): readonly RedirectedCall[];
@@ -27,6 +40,7 @@ const TIMEOUTS_MS: Readonly<Record<ThreadQueryName, number>> = {
   tap: 2_000,
   recall: 2_000,
   calls: 2_000,
+  gateways: 2_000,
   /** A successor needs all of them, so the upgrade's own timeout applies. */
   sockets: Number.POSITIVE_INFINITY,
   redirected: 1_000,

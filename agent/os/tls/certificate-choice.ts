@@ -1,6 +1,7 @@
 // Selects the certificates that match a client's SNI. An RSA and an ECDSA certificate for the same
 // name are both selected, and the handshake chooses between them.
 import { inChainOrder } from "#agent/base/net/chain-order.ts";
+import type { ServedCertificate } from "#agent/base/net/tls-settings.ts";
 import { readCredentialFile } from "./credential-files.ts";
 import { namesIn } from "./mesh-certificate.ts";
 
@@ -64,11 +65,22 @@ export function orderedChain(pem: string): string {
 /** Returns undefined if the file cannot be read. TlsFiles reports the reason. */
 function readHosts(file: string): readonly string[] | undefined {
   try {
-    const names = namesIn(new (crypto().X509Certificate)(orderedChain(readCredentialFile(file))));
-    return names.flatMap((name) => (name.startsWith("DNS:") ? name.slice(4).toLowerCase() : []));
+    return describeLeaf(orderedChain(readCredentialFile(file))).names;
   } catch {
     return undefined;
   }
+}
+
+/** Describes the first certificate of a chain. Throws if it is damaged. */
+export function describeLeaf(chain: string): ServedCertificate {
+  const leaf = new (crypto().X509Certificate)(chain);
+  return {
+    names: namesIn(leaf).flatMap(
+      (name) => /^(?:DNS|IP Address):(.*)/.exec(name)?.[1]?.toLowerCase() ?? [],
+    ),
+    notBeforeMs: Date.parse(leaf.validFrom),
+    notAfterMs: Date.parse(leaf.validTo),
+  };
 }
 
 /** Ranks a match; 0 means no match. `*` matches one label (RFC 9525 6.3). */

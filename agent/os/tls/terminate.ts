@@ -6,7 +6,11 @@ import { FairSet } from "#agent/base/fair-set.ts";
 import type { Log } from "#agent/base/log.ts";
 import { networkOf } from "#agent/base/net/ip-text.ts";
 import { IGNORE, type MeshRefusal, type Stream } from "#agent/base/net/net.ts";
-import type { ClientCertSettings, TlsSettings } from "#agent/base/net/tls-settings.ts";
+import type {
+  ClientCertSettings,
+  CredentialState,
+  TlsSettings,
+} from "#agent/base/net/tls-settings.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { setOption } from "#agent/os/loop/socket.ts";
 import { SOL_TCP, TCP_QUICKACK } from "#agent/os/sys/libc.ts";
@@ -27,7 +31,18 @@ import { type Trust, TrustWatcher } from "./trust/trust-watcher.ts";
 const HANDSHAKE_TIMEOUT_MS = 15_000;
 const HANDSHAKES_MAX = 1_024;
 
-export type GatewayTlsRefusal = MeshRefusal | "wrong_name" | "wrong_certificate";
+export type GatewayTlsRefusal =
+  | MeshRefusal
+  | "wrong_name"
+  | "wrong_certificate"
+  | "certificate_unavailable"
+  | "rejected_by_client";
+
+/**
+ * The errors of BoringSSL and rustls for a client's alert about our certificate (RFC 8446 6.2). In
+ * TLS 1.3, OpenSSL sends that alert unencrypted, which appears as a record that cannot be decrypted.
+ */
+const CERTIFICATE_ALERT = /alert.*(?:certificate|unknown_?ca)|BAD_PACKET_LENGTH|cannot decrypt/i;
 
 export interface GatewayTlsClient {
   /** The client's SNI, which selects among several certificates. */
@@ -62,12 +77,16 @@ export class GatewayTls {
     this.#view = Buffer.from(loop.arena.buffer);
   }
 
+  inspect(settings: TlsSettings): CredentialState {
+    return this.#files.inspect(settings);
+  }
+
   /** `hello` is everything received on `tcp` so far. `tcp` must not be used afterwards. */
   accept(tcp: TcpStream, hello: Uint8Array, settings: TlsSettings, client: GatewayTlsClient): void {
     const context = this.#files.serverContextOf(settings, client.serverName);
     if (context === undefined) {
       tcp.reset();
-      client.refused("no_certificate");
+      client.refused("certificate_unavailable");
       return;
     }
     const stream = new TlsStream(this.#loop, this.#view, IGNORE, "external");
@@ -133,10 +152,16 @@ export class GatewayTls {
   readonly #handlers = {
     ...HANDLERS,
     open: (socket: RawSocket): void => socket.data.opened(socket),
-    handshake: (socket: RawSocket, _isDone: boolean, error: Error | null): void => {
+    handshake: (socket: RawSocket, isDone: boolean, error: Error | null): void => {
       const stream = socket.data;
       const waiting = this.#waiting.get(stream);
       if (waiting === undefined) return; // a repeated handshake event
+      if (!isDone) {
+        // The runtime closes the socket, after it has sent its own alert.
+        const isRejected = CERTIFICATE_ALERT.test(error?.message ?? "");
+        this.#notifyRefused(stream, isRejected ? "rejected_by_client" : "tls_error");
+        return;
+      }
       const { clients } = waiting.settings;
       const certificate = clients && certificateOf(socket);
       const refusal =

@@ -5,10 +5,15 @@ import tls from "node:tls";
 import { messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
 import type { TlsOrigination } from "#agent/base/net/net.ts";
-import { type Credential, caCredentialOf, type TlsSettings } from "#agent/base/net/tls-settings.ts";
+import {
+  type Credential,
+  type CredentialState,
+  caCredentialOf,
+  type TlsSettings,
+} from "#agent/base/net/tls-settings.ts";
 import { HOST_CA_BUNDLES } from "#agent/io/distribution.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
-import { CertificateChoice, orderedChain } from "./certificate-choice.ts";
+import { CertificateChoice, describeLeaf, orderedChain } from "./certificate-choice.ts";
 import { readCredentialFile, versionOf } from "./credential-files.ts";
 import { contextFlaw } from "./tls-runtime.ts";
 import type { Trust } from "./trust/trust-watcher.ts";
@@ -44,6 +49,7 @@ interface CachedContext {
   readonly versions: string;
   /** Undefined if a file is unusable. */
   readonly context: TlsContext | undefined;
+  readonly state: CredentialState;
 }
 
 export class TlsFiles {
@@ -72,30 +78,39 @@ export class TlsFiles {
       ...given,
       credentials: this.#choice.among(given.credentials, serverName, nowMs),
     };
-    return this.#contextFor(JSON.stringify(settings), () => {
-      const { clients, minVersion, maxVersion, ciphers } = settings;
-      const own = settings.credentials.map((one) =>
-        "name" in one
-          ? {
-              certificateFile: this.#part(one.name, "certificate"),
-              keyFile: this.#part(one.name, "key"),
-            }
-          : one,
-      );
-      const cas = clients?.trustedCas;
-      const caFiles =
-        cas &&
-        ("file" in cas
-          ? cas.file
-          : [cas.name, ...(cas.others ?? [])].map((name) => this.#part(name, "authorities")));
-      return {
-        cert: own.map(({ certificateFile }) => certificateFile),
-        key: own.map(({ keyFile }) => keyFile),
-        ca: caFiles,
-        crl: clients?.crlFile,
-        options: { minVersion, maxVersion, ...(ciphers ? { ciphers: ciphers.join(":") } : {}) },
-      };
-    });
+    return this.#contextFor(JSON.stringify(settings), () => this.#serverParts(settings));
+  }
+
+  /** Checks the files now. It does not extend the cache's lifetime, which would delay a new file. */
+  inspect(settings: TlsSettings): CredentialState {
+    const key = JSON.stringify(settings);
+    const checkedMs = this.#known.get(key)?.checkedMs ?? Number.NEGATIVE_INFINITY;
+    return this.#load(key, () => this.#serverParts(settings), checkedMs).state;
+  }
+
+  #serverParts(settings: TlsSettings): Parts {
+    const { clients, minVersion, maxVersion, ciphers } = settings;
+    const own = settings.credentials.map((one) =>
+      "name" in one
+        ? {
+            certificateFile: this.#part(one.name, "certificate"),
+            keyFile: this.#part(one.name, "key"),
+          }
+        : one,
+    );
+    const cas = clients?.trustedCas;
+    const caFiles =
+      cas &&
+      ("file" in cas
+        ? cas.file
+        : [cas.name, ...(cas.others ?? [])].map((name) => this.#part(name, "authorities")));
+    return {
+      cert: own.map(({ certificateFile }) => certificateFile),
+      key: own.map(({ keyFile }) => keyFile),
+      ca: caFiles,
+      crl: clients?.crlFile,
+      options: { minVersion, maxVersion, ...(ciphers ? { ciphers: ciphers.join(":") } : {}) },
+    };
   }
 
   /**
@@ -137,13 +152,20 @@ export class TlsFiles {
     const known = this.#known.get(key);
     const nowMs = this.#loop.nowMs();
     if (known !== undefined && nowMs - known.checkedMs < KNOWN_FOR_MS) return known.context;
+    return this.#load(key, partsOf, nowMs).context;
+  }
+
+  #load(key: string, partsOf: () => Parts, checkedMs: number): CachedContext {
+    const known = this.#known.get(key);
     const parts = partsOf();
     const versions = filesOf(parts).map(versionOf).join(" ");
     const reload = (before: Trust): Trust => this.#reloadTrust(before, key, partsOf);
-    const context = known?.versions === versions ? known.context : this.#make(parts, known, reload);
+    const { context, state } =
+      known?.versions === versions ? known : this.#make(parts, known, reload);
     if (this.#known.size >= CONTEXTS_MAX) this.#known.clear();
-    this.#known.set(key, { checkedMs: nowMs, versions, context });
-    return context;
+    const cached = { checkedMs, versions, context, state };
+    this.#known.set(key, cached);
+    return cached;
   }
 
   /** Without its CA file, a context trusts no peer. Other missing files do not affect the trust. */
@@ -162,7 +184,7 @@ export class TlsFiles {
     parts: Parts,
     before: CachedContext | undefined,
     reload: (before: Trust) => Trust,
-  ): TlsContext | undefined {
+  ): Pick<CachedContext, "context" | "state"> {
     const files = [...new Set(filesOf(parts))];
     const texts = new Map<string, string>();
     const textOf = (file: string): string => {
@@ -187,12 +209,15 @@ export class TlsFiles {
       const joined = (names: FileNames): string => [read(names) ?? []].flat().join("\n");
       const trust: Trust = { cas: joined(ca), crls: joined(crl), current: () => reload(trust) };
       return {
-        secureContext: (context as unknown as { readonly context: unknown }).context,
-        trust,
+        context: {
+          secureContext: (context as unknown as { readonly context: unknown }).context,
+          trust,
+        },
+        state: { is: "usable", certificates: [settings.cert ?? []].flat().map(describeLeaf) },
       };
     } catch (error) {
-      const isGone = files.some((file) => versionOf(file) === "none");
-      const previous = isGone ? undefined : before?.context;
+      const missing = files.find((file) => versionOf(file) === "none");
+      const previous = missing === undefined && before?.context !== undefined ? before : undefined;
       const effect =
         previous === undefined ? "connections that need them fail" : "keeping the previous ones";
       this.#log.warn(`cannot use certificate files: ${effect}`, {
@@ -200,7 +225,11 @@ export class TlsFiles {
         reason: messageOf(error),
         hint: "make them PEM files that the agent's user can read, and check that the key matches the certificate",
       });
-      return previous;
+      const state: CredentialState =
+        missing === undefined
+          ? { is: "unusable", reason: messageOf(error) }
+          : { is: "missing", file: missing };
+      return previous ?? { context: undefined, state };
     }
   }
 }

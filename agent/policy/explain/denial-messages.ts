@@ -258,6 +258,20 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     },
   ],
   [
+    "certificate_unavailable",
+    {
+      reason: "the agent cannot read the certificate, key or CAs of this port",
+      hint: "`meshctl check` on this host, or the agent's log, names the file",
+    },
+  ],
+  [
+    "rejected_by_client",
+    {
+      reason: "the client did not accept the certificate of this port",
+      hint: "check its names and dates with `meshctl status --gateways`, and that the client trusts its issuer",
+    },
+  ],
+  [
     "not_spiffe",
     {
       reason: "the client's certificate has no SPIFFE ID, or several",

@@ -45,6 +45,10 @@ export type RefusalReason =
   | "tls_by_mesh"
   | "tls_changed"
   | "tunnels_by_gateway"
+  /** The files of this side's certificate or CAs are missing or unusable. */
+  | "certificate_unavailable"
+  /** The client did not accept this side's certificate. */
+  | "rejected_by_client"
   | MeshRefusal
   /**
    * The client certificate has none of the required names, or is not one of the required

@@ -2,6 +2,7 @@
 // through TLS, and hands over to the HTTP or TCP path.
 import type { Stream } from "#agent/base/net/net.ts";
 import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
+import type { HandshakeResult } from "#agent/observe/metrics/gateway-metrics.ts";
 import { type GatewayTls, tlsServerFor } from "#agent/policy/gateway-ports.ts";
 import type { Caller } from "#agent/policy/request-view.ts";
 import { externalCaller } from "#agent/proxy/connection/callers.ts";
@@ -12,8 +13,14 @@ import {
   type GatewayListener,
   gatewayListenerFor,
 } from "#agent/proxy/context/gateway-listener.ts";
+import { ingressMetrics } from "#agent/proxy/context/ingress-metrics.ts";
 import type { MeshView } from "#agent/proxy/context/mesh-view.ts";
-import type { ProxyContext, Refused, TerminateTls } from "#agent/proxy/context/proxy-context.ts";
+import type {
+  ProxyContext,
+  RefusalReason,
+  Refused,
+  TerminateTls,
+} from "#agent/proxy/context/proxy-context.ts";
 import { HttpConnection } from "#agent/proxy/http/http-connection.ts";
 import { Handshake } from "#agent/proxy/inbound/handshake.ts";
 import { GatewayHandler } from "./http.ts";
@@ -40,7 +47,7 @@ export function serveGateway(
   const { context } = proxy;
   acceptProxyHeader(stream, context, (hasHeader) => {
     const now = proxy.view && gatewayListenerFor(proxy.view, clientInfo); // the snapshot may have changed meanwhile
-    if (!hasHeader) proxy.refuse(stream, "no_proxy_header", at(clientInfo.listenAddress));
+    if (!hasHeader) refuseHandshake(proxy, listener, stream, "no_proxy_header");
     else if (now === undefined) proxy.refuse(stream, "not_declared", at(clientInfo.listenAddress));
     // From here on count the connection against the real client, so that one client cannot exhaust
     // the load balancer's share.
@@ -95,11 +102,12 @@ const HASH_CHARS = 69;
 
 function inspectTls(
   proxy: ProxyContext,
-  { clientInfo }: GatewayListener,
+  accepted: GatewayListener,
   caller: Caller,
   stream: Stream,
   terminateTls: TerminateTls,
 ): void {
+  const { clientInfo } = accepted;
   const { listenAddress } = clientInfo;
   const options = {
     destinationKey: `gateway ${listenAddress.address} ${listenAddress.port}`,
@@ -107,19 +115,17 @@ function inspectTls(
   };
   readServerName(stream, proxy.context, options, (sni) => {
     if (sni.is !== "hello") {
-      proxy.refuse(stream, sni.is, at(listenAddress));
+      refuseHandshake(proxy, accepted, stream, sni.is);
       return;
     }
     const { serverName } = sni;
     const listener =
       proxy.view && gatewayListenerFor(proxy.view, { ...clientInfo, tls: { serverName } }); // the snapshot may have changed meanwhile
     const settings = listener && tlsSettingsOf(listener);
-    if (listener === undefined)
-      proxy.refuse(stream, "unknown_server_name", { ...at(listenAddress), serverName });
-    else if (settings === undefined) relayGatewayTcp(proxy, listener, caller, stream, true);
     // A member's agent already uses mTLS. TLS inside it can only be meant for passthrough.
-    else if (clientInfo.member !== undefined)
-      proxy.refuse(stream, "unknown_server_name", at(listenAddress));
+    if (listener === undefined || (settings !== undefined && clientInfo.member !== undefined))
+      refuseHandshake(proxy, accepted, stream, "unknown_server_name", serverName);
+    else if (settings === undefined) relayGatewayTcp(proxy, listener, caller, stream, true);
     else startHandshake(proxy, listener, caller, settings, stream, terminateTls);
   });
 }
@@ -129,22 +135,50 @@ const tlsSettingsOf = ({ gateway, clientInfo }: GatewayListener): TlsSettings | 
 
 function startHandshake(
   proxy: ProxyContext,
-  { clientInfo }: GatewayListener,
+  listener: GatewayListener,
   caller: Caller,
   settings: TlsSettings,
   transport: Stream,
   terminateTls: TerminateTls,
 ): void {
+  const { clientInfo } = listener;
   const { listenAddress } = clientInfo;
   const serverName = clientInfo.tls?.serverName;
   new Handshake(proxy, transport, settings, terminateTls, {
     serverName,
     onEstablished: (stream, certificate) => {
+      ingressMetrics(proxy, listener).countHandshake("ok");
       const tls = { serverName, certificate, parameters: stream.tlsParameters };
       const now = proxy.view && gatewayListenerFor(proxy.view, { ...clientInfo, tls });
       if (now === undefined) proxy.refuse(stream, "not_declared", at(listenAddress));
       else dispatch(proxy, now, caller, stream);
     },
-    refused: (reason) => proxy.refuse(transport, reason, { ...at(listenAddress), serverName }),
+    refused: (reason) => refuseHandshake(proxy, listener, transport, reason, serverName),
   });
+}
+
+const RESULTS: Partial<Record<RefusalReason, HandshakeResult>> = {
+  certificate_unavailable: "certificate_unavailable",
+  overloaded: "overloaded",
+  rejected_by_client: "rejected_by_client",
+  unknown_server_name: "unknown_server_name",
+  not_tls: "not_tls",
+  hello_timeout: "hello_timeout",
+  no_proxy_header: "no_proxy_header",
+  no_certificate: "client_certificate_missing",
+  untrusted_issuer: "client_certificate_rejected",
+  expired: "client_certificate_rejected",
+  wrong_name: "client_certificate_rejected",
+  wrong_certificate: "client_certificate_rejected",
+};
+
+function refuseHandshake(
+  proxy: ProxyContext,
+  listener: GatewayListener,
+  stream: Stream,
+  reason: RefusalReason,
+  serverName?: string,
+): void {
+  ingressMetrics(proxy, listener).countHandshake(RESULTS[reason] ?? "tls_error");
+  proxy.refuse(stream, reason, { ...at(listener.clientInfo.listenAddress), serverName });
 }

@@ -28,6 +28,7 @@ import {
   fitCertificate,
   gatewayFields,
 } from "#agent/proxy/context/identity-headers.ts";
+import { ingressMetrics } from "#agent/proxy/context/ingress-metrics.ts";
 import type { MeshView } from "#agent/proxy/context/mesh-view.ts";
 import { OutboundFamilies } from "#agent/proxy/context/outbound-metrics.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
@@ -232,6 +233,11 @@ export class GatewayHandler implements RequestHandler {
     if (view === undefined || view === this.#view) return;
     this.#view = view;
     this.#useListener(this.#listener && refreshGatewayListener(view, this.#listener));
+  }
+
+  onUnexpectedTls(): void {
+    if (this.#listener !== undefined)
+      ingressMetrics(this.#proxy, this.#listener).countHandshake("unexpected_tls");
   }
 
   familyOf(exchange: Exchange): RequestFamily {

@@ -77,6 +77,8 @@ export interface RequestHandler {
    * nor logged.
    */
   familyOf(exchange: Exchange): RequestFamily | undefined;
+  /** Called if the client begins with a TLS handshake instead of a request. */
+  onUnexpectedTls?(): void;
   /** Returns the addresses and identity of a downstream connection, for the access log. */
   peersOf(downstream: Stream): Peers;
 }

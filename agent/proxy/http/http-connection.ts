@@ -36,6 +36,9 @@ import { QueuedRouting } from "./routing-queue.ts";
 import { NO_FILTERS } from "./stream-filter.ts";
 import { openTunnel, type Upgrade } from "./tunnel.ts";
 
+/** The first byte of a ClientHello (RFC 8446 5.1). */
+const TLS_HANDSHAKE = 22;
+
 type State = "head" | "paused" | "body" | "responding" | "closed";
 
 /** The failure of a request that cannot pause, because too many others have. */
@@ -153,6 +156,7 @@ export class HttpConnection
     if (this.#requests++ === 0) context.markActive(this);
     exchange.reset(exchange.paused?.startMs ?? this.#activeMs);
     if (refused < 0) {
+      if (this.#requests === 1 && bytes[start] === TLS_HANDSHAKE) this.#handler.onUnexpectedTls?.();
       this.refuse(parseFailure(refused));
       return end;
     }

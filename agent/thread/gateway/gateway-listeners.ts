@@ -2,6 +2,7 @@
 // retried, without blocking the rest of the mesh.
 import type { Timer } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
+import type { UnboundPort } from "#agent/control/supervisor/thread-queries.ts";
 import { CannotListen } from "#agent/os/loop/listen-error.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import type { GatewayAddress } from "#agent/proxy/context/gateway-listener.ts";
@@ -22,7 +23,7 @@ export class GatewayListeners<L extends { retire(): void }> {
   readonly #deps: Deps<L>;
   readonly #listeners = new Map<string, L>();
   /** Ports that could not be bound and were already logged. */
-  readonly #missing = new Set<string>();
+  readonly #missing = new Map<string, UnboundPort>();
   #wanted: readonly GatewayAddress[] = [];
   #retry: Timer | undefined;
 
@@ -34,6 +35,10 @@ export class GatewayListeners<L extends { retire(): void }> {
     return [...this.#listeners.values()];
   }
 
+  get unbound(): readonly UnboundPort[] {
+    return [...this.#missing.values()];
+  }
+
   /** Opens new listeners and closes removed ones. */
   update(listenAddresses: readonly GatewayAddress[]): void {
     this.#wanted = listenAddresses;
@@ -43,7 +48,7 @@ export class GatewayListeners<L extends { retire(): void }> {
       listener.retire();
       this.#listeners.delete(key);
     }
-    for (const key of this.#missing) if (!keys.has(key)) this.#missing.delete(key);
+    for (const key of this.#missing.keys()) if (!keys.has(key)) this.#missing.delete(key);
     this.#open();
   }
 
@@ -61,7 +66,7 @@ export class GatewayListeners<L extends { retire(): void }> {
         if (!(error instanceof CannotListen)) throw error;
         if (!this.#missing.has(key))
           this.#deps.log.error(`gateway: ${error.message}`, { ...listenAddress });
-        this.#missing.add(key);
+        this.#missing.set(key, { ...listenAddress, code: error.code });
       }
     }
     if (this.#missing.size > 0)

@@ -2,6 +2,8 @@
 // a gateway.
 
 import type { Log } from "#agent/base/log.ts";
+import type { CredentialState, TlsSettings } from "#agent/base/net/tls-settings.ts";
+import type { UnboundPort } from "#agent/control/supervisor/thread-queries.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
 import type { ListenerStore } from "#agent/os/tcp/listener-store.ts";
@@ -35,6 +37,14 @@ export class ThreadGateways {
       const client = { listenAddress: { address: undefined, port }, member };
       if (view !== undefined) serveGateway(plane, view, client, stream, this.#endTls);
     };
+  }
+
+  get unbound(): readonly UnboundPort[] {
+    return this.#listeners.unbound;
+  }
+
+  inspect(settings: TlsSettings): CredentialState {
+    return this.#tls.inspect(settings);
   }
 
   get sockets(): readonly NamedDescriptor[] {

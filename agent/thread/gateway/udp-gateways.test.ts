@@ -56,7 +56,12 @@ afterEach(() => {
 
 const serve = (...ports: readonly number[]): void =>
   gateways.update(
-    ports.map((one) => ({ workload: 0, at: gatewayPort(one, { is: "agent" }), routes: [] })),
+    ports.map((one) => ({
+      workload: 0,
+      at: gatewayPort(one, { is: "agent" }),
+      routes: [],
+      listeners: [],
+    })),
   );
 
 /** Sends a datagram and returns `ADDRESS:PORT LENGTH` of the reply, or undefined if none came. */

@@ -3,6 +3,7 @@
 
 import type { Log } from "#agent/base/log.ts";
 import type { DirectDatagram } from "#agent/base/net/datagrams.ts";
+import type { UnboundPort } from "#agent/control/supervisor/thread-queries.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
 import type { ListenerStore } from "#agent/os/tcp/listener-store.ts";
@@ -49,6 +50,10 @@ export class UdpGateways {
     this.#listeners.update(
       ports.flatMap(({ at }) => addresses.map((address) => ({ address, port: at.appPort }))),
     );
+  }
+
+  get unbound(): readonly UnboundPort[] {
+    return this.#listeners.unbound;
   }
 
   get sockets(): readonly NamedDescriptor[] {

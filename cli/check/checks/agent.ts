@@ -1,5 +1,6 @@
 // Checks the agent: whether it runs, its reported health, and whether systemd would restart it.
 
+import { isSetupWarning } from "#agent/api/session/admin.ts";
 import { type AgentFacts, agentOf, type Facts, hasJoined } from "#cli/check/facts.ts";
 import type { Unit } from "#cli/check/reading/units.ts";
 import { type Finding, findingsFor } from "#cli/host/finding.ts";
@@ -116,7 +117,8 @@ function health({ status, uid, snapshot }: AgentFacts): readonly Finding[] {
         "meshctl upgrade # after installing a newer version",
       ),
     );
-  for (const { message, hint } of status.warnings) findings.push(error("member", message, hint));
+  for (const found of status.warnings)
+    findings.push((isSetupWarning(found) ? warning : error)("member", found.message, found.hint));
   if (status.threadsReplaced > 0)
     findings.push(
       warning(

@@ -3,6 +3,7 @@
 import type { Command } from "commander";
 import type { MeshStatus, SourceStatus } from "#agent/api/operator/operator-api.ts";
 import type { AgentStatus } from "#agent/api/session/admin.ts";
+import { isSetupWarning } from "#agent/api/session/admin.ts";
 import { EXIT_FAILED } from "#cli/base/failure.ts";
 import {
   type AddCommand,
@@ -135,7 +136,7 @@ function buildRows({ builds }: AgentStatus): [string, string][] {
 async function agentStatus(cli: CommandContext, options: StatusOptions): Promise<void> {
   const status = await adminOf(cli, options).status();
   const { problems, warnings = [] } = status;
-  if (problems.length + warnings.length > 0) cli.setExitCode(EXIT_FAILED);
+  if (problems.length > 0 || !warnings.every(isSetupWarning)) cli.setExitCode(EXIT_FAILED);
   await print(cli.terminal, options.output, status, () => agentTable(status));
 }
 

@@ -14,6 +14,7 @@ export const GATEWAY: Pick<Snapshot, "workloads" | "gateways"> = {
   workloads: [workload("client", { selector: SETTINGS })],
   gateways: [
     {
+      listeners: [],
       workload: 0,
       at: { ...gatewayPort(PORT, SETTINGS), protocol: "http" },
       serves: { is: "http", hosts: [{ names: ["*"], routes: [forwardRoute()] }] },

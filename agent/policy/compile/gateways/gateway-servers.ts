@@ -124,7 +124,8 @@ const attachedTo = (
     listener === undefined ? [] : connectionRoutes.at(listener, rules.clientOf(workload)),
   );
 
-const isForExternalClients = ({ spec }: Server): boolean => spec.tls?.mode !== "ISTIO_MUTUAL";
+export const isForExternalClients = ({ spec }: Server): boolean =>
+  spec.tls?.mode !== "ISTIO_MUTUAL";
 
 /**
  * Compiles the ISTIO_MUTUAL servers. Their clients use mesh mTLS, and the traffic inside is not

@@ -13,6 +13,7 @@ import { type GatewayPort, gatewayPort } from "#agent/policy/gateway-ports.ts";
 import type { GatewaySettings, InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
 import { canonicalAddress } from "#agent/policy/match/address-block.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
+import { declaredListeners } from "./declared-listeners.ts";
 import {
   type GatewaysDeps,
   httpOf,
@@ -175,12 +176,16 @@ function compilePort(
     appAddress: address ?? deps.host.addresses[0] ?? "0.0.0.0",
     protocol: kind === "http" ? "http" : "tcp",
   };
+  const compiled = {
+    serves: SERVES[kind](servers, workload, deps),
+    ...meshServersOf(servers, workload, deps),
+  };
   return {
     workload: index,
     ...(address === undefined ? {} : { address }),
     at,
     ...(settings.hasProxyHeader === true ? { hasProxyHeader: true } : {}),
-    serves: SERVES[kind](servers, workload, deps),
-    ...meshServersOf(servers, workload, deps),
+    ...compiled,
+    listeners: declaredListeners(servers, compiled),
   };
 }

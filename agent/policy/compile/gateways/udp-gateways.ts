@@ -21,7 +21,17 @@ export function compileUdpGateways(deps: GatewaysDeps): GatewayDatagrams[] {
         continue;
       }
       const own = deps.connectionRoutes.datagramsAt(listener, deps.rules.clientOf(workload));
-      byPort.set(port, { ...there, routes: [...there.routes, ...own] });
+      const declared = {
+        resource: listener.owner.title,
+        protocol: "UDP",
+        hostnames: ["*"],
+        routes: own.map(({ name }) => name),
+      };
+      byPort.set(port, {
+        ...there,
+        routes: [...there.routes, ...own],
+        listeners: [...there.listeners, declared],
+      });
     }
   });
   return [...byPort.values()];
@@ -61,4 +71,5 @@ const portOf = (
     protocol: "udp",
   },
   routes: [],
+  listeners: [],
 });

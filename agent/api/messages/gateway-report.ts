@@ -1,0 +1,48 @@
+// The state of the gateways on one host, as its agent reports it (ADR 160).
+import * as z from "zod";
+
+const text = z.string().max(1_024);
+/** The agent shortens longer lists. */
+const texts = z.array(text).max(32).readonly();
+
+const problem = z.object({
+  code: z.enum([
+    "gateway_certificate_missing",
+    "gateway_certificate_pending",
+    "gateway_certificate_unusable",
+    "gateway_certificate_expired",
+    "gateway_certificate_mismatch",
+    "gateway_identity_invalid",
+    "gateway_port_unavailable",
+    "gateway_no_routes",
+    "gateway_no_listeners",
+  ]),
+  message: text,
+  hint: text,
+});
+export type GatewayProblem = z.infer<typeof problem>;
+
+const listener = z.object({
+  /** The Gateway or ListenerSet, as `KIND NAMESPACE/NAME`. */
+  resource: text,
+  port: z.int().min(0).max(65_535),
+  protocol: text,
+  hostnames: texts,
+  routes: texts,
+  /** `source` is the name of a credential, or a file. */
+  certificates: z
+    .array(z.object({ source: text, names: texts, notAfterMs: z.int().min(-8e15).max(8e15) }))
+    .max(32),
+  problems: z.array(problem).max(8),
+});
+export type ListenerReport = z.infer<typeof listener>;
+
+export const gatewayReport = z.object({
+  /** The Workload, as `NAMESPACE/NAME`. */
+  gateway: text,
+  /** At least one listener can serve. */
+  isReady: z.boolean(),
+  problems: z.array(problem).max(8),
+  listeners: z.array(listener).max(4_096),
+});
+export type GatewayReport = z.infer<typeof gatewayReport>;
