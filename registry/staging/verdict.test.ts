@@ -1,6 +1,6 @@
 // Tests the choice of canaries and the verdict, from the agent's counting code to the decision.
 import { expect, test } from "bun:test";
-import { HISTOGRAM_BOUNDS } from "#agent/api/session/edges.ts";
+import { LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
 import type { ChangeScope } from "#agent/api/staging/stage-report.ts";
 import { STAGES } from "#agent/api/staging/staged-change.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
@@ -55,7 +55,7 @@ function seriesOf(
     destination_workload: to,
     response_code: `${status}`,
   };
-  const cells = [...HISTOGRAM_BOUNDS.map((bound) => (bound === ms ? count : 0)), 0, 0];
+  const cells = [...LATENCY_BOUNDS.map((bound) => (bound === ms ? count : 0)), 0, 0];
   return [
     { name: "istio_requests_total", labels, cells: [count] },
     { name: "istio_request_duration_milliseconds", labels, cells },

@@ -19,7 +19,7 @@ import { MeshTraffic } from "#registry/traffic/mesh-traffic.ts";
 import { TrafficSeries } from "#registry/traffic/traffic-series.ts";
 import { trafficShareOf, windowShape } from "#registry/traffic/traffic-share.ts";
 import { idOf, LinkedServers, urlOf, verified } from "#test/support/server/linked-servers.ts";
-import { rowSample, sample, TRUST_DOMAIN } from "#test/support/server/reporting-mesh.ts";
+import { bucketOf, rowSample, sample, TRUST_DOMAIN } from "#test/support/server/reporting-mesh.ts";
 
 const workload = (name: string, hosts: readonly string[]) => ({
   revision: 1,
@@ -124,7 +124,7 @@ async function run(seconds: number, vm1: Server, vm2: Server, vm3: Server): Prom
   for (let i = 0; i < seconds / 5; i++) {
     await link.pass(5);
     vm1.receive("vm1", sample("web", "shop", { requests: 50 }));
-    vm2.receive("vm2", sample("web", "shop", { requests: 50, latencies: [[9, 50]] }));
+    vm2.receive("vm2", sample("web", "shop", { requests: 50, latencies: [[bucketOf(900), 50]] }));
     vm3.receive("vm3", sample("web", "shop", { requests: 100, reporter: "destination" }));
   }
 }
@@ -141,7 +141,7 @@ test("every server counts each request once, also when the ends report to differ
     for (const range of ["hour", "day"] as const) {
       const { values, partial } = server.series(range);
       expect(new Set(values.requestsPerSecond)).toEqual(new Set([null, 20]));
-      expect([values.p50Ms.at(-1), values.p95Ms.at(-1), partial]).toEqual([10, 950, undefined]);
+      expect([values.p50Ms.at(-1), values.p95Ms.at(-1), partial]).toEqual([7.0241, 884.99, undefined]);
     }
   }
 });
@@ -302,14 +302,14 @@ test("every server reports a slow edge and sums its route, also after the agent 
     const latencies: EdgeSample["latencies"] =
       i < 30
         ? [
-            [3, 93],
-            [4, 7],
+            [bucketOf(7), 93],
+            [bucketOf(14), 7],
           ]
-        : [[9, 100]];
+        : [[bucketOf(900), 100]];
     (i < 30 || i % 2 ? a : b).receive("vm1", sample("web", "shop", { requests: 100, latencies }));
   }
   for (const { graph, traffic } of [a, b, c]) {
-    expect((await graph()).edges[0]?.problem).toStartWith("p95 is 975 ms, usually 14 ms");
+    expect((await graph()).edges[0]?.problem).toStartWith("p95 is 885 ms, usually 14 ms");
     const { rows } = await traffic.breakdown(
       (await traffic.lastMinute()).window,
       "shop.default.mesh",

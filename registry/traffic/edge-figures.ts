@@ -2,7 +2,12 @@
 // its problem.
 
 import type { FailedResponse } from "#agent/api/messages/edge-report.ts";
-import { type Figures, type Health, HISTOGRAM_BOUNDS } from "#agent/api/session/edges.ts";
+import {
+  type ConnectionFigures,
+  type Figures,
+  type Health,
+  LATENCY_BOUNDS,
+} from "#agent/api/session/edges.ts";
 import { histogramQuantile } from "#agent/base/statistics/quantile.ts";
 import { FIELD } from "./edge-record.ts";
 
@@ -27,6 +32,7 @@ const EPSILON = 1e-3;
 export function isIdle(sum: Float64Array): boolean {
   return (
     at(sum, FIELD.requests) + connectionsOf(sum) < EPSILON &&
+    at(sum, FIELD.responses) + at(sum, FIELD.stalls) + at(sum, FIELD.resets) < EPSILON &&
     at(sum, FIELD.sentBytes) + at(sum, FIELD.receivedBytes) < 1
   );
 }
@@ -44,6 +50,24 @@ export function figuresOf(sum: Float64Array, windowSeconds: number): Figures {
     connectionsPerSecond: connectionsOf(sum) / windowSeconds,
     sentBytesPerSecond: at(sum, FIELD.sentBytes) / windowSeconds,
     receivedBytesPerSecond: at(sum, FIELD.receivedBytes) / windowSeconds,
+    connections: connectionFigures(sum, windowSeconds),
+  };
+}
+
+function connectionFigures(
+  sum: Float64Array,
+  windowSeconds: number,
+): ConnectionFigures | undefined {
+  if (sum.subarray(FIELD.opened, FIELD.latencies).every((amount) => amount < EPSILON))
+    return undefined;
+  const failed = at(sum, FIELD.failedDials);
+  const timedOut = Math.max(0, at(sum, FIELD.broken) - failed);
+  return {
+    opened: Math.round(at(sum, FIELD.opened)),
+    failed: Math.round(failed),
+    reset: Math.round(at(sum, FIELD.resets) + timedOut),
+    responsesPerSecond: at(sum, FIELD.responses) / windowSeconds,
+    stalls: Math.round(at(sum, FIELD.stalls)),
   };
 }
 
@@ -66,7 +90,7 @@ export function refusedRatioOf(sum: Float64Array): number | undefined {
 
 /** A latency quantile in milliseconds. */
 export const quantileOf = (sum: Float64Array, q: number): number | undefined =>
-  histogramQuantile(HISTOGRAM_BOUNDS, sum.subarray(FIELD.latencies), q);
+  histogramQuantile(LATENCY_BOUNDS, sum.subarray(FIELD.latencies), q);
 
 export function healthOf(sum: Float64Array): Health {
   if (isIdle(sum)) return "idle";

@@ -190,9 +190,26 @@ function preferSourceReports(sums: readonly WindowSum[]): WindowSum[] {
     const isSourceSilent = bySource.every(({ sum }) => isIdle(sum));
     const isDestinationSilent = byDestination.every(({ sum }) => isIdle(sum));
     return bySource.length > 0 && (!isSourceSilent || isDestinationSilent)
-      ? withDenials(bySource, byDestination)
+      ? withDenials(withStalls(bySource, byDestination), byDestination)
       : byDestination;
   });
+}
+
+/**
+ * Replaces the source's stalls with the destination's. Only the destination sees whether the app has
+ * read the request, which distinguishes a blocking read from a server that has stopped.
+ */
+function withStalls(
+  bySource: readonly WindowSum[],
+  byDestination: readonly WindowSum[],
+): readonly WindowSum[] {
+  if (byDestination[0]?.record.facts.protocol !== "tcp") return bySource;
+  const stalls = byDestination.reduce((all, { sum }) => all + (sum[FIELD.stalls] ?? 0), 0);
+  const busy = bySource.find(({ sum }) => !isIdle(sum));
+  return bySource.map((reported) => ({
+    ...reported,
+    sum: reported.sum.with(FIELD.stalls, reported === busy ? stalls : 0),
+  }));
 }
 
 /**
@@ -210,7 +227,8 @@ function withDenials(
   for (const reported of byDestination) {
     const denied = reported.sum[FIELD.refused] ?? 0;
     sum[FIELD.refused] = (sum[FIELD.refused] ?? 0) + denied;
-    sum[FIELD.broken] = Math.max(0, (sum[FIELD.broken] ?? 0) - denied);
+    for (const field of [FIELD.broken, FIELD.failedDials, FIELD.resets])
+      sum[field] = Math.max(0, (sum[field] ?? 0) - denied);
     // The two ends do not always count at the same moment.
     sum[FIELD.opened] = Math.max(sum[FIELD.opened] ?? 0, sum[FIELD.refused] ?? 0);
     responses.push(...reported.responses);

@@ -3,7 +3,7 @@
 // overlaps, so a steady rate appears steady however reports and slots align.
 
 import type { EdgeSample, FailedResponse, TrafficCounts } from "#agent/api/messages/edge-report.ts";
-import { DENIAL_STATUSES, HISTOGRAM_BOUNDS } from "#agent/api/session/edges.ts";
+import { DENIAL_STATUSES, LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
 
 export const SLOT_MS = 5_000;
 const SLOTS = 64;
@@ -25,9 +25,15 @@ export const FIELD = {
   broken: 4,
   sentBytes: 5,
   receivedBytes: 6,
-  latencies: 7,
+  /** See TrafficCounts for these five. */
+  failedDials: 7,
+  resets: 8,
+  responses: 9,
+  blockingReads: 10,
+  stalls: 11,
+  latencies: 12,
 } as const;
-export const FIELDS = FIELD.latencies + HISTOGRAM_BOUNDS.length + 1;
+export const FIELDS = FIELD.latencies + LATENCY_BOUNDS.length + 1;
 
 interface TimedResponse extends FailedResponse {
   readonly atMs: number;
@@ -160,8 +166,13 @@ function amountsOf(sample: TrafficCounts): Float64Array {
     "broken",
     "sentBytes",
     "receivedBytes",
+    "failedDials",
+    "resets",
+    "responses",
+    "blockingReads",
+    "stalls",
   ] as const) {
-    amounts[FIELD[name]] = sample[name];
+    amounts[FIELD[name]] = sample[name] ?? 0;
   }
   amounts[FIELD.refused] = sample.failedResponses
     .filter(({ status }) => DENIAL_STATUSES.includes(status))

@@ -1,6 +1,6 @@
 // Tests when an edge counts as slow, and which slow edge is the deepest.
 import { expect, test } from "bun:test";
-import { type EdgeView, HISTOGRAM_BOUNDS } from "#agent/api/session/edges.ts";
+import { type EdgeView, LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { FIELD, FIELDS } from "./edge-record.ts";
 import { LatencyBaselines, SLOW_MINUTES_MAX } from "./latency-baselines.ts";
@@ -21,7 +21,7 @@ function newEdge() {
       sum[FIELD.refused] = refused;
       for (let i = 0; i < requests; i++) {
         const ms = latencyMs(i);
-        const at = FIELD.latencies + HISTOGRAM_BOUNDS.findIndex((bound) => bound >= ms);
+        const at = FIELD.latencies + LATENCY_BOUNDS.findIndex((bound) => bound >= ms);
         sum[at] = (sum[at] ?? 0) + 1;
       }
       if (baselines.exceededP95Ms("edge", sum) !== undefined) slow++;

@@ -1,7 +1,7 @@
 // Learns each edge's usual latency from the whole mesh's minutes, and compares a window with it
 // (ADR 133). A baseline is a histogram that decays over about an hour of traffic. It skips slow
 // minutes, so a lasting slowness does not become its own baseline. It is empty after a restart.
-import { HISTOGRAM_BOUNDS } from "#agent/api/session/edges.ts";
+import { LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
 import { quantileOf } from "./edge-figures.ts";
 import { FIELD, FIELDS } from "./edge-record.ts";
 
@@ -77,7 +77,7 @@ function update(baseline: Baseline, sum: Float64Array, minute: number): void {
 function slowRequests(past: Float64Array, now: Float64Array, z: number): number {
   const p95Ms = quantileOf(past, 0.95) ?? 0;
   const limitMs = Math.max(SLOW_FACTOR * p95Ms, p95Ms + SLOW_EXTRA_MS);
-  const bucket = HISTOGRAM_BOUNDS.findIndex((bound) => bound >= limitMs) + 1;
+  const bucket = LATENCY_BOUNDS.findIndex((bound) => bound >= limitMs) + 1;
   const [allPast, allNow] = [countFrom(past, 0), countFrom(now, 0)];
   if (bucket === 0 || allPast < BASELINE_REQUESTS_MIN) return 0;
   const [slowPast, slowNow] = [countFrom(past, bucket), countFrom(now, bucket)];

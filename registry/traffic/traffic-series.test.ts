@@ -10,7 +10,7 @@ import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import { EDGES_FORMAT, UNKNOWN } from "#agent/api/session/edges.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { MeshIndex } from "#registry/model/mesh-index.ts";
-import { sample, TRUST_DOMAIN } from "#test/support/server/reporting-mesh.ts";
+import { bucketOf, sample, TRUST_DOMAIN } from "#test/support/server/reporting-mesh.ts";
 import { EdgeHistory } from "./edge-history.ts";
 import { EdgeRecord } from "./edge-record.ts";
 import { readSeries, writeSeries } from "./series-file.ts";
@@ -96,17 +96,17 @@ test("steps before the start are unknown, idle steps are zero, and the open step
   const day = valuesOf("day", "shop");
   expect(day.requestsPerSecond).toEqual([...Array(286).fill(null), 10, 0]);
   expect(day.failedRatio.slice(-2)).toEqual([0, null]);
-  expect(day.p95Ms.slice(-2)).toEqual([9.75, null]);
+  expect(day.p95Ms.slice(-2)).toEqual([7.0241, null]);
   expect(valuesOf("hour", "shop").requestsPerSecond.slice(-4)).toEqual([0, 0, 10, 10]);
   expect(valuesOf("day", "cart").requestsPerSecond.slice(-3)).toEqual([null, 0, 0]);
 });
 
 test("a request that both ends report counts once, and the mesh total merges histograms", () => {
-  const slow = call("vm1", "cart", { requests: 6, latencies: [[9, 6]] });
+  const slow = call("vm1", "cart", { requests: 6, latencies: [[bucketOf(900), 6]] });
   const arrived = call("vm1", "shop", { reporter: "destination" });
   minutes(5, { vm1: [call("vm1", "shop"), slow], vm2: [arrived] });
   expect(valuesOf("day").requestsPerSecond.at(-1)).toBe(10.1);
-  expect(valuesOf("day", "cart").p95Ms.at(-1)).toBe(975);
+  expect(valuesOf("day", "cart").p95Ms.at(-1)).toBe(884.99);
   expect(valuesOf("day").p95Ms.at(-1)).toBeLessThan(10);
 });
 

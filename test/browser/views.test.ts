@@ -117,11 +117,11 @@ describe("a slow canary", () => {
       const faults = await faultsOf("canary-graph");
       await page.click(".problems button");
       await page.waitForSelector(
-        ".versions tr:has-text('v2'):has-text('10.0 %'):has-text('975 ms')",
+        ".versions tr:has-text('v2'):has-text('10.0 %'):has-text('885 ms')",
       );
       faults.push(...(await faultsOf("canary-service")));
       await page.click("text=Charts, endpoints and routes");
-      await page.waitForSelector("tr:has-text('10.0.0.1:8003'):has-text('v2'):has-text('975 ms')");
+      await page.waitForSelector("tr:has-text('10.0.0.1:8003'):has-text('v2'):has-text('885 ms')");
       await page.selectOption("[aria-label=Range]", "hour");
       await page.locator(".change-mark[title*='Workload default/reviews-v2']").nth(2).waitFor();
       await page.click(".marked summary");

@@ -8,7 +8,7 @@ import {
   EDGES_FORMAT,
   EDGES_PER_REPORT_MAX,
   FAILURES_PER_EDGE_MAX,
-  HISTOGRAM_BOUNDS,
+  LATENCY_BOUNDS,
 } from "#agent/api/session/edges.ts";
 import type { Parsed } from "./parsed.ts";
 
@@ -48,14 +48,25 @@ const trafficCounts = z.strictObject({
       }),
     )
     .max(FAILURES_PER_EDGE_MAX),
-  /** [index into HISTOGRAM_BOUNDS, count]; the index after the last bound is +Inf. */
+  /** [index into LATENCY_BOUNDS, count]; the index after the last bound is +Inf. */
   latencies: z
-    .array(z.tuple([z.int().min(0).max(HISTOGRAM_BOUNDS.length), count]))
-    .max(HISTOGRAM_BOUNDS.length + 1),
+    .array(z.tuple([z.int().min(0).max(LATENCY_BOUNDS.length), count]))
+    .max(LATENCY_BOUNDS.length + 1),
   /** Opaque connections opened. */
   opened: count,
   /** Connections that ended without either side closing them. */
   broken: count,
+  // The following counts are absent if they are 0, as on every HTTP edge.
+  /** The part of `broken` that did not reach the endpoint. */
+  failedDials: count.optional(),
+  /** Open connections that the server or the network reset. Some apps end so, so they are not `broken`. */
+  resets: count.optional(),
+  /** Responses on TCP connections. `latencies` has their times. */
+  responses: count.optional(),
+  /** The slow `responses` that ended a blocking read, or belong to a stream. */
+  blockingReads: count.optional(),
+  /** Seconds that TCP clients waited for a server that had stopped. */
+  stalls: count.optional(),
   /** As Istio counts: `received` from downstream, `sent` to it. */
   sentBytes: bytes,
   receivedBytes: bytes,

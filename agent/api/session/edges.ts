@@ -13,6 +13,23 @@ export const HISTOGRAM_BOUNDS: readonly number[] = [
   1_800_000, 3_600_000,
 ];
 
+/** The first bound of LATENCY_BOUNDS. A smaller quantile has no known precision. */
+export const LATENCY_MIN_MS = 0.05;
+const LATENCY_STEP_MAX = 1.26;
+/**
+ * The buckets in which agents count durations, in milliseconds: about ten for each factor of 10. They
+ * subdivide HISTOGRAM_BOUNDS, so an export merges them into exactly Istio's buckets.
+ */
+export const LATENCY_BOUNDS: readonly number[] = [LATENCY_MIN_MS, ...HISTOGRAM_BOUNDS].flatMap(
+  (lower, at) => {
+    const ratio = (HISTOGRAM_BOUNDS[at] ?? lower) / lower;
+    const length = Math.max(1, Math.ceil(Math.log(ratio) / Math.log(LATENCY_STEP_MAX)));
+    return Array.from({ length }, (_, step) => lower * ratio ** (step / length));
+  },
+);
+/** No faster response makes an edge slow. */
+export const SLOW_RESPONSE_MIN_MS = 50;
+
 /**
  * Format version of EdgeReport. A server counts and ignores reports with an unknown version.
  * Servers are upgraded before agents.
@@ -21,6 +38,8 @@ export const EDGES_FORMAT = 1;
 export const EDGE_REPORT_INTERVAL_MS = 5_000;
 /** Maximum edges per report, busiest first. The traffic of omitted edges is counted. */
 export const EDGES_PER_REPORT_MAX = 1_000;
+/** Maximum latency buckets of a report's edges, and of its breakdown. Each takes about 10 bytes. */
+export const BUCKETS_PER_REPORT_MAX = 30_000;
 /** Maximum kinds of failed responses per edge and report, most frequent first. */
 export const FAILURES_PER_EDGE_MAX = 8;
 /** A name or an identity that is not known, as Istio's metrics write it. */
@@ -89,16 +108,27 @@ export interface Figures {
    * Undefined: no traffic.
    */
   readonly refusedRatio?: number | undefined;
-  /**
-   * Estimated from histogram buckets, so precision depends on the bucket width. Undefined without
-   * requests.
-   */
+  /** Of requests and TCP responses, within 12 % from LATENCY_MIN_MS on. Undefined without any. */
   readonly p50Ms: number | undefined;
   readonly p95Ms: number | undefined;
   readonly p99Ms: number | undefined;
   readonly connectionsPerSecond: number;
   readonly sentBytesPerSecond: number;
   readonly receivedBytesPerSecond: number;
+  /** Undefined without TCP or UDP traffic. */
+  readonly connections?: ConnectionFigures | undefined;
+}
+
+/** Totals in the window, except for the rate. */
+export interface ConnectionFigures {
+  readonly opened: number;
+  /** The endpoint could not be reached. */
+  readonly failed: number;
+  /** By the server, the network or a timeout. */
+  readonly reset: number;
+  readonly responsesPerSecond: number;
+  /** Seconds that clients waited for a server that had stopped. */
+  readonly stalls: number;
 }
 
 export interface NodeView {

@@ -76,6 +76,11 @@ export interface Stream {
    */
   hasUndelivered?(exceptBytes: number): boolean;
   /**
+   * The bytes in the receive queue of the peer's socket. Undefined unless that is a TCP socket in
+   * this network namespace. Costs six system calls.
+   */
+  unreadByPeer?(): number | undefined;
+  /**
    * From now on the peer gets a reset if this process dies, rather than a FIN that looks like a
    * complete stream. Plain TCP only.
    */

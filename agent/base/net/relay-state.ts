@@ -66,6 +66,8 @@ export interface MovedRelay {
   readonly up: MovedSide;
   readonly ageMs: number;
   readonly idleMs: number;
+  /** The client sent the last byte. */
+  readonly isAwaitingResponse?: boolean;
   /**
    * JSON from which the data path restores policies, limits and metrics
    * (agent/proxy/handover/restore-relay.ts).

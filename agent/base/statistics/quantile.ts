@@ -1,9 +1,22 @@
-// Quantiles of histograms.
+// Buckets and quantiles of histograms. `bounds` are ascending upper bounds, without +Inf.
+
+/** The index of the first bound that is at least `value`, or `bounds.length`. */
+export function bucketIndex(bounds: readonly number[], value: number): number {
+  let low = 0;
+  let high = bounds.length;
+  while (low < high) {
+    const middle = (low + high) >> 1;
+    if (value > (bounds[middle] as number)) low = middle + 1;
+    else high = middle;
+  }
+  return low;
+}
 
 /**
- * Interpolates within a bucket, like Prometheus' histogram_quantile. `counts` has one entry for each
- * upper bound, and may have one more for larger values, which count as the last bound. `q` is from 0
- * to 1. Undefined: the histogram is empty.
+ * Returns the harmonic mean of the bucket's bounds, which has the smallest relative error: 11.5 % if
+ * they differ by a factor of 1.26. Interpolation doubles that when all values are alike.
+ * `counts` has one entry for each bound, and may have one more for larger values, which count as the
+ * last bound. `q` is from 0 to 1. Undefined: the histogram is empty.
  */
 export function histogramQuantile(
   bounds: readonly number[],
@@ -17,7 +30,8 @@ export function histogramQuantile(
   let lower = 0;
   for (const [i, upper] of bounds.entries()) {
     const inside = counts[i] ?? 0;
-    if (inside > 0 && inside >= rank) return lower + (upper - lower) * (rank / inside);
+    if (inside > 0 && inside >= rank)
+      return i === 0 ? upper / 2 : (2 * lower * upper) / (lower + upper);
     rank -= inside;
     lower = upper;
   }

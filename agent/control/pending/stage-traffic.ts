@@ -2,7 +2,7 @@
 // servers compare the counts (registry/staging/harm.ts).
 
 import type { EdgeName, StageCounts, StageEdge } from "#agent/api/messages/stage-report.ts";
-import { GRPC_AS_HTTP, HISTOGRAM_BOUNDS, UNKNOWN } from "#agent/api/session/edges.ts";
+import { GRPC_AS_HTTP, LATENCY_BOUNDS, UNKNOWN } from "#agent/api/session/edges.ts";
 import {
   type ChangeScope,
   isEnforcedByPeers,
@@ -65,7 +65,7 @@ export class StageTraffic {
     const known = edge.latencies.length > 0 ? [edge] : [...this.#edges.values()];
     const usualMs = Math.max(lateMs, ...known.map(({ latencies }) => p90Of(latencies)));
     const slowMs = Math.max(SLOW_MIN_MS, SLOW_FACTOR * usualMs);
-    return HISTOGRAM_BOUNDS.filter((bound) => bound < slowMs).length + 1;
+    return LATENCY_BOUNDS.filter((bound) => bound < slowMs).length + 1;
   }
 
   #edgeOf(labels: SeriesLabels): Edge | undefined {
@@ -151,6 +151,6 @@ function addInto(totals: number[], counts: readonly number[]): void {
 
 /** The upper bound of the bucket with the 90th percentile. */
 function p90Of(latencies: readonly number[]): number {
-  const ms = histogramQuantile(HISTOGRAM_BOUNDS, latencies, 0.9) ?? 0;
-  return HISTOGRAM_BOUNDS.find((bound) => bound >= ms) ?? ms;
+  const ms = histogramQuantile(LATENCY_BOUNDS, latencies, 0.9) ?? 0;
+  return LATENCY_BOUNDS.find((bound) => bound >= ms) ?? ms;
 }

@@ -1,6 +1,7 @@
 // Counts traffic under the metric tags whose values are expressions (ADR 114). These tagged series
 // exist beside the standard ones, which the graph reads. An export shows one or the other
 // (metric-rules.ts), and the table limits their number (series.ts).
+import { HISTOGRAM_BOUNDS } from "#agent/api/session/edges.ts";
 import { ISTIO_METRICS } from "#agent/api/telemetry/metric-tags.ts";
 import { type LoggedCall, ownWorkloadOf, truncate } from "#agent/base/format/logged-call.ts";
 import { expressionTagsOf, MetricRules } from "#agent/observe/metrics/metric-rules.ts";
@@ -87,6 +88,7 @@ export class ExpressionTags implements CallTags {
     ];
     return {
       traffic,
+      responses: standard.responses,
       denied: () => standard.denied(),
       opened() {
         for (const family of all) family.opened();
@@ -165,9 +167,10 @@ export class ExpressionTags implements CallTags {
     return {
       counter: (name, labels) =>
         metrics.has(name) ? this.#table.counter(name, { ...labels, ...added }) : UNCOUNTED,
-      histogram: (name, labels, buckets) =>
+      // Only exports read these series, so they need no finer buckets.
+      histogram: (name, labels) =>
         metrics.has(name)
-          ? this.#table.histogram(name, { ...labels, ...added }, buckets)
+          ? this.#table.histogram(name, { ...labels, ...added }, HISTOGRAM_BOUNDS)
           : UNCOUNTED,
     };
   }

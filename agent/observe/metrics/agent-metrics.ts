@@ -99,15 +99,15 @@ export function stateFamilies(facts: AgentFacts): Family[] {
 }
 
 /**
- * Converts Istio's duration in milliseconds to its older metric in seconds, which `promtool check
+ * Converts a duration in milliseconds to seconds, as in Istio's older metric, which `promtool check
  * metrics` accepts.
  */
 export function inSeconds(family: Family): Family {
-  if (family.name !== "istio_request_duration_milliseconds") return family;
+  if (!family.name.endsWith("_duration_milliseconds")) return family;
   const samples = family.samples.map(({ labels, buckets, cells }) => ({
     labels,
     buckets: buckets?.map((bound) => bound / 1_000),
     cells: cells.map((cell, at) => (at === cells.length - 1 ? cell / 1_000 : cell)),
   }));
-  return { ...family, name: "istio_request_duration_seconds", samples };
+  return { ...family, name: family.name.replace(/milliseconds$/, "seconds"), samples };
 }

@@ -26,7 +26,7 @@ test("an endpoint's outcomes reach the report, and neither an edge nor a metrics
   expect(new EdgeSummary().take([view])).toMatchObject({
     edges: [],
     omitted: 0,
-    breakdown: [{ name: "10.0.0.2:80", requests: 3, failed: 1, broken: 1, latencies: [[3, 3]] }],
+    breakdown: [{ name: "10.0.0.2:80", requests: 3, failed: 1, broken: 1, latencies: [[22, 3]] }],
   });
   expect(renderPrometheus([view])).toBe("");
 });

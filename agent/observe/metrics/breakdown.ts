@@ -6,7 +6,7 @@ import {
   DENIAL_STATUSES,
   type Dimension,
   GRPC_AS_HTTP,
-  HISTOGRAM_BOUNDS,
+  LATENCY_BOUNDS,
 } from "#agent/api/session/edges.ts";
 import {
   BREAKDOWN_SERIES,
@@ -17,7 +17,17 @@ import {
 } from "./series.ts";
 
 /** Response flags that are not failures: a normal close, and a close by the downstream. */
-export const NORMAL_END_FLAGS = ["-", "DC"];
+const NORMAL_END_FLAGS = ["-", "DC"];
+const FAILED_DIAL_FLAGS = ["UF", "UH", "UO"];
+
+export const CONNECTION_OUTCOMES = ["opened", "broken", "failedDials", "resets"] as const;
+export type ConnectionOutcome = (typeof CONNECTION_OUTCOMES)[number];
+
+/** Undefined for a normal end. */
+export function closeOutcomeOf(flags: string): ConnectionOutcome | undefined {
+  if (NORMAL_END_FLAGS.includes(flags)) return undefined;
+  return FAILED_DIAL_FLAGS.includes(flags) ? "failedDials" : "broken";
+}
 
 type Outcome = "ok" | "failed" | "refused";
 type Histograms = Record<Outcome, Histogram | undefined>;
@@ -38,7 +48,8 @@ export class Breakdown {
   readonly #endpoint: string | undefined;
   readonly #attempts = noHistograms();
   readonly #routes = new Map<string, Histograms>();
-  readonly #connections: { opened?: Counter; broken?: Counter } = {};
+  readonly #connections: Partial<Record<ConnectionOutcome, Counter>> = {};
+  #responses: Histogram | undefined;
 
   /** `endpoint` is undefined for the requests that reached none. */
   constructor(table: SeriesTable, service: string, endpoint: string | undefined) {
@@ -64,7 +75,14 @@ export class Breakdown {
     histograms[outcome].observe(durationMs);
   }
 
-  countConnection(outcome: "opened" | "broken"): void {
+  /** Counts a response on a TCP connection. */
+  countResponse(durationMs: number): void {
+    if (this.#endpoint === undefined) return;
+    this.#responses ??= this.#histogram("endpoint", this.#endpoint, "response");
+    this.#responses.observe(durationMs);
+  }
+
+  countConnection(outcome: ConnectionOutcome): void {
     if (this.#endpoint === undefined) return;
     this.#connections[outcome] ??= this.#table.counter(
       `${BREAKDOWN_SERIES}_connections`,
@@ -73,12 +91,8 @@ export class Breakdown {
     this.#connections[outcome].add();
   }
 
-  #histogram(by: Dimension, name: string, outcome: Outcome): Histogram {
-    return this.#table.histogram(
-      BREAKDOWN_SERIES,
-      this.#labels(by, name, outcome),
-      HISTOGRAM_BOUNDS,
-    );
+  #histogram(by: Dimension, name: string, outcome: Outcome | "response"): Histogram {
+    return this.#table.histogram(BREAKDOWN_SERIES, this.#labels(by, name, outcome), LATENCY_BOUNDS);
   }
 
   #labels(by: Dimension, name: string, outcome: string): SeriesLabels {

@@ -1,10 +1,12 @@
 // Tests summarising metric series into edges of the service graph.
+
 import { describe, expect, test } from "bun:test";
 import {
   EDGES_PER_REPORT_MAX,
   FAILURES_PER_EDGE_MAX,
-  HISTOGRAM_BOUNDS,
+  LATENCY_BOUNDS,
 } from "#agent/api/session/edges.ts";
+import { bucketIndex } from "#agent/base/statistics/quantile.ts";
 import { EdgeSummary } from "./edges.ts";
 import { ConnectionFamily, type Party, RequestFamily, type Traffic } from "./request-metrics.ts";
 import { type SeriesAnnouncement, SeriesTable } from "./series.ts";
@@ -62,9 +64,9 @@ describe("edges", () => {
         failed: 1,
         failedResponses: [{ status: 503, flags: "UF", count: 1 }],
         latencies: [
-          [0, 1],
-          [HISTOGRAM_BOUNDS.indexOf(5), 1],
-          [HISTOGRAM_BOUNDS.indexOf(50), 1],
+          [bucketIndex(LATENCY_BOUNDS, 0.2), 1],
+          [bucketIndex(LATENCY_BOUNDS, 3), 1],
+          [bucketIndex(LATENCY_BOUNDS, 30), 1],
         ],
         opened: 0,
         broken: 0,
@@ -91,7 +93,7 @@ describe("edges", () => {
     expect(edge).toMatchObject({
       requests: 2,
       failed: 1,
-      latencies: [[HISTOGRAM_BOUNDS.length, 2]],
+      latencies: [[LATENCY_BOUNDS.length, 2]],
     });
   });
 
@@ -110,6 +112,7 @@ describe("edges", () => {
       security: "none",
       opened: 3,
       broken: 1,
+      failedDials: 1,
       ...bytes,
     });
   });

@@ -10,7 +10,7 @@ import {
   GRPC_AS_HTTP,
   UNKNOWN,
 } from "#agent/api/session/edges.ts";
-import { NORMAL_END_FLAGS } from "./breakdown.ts";
+import { CONNECTION_OUTCOMES, closeOutcomeOf } from "./breakdown.ts";
 import type { TableView } from "./prometheus.ts";
 import {
   cellsOf,
@@ -20,7 +20,7 @@ import {
   type SeriesAnnouncement,
   type SeriesLabels,
 } from "./series.ts";
-import { CounterSet, TrafficCounters } from "./traffic-counters.ts";
+import { type ConnectionCount, CounterSet, TrafficCounters } from "./traffic-counters.ts";
 
 export interface EdgeReport {
   readonly edges: readonly EdgeSample[];
@@ -153,16 +153,28 @@ function rowOf(labels: SeriesLabels): RowFacts | undefined {
   return { service, by, name: name.slice(0, BREAKDOWN_NAME_CHARS_MAX) };
 }
 
+const countAs =
+  (name: ConnectionCount): Adder =>
+  (edge, [count = 0]) =>
+    edge.add(name, count);
+
+/** The last cell of a histogram is its sum. */
+const samplesIn = (histogram: Float64Array): number =>
+  histogram.subarray(0, -1).reduce((sum, count) => sum + count);
+
+const addTcpResponses: Adder = (edge, grown) => {
+  edge.add("responses", samplesIn(grown));
+  edge.addLatencies(grown);
+};
+
 /** These series have outcomes instead of statuses, so one status stands for each outcome. */
 function breakdownAdder({ outcome }: SeriesLabels): Adder {
-  if (outcome === "opened" || outcome === "broken")
-    return (row, [count = 0]) => {
-      row[outcome] += count;
-    };
+  if (outcome === "response") return addTcpResponses;
+  const ofConnection = CONNECTION_OUTCOMES.find((known) => known === outcome);
+  if (ofConnection !== undefined) return countAs(ofConnection);
   const status = outcome === "failed" ? 500 : outcome === "refused" ? 403 : 200;
   return (row, grown) => {
-    const requests = grown.subarray(0, -1).reduce((sum, count) => sum + count);
-    row.addResponses(status, "-", requests);
+    row.addResponses(status, "-", samplesIn(grown));
     row.addLatencies(grown);
   };
 }
@@ -187,28 +199,28 @@ function adderOf(name: string, labels: SeriesLabels): Adder | undefined {
       return (edge, grown) => edge.addLatencies(grown);
     case "istio_tcp_connections_opened_total":
     case "ironmesh_udp_flows_opened_total":
-      return (edge, [count = 0]) => {
-        edge.opened += count;
-      };
+      return countAs("opened");
     case "ironmesh_tcp_connections_denied_total":
       return (edge, [count = 0]) => edge.denied(count);
     case "istio_tcp_connections_closed_total":
-    case "ironmesh_udp_flows_closed_total":
-      return NORMAL_END_FLAGS.includes(labels["response_flags"] ?? "-")
-        ? undefined
-        : (edge, [count = 0]) => {
-            edge.broken += count;
-          };
+    case "ironmesh_udp_flows_closed_total": {
+      const outcome = closeOutcomeOf(labels["response_flags"] ?? "-");
+      return outcome && countAs(outcome);
+    }
+    case "ironmesh_tcp_connections_reset_total":
+      return countAs("resets");
+    case "ironmesh_tcp_response_duration_milliseconds":
+      return addTcpResponses;
+    case "ironmesh_tcp_blocking_reads_total":
+      return countAs("blockingReads");
+    case "ironmesh_tcp_response_stalls_total":
+      return countAs("stalls");
     case "istio_tcp_sent_bytes_total":
     case "ironmesh_udp_sent_bytes_total":
-      return (edge, [count = 0]) => {
-        edge.sentBytes += count;
-      };
+      return countAs("sentBytes");
     case "istio_tcp_received_bytes_total":
     case "ironmesh_udp_received_bytes_total":
-      return (edge, [count = 0]) => {
-        edge.receivedBytes += count;
-      };
+      return countAs("receivedBytes");
     default:
       return undefined;
   }

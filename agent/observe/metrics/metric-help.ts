@@ -57,6 +57,14 @@ const HELP: { readonly [name: string]: string } = {
   ironmesh_retries_refused_total: "Retries beyond the retry budget.",
   ironmesh_route_requests_total: "Requests on routes with a statPrefix.",
   ironmesh_tcp_connections_denied_total: "TCP connections that a policy denied.",
+  ironmesh_tcp_connections_reset_total:
+    "Open TCP connections that the server or the network reset.",
+  ironmesh_tcp_blocking_reads_total:
+    "Slow TCP responses that ended a blocking read or belong to a stream.",
+  ironmesh_tcp_response_duration_milliseconds:
+    "Time from a TCP client's last byte to the server's next.",
+  ironmesh_tcp_response_stalls_total:
+    "Seconds that TCP clients waited for a server that had stopped.",
   ironmesh_traces_restarted_total:
     "Sampled traces of external clients beyond externalTracesPerSecond.",
   ironmesh_udp_dropped_total: "Dropped datagrams.",

@@ -1,6 +1,9 @@
 // Sums the series tables of all threads and renders them as Prometheus text (exposition format
 // 0.0.4). A scrape sees one agent, regardless of its thread count.
+import { HISTOGRAM_BOUNDS } from "#agent/api/session/edges.ts";
+import { bucketIndex } from "#agent/base/statistics/quantile.ts";
 import {
+  cellsOf,
   type DroppedSeries,
   isBreakdown,
   type SeriesAnnouncement,
@@ -71,13 +74,22 @@ export function sumFamilies(tables: readonly TableView[]): Family[] {
 }
 
 function add(samples: Map<string, Sample>, series: SeriesAnnouncement, from: Float64Array): void {
-  const { labels, buckets, index } = series;
+  const { name, labels, index, buckets: counted = [] } = series;
+  // Durations are counted in finer buckets than Istio exports.
+  const isMerged = name.endsWith("_duration_milliseconds");
+  const buckets = isMerged ? HISTOGRAM_BOUNDS : series.buckets;
   const key = keyOf(labels);
-  const size = buckets === undefined ? 1 : buckets.length + 2;
+  const size = cellsOf({ buckets });
   const sample = samples.get(key) ?? { labels, buckets, cells: new Float64Array(size) };
   samples.set(key, sample);
   const { cells } = sample;
-  for (let i = 0; i < size; i++) cells[i] = (cells[i] as number) + (from[index + i] as number);
+  const countedSize = cellsOf(series);
+  for (let i = 0; i < countedSize; i++) {
+    const bound = isMerged ? counted[i] : undefined;
+    // +Inf and the sum are the last cells in both layouts.
+    const at = bound === undefined ? i + size - countedSize : bucketIndex(HISTOGRAM_BOUNDS, bound);
+    cells[at] = (cells[at] as number) + (from[index + i] as number);
+  }
 }
 
 const keyOf = (labels: SeriesLabels): string =>

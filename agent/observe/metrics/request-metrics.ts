@@ -3,9 +3,9 @@
 // request ends (source and destination). Each outcome has a set of series, and a repeated outcome
 // is found without building a string.
 
-import { HISTOGRAM_BOUNDS as BUCKETS } from "#agent/api/session/edges.ts";
+import { HISTOGRAM_BOUNDS as BUCKETS, LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
 import type { LoggedCall } from "#agent/base/format/logged-call.ts";
-import { type Breakdown, NORMAL_END_FLAGS } from "./breakdown.ts";
+import { type Breakdown, closeOutcomeOf } from "./breakdown.ts";
 import type { SeriesLabels } from "./series.ts";
 
 interface Counter {
@@ -22,7 +22,7 @@ export interface FamilyTable {
 
 export type ConnectionCounters = Pick<
   ConnectionFamily,
-  "traffic" | "opened" | "denied" | "addBytes" | "closed"
+  "traffic" | "responses" | "opened" | "denied" | "addBytes" | "closed"
 >;
 
 /** Counts calls again, under the tags whose values are expressions. See expression-tags.ts. */
@@ -108,7 +108,7 @@ class RequestSeries {
     this.flags = flags;
     this.grpc = grpc;
     this.#total = table.counter("istio_requests_total", labels);
-    this.#duration = table.histogram("istio_request_duration_milliseconds", labels, BUCKETS);
+    this.#duration = table.histogram("istio_request_duration_milliseconds", labels, LATENCY_BOUNDS);
     this.#requestBytes = table.histogram("istio_request_bytes", labels, BUCKETS);
     this.#responseBytes = table.histogram("istio_response_bytes", labels, BUCKETS);
   }
@@ -208,8 +208,55 @@ export class RequestFamily {
   }
 }
 
+/** Counts how the server of open TCP connections behaves. Each series is registered at its first use. */
+export class ResponseCounters {
+  /** The last response on any of these connections in this thread. */
+  respondedMs = Number.NEGATIVE_INFINITY;
+  readonly #table: FamilyTable;
+  readonly #labels: SeriesLabels;
+  readonly #breakdown: Breakdown | undefined;
+  #durations: Histogram | undefined;
+  #blockingReads: Counter | undefined;
+  #stalls: Counter | undefined;
+  #resets: Counter | undefined;
+
+  constructor(table: FamilyTable, labels: SeriesLabels, breakdown: Breakdown | undefined) {
+    this.#table = table;
+    this.#labels = labels;
+    this.#breakdown = breakdown;
+  }
+
+  responded(durationMs: number, nowMs: number): void {
+    this.respondedMs = nowMs;
+    this.#durations ??= this.#table.histogram(
+      "ironmesh_tcp_response_duration_milliseconds",
+      this.#labels,
+      LATENCY_BOUNDS,
+    );
+    this.#durations.observe(durationMs);
+    this.#breakdown?.countResponse(durationMs);
+  }
+
+  blocked(): void {
+    this.#blockingReads ??= this.#table.counter("ironmesh_tcp_blocking_reads_total", this.#labels);
+    this.#blockingReads.add();
+  }
+
+  stalled(): void {
+    this.#stalls ??= this.#table.counter("ironmesh_tcp_response_stalls_total", this.#labels);
+    this.#stalls.add();
+  }
+
+  wasReset(): void {
+    this.#resets ??= this.#table.counter("ironmesh_tcp_connections_reset_total", this.#labels);
+    this.#resets.add();
+    this.#breakdown?.countConnection("resets");
+  }
+}
+
 export class ConnectionFamily {
   readonly traffic: Traffic;
+  readonly responses: ResponseCounters;
   readonly #table: FamilyTable;
   readonly #labels: SeriesLabels;
   readonly #breakdown: Breakdown | undefined;
@@ -224,6 +271,7 @@ export class ConnectionFamily {
     this.#table = table;
     this.#labels = { ...trafficLabels(traffic), request_protocol: "tcp" };
     const labels = { ...this.#labels, response_flags: "-" };
+    this.responses = new ResponseCounters(table, labels, breakdown);
     this.#opened = table.counter("istio_tcp_connections_opened_total", labels);
     this.#sent = table.counter("istio_tcp_sent_bytes_total", labels);
     this.#received = table.counter("istio_tcp_received_bytes_total", labels);
@@ -254,6 +302,7 @@ export class ConnectionFamily {
       this.#closed.set(flags, counter);
     }
     counter.add();
-    if (!NORMAL_END_FLAGS.includes(flags)) this.#breakdown?.countConnection("broken");
+    const outcome = closeOutcomeOf(flags);
+    if (outcome !== undefined) this.#breakdown?.countConnection(outcome);
   }
 }

@@ -46,7 +46,7 @@ export function sumOf(
   const allocated = new Map<string, SeriesAnnouncement>();
   const cells: number[] = [];
   const allocate = (one: SeriesAnnouncement, labels: SeriesLabels): number => {
-    const key = `${one.name} ${JSON.stringify(labels)}`;
+    const key = `${one.name} ${cellsOf(one)} ${JSON.stringify(labels)}`;
     const known = allocated.get(key);
     if (known !== undefined) return known.index;
     const index = cells.length;

@@ -3,6 +3,7 @@
 import type { TableView } from "./prometheus.ts";
 import {
   type DroppedSeries,
+  isTagged,
   SERIES_TABLE_DEFAULTS,
   type SeriesAnnouncement,
   SeriesTable,
@@ -52,8 +53,9 @@ export class GrownTable implements TableView {
   add(grown: GrownSeries): void {
     const bounds = String(grown.buckets);
     // Two builds may use different buckets for one histogram. The first one reported wins.
-    if ((this.#bounds.get(grown.name) ?? bounds) !== bounds) return;
-    this.#bounds.set(grown.name, bounds);
+    const key = `${grown.name} ${isTagged(grown.labels)}`;
+    if ((this.#bounds.get(key) ?? bounds) !== bounds) return;
+    this.#bounds.set(key, bounds);
     this.#table.add(grown, grown.cells);
   }
 }

@@ -3,6 +3,7 @@
 // hot path; after that, counting is one addition at an index. Names and labels reach the reader
 // through `announce`, not through the memory.
 import { assert } from "#agent/base/assert.ts";
+import { bucketIndex } from "#agent/base/statistics/quantile.ts";
 
 export type SeriesType = "counter" | "gauge" | "histogram";
 export type SeriesLabels = { readonly [name: string]: string };
@@ -22,13 +23,13 @@ export interface SeriesAnnouncement {
 
 export interface SeriesTableConfig {
   /**
-   * Capacity in doubles. Default 262,144 (2 MiB, paged in as used; one request outcome takes 64).
+   * Capacity in doubles. Default 524,288 (4 MiB, paged in as used; one request outcome takes 128).
    * Series that do not fit lose labels (see overflowOf), so high cardinality costs detail but never
    * memory.
    */
   readonly cells: number;
 }
-export const SERIES_TABLE_DEFAULTS: SeriesTableConfig = { cells: 262_144 };
+export const SERIES_TABLE_DEFAULTS: SeriesTableConfig = { cells: 524_288 };
 
 /**
  * Series that the reader has dropped: each index, followed by the cell values that the reader last
@@ -205,7 +206,7 @@ const TAGGED_SERIES_MAX = 6_144;
 
 /** The prefix of the series of breakdown.ts. */
 export const BREAKDOWN_SERIES = "breakdown";
-/** 8 % of a table. Further series lose their `name` label. */
+/** 17 % of a table. Further series lose their `name` label. */
 export const BREAKDOWN_SERIES_MAX = 1_024;
 export const isBreakdown = (name: string): boolean => name.startsWith(BREAKDOWN_SERIES);
 
@@ -285,9 +286,7 @@ export class Histogram {
     if (this.#allocation.index === FREED) this.#allocation = this.#find();
     const { index } = this.#allocation;
     const buckets = this.#buckets;
-    let i = 0;
-    while (i < buckets.length && value > (buckets[i] as number)) i++;
-    const at = index + i;
+    const at = index + bucketIndex(buckets, value);
     this.#cells[at] = (this.#cells[at] as number) + 1;
     const sum = index + buckets.length + 1;
     this.#cells[sum] = (this.#cells[sum] as number) + value;

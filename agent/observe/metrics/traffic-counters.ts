@@ -2,9 +2,10 @@
 
 import type { FailedResponse, TrafficCounts } from "#agent/api/messages/edge-report.ts";
 import {
+  BUCKETS_PER_REPORT_MAX,
   EDGES_PER_REPORT_MAX,
   FAILURES_PER_EDGE_MAX,
-  HISTOGRAM_BOUNDS,
+  LATENCY_BOUNDS,
 } from "#agent/api/session/edges.ts";
 import { outcomeOf } from "./breakdown.ts";
 
@@ -23,11 +24,16 @@ export class CounterSet<Facts> {
   take(): { samples: (Facts & TrafficCounts)[]; omitted: number } {
     const busy = [...this.#entries.values()].filter(({ counters }) => counters.isBusy);
     busy.sort((a, b) => b.counters.weight - a.counters.weight);
-    const samples = busy
-      .slice(0, EDGES_PER_REPORT_MAX)
-      .map(({ facts, counters }) => ({ ...facts, ...counters.counts() }));
+    const samples: (Facts & TrafficCounts)[] = [];
+    let buckets = 0;
+    for (const { facts, counters } of busy.slice(0, EDGES_PER_REPORT_MAX)) {
+      const counts = counters.counts();
+      buckets += counts.latencies.length;
+      if (buckets > BUCKETS_PER_REPORT_MAX) break;
+      samples.push({ ...facts, ...counts });
+    }
     const omitted = busy
-      .slice(EDGES_PER_REPORT_MAX)
+      .slice(samples.length)
       .reduce((sum, { counters }) => sum + counters.weight, 0);
     for (const { counters } of busy) counters.clear();
     return { samples, omitted };
@@ -39,23 +45,35 @@ export class CounterSet<Facts> {
   }
 }
 
+/** The counts of TCP and UDP traffic. */
+export type ConnectionCount = Exclude<
+  keyof TrafficCounts,
+  "requests" | "failed" | "failedResponses" | "latencies"
+>;
+const NO_CONNECTIONS = { opened: 0, broken: 0, sentBytes: 0, receivedBytes: 0 };
+
 /** The growth since the last clear(). */
 export class TrafficCounters {
-  readonly #latencies = new Float64Array(HISTOGRAM_BOUNDS.length + 1);
+  readonly #latencies = new Float64Array(LATENCY_BOUNDS.length + 1);
   readonly #failedResponses = new Map<string, FailedResponse>();
   #requests = 0;
   #failed = 0;
-  opened = 0;
-  broken = 0;
-  sentBytes = 0;
-  receivedBytes = 0;
+  #connections: { -readonly [name in keyof Pick<TrafficCounts, ConnectionCount>]: number } = {
+    ...NO_CONNECTIONS,
+  };
 
-  /** Requests and connections. */
+  /** Requests, connections, and their responses and stalls. */
   get weight(): number {
-    return this.#requests + this.opened + this.broken;
+    const { opened, broken, responses = 0, stalls = 0 } = this.#connections;
+    return this.#requests + opened + broken + responses + stalls;
   }
   get isBusy(): boolean {
-    return this.weight > 0 || this.sentBytes > 0 || this.receivedBytes > 0;
+    return this.#requests > 0 || Object.values(this.#connections).some((count) => count > 0);
+  }
+
+  add(name: ConnectionCount, count: number): void {
+    this.#connections[name] = (this.#connections[name] ?? 0) + count;
+    if (name === "failedDials") this.add("broken", count);
   }
 
   addResponses(status: number, flags: string, count: number): void {
@@ -66,7 +84,7 @@ export class TrafficCounters {
 
   /** Reports denied connections as 403, because connections have no status code of their own. */
   denied(count: number): void {
-    this.opened += count;
+    this.add("opened", count);
     this.#addFailedResponse(403, "-", count);
   }
 
@@ -79,12 +97,11 @@ export class TrafficCounters {
   addLatencies(grown: Float64Array): void {
     const latencies = this.#latencies;
     for (let i = 0; i < latencies.length; i++) {
-      latencies[i] = (latencies[i] as number) + (grown[i] as number);
+      latencies[i] = (latencies[i] as number) + (grown[i] ?? 0);
     }
   }
 
   counts(): TrafficCounts {
-    const { opened, broken, sentBytes, receivedBytes } = this;
     const latencies: [number, number][] = [];
     for (const [bucket, count] of this.#latencies.entries()) {
       if (count > 0) latencies.push([bucket, count]);
@@ -94,8 +111,7 @@ export class TrafficCounters {
       .slice(0, FAILURES_PER_EDGE_MAX);
     const requests = this.#requests;
     const failed = this.#failed;
-    const counts = { requests, failed, failedResponses, latencies, opened, broken };
-    return { ...counts, sentBytes, receivedBytes };
+    return { requests, failed, failedResponses, latencies, ...this.#connections };
   }
 
   clear(): void {
@@ -103,9 +119,6 @@ export class TrafficCounters {
     this.#failed = 0;
     this.#latencies.fill(0);
     this.#failedResponses.clear();
-    this.opened = 0;
-    this.broken = 0;
-    this.sentBytes = 0;
-    this.receivedBytes = 0;
+    this.#connections = { ...NO_CONNECTIONS };
   }
 }

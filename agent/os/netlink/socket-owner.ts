@@ -25,7 +25,7 @@ const REQUEST_BYTES = 72;
 const SOCKID_AT = NLMSG_HEADER_BYTES + 8;
 /** Offsets in a response: struct inet_diag_msg after its header. */
 const BOUND_AT = NLMSG_HEADER_BYTES + 8;
-/** For a listener: the length of its accept queue, and then its backlog. */
+/** For a listener: the length of its accept queue, and then its backlog. Otherwise the receive and send queues. */
 const QUEUES_AT = NLMSG_HEADER_BYTES + 56;
 const UID_AT = NLMSG_HEADER_BYTES + 64;
 const INODE_AT = NLMSG_HEADER_BYTES + 68;
@@ -90,6 +90,21 @@ export function isConnected(
     query(loop, IPPROTO_TCP, own, peer) &&
     loop.arena.bytes[RESPONSE_AT + NLMSG_HEADER_BYTES + 1] !== LISTEN
   );
+}
+
+const CLOSE_WAIT = 8;
+
+/** The bytes that the owner of that socket has not read. Undefined if there is no such socket. */
+export function unreadBytesAt(
+  loop: Loop,
+  own: OriginalDestination,
+  peer: OriginalDestination,
+): number | undefined {
+  if (!isConnected(loop, own, peer)) return undefined;
+  const queued = loop.arena.words[(RESPONSE_AT + QUEUES_AT) >> 2] as number;
+  // The kernel counts an unread FIN as one byte.
+  const hasFin = loop.arena.bytes[RESPONSE_AT + NLMSG_HEADER_BYTES + 1] === CLOSE_WAIT;
+  return hasFin ? Math.max(0, queued - 1) : queued;
 }
 
 /**

@@ -39,6 +39,7 @@ import {
   unreadBytes,
 } from "#agent/os/loop/shared-socket.ts";
 import {
+  endsOf,
   liftSendLimit,
   localEndText,
   setOption,
@@ -46,6 +47,7 @@ import {
   takeError,
 } from "#agent/os/loop/socket.ts";
 import { NOT_RUN } from "#agent/os/loop/uring.ts";
+import { unreadBytesAt } from "#agent/os/netlink/socket-owner.ts";
 import {
   EAGAIN,
   EPOLLERR,
@@ -578,6 +580,12 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
     if (!this.isOpen || this.#writing === "failed") return false;
     const unsentBytes = this.#rare?.unsent?.length ?? 0;
     return unackedBytes(this.#loop.scratch, this.fd) + unsentBytes > exceptBytes;
+  }
+
+  unreadByPeer(): number | undefined {
+    if (this.#writing === "queued") this.#loop.batch?.run();
+    const ends = this.isOpen ? endsOf(this.#loop, this.fd) : undefined;
+    return ends && unreadBytesAt(this.#loop, ends.peer, ends.own);
   }
 
   /** In onClose the descriptor is still open, because the loop closes it after the event. */

@@ -11,10 +11,12 @@ import {
 } from "#agent/base/net/net.ts";
 import { type MovedRelay, type MovedSide, movableOf } from "#agent/base/net/relay-state.ts";
 import type { Deadline } from "#agent/base/timer-wheel.ts";
+import type { ResponseCounters } from "#agent/observe/metrics/request-metrics.ts";
 import { dueAfter } from "./config.ts";
 import { LateRelayReset } from "./late-reset.ts";
 import type { ChangeOf, MovableConnection, OpenConnection } from "./open-connections.ts";
 import { RelaySide, type SideEvents } from "./relay-side.ts";
+import { ResponseTimer } from "./response-timer.ts";
 import type { OnFirstByte } from "./server-first.ts";
 import type { ThreadContext } from "./thread-context.ts";
 import { dialWithPreamble, type PreambleBytes } from "./upstream-preamble.ts";
@@ -43,6 +45,8 @@ export interface RelayHooks {
    * metrics.
    */
   onBytes?(receivedBytes: number, sentBytes: number): void;
+  /** Undefined for an upgraded HTTP connection, and until an endpoint is connected. */
+  readonly responses?: ResponseCounters | undefined;
   /** Called once, with the side that sent the first byte. */
   onFirstByte?: OnFirstByte | undefined;
   /** True if the pending dial goes to a host that is down. */
@@ -87,6 +91,7 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
   readonly #down: RelaySide;
   readonly #up: RelaySide;
   readonly #deadline: Deadline;
+  readonly #responseTimer = new ResponseTimer();
   #activeMs: number;
   #startMs: number;
   #connectDueMs = Number.POSITIVE_INFINITY;
@@ -175,6 +180,7 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     this.#deadline.set(Math.min(this.#idleDueMs, this.#maxDurationDueMs));
     this.#hasData = moved.down.sentBytes + moved.up.sentBytes > 0;
     if (this.#hasData) this.#context.markActive(this);
+    if (moved.isAwaitingResponse === true) this.#awaitResponse(0);
     this.#up.take(up);
     this.#down.restore(moved.down, moved.up);
     this.#up.restore(moved.up, moved.down);
@@ -233,7 +239,15 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
 
   #record(down: MovedSide, up: MovedSide): MovedRelay {
     const idleMs = this.#context.nowMs() - this.#activeMs;
-    return { down, up, ageMs: this.ageMs, idleMs, facts: this.#hooks.facts?.() };
+    const isAwaitingResponse = this.#responseTimer.isWaiting;
+    return {
+      down,
+      up,
+      ageMs: this.ageMs,
+      idleMs,
+      isAwaitingResponse,
+      facts: this.#hooks.facts?.(),
+    };
   }
 
   otherThan(side: RelaySide): RelaySide {
@@ -271,13 +285,33 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
       this.#hooks.onFirstByte?.(from === this.#down ? "client" : "server");
     }
     to.sentBytes += end - start;
-    if (to === this.#up) this.#hooks.onBytes?.(end - start, 0);
-    else {
+    if (to === this.#up) {
+      this.#hooks.onBytes?.(end - start, 0);
+      this.#awaitResponse(end - start);
+    } else {
       this.#hooks.onBytes?.(0, end - start);
+      this.#responseTimer.onServerBytes(this.#activeMs, end - start, this.#hooks.responses);
       if (from.sendBuffer.isRetaining) from.sendBuffer.stopRetaining(); // the app has replied
     }
     const stream = to.isConnected ? to.stream : undefined;
     if (!to.sendBuffer.send(stream, bytes, start, end)) from.pause();
+  }
+
+  /** A response leaves the deadline set, so a busy connection moves it only once a second. */
+  #awaitResponse(requestBytes: number): void {
+    const timer = this.#responseTimer;
+    timer.onClientBytes(this.#activeMs, requestBytes);
+    if (timer.pollDueMs < this.#deadline.atMs) this.#deadline.set(timer.pollDueMs);
+  }
+
+  #pollResponse(nowMs: number): void {
+    const { responses } = this.#hooks;
+    const { stream, isConnected, hasEnded } = this.#up;
+    // A response may be waiting behind the bytes that the client has not read.
+    const isClientSlow = this.#down.sendBuffer.unsentBytes > 0;
+    if (responses === undefined || !isConnected || hasEnded || isClientSlow)
+      this.#responseTimer.pollDueMs = Number.POSITIVE_INFINITY;
+    else this.#responseTimer.poll(nowMs, this.ageMs, stream?.unreadByPeer?.(), responses);
   }
 
   flush(side: RelaySide): void {
@@ -315,6 +349,8 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
   /** Their sender has seen the bytes before its reset acknowledged, so the reset waits for them. */
   #passReset(from: RelaySide, code: string): void {
     if (code === UNPROCESSED) this.flags = "UF";
+    else if (from === this.#up && !from.hasEnded && !this.#down.hasEnded)
+      this.#hooks.responses?.wasReset();
     // Only a socket or a mesh stream has delivered all bytes before its reset.
     const isReset =
       movableOf(from.stream) !== undefined &&
@@ -358,7 +394,9 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
       this.cut();
     }
     if (this.#isDone) return;
-    this.#deadline.set(Math.min(this.#connectDueMs, this.#idleDueMs, this.#maxDurationDueMs));
+    if (this.#responseTimer.pollDueMs <= nowMs) this.#pollResponse(nowMs);
+    const timeoutMs = Math.min(this.#connectDueMs, this.#idleDueMs, this.#maxDurationDueMs);
+    this.#deadline.set(Math.min(timeoutMs, this.#responseTimer.pollDueMs));
   }
 
   #closeBoth(): void {

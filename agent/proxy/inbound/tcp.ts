@@ -7,6 +7,7 @@ import { auditPoliciesKey } from "#agent/observe/logs/policy-log.ts";
 import {
   type ConnectionCounters,
   ConnectionFamily,
+  type ResponseCounters,
   type Traffic,
 } from "#agent/observe/metrics/request-metrics.ts";
 import { hasAuditOrDryRun, isOpen } from "#agent/policy/authorization-rules.ts";
@@ -301,6 +302,9 @@ class InboundTcp implements RelayHooks {
   connected(): void {
     this.#family.opened();
     this.#arrived.whenConnected?.();
+  }
+  get responses(): ResponseCounters {
+    return this.#family.responses;
   }
   onBytes(received: number, sent: number): void {
     this.#family.addBytes(received, sent);

@@ -18,6 +18,7 @@ import { CallerFamilies } from "#agent/observe/metrics/caller-families.ts";
 import {
   type ConnectionCounters,
   ConnectionFamily,
+  type ResponseCounters,
   type Traffic,
   UNKNOWN_PARTY,
 } from "#agent/observe/metrics/request-metrics.ts";
@@ -185,11 +186,20 @@ function startRelay(
     proxy.refuse(stream, "no_route", about);
     return;
   }
+  const connection = new OutboundTcp(
+    proxy,
+    client,
+    tcpPlan,
+    stream,
+    { ...original, serverName },
+    hints,
+  );
   if (!tcpPlan.cluster.claimConnection()) {
+    connection.countRefused("UO");
     proxy.refuse(stream, "overflow", about);
     return;
   }
-  new OutboundTcp(proxy, client, tcpPlan, stream, { ...original, serverName }, hints).begin();
+  connection.begin();
 }
 
 /** A connection's original destination and SNI. */
@@ -328,6 +338,7 @@ class OutboundTcp implements RelayHooks {
     const first = this.#nextTarget();
     if (first === undefined && !cluster.isAwaitingNames) {
       this.#tcpPlan.cluster.releaseConnection();
+      this.countRefused("UH");
       this.#proxy.refuse(this.#stream, "no_healthy_upstream", {
         destination: this.#original,
         identity: this.#client.identity,
@@ -344,6 +355,11 @@ class OutboundTcp implements RelayHooks {
       : connectTimeoutMs;
     if (first !== undefined) this.#relay.dial(first, timeoutMs);
     else this.#awaitNames(this.#relay);
+  }
+
+  /** Counts a connection that dialled no endpoint as a failure of its edge. */
+  countRefused(flags: "UH" | "UO"): void {
+    this.#familyOf(undefined).closed(flags);
   }
 
   restore(restored: RestoredRelay): void {
@@ -405,6 +421,9 @@ class OutboundTcp implements RelayHooks {
     this.#family = this.#familyOf(target);
     this.#family.opened();
     this.#family.addBytes(this.#relay?.receivedBytes ?? 0, 0);
+  }
+  get responses(): ResponseCounters | undefined {
+    return this.#family?.responses;
   }
   onBytes(received: number, sent: number): void {
     if (this.#awaitsApp && sent > 0) this.#report("success");

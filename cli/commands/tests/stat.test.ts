@@ -17,7 +17,7 @@ afterAll(() => showcase.close());
 
 test("stat shows both versions, and names the deepest slow edge first", async () => {
   const { out, err } = await meshctl("stat");
-  expect(out).toMatch(/^reviews +v1 +90\.0 % .* 14 ms .*\nreviews +v2 +10\.0 % .* 975 ms /m);
+  expect(out).toMatch(/^reviews +v1 +90\.0 % .* 14 ms .*\nreviews +v2 +10\.0 % .* 885 ms /m);
   expect(err.split("\n")).toEqual([
     "slow: cart → reviews: p95 is 750 ms, usually 14 ms; this is the deepest slow edge",
     "slow: web → cart: p95 is 750 ms, usually 14 ms; the deepest slow edge is cart → reviews",
@@ -26,7 +26,7 @@ test("stat shows both versions, and names the deepest slow edge first", async ()
 
 test("stat shows one service's endpoints and routes, and rejects an unknown service", async () => {
   const { out } = await meshctl("stat", "reviews");
-  expect(out).toMatch(/^reviews +10\.0\.0\.1:8003 +shop-1 +v2 +10\.0 % .* 975 ms /m);
+  expect(out).toMatch(/^reviews +10\.0\.0\.1:8003 +shop-1 +v2 +10\.0 % .* 885 ms /m);
   expect(out).toMatch(/^reviews +default +100 % /m);
   const json = JSON.parse((await meshctl("stat", "reviews.default", "-o", "json")).out);
   expect([json.nodes.length, json.breakdown.length, json.slowEdges.length]).toEqual([1, 5, 1]);

@@ -60,11 +60,11 @@ test("edges lists failing edges first, with the reason, and exits with 1", async
     "FROM | TO | PROTOCOL | RATE | SUCCESS | REFUSED | P50 | P95 | P99 | MTLS | PROBLEM",
   );
   expect(first).toBe(
-    "shop | ledger | http | 10.0/s | 90.00 % | - | 7.5 ms | 9.8 ms | 9.9 ms | yes | 10 % failed, most by 503 UF (the endpoint could not be reached)",
+    "shop | ledger | http | 10.0/s | 90.00 % | - | 7.0 ms | 7.0 ms | 7.0 ms | yes | 10 % failed, most by 503 UF (the endpoint could not be reached)",
   );
   expect(rest.sort()).toEqual([
     "web | ledger | tcp | 1.0 conn/s, 2.0 MB/s | 100 % | - | - | - | - | NO",
-    "web | shop | http | 10.0/s | 100 % | - | 7.5 ms | 9.8 ms | 9.9 ms | yes",
+    "web | shop | http | 10.0/s | 100 % | - | 7.0 ms | 7.0 ms | 7.0 ms | yes",
   ]);
 });
 

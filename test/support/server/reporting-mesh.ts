@@ -9,11 +9,12 @@ import type { HostReport } from "#agent/api/messages/host-report.ts";
 import type { DiscoveredService, DiscoveredTask } from "#agent/api/operator/discovered.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
-import { EDGES_FORMAT, UNKNOWN } from "#agent/api/session/edges.ts";
+import { EDGES_FORMAT, LATENCY_BOUNDS, UNKNOWN } from "#agent/api/session/edges.ts";
 import { parseJoinToken } from "#agent/api/session/join-token.ts";
 import type { JoinResponse } from "#agent/api/session/session.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import type { Query } from "#agent/base/pending-queries.ts";
+import { bucketIndex } from "#agent/base/statistics/quantile.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { createCsr } from "#agent/pki/x509.ts";
 import { type Registry, startRegistry } from "#registry/registry.ts";
@@ -325,7 +326,7 @@ export function sample(
     requests,
     failed: 0,
     failedResponses: [],
-    latencies: requests === 0 ? [] : [[3, requests]],
+    latencies: requests === 0 ? [] : [[bucketOf(7), requests]],
     opened: 0,
     broken: 0,
     sentBytes: 0,
@@ -333,6 +334,8 @@ export function sample(
     ...parts,
   };
 }
+
+export const bucketOf = (ms: number): number => bucketIndex(LATENCY_BOUNDS, ms);
 
 /** The traffic of `edge` as one row of its service's breakdown. */
 export function rowSample(

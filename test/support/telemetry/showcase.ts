@@ -8,6 +8,7 @@ import { hostTag } from "#agent/api/session/decisions.ts";
 import { EDGE_REPORT_INTERVAL_MS } from "#agent/api/session/edges.ts";
 import { edgeKeyOf, type RecordingQuery } from "#agent/api/session/recordings.ts";
 import {
+  bucketOf,
   ReportingMesh,
   rowSample,
   sample,
@@ -58,9 +59,9 @@ export async function slowCanary(): Promise<Showcase> {
       return sample(from, to, {
         requests: fast + slow,
         latencies: [
-          [3, 0.93 * fast],
-          [4, 0.07 * fast],
-          [9, slow],
+          [bucketOf(7), 0.93 * fast],
+          [bucketOf(14), 0.07 * fast],
+          [bucketOf(900), slow],
         ],
       });
     };
@@ -265,8 +266,8 @@ function sampleOf(call: Call, minutesAgo: number, overMs: number): EdgeSample {
       { status: 403, flags: "-", count: refused },
     ].filter(({ count }) => count > 0),
     latencies: [
-      [3, requests - slow],
-      [isFailing ? 6 : 5, slow],
+      [bucketOf(7), requests - slow],
+      [bucketOf(isFailing ? 75 : 35), slow],
     ],
   });
 }
