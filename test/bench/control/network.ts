@@ -9,7 +9,7 @@ const INSIDE = "IRONMESH_BENCH_CONTROL_INSIDE";
 /** Starts this program again in new namespaces and exits with its code. Returns only there. */
 export function enterNamespaces(): void {
   if (process.env[INSIDE] === undefined) {
-    const flags = ["--net", "--pid", "--fork", "--kill-child", "--mount-proc"];
+    const flags = ["--net", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"];
     const command = ["--pdeathsig", "KILL", "unshare", ...flags, ...process.argv];
     const env = { ...process.env, [INSIDE]: "1" };
     process.exit(spawnSync("setpriv", command, { env, stdio: "inherit" }).status ?? 1);

@@ -1,5 +1,5 @@
 // Tests `meshctl apply --staged` with real agents under load, also while the CLI and servers die.
-// test/bench/staged/ runs many kinds of changes on ten agents.
+// test/bench/health/ stages generated changes of many kinds.
 
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";

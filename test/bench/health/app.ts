@@ -1,0 +1,58 @@
+// An HTTP, gRPC or UDP server: `app.js NAME`. Each response names the app and repeats the request.
+// After SIGUSR2, it fails all requests except its readiness probe.
+import { readFileSync } from "node:fs";
+import { createServer, type ServerHttp2Stream } from "node:http2";
+import { APPS, type App } from "./topology.ts";
+
+const { name, serves, port } = APPS.find((app) => app.name === process.argv[2]) as App;
+/** The mesh adds these, from a token or in a plug-in. */
+const REQUIRED_HEADERS: Record<string, string[]> = {
+  orders: ["x-user"],
+  catalog: ["x-tenant"],
+  reports: ["x-tenant", "x-plugin"],
+};
+let isFailing = false;
+process.on("SIGUSR2", () => {
+  isFailing = true;
+});
+
+async function respond({ url, headers }: Request): Promise<Response> {
+  const { pathname } = new URL(url);
+  if (pathname === "/healthz") return new Response("ok");
+  if (isFailing) return new Response("internal error", { status: 500 });
+  if (!/^\/items\/\d+$/.test(pathname)) return new Response("no such page", { status: 404 });
+  const missing = REQUIRED_HEADERS[name]?.find((header) => !headers.has(header));
+  if (missing !== undefined) return new Response(`${missing} is missing`, { status: 400 });
+  await Bun.sleep(2 + 20 * Math.random() ** 2);
+  return new Response(`${name} ${pathname}`);
+}
+
+function serveGrpc(stream: ServerHttp2Stream): void {
+  stream.on("error", () => stream.destroy());
+  stream.once("data", (message) => {
+    if (stream.destroyed || stream.closed) return;
+    stream.respond(
+      { ":status": 200, "content-type": "application/grpc" },
+      { waitForTrailers: true },
+    );
+    stream.once("wantTrailers", () => stream.sendTrailers({ "grpc-status": isFailing ? 13 : 0 }));
+    stream.end(message);
+  });
+}
+
+if (serves === "grpc") createServer().on("stream", serveGrpc).listen(port, "0.0.0.0");
+else if (serves === "udp")
+  await Bun.udpSocket({
+    port,
+    socket: {
+      data: (socket, data, peerPort, peer) => void socket.send(`${name} ${data}`, peerPort, peer),
+      error: console.error,
+    },
+  });
+else {
+  const tls = serves === "https" && {
+    cert: readFileSync(`${name}.crt`),
+    key: readFileSync(`${name}.key`),
+  };
+  Bun.serve({ port, idleTimeout: 0, fetch: respond, ...(tls && { tls }) });
+}
