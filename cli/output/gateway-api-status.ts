@@ -1,5 +1,5 @@
 // Formats the status of a Gateway API resource for `get` and `describe`.
-import type { Condition, GatewayApiStatus } from "#agent/api/gateway-api/status.ts";
+import { type Condition, type GatewayApiStatus, isNormal } from "#agent/api/gateway-api/status.ts";
 import type { ListResponse } from "#agent/api/operator/operator-api.ts";
 import { refOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
@@ -15,10 +15,6 @@ export const withStatus = (
   document: ResourceDocument,
   status: GatewayApiStatus | undefined,
 ): object => (status === undefined ? document : { ...document, status });
-
-/** `Conflicted` is the only condition whose normal state is False. */
-const isNormal = ({ type, status }: Condition): boolean =>
-  (status === "True") === (type !== "Conflicted");
 
 /**
  * One line, such as `Accepted, ResolvedRefs=False (BackendNotFound)`. A route shows the worst state

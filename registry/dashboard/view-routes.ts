@@ -5,6 +5,7 @@
 import { type Context, Hono } from "hono";
 import type { NamesPage } from "#agent/api/operator/page-views.ts";
 import { explainBody } from "#registry/diagnose/explain-routes.ts";
+import { type GatewaysViewDeps, gatewaysView } from "#registry/diagnose/gateways-view.ts";
 import { refuse } from "#registry/http/errors.ts";
 import type { Bindings } from "#registry/http/peer.ts";
 import { queryParams } from "#registry/http/validation.ts";
@@ -23,6 +24,7 @@ import { type PoliciesDeps, policiesPage, resourcePage } from "./views/policies-
 
 type ViewDeps = HostsDeps &
   PoliciesDeps &
+  GatewaysViewDeps &
   ChangesDeps &
   QuotaRoutesDeps & { readonly sessions: OperatorSessions };
 
@@ -41,6 +43,7 @@ export function viewRoutes(deps: ViewDeps) {
       ),
     )
     .get("/certificates", async (c) => send(c, await certificatesPage(deps)))
+    .get("/gateways", async (c) => send(c, await gatewaysView(deps)))
     .get("/quotas", queryParams(quotaQuery), (c) =>
       serveUsage(c, c.var.session, c.req.valid("query"), deps),
     )

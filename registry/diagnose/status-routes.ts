@@ -13,6 +13,7 @@ import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { type TaskReport, withHostProblems } from "#registry/model/task-report.ts";
 import type { RootRotation } from "#registry/rotation/root-rotation.ts";
 import type { MeshState } from "#registry/store/store.ts";
+import { gatewaysView } from "./gateways-view.ts";
 
 export interface StatusDeps extends ServerCore {
   /** One text for each sink that fails now. */
@@ -27,6 +28,7 @@ export function statusRoutes(deps: StatusDeps) {
   return new Hono<OperatorEnv>()
     .post("/v1/login", (c) => reply<LoginResponse>(c, c.get("self")))
     .get("/v1/status", async (c) => reply(c, await statusOf(deps)))
+    .get("/v1/gateways", async (c) => reply(c, await gatewaysView(deps)))
     .get("/v1/members", (c) =>
       reply<MembersResponse>(c, { observer: SERVER_MEMBER, members: deps.members() }),
     );

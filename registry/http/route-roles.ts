@@ -23,6 +23,7 @@ const NEEDS: { readonly [route: string]: Need } = {
   "GET /v1/decisions/:id": "read",
   "GET /v1/status": "read",
   "GET /v1/servers": "read",
+  "GET /v1/gateways": "read",
   "GET /v1/members": "read",
   "GET /v1/graph": "read",
   "GET /v1/policy/suggestion": "read",

@@ -22,6 +22,7 @@ const ROUTES: { readonly [route: string]: "read" | "write" | "tap" | "admin" | "
   "GET /v1/decisions/:id": "read",
   "GET /v1/openapi.json": "read",
   "GET /v1/status": "read",
+  "GET /v1/gateways": "read",
   "GET /v1/members": "read",
   "GET /v1/graph": "read",
   "GET /v1/policy/suggestion": "read",

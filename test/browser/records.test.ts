@@ -9,6 +9,7 @@ import axe from "axe-core";
 import type { Page } from "playwright-core";
 import { WebSocket } from "ws";
 import { QUOTA_PATH } from "#agent/api/session/session.ts";
+import { NO_ROUTES } from "#agent/control/host/gateway-problems.ts";
 import type { TokenRequest, TokenResponse } from "#agent/quota/messages.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
 import { addAbsentHosts, route, viewedMesh } from "#test/support/server/dashboard-mesh.ts";
@@ -238,4 +239,43 @@ test("quotas: the page shows each consumer, the most used first", async () => {
   expect(await column(1)).toEqual([...keys.slice(1), "<img src=x>", "(unused)"]);
   expect((await run("meshctl policy quota")).out).toMatch(/ba7816\w+ +42,?(100|09\d) /);
   await checkView("quotas");
+});
+
+test("gateways: a host reports only on its own Workload, and problems come first", async () => {
+  const workload = (name: string) => ({
+    apiVersion: "ironmesh.dev/v1",
+    kind: "Workload",
+    metadata: { name },
+    spec: {
+      hosts: ["vm1"],
+      serviceAccount: name === "edge" ? "cart" : name,
+      process: { agent: true },
+    },
+  });
+  const listener = {
+    resource: "Gateway default/public",
+    port: 443,
+    protocol: "HTTPS",
+    hostnames: ["shop.example.com"],
+    routes: ["default/shop:0"],
+    certificates: [{ source: "shop", names: [], notAfterMs: 2e12 }],
+    problems: [],
+  };
+  const listeners = [listener, { ...listener, routes: [], problems: [NO_ROUTES] }];
+  const result = ["default/edge", "default/ungranted"].map((gateway) => ({
+    gateway,
+    isReady: true,
+    problems: [],
+    listeners,
+  }));
+  mesh.agent("vm1").serve("gateways", () => ({ result }));
+  await mesh.apply([workload("edge"), workload("ungranted")]);
+  await open("Gateways");
+  await shows("the listener has no routes");
+  expect((await column(6)).map((text) => text.split("\n")[0])).toEqual([
+    "no routes",
+    "no report",
+    "ok",
+  ]);
+  await checkView("gateways");
 });

@@ -49,3 +49,7 @@ export interface GatewayApiStatus {
   readonly attachedListenerSets?: number;
   readonly parents?: readonly RouteParentStatus[];
 }
+
+/** `Conflicted` is the only condition whose normal state is False. */
+export const isNormal = ({ type, status }: Condition): boolean =>
+  (status === "True") === (type !== "Conflicted");

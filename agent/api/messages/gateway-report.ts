@@ -1,11 +1,12 @@
 // The state of the gateways on one host, as its agent reports it (ADR 160).
 import * as z from "zod";
+import type { Parsed } from "./parsed.ts";
 
 const text = z.string().max(1_024);
 /** The agent shortens longer lists. */
-const texts = z.array(text).max(32).readonly();
+const texts = z.array(text).max(32);
 
-const problem = z.object({
+const problem = z.strictObject({
   code: z.enum([
     "gateway_certificate_missing",
     "gateway_certificate_pending",
@@ -20,9 +21,9 @@ const problem = z.object({
   message: text,
   hint: text,
 });
-export type GatewayProblem = z.infer<typeof problem>;
+export type GatewayProblem = Parsed<typeof problem>;
 
-const listener = z.object({
+const listener = z.strictObject({
   /** The Gateway or ListenerSet, as `KIND NAMESPACE/NAME`. */
   resource: text,
   port: z.int().min(0).max(65_535),
@@ -31,13 +32,13 @@ const listener = z.object({
   routes: texts,
   /** `source` is the name of a credential, or a file. */
   certificates: z
-    .array(z.object({ source: text, names: texts, notAfterMs: z.int().min(-8e15).max(8e15) }))
+    .array(z.strictObject({ source: text, names: texts, notAfterMs: z.int().min(-8e15).max(8e15) }))
     .max(32),
   problems: z.array(problem).max(8),
 });
-export type ListenerReport = z.infer<typeof listener>;
+export type ListenerReport = Parsed<typeof listener>;
 
-export const gatewayReport = z.object({
+export const gatewayReport = z.strictObject({
   /** The Workload, as `NAMESPACE/NAME`. */
   gateway: text,
   /** At least one listener can serve. */
@@ -45,4 +46,4 @@ export const gatewayReport = z.object({
   problems: z.array(problem).max(8),
   listeners: z.array(listener).max(4_096),
 });
-export type GatewayReport = z.infer<typeof gatewayReport>;
+export type GatewayReport = Parsed<typeof gatewayReport>;

@@ -9,6 +9,7 @@ import type { QueryLimits } from "#agent/base/pending-queries.ts";
 import type { Result } from "#agent/base/result.ts";
 import { parseCallRecord } from "./call-record.ts";
 import { decisionResult } from "./decision.ts";
+import { gatewayReport } from "./gateway-report.ts";
 import { hostReport } from "./host-report.ts";
 import type { Parsed } from "./parsed.ts";
 import { tapResult } from "./tap-result.ts";
@@ -23,6 +24,7 @@ export interface QueryBodies {
   readonly tap: Tap;
   readonly recall: RecordingQuery;
   readonly calls: undefined;
+  readonly gateways: undefined;
 }
 
 export interface QuerySpec extends QueryLimits {
@@ -44,6 +46,7 @@ export const AGENT_QUERIES = {
   upgrade: { ...DEFAULTS, result: upgradeReport, errorCharsMax: UPGRADE_TEXT_CHARS_MAX },
   tap: { ...DEFAULTS, result: tapResult, isRefunded: true },
   recall: { ...DEFAULTS, result: tapResult.pick({ lines: true }), isRefunded: true },
+  gateways: { ...DEFAULTS, result: z.array(gatewayReport).max(256), isRefunded: true },
   /** A CallRecord. The replay validates it, within its own time limit. */
   calls: { ...DEFAULTS, result: z.unknown(), isRefunded: true, beforeForward: parseCallRecord },
 } satisfies Record<QueryName, QuerySpec>;

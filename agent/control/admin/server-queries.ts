@@ -10,6 +10,7 @@ import {
 } from "#agent/api/session/upgrades.ts";
 import { Lazy } from "#agent/base/lazy.ts";
 import { err, ok } from "#agent/base/result.ts";
+import type { GatewayHealth } from "#agent/control/host/gateway-health.ts";
 import type { DataThreads } from "#agent/control/supervisor/data-threads.ts";
 import type { BuildSwitch } from "#agent/control/upgrade/build-switch.ts";
 import type { ExplainHandler } from "./explain.ts";
@@ -19,6 +20,7 @@ import type { TapHandlerDeps } from "./tap.ts";
 interface ServerQueriesDeps extends TapHandlerDeps {
   readonly threads: DataThreads;
   readonly explainHandler: ExplainHandler;
+  readonly gateways: Lazy<GatewayHealth>;
   readonly builds: Pick<BuildSwitch, "order">;
   readonly source: Pick<AdminSource, "status" | "certificates">;
 }
@@ -38,6 +40,7 @@ export function serverQueries(deps: ServerQueriesDeps): QueryHandlers {
     },
     tap: async (body) => (await taps.load()).read(body),
     recall: async (body) => (await taps.load()).recall(body),
+    gateways: async () => deps.gateways.value?.boundedReports() ?? ok([]),
     calls: () => threads.records.read(),
   };
 }

@@ -9,6 +9,7 @@ import type { AgentWarning } from "#agent/api/session/admin.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { CredentialState, TlsSettings } from "#agent/base/net/tls-settings.ts";
 import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { ThreadQueries } from "#agent/control/supervisor/thread-queries.ts";
 import type {
@@ -34,6 +35,7 @@ const CONFIRM_MS = 400;
 /** A data thread reads the files, and serves no traffic meanwhile. */
 const CREDENTIALS_PER_POLL_MAX = 32;
 /** The bounds of gateway-report.ts. */
+const REPORTS_BYTES_MAX = 480_000;
 const LIST_MAX = 32;
 const TEXT_CHARS_MAX = 1_024;
 
@@ -98,6 +100,13 @@ export class GatewayHealth implements Subsystem {
       ...this.#credentials.entries().filter(([key]) => wanted.has(key)),
     ]);
     void this.#task.request();
+  }
+
+  /** A reply that exceeds the server's limits would end the session. */
+  boundedReports(): Result<readonly GatewayReport[], string> {
+    return Buffer.byteLength(JSON.stringify(this.reports)) <= REPORTS_BYTES_MAX
+      ? ok(this.reports)
+      : err("it has too many listeners to list: run `meshctl status --agent` there");
   }
 
   handOver(): void {

@@ -10,6 +10,7 @@ export const GATEWAY_HANDSHAKES = "ironmesh_gateway_handshakes_total";
 export const HANDSHAKE_RESULTS = {
   ok: "none",
   certificate_unavailable: "gateway",
+  certificate_expired: "gateway",
   overloaded: "gateway",
   rejected_by_client: "client",
   client_certificate_missing: "client",

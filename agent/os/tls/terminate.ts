@@ -19,10 +19,10 @@ import { handshakeQueueOf } from "./accept-queue.ts";
 import { ChainExpiries } from "./chain-expiry.ts";
 import { describeCertificate } from "./client-certificate.ts";
 import { chainRefusal, namesIn } from "./mesh-certificate.ts";
-import { TlsFiles } from "./tls-files.ts";
+import { type TlsContext, TlsFiles } from "./tls-files.ts";
 import { acceptTls } from "./tls-runtime.ts";
 import { HANDLERS, type RawSocket, TlsStream, tlsParametersOf } from "./tls-stream.ts";
-import { type Trust, TrustWatcher } from "./trust/trust-watcher.ts";
+import { TrustWatcher } from "./trust/trust-watcher.ts";
 
 /**
  * Includes the wait in the handshake queue. It is longer than between agents, because a gateway's
@@ -36,6 +36,7 @@ export type GatewayTlsRefusal =
   | "wrong_name"
   | "wrong_certificate"
   | "certificate_unavailable"
+  | "certificate_expired"
   | "rejected_by_client";
 
 /**
@@ -66,7 +67,11 @@ export class GatewayTls {
   readonly #unverified = new FairSet<TlsStream>(HANDSHAKES_MAX);
   readonly #waiting = new WeakMap<
     TlsStream,
-    { readonly settings: TlsSettings; readonly client: GatewayTlsClient; readonly trust: Trust }
+    {
+      readonly settings: TlsSettings;
+      readonly client: GatewayTlsClient;
+      readonly context: TlsContext;
+    }
   >();
 
   constructor(loop: Loop, log: Log, credentialDirs: readonly string[]) {
@@ -92,7 +97,7 @@ export class GatewayTls {
     const stream = new TlsStream(this.#loop, this.#view, IGNORE, "external");
     stream.peerAddress = tcp.peerAddress;
     stream.peerPort = tcp.peerPort;
-    this.#waiting.set(stream, { settings, client, trust: context.trust });
+    this.#waiting.set(stream, { settings, client, context });
     const caller = networkOf(tcp.peerAddress);
     const admission = this.#unverified.admit(caller, () => true);
     if (typeof admission === "object") this.#refuse(admission.evict, "overloaded");
@@ -158,8 +163,7 @@ export class GatewayTls {
       if (waiting === undefined) return; // a repeated handshake event
       if (!isDone) {
         // The runtime closes the socket, after it has sent its own alert.
-        const isRejected = CERTIFICATE_ALERT.test(error?.message ?? "");
-        this.#notifyRefused(stream, isRejected ? "rejected_by_client" : "tls_error");
+        this.#notifyRefused(stream, handshakeFailure(error, waiting.context));
         return;
       }
       const { clients } = waiting.settings;
@@ -173,7 +177,7 @@ export class GatewayTls {
       }
       this.#waiting.delete(stream);
       if (certificate !== undefined && !clients?.skipsVerification)
-        this.#trustWatcher.watch(stream, waiting.trust);
+        this.#trustWatcher.watch(stream, waiting.context.trust);
       // We send nothing at this point, so the kernel would delay its ACK by 40 ms. A client using
       // Nagle's algorithm waits for that ACK before sending its request.
       setOption(this.#loop, socket.fd, SOL_TCP, TCP_QUICKACK, 1);
@@ -183,6 +187,11 @@ export class GatewayTls {
       waiting.client.onEstablished(stream, certificate && describeCertificate(certificate));
     },
   };
+}
+
+function handshakeFailure(error: Error | null, { notAfterMs }: TlsContext): GatewayTlsRefusal {
+  if (!CERTIFICATE_ALERT.test(error?.message ?? "")) return "tls_error";
+  return notAfterMs < Date.now() ? "certificate_expired" : "rejected_by_client";
 }
 
 const certificateOf = (socket: RawSocket): X509Certificate | undefined =>

@@ -41,6 +41,8 @@ export interface TlsContext {
   /** The runtime's object. */
   readonly secureContext: unknown;
   readonly trust: Trust;
+  /** The last expiry among its own certificates. */
+  readonly notAfterMs: number;
 }
 
 interface CachedContext {
@@ -207,13 +209,15 @@ export class TlsFiles {
       const context = tls.createSecureContext({ ca: read(ca), ...settings });
       if (before !== undefined) this.#log.info("reloaded certificate files", { files });
       const joined = (names: FileNames): string => [read(names) ?? []].flat().join("\n");
+      const certificates = [settings.cert ?? []].flat().map(describeLeaf);
       const trust: Trust = { cas: joined(ca), crls: joined(crl), current: () => reload(trust) };
       return {
         context: {
           secureContext: (context as unknown as { readonly context: unknown }).context,
           trust,
+          notAfterMs: Math.max(...certificates.map(({ notAfterMs }) => notAfterMs)),
         },
-        state: { is: "usable", certificates: [settings.cert ?? []].flat().map(describeLeaf) },
+        state: { is: "usable", certificates },
       };
     } catch (error) {
       const missing = files.find((file) => versionOf(file) === "none");

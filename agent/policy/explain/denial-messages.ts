@@ -265,6 +265,13 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     },
   ],
   [
+    "certificate_expired",
+    {
+      reason: "the certificate of this port has expired",
+      hint: "replace it with `meshctl resource secret create`, or in its files",
+    },
+  ],
+  [
     "rejected_by_client",
     {
       reason: "the client did not accept the certificate of this port",

@@ -49,6 +49,8 @@ export type RefusalReason =
   | "certificate_unavailable"
   /** The client did not accept this side's certificate. */
   | "rejected_by_client"
+  /** The same, and that certificate has expired. */
+  | "certificate_expired"
   | MeshRefusal
   /**
    * The client certificate has none of the required names, or is not one of the required

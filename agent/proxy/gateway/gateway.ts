@@ -159,6 +159,7 @@ function startHandshake(
 
 const RESULTS: Partial<Record<RefusalReason, HandshakeResult>> = {
   certificate_unavailable: "certificate_unavailable",
+  certificate_expired: "certificate_expired",
   overloaded: "overloaded",
   rejected_by_client: "rejected_by_client",
   unknown_server_name: "unknown_server_name",

@@ -1,6 +1,6 @@
 // Implements `meshctl status`: shows all hosts and sources as the config server sees them, or the
 // local agent's status.
-import type { Command } from "commander";
+import { type Command, Option } from "commander";
 import type { MeshStatus, SourceStatus } from "#agent/api/operator/operator-api.ts";
 import type { AgentStatus } from "#agent/api/session/admin.ts";
 import { isSetupWarning } from "#agent/api/session/admin.ts";
@@ -22,6 +22,7 @@ import {
   hostWarnings,
 } from "#cli/output/host-text.ts";
 import { clean, print, shortDuration, type Table, tableText } from "#cli/output/output.ts";
+import { printGateways } from "./gateway-status.ts";
 
 const defineStatus = (program: Command) =>
   program
@@ -30,6 +31,12 @@ const defineStatus = (program: Command) =>
     .description(
       "Shows each host's connection, configuration version and certificate, and the state of each service discovery source. FAIL-CLOSED marks resources that an agent cannot fully enforce, so that it denies more traffic. Exits with 1 if the server cannot store changes, a connected agent rejected the configuration, or a task that a TaskWorkload selects is not protected. With --agent, it shows this host's agent, and exits with 1 if that reports a problem. That is also the default on a meshed host without a context.",
     )
+    .addOption(
+      new Option(
+        "--gateways",
+        "show the listeners, certificates and routes of gateways; exits with 1 if a listener has a problem",
+      ).conflicts(["agent", "admin"]),
+    )
     .addOption(agentOption())
     .addOption(adminOption())
     .addOption(outputOption())
@@ -37,10 +44,18 @@ const defineStatus = (program: Command) =>
 type StatusOptions = OptionsOf<typeof defineStatus>;
 
 export const addStatus: AddCommand = (program, cli) => {
-  const command = defineStatus(program).action((options) =>
-    usesAgent(cli, options) ? agentStatus(cli, options) : meshStatus(cli, options),
+  const command = defineStatus(program).action(async (options) => {
+    if (options.gateways)
+      return printGateways(cli, options.output, await clientOf(cli, options).v1.gateways.$get());
+    return usesAgent(cli, options) ? agentStatus(cli, options) : meshStatus(cli, options);
+  });
+  examples(
+    command,
+    "meshctl status",
+    "meshctl status -o json",
+    "meshctl status --agent",
+    "meshctl status --gateways",
   );
-  examples(command, "meshctl status", "meshctl status -o json", "meshctl status --agent");
 };
 
 async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<void> {

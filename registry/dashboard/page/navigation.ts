@@ -5,6 +5,7 @@ import type { ViewKind } from "./ui/view.ts";
 import { CERTIFICATES } from "./views/certificates.ts";
 import { CHANGES } from "./views/changes.ts";
 import { EXPLAIN } from "./views/explain.ts";
+import { GATEWAYS } from "./views/gateways.ts";
 import { HOSTS } from "./views/hosts.ts";
 import { POLICIES } from "./views/policies.ts";
 import { PROPOSAL } from "./views/proposal.ts";
@@ -19,6 +20,7 @@ export const VIEWS: readonly ViewKind[] = [
   RECORDINGS,
   REFUSED,
   HOSTS,
+  GATEWAYS,
   POLICIES,
   QUOTAS,
   EXPLAIN,

@@ -293,7 +293,13 @@
   environment:
     PATH: "{{ mesh_agent_path }}"
   register: mesh_agent_status
-  until: mesh_agent_status.rc == 0 and mesh_agent_status.stdout is search('"version"') and (mesh_agent_status.stdout | from_json).redirect.isApplied
+  # A gateway's certificates and routes may come later, and one broken site must not block updates.
+  until:
+    - mesh_agent_status.stdout is search('"version"')
+    - (mesh_agent_status.stdout | from_json).redirect.isApplied
+    - (mesh_agent_status.stdout | from_json).problems | length == 0
+    - (mesh_agent_status.stdout | from_json).warnings | rejectattr('code', 'match', 'gateway_') | list | length == 0
+  failed_when: mesh_agent_status.stdout is not search('"version"')
   retries: "{{ mesh_agent_ready_seconds }}"
   delay: 1
   changed_when: false

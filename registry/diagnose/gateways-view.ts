@@ -1,0 +1,141 @@
+// Joins the gateway hosts' own reports with the conditions of their resources (ADR 160).
+import type { GatewayApiStatus } from "#agent/api/gateway-api/status.ts";
+import { kindOf } from "#agent/api/kinds.ts";
+import type {
+  GatewayHost,
+  GatewaysResponse,
+  ResourceCondition,
+} from "#agent/api/operator/gateway-view.ts";
+import { readWorkload, refOf, specOf, titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { labelsMatch } from "#agent/policy/match/labels.ts";
+import { lintGatewayBindings } from "#registry/changes/lint-gateways.ts";
+import type { ServerCore } from "#registry/core/core.ts";
+import { EMPTY_MESH_INDEX, type WorkloadFacts } from "#registry/model/mesh-index.ts";
+import { type HostReplies, queryHosts } from "#registry/push/host-queries.ts";
+import { statusesOf } from "./gateway-api/statuses.ts";
+
+export type GatewaysViewDeps = Pick<ServerCore, "hub" | "others" | "store" | "meshSessions">;
+
+export async function gatewaysView(deps: GatewaysViewDeps): Promise<GatewaysResponse> {
+  const state = await deps.store.state();
+  const facts = deps.hub.latest?.facts ?? EMPTY_MESH_INDEX;
+  const { resources } = facts;
+  const workloads = resources
+    .filter(
+      (document) => document.kind === "Workload" && readWorkload(document).process?.agent === true,
+    )
+    .flatMap(({ metadata }) => facts.workload(metadata.namespace, metadata.name) ?? []);
+  const names = new Set(workloads.flatMap(({ hosts }) => [...hosts]));
+  const [{ replies, missing }, { hosts }] = await Promise.all([
+    queryHosts(
+      deps,
+      "gateways",
+      [...names].map((host) => ({ host })),
+    ),
+    deps.meshSessions.statuses(state),
+  ]);
+  const statuses = statusesOf(resources, facts, state, hosts);
+  return {
+    gateways: workloads.flatMap((workload) => gatewayHosts(workload, replies)),
+    conditions: [
+      ...istioConditions(resources, workloads),
+      ...resources.flatMap((document) =>
+        flattenStatus(titleOf(document), statuses[refOf(document)]),
+      ),
+    ],
+    missing,
+  };
+}
+
+/** A host's report counts only for the Workloads that it is granted. */
+function gatewayHosts(
+  workload: WorkloadFacts,
+  replies: HostReplies<"gateways">["replies"],
+): GatewayHost[] {
+  const gateway = `${workload.namespace}/${workload.name}`;
+  const unreported = (host: string | undefined, error: string): GatewayHost => ({
+    gateway,
+    host,
+    error,
+    isReady: false,
+    problems: [],
+    listeners: [],
+  });
+  if (workload.declaredOn.length === 0)
+    return [unreported(undefined, "the Workload selects no host: check its hostSelector")];
+  return workload.declaredOn.map((host) => {
+    if (!workload.hosts.has(host))
+      return unreported(
+        host,
+        `the host has not joined, or its grant for ${workload.identity} is missing or revoked: see \`meshctl host grant add\``,
+      );
+    const reply = replies.get(host);
+    if (reply === undefined)
+      return unreported(host, "the host is not connected: run `meshctl check` there");
+    if (!reply.ok) return unreported(host, reply.error);
+    const report = reply.value.find((reported) => reported.gateway === gateway);
+    return report
+      ? { ...report, host }
+      : unreported(host, "the host does not run this Workload yet: see `meshctl status`");
+  });
+}
+
+function flattenStatus(
+  title: string,
+  { conditions = [], listeners = [], parents = [] }: GatewayApiStatus = {},
+): ResourceCondition[] {
+  const parts = [
+    { resource: title, conditions },
+    ...listeners.map((listener) => ({
+      ...listener,
+      resource: `${title} listener ${listener.name}`,
+    })),
+    ...parents
+      .filter(({ parentRef }) => !parentRef.kind?.startsWith("Service"))
+      .map((parent) => ({ ...parent, resource: `${title} parent ${parent.parentRef.name}` })),
+  ];
+  return parts.flatMap((part) =>
+    part.conditions.map((condition) => ({ resource: part.resource, ...condition })),
+  );
+}
+
+/** Istio's resources have no status, so they get the Gateway API's condition `Accepted`. */
+function istioConditions(
+  resources: readonly ResourceDocument[],
+  workloads: readonly WorkloadFacts[],
+): ResourceCondition[] {
+  const gateways = resources.filter((document) => kindOf(document) === "Gateway");
+  const routes = resources.filter(
+    (document) =>
+      document.kind === "VirtualService" &&
+      specOf(document, "VirtualService").gateways?.some((name) => name !== "mesh"),
+  );
+  return [
+    ...gateways.map((document) => {
+      const { selector = {} } = specOf(document, "Gateway");
+      const isServed = workloads.some(({ labels }) => labelsMatch(selector, labels));
+      return accepted(
+        document,
+        "NoMatchingWorkload",
+        isServed ? undefined : "spec.selector matches no Workload with `process: {agent: true}`",
+      );
+    }),
+    ...routes.map((document) => {
+      const [problem] = lintGatewayBindings(document, gateways);
+      return accepted(document, "NoMatchingParent", problem && `${problem.path} ${problem.reason}`);
+    }),
+  ];
+}
+
+const accepted = (
+  document: ResourceDocument,
+  reason: string,
+  problem: string | undefined,
+): ResourceCondition => ({
+  resource: titleOf(document),
+  type: "Accepted",
+  ...(problem === undefined
+    ? { status: "True", reason: "Accepted", message: "" }
+    : { status: "False", reason, message: problem }),
+});
