@@ -40,7 +40,9 @@ export function edgesTable(graph: GraphView, colours?: Colours): Table {
         rateText(figures, edge.protocol),
         ...outcomeCells(figures),
         MTLS[edge.mtls],
-        edge.problem ?? "",
+        [edge.problem, figures.failedHandshakes && `failed handshakes: ${figures.failedHandshakes}`]
+          .filter(Boolean)
+          .join("; "),
       ];
     }),
     ...paintOf(colours, graph.edges),

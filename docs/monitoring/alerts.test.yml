@@ -105,6 +105,18 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: a }
             exp_annotations: { summary: "The agent reaches no config server, so it gets no changes or certificates. Run `meshctl check` on the host." }
+  - name: only a gateway's own handshake failures fire
+    interval: 1m
+    input_series:
+      - { series: 'ironmesh_gateway_handshakes_total{gateway="a/edge",port="443",result="certificate_expired"}', values: "0+9x10" }
+      - { series: 'ironmesh_gateway_handshakes_total{gateway="a/edge",port="443",result="client_certificate_missing"}', values: "0+9x10" }
+      - { series: 'ironmesh_gateway_handshakes_total{gateway="a/edge",port="443",result="unknown_server_name"}', values: "0+9x10" }
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: IronmeshGatewayHandshakesFailing
+        exp_alerts:
+          - exp_labels: { severity: critical, gateway: a/edge, port: "443", result: certificate_expired }
+            exp_annotations: { summary: "Handshakes at gateway a/edge fail with certificate_expired. Run `meshctl status --gateways`." }
   - name: gauges of one host fire
     interval: 1m
     input_series:
@@ -127,7 +139,7 @@ tests:
         alertname: IronmeshAgentNotReady
         exp_alerts:
           - exp_labels: { severity: critical, instance: a }
-            exp_annotations: { summary: "The agent lacks its configuration, its redirect or a valid certificate. Run `meshctl check` on the host." }
+            exp_annotations: { summary: "The agent lacks its configuration, its redirect, a valid certificate or a working gateway listener. Run `meshctl check` on the host." }
       - eval_time: 10m
         alertname: IronmeshStateNotStored
         exp_alerts:

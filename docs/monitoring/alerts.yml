@@ -55,7 +55,14 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: The agent lacks its configuration, its redirect or a valid certificate. Run `meshctl check` on the host.
+          summary: The agent lacks its configuration, its redirect, a valid certificate or a working gateway listener. Run `meshctl check` on the host.
+      - alert: IronmeshGatewayHandshakesFailing
+        # Scanners can cause all other results.
+        expr: sum by (gateway, port, result) (rate(ironmesh_gateway_handshakes_total{result=~"certificate_.*|overloaded"}[2m])) > 0
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: Handshakes at gateway {{ $labels.gateway }} fail with {{ $labels.result }}. Run `meshctl status --gateways`.
       - alert: IronmeshAgentDisconnected
         # An outage of all servers raises one alert, and not one for each host.
         expr: ironmesh_agent_connected == 0 and on () max(up{job="ironmesh-servers"}) == 1

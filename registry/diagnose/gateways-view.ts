@@ -6,7 +6,7 @@ import type {
   GatewaysResponse,
   ResourceCondition,
 } from "#agent/api/operator/gateway-view.ts";
-import { readWorkload, refOf, specOf, titleOf } from "#agent/api/resource.ts";
+import { refOf, specOf, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import { lintGatewayBindings } from "#registry/changes/lint-gateways.ts";
@@ -21,11 +21,7 @@ export async function gatewaysView(deps: GatewaysViewDeps): Promise<GatewaysResp
   const state = await deps.store.state();
   const facts = deps.hub.latest?.facts ?? EMPTY_MESH_INDEX;
   const { resources } = facts;
-  const workloads = resources
-    .filter(
-      (document) => document.kind === "Workload" && readWorkload(document).process?.agent === true,
-    )
-    .flatMap(({ metadata }) => facts.workload(metadata.namespace, metadata.name) ?? []);
+  const workloads = [...facts.workloads].filter(({ isGateway }) => isGateway);
   const names = new Set(workloads.flatMap(({ hosts }) => [...hosts]));
   const [{ replies, missing }, { hosts }] = await Promise.all([
     queryHosts(

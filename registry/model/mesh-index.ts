@@ -15,6 +15,7 @@ export interface WorkloadFacts {
   readonly namespace: string;
   readonly identity: string;
   readonly labels: { readonly [name: string]: string };
+  readonly isGateway: boolean;
   readonly declaredOn: readonly string[];
   /** The declared hosts whose grant includes the workload's account. */
   readonly hosts: ReadonlySet<string>;
@@ -93,13 +94,14 @@ function workloadFacts(
   trustDomain: string,
 ): WorkloadFacts {
   const { name, namespace, labels = {} } = document.metadata;
-  const { serviceAccount, hosts, services = [] } = readWorkload(document);
+  const { serviceAccount, process, hosts, services = [] } = readWorkload(document);
   const account = `${namespace}/${serviceAccount}`;
   return {
     name,
     namespace,
     identity: spiffeIdOf({ trustDomain, namespace, serviceAccount }),
     labels,
+    isGateway: process?.agent === true,
     declaredOn: hosts,
     hosts: new Set(hosts.filter((host) => grants.get(host)?.includes(account))),
     services: services.map((service) => `${service.name}.${namespace}.mesh`).sort(),

@@ -3,7 +3,7 @@
 // known to the mesh.
 
 import type { EdgeEnd, EdgeSample } from "#agent/api/messages/edge-report.ts";
-import { UNKNOWN } from "#agent/api/session/edges.ts";
+import { isIngress, UNKNOWN } from "#agent/api/session/edges.ts";
 import { taskWorkloadOf } from "#agent/base/task-mark.ts";
 import type { MeshIndex, WorkloadFacts } from "#registry/model/mesh-index.ts";
 
@@ -26,6 +26,7 @@ export function refusalOf(
   facts: MeshIndex,
 ): EdgeRefusal | undefined {
   const { reporter, source, destination, service } = sample;
+  if (isIngress(sample)) return isOwnIngress(sample, host, facts) ? undefined : "not_its_workload";
   const own = reporter === "source" ? source : destination;
   if (!isOwn(own, host, facts)) return "not_its_workload";
   if (service !== UNKNOWN && !facts.services.has(service)) return "unknown_service";
@@ -33,6 +34,23 @@ export function refusalOf(
   const isKnown =
     reporter === "source" ? isDestination(destination, service, facts) : isCaller(source, facts);
   return isKnown ? undefined : "unknown_peer";
+}
+
+function isOwnIngress(
+  { reporter, source, destination, service }: EdgeSample,
+  host: string,
+  facts: MeshIndex,
+): boolean {
+  const gateway = facts.workload(destination.namespace, destination.workload);
+  const hasNoOtherName = [source.workload, source.identity, destination.identity, service].every(
+    (name) => name === UNKNOWN,
+  );
+  return (
+    reporter === "destination" &&
+    hasNoOtherName &&
+    gateway?.isGateway === true &&
+    gateway.hosts.has(host)
+  );
 }
 
 function isOwn(
@@ -78,6 +96,7 @@ function isCaller({ workload, namespace, identity }: EdgeEnd, facts: MeshIndex):
 
 /** The sample as it is stored, with unverifiable destination names removed. */
 export function normalized(sample: EdgeSample, facts: MeshIndex): EdgeSample {
+  if (isIngress(sample)) return sample;
   const { destination, service } = sample;
   if (destination.identity !== UNKNOWN || destination.workload === UNKNOWN) return sample;
   const known = facts.workload(destination.namespace, destination.workload);

@@ -50,6 +50,7 @@ export function figuresOf(sum: Float64Array, windowSeconds: number): Figures {
     connectionsPerSecond: connectionsOf(sum) / windowSeconds,
     sentBytesPerSecond: at(sum, FIELD.sentBytes) / windowSeconds,
     receivedBytesPerSecond: at(sum, FIELD.receivedBytes) / windowSeconds,
+    failedHandshakes: Math.round(at(sum, FIELD.failedHandshakes)) || undefined,
     connections: connectionFigures(sum, windowSeconds),
   };
 }
@@ -58,7 +59,7 @@ function connectionFigures(
   sum: Float64Array,
   windowSeconds: number,
 ): ConnectionFigures | undefined {
-  if (sum.subarray(FIELD.opened, FIELD.latencies).every((amount) => amount < EPSILON))
+  if (sum.subarray(FIELD.opened, FIELD.failedHandshakes).every((amount) => amount < EPSILON))
     return undefined;
   const failed = at(sum, FIELD.failedDials);
   const timedOut = Math.max(0, at(sum, FIELD.broken) - failed);
@@ -153,6 +154,7 @@ const FLAGS: Readonly<Record<string, string>> = {
   DPE: "the client's request is not valid",
   DC: "the client disconnected",
   FI: "an injected fault",
+  TLS: "the gateway cannot complete handshakes: see `meshctl status --gateways`",
   RL: "a rate limit",
 };
 

@@ -10,6 +10,7 @@ import {
   type EdgeView,
   type GraphNotes,
   type GraphView,
+  isIngress,
   type NodeView,
   UNKNOWN,
   WINDOW_SECONDS_MIN,
@@ -105,7 +106,12 @@ export interface RedEdge extends Pick<Edge, "source" | "destination" | "protocol
  */
 export function redEdges(history: History, facts: MeshIndex, nowMs: number): RedEdge[] {
   const naming = new Naming(facts, "service");
-  const sums = windowSumsOf(history, { nowMs, windowSeconds: WINDOW_SECONDS_MIN, by: "service" });
+  // An agent records a gateway's calls under its outbound edges.
+  const sums = windowSumsOf(history, {
+    nowMs,
+    windowSeconds: WINDOW_SECONDS_MIN,
+    by: "service",
+  }).filter(({ record }) => !isIngress(record.facts));
   const bad = ({ sum }: WindowSum): number =>
     (sum[FIELD.failed] ?? 0) + (sum[FIELD.broken] ?? 0) + (sum[FIELD.refused] ?? 0);
   const witnesses = Map.groupBy(
@@ -145,6 +151,7 @@ function windowSumsOf(history: History, { nowMs, windowSeconds }: GraphQuery): W
 export function sumsByService(history: History, window: Window): Map<string, Float64Array> {
   const sums = new Map<string, Float64Array>();
   for (const { record, sum } of countedOnce(history, window)) {
+    if (isIngress(record.facts)) continue; // the gateway's outbound edges have the same calls
     const known = sums.get(record.facts.service);
     if (known === undefined) sums.set(record.facts.service, sum);
     else addTo(known, sum);
@@ -238,10 +245,18 @@ function withDenials(
 
 function merged(sums: readonly WindowSum[], naming: Naming): Edge[] {
   const edges = new Map<string, Edge>();
+  const gateways = new Set(
+    sums.flatMap(({ record: { facts } }) =>
+      isIngress(facts) ? naming.caller(facts.destination).id : [],
+    ),
+  );
   for (const { record, sum, responses } of sums) {
     const { source, destination, service, protocol, security } = record.facts;
-    const from = naming.caller(source);
-    const to = naming.called(service, destination);
+    const isFromOutside = isIngress(record.facts);
+    const from = isFromOutside ? INGRESS : naming.caller(source);
+    const to = isFromOutside ? naming.caller(destination) : naming.called(service, destination);
+    // A gateway's own responses went nowhere, and its ingress edge has them.
+    if (to === ELSEWHERE && security === UNKNOWN && gateways.has(from.id)) continue;
     const id = edgeId(from, to, protocol);
     let edge = edges.get(id);
     if (edge === undefined) {
@@ -323,6 +338,12 @@ const CLIENTS: Node = {
   namespace: "",
   kind: "external",
 };
+const INGRESS: Node = {
+  id: "external/ingress",
+  name: "external clients",
+  namespace: "",
+  kind: "external",
+};
 const ELSEWHERE: Node = {
   id: "external/elsewhere",
   name: "outside the mesh",
@@ -387,7 +408,7 @@ function edgeView(
 
 /** A node's name for `meshctl explain`: a service's host, NAMESPACE/NAME of a workload, a SPIFFE ID or a host's name. */
 const explainNameOf = (node: Node): string =>
-  node === CLIENTS ? PLAINTEXT : node.id.slice(node.id.indexOf("/") + 1);
+  node === CLIENTS || node === INGRESS ? PLAINTEXT : node.id.slice(node.id.indexOf("/") + 1);
 
 function mtlsOf({ mutual_tls, none }: Edge["weights"]): EdgeView["mtls"] {
   if (mutual_tls > 0) return none > 0 ? "some" : "all";

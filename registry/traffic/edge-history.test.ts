@@ -5,7 +5,12 @@ import { beforeEach, describe, expect, test } from "bun:test";
 import type { EdgeSample } from "#agent/api/messages/edge-report.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
-import { EDGES_FORMAT, type GraphView, UNKNOWN } from "#agent/api/session/edges.ts";
+import {
+  EDGES_FORMAT,
+  type GraphView,
+  INGRESS_CLIENTS,
+  UNKNOWN,
+} from "#agent/api/session/edges.ts";
 import type { CatalogEndpoint } from "#agent/api/session/session.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { MeshIndex } from "#registry/model/mesh-index.ts";
@@ -30,7 +35,7 @@ const documents: ResourceDocument[] = WORKLOADS.map((name) => ({
   spec: {
     hosts: [HOSTS[name]],
     serviceAccount: accountOf(name),
-    process: { user: "nobody" },
+    process: name === "visitor" ? { agent: true } : { user: "nobody" },
     ...(name === "visitor" ? {} : { services: [{ name: accountOf(name), ports: [{ port: 80 }] }] }),
   },
 }));
@@ -96,6 +101,23 @@ const graph = (windowSeconds = 60, by: "service" | "workload" = "service"): Grap
   graphOf(history, facts, { nowMs: clock.wallMs(), windowSeconds, by });
 
 describe("a host's traffic report", () => {
+  test("has ingress traffic only for its own gateways", () => {
+    const ingress = (workload: string): EdgeSample => ({
+      ...sample("web", "shop"),
+      reporter: "destination",
+      source: INGRESS_CLIENTS,
+      destination: { workload, namespace: "default", identity: UNKNOWN },
+      service: UNKNOWN,
+    });
+    report("vm1", [ingress("web"), ingress("visitor")]);
+    report("vm4", [{ ...ingress("visitor"), service: "shop.default.mesh" }]);
+    expect(graph().edges).toEqual([]);
+    report("vm4", [ingress("visitor")]);
+    expect(graph().edges.map(({ id }) => id)).toEqual([
+      "external/ingress>workload/default/visitor>http",
+    ]);
+  });
+
   test("counts for its own workloads and for itself, at either end", () => {
     const byHost = sample(UNKNOWN, "shop");
     report("vm1", [

@@ -31,7 +31,8 @@ export const FIELD = {
   responses: 9,
   blockingReads: 10,
   stalls: 11,
-  latencies: 12,
+  failedHandshakes: 12,
+  latencies: 13,
 } as const;
 export const FIELDS = FIELD.latencies + LATENCY_BOUNDS.length + 1;
 
@@ -171,6 +172,7 @@ function amountsOf(sample: TrafficCounts): Float64Array {
     "responses",
     "blockingReads",
     "stalls",
+    "failedHandshakes",
   ] as const) {
     amounts[FIELD[name]] = sample[name] ?? 0;
   }

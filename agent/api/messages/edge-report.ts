@@ -67,6 +67,8 @@ const trafficCounts = z.strictObject({
   blockingReads: count.optional(),
   /** Seconds that TCP clients waited for a server that had stopped. */
   stalls: count.optional(),
+  /** At a gateway. Those that it caused also count as `failed` or `failedDials`. */
+  failedHandshakes: count.optional(),
   /** As Istio counts: `received` from downstream, `sent` to it. */
   sentBytes: bytes,
   receivedBytes: bytes,

@@ -45,6 +45,14 @@ export const FAILURES_PER_EDGE_MAX = 8;
 /** A name or an identity that is not known, as Istio's metrics write it. */
 export const UNKNOWN = "unknown";
 
+/** The source of an ingress edge: a gateway's clients outside the mesh. No namespace has this name. */
+export const INGRESS_CLIENTS = { workload: UNKNOWN, namespace: "(external)", identity: UNKNOWN };
+export const isIngress = ({
+  source,
+}: {
+  readonly source: { readonly namespace: string };
+}): boolean => source.namespace === INGRESS_CLIENTS.namespace;
+
 /** These statuses are neither a success nor a failure. */
 export const DENIAL_STATUSES: readonly number[] = [401, 403, 429];
 
@@ -115,6 +123,8 @@ export interface Figures {
   readonly connectionsPerSecond: number;
   readonly sentBytesPerSecond: number;
   readonly receivedBytesPerSecond: number;
+  /** At a gateway, the total in the window, without unknown server names and other noise. Undefined: none. */
+  readonly failedHandshakes?: number | undefined;
   /** Undefined without TCP or UDP traffic. */
   readonly connections?: ConnectionFigures | undefined;
 }

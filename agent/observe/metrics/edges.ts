@@ -11,6 +11,7 @@ import {
   UNKNOWN,
 } from "#agent/api/session/edges.ts";
 import { CONNECTION_OUTCOMES, closeOutcomeOf } from "./breakdown.ts";
+import { addToIngress, ingressEdge } from "./ingress-edges.ts";
 import type { TableView } from "./prometheus.ts";
 import {
   cellsOf,
@@ -87,6 +88,13 @@ export class EdgeSummary {
   }
 
   #track({ name, labels, index, buckets }: SeriesAnnouncement): TrackedSeries | undefined {
+    if (name.startsWith("ironmesh_gateway_") && !isOverflow(labels))
+      return {
+        index,
+        seen: new Float64Array(1),
+        targets: [this.#edges.of(ingressEdge(labels))],
+        add: (edge, [count = 0]) => addToIngress(edge, name, labels, count),
+      };
     const add = isTagged(labels) ? undefined : adderOf(name, labels);
     if (add === undefined) return undefined;
     const row = rowOf(labels);

@@ -13,6 +13,11 @@ const HELP: { readonly [name: string]: string } = {
   istio_tcp_received_bytes_total: "TCP payload from clients.",
   istio_tcp_sent_bytes_total: "TCP payload to clients.",
   ironmesh_audited_total: "Calls that an AUDIT policy matched.",
+  ironmesh_gateway_connections_total:
+    "TCP connections and UDP flows of a gateway's external clients.",
+  ironmesh_gateway_requests_total: "Requests of a gateway's external clients.",
+  ironmesh_gateway_received_bytes_total: "TCP and UDP payload from a gateway's external clients.",
+  ironmesh_gateway_sent_bytes_total: "TCP and UDP payload to a gateway's external clients.",
   ironmesh_gateway_handshakes_total: "TLS handshakes at a gateway, by result.",
   ironmesh_internal_errors_total: "Internal errors of the agent. Must stay 0.",
   ironmesh_concurrency_limited_total: "Requests that a ConcurrencyLimit rejected.",

@@ -1,21 +1,25 @@
-// Finds the metrics of a gateway port.
+// Finds the metrics of a gateway port. A member of the mesh has none, because its own agent reports its calls.
+import type { EdgeProtocol } from "#agent/api/session/edges.ts";
 import { GatewayMetrics } from "#agent/observe/metrics/gateway-metrics.ts";
-import type { InboundPort } from "#agent/policy/local-workload.ts";
+import type { ClientInfo } from "./gateway-listener.ts";
 import type { ClientView } from "./mesh-view.ts";
 import type { ProxyContext } from "./proxy-context.ts";
 
-const known = new WeakMap<InboundPort, GatewayMetrics>();
+const known = new WeakMap<ClientView, Map<string, GatewayMetrics>>();
 
 export function ingressMetrics(
   proxy: ProxyContext,
-  {
-    client: { party },
-    gateway: { at },
-  }: { readonly client: ClientView; readonly gateway: { readonly at: InboundPort } },
-): GatewayMetrics {
+  { client, clientInfo }: { readonly client: ClientView; readonly clientInfo: ClientInfo },
+  protocol: EdgeProtocol,
+): GatewayMetrics | undefined {
+  if (clientInfo.member !== undefined) return undefined;
+  const { namespace, workload } = client.party;
+  const { port } = clientInfo.listenAddress;
+  const key = `${port} ${protocol}`;
+  const ports = known.get(client) ?? new Map<string, GatewayMetrics>();
   const metrics =
-    known.get(at) ??
-    new GatewayMetrics(proxy.deps.metrics, `${party.namespace}/${party.workload}`, at.appPort);
-  known.set(at, metrics);
+    ports.get(key) ??
+    new GatewayMetrics(proxy.deps.metrics, `${namespace}/${workload}`, port, protocol);
+  known.set(client, ports.set(key, metrics));
   return metrics;
 }

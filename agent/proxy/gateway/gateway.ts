@@ -147,7 +147,7 @@ function startHandshake(
   new Handshake(proxy, transport, settings, terminateTls, {
     serverName,
     onEstablished: (stream, certificate) => {
-      ingressMetrics(proxy, listener).countHandshake("ok");
+      countHandshake(proxy, listener, "ok");
       const tls = { serverName, certificate, parameters: stream.tlsParameters };
       const now = proxy.view && gatewayListenerFor(proxy.view, { ...clientInfo, tls });
       if (now === undefined) proxy.refuse(stream, "not_declared", at(listenAddress));
@@ -180,6 +180,16 @@ function refuseHandshake(
   reason: RefusalReason,
   serverName?: string,
 ): void {
-  ingressMetrics(proxy, listener).countHandshake(RESULTS[reason] ?? "tls_error");
+  countHandshake(proxy, listener, RESULTS[reason] ?? "tls_error");
   proxy.refuse(stream, reason, { ...at(listener.clientInfo.listenAddress), serverName });
+}
+
+function countHandshake(
+  proxy: ProxyContext,
+  listener: GatewayListener,
+  result: HandshakeResult,
+): void {
+  ingressMetrics(proxy, listener, listener.serves.is === "http" ? "http" : "tcp")?.countHandshake(
+    result,
+  );
 }

@@ -1,6 +1,7 @@
 // Handles HTTP requests at a gateway: runs the filter chain of the gateway's workload, then routes
 // them by the VirtualServices bound to it.
 import type { Stream } from "#agent/base/net/net.ts";
+import type { GatewayMetrics } from "#agent/observe/metrics/gateway-metrics.ts";
 import type { RequestFamily } from "#agent/observe/metrics/request-metrics.ts";
 import { reachedPort } from "#agent/policy/authz/clauses.ts";
 import { clientAddress } from "#agent/policy/authz/client-address.ts";
@@ -60,6 +61,7 @@ const EXTERNAL_HEADER_TIMEOUT_MS = 10_000;
 
 export class GatewayHandler implements RequestHandler {
   readonly mayQueue = true;
+  readonly ingress: GatewayMetrics | undefined;
   readonly #proxy: ProxyContext;
   readonly #caller: Caller;
   #view: MeshView;
@@ -86,6 +88,7 @@ export class GatewayHandler implements RequestHandler {
     this.#caller = caller;
     this.#view = listener.view;
     this.#families = new OutboundFamilies(proxy, listener.client.party);
+    this.ingress = ingressMetrics(proxy, listener, "http");
     this.#isByTls = listener.clientInfo.tls !== undefined;
     this.#useListener(listener);
   }
@@ -233,11 +236,6 @@ export class GatewayHandler implements RequestHandler {
     if (view === undefined || view === this.#view) return;
     this.#view = view;
     this.#useListener(this.#listener && refreshGatewayListener(view, this.#listener));
-  }
-
-  onUnexpectedTls(): void {
-    if (this.#listener !== undefined)
-      ingressMetrics(this.#proxy, this.#listener).countHandshake("unexpected_tls");
   }
 
   familyOf(exchange: Exchange): RequestFamily {

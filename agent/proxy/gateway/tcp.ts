@@ -9,6 +9,7 @@ import {
   inboundOf,
   refreshGatewayListener,
 } from "#agent/proxy/context/gateway-listener.ts";
+import { ingressMetrics } from "#agent/proxy/context/ingress-metrics.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { refusalOf } from "#agent/proxy/inbound/tcp.ts";
 import { relayRoutedTcp } from "#agent/proxy/outbound/tcp.ts";
@@ -35,7 +36,9 @@ export function relayGatewayTcp(
   isPassthrough = false,
 ): void {
   const serverName = listener.clientInfo.tls?.serverName;
+  const ingress = ingressMetrics(proxy, listener, "tcp");
   if (!isAllowedAt(proxy, listener, caller, true)) {
+    ingress?.countConnection("denied");
     stream.reset();
     return;
   }
@@ -47,6 +50,10 @@ export function relayGatewayTcp(
   const route = isPassthrough
     ? routeTls(routes, serverName, address)
     : tcpRouteIn(routes, address, serverName);
+  const isUnknownName = isPassthrough && route === undefined;
+  if (isUnknownName) ingress?.countHandshake("unknown_server_name");
+  else ingress?.countConnection("accepted");
   const learnt = { reauthorize, serverName, gateway: gatewayFacts(listener) };
-  relayRoutedTcp(proxy, client, route, stream, { address, port }, learnt);
+  const isRelayed = relayRoutedTcp(proxy, client, route, stream, { address, port }, learnt);
+  if (!isRelayed && !isUnknownName) ingress?.countConnection("failed");
 }

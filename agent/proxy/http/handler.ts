@@ -2,6 +2,7 @@
 // is shared by all equivalent connections: those of one workload to one destination, or of one
 // caller to one port.
 import type { Stream } from "#agent/base/net/net.ts";
+import type { GatewayMetrics } from "#agent/observe/metrics/gateway-metrics.ts";
 import type { RequestFamily } from "#agent/observe/metrics/request-metrics.ts";
 import type { RequestView } from "#agent/policy/request-view.ts";
 import type { Tracing } from "#agent/policy/telemetry.ts";
@@ -77,8 +78,8 @@ export interface RequestHandler {
    * nor logged.
    */
   familyOf(exchange: Exchange): RequestFamily | undefined;
-  /** Called if the client begins with a TLS handshake instead of a request. */
-  onUnexpectedTls?(): void;
+  /** Set for a gateway's external client. */
+  readonly ingress?: GatewayMetrics | undefined;
   /** Returns the addresses and identity of a downstream connection, for the access log. */
   peersOf(downstream: Stream): Peers;
 }

@@ -156,7 +156,8 @@ export class HttpConnection
     if (this.#requests++ === 0) context.markActive(this);
     exchange.reset(exchange.paused?.startMs ?? this.#activeMs);
     if (refused < 0) {
-      if (this.#requests === 1 && bytes[start] === TLS_HANDSHAKE) this.#handler.onUnexpectedTls?.();
+      if (this.#requests === 1 && bytes[start] === TLS_HANDSHAKE)
+        this.#handler.ingress?.countHandshake("unexpected_tls");
       this.refuse(parseFailure(refused));
       return end;
     }

@@ -31,6 +31,7 @@ export function endRequest(
     exchange.responseBytes,
     exchange.grpc.label,
   );
+  handler.ingress?.countRequest(exchange.status, exchange.flags, exchange.grpc.label);
   const { breakdown } = family;
   if (breakdown !== undefined) {
     const outcome = outcomeOf(exchange.status, exchange.flags, exchange.grpc.label);

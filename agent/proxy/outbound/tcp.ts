@@ -13,8 +13,9 @@ import {
   type Stream,
   UNPROCESSED,
 } from "#agent/base/net/net.ts";
-import { Breakdown } from "#agent/observe/metrics/breakdown.ts";
+import { Breakdown, closeOutcomeOf } from "#agent/observe/metrics/breakdown.ts";
 import { CallerFamilies } from "#agent/observe/metrics/caller-families.ts";
+import type { GatewayMetrics } from "#agent/observe/metrics/gateway-metrics.ts";
 import {
   type ConnectionCounters,
   ConnectionFamily,
@@ -45,6 +46,7 @@ import {
   type ResolvedDestination,
 } from "#agent/proxy/context/destination.ts";
 import type { GatewayFacts } from "#agent/proxy/context/gateway-listener.ts";
+import { ingressMetrics } from "#agent/proxy/context/ingress-metrics.ts";
 import { type ClientView, clusterKeyOf } from "#agent/proxy/context/mesh-view.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { outboundConnection } from "#agent/proxy/context/recorded-connection.ts";
@@ -157,7 +159,7 @@ export function relayOutboundTcp(
 
 /**
  * Relays a connection by a route that the caller has already matched. `route` is undefined if none
- * matched.
+ * matched. Returns false if the connection is rejected.
  */
 export function relayRoutedTcp(
   proxy: ProxyContext,
@@ -166,10 +168,10 @@ export function relayRoutedTcp(
   stream: Stream,
   original: OriginalDestination,
   hints: ConnectionHints,
-): void {
+): boolean {
   const wanted = { ...original, serverName: hints.serverName };
   const tcpPlan = route && planForRoute(proxy, client, route.name, route.destinations, wanted);
-  startRelay(proxy, client, tcpPlan, stream, original, hints);
+  return startRelay(proxy, client, tcpPlan, stream, original, hints);
 }
 
 function startRelay(
@@ -179,12 +181,12 @@ function startRelay(
   stream: Stream,
   original: OriginalDestination,
   hints: ConnectionHints,
-): void {
+): boolean {
   const { serverName } = hints;
   const about = { destination: original, identity: client.identity, serverName };
   if (tcpPlan === undefined) {
     proxy.refuse(stream, "no_route", about);
-    return;
+    return false;
   }
   const connection = new OutboundTcp(
     proxy,
@@ -197,9 +199,10 @@ function startRelay(
   if (!tcpPlan.cluster.claimConnection()) {
     connection.countRefused("UO");
     proxy.refuse(stream, "overflow", about);
-    return;
+    return false;
   }
   connection.begin();
+  return true;
 }
 
 /** A connection's original destination and SNI. */
@@ -312,6 +315,7 @@ class OutboundTcp implements RelayHooks {
   #stopWaiting: (() => void) | undefined;
 
   readonly #reauthorize: (() => boolean) | undefined;
+  readonly #ingress: GatewayMetrics | undefined;
   readonly #gateway: GatewayFacts | undefined;
 
   constructor(
@@ -325,6 +329,8 @@ class OutboundTcp implements RelayHooks {
     this.onFirstByte = onFirstByte;
     this.#reauthorize = reauthorize;
     this.#gateway = gateway;
+    this.#ingress =
+      gateway && ingressMetrics(proxy, { client, clientInfo: gateway.clientInfo }, "tcp");
     this.#proxy = proxy;
     this.#client = client;
     this.#tcpPlan = tcpPlan;
@@ -428,6 +434,7 @@ class OutboundTcp implements RelayHooks {
   onBytes(received: number, sent: number): void {
     if (this.#awaitsApp && sent > 0) this.#report("success");
     this.#family?.addBytes(received, sent);
+    this.#ingress?.addBytes(received, sent);
   }
   connectFailed(code: string): DialTarget | undefined {
     const { log } = this.#proxy.deps;
@@ -572,6 +579,7 @@ class OutboundTcp implements RelayHooks {
   #record(relay: RelayStats): void {
     this.#family ??= this.#familyOf(this.#target); // never connected, so no bytes were counted
     this.#family.closed(relay.flags);
+    if (closeOutcomeOf(relay.flags) === "failedDials") this.#ingress?.countConnection("failed");
     const { accessLog } = this.#proxy.deps;
     if (accessLog.wantsEnd(relay.flags)) accessLog.ended(this.#call(this.#family.traffic, relay));
   }

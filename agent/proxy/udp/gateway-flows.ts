@@ -7,6 +7,7 @@ import type { Caller } from "#agent/policy/request-view.ts";
 import { externalCaller } from "#agent/proxy/connection/callers.ts";
 import type { Inbound } from "#agent/proxy/context/arrival.ts";
 import { inboundOf } from "#agent/proxy/context/gateway-listener.ts";
+import { ingressMetrics } from "#agent/proxy/context/ingress-metrics.ts";
 import type { ClientView, MeshView } from "#agent/proxy/context/mesh-view.ts";
 import type { Refused } from "#agent/proxy/context/proxy-context.ts";
 import { refusalOf } from "#agent/proxy/inbound/tcp.ts";
@@ -53,19 +54,25 @@ export class GatewayFlows {
     if (view === undefined) return this.#refuse("no_snapshot", about);
     if (inbound === undefined) return this.#refuse("not_declared", about);
     const caller: Caller = { identity: undefined, address: from.address };
-    if (refusalOf(proxy, inbound, caller, undefined, true) !== undefined)
-      return this.#remember(key, "denied");
     const client = view.client(inbound.at.workload);
+    const ingress = ingressMetrics(proxy, { client, clientInfo: { listenAddress: to } }, "udp");
+    const isDenied = refusalOf(proxy, inbound, caller, undefined, true) !== undefined;
+    ingress?.countConnection(isDenied ? "denied" : "accepted");
+    if (isDenied) return this.#remember(key, "denied");
+    const fail = (reason: DropReason): undefined => {
+      ingress?.countConnection("failed");
+      return this.#refuse(reason, about);
+    };
     const plan = this.#planFor(client, to.port);
     if (plan === undefined) {
       this.#remember(key, "no_route");
-      return this.#refuse("no_route", about);
+      return fail("no_route");
     }
     const share = externalCaller(proxy.context.shares, { peerAddress: from.address });
-    if (!claimFlow(this.#udp, share, this.#flows)) return this.#refuse("connection_limit", about);
+    if (!claimFlow(this.#udp, share, this.#flows)) return fail("connection_limit");
     if (!plan.cluster.claimConnection()) {
       releaseFlow(this.#udp, share);
-      return this.#refuse("overflow", about);
+      return fail("overflow");
     }
     const onward = new OutboundFlow(this.#udp, this.#sessions, client, plan, {
       id: this.#sessions.newFlow(),
@@ -73,6 +80,7 @@ export class GatewayFlows {
       original: to,
       caller: share,
       gatewayClient: {
+        ingress,
         replySender: datagram.replySender(),
         replan: (now, before) => this.#planFor(now, to.port, before),
       },

@@ -12,6 +12,7 @@ import { isLoopback } from "#agent/base/net/ip-text.ts";
 import type { MeshTarget, OriginalDestination } from "#agent/base/net/net.ts";
 import { CallerFamilies } from "#agent/observe/metrics/caller-families.ts";
 import { FlowFamily } from "#agent/observe/metrics/flow-metrics.ts";
+import type { GatewayMetrics } from "#agent/observe/metrics/gateway-metrics.ts";
 import { type Traffic, UNKNOWN_PARTY } from "#agent/observe/metrics/request-metrics.ts";
 import type { Share } from "#agent/proxy/connection/caller-shares.ts";
 import { endpointParty } from "#agent/proxy/context/destination.ts";
@@ -33,6 +34,7 @@ const memoryOf = (queued: Uint8Array): number => queued.length + 256;
 
 /** Extra state for the flow of a gateway's client. */
 interface GatewayClient {
+  readonly ingress: GatewayMetrics | undefined;
   readonly replySender: ReplySender;
   /** Routes the flow again under a new snapshot. `before` is its current cluster. */
   replan(client: ClientView, before: UpstreamCluster): UdpPlan | undefined;
@@ -211,6 +213,7 @@ export class OutboundFlow implements Flow, SessionUser {
     this.#counters.sent++;
     this.#counters.sentBytes += end - start;
     this.#family?.sent(end - start);
+    this.#ends.gatewayClient?.ingress?.addBytes(0, end - start);
   }
 
   lost(code: string): void {
@@ -321,6 +324,7 @@ export class OutboundFlow implements Flow, SessionUser {
     this.#counters.received++;
     this.#counters.receivedBytes += bytes;
     this.#family.received(bytes);
+    this.#ends.gatewayClient?.ingress?.addBytes(bytes, 0);
   }
 
   #drop(reason: DropReason, datagrams = 1): void {
@@ -386,6 +390,7 @@ export class OutboundFlow implements Flow, SessionUser {
     releaseFlow(this.#udp, this.#ends.caller);
     const flags = limited !== undefined ? "RL" : this.#family === undefined ? "UF" : "-";
     this.#family?.closed(flags);
+    if (flags === "UF") this.#ends.gatewayClient?.ingress?.countConnection("failed");
     const { accessLog, clock } = this.#udp.proxy.deps;
     if (!accessLog.wantsEnd(flags)) return;
     const { from, original, gatewayClient } = this.#ends;

@@ -161,7 +161,7 @@ describe.skipIf(!can)("a gateway", () => {
     await eventually(
       "the graph has the ingress edges",
       async () => {
-        ({ edges } = JSON.parse(await mesh.meshctl("edges", "-o", "json")));
+        ({ edges } = JSON.parse((await mesh.operate("edges", "-o", "json")).stdout));
         return ingress("tcp")?.health === "ok" && (ingress("http")?.figures.requests ?? 0) >= 5;
       },
       40_000,

@@ -42,6 +42,7 @@ export const outcomeText = (figures: Figures): string =>
   [
     ...(figures.successRatio === undefined ? [] : [successText(figures)]),
     ...(figures.refusedRatio ? [`${refusedText(figures)} refused`] : []),
+    ...(figures.failedHandshakes ? [counted(figures.failedHandshakes, "failed handshake")] : []),
   ].join(", ") || "–";
 
 /** True if there was no request, and no connection started or failed. */
