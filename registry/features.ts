@@ -13,7 +13,7 @@ import type { ServerCore } from "./core/core.ts";
 import { credentialsFeature } from "./credentials/feature.ts";
 import { dashboardFeature } from "./dashboard/feature.ts";
 import { explainRoutes } from "./diagnose/explain-routes.ts";
-import { statusRoutes } from "./diagnose/status-routes.ts";
+import { statusFeature } from "./diagnose/status-routes.ts";
 import { tapRoutes } from "./diagnose/tap-routes.ts";
 import { hostsFeature } from "./hosts/feature.ts";
 import { createApp } from "./http/app.ts";
@@ -71,9 +71,20 @@ export async function createFeatures(core: ServerCore) {
     adoption: adoptionFeature(core),
   };
   const { traffic, quota, credentials, rotation, auth, rollout, adoption } = first;
+  const hosts = hostsFeature(core, { ...traffic, ...quota, ...rotation });
+  const status = statusFeature({
+    ...core,
+    ...first.audit,
+    ...first.sources,
+    ...credentials,
+    ...hosts,
+    ...rotation,
+    ...traffic,
+  });
   return {
     ...first,
-    hosts: hostsFeature(core, { ...traffic, ...quota, ...rotation }),
+    hosts,
+    status,
     dashboard: dashboardFeature(core, {
       ...traffic,
       ...quota,
@@ -81,6 +92,7 @@ export async function createFeatures(core: ServerCore) {
       ...auth,
       ...rollout,
       ...adoption,
+      ...status,
     }),
   };
 }
@@ -106,12 +118,14 @@ export function createRoutes(core: ServerCore, features: Features) {
       return reply(c, openApi);
     })
     .route("/", features.dashboard.publicRoutes)
-    .route("/", metricsRoutes({ ...core, ...features.credentials, ...features.sources }))
+    .route(
+      "/",
+      metricsRoutes({ ...core, ...features.credentials, ...features.sources, ...features.status }),
+    )
     .route("/", shareRoutes(server, Object.assign({}, ...topics)));
 }
 
 function operatorRoutes(core: ServerCore, features: Features) {
-  const { audit, credentials, hosts, rotation, sources, staging } = features;
   return new Hono<OperatorEnv>()
     .use("/v1/*", onlyOperators(core))
     .use("/v1/*", (c, next) => {
@@ -119,11 +133,8 @@ function operatorRoutes(core: ServerCore, features: Features) {
       if (core.hub.isRestorePending) c.header(RESTORE_FIELD, "pending");
       return next();
     })
-    .route("/", resourceRoutes({ ...core, ...staging }))
-    .route(
-      "/",
-      statusRoutes({ ...core, ...audit, ...credentials, ...hosts, ...rotation, ...sources }),
-    )
+    .route("/", resourceRoutes({ ...core, ...features.staging }))
+    .route("/", features.status.routes)
     .route("/", explainRoutes(core))
     .route("/", tapRoutes(core))
     .route("/", features.adoption.routes)

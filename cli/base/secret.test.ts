@@ -176,7 +176,9 @@ test("status warns of a certificate that expires within two weeks, unless no hos
   await meshctl("resource", "secret", "create", "unused", ...soon);
   expect((await meshctl("status")).err).toBe("");
   await meshctl("resource", "secret", "create", "shop", ...soon);
-  expect((await meshctl("status")).err).toContain("the certificate of secret shop ends in 9d");
+  expect((await meshctl("status")).err).toContain(
+    "warning: secret shop: its certificate expires at 2",
+  );
 });
 
 test("hosts drop a secret that is deleted or that no Gateway names any more", async () => {

@@ -20,7 +20,7 @@ export interface Arrival {
 }
 
 export async function waitForAgents(
-  client: { status(): Promise<MeshStatus> },
+  client: { status(): Promise<Omit<MeshStatus, "problems">> },
   version: number,
   timeoutMs: number,
   terminal: Pick<Terminal, "nowMs" | "sleep">,

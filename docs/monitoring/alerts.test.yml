@@ -222,6 +222,49 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning }
             exp_annotations: { summary: "Prometheus' token expires within 14 days. Run `meshctl auth operator extend prometheus`." }
+  - name: problems, quotas and plug-ins fire if they last, and a lost audit record at once
+    interval: 1m
+    input_series:
+      - { series: 'ironmesh_server_problems{instance="a",severity="error",code="host_down",place="host b"}', values: "1x20" }
+      - { series: 'ironmesh_server_problems{instance="b",severity="error",code="host_down",place="host b"}', values: "1x20" }
+      - { series: 'ironmesh_server_problems{severity="error",code="host_down",place="brief"}', values: "_x16 1 stale" }
+      - { series: 'ironmesh_server_problems{severity="warning",code="clock_skew",place="host b"}', values: "1x20" }
+      - { series: 'ironmesh_quota_unavailable_total{limit="a"}', values: "0+5x20" }
+      - { series: 'ironmesh_quota_unavailable_total{limit="brief"}', values: "0x14 9x5" }
+      - { series: 'ironmesh_plugin_failures_total{plugin="a",reason="trap"}', values: "0+5x20" }
+      - { series: 'ironmesh_plugin_failures_total{plugin="brief",reason="trap"}', values: "0x14 9x5" }
+      - { series: 'ironmesh_log_lines_dropped_total{output="audit/first"}', values: "_x14 3x6" }
+      - { series: 'ironmesh_log_lines_dropped_total{output="audit/again"}', values: "3x14 4x5" }
+      - { series: 'ironmesh_log_lines_dropped_total{output="audit/old"}', values: "3x20" }
+      - { series: 'ironmesh_log_lines_dropped_total{output="stdout"}', values: "0+5x20" }
+    alert_rule_test:
+      - eval_time: 16m
+        alertname: IronmeshOutage
+        exp_alerts:
+          - exp_labels: { severity: critical, code: host_down, place: host b }
+            exp_annotations: { summary: "The mesh reports host_down at host b. Run `meshctl status`." }
+      - eval_time: 16m
+        alertname: IronmeshProblem
+        exp_alerts:
+          - exp_labels: { severity: warning, code: clock_skew, place: host b }
+            exp_annotations: { summary: "The mesh reports clock_skew at host b. Run `meshctl status`." }
+      - eval_time: 16m
+        alertname: IronmeshQuotaUnavailable
+        exp_alerts:
+          - exp_labels: { severity: critical, limit: a }
+            exp_annotations: { summary: "No server grants tokens for a mesh-wide limit, so requests follow its failureMode. Run `meshctl policy quota`." }
+      - eval_time: 16m
+        alertname: IronmeshPluginFailing
+        exp_alerts:
+          - exp_labels: { severity: critical, plugin: a, reason: trap }
+            exp_annotations: { summary: "A plug-in keeps failing, so its requests fail or skip it. Read the agent's log." }
+      - eval_time: 16m
+        alertname: IronmeshAuditRecordsLost
+        exp_alerts:
+          - exp_labels: { severity: critical, output: audit/first }
+            exp_annotations: { summary: "The agent dropped audit records. Check the sink, and run `meshctl status`." }
+          - exp_labels: { severity: critical, output: audit/again }
+            exp_annotations: { summary: "The agent dropped audit records. Check the sink, and run `meshctl status`." }
   - name: problems of tasks fire only if they last
     interval: 1m
     input_series:

@@ -1,5 +1,40 @@
 # Alert rules for Ironmesh. `promtool test rules alerts.test.yml` tests them. The job names are those of prometheus.yml.
 groups:
+  - name: ironmesh-problems
+    rules:
+      - alert: IronmeshOutage
+        expr: max by (code, place) (ironmesh_server_problems{severity="error"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: The mesh reports {{ $labels.code }} at {{ $labels.place }}. Run `meshctl status`.
+      - alert: IronmeshProblem
+        expr: max by (code, place) (ironmesh_server_problems{severity="warning"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: The mesh reports {{ $labels.code }} at {{ $labels.place }}. Run `meshctl status`.
+      - alert: IronmeshQuotaUnavailable
+        expr: sum by (limit) (rate(ironmesh_quota_unavailable_total[2m])) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: No server grants tokens for a mesh-wide limit, so requests follow its failureMode. Run `meshctl policy quota`.
+      - alert: IronmeshPluginFailing
+        expr: sum by (plugin, reason) (rate(ironmesh_plugin_failures_total[2m])) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: A plug-in keeps failing, so its requests fail or skip it. Read the agent's log.
+      - alert: IronmeshAuditRecordsLost
+        # The series begins at the first loss, which increase() does not see.
+        expr: |
+          increase(ironmesh_log_lines_dropped_total{output=~"audit/.*"}[5m]) > 0
+          or (ironmesh_log_lines_dropped_total{output=~"audit/.*"} > 0 unless ironmesh_log_lines_dropped_total{output=~"audit/.*"} offset 5m)
+        labels: { severity: critical }
+        annotations:
+          summary: The agent dropped audit records. Check the sink, and run `meshctl status`.
+
   - name: ironmesh-traffic
     # These read the clients' agents, which also count the requests that never arrive.
     rules:

@@ -4,13 +4,12 @@ import type { ServerCore } from "#registry/core/core.ts";
 import type { SecretCodec } from "#registry/credentials/stored-secrets.ts";
 import { DenialCollector } from "#registry/diagnose/denials.ts";
 import { Recordings } from "#registry/diagnose/recordings.ts";
-import { taskReportOf } from "#registry/diagnose/status-routes.ts";
 import { topic } from "#registry/http/peers.ts";
 import type { Quotas } from "#registry/quota/quotas.ts";
 import type { RolloutRoutesDeps } from "#registry/rollout/routes.ts";
 import type { EdgeHistory } from "#registry/traffic/edge-history.ts";
-import { graphNow } from "#registry/traffic/routes.ts";
-import { LiveFeed } from "./live.ts";
+import { graphNow, type MonitoredGraphDeps } from "#registry/traffic/routes.ts";
+import { LiveFeed, type LiveFeedDeps } from "./live.ts";
 import { recorderRoutes, recorderTopics } from "./recorder-routes.ts";
 import { type DashboardDeps, dashboardRoutes } from "./routes.ts";
 import { OperatorSessions } from "./sessions.ts";
@@ -20,7 +19,9 @@ import { ChangeIndex } from "./views/change-index.ts";
 import { hostShareOf, hostsQuery } from "./views/host-share.ts";
 
 type Uses = Pick<DashboardDeps, "series" | "traffic" | "steps" | "observations" | "logins"> &
-  Pick<RolloutRoutesDeps, "rollouts"> & {
+  Pick<RolloutRoutesDeps, "rollouts"> &
+  Pick<LiveFeedDeps, "problems"> &
+  Pick<MonitoredGraphDeps, "monitor"> & {
     edges: EdgeHistory;
     quotas: Quotas;
     secrets: SecretCodec;
@@ -50,7 +51,6 @@ export function dashboardFeature(core: ServerCore, uses: Uses) {
   const live = new LiveFeed({
     ...deps,
     graph: (windowSeconds) => graphNow(deps, windowSeconds, "service"),
-    unprotectedTasks: async () => (await taskReportOf(core)).unprotected,
   });
   stack.defer(() => live.close());
   store.onForeignWrite(() => live.recheckSessions());

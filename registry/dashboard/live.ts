@@ -8,6 +8,7 @@ import type { TLSSocket } from "node:tls";
 import { parse } from "hono/utils/cookie";
 import { type WebSocket, WebSocketServer } from "ws";
 import type { RolloutView } from "#agent/api/ironmesh/rollout-status.ts";
+import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
 import type { GraphView, LiveView } from "#agent/api/session/edges.ts";
 import type { Timers } from "#agent/base/clock.ts";
 import { tryParseJson } from "#agent/base/format/json.ts";
@@ -46,7 +47,7 @@ export interface LiveFeedDeps {
   readonly hub: Hub;
   graph(windowSeconds: number): Promise<{ graph: GraphView; connected: number }>;
   rollouts(): readonly RolloutView[];
-  unprotectedTasks(): Promise<number>;
+  problems(): Promise<readonly MeshProblem[]>;
   readonly timers: Timers;
   readonly log: Log;
 }
@@ -174,13 +175,15 @@ export class LiveFeed {
   }
 
   async #textOf(windowSeconds: number): Promise<string> {
-    const { graph, connected } = await this.#deps.graph(windowSeconds);
+    const [{ graph, connected }, problems] = await Promise.all([
+      this.#deps.graph(windowSeconds),
+      this.#deps.problems(),
+    ]);
     const { latest } = this.#deps.hub;
     const hosts = latest?.facts.hostCount ?? 0;
     const mesh = { version: latest?.position.version ?? 0, hosts, connected };
     const rollouts = this.#deps.rollouts().slice(0, ROLLOUTS_LISTED_MAX);
-    const unprotectedTasks = await this.#deps.unprotectedTasks();
-    return JSON.stringify({ graph, mesh, rollouts, unprotectedTasks } satisfies LiveView);
+    return JSON.stringify({ graph, mesh, rollouts, problems } satisfies LiveView);
   }
 }
 

@@ -1,6 +1,7 @@
 // API routes for the status of the mesh and of its gossip members.
 
 import { Hono } from "hono";
+import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
 import type { LoginResponse, MeshStatus, SourceStatus } from "#agent/api/operator/operator-api.ts";
 import { type MembersResponse, SERVER_MEMBER } from "#agent/api/session/gossip.ts";
 import { caWarningsOf } from "#registry/ca/ca-expiry.ts";
@@ -13,18 +14,28 @@ import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { type TaskReport, withHostProblems } from "#registry/model/task-report.ts";
 import type { RootRotation } from "#registry/rotation/root-rotation.ts";
 import type { MeshState } from "#registry/store/store.ts";
+import type { TrafficMonitor } from "#registry/traffic/traffic-monitor.ts";
 import { gatewaysView } from "./gateways-view.ts";
+import { listProblems } from "./mesh-problems.ts";
 
 export interface StatusDeps extends ServerCore {
   /** One text for each sink that fails now. */
   auditFailures(): readonly string[];
   readonly rotation: RootRotation;
   readonly secrets: SecretCodec;
+  readonly monitor: TrafficMonitor;
   readonly absent: AbsentHosts;
   sources(state: MeshState): readonly SourceStatus[];
 }
 
-export function statusRoutes(deps: StatusDeps) {
+export function statusFeature(deps: StatusDeps) {
+  return {
+    routes: statusRoutes(deps),
+    problems: async (): Promise<readonly MeshProblem[]> => (await statusOf(deps)).problems,
+  };
+}
+
+function statusRoutes(deps: StatusDeps) {
   return new Hono<OperatorEnv>()
     .post("/v1/login", (c) => reply<LoginResponse>(c, c.get("self")))
     .get("/v1/status", async (c) => reply(c, await statusOf(deps)))
@@ -56,7 +67,7 @@ async function statusOf(deps: StatusDeps): Promise<MeshStatus> {
     deps.sources(state),
     withHostProblems(deps.mesh.taskReport, hosts).problems,
   ];
-  return {
+  const facts = {
     epoch,
     version,
     ...(failure && { storeFailure: { message: failure.message, hint: failure.hint } }),
@@ -69,4 +80,12 @@ async function statusOf(deps: StatusDeps): Promise<MeshStatus> {
     ...(missing.length === 0 ? {} : { missing }),
     hosts,
   };
+  const problems = listProblems(facts, {
+    nowMs: deps.clock.wallMs(),
+    traffic: deps.monitor.outages.problems,
+    monitor: deps.monitor,
+    members: deps.members(),
+    recordOf: (host) => deps.hub.recordOf(host),
+  });
+  return { ...facts, problems };
 }

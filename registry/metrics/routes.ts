@@ -3,6 +3,7 @@
 
 import { X509Certificate } from "node:crypto";
 import { Hono } from "hono";
+import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
 import { METRICS_PORT } from "#agent/api/schema/constants.ts";
 import { ISTIO_METRICS_PATH } from "#agent/api/session/admin.ts";
 import { processFamilies } from "#agent/observe/metrics/process-metrics.ts";
@@ -21,7 +22,8 @@ import { reply } from "#registry/http/reply.ts";
 import { type OperatorEnv, onlyOperators } from "#registry/http/require-operator.ts";
 import { targetsOf } from "./targets.ts";
 
-type MetricsRoutesDeps = ServerCore & Pick<StatusDeps, "sources" | "secrets">;
+type MetricsRoutesDeps = ServerCore &
+  Pick<StatusDeps, "sources" | "secrets"> & { problems(): Promise<readonly MeshProblem[]> };
 
 /**
  * Bounds label cardinality, because each host reports its own version. Rarer versions count as
@@ -37,6 +39,7 @@ export function metricsRoutes(deps: MetricsRoutesDeps) {
         ...processFamilies("pilot", deps.version),
         ...deps.meter.families,
         ...hostFamilies(deps),
+        problemFamily(await deps.problems()),
         ...(await sourceFamilies(deps)),
         ...(await expiryFamilies(deps, c.get("self").expiresAtMs)),
       ];
@@ -69,6 +72,18 @@ export function metricsRoutes(deps: MetricsRoutesDeps) {
         targetsOf(hosts, { port: Number(port), path, network: addressBlocks(blocks) }),
       );
     });
+}
+
+function problemFamily(problems: readonly MeshProblem[]): Family {
+  const series = Map.groupBy(problems, ({ severity, code, place }) =>
+    JSON.stringify({ severity, code, place }),
+  );
+  return familyOf(
+    "ironmesh_server_problems",
+    "gauge",
+    "The problems that `meshctl status` lists.",
+    [...series].map(([labels, same]) => [JSON.parse(labels), same.length]),
+  );
 }
 
 function hostFamilies({ hub, storeFailure }: MetricsRoutesDeps): Family[] {

@@ -6,7 +6,7 @@ import type { BreakdownRow, BreakdownView } from "#agent/api/session/breakdown.t
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import { fitting, type OtherServers } from "#registry/peers/other-servers.ts";
 import { type BreakdownHistory, endpointsByName, ROWS_MAX, rowId } from "./breakdown-history.ts";
-import { callsOf, figuresOf, healthOf } from "./edge-figures.ts";
+import { callsOf, figuresOf, rateHealth } from "./edge-figures.ts";
 import { FIELDS, type Window } from "./edge-record.ts";
 import { dense, sparse, sparseSum, windowShape } from "./traffic-share.ts";
 
@@ -91,7 +91,7 @@ function rowsOf(table: Share["rows"], facts: MeshIndex, windowSeconds: number): 
       host: endpoint?.host,
       version: endpoint?.labels["version"],
       share: total === 0 ? 0 : callsOf(sum) / total,
-      health: healthOf(sum),
+      health: rateHealth(sum),
       figures: figuresOf(sum, windowSeconds),
     };
   });

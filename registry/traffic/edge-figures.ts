@@ -8,19 +8,10 @@ import {
   type Health,
   LATENCY_BOUNDS,
 } from "#agent/api/session/edges.ts";
+import { DEGRADED_RATIO, healthOf } from "#agent/base/statistics/health.ts";
 import { histogramQuantile } from "#agent/base/statistics/quantile.ts";
+import { hasSuccess } from "./edge-outcomes.ts";
 import { FIELD } from "./edge-record.ts";
-
-/**
- * The shares of failed requests or broken connections at which an edge is failing, and degraded.
- */
-export const FAILING_RATIO = 0.05;
-export const DEGRADED_RATIO = 0.01;
-/**
- * The share of denied requests (401, 403, 429) at which an edge is degraded. It is never failing
- * for these, because the policy may intend them.
- */
-export const REFUSED_RATIO = 0.05;
 
 const at = (sum: Float64Array, field: number): number => sum[field] ?? 0;
 /** Attempted connections. One that never opened is counted only when it ends. */
@@ -81,6 +72,7 @@ function successRatioOf(sum: Float64Array): number | undefined {
   // Sums have 32 bits, so the difference of two equal ones may not be 0.
   if (served < Math.max(EPSILON, all * 1e-5)) return undefined;
   const failed = at(sum, FIELD.failed) + at(sum, FIELD.broken);
+  if (failed === 0 && !hasSuccess(sum)) return undefined;
   return Math.min(1, Math.max(0, 1 - failed / served));
 }
 
@@ -93,12 +85,14 @@ export function refusedRatioOf(sum: Float64Array): number | undefined {
 export const quantileOf = (sum: Float64Array, q: number): number | undefined =>
   histogramQuantile(LATENCY_BOUNDS, sum.subarray(FIELD.latencies), q);
 
-export function healthOf(sum: Float64Array): Health {
+/** Replies on open connections prove success, but do not outweigh new connections that fail. */
+export function rateHealth(sum: Float64Array): Health {
   if (isIdle(sum)) return "idle";
-  const failed = 1 - (successRatioOf(sum) ?? 1);
-  if (failed >= FAILING_RATIO) return "failing";
-  if (failed >= DEGRADED_RATIO) return "degraded";
-  return (refusedRatioOf(sum) ?? 0) >= REFUSED_RATIO ? "degraded" : "ok";
+  const failed = at(sum, FIELD.failed) + at(sum, FIELD.broken);
+  const denied = at(sum, FIELD.refused);
+  const succeeded = Math.max(EPSILON, callsOf(sum) - failed - denied);
+  const health = healthOf({ succeeded, failed, denied });
+  return health === "ok" && !hasSuccess(sum) ? "idle" : health;
 }
 
 /** A one-line description of the problem. Undefined if the edge is healthy or idle. */
@@ -106,7 +100,7 @@ export function problemOf(
   sum: Float64Array,
   responses: readonly FailedResponse[],
 ): string | undefined {
-  const health = healthOf(sum);
+  const health = rateHealth(sum);
   if (health === "ok" || health === "idle") return undefined;
   const broken = at(sum, FIELD.broken);
   const isTcp = at(sum, FIELD.requests) < EPSILON;
@@ -118,14 +112,20 @@ export function problemOf(
   const failed = 1 - (successRatioOf(sum) ?? 1);
   const isFailing = failed >= DEGRADED_RATIO;
   const share = isFailing ? failed : (refusedRatioOf(sum) ?? 0);
-  const most = mostFrequent(responses, (status) =>
-    isFailing ? status >= 500 || status === 0 : status < 500 && status > 0,
-  );
-  const because = most === undefined ? "" : `, most by ${describeResponse(most)}`;
+  const because = describeMostFrequent(responses, isFailing);
   return `${percent(share)} ${isFailing ? "failed" : "refused"}${because}`;
 }
 
-const percent = (ratio: number): string => `${Math.round(ratio * 1_000) / 10} %`;
+/** A clause that names the most frequent failure, or else the most frequent 4xx. It may be empty. */
+export function describeMostFrequent(
+  responses: readonly FailedResponse[],
+  isFailure: boolean,
+): string {
+  const most = mostFrequent(responses, (status) => isFailure === (status >= 500 || status === 0));
+  return most === undefined ? "" : `, most by ${describeResponse(most)}`;
+}
+
+export const percent = (ratio: number): string => `${Math.round(ratio * 1_000) / 10} %`;
 
 function mostFrequent(
   responses: readonly FailedResponse[],

@@ -15,16 +15,10 @@ import {
   UNKNOWN,
   WINDOW_SECONDS_MIN,
 } from "#agent/api/session/edges.ts";
+import { DENIED_RATIO } from "#agent/base/statistics/health.ts";
 import { PLAINTEXT } from "#agent/policy/explain/directory.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
-import {
-  figuresOf,
-  healthOf,
-  isIdle,
-  problemOf,
-  REFUSED_RATIO,
-  refusedRatioOf,
-} from "./edge-figures.ts";
+import { figuresOf, isIdle, problemOf, rateHealth, refusedRatioOf } from "./edge-figures.ts";
 import { FIELD, FIELDS, type SummedEdge, type Window, windowBefore } from "./edge-record.ts";
 import type { LatencyBaselines } from "./latency-baselines.ts";
 import { type SlowEdge, slowViews } from "./slow-edges.ts";
@@ -43,7 +37,10 @@ interface WindowSum {
 
 type Node = Pick<NodeView, "id" | "name" | "namespace" | "kind">;
 
-interface Edge {
+export interface Edge {
+  readonly id: string;
+  /** The hosts that reported its traffic. */
+  readonly hosts: Set<string>;
   readonly source: Node;
   readonly destination: Node;
   readonly protocol: EdgeView["protocol"];
@@ -122,7 +119,7 @@ export function redEdges(history: History, facts: MeshIndex, nowMs: number): Red
   return merged(preferSourceReports(sums), naming).flatMap((edge) => {
     const { id, health, figures, problem = "" } = edgeView(edge, WINDOW_SECONDS_MIN);
     const { successRatio = 1, refusedRatio = 0 } = figures;
-    if (health !== "failing" && (health !== "degraded" || refusedRatio < REFUSED_RATIO)) return [];
+    if (health !== "failing" && (health !== "degraded" || refusedRatio < DENIED_RATIO)) return [];
     const { source, destination, protocol } = edge;
     const severity = health === "failing" ? 2 - successRatio : refusedRatio;
     const records = (witnesses.get(id) ?? []).map(({ record }) => record);
@@ -165,16 +162,24 @@ export function sumsByEdge(
   facts: MeshIndex,
   window: Window,
 ): [string, Float64Array][] {
-  return merged(countedOnce(history, window), new Naming(facts, "service"))
+  return edgesIn(history, facts, window)
     .filter(({ protocol, sum }) => protocol === "http" && !isIdle(sum))
     .map(({ source, destination, protocol, sum }) => [edgeId(source, destination, protocol), sum]);
 }
+
+/** The edges of the graph of services. */
+export const edgesIn = (history: History, facts: MeshIndex, window: Window): Edge[] =>
+  merged(countedOnce(history, window), new Naming(facts, "service"));
 
 function countedOnce(history: History, window: Window): WindowSum[] {
   const recordSums = [...history.records].map((record) => {
     const sum = new Float64Array(FIELDS);
     record.sum(sum, window);
-    return { record, sum, responses: [] };
+    return {
+      record,
+      sum,
+      responses: record.failedResponsesSince(window.firstSlot * window.slotMs),
+    };
   });
   return preferSourceReports(recordSums);
 }
@@ -220,8 +225,8 @@ function withStalls(
 }
 
 /**
- * Adds the destination's denials. A denied connection closes without a reason, so only the
- * destination can report it as denied.
+ * Adds the destination's denials, and its failed dials to the app. Such a connection closes without
+ * a reason, so only the destination can report its outcome.
  */
 function withDenials(
   bySource: readonly WindowSum[],
@@ -240,6 +245,10 @@ function withDenials(
     sum[FIELD.opened] = Math.max(sum[FIELD.opened] ?? 0, sum[FIELD.refused] ?? 0);
     responses.push(...reported.responses);
   }
+  const failedDials = (sums: readonly Pick<WindowSum, "sum">[]): number =>
+    sums.reduce((all, reported) => all + (reported.sum[FIELD.failedDials] ?? 0), 0);
+  const unseen = Math.max(0, failedDials(byDestination) - failedDials([{ sum }, ...others]));
+  for (const field of [FIELD.broken, FIELD.failedDials]) sum[field] = (sum[field] ?? 0) + unseen;
   return [{ ...first, sum, responses }, ...others];
 }
 
@@ -262,6 +271,8 @@ function merged(sums: readonly WindowSum[], naming: Naming): Edge[] {
     if (edge === undefined) {
       const weights = { mutual_tls: 0, none: 0, unknown: 0 };
       edge = {
+        id,
+        hosts: new Set(),
         source: from,
         destination: to,
         protocol,
@@ -272,6 +283,7 @@ function merged(sums: readonly WindowSum[], naming: Naming): Edge[] {
       edges.set(id, edge);
     }
     addTo(edge.sum, sum);
+    if (!isIdle(sum)) edge.hosts.add(record.host);
     edge.responses.push(...responses);
     // Weighted by requests and connections. An open connection that only moves bytes gets a tiny
     // weight, so that its mTLS state still shows.
@@ -363,7 +375,7 @@ function nodeView(
   const versions = new Set(endpoints.flatMap(({ labels }) => labels["version"] ?? []));
   return {
     ...node,
-    health: healthOf(sum),
+    health: rateHealth(sum),
     figures: figuresOf(sum, windowSeconds),
     endpoints: endpoints.length,
     versions: [...versions].sort(),
@@ -397,7 +409,7 @@ function edgeView(
     destination: destination.id,
     protocol,
     mtls: mtlsOf(weights),
-    health: healthOf(sum),
+    health: rateHealth(sum),
     figures: figuresOf(sum, windowSeconds),
     problem: problemOf(sum, responses),
     ...((refusedRatioOf(sum) ?? 0) > 0 && destination !== ELSEWHERE
@@ -407,7 +419,7 @@ function edgeView(
 }
 
 /** A node's name for `meshctl explain`: a service's host, NAMESPACE/NAME of a workload, a SPIFFE ID or a host's name. */
-const explainNameOf = (node: Node): string =>
+export const explainNameOf = (node: Node): string =>
   node === CLIENTS || node === INGRESS ? PLAINTEXT : node.id.slice(node.id.indexOf("/") + 1);
 
 function mtlsOf({ mutual_tls, none }: Edge["weights"]): EdgeView["mtls"] {
@@ -417,7 +429,7 @@ function mtlsOf({ mutual_tls, none }: Edge["weights"]): EdgeView["mtls"] {
 
 const HEALTH_ORDER = { failing: 0, degraded: 1, ok: 2, idle: 3 } as const;
 /** Unhealthy edges first, then the deepest slow ones, then the busiest. */
-const byHealthThenRate = (a: EdgeView, b: EdgeView): number =>
+export const byHealthThenRate = (a: EdgeView, b: EdgeView): number =>
   HEALTH_ORDER[a.health] - HEALTH_ORDER[b.health] ||
   Number(b.slow?.deepest === b.id) - Number(a.slow?.deepest === a.id) ||
   b.figures.requestsPerSecond - a.figures.requestsPerSecond ||

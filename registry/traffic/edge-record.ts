@@ -21,18 +21,24 @@ export const FIELD = {
   failed: 1,
   /** Denied with 401, 403 or 429. */
   refused: 2,
-  opened: 3,
-  broken: 4,
-  sentBytes: 5,
-  receivedBytes: 6,
+  /** The part of `refused` that got 429. */
+  limited: 3,
+  /** Other responses with a 4xx status. */
+  rejected: 4,
+  /** Requests whose client left before the response. */
+  cancelled: 5,
+  opened: 6,
+  broken: 7,
+  sentBytes: 8,
+  receivedBytes: 9,
   /** See TrafficCounts for these five. */
-  failedDials: 7,
-  resets: 8,
-  responses: 9,
-  blockingReads: 10,
-  stalls: 11,
-  failedHandshakes: 12,
-  latencies: 13,
+  failedDials: 10,
+  resets: 11,
+  responses: 12,
+  blockingReads: 13,
+  stalls: 14,
+  failedHandshakes: 15,
+  latencies: 16,
 } as const;
 export const FIELDS = FIELD.latencies + LATENCY_BOUNDS.length + 1;
 
@@ -176,9 +182,15 @@ function amountsOf(sample: TrafficCounts): Float64Array {
   ] as const) {
     amounts[FIELD[name]] = sample[name] ?? 0;
   }
-  amounts[FIELD.refused] = sample.failedResponses
-    .filter(({ status }) => DENIAL_STATUSES.includes(status))
-    .reduce((sum, { count }) => sum + count, 0);
+  const countIf = (matches: (response: FailedResponse) => boolean): number =>
+    sample.failedResponses.filter(matches).reduce((sum, { count }) => sum + count, 0);
+  const denied = countIf(({ status }) => DENIAL_STATUSES.includes(status));
+  amounts[FIELD.refused] = denied;
+  amounts[FIELD.limited] = countIf(({ status }) => status === 429);
+  amounts[FIELD.rejected] = countIf(({ status }) => status >= 400 && status < 500) - denied;
+  amounts[FIELD.cancelled] = countIf(
+    ({ status, flags }) => status === 0 && ["DC", "-"].includes(flags),
+  );
   for (const [bucket, count] of sample.latencies) {
     const at = FIELD.latencies + bucket;
     amounts[at] = (amounts[at] as number) + count;

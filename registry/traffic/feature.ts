@@ -9,6 +9,7 @@ import { EdgeHistory } from "./edge-history.ts";
 import { MeshTraffic } from "./mesh-traffic.ts";
 import { graphRoutes } from "./routes.ts";
 import { readSeries, writeSeries } from "./series-file.ts";
+import { TrafficMonitor } from "./traffic-monitor.ts";
 import { TrafficSeries } from "./traffic-series.ts";
 import { trafficShareOf, windowShape } from "./traffic-share.ts";
 
@@ -23,17 +24,27 @@ export function trafficFeature(core: ServerCore) {
   );
   const traffic = new MeshTraffic({ ...core, facts, edges, series });
   core.stack.defer(() => traffic.stop());
-  core.events.on("serversChanged", () => traffic.startFeeding());
+  const monitor = new TrafficMonitor({ ...core, traffic, facts });
+  core.stack.defer(() => monitor.stop());
+  const recordChanges = () => monitor.changes.record(facts().resources, core.clock.wallMs());
+  recordChanges();
+  core.events.on("published", recordChanges);
+  core.events.on("serversChanged", () => {
+    traffic.startFeeding();
+    if (!others.isAlone) monitor.start();
+  });
   core.events.on("edgeReport", (host, report) => {
     series.beforeReport();
     edges.onReport(host, report, facts());
     traffic.afterReport();
+    monitor.start();
   });
   return {
     edges,
     series,
     traffic,
-    routes: graphRoutes({ ...core, traffic }),
+    monitor,
+    routes: graphRoutes({ ...core, traffic, monitor }),
     topics: {
       traffic: topic(windowShape, (window) => trafficShareOf(edges, hub.connectedHosts, window)),
       breakdown: topic(breakdownQuery, (query) => breakdownShareOf(edges.breakdown, query)),

@@ -18,14 +18,16 @@ import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
 import { graphOf } from "./edge-graph.ts";
 import { windowBefore } from "./edge-record.ts";
 import type { MeshTraffic } from "./mesh-traffic.ts";
+import type { TrafficMonitor } from "./traffic-monitor.ts";
 
 export interface GraphDeps extends ServerCore {
   readonly traffic: MeshTraffic;
 }
+export type MonitoredGraphDeps = GraphDeps & { readonly monitor: TrafficMonitor };
 
 /** The graph over all servers. `connected` counts the hosts with a session on any of them. */
 export async function graphNow(
-  { hub, traffic, clock }: GraphDeps,
+  { hub, traffic, monitor, clock }: MonitoredGraphDeps,
   windowSeconds: number,
   by: "service" | "workload",
 ): Promise<{ graph: GraphView; connected: number }> {
@@ -34,7 +36,7 @@ export async function graphNow(
     windowBefore(nowMs, windowSeconds * 1_000, EDGE_REPORT_INTERVAL_MS),
   );
   const graph = graphOf(whole, hub.latest?.facts ?? EMPTY_MESH_INDEX, { nowMs, windowSeconds, by });
-  return { graph, connected: whole.connected.size };
+  return { graph: monitor.outages.mark(graph), connected: whole.connected.size };
 }
 
 const WINDOW_RANGE = `must be whole seconds from ${WINDOW_SECONDS_MIN} to ${WINDOW_SECONDS_MAX}`;
@@ -61,7 +63,7 @@ export async function serveBreakdown(
   return reply(c, await traffic.breakdown(window, service));
 }
 
-export function graphRoutes(deps: GraphDeps) {
+export function graphRoutes(deps: MonitoredGraphDeps) {
   return new Hono<{ Bindings: Bindings }>()
     .get("/v1/breakdown", queryParams(breakdownQuery), (c) =>
       serveBreakdown(c, c.req.valid("query"), deps),

@@ -308,7 +308,8 @@ test(
     await mesh.restart();
     const browser = await openBrowser(mesh.registry);
     await logIn(browser, mesh);
-    expect(await browser.page.title()).toBe("✕ 1 task is not protected (see Hosts)");
+    expect(await browser.page.title()).toBe("✕ Error at TaskWorkload default/api");
+    expect(await textOf(browser.page, ".problem-banner")).toContain("task <b>1 has no identity");
     await browser.page.click("nav a:text('Hosts')");
     expect(await textOf(browser.page, ".remarks[data-health=failing]")).toBe(
       "TaskWorkload default/api: task <b>1 has no identity: no joined host has the address 10.0.0.9",

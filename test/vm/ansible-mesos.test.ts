@@ -59,7 +59,8 @@ test.skipIf(!isHere)("the guide takes running Mesos tasks from plaintext to STRI
   const variables = { ...sshVariables(`${hosts.directory}/key`), mesos_secret: MESOS_SECRET };
   const play = () =>
     ansible.play(inventory, "-e", JSON.stringify(variables), "--diff", "ironmesh.mesh.site");
-  const status = () => control.sh(fromGuide("meshctl status").replace("sudo ", ""));
+  const status = () =>
+    control.sh(`(${fromGuide("meshctl status").replace("sudo ", "")}) 2>&1 || true`);
   const throughPod = () => worker.sh("curl -sm5 http://shop-web/call/shop-api");
   const plaintext = async () =>
     (await control.exec("curl", "-sm5", `${ADDRESS.b}:31001`, `${ADDRESS.b}:31002`)).stdout;
@@ -77,5 +78,6 @@ test.skipIf(!isHere)("the guide takes running Mesos tasks from plaintext to STRI
   await untilText("200 api called by shop-web", throughPod);
   expect(await plaintext()).toBe("");
   expect(await worker.sh("nft list chain inet ironmesh_guard default_deny_in")).toContain("drop");
+  expect(await status()).toContain("synced");
   expect(await status()).not.toContain("TaskWorkload");
 });

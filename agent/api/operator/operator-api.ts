@@ -9,6 +9,7 @@ import type { CaWarning } from "#agent/api/session/session.ts";
 import type { StagedView } from "#agent/api/staging/staged-change.ts";
 import type { Problem } from "#agent/base/result.ts";
 import type { LoggedRecord } from "./audit.ts";
+import type { MeshProblem } from "./mesh-problem.ts";
 import type { Prediction } from "./prediction.ts";
 import type { Role } from "./roles.ts";
 
@@ -264,6 +265,8 @@ export interface LocalAccess {
 export interface MeshStatus {
   readonly epoch: number;
   readonly version: number;
+  /** Errors first. Empty if the mesh needs no attention. */
+  readonly problems: readonly MeshProblem[];
   readonly hosts: readonly HostStatus[];
   /**
    * A sentence for each config server whose sessions are not included. A host that appears

@@ -3,6 +3,7 @@
 // thread can import the histogram bounds without loading more.
 
 import type { RolloutView } from "#agent/api/ironmesh/rollout-status.ts";
+import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
 
 /**
  * Envoy's default histogram buckets (upper bounds). Istio's metrics use them for milliseconds and
@@ -102,7 +103,7 @@ export interface GraphNotes {
   readonly missing?: readonly string[];
 }
 
-/** `idle`: no traffic in the window. */
+/** `idle`: the window has no evidence of success or failure. */
 export type Health = "ok" | "degraded" | "failing" | "idle";
 
 export interface Figures {
@@ -183,8 +184,7 @@ export interface LiveView {
   readonly graph: GraphView;
   readonly mesh: { readonly version: number; readonly hosts: number; readonly connected: number };
   readonly rollouts: readonly RolloutView[];
-  /** The number of selected tasks that are not protected. */
-  readonly unprotectedTasks: number;
+  readonly problems: readonly MeshProblem[];
 }
 
 /** The dashboard's view of one service. */

@@ -40,6 +40,7 @@ const REMOVED =
 
 const SNAPSHOT_LOST: AgentWarning = {
   code: "snapshot_lost",
+  unavailable: "all Workloads",
   message: "the stored configuration is lost, so this host's guarded ports are closed",
   hint: "restore the connection to a config server; the agent then recovers by itself",
 };

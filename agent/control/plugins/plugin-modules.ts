@@ -172,14 +172,22 @@ export class PluginModules implements Subsystem {
 
   #warningOf(plugin: PluginConfig, runsPrevious: boolean): AgentWarning | undefined {
     const effect = plugin.failStrategy === "open" ? "requests skip it" : "its requests fail";
+    const loadFailure = this.#entries.get(moduleKey(plugin.code))?.failure;
+    // A module that is still loading is no outage, and neither is the failure of one request.
+    const isOutage =
+      loadFailure !== undefined &&
+      !this.#isReady(plugin) &&
+      !runsPrevious &&
+      plugin.failStrategy !== "open";
     const warning = (reason: string, hint: string): AgentWarning => ({
       code: "plugin_unavailable",
+      ...(isOutage && { unavailable: `plug-in ${plugin.name}` }),
       message: `plug-in ${plugin.name} cannot run, so ${runsPrevious ? "its previous code runs" : effect}: ${reason}`,
       hint,
     });
     if (!this.#isReady(plugin))
       return warning(
-        this.#entries.get(moduleKey(plugin.code))?.failure ?? "its module is still loading",
+        loadFailure ?? "its module is still loading",
         "check the connection to the config server, or apply the resource again; the agent retries by itself",
       );
     const failure = this.#failures.get(plugin.name);

@@ -29,7 +29,7 @@ const defineStatus = (program: Command) =>
     .command("status")
     .summary("show the status of the mesh, or of this host's agent")
     .description(
-      "Shows each host's connection, configuration version and certificate, and the state of each service discovery source. FAIL-CLOSED marks resources that an agent cannot fully enforce, so that it denies more traffic. Exits with 1 if the server cannot store changes, a connected agent rejected the configuration, or a task that a TaskWorkload selects is not protected. With --agent, it shows this host's agent, and exits with 1 if that reports a problem. That is also the default on a meshed host without a context.",
+      "Lists the mesh's problems, each with its place and the next action. Then shows each host's connection, configuration version and certificate, and the state of each service discovery source. FAIL-CLOSED marks resources that an agent cannot fully enforce, so that it denies more traffic. Exits with 1 if a problem is an error, such as traffic that fails or has stopped, a host that is down, or a rejected configuration. With --agent, it shows this host's agent, and exits with 1 if that reports a problem. That is also the default on a meshed host without a context.",
     )
     .addOption(
       new Option(
@@ -61,25 +61,10 @@ export const addStatus: AddCommand = (program, cli) => {
 async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<void> {
   const status = await clientOf(cli, options).v1.status.$get();
   const nowMs = cli.terminal.nowMs();
-  if (status.hosts.some((h) => h.isConnected && h.nack !== undefined)) cli.setExitCode(EXIT_FAILED);
-  if (status.storeFailure !== undefined) {
-    cli.setExitCode(EXIT_FAILED);
-    cli.terminal.err(
-      `error: the server rejects all changes: ${clean(status.storeFailure.message)}`,
-    );
-    cli.terminal.err(clean(status.storeFailure.hint));
+  for (const { severity, place, message, hint } of status.problems) {
+    if (severity === "error") cli.setExitCode(EXIT_FAILED);
+    cli.terminal.err(clean(`${severity}: ${place}: ${message.replace(/\.$/, "")}; next: ${hint}`));
   }
-  printTaskErrors(cli, status);
-  for (const { message, hint } of status.caWarnings ?? [])
-    cli.terminal.err(`warning: ${clean(message)}. ${clean(hint)}`);
-  for (const { name, notAfterMs } of status.credentialsEnding ?? []) {
-    const until = notAfterMs > nowMs ? `ends in ${shortDuration(notAfterMs - nowMs)}` : "has ended";
-    cli.terminal.err(
-      `warning: the certificate of secret ${name} ${until}: \`meshctl resource secret create ${name} --cert FILE --key FILE\` replaces it`,
-    );
-  }
-  for (const text of [...(status.missing ?? []), ...(status.groupWarnings ?? [])])
-    cli.terminal.err(`warning: ${clean(text)}`);
   const hasWarnings = status.hosts.some((host) => hostWarnings(host, nowMs).length > 0);
   await print(cli.terminal, options.output, status, () => ({
     columns: [
@@ -103,17 +88,9 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
   await printSources(cli, status, nowMs);
 }
 
-function printTaskErrors(cli: CommandContext, { taskProblems = [] }: MeshStatus): void {
-  for (const { document, reason, severity } of taskProblems) {
-    if (severity !== "error") continue;
-    cli.setExitCode(EXIT_FAILED);
-    cli.terminal.err(clean(`error: ${document}: ${reason}`));
-  }
-}
-
 async function printSources(
   { terminal }: CommandContext,
-  { sources = [], taskProblems = [], auditFailures = [] }: MeshStatus,
+  { sources = [], taskProblems = [] }: MeshStatus,
   nowMs: number,
 ): Promise<void> {
   const stateOf = ({ state, sinceMs }: SourceStatus): string => {
@@ -134,7 +111,6 @@ async function printSources(
   }
   for (const { document, reason, severity } of taskProblems)
     if (severity === "warning") terminal.out(clean(`${document}: ${reason}`));
-  for (const failure of auditFailures) terminal.out(clean(`server: ${failure}`));
 }
 
 function buildRows({ builds }: AgentStatus): [string, string][] {

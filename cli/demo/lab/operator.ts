@@ -75,6 +75,9 @@ export class Operator {
   }
 
   async status(): Promise<MeshStatus> {
-    return JSON.parse(await this.runOrThrow("status", "-o", "json")) as MeshStatus;
+    // The exit code also reports the outages that the demo causes.
+    const { stdout, stderr } = await this.run("status", "-o", "json");
+    if (stdout === "") throw new Error(`meshctl status failed: ${stderr.trim()}`);
+    return JSON.parse(stdout) as MeshStatus;
   }
 }

@@ -1,12 +1,14 @@
 // The dashboard's shell: the status bar with a one-sentence health summary, the navigation, and the
 // router that opens the view for the URL.
+
 import type { GraphView, LiveView } from "#agent/api/session/edges.ts";
 import { windowOf } from "./graph/graph-tools.ts";
 import { VIEWS } from "./navigation.ts";
+import { ProblemBanner } from "./problem-banner.ts";
 import { Search } from "./search.ts";
 import { addressOf, addressWith, currentAddress, link } from "./ui/address.ts";
 import { actionButton, h, setAttribute, setText, svg } from "./ui/dom.ts";
-import { nameOf } from "./ui/format.ts";
+import { hasTraffic, nameOf } from "./ui/format.ts";
 import { LiveConnection, logOut, type Session } from "./ui/server.ts";
 import { emptyState, type Found, type View, type ViewKind } from "./ui/view.ts";
 
@@ -32,6 +34,7 @@ export class Frame {
   readonly #version = h("span", { class: "version" });
   readonly #links = new Map(VIEWS.map((kind) => [kind, link(addressOf(kind.path), kind.title)]));
   readonly #heading = h("h1", { tabindex: -1 });
+  readonly #banner = new ProblemBanner();
   readonly #main = h("main");
   #open: { kind: ViewKind; view: View; closing: AbortController } | undefined;
   #last: LiveView | undefined;
@@ -51,7 +54,14 @@ export class Frame {
     const toContent = (): void => this.#heading.focus();
     const skip = actionButton({ class: "skip" }, toContent, "Skip to the content");
     const navigation = h("nav", { "aria-label": "Views" }, ...this.#links.values());
-    const header = h("header", {}, skip, this.#bar(session, onOver), navigation);
+    const header = h(
+      "header",
+      {},
+      skip,
+      this.#bar(session, onOver),
+      navigation,
+      this.#banner.element,
+    );
     this.element = h("div", { class: "mesh" }, header, this.#main);
     addEventListener("hashchange", () => this.route(), { signal });
     document.addEventListener("visibilitychange", () => this.#showLive(), { signal });
@@ -182,6 +192,7 @@ export class Frame {
     setText(this.#hosts, `${mesh.connected}/${mesh.hosts} hosts`);
     setText(this.#version, `, version ${mesh.version}`);
     setAttribute(this.#pulse, "data-health", mesh.connected < mesh.hosts ? "degraded" : "ok");
+    this.#banner.show(view.problems);
     const { text, health } = summaryOf(view);
     if (graph.notes.missing === undefined) this.#setSummary(text, health);
     else
@@ -213,13 +224,13 @@ export class Frame {
   }
 }
 
-/** Unprotected tasks come first, because their traffic may be absent from the graph. */
-function summaryOf({ graph, unprotectedTasks: count }: LiveView): { text: string; health: string } {
+/** An error overrides the graph, from which the affected traffic may be absent. */
+function summaryOf({ graph, problems }: LiveView): { text: string; health: string } {
   const traffic = sentenceOf(graph);
-  if (count === 0) return traffic;
-  const tasks = `${count === 1 ? "1 task is" : `${count} tasks are`} not protected (see Hosts)`;
-  const text = traffic.health === "failing" ? `${tasks}; ${traffic.text}` : tasks;
-  return { text, health: "failing" };
+  const [first, ...more] = problems.filter(({ severity }) => severity === "error");
+  if (first === undefined || traffic.health === "failing") return traffic;
+  const others = more.length === 0 ? "" : ` and ${more.length} more`;
+  return { text: `Error at ${first.place}${others}`, health: "failing" };
 }
 
 /** Summarizes the mesh's health in one sentence that names a failing edge. */
@@ -240,7 +251,11 @@ function sentenceOf({ nodes, edges }: GraphView): { text: string; health: string
       health,
     };
   }
-  if (busy.length === 0) return { text: "No traffic", health: "idle" };
+  if (busy.length === 0)
+    return {
+      text: edges.some(hasTraffic) ? "No successful traffic" : "No traffic",
+      health: "idle",
+    };
   return {
     text: busy.length === 1 ? "The only edge is healthy" : `All ${busy.length} edges are healthy`,
     health: "ok",

@@ -157,7 +157,7 @@ test("an outage of the collectors loses nothing, across an upgrade and restarts"
     JSON.stringify(await mesh.status("b")).includes("sink siem"),
   );
   await eventually("the server warns", async () =>
-    (await mesh.operate("status")).stdout.includes("sink siem"),
+    (await mesh.operate("status")).stderr.includes("sink siem"),
   );
   for (const collector of collectors) collector.kill("SIGKILL");
   let isUpgrading = true;

@@ -225,9 +225,9 @@ timed(can, "Prometheus", () => {
       expect(tested).toContain(`alertname: ${name}\n`);
     await client.run((kit) => void kit.sockets.get("kept")?.end());
     await client.run((kit) => void kit.sockets.delete("kept"));
-    // This mesh has no gateway. A later test causes the first denial.
+    // This mesh has no gateway, quota, plug-in or audit sink. A later test causes the first denial.
     for (const [name] of rules.matchAll(
-      /(?<![:\w])(?:istio|ironmesh|citadel)_(?!server_gateway|tcp_connections_denied)\w+/g,
+      /(?<![:\w])(?:istio|ironmesh|citadel)_(?!server_problems|quota_|plugin_|log_lines_dropped|server_gateway|tcp_connections_denied)\w+/g,
     ))
       await until(name);
     expect(await query('ALERTS{alertstate="firing"}')).toEqual([]);

@@ -226,7 +226,9 @@ export class Mesh {
       uid: 0,
       env,
     });
-    if (code !== 0) throw new Error(`meshctl ${args.join(" ")}: ${stderr || stdout}`);
+    // Tests cause outages, during which `status` prints its result and exits with 1.
+    const hasStatus = args[0] === "status" && stdout !== "";
+    if (code !== 0 && !hasStatus) throw new Error(`meshctl ${args.join(" ")}: ${stderr || stdout}`);
     return stdout;
   }
 

@@ -125,9 +125,8 @@ export async function untilUnprotected(mesh: Mesh, count: number, reason = ""): 
   });
   const { code, stderr } = await mesh.operate("status");
   expect(stderr).toContain(reason);
-  expect([code, stderr.includes("error: TaskWorkload")]).toEqual(
-    count > 0 ? [1, true] : [0, false],
-  );
+  expect(stderr.includes("error: TaskWorkload")).toBe(count > 0);
+  if (count > 0) expect(code).toBe(1);
 }
 
 /** The port numbers of a service, as host a knows them. */

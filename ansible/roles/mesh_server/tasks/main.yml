@@ -219,7 +219,7 @@
   retries: 30
   delay: 1
   changed_when: false
-  # Ignores the exit code, which also reports agents that rejected a configuration.
+  # Ignores the exit code, which also reports problems of hosts and traffic.
   failed_when: mesh_server_status.stdout is not search('"version"')
   when: not ansible_check_mode
 

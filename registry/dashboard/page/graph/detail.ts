@@ -1,5 +1,6 @@
 // The side panel for one node: its figures and its incoming and outgoing edges. For a service it
 // also shows the stored endpoints, versions, policies and recent changes.
+
 import type { BreakdownView } from "#agent/api/session/breakdown.ts";
 import type { EdgeView, GraphView, NodeView, ServiceView } from "#agent/api/session/edges.ts";
 import { addressOf, addressWith, link } from "#registry/dashboard/page/ui/address.ts";
@@ -8,6 +9,7 @@ import {
   agoText,
   bytesText,
   HEALTH_LABELS,
+  hasTraffic,
   isQuiet,
   MTLS_LABELS,
   msText,
@@ -96,10 +98,9 @@ export class Detail {
       const node = other(edge);
       const select = () => node && this.#events.onSelect(node);
       const button = actionButton({ class: "link" }, select, node ? nameOf(node) : "?");
-      const summary =
-        edge.health === "idle"
-          ? "no traffic"
-          : `${rateText(edge.figures)} · ${outcomeText(edge.figures)} · ${MTLS_LABELS[edge.mtls]}`;
+      const summary = !hasTraffic(edge)
+        ? "no traffic"
+        : `${rateText(edge.figures)} · ${outcomeText(edge.figures)} · ${MTLS_LABELS[edge.mtls]}`;
       const problem =
         edge.problem === undefined ? undefined : h("span", { class: "problem" }, edge.problem);
       return h(

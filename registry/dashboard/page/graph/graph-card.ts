@@ -1,9 +1,11 @@
 // Draws one node of the graph as a card: a button with its name, and a line of figures.
+
 import type { NodeView } from "#agent/api/session/edges.ts";
 import { setAttribute, setText, svg } from "#registry/dashboard/page/ui/dom.ts";
 import {
   counted,
   HEALTH_LABELS,
+  hasTraffic,
   nameOf,
   rateText,
   shortenedName,
@@ -67,7 +69,7 @@ const groupLine = ({ figures, health }: NodeView, members: readonly NodeView[]):
 const figuresLine = (node: NodeView, isCalling: boolean): string => {
   const { figures, health, versions } = node;
   const versionsText = versions.length > 1 ? ` · ${versions.length} versions` : "";
-  if (health === "idle")
+  if (!hasTraffic(node))
     return node.kind === "host" || node.kind === "external"
       ? KIND_WORDS[node.kind]
       : `${isCalling ? "only calls others" : "no traffic"}${versionsText}`;

@@ -1,7 +1,9 @@
 // Draws one edge of the graph: its line, and a label with its figures.
+
 import type { EdgeView, Figures } from "#agent/api/session/edges.ts";
 import { setAttribute, setText, svg } from "#registry/dashboard/page/ui/dom.ts";
 import {
+  hasTraffic,
   isQuiet,
   MTLS_LABELS,
   msText,
@@ -57,7 +59,7 @@ export function drawEdge(edge: EdgeView, layout: Layout): DrawnEdge | undefined 
 }
 
 const labelOf = ({ health, figures, problem, slow }: EdgeView): string => {
-  if (health === "idle") return "no traffic";
+  if (!hasTraffic({ health, figures })) return "no traffic";
   if (problem !== undefined && health === "failing")
     return `✕ ${shortened(problem.split(",")[0] ?? "", 20)}`;
   if (slow && figures.p95Ms) return `slow: p95 ${msText(figures.p95Ms)}`;

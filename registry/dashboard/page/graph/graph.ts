@@ -1,8 +1,10 @@
 // Draws the graph as SVG: services as cards, and traffic as labelled lines. It is redrawn only when
 // nodes or edges change; figures update in place. Health is shown by colour, symbol and text, never
 // by colour alone.
+
 import type { EdgeView, GraphView, NodeView } from "#agent/api/session/edges.ts";
 import { actionButton, h, setAttribute, svg } from "#registry/dashboard/page/ui/dom.ts";
+import { hasTraffic } from "#registry/dashboard/page/ui/format.ts";
 import { cardTowards } from "./card-keys.ts";
 import { type DrawnNode, drawNode } from "./graph-card.ts";
 import { type DrawnEdge, drawEdge } from "./graph-edge.ts";
@@ -68,7 +70,7 @@ export class GraphDrawing {
       if (isNewScope) this.#viewport.fit();
       if (hadFocus) this.focus();
     }
-    const busy = graph.edges.filter(({ health }) => health !== "idle");
+    const busy = graph.edges.filter(hasTraffic);
     const callers = new Set(busy.map(({ source }) => source));
     for (const node of graph.nodes)
       this.#nodes.get(node.id)?.update(node, callers.has(node.id), groups.get(node.id));

@@ -1,5 +1,6 @@
 // The side panel when nothing is selected: a list of problems, and a table of edges with the same
 // information as the drawing.
+
 import type { EdgeView, GraphView, LiveView, NodeView } from "#agent/api/session/edges.ts";
 import { addressWith } from "#registry/dashboard/page/ui/address.ts";
 import {
@@ -12,6 +13,7 @@ import {
 import {
   edgeLabel,
   HEALTH_ORDER,
+  hasTraffic,
   msText,
   nameOf,
   rateText,
@@ -77,7 +79,7 @@ export class Overview {
    * `edges` are those in the drawing's scope, worst and busiest first. The problem list covers the
    * whole mesh.
    */
-  show({ graph, rollouts }: LiveView, edges: readonly EdgeView[]): void {
+  show({ graph, rollouts, problems }: LiveView, edges: readonly EdgeView[]): void {
     this.#rollouts.show(rollouts);
     this.#nodes = new Map(graph.nodes.map((node) => [node.id, node]));
     const withProblems = graph.edges.filter(({ problem }) => problem !== undefined);
@@ -85,12 +87,12 @@ export class Overview {
     this.#more.hidden = withProblems.length <= PROBLEMS_MAX;
     setText(this.#more, `Show all ${withProblems.length} problems`);
     setAttribute(this.#more, "href", addressWith({ show: "problems" }));
-    this.#calm.hidden = withProblems.length > 0;
+    this.#calm.hidden = withProblems.length + problems.length > 0;
     setText(
       this.#calm,
       graph.edges.length === 0
         ? "No traffic was reported yet. Agents report their traffic every five seconds."
-        : "Nothing. Every edge with traffic is healthy.",
+        : "Nothing. No edge is failing or degraded.",
     );
     this.#table.hidden = edges.length === 0;
     this.#rows.show(inStableOrder(edges, ROWS_MAX), ({ id }) => id);
@@ -151,7 +153,7 @@ function edgeRow(edge: EdgeView, name: NameOf, choose: Choose) {
     setAttribute(element, "data-health", now.health);
     if (from !== undefined) setText(from, name(now.source));
     if (to !== undefined) setText(to, name(now.destination));
-    const isIdle = now.health === "idle";
+    const isIdle = !hasTraffic(now);
     setText(rate, isIdle ? "–" : rateText(now.figures));
     setAttribute(rate, "href", addressWith({ edge: now.id }));
     setAttribute(rate, "title", `Open the edge ${name(now.source)} → ${name(now.destination)}`);

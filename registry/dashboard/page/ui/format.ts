@@ -59,7 +59,7 @@ export const HEALTH_LABELS: Readonly<Record<Health, string>> = {
   ok: "well",
   degraded: "degraded",
   failing: "failing",
-  idle: "no traffic",
+  idle: "idle",
 };
 
 export const edgeLabel = ({ health, slow }: EdgeView): string =>
@@ -95,3 +95,7 @@ export const shortenedName = (name: string, charsMax: number): string =>
 
 export const nameOf = ({ kind, name }: NodeView): string =>
   kind === "host" ? `host ${name}` : name;
+
+/** Traffic without evidence of success or failure is `idle` too, such as one-way UDP. */
+export const hasTraffic = ({ health, figures }: Pick<EdgeView, "health" | "figures">): boolean =>
+  health !== "idle" || figures.requestsPerSecond + figures.receivedBytesPerSecond > 0;

@@ -17,6 +17,7 @@ import { h, setText } from "#registry/dashboard/page/ui/dom.ts";
 import {
   HEALTH_LABELS,
   HEALTH_ORDER,
+  hasTraffic,
   msText,
   rateText,
   refusedText,
@@ -244,7 +245,7 @@ function serviceTable(): Table<NodeView> {
     name: keyof NodeView["figures"],
   ): Column<NodeView> => ({
     title,
-    cell: ({ figures, health }) => (health === "idle" ? "–" : text(figures)),
+    cell: (row) => (hasTraffic(row) ? text(row.figures) : "–"),
     sortBy: ({ figures }) => figures[name] ?? -1,
     isNumeric: true,
   });

@@ -1,0 +1,165 @@
+// Builds the mesh's one list of problems, which `meshctl status`, the dashboard and the alerts
+// read (ADR 161). Pure. Every entry is an alarm, so a mere observation does not belong here.
+
+import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
+import type { HostStatus, MeshStatus } from "#agent/api/operator/operator-api.ts";
+import type { MemberReport } from "#agent/api/session/gossip.ts";
+import type { HostRecord } from "#registry/store/store.ts";
+import type { TrafficMonitor } from "#registry/traffic/traffic-monitor.ts";
+
+/** It also bounds the series of the metric. */
+export const PROBLEMS_MAX = 200;
+/** An agent's restart is shorter. */
+const DEAD_MS_MIN = 10_000;
+const SERVER = "config server";
+const CHECK_HOST = "run `meshctl check` on the host";
+
+type Facts = Omit<MeshStatus, "problems">;
+
+export interface ProblemInputs {
+  readonly nowMs: number;
+  readonly traffic: readonly MeshProblem[];
+  readonly monitor: Pick<TrafficMonitor, "hasCarriedTraffic" | "isAbsent">;
+  readonly members: readonly MemberReport[];
+  recordOf(host: string): HostRecord | undefined;
+}
+
+/** Errors come first, and causes before the traffic that they affect. */
+export function listProblems(status: Facts, inputs: ProblemInputs): MeshProblem[] {
+  const connected = status.hosts.filter(({ isConnected }) => isConnected);
+  const groups = [
+    serverProblems(status, inputs.nowMs),
+    absentHosts(status, inputs),
+    connected.flatMap(sessionProblems),
+    connected.flatMap(agentWarnings),
+    inputs.traffic,
+  ];
+  // Each group has its own limit, so that the reports of hosts cannot displace other problems.
+  return groups.flatMap((group) => bounded(group, PROBLEMS_MAX / groups.length)).sort(bySeverity);
+}
+
+const bySeverity = (a: MeshProblem, b: MeshProblem): number =>
+  Number(b.severity === "error") - Number(a.severity === "error");
+
+function bounded(problems: readonly MeshProblem[], countMax: number): readonly MeshProblem[] {
+  if (problems.length <= countMax) return problems;
+  const listed = problems.toSorted(bySeverity);
+  const omitted = listed.splice(countMax - 1);
+  const message = `${omitted.length} more problems are not listed`;
+  return [
+    ...listed,
+    warning(
+      "list_truncated",
+      "mesh",
+      message,
+      "run `meshctl edges`, and read `hosts` in `meshctl status -o yaml`",
+    ),
+  ];
+}
+
+const withSeverity =
+  (severity: MeshProblem["severity"]) =>
+  (code: string, place: string, message: string, hint: string): MeshProblem => ({
+    severity,
+    code,
+    place,
+    message,
+    hint,
+  });
+const error = withSeverity("error");
+const warning = withSeverity("warning");
+
+function serverProblems(status: Facts, nowMs: number): MeshProblem[] {
+  const { storeFailure, taskProblems = [], caWarnings = [], credentialsEnding = [] } = status;
+  const { missing = [], groupWarnings = [], auditFailures = [], sources = [] } = status;
+  return [
+    ...[storeFailure ?? []]
+      .flat()
+      .map(({ message, hint }) =>
+        error("store_failed", SERVER, `the server rejects all changes: ${message}`, hint),
+      ),
+    ...taskProblems
+      .filter(({ severity }) => severity === "error")
+      .map(({ document = "tasks", reason }) =>
+        error("task_unprotected", document, reason, "correct the task or its TaskWorkload"),
+      ),
+    ...caWarnings.map(({ message, hint }) => warning("ca_warning", "CA", message, hint)),
+    ...credentialsEnding.map(({ name, notAfterMs }) =>
+      warning(
+        "secret_expiring",
+        `secret ${name}`,
+        `its certificate ${notAfterMs > nowMs ? "expires" : "expired"} at ${new Date(notAfterMs).toISOString()}`,
+        `\`meshctl resource secret create ${name} --cert FILE --key FILE\` replaces it`,
+      ),
+    ),
+    ...missing.map((text) => warning("server_missing", SERVER, text, "run `meshctl server list`")),
+    ...groupWarnings.map((text) =>
+      warning("host_group", "hosts", text, "see `meshctl host list` and `meshctl host token list`"),
+    ),
+    ...auditFailures.map((text) =>
+      warning("audit_sink_failed", SERVER, text, "check that collector"),
+    ),
+    ...sources
+      .filter(({ state }) => state === "unreachable")
+      .map(({ name, hint = "check that platform" }) =>
+        warning(
+          "source_unreachable",
+          `source ${name}`,
+          "the server cannot read it, and uses its last data",
+          hint,
+        ),
+      ),
+  ];
+}
+
+function absentHosts({ hosts, missing }: Facts, inputs: ProblemInputs): MeshProblem[] {
+  const { monitor, nowMs } = inputs;
+  const members = new Map(inputs.members.map((member) => [member.name, member]));
+  return hosts.flatMap(({ name, isConnected }) => {
+    const record = inputs.recordOf(name);
+    // The hosts of a scaling group end without notice.
+    if (isConnected || record?.removeAfterMs !== undefined) return [];
+    const { status, sinceMs = nowMs } = members.get(name) ?? {};
+    const isDead = status === "dead" && nowMs - sinceMs >= DEAD_MS_MIN;
+    // The host may be connected to a server that did not respond.
+    if (!isDead && (missing !== undefined || !monitor.isAbsent(name))) return [];
+    const place = `host ${name}`;
+    if (status === "alive")
+      return warning(
+        "host_disconnected",
+        place,
+        "its agent runs, but reaches no config server, so its traffic is unknown",
+        CHECK_HOST,
+      );
+    return (monitor.hasCarriedTraffic(name) ? error : warning)(
+      "host_down",
+      place,
+      "the host or its agent is down",
+      `start it and ${CHECK_HOST}, or remove it with \`meshctl host remove ${name}\``,
+    );
+  });
+}
+
+function sessionProblems({ name, nack, failClosed, copies }: HostStatus): MeshProblem[] {
+  const place = `host ${name}`;
+  const hint = `run \`meshctl host describe ${name}\``;
+  return [
+    nack && error("config_rejected", place, `its agent rejected version ${nack.version}`, hint),
+    failClosed &&
+      warning(
+        "fail_closed",
+        place,
+        "its agent denies more traffic than the policies specify",
+        "upgrade the agent",
+      ),
+    copies && warning("host_cloned", place, "another machine uses its certificate", hint),
+  ].filter((problem) => problem !== undefined);
+}
+
+/** The place always names the host, because the server cannot verify these reports. */
+const agentWarnings = ({ name, warnings = [] }: HostStatus): MeshProblem[] =>
+  warnings.map(({ code, unavailable, message, hint }) =>
+    unavailable
+      ? error(code, `${unavailable} on host ${name}`, message, hint)
+      : warning(code, `host ${name}`, message, hint),
+  );

@@ -1,0 +1,47 @@
+// Classifies an edge's sums as evidence for the model of health.
+
+import type { EdgeProtocol } from "#agent/api/session/edges.ts";
+import { FIELD } from "./edge-record.ts";
+import { NO_OUTCOMES, type Outcomes } from "./outage-detector.ts";
+
+const at = (sum: Float64Array, name: keyof typeof FIELD): number => sum[FIELD[name]] ?? 0;
+
+/** Sums have 32 bits, so the difference of two equal ones may not be 0. */
+const remainder = (all: number, part: number): number => (all - part > all * 1e-5 ? all - part : 0);
+
+/** The server's replies. A stream and UDP have no count of them, so all their bytes count as one. */
+export function replyOutcomes(sum: Float64Array, protocol: EdgeProtocol): Outcomes {
+  if (protocol === "http") return requestOutcomes(sum);
+  const succeeded = at(sum, "responses") || Number(at(sum, "sentBytes") > 0);
+  // On an open TCP connection, a request without a reply may be a blocking read.
+  const hasRequests = at(sum, "receivedBytes") > 0 && (protocol === "udp" || at(sum, "opened") > 0);
+  const unanswered = at(sum, "stalls") + Number(hasRequests && succeeded === 0);
+  return { ...NO_OUTCOMES, succeeded, unanswered };
+}
+
+function requestOutcomes(sum: Float64Array): Outcomes {
+  const failed = at(sum, "failed");
+  const denied = at(sum, "refused");
+  const rejected = at(sum, "rejected");
+  const unanswered = at(sum, "cancelled");
+  const succeeded = remainder(at(sum, "requests"), failed + denied + rejected + unanswered);
+  return { succeeded, failed, denied, limited: at(sum, "limited"), rejected, unanswered };
+}
+
+/** New connections. A later reset or idle timeout is the usual end of some, and does not count. */
+export function connectionOutcomes(sum: Float64Array): Outcomes {
+  const failed = at(sum, "failedDials");
+  const denied = at(sum, "requests") > 0 ? 0 : at(sum, "refused");
+  return {
+    ...NO_OUTCOMES,
+    succeeded: remainder(at(sum, "opened"), failed + denied),
+    failed,
+    denied,
+  };
+}
+
+/** `sum` may mix protocols. A connection is a success, unless its client sent bytes and got none. */
+export const hasSuccess = (sum: Float64Array): boolean =>
+  requestOutcomes(sum).succeeded > 0 ||
+  replyOutcomes(sum, "tcp").succeeded > 0 ||
+  (connectionOutcomes(sum).succeeded > 0 && at(sum, "receivedBytes") === 0);

@@ -1,0 +1,245 @@
+// Finds an outage in one sequence of calls, such as an edge's requests or its new connections
+// (ADR 161). It receives one slot of SLOT_MS at a time. Pure.
+//
+// Failures need no baseline. Every other sign also occurs in healthy traffic, so it counts only in
+// a decline: consecutive slots in which steady successes have stopped, or turned into other outcomes.
+
+import {
+  type CallCounts,
+  CONFIDENCE,
+  compareSamples,
+  DEFAULT_CRITERIA,
+} from "#agent/base/statistics/compare-samples.ts";
+import {
+  type Activity,
+  type Evidence,
+  hasVanished,
+  healthOf,
+  isSteady,
+} from "#agent/base/statistics/health.ts";
+import { MINUTE_MS, SLOT_MS } from "./edge-record.ts";
+
+export interface Outcomes extends Evidence {
+  /** The part of `denied` that got 429. */
+  readonly limited: number;
+  /** Responses with a 4xx status that is no denial. */
+  readonly rejected: number;
+  /** Calls without a reply. The client still waits, or has given up. */
+  readonly unanswered: number;
+}
+
+export const NO_OUTCOMES: Outcomes = {
+  succeeded: 0,
+  failed: 0,
+  denied: 0,
+  limited: 0,
+  rejected: 0,
+  unanswered: 0,
+};
+
+export interface Outage {
+  readonly cause: "failing" | "unanswered" | "denied" | "rejected" | "stopped";
+  /** The share of the calls with that outcome. */
+  readonly share: number;
+  /** The length of the decline. 0 for failures. */
+  readonly slots: number;
+  /** The change of the configuration at the start of the decline. */
+  readonly change?: string | undefined;
+}
+
+export interface DetectorConfig {
+  /** Scanners cause failures here, so these count only in a decline. */
+  readonly isExposed: boolean;
+  /** Only a change makes silence an outage, because a pool may stop connecting at any time. */
+  readonly mayPause: boolean;
+}
+
+export interface SlotContext {
+  /** A related change of the configuration that could have begun a decline in this slot. */
+  findChange(): string | undefined;
+  /** True if a waiting client is probably in a blocking read. */
+  readonly mayBlock: boolean;
+}
+
+/** Failures must be proven to exceed this share, which is twice the tolerated background of 1 %. */
+const BACKGROUND: CallCounts = { calls: 10_000, bad: 200 };
+const FAILURE_SLOTS = 6;
+/** Traffic must have been steady for this long before silence alone is an outage. */
+const HISTORY_SLOTS = (10 * MINUTE_MS) / SLOT_MS;
+const BASELINE_SLOTS = MINUTE_MS / SLOT_MS;
+const BASELINE_SLOTS_MIN = 4;
+const DECLINE_SLOTS_MIN = 2;
+/** After this many slots, a decline is the new baseline. */
+export const DECLINE_SLOTS_MAX = (60 * MINUTE_MS) / SLOT_MS;
+/** The least rise of the share of calls without success. */
+const RISE = 0.15;
+/** Random arrivals leave no gap in which this many calls were expected. */
+const MISSING_CALLS_MIN = 14;
+
+interface Decline {
+  slots: number;
+  /** The latest consecutive slots without a success. */
+  silentSlots: number;
+  sum: Outcomes;
+  readonly change: string | undefined;
+  outage?: Outage | undefined;
+}
+
+export class OutageDetector {
+  readonly #config: DetectorConfig;
+  /** The successes of each slot before the decline, oldest first. */
+  #history: number[] = [];
+  /** The last slots before the decline. */
+  #baseline: Outcomes[] = [];
+  /** The last slots with successes or failures, newest first. */
+  #attempts: Outcomes[] = [];
+  #idleSlots = 0;
+  #previousIdleSlots = 0;
+  #decline: Decline | undefined;
+
+  constructor(config: DetectorConfig) {
+    this.#config = config;
+  }
+
+  get outage(): Outage | undefined {
+    return this.#findFailures() ?? this.#decline?.outage;
+  }
+
+  add(slot: Outcomes, context: SlotContext): void {
+    this.#addAttempts(slot);
+    // The last slot may already hold the start of the decline.
+    const usual = this.#baseline.slice(0, -1).reduce(addOutcomes, NO_OUTCOMES);
+    const isDeclining = slot.succeeded === 0 || badShare(slot) >= badShare(usual) + RISE;
+    if (!isDeclining || this.#baseline.length < BASELINE_SLOTS_MIN) {
+      this.#endDecline();
+      this.#learn(slot);
+      return;
+    }
+    this.#decline ??= { slots: 0, silentSlots: 0, sum: NO_OUTCOMES, change: context.findChange() };
+    const decline = this.#decline;
+    decline.slots++;
+    decline.silentSlots = slot.succeeded > 0 ? 0 : decline.silentSlots + 1;
+    decline.sum = addOutcomes(decline.sum, slot);
+    decline.outage = this.#evaluate(decline, usual, context);
+    if (decline.slots >= DECLINE_SLOTS_MAX) this.forget();
+    else if (decline.outage === undefined && decline.slots >= BASELINE_SLOTS) this.#endDecline();
+  }
+
+  /** Accepts the end of the earlier traffic. */
+  forget(): void {
+    this.#history = [];
+    this.#baseline = [];
+    this.#decline = undefined;
+  }
+
+  #learn(slot: Outcomes): void {
+    if (this.#history.length === 0 && slot.succeeded === 0) return;
+    if (this.#history.push(slot.succeeded) > HISTORY_SLOTS) this.#history.shift();
+    if (this.#baseline.push(slot) > BASELINE_SLOTS) this.#baseline.shift();
+  }
+
+  /** A decline without an outage is usual for this traffic. */
+  #endDecline(): void {
+    const decline = this.#decline;
+    this.#decline = undefined;
+    if (decline === undefined || decline.outage !== undefined) return;
+    const mean = mapOutcomes((name) => decline.sum[name] / decline.slots);
+    for (let i = 0; i < decline.slots; i++) this.#learn(mean);
+  }
+
+  #addAttempts(slot: Outcomes): void {
+    if (slot.succeeded + slot.failed === 0) {
+      this.#idleSlots++;
+      return;
+    }
+    this.#attempts = [slot, ...this.#attempts].slice(0, FAILURE_SLOTS);
+    // One report fills two slots, so the second must not erase the gap before the first.
+    this.#previousIdleSlots = this.#idleSlots || this.#previousIdleSlots / 2;
+    this.#idleSlots = 0;
+  }
+
+  /** Failures last until a good slot, or until the client's next call is overdue. */
+  #findFailures(): Outage | undefined {
+    const isOverdue = this.#idleSlots > Math.min(BASELINE_SLOTS, 2 + 3 * this.#previousIdleSlots);
+    if (this.#config.isExposed || isOverdue) return undefined;
+    let sum = NO_OUTCOMES;
+    for (const slot of this.#attempts) {
+      sum = addOutcomes(sum, slot);
+      const succeeded = sum.succeeded + sum.rejected;
+      if (healthOf({ ...sum, succeeded }) !== "failing") return undefined;
+      const calls = succeeded + sum.failed;
+      if (compareSamples(BACKGROUND, { calls, bad: sum.failed }) === "worse")
+        return { cause: "failing", share: sum.failed / calls, slots: 0 };
+    }
+    return undefined;
+  }
+
+  #evaluate(decline: Decline, usual: Outcomes, { mayBlock }: SlotContext): Outage | undefined {
+    const { slots, silentSlots, sum, change } = decline;
+    if (slots < DECLINE_SLOTS_MIN || !isSteady(activityOf(this.#history.slice(-BASELINE_SLOTS))))
+      return undefined;
+    const outage = (cause: Outage["cause"], count: number): Outage => ({
+      cause,
+      share: count / callsOf(sum),
+      slots,
+      change,
+    });
+    const usualSlots = this.#baseline.length - 1;
+    const isSilent = silentSlots >= DECLINE_SLOTS_MIN;
+    const lost = (usual.succeeded / usualSlots) * slots - sum.succeeded;
+    // A scanner adds bad calls, but takes no successes away. When the other clients leave, its
+    // share rises, but not its rate.
+    const hasReplaced = (name: keyof Outcomes): boolean =>
+      lost >= RISE * sum.succeeded &&
+      sum[name] / slots > (1.5 * usual[name]) / usualSlots &&
+      compareSamples(
+        { calls: callsOf(usual), bad: usual[name] },
+        { calls: callsOf(sum), bad: sum[name] },
+        { ...DEFAULT_CRITERIA, tolerance: RISE },
+      ) === "worse";
+    // A pool has few connections, and UDP has no count of calls. Waits alone prove those outages.
+    const isWaiting = isSilent && sum.unanswered >= DECLINE_SLOTS_MIN && usual.unanswered === 0;
+    if (!mayBlock && (isWaiting || hasReplaced("unanswered")))
+      return outage("unanswered", sum.unanswered);
+    const outcome = (["failed", "denied", "rejected"] as const).find(hasReplaced);
+    if (outcome !== undefined && (change !== undefined || (isSilent && sum.limited === 0)))
+      return outage(outcome === "failed" ? "failing" : outcome, sum[outcome]);
+    return isSilent && this.#hasStopped(decline, lost) ? outage("stopped", 0) : undefined;
+  }
+
+  #hasStopped({ silentSlots, change }: Decline, lost: number): boolean {
+    const activity = activityOf(this.#history);
+    // A report is spread over two slots, so N empty slots mean N + 1 empty reports.
+    const reports = silentSlots + 1;
+    if (change !== undefined) return hasVanished(activity, reports, CONFIDENCE.possible);
+    return (
+      !this.#config.mayPause &&
+      activity.active === HISTORY_SLOTS &&
+      (lost / silentSlots) * reports >= MISSING_CALLS_MIN &&
+      hasVanished(activityOf(this.#history, lost / silentSlots / 2), reports, CONFIDENCE.certain)
+    );
+  }
+}
+
+/** A slot is active with more than `successesMin`. That reveals pauses that are shorter than a slot. */
+const activityOf = (successes: readonly number[], successesMin = 0): Activity => ({
+  intervals: successes.length,
+  active: successes.filter((count) => count > successesMin).length,
+});
+
+const callsOf = ({ succeeded, failed, denied, rejected, unanswered }: Outcomes): number =>
+  succeeded + failed + denied + rejected + unanswered;
+
+const badShare = (outcomes: Outcomes): number => 1 - outcomes.succeeded / callsOf(outcomes);
+
+const mapOutcomes = (count: (name: keyof Outcomes) => number): Outcomes => ({
+  succeeded: count("succeeded"),
+  failed: count("failed"),
+  denied: count("denied"),
+  limited: count("limited"),
+  rejected: count("rejected"),
+  unanswered: count("unanswered"),
+});
+
+const addOutcomes = (a: Outcomes, b: Outcomes): Outcomes =>
+  mapOutcomes((name) => a[name] + b[name]);
