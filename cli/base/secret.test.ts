@@ -193,7 +193,11 @@ test("hosts drop a secret that is deleted or that no Gateway names any more", as
   await untilIt(false);
   await mesh.apply([gateway("shop")]);
   await untilIt(true);
-  expect((await meshctl("resource", "secret", "delete", "shop")).exitCode).toBe(0);
+  expect(await meshctl("resource", "secret", "delete", "shop")).toMatchObject({
+    exitCode: 1,
+    err: expect.stringContaining("Gateway default/public: spec.servers[0].tls.credentialName"),
+  });
+  expect((await meshctl("resource", "secret", "delete", "shop", "--yes")).exitCode).toBe(0);
   await untilIt(false);
   const again = await meshctl("resource", "secret", "delete", "shop");
   expect([again.exitCode, again.err]).toEqual([

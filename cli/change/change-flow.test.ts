@@ -53,7 +53,9 @@ test("a prune renames a policy in one version, spares other resources, and can b
   await repo.mesh.apply([deny("manual")]);
   const before = await repo.stored();
   repo.write("teams/a/policies.yaml", policy("renamed", admitting("shop")));
-  expect(await repo.admin(`apply ${SET}`)).toMatchObject(ending(0, "default/old will be deleted"));
+  expect(await repo.admin(`apply ${SET} --yes`)).toMatchObject(
+    ending(0, "default/old will be deleted"),
+  );
   expect(await repo.names()).toEqual(["hello", "manual", "renamed"]);
   await repo.admin(`resource undo ${before.version + 1}`);
   expect((await repo.stored()).resources).toEqual(before.resources);
@@ -126,7 +128,7 @@ test.each(["delete ap readers", `apply ${SET}`])(
 );
 
 test("apply and undo open a workload only with --yes", async () => {
-  const refusal = ending(1, "this change opens workloads");
+  const refusal = ending(1, "this change weakens security");
   const open = input(policy("readers", { ...admitting("shop"), rules: [{}] }));
   expect(await repo.admin("apply -f -", open)).toMatchObject(refusal);
   expect(await repo.admin("apply -f - --yes", open)).toMatchObject({ exitCode: 0 });
@@ -185,6 +187,7 @@ test("a set warns when it takes a stored resource, and prunes a kind without an 
   expect(await repo.admin(`apply ${SET}`)).toMatchObject(ending(0, "already exists, and joins"));
   expect(await repo.names()).toContain("store");
   repo.write("hello.yaml", app("hello"));
-  expect(await repo.admin(`apply ${SET}`)).toMatchObject({ exitCode: 0 });
+  expect(await repo.admin(`apply ${SET}`)).toMatchObject(ending(1, "add --confirm prune"));
+  expect(await repo.admin(`apply ${SET} --confirm prune`)).toMatchObject({ exitCode: 0 });
   expect(await repo.names()).toEqual(["hello", "old", "readers"]);
 });

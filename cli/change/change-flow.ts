@@ -2,25 +2,26 @@
 // its effects, prompt for confirmation, then commit. `diff` stops after the dry run.
 
 import type { ApplyResponse, OpenedWorkload } from "#agent/api/operator/operator-api.ts";
-import { breaksLiveCalls } from "#agent/api/operator/prediction.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
 import type { Problem } from "#agent/base/result.ts";
-import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { Refusal, type ServerClient } from "#cli/client/server-client.ts";
 import { flag } from "#cli/client/typed-routes.ts";
 import { DISCONNECTED_TEXT, waitForAgents } from "#cli/client/wait-for-agents.ts";
 import { printProblems } from "#cli/commands/resource-files.ts";
 import { clean, print, type Table } from "#cli/output/output.ts";
-import { predictionLines } from "#cli/output/prediction-text.ts";
+import { NOTHING_CHECKED, predictionLines } from "#cli/output/prediction-text.ts";
 import type { ChangeQuery } from "#registry/changes/routes.ts";
 import type { ChangeOptions } from "./change-options.ts";
 import { followChange } from "./follow-change.ts";
+import { confirmRisks, findRisks, lacksPrediction } from "./risks.ts";
 import { inTurn, STAGED_CHANGES, throwIfFailed } from "./staged-change.ts";
 
 const DEFAULT_WAIT_MS = 30_000;
+const SUBJECTS_PRINTED_MAX = 20;
 
 export interface Change {
-  /** The command line does not name the deleted resources, so a terminal confirms them. */
+  /** The command line does not name the deleted resources, so they need a confirmation. */
   readonly isPrune?: boolean;
   /** Sends the request: once as a dry run, and once to commit it. */
   send(how: ChangeQuery): Promise<ApplyResponse>;
@@ -50,15 +51,16 @@ export async function runChange(
     await print(terminal, options.output, plan, () => tableOf(plan, " (dry run)"));
     return printEffects(terminal, plan);
   }
-  await confirmChange(terminal, change, plan, options);
+  const risks = findRisks(plan, change.isPrune);
+  for (const { ref, change } of risks.length > 0 ? plan.results : [])
+    if (change !== "unchanged") terminal.err(clean(`${titleOfRef(ref)} will be ${change}`));
+  printEffects(terminal, plan);
+  await confirmRisks(terminal, risks, options);
   const how: ChangeQuery = {
     ...common,
     planId: plan.planId,
     stageMs: options.stageDuration,
-    // On a terminal, confirmChange() has asked about each predicted breakage.
-    confirmed: flag(
-      options.yes ?? (terminal.confirm !== undefined && breaksLiveCalls(plan.prediction)),
-    ),
+    confirmed: flag(options.yes ?? [...risks, ...(options.confirm ?? [])].includes("broken-calls")),
   };
   const started = await inTurn(terminal, () => send(terminal, change, how, plan.warnings));
   const staged =
@@ -82,10 +84,19 @@ export async function runChange(
 export const dryRunChange = (terminal: Terminal, change: Change, how: ChangeQuery = {}) =>
   send(terminal, change, { ...how, dryRun: "1" }, []);
 
-/** Prints the predicted effect on traffic, and the workloads that become open, to standard error. */
-export function printEffects(terminal: Terminal, { prediction, opened = [] }: ApplyResponse): void {
+/** Prints the predicted effect on traffic, and the lost protections, to standard error. */
+export function printEffects(terminal: Terminal, plan: ApplyResponse): void {
+  const { prediction, opened = [], weakened = [] } = plan;
+  if (lacksPrediction(plan)) terminal.err(NOTHING_CHECKED);
   for (const line of prediction ? predictionLines(prediction) : []) terminal.err(line);
   for (const one of opened) terminal.err(`warning: ${clean(openedText(one))}`);
+  for (const [protection, losses] of Map.groupBy(weakened, (loss) => loss.protection)) {
+    const subjects = formatList(
+      losses.map(({ subject }) => subject),
+      SUBJECTS_PRINTED_MAX,
+    );
+    terminal.err(clean(`warning: removes ${protection} from ${subjects}`));
+  }
 }
 
 function openedText({ workload, ports, isUndeclared }: OpenedWorkload): string {
@@ -108,36 +119,6 @@ async function send(
   const fresh = response.warnings.filter((one) => !known.has(JSON.stringify(one)));
   await printProblems(fresh.map(locate), terminal);
   return response;
-}
-
-async function confirmChange(
-  terminal: Terminal,
-  change: Change,
-  plan: ApplyResponse,
-  { yes }: ChangeOptions,
-): Promise<void> {
-  const risks = risksOf(change, plan);
-  for (const { ref, change } of risks.length > 0 ? plan.results : [])
-    if (change !== "unchanged") terminal.err(clean(`${titleOfRef(ref)} will be ${change}`));
-  printEffects(terminal, plan);
-  if (risks.length === 0 || yes === true) return;
-  if (terminal.confirm !== undefined) {
-    if (!(await terminal.confirm(`This change ${risks.join(" and ")}. Continue?`)))
-      throw new CommandFailure("nothing was changed");
-  } else if (plan.opened !== undefined)
-    throw new CommandFailure(
-      "nothing was changed: this change opens workloads to all clients",
-      "keep an ALLOW policy for them, or confirm the change with --yes",
-    );
-}
-
-function risksOf({ isPrune }: Change, plan: ApplyResponse): string[] {
-  const prunes = isPrune && plan.results.some(({ change }) => change === "deleted");
-  return [
-    ...(prunes ? ["deletes resources"] : []),
-    ...(plan.opened ? ["opens workloads to all clients"] : []),
-    ...(breaksLiveCalls(plan.prediction) ? ["breaks live calls"] : []),
-  ];
 }
 
 async function awaitAgents(

@@ -8,6 +8,7 @@ import {
   outputOption,
   parser,
 } from "#cli/client/command-context.ts";
+import { collectRisks, RISK_NAMES } from "./risks.ts";
 
 /** `stageDuration` and `wait` are in milliseconds. */
 export type ChangeOptions = OptionsOf<typeof withChangeOptions>;
@@ -18,6 +19,11 @@ export const yesOption = () => new Option("-y, --yes", "confirm the change witho
 export const withChangeOptions = (command: Command) =>
   command
     .addOption(yesOption())
+    .option(
+      "--confirm <risks>",
+      `confirm only these risks, separated by commas: ${RISK_NAMES.join(", ")}`,
+      collectRisks,
+    )
     .option("--dry-run", "validate on the server and show the changes, without storing them")
     .option(
       "--force",
@@ -41,7 +47,10 @@ export const withChangeOptions = (command: Command) =>
         "store the change at once, even if the MeshConfig stages changes",
       ).conflicts("staged"),
     )
-    .option("--no-prediction", "do not wait for the predicted effect on recorded calls")
+    .option(
+      "--no-prediction",
+      "do not wait for the predicted effect on recorded calls; needs a confirmation",
+    )
     .option(
       "--wait [duration]",
       "wait until all connected agents have applied the change, for at most this long (default: 30s)",

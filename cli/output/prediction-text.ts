@@ -4,21 +4,36 @@ import { UNKNOWN } from "#agent/api/session/edges.ts";
 import { unreachable } from "#agent/base/assert.ts";
 
 const EFFECTS_PRINTED_MAX = 40;
+const UNCHECKED_PRINTED_MAX = 10;
+export const NOTHING_CHECKED = "not checked: the effect on traffic, because no call was replayed";
 
-/** Returns one line for each effect and gap. Empty if no call was recorded and nothing is missing. */
+/** Returns one line for each effect, gap, and resource with unchecked fields. */
 export function predictionLines(prediction: Prediction): string[] {
-  const { effects, replayed, gaps, overMs = 0 } = prediction;
+  const { effects, replayed, gaps, unchecked, overMs = 0 } = prediction;
   const omitted = prediction.omitted + Math.max(0, effects.length - EFFECTS_PRINTED_MAX);
   const isUnchanged = effects.length === 0 && replayed > 0;
+  const scope =
+    unchecked.length + gaps.length === 0
+      ? "every changed field was checked"
+      : "the check is incomplete";
+  const moreUnchecked = unchecked.length - UNCHECKED_PRINTED_MAX;
   return [
     ...effects.slice(0, EFFECTS_PRINTED_MAX).map((one) => effectLine(one, effects)),
     ...(omitted > 0 ? [`and ${omitted} more effects: see \`-o json\``] : []),
     ...(isUnchanged
       ? [
-          `no recorded call changes its access or route (${replayed} distinct, from the last ${period(overMs)})`,
+          `no recorded call changes its access or route (${replayed} distinct, from the last ${period(overMs)}); ${scope}`,
         ]
       : []),
     ...gaps.map((gap) => `not replayed: ${gap}`),
+    ...(replayed === 0
+      ? [NOTHING_CHECKED]
+      : unchecked
+          .slice(0, UNCHECKED_PRINTED_MAX)
+          .map(({ resource, fields }) => `not checked: ${resource}: ${fields.join(", ")}`)),
+    ...(replayed > 0 && moreUnchecked > 0
+      ? [`not checked: ${moreUnchecked} more resources: see \`-o json\``]
+      : []),
   ];
 }
 

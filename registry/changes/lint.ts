@@ -22,6 +22,7 @@ import { hasLeases } from "#agent/quota/lease.ts";
 import { accountOfGroup } from "#registry/model/group-members.ts";
 import type { Candidate } from "./compile-hosts.ts";
 import { lintGatewayBindings, lintListeners } from "./lint-gateways.ts";
+import { KnownNames } from "./review/known-names.ts";
 
 const LABELS_LISTED_MAX = 5;
 /** The advice in a warning reads all workloads, so the lint stops after this many. */
@@ -31,11 +32,10 @@ const WARNINGS_MAX = 100;
  * Returns warnings for the applied resources, named by `titles`. The candidate is the mesh with
  * those resources applied.
  */
-export function lint(
-  titles: readonly string[],
-  { catalog, state }: Pick<Candidate, "catalog" | "state">,
-): Problem[] {
+export function lint(titles: readonly string[], candidate: Candidate): Problem[] {
   if (titles.length === 0) return [];
+  const { catalog, state } = candidate;
+  const lintReferences = referenceLinter(candidate);
   const applied = new Set(titles);
   const all = state.resources.map(({ document }) => document);
   const workloads = all.filter(({ kind }) => kind === "Workload" || kind === "WorkloadEntry");
@@ -43,17 +43,28 @@ export function lint(
   for (const one of all.filter((document) => applied.has(titleOf(document)))) {
     if (found.length >= WARNINGS_MAX) break;
     found.push(
-      ...unmatchedSelector(one, workloads),
-      ...unknownTargets(one, all),
-      ...lintGatewayBindings(one, all),
-      ...lintListeners(one, workloads),
+      ...lintReferences(one),
       ...memberless(one, workloads),
       ...avoidablePlugin(one),
       ...outageEffects(one),
-      ...unknownClusters(one, catalog),
     );
   }
   return found;
+}
+
+/** Returns a function that warns about the references of a resource that have no target. */
+export function referenceLinter(candidate: Candidate): (document: ResourceDocument) => Problem[] {
+  const all = candidate.state.resources.map(({ document }) => document);
+  const workloads = all.filter(({ kind }) => kind === "Workload" || kind === "WorkloadEntry");
+  const names = new KnownNames(candidate);
+  return (document) => [
+    ...unmatchedSelector(document, workloads),
+    ...unknownTargets(document, all),
+    ...lintGatewayBindings(document, all),
+    ...lintListeners(document, workloads),
+    ...unknownClusters(document, candidate.catalog),
+    ...names.lint(document),
+  ];
 }
 
 /** A mesh-wide plug-in often enforces a rule on other teams, who control their Workloads' labels. */
@@ -219,10 +230,12 @@ function targetsIn(document: ResourceDocument): readonly Pick<TargetRef, "kind" 
 function selectorOf({ kind, spec }: ResourceDocument): readonly [path: string, wanted: Labels] {
   const { selector, workloadSelector } = spec as {
     readonly selector?: { readonly matchLabels?: Labels };
-    readonly workloadSelector?: { readonly labels?: Labels };
+    readonly workloadSelector?: { readonly labels?: Labels; readonly matchLabels?: Labels };
   };
   if (kind === "Gateway") return ["spec.selector", (selector as Labels | undefined) ?? {}];
-  return kind === "ServiceEntry" || kind === "EnvoyFilter"
+  if (kind === "DestinationRule")
+    return ["spec.workloadSelector.matchLabels", workloadSelector?.matchLabels ?? {}];
+  return kind === "ServiceEntry" || kind === "Sidecar" || kind === "EnvoyFilter"
     ? ["spec.workloadSelector.labels", workloadSelector?.labels ?? {}]
     : ["spec.selector.matchLabels", selector?.matchLabels ?? {}];
 }

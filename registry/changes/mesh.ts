@@ -38,7 +38,14 @@ import { linesOfDiscovered } from "./discovered-change.ts";
 import { type ComputeHosts, removeHost, setHostAddress } from "./host-changes.ts";
 import { HostReports } from "./host-reports.ts";
 import { planApply } from "./plan/apply-plan.ts";
-import type { ApplyRequest, Author, Change, Computed, Refusal, Versions } from "./plan/change.ts";
+import type {
+  ApplyRequest,
+  Author,
+  Change,
+  Computed,
+  PlannedChange,
+  Refusal,
+} from "./plan/change.ts";
 import { ChangeValidator, type ValidatorDeps } from "./plan/change-validator.ts";
 
 const CONFLICT_RETRIES_MAX = 32;
@@ -58,7 +65,7 @@ export interface MeshDeps extends PluginDeps, ValidatorDeps {
   readonly timers?: Timers;
   /** Absent: dry runs predict nothing. */
   predict?(
-    change: Versions & Pick<ApplyRequest, "workLimit"> & { roles: readonly Role[] },
+    change: PlannedChange & Pick<ApplyRequest, "workLimit"> & { roles: readonly Role[] },
   ): Promise<Prediction>;
   /** Runs after each version is published to agents. */
   onPublished?(state: MeshState): void;
@@ -106,7 +113,7 @@ export class Mesh {
   /** Applies all documents or none. A dry run does everything except the commit. */
   async apply(request: ApplyRequest): Promise<Result<ApplyResponse, Refusal>> {
     const { isDryRun, predictsFor: roles, workLimit } = request;
-    let versions: Versions | undefined;
+    let versions: PlannedChange | undefined;
     // The first plan is the change itself. A second one checks the undo of a pending step.
     const applied = await this.#apply(request, (planned) => {
       versions ??= planned;
@@ -119,7 +126,7 @@ export class Mesh {
 
   async #apply(
     request: ApplyRequest,
-    onPlanned: (versions: Versions) => void,
+    onPlanned: (versions: PlannedChange) => void,
   ): Promise<Result<ApplyResponse, Refusal>> {
     const checked = await checkDocuments(request.documents, request.workLimit);
     const { problems } = checked;

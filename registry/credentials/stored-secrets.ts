@@ -5,7 +5,12 @@ import type { CredentialView } from "#agent/api/session/credentials.ts";
 import { EXPIRES_SOON_MS } from "#agent/api/session/credentials.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
-import { credentialsByHost, orderOf, secretOf } from "#registry/model/gateway-secrets.ts";
+import {
+  credentialsByHost,
+  listCredentials,
+  orderOf,
+  secretOf,
+} from "#registry/model/gateway-secrets.ts";
 import type { MeshState, SealedSecret } from "#registry/store/store.ts";
 import type { AcmeServer } from "./acme-order.ts";
 import { hostsDue, type Order } from "./renewal.ts";
@@ -63,9 +68,7 @@ export class SecretCodec {
     nowMs: number,
   ): CredentialView[] {
     const { secrets } = state;
-    const names = secrets.flatMap(
-      ({ name }) => /^(?:credential|order)\/(.+)$/.exec(name)?.[1] ?? [],
-    );
+    const names = listCredentials(secrets);
     const needs = names.length === 0 ? [] : [...credentialsByHost(state)];
     return [...new Set(names)].sort().flatMap((name) => {
       const stored = this.read<StoredCredential>(secrets, secretOf(name));

@@ -20,9 +20,12 @@ const RESPONSES = {
   ],
   plan_changed: [
     409,
-    "nothing was changed: the deletions or the opened workloads differ from the dry run. Run the command again",
+    "nothing was changed: the deletions or the lost protections differ from the dry run. Run the command again",
   ],
   change_pending: [409, "nothing was changed: another change is pending. Wait, or use --now"],
-  unconfirmed: [409, "nothing was changed: this change breaks live calls. Confirm that with --yes"],
+  unconfirmed: [
+    409,
+    "nothing was changed: this change breaks live calls. If that is intended, add --confirm broken-calls",
+  ],
   conflict: [409, "conflict with concurrent changes to the mesh: try again"],
 } as const;

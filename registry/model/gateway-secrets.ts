@@ -30,6 +30,10 @@ export const tokenOf = (secret: string): string | undefined =>
 export const credentialOf = (secret: string): string | undefined =>
   secret.startsWith(CREDENTIAL) ? secret.slice(CREDENTIAL.length) : undefined;
 
+/** The names of the stored and the ordered credentials. A name may occur twice. */
+export const listCredentials = (secrets: readonly SealedSecret[]): string[] =>
+  secrets.flatMap(({ name }) => /^(?:credential|order)\/(.+)$/.exec(name)?.[1] ?? []);
+
 /**
  * The part of a credential that a host needs. Only hosts that present the certificate get its key.
  */

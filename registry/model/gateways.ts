@@ -32,7 +32,9 @@ export interface NormalizedGateway {
   readonly isFor: (workload: Parameters<typeof serves>[0]) => boolean;
 }
 
-export function normalizedGateways(resources: MeshState["resources"]): NormalizedGateway[] {
+export function normalizedGateways(
+  resources: readonly Pick<MeshState["resources"][number], "document">[],
+): NormalizedGateway[] {
   const documents = resources.map(({ document }) => document);
   // Problems are ignored here: the operator was warned at apply time.
   const problems = new ProblemList();

@@ -6,11 +6,17 @@ import { virtualHostsOf } from "#agent/policy/lookup/gateway-hosts.ts";
 import { portOf, type ServiceAt } from "#agent/policy/lookup/service-names.ts";
 import { Tables } from "#agent/policy/lookup/tables.ts";
 import { bareHost } from "#agent/policy/match/hosts.ts";
-import { hiddenKey, type ServicePort, type Snapshot } from "#agent/policy/snapshot.ts";
+import { hiddenKey, type ServicePort } from "#agent/policy/snapshot.ts";
 import { type KnownConnection, KnownRequest } from "./known-call.ts";
 import { certain, dependsOn, type Outcome } from "./outcome.ts";
 import { afterExtAuthz, afterPlugins, type CalledPort, replayAccess } from "./replay-access.ts";
-import { clusterOutcome, NO_ROUTE, replayHttpRoutes, replayTcpRoutes } from "./replay-routes.ts";
+import {
+  clusterOutcome,
+  NO_ROUTE,
+  type ReplaySnapshot,
+  replayHttpRoutes,
+  replayTcpRoutes,
+} from "./replay-routes.ts";
 
 const PASSES = certain("passes");
 const UNDECLARED: Outcome = {
@@ -26,12 +32,12 @@ const PASSTHROUGH: Outcome = {
 };
 
 export class HostReplay {
-  readonly snapshot: Snapshot;
+  readonly snapshot: ReplaySnapshot;
   readonly #tables: Tables;
   readonly #workloads: ReadonlyMap<string, number>;
   readonly #services: ReadonlyMap<string, number>;
 
-  constructor(snapshot: Snapshot) {
+  constructor(snapshot: ReplaySnapshot) {
     this.snapshot = snapshot;
     this.#tables = new Tables(snapshot);
     this.#workloads = new Map(
@@ -61,6 +67,12 @@ export class HostReplay {
             (one) => one.appPort === connection.port && (one.protocol === "udp") === isUdp,
           );
     return port && { workload, port };
+  }
+
+  /** Undefined unless the call arrives at a TCP port of a gateway. */
+  listener(connection: KnownConnection): GatewayPort | undefined {
+    const gateway = connection.side === "gateway" ? this.#gateway(connection) : undefined;
+    return gateway && "serves" in gateway ? gateway : undefined;
   }
 
   /** The decision of the called workload's or gateway's policies. */
@@ -126,13 +138,13 @@ export class HostReplay {
     const server = tlsServerFor(serves, serverName || undefined);
     if (server === undefined) return NO_SERVER;
     const outcome = this.#routed(server.serves, connection, request);
-    const clients = server.terms?.clients;
+    const { terms } = server;
     const named = request.authority && tlsServerFor(serves, bareHost(request.authority));
     if (named && named !== server)
-      return dependsOn("the client's reuse of connections", [outcome, clients]);
+      return dependsOn("the client's reuse of connections", [outcome, terms]);
     return outcome.is === "unknown"
-      ? { ...outcome, basis: [outcome.basis, clients] }
-      : { ...outcome, parts: outcome.parts.map((part) => ({ ...part, tls: [part.tls, clients] })) };
+      ? { ...outcome, basis: [outcome.basis, terms] }
+      : { ...outcome, parts: outcome.parts.map((part) => ({ ...part, tls: [part.tls, terms] })) };
   }
 
   #routed(
@@ -169,6 +181,8 @@ export class HostReplay {
       return this.#withoutService(connection, request, isOpen);
     if (!client.hides?.includes(hiddenKey(at.service, at.port)))
       return this.#toService(port, connection, request);
+    if (isOpen && snapshot.services[at.service]?.isUnseen)
+      return dependsOn("the name's address outside the mesh");
     return isOpen ? clusterOutcome(snapshot, port.bare ?? port.cluster) : BLOCKED;
   }
 

@@ -8,10 +8,19 @@ export type Outcome =
   /** `basis` is the configuration that decides. With an equal basis, the outcome is the same. */
   | { readonly is: "unknown"; readonly reason: string; readonly basis: unknown };
 
-export interface OutcomePart extends Pick<PredictedEffect, "share" | "to" | "status" | "reason"> {
+/** Replay cannot evaluate these settings of a call, and only reports that they change. */
+const COMPARED = {
+  tls: "the TLS settings change",
+  port: "the destination port changes",
+  rewrite: "the rewrite of the path or host changes",
+  redirect: "the target of the redirect changes",
+};
+type Compared = keyof typeof COMPARED;
+
+export interface OutcomePart
+  extends Readonly<Partial<Record<Compared, unknown>>>,
+    Pick<PredictedEffect, "share" | "to" | "status" | "reason"> {
   readonly kind: "passes" | "refused" | "unroutable";
-  /** The TLS settings. Replay cannot evaluate them, and only notices that they change. */
-  readonly tls?: unknown;
 }
 
 export type CallEffect = Pick<PredictedEffect, "kind" | "share" | "to" | "status" | "reason">;
@@ -65,6 +74,8 @@ function shifts(before: readonly OutcomePart[], after: readonly OutcomePart[]): 
       ? { kind, share: (share * broken) / failing, to, status, reason }
       : [];
   });
-  const hasNewTls = after.some((part) => !isSameJson((earlier(part) ?? part).tls, part.tls));
-  return hasNewTls ? [...effects, ...unknown("the TLS settings change")] : effects;
+  const changed = (Object.keys(COMPARED) as Compared[]).filter((key) =>
+    after.some((part) => !fails(part) && !isSameJson((earlier(part) ?? part)[key], part[key])),
+  );
+  return [...effects, ...changed.flatMap((key) => unknown(COMPARED[key]))];
 }

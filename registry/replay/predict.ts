@@ -4,11 +4,16 @@
 import type { CallGroup, ConnectionAttributes } from "#agent/api/messages/call-record.ts";
 import type { Prediction } from "#agent/api/operator/prediction.ts";
 import type { Candidate } from "#registry/changes/compile-hosts.ts";
+import type { PlannedChange } from "#registry/changes/plan/change.ts";
 import { referencedNames } from "#registry/changes/rule-references.ts";
+import { credentialOf } from "#registry/model/gateway-secrets.ts";
+import { ChangedClients } from "./changed-clients.ts";
 import { EffectSums } from "./effect-sums.ts";
 import type { HostReplay } from "./host-replay.ts";
-import { alwaysFails, effectsOf } from "./outcome.ts";
+import { listenerFailure } from "./listener-changes.ts";
+import { alwaysFails, certain, effectsOf } from "./outcome.ts";
 import { type ReplayDeps, ReplayRun, type Requester } from "./replay-run.ts";
+import { uncheckedFields } from "./unchecked-fields.ts";
 
 const EFFECTS_MAX = 1_000;
 
@@ -18,21 +23,37 @@ interface Versions<T> {
 }
 
 export async function predict(
-  change: Versions<Candidate> & Requester,
+  change: PlannedChange & Requester,
   deps: ReplayDeps,
 ): Promise<Prediction> {
   const run = new ReplayRun(change, deps);
   const sums = new EffectSums();
-  const changesIdentity = identityChanges(change);
+  const clients = new ChangedClients(change);
+  const changesMtls = mtlsChanges(change);
+  const secrets = new Set(
+    change.after.state.secrets.flatMap(({ name }) => credentialOf(name) ?? []),
+  );
   const replayGroup = (
+    host: string,
     group: CallGroup,
     { before, after }: Versions<HostReplay>,
   ): Promise<void> => {
     const { connection } = group;
+    const successor = clients.successor(host, connection);
+    const callers = clients.identities(connection);
     const later = {
       ...connection,
-      mayChangeIdentity: changesIdentity(connection, { before, after }),
+      workload: successor?.workload ?? connection.workload,
+      caller: callers[0],
+      mayChangeIdentity: callers.length > 1 || changesMtls(connection, { before, after }),
     };
+    const oldListener = before.listener(connection);
+    const newListener = after.listener(later);
+    const failure = successor?.missingGrant
+      ? `host ${host} has no grant for ${successor.missingGrant}`
+      : oldListener &&
+        newListener &&
+        listenerFailure(connection, oldListener, newListener, secrets);
     // The record holds paths in their current normal form.
     const keepsPaths = before.snapshot.pathNormalization === after.snapshot.pathNormalization;
     const edge = sums.of(connection);
@@ -45,19 +66,25 @@ export async function predict(
         effectsOf(before.access(connection, request), access),
         alwaysFails(access)
           ? []
-          : effectsOf(before.route(connection, request), after.route(later, next)),
+          : effectsOf(
+              before.route(connection, request),
+              failure ? certain("unroutable", failure) : after.route(later, next),
+            ),
       );
     });
   };
-  await run.eachHost(affectedHosts(change), async (host, groups) => {
+  const hosts = affectedHosts(change, clients.changesIdentity);
+  await run.eachHost(hosts, async (host, groups) => {
     if (groups.length === 0) return;
     const before = await run.compile(change.before, host, groups);
     const after = await run.compile(change.after, host, groups);
     for (const group of groups)
-      if (before.has(group.connection)) await replayGroup(group, { before, after });
+      if (before.has(group.connection)) await replayGroup(host, group, { before, after });
   });
   const { effects } = sums;
   const needsTap = run.isRedacted && effects.some(({ kind }) => kind === "unknown");
+  // The first apply of a new mesh must not depend on its agents.
+  const hasWorkloads = hosts.some((host) => change.before.publication.workloadsOn(host).length > 0);
   return {
     effects: effects.slice(0, EFFECTS_MAX),
     omitted: Math.max(0, effects.length - EFFECTS_MAX),
@@ -67,37 +94,38 @@ export async function predict(
       ...run.gaps,
       ...(needsTap ? ["paths, hosts and addresses, which require the tap role"] : []),
     ],
+    hasFailed: hasWorkloads && (run.hasFailed || run.overMs === undefined),
+    unchecked: uncheckedFields(change.edits),
   };
 }
 
-/** The hosts whose configuration changes. Those of the changed namespaces come first, before the time limit. */
-function affectedHosts({
-  before: { publication: before },
-  after: { publication: after },
-}: Versions<Candidate>): string[] {
+/**
+ * The hosts whose configuration changes, or all if a client gets another identity. Those of the
+ * changed namespaces come first, before the time limit.
+ */
+function affectedHosts(
+  { before: { publication: before }, after: { publication: after } }: Versions<Candidate>,
+  changesIdentity: boolean,
+): string[] {
   const namespaces = new Set(
     after.differenceTo(before).map(({ resource }) => resource?.metadata.namespace),
   );
   const hosts = before.hosts
     .map(({ name }) => name)
-    .filter((host) => !after.viewFor(host).editFrom(before.viewFor(host)).isEmpty);
+    .filter(
+      (host) => changesIdentity || !after.viewFor(host).editFrom(before.viewFor(host)).isEmpty,
+    );
   const first = hosts.filter((host) =>
     before.workloadsOn(host).some(({ metadata }) => namespaces.has(metadata.namespace)),
   );
   return [...new Set([...first, ...hosts])];
 }
 
-/**
- * Returns a test for whether a client may arrive with another identity after the change. Its Workload
- * may get another account, or its agent may start or stop using mTLS.
- */
-function identityChanges({
+/** Returns a test for whether a client's agent may start or stop using mTLS. */
+function mtlsChanges({
   before: { publication: before },
   after: { publication: after },
 }: Versions<Candidate>) {
-  const replaced = new Set<string | undefined>();
-  for (const { namespace, name, identity } of before.facts.workloads)
-    if (after.facts.workload(namespace, name)?.identity !== identity) replaced.add(identity);
   const addresses = new Set(before.hosts.flatMap((host) => host.addresses));
   const changesClientTls = after
     .differenceTo(before)
@@ -110,7 +138,7 @@ function identityChanges({
     const [was, is] = [hosts.before, hosts.after].map(
       (one) => one.calledPort(connection)?.port.mtls,
     );
-    if (caller !== undefined) return replaced.has(caller) || (is === "disable" && was !== is);
+    if (caller !== undefined) return is === "disable" && was !== is;
     const mayHaveAgent = source === undefined || addresses.has(source);
     return (
       mayHaveAgent &&

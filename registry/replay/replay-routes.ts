@@ -2,6 +2,8 @@
 // known if all routes that may take the call lead to the same destinations.
 import { isSameJson } from "#agent/base/same-json.ts";
 import { every, some, type Truth } from "#agent/policy/authz/truth.ts";
+import type { Endpoint } from "#agent/policy/clusters.ts";
+import type { PeerAuthentications } from "#agent/policy/compile/services/peer-authentication.ts";
 import { routeIn, tcpRouteIn } from "#agent/policy/lookup/match-route.ts";
 import { RouteIndex } from "#agent/policy/lookup/route-index.ts";
 import { ID_SEGMENT } from "#agent/policy/match/path-template.ts";
@@ -11,10 +13,15 @@ import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { KnownConnection, KnownRequest } from "./known-call.ts";
 import { certain, dependsOn, isSameTarget, type Outcome, type OutcomePart } from "./outcome.ts";
 
+export interface ReplaySnapshot extends Snapshot {
+  /** The mTLS modes of other hosts' ports. Absent: they are not evaluated. */
+  readonly peerAuthentications?: PeerAuthentications;
+}
+
 export const NO_ROUTE = certain("unroutable", "no route matches");
 
 export const replayHttpRoutes = (
-  snapshot: Snapshot,
+  snapshot: ReplaySnapshot,
   routes: readonly HttpRoute[],
   request: KnownRequest,
 ): Outcome =>
@@ -35,7 +42,7 @@ function candidatesOf(routes: readonly HttpRoute[], request: KnownRequest): read
 }
 
 export function replayTcpRoutes(
-  snapshot: Snapshot,
+  snapshot: ReplaySnapshot,
   routes: readonly TcpRoute[],
   { destination, serverName }: KnownConnection,
   otherwise = NO_ROUTE,
@@ -55,7 +62,7 @@ export function replayTcpRoutes(
   return firstMatch(routes, truthOf, outcomeOf, otherwise);
 }
 
-export const clusterOutcome = (snapshot: Snapshot, cluster: number | undefined): Outcome =>
+export const clusterOutcome = (snapshot: ReplaySnapshot, cluster: number | undefined): Outcome =>
   known([clusterPart(snapshot, cluster, 1)]);
 
 /** A route belongs to one snapshot. */
@@ -151,11 +158,14 @@ function pathTest(
   return (request) => request.matchesPath(pattern, matchesPath);
 }
 
-function actionOutcome(snapshot: Snapshot, { action }: HttpRoute): Outcome {
+function actionOutcome(snapshot: ReplaySnapshot, { action }: HttpRoute): Outcome {
   if (action.is !== "forward") {
     const { status } = action;
     const kind = status < 400 ? "passes" : "unroutable";
-    return known([{ kind, share: 1, status, reason: `the route responds with ${status}` }]);
+    const redirect = action.is === "redirect" ? { ...action, cors: undefined } : undefined;
+    return known([
+      { kind, share: 1, status, redirect, reason: `the route responds with ${status}` },
+    ]);
   }
   const { percent = 0, status } = action.fault?.abort ?? {};
   return known([
@@ -165,13 +175,16 @@ function actionOutcome(snapshot: Snapshot, { action }: HttpRoute): Outcome {
       status,
       reason: `fault injection responds with ${status}`,
     },
-    ...destinationParts(snapshot, action.destinations, 1 - percent / 100),
+    ...destinationParts(snapshot, action.destinations, 1 - percent / 100).map((part) => ({
+      ...part,
+      rewrite: action.rewrite,
+    })),
   ]);
 }
 
 /** Follows pickDestination(), and then a Rollout's current step. */
 function destinationParts(
-  snapshot: Snapshot,
+  snapshot: ReplaySnapshot,
   destinations: readonly Destination[],
   whole: number,
 ): OutcomePart[] {
@@ -188,21 +201,31 @@ function destinationParts(
 }
 
 function clusterPart(
-  { clusters, services, endpoints }: Snapshot,
+  { clusters, services, endpoints, peerAuthentications }: ReplaySnapshot,
   index: number | undefined,
   share: number,
 ): OutcomePart {
   const cluster = clusters[index ?? -1];
   if (cluster === undefined)
     return { kind: "unroutable", share, reason: "the route's host, port or subset does not exist" };
-  const { subset, isOriginalDst } = cluster;
+  const { subset, port, isOriginalDst } = cluster;
   const to = { service: services[cluster.service]?.host ?? cluster.name, subset };
   if (cluster.endpoints.length === 0 && !isOriginalDst) {
     const reason = `${subset === undefined ? "" : `subset ${subset} of `}${to.service} has no endpoints`;
     return { kind: "unroutable", share, to, reason };
   }
   const usesMtls = cluster.endpoints.some((one) => endpoints[one]?.mesh !== undefined);
-  return { kind: "passes", share, to, reason: "", tls: [usesMtls, cluster.tls] };
+  const isStrict = (endpoint: Endpoint | undefined): boolean =>
+    endpoint?.host !== undefined &&
+    peerAuthentications?.modeOf(endpoint.namespace, endpoint.labels, endpoint.port) === "strict";
+  if (!usesMtls && cluster.endpoints.some((at) => isStrict(endpoints[at])))
+    return {
+      kind: "unroutable",
+      share,
+      to,
+      reason: `${to.service} requires mTLS, which the client does not use`,
+    };
+  return { kind: "passes", share, to, port, reason: "", tls: [usesMtls, cluster.tls] };
 }
 
 /** Adds up the parts with the same target, and omits empty ones. */

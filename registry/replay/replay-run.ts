@@ -10,7 +10,11 @@ import type { Role } from "#agent/api/operator/roles.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
+import type { Result } from "#agent/base/result.ts";
+import { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
+import { sortSources } from "#agent/policy/compile/inputs/sources.ts";
 import { WorkExceeded, WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
+import { PeerAuthentications } from "#agent/policy/compile/services/peer-authentication.ts";
 import { type Candidate, dryCompileHost } from "#registry/changes/compile-hosts.ts";
 import { labelOf, referencedNames } from "#registry/changes/rule-references.ts";
 import { WORK_MAX, type WorkLimit } from "#registry/changes/work-limit.ts";
@@ -49,6 +53,8 @@ export class ReplayRun {
   overMs: number | undefined;
   /** True if the operator lacks the tap role for some calls. */
   isRedacted = false;
+  /** True if a connected host sent no valid record, or a limit ended the run. */
+  hasFailed = false;
   readonly #requester: Requester;
   readonly #deps: ReplayDeps;
   readonly #gaps = new Map<keyof typeof GAPS, string[]>();
@@ -82,12 +88,13 @@ export class ReplayRun {
           batch = await this.#pause(() => queryHosts(this.#deps, "calls", requests));
         }
         const reply = batch?.replies.get(host);
-        const groups = this.#groupsOf(host, reply?.ok ? reply.value : undefined);
+        const groups = this.#groupsOf(host, reply);
         if (groups !== undefined) await visit(host, groups);
         if (this.#isDue) await this.#pause(nextIteration);
       } catch (error) {
         if (!(error instanceof WorkExceeded)) throw error;
         this.#gaps.set("late", hosts.slice(i));
+        this.hasFailed = true;
         return;
       }
     }
@@ -117,11 +124,26 @@ export class ReplayRun {
       (one) => needsAll || names.has(labelOf(one.host)),
     );
     const work = this.#requester.workLimit && new WorkMeter(WORK_MAX, WORK_MAX);
-    return new HostReplay(dryCompileHost(candidate, host, { resources, services }, work).snapshot);
+    const { snapshot } = dryCompileHost(candidate, host, { resources, services }, work);
+    const problems = new ProblemList();
+    const { PeerAuthentication } = sortSources(
+      resources.filter(({ kind }) => kind === "PeerAuthentication"),
+      problems,
+    );
+    const peerAuthentications = new PeerAuthentications(
+      PeerAuthentication,
+      candidate.mesh.rootNamespace,
+      problems,
+    );
+    return new HostReplay({ ...snapshot, peerAuthentications });
   }
 
-  #groupsOf(host: string, reply: unknown): readonly CallGroup[] | undefined {
-    const record = parseCallRecord(reply);
+  #groupsOf(
+    host: string,
+    reply: Result<unknown, string> | undefined,
+  ): readonly CallGroup[] | undefined {
+    const record = parseCallRecord(reply?.ok ? reply.value : undefined);
+    this.hasFailed ||= reply !== undefined && record === undefined;
     if (record === undefined) return void addTo(this.#gaps, "silent", host);
     const lacksPaths = ({ connection, calls }: CallGroup): boolean =>
       connection.protocol === "http" && calls.some(({ request }) => request === undefined);

@@ -121,6 +121,7 @@ describe.each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => {
       });
       return ["localhost,", write("play.yml", JSON.stringify([play])), ...variables];
     };
+    const PRUNE = ["-e", "mesh_server_resources_confirm=prune"];
     const both = (): string[] => ["a", "b"].map((name) => join(directory, name, "mesh.yaml"));
 
     beforeAll(async () => {
@@ -179,7 +180,7 @@ describe.each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => {
     });
 
     test("dropped files and documents are deleted, and a moved resource stays", async () => {
-      const args = argsOf([write("a/mesh.yaml", policies("a1", "b2"))]);
+      const args = [...argsOf([write("a/mesh.yaml", policies("a1", "b2"))]), ...PRUNE] as const;
       const { stdout } = await ansible.play(...args, "--check", "--diff");
       expect(stdout.match(/default\/\w+ (?:created|configured|deleted)/g)).toEqual([
         "default/a2 deleted",
@@ -212,14 +213,27 @@ describe.each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => {
       write("repo/.git/other.json", "{}");
       write("repo/old.bak", "");
       symlinkSync("..", join(directory, "repo/teams/loop"));
-      expect((await ansible.play(...args)).stderr).toContain("old.bak");
+      expect((await ansible.play(...args, ...PRUNE)).stderr).toContain("old.bak");
       rmSync(dirname(policy), { recursive: true });
-      expect((await ansible.tryPlay(...args)).stdout).toContain(
-        "opens workloads to all clients: shop/web",
-      );
+      expect((await ansible.tryPlay(...args, ...PRUNE)).stdout).toContain("shop/web becomes open");
       expect(await stored()).toEqual(["a1", "closed", "manual", "shop", "web"]);
-      await ansible.play(...args, "-e", "mesh_server_resources_confirm=true");
+      await ansible.play(...args, "-e", "mesh_server_resources_confirm=prune,weaker-security");
       expect(await stored()).toEqual(["a1", "manual", "web"]);
+    });
+
+    test("a staged change without traffic is stored with a warning", async () => {
+      const config = {
+        apiVersion: "ironmesh.dev/v1",
+        kind: "MeshConfig",
+        metadata: { name: "mesh", namespace: "istio-system" },
+        spec: { staging: { byDefault: true, stageDuration: "2s" } },
+      };
+      await meshctl(["apply", "-f", "-"], JSON.stringify(config));
+      const play = await ansible.play(
+        ...argsOf([write("web.json", JSON.stringify(app("web", "shop", "other")))]),
+      );
+      expect(changesOf(play)).toEqual([1]);
+      expect(play.stderr).toMatch(/stored,\s+but\s+not\s+verified/);
     });
   });
 });

@@ -47,6 +47,12 @@ export interface OpenedWorkload {
   /** The ports leave the mesh, because the change deletes them or their Workload. */
   readonly isUndeclared: boolean;
 }
+export interface LostProtection {
+  /** Such as `port 5432 of workload default/db`. */
+  readonly subject: string;
+  /** Such as `STRICT mTLS`. */
+  readonly protection: string;
+}
 export interface ApplyResponse {
   readonly epoch: number;
   /** Agents that ack this version run it. Unchanged if nothing changed. */
@@ -57,8 +63,10 @@ export interface ApplyResponse {
   readonly warnings: readonly Problem[];
   /** Only with ?dryRun=1 or ?planId=. Absent: none. */
   readonly opened?: readonly OpenedWorkload[];
+  /** The other losses of protection. Present under the same conditions as `opened`. */
+  readonly weakened?: readonly LostProtection[];
   /**
-   * Only in a dry run: a digest of the deleted resources and of `opened`. A request with ?planId=
+   * Only in a dry run: a digest of the deleted resources, `opened` and `weakened`. A request with ?planId=
    * fails with 409 `plan_changed` if its own digest differs.
    */
   readonly planId?: string;

@@ -12,6 +12,17 @@ export interface Prediction {
   readonly overMs?: number | undefined;
   /** One sentence for each gap, such as a host that did not respond, or a full record. */
   readonly gaps: readonly string[];
+  /** A connected host sent no record, no host sent one, or the time limit ended the replay. */
+  readonly hasFailed?: boolean | undefined;
+  /** The changed fields that replay does not evaluate. They may break calls without any effect above. */
+  readonly unchecked: readonly UncheckedFields[];
+}
+
+export interface UncheckedFields {
+  /** Such as `Workload default/db`. */
+  readonly resource: string;
+  /** Paths without list indices, such as `spec.http.timeout`. */
+  readonly fields: readonly string[];
 }
 
 /**

@@ -56,7 +56,7 @@ export interface OpenConnection {
   onSnapshotChanged(): void;
   /** Called after a change of the process selectors, and again while an `edited` connection is open. */
   onClientsChanged?(changeOf: ChangeOf): void;
-  /** Renews the entry of an inbound TCP connection in the call record. Never closes it. */
+  /** Renews the entry of a TCP connection in the call record. Never closes it. */
   recordOpen?(): void;
   /**
    * Called when a host goes down or recovers. Work that waits for a dead host picks another one.

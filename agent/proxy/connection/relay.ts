@@ -55,6 +55,8 @@ export interface RelayHooks {
   isLost?(): boolean;
   /** Called after a snapshot change. Returning false closes the relay. */
   reauthorize?(): boolean;
+  /** Renews the entry in the call record, for a connection that no authorization records. */
+  recordOpen?(): void;
   /** Bytes sent to the endpoint before the client's bytes. */
   readonly preamble?: PreambleBytes | undefined;
   /**
@@ -429,6 +431,7 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
 
   /** Each authorization of a connection records it. */
   recordOpen(): void {
+    this.#hooks.recordOpen?.();
     this.#hooks.reauthorize?.();
   }
 

@@ -400,6 +400,22 @@ class OutboundTcp implements RelayHooks {
     };
   }
 
+  recordOpen(): void {
+    const client = this.#proxy.view?.clientOf(this.#client);
+    if (client === undefined || this.#gateway !== undefined) return;
+    const { tables, snapshot } = client.mesh;
+    const { address, port, serverName } = this.#original;
+    const at =
+      tables.serviceAt(address, port) ??
+      (serverName === undefined ? undefined : tables.serviceByServerName(serverName, port));
+    const service = at && snapshot.services[at.service];
+    if (service !== undefined || this.#tcpPlan.route === PASSTHROUGH)
+      this.#proxy.calls.addConnection(
+        outboundConnection(client, service, this.#original, "tcp"),
+        false,
+      );
+  }
+
   reauthorize(): boolean {
     if (this.#reauthorize !== undefined) return this.#reauthorize();
     const client = this.#proxy.view?.clientOf(this.#client);

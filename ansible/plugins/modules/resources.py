@@ -25,9 +25,11 @@ options:
     type: str
     required: true
   confirm:
-    description: Confirms a change that opens workloads to all clients, or a staged change that breaks live calls.
-    type: bool
-    default: false
+    description: The risks that the change may have, as in C(meshctl apply --confirm). Any other risk fails the task, and nothing is stored.
+    type: list
+    elements: str
+    choices: [prune, weaker-security, broken-calls, unpredicted]
+    default: []
   force_conflicts:
     description: Takes over resources that belong to another set.
     type: bool
@@ -57,12 +59,20 @@ changes:
   description: Maps each changed resource (GROUP/KIND/NAMESPACE/NAME) to C(created), C(configured) or C(deleted).
   type: dict
   returned: success
+unverified:
+  description: A staged change is stored, but the traffic did not show that it works. Use it in C(failed_when) to stop a play.
+  type: bool
+  returned: success
 """
 
 import json
 import os
 
 from ansible.module_utils.basic import AnsibleModule
+
+RISKS = ["prune", "weaker-security", "broken-calls", "unpredicted"]
+EXIT_ROLLED_BACK = 3
+EXIT_NOT_VERIFIED = 5
 
 
 class Resources:
@@ -77,7 +87,7 @@ class Resources:
             self.files[path] = name
 
     def run(self, command, exit_codes, *flags):
-        """Runs meshctl on the files. Returns its parsed output and its messages, which name the user's files."""
+        """Runs meshctl on the files. Returns its exit code, its parsed output and its messages, which name the user's files."""
         params = self.module.params
         args = [params["executable"], command, "--applyset=" + params["resource_set"], "--prune", "--output=json", *flags]
         args += ["--force-conflicts"] if params["force_conflicts"] else []
@@ -86,9 +96,10 @@ class Resources:
         for path, name in self.files.items():
             err = err.replace(path, name)
         if code not in exit_codes or not out:
-            # With exit code 4, a staged change is stored although it may harm traffic.
-            self.module.fail_json(msg="meshctl %s failed: %s" % (command, err.strip()), changed=code == 4)
-        return json.loads(out), err.splitlines()
+            # apply also fails after it has stored a change: for suspected harm, or a slow agent.
+            is_stored = command == "apply" and bool(out) and code != EXIT_ROLLED_BACK
+            self.module.fail_json(msg="meshctl %s failed: %s" % (command, err.strip()), changed=is_stored)
+        return code, json.loads(out), err.splitlines()
 
 
 def main():
@@ -98,7 +109,7 @@ def main():
             # Keeps the text of the files out of the host's journal.
             "contents": {"type": "list", "elements": "str", "required": True, "no_log": True},
             "resource_set": {"type": "str", "required": True},
-            "confirm": {"type": "bool", "default": False},
+            "confirm": {"type": "list", "elements": "str", "choices": RISKS, "default": []},
             "force_conflicts": {"type": "bool", "default": False},
             "context_file": {"type": "path", "required": True},
             "executable": {"type": "path", "required": True},
@@ -111,27 +122,31 @@ def main():
         module.fail_json(msg="The list of resource files is empty. To delete all resources of the set, use `meshctl delete`.")
     if module.check_mode and not os.path.exists(module.params["context_file"]):
         module.warn("The dry run of the resources was skipped, because the config server is not set up yet.")
-        module.exit_json(changed=True, changes={})
+        module.exit_json(changed=True, changes={}, unverified=False)
 
     resources = Resources(module)
-    plan, messages = resources.run("diff", (0, 1))
+    code, plan, messages = resources.run("diff", (0, 1))
     for message in messages:
         module.warn(message)
-    if plan["opened"] and not module.params["confirm"]:
-        names = ", ".join(sorted({one["workload"] for one in plan["opened"]}))
-        module.fail_json(msg="The change opens workloads to all clients: %s. Keep an ALLOW policy, or set mesh_server_resources_confirm." % names)
+    confirmed = module.params["confirm"]
+    if set(plan["risks"]) - set(confirmed):
+        module.fail_json(
+            msg="Nothing was changed. If these risks are intended, add -e mesh_server_resources_confirm=%s for one run." % ",".join(plan["risks"]),
+            changes={change["ref"]: change["change"] for change in plan["changes"]},
+            effects=messages,
+        )
 
     results = plan["changes"]
     if not module.check_mode:
-        applied, later = resources.run("apply", (0,), "--wait", *(["--yes"] if module.params["confirm"] else []))
+        code, applied, later = resources.run("apply", (0, EXIT_NOT_VERIFIED), "--wait", *["--confirm=" + risk for risk in confirmed])
         results = applied["results"]
         for message in later:
-            if "warning:" in message and message not in messages:
+            if (code == EXIT_NOT_VERIFIED or "warning:" in message) and message not in messages:
                 module.warn(message)
     changes = {one["ref"]: one["change"] for one in results if one["change"] != "unchanged"}
     # Resources may hold secrets, such as headers, so only diff mode returns their lines.
     text = "".join("%s %s\n%s\n" % (one["ref"], one["change"], "\n".join(one["lines"])) for one in plan["changes"])
-    module.exit_json(changed=bool(changes), changes=changes, diff={"prepared": text if module._diff else ""})
+    module.exit_json(changed=bool(changes), changes=changes, unverified=code == EXIT_NOT_VERIFIED, diff={"prepared": text if module._diff else ""})
 
 
 if __name__ == "__main__":

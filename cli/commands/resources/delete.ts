@@ -25,7 +25,7 @@ const defineDelete = (program: Command) =>
   withChangeOptions(program.command("delete"))
     .summary("delete resources")
     .description(
-      "Deletes one resource by kind and name, or all resources in the given files atomically. A deletion that opens a workload to all clients needs confirmation: at the prompt, or with --yes.",
+      "Deletes one resource by kind and name, or all resources in the given files atomically. A deletion that breaks live calls or weakens security needs confirmation: at the prompt, or with --confirm or --yes.",
     )
     .argument("[kind]", "kind of the resource, or KIND/NAME")
     .argument("[name]", "name of the resource")

@@ -8,6 +8,7 @@ import { lineDiff } from "#agent/base/format/line-diff.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { dryRunChange, printEffects, titleOfRef } from "#cli/change/change-flow.ts";
 import { readChange, withFileChange } from "#cli/change/file-change.ts";
+import { findRisks } from "#cli/change/risks.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -66,8 +67,9 @@ async function diff(cli: CommandContext, options: DiffOptions): Promise<void> {
   if (options.output === "table") {
     await printChanges(terminal, changes);
   } else {
-    const { version, warnings, opened = [], prediction } = plan;
-    const result = { version, changes, opened, warnings, prediction };
+    const { version, warnings, opened = [], weakened = [], prediction } = plan;
+    const risks = findRisks(plan, request.isPrune);
+    const result = { version, changes, risks, opened, weakened, warnings, prediction };
     await print(terminal, options.output, result);
   }
   printEffects(terminal, plan);

@@ -1,8 +1,11 @@
 // Implements `meshctl resource secret`: creates, lists and deletes the gateway certificates that the config
 // server distributes.
 import type { Command } from "commander";
+import { usersOfSecret } from "#agent/api/references.ts";
 import { CREDENTIAL_NAME, type CredentialView } from "#agent/api/session/credentials.ts";
 import { usage } from "#cli/base/failure.ts";
+import { yesOption } from "#cli/change/change-options.ts";
+import { requireConfirmation } from "#cli/change/risks.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -13,7 +16,7 @@ import {
 } from "#cli/client/command-context.ts";
 import { type NamedCredential, readPart, readSecrets } from "#cli/commands/secret-files.ts";
 import { examples } from "#cli/help/help.ts";
-import { print, shortDuration } from "#cli/output/output.ts";
+import { clean, print, shortDuration } from "#cli/output/output.ts";
 import { addOrder } from "./secret-order.ts";
 
 export const addSecret: AddCommand = (program, cli) => {
@@ -56,9 +59,24 @@ export const addSecret: AddCommand = (program, cli) => {
     .command("delete")
     .summary("delete a secret from the server and from all hosts")
     .argument("<name>", "name of the secret")
+    .addOption(yesOption())
     .addOption(contextOption())
     .action(async (name, options) => {
-      await clientOf(cli, options).v1.secrets[":name"].$delete({ param: { name } });
+      const client = clientOf(cli, options);
+      const { resources } = await client.v1.resources.$get({ query: {} });
+      const { credentials } = await client.v1.secrets.$get();
+      const users = credentials.some((stored) => stored.name === name)
+        ? usersOfSecret(name, resources)
+        : [];
+      for (const user of users)
+        cli.terminal.err(clean(`warning: ${user} names the secret ${name}`));
+      if (users.length > 0 && !options.yes)
+        await requireConfirmation(
+          cli.terminal,
+          "secret is in use, so TLS handshakes would fail",
+          "--yes",
+        );
+      await client.v1.secrets[":name"].$delete({ param: { name } });
       cli.terminal.out(`secret ${name} is deleted; hosts remove it within a minute or two`);
     });
   examples(remove, "meshctl resource secret delete shop");

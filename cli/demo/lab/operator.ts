@@ -38,13 +38,13 @@ export class Operator {
   }
 
   async apply(name: ExampleName): Promise<void> {
-    await this.runOrThrow("apply", "-f", examplePath(name));
+    await this.runOrThrow("apply", "-f", examplePath(name), "--yes");
   }
 
   /** Applies the file, and waits until every affected agent runs it. Resolves to milliseconds. */
   async applyAndWait(name: ExampleName): Promise<number> {
     const startedMs = performance.now();
-    const { code, stderr } = await this.run("apply", "-f", examplePath(name), "--wait");
+    const { code, stderr } = await this.run("apply", "-f", examplePath(name), "--wait", "--yes");
     if (code !== 0 || stderr.includes(DISCONNECTED_TEXT))
       throw new Error(`${name} did not reach all agents: ${stderr}`);
     return Math.round(performance.now() - startedMs);

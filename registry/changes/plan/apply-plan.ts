@@ -14,7 +14,7 @@ import { asSentToAgents } from "#registry/model/selected-hosts.ts";
 import { deletedWithPending } from "#registry/pending/other-changes.ts";
 import { withStatuses } from "#registry/rollout/rollout-steps.ts";
 import { keyOf, type MeshState } from "#registry/store/store.ts";
-import type { ApplyRequest, Computed, Refusal, Versions } from "./change.ts";
+import type { ApplyRequest, Computed, PlannedChange, Refusal } from "./change.ts";
 
 export interface ApplyInput {
   /** The request's documents after parsing, and their warnings. */
@@ -24,7 +24,7 @@ export interface ApplyInput {
   readonly agents: Parameters<typeof versionSkewProblems>[1];
   /** Wall clock. */
   readonly nowMs: number;
-  onPlanned(versions: Versions): void;
+  onPlanned(planned: PlannedChange): void;
 }
 
 /** Mesh calls it again if another server commits first. */
@@ -71,7 +71,7 @@ export function planApply(
     change,
     results,
     titles,
-    onPlanned,
+    onPlanned: (versions) => onPlanned({ ...versions, edits }),
     problems: all,
     applied: [...documents, ...deletedWithPending(request, documents, state)],
     check: roleCheckOf(request),

@@ -9,9 +9,9 @@ import type { Candidates } from "#registry/changes/candidates.ts";
 import type { Candidate } from "#registry/changes/compile-hosts.ts";
 import { DryCompiler } from "#registry/changes/dry-compile.ts";
 import { lint } from "#registry/changes/lint.ts";
+import { brokenReferences } from "#registry/changes/review/broken-references.ts";
 import { withNameAdvice } from "#registry/changes/review/name-advice.ts";
 import { reviewChange } from "#registry/changes/review/review.ts";
-import { unknownAccounts } from "#registry/changes/review/unknown-accounts.ts";
 import { NOT_UNDOABLE, type Sealing, sealEdits } from "#registry/changes/undo-log.ts";
 import { editsOf } from "#registry/model/edits.ts";
 import { selectionProblems } from "#registry/model/selected-hosts.ts";
@@ -132,7 +132,7 @@ export class ChangeValidator {
   /** Builds and validates the candidate for a change, or returns the reason to reject it. */
   async #plan(
     state: MeshState,
-    { change, titles = [], onPlanned, problems, isByWriter = false, workLimit }: Computed,
+    { change, titles = [], onPlanned, problems, isByWriter = false, workLimit, review }: Computed,
   ): Promise<Result<{ candidate: Candidate; warnings: Problem[]; adopt(): void }, Refusal>> {
     const isEmpty = change.actions.length === 0;
     const current = this.#candidates.ofStored(state);
@@ -156,7 +156,7 @@ export class ChangeValidator {
         });
     const broken = [
       ...selectionProblems(stored, titles, change.put),
-      ...withNameAdvice(verdict.problems, change.put, candidate),
+      ...withNameAdvice(verdict.problems, candidate),
     ];
     const { unitCount } = candidate.publication;
     if (unitCount > UNITS_MAX && !isEmpty) {
@@ -168,8 +168,13 @@ export class ChangeValidator {
     }
     const warnings = [
       ...problems,
-      ...lint(titles, candidate),
-      ...unknownAccounts(change.put, candidate),
+      ...withNameAdvice(lint(titles, candidate), candidate),
+      ...(review && current.ok
+        ? await brokenReferences(
+            { before: current.value, after: candidate, edits: review.edits },
+            titles,
+          )
+        : []),
       ...broken,
     ];
     return ok({ candidate, warnings, adopt: verdict.adopt });

@@ -9,7 +9,7 @@ import type { DeletionRequest } from "#registry/changes/review/deletions.ts";
 import type { ReviewRequest } from "#registry/changes/review/review.ts";
 import type { RecordedChange } from "#registry/changes/undo-log.ts";
 import type { WorkLimit } from "#registry/changes/work-limit.ts";
-import type { EditCheck } from "#registry/model/edits.ts";
+import type { Edit, EditCheck } from "#registry/model/edits.ts";
 import type { OtherChange } from "#registry/pending/other-changes.ts";
 import type { HostRecord, MeshRows, MeshState, ResourceKey } from "#registry/store/store.ts";
 
@@ -72,6 +72,8 @@ export type Stage = (
 export type Author = Pick<ApplyRequest, "user" | "isDryRun" | "isByWriter">;
 
 export type Versions = { readonly before: Candidate; readonly after: Candidate };
+
+export type PlannedChange = Versions & { readonly edits: readonly Edit[] };
 
 export interface Change extends MeshRows {
   readonly put: readonly ResourceDocument[];

@@ -1,4 +1,4 @@
-// Adds "did you mean" to the compiler's warnings about hosts and subsets that do not exist. The
+// Adds "did you mean" to the compiler's and the catalog's warnings about names that do not exist. The
 // compiler cannot, because it may see only a slice of the mesh.
 import { specOf, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
@@ -10,17 +10,17 @@ import { hostsIn } from "#registry/changes/rule-references.ts";
 
 /** Each suggestion reads all services. */
 const SUGGESTIONS_MAX = 8;
-const NAME_PATH = /\.(host|hosts\[\d+\]|subset|backendRefs\[\d+\]\.name)$/;
+const NAME_PATH =
+  /\.(host|hosts\[\d+\]|subset|(backendRef|parentRef|provider|delegate)s?(\[\d+\])?\.name)$/;
 
-export function withNameAdvice(
-  problems: readonly Problem[],
-  put: readonly ResourceDocument[],
-  candidate: Candidate,
-): Problem[] {
+export function withNameAdvice(problems: readonly Problem[], candidate: Candidate): Problem[] {
   let left = SUGGESTIONS_MAX;
   return problems.map((problem) => {
-    if (!NAME_PATH.test(problem.path) || left-- <= 0) return problem;
-    const document = put.find((one) => titleOf(one) === problem.document);
+    if (!NAME_PATH.test(problem.path) || problem.reason.endsWith("?") || left-- <= 0)
+      return problem;
+    const document = candidate.state.resources.find(
+      (stored) => titleOf(stored.document) === problem.document,
+    )?.document;
     const meant = document && meantAt(document, problem.path, candidate);
     return meant
       ? { ...problem, reason: `${problem.reason}: did you mean \`${meant}\`?` }
@@ -29,6 +29,33 @@ export function withNameAdvice(
 }
 
 function meantAt(
+  document: ResourceDocument,
+  path: string,
+  candidate: Candidate,
+): string | undefined {
+  const names = plainNamesFor(document, path, candidate);
+  if (names === undefined) return meantService(document, path, candidate);
+  const written = textAt(document, path);
+  return names.includes(written) ? undefined : suggest(written, names);
+}
+
+/** The valid values of a field. Undefined: it names a service or a subset. */
+function plainNamesFor(document: ResourceDocument, path: string, { state }: Candidate) {
+  const ofKind = (kind: string) =>
+    state.resources.flatMap((stored) => (stored.document.kind === kind ? stored.document : []));
+  if (document.kind === "Workload") return state.hosts.map(({ name }) => name);
+  if (path.includes(".provider"))
+    return ofKind("MeshConfig")
+      .flatMap((config) => specOf(config, "MeshConfig").extensionProviders ?? [])
+      .map(({ name }) => name);
+  if (!/\.(parentRef|delegate)/.test(path)) return undefined;
+  const kind = path.includes(".delegate")
+    ? "VirtualService"
+    : textAt(document, path.replace(/name$/, "kind")) || "Gateway";
+  return kind === "Service" ? undefined : ofKind(kind).map(({ metadata }) => metadata.name);
+}
+
+function meantService(
   document: ResourceDocument,
   path: string,
   { catalog, publication: { resources } }: Candidate,

@@ -16,7 +16,7 @@ type Policies = DeclaredMesh["sources"]["AuthorizationPolicy"];
 type PolicyIndex = (workload: DeclaredWorkload) => Policies;
 
 /** Comparisons of a policy with a workload or port that make one unit of WORK_MAX. */
-const MATCHES_PER_WORK = 100;
+export const MATCHES_PER_WORK = 100;
 
 /** Yields to the event loop between workloads. Undefined: the search exceeds `workLimit`. */
 export async function openedWorkloads(
@@ -25,7 +25,8 @@ export async function openedWorkloads(
   mesh: MeshSettings,
   workLimit: WorkLimit | undefined,
 ): Promise<OpenedWorkload[] | undefined> {
-  const [old, now] = [policiesOf(before), policiesOf(after)];
+  const old = policiesOf(before.sources.AuthorizationPolicy);
+  const now = policiesOf(after.sources.AuthorizationPolicy);
   const titles = new Set(edits.map(({ subject }) => titleOf(subject)));
   const edited = [...old, ...now].filter(({ title }) => titles.has(title));
   const [oldOf, nowOf, editedOf] = [indexOf(old, mesh), indexOf(now, mesh), indexOf(edited, mesh)];
@@ -54,7 +55,7 @@ export async function openedWorkloads(
 }
 
 /** Returns a lookup of the policies that may apply to a workload. */
-function indexOf(policies: Policies, { rootNamespace }: MeshSettings): PolicyIndex {
+export function indexOf(policies: Policies, { rootNamespace }: MeshSettings): PolicyIndex {
   const groups = Map.groupBy(policies, ({ namespace }) => namespace);
   return ({ namespace, serves }) =>
     serves.length > 0
@@ -66,7 +67,7 @@ const portCountOf = ({ backs, serves }: DeclaredWorkload): number =>
   backs.reduce((sum, { ports, hosts }) => sum + ports.length * hosts.length, 1) +
   serves.flatMap(({ hosts }) => hosts).length;
 
-const workloadsOf = (mesh: DeclaredMesh): DeclaredWorkload[] =>
+export const workloadsOf = (mesh: DeclaredMesh): DeclaredWorkload[] =>
   [...new Set(mesh.sources.Workload.map(({ namespace }) => namespace))].flatMap((namespace) =>
     mesh.workloadsIn(namespace),
   );
@@ -75,8 +76,8 @@ const targetKey = ({ labels, backs, serves }: DeclaredWorkload): string =>
   JSON.stringify([labels, backs, serves]);
 
 /** Retains only a rule that matches everything, so that large policies cost nothing to compile. */
-const policiesOf = ({ sources }: DeclaredMesh): Policies =>
-  sources.AuthorizationPolicy.map((one) => {
+export const policiesOf = (policies: Policies): Policies =>
+  policies.map((one) => {
     const matchesAll = one.spec.rules?.some(
       ({ from, to, when }) => !from?.length && !to?.length && !when?.length,
     );

@@ -17,6 +17,7 @@ import {
   DeclaredMesh,
   WORKLOAD_KINDS,
 } from "./declared-mesh.ts";
+import { weakenedSettings, weakenedWorkloads } from "./lost-protections.ts";
 import { openedWorkloads } from "./opened-workloads.ts";
 import { clientOf, isPolicyTest, PolicyTestRunner } from "./policy-tests.ts";
 
@@ -30,7 +31,7 @@ export interface ReviewRequest {
   readonly planId?: string | undefined;
   readonly workLimit?: WorkLimit | undefined;
 }
-type Review = Pick<ApplyResponse, "warnings" | "opened" | "planId">;
+type Review = Pick<ApplyResponse, "warnings" | "opened" | "weakened" | "planId">;
 interface Rejection {
   readonly code: "invalid_resource" | "tests_failed" | "plan_changed";
   readonly problems: readonly Problem[];
@@ -54,12 +55,18 @@ export async function reviewChange(
     return err({ code: "tests_failed", problems: errors.slice(0, LISTED_FAILURES_MAX) });
   const warnings = [...found.values()].slice(0, LISTED_FAILURES_MAX);
   if (!isDryRun && request.planId === undefined) return ok({ warnings });
-  const opened = await openedBy(state, request, mesh);
-  if (opened === undefined) return err({ code: "invalid_resource", problems: [TOO_MUCH_WORK] });
+  const { opened, weakened } = await findLosses(state, request, mesh);
+  if (opened === undefined || weakened === undefined)
+    return err({ code: "invalid_resource", problems: [TOO_MUCH_WORK] });
   const deleted = edits.flatMap(({ subject, after }) => (after ? [] : refOf(subject)));
-  const planId = sha256Hex(JSON.stringify([deleted, opened]));
+  const planId = sha256Hex(JSON.stringify([deleted, opened, weakened]));
   if ((request.planId ?? planId) !== planId) return err({ code: "plan_changed", problems: [] });
-  return ok({ warnings, ...(opened.length > 0 && { opened }), ...(isDryRun && { planId }) });
+  return ok({
+    warnings,
+    ...(opened.length > 0 && { opened }),
+    ...(weakened.length > 0 && { weakened }),
+    ...(isDryRun && { planId }),
+  });
 }
 
 function documentsOf({ resources }: MeshState, edits: readonly Edit[] = []): ResourceDocument[] {
@@ -71,16 +78,24 @@ function documentsOf({ resources }: MeshState, edits: readonly Edit[] = []): Res
   ];
 }
 
-function openedBy(state: MeshState, { edits, workLimit }: ReviewRequest, mesh: MeshSettings) {
-  const hasPolicy = state.resources.some(({ document }) => document.kind === "AuthorizationPolicy");
-  if (!hasPolicy || !edits.some(({ subject }) => affectsAccess(subject))) return [];
-  const [before, after] = [documentsOf(state), documentsOf(state, edits)];
-  return openedWorkloads(
-    [new DeclaredMesh(before), new DeclaredMesh(after)],
-    edits,
-    mesh,
-    workLimit,
+/** A list is undefined if its search exceeds the work limit. */
+async function findLosses(
+  state: MeshState,
+  { edits, workLimit }: ReviewRequest,
+  mesh: MeshSettings,
+) {
+  const before = documentsOf(state);
+  const after = documentsOf(state, edits);
+  const settings = weakenedSettings(before, after, edits);
+  const hasPolicy = [...before, ...after].some(
+    ({ kind }) => kind === "AuthorizationPolicy" || kind === "PeerAuthentication",
   );
+  if (!hasPolicy || !edits.some(({ subject }) => affectsAccess(subject)))
+    return { opened: [], weakened: settings };
+  const versions = [new DeclaredMesh(before), new DeclaredMesh(after)] as const;
+  const opened = await openedWorkloads(versions, edits, mesh, workLimit);
+  const workloads = opened && (await weakenedWorkloads(versions, edits, mesh, workLimit));
+  return { opened, weakened: workloads && [...workloads, ...settings] };
 }
 
 /**

@@ -1,5 +1,6 @@
 // Tests predictions, warnings and `policy suggest` through the CLI and a real config server.
 import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
+import { NOTHING_CHECKED } from "#cli/output/prediction-text.ts";
 import { from, getting, istio, RECORDING_HELLO, recordOf } from "#test/support/replay/records.ts";
 import { admitting, app, input, openRepository } from "#test/support/server/resource-repository.ts";
 
@@ -115,6 +116,7 @@ test("malformed and full records are named, and a host cannot report another's w
   expect((await dryRun(denying("/BSD"))).split("\n")).toEqual([
     "not replayed: no call record arrived from hello",
     "not replayed: the call record is full, and lacks some calls or their paths, on shop",
+    NOTHING_CHECKED,
   ]);
 });
 
@@ -159,7 +161,11 @@ test("a client cannot gain every path by calling many, or by `OPTIONS *`", async
 
 test("only --no-prediction skips the replay", async () => {
   const apply = (flags: string) => repo.admin(`apply -f - ${flags}`, input(denying("/BSD")));
-  expect(await apply("--no-prediction --dry-run")).toMatchObject({ exitCode: 0, err: "" });
+  expect(await apply("--no-prediction --dry-run")).toMatchObject({
+    exitCode: 0,
+    err: NOTHING_CHECKED,
+  });
+  expect((await apply("--no-prediction")).err).toContain("add --confirm unpredicted");
   expect((await apply("--now --yes")).err).toContain("refuses shop");
   expect(await apply("--no-prediction --yes")).toMatchObject({ exitCode: 0, err: "" });
 });

@@ -61,3 +61,14 @@ test("an HTTPS request loses its route when the gateway stops serving its SNI", 
     ).toMatchObject({ parts: [{ kind }] });
   }
 });
+
+test("an open outbound connection renews its entry in the client's record", () => {
+  const mesh = new DocumentMesh("");
+  mesh.dial("server", 7070).send("x");
+  mesh.clock.pass(5_000);
+  const { calls, context } = mesh.client.plane;
+  for (const connection of context.open.all()) connection.recordOpen?.();
+  expect(calls.read().groups).toMatchObject([
+    { connection: { service: "server.default.mesh" }, calls: [{ count: 1, idleMs: 0 }] },
+  ]);
+});

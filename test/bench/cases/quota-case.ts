@@ -73,7 +73,7 @@ export async function quotaCase(mesh: Mesh, pace: Pace): Promise<Row[]> {
   ).slice(WARM_UP_ROUNDS);
   await expectCounted();
   for (const pid of envoys.flatMap(({ pids }) => pids)) process.kill(pid, "SIGKILL");
-  meshctl("delete", "ratelimit", "quota");
+  meshctl("delete", "ratelimit", "quota", "--yes");
   const [own = 0, peer = 0] = [0, 1].map((side) => median(rounds.map((one) => one[side] ?? 0)));
   return [
     {

@@ -250,7 +250,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
           .find((line) => line.includes(":calm"));
         const id = /"decision":"([^"]+)"/.exec(refused ?? "")?.[1] ?? "";
         expect(await on.mesh.meshctl("explain", id)).toContain("RateLimit default/calm");
-        await on.mesh.meshctl("delete", "ratelimit", "calm");
+        await on.mesh.meshctl("delete", "ratelimit", "calm", "--yes");
         expect(await on.untilEchoed(on.client, { socket: "hasty" })).toBe(true);
       });
 

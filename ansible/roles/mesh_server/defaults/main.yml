@@ -14,7 +14,7 @@ mesh_server_sources: []
 mesh_server_forgotten_sources: []
 mesh_server_source_files: {}
 mesh_server_resource_set: default
-mesh_server_resources_confirm: false
+mesh_server_resources_confirm: []
 mesh_server_resources_force_conflicts: false
 mesh_server_purge: false
 mesh_server_backup_recipients: []

@@ -96,9 +96,11 @@ argument_specs:
         default: default
         description: The name of this list of resources. A run deletes only resources of its own set, so each playbook with another list needs its own name.
       mesh_server_resources_confirm:
-        type: bool
-        default: false
-        description: Confirms a change that opens workloads to all clients, or a staged change that breaks live calls. Set it for one run.
+        type: list
+        elements: str
+        choices: [prune, weaker-security, broken-calls, unpredicted]
+        default: []
+        description: The risks that the change may have. Any other risk fails the play, and nothing is stored. Set it for one run.
       mesh_server_resources_force_conflicts:
         type: bool
         default: false

@@ -1,0 +1,68 @@
+// The risks of a change that need an operator's confirmation, and the one function that requires
+// it (ADR 162). A command without a terminal fails where a terminal would prompt.
+
+import type { ApplyResponse } from "#agent/api/operator/operator-api.ts";
+import { breaksLiveCalls } from "#agent/api/operator/prediction.ts";
+import { CommandFailure, usage } from "#cli/base/failure.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
+
+/** By the value of `--confirm`. Each text continues "this change". */
+const RISKS = {
+  prune: "deletes resources",
+  "weaker-security": "weakens security",
+  "broken-calls": "breaks live calls",
+  unpredicted: "has no complete prediction",
+};
+export type Risk = keyof typeof RISKS;
+export const RISK_NAMES = Object.keys(RISKS) as Risk[];
+
+export function findRisks(plan: ApplyResponse, isPrune = false): Risk[] {
+  const { results, opened, weakened, prediction } = plan;
+  const applies: Record<Risk, boolean> = {
+    prune: isPrune && results.some(({ change }) => change === "deleted"),
+    "weaker-security": opened !== undefined || weakened !== undefined,
+    "broken-calls": breaksLiveCalls(prediction),
+    unpredicted: lacksPrediction(plan) || prediction?.hasFailed === true,
+  };
+  return RISK_NAMES.filter((risk) => applies[risk]);
+}
+
+export const lacksPrediction = ({ results, prediction }: ApplyResponse): boolean =>
+  prediction === undefined && results.some(({ change }) => change !== "unchanged");
+
+/** Adds one value of `--confirm` to the earlier ones. */
+export function collectRisks(text: string, earlier: readonly Risk[] = []): readonly Risk[] {
+  const risks = text.split(",").map((name) => {
+    const risk = RISK_NAMES.find((known) => known === name);
+    if (risk !== undefined) return risk;
+    throw usage(`--confirm has no value ${JSON.stringify(name)}`, `use ${RISK_NAMES.join(", ")}`);
+  });
+  return [...earlier, ...risks];
+}
+
+/** Throws a CommandFailure unless the options or the operator confirm every risk. */
+export async function confirmRisks(
+  terminal: Terminal,
+  risks: readonly Risk[],
+  { yes, confirm = [] }: { readonly yes?: true; readonly confirm?: readonly Risk[] },
+): Promise<void> {
+  const unconfirmed = risks.filter((risk) => !yes && !confirm.includes(risk));
+  if (unconfirmed.length === 0) return;
+  const text = unconfirmed.map((risk) => RISKS[risk]).join(" and ");
+  await requireConfirmation(terminal, `change ${text}`, `--confirm ${unconfirmed.join(",")}`);
+}
+
+/** `statement` continues "this". `option` confirms it without a terminal. */
+export async function requireConfirmation(
+  terminal: Terminal,
+  statement: string,
+  option: string,
+): Promise<void> {
+  if (terminal.confirm === undefined)
+    throw new CommandFailure(
+      `nothing was changed: this ${statement}`,
+      `if that is intended, add ${option}`,
+    );
+  if (!(await terminal.confirm(`This ${statement}. Continue?`)))
+    throw new CommandFailure("nothing was changed");
+}
