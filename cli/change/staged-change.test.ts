@@ -29,7 +29,7 @@ function stageAnd(verb: string) {
 
 test("a change that breaks live calls does not start without a confirmation", async () => {
   const { exitCode, err } = await repo.admin("apply --staged -f -", BREAKING);
-  expect([exitCode, err]).toEqual([1, expect.stringContaining("Confirm that with --yes")]);
+  expect([exitCode, err]).toEqual([1, expect.stringContaining("add --confirm broken-calls")]);
   expect((await repo.admin("rollout stage status --wait")).err).toContain("no such staged change");
 });
 

@@ -264,7 +264,7 @@ test("apply names the host and field that an agent cannot enforce; after --force
       /spec\.mtls\.mode cannot be enforced by the agents of vm-old[\s\S]*--force/,
     ),
   ]);
-  const forced = await meshctl("apply", "-f", everywhere, "--force");
+  const forced = await meshctl("apply", "-f", everywhere, "--force", "--yes");
   expect([forced.exitCode, forced.err]).toEqual([0, expect.stringContaining("until they are")]);
   expect((await meshctl("status")).out).toMatch(
     /vm-old .*, FAIL-CLOSED [\s\S]*^vm-old: FAIL-CLOSED: PeerAuthentication istio-system\/all \(spec\.mtls\.mode\)/m,
@@ -276,7 +276,7 @@ test("apply names the host and field that an agent cannot enforce; after --force
   });
   expect(later).not.toContain("CLOSED");
   expect((await meshctl("host", "remove", "vm-old")).exitCode).toBe(0);
-  expect((await meshctl("delete", "-f", everywhere)).exitCode).toBe(0);
+  expect((await meshctl("delete", "--yes", "-f", everywhere)).exitCode).toBe(0);
 });
 
 test("apply --wait returns when connected agents acknowledge, and fails on a rejection or a timeout", async () => {
@@ -286,7 +286,7 @@ test("apply --wait returns when connected agents acknowledge, and fails on a rej
   const strict = join(directory, "everywhere.yaml");
   const example = readFileSync(join(examples, "strict-mtls.yaml"), "utf8");
   writeFileSync(strict, example.replace("name: default", "name: all\n  namespace: istio-system"));
-  const applying = meshctl("apply", "-f", strict, "--wait", "10s");
+  const applying = meshctl("apply", "-f", strict, "--yes", "--wait", "10s");
   const { manifest } = await agent.manifest();
   agent.send({ type: "ack", epoch: manifest.epoch, version: manifest.version });
   const applied = await applying;
@@ -297,7 +297,7 @@ test("apply --wait returns when connected agents acknowledge, and fails on a rej
   expect((await meshctl("status")).out).toMatch(/vm-1 .* yes +0\.1\.0 +\d+ +24h left/);
 
   const text = readFileSync(strict, "utf8").replace("STRICT", "PERMISSIVE");
-  const refused = runMeshctl(["apply", "-f", "-", "--wait", "10s"], { env, stdin: text });
+  const refused = runMeshctl(["apply", "-f", "-", "--yes", "--wait", "10s"], { env, stdin: text });
   const next = (await agent.manifest()).manifest;
   agent.send({
     type: "nack",
@@ -314,7 +314,7 @@ test("apply --wait returns when connected agents acknowledge, and fails on a rej
     out: expect.stringContaining("REFUSED"),
   });
 
-  const late = await runMeshctl(["apply", "-f", "-", "--wait", "50ms"], {
+  const late = await runMeshctl(["apply", "-f", "-", "--yes", "--wait", "50ms"], {
     env,
     stdin: text.replace("PERMISSIVE", "DISABLE"),
   });

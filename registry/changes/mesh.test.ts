@@ -341,7 +341,7 @@ test("an unserved Gateway API Gateway, and an HTTPRoute without its Gateway, are
   const services = [{ name: "front", ports: [{ port: 80, protocol: "HTTP" }] }];
   expect(await reasons({ ...edge, spec: { ...edge.spec, services } }, addressed)).toEqual([]);
   expect(await reasons(route("publik"))).toEqual([
-    "spec.parentRefs[0].name means Gateway default/publik of gateway.networking.k8s.io: there is none",
+    "spec.parentRefs[0].name means Gateway default/publik of gateway.networking.k8s.io: there is none: did you mean `public`?",
   ]);
 });
 

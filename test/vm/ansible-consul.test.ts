@@ -80,6 +80,7 @@ describe.skipIf(!isHere).each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => 
       ...tls,
       mesh_agent_options: ["access-log errors", "drain-timeout 5s"],
       mesh_server_resources: resources.map(resourceFile),
+      mesh_server_resources_confirm: ["prune"],
     }),
   ];
   const site = (resources: readonly string[], ...args: readonly string[]) =>

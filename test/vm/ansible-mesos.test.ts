@@ -57,10 +57,17 @@ test.skipIf(!isHere)("the guide takes running Mesos tasks from plaintext to STRI
   symlinkSync(resolve("dist/meshctl"), `${dirname(inventory)}/meshctl`);
   const ansible = await Ansible.install("debian", hosts.directory, hosts.namespaceOf("c"));
   const variables = { ...sshVariables(`${hosts.directory}/key`), mesos_secret: MESOS_SECRET };
-  const play = () =>
-    ansible.play(inventory, "-e", JSON.stringify(variables), "--diff", "ironmesh.mesh.site");
   const status = () =>
     control.sh(`(${fromGuide("meshctl status").replace("sudo ", "")}) 2>&1 || true`);
+  const play = (...args: readonly string[]) =>
+    ansible.play(
+      inventory,
+      "-e",
+      JSON.stringify(variables),
+      "--diff",
+      "ironmesh.mesh.site",
+      ...args,
+    );
   const throughPod = () => worker.sh("curl -sm5 http://shop-web/call/shop-api");
   const plaintext = async () =>
     (await control.exec("curl", "-sm5", `${ADDRESS.b}:31001`, `${ADDRESS.b}:31002`)).stdout;
@@ -74,7 +81,8 @@ test.skipIf(!isHere)("the guide takes running Mesos tasks from plaintext to STRI
   save("resources/policies.yaml", fromGuide("STRICT"));
   save("group_vars/mesh_agent.yml", fromGuide("mesh_agent_options"));
   // Only the resources change on the server.
-  expect((await play()).hosts.get("control-1")?.changed).toBe(1);
+  const strict = await play("-e", "mesh_server_resources_confirm=broken-calls");
+  expect(strict.hosts.get("control-1")?.changed).toBe(1);
   await untilText("200 api called by shop-web", throughPod);
   expect(await plaintext()).toBe("");
   expect(await worker.sh("nft list chain inet ironmesh_guard default_deny_in")).toContain("drop");

@@ -97,7 +97,7 @@ describe.skipIf(!isHere)("docs/operations", () => {
     const strict = codeOf(page, "kind: PeerAuthentication");
     c.write("root/port.yaml", `${strict}  ${codeOf(page, "9090").replace("9090", "9080")}`);
     c.write("root/strict.yaml", strict);
-    await c.sh(`meshctl apply --wait -f /root/port.yaml && ${PLAINTEXT}`);
+    await c.sh(`meshctl apply --yes --wait -f /root/port.yaml && ${PLAINTEXT}`);
     await until(
       c,
       `cd; ${codeOf(page, "apply -f strict.yaml").replace("--wait", "--wait --yes")}`,
@@ -154,7 +154,7 @@ describe.skipIf(!isHere)("docs/operations", () => {
     await c.sh("meshctl delete --yes -f /root/strict.yaml");
     await until(c, PLAINTEXT, /200/);
     const version = /(\d+) +admin +delete/.exec(await c.sh("meshctl auth audit"))?.[1];
-    await runScript(c, codeOf("operators", "undo 42").replaceAll("42", `${version}`));
+    await runScript(c, codeOf("operators", "undo 42").replaceAll("42", `${version} --yes`));
     await until(c, PLAINTEXT, /000/);
   });
 

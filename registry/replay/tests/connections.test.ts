@@ -64,6 +64,7 @@ test("an HTTPS request loses its route when the gateway stops serving its SNI", 
 
 test("an open outbound connection renews its entry in the client's record", () => {
   const mesh = new DocumentMesh("");
+  mesh.server.network.listen(7070, () => {});
   mesh.dial("server", 7070).send("x");
   mesh.clock.pass(5_000);
   const { calls, context } = mesh.client.plane;

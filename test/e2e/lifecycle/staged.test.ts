@@ -102,6 +102,7 @@ describe.skipIf(!can)("with one server", () => {
       "undo",
       /meshctl resource undo (\d+)/.exec(stderr)?.[1] ?? "",
       "--wait",
+      "--yes",
     );
     expect(await markNow()).toBe("first");
   });

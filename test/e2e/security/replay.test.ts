@@ -71,3 +71,29 @@ test("the suggested policy allows the recorded calls, and denies others", async 
   expect(await mesh.meshctl("policy", "suggest", "backend")).not.toContain("/admin");
   expect(await mesh.metric("b", "ironmesh_internal_errors_total")).toBe(0);
 });
+
+const networking = (kind: string, spec: string): string =>
+  `{ apiVersion: networking.istio.io/v1, kind: ${kind}, metadata: { name: bad }, spec: { ${spec} } }`;
+
+test("a pipeline refuses changes of clients that really break their calls", async () => {
+  await mesh.apply(readFileSync("docs/examples/strict-mtls.yaml", "utf8"));
+  const file = `${mesh.hosts.directory}/bad.yaml`;
+  const status = () => get("/orders/1").catch(() => "reset");
+  for (const [command, text] of [
+    [
+      "apply",
+      networking("DestinationRule", "host: web, trafficPolicy: { tls: { mode: DISABLE } }"),
+    ],
+    ["apply", networking("Sidecar", "egress: [{ hosts: [./raw.default.mesh] }]")],
+    ["delete", await mesh.meshctl("get", "workload", "client", "-o", "yaml")],
+  ] as const) {
+    writeFileSync(file, text);
+    const args = [command, "-f", file, "--wait", "--confirm", "weaker-security"];
+    const { code, stderr } = await mesh.operate(...args);
+    expect(stderr).toMatch(/(refuses|fails .* of) client -> web/);
+    expect([code, await status()]).toEqual([1, "200"]);
+    await mesh.meshctl(...args, "--confirm", "broken-calls");
+    await eventually("the calls fail", async () => (await status()) !== "200");
+    if (command === "apply") await mesh.meshctl("delete", "-f", file, "--wait");
+  }
+});

@@ -20,6 +20,7 @@ import { createCsr } from "#agent/pki/x509.ts";
 import { type Registry, startRegistry } from "#registry/registry.ts";
 import { embeddedFile } from "#registry/store/open-embedded.ts";
 import { SqliteStore } from "#registry/store/sqlite.ts";
+import { RECORDING_HELLO } from "#test/support/replay/records.ts";
 import { apiRequest, type Credentials, TestAgent } from "./config-server-client.ts";
 
 export const TRUST_DOMAIN = "mesh.test";
@@ -42,7 +43,7 @@ export class ReportingMesh {
   #nextUid = 20_000;
   /** Each host's reply to the server's request for a report. */
   readonly reports = new Map<string, HostReport>();
-  /** The same for its call record. The host's hello must announce `calls`. */
+  /** The same for its call record. Default: an empty one. */
   readonly callRecords = new Map<string, unknown>();
   registry: Registry;
   readonly operatorToken: string;
@@ -176,7 +177,7 @@ export class ReportingMesh {
     this.#credentials.set(host, credentials);
     const agent = new TestAgent(this.registry, credentials);
     await agent.opened();
-    agent.hello(host, hello);
+    agent.hello(host, { ...RECORDING_HELLO, ...hello });
     this.#agents.set(host, agent);
     void this.#acknowledge(host, agent);
   }
@@ -241,7 +242,9 @@ export class ReportingMesh {
    */
   async #acknowledge(host: string, agent: TestAgent): Promise<void> {
     agent.serve("report", () => ({ result: this.reports.get(host) }));
-    agent.serve("calls", () => ({ result: this.callRecords.get(host) }));
+    agent.serve("calls", () => ({
+      result: this.callRecords.get(host) ?? { groups: [], dropped: 0, overMs: 0 },
+    }));
     while (agent.closed === undefined) {
       const message = await agent.next();
       if (message?.type === "query" && message.name === "decision")
