@@ -130,14 +130,14 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
       lateToken = await tokenFor("late");
       groupToken = await cli("host token create --group web --names web-* --max-hosts 3 --ttl 1h");
       for (const one of [WORKLOAD, policy("edited", "ALLOW"), policy("dropped", "ALLOW")])
-        await cli("apply -f -", one);
+        await cli("apply --yes -f -", one);
       mkdirSync(at("first/ca/more"));
       writeFileSync(at("first/ca/more/file"), "any file");
       await local(`backup ${at("backup")} --recipient ${recipient}`);
 
       await cli("auth operator revoke fired");
-      for (const one of [policy("edited"), policy("added")]) await cli("apply -f -", one);
-      await cli("delete authorizationpolicy dropped");
+      for (const one of [policy("edited"), policy("added")]) await cli("apply --yes -f -", one);
+      await cli("delete --yes authorizationpolicy dropped");
       late = await connect("late", await joinHost("late", lateToken));
       await cli("host grant remove old default/db");
       brief = await connect("brief", await joinHost("brief", await tokenFor("brief")));
@@ -158,7 +158,9 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
     });
 
     test("a backup among writes has one version in its rows and in its audit log", async () => {
-      const writes = Array.from({ length: 12 }, (_, i) => cli("apply -f -", policy(`busy-${i}`)));
+      const writes = Array.from({ length: 12 }, (_, i) =>
+        cli("apply --yes -f -", policy(`busy-${i}`)),
+      );
       await Promise.race(writes);
       await Promise.all([local(`backup ${at("busy")} --recipient ${recipient}`), ...writes]);
       const { rows, audit } = (await readBackup(at("busy"), at("key"))).dump;
@@ -187,7 +189,7 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
     if (kind === "Consul")
       test("a restore leaves a newer mesh in Consul unchanged", async () => {
         expect((await restore("beside")).out).toContain("Consul still holds the mesh");
-        await cli("apply -f -", policy("still-writable"));
+        await cli("apply --yes -f -", policy("still-writable"));
         expect(await local("review")).toBe("no restore is pending");
       });
 
@@ -252,7 +254,7 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
       ])
         expect(review).toMatch(line);
       await expect(local(`confirm ${earlier}`)).rejects.toThrow("findings have changed");
-      await cli("apply -f -", await local("review --resources"));
+      await cli("apply --yes -f -", await local("review --resources"));
       expect(await local("review")).not.toMatch(/added|edited/);
     });
 
