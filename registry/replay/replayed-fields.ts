@@ -41,7 +41,7 @@ export const REPLAYED_FIELDS: { readonly [kind in Kind]?: readonly string[] } = 
   DestinationRule: ["host", "exportTo", "workloadSelector", "subsets.name"],
   Gateway: ["selector", ...under("servers", "name hosts port.number port.name")],
   ServiceEntry: ["hosts", "exportTo", "ports.number"],
-  Sidecar: ["workloadSelector", "egress.hosts", "outboundTrafficPolicy.mode"],
+  Sidecar: ["workloadSelector", "outboundTrafficPolicy.mode"],
   MeshConfig: ["outboundTrafficPolicy.mode"],
   Workload: ["serviceAccount", "services.name"],
   KubernetesGateway: ["gatewayClassName", "allowedListeners", ...LISTENERS],

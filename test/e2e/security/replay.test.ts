@@ -79,14 +79,20 @@ test("a pipeline refuses changes of clients that really break their calls", asyn
   await mesh.apply(readFileSync("docs/examples/strict-mtls.yaml", "utf8"));
   const file = `${mesh.hosts.directory}/bad.yaml`;
   const status = () => get("/orders/1").catch(() => "reset");
+  const hidesWeb = "egress: [{ hosts: [./raw.default.mesh] }]";
+  writeFileSync(file, networking("Sidecar", hidesWeb));
+  await mesh.meshctl("apply", "-f", file, "--wait");
+  expect(await status()).toBe("200"); // ALLOW_ANY passes the calls through
+  await mesh.meshctl("delete", "-f", file, "--wait");
   for (const [command, text] of [
     [
       "apply",
       networking("DestinationRule", "host: web, trafficPolicy: { tls: { mode: DISABLE } }"),
     ],
-    ["apply", networking("Sidecar", "egress: [{ hosts: [./raw.default.mesh] }]")],
+    ["apply", networking("Sidecar", `${hidesWeb}, outboundTrafficPolicy: { mode: REGISTRY_ONLY }`)],
     ["delete", await mesh.meshctl("get", "workload", "client", "-o", "yaml")],
   ] as const) {
+    await eventually("the calls pass", async () => (await status()) === "200");
     writeFileSync(file, text);
     const args = [command, "-f", file, "--wait", "--confirm", "weaker-security"];
     const { code, stderr } = await mesh.operate(...args);
@@ -94,6 +100,6 @@ test("a pipeline refuses changes of clients that really break their calls", asyn
     expect([code, await status()]).toEqual([1, "200"]);
     await mesh.meshctl(...args, "--confirm", "broken-calls");
     await eventually("the calls fail", async () => (await status()) !== "200");
-    if (command === "apply") await mesh.meshctl("delete", "-f", file, "--wait");
+    if (command === "apply") await mesh.meshctl("delete", "-f", file, "--wait", "--yes");
   }
 });
