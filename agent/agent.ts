@@ -15,6 +15,7 @@ import { type Control, type ControlDeps, startControl } from "./control/control.
 import { shutDown } from "./control/shutdown.ts";
 import { AGENT_VERSION } from "./control/state/options.ts";
 import { listSubsystems } from "./control/subsystems.ts";
+import { queryThreads } from "./control/supervisor/thread-queries.ts";
 import { holdsRelays } from "./control/upgrade/relay-moves.ts";
 import { hostAddresses } from "./os/host/host-facts.ts";
 import type { ServiceManager } from "./os/process/sd-notify.ts";
@@ -120,6 +121,12 @@ function controlDeps({ demo }: AgentOptions, agent: AgentComponents): ControlDep
     hostAddresses: demo === undefined ? hostAddresses : () => [demo.address],
     portConflicts: () => host.portConflicts.portConflicts,
     redirect: host.redirect,
+    hostChecks: {
+      warnings: () => agent.subsystems.warnings,
+      probe: async (services) =>
+        (await queryThreads(threads.all.slice(0, 1), "probe", services)).replies.flat(),
+      uidOf: (user) => host.owners.uidOf(user),
+    },
     clearSlots: (reassigned) => {
       for (const slot of reassigned) slots.write(slot, 0);
     },

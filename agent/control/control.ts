@@ -25,6 +25,7 @@ import { CertificateRenewer } from "./identity/certificate-renewer.ts";
 import { PkiCertificateMaker } from "./identity/csr.ts";
 import { GatewaySecrets } from "./identity/gateway-secrets.ts";
 import { DiskIdentityFiles } from "./identity/identity-files.ts";
+import type { HostChecks } from "./pending/stage-outages.ts";
 import type { RedirectView } from "./pending/step-run.ts";
 import { Announcements } from "./session/announcements.ts";
 import { EdgeReporter } from "./session/edge-reporter.ts";
@@ -79,6 +80,8 @@ export interface ControlDeps extends RuntimeDeps {
   readonly revocations?: HostRevocations | undefined;
   /** Absent if this host cannot run steps of `meshctl adopt`. */
   readonly redirect?: RedirectView | undefined;
+  /** Absent without data threads. */
+  readonly hostChecks?: HostChecks | undefined;
   readonly onRemoved?: SessionDeps["onRemoved"];
   readonly queries?: SessionDeps["queries"];
   /** Called before the first snapshot. The access stays usable after stop(). */
@@ -345,6 +348,7 @@ export class Control implements Subsystem {
       trust: this.trust,
       client: this.client,
       identities: () => this.identities.identities,
+      snapshot: () => applier.snapshot,
       reportStage: (report) => void session.report(report),
       persist: () => applier.persist(),
       fallBack: async () => {

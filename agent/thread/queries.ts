@@ -23,6 +23,10 @@ export function queryHandler(deps: QueryDeps): (query: Query<ThreadQueryName>) =
     tap: (reply, tap) => logs.withOutputs((outputs) => reply(outputs.read(tap))),
     recall: (reply, query) => reply(logs.recorder.recall(query, decisions)),
     calls: (reply) => reply(readCalls()),
+    probe: (reply, services) =>
+      void import("#agent/proxy/connect-check/probe-services.ts")
+        .then(({ probeServices }) => probeServices(deps.plane, services))
+        .then(reply, () => reply([])),
     redirected: (reply) => reply(calls.redirected.list()),
     gateways: (reply, settings) =>
       reply({

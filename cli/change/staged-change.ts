@@ -1,6 +1,6 @@
 // Starts a staged change in its turn, and describes its progress and result.
 
-import { EXIT_HARM_SUSPECTED, EXIT_ROLLED_BACK } from "#agent/api/operator/change-phases.ts";
+import { EXIT_HARM_SUSPECTED, EXIT_NOT_VERIFIED, EXIT_ROLLED_BACK } from "#agent/api/operator/change-phases.ts";
 import type { StagedView } from "#agent/api/staging/staged-change.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
@@ -44,7 +44,13 @@ export const STAGED_CHANGES: PendingKind<StagedView> = {
 };
 
 export function throwIfFailed(view: StagedView | undefined): void {
-  if (view?.isHarmSuspected === true)
+  if (view?.assessment === "unverified")
+    throw new CommandFailure(
+      "the change is stored, but not verified",
+      `test it with a real client and a new connection; \`meshctl resource undo ${view.version}\` reverts it`,
+      EXIT_NOT_VERIFIED,
+    );
+  if (view?.assessment === "harmed")
     throw new CommandFailure(
       "the change is stored, but it may harm traffic",
       `check the calls in the warning, and run \`meshctl resource undo ${view.version}\` if that effect is not intended`,

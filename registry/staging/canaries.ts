@@ -19,7 +19,7 @@ export function chooseHosts(
   const clients = busy.filter(({ edges }) => edges.some((one) => one.reporter === "source"));
   const names = [...clients.slice(0, REPORTERS_MAX / 2), ...busy].map(({ host }) => host);
   const awaited = [...new Set([...canaries, ...names])].slice(0, REPORTERS_MAX);
-  const reporters = [...new Set([...awaited, ...members])].slice(0, REPORTERS_MAX);
+  const reporters = [...new Set([...awaited, ...checks.hosts, ...members])].slice(0, REPORTERS_MAX);
   return { canaries, awaited, reporters };
 }
 

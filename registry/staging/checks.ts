@@ -1,19 +1,22 @@
 // Derives the checks of a staged change from its edits and its prediction. Pure.
 import { pluginCodesOf } from "#agent/api/extensions/plugin-resources.ts";
 import { isKindWith, kindOf } from "#agent/api/kinds.ts";
-import type { Prediction } from "#agent/api/operator/prediction.ts";
+import { breaksLiveCalls, type Prediction } from "#agent/api/operator/prediction.ts";
 import { meshLimitCount, readWorkload } from "#agent/api/resource.ts";
-import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { type ResourceDocument, titleOf } from "#agent/api/schema/document.ts";
 import type { ChangeScope } from "#agent/api/staging/stage-report.ts";
-import { isSameJson } from "#agent/base/same-json.ts";
 import type { Edit } from "#registry/model/edits.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import { ResourceReach, resourceNameOf } from "#registry/model/resource-reach.ts";
 import type { Publication } from "#registry/model/units.ts";
 import type { StageChecks } from "#registry/store/store.ts";
+import { changesBalancing, differsIn, isReplayedPolicy, isTightening, needsHandshake, needsNewConnections, unverifiableFields, valuesOf } from "./edit-classes.ts";
 
 /** A longer list of a scope becomes `*`. */
 const NAMES_MAX = 256;
+/** Bounds the record. A change of more resources is not verified. */
+const SUBJECTS_MAX = 32;
+const HOSTS_MAX = 32;
 
 export interface ChecksInput {
   readonly edits: readonly Edit[];
@@ -29,19 +32,39 @@ export function checksOf(input: ChecksInput): StageChecks {
   const documents = [...old, ...fresh];
   const effects = prediction?.effects ?? [];
   const redeclared = after.differenceTo(before).flatMap(({ service }) => service ?? []);
-  const scope = merged([
-    ...scopesOf(old, before.facts),
-    ...scopesOf(fresh, after.facts),
-    { services: [...redeclared, ...effects.flatMap(({ to }) => to?.service ?? [])] },
-  ]);
+  const [oldScopes, freshScopes] = [scopeReader(before.facts), scopeReader(after.facts)];
+  const moved = { services: effects.flatMap(({ to }) => to?.service ?? []) };
+  const scope = merged([...oldScopes(old), ...freshScopes(fresh), moved, { services: redeclared }]);
+  const checked = edits.filter(({ subject }) => !appliesTo(subject, "changes"));
+  const subjects = checked.slice(0, SUBJECTS_MAX).map((edit) => ({
+    title: titleOf(edit.subject),
+    // A policy that no longer selects its workloads gets no evidence from their traffic.
+    scope: merged([
+      ...(edit.after ? freshScopes([edit.after]) : oldScopes([edit.subject])),
+      appliesTo(edit.subject, "endpoints") ? { services: redeclared } : moved,
+    ]),
+    needsNewConnections: needsNewConnections(edit),
+    needsHandshake: needsHandshake(edit),
+  }));
+  const workloads = [...scope.clients, ...scope.destinations];
+  const hosts = new Set(workloads.flatMap((name) => [...(workloadOf(name, before.facts)?.hosts ?? [])]));
+  const isLocal =
+    scope.services.length === 0 &&
+    !workloads.includes("*") &&
+    !documents.some((document) => appliesTo(document, "endpoints"));
   const isPredicted =
     prediction !== undefined &&
     prediction.replayed > 0 &&
     prediction.gaps.length + prediction.omitted === 0;
   return {
     scope,
-    // Routes have `clients` only at a gateway, where they do restrict access.
-    isTightening: !edits.every(isRouting) || scope.clients.length > 0,
+    isTightening: edits.some(isTightening) || (scope.clients.length > 0 && breaksLiveCalls(prediction)),
+    hasReplayedPolicy: edits.some(isReplayedPolicy),
+    hosts: [...hosts].slice(0, HOSTS_MAX),
+    soleEnforcer: isLocal && hosts.size === 1 ? [...hosts][0] : undefined,
+    gateways: gatewaysOf(before.facts).slice(0, NAMES_MAX),
+    subjects,
+    unverifiable: unverifiableOf(checked, effects),
     hasPlugins: fresh.some(isPlugin),
     isConfirmed,
     effects: effects.map(({ kind, caller, service, workload, share, to, status }) => ({
@@ -56,6 +79,19 @@ export function checksOf(input: ChecksInput): StageChecks {
     comparesDestinations: isPredicted && redeclared.length === 0 && !edits.some(changesBalancing),
     withoutCanaries: whyWithoutCanaries(documents, scope, redeclared),
   };
+}
+
+function unverifiableOf(edits: readonly Edit[], effects: Prediction["effects"]): string[] {
+  if (edits.length > SUBJECTS_MAX) return [`it changes more than ${SUBJECTS_MAX} resources`];
+  const fields = edits.flatMap((edit) => {
+    const names = unverifiableFields(edit).join(", ");
+    return names === "" ? [] : `successful calls do not show that ${titleOf(edit.subject)} has the right ${names}`;
+  });
+  // Weights shift calls between destinations that the operator regards as equivalent.
+  const isShift = edits.some((edit) => edit.subject.kind === "Rollout" || differsIn(edit, ["weight"]));
+  return !isShift && effects.some(({ kind }) => kind === "moved")
+    ? [...fields, "calls reach another destination, and the mesh cannot check their content"]
+    : fields;
 }
 
 /** A good change of these kinds fails, or acts everywhere, while only some hosts have it. */
@@ -75,56 +111,29 @@ function whyWithoutCanaries(
     : undefined;
 }
 
-const appliesTo = (one: ResourceDocument, target: "endpoints" | "workloads" | "parentRefs") =>
+const appliesTo = (one: ResourceDocument, target: "endpoints" | "workloads" | "changes") =>
   isKindWith(kindOf(one), "appliesTo", target);
 const isPlugin = (one: ResourceDocument): boolean => pluginCodesOf(one).length > 0;
 
-/** A client's own routing restricts no access, so a hostile host gains nothing from its roll back. */
-function isRouting(edit: Edit): boolean {
-  const { kind } = edit.subject;
-  // TLS towards an endpoint protects other hosts' traffic too.
-  if (kind === "DestinationRule") return !differsIn(edit, ["tls"]);
-  return kind === "VirtualService" || kind === "Rollout" || appliesTo(edit.subject, "parentRefs");
-}
+const workloadOf = (name: string, facts: MeshIndex) =>
+  facts.workload(...(name.split("/") as [string, string]));
 
-/** Such a change moves requests between workloads in a way that no prediction covers. */
-const changesBalancing = (edit: Edit): boolean =>
-  edit.subject.kind === "Rollout" ||
-  differsIn(edit, [
-    "subsets",
-    "loadBalancer",
-    "outlierDetection",
-    "sessionPersistence",
-    "retries",
-    "retry",
-  ]);
+const gatewaysOf = ({ resources }: MeshIndex): string[] =>
+  resources
+    .filter((document) => document.kind === "Workload" && readWorkload(document).process.agent)
+    .map(({ metadata }) => `${metadata.namespace}/${metadata.name}`);
 
-const differsIn = ({ before, after }: Edit, fields: readonly string[]): boolean =>
-  !isSameJson(valuesOf(before?.spec, fields), valuesOf(after?.spec, fields));
-
-/** The values of these fields, at any depth. */
-function valuesOf(value: unknown, fields: readonly string[]): unknown[] {
-  if (typeof value !== "object" || value === null) return [];
-  return Object.entries(value).flatMap(([key, inner]) =>
-    fields.includes(key) ? [inner] : valuesOf(inner, fields),
-  );
-}
-
-function scopesOf(changed: readonly ResourceDocument[], facts: MeshIndex): Partial<ChangeScope>[] {
+/** Indexes one version of the mesh, and returns a function from documents to their scopes. */
+function scopeReader(facts: MeshIndex) {
   const reach = new ResourceReach(facts);
   const byName = new Map(facts.resources.map((one) => [nameKey(resourceNameOf(one)), one]));
-  const isGateway = (workload: string): boolean => {
-    const found = byName.get(`Workload ${workload}`);
-    return found !== undefined && readWorkload(found).process.agent === true;
-  };
-  const servicesOf = (workload: string): readonly string[] =>
-    facts.workload(...(workload.split("/") as [string, string]))?.services ?? [];
-  // The iteration also visits the parents that it adds, such as a route's Gateway.
-  const documents = new Set(changed);
-  const scopeOf = (document: ResourceDocument): Partial<ChangeScope> => {
+  const gateways = new Set(gatewaysOf(facts));
+  const servicesOf = (workload: string) => workloadOf(workload, facts)?.services ?? [];
+  const scopeOf = (document: ResourceDocument, documents: Set<ResourceDocument>): Partial<ChangeScope> => {
     const { namespace, name } = document.metadata;
     const found = reach.of(document);
-    if (found === undefined) return { clients: [`${namespace}/${name}`] };
+    const own = [`${namespace}/${name}`];
+    if (found === undefined) return { clients: own, destinations: own, backed: own.flatMap(servicesOf) };
     const { workloads, services, parents, isEmpty } = found;
     for (const parent of parents) documents.add(byName.get(nameKey(parent)) ?? document);
     if (!isEmpty && workloads.length + services.length + parents.length === 0)
@@ -132,10 +141,14 @@ function scopesOf(changed: readonly ResourceDocument[], facts: MeshIndex): Parti
     if (!appliesTo(document, "workloads") && document.kind !== "Sidecar")
       return { services, clients: workloads };
     const isOutbound = isPlugin(document) || ["Sidecar", "ProxyConfig"].includes(document.kind);
-    const clients = isOutbound ? workloads : workloads.filter(isGateway);
+    const clients = isOutbound ? workloads : workloads.filter((workload) => gateways.has(workload));
     return { clients, destinations: workloads, backed: workloads.flatMap(servicesOf) };
   };
-  return Array.from(documents.values().map(scopeOf));
+  return (changed: readonly ResourceDocument[]) => {
+    // The iteration also visits the parents that it adds, such as a route's Gateway.
+    const documents = new Set(changed);
+    return Array.from(documents.values().map((document) => scopeOf(document, documents)));
+  };
 }
 
 const nameKey = ({ kind, namespace, name }: ReturnType<typeof resourceNameOf>): string =>

@@ -1,7 +1,8 @@
 // Finds the outcomes that a staged change has made more frequent. A rise is harm if it is large,
 // is unlikely by chance, persists, and is absent on the hosts without the change. Pure.
 
-import { OUTCOME } from "#agent/api/staging/stage-report.ts";
+import { UNKNOWN } from "#agent/api/session/edges.ts";
+import { isError, OUTCOME } from "#agent/api/staging/stage-report.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import {
   type CallCounts,
@@ -9,7 +10,7 @@ import {
   compareSamples,
   DEFAULT_CRITERIA,
 } from "#agent/base/statistics/compare-samples.ts";
-import { isError, type Period, type Sample, type Samples } from "./samples.ts";
+import type { Period, Sample, Samples } from "./samples.ts";
 
 /** For each class of outcome: the least rise of its share, and the least number of samples with it. */
 const LEAST = {
@@ -41,7 +42,7 @@ const GROUPINGS: readonly ((one: Sample) => string)[] = [
 
 /** Lazy, because most callers need only the first result. */
 export function findHarm({ exposed, controls }: Samples, gMin: number): IteratorObject<Harm> {
-  const groups = GROUPINGS.values().flatMap((keyOf) => Map.groupBy(exposed, keyOf).values());
+  const groups = GROUPINGS.values().flatMap((keyOf) => Map.groupBy(exposed, (edge) => `${edge.unit} ${keyOf(edge)}`).values());
   return groups.flatMap((group) => {
     const outcomes = new Set(group.flatMap(({ now }) => Object.keys(now.outcomes)));
     return [...outcomes].flatMap((outcome) => harmOf(group, outcome, controls, gMin) ?? []);
@@ -86,7 +87,7 @@ function harmOf(
   const seen = group.filter(({ now }) => countOf(now) > 0);
   seen.sort((a, b) => countOf(b.now) - countOf(a.now));
   const services = new Set(seen.map(({ service }) => service));
-  const peers = controls.filter(({ service, now }) => services.has(service) && now.calls > 0);
+  const peers = controls.filter(({ service, unit, now }) => services.has(service) && unit === group[0]?.unit && now.calls > 0);
   const others = [...Map.groupBy(peers, ({ host }) => host).values()];
   const alike = others.filter((some) => compare(some, countOf).rise >= SHARED_PART * rise);
   if (2 * alike.length > others.length) return undefined;
@@ -105,14 +106,17 @@ function harmOf(
   const widened = { calls: wide, bad: Math.max(usual * wide, found) };
   if (!isWorse(baseline, confidence) && !isWorse(widened, confidence)) return undefined;
   const hosts = [...new Set(seen.map(({ host }) => host))];
-  const callers = seen.map(({ caller }) => caller.replace(/^.*\/ns\/(.*)\/sa\//, "$1/"));
   const rateOf = (period: "before" | "now") =>
     sum(group, ({ [period]: one }) => (one.calls - one.errors) / Math.max(1, one.overMs));
+  const hasLostSuccesses = rateOf("now") < rateOf("before") * (1 - SHARED_PART * rise);
+  const unit = group[0]?.unit;
+  const mayBeScanner = unit === "handshakes" || /^[34]/.test(outcome);
+  if (mayBeScanner && !hasLostSuccesses && seen.every(({ isPublic }) => isPublic)) return undefined;
   return {
     outcome,
-    text: `${listed(callers)} -> ${listed(services)}: ${percent(share)} of ${calls} calls ${verbOf(outcome)}, against ${percent(usual)} before (reported by ${listed(hosts)})`,
+    text: `${edgesText(seen)}: ${percent(share)} of ${calls} ${unit} ${verbOf(outcome)}, against ${percent(usual)} before (reported by ${listed(hosts)})`,
     isPersistent: seen.some(({ now }) => (now.outcomes[outcome]?.[1] ?? 0) >= least.samples),
-    hasLostSuccesses: rateOf("now") < rateOf("before") * (1 - SHARED_PART * rise),
+    hasLostSuccesses,
   };
 }
 
@@ -130,7 +134,7 @@ function compare(group: readonly Sample[], countOf: (period: Period) => number) 
   return { calls, earlier, share, usual, rise: share - usual };
 }
 
-const sum = (group: readonly Sample[], of: (one: Sample) => number): number =>
+export const sum = (group: readonly Sample[], of: (one: Sample) => number): number =>
   group.reduce((total, one) => total + of(one), 0);
 
 const percent = (share: number): string => `${Math.round(100 * share)} %`;
@@ -141,8 +145,17 @@ export function listed(names: Iterable<string>): string {
   return formatList(all, LISTED_MAX);
 }
 
+/** `CLIENTS -> SERVICES`. A gateway's own responses and handshakes have no service. */
+export function edgesText(edges: readonly Sample[]): string {
+  const callers = edges.map(({ caller }) =>
+    caller === UNKNOWN ? "external clients" : caller.replace(/^.*\/ns\/(.*)\/sa\//, "$1/"),
+  );
+  const services = edges.map(({ service, workload, isPublic }) => (service === UNKNOWN && isPublic ? workload : service));
+  return `${listed(callers)} -> ${listed(services)}`;
+}
+
 function verbOf(outcome: string): string {
   if (outcome === OUTCOME.slow) return "were slow or hung";
-  if (outcome === OUTCOME.reset) return "were reset";
+  if (outcome === OUTCOME.reset) return "were reset or failed";
   return isError(outcome) ? `got ${outcome}` : `went ${outcome}`;
 }

@@ -3,12 +3,13 @@
 
 import type { EdgeName, StageCounts, StageEdge } from "#agent/api/messages/stage-report.ts";
 import { UNKNOWN } from "#agent/api/session/edges.ts";
-import { isEnforcedByPeers, isEnforcedOn, OUTCOME } from "#agent/api/staging/stage-report.ts";
-import type { Stage } from "#agent/api/staging/staged-change.ts";
+import { isEnforcedByPeers, isEnforcedOn, isError, OUTCOME } from "#agent/api/staging/stage-report.ts";
+import { STAGES, type Stage } from "#agent/api/staging/staged-change.ts";
+import type { Activity } from "#agent/base/statistics/health.ts";
 import type { StageChecks, StagedRecord } from "#registry/store/store.ts";
 import type { HostReport } from "./reports.ts";
 
-export interface Period {
+export interface Period extends Activity {
   readonly calls: number;
   /** Calls with an error status or a reset. */
   readonly errors: number;
@@ -20,6 +21,16 @@ export interface Sample extends EdgeName {
   readonly host: string;
   readonly before: Period;
   readonly now: Period;
+  readonly baseline: Activity;
+  /** The samples since the last success, and those from the start of that success's stage up to it. */
+  readonly silent: number;
+  readonly onset: number;
+  /** A call succeeded that began after the change. */
+  readonly hasLateSuccess: boolean;
+  /** The prediction moves or breaks these calls. */
+  readonly mayStop: boolean;
+  /** Anyone can cause client errors and failed handshakes here. */
+  readonly isPublic: boolean;
   /** The share of calls that may go to other workloads, according to the prediction. */
   readonly mayMove: number;
   /** The change has a rule for these calls that replay could not evaluate. */
@@ -29,12 +40,14 @@ export interface Sample extends EdgeName {
 export interface Samples {
   /** The change acts on these edges now. */
   readonly exposed: readonly Sample[];
+  /** The same, for the clients that had no success before the change. */
+  readonly unserved: readonly Sample[];
   /** Edges that were without the change during the canary stage. `now` is that stage. */
   readonly controls: readonly Sample[];
 }
 
-export const isError = (outcome: string): boolean =>
-  outcome !== OUTCOME.slow && !outcome.startsWith(OUTCOME.to);
+/** The first samples of a stage may contain calls from before it. */
+const MIXED_SAMPLES = 1;
 
 export function samplesOf(
   { phase, checks, canaries }: Pick<StagedRecord, "phase" | "checks" | "canaries">,
@@ -53,11 +66,14 @@ export function samplesOf(
     else if (!isControl) exposed.push(sample(["baseline"], ["canary"]));
   }
   // A client that had no success before cannot lose any, so its errors are no harm.
-  const clientOf = (one: Sample) => `${one.reporter === "source" ? one.host : ""} ${one.caller}`;
-  const served = new Set(
-    exposed.filter(({ before }) => before.calls > before.errors).map(clientOf),
-  );
-  return { exposed: exposed.filter((one) => served.has(clientOf(one))), controls };
+  const clientOf = ({ reporter, host, workload, caller }: Sample) =>
+    reporter === "source" ? `${host} ${workload}` : caller;
+  const served = new Set(exposed.filter(({ before }) => before.active > 0).map(clientOf));
+  return {
+    exposed: exposed.filter((sample) => served.has(clientOf(sample))),
+    unserved: exposed.filter((sample) => !served.has(clientOf(sample))),
+    controls,
+  };
 }
 
 /** In the last stage, the canary stage counts as before or as now. A mix of both counts as neither. */
@@ -67,7 +83,7 @@ function lastPeriodsOf(wasControl: boolean, wasMixed: boolean): [before: Stage[]
 }
 
 function samplerOf(
-  { host, overMs }: HostReport,
+  { host, overMs, edges }: HostReport,
   { counts, ...name }: StageEdge,
   checks: StageChecks,
 ) {
@@ -93,23 +109,52 @@ function samplerOf(
       }
     }
     const totalMs = stages.reduce((sum, stage) => sum + (overMs[stage] ?? 0), 0);
-    return { calls: Math.max(calls, errors), errors, overMs: totalMs, outcomes };
+    const total = (field: keyof Activity) => stages.reduce((sum, stage) => sum + (counts[stage]?.[field] ?? 0), 0);
+    const activity = { intervals: total("intervals"), active: total("active") };
+    // Busy connections show that new ones worked, although none opened in the baseline.
+    const least = stages.includes("baseline") && errors === 0 ? busySamples(name, edges) : errors;
+    return { calls: Math.max(calls, least), errors, overMs: totalMs, outcomes, ...activity };
   };
   return (before: readonly Stage[], now: readonly Stage[]): Sample => ({
     ...name,
     host,
     before: periodOf(before),
     now: periodOf(now),
+    baseline: counts.baseline ?? { intervals: 0, active: 0 },
+    ...silenceOf(counts, now),
+    hasLateSuccess: now.some((stage) => (counts[stage]?.lastActive ?? 0) > MIXED_SAMPLES),
+    mayStop: effects.some(({ kind }) => kind !== "unknown" && kind !== "admitted"),
+    isPublic: checks.gateways.includes(name.workload),
     mayMove,
     isUnpredicted: effects.some(({ kind }) => kind === "unknown"),
   });
+}
+
+const busySamples = (name: EdgeName, edges: readonly StageEdge[]): number =>
+  edges.find(
+    ({ unit, reporter, workload, caller, service }) =>
+      unit === "replies" && reporter === name.reporter && workload === name.workload && caller === name.caller && service === name.service,
+  )?.counts.baseline?.active ?? 0;
+
+/** The onset is infinite if the traffic had stopped before the change. */
+function silenceOf(counts: StageEdge["counts"], now: readonly Stage[]) {
+  let silent = 0;
+  for (const stage of STAGES.toReversed()) {
+    const { intervals = 0, lastActive = 0 } = counts[stage] ?? {};
+    const gap = intervals - lastActive;
+    silent += gap;
+    if (lastActive === 0) continue;
+    if (now.includes(stage)) return { silent, onset: lastActive };
+    return { silent, onset: gap > MIXED_SAMPLES ? Number.POSITIVE_INFINITY : 0 };
+  }
+  return { silent, onset: Number.POSITIVE_INFINITY };
 }
 
 type Effect = StageChecks["effects"][number];
 
 function isOn(edge: EdgeName, { caller, service, workload, to }: Effect): boolean {
   // A gateway reports its clients' requests as its own.
-  if (service === UNKNOWN && edge.reporter === "source" && edge.workload === workload) return true;
+  if (service === UNKNOWN && edge.workload === workload) return true;
   // The destination does not know the identity of a client that sends plaintext.
   const isCaller = caller === edge.caller || (caller === UNKNOWN && edge.reporter === "source");
   return isCaller && [service, to?.service].includes(edge.service);

@@ -110,11 +110,12 @@ export class StageController {
     const members = hosts.map(({ name }) => name);
     const chosen = chooseHosts(record.checks, reports, members);
     const late = reports.filter(({ overMs }) => overMs.baseline === undefined);
-    const notes = late.map(({ host }) => `warning: ${host} reported no baseline in time`);
+    const missing = late.map(({ host }) => `${host} reported no baseline in time`);
+    const unverifiable = [...record.checks.unverifiable, ...missing];
     const next = {
       ...record,
       ...chosen,
-      notes,
+      checks: { ...record.checks, unverifiable },
       untilMs: this.#deps.clock.wallMs() + deadlineMsOf(record),
     };
     const { canaries } = chosen;
@@ -122,7 +123,7 @@ export class StageController {
       return (state) =>
         updateStaged(state, { ...next, phase: "applying" }, `sent to ${canaries.join(", ")}`);
     const why = record.checks.withoutCanaries ?? "no affected host reported traffic";
-    return toAllHosts({ ...next, notes: [...notes, `no canary stage: ${why}`] });
+    return toAllHosts({ ...next, notes: [`no canary stage: ${why}`] });
   }
 
   #afterStage(
@@ -136,7 +137,7 @@ export class StageController {
     if (verdict.is === "roll_back")
       return (state) => pendingStage(state, record).end("rolled_back", verdict.notes, nowMs);
     if (record.phase === "applying") return toAllHosts(record);
-    const checked = { ...record, isHarmSuspected: verdict.isHarmSuspected === true };
+    const checked = { ...record, assessment: verdict.assessment };
     return (state) => commitPending(state, pendingStage(state, checked), verdict.notes, nowMs);
   }
 }

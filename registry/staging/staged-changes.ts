@@ -103,7 +103,7 @@ export const stagedViewOf = (record: StagedRecord, leftMs: number): StagedView =
   resources: record.titles,
   canaries: record.canaries,
   notes: record.notes,
-  isHarmSuspected: record.isHarmSuspected === true,
+  assessment: record.phase === "promoted" ? (record.assessment ?? "unverified") : undefined,
   startedAtMs: record.sinceMs,
   endedAtMs: record.endedAtMs,
   version: record.phaseVersion,

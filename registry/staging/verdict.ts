@@ -1,4 +1,8 @@
 // Decides whether a staged change waits, proceeds or is rolled back. Pure.
+import { isBreaking } from "#agent/api/operator/prediction.ts";
+import { SAMPLE_INTERVAL_MS } from "#agent/api/staging/stage-report.ts";
+import type { Assessment } from "#agent/base/statistics/health.ts";
+import { findVanished, missingEvidence, SILENT_SAMPLES, successCount } from "./evidence.ts";
 import { CONFIDENCE } from "#agent/base/statistics/compare-samples.ts";
 import type { StageChecks, StagedRecord } from "#registry/store/store.ts";
 import { findErrors, findHarm, type Harm, listed } from "./harm.ts";
@@ -12,6 +16,9 @@ const ABSENT_WAIT_MS = 2_000;
 /** With fewer calls, only an outage would have been detected. */
 const FEW_CALLS = 50;
 const REASONS_MAX = 3;
+const DETECTS_MORE = "a longer --stage-duration detects more";
+/** A stage waits this much longer to see whether a silence or an outage lasts. */
+const UNDECIDED_WAIT_MS = 1_000 + SILENT_SAMPLES * SAMPLE_INTERVAL_MS;
 /** The share of good changes that the last evaluation may roll back, and may warn about. */
 const RISK = { rollback: 0.005, warning: 0.05 };
 
@@ -21,7 +28,7 @@ export type Verdict =
   | {
       readonly is: "proceed";
       readonly notes: readonly string[];
-      readonly isHarmSuspected?: boolean;
+      readonly assessment?: Assessment;
     };
 
 type Staged = Pick<StagedRecord, "phase" | "checks" | "canaries" | "awaited" | "stageMs">;
@@ -47,37 +54,52 @@ export function verdictOf(
   const { checks, awaited, stageMs } = staged;
   const stage = staged.phase === "watching" ? "all" : "canary";
   const samples = samplesOf(staged, reports);
+  const vanished = findVanished(samples);
+  const outages = outagesOf(reports, checks);
+  const lasting = outages.filter(({ isPersistent }) => isPersistent);
   // One change causes up to a few thousand correlated tests.
-  const harm = findHarm(samples, CONFIDENCE.certain).filter(({ isPersistent }) => isPersistent);
-  const rejections = reports.flatMap(({ host, rejection }) =>
-    rejection === undefined ? [] : `the agent of ${host} rejected the change: ${rejection}`,
-  );
-  const reasons = [...rejections, ...textsOf(harm)].slice(0, REASONS_MAX);
-  const isProven = () =>
-    !checks.isTightening || rejections.length > 1 || isCorroborated(samples, checks);
+  const harm = [...findHarm(samples, CONFIDENCE.certain), ...vanished].filter(({ isPersistent }) => isPersistent);
+  const reasons = [...lasting.map(({ text }) => text), ...textsOf(harm)].slice(0, REASONS_MAX);
+  const isProven = () => !checks.isTightening || isCorroborated(samples, lasting, checks);
   if (reasons.length > 0 && isProven()) return { is: "roll_back", notes: reasons };
 
   const done = reports.filter(({ overMs }) => (overMs[stage] ?? 0) >= stageMs);
   const silent = awaited.filter((name) => !done.some(({ host }) => host === name));
+  const isUndecided = [...vanished, ...outages].some(({ isPersistent }) => !isPersistent);
+  if (isUndecided && elapsedMs < stageMs + UNDECIDED_WAIT_MS) return { is: "wait" };
   if (!isStageOver(staged, silent.length, elapsedMs)) return { is: "wait" };
   if (stage === "canary") return { is: "proceed", notes: [] };
-  const [doubt] = findErrors(samples, RISK.warning);
-  const isSuspicious = doubt !== undefined || findHarm(samples, CONFIDENCE.likely).some(() => true);
+  const doubts = findErrors(samples, RISK.warning).slice(0, 1);
+  const isSuspicious = doubts.length > 0 || findHarm(samples, CONFIDENCE.likely).some(() => true);
   if (isSuspicious && elapsedMs < 2 * stageMs) return { is: "wait" };
   const found =
     reasons.length > 0
       ? reasons
       : textsOf(findErrors(samples, RISK.rollback)).slice(0, REASONS_MAX);
-  if (found.length > 0 && isProven()) return { is: "roll_back", notes: found };
-  const unproven = found.map(
-    (text) => `warning: ${text}. One host or client may cause that, so it rolls back no tightening`,
+  if (found.length > 0) return isProven() ? { is: "roll_back", notes: found } : suspected(found);
+  return promotion(samples, silent, [
+    ...doubts.map(({ text }) => `${text}. That may be chance: ${DETECTS_MORE}`),
+    ...outages.map(({ text }) => text),
+    ...missingEvidence(samples, checks),
+  ]);
+}
+
+interface Outage {
+  readonly host: string;
+  readonly text: string;
+  readonly isPersistent: boolean;
+}
+
+/** Omits the outages of the calls whose failure the operator has confirmed. */
+function outagesOf(reports: readonly HostReport[], { effects }: StageChecks): Outage[] {
+  const intended = new Set(effects.filter(isBreaking).flatMap(({ caller, service }) => [caller, service]));
+  return reports.flatMap(({ host, rejection, outages = [] }) =>
+    rejection === undefined
+      ? outages
+          .filter(({ subject }) => !intended.has(subject))
+          .map(({ text, isPersistent }) => ({ host, text: `${text} (reported by ${host})`, isPersistent }))
+      : { host, text: `the agent of ${host} rejected the change: ${rejection}`, isPersistent: true },
   );
-  const missing = silent.length === 0 ? [] : [`warning: no report came from ${listed(silent)}`];
-  return {
-    is: "proceed",
-    notes: [...(unproven.length > 0 ? unproven : [summaryOf(samples, doubt)]), ...missing],
-    isHarmSuspected: unproven.length > 0,
-  };
 }
 
 function isStageOver(
@@ -94,44 +116,56 @@ function isStageOver(
  * True if the harm remains without the reports of any single host. A client can provoke any response
  * from honest destinations, so only clients are witnesses. Destinations also count for:
  * - a 5xx after a change of plug-ins, because retries may hide it from the clients;
- * - denials of a client's usual calls that replay could not predict, unless the operator confirmed.
+ * - the loss of a client's usual calls that replay could not predict, unless the operator confirmed.
  */
-function isCorroborated({ exposed, controls }: Samples, checks: StageChecks): boolean {
+function isCorroborated(samples: Samples, outages: readonly Outage[], checks: StageChecks): boolean {
+  const { exposed, controls } = samples;
   const withPlugins = checks.hasPlugins ? exposed : [];
-  const unpredicted = checks.isConfirmed ? [] : exposed.filter((one) => one.isUnpredicted);
-  const harmWithout = (excluded: string | undefined): Harm | undefined => {
-    const at = (end: string, samples = exposed) => {
-      const some = samples.filter(({ host, reporter }) => host !== excluded && reporter === end);
-      const others = controls.filter(({ host }) => host !== excluded);
-      return findHarm({ exposed: some, controls: others }, CONFIDENCE.likely).filter(
-        (one) => one.isPersistent,
-      );
+  const unpredicted = exposed.filter(
+    ({ isUnpredicted }) => !checks.isConfirmed && (isUnpredicted || !checks.hasReplayedPolicy),
+  );
+  const isHarmedWithout = (excluded: string | undefined): boolean => {
+    const at = (end: string, edges = exposed) => {
+      const others = {
+        ...samples,
+        exposed: edges.filter(({ host, reporter }) => host !== excluded && reporter === end),
+        controls: controls.filter(({ host }) => host !== excluded),
+      };
+      return [() => findHarm(others, CONFIDENCE.likely), () => findVanished(others)]
+        .values()
+        .flatMap((find) => find())
+        .filter(({ isPersistent }) => isPersistent);
     };
     return (
+      outages.some(({ host }) => host !== excluded) ||
       // An external client can provoke denials at several gateways.
-      at("source").find((one) => one.hasLostSuccesses || !one.outcome.startsWith("4")) ??
-      at("destination", withPlugins).find(({ outcome }) => outcome.startsWith("5")) ??
-      at("destination", unpredicted).find((one) => one.outcome === "403" && one.hasLostSuccesses)
+      at("source").some(({ hasLostSuccesses, outcome }) => hasLostSuccesses || !outcome.startsWith("4")) ||
+      at("destination", withPlugins).some(({ outcome }) => outcome.startsWith("5")) ||
+      at("destination", unpredicted).some(({ hasLostSuccesses }) => hasLostSuccesses)
     );
   };
-  if (harmWithout(undefined) === undefined) return false;
+  if (!isHarmedWithout(undefined)) return false;
   // Hosts without the outcome count too, because a forged baseline can also cause a rise.
-  return new Set([...exposed, ...controls].map(({ host }) => host))
+  return new Set([...exposed, ...controls, ...outages].map(({ host }) => host))
     .values()
-    .every((host) => harmWithout(host));
+    .every((host) => host === checks.soleEnforcer || isHarmedWithout(host));
 }
 
 /** One text for each outcome, since the groups of findHarm() overlap. */
 const textsOf = (harm: Iterable<Harm>): string[] =>
   [...Map.groupBy(harm, ({ outcome }) => outcome).values()].flatMap(([first]) => first?.text ?? []);
 
-function summaryOf({ exposed }: Samples, doubt: Harm | undefined): string {
-  if (doubt !== undefined)
-    return `warning: ${doubt.text}. That may be chance: a longer --stage-duration detects more`;
-  const ends = [...Map.groupBy(exposed, ({ reporter }) => reporter).values()];
-  const calls = Math.max(0, ...ends.map((some) => some.reduce((n, { now }) => n + now.calls, 0)));
-  if (calls === 0) return "warning: not verified, because there was no traffic to compare";
-  if (calls < FEW_CALLS)
-    return `warning: only ${calls} calls were compared: a longer --stage-duration detects more`;
-  return `no harm in ${calls} calls`;
+const suspected = (harm: readonly string[]): Verdict => ({
+  is: "proceed",
+  notes: harm.map((text) => `warning: ${text}. One host or client may cause that, so it rolls back no tightening`),
+  assessment: "harmed",
+});
+
+function promotion(samples: Samples, silent: readonly string[], gaps: readonly string[]): Verdict {
+  const missing = silent.length === 0 ? gaps : [`no report came from ${listed(silent)}`, ...gaps];
+  const notes = [...new Set(missing)].map((text) => `not verified: ${text}`);
+  if (notes.length > 0) return { is: "proceed", notes, assessment: "unverified" };
+  const calls = successCount([...samples.exposed, ...samples.unserved]);
+  const advice = calls < FEW_CALLS ? `: ${DETECTS_MORE}` : "";
+  return { is: "proceed", notes: [`verified by ${calls} successful calls${advice}`], assessment: "verified" };
 }

@@ -3,6 +3,7 @@
 // names the version that it was computed from. So servers that share a store never lose each
 // other's changes: on `conflict`, reread and recompute.
 
+import type { Assessment } from "#agent/base/statistics/health.ts";
 import { groupOf } from "#agent/api/kinds.ts";
 import type { LoggedRecord } from "#agent/api/operator/audit.ts";
 import { serviceKey, taskKey } from "#agent/api/operator/discovered.ts";
@@ -168,7 +169,7 @@ export interface StagedRecord extends PendingRecord {
   readonly phaseVersion: number;
   readonly endedAtMs?: number;
   /** See StagedView. */
-  readonly isHarmSuspected?: boolean;
+  readonly assessment?: Assessment | undefined;
   readonly canaries: readonly string[];
   /** The hosts that report after the baseline. A stage waits for those that had traffic. */
   readonly reporters: readonly string[];
@@ -180,6 +181,23 @@ export interface StageChecks {
   readonly scope: ChangeScope;
   /** It may restrict access, so one host must not be able to revert it. */
   readonly isTightening: boolean;
+  /** It has a policy whose effect on usual calls is known from replay. */
+  readonly hasReplayedPolicy: boolean;
+  /** The hosts of the workloads in its scope. Only the first ones if there are many. */
+  readonly hosts: readonly string[];
+  /** The only host that enforces it. That host could ignore it, and so gains nothing from a rollback. */
+  readonly soleEnforcer?: string | undefined;
+  /** The gateways' workloads, whose clients are anonymous. */
+  readonly gateways: readonly string[];
+  /** Each changed resource needs its own evidence of success. */
+  readonly subjects: readonly {
+    readonly title: string;
+    readonly scope: ChangeScope;
+    readonly needsNewConnections: boolean;
+    readonly needsHandshake: boolean;
+  }[];
+  /** One sentence for each effect that traffic cannot confirm. */
+  readonly unverifiable: readonly string[];
   readonly hasPlugins: boolean;
   /** The operator has accepted the effects. */
   readonly isConfirmed: boolean;

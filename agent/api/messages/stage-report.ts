@@ -2,6 +2,7 @@
 // appear in sentences for operators, so they contain no spaces or control characters.
 
 import * as z from "zod";
+import { OUTAGES_MAX } from "#agent/api/staging/stage-report.ts";
 import { OUTCOMES_MAX, STAGE_EDGES_MAX, STAGES } from "#agent/api/staging/staged-change.ts";
 import type { Parsed } from "./parsed.ts";
 
@@ -9,8 +10,12 @@ const count = z.number().min(0).max(1e12);
 const name = z.string().regex(/^[!-~]{0,512}$/);
 const outcome = z.string().regex(/^(?:\d{3}|reset|slow|to [!-~]{0,253})$/);
 const counts = z.strictObject({
-  /** Requests, connections and UDP flows. */
+  /** In the edge's unit. */
   calls: count,
+  /** The stage's sample intervals, those with a success, and the number of the last of those, from 1. */
+  intervals: count,
+  active: count,
+  lastActive: count,
   /** `samples` is the number of sample intervals in which the outcome occurred. */
   outcomes: z
     .record(outcome, z.tuple([count, count]))
@@ -25,11 +30,26 @@ const edge = z.strictObject({
   /** SPIFFE ID, or UNKNOWN. */
   caller: name,
   service: name,
+  /**
+   * `calls`: requests, new connections and new UDP flows. `replies`: the traffic inside connections
+   * and flows. `handshakes`: those of a gateway's clients.
+   */
+  unit: z.enum(["calls", "replies", "handshakes"]),
   counts: z.partialRecord(z.enum(STAGES), counts),
 });
 export type StageEdge = Parsed<typeof edge>;
 
 export type EdgeName = Omit<StageEdge, "counts">;
+
+const sentence = z.string().regex(/^[ -~]{0,300}$/);
+const outage = z.strictObject({
+  /** A service's host, a client's SPIFFE ID, or an AgentWarning's `unavailable`. */
+  subject: sentence,
+  text: sentence,
+  /** False: it may end when all hosts have the change. */
+  isPersistent: z.boolean(),
+});
+export type StageOutage = Parsed<typeof outage>;
 
 export const stageReport = z.strictObject({
   type: z.literal("stage"),
@@ -37,6 +57,7 @@ export const stageReport = z.strictObject({
   /** How long the host has counted in each stage. */
   overMs: z.partialRecord(z.enum(STAGES), count),
   edges: z.array(edge).max(STAGE_EDGES_MAX),
+  outages: z.array(outage).max(OUTAGES_MAX).optional(),
 });
 /** Counts are totals for each stage, so one report is enough for a server that has just started. */
 export type StageReport = Parsed<typeof stageReport>;

@@ -64,7 +64,7 @@ export interface PredictedEffect {
   readonly requests: readonly string[];
 }
 
-export const isBreaking = ({ kind }: PredictedEffect): boolean =>
+export const isBreaking = ({ kind }: Pick<PredictedEffect, "kind">): boolean =>
   kind === "refused" || kind === "unroutable";
 
 /** True if recorded calls that pass now will certainly fail. */

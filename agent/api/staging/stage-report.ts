@@ -5,6 +5,7 @@ import type { PendingStep } from "#agent/api/session/adoption.ts";
 import type { Stage } from "./staged-change.ts";
 
 export const SAMPLE_INTERVAL_MS = 500;
+export const OUTAGES_MAX = 8;
 
 /** The traffic that a change can affect. Workloads are `NAMESPACE/NAME`, and `*` matches all. */
 export interface ChangeScope {
@@ -31,7 +32,7 @@ export type PendingUnit = PendingStep | PendingStage;
 
 /** Outcomes other than an HTTP status from 300 on. */
 export const OUTCOME = {
-  /** A request without a response, or a connection that failed. */
+  /** A request without a response, or a connection or handshake that failed. */
   reset: "reset",
   /** Much slower than in the baseline, or still without a response. */
   slow: "slow",
@@ -51,3 +52,9 @@ export const isEnforcedOn = (edge: EdgeName, scope: ChangeScope): boolean =>
 /** True if the reporter is a client of agents that enforce the change. */
 export const isEnforcedByPeers = (edge: EdgeName, scope: ChangeScope): boolean =>
   edge.reporter === "source" && has(scope.backed, edge.service);
+
+export const isInScope = (edge: EdgeName, scope: ChangeScope): boolean =>
+  isEnforcedOn(edge, scope) || isEnforcedByPeers(edge, scope);
+
+export const isError = (outcome: string): boolean =>
+  outcome !== OUTCOME.slow && !outcome.startsWith(OUTCOME.to);

@@ -3,6 +3,7 @@
 //
 //   baseline --> canary --> all --> promoted
 //       +----------+---------+--harm, deadline, operator--> rolled_back
+import type { Assessment } from "#agent/base/statistics/health.ts";
 import type { PendingView } from "#agent/api/operator/change-phases.ts";
 import type { PendingStep } from "#agent/api/session/adoption.ts";
 
@@ -27,8 +28,8 @@ export interface StagedView extends PendingView {
   /** `KIND NAMESPACE/NAME`. Only the first ones if there are many. */
   readonly resources: readonly string[];
   readonly canaries: readonly string[];
-  /** It was promoted although hosts reported harm, because one host or client could have caused that. */
-  readonly isHarmSuspected: boolean;
+  /** Set once it is promoted. `harmed`: hosts reported harm that one host or client could have caused. */
+  readonly assessment?: Assessment | undefined;
   readonly startedAtMs: number;
   readonly endedAtMs?: number | undefined;
   /** The version in which this stage or phase began. `meshctl resource undo` takes that of a promoted change. */

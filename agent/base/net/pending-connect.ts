@@ -20,4 +20,11 @@ export interface PendingConnect {
   readonly uid?: number | undefined;
 }
 
+export interface PortProbe {
+  /** The canonical host. */
+  readonly service: string;
+  readonly port: number;
+  readonly result: ConnectResult;
+}
+
 export type OnConnectResult = (result: ConnectResult) => void;

@@ -2,6 +2,7 @@
 import { type PendingStage, SAMPLE_INTERVAL_MS } from "#agent/api/staging/stage-report.ts";
 import type { Stage } from "#agent/api/staging/staged-change.ts";
 import { SeriesGrowth } from "#agent/observe/metrics/series-growth.ts";
+import { StageOutages } from "./stage-outages.ts";
 import { StageTraffic } from "./stage-traffic.ts";
 import type { StepDeps, StepRun } from "./step-run.ts";
 
@@ -13,6 +14,7 @@ export async function reportStages(run: StepRun<PendingStage>, deps: StepDeps): 
   const { id, scope, stageMs } = run.step;
   if (scope === undefined) return;
   const [growth, traffic] = [new SeriesGrowth(), new StageTraffic(scope)];
+  const watcher = deps.hostChecks && new StageOutages(deps.hostChecks);
   const overMs: Partial<Record<Stage, number>> = {};
   let baselineDueMs = stageMs;
   growth.take(deps.series());
@@ -25,8 +27,10 @@ export async function reportStages(run: StepRun<PendingStage>, deps: StepDeps): 
     traffic.add(stage, growth.take(deps.series()), tookMs - SAMPLE_INTERVAL_MS);
     const totalMs = (overMs[stage] ?? 0) + Math.max(tookMs, SAMPLE_INTERVAL_MS);
     overMs[stage] = totalMs;
+    const [{ edges }, snapshot] = [traffic, deps.snapshot()];
+    const outages = snapshot && watcher?.sample(run.step, snapshot, edges);
     if (stage === "baseline" && totalMs < baselineDueMs) continue;
     baselineDueMs = totalMs + BASELINE_REPEAT_MS;
-    deps.reportStage({ type: "stage", id, overMs, edges: traffic.edges });
+    deps.reportStage({ type: "stage", id, overMs, edges, outages });
   }
 }

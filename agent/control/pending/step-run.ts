@@ -19,6 +19,8 @@ import type { IssuedIdentity } from "#agent/control/identity/identity-files.ts";
 import type { TableView } from "#agent/observe/metrics/prometheus.ts";
 import type { TrustRoots } from "#agent/pki/trust-bundle.ts";
 import type { RedirectSettings } from "#agent/redirect/redirect-input.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { HostChecks } from "./stage-outages.ts";
 
 export interface RedirectView {
   readonly settings: RedirectSettings;
@@ -34,6 +36,8 @@ export interface StepDeps extends RuntimeDeps {
    */
   readonly client: ServerClient;
   readonly redirect?: RedirectView | undefined;
+  readonly hostChecks?: HostChecks | undefined;
+  snapshot(): Snapshot | undefined;
   identities(): readonly IssuedIdentity[];
   hostAddresses(): readonly string[];
   series(): readonly TableView[];

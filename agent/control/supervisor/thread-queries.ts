@@ -1,4 +1,5 @@
 // The queries that the main thread sends to data threads. agent/thread/queries.ts has their handlers.
+import type { PortProbe } from "#agent/base/net/pending-connect.ts";
 import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import type { RecordingQuery } from "#agent/api/session/recordings.ts";
 import type { Tap } from "#agent/api/session/taps.ts";
@@ -27,6 +28,7 @@ export interface ThreadQueries {
     readonly unboundTcp: readonly UnboundPort[];
     readonly unboundUdp: readonly UnboundPort[];
   };
+  probe(services: readonly string[]): readonly PortProbe[];
   /** The listening sockets, for a successor. */
   sockets(): readonly NamedDescriptor[];
   redirected(): readonly RedirectedCall[];
@@ -41,6 +43,7 @@ const TIMEOUTS_MS: Readonly<Record<ThreadQueryName, number>> = {
   recall: 2_000,
   calls: 2_000,
   gateways: 2_000,
+  probe: 3_000,
   /** A successor needs all of them, so the upgrade's own timeout applies. */
   sockets: Number.POSITIVE_INFINITY,
   redirected: 1_000,

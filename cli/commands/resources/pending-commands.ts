@@ -75,7 +75,7 @@ export function addPendingCommands<View extends PendingView>(
         const decided = await kind.decide(client, select(await kind.list(client), id).id, action);
         const view = await followChange(kind, client, terminal, decided);
         await print(terminal, options.output, view, () => table([view]));
-        if (action === "promote") kind.throwIfFailed(view);
+        if (action === "promote" && view.phase !== "promoted") kind.throwIfFailed(view);
       });
   }
 }

@@ -1,0 +1,148 @@
+// Finds the outages of a staged change that its traffic cannot show, because clients keep their old
+// connections or are idle: ports that stop accepting connections, clients that lose their identity,
+// and the agent's own warnings.
+import type { StageEdge, StageOutage } from "#agent/api/messages/stage-report.ts";
+import type { AgentWarning } from "#agent/api/session/admin.ts";
+import { OUTAGES_MAX, type PendingStage } from "#agent/api/staging/stage-report.ts";
+import type { PortProbe } from "#agent/base/net/pending-connect.ts";
+import type { LocalWorkload, ProcessSelector } from "#agent/policy/local-workload.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
+
+/** Hosts apply a version at different times, so an outage must last for this many samples. */
+const SAMPLES_MIN = 4;
+const SERVICES_MAX = 16;
+/** After this many samples of a stage, only failing ports are probed again. */
+const PROBED_SAMPLES = 8;
+const TEXT_CHARS_MAX = 300;
+
+export interface HostChecks {
+  warnings(): readonly AgentWarning[];
+  /** Probes each TCP port of these services, without their apps noticing. */
+  probe(services: readonly string[]): Promise<readonly PortProbe[]>;
+  uidOf(user: string): number | undefined;
+}
+
+type Host = Pick<Snapshot, "workloads" | "services">;
+
+export class StageOutages {
+  readonly #deps: HostChecks;
+  /** The state before this host ran the change. */
+  #workloads: readonly LocalWorkload[] = [];
+  readonly #unavailable = new Set<string | undefined>([undefined]);
+  readonly #services = new Set<string>();
+  readonly #listening = new Set<string>();
+  #failed: readonly PortProbe[] = [];
+  #isProbing = false;
+  readonly #samplesByStage = new Map<string, number>();
+  #samplesBySubject = new Map<string, number>();
+
+  constructor(deps: HostChecks) {
+    this.#deps = deps;
+  }
+
+  /** Call it once for each sample. Returns the lasting outages that began with the change. */
+  sample(step: PendingStage, host: Host, edges: readonly StageEdge[]): StageOutage[] {
+    const samples = (this.#samplesByStage.get(step.stage) ?? 0) + 1;
+    // A version is served before its step is updated, so a later sample may already show the change.
+    if (this.#samplesByStage.size === 0) {
+      this.#workloads = host.workloads;
+      for (const { unavailable } of this.#deps.warnings()) this.#unavailable.add(unavailable);
+    }
+    this.#samplesByStage.set(step.stage, samples);
+    if (step.stage === "baseline") {
+      void this.#probeBaseline(servicesToProbe(step, host, edges));
+      return [];
+    }
+    if (samples <= PROBED_SAMPLES || this.#failed.length > 0) void this.#probe();
+    const found = [
+      ...(step.phase === "preparing" ? [] : this.#newWarnings()),
+      ...this.#lostIdentities(host, edges),
+      ...this.#failed.map(({ service, port, result }) => ({
+        subject: service,
+        text: `new connections to ${service}:${port} fail (${result})`,
+      })),
+    ];
+    this.#samplesBySubject = new Map(
+      found.map(({ subject }) => [subject, (this.#samplesBySubject.get(subject) ?? 0) + 1]),
+    );
+    return found.slice(0, OUTAGES_MAX).map(({ subject, text }) => ({
+      subject: printable(subject),
+      text: printable(text),
+      isPersistent: (this.#samplesBySubject.get(subject) ?? 0) >= SAMPLES_MIN,
+    }));
+  }
+
+  async #probeBaseline(services: ReadonlySet<string>): Promise<void> {
+    const room = SERVICES_MAX - this.#services.size;
+    const added = [...services.difference(this.#services)].slice(0, room);
+    if (added.length === 0) return;
+    for (const service of added) this.#services.add(service);
+    for (const probe of await this.#deps.probe(added))
+      if (probe.result === "up") this.#listening.add(keyOf(probe));
+  }
+
+  async #probe(): Promise<void> {
+    if (this.#isProbing || this.#listening.size === 0) return;
+    this.#isProbing = true;
+    const probes = await this.#deps.probe([...this.#services]);
+    this.#isProbing = false;
+    this.#failed = probes.filter(
+      (probe) => probe.result !== "up" && this.#listening.has(keyOf(probe)),
+    );
+  }
+
+  #newWarnings() {
+    return this.#deps
+      .warnings()
+      .filter(({ unavailable }) => !this.#unavailable.has(unavailable))
+      .map(({ unavailable = "", message }) => ({ subject: unavailable, text: message }));
+  }
+
+  /** The processes that called in the baseline would open their next connections as another client. */
+  #lostIdentities({ workloads }: Host, edges: readonly StageEdge[]) {
+    const clients = edges.filter(
+      ({ reporter, counts }) => reporter === "source" && (counts.baseline?.active ?? 0) > 0,
+    );
+    return this.#workloads.flatMap(({ namespace, name, identity, selector, task }) => {
+      const isClient = clients.some(({ workload }) => workload === `${namespace}/${name}`);
+      const successors = workloads.filter((workload) => workload.identity === identity);
+      // Replay predicts the effect of a deleted Workload, and of another account.
+      if (task !== undefined || !isClient || successors.length === 0) return [];
+      if (!successors.every((next) => this.#areDisjoint(selector, next.selector))) return [];
+      const text = `Workload ${namespace}/${name} no longer selects the processes that make its calls, so their new connections lose its identity`;
+      return [{ subject: identity, text }];
+    });
+  }
+
+  /** True only if no process can match both. */
+  #areDisjoint(before: ProcessSelector, after: ProcessSelector): boolean {
+    const [a, b] = [before, after].map((selector) =>
+      selector.is === "user"
+        ? ({ is: "uid", uid: this.#deps.uidOf(selector.user) } as const)
+        : selector,
+    );
+    if (a?.is === "uid" && b?.is === "uid") return a.uid !== b.uid;
+    if (a?.is === "gid" && b?.is === "gid") return a.gid !== b.gid;
+    if (a?.is === "container" && b?.is === "container") return a.container !== b.container;
+    if (a?.is !== "slice" || b?.is !== "slice") return false;
+    return !containsSlice(a.slice, b.slice) && !containsSlice(b.slice, a.slice);
+  }
+}
+
+/** The services of this host's open connections, and the changed services that it backs. */
+function servicesToProbe({ scope }: PendingStage, host: Host, edges: readonly StageEdge[]) {
+  const called = edges.filter(({ reporter, unit }) => reporter === "source" && unit === "replies");
+  const backed = host.workloads
+    .flatMap(({ ports }) => ports.flatMap(({ services }) => services))
+    .flatMap(({ service }) => host.services[service]?.host ?? [])
+    .filter((service) => scope?.services.includes(service));
+  return new Set([...called.map(({ service }) => service), ...backed]);
+}
+
+/** `a-b.slice` is inside `a.slice` (systemd.slice(5)). */
+const containsSlice = (outer: string, inner: string): boolean =>
+  inner === outer || inner.startsWith(outer.replace(/\.slice$/, "-"));
+
+const keyOf = ({ service, port }: PortProbe): string => `${service}:${port}`;
+const printable = (text: string): string =>
+  text.slice(0, TEXT_CHARS_MAX).replaceAll(/[^ -~]/g, "?");

@@ -1,0 +1,33 @@
+// Checks whether a new connection to each port of some services would reach an app. Staged changes
+// use it, because a connection pool does not try that.
+import type { PortProbe } from "#agent/base/net/pending-connect.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { ConnectChecker } from "./checker.ts";
+
+const PORTS_MAX = 32;
+/** The checker's own timeout is longer than a stage. */
+const TIMEOUT_MS = 1_500;
+
+/** `hosts` are canonical. Omits UDP ports, and services that are unknown or have no address. */
+export function probeServices(proxy: ProxyContext, hosts: readonly string[]): Promise<PortProbe[]> {
+  const { view, deps } = proxy;
+  const checker = new ConnectChecker(proxy);
+  const from = { address: view?.snapshot.host.addresses[0] ?? "", port: 0 };
+  const targets = hosts.flatMap((service) => {
+    const found = view?.tables.resolveName(service);
+    if (typeof found !== "object") return [];
+    const address = found.vip4 ?? found.addresses?.[0];
+    const ports = found.ports.filter(({ protocol }) => protocol !== "udp");
+    return address === undefined ? [] : ports.map(({ port }) => ({ service, address, port }));
+  });
+  const probes = targets.slice(0, PORTS_MAX).map(({ service, address, port }) => {
+    const { promise, resolve } = Promise.withResolvers<PortProbe>();
+    const timer = deps.wheel.after(TIMEOUT_MS, () => resolve({ service, port, result: "silent" }));
+    checker.check({ from, to: { address, port }, isLocal: true }, (result) => {
+      timer.cancel();
+      resolve({ service, port, result });
+    });
+    return promise;
+  });
+  return Promise.all(probes);
+}

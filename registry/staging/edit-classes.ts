@@ -1,0 +1,86 @@
+// Classifies the edits of a staged change by the evidence that they need. Pure.
+import { pluginCodesOf } from "#agent/api/extensions/plugin-resources.ts";
+import { isKindWith, kindOf } from "#agent/api/kinds.ts";
+import { isSameJson } from "#agent/base/same-json.ts";
+import type { Edit } from "#registry/model/edits.ts";
+
+/** These can restrict access by design, so a hostile host could gain from their rollback. */
+export function isTightening(edit: Edit): boolean {
+  const kind = kindOf(edit.subject);
+  if (isKindWith(kind, "appliesTo", "workloads", "egress", "mesh")) return true;
+  if (edit.after === undefined && kind !== "DestinationRule" && !isRoute(kind)) return true;
+  if (isKindWith(kind, "appliesTo", "endpoints"))
+    return replaces(edit, ["hosts", "serviceAccount", "workloadApi"]);
+  if (isKindWith(kind, "appliesTo", "gateways")) return differsIn(edit, CLIENT_VALIDATION);
+  // TLS towards an endpoint protects other hosts' traffic too.
+  return kind === "BackendTLSPolicy" || (kind === "DestinationRule" && differsIn(edit, ["tls"]));
+}
+const CLIENT_VALIDATION = ["mode", "caCertificates", "subjectAltNames", "frontend"];
+const isRoute = (kind: string): boolean =>
+  kind === "VirtualService" || kind === "Rollout" || isKindWith(kind, "appliesTo", "parentRefs");
+
+/** Replay shows whether these deny a client's usual calls. Further denials are the client's doing. */
+export const isReplayedPolicy = ({ subject: { kind } }: Edit): boolean =>
+  kind === "AuthorizationPolicy" || kind === "PeerAuthentication";
+
+/** Agents apply policies to open connections too. Other edits act only on new ones. */
+export const needsNewConnections = ({ subject }: Edit): boolean =>
+  subject.kind === "RateLimit" || !isKindWith(kindOf(subject), "appliesTo", "workloads", "changes");
+
+export const needsHandshake = (edit: Edit): boolean =>
+  isKindWith(kindOf(edit.subject), "appliesTo", "gateways") &&
+  valuesOf(edit.after?.spec, ["credentialName", "certificateRefs", "serverCertificate"]).length > 0;
+
+/** Such a change moves requests between workloads in a way that no prediction covers. */
+export const changesBalancing = (edit: Edit): boolean =>
+  edit.subject.kind === "Rollout" ||
+  differsIn(edit, [
+    "subsets",
+    "loadBalancer",
+    "outlierDetection",
+    "sessionPersistence",
+    "retries",
+    "retry",
+  ]);
+
+/** With a wrong value in these fields, calls can succeed and return the wrong content. */
+const CONTENT_FIELDS = ["rewrite", "urlRewrite", "redirect", "requestRedirect", "directResponse"];
+/** Clients and apps may depend on the old values of these fields. New ones are harmless. */
+const DEPENDED_ON_FIELDS = [
+  ...["headers", "requestHeaderModifier", "responseHeaderModifier", "corsPolicy", "cors"],
+  ...["outputClaimToHeaders", "outputPayloadToHeader", "forwardOriginalToken"],
+  ...["subsets", "consistentHash", "sessionPersistence", "process"],
+];
+
+/** The changed fields whose effect no count of successful calls can confirm. */
+export function unverifiableFields(edit: Edit): string[] {
+  const isPlugin = edit.before !== undefined && pluginCodesOf(edit.before).length > 0;
+  if (isPlugin) return isSameJson(edit.before?.spec, edit.after?.spec) ? [] : ["spec"];
+  return [
+    ...CONTENT_FIELDS.filter((field) => differsIn(edit, [field])),
+    ...DEPENDED_ON_FIELDS.filter((field) => replaces(edit, [field])),
+  ];
+}
+
+export const differsIn = ({ before, after }: Edit, fields: readonly string[]): boolean =>
+  !isSameJson(valuesOf(before?.spec, fields), valuesOf(after?.spec, fields));
+
+/** True if an old value of these fields is changed or removed. */
+const replaces = ({ before, after }: Edit, fields: readonly string[]): boolean =>
+  !leavesOf(valuesOf(before?.spec, fields)).isSubsetOf(leavesOf(valuesOf(after?.spec, fields)));
+
+/** Each scalar with its path. A list's items count by their names, so that their order is free. */
+function leavesOf(value: unknown, path = "", leaves = new Set<string>()): Set<string> {
+  if (typeof value !== "object" || value === null) return leaves.add(`${path}=${value}`);
+  for (const [key, inner] of Object.entries(value))
+    leavesOf(inner, `${path}.${Array.isArray(value) ? (inner?.name ?? "") : key}`, leaves);
+  return leaves;
+}
+
+/** The values of these fields, at any depth. */
+export function valuesOf(value: unknown, fields: readonly string[]): unknown[] {
+  if (typeof value !== "object" || value === null) return [];
+  return Object.entries(value).flatMap(([key, inner]) =>
+    fields.includes(key) ? [inner] : valuesOf(inner, fields),
+  );
+}

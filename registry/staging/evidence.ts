@@ -1,0 +1,116 @@
+// Checks a staged change for evidence of success: finds the traffic that has vanished, and the
+// reasons why a change without harm is still not verified. Pure.
+import { UNKNOWN } from "#agent/api/session/edges.ts";
+import { isInScope, OUTCOME, SAMPLE_INTERVAL_MS } from "#agent/api/staging/stage-report.ts";
+import { CONFIDENCE, DEFAULT_CRITERIA } from "#agent/base/statistics/compare-samples.ts";
+import { hasVanished, healthOf, isSteady } from "#agent/base/statistics/health.ts";
+import type { StageChecks } from "#registry/store/store.ts";
+import { edgesText, type Harm, listed, sum } from "./harm.ts";
+import type { Period, Sample, Samples } from "./samples.ts";
+
+/** Traffic has vanished after this many samples without a success. */
+export const SILENT_SAMPLES = 12;
+/** Traffic that ends later than this many samples after a stage's start may be a job that is done. */
+const ONSET_SAMPLES = 4;
+/** Each resource needs this many successful calls. */
+const SUCCESSES_MIN = 5;
+
+const successesOf = ({ calls, errors }: Period): number => calls - errors;
+
+/** The edges with steady successes before the change and none now, whose calls went nowhere else. */
+function stoppedEdges({ exposed, unserved }: Samples): Sample[] {
+  // A client with keep-alive can end its handshakes at any time.
+  const useful = [...exposed, ...unserved].filter(({ unit }) => unit !== "handshakes");
+  const hasStopped = ({ baseline, silent }: Sample) =>
+    hasVanished(baseline, silent, CONFIDENCE.possible);
+  const continued = new Set(
+    useful
+      .filter((edge) => edge.now.active > 0 && !hasStopped(edge))
+      .flatMap((edge) => {
+        const { host, workload, caller, service, baseline } = edge;
+        const same = [`${caller} ${service}`, `${host} ${workload} ${service}`];
+        // The change may have renamed the client or the service.
+        return baseline.active > 0 ? same : [...same, `${host} ${service}`, `${host} ${workload}`];
+      }),
+  );
+  return useful.filter((edge) => {
+    const { reporter, host, workload, caller, service } = edge;
+    const own = reporter === "source" ? `${host} ${workload} ${service}` : `${caller} ${service}`;
+    const keys = [own, `${host} ${service}`, `${host} ${workload}`];
+    return !edge.mayStop && hasStopped(edge) && !keys.some((key) => continued.has(key));
+  });
+}
+
+/** Steady traffic that stopped when the change arrived, but not on most hosts without the change. */
+export function findVanished(samples: Samples): Harm[] {
+  const stopped = stoppedEdges(samples).filter(({ onset }) => onset <= ONSET_SAMPLES);
+  const groups = Map.groupBy(stopped, ({ caller, service }) => `${caller} ${service}`);
+  return [...groups.values()].flatMap((group) => {
+    const twins = samples.controls.filter(
+      ({ caller, service, baseline }) =>
+        caller === group[0]?.caller && service === group[0].service && isSteady(baseline),
+    );
+    if (2 * twins.filter(({ now }) => !isSteady(now)).length > twins.length) return [];
+    const silent = Math.max(...group.map((edge) => edge.silent));
+    return {
+      outcome: "vanished",
+      text: `${edgesText(group)}: steady traffic has had no success for ${(silent * SAMPLE_INTERVAL_MS) / 1_000} s (reported by ${listed(group.map(({ host }) => host))})`,
+      isPersistent: silent >= SILENT_SAMPLES,
+      hasLostSuccesses: true,
+    };
+  });
+}
+
+/** One sentence for each piece of missing evidence. Empty: the change is verified. */
+export function missingEvidence(samples: Samples, checks: StageChecks): string[] {
+  const stopped = stoppedEdges(samples);
+  const all = [...samples.exposed, ...samples.unserved];
+  return [
+    ...(stopped.length > 0 ? [`${edgesText(stopped)}: its traffic stopped during the change`] : []),
+    ...failingServices(all),
+    ...checks.subjects.flatMap((subject) => {
+      const edges = all.filter((edge) => isInScope(edge, subject.scope));
+      return missingFor(subject, edges) ?? [];
+    }),
+    ...checks.unverifiable,
+  ];
+}
+
+function missingFor(subject: StageChecks["subjects"][number], edges: readonly Sample[]) {
+  const withSuccess = (unit: Sample["unit"]) =>
+    edges.filter((edge) => edge.unit === unit && edge.hasLateSuccess);
+  const successes = successCount(edges);
+  if (successes < SUCCESSES_MIN)
+    return `${successes || "no"} successful calls used ${subject.title}, and ${SUCCESSES_MIN} are needed`;
+  if (subject.needsHandshake && withSuccess("handshakes").length === 0)
+    return `no client began a TLS handshake with ${subject.title}`;
+  const keyOf = ({ caller, service }: Sample) => `${caller} ${service}`;
+  const connected = new Set(withSuccess("calls").map(keyOf));
+  const pools = withSuccess("replies").filter((edge) => !connected.has(keyOf(edge)));
+  return subject.needsNewConnections && pools.length > 0
+    ? `${edgesText(pools)}: only connections from before the change were used, and new ones may fail`
+    : undefined;
+}
+
+/** Both ends may report a call, so the larger sum counts. */
+export function successCount(edges: readonly Sample[]): number {
+  const useful = edges.filter(({ unit, hasLateSuccess }) => unit !== "handshakes" && hasLateSuccess);
+  const ends = [...Map.groupBy(useful, ({ reporter }) => reporter).values()];
+  return Math.max(0, ...ends.map((some) => sum(some, ({ now }) => successesOf(now))));
+}
+
+/** An outage that began before the change is no harm of it, but it is no success either. */
+function failingServices(edges: readonly Sample[]): string[] {
+  const known = edges.filter(({ unit, service }) => unit === "calls" && service !== UNKNOWN);
+  return [...Map.groupBy(known, ({ service }) => service)].flatMap(([service, group]) => {
+    const failures = group
+      .flatMap(({ now }) => Object.entries(now.outcomes))
+      .filter(([outcome]) => outcome === OUTCOME.reset || outcome.startsWith("5"))
+      .filter(([, [, samples]]) => samples >= DEFAULT_CRITERIA.badMin);
+    const failed = failures.reduce((total, [, [count]]) => total + count, 0);
+    const calls = sum(group, ({ now }) => now.calls);
+    return healthOf({ succeeded: calls - failed, failed, denied: 0 }) === "failing"
+      ? `${Math.round((100 * failed) / calls)} % of the calls to ${service} fail`
+      : [];
+  });
+}
