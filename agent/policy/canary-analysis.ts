@@ -1,6 +1,7 @@
 // Canary analysis: a sequential likelihood-ratio test of whether the new version is worse than the
 // old one. It compares the counts of two groups that served the same traffic at the same time. It
 // may be re-run after every response. Confidence and detection time are in ADR 62.
+import { isVerified, SUCCESSES_MIN } from "#agent/base/statistics/health.ts";
 import { ROLLOUT_COUNTERS } from "#agent/api/ironmesh/rollout-status.ts";
 import {
   CONFIDENCE,
@@ -37,7 +38,7 @@ const LATENCY_BOUNDS_MS = Array.from({ length: LATENCY_BUCKETS }, (_, i) => 2 **
 
 export type Verdict =
   | { readonly is: "promote" }
-  | { readonly is: "wait"; readonly because: "few_requests" | "inconclusive" }
+  | { readonly is: "wait"; readonly because: "few_requests" | "few_successes" | "inconclusive" }
   | { readonly is: "roll_back"; readonly because: "failures" | "refusals" | "latency" };
 
 const FAILURES: Criteria = {
@@ -78,6 +79,9 @@ export function evaluateCanary(
   }
   if (canary.calls < requestsMin || baseline.calls === 0)
     return { is: "wait", because: "few_requests" };
+  const failed = now[FAILED] ?? 0;
+  if (!isVerified(canary.calls - failed - (now[REFUSED] ?? 0), failed, Math.min(requestsMin, SUCCESSES_MIN)))
+    return { is: "wait", because: "few_successes" };
   return isInconclusive ? { is: "wait", because: "inconclusive" } : { is: "promote" };
 }
 

@@ -15,7 +15,7 @@ import { followChange } from "#cli/change/follow-change.ts";
 import type { ServerClient } from "#cli/client/server-client.ts";
 import { printProblems, readValidFiles } from "#cli/commands/resource-files.ts";
 import { editedSince } from "./content.ts";
-import { ADOPTION_STEPS } from "./pending-steps.ts";
+import { ADOPTION_STEPS, throwIfUnverified } from "./pending-steps.ts";
 import { planSteps, type Timing } from "./plan.ts";
 
 export interface ApplyOptions extends Timing {
@@ -55,6 +55,7 @@ export async function applySteps(
   terminal.err(
     `A step is rolled back within ${timing.withinMs / 1_000} s unless its checks pass, even if this command ends. \`meshctl adopt promote ID\` or \`abort\` decides sooner.`,
   );
+  const promoted: StepView[] = [];
   for (const [i, step] of steps.entries()) {
     const edited = editedSince(
       resources,
@@ -69,11 +70,12 @@ export async function applySteps(
     const started = await client.v1.adoption.steps.$post({ json: step });
     terminal.out(`[${i + 1}/${steps.length}] ${started.title}`);
     const log = (line: string) => terminal.out(`  ${line}`);
-    ADOPTION_STEPS.throwIfFailed(
-      await followChange(ADOPTION_STEPS, client, terminal, started, log),
-    );
+    const ended = await followChange(ADOPTION_STEPS, client, terminal, started, log);
+    if (ended.phase !== "promoted") ADOPTION_STEPS.throwIfFailed(ended);
+    promoted.push(ended);
   }
   terminal.out(`all ${steps.length} steps are promoted. \`meshctl dashboard\` shows the traffic.`);
+  throwIfUnverified(promoted);
   return result;
 }
 

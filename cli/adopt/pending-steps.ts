@@ -1,6 +1,6 @@
 // Describes the progress and result of a step of `meshctl adopt`.
-import { EXIT_ROLLED_BACK } from "#agent/api/operator/change-phases.ts";
-import type { StepView } from "#agent/api/session/adoption.ts";
+import { EXIT_NOT_VERIFIED, EXIT_ROLLED_BACK } from "#agent/api/operator/change-phases.ts";
+import { STEP_NOT_VERIFIED, type StepView } from "#agent/api/session/adoption.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { PendingKind } from "#cli/change/follow-change.ts";
 
@@ -19,5 +19,16 @@ export const ADOPTION_STEPS: PendingKind<StepView> = {
         "earlier steps stay. Fix the cause and repeat `meshctl adopt --apply`: it resumes here",
         EXIT_ROLLED_BACK,
       );
+    throwIfUnverified([{ title, notes }]);
   },
 };
+
+export function throwIfUnverified(steps: readonly Pick<StepView, "title" | "notes">[]): void {
+  const titles = steps.flatMap(({ title, notes }) => (notes.some((note) => note.endsWith(STEP_NOT_VERIFIED)) ? title : []));
+  if (titles.length > 0)
+    throw new CommandFailure(
+      `promoted, but not verified: ${titles.join("; ")}`,
+      "make these clients open a new connection, and check `meshctl stat`",
+      EXIT_NOT_VERIFIED,
+    );
+}

@@ -1,6 +1,7 @@
 // Runs one wave of a canary upgrade: starts the new build, observes it, then promotes it or rolls
 // it back. If this process exits or loses the server, each host rolls back at its own deadline.
 
+import { isVerified } from "#agent/base/statistics/health.ts";
 import type { HostTraffic, HostUpgrade } from "#agent/api/messages/upgrade-report.ts";
 import { EXIT_ROLLED_BACK } from "#agent/api/operator/change-phases.ts";
 import { TRAFFIC_WINDOW_SECONDS_MAX, type UpgradeOrder } from "#agent/api/session/upgrades.ts";
@@ -9,7 +10,7 @@ import type { Terminal } from "#cli/base/terminal.ts";
 import { Refusal } from "#cli/client/server-client.ts";
 import { clean, shortDuration } from "#cli/output/output.ts";
 import type { UpgradeClient } from "./upgrade-client.ts";
-import { callsOfWave, findRegressions } from "./verdict.ts";
+import { evidenceOfWave, findRegressions } from "./verdict.ts";
 import type { Candidate } from "./waves.ts";
 
 export interface CanaryLimits {
@@ -90,7 +91,7 @@ export class CanaryWave {
     const { observeMs, increasePercentMax, callsMin } = this.#limits;
     const startMs = terminal.nowMs();
     const reportedAtMs = new Map(this.#wave.map(({ host }) => [host, startMs]));
-    let calls = 0;
+    let evidence = { succeeded: 0, failed: 0 };
     for (let evaluatedMs = 0; evaluatedMs < observeMs; ) {
       await terminal.sleep(OBSERVE_POLL_MS);
       const hosts = await this.#order(() => ({ action: "report" }));
@@ -108,12 +109,15 @@ export class CanaryWave {
         return ["a config server has stopped, and the traffic of its hosts is lost"];
       const rises = findRegressions({ wave: this.#wave, before, during, increasePercentMax });
       if (rises.length > 0) return rises;
-      calls = Math.max(calls, Math.round(callsOfWave(during)));
+      const latest = evidenceOfWave(during);
+      if (latest.succeeded + latest.failed >= evidence.succeeded + evidence.failed) evidence = latest;
       evaluatedMs = elapsedMs;
     }
-    if (calls < callsMin)
-      return [`inconclusive: the canaries carried ${calls} calls, and --min-calls is ${callsMin}`];
-    terminal.out(`  errors did not rise in ${calls} calls`);
+    const { succeeded, failed } = evidence;
+    const counts = `${succeeded} calls succeeded and ${failed} failed`;
+    if (callsMin > 0 && !isVerified(succeeded, failed, callsMin))
+      return [`not verified: on the canaries, ${counts}, and --min-calls is ${callsMin}`];
+    terminal.out(isVerified(succeeded, failed) ? `  errors did not rise in ${succeeded + failed} calls` : `  not verified: ${counts}`);
     return [];
   }
 

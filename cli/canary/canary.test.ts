@@ -188,7 +188,7 @@ test.each<[Record<string, Behaviour>, string | undefined, string]>([
   [{ b: "failing" }, "b: inbound calls", "kept,old,old"],
   [{ a: "failing" }, "exit 3", "old,old,old"],
   [{ a: "silent" }, "exit 1", "canary,old,old"],
-  [{ a: "idle" }, "inconclusive", "old,old,old"],
+  [{ a: "idle" }, "not verified", "old,old,old"],
   [{ a: "crashing" }, "crashed or was restarted", "old,old,old"],
   [{ a: "silent" }, "a did not confirm the rollback", "canary,old,old"],
   [{ a: "irreversible" }, "a cannot roll back: no old build", "canary,old,old"],

@@ -3,11 +3,13 @@
 // time. Neither a host that always had errors nor an app that fails everywhere then counts against
 // the new build.
 
+import { EDGE_REPORT_INTERVAL_MS } from "#agent/api/session/edges.ts";
+import { hasVanished } from "#agent/base/statistics/health.ts";
 import type { HostTraffic, TrafficRow } from "#agent/api/messages/upgrade-report.ts";
 import {
   ASSUMED_BASELINE,
   type CallCounts,
-  compareSamples,
+  CONFIDENCE, compareSamples,
   DEFAULT_CRITERIA,
 } from "#agent/base/statistics/compare-samples.ts";
 
@@ -29,11 +31,29 @@ export const findRegressions = (comparison: Comparison): readonly string[] => [
   ...ownRegressions(comparison),
   ...clientRegressions(comparison),
   ...hostsWithoutTraffic(comparison),
+  ...vanishedTraffic(comparison),
 ];
 
-/** The calls that the hosts of the wave carried. */
-export const callsOfWave = ({ rows }: HostTraffic): number =>
-  sum(rows, ({ host }) => host !== undefined).calls;
+/** The calls that the hosts of the wave carried. Responses on open connections count too. */
+export function evidenceOfWave({ rows }: HostTraffic) {
+  const own = rows.filter(({ host }) => host !== undefined);
+  return { succeeded: Math.round(successesOf(own)), failed: Math.round(sum(own, () => true).bad) };
+}
+
+const successesOf = (rows: readonly TrafficRow[]): number =>
+  rows.reduce((total, { calls, errors, responses = 0 }) => total + Math.max(0, calls - errors) + responses, 0);
+
+/** A host whose agent passes nothing reports no errors, and no other host may share its services. */
+function vanishedTraffic({ wave, before, during }: Comparison): string[] {
+  const slotsOf = ({ windowSeconds }: HostTraffic) => (windowSeconds * 1_000) / EDGE_REPORT_INTERVAL_MS;
+  const hosts = new Set<string | undefined>(wave.map(({ host }) => host));
+  return before.rows.flatMap(({ host, reporter, service, activeSlots = 0 }) => {
+    const activity = { intervals: slotsOf(before), active: activeSlots };
+    if (!hosts.has(host) || !hasVanished(activity, slotsOf(during), CONFIDENCE.certain)) return [];
+    const now = during.rows.filter((row) => row.host === host && row.reporter === reporter && row.service === service);
+    return successesOf(now) > 0 ? [] : `${host}: its steady calls to ${service} have no success any more`;
+  });
+}
 
 function ownRegressions({ before, during, increasePercentMax }: Comparison): string[] {
   return during.rows.flatMap((row) => {

@@ -1,5 +1,5 @@
 // Prints the result of a change that its command runs in parts: an adoption or a canary upgrade.
-import { EXIT_ROLLED_BACK } from "#agent/api/operator/change-phases.ts";
+import { EXIT_NOT_VERIFIED, EXIT_ROLLED_BACK } from "#agent/api/operator/change-phases.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { type Format, print } from "#cli/output/output.ts";
@@ -17,6 +17,8 @@ export async function printOutcome(
   } catch (error) {
     if (error instanceof CommandFailure && error.exitCode === EXIT_ROLLED_BACK)
       await print(terminal, output, { phase: "rolled_back", notes: [error.message] });
+    if (error instanceof CommandFailure && error.exitCode === EXIT_NOT_VERIFIED)
+      await print(terminal, output, { phase: "promoted", notes: [error.message] });
     throw error;
   }
 }

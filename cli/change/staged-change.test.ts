@@ -35,7 +35,7 @@ test("a change that breaks live calls does not start without a confirmation", as
 
 test.each([
   ["abort", 3, "aborted by", 1],
-  ["promote", 0, "promoted by", 2],
+  ["promote", 5, "promoted by", 2],
 ])("`stage %s` makes apply and status exit with %d", async (verb, exitCode, note, count) => {
   const result = { exitCode, err: expect.stringContaining(note) };
   expect(await stageAnd(verb)).toMatchObject(result);

@@ -98,7 +98,7 @@ export function advance(
   const duration = parseDuration(spec.stepDuration ?? "");
   const isOver = lastedMs >= (duration.ok ? duration.value : STEP_MS);
   const ongoing = verdictOn(spec, seen);
-  const hasEnough = ongoing.is === "promote" || ongoing.because === "inconclusive";
+  const hasEnough = ongoing.is === "promote" || (ongoing.is === "wait" && ongoing.because !== "few_requests");
   const isDue = status.phase === "running" && isOver && isComplete && hasEnough;
   // A step ends only once, so that check needs less evidence than the ongoing one.
   const verdict = isDue ? evaluateCanary(seen.before, seen.now, 0, DEFAULT_CRITERIA) : ongoing;
@@ -141,6 +141,7 @@ export function waitsFor(
   const verdict = verdictOn(spec, seen);
   if (verdict.is === "promote") return "the end of its step";
   if (verdict.is === "wait" && verdict.because === "inconclusive") return "a clearer difference";
+  if (verdict.because === "few_successes") return `successful requests: ${groupText(seen.now)}`;
   if (seen.agents === 0) return "requests: no agent has reported any";
   const { stepRequests = STEP_REQUESTS } = spec;
   const requestCount = requestsOf(seen.now);

@@ -3,7 +3,7 @@
 import { UNKNOWN } from "#agent/api/session/edges.ts";
 import { isInScope, OUTCOME, SAMPLE_INTERVAL_MS } from "#agent/api/staging/stage-report.ts";
 import { CONFIDENCE, DEFAULT_CRITERIA } from "#agent/base/statistics/compare-samples.ts";
-import { hasVanished, healthOf, isSteady } from "#agent/base/statistics/health.ts";
+import { hasVanished, healthOf, isSteady, SUCCESSES_MIN } from "#agent/base/statistics/health.ts";
 import type { StageChecks } from "#registry/store/store.ts";
 import { edgesText, type Harm, listed, sum } from "./harm.ts";
 import type { Period, Sample, Samples } from "./samples.ts";
@@ -12,8 +12,6 @@ import type { Period, Sample, Samples } from "./samples.ts";
 export const SILENT_SAMPLES = 12;
 /** Traffic that ends later than this many samples after a stage's start may be a job that is done. */
 const ONSET_SAMPLES = 4;
-/** Each resource needs this many successful calls. */
-const SUCCESSES_MIN = 5;
 
 const successesOf = ({ calls, errors }: Period): number => calls - errors;
 
@@ -105,7 +103,7 @@ function failingServices(edges: readonly Sample[]): string[] {
   return [...Map.groupBy(known, ({ service }) => service)].flatMap(([service, group]) => {
     const failures = group
       .flatMap(({ now }) => Object.entries(now.outcomes))
-      .filter(([outcome]) => outcome === OUTCOME.reset || outcome.startsWith("5"))
+      .filter(([outcome]) => outcome === OUTCOME.failed || outcome.startsWith("5"))
       .filter(([, [, samples]]) => samples >= DEFAULT_CRITERIA.badMin);
     const failed = failures.reduce((total, [, [count]]) => total + count, 0);
     const calls = sum(group, ({ now }) => now.calls);

@@ -156,6 +156,7 @@ export function edgesText(edges: readonly Sample[]): string {
 
 function verbOf(outcome: string): string {
   if (outcome === OUTCOME.slow) return "were slow or hung";
-  if (outcome === OUTCOME.reset) return "were reset or failed";
+  if (outcome === OUTCOME.reset) return "were reset";
+  if (outcome === OUTCOME.failed) return "failed";
   return isError(outcome) ? `got ${outcome}` : `went ${outcome}`;
 }

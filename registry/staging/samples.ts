@@ -163,9 +163,9 @@ function isOn(edge: EdgeName, { caller, service, workload, to }: Effect): boolea
 /** A change with `refused` or `unroutable` effects starts only if the operator has confirmed them. */
 function explains({ kind, to, status }: Effect, outcome: string, isConfirmed: boolean): boolean {
   if (Number(outcome) === status) return true;
-  if (kind === "refused") return ["403", OUTCOME.reset].includes(outcome);
+  if (kind === "refused") return ["403", OUTCOME.reset, OUTCOME.failed].includes(outcome);
   if (kind === "unroutable")
-    return ["400", "404", "500", "502", "503", OUTCOME.reset].includes(outcome);
+    return ["400", "404", "500", "502", "503", OUTCOME.reset, OUTCOME.failed].includes(outcome);
   const isOwnResponse = kind === "moved" && to === undefined;
   return isOwnResponse && (outcome.startsWith("3") || (isConfirmed && outcome.startsWith("4")));
 }

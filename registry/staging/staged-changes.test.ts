@@ -23,6 +23,7 @@ beforeAll(async () => {
 afterEach(() => decide("abort"));
 afterAll(() => mesh.close());
 
+const STEADY = { calls: 99, intervals: 8, active: 8, lastActive: 8 };
 const TYPE = { apiVersion: "security.istio.io/v1", kind: "AuthorizationPolicy" };
 const policy = (name: string, namespace = "default", spec = {}) => ({
   ...TYPE,
@@ -50,9 +51,9 @@ test("a prune is stored only after its last stage, is audited, and can be undone
   await post("/v1/apply", { documents: [policy("old")], applySet });
   const { id } =
     (await post("/v1/apply?staged=1", { documents: [policy("new")], applySet })).body.staged ?? {};
-  const counts = { baseline: { calls: 99, outcomes: {} }, all: { calls: 99, outcomes: {} } };
+  const counts = { baseline: { ...STEADY, outcomes: {} }, all: { ...STEADY, outcomes: {} } };
   const edges = [
-    { reporter: "destination", workload: "default/web", caller: "c", service: "s", counts },
+    { reporter: "destination", workload: "default/web", caller: "c", service: "s", unit: "calls", counts },
   ];
   mesh.agent("a").send({ type: "stage", id, overMs: { baseline: 4_000, canary: 4_000 }, edges });
   await until("all");
@@ -60,9 +61,9 @@ test("a prune is stored only after its last stage, is audited, and can be undone
   mesh.agent("a").send({ type: "stage", id, overMs: { all: 4_000 }, edges });
   await until("promoted");
   expect([await isStored("old"), await isStored("new")]).toEqual([false, true]);
-  expect((await latest()).isHarmSuspected).toBe(false);
+  expect((await latest()).assessment).toBe("verified");
   const audit = JSON.stringify((await mesh.request("GET", "/v1/audit")).body);
-  for (const line of ['sent to a"', "sent to all hosts", "promoted: no harm in 99 calls"])
+  for (const line of ['sent to a"', "sent to all hosts", "promoted: verified by 99 successful calls"])
     expect(audit).toContain(`stage ${id}: ${line}`);
   await post(`/v1/changes/${(await latest()).version}/undo`, {});
   expect([await isStored("old"), await isStored("new")]).toEqual([true, false]);
@@ -114,18 +115,18 @@ test.each([
 test("a tightening whose harm only one host reports is stored, and marked as suspected", async () => {
   const { id } = (await apply("staged=1&stageMs=2000", policy("suspected"))).body.staged ?? {};
   const counts = {
-    baseline: { calls: 99, outcomes: {} },
-    all: { calls: 99, outcomes: { 503: [99, 4] } },
+    baseline: { ...STEADY, outcomes: {} },
+    all: { ...STEADY, outcomes: { 503: [99, 4] } },
   };
   const edges = [
-    { reporter: "destination", workload: "default/web", caller: "c", service: "s", counts },
+    { reporter: "destination", workload: "default/web", caller: "c", service: "s", unit: "calls", counts },
   ];
   mesh
     .agent("a")
     .send({ type: "stage", id, overMs: { baseline: 2_000, canary: 2_000, all: 2_000 }, edges });
   await until("promoted");
   expect(await latest()).toMatchObject({
-    isHarmSuspected: true,
+    assessment: "harmed",
     notes: [expect.stringContaining("got 503")],
   });
 });

@@ -16,6 +16,8 @@ const ROUTE: StageChecks = {
   scope: { ...NONE, services: ["web"] },
   isTightening: false,
   hasPlugins: false,
+  hasReplayedPolicy: false, hosts: [], gateways: [], unverifiable: [],
+subjects: [{ title: "route", scope: { ...NONE, services: ["web"] }, needsNewConnections: true, needsHandshake: false }],
   isConfirmed: false,
   effects: [],
   comparesDestinations: true,
@@ -24,6 +26,7 @@ const POLICY: StageChecks = {
   ...ROUTE,
   scope: { ...NONE, destinations: ["default/v1"], backed: ["web"] },
   isTightening: true,
+  hasReplayedPolicy: true,
 };
 /** Four clients and four destinations. */
 const HOSTS = ["c1", "c2", "c3", "c4", "d1", "d2", "d3", "d4"];
@@ -33,6 +36,8 @@ interface Call {
   readonly ms?: number;
   readonly to?: string;
   readonly count?: number;
+  /** Replaces the request with a count of this metric. */
+  readonly metric?: string;
 }
 /** `stage` counts from 0, the baseline. Each has 8 samples of 10 calls. */
 type Model = (at: {
@@ -45,16 +50,20 @@ type Model = (at: {
 
 function seriesOf(
   host: string,
-  { status = 200, ms = 5, to = "v1", count = 1 }: Call,
+  { status = 200, ms = 5, to = "v1", count = 1, metric }: Call,
 ): GrownSeries[] {
   const labels = {
     reporter: host.startsWith("c") ? "source" : "destination",
     source_principal: "shop",
+    source_workload_namespace: "default",
+    source_workload: "shop",
     destination_service: "web",
     destination_workload_namespace: "default",
     destination_workload: to,
     response_code: `${status}`,
   };
+  const tcp = { ...labels, response_flags: status === 200 ? "-" : "UF" };
+  if (metric) return [{ name: metric, labels: tcp, cells: [count] }] as unknown as GrownSeries[];
   const cells = [...LATENCY_BOUNDS.map((bound) => (bound === ms ? count : 0)), 0, 0];
   return [
     { name: "istio_requests_total", labels, cells: [count] },
@@ -128,7 +137,7 @@ test("harm that needs all hosts is found in the last stage", () => {
 
 test("a move is compared with its predicted share", () => {
   const moves: Model = ({ runs, call }) => runs && call < 6 && { to: "v2" };
-  expect(run(predicted(ROUTE, "moved", 0.6), moves)).toStartWith("promoted: no harm");
+  expect(run(predicted(ROUTE, "moved", 0.6), moves)).toStartWith("promoted: verified");
   expect(run(predicted(ROUTE, "moved", 0.1), moves)).toStartWith("canary:");
 });
 
@@ -141,12 +150,12 @@ test.each<[string, Model]>([
   ],
   ["an error that replaces another", ({ runs, call }) => call < 4 && { status: runs ? 504 : 500 }],
 ])("%s rolls back no change", (_, model) => {
-  expect(run(ROUTE, model)).toStartWith("promoted: no harm");
+  expect(run(ROUTE, model)).toStartWith("promoted");
 });
 
 test.each([
   [8, /^all: .*20 % of 80 calls got 504/],
-  [3, /^promoted: warning: .*8 % of 80 calls got 504.*may be chance/],
+  [3, /^promoted: not verified: .*8 % of 80 calls got 504.*may be chance/],
 ])(
   "with 10 calls a second, %d errors in each stage are not reported as harmless",
   (errors, result) => {
@@ -225,7 +234,7 @@ test("one silent or rejecting host does not stop a tightening, but several do", 
   const rejecting = (count: number) => (all: HostReport[]) =>
     all.map((one, i) => (i < count ? { ...one, rejection: "no slots" } : one));
   const fine = () => ({});
-  expect(run(POLICY, fine, (all) => all.slice(1))).toMatch(/^promoted.*no report came from c1/);
+  expect(run(POLICY, fine, (all) => all.slice(1))).toMatch(/^promoted: not verified: no report came from c1/);
   expect(run(POLICY, fine, (all) => all.slice(4))).toBe("waits");
   expect(run(POLICY, fine, rejecting(1))).toStartWith("promoted: warning");
   expect(run(POLICY, fine, rejecting(2))).toStartWith("canary: the agent of c1 rejected");
@@ -245,4 +254,38 @@ test("the baseline waits longer for a slow host than for a disconnected one", ()
   expect(isBaselineOver([busy, slow], 2, 3_000)).toBe(false);
   expect(isBaselineOver([busy, slow], 2, 20_000)).toBe(true);
   expect(isBaselineOver([slow], 2, 20_000)).toBe(false);
+});
+
+const IDLE = { count: 0 };
+const REPLY = { metric: "istio_tcp_sent_bytes_total" };
+const OPENED = { metric: "istio_tcp_connections_opened_total" };
+const FAILED_DIAL = { metric: "istio_tcp_connections_closed_total", status: 0 };
+
+test.each<[string, Model, RegExp]>([
+  ["requests that vanish with the change", ({ runs }) => runs && IDLE, /^all: .*no success for 6 s/],
+  ["replies that vanish with the change", ({ runs }) => (runs ? IDLE : REPLY), /^all: .*no success/],
+  ["traffic that also ends without the change", ({ stage }) => stage > 0 && IDLE, /^promoted: not verified/],
+  ["an occasional client", ({ host, stage, sample }) => host === "c1" && stage + sample > 2 && IDLE, /^promoted: verified/],
+  ["a pool that does not reconnect", () => REPLY, /^promoted: not verified: .*only connections from before/],
+  ["a pool that reconnects", ({ call, sample }) => (call === 0 && sample === 4 ? OPENED : REPLY), /^promoted: verified/],
+  ["a pool whose first dials fail", ({ runs, call }) => (runs && call === 0 ? FAILED_DIAL : REPLY), /^canary: .*calls failed/],
+  ["an outage from before the change", ({ call }) => call > 4 && { status: 503 }, /^promoted: not verified: 50 % of the calls to web fail/],
+])("evidence of success: %s", (_, model, result) => {
+  expect(run(ROUTE, model)).toMatch(result);
+});
+
+test("one host's outage rolls back a tightening only if no other host enforces it", () => {
+  const outages = [{ subject: "web", text: "no certificate", isPersistent: true }];
+  const reported = (all: HostReport[]) => all.map((report) => (report.host === "d1" ? { ...report, outages } : report));
+  const resultOf = (checks: StageChecks) => run(checks, () => ({}), reported);
+  expect(resultOf(ROUTE)).toStartWith("canary: no certificate");
+  expect(resultOf(predicted(ROUTE, "refused"))).toStartWith("promoted");
+  expect(resultOf(POLICY)).toStartWith("promoted: warning");
+  expect(resultOf({ ...POLICY, soleEnforcer: "d1" })).toStartWith("canary: no certificate");
+});
+
+test("a scanner's 404s at a gateway roll back nothing, unless they replace successes", () => {
+  const gateway = { ...ROUTE, gateways: ["default/shop"] };
+  expect(run(gateway, ({ runs, call }) => call === 0 && { status: 404, count: runs ? 20 : 0 })).toStartWith("promoted: verified");
+  expect(run(gateway, ({ runs, call }) => runs && call < 5 && { status: 404 })).toStartWith("canary:");
 });

@@ -1,6 +1,6 @@
 // Decides whether a staged change waits, proceeds or is rolled back. Pure.
 import { isBreaking } from "#agent/api/operator/prediction.ts";
-import { SAMPLE_INTERVAL_MS } from "#agent/api/staging/stage-report.ts";
+import { SAMPLE_INTERVAL_MS, UNCONFIGURED } from "#agent/api/staging/stage-report.ts";
 import type { Assessment } from "#agent/base/statistics/health.ts";
 import { findVanished, missingEvidence, SILENT_SAMPLES, successCount } from "./evidence.ts";
 import { CONFIDENCE } from "#agent/base/statistics/compare-samples.ts";
@@ -91,8 +91,9 @@ interface Outage {
 }
 
 /** Omits the outages of the calls whose failure the operator has confirmed. */
-function outagesOf(reports: readonly HostReport[], { effects }: StageChecks): Outage[] {
+function outagesOf(reports: readonly HostReport[], { effects, isConfirmed }: StageChecks): Outage[] {
   const intended = new Set(effects.filter(isBreaking).flatMap(({ caller, service }) => [caller, service]));
+  if (isConfirmed) intended.add(UNCONFIGURED);
   return reports.flatMap(({ host, rejection, outages = [] }) =>
     rejection === undefined
       ? outages

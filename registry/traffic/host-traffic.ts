@@ -11,7 +11,7 @@ import type { HostTrafficRequest } from "#agent/api/session/upgrades.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { BULK_BYTES_MAX, type OtherServers } from "#registry/peers/other-servers.ts";
-import { type EdgeRecord, FIELD, FIELDS, windowBefore } from "./edge-record.ts";
+import { type EdgeRecord, FIELD, FIELDS, type Window, windowBefore } from "./edge-record.ts";
 
 /** A wave reverts if a server misses it, so it is longer than a dashboard's. */
 const DEADLINE_MS = 5_000;
@@ -50,17 +50,29 @@ export function hostTraffic(
     record.sum(sum.fill(0), window);
     const calls = field("requests") + field("opened");
     const errors = field("failed") + field("refused") + field("broken");
-    if (calls + errors === 0) continue;
+    const responses = field("responses");
+    if (calls + errors + responses === 0) continue;
     const { reporter, service } = record.facts;
-    const host = named.has(record.host) ? { host: record.host } : {};
-    rows.push({ ...host, reporter, service, calls, errors });
+    const host = named.has(record.host) ? { host: record.host, activeSlots: activeSlots(record, window) } : {};
+    rows.push({ ...host, reporter, service, calls, errors, responses });
   }
   return sumRows(rows);
+}
+
+function activeSlots(record: EdgeRecord, window: Window): number {
+  const sum = new Float64Array(FIELDS);
+  const field = (name: keyof typeof FIELD): number => sum[FIELD[name]] ?? 0;
+  let active = 0;
+  for (let slot = window.firstSlot; slot < window.endSlot; slot++) {
+    record.sum(sum.fill(0), { ...window, firstSlot: slot, endSlot: slot + 1 });
+    if (field("requests") + field("responses") - field("failed") - field("refused") >= 1) active++;
+  }
+  return active;
 }
 
 function sumRows(rows: readonly TrafficRow[]): TrafficRow[] {
   const alike = Map.groupBy(rows, (row) => JSON.stringify([row.host, row.reporter, row.service]));
   return [...alike.values()].map((some) =>
-    some.reduce((a, b) => ({ ...a, calls: a.calls + b.calls, errors: a.errors + b.errors })),
+    some.reduce((a, b) => ({ ...a, calls: a.calls + b.calls, errors: a.errors + b.errors, responses: (a.responses ?? 0) + (b.responses ?? 0), activeSlots: Math.max(a.activeSlots ?? 0, b.activeSlots ?? 0) })),
   );
 }

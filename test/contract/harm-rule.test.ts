@@ -11,6 +11,7 @@ import type { RolloutCounts } from "#registry/rollout/rollout-sums.ts";
 import { verdictOf } from "#registry/staging/verdict.ts";
 
 const CALLS = 1_000;
+const STEADY = { intervals: 8, active: 8, lastActive: 8 };
 
 function stageRollsBack(errors: number): boolean {
   const scope = { services: ["web"], clients: [], destinations: [], backed: [] };
@@ -18,19 +19,22 @@ function stageRollsBack(errors: number): boolean {
     scope,
     isTightening: false,
     hasPlugins: false,
+  hasReplayedPolicy: false, hosts: [], gateways: [], unverifiable: [],
+subjects: [],
     isConfirmed: false,
     effects: [],
     comparesDestinations: true,
   };
   const counts = {
-    baseline: { calls: CALLS, outcomes: {} },
-    all: { calls: CALLS, outcomes: { 503: [errors, Math.min(errors, 8)] as [number, number] } },
+    baseline: { ...STEADY, calls: CALLS, outcomes: {} },
+    all: { ...STEADY, calls: CALLS, outcomes: { 503: [errors, Math.min(errors, 8)] as [number, number] } },
   };
   const edge = {
     reporter: "source",
     workload: "default/shop",
     caller: "shop",
     service: "web",
+    unit: "calls",
     counts,
   } as const;
   const verdict = verdictOf(
@@ -113,4 +117,30 @@ test.each([0.001, 0.02, 0.2])("equal samples with an error rate of %d are never 
   };
   const results = Array.from({ length: 1_000 }, () => compareSamples(sample(900), sample(100)));
   expect(results).not.toContain("worse");
+});
+
+test("a Rollout does not advance while both versions fail alike", () => {
+  const failing = NO_REQUESTS.with(latencyIndex(20), CALLS).with(FAILED, CALLS);
+  const groups = { before: failing, now: failing };
+  const next = advance(
+    { from: { host: "v1" }, to: { host: "v2" } },
+    { phase: "running", step: 0, weight: 1, sinceMs: 0, reason: "" },
+    { ...groups, recent: groups, agents: 1 } as RolloutCounts,
+    { nowMs: 60_000, lastedMs: 60_000, isComplete: true },
+  );
+  expect(next).toBeUndefined();
+});
+
+test.each([
+  [60, 1],
+  [20, 0],
+])("an upgrade after which a pool with %d busy slots of 60 is silent has %d regressions", (activeSlots, count) => {
+  const row = { host: "a", reporter: "source", service: "db", calls: 0, errors: 0 } as const;
+  const regressions = findRegressions({
+    wave: [{ host: "a", services: [] }],
+    before: { windowSeconds: 300, rows: [{ ...row, responses: CALLS, activeSlots }] },
+    during: { windowSeconds: 20, rows: [] },
+    increasePercentMax: 1,
+  });
+  expect(regressions).toHaveLength(count);
 });

@@ -8,7 +8,7 @@ import type { Parsed } from "./parsed.ts";
 
 const count = z.number().min(0).max(1e12);
 const name = z.string().regex(/^[!-~]{0,512}$/);
-const outcome = z.string().regex(/^(?:\d{3}|reset|slow|to [!-~]{0,253})$/);
+const outcome = z.string().regex(/^(?:\d{3}|reset|failed|slow|to [!-~]{0,253})$/);
 const counts = z.strictObject({
   /** In the edge's unit. */
   calls: count,

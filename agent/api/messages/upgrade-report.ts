@@ -50,6 +50,10 @@ export const trafficRow = z.object({
   calls: z.number(),
   /** Calls that ended with 5xx, 401, 403 or 429, got no response, or were reset. */
   errors: z.number(),
+  /** Responses on TCP connections. Absent: none. */
+  responses: z.number().optional(),
+  /** The most slots of five seconds in which one edge of a named host had a success. */
+  activeSlots: z.number().optional(),
 });
 export type TrafficRow = Parsed<typeof trafficRow>;
 

@@ -117,6 +117,8 @@ export interface StepReportResponse {
 export interface StepView extends PendingView {
   readonly host: string;
 }
+/** The note of a promoted step without any evidence of success. */
+export const STEP_NOT_VERIFIED = "not verified: the step has no probe, and too few calls succeeded";
 /** GET /v1/adoption/steps */
 export interface StepsResponse {
   readonly steps: readonly StepView[];

@@ -6,6 +6,8 @@ import type { Stage } from "./staged-change.ts";
 
 export const SAMPLE_INTERVAL_MS = 500;
 export const OUTAGES_MAX = 8;
+/** The subject of the outage of a gateway whose routes or listeners were removed. */
+export const UNCONFIGURED = "unconfigured";
 
 /** The traffic that a change can affect. Workloads are `NAMESPACE/NAME`, and `*` matches all. */
 export interface ChangeScope {
@@ -32,8 +34,10 @@ export type PendingUnit = PendingStep | PendingStage;
 
 /** Outcomes other than an HTTP status from 300 on. */
 export const OUTCOME = {
-  /** A request without a response, or a connection or handshake that failed. */
+  /** A request without a response, or a connection that the server reset. */
   reset: "reset",
+  /** A dial or handshake that failed, or a connection that timed out. */
+  failed: "failed",
   /** Much slower than in the baseline, or still without a response. */
   slow: "slow",
   /** Followed by the name of the workload that received the call. */

@@ -1,6 +1,6 @@
 // The model of health (ADR 158): health needs evidence of success, and the absence of errors is none.
-// `healthOf` rates one period, and `assess` compares the periods before and after a change. Pure.
-import { type CallCounts, type Criteria, compareSamples } from "./compare-samples.ts";
+// `healthOf` rates one period, and `hasVanished` and `isVerified` rate the period after a change. Pure.
+import { compareSamples } from "./compare-samples.ts";
 
 /** The calls of one period. Counts may be fractional. */
 export interface Evidence {
@@ -55,15 +55,9 @@ export function hasVanished(before: Activity, silent: number, confidence: number
 
 export type Assessment = "verified" | "harmed" | "unverified";
 
-/** `successesMin` is the number of successes that verifies a change. */
-export function assess(
-  before: CallCounts,
-  now: CallCounts,
-  criteria: Criteria,
-  successesMin = 1,
-): Assessment {
-  const comparison = compareSamples(before, now, criteria);
-  if (comparison === "worse") return "harmed";
-  const hasEvidence = now.calls - now.bad >= successesMin;
-  return comparison === "not_worse" && hasEvidence ? "verified" : "unverified";
-}
+/** Fewer successes verify no change. */
+export const SUCCESSES_MIN = 5;
+
+/** Whether calls that are no worse than before also verify a change. Equal failure is no success. */
+export const isVerified = (succeeded: number, failed: number, successesMin = SUCCESSES_MIN): boolean =>
+  succeeded >= successesMin && succeeded >= failed;

@@ -3,7 +3,7 @@
 // and the agent's own warnings.
 import type { StageEdge, StageOutage } from "#agent/api/messages/stage-report.ts";
 import type { AgentWarning } from "#agent/api/session/admin.ts";
-import { OUTAGES_MAX, type PendingStage } from "#agent/api/staging/stage-report.ts";
+import { OUTAGES_MAX, type PendingStage, UNCONFIGURED } from "#agent/api/staging/stage-report.ts";
 import type { PortProbe } from "#agent/base/net/pending-connect.ts";
 import type { LocalWorkload, ProcessSelector } from "#agent/policy/local-workload.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
@@ -95,7 +95,7 @@ export class StageOutages {
     return this.#deps
       .warnings()
       .filter(({ unavailable }) => !this.#unavailable.has(unavailable))
-      .map(({ unavailable = "", message }) => ({ subject: unavailable, text: message }));
+      .map(({ code, unavailable = "", message }) => ({ subject: code.startsWith("gateway_no_") ? UNCONFIGURED : unavailable, text: message }));
   }
 
   /** The processes that called in the baseline would open their next connections as another client. */

@@ -5,12 +5,14 @@ import type { EdgeName, StageCounts, StageEdge } from "#agent/api/messages/stage
 import { GRPC_AS_HTTP, LATENCY_BOUNDS, UNKNOWN } from "#agent/api/session/edges.ts";
 import {
   type ChangeScope,
-  isEnforcedByPeers,
-  isEnforcedOn,
+  isError,
+  isInScope,
   OUTCOME,
 } from "#agent/api/staging/stage-report.ts";
 import { OUTCOMES_MAX, STAGE_EDGES_MAX, type Stage } from "#agent/api/staging/staged-change.ts";
 import { histogramQuantile } from "#agent/base/statistics/quantile.ts";
+import { closeOutcomeOf } from "#agent/observe/metrics/breakdown.ts";
+import { GATEWAY_HANDSHAKES } from "#agent/observe/metrics/gateway-metrics.ts";
 import { isOverflow, isTagged, type SeriesLabels } from "#agent/observe/metrics/series.ts";
 import type { GrownSeries } from "#agent/observe/metrics/series-growth.ts";
 
@@ -19,11 +21,29 @@ const SLOW_FACTOR = 2.5;
 const SLOW_MIN_MS = 100;
 /** A sample counts towards the persistence of slowness only if this share of it is slow. */
 const SLOW_SHARE_MIN = 0.1;
-const DURATIONS = "istio_request_duration_milliseconds";
+const RESPONSES = "ironmesh_tcp_response_duration_milliseconds";
+const BLOCKING_READS = "ironmesh_tcp_blocking_reads_total";
+const DURATIONS = ["istio_request_duration_milliseconds", RESPONSES];
+/** A reply shows that a stream is useful. At the destination, the arrival of one-way data does too. */
+const REPLY_BYTES = ["istio_tcp_sent_bytes_total", "ironmesh_udp_sent_bytes_total"];
+const REQUEST_BYTES = ["istio_tcp_received_bytes_total", "ironmesh_udp_received_bytes_total"];
+const UDP_REPLIES = "ironmesh_udp_sent_datagrams_total";
+const STALLS = "ironmesh_tcp_response_stalls_total";
+const REPLY_SERIES = [RESPONSES, BLOCKING_READS, STALLS, UDP_REPLIES, ...REPLY_BYTES, ...REQUEST_BYTES];
+
+type Counts = Omit<StageCounts, "intervals">;
+const NO_COUNTS: Counts = { calls: 0, active: 0, lastActive: 0, outcomes: {} };
+
+/** One edge in one interval. */
+interface Sample {
+  readonly calls: number;
+  readonly outcomes: ReadonlyMap<string, number>;
+  readonly hasSuccess: boolean;
+}
 
 interface Edge {
   readonly name: EdgeName;
-  readonly counts: Partial<Record<Stage, StageCounts>>;
+  readonly counts: Partial<Record<Stage, Counts>>;
   /** The baseline's histogram. */
   readonly latencies: number[];
 }
@@ -32,6 +52,7 @@ export class StageTraffic {
   readonly #scope: ChangeScope;
   /** Bounded by the number of series. */
   readonly #edges = new Map<string, Edge>();
+  readonly #intervals = new Map<Stage, number>();
 
   constructor(scope: ChangeScope) {
     this.#scope = scope;
@@ -44,19 +65,22 @@ export class StageTraffic {
       .filter((edge) => weightOf(edge) > 0)
       .sort((a, b) => weightOf(b) - weightOf(a))
       .slice(0, STAGE_EDGES_MAX)
-      .map(({ name, counts }) => ({ ...name, counts: { ...counts } }));
+      .map(({ name, counts }) => ({ ...name, counts: Object.fromEntries([...this.#intervals].map(([stage, intervals]) => [stage, { ...(counts[stage] ?? NO_COUNTS), intervals }])) }));
   }
 
   /** Adds one sample. `lateMs` is the delay of the agent's own timer, which shows a busy machine. */
   add(stage: Stage, grown: readonly GrownSeries[], lateMs: number): void {
-    for (const [edge, series] of Map.groupBy(grown, ({ labels }) => this.#edgeOf(labels))) {
+    const interval = (this.#intervals.get(stage) ?? 0) + 1;
+    this.#intervals.set(stage, interval);
+    for (const [edge, series] of Map.groupBy(grown, (series) => this.#edgeOf(series))) {
       if (edge === undefined) continue;
-      const histograms = series.filter(({ name }) => name === DURATIONS).map(bucketsOf);
+      const histograms = series.filter(({ name }) => DURATIONS.includes(name)).map(bucketsOf);
       if (stage === "baseline")
         for (const histogram of histograms) addInto(edge.latencies, histogram);
       const from = this.#slowFrom(edge, lateMs);
       const slow = sum(histograms.flatMap((histogram) => histogram.slice(from)));
-      edge.counts[stage] = withSample(edge.counts[stage], sampleOf(series, slow));
+      const sample = edge.name.unit === "replies" ? repliesOf(series, slow, edge.name) : callsOf(series, slow);
+      edge.counts[stage] = withSample(edge.counts[stage] ?? NO_COUNTS, sample, interval);
     }
   }
 
@@ -68,14 +92,9 @@ export class StageTraffic {
     return LATENCY_BOUNDS.filter((bound) => bound < slowMs).length + 1;
   }
 
-  #edgeOf(labels: SeriesLabels): Edge | undefined {
-    const { reporter, source_principal: caller = UNKNOWN } = labels;
-    if (reporter !== "source" && reporter !== "destination") return undefined;
-    if (isTagged(labels) || isOverflow(labels)) return undefined;
-    const workload = `${labels[`${reporter}_workload_namespace`]}/${labels[`${reporter}_workload`]}`;
-    const service = labels["destination_service"] ?? UNKNOWN;
-    const name: EdgeName = { reporter, workload, caller, service };
-    if (!isEnforcedOn(name, this.#scope) && !isEnforcedByPeers(name, this.#scope)) return undefined;
+  #edgeOf(series: GrownSeries): Edge | undefined {
+    const name = edgeNameOf(series);
+    if (name === undefined || !isInScope(name, this.#scope)) return undefined;
     const key = JSON.stringify(name);
     const edge = this.#edges.get(key) ?? { name, counts: {}, latencies: [] };
     this.#edges.set(key, edge);
@@ -83,23 +102,48 @@ export class StageTraffic {
   }
 }
 
-function sampleOf(series: readonly GrownSeries[], slow: number) {
-  const found = new Map<string, number>([[OUTCOME.slow, slow]]);
-  let calls = 0;
-  for (const one of series) {
-    const [outcomes, [count = 0]] = [outcomesOf(one), one.cells];
-    if (outcomes === undefined || count <= 0) continue;
-    calls += count;
-    for (const outcome of outcomes) found.set(outcome, (found.get(outcome) ?? 0) + count);
-  }
-  return { calls, found };
+function edgeNameOf({ name, labels }: GrownSeries): EdgeName | undefined {
+  const { reporter, source_principal: caller = UNKNOWN, gateway = UNKNOWN, port } = labels;
+  if (isTagged(labels) || isOverflow(labels)) return undefined;
+  if (name === GATEWAY_HANDSHAKES)
+    return { reporter: "source", workload: gateway, caller, service: `${gateway}:${port}`, unit: "handshakes" };
+  if (reporter !== "source" && reporter !== "destination") return undefined;
+  const workload = `${labels[`${reporter}_workload_namespace`]}/${labels[`${reporter}_workload`]}`;
+  const service = labels["destination_service"] ?? UNKNOWN;
+  return { reporter, workload, caller, service, unit: REPLY_SERIES.includes(name) ? "replies" : "calls" };
 }
 
-function withSample(
-  before: StageCounts | undefined,
-  { calls, found }: ReturnType<typeof sampleOf>,
-): StageCounts {
-  const outcomes = { ...before?.outcomes };
+const totalOf = (series: readonly GrownSeries[], ...names: readonly string[]): number =>
+  sum(series.flatMap(({ name, cells }) => (names.includes(name) ? (cells[0] ?? 0) : 0)));
+
+function repliesOf(series: readonly GrownSeries[], slow: number, { reporter }: EdgeName): Sample {
+  const responses = sum(series.filter(({ name }) => name === RESPONSES).flatMap(bucketsOf));
+  const stalls = totalOf(series, STALLS);
+  const isDelivered = reporter === "destination" && stalls === 0 && totalOf(series, ...REQUEST_BYTES) > 0;
+  const hasSuccess = isDelivered || totalOf(series, ...REPLY_BYTES) > 0;
+  const late = Math.max(0, slow - totalOf(series, BLOCKING_READS)) + stalls;
+  // A stream without responses counts as one call in each interval.
+  const calls = Math.max(responses + totalOf(series, UDP_REPLIES), Number(hasSuccess)) + stalls;
+  return { calls, outcomes: new Map([[OUTCOME.slow, late]]), hasSuccess };
+}
+
+function callsOf(series: readonly GrownSeries[], slow: number): Sample {
+  const found = new Map<string, number>([[OUTCOME.slow, slow]]);
+  let begun = 0;
+  for (const grown of series) {
+    const [outcomes, [count = 0]] = [outcomesOf(grown), grown.cells];
+    if (outcomes === undefined || count <= 0) continue;
+    // The end of a connection is no further call.
+    if (!/_(?:closed|reset)_total$/.test(grown.name)) begun += count;
+    for (const outcome of outcomes) found.set(outcome, (found.get(outcome) ?? 0) + count);
+  }
+  const errors = sum([...found].map(([outcome, count]) => (isError(outcome) ? count : 0)));
+  const waiting = totalOf(series, "ironmesh_request_stalls_total");
+  return { calls: Math.max(begun, errors), outcomes: found, hasSuccess: begun > errors + waiting };
+}
+
+function withSample(before: Counts, { calls, outcomes: found, hasSuccess }: Sample, interval: number): Counts {
+  const outcomes = { ...before.outcomes };
   for (const [outcome, count] of found) {
     // Destinations may take only half of the entries, so that they displace no error.
     const limit = outcome.startsWith(OUTCOME.to) ? OUTCOMES_MAX / 2 : OUTCOMES_MAX;
@@ -108,7 +152,8 @@ function withSample(
     const isRare = outcome === OUTCOME.slow && count < SLOW_SHARE_MIN * calls;
     outcomes[outcome] = [total + count, samples + (isRare ? 0 : 1)];
   }
-  return { calls: (before?.calls ?? 0) + calls, outcomes };
+  const activity = hasSuccess ? { active: before.active + 1, lastActive: interval } : before;
+  return { ...activity, calls: before.calls + calls, outcomes };
 }
 
 /** Undefined: the series counts no calls. */
@@ -127,7 +172,11 @@ function outcomesOf({ name, labels }: GrownSeries): readonly string[] | undefine
       return ["403"];
     case "istio_tcp_connections_closed_total":
     case "ironmesh_udp_flows_closed_total":
-      return flags === "-" || flags === "DC" ? undefined : [OUTCOME.reset];
+      return closeOutcomeOf(flags) && [OUTCOME.failed];
+    case "ironmesh_tcp_connections_reset_total":
+      return [OUTCOME.reset];
+    case GATEWAY_HANDSHAKES:
+      return labels["result"] === "ok" ? [] : [OUTCOME.failed];
     default:
       return undefined;
   }

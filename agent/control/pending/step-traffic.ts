@@ -1,6 +1,7 @@
 // Evaluates a step of `meshctl adopt` against real traffic, using the agent's counters. This covers
 // clients without an agent, which no probe can simulate. The agent saw none of it before the step.
 
+import { isVerified } from "#agent/base/statistics/health.ts";
 import type { EdgeSample } from "#agent/api/messages/edge-report.ts";
 import type { PendingStep } from "#agent/api/session/adoption.ts";
 import { UNKNOWN } from "#agent/api/session/edges.ts";
@@ -28,6 +29,12 @@ export class StepTraffic {
   /** Calls so far. */
   get calls(): number {
     return [...this.#edges.values()].reduce((sum, { calls }) => sum + calls, 0);
+  }
+
+  /** One new connection is enough, because a pool opens few. */
+  get isVerified(): boolean {
+    const failed = [...this.#edges.values()].reduce((sum, { failures }) => sum + failures, 0);
+    return isVerified(this.calls - failed, failed, 1);
   }
 
   /** Returns one line for each sign that traffic is worse than before the step. */

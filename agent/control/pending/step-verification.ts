@@ -3,7 +3,7 @@
 //
 // The host disarms before it reports `confirmed`, and the server commits a step only on that
 // report. The server therefore never commits a step that the host has undone.
-import { undoAfterMs } from "#agent/api/session/adoption.ts";
+import { STEP_NOT_VERIFIED, undoAfterMs } from "#agent/api/session/adoption.ts";
 import { err } from "#agent/base/result.ts";
 import { uidOf } from "#agent/os/host/host-facts.ts";
 import { listListening } from "#agent/os/host/listening.ts";
@@ -180,6 +180,7 @@ export class StepVerification {
       await check([hostState]);
     }
     if (run.step.isConfirmed) return [];
+    if (probes.isEmpty && !traffic.isVerified) return [STEP_NOT_VERIFIED];
     return [...probes.notes, `${traffic.calls} calls passed through the agent, probes included`];
   }
 

@@ -83,7 +83,7 @@ describe.skipIf(!can)("with one server", () => {
   test("a good change is promoted although the CLI dies and the server restarts", async () => {
     await killDuring("first");
     mesh.startServer();
-    const notes = [expect.stringMatching(/\d+ calls/)];
+    const notes = [expect.stringMatching(/verified by \d+ successful calls/)];
     expect(await result()).toMatchObject({ phase: "promoted", canaries: ["a"], notes });
     expect(await mesh.meshctl("get", "virtualservice", "web", "-o", "yaml")).toContain("first");
   });
