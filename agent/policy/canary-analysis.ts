@@ -1,7 +1,7 @@
 // Canary analysis: a sequential likelihood-ratio test of whether the new version is worse than the
 // old one. It compares the counts of two groups that served the same traffic at the same time. It
 // may be re-run after every response. Confidence and detection time are in ADR 62.
-import { isVerified, SUCCESSES_MIN } from "#agent/base/statistics/health.ts";
+
 import { ROLLOUT_COUNTERS } from "#agent/api/ironmesh/rollout-status.ts";
 import {
   CONFIDENCE,
@@ -9,6 +9,7 @@ import {
   compareSamples,
   DEFAULT_CRITERIA,
 } from "#agent/base/statistics/compare-samples.ts";
+import { isVerified, SUCCESSES_MIN } from "#agent/base/statistics/health.ts";
 import { histogramQuantile } from "#agent/base/statistics/quantile.ts";
 
 /**
@@ -80,7 +81,13 @@ export function evaluateCanary(
   if (canary.calls < requestsMin || baseline.calls === 0)
     return { is: "wait", because: "few_requests" };
   const failed = now[FAILED] ?? 0;
-  if (!isVerified(canary.calls - failed - (now[REFUSED] ?? 0), failed, Math.min(requestsMin, SUCCESSES_MIN)))
+  if (
+    !isVerified(
+      canary.calls - failed - (now[REFUSED] ?? 0),
+      failed,
+      Math.min(requestsMin, SUCCESSES_MIN),
+    )
+  )
     return { is: "wait", because: "few_successes" };
   return isInconclusive ? { is: "wait", because: "inconclusive" } : { is: "promote" };
 }

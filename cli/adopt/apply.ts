@@ -6,7 +6,7 @@ import type { ProposedWorkload } from "#agent/api/operator/proposal.ts";
 import { readResources } from "#agent/api/read-yaml.ts";
 import { titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import { type StepRequest, stepTitle } from "#agent/api/session/adoption.ts";
+import { type StepRequest, type StepView, stepTitle } from "#agent/api/session/adoption.ts";
 import { separatedText } from "#agent/policy/adopt/accounts.ts";
 import { SharedAccounts } from "#agent/policy/adopt/shared-accounts.ts";
 import { CommandFailure } from "#cli/base/failure.ts";

@@ -24,7 +24,9 @@ export const ADOPTION_STEPS: PendingKind<StepView> = {
 };
 
 export function throwIfUnverified(steps: readonly Pick<StepView, "title" | "notes">[]): void {
-  const titles = steps.flatMap(({ title, notes }) => (notes.some((note) => note.endsWith(STEP_NOT_VERIFIED)) ? title : []));
+  const titles = steps.flatMap(({ title, notes }) =>
+    notes.some((note) => note.endsWith(STEP_NOT_VERIFIED)) ? title : [],
+  );
   if (titles.length > 0)
     throw new CommandFailure(
       `promoted, but not verified: ${titles.join("; ")}`,

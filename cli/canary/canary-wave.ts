@@ -1,10 +1,10 @@
 // Runs one wave of a canary upgrade: starts the new build, observes it, then promotes it or rolls
 // it back. If this process exits or loses the server, each host rolls back at its own deadline.
 
-import { isVerified } from "#agent/base/statistics/health.ts";
 import type { HostTraffic, HostUpgrade } from "#agent/api/messages/upgrade-report.ts";
 import { EXIT_ROLLED_BACK } from "#agent/api/operator/change-phases.ts";
 import { TRAFFIC_WINDOW_SECONDS_MAX, type UpgradeOrder } from "#agent/api/session/upgrades.ts";
+import { isVerified } from "#agent/base/statistics/health.ts";
 import { CommandFailure, EXIT_FAILED } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { Refusal } from "#cli/client/server-client.ts";
@@ -88,10 +88,10 @@ export class CanaryWave {
 
   async #observe(before: HostTraffic): Promise<readonly string[]> {
     const { terminal } = this.#deps;
-    const { observeMs, increasePercentMax, callsMin } = this.#limits;
+    const { observeMs, increasePercentMax } = this.#limits;
     const startMs = terminal.nowMs();
     const reportedAtMs = new Map(this.#wave.map(({ host }) => [host, startMs]));
-    let evidence = { succeeded: 0, failed: 0 };
+    const windows = [{ succeeded: 0, failed: 0 }];
     for (let evaluatedMs = 0; evaluatedMs < observeMs; ) {
       await terminal.sleep(OBSERVE_POLL_MS);
       const hosts = await this.#order(() => ({ action: "report" }));
@@ -109,15 +109,22 @@ export class CanaryWave {
         return ["a config server has stopped, and the traffic of its hosts is lost"];
       const rises = findRegressions({ wave: this.#wave, before, during, increasePercentMax });
       if (rises.length > 0) return rises;
-      const latest = evidenceOfWave(during);
-      if (latest.succeeded + latest.failed >= evidence.succeeded + evidence.failed) evidence = latest;
+      windows.push(evidenceOfWave(during));
       evaluatedMs = elapsedMs;
     }
-    const { succeeded, failed } = evidence;
+    return this.#verify(windows.reduce((a, b) => (a.succeeded > b.succeeded ? a : b)));
+  }
+
+  #verify({ succeeded, failed }: ReturnType<typeof evidenceOfWave>): readonly string[] {
+    const [{ terminal }, { callsMin }] = [this.#deps, this.#limits];
     const counts = `${succeeded} calls succeeded and ${failed} failed`;
     if (callsMin > 0 && !isVerified(succeeded, failed, callsMin))
       return [`not verified: on the canaries, ${counts}, and --min-calls is ${callsMin}`];
-    terminal.out(isVerified(succeeded, failed) ? `  errors did not rise in ${succeeded + failed} calls` : `  not verified: ${counts}`);
+    terminal.out(
+      isVerified(succeeded, failed)
+        ? `  errors did not rise in ${succeeded + failed} calls`
+        : `  not verified: ${counts}`,
+    );
     return [];
   }
 

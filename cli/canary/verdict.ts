@@ -3,15 +3,16 @@
 // time. Neither a host that always had errors nor an app that fails everywhere then counts against
 // the new build.
 
-import { EDGE_REPORT_INTERVAL_MS } from "#agent/api/session/edges.ts";
-import { hasVanished } from "#agent/base/statistics/health.ts";
 import type { HostTraffic, TrafficRow } from "#agent/api/messages/upgrade-report.ts";
+import { EDGE_REPORT_INTERVAL_MS } from "#agent/api/session/edges.ts";
 import {
   ASSUMED_BASELINE,
   type CallCounts,
-  CONFIDENCE, compareSamples,
+  CONFIDENCE,
+  compareSamples,
   DEFAULT_CRITERIA,
 } from "#agent/base/statistics/compare-samples.ts";
+import { hasVanished } from "#agent/base/statistics/health.ts";
 
 export interface Comparison {
   readonly wave: readonly { readonly host: string; readonly services: readonly string[] }[];
@@ -41,17 +42,25 @@ export function evidenceOfWave({ rows }: HostTraffic) {
 }
 
 const successesOf = (rows: readonly TrafficRow[]): number =>
-  rows.reduce((total, { calls, errors, responses = 0 }) => total + Math.max(0, calls - errors) + responses, 0);
+  rows.reduce(
+    (total, { calls, errors, responses = 0 }) => total + Math.max(0, calls - errors) + responses,
+    0,
+  );
 
 /** A host whose agent passes nothing reports no errors, and no other host may share its services. */
 function vanishedTraffic({ wave, before, during }: Comparison): string[] {
-  const slotsOf = ({ windowSeconds }: HostTraffic) => (windowSeconds * 1_000) / EDGE_REPORT_INTERVAL_MS;
+  const slotsOf = ({ windowSeconds }: HostTraffic) =>
+    (windowSeconds * 1_000) / EDGE_REPORT_INTERVAL_MS;
   const hosts = new Set<string | undefined>(wave.map(({ host }) => host));
   return before.rows.flatMap(({ host, reporter, service, activeSlots = 0 }) => {
     const activity = { intervals: slotsOf(before), active: activeSlots };
     if (!hosts.has(host) || !hasVanished(activity, slotsOf(during), CONFIDENCE.certain)) return [];
-    const now = during.rows.filter((row) => row.host === host && row.reporter === reporter && row.service === service);
-    return successesOf(now) > 0 ? [] : `${host}: its steady calls to ${service} have no success any more`;
+    const now = during.rows.filter(
+      (row) => row.host === host && row.reporter === reporter && row.service === service,
+    );
+    return successesOf(now) > 0
+      ? []
+      : `${host}: its steady calls to ${service} have no success any more`;
   });
 }
 

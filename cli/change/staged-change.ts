@@ -1,6 +1,10 @@
 // Starts a staged change in its turn, and describes its progress and result.
 
-import { EXIT_HARM_SUSPECTED, EXIT_NOT_VERIFIED, EXIT_ROLLED_BACK } from "#agent/api/operator/change-phases.ts";
+import {
+  EXIT_HARM_SUSPECTED,
+  EXIT_NOT_VERIFIED,
+  EXIT_ROLLED_BACK,
+} from "#agent/api/operator/change-phases.ts";
 import type { StagedView } from "#agent/api/staging/staged-change.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";

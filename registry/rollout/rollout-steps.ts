@@ -98,7 +98,8 @@ export function advance(
   const duration = parseDuration(spec.stepDuration ?? "");
   const isOver = lastedMs >= (duration.ok ? duration.value : STEP_MS);
   const ongoing = verdictOn(spec, seen);
-  const hasEnough = ongoing.is === "promote" || (ongoing.is === "wait" && ongoing.because !== "few_requests");
+  const hasEnough =
+    ongoing.is === "promote" || (ongoing.is === "wait" && ongoing.because !== "few_requests");
   const isDue = status.phase === "running" && isOver && isComplete && hasEnough;
   // A step ends only once, so that check needs less evidence than the ongoing one.
   const verdict = isDue ? evaluateCanary(seen.before, seen.now, 0, DEFAULT_CRITERIA) : ongoing;

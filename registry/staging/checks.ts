@@ -3,14 +3,24 @@ import { pluginCodesOf } from "#agent/api/extensions/plugin-resources.ts";
 import { isKindWith, kindOf } from "#agent/api/kinds.ts";
 import { breaksLiveCalls, type Prediction } from "#agent/api/operator/prediction.ts";
 import { meshLimitCount, readWorkload } from "#agent/api/resource.ts";
-import { type ResourceDocument, titleOf } from "#agent/api/schema/document.ts";
+import { titleOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { ChangeScope } from "#agent/api/staging/stage-report.ts";
 import type { Edit } from "#registry/model/edits.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import { ResourceReach, resourceNameOf } from "#registry/model/resource-reach.ts";
 import type { Publication } from "#registry/model/units.ts";
 import type { StageChecks } from "#registry/store/store.ts";
-import { changesBalancing, differsIn, isReplayedPolicy, isTightening, needsHandshake, needsNewConnections, unverifiableFields, valuesOf } from "./edit-classes.ts";
+import {
+  changesBalancing,
+  differsIn,
+  isReplayedPolicy,
+  isTightening,
+  needsHandshake,
+  needsNewConnections,
+  unverifiableFields,
+  valuesOf,
+} from "./edit-classes.ts";
 
 /** A longer list of a scope becomes `*`. */
 const NAMES_MAX = 256;
@@ -47,7 +57,9 @@ export function checksOf(input: ChecksInput): StageChecks {
     needsHandshake: needsHandshake(edit),
   }));
   const workloads = [...scope.clients, ...scope.destinations];
-  const hosts = new Set(workloads.flatMap((name) => [...(workloadOf(name, before.facts)?.hosts ?? [])]));
+  const hosts = new Set(
+    workloads.flatMap((name) => [...(workloadOf(name, before.facts)?.hosts ?? [])]),
+  );
   const isLocal =
     scope.services.length === 0 &&
     !workloads.includes("*") &&
@@ -58,7 +70,8 @@ export function checksOf(input: ChecksInput): StageChecks {
     prediction.gaps.length + prediction.omitted === 0;
   return {
     scope,
-    isTightening: edits.some(isTightening) || (scope.clients.length > 0 && breaksLiveCalls(prediction)),
+    isTightening:
+      edits.some(isTightening) || (scope.clients.length > 0 && breaksLiveCalls(prediction)),
     hasReplayedPolicy: edits.some(isReplayedPolicy),
     hosts: [...hosts].slice(0, HOSTS_MAX),
     soleEnforcer: isLocal && hosts.size === 1 ? [...hosts][0] : undefined,
@@ -85,10 +98,14 @@ function unverifiableOf(edits: readonly Edit[], effects: Prediction["effects"]):
   if (edits.length > SUBJECTS_MAX) return [`it changes more than ${SUBJECTS_MAX} resources`];
   const fields = edits.flatMap((edit) => {
     const names = unverifiableFields(edit).join(", ");
-    return names === "" ? [] : `successful calls do not show that ${titleOf(edit.subject)} has the right ${names}`;
+    return names === ""
+      ? []
+      : `successful calls do not show that ${titleOf(edit.subject)} has the right ${names}`;
   });
   // Weights shift calls between destinations that the operator regards as equivalent.
-  const isShift = edits.some((edit) => edit.subject.kind === "Rollout" || differsIn(edit, ["weight"]));
+  const isShift = edits.some(
+    (edit) => edit.subject.kind === "Rollout" || differsIn(edit, ["weight"]),
+  );
   return !isShift && effects.some(({ kind }) => kind === "moved")
     ? [...fields, "calls reach another destination, and the mesh cannot check their content"]
     : fields;
@@ -129,11 +146,15 @@ function scopeReader(facts: MeshIndex) {
   const byName = new Map(facts.resources.map((one) => [nameKey(resourceNameOf(one)), one]));
   const gateways = new Set(gatewaysOf(facts));
   const servicesOf = (workload: string) => workloadOf(workload, facts)?.services ?? [];
-  const scopeOf = (document: ResourceDocument, documents: Set<ResourceDocument>): Partial<ChangeScope> => {
+  const scopeOf = (
+    document: ResourceDocument,
+    documents: Set<ResourceDocument>,
+  ): Partial<ChangeScope> => {
     const { namespace, name } = document.metadata;
     const found = reach.of(document);
     const own = [`${namespace}/${name}`];
-    if (found === undefined) return { clients: own, destinations: own, backed: own.flatMap(servicesOf) };
+    if (found === undefined)
+      return { clients: own, destinations: own, backed: own.flatMap(servicesOf) };
     const { workloads, services, parents, isEmpty } = found;
     for (const parent of parents) documents.add(byName.get(nameKey(parent)) ?? document);
     if (!isEmpty && workloads.length + services.length + parents.length === 0)

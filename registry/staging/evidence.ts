@@ -92,7 +92,9 @@ function missingFor(subject: StageChecks["subjects"][number], edges: readonly Sa
 
 /** Both ends may report a call, so the larger sum counts. */
 export function successCount(edges: readonly Sample[]): number {
-  const useful = edges.filter(({ unit, hasLateSuccess }) => unit !== "handshakes" && hasLateSuccess);
+  const useful = edges.filter(
+    ({ unit, hasLateSuccess }) => unit !== "handshakes" && hasLateSuccess,
+  );
   const ends = [...Map.groupBy(useful, ({ reporter }) => reporter).values()];
   return Math.max(0, ...ends.map((some) => sum(some, ({ now }) => successesOf(now))));
 }

@@ -42,7 +42,9 @@ const GROUPINGS: readonly ((one: Sample) => string)[] = [
 
 /** Lazy, because most callers need only the first result. */
 export function findHarm({ exposed, controls }: Samples, gMin: number): IteratorObject<Harm> {
-  const groups = GROUPINGS.values().flatMap((keyOf) => Map.groupBy(exposed, (edge) => `${edge.unit} ${keyOf(edge)}`).values());
+  const groups = GROUPINGS.values().flatMap((keyOf) =>
+    Map.groupBy(exposed, (edge) => `${edge.unit} ${keyOf(edge)}`).values(),
+  );
   return groups.flatMap((group) => {
     const outcomes = new Set(group.flatMap(({ now }) => Object.keys(now.outcomes)));
     return [...outcomes].flatMap((outcome) => harmOf(group, outcome, controls, gMin) ?? []);
@@ -87,7 +89,9 @@ function harmOf(
   const seen = group.filter(({ now }) => countOf(now) > 0);
   seen.sort((a, b) => countOf(b.now) - countOf(a.now));
   const services = new Set(seen.map(({ service }) => service));
-  const peers = controls.filter(({ service, unit, now }) => services.has(service) && unit === group[0]?.unit && now.calls > 0);
+  const peers = controls.filter(
+    ({ service, unit, now }) => services.has(service) && unit === group[0]?.unit && now.calls > 0,
+  );
   const others = [...Map.groupBy(peers, ({ host }) => host).values()];
   const alike = others.filter((some) => compare(some, countOf).rise >= SHARED_PART * rise);
   if (2 * alike.length > others.length) return undefined;
@@ -150,7 +154,9 @@ export function edgesText(edges: readonly Sample[]): string {
   const callers = edges.map(({ caller }) =>
     caller === UNKNOWN ? "external clients" : caller.replace(/^.*\/ns\/(.*)\/sa\//, "$1/"),
   );
-  const services = edges.map(({ service, workload, isPublic }) => (service === UNKNOWN && isPublic ? workload : service));
+  const services = edges.map(({ service, workload, isPublic }) =>
+    service === UNKNOWN && isPublic ? workload : service,
+  );
   return `${listed(callers)} -> ${listed(services)}`;
 }
 

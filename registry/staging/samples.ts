@@ -3,7 +3,12 @@
 
 import type { EdgeName, StageCounts, StageEdge } from "#agent/api/messages/stage-report.ts";
 import { UNKNOWN } from "#agent/api/session/edges.ts";
-import { isEnforcedByPeers, isEnforcedOn, isError, OUTCOME } from "#agent/api/staging/stage-report.ts";
+import {
+  isEnforcedByPeers,
+  isEnforcedOn,
+  isError,
+  OUTCOME,
+} from "#agent/api/staging/stage-report.ts";
 import { STAGES, type Stage } from "#agent/api/staging/staged-change.ts";
 import type { Activity } from "#agent/base/statistics/health.ts";
 import type { StageChecks, StagedRecord } from "#registry/store/store.ts";
@@ -109,7 +114,8 @@ function samplerOf(
       }
     }
     const totalMs = stages.reduce((sum, stage) => sum + (overMs[stage] ?? 0), 0);
-    const total = (field: keyof Activity) => stages.reduce((sum, stage) => sum + (counts[stage]?.[field] ?? 0), 0);
+    const total = (field: keyof Activity) =>
+      stages.reduce((sum, stage) => sum + (counts[stage]?.[field] ?? 0), 0);
     const activity = { intervals: total("intervals"), active: total("active") };
     // Busy connections show that new ones worked, although none opened in the baseline.
     const least = stages.includes("baseline") && errors === 0 ? busySamples(name, edges) : errors;
@@ -133,7 +139,11 @@ function samplerOf(
 const busySamples = (name: EdgeName, edges: readonly StageEdge[]): number =>
   edges.find(
     ({ unit, reporter, workload, caller, service }) =>
-      unit === "replies" && reporter === name.reporter && workload === name.workload && caller === name.caller && service === name.service,
+      unit === "replies" &&
+      reporter === name.reporter &&
+      workload === name.workload &&
+      caller === name.caller &&
+      service === name.service,
   )?.counts.baseline?.active ?? 0;
 
 /** The onset is infinite if the traffic had stopped before the change. */

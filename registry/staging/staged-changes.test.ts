@@ -53,7 +53,14 @@ test("a prune is stored only after its last stage, is audited, and can be undone
     (await post("/v1/apply?staged=1", { documents: [policy("new")], applySet })).body.staged ?? {};
   const counts = { baseline: { ...STEADY, outcomes: {} }, all: { ...STEADY, outcomes: {} } };
   const edges = [
-    { reporter: "destination", workload: "default/web", caller: "c", service: "s", unit: "calls", counts },
+    {
+      reporter: "destination",
+      workload: "default/web",
+      caller: "c",
+      service: "s",
+      unit: "calls",
+      counts,
+    },
   ];
   mesh.agent("a").send({ type: "stage", id, overMs: { baseline: 4_000, canary: 4_000 }, edges });
   await until("all");
@@ -63,7 +70,11 @@ test("a prune is stored only after its last stage, is audited, and can be undone
   expect([await isStored("old"), await isStored("new")]).toEqual([false, true]);
   expect((await latest()).assessment).toBe("verified");
   const audit = JSON.stringify((await mesh.request("GET", "/v1/audit")).body);
-  for (const line of ['sent to a"', "sent to all hosts", "promoted: verified by 99 successful calls"])
+  for (const line of [
+    'sent to a"',
+    "sent to all hosts",
+    "promoted: verified by 99 successful calls",
+  ])
     expect(audit).toContain(`stage ${id}: ${line}`);
   await post(`/v1/changes/${(await latest()).version}/undo`, {});
   expect([await isStored("old"), await isStored("new")]).toEqual([true, false]);
@@ -119,7 +130,14 @@ test("a tightening whose harm only one host reports is stored, and marked as sus
     all: { ...STEADY, outcomes: { 503: [99, 4] } },
   };
   const edges = [
-    { reporter: "destination", workload: "default/web", caller: "c", service: "s", unit: "calls", counts },
+    {
+      reporter: "destination",
+      workload: "default/web",
+      caller: "c",
+      service: "s",
+      unit: "calls",
+      counts,
+    },
   ];
   mesh
     .agent("a")

@@ -16,8 +16,18 @@ const ROUTE: StageChecks = {
   scope: { ...NONE, services: ["web"] },
   isTightening: false,
   hasPlugins: false,
-  hasReplayedPolicy: false, hosts: [], gateways: [], unverifiable: [],
-subjects: [{ title: "route", scope: { ...NONE, services: ["web"] }, needsNewConnections: true, needsHandshake: false }],
+  hasReplayedPolicy: false,
+  hosts: [],
+  gateways: [],
+  unverifiable: [],
+  subjects: [
+    {
+      title: "route",
+      scope: { ...NONE, services: ["web"] },
+      needsNewConnections: true,
+      needsHandshake: false,
+    },
+  ],
   isConfirmed: false,
   effects: [],
   comparesDestinations: true,
@@ -234,7 +244,9 @@ test("one silent or rejecting host does not stop a tightening, but several do", 
   const rejecting = (count: number) => (all: HostReport[]) =>
     all.map((one, i) => (i < count ? { ...one, rejection: "no slots" } : one));
   const fine = () => ({});
-  expect(run(POLICY, fine, (all) => all.slice(1))).toMatch(/^promoted: not verified: no report came from c1/);
+  expect(run(POLICY, fine, (all) => all.slice(1))).toMatch(
+    /^promoted: not verified: no report came from c1/,
+  );
   expect(run(POLICY, fine, (all) => all.slice(4))).toBe("waits");
   expect(run(POLICY, fine, rejecting(1))).toStartWith("promoted: warning");
   expect(run(POLICY, fine, rejecting(2))).toStartWith("canary: the agent of c1 rejected");
@@ -262,21 +274,54 @@ const OPENED = { metric: "istio_tcp_connections_opened_total" };
 const FAILED_DIAL = { metric: "istio_tcp_connections_closed_total", status: 0 };
 
 test.each<[string, Model, RegExp]>([
-  ["requests that vanish with the change", ({ runs }) => runs && IDLE, /^all: .*no success for 6 s/],
-  ["replies that vanish with the change", ({ runs }) => (runs ? IDLE : REPLY), /^all: .*no success/],
-  ["traffic that also ends without the change", ({ stage }) => stage > 0 && IDLE, /^promoted: not verified/],
-  ["an occasional client", ({ host, stage, sample }) => host === "c1" && stage + sample > 2 && IDLE, /^promoted: verified/],
-  ["a pool that does not reconnect", () => REPLY, /^promoted: not verified: .*only connections from before/],
-  ["a pool that reconnects", ({ call, sample }) => (call === 0 && sample === 4 ? OPENED : REPLY), /^promoted: verified/],
-  ["a pool whose first dials fail", ({ runs, call }) => (runs && call === 0 ? FAILED_DIAL : REPLY), /^canary: .*calls failed/],
-  ["an outage from before the change", ({ call }) => call > 4 && { status: 503 }, /^promoted: not verified: 50 % of the calls to web fail/],
+  [
+    "requests that vanish with the change",
+    ({ runs }) => runs && IDLE,
+    /^all: .*no success for 6 s/,
+  ],
+  [
+    "replies that vanish with the change",
+    ({ runs }) => (runs ? IDLE : REPLY),
+    /^all: .*no success/,
+  ],
+  [
+    "traffic that also ends without the change",
+    ({ stage }) => stage > 0 && IDLE,
+    /^promoted: not verified/,
+  ],
+  [
+    "an occasional client",
+    ({ host, stage, sample }) => host === "c1" && stage + sample > 2 && IDLE,
+    /^promoted: verified/,
+  ],
+  [
+    "a pool that does not reconnect",
+    () => REPLY,
+    /^promoted: not verified: .*only connections from before/,
+  ],
+  [
+    "a pool that reconnects",
+    ({ call, sample }) => (call === 0 && sample === 4 ? OPENED : REPLY),
+    /^promoted: verified/,
+  ],
+  [
+    "a pool whose first dials fail",
+    ({ runs, call }) => (runs && call === 0 ? FAILED_DIAL : REPLY),
+    /^canary: .*calls failed/,
+  ],
+  [
+    "an outage from before the change",
+    ({ call }) => call > 4 && { status: 503 },
+    /^promoted: not verified: 50 % of the calls to web fail/,
+  ],
 ])("evidence of success: %s", (_, model, result) => {
   expect(run(ROUTE, model)).toMatch(result);
 });
 
 test("one host's outage rolls back a tightening only if no other host enforces it", () => {
   const outages = [{ subject: "web", text: "no certificate", isPersistent: true }];
-  const reported = (all: HostReport[]) => all.map((report) => (report.host === "d1" ? { ...report, outages } : report));
+  const reported = (all: HostReport[]) =>
+    all.map((report) => (report.host === "d1" ? { ...report, outages } : report));
   const resultOf = (checks: StageChecks) => run(checks, () => ({}), reported);
   expect(resultOf(ROUTE)).toStartWith("canary: no certificate");
   expect(resultOf(predicted(ROUTE, "refused"))).toStartWith("promoted");
@@ -286,6 +331,10 @@ test("one host's outage rolls back a tightening only if no other host enforces i
 
 test("a scanner's 404s at a gateway roll back nothing, unless they replace successes", () => {
   const gateway = { ...ROUTE, gateways: ["default/shop"] };
-  expect(run(gateway, ({ runs, call }) => call === 0 && { status: 404, count: runs ? 20 : 0 })).toStartWith("promoted: verified");
-  expect(run(gateway, ({ runs, call }) => runs && call < 5 && { status: 404 })).toStartWith("canary:");
+  expect(
+    run(gateway, ({ runs, call }) => call === 0 && { status: 404, count: runs ? 20 : 0 }),
+  ).toStartWith("promoted: verified");
+  expect(run(gateway, ({ runs, call }) => runs && call < 5 && { status: 404 })).toStartWith(
+    "canary:",
+  );
 });

@@ -1,10 +1,10 @@
 // Decides whether a staged change waits, proceeds or is rolled back. Pure.
 import { isBreaking } from "#agent/api/operator/prediction.ts";
 import { SAMPLE_INTERVAL_MS, UNCONFIGURED } from "#agent/api/staging/stage-report.ts";
-import type { Assessment } from "#agent/base/statistics/health.ts";
-import { findVanished, missingEvidence, SILENT_SAMPLES, successCount } from "./evidence.ts";
 import { CONFIDENCE } from "#agent/base/statistics/compare-samples.ts";
+import type { Assessment } from "#agent/base/statistics/health.ts";
 import type { StageChecks, StagedRecord } from "#registry/store/store.ts";
+import { findVanished, missingEvidence, SILENT_SAMPLES, successCount } from "./evidence.ts";
 import { findErrors, findHarm, type Harm, listed } from "./harm.ts";
 import type { HostReport } from "./reports.ts";
 import { type Samples, samplesOf } from "./samples.ts";
@@ -58,7 +58,9 @@ export function verdictOf(
   const outages = outagesOf(reports, checks);
   const lasting = outages.filter(({ isPersistent }) => isPersistent);
   // One change causes up to a few thousand correlated tests.
-  const harm = [...findHarm(samples, CONFIDENCE.certain), ...vanished].filter(({ isPersistent }) => isPersistent);
+  const harm = [...findHarm(samples, CONFIDENCE.certain), ...vanished].filter(
+    ({ isPersistent }) => isPersistent,
+  );
   const reasons = [...lasting.map(({ text }) => text), ...textsOf(harm)].slice(0, REASONS_MAX);
   const isProven = () => !checks.isTightening || isCorroborated(samples, lasting, checks);
   if (reasons.length > 0 && isProven()) return { is: "roll_back", notes: reasons };
@@ -91,15 +93,28 @@ interface Outage {
 }
 
 /** Omits the outages of the calls whose failure the operator has confirmed. */
-function outagesOf(reports: readonly HostReport[], { effects, isConfirmed }: StageChecks): Outage[] {
-  const intended = new Set(effects.filter(isBreaking).flatMap(({ caller, service }) => [caller, service]));
+function outagesOf(
+  reports: readonly HostReport[],
+  { effects, isConfirmed }: StageChecks,
+): Outage[] {
+  const intended = new Set(
+    effects.filter(isBreaking).flatMap(({ caller, service }) => [caller, service]),
+  );
   if (isConfirmed) intended.add(UNCONFIGURED);
   return reports.flatMap(({ host, rejection, outages = [] }) =>
     rejection === undefined
       ? outages
           .filter(({ subject }) => !intended.has(subject))
-          .map(({ text, isPersistent }) => ({ host, text: `${text} (reported by ${host})`, isPersistent }))
-      : { host, text: `the agent of ${host} rejected the change: ${rejection}`, isPersistent: true },
+          .map(({ text, isPersistent }) => ({
+            host,
+            text: `${text} (reported by ${host})`,
+            isPersistent,
+          }))
+      : {
+          host,
+          text: `the agent of ${host} rejected the change: ${rejection}`,
+          isPersistent: true,
+        },
   );
 }
 
@@ -119,7 +134,11 @@ function isStageOver(
  * - a 5xx after a change of plug-ins, because retries may hide it from the clients;
  * - the loss of a client's usual calls that replay could not predict, unless the operator confirmed.
  */
-function isCorroborated(samples: Samples, outages: readonly Outage[], checks: StageChecks): boolean {
+function isCorroborated(
+  samples: Samples,
+  outages: readonly Outage[],
+  checks: StageChecks,
+): boolean {
   const { exposed, controls } = samples;
   const withPlugins = checks.hasPlugins ? exposed : [];
   const unpredicted = exposed.filter(
@@ -140,7 +159,9 @@ function isCorroborated(samples: Samples, outages: readonly Outage[], checks: St
     return (
       outages.some(({ host }) => host !== excluded) ||
       // An external client can provoke denials at several gateways.
-      at("source").some(({ hasLostSuccesses, outcome }) => hasLostSuccesses || !outcome.startsWith("4")) ||
+      at("source").some(
+        ({ hasLostSuccesses, outcome }) => hasLostSuccesses || !outcome.startsWith("4"),
+      ) ||
       at("destination", withPlugins).some(({ outcome }) => outcome.startsWith("5")) ||
       at("destination", unpredicted).some(({ hasLostSuccesses }) => hasLostSuccesses)
     );
@@ -158,7 +179,9 @@ const textsOf = (harm: Iterable<Harm>): string[] =>
 
 const suspected = (harm: readonly string[]): Verdict => ({
   is: "proceed",
-  notes: harm.map((text) => `warning: ${text}. One host or client may cause that, so it rolls back no tightening`),
+  notes: harm.map(
+    (text) => `warning: ${text}. One host or client may cause that, so it rolls back no tightening`,
+  ),
   assessment: "harmed",
 });
 
@@ -168,5 +191,9 @@ function promotion(samples: Samples, silent: readonly string[], gaps: readonly s
   if (notes.length > 0) return { is: "proceed", notes, assessment: "unverified" };
   const calls = successCount([...samples.exposed, ...samples.unserved]);
   const advice = calls < FEW_CALLS ? `: ${DETECTS_MORE}` : "";
-  return { is: "proceed", notes: [`verified by ${calls} successful calls${advice}`], assessment: "verified" };
+  return {
+    is: "proceed",
+    notes: [`verified by ${calls} successful calls${advice}`],
+    assessment: "verified",
+  };
 }

@@ -3,7 +3,6 @@
 // names the version that it was computed from. So servers that share a store never lose each
 // other's changes: on `conflict`, reread and recompute.
 
-import type { Assessment } from "#agent/base/statistics/health.ts";
 import { groupOf } from "#agent/api/kinds.ts";
 import type { LoggedRecord } from "#agent/api/operator/audit.ts";
 import { serviceKey, taskKey } from "#agent/api/operator/discovered.ts";
@@ -17,6 +16,7 @@ import { revocationKey } from "#agent/api/session/revocations.ts";
 import type { AddressClaim } from "#agent/api/session/session.ts";
 import type { ChangeScope } from "#agent/api/staging/stage-report.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import type { Assessment } from "#agent/base/statistics/health.ts";
 import type { AuditDetail, AuditSearch } from "./audit/reader.ts";
 import type { AuditAppend, AuditSegments } from "./audit/segments.ts";
 import { AUDIT_INFIX, AUDIT_PREFIX } from "./audit-classes.ts";

@@ -53,7 +53,9 @@ export function hostTraffic(
     const responses = field("responses");
     if (calls + errors + responses === 0) continue;
     const { reporter, service } = record.facts;
-    const host = named.has(record.host) ? { host: record.host, activeSlots: activeSlots(record, window) } : {};
+    const host = named.has(record.host)
+      ? { host: record.host, activeSlots: activeSlots(record, window) }
+      : {};
     rows.push({ ...host, reporter, service, calls, errors, responses });
   }
   return sumRows(rows);
@@ -73,6 +75,12 @@ function activeSlots(record: EdgeRecord, window: Window): number {
 function sumRows(rows: readonly TrafficRow[]): TrafficRow[] {
   const alike = Map.groupBy(rows, (row) => JSON.stringify([row.host, row.reporter, row.service]));
   return [...alike.values()].map((some) =>
-    some.reduce((a, b) => ({ ...a, calls: a.calls + b.calls, errors: a.errors + b.errors, responses: (a.responses ?? 0) + (b.responses ?? 0), activeSlots: Math.max(a.activeSlots ?? 0, b.activeSlots ?? 0) })),
+    some.reduce((a, b) => ({
+      ...a,
+      calls: a.calls + b.calls,
+      errors: a.errors + b.errors,
+      responses: (a.responses ?? 0) + (b.responses ?? 0),
+      activeSlots: Math.max(a.activeSlots ?? 0, b.activeSlots ?? 0),
+    })),
   );
 }

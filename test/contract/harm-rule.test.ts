@@ -19,15 +19,22 @@ function stageRollsBack(errors: number): boolean {
     scope,
     isTightening: false,
     hasPlugins: false,
-  hasReplayedPolicy: false, hosts: [], gateways: [], unverifiable: [],
-subjects: [],
+    hasReplayedPolicy: false,
+    hosts: [],
+    gateways: [],
+    unverifiable: [],
+    subjects: [],
     isConfirmed: false,
     effects: [],
     comparesDestinations: true,
   };
   const counts = {
     baseline: { ...STEADY, calls: CALLS, outcomes: {} },
-    all: { ...STEADY, calls: CALLS, outcomes: { 503: [errors, Math.min(errors, 8)] as [number, number] } },
+    all: {
+      ...STEADY,
+      calls: CALLS,
+      outcomes: { 503: [errors, Math.min(errors, 8)] as [number, number] },
+    },
   };
   const edge = {
     reporter: "source",
@@ -134,13 +141,16 @@ test("a Rollout does not advance while both versions fail alike", () => {
 test.each([
   [60, 1],
   [20, 0],
-])("an upgrade after which a pool with %d busy slots of 60 is silent has %d regressions", (activeSlots, count) => {
-  const row = { host: "a", reporter: "source", service: "db", calls: 0, errors: 0 } as const;
-  const regressions = findRegressions({
-    wave: [{ host: "a", services: [] }],
-    before: { windowSeconds: 300, rows: [{ ...row, responses: CALLS, activeSlots }] },
-    during: { windowSeconds: 20, rows: [] },
-    increasePercentMax: 1,
-  });
-  expect(regressions).toHaveLength(count);
-});
+])(
+  "an upgrade after which a pool with %d busy slots of 60 is silent has %d regressions",
+  (activeSlots, count) => {
+    const row = { host: "a", reporter: "source", service: "db", calls: 0, errors: 0 } as const;
+    const regressions = findRegressions({
+      wave: [{ host: "a", services: [] }],
+      before: { windowSeconds: 300, rows: [{ ...row, responses: CALLS, activeSlots }] },
+      during: { windowSeconds: 20, rows: [] },
+      increasePercentMax: 1,
+    });
+    expect(regressions).toHaveLength(count);
+  },
+);

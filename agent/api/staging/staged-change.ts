@@ -3,9 +3,10 @@
 //
 //   baseline --> canary --> all --> promoted
 //       +----------+---------+--harm, deadline, operator--> rolled_back
-import type { Assessment } from "#agent/base/statistics/health.ts";
+
 import type { PendingView } from "#agent/api/operator/change-phases.ts";
 import type { PendingStep } from "#agent/api/session/adoption.ts";
+import type { Assessment } from "#agent/base/statistics/health.ts";
 
 export const STAGE_DEFAULT_MS = 4_000;
 export const STAGE_MIN_MS = 2_000;

@@ -59,5 +59,8 @@ export type Assessment = "verified" | "harmed" | "unverified";
 export const SUCCESSES_MIN = 5;
 
 /** Whether calls that are no worse than before also verify a change. Equal failure is no success. */
-export const isVerified = (succeeded: number, failed: number, successesMin = SUCCESSES_MIN): boolean =>
-  succeeded >= successesMin && succeeded >= failed;
+export const isVerified = (
+  succeeded: number,
+  failed: number,
+  successesMin = SUCCESSES_MIN,
+): boolean => succeeded >= successesMin && succeeded >= failed;

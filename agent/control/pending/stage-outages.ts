@@ -95,7 +95,10 @@ export class StageOutages {
     return this.#deps
       .warnings()
       .filter(({ unavailable }) => !this.#unavailable.has(unavailable))
-      .map(({ code, unavailable = "", message }) => ({ subject: code.startsWith("gateway_no_") ? UNCONFIGURED : unavailable, text: message }));
+      .map(({ code, unavailable = "", message }) => ({
+        subject: code.startsWith("gateway_no_") ? UNCONFIGURED : unavailable,
+        text: message,
+      }));
   }
 
   /** The processes that called in the baseline would open their next connections as another client. */

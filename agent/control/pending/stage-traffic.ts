@@ -3,12 +3,7 @@
 
 import type { EdgeName, StageCounts, StageEdge } from "#agent/api/messages/stage-report.ts";
 import { GRPC_AS_HTTP, LATENCY_BOUNDS, UNKNOWN } from "#agent/api/session/edges.ts";
-import {
-  type ChangeScope,
-  isError,
-  isInScope,
-  OUTCOME,
-} from "#agent/api/staging/stage-report.ts";
+import { type ChangeScope, isError, isInScope, OUTCOME } from "#agent/api/staging/stage-report.ts";
 import { OUTCOMES_MAX, STAGE_EDGES_MAX, type Stage } from "#agent/api/staging/staged-change.ts";
 import { histogramQuantile } from "#agent/base/statistics/quantile.ts";
 import { closeOutcomeOf } from "#agent/observe/metrics/breakdown.ts";
@@ -29,7 +24,14 @@ const REPLY_BYTES = ["istio_tcp_sent_bytes_total", "ironmesh_udp_sent_bytes_tota
 const REQUEST_BYTES = ["istio_tcp_received_bytes_total", "ironmesh_udp_received_bytes_total"];
 const UDP_REPLIES = "ironmesh_udp_sent_datagrams_total";
 const STALLS = "ironmesh_tcp_response_stalls_total";
-const REPLY_SERIES = [RESPONSES, BLOCKING_READS, STALLS, UDP_REPLIES, ...REPLY_BYTES, ...REQUEST_BYTES];
+const REPLY_SERIES = [
+  RESPONSES,
+  BLOCKING_READS,
+  STALLS,
+  UDP_REPLIES,
+  ...REPLY_BYTES,
+  ...REQUEST_BYTES,
+];
 
 type Counts = Omit<StageCounts, "intervals">;
 const NO_COUNTS: Counts = { calls: 0, active: 0, lastActive: 0, outcomes: {} };
@@ -65,7 +67,15 @@ export class StageTraffic {
       .filter((edge) => weightOf(edge) > 0)
       .sort((a, b) => weightOf(b) - weightOf(a))
       .slice(0, STAGE_EDGES_MAX)
-      .map(({ name, counts }) => ({ ...name, counts: Object.fromEntries([...this.#intervals].map(([stage, intervals]) => [stage, { ...(counts[stage] ?? NO_COUNTS), intervals }])) }));
+      .map(({ name, counts }) => ({
+        ...name,
+        counts: Object.fromEntries(
+          [...this.#intervals].map(([stage, intervals]) => [
+            stage,
+            { ...(counts[stage] ?? NO_COUNTS), intervals },
+          ]),
+        ),
+      }));
   }
 
   /** Adds one sample. `lateMs` is the delay of the agent's own timer, which shows a busy machine. */
@@ -79,7 +89,8 @@ export class StageTraffic {
         for (const histogram of histograms) addInto(edge.latencies, histogram);
       const from = this.#slowFrom(edge, lateMs);
       const slow = sum(histograms.flatMap((histogram) => histogram.slice(from)));
-      const sample = edge.name.unit === "replies" ? repliesOf(series, slow, edge.name) : callsOf(series, slow);
+      const sample =
+        edge.name.unit === "replies" ? repliesOf(series, slow, edge.name) : callsOf(series, slow);
       edge.counts[stage] = withSample(edge.counts[stage] ?? NO_COUNTS, sample, interval);
     }
   }
@@ -106,11 +117,23 @@ function edgeNameOf({ name, labels }: GrownSeries): EdgeName | undefined {
   const { reporter, source_principal: caller = UNKNOWN, gateway = UNKNOWN, port } = labels;
   if (isTagged(labels) || isOverflow(labels)) return undefined;
   if (name === GATEWAY_HANDSHAKES)
-    return { reporter: "source", workload: gateway, caller, service: `${gateway}:${port}`, unit: "handshakes" };
+    return {
+      reporter: "source",
+      workload: gateway,
+      caller,
+      service: `${gateway}:${port}`,
+      unit: "handshakes",
+    };
   if (reporter !== "source" && reporter !== "destination") return undefined;
   const workload = `${labels[`${reporter}_workload_namespace`]}/${labels[`${reporter}_workload`]}`;
   const service = labels["destination_service"] ?? UNKNOWN;
-  return { reporter, workload, caller, service, unit: REPLY_SERIES.includes(name) ? "replies" : "calls" };
+  return {
+    reporter,
+    workload,
+    caller,
+    service,
+    unit: REPLY_SERIES.includes(name) ? "replies" : "calls",
+  };
 }
 
 const totalOf = (series: readonly GrownSeries[], ...names: readonly string[]): number =>
@@ -119,7 +142,8 @@ const totalOf = (series: readonly GrownSeries[], ...names: readonly string[]): n
 function repliesOf(series: readonly GrownSeries[], slow: number, { reporter }: EdgeName): Sample {
   const responses = sum(series.filter(({ name }) => name === RESPONSES).flatMap(bucketsOf));
   const stalls = totalOf(series, STALLS);
-  const isDelivered = reporter === "destination" && stalls === 0 && totalOf(series, ...REQUEST_BYTES) > 0;
+  const isDelivered =
+    reporter === "destination" && stalls === 0 && totalOf(series, ...REQUEST_BYTES) > 0;
   const hasSuccess = isDelivered || totalOf(series, ...REPLY_BYTES) > 0;
   const late = Math.max(0, slow - totalOf(series, BLOCKING_READS)) + stalls;
   // A stream without responses counts as one call in each interval.
@@ -142,7 +166,11 @@ function callsOf(series: readonly GrownSeries[], slow: number): Sample {
   return { calls: Math.max(begun, errors), outcomes: found, hasSuccess: begun > errors + waiting };
 }
 
-function withSample(before: Counts, { calls, outcomes: found, hasSuccess }: Sample, interval: number): Counts {
+function withSample(
+  before: Counts,
+  { calls, outcomes: found, hasSuccess }: Sample,
+  interval: number,
+): Counts {
   const outcomes = { ...before.outcomes };
   for (const [outcome, count] of found) {
     // Destinations may take only half of the entries, so that they displace no error.

@@ -18,8 +18,8 @@ import type { ServerClient } from "#agent/control/client/server-client.ts";
 import type { IssuedIdentity } from "#agent/control/identity/identity-files.ts";
 import type { TableView } from "#agent/observe/metrics/prometheus.ts";
 import type { TrustRoots } from "#agent/pki/trust-bundle.ts";
-import type { RedirectSettings } from "#agent/redirect/redirect-input.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { RedirectSettings } from "#agent/redirect/redirect-input.ts";
 import type { HostChecks } from "./stage-outages.ts";
 
 export interface RedirectView {

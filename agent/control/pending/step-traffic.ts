@@ -1,11 +1,11 @@
 // Evaluates a step of `meshctl adopt` against real traffic, using the agent's counters. This covers
 // clients without an agent, which no probe can simulate. The agent saw none of it before the step.
 
-import { isVerified } from "#agent/base/statistics/health.ts";
 import type { EdgeSample } from "#agent/api/messages/edge-report.ts";
 import type { PendingStep } from "#agent/api/session/adoption.ts";
 import { UNKNOWN } from "#agent/api/session/edges.ts";
 import { ASSUMED_BASELINE, compareSamples } from "#agent/base/statistics/compare-samples.ts";
+import { isVerified } from "#agent/base/statistics/health.ts";
 import { EdgeSummary } from "#agent/observe/metrics/edges.ts";
 import type { TableView } from "#agent/observe/metrics/prometheus.ts";
 import type { SeriesAnnouncement } from "#agent/observe/metrics/series.ts";

@@ -1,8 +1,9 @@
 // The queries that the main thread sends to data threads. agent/thread/queries.ts has their handlers.
-import type { PortProbe } from "#agent/base/net/pending-connect.ts";
+
 import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import type { RecordingQuery } from "#agent/api/session/recordings.ts";
 import type { Tap } from "#agent/api/session/taps.ts";
+import type { PortProbe } from "#agent/base/net/pending-connect.ts";
 import type { CredentialState, TlsSettings } from "#agent/base/net/tls-settings.ts";
 import type { PendingQueries } from "#agent/base/pending-queries.ts";
 import type { Decision } from "#agent/observe/logs/denial-log.ts";
