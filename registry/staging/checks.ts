@@ -2,8 +2,7 @@
 import { pluginCodesOf } from "#agent/api/extensions/plugin-resources.ts";
 import { isKindWith, kindOf } from "#agent/api/kinds.ts";
 import { breaksLiveCalls, type Prediction } from "#agent/api/operator/prediction.ts";
-import { meshLimitCount, readWorkload } from "#agent/api/resource.ts";
-import { titleOf } from "#agent/api/resource.ts";
+import { meshLimitCount, readWorkload, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { ChangeScope } from "#agent/api/staging/stage-report.ts";
 import type { Edit } from "#registry/model/edits.ts";

@@ -25,7 +25,8 @@ async function lastingOutages(before: State, after: State, samples = 8): Promise
   let state = before;
   const outages = new StageOutages({
     warnings: () => state.warnings ?? [],
-    probe: async (services) => services.map((service) => ({ service, port: 5432, result: state.result ?? "up" })),
+    probe: async (services) =>
+      services.map((service) => ({ service, port: 5432, result: state.result ?? "up" })),
     uidOf: (user) => (user === "shop" ? 1_000 : undefined),
   });
   const sample = async (stage: PendingStage["stage"], phase: PendingStage["phase"]) => {
