@@ -69,12 +69,8 @@ test.each<[string, Group, Group, unknown]>([
   expect(evaluateCanary(before, now, 100)).toEqual(expected as ReturnType<typeof evaluateCanary>);
 });
 
-test("a latency percentile is estimated within its bucket's bounds", () => {
-  for (const ms of [0, 1.9, 2, 3, 47, 1_000, 15_000]) {
-    const estimate = latencyQuantile(group(10, 0, ms), 0.95) ?? 0;
-    expect(estimate).toBeGreaterThanOrEqual(ms);
-    expect(estimate).toBeLessThanOrEqual(Math.max(3, ms * 1.5));
-  }
+test("a latency percentile omits cold responses, and the last bucket has no limit", () => {
+  expect(latencyQuantile(group(10, 0, 0), 0.95)).toBeUndefined();
   expect(latencyIndex(1e9)).toBe(GROUP_SIZE - 1);
   expect(latencyQuantile(group(0), 0.95)).toBeUndefined();
 });

@@ -10,7 +10,7 @@ import {
   DEFAULT_CRITERIA,
 } from "#agent/base/statistics/compare-samples.ts";
 import { isVerified, SUCCESSES_MIN } from "#agent/base/statistics/health.ts";
-import { histogramQuantile } from "#agent/base/statistics/quantile.ts";
+import { bucketIndex, histogramQuantile } from "#agent/base/statistics/quantile.ts";
 
 /**
  * Request counts by index: failures, rejections (4xx), then one count per latency bucket. The
@@ -23,19 +23,25 @@ export const REFUSED = 1;
 const FIRST_BUCKET = 2;
 
 /**
- * Each bucket's upper bound is 1.41 times its lower bound. The first holds everything below 2 ms,
- * and the last everything from 16 s on.
+ * Each bucket's upper bound is 1.19 times its lower bound, from 0.04 ms to 262 s. The first holds the
+ * responses whose latency does not count, and the last also holds all slower ones.
  */
 const LATENCY_BUCKETS = ROLLOUT_COUNTERS - FIRST_BUCKET;
 export const GROUP_SIZE = FIRST_BUCKET + LATENCY_BUCKETS;
 
 export const NO_REQUESTS: Group = new Array(GROUP_SIZE).fill(0);
 
-/** The index in a Group of the bucket for a latency. */
-export const latencyIndex = (ms: number): number =>
-  ms < 2 ? FIRST_BUCKET : Math.min(GROUP_SIZE - 1, 1 + Math.floor(2 * Math.log2(ms)));
+const LATENCY_BOUNDS_MS = Array.from({ length: LATENCY_BUCKETS }, (_, i) =>
+  i === 0 ? 0 : 2 ** ((i - 19) / 4),
+);
 
-const LATENCY_BOUNDS_MS = Array.from({ length: LATENCY_BUCKETS }, (_, i) => 2 ** (1 + i / 2));
+/** The index in a Group of the bucket for a latency. 0 means that the latency does not count. */
+export const latencyIndex = (ms: number): number =>
+  Math.min(GROUP_SIZE - 1, FIRST_BUCKET + bucketIndex(LATENCY_BOUNDS_MS, ms));
+
+/** Smaller latencies are too noisy to compare. */
+const FIRST_COMPARED = latencyIndex(3);
+const pairAt = (group: Group, i: number): number => (group[i] ?? 0) + (group[i + 1] ?? 0);
 
 export type Verdict =
   | { readonly is: "promote" }
@@ -69,12 +75,12 @@ export function evaluateCanary(
   const refusals = compare(before[REFUSED], now[REFUSED], REFUSALS);
   if (refusals === "worse") return { is: "roll_back", because: "refusals" };
   let isInconclusive = failures === "inconclusive" || refusals === "inconclusive";
-  // The new version may be slower by one bucket. Its share above each bound is compared with the old
-  // version's share above the previous bound.
-  for (let i = GROUP_SIZE - 1, slow = 0, slowNow = 0; i > FIRST_BUCKET + 1; i--) {
-    slow += before[i] ?? 0;
-    slowNow += now[i] ?? 0;
-    const latency = compare(slow + (before[i - 1] ?? 0), slowNow, SLOWNESS);
+  // The new version may be slower by two buckets, a factor of 1.41. Its share above every second
+  // bound is compared with the old version's share above the previous such bound.
+  for (let i = GROUP_SIZE - 2, slow = 0, slowNow = 0; i >= FIRST_COMPARED; i -= 2) {
+    slow += pairAt(before, i);
+    slowNow += pairAt(now, i);
+    const latency = compare(slow + pairAt(before, i - 2), slowNow, SLOWNESS);
     if (latency === "worse") return { is: "roll_back", because: "latency" };
     isInconclusive ||= latency === "inconclusive";
   }
@@ -108,8 +114,7 @@ export function requestsOf(group: Group): number {
   return sum;
 }
 
-/** A latency quantile in whole milliseconds. Undefined if there were no responses. */
+/** A latency quantile in milliseconds. Undefined if no latency counts yet. */
 export function latencyQuantile(group: Group, q: number): number | undefined {
-  const ms = histogramQuantile(LATENCY_BOUNDS_MS, group.slice(FIRST_BUCKET), q);
-  return ms && Math.round(ms);
+  return histogramQuantile(LATENCY_BOUNDS_MS.slice(1), group.slice(FIRST_BUCKET + 1), q);
 }

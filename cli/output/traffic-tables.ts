@@ -1,6 +1,7 @@
 // Formats traffic figures as the tables of `meshctl edges`, `stat` and `top`.
 
 import { Option } from "commander";
+import { latencyText } from "#agent/api/operator/latency-text.ts";
 import type { BreakdownRow } from "#agent/api/session/breakdown.ts";
 import type {
   Dimension,
@@ -29,8 +30,9 @@ export function ofNamespace(graph: GraphView, namespace: string | undefined): Gr
 
 export function edgesTable(graph: GraphView, colours?: Colours): Table {
   const names = new Map(graph.nodes.map((node) => [node.id, nameOf(node)]));
+  const outcomes = outcomeColumns(graph.edges);
   return {
-    columns: ["from", "to", "protocol", "rate", ...OUTCOME_COLUMNS, "mtls", "problem"],
+    columns: ["from", "to", "protocol", "rate", ...outcomes.titles, "mtls", "problem"],
     rows: graph.edges.map((edge) => {
       const { figures } = edge;
       return [
@@ -38,7 +40,7 @@ export function edgesTable(graph: GraphView, colours?: Colours): Table {
         names.get(edge.destination) ?? edge.destination,
         edge.protocol,
         rateText(figures, edge.protocol),
-        ...outcomeCells(figures),
+        ...outcomes.cells(figures),
         MTLS[edge.mtls],
         [edge.problem, figures.failedHandshakes && `failed handshakes: ${figures.failedHandshakes}`]
           .filter(Boolean)
@@ -56,6 +58,7 @@ export function statTable({ nodes, edges }: GraphView, colours?: Colours): Table
   const called = nodes.filter(
     (n) => n.kind === "service" || edges.some((e) => e.destination === n.id),
   );
+  const outcomes = outcomeColumns(called);
   return {
     columns: [
       "service",
@@ -63,7 +66,7 @@ export function statTable({ nodes, edges }: GraphView, colours?: Colours): Table
       "versions",
       "callers",
       "rate",
-      ...OUTCOME_COLUMNS,
+      ...outcomes.titles,
       "bytes out",
     ],
     rows: called.map((node) => {
@@ -75,7 +78,7 @@ export function statTable({ nodes, edges }: GraphView, colours?: Colours): Table
         node.versions.join(", ") || "-",
         String(callers(node.id)),
         rateText(figures, isTcp ? "tcp" : "http"),
-        ...outcomeCells(figures),
+        ...outcomes.cells(figures),
         isTcp && figures.sentBytesPerSecond > 0
           ? `${bytesText(figures.sentBytesPerSecond)}/s`
           : "-",
@@ -96,17 +99,18 @@ export function breakdownTable(
 ): Table {
   const names = new Map(nodes.map((node) => [node.id, nameOf(node)]));
   const details = by === "endpoint" ? (["host", "version"] as const) : [];
+  const outcomes = outcomeColumns(rows);
   return {
-    columns: ["service", by, ...details, "share", "rate", ...OUTCOME_COLUMNS],
+    columns: ["service", by, ...details, "share", "rate", ...outcomes.titles],
     rows: rows.map(({ figures, ...row }) => [
       names.get(`service/${row.service}`) ?? row.service,
       row.name,
       ...details.map((name) => row[name] || "-"),
       `${decimal(100 * row.share)} %`,
-      figures.requestsPerSecond > 0
-        ? rateText(figures, "http")
+      responsesPerSecond(figures) > 0
+        ? `${decimal(responsesPerSecond(figures))}/s`
         : `${decimal(figures.connectionsPerSecond)} conn/s`,
-      ...outcomeCells(figures),
+      ...outcomes.cells(figures),
     ]),
     ...paintOf(colours, rows),
   };
@@ -144,8 +148,13 @@ function paintOf(
   return { paint: (row) => paints[rows[row]?.health ?? "ok"] };
 }
 
+const responsesPerSecond = ({ requestsPerSecond, connections }: Figures): number =>
+  requestsPerSecond + (connections?.responsesPerSecond ?? 0);
+
 export function rateText(figures: Figures, protocol: EdgeView["protocol"]): string {
   const bytes = figures.sentBytesPerSecond + figures.receivedBytesPerSecond;
+  const responses = figures.connections?.responsesPerSecond ?? 0;
+  if (protocol === "tcp" && responses > 0) return `${decimal(responses)}/s, ${bytesText(bytes)}/s`;
   if (figures.successRatio === undefined && !figures.refusedRatio)
     return bytes === 0 ? "-" : `${bytesText(bytes)}/s`;
   if (protocol === "http") return `${decimal(figures.requestsPerSecond)}/s`;
@@ -168,18 +177,23 @@ export function refusedText({ refusedRatio = 0 }: Figures): string {
   return percent === 0 ? "<0.1 %" : `${percent} %`;
 }
 
-const OUTCOME_COLUMNS = ["success", "refused", "p50", "p95", "p99"];
-const outcomeCells = (figures: Figures): string[] => [
-  successText(figures),
-  refusedText(figures),
-  ...[figures.p50Ms, figures.p95Ms, figures.p99Ms].map(msText),
-];
-
-export function msText(ms: number | undefined): string {
-  if (ms === undefined) return "-";
-  if (ms >= 1_000) return `${(ms / 1_000).toFixed(1)} s`;
-  return `${ms >= 10 ? Math.round(ms) : ms.toFixed(1)} ms`;
+/** The counts of connections appear only if a row has TCP or UDP traffic. */
+function outcomeColumns(rows: readonly { readonly figures: Figures }[]) {
+  const hasConnections = rows.some(({ figures }) => figures.connections !== undefined);
+  const counts = hasConnections ? (["opened", "failed", "reset"] as const) : [];
+  return {
+    titles: ["success", "refused", "p50", "p95", "p99", ...counts],
+    cells: (figures: Figures): string[] => [
+      successText(figures),
+      refusedText(figures),
+      ...[figures.p50Ms, figures.p95Ms, figures.p99Ms].map(msText),
+      ...counts.map((name) => String(figures.connections?.[name] ?? "-")),
+    ],
+  };
 }
+
+export const msText = (ms: number | undefined): string =>
+  ms === undefined ? "-" : latencyText(ms);
 
 const decimal = (value: number): string => (value > 0 && value < 0.05 ? "<0.1" : inDigits(value));
 

@@ -3,6 +3,7 @@
 
 import type { RolloutSpec } from "#agent/api/ironmesh/rollout.ts";
 import type { RolloutAction, RolloutStatus } from "#agent/api/ironmesh/rollout-status.ts";
+import { latencyText } from "#agent/api/operator/latency-text.ts";
 import { canonicalJson, readRollout, refOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { parseDuration } from "#agent/api/schema/duration.ts";
@@ -128,7 +129,7 @@ const figuresOf = ({ before, now }: RolloutCounts): string =>
 function groupText(group: Group): string {
   const refused = group[REFUSED] === 0 ? "" : `, ${group[REFUSED]} refused`;
   const p95Ms = latencyQuantile(group, 0.95);
-  const latency = p95Ms === undefined ? "" : `, p95 ${p95Ms} ms`;
+  const latency = p95Ms === undefined ? "" : `, p95 ${latencyText(p95Ms)}`;
   return `${group[FAILED]} of ${requestsOf(group)} failed${refused}${latency}`;
 }
 

@@ -9,7 +9,7 @@ import type { CatalogEndpoint } from "#agent/api/session/session.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import { MINUTE_MS, MINUTES, TrafficRecord } from "./edge-record.ts";
 
-/** At 3 to 14 KB each. */
+/** Each is as large as an edge: see EDGES_MAX. */
 export const ROWS_MAX = 5_000;
 /** Limit on the rows that one host has created, so that it cannot displace the others. */
 export const ROWS_PER_HOST_MAX = 1_000;

@@ -7,7 +7,7 @@ import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import { fitting, type OtherServers } from "#registry/peers/other-servers.ts";
 import { type BreakdownHistory, endpointsByName, ROWS_MAX, rowId } from "./breakdown-history.ts";
 import { callsOf, figuresOf, rateHealth } from "./edge-figures.ts";
-import { FIELDS, type Window } from "./edge-record.ts";
+import { FIELD, FIELDS, type Window } from "./edge-record.ts";
 import { dense, sparse, sparseSum, windowShape } from "./traffic-share.ts";
 
 /** Without `service`, it selects the versions of all services. */
@@ -72,6 +72,9 @@ export async function readBreakdown(
   };
 }
 
+/** A pool opens no connections, so its responses count too. */
+const weightOf = (sum: Float64Array): number => callsOf(sum) + (sum[FIELD.responses] ?? 0);
+
 /** `table` has all servers' rows of one service and dimension. */
 function rowsOf(table: Share["rows"], facts: MeshIndex, windowSeconds: number): BreakdownRow[] {
   const named = new Map<
@@ -80,7 +83,7 @@ function rowsOf(table: Share["rows"], facts: MeshIndex, windowSeconds: number): 
   >();
   for (const { key, sum } of table)
     named.set(key.name, { key, sum: dense(sum, named.get(key.name)?.sum) });
-  const total = named.values().reduce((calls, { sum }) => calls + callsOf(sum), 0);
+  const total = named.values().reduce((calls, { sum }) => calls + weightOf(sum), 0);
   return [...named.values()].map(({ key, sum }) => {
     const endpoint =
       key.by === "endpoint"
@@ -90,7 +93,7 @@ function rowsOf(table: Share["rows"], facts: MeshIndex, windowSeconds: number): 
       ...key,
       host: endpoint?.host,
       version: endpoint?.labels["version"],
-      share: total === 0 ? 0 : callsOf(sum) / total,
+      share: total === 0 ? 0 : weightOf(sum) / total,
       health: rateHealth(sum),
       figures: figuresOf(sum, windowSeconds),
     };

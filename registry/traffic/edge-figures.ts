@@ -67,6 +67,12 @@ export const callsOf = (sum: Float64Array): number => at(sum, FIELD.requests) + 
 
 /** Excludes denied requests, which are neither successes nor failures. */
 function successRatioOf(sum: Float64Array): number | undefined {
+  // The kernel still accepts connections for a server that has stopped.
+  if (
+    at(sum, FIELD.stalls) >= 1 &&
+    at(sum, FIELD.responses) + at(sum, FIELD.requests) + at(sum, FIELD.broken) < EPSILON
+  )
+    return undefined;
   const all = callsOf(sum);
   const served = all - at(sum, FIELD.refused);
   // Sums have 32 bits, so the difference of two equal ones may not be 0.

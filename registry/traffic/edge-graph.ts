@@ -21,7 +21,7 @@ import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import { figuresOf, isIdle, problemOf, rateHealth, refusedRatioOf } from "./edge-figures.ts";
 import { FIELD, FIELDS, type SummedEdge, type Window, windowBefore } from "./edge-record.ts";
 import type { LatencyBaselines } from "./latency-baselines.ts";
-import { type SlowEdge, slowViews } from "./slow-edges.ts";
+import { hasStalled, type SlowEdge, slowViews } from "./slow-edges.ts";
 
 export interface GraphQuery {
   readonly nowMs: number;
@@ -156,14 +156,14 @@ export function sumsByService(history: History, window: Window): Map<string, Flo
   return sums;
 }
 
-/** The same by edge id in the graph of services, for the edges with requests. */
+/** The same by edge id in the graph of services, for the edges with responses. */
 export function sumsByEdge(
   history: History,
   facts: MeshIndex,
   window: Window,
 ): [string, Float64Array][] {
   return edgesIn(history, facts, window)
-    .filter(({ protocol, sum }) => protocol === "http" && !isIdle(sum))
+    .filter(({ sum }) => sum.subarray(FIELD.latencies).some((count) => count > 0))
     .map(({ source, destination, protocol, sum }) => [edgeId(source, destination, protocol), sum]);
 }
 
@@ -391,10 +391,16 @@ function edgeViews(
   const others: EdgeView[] = [];
   for (const edge of edges) {
     const view = edgeView(edge, windowSeconds);
-    const baselineP95Ms = baselines?.exceededP95Ms(view.id, edge.sum);
-    if (baselineP95Ms === undefined) others.push(view);
+    const baselineP95Ms = baselines?.exceededP95Ms(view.id, edge.sum, windowSeconds);
+    const isStalled = hasStalled(view.figures, windowSeconds);
+    if (baselineP95Ms === undefined && !isStalled) others.push(view);
     else
-      slow.push({ view, baselineP95Ms, title: `${edge.source.name} → ${edge.destination.name}` });
+      slow.push({
+        view,
+        baselineP95Ms,
+        isStalled,
+        title: `${edge.source.name} → ${edge.destination.name}`,
+      });
   }
   return [...slowViews(slow), ...others];
 }

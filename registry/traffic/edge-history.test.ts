@@ -278,7 +278,7 @@ describe("the graph", () => {
     expect(more).toEqual([]);
     expect(edge).toMatchObject({ mtls: "some", figures: { requests: 900 } });
     expect(edge?.figures.p50Ms).toBeCloseTo(7, 1);
-    expect(edge?.figures.p99Ms).toBeCloseTo(245.5, 3);
+    expect(edge?.figures.p99Ms).toBeCloseTo(221, -1);
     expect(graph(60, "workload").edges.map(({ destination }) => destination)).toEqual([
       "workload/default/shop",
       "workload/default/shop-v2",

@@ -12,8 +12,8 @@ import { type EdgeRefusal, normalized, refusalOf } from "./edge-admission.ts";
 import { EdgeRecord, MINUTE_MS, MINUTES } from "./edge-record.ts";
 
 /**
- * Limit for the whole mesh, at 3 to 14 KB per edge: at most 70 MB. The least recently reported edge
- * is evicted first.
+ * Limit for the whole mesh, at about 13 KB per edge, and 49 KB if it uses every latency bucket. The
+ * least recently reported edge is evicted first.
  */
 export const EDGES_MAX = 5_000;
 /**

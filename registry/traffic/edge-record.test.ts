@@ -19,4 +19,6 @@ test("a field that appears late keeps the earlier amounts, and a reused slot sta
   expect(read(0, 2)).toEqual([5, 2, 4]);
   add(64, { requests: 1 });
   expect(read(0, 65)).toEqual([6, 0, 4]);
+  add(64, { opened: 1 }); // frees the column of `failed`
+  expect(read(0, 65)).toEqual([6, 0, 4]);
 });

@@ -49,12 +49,13 @@ interface TimedResponse extends FailedResponse {
 /**
  * A ring of slots, each stamped with its time, so that an old slot is never mistaken for a new one.
  * Most fields of an edge stay zero, so a field's column is allocated at its first amount.
+ * Columns that have become empty are freed then, so rare latencies do not accumulate.
  */
 class Ring {
   readonly #slotMs: number;
   readonly #stamps: Float64Array;
   /** The field of each column. */
-  readonly #fields: number[] = [];
+  #fields: number[] = [];
   /** Stored column by column. */
   #numbers = new Float32Array(0);
 
@@ -76,14 +77,17 @@ class Ring {
   }
 
   #addColumns(amounts: Float64Array): void {
-    const fields = this.#fields;
+    const added: number[] = [];
     for (let field = 0; field < FIELDS; field++)
-      if (amounts[field] !== 0 && !fields.includes(field)) fields.push(field);
-    const length = fields.length * this.#stamps.length;
-    if (length === this.#numbers.length) return;
-    const numbers = new Float32Array(length);
-    numbers.set(this.#numbers);
-    this.#numbers = numbers;
+      if (amounts[field] !== 0 && !this.#fields.includes(field)) added.push(field);
+    if (added.length === 0) return;
+    const slots = this.#stamps.length;
+    const used = this.#fields
+      .map((field, at) => ({ field, column: this.#numbers.subarray(at * slots, (at + 1) * slots) }))
+      .filter(({ field, column }) => amounts[field] !== 0 || column.some((amount) => amount !== 0));
+    this.#fields = [...used.map(({ field }) => field), ...added];
+    this.#numbers = new Float32Array(this.#fields.length * slots);
+    for (const [at, { column }] of used.entries()) this.#numbers.set(column, at * slots);
   }
 
   #addTo(slot: number, amounts: Float64Array, share: number): void {

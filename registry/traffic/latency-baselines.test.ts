@@ -7,24 +7,27 @@ import { LatencyBaselines, SLOW_MINUTES_MAX } from "./latency-baselines.ts";
 import { slowViews } from "./slow-edges.ts";
 
 /** Returns a function that runs some minutes of one edge, and counts the slow ones. */
-function newEdge() {
+function newEdge(protocol = "http") {
   const baselines = new LatencyBaselines();
   return (
     minutes: number,
     requests: number,
     latencyMs: (i: number) => number,
     refused = 0,
+    blockingReads = 0,
   ): number => {
     let slow = 0;
     for (let minute = 0; minute < minutes; minute++) {
       const sum = new Float64Array(FIELDS);
       sum[FIELD.refused] = refused;
+      sum[FIELD.responses] = protocol === "tcp" ? requests : 0;
+      sum[FIELD.blockingReads] = blockingReads;
       for (let i = 0; i < requests; i++) {
         const ms = latencyMs(i);
         const at = FIELD.latencies + LATENCY_BOUNDS.findIndex((bound) => bound >= ms);
         sum[at] = (sum[at] ?? 0) + 1;
       }
-      if (baselines.exceededP95Ms("edge", sum) !== undefined) slow++;
+      if (baselines.exceededP95Ms("edge", sum, 60) !== undefined) slow++;
       baselines.learn(baselines.minute + 1, [["edge", sum]]);
     }
     return slow;
@@ -66,7 +69,20 @@ test("steady traffic with a heavy tail or two modes is never slow", () => {
     for (const requests of [20, 60, 600]) expect(newEdge()(300, requests, latency)).toBe(0);
 });
 
-/** Each key names an edge by its two nodes, and each value is its p95. */
+test("a TCP edge is slow if its calls are, and not for blocking reads", () => {
+  const learned = (latencyMs = (_i: number) => 2) => {
+    const run = newEdge("tcp");
+    run(30, 600, latencyMs);
+    return run;
+  };
+  expect(learned()(3, 200, () => 300)).toBe(3);
+  expect(learned()(3, 200, () => 1_050, 0, 200)).toBe(0);
+  // The agent has recognised neither the workers that start, nor those that remain at night.
+  expect(learned()(3, 900, (i) => (i < 550 ? 2 : 700))).toBe(0);
+  expect(learned((i) => (i < 25 ? 2_500 : 2))(3, 25, () => 2_500)).toBe(0);
+});
+
+/** Each key names an edge by its two nodes, and each value is its p95, or 0 for a stall. */
 const deepestOf = (edges: Record<string, number>) =>
   slowViews(
     Object.entries(edges).map(([id, p95Ms]) => ({
@@ -74,15 +90,17 @@ const deepestOf = (edges: Record<string, number>) =>
         id,
         source: id[0],
         destination: id[1],
-        figures: { p95Ms, requests: 100 },
+        figures: { p95Ms, requestsPerSecond: 100 },
       } as EdgeView,
       title: id,
       baselineP95Ms: 10,
+      isStalled: p95Ms === 0,
     })),
   ).map(({ slow }) => slow?.deepest);
 
 test("the deepest slow edge ends a chain, unless it is too small a part or in a cycle", () => {
   expect(deepestOf({ ab: 900, bc: 900, bx: 200, cd: 900 })).toEqual(["cd", "cd", "bx", "cd"]);
   expect(deepestOf({ ab: 9_000, bc: 200 })).toEqual(["ab", "bc"]);
+  expect(deepestOf({ ab: 9_000, bc: 0 })).toEqual(["bc", "bc"]);
   expect(deepestOf({ ab: 900, ba: 900 })).toEqual(["ab", "ba"]);
 });

@@ -1,15 +1,15 @@
 // Learns each edge's usual latency from the whole mesh's minutes, and compares a window with it
 // (ADR 133). A baseline is a histogram that decays over about an hour of traffic. It skips slow
 // minutes, so a lasting slowness does not become its own baseline. It is empty after a restart.
-import { LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
+import { HISTOGRAM_BOUNDS, LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
+import { SLOW_RESPONSE_MIN_MS } from "#agent/base/statistics/quantile.ts";
 import { quantileOf } from "./edge-figures.ts";
 import { FIELD, FIELDS } from "./edge-record.ts";
 
-/** At about 500 bytes each. */
+/** At about 1 KB each. */
 export const BASELINES_MAX = 20_000;
-/** A request is slow beyond the first bucket bound that exceeds the baseline's p95 by both of these. */
+/** A request is slow beyond the first of Istio's bounds that exceeds the baseline's p95 by this and by SLOW_RESPONSE_MIN_MS. */
 const SLOW_FACTOR = 2;
-const SLOW_EXTRA_MS = 50;
 /** More slow requests than this share move the window's p95 beyond that bound. */
 const SLOW_SHARE = 0.05;
 /** Standard deviations by which they must exceed that share. */
@@ -27,6 +27,8 @@ const IDLE_MINUTES_MAX = 1_440;
 interface Baseline {
   /** FIELDS numbers. */
   readonly sum: Float64Array;
+  /** The time that `sum` covers. It decays alike. */
+  seconds: number;
   slowMinutes: number;
   lastMinute: number;
 }
@@ -42,45 +44,70 @@ export class LatencyBaselines {
     this.minute = minute;
     for (const [id, { lastMinute }] of this.#edges)
       if (Math.abs(minute - lastMinute) > IDLE_MINUTES_MAX) this.#edges.delete(id);
-    for (const [id, sum] of sums) {
+    for (const [id, reported] of sums) {
+      const sum = withoutBlockingReads(reported);
       // Errors and denials are often immediate, so the recovery would look like a slowdown.
       const errors = (sum[FIELD.failed] ?? 0) + (sum[FIELD.refused] ?? 0);
       if (errors >= countFrom(sum, 0) / 2) continue;
       const baseline = this.#edges.get(id);
       if (baseline !== undefined) update(baseline, sum, minute);
       else if (this.#edges.size < BASELINES_MAX)
-        this.#edges.set(id, { sum: sum.slice(), slowMinutes: 0, lastMinute: minute });
+        this.#edges.set(id, { sum: sum.slice(), seconds: 60, slowMinutes: 0, lastMinute: minute });
     }
   }
 
-  /** Returns the baseline's p95 in milliseconds if the window `sum` is slow, and otherwise undefined. */
-  exceededP95Ms(id: string, sum: Float64Array): number | undefined {
-    const past = this.#edges.get(id)?.sum;
+  /** Returns the baseline's p95 in milliseconds if the window `reported` is slow, and otherwise undefined. */
+  exceededP95Ms(id: string, reported: Float64Array, windowSeconds: number): number | undefined {
+    const past = this.#edges.get(id);
+    const sum = withoutBlockingReads(reported);
     const requests = countFrom(sum, 0);
     if (past === undefined || requests < WINDOW_REQUESTS_MIN) return undefined;
-    const slow = slowRequests(past, sum, Z_TO_REPORT);
+    const slow = slowRequests(past, sum, windowSeconds, Z_TO_REPORT);
     const allowed = SLOW_SHARE * requests;
-    return slow > allowed + SHARE_MARGIN * Math.sqrt(allowed) ? quantileOf(past, 0.95) : undefined;
+    return slow > allowed + SHARE_MARGIN * Math.sqrt(allowed)
+      ? quantileOf(past.sum, 0.95)
+      : undefined;
   }
+}
+
+/** Takes the blocking reads to be the slowest responses. */
+function withoutBlockingReads(reported: Float64Array): Float64Array {
+  let left = reported[FIELD.blockingReads] ?? 0;
+  const sum = left > 0 ? reported.slice() : reported;
+  for (let field = FIELDS - 1; left > 0 && field >= FIELD.latencies; field--) {
+    const count = sum[field] as number;
+    sum[field] = Math.max(0, count - left);
+    left -= count;
+  }
+  return sum;
 }
 
 function update(baseline: Baseline, sum: Float64Array, minute: number): void {
   baseline.lastMinute = minute;
-  const isSlow = slowRequests(baseline.sum, sum, Z_TO_SKIP) > 0;
+  const isSlow = slowRequests(baseline, sum, 60, Z_TO_SKIP) > 0;
   if (isSlow && ++baseline.slowMinutes < SLOW_MINUTES_MAX) return;
   baseline.slowMinutes = 0;
+  baseline.seconds = (isSlow ? 0 : DECAY) * baseline.seconds + 60;
   for (let i = 0; i < FIELDS; i++)
     baseline.sum[i] = (isSlow ? 0 : DECAY) * (baseline.sum[i] as number) + (sum[i] as number);
 }
 
-/** The number of slow requests in `now`. 0 if chance explains them, given their share in `past`. */
-function slowRequests(past: Float64Array, now: Float64Array, z: number): number {
+/** The number of slow requests in `now`. 0 if chance explains them, given their share in the baseline. */
+function slowRequests(baseline: Baseline, now: Float64Array, seconds: number, z: number): number {
+  const past = baseline.sum;
   const p95Ms = quantileOf(past, 0.95) ?? 0;
-  const limitMs = Math.max(SLOW_FACTOR * p95Ms, p95Ms + SLOW_EXTRA_MS);
-  const bucket = LATENCY_BOUNDS.findIndex((bound) => bound >= limitMs) + 1;
+  const limitMs = Math.max(SLOW_FACTOR * p95Ms, p95Ms + SLOW_RESPONSE_MIN_MS);
+  const bucket =
+    LATENCY_BOUNDS.indexOf(HISTOGRAM_BOUNDS.find((bound) => bound >= limitMs) ?? 0) + 1;
   const [allPast, allNow] = [countFrom(past, 0), countFrom(now, 0)];
   if (bucket === 0 || allPast < BASELINE_REQUESTS_MIN) return 0;
   const [slowPast, slowNow] = [countFrom(past, bucket), countFrom(now, bucket)];
+  // On TCP, slow responses must have replaced fast ones. Blocking reads come in addition to them, or
+  // remain when they end.
+  const scale = seconds / baseline.seconds;
+  const hasReplaced =
+    slowNow > 2 * scale * slowPast && allNow - slowNow < (scale * (allPast - slowPast)) / 2;
+  if (now[FIELD.responses] !== 0 && !hasReplaced) return 0;
   const pooled = (slowPast + slowNow) / (allPast + allNow);
   const error = Math.sqrt(pooled * (1 - pooled) * (1 / allPast + 1 / allNow));
   const excess = slowNow / allNow - SLOW_FACTOR * (slowPast / allPast);

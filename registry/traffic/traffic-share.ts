@@ -8,6 +8,7 @@ import { fitting } from "#registry/peers/other-servers.ts";
 import { EDGES_MAX, type EdgeHistory } from "./edge-history.ts";
 import {
   FAILED_RESPONSES_MAX,
+  FIELD,
   FIELDS,
   FINE_WINDOW_MS_MAX,
   MINUTE_MS,
@@ -78,13 +79,19 @@ type TrafficShare = z.infer<typeof trafficShare>;
 /** One minute of the whole mesh, by service. */
 export const minuteShare = z.strictObject({
   sums: z.array(z.tuple([edgeSample.shape.service, sparseSum])).max(4 * EDGES_MAX),
-  /** The same by edge id, for the edges with requests. */
+  /** The same by edge id, for the edges with responses. */
   edges: z.array(z.tuple([z.string().max(2_048), sparseSum])).max(BASELINES_MAX),
   isWhole: z.boolean(),
 });
 
+/** Latency buckets are most of a share, and four digits halve their size. */
 export const sparse = (sum: Float64Array): [number, number][] =>
-  [...sum.entries()].filter(([, value]) => value > 0);
+  [...sum.entries()]
+    .filter(([, value]) => value > 0)
+    .map(([field, value]) => [
+      field,
+      field < FIELD.latencies ? value : Number(value.toPrecision(4)),
+    ]);
 
 export function dense(pairs: z.infer<typeof sparseSum>, sum = new Float64Array(FIELDS)) {
   for (const [field, value] of pairs) sum[field] = (sum[field] as number) + value;

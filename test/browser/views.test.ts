@@ -111,8 +111,8 @@ describe("a slow canary", () => {
     async () => {
       expect(await page.innerText(".sentence")).toBe("cart → reviews and 1 more are slow");
       expect(await page.locator(".problems .problem").allInnerTexts()).toEqual([
-        "p95 is 750 ms, usually 14 ms; this is the deepest slow edge",
-        "p95 is 750 ms, usually 14 ms; the deepest slow edge is cart → reviews",
+        "p95 is 885 ms, usually 14 ms; this is the deepest slow edge",
+        "p95 is 885 ms, usually 14 ms; the deepest slow edge is cart → reviews",
       ]);
       const faults = await faultsOf("canary-graph");
       await page.click(".problems button");

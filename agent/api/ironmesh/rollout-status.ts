@@ -20,7 +20,7 @@ export interface RolloutStatus {
 }
 
 /** The counters of one version in a report. agent/policy/canary-analysis.ts has their layout. */
-export const ROLLOUT_COUNTERS = 30;
+export const ROLLOUT_COUNTERS = 94;
 export const ROLLOUTS_PER_REPORT_MAX = 256;
 
 /** GET /v1/rollouts */

@@ -28,8 +28,6 @@ export const LATENCY_BOUNDS: readonly number[] = [LATENCY_MIN_MS, ...HISTOGRAM_B
     return Array.from({ length }, (_, step) => lower * ratio ** (step / length));
   },
 );
-/** No faster response makes an edge slow. */
-export const SLOW_RESPONSE_MIN_MS = 50;
 
 /**
  * Format version of EdgeReport. A server counts and ignores reports with an unknown version.
@@ -169,9 +167,11 @@ export interface EdgeView {
   readonly figures: Figures;
   /** Human-readable description of the problem. Undefined if there is none. */
   readonly problem: string | undefined;
-  /** Set if the edge is much slower than in its own past. Only a graph of services has it. */
+  /** Set if the edge's server stalls. In a graph of services, also if it is much slower than in its own past. */
   readonly slow?: {
-    readonly baselineP95Ms: number;
+    /** Undefined if the p95 is as usual. */
+    readonly baselineP95Ms: number | undefined;
+    readonly isStalled: boolean;
     /** The id of the deepest slow edge that this one leads to. It may be this edge's own. */
     readonly deepest: string;
   };

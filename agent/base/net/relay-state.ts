@@ -207,6 +207,7 @@ export function catchUp(
   return {
     ...relay,
     idleMs: 0,
+    isAwaitingResponse: false, // the checkpoint is older than the last bytes
     down: advanced(relay.down, toDown, toUp),
     up: advanced(relay.up, toUp, toDown),
   };

@@ -1,5 +1,8 @@
 // Buckets and quantiles of histograms. `bounds` are ascending upper bounds, without +Inf.
 
+/** No faster response makes an edge slow. */
+export const SLOW_RESPONSE_MIN_MS = 50;
+
 /** The index of the first bound that is at least `value`, or `bounds.length`. */
 export function bucketIndex(bounds: readonly number[], value: number): number {
   let low = 0;

@@ -37,7 +37,7 @@ const STATUS = {
   threadsReplaced: 0,
 };
 
-function agent(cells = 8_192) {
+function agent(cells = 16_384) {
   const warnings: string[] = [];
   const sent: { text: string; points: number }[] = [];
   const sums = { count: 0, failing: 0 };
@@ -107,7 +107,7 @@ function agent(cells = 8_192) {
       await new Promise((resolve) => setImmediate(resolve));
     }
   };
-  /** Advances the clock by an hour, as if a table were half full. */
+  /** Advances the clock by an hour, as if a table were a quarter full. */
   const sweep = async (meanwhile = () => {}) => {
     metrics.onSeries({
       index: 2 ** 17,

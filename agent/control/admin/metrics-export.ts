@@ -56,10 +56,10 @@ const OVERFLOW: AgentWarning = {
 };
 
 /**
- * Sweeps start when a table is half full. Until then, rarely used series retain their counts and
+ * Sweeps start when a table is a quarter full. Until then, rarely used series retain their counts and
  * the agent needs no timer.
  */
-const SWEEP_FROM_CELLS = SERIES_TABLE_DEFAULTS.cells / 2;
+const SWEEP_FROM_CELLS = SERIES_TABLE_DEFAULTS.cells / 4;
 export const SWEEP_EVERY_MS = 3_600_000;
 
 export class MetricsExport implements Subsystem {

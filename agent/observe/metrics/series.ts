@@ -23,7 +23,7 @@ export interface SeriesAnnouncement {
 
 export interface SeriesTableConfig {
   /**
-   * Capacity in doubles. Default 524,288 (4 MiB, paged in as used; one request outcome takes 128).
+   * Capacity in doubles. Default 524,288 (4 MiB, paged in as used; one request outcome takes about 128).
    * Series that do not fit lose labels (see overflowOf), so high cardinality costs detail but never
    * memory.
    */

@@ -3,7 +3,7 @@
 //
 //   idle --client's bytes--> waiting --server's bytes: a response--> idle
 //                            waiting --each second: poll(), which may count a stall--> waiting
-import { SLOW_RESPONSE_MIN_MS } from "#agent/api/session/edges.ts";
+import { SLOW_RESPONSE_MIN_MS } from "#agent/base/statistics/quantile.ts";
 import type { ResponseCounters } from "#agent/observe/metrics/request-metrics.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;

@@ -438,3 +438,23 @@ test("offsets beyond 4 GiB are compared exactly", () => {
   mesh.pass(1_000);
   expectAlive(mesh, pair);
 });
+
+test("a response is timed from its request, although both agents were upgraded in between", () => {
+  const mesh = meshFor("mesh");
+  const pair = mesh.connect("mesh");
+  const sumsMs = () =>
+    mesh.hosts.map(({ threads }) =>
+      threads.reduce(
+        (sum, thread) => sum + thread.count("ironmesh_tcp_response_duration_milliseconds"),
+        0,
+      ),
+    );
+  pair.client.send("request");
+  mesh.pass(1_000);
+  for (const host of mesh.hosts) host.upgrade();
+  mesh.pass(5_000);
+  expect(mesh.hosts.map((host) => openIn(host, 0))).toEqual([0, 0]);
+  pair.app.send("response");
+  mesh.pass(100);
+  for (const ms of sumsMs()) expect(ms).toBeCloseTo(6_000, -3);
+});

@@ -21,7 +21,7 @@ export const addEdges: AddCommand = (program, cli) => {
     .command("edges")
     .summary("show the traffic between clients and services")
     .description(
-      "Lists each client and service pair (edge) that carried traffic in the last hour, failing ones first. It shows the request rate, success rate, latency and use of mTLS within the time window. Percentiles are estimated from Istio's histogram buckets. Exits with 1 if an edge is failing.",
+      "Lists each client and service pair (edge) that carried traffic in the last hour, failing ones first. It shows the request rate, success rate, latency and use of mTLS within the time window. For TCP, it shows responses and their times, and the connections that opened, failed or were reset. Percentiles are accurate to 15 %. Exits with 1 if an edge is failing.",
     )
     .addOption(windowOption(60))
     .option("-n, --namespace <name>", "show only edges from or to this namespace (default: all)")

@@ -22,6 +22,7 @@ import {
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { print, shortDuration } from "#cli/output/output.ts";
+import { msText } from "#cli/output/traffic-tables.ts";
 import { addPendingCommands } from "./pending-commands.ts";
 
 interface RolloutOptions extends OutputOptions, ServerOptions {
@@ -105,10 +106,10 @@ async function show(
 const whyText = ({ reason, waitsFor }: RolloutView): string =>
   waitsFor === undefined ? reason : `waits for ${waitsFor}`;
 
-const figuresText = ({ requests, successRatio = 1, p95Ms = 0 }: VersionFigures): string =>
+const figuresText = ({ requests, successRatio = 1, p95Ms }: VersionFigures): string =>
   requests === 0
     ? "no requests"
-    : `${requests} requests, ${Math.floor(successRatio * 10_000) / 100} % good, p95 ${p95Ms} ms`;
+    : `${requests} requests, ${Math.floor(successRatio * 10_000) / 100} % good, p95 ${msText(p95Ms)}`;
 
 async function steer(
   cli: CommandContext,

@@ -46,6 +46,7 @@ test("edges lists failing edges first, with the reason, and exits with 1", async
     requests: 0,
     latencies: [],
     opened: 60,
+    resets: 6,
     sentBytes: 120e6,
   } as const;
   await mesh.steady({
@@ -57,14 +58,14 @@ test("edges lists failing edges first, with the reason, and exits with 1", async
   expect(err).toBe("");
   const [head, first, ...rest] = out.split("\n").map((line) => line.replaceAll(/ {2,}/g, " | "));
   expect(head).toBe(
-    "FROM | TO | PROTOCOL | RATE | SUCCESS | REFUSED | P50 | P95 | P99 | MTLS | PROBLEM",
+    "FROM | TO | PROTOCOL | RATE | SUCCESS | REFUSED | P50 | P95 | P99 | OPENED | FAILED | RESET | MTLS | PROBLEM",
   );
   expect(first).toBe(
-    "shop | ledger | http | 10.0/s | 90.00 % | - | 7.0 ms | 7.0 ms | 7.0 ms | yes | 10 % failed, most by 503 UF (the endpoint could not be reached)",
+    "shop | ledger | http | 10.0/s | 90.00 % | - | 7.0 ms | 7.0 ms | 7.0 ms | - | - | - | yes | 10 % failed, most by 503 UF (the endpoint could not be reached)",
   );
   expect(rest.sort()).toEqual([
-    "web | ledger | tcp | 1.0 conn/s, 2.0 MB/s | 100 % | - | - | - | - | NO",
-    "web | shop | http | 10.0/s | 100 % | - | 7.0 ms | 7.0 ms | 7.0 ms | yes",
+    "web | ledger | tcp | 1.0 conn/s, 2.0 MB/s | 100 % | - | - | - | - | 60 | 0 | 6 | NO",
+    "web | shop | http | 10.0/s | 100 % | - | 7.0 ms | 7.0 ms | 7.0 ms | - | - | - | yes",
   ]);
 });
 
@@ -160,4 +161,22 @@ test("dashboard prints the URL and CA hash, and the token only with --token", as
   expect(printed.out).not.toContain(mesh.operatorToken);
   expect((await meshctl("dashboard", "--token")).out).toBe(mesh.operatorToken);
   expect((await meshctl("dashboard", "--ca")).out).toBe(root.trimEnd());
+});
+
+test("a TCP edge is degraded or failing by its destination's stalls, and not by its source's guess", async () => {
+  const edgeWith = async (responses: number, stalls: number) => {
+    const tcp = { protocol: "tcp", requests: 0, receivedBytes: 600, responses } as const;
+    await mesh.steady({
+      vm1: [sample("web", "shop", { ...tcp, stalls: 60 })],
+      vm2: [sample("web", "shop", { ...tcp, stalls, reporter: "destination" })],
+    });
+    const graph: GraphView = JSON.parse((await meshctl("edges", "-w", "30s", "-o", "json")).out);
+    return graph.edges.find(({ id }) => id.endsWith("shop.default.mesh>tcp"));
+  };
+  expect((await edgeWith(600, 0))?.health).toBe("ok");
+  expect((await edgeWith(600, 12))?.health).toBe("degraded");
+  expect(await edgeWith(0, 60)).toMatchObject({
+    health: "failing",
+    problem: expect.stringContaining("the server does not respond"),
+  });
 });

@@ -118,7 +118,7 @@ export class PeerMesh {
     writeFileSync(this.certificate, certificatePem);
     const at = this.directory("postgres", uid);
     this.#file(`${at}/server.key`, uid, keyPem);
-    this.#file(`${at}/hba`, uid, "host all all all trust\n");
+    this.#file(`${at}/hba`, uid, "host all,replication all all trust\n");
     await this.#prepare(
       uid,
       `initdb -D ${at}/b -U postgres -A trust -E UTF8 --no-locale --no-sync; cp -a ${at}/b ${at}/c`,

@@ -21,7 +21,7 @@ import { TimerWheel } from "#agent/base/timer-wheel.ts";
 import { AccessLog, type AccessLogMode } from "#agent/observe/logs/access-log.ts";
 import { DenialLog } from "#agent/observe/logs/denial-log.ts";
 import { FlightRecorder } from "#agent/observe/logs/flight-recorder.ts";
-import { type SeriesAnnouncement, SeriesTable } from "#agent/observe/metrics/series.ts";
+import { cellsOf, type SeriesAnnouncement, SeriesTable } from "#agent/observe/metrics/series.ts";
 import { webSocketKeys } from "#agent/os/sys/websocket-keys.ts";
 import { verifyToken } from "#agent/pki/token-signature.ts";
 import type { Cluster, Endpoint } from "#agent/policy/clusters.ts";
@@ -269,7 +269,7 @@ export class Host {
     this.slots = options.slots ?? new SharedSlots(new ArrayBuffer(4096));
     const wheel = new TimerWheel(() => fabric.clock.nowMs());
     fabric.clock.drive(wheel);
-    this.#metrics = new SeriesTable({ cells: 16_384 }, (s) => this.announced.push(s));
+    this.#metrics = new SeriesTable({ cells: 32_768 }, (s) => this.announced.push(s));
     this.decisions = new DenialLog(
       { nonce: 1, hashSeed: 2 },
       {
@@ -419,13 +419,13 @@ export class Host {
     return this.log;
   }
 
-  /** Sum over the series of that name whose labels include these. */
+  /** Sum over the series of that name whose labels include these. Of a histogram, its sum. */
   count(name: string, labels: Record<string, string> = {}): number {
     const cells = new Float64Array(this.#metrics.memory);
     return this.announced
       .filter((s) => s.name === name)
       .filter((s) => Object.entries(labels).every(([key, value]) => s.labels[key] === value))
-      .reduce((sum, s) => sum + (cells[s.index] ?? 0), 0);
+      .reduce((sum, s) => sum + (cells[s.index + cellsOf(s) - 1] ?? 0), 0);
   }
 }
 

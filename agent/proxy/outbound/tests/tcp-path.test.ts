@@ -497,3 +497,23 @@ describe("strangers", () => {
     ]);
   });
 });
+
+test("both agents count a server's reset, and not a client's", () => {
+  const mesh = meshOf("tcp");
+  const apps = app(mesh, echo);
+  const clients = [dial(mesh), dial(mesh), dial(mesh)];
+  settle(mesh);
+  for (const end of [apps[0], clients[1], clients[2]]) end?.stream?.reset();
+  settle(mesh);
+  for (const host of [mesh.client, mesh.server])
+    expect(host.count("ironmesh_tcp_connections_reset_total")).toBe(1);
+});
+
+test("a connection to a service without endpoints counts as failed", () => {
+  const mesh = meshOf("tcp");
+  const ports = service().ports.map((port) => ({ ...port, protocol: "tcp" as const }));
+  mesh.swapClient({ services: [service({ ports })], clusters: [cluster({ endpoints: [] })] });
+  dial(mesh);
+  settle(mesh);
+  expect(mesh.client.count("istio_tcp_connections_closed_total", { response_flags: "UH" })).toBe(1);
+});

@@ -194,15 +194,21 @@ const whereOf = ({ kind, namespace }: NodeView): string =>
 
 export function figuresOf(of: NodeView | EdgeView): HTMLElement[] {
   const { figures } = of;
-  const { requestsPerSecond, p50Ms, p95Ms, p99Ms } = figures;
+  const { requestsPerSecond, p50Ms, p95Ms, p99Ms, connections } = figures;
   const pairs: [string, string][] = [
-    ["Rate", isQuiet(figures) ? "–" : rateText(figures)],
+    ["Rate", isQuiet(figures) && connections === undefined ? "–" : rateText(figures)],
     ["Success", successText(figures)],
     ["Refused", refusedText(figures)],
   ];
-  if (requestsPerSecond > 0 || figures.sentBytesPerSecond === 0)
+  if (p50Ms !== undefined || figures.sentBytesPerSecond === 0)
     pairs.push(["p50", msText(p50Ms)], ["p95", msText(p95Ms)], ["p99", msText(p99Ms)]);
-  else
+  if (connections !== undefined)
+    pairs.push(
+      ["Opened", `${connections.opened}`],
+      ["Failed", `${connections.failed}`],
+      ["Reset", `${connections.reset}`],
+    );
+  if (requestsPerSecond === 0 && figures.sentBytesPerSecond > 0)
     pairs.push(
       ["Out", `${bytesText(figures.sentBytesPerSecond)}/s`],
       ["In", `${bytesText(figures.receivedBytesPerSecond)}/s`],

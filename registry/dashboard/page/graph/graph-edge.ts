@@ -60,6 +60,7 @@ export function drawEdge(edge: EdgeView, layout: Layout): DrawnEdge | undefined 
 
 const labelOf = ({ health, figures, problem, slow }: EdgeView): string => {
   if (!hasTraffic({ health, figures })) return "no traffic";
+  if (slow?.isStalled) return health === "failing" ? "✕ no responses" : "slow: server stalls";
   if (problem !== undefined && health === "failing")
     return `✕ ${shortened(problem.split(",")[0] ?? "", 20)}`;
   if (slow && figures.p95Ms) return `slow: p95 ${msText(figures.p95Ms)}`;
@@ -78,11 +79,13 @@ export const figuresText = (figures: Figures): string =>
   isQuiet(figures) ? rateText(figures) : `${rateText(figures)} · ${outcomeText(figures)}`;
 
 const tooltipOf = ({ figures, mtls, problem, protocol }: EdgeView): string => {
-  const { p50Ms, p95Ms, p99Ms } = figures;
+  const { p50Ms, p95Ms, p99Ms, connections } = figures;
   const lines = [
     problem,
     `${protocol.toUpperCase()}, ${MTLS_LABELS[mtls]}`,
     `${rateText(figures)}, success ${successText(figures)}, refused ${refusedText(figures)}`,
+    connections &&
+      `connections: ${connections.opened} opened, ${connections.failed} failed, ${connections.reset} reset`,
     p50Ms === undefined
       ? undefined
       : `p50 ${msText(p50Ms)}, p95 ${msText(p95Ms)}, p99 ${msText(p99Ms)}`,

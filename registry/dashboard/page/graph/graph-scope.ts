@@ -185,7 +185,16 @@ function summed(edges: readonly EdgeView[]): Figures {
   const served = (one: Figures): number => calls(one) * (1 - (one.refusedRatio ?? 0));
   const ratio = (part: (one: Figures) => number, whole: (one: Figures) => number) =>
     sum(whole) > 0 ? sum((one) => part(one) * whole(one)) / sum(whole) : undefined;
+  const ofConnections = (name: keyof NonNullable<Figures["connections"]>): number =>
+    sum(({ connections }) => connections?.[name] ?? 0);
   return {
+    connections: edges.find(({ figures }) => figures.connections) && {
+      opened: ofConnections("opened"),
+      failed: ofConnections("failed"),
+      reset: ofConnections("reset"),
+      responsesPerSecond: ofConnections("responsesPerSecond"),
+      stalls: ofConnections("stalls"),
+    },
     requests: sum((one) => one.requests),
     requestsPerSecond: sum((one) => one.requestsPerSecond),
     connectionsPerSecond: sum((one) => one.connectionsPerSecond),

@@ -1,4 +1,5 @@
 // Formats figures for display, with the same wording as meshctl.
+import { latencyText } from "#agent/api/operator/latency-text.ts";
 import type { EdgeView, Figures, Health, NodeView } from "#agent/api/session/edges.ts";
 
 export const decimal = (value: number): string => {
@@ -12,13 +13,15 @@ export function bytesText(bytes: number): string {
   return `${(bytes / 1_000_000).toFixed(1)} MB`;
 }
 
-/** Requests per second, or bytes per second if there are only connections. */
+/** Requests or TCP responses per second. Without either, bytes per second. */
 export function rateText({
   requestsPerSecond,
+  connections,
   sentBytesPerSecond,
   receivedBytesPerSecond,
 }: Figures): string {
-  if (requestsPerSecond > 0) return `${decimal(requestsPerSecond)}/s`;
+  const perSecond = requestsPerSecond || connections?.responsesPerSecond;
+  if (perSecond) return `${decimal(perSecond)}/s`;
   return `${bytesText(sentBytesPerSecond + receivedBytesPerSecond)}/s`;
 }
 
@@ -49,11 +52,8 @@ export const outcomeText = (figures: Figures): string =>
 export const isQuiet = ({ successRatio, refusedRatio }: Figures): boolean =>
   successRatio === undefined && !refusedRatio;
 
-export function msText(ms: number | undefined): string {
-  if (ms === undefined) return "–";
-  if (ms >= 1_000) return `${(ms / 1_000).toFixed(1)} s`;
-  return `${ms >= 10 ? Math.round(ms) : ms.toFixed(1)} ms`;
-}
+export const msText = (ms: number | undefined): string =>
+  ms === undefined ? "–" : latencyText(ms);
 
 export const HEALTH_LABELS: Readonly<Record<Health, string>> = {
   ok: "well",

@@ -20,7 +20,7 @@ export const breakdownUrl = (service: string, windowSeconds: number): string =>
 
 const figure = (
   title: string,
-  name: keyof BreakdownRow["figures"],
+  name: Exclude<keyof BreakdownRow["figures"], "connections">,
   text = (figures: BreakdownRow["figures"]): string => msText(figures[name]),
 ): Column<BreakdownRow> => ({
   title,
@@ -43,7 +43,7 @@ const FIGURES: readonly Column<BreakdownRow>[] = [
     isNumeric: true,
   },
   figure("Rate", "requestsPerSecond", (figures) =>
-    figures.requestsPerSecond > 0
+    figures.requestsPerSecond > 0 || figures.connections?.responsesPerSecond
       ? rateText(figures)
       : `${decimal(figures.connectionsPerSecond)} conn/s`,
   ),

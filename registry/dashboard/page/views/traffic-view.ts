@@ -242,7 +242,7 @@ function serviceTable(): Table<NodeView> {
   const figure = (
     title: string,
     text: (figures: NodeView["figures"]) => string,
-    name: keyof NodeView["figures"],
+    name: Exclude<keyof NodeView["figures"], "connections">,
   ): Column<NodeView> => ({
     title,
     cell: (row) => (hasTraffic(row) ? text(row.figures) : "–"),
