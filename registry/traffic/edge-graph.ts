@@ -283,12 +283,13 @@ function merged(sums: readonly WindowSum[], naming: Naming): Edge[] {
       edges.set(id, edge);
     }
     addTo(edge.sum, sum);
-    if (!isIdle(sum)) edge.hosts.add(record.host);
+    if (isIdle(sum)) continue;
+    edge.hosts.add(record.host);
     edge.responses.push(...responses);
     // Weighted by requests and connections. An open connection that only moves bytes gets a tiny
     // weight, so that its mTLS state still shows.
     edge.weights[security] +=
-      (sum[FIELD.requests] ?? 0) + (sum[FIELD.opened] ?? 0) + (isIdle(sum) ? 0 : 1e-6);
+      (sum[FIELD.requests] ?? 0) + (sum[FIELD.opened] ?? 0) + 1e-6;
   }
   return [...edges.values()];
 }
