@@ -160,7 +160,9 @@ export class OutageDetector {
 
   /** Failures last until a good slot, or until the client's next call is overdue. */
   #findFailures(): Outage | undefined {
-    const isOverdue = this.#idleSlots > Math.min(BASELINE_SLOTS, 2 + 3 * this.#previousIdleSlots);
+    // A pool that has reconnected dials no more, so its last slot has both outcomes.
+    const gap = this.#attempts[0]?.succeeded === 0 ? this.#previousIdleSlots : 0;
+    const isOverdue = this.#idleSlots > Math.min(BASELINE_SLOTS, 1 + 3 * gap);
     if (this.#config.isExposed || isOverdue) return undefined;
     let sum = NO_OUTCOMES;
     for (const slot of this.#attempts) {

@@ -249,3 +249,11 @@ test("an edge without evidence of success is not healthy, and has no success rat
     ]);
   }
 });
+
+test("failed dials end once a pool has reconnected, although it dials no more", async () => {
+  const mesh = await startMesh();
+  await mesh.run(120, tcp(POOL));
+  await mesh.run(5, tcp({ ...POOL, ...FAILED_DIALS, opened: 10 }));
+  expect(await mesh.run(15, tcp(POOL))).toEqual(["traffic_failing"]);
+  expect(await mesh.run(60, tcp(POOL))).toEqual([]);
+});
