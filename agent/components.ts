@@ -307,6 +307,7 @@ function addAdmin(options: AgentOptions, core: Host) {
     source,
     explainHandler,
     builds: upgrade.builds,
+    workloads: () => core.control()?.applier.snapshot?.workloads ?? [],
     unseenConnections: () => older.status.reduce((sum, old) => sum + old.connections, 0),
   });
   const adminListeners: AdminListeners = new AdminListeners(options, {

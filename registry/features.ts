@@ -15,6 +15,7 @@ import { dashboardFeature } from "./dashboard/feature.ts";
 import { explainRoutes } from "./diagnose/explain-routes.ts";
 import { statusFeature } from "./diagnose/status-routes.ts";
 import { tapRoutes } from "./diagnose/tap-routes.ts";
+import { drainRoutes } from "./drain/routes.ts";
 import { hostsFeature } from "./hosts/feature.ts";
 import { createApp } from "./http/app.ts";
 import { shareRoutes } from "./http/peers.ts";
@@ -137,6 +138,7 @@ function operatorRoutes(core: ServerCore, features: Features) {
     .route("/", features.status.routes)
     .route("/", explainRoutes(core))
     .route("/", tapRoutes(core))
+    .route("/", drainRoutes(core))
     .route("/", features.adoption.routes)
     .route("/", features.audit.routes)
     .route("/", features.auth.routes)

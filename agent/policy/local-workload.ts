@@ -53,6 +53,8 @@ export interface LocalWorkload extends SidecarScope, FilterConfigs {
   readonly tokenRules?: readonly TokenRule[] | undefined;
   /** Absent: the Workload API denies its processes. */
   readonly workloadApi?: "JWT" | "X509_AND_JWT" | undefined;
+  /** An operator took it out of load balancing. It still serves all traffic that arrives. */
+  readonly isDrained?: true | undefined;
   /** Absent: the app is always ready. */
   readonly probe?: ReadinessProbe | undefined;
   /** Absent: no resource configures any. */

@@ -25,6 +25,8 @@ export interface Snapshot {
   readonly trustDomain: string;
   readonly host: HostView;
   readonly workloads: readonly LocalWorkload[];
+  /** The whole host or one of its gateways is drained, so its readiness fails. */
+  readonly isDrained?: true | undefined;
   /** Gateway ports that the agent itself serves. Absent: none. */
   readonly gateways?: readonly GatewayPort[] | undefined;
   /** UDP gateway ports. Absent: none. */
@@ -136,7 +138,9 @@ export interface Service {
    * Set for a headless service, which has no virtual IP. Its names resolve to these addresses.
    * `host` is the mesh host at the address, or empty.
    */
-  readonly instances?: readonly { readonly host: string; readonly address: string }[] | undefined;
+  readonly instances?:
+    | readonly { readonly host: string; readonly address: string; readonly isDrained?: true }[]
+    | undefined;
   /** True for a ServiceEntry of location MESH_EXTERNAL. */
   readonly isExternal: boolean;
   /**

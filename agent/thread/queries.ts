@@ -2,6 +2,8 @@
 
 import type { Query } from "#agent/base/pending-queries.ts";
 import type { ThreadQueries, ThreadQueryName } from "#agent/control/supervisor/thread-queries.ts";
+import { findListeningPorts } from "#agent/proxy/connect-check/listening-apps.ts";
+import { countRemainingTraffic } from "#agent/proxy/handover/remaining-traffic.ts";
 import type { ListeningThread } from "./listeners.ts";
 import type { Rebalancer } from "./rebalance.ts";
 
@@ -27,6 +29,8 @@ export function queryHandler(deps: QueryDeps): (query: Query<ThreadQueryName>) =
       void import("#agent/proxy/connect-check/probe-services.ts")
         .then(({ probeServices }) => probeServices(deps.plane, services))
         .then(reply, () => reply([])),
+    remaining: (reply) => reply(countRemainingTraffic(deps.plane)),
+    listening: (reply) => findListeningPorts(deps.plane, reply),
     redirected: (reply) => reply(calls.redirected.list()),
     gateways: (reply, settings) =>
       reply({

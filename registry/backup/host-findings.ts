@@ -50,7 +50,13 @@ function differences(before: HostRecord | undefined, after: HostRecord): string[
   )
     lines.push("replaced its certificate");
   if (before.joinKey !== after.joinKey) lines.push("joined again with another key");
-  for (const field of ["labels", "addresses", "removeAfterMs", "grantGenerations"] as const) {
+  for (const field of [
+    "labels",
+    "addresses",
+    "removeAfterMs",
+    "drained",
+    "grantGenerations",
+  ] as const) {
     const value = canonicalJson(after[field] ?? null);
     if (canonicalJson(before[field] ?? null) !== value) lines.push(`has ${field} ${value}`);
   }

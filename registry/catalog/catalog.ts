@@ -21,6 +21,7 @@ export interface CatalogHost {
   readonly portConflicts?: readonly string[];
   readonly claims?: readonly AddressClaim[];
   readonly ready?: readonly string[];
+  readonly drained?: readonly string[];
   readonly joinedAtMs?: number;
 }
 

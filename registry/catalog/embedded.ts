@@ -20,6 +20,7 @@ import type { CatalogHost, CatalogInput, CatalogView } from "./catalog.ts";
 import { addDiscovered } from "./discovered.ts";
 import type { Draft, Gathered } from "./draft.ts";
 import { serviceHostOf } from "./draft.ts";
+import { Drains } from "./drained.ts";
 import { allocateVirtualIps, VIRTUAL_ADDRESSES_MAX, vip4Of, vip6Of } from "./virtual-addresses.ts";
 
 /**
@@ -45,14 +46,16 @@ export function buildCatalog(input: CatalogInput): Result<CatalogView, readonly 
   const { indexOf, changed } = allocation.value;
   const sorted = [...drafts.values()].sort((a, b) => (a.host < b.host ? -1 : 1));
   const former = formerOwners(input.hosts);
+  const drains = new Drains(input.hosts);
+  const services = sorted.map((draft) => serviceOf(draft, indexOf.get(draft.host)));
   return ok({
-    services: sorted.map((draft) => serviceOf(draft, indexOf.get(draft.host))),
+    services: drains.markEntries(services, input.resources),
     endpoints: new Map(
       sorted.map((draft) => [
         draft.host,
         truncateToUnit(
           draft.host,
-          inNetworks(moveToEnd(former, draft.endpoints), gathered.networks),
+          inNetworks(moveToEnd(former, drains.mark(draft.endpoints)), gathered.networks),
           warnings,
         ),
       ]),

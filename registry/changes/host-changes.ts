@@ -2,6 +2,7 @@
 // transaction. A result of undefined means that the host does not exist; no audit line means no
 // change.
 
+import { WHOLE_HOST } from "#agent/api/session/drain.ts";
 import { generationOf } from "#registry/ca/membership-serial.ts";
 import { withNextGeneration } from "#registry/revocation/ended-identities.ts";
 import { AUDIT_INFIX, AUDIT_PREFIX } from "#registry/store/audit-classes.ts";
@@ -74,6 +75,27 @@ export const setHostAddress = (name: string, address: string): ComputeHosts =>
     const others = host.addresses.slice(1).filter((one) => one !== address);
     const addresses = [address, ...others];
     return { putHosts: [{ ...host, addresses }], actions: [`host ${name} is at ${address}`] };
+  });
+
+export interface DrainRequest {
+  readonly name: string;
+  /** See HostRecord.drained. */
+  readonly entry: string;
+  readonly isDrained: boolean;
+  readonly isForced: boolean;
+}
+
+export const setDrained = ({ name, entry, isDrained, isForced }: DrainRequest): ComputeHosts =>
+  changing(name, ({ drained: before = [], ...host }) => {
+    if (before.includes(entry) === isDrained) return NOTHING;
+    const drained = isDrained
+      ? [...before, entry].sort()
+      : before.filter((other) => other !== entry);
+    const subject = `${entry === WHOLE_HOST ? "" : `${entry} on `}host ${name}`;
+    return {
+      putHosts: [drained.length === 0 ? host : { ...host, drained }],
+      actions: [`${isDrained ? "drain" : "undrain"} ${subject}${isForced ? " (forced)" : ""}`],
+    };
   });
 
 /** Sets which of the host's workloads with a probe are ready. */

@@ -167,6 +167,7 @@ function viewOf(
     name,
     labels,
     workloads: workloads.get(name) ?? [],
+    ...(host.drained && { drained: host.drained }),
     ...(claims.length === 0
       ? {}
       : { otherAddresses: claims.map(({ address, isHeld }) => ({ address, isHeld })) }),

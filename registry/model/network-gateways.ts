@@ -3,6 +3,7 @@
 // directly or through a gateway.
 import { networksOfHosts } from "#agent/api/networks.ts";
 import { readWorkload } from "#agent/api/resource.ts";
+import { isDrainedBy } from "#agent/api/session/drain.ts";
 import type { NetworkGateway } from "#agent/api/session/session.ts";
 import { exposedBy, needsGateway } from "#agent/policy/networks.ts";
 import type { MeshState } from "#registry/store/store.ts";
@@ -38,9 +39,17 @@ export function networkGateways({
       const address = publicAddress ?? record?.addresses[0];
       const isGranted = record?.serviceAccounts.includes(`${namespace}/${serviceAccount}`) === true;
       if (network === undefined || address === undefined || !isGranted) return [];
+      const isDrained = isDrainedBy(record?.drained, `${namespace}/${name}`);
       return passing
         .filter(({ isFor }) => isFor({ labels, namespace, name }))
-        .map(({ port, services }) => ({ network, host, address, port, services }));
+        .map(({ port, services }) => ({
+          network,
+          host,
+          address,
+          port,
+          services,
+          ...(isDrained ? { isDrained } : {}),
+        }));
     });
   });
   return found.sort((a, b) => (keyOf(a) < keyOf(b) ? -1 : 1));

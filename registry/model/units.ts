@@ -357,6 +357,11 @@ export class UnitBuilder {
     const ofMesh = unitOf({ is: "mesh", mesh: settings });
     const units: ScopedUnit[] = [{ unit: ofMesh, scope: ALL, isSettings: true }];
     for (const { document } of state.resources) units.push(this.#ofDocument(document, mesh));
+    for (const { name, drained } of state.hosts) {
+      if (drained === undefined) continue;
+      const scope: Scope = { is: "hosts", hosts: new Set([name]) };
+      units.push({ unit: unitOf({ is: "drain", drained }), scope });
+    }
     for (const service of catalog.services) {
       const made = this.#ofService(service, catalog.endpoints.get(service.host) ?? []);
       units.push(made.ofService, made.ofEndpoints);

@@ -22,7 +22,7 @@ export function hostStatuses(
 ): HostStatus[] {
   const clocks = new Map(members().map((member) => [member.name, wrongClockOf(member)]));
   const statuses = new Map(hub.statuses().map((status) => [status.host, status]));
-  return hosts.map(({ name, addresses }): HostStatus => {
+  return hosts.map(({ name, addresses, drained }): HostStatus => {
     const status = statuses.get(name);
     const nack = status?.nack;
     const copies = hub.cloneDetector.copiesOf(name);
@@ -31,6 +31,7 @@ export function hostStatuses(
     return {
       name,
       address: addresses[0],
+      ...(drained && { drained }),
       isConnected: status?.isConnected ?? false,
       agentVersion: status?.agentVersion || undefined,
       ackedVersion: status?.acked?.epoch === epoch ? status.acked.version : undefined,
@@ -62,7 +63,7 @@ export function connectedHosts(epoch: number, deps: HostStatusDeps) {
   const { hub } = deps;
   const since = new Map(hub.statuses().map((one) => [one.host, one.since]));
   return hostStatuses({ epoch, hosts: hub.latest?.hosts ?? [] }, deps).flatMap(
-    ({ name, isConnected, address: _, clockAheadMs: __, failClosed, ...facts }) => {
+    ({ name, isConnected, address: _, clockAheadMs: __, drained: ___, failClosed, ...facts }) => {
       const status: SessionStatus = {
         ...facts,
         taskProblems: facts.taskProblems?.slice(0, LISTED_MAX),
@@ -79,12 +80,13 @@ export function connectedHosts(epoch: number, deps: HostStatusDeps) {
  */
 export function withSession(status: HostStatus, session: SessionStatus | undefined): HostStatus {
   if (session === undefined) return status;
-  const { name, address, clockAheadMs, copies, flappingAddress } = status;
+  const { name, address, drained, clockAheadMs, copies, flappingAddress } = status;
   // Either server may have issued the host's latest certificate.
   const expiries = [status, session].flatMap((facts) => facts.certificateExpiresAtMs ?? []);
   return {
     name,
     address,
+    drained,
     clockAheadMs,
     copies,
     flappingAddress,

@@ -118,6 +118,8 @@ export interface HostRecord extends HostSettings {
   readonly portConflicts?: readonly string[];
   /** Workloads with a probe (`NAMESPACE/NAME`) that the agent reports as ready. Absent: none. */
   readonly ready?: readonly string[];
+  /** Set only by operators; see agent/api/session/drain.ts. Absent: none. */
+  readonly drained?: readonly string[];
   readonly joinedAtMs: number;
   /**
    * Its certificates are issued at or after this time: see memberSince(). Rejoining does not change
@@ -556,13 +558,18 @@ function hostOfSingleUse(
     ...settingsOf(token, before),
     ...(use.joinKey === undefined ? {} : { joinKey: use.joinKey }),
     memberSinceMs: before?.memberSinceMs ?? memberSince(use.atMs),
-    ...(before?.claims && { claims: before.claims }),
-    ...(before?.grantGenerations && { grantGenerations: before.grantGenerations }),
+    ...retainedAtRejoin(before),
     ...(before?.minIssuedAtMs === undefined
       ? {}
       : { minIssuedAtMs: Math.min(before.minIssuedAtMs, use.atMs) }),
   });
 }
+
+const retainedAtRejoin = (before: HostRecord | undefined) => ({
+  ...(before?.drained && { drained: before.drained }),
+  ...(before?.claims && { claims: before.claims }),
+  ...(before?.grantGenerations && { grantGenerations: before.grantGenerations }),
+});
 
 /**
  * A group token only creates hosts. It never replaces one, not even an unreachable member of its

@@ -10,6 +10,7 @@ import type { Result } from "#agent/base/result.ts";
 import { parseCallRecord } from "./call-record.ts";
 import { decisionResult } from "./decision.ts";
 import { gatewayReport } from "./gateway-report.ts";
+import { appsReport, drainReport } from "./drain-reports.ts";
 import { hostReport } from "./host-report.ts";
 import type { Parsed } from "./parsed.ts";
 import { tapResult } from "./tap-result.ts";
@@ -25,6 +26,8 @@ export interface QueryBodies {
   readonly recall: RecordingQuery;
   readonly calls: undefined;
   readonly gateways: undefined;
+  readonly drain: undefined;
+  readonly apps: undefined;
 }
 
 export interface QuerySpec extends QueryLimits {
@@ -47,6 +50,8 @@ export const AGENT_QUERIES = {
   tap: { ...DEFAULTS, result: tapResult, isRefunded: true },
   recall: { ...DEFAULTS, result: tapResult.pick({ lines: true }), isRefunded: true },
   gateways: { ...DEFAULTS, result: z.array(gatewayReport).max(256), isRefunded: true },
+  drain: { ...DEFAULTS, result: drainReport, isRefunded: true },
+  apps: { ...DEFAULTS, result: appsReport, errorCharsMax: REPORT_TEXT_CHARS_MAX, isRefunded: true },
   /** A CallRecord. The replay validates it, within its own time limit. */
   calls: { ...DEFAULTS, result: z.unknown(), isRefunded: true, beforeForward: parseCallRecord },
 } satisfies Record<QueryName, QuerySpec>;

@@ -163,6 +163,8 @@ export interface HostsResponse {
 }
 export interface HostView {
   readonly name: string;
+  /** `*` for the whole host, and `NAMESPACE/NAME` for each drained Workload. Absent: none. */
+  readonly drained?: readonly string[] | undefined;
   /** The proven addresses besides the primary one. Members also require mTLS at those no longer held. */
   readonly otherAddresses?: readonly { readonly address: string; readonly isHeld: boolean }[];
   readonly labels: { readonly [name: string]: string };
@@ -176,6 +178,15 @@ export interface HostView {
    * `removeAfterMs`.
    */
   readonly disconnectedMs?: number;
+}
+
+/** POST /v1/hosts/:name/drain and /undrain. */
+export interface DrainResponse {
+  readonly epoch: number;
+  readonly version: number;
+  readonly isChanged: boolean;
+  /** See HostView. */
+  readonly drained: readonly string[];
 }
 
 export interface HostSettingsResponse {
@@ -322,6 +333,8 @@ export interface SourceStatus {
 }
 export interface HostStatus extends SessionStatus {
   readonly name: string;
+  /** See HostView. */
+  readonly drained?: readonly string[] | undefined;
   readonly address: string | undefined;
   readonly isConnected: boolean;
   /**

@@ -84,6 +84,8 @@ export type UnitBody =
       readonly endpoints: readonly CatalogEndpoint[];
     }
   | { readonly is: "mesh"; readonly mesh: MeshSettings }
+  /** The drains of this host; see drain.ts. */
+  | { readonly is: "drain"; readonly drained: readonly string[] }
   /** While a change is pending. `units` holds the hashes of the units that it adds on this host. */
   | { readonly is: "step"; readonly step: PendingUnit; readonly units: readonly string[] }
   /** A unit that the pending change replaces or removes. It has no effect until an undo. */
@@ -122,6 +124,8 @@ export interface NetworkGateway {
   readonly port: number;
   /** Services that it forwards to: `HOST` or `NAMESPACE/HOST`, with wildcards. */
   readonly services: readonly string[];
+  /** Clients use it only for services that no other gateway exposes. */
+  readonly isDrained?: true;
 }
 
 export interface CatalogService {
@@ -139,6 +143,8 @@ export interface CatalogService {
   readonly isForeign?: true;
   /** It has no virtual IP. Its names resolve to the addresses of its endpoints. */
   readonly isHeadless?: true;
+  /** Addresses of drained hosts, as its ServiceEntry or WorkloadEntries write them. */
+  readonly drainedAddresses?: readonly string[];
   readonly ports: readonly {
     readonly port: number;
     readonly name: string;
@@ -167,6 +173,8 @@ export interface CatalogEndpoint {
   readonly hasAgent: boolean;
   /** Load balancing skips it. Calls to its addresses still reach it, with mTLS. */
   readonly isUnready?: true;
+  /** It is unready only because of a drain. */
+  readonly isDrained?: true;
   /** Further addresses that the host has or had. */
   readonly otherAddresses?: readonly string[];
   /**

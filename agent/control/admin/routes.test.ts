@@ -13,6 +13,7 @@ const SOURCE: AdminSource = {
   members: unused,
   metrics: () => "",
   notReadyReason: () => undefined,
+  isDrained: () => false,
   setAccessLog: unused,
   setLogLevel: unused,
   renew: unused,

@@ -32,6 +32,8 @@ export interface AdminSource {
   metrics(inSeconds: boolean): LocalResponse["body"];
   /** Undefined if the agent is ready. */
   notReadyReason(): string | undefined;
+  /** A drain fails only the health check of load balancers, because it is no fault. */
+  isDrained(): boolean;
   setAccessLog(mode: AccessLogMode): void;
   setLogLevel(level: LogLevel, forMs: number): void;
   /** Starts renewal and returns the number of certificates requested. */
@@ -68,6 +70,7 @@ export function handleMetricsRequest(
   if (path === ADMIN_PATHS.metrics || path === ISTIO_METRICS_PATH)
     return text(200, source.metrics(path === ADMIN_PATHS.metrics), PROMETHEUS_TEXT);
   if (path === ADMIN_PATHS.ready) {
+    if (source.isDrained()) return text(503, "not ready: drained; see `meshctl host undrain`\n");
     const reason = source.notReadyReason();
     return reason === undefined ? text(200, "ready\n") : text(503, `not ready: ${reason}\n`);
   }

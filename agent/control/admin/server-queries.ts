@@ -13,16 +13,17 @@ import { err, ok } from "#agent/base/result.ts";
 import type { GatewayHealth } from "#agent/control/host/gateway-health.ts";
 import type { DataThreads } from "#agent/control/supervisor/data-threads.ts";
 import type { BuildSwitch } from "#agent/control/upgrade/build-switch.ts";
+import type { DrainReportDeps } from "./drain-reports.ts";
 import type { ExplainHandler } from "./explain.ts";
 import type { AdminSource } from "./routes.ts";
 import type { TapHandlerDeps } from "./tap.ts";
 
-interface ServerQueriesDeps extends TapHandlerDeps {
+interface ServerQueriesDeps extends TapHandlerDeps, DrainReportDeps {
   readonly threads: DataThreads;
   readonly explainHandler: ExplainHandler;
   readonly gateways: Lazy<GatewayHealth>;
   readonly builds: Pick<BuildSwitch, "order">;
-  readonly source: Pick<AdminSource, "status" | "certificates">;
+  readonly source: Pick<AdminSource, "status" | "certificates" | "notReadyReason">;
 }
 
 export function serverQueries(deps: ServerQueriesDeps): QueryHandlers {
@@ -42,6 +43,8 @@ export function serverQueries(deps: ServerQueriesDeps): QueryHandlers {
     recall: async (body) => (await taps.load()).recall(body),
     gateways: async () => deps.gateways.value?.boundedReports() ?? ok([]),
     calls: () => threads.records.read(),
+    drain: async () => (await import("./drain-reports.ts")).reportDrain(deps),
+    apps: async () => (await import("./drain-reports.ts")).reportApps(deps),
   };
 }
 

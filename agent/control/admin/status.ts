@@ -69,6 +69,7 @@ export function adminSource(options: AgentOptions, deps: StatusDeps): AdminSourc
         gatewayReason: deps.gateways.value?.notReadyReason,
         wallMs: deps.clock.wallMs(),
       }),
+    isDrained: () => control()?.applier.snapshot?.isDrained === true,
     setAccessLog: (mode) => threads.setAccessLog(mode),
     setLogLevel: (level, forMs) => logs.setLevel(level, forMs),
     fault: (thread, kind) => {

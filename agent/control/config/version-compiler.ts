@@ -151,7 +151,10 @@ export async function compileParts(
 }
 
 /** `unknownKinds` lists the unit kinds that this build does not support. */
-type CompileParts = Pick<CompileInput, "mesh" | "resources" | "services" | "endpoints"> & {
+type CompileParts = Pick<
+  CompileInput,
+  "mesh" | "resources" | "services" | "endpoints" | "drained"
+> & {
   readonly unknownKinds: readonly string[];
 };
 
@@ -175,6 +178,7 @@ const withUnknownKinds = (snapshot: Snapshot, unknownKinds: readonly string[]): 
  */
 function sortUnits(bodies: readonly UnitBody[]): CompileParts | undefined {
   let mesh: MeshSettings | undefined;
+  let drained: readonly string[] | undefined;
   const resources: ResourceDocument[] = [];
   const services: CatalogService[] = [];
   const endpoints = new Map<string, readonly CatalogEndpoint[]>();
@@ -193,6 +197,9 @@ function sortUnits(bodies: readonly UnitBody[]): CompileParts | undefined {
       case "endpoints":
         endpoints.set(body.service, body.endpoints);
         break;
+      case "drain":
+        drained = body.drained;
+        break;
       case "step":
       case "fallback":
         break;
@@ -200,7 +207,7 @@ function sortUnits(bodies: readonly UnitBody[]): CompileParts | undefined {
         unknownKinds.add(String((body as { is: unknown }).is).slice(0, 64));
     }
   }
-  return mesh && { mesh, resources, services, endpoints, unknownKinds: [...unknownKinds] };
+  return mesh && { mesh, resources, services, endpoints, drained, unknownKinds: [...unknownKinds] };
 }
 
 const textOf = ({ location, path, reason }: Problem): string =>

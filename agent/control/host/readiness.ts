@@ -51,6 +51,12 @@ export class Readiness implements Subsystem {
     );
   }
 
+  /** True if the workload is ready, and its latest probe passed. */
+  isPassing(workload: string): boolean {
+    const prober = this.#probers.get(workload);
+    return prober?.isReady === true && prober.reason === undefined;
+  }
+
   resume(): void {
     this.activated({ workloads: this.#workloads });
   }

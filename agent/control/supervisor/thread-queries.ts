@@ -1,6 +1,7 @@
 // The queries that the main thread sends to data threads. agent/thread/queries.ts has their handlers.
 
 import type { CallRecord } from "#agent/api/messages/call-record.ts";
+import type { RemainingTraffic } from "#agent/api/messages/drain-reports.ts";
 import type { RecordingQuery } from "#agent/api/session/recordings.ts";
 import type { Tap } from "#agent/api/session/taps.ts";
 import type { PortProbe } from "#agent/base/net/pending-connect.ts";
@@ -24,6 +25,9 @@ export interface ThreadQueries {
   /** Each line is JSON. */
   recall(query: RecordingQuery): readonly string[];
   calls(): CallRecord;
+  remaining(): readonly RemainingTraffic[];
+  /** The TCP ports on which the workloads' apps accept connections. */
+  listening(): readonly { readonly workload: string; readonly port: number }[];
   gateways(settings: readonly TlsSettings[]): {
     readonly credentials: readonly (CredentialState | undefined)[];
     readonly unboundTcp: readonly UnboundPort[];
@@ -43,6 +47,8 @@ const TIMEOUTS_MS: Readonly<Record<ThreadQueryName, number>> = {
   tap: 2_000,
   recall: 2_000,
   calls: 2_000,
+  remaining: 2_000,
+  listening: 2_000,
   gateways: 2_000,
   probe: 3_000,
   /** A successor needs all of them, so the upgrade's own timeout applies. */

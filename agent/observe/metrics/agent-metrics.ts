@@ -47,7 +47,11 @@ export function stateFamilies(facts: AgentFacts): Family[] {
   const hasOverflowed = tables.some(({ series }) => series.some((one) => isOverflow(one.labels)));
   return [
     ...processFamilies("proxy", status.agentVersion),
-    gauge("ironmesh_agent_ready", "1 while /healthz/ready returns 200.", facts.isReady),
+    gauge(
+      "ironmesh_agent_ready",
+      "1 while /healthz/ready returns 200, or fails only for a drain.",
+      facts.isReady,
+    ),
     gauge(
       "ironmesh_agent_connected",
       "1 if the agent has a session with a config server.",

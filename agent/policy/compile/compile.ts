@@ -6,6 +6,7 @@
 import { NETWORK, networksOfHosts } from "#agent/api/networks.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { hostIdentity, SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
+import { isDrainedBy, WHOLE_HOST } from "#agent/api/session/drain.ts";
 import type { CatalogEndpoint, CatalogService, MeshSettings } from "#agent/api/session/session.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { hasNoProcess, type LocalWorkload } from "#agent/policy/local-workload.ts";
@@ -51,6 +52,8 @@ export interface CompileInput {
   readonly mesh: MeshSettings;
   /** The host that will run the snapshot. */
   readonly host: { readonly name: string; readonly addresses: readonly string[] };
+  /** This host's drains. Absent: none. */
+  readonly drained?: readonly string[] | undefined;
   readonly resources: readonly ResourceDocument[];
   readonly services: readonly CatalogService[];
   /** Keyed by the service's host. */
@@ -127,6 +130,9 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
     outboundPolicy,
     (...port) => clusters.findPassthrough(...port),
   );
+  const isDrained =
+    input.drained?.includes(WHOLE_HOST) ||
+    scopedWorkloads.some((workload) => workload.isDrained && workload.selector.is === "agent");
   const dataThreads = dataThreadsOf(sources.ProxyConfig, workloads, rootNamespace);
   return {
     snapshot: {
@@ -140,6 +146,7 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
         ...telemetries.of(),
       },
       workloads: scopedWorkloads,
+      ...(isDrained ? { isDrained } : {}),
       ...(gateways.length === 0 ? {} : { gateways }),
       ...(udpGateways.length === 0 ? {} : { udpGateways }),
       ...(input.mesh.gateways === undefined ? {} : { gatewayIdentities: input.mesh.gateways }),
@@ -280,6 +287,9 @@ function applyScopes(input: CompileInput, model: Model, workloads: readonly Loca
     ...workload,
     ...scopes.of(workload),
     ...telemetries.of(workload),
+    ...(isDrainedBy(input.drained, `${workload.namespace}/${workload.name}`)
+      ? { isDrained: true as const }
+      : {}),
     ...listenersOf(workload, scopes, problems),
     ports: withIngress(workload, scopes.sidecarOf(workload), {
       mtlsOf: (port) =>

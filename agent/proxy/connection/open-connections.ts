@@ -58,6 +58,10 @@ export interface OpenConnection {
   onClientsChanged?(changeOf: ChangeOf): void;
   /** Renews the entry of a TCP connection in the call record. Never closes it. */
   recordOpen?(): void;
+  /** See RelayHooks.facts. */
+  relayFacts?(): unknown;
+  /** See RequestHandler.tunnelFacts. Undefined: no request is in flight. */
+  requestFacts?(): unknown;
   /**
    * Called when a host goes down or recovers. Work that waits for a dead host picks another one.
    */

@@ -429,6 +429,10 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     if (this.#hooks.reauthorize?.() === false) this.cut();
   }
 
+  relayFacts(): unknown {
+    return this.#hooks.facts?.();
+  }
+
   /** Each authorization of a connection records it. */
   recordOpen(): void {
     this.#hooks.recordOpen?.();

@@ -83,6 +83,8 @@ export class ThreadContext {
    * request.
    */
   endsIdle = false;
+  /** When each drained workload last received a request or connection, by its outbound port. */
+  readonly drainedCallsMs = new Map<number, number>();
   /**
    * Connections received from another thread. Each uses HTTP/1.1 and has already sent a request.
    */

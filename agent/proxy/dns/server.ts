@@ -281,7 +281,8 @@ function addressesOf(
   isOwn: boolean,
 ): ServiceAddresses | undefined {
   if (isUnseen === true) return undefined;
-  if (instances !== undefined) return [...new Set(instances.map(({ address }) => address))];
+  if (instances !== undefined)
+    return [...new Set(instances.flatMap(({ address, isDrained }) => (isDrained ? [] : address)))];
   const vips = [vip4, isOwn ? undefined : vip6].filter((one) => one !== undefined);
   return vips.length === 0 ? undefined : vips;
 }

@@ -33,7 +33,9 @@ export class InboundFilters extends FilterManager<FilterRequest> implements Filt
 
   /** Adds the current request to the call record. Call it before a filter can change the request. */
   record(): void {
-    const { calls } = this.proxy;
+    const { calls, context } = this.proxy;
+    const { isDrained, outboundPort } = this.inbound.workload;
+    if (isDrained) context.drainedCallsMs.set(outboundPort, context.nowMs());
     if (this.#recorded?.isExpired !== false)
       this.#recorded = calls.group(inboundConnection(this.inbound, this.caller, "http"));
     calls.addRequest(this.#recorded, this.head);

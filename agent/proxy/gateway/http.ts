@@ -225,7 +225,7 @@ export class GatewayHandler implements RequestHandler {
   }
 
   get isObsolete(): boolean {
-    return this.isUnusable;
+    return this.isUnusable || this.#filters?.inbound.workload.isDrained === true;
   }
   get isUnusable(): boolean {
     return this.#listener === undefined;

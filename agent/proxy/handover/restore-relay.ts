@@ -37,12 +37,12 @@ import {
 } from "#agent/proxy/outbound/tcp.ts";
 
 /** Exactly one field is set. See RequestHandler.tunnelFacts(). */
-interface TunnelRole {
+export interface TunnelRole {
   readonly outbound?: OutboundTunnelFacts;
   readonly inbound?: InboundFacts;
   readonly gateway?: GatewayFacts;
 }
-type Facts = InboundTcpFacts | OutboundTcpFacts | TunnelFacts<TunnelRole>;
+export type Facts = InboundTcpFacts | OutboundTcpFacts | TunnelFacts<TunnelRole>;
 
 /** A label of ironmesh_connections_lost_total. */
 export type RestoreFailure = "denied" | "overflow";

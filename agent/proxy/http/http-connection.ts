@@ -602,6 +602,10 @@ export class HttpConnection
     this.#finish();
   }
 
+  requestFacts(): unknown {
+    return this.#state === "head" ? undefined : this.#handler.tunnelFacts?.();
+  }
+
   drain(isFinal: boolean): void {
     if (this.#state !== "head" || this.#buffered !== undefined) return;
     if (isFinal || (this.#requests > 0 && this.#stream.isRetiring !== true))

@@ -69,7 +69,9 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
   onActive(): void {
     this.#activeMs = this.#context.nowMs();
     this.#await();
-    if (this.#context.isDraining || this.#connection.peerExpiry?.isExpiring === true)
+    // A connection to a drained workload is obsolete from its start, and must serve a request first.
+    const isObsolete = this.#handler.isObsolete === true && this.#connection.hasRequests;
+    if (isObsolete || this.#context.isDraining || this.#connection.peerExpiry?.isExpiring === true)
       this.#connection.retire();
   }
 

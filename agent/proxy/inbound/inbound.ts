@@ -199,6 +199,8 @@ class InboundHandler implements RequestHandler {
 
   /** True if the port is gone, or its new connections are not parsed as HTTP. */
   get isObsolete(): boolean {
+    // A client without an agent must reconnect to reach another host.
+    if (this.#inbound.workload.isDrained && this.#inbound.isSanitizedByPeer !== true) return true;
     const { protocol } = this.#inbound.at.port;
     return this.#filters === undefined || (protocol !== "http" && protocol !== "auto");
   }

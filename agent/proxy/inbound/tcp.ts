@@ -97,6 +97,8 @@ export function refusalOf(
   const protocol = inbound.reached.isUdp ? "udp" : "tcp";
   const hello = sni?.is === "hello" ? sni : undefined;
   proxy.calls.addConnection(inboundConnection(inbound, caller, protocol, hello), isNew);
+  const { isDrained, outboundPort } = inbound.workload;
+  if (isDrained && isNew) proxy.context.drainedCallsMs.set(outboundPort, proxy.context.nowMs());
   const denied = deniedBy(proxy, inbound, caller, sni, isNew);
   if (denied === undefined) return undefined;
   const about = { ...deniedAt(inbound), caller, serverName: nameIn(sni), request: undefined };

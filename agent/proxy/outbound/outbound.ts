@@ -163,6 +163,14 @@ class OutboundHandler implements RequestHandler {
     this.#hasFilters = proxy.outboundFilterChain(client).filters.length > 0;
     this.#identity = client.identity;
     this.#wasUnknown = this.#destination.is === "unknown";
+    this.isObsolete = this.#isDrained;
+  }
+
+  /** A client of a headless service must reconnect to reach another endpoint. */
+  get #isDrained(): boolean {
+    const destination = this.#destination;
+    const { endpoints } = this.#client.mesh.snapshot;
+    return destination.is === "endpoint" && endpoints[destination.endpoint]?.isDrained === true;
   }
 
   #newRouting(): Routing {
@@ -237,7 +245,8 @@ class OutboundHandler implements RequestHandler {
       destination.is === "unknown" &&
       (isVirtual(original.address) || view.ownPortAt(original) !== undefined);
     const isOpaque = portOf(view, destination)?.protocol === "tcp";
-    this.isObsolete = this.isUnusable || isOpaque || this.#client.identity !== this.#identity;
+    this.isObsolete =
+      this.isUnusable || isOpaque || this.#isDrained || this.#client.identity !== this.#identity;
   }
 
   peersOf(downstream: Stream): Peers {

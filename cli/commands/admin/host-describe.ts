@@ -1,4 +1,6 @@
 // Implements `meshctl host describe`: shows everything that the config server knows of one host.
+
+import { drainedText } from "#agent/api/session/drain.ts";
 import { labelsText } from "#agent/api/summary.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import {
@@ -53,6 +55,7 @@ export const addHostDescribe: AddCommand = (host, cli) => {
           ["name", name],
           ["address", status.address ?? "-"],
           ["connected", status.isConnected ? "yes" : `no${absence}`],
+          ["drained", drainedText(view.drained) || "no"],
           ["gossip", gossip ?? "-"],
           ["agent", status.agentVersion ?? "-"],
           ["config version", configVersionText(status, mesh)],

@@ -1,6 +1,7 @@
 // Implements `meshctl host`: lists, labels and removes hosts, and waits for the local agent.
 import type { Command } from "commander";
 import type { HostView } from "#agent/api/operator/operator-api.ts";
+import { drainedText } from "#agent/api/session/drain.ts";
 import { isHostName } from "#agent/api/session/join-token.ts";
 import { labelsText } from "#agent/api/summary.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
@@ -22,6 +23,7 @@ import { examples } from "#cli/help/help.ts";
 import { clean, print, shortDuration, type Table } from "#cli/output/output.ts";
 import { whyNotServing } from "#cli/service/membership.ts";
 import { addHostDescribe } from "./host-describe.ts";
+import { addHostDrain } from "./host-drain.ts";
 
 type Options = OutputOptions & ServerOptions;
 
@@ -54,6 +56,7 @@ export const addHostCommands: AddCommand = (host, cli) => {
   addHostDescribe(host, cli);
   const set = defineSet(host).action((name, options) => setHost(cli, name, options));
   examples(set, "meshctl host set vm1 --label role=web --remove-after 1h");
+  addHostDrain(host, cli);
   addRemove(host, cli);
   addForgetAddress(host, cli);
   const prune = host
@@ -134,15 +137,18 @@ const addForgetAddress: AddCommand = (host, cli) => {
 };
 
 const tableOf = (hosts: readonly HostView[]): Table => ({
-  columns: ["host", "labels", "workloads", "group", "remove after", "disconnected for"],
-  rows: hosts.map(({ name, labels, workloads, group, removeAfterMs, disconnectedMs: absentMs }) => [
-    name,
-    labelsText(labels),
-    workloads.join(", ") || "-",
-    group === undefined ? "-" : `${group.name} (token ${group.tokenId})`,
-    removalText(removeAfterMs),
-    absentMs === undefined ? "-" : shortDuration(absentMs),
-  ]),
+  columns: ["host", "labels", "workloads", "group", "remove after", "disconnected for", "drained"],
+  rows: hosts.map(
+    ({ name, labels, workloads, group, removeAfterMs, disconnectedMs: absentMs, drained }) => [
+      name,
+      labelsText(labels),
+      workloads.join(", ") || "-",
+      group === undefined ? "-" : `${group.name} (token ${group.tokenId})`,
+      removalText(removeAfterMs),
+      absentMs === undefined ? "-" : shortDuration(absentMs),
+      drainedText(drained) || "-",
+    ],
+  ),
   empty: "no host has joined yet; create a join token with `meshctl host token create --host NAME`",
 });
 

@@ -65,6 +65,7 @@ beforeAll(async () => {
     members: () => ({ observer: "web", members: [], unlisted: 9_000 }),
     metrics: () => "",
     notReadyReason: () => undefined,
+    isDrained: () => false,
     renew: () => 0,
     fault: () => "not_allowed" as const,
     setAccessLog: () => {},

@@ -86,6 +86,8 @@ const EXAMPLES: Record<string, Record<string, unknown>> = {
     body: { change: "add", serviceAccounts: ["a/b"] },
   },
   "post /v1/hosts/{name}/settings": { name: "shop", body: { labels: { a: "b" }, isDryRun: false } },
+  "post /v1/hosts/{name}/drain": { name: "shop", body: { isForced: true } },
+  "post /v1/hosts/{name}/undrain": { name: "shop", body: { isForced: true } },
   "delete /v1/hosts/{name}": { name: "spare" },
   "post /v1/operators": { body: { name: "ann" } },
   "post /v1/operators/{name}/extend": { name: "team", body: {} },

@@ -167,6 +167,13 @@ export class Machine {
     await this.start();
   }
 
+  /** nspawn exits when the machine reboots itself. This boots it again, until `work` has settled. */
+  async completeRebootsDuring(work: Promise<unknown>): Promise<void> {
+    const settled = Promise.allSettled([work]);
+    while ((await Promise.race([settled, Bun.sleep(200)])) === undefined)
+      if (this.#nspawn !== undefined && isOver(this.#nspawn)) await this.start();
+  }
+
   /** Kills the machine without stopping any unit. */
   async cutPower(): Promise<void> {
     process.kill(this.#init, "SIGKILL");

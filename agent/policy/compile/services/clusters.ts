@@ -400,7 +400,8 @@ export class Clusters {
         remote === undefined
           ? this.#directRoute(service, source, { port, target, id }, by)
           : this.#gatewayRoute(service, source, { target, id, isUdp, remote }, by);
-      if (way === "none" || (source.isUnready && way.mesh === undefined)) continue;
+      if (way === "none" || (source.isUnready && !source.isDrained && way.mesh === undefined))
+        continue;
       const { mesh } = way;
       found.push(
         this.#endpoint({ id, address, port: target, isUdp, service, source, mesh, ...by }),
@@ -536,7 +537,7 @@ export class Clusters {
     const kind = `${isUdp ? "|udp" : ""}${lookup === undefined ? "" : `|${lookup}`}`;
     const key = `${service.host}|${id}|${mesh?.serverName ?? "plain"}|${outlier}${kind}`;
     // The counters keep their key, because requests outlast a change of readiness.
-    const { isUnready } = source;
+    const { isUnready, isDrained } = source;
     const indexKey = isUnready ? `${key}|unready` : key;
     const known = this.#endpointByKey.get(indexKey);
     if (known !== undefined) return known;
@@ -556,6 +557,7 @@ export class Clusters {
         ? {}
         : { otherAddresses: source.otherAddresses.map((one) => canonicalAddress(one) ?? one) }),
       ...(isUnready ? { isUnready } : {}),
+      ...(isDrained ? { isDrained } : {}),
       ...conflictsOf(source, port, isUdp),
       ...(isUdp ? { isUdp } : {}),
       ...(lookup === undefined ? {} : { lookup: this.#lookup(lookup, key) }),

@@ -6,12 +6,19 @@ import { canonicalAddress } from "#agent/policy/match/address-block.ts";
 import type { PortView, Service } from "#agent/policy/snapshot.ts";
 import type { ServiceSource } from "./services.ts";
 
-/** One instance for each host and IP address among the endpoints. */
+/** One instance for each host and IP address among the endpoints. A drained one retains its own name, which its peers need. */
 export function instancesOf({ endpoints }: ServiceSource): Service["instances"] {
-  const found = endpoints.flatMap(({ host, address: written, isUnready }) => {
-    if (isUnready) return [];
+  const found = endpoints.flatMap(({ host, address: written, isUnready, isDrained }) => {
+    if (isUnready && !isDrained) return [];
     const address = canonicalAddress(written);
-    return address === undefined ? [] : [[`${host} ${address}`, { host, address }] as const];
+    return address === undefined
+      ? []
+      : [
+          [
+            `${host} ${address} ${isDrained}`,
+            { host, address, ...(isDrained && { isDrained }) },
+          ] as const,
+        ];
   });
   return [...new Map(found).values()];
 }

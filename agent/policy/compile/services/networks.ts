@@ -31,10 +31,13 @@ export class Networks {
     if (network === undefined || !needsGateway(this.own, network, this.#gateways)) return undefined;
     return {
       network,
-      gatewaysFor: (service) =>
-        this.#gateways
-          .filter((one) => one.network === network && isExposed(one.services, service))
-          .map(({ address, port }) => ({ address, port })),
+      gatewaysFor: (service) => {
+        const all = this.#gateways.filter(
+          (gateway) => gateway.network === network && isExposed(gateway.services, service),
+        );
+        const ready = all.filter(({ isDrained }) => !isDrained);
+        return (ready.length > 0 ? ready : all).map(({ address, port }) => ({ address, port }));
+      },
     };
   }
 }

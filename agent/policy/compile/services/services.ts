@@ -138,6 +138,9 @@ function sourceOf(
   const listed = isOwn ? all : all.filter((one) => picks(entry, one));
   const isReachable = entry !== undefined && entry.isFailClosed !== true;
   const own = isReachable ? entryEndpoints(entry, host, { ...known, listed }) : [];
+  const drained = new Set(service.drainedAddresses);
+  const withDrain = (endpoint: EndpointSource) =>
+    !endpoint.hasAgent && drained.has(endpoint.address) ? asDrained(endpoint) : endpoint;
   return {
     host,
     name: service.name,
@@ -162,9 +165,12 @@ function sourceOf(
       const isFree = entry !== undefined && isWithoutAddress(service.host, entry);
       return isFree && read.protocol === "tcp" && !read.isTls ? { ...read, takesAll: true } : read;
     }),
-    endpoints: [...listed.map(withDiscoveredLookup), ...own],
+    endpoints: [...listed.map(withDiscoveredLookup), ...own.map(withDrain)],
   };
 }
+
+export const asDrained = (endpoint: EndpointSource): EndpointSource =>
+  endpoint.isUnready ? endpoint : { ...endpoint, isUnready: true, isDrained: true };
 
 const withDiscoveredLookup = (endpoint: CatalogEndpoint): EndpointSource =>
   isDiscoveredName(endpoint.address) ? { ...endpoint, lookup: "all" } : endpoint;

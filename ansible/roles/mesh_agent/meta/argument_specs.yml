@@ -46,3 +46,27 @@ argument_specs:
   remove:
     short_description: Removes the host from the mesh, and deletes the agent's files.
     options: {}
+  drain:
+    short_description: Takes the host out of load balancing, and waits until its traffic has ended.
+    options:
+      mesh_agent_drain_seconds: &drain_seconds
+        type: int
+        default: 300
+        description: How long to wait for the traffic to end, and for the apps to listen again.
+      mesh_agent_drain_delay_seconds: &drain_delay_seconds
+        type: int
+        default: 7
+        description: The time that external load balancers need to remove or add the host.
+      mesh_agent_drain_force:
+        type: bool
+        default: false
+        description: Also drains the last healthy endpoint of a service, which causes an outage.
+      mesh_agent_drain_ignore_traffic:
+        type: bool
+        default: false
+        description: Continues if traffic remains at the timeout, such as the connections of a pool.
+  undrain:
+    short_description: Waits until the host's apps listen, and returns the host to load balancing.
+    options:
+      mesh_agent_drain_seconds: *drain_seconds
+      mesh_agent_drain_delay_seconds: *drain_delay_seconds

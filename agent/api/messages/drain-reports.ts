@@ -1,0 +1,43 @@
+// Schemas of an agent's replies for `meshctl host drain` and `undrain`.
+
+import * as z from "zod";
+import { REPORT_TEXT_CHARS_MAX } from "#agent/api/session/host-report.ts";
+import type { Parsed } from "./parsed.ts";
+
+/** A host has fewer workloads than this. */
+const WORKLOADS_MAX = 100;
+const count = z.int().nonnegative();
+/** `NAMESPACE/NAME` */
+const workload = z.string().max(320);
+
+const remainingTraffic = z.object({
+  workload,
+  /** HTTP and gRPC requests in flight. */
+  requests: count,
+  /** Opaque TCP connections and WebSockets. */
+  connections: count,
+  /** A request or connection arrived within QUIET_MS. */
+  hasNewTraffic: z.boolean(),
+});
+export type RemainingTraffic = Parsed<typeof remainingTraffic>;
+
+export const drainReport = z.object({
+  /** The drained workloads. */
+  workloads: z.array(remainingTraffic).max(WORKLOADS_MAX),
+  /** Connections of old agent processes, whose workloads are unknown. */
+  oldConnections: count,
+});
+export type DrainReport = Parsed<typeof drainReport>;
+
+const appHealth = z.object({
+  workload,
+  /** Its platform decides when a task is ready. */
+  isTask: z.boolean(),
+  /** Why the workload can serve no port. */
+  problem: z.string().max(REPORT_TEXT_CHARS_MAX).optional(),
+  /** The declared ports on which no app listens. */
+  closedPorts: z.array(z.object({ port: count, isUdp: z.boolean() })).max(65_536),
+});
+export type AppHealth = Parsed<typeof appHealth>;
+
+export const appsReport = z.array(appHealth).max(WORKLOADS_MAX);

@@ -1,0 +1,70 @@
+// Builds the agent's replies for `meshctl host drain` and `undrain`: the traffic that remains, and
+// the evidence that each app can serve.
+
+import type { AppHealth, DrainReport } from "#agent/api/messages/drain-reports.ts";
+import { REPORT_TEXT_CHARS_MAX } from "#agent/api/session/host-report.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import type { HostComponents } from "#agent/control/host/host-components.ts";
+import { type QueriedThreads, queryThreads } from "#agent/control/supervisor/thread-queries.ts";
+import { readSocketTable } from "#agent/io/socket-table.ts";
+import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
+import type { AdminSource } from "./routes.ts";
+
+export interface DrainReportDeps {
+  readonly threads: QueriedThreads;
+  readonly host: Pick<HostComponents, "probes">;
+  readonly source: Pick<AdminSource, "notReadyReason" | "certificates">;
+  workloads(): readonly LocalWorkload[];
+  unseenConnections(): number;
+}
+
+const NO_REPLY = "a data thread of its agent did not reply";
+const runningThreads = ({ all }: QueriedThreads) => all.filter(({ isDrained }) => !isDrained);
+
+export async function reportDrain(deps: DrainReportDeps): Promise<Result<DrainReport, string>> {
+  const { replies, missing } = await queryThreads(runningThreads(deps.threads), "remaining");
+  if (missing > 0) return err(NO_REPLY);
+  const byWorkload = Map.groupBy(replies.flat(), ({ workload }) => workload);
+  const workloads = [...byWorkload].map(([workload, perThread]) => ({
+    workload,
+    requests: perThread.reduce((sum, { requests }) => sum + requests, 0),
+    connections: perThread.reduce((sum, { connections }) => sum + connections, 0),
+    hasNewTraffic: perThread.some(({ hasNewTraffic }) => hasNewTraffic),
+  }));
+  return ok({ workloads, oldConnections: deps.unseenConnections() });
+}
+
+export async function reportApps(deps: DrainReportDeps): Promise<Result<AppHealth[], string>> {
+  const notReady = deps.source.notReadyReason();
+  if (notReady !== undefined) return err(notReady.slice(0, REPORT_TEXT_CHARS_MAX));
+  const { replies } = await queryThreads(runningThreads(deps.threads).slice(0, 1), "listening");
+  const [tcp] = replies;
+  if (tcp === undefined) return err(NO_REPLY);
+  const udp = new Set(readSocketTable("udp", "close").map(({ local }) => local.port));
+  const reports = deps.workloads().map((local) => {
+    const workload = `${local.namespace}/${local.name}`;
+    // A container's UDP socket is in another network namespace, and UDP has no handshake.
+    const isListening = ({ protocol, appPort, defaultEndpoint, isPublished }: InboundPort) =>
+      protocol === "udp"
+        ? isPublished === true || udp.has(defaultEndpoint?.port ?? appPort)
+        : tcp.some((open) => open.workload === workload && open.port === appPort);
+    const closedPorts = local.ports
+      .filter((port) => local.selector.is !== "agent" && !isListening(port))
+      .map(({ appPort, protocol }) => ({ port: appPort, isUdp: protocol === "udp" }));
+    const problem = findProblem(local, deps);
+    return { workload, isTask: local.task !== undefined, problem, closedPorts };
+  });
+  return ok(reports);
+}
+
+function findProblem(
+  { namespace, name, identity, probe }: LocalWorkload,
+  { source, host }: DrainReportDeps,
+): string | undefined {
+  if (!source.certificates().some((certificate) => certificate.identity === identity))
+    return "it has no certificate";
+  // The server's record of the probe may predate a reboot.
+  if (probe !== undefined && host.probes.value?.isPassing(`${namespace}/${name}`) !== true)
+    return "its readiness probe does not pass";
+  return undefined;
+}

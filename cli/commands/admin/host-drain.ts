@@ -1,0 +1,188 @@
+// Implements `meshctl host drain` and `undrain`. The server stores a drain; these commands wait for
+// its effect.
+import { type Command, Option } from "commander";
+import type { DrainReport } from "#agent/api/messages/drain-reports.ts";
+import type { DrainResponse } from "#agent/api/operator/operator-api.ts";
+import { GATEWAY_SHUTDOWN_DELAY_MS } from "#agent/api/session/admin.ts";
+import { drainedText, isDrainedBy, WHOLE_HOST } from "#agent/api/session/drain.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { CommandFailure, EXIT_FAILED } from "#cli/base/failure.ts";
+import {
+  type AddCommand,
+  type CommandContext,
+  clientOf,
+  contextOption,
+  type OptionsOf,
+  outputOption,
+} from "#cli/client/command-context.ts";
+import { Refusal } from "#cli/client/server-client.ts";
+import { DISCONNECTED_TEXT, waitForAgents } from "#cli/client/wait-for-agents.ts";
+import { parseSeconds } from "#cli/commands/host-settings.ts";
+import { examples } from "#cli/help/help.ts";
+import { clean, print } from "#cli/output/output.ts";
+
+const POLL_MS = 500;
+const NAMES_MAX = 10;
+/** The drain is in effect, but traffic remains. */
+const EXIT_TRAFFIC_REMAINS = 5;
+
+const defineCommon = (command: Command, force: string) =>
+  command
+    .argument("<host>", "name of the host")
+    .option("--workload <name>", "only this Workload: NAMESPACE/NAME, or NAME in `default`")
+    .option("--force", force)
+    .option("--timeout <duration>", "how long to wait for each step", "5m")
+    .option(
+      "--delay <duration>",
+      "time for external load balancers and DNS caches to notice the change",
+      `${GATEWAY_SHUTDOWN_DELAY_MS / 1_000}s`,
+    )
+    .addOption(outputOption())
+    .addOption(contextOption());
+const defineUndrain = (host: Command) =>
+  defineCommon(host.command("undrain"), "do not wait until the apps listen");
+type Options = OptionsOf<typeof defineUndrain>;
+type Operation = ReturnType<typeof prepare>;
+
+export const addHostDrain: AddCommand = (host, cli) => {
+  const drainCommand = defineCommon(host.command("drain"), "also drain a last healthy endpoint")
+    .summary("take a host or one Workload out of load balancing")
+    .description(
+      "Stores the drain, waits until the agents have it, and waits until the remaining requests and connections have ended. It closes no TCP connection. The drain lasts until `meshctl host undrain`, also across reboots. Exits with 5 if traffic remains at the timeout.",
+    )
+    .addOption(new Option("--no-wait", "only store the drain").conflicts(["timeout", "delay"]))
+    .action((name, options) => drain(prepare(cli, name, options), options.wait));
+  examples(drainCommand, "meshctl host drain vm1", "meshctl host drain vm1 --workload shop/cart");
+  const undrainCommand = defineUndrain(host)
+    .summary("return a drained host or Workload to load balancing")
+    .description(
+      "Waits until the host's agent is ready, its apps listen on their ports and their readiness probes pass. Then it ends the drain, and waits until the agents have the change.",
+    )
+    .action((name, options) => undrain(prepare(cli, name, options)));
+  examples(undrainCommand, "meshctl host undrain vm1");
+};
+
+function prepare(cli: CommandContext, name: string, options: Options) {
+  const given = options.workload;
+  const workload = given === undefined || given.includes("/") ? given : `default/${given}`;
+  return {
+    terminal: cli.terminal,
+    options,
+    timeoutMs: parseSeconds("--timeout", options.timeout) * 1_000,
+    delayMs: parseSeconds("--delay", options.delay, "0s", "1h") * 1_000,
+    client: clientOf(cli, options),
+    subject: workload === undefined ? name : `${workload} on ${name}`,
+    request: { param: { name }, json: { workload, isForced: options.force === true } },
+  };
+}
+
+async function drain(operation: Operation, waits: boolean): Promise<void> {
+  const { terminal, client, request, subject, options } = operation;
+  const route = client.v1.hosts[":name"].drain;
+  const stored = await route.$post(request);
+  const storedText = `the drain of ${subject} is stored`;
+  if (!waits) return print(terminal, options.output, stored, storedText);
+  terminal.err(storedText);
+  await waitForClients(operation, stored);
+  const hint = "the drain stays: run this command again to wait longer, or `meshctl host undrain`";
+  await poll(
+    operation,
+    hint,
+    async () => {
+      const report = await route.$get({ param: request.param });
+      const remaining = remainingText(report, request.json.workload);
+      return remaining === "" ? ok(undefined) : err(remaining);
+    },
+    EXIT_TRAFFIC_REMAINS,
+  );
+  const { hosts } = await client.v1.hosts.$get();
+  const { drained } = hosts.find(({ name }) => name === request.param.name) ?? {};
+  if (!isDrainedBy(drained, request.json.workload ?? WHOLE_HOST))
+    throw new CommandFailure(
+      `the drain of ${subject} was ended meanwhile`,
+      "see `meshctl auth audit`",
+    );
+  await print(terminal, options.output, stored, `${subject} is drained: no traffic remains`);
+}
+
+async function undrain(operation: Operation): Promise<void> {
+  const { terminal, client, request, subject, options } = operation;
+  const hint = "the drain stays: start the agent and the apps, or skip this check with --force";
+  const stored = await poll(operation, hint, async () =>
+    ok(await client.v1.hosts[":name"].undrain.$post(request)),
+  );
+  await waitForClients(operation, stored);
+  const text = stored.isChanged ? `ended the drain of ${subject}` : `${subject} was not drained`;
+  await print(terminal, options.output, stored, text);
+  if (stored.drained.length > 0)
+    terminal.err(
+      `warning: still drained on ${request.param.name}: ${clean(drainedText(stored.drained))}`,
+    );
+}
+
+/** A running agent without a session, as after a server's restart, still uses the old endpoints. */
+async function waitForClients(operation: Operation, { version }: DrainResponse): Promise<void> {
+  const { terminal, client, timeoutMs, delayMs } = operation;
+  const hint = "the change is stored: run `meshctl check` on these hosts";
+  const absent = await poll(operation, hint, async () => {
+    const status = () => client.v1.status.$get();
+    const { disconnected } = await waitForAgents({ status }, version, timeoutMs, terminal);
+    const { members } = await client.v1.members.$get();
+    const alive = new Set(
+      members.flatMap((member) => (member.status === "alive" && !member.isDown ? member.name : [])),
+    );
+    const running = disconnected.filter((name) => alive.has(name));
+    return running.length === 0
+      ? ok(disconnected)
+      : err(`these agents run without a config server: ${formatList(running, NAMES_MAX)}`);
+  });
+  if (absent.length > 0)
+    terminal.err(`warning: ${DISCONNECTED_TEXT}: ${formatList(absent, NAMES_MAX)}`);
+  await terminal.sleep(delayMs);
+}
+
+/** Repeats `attempt` until it succeeds, and prints each new reason to wait. `exitCode` applies to its own errors. */
+async function poll<T>(
+  { terminal, timeoutMs, options }: Operation,
+  hint: string,
+  attempt: () => Promise<Result<T, string>>,
+  exitCode = EXIT_FAILED,
+): Promise<T> {
+  const untilMs = terminal.nowMs() + timeoutMs;
+  for (let shown = ""; ; await terminal.sleep(POLL_MS)) {
+    const result = await attempt().catch((cause: unknown) => {
+      if (cause instanceof Refusal && cause.code === "not_ready") return err(cause);
+      throw cause;
+    });
+    if (result.ok) return result.value;
+    const { error } = result;
+    const reason = clean(error instanceof Refusal ? error.message : error);
+    if (terminal.nowMs() >= untilMs)
+      throw new CommandFailure(
+        `timeout after ${options.timeout}: ${reason}`,
+        hint,
+        error instanceof Refusal ? EXIT_FAILED : exitCode,
+      );
+    if (reason !== shown) terminal.err(`waiting: ${reason}`);
+    shown = reason;
+  }
+}
+
+/** Empty if no traffic remains. */
+function remainingText(
+  { workloads, oldConnections }: DrainReport,
+  only: string | undefined,
+): string {
+  const lines = workloads
+    .filter(({ workload }) => (only ?? workload) === workload)
+    .filter(
+      ({ requests, connections, hasNewTraffic }) => requests + connections > 0 || hasNewTraffic,
+    )
+    .map(
+      ({ workload, requests, connections, hasNewTraffic }) =>
+        `${workload} (connections: ${connections}, requests: ${requests}${hasNewTraffic ? ", new ones still arrive" : ""})`,
+    );
+  if (oldConnections > 0) lines.push(`old agent processes (connections: ${oldConnections})`);
+  return lines.join("; ");
+}

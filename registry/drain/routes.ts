@@ -1,0 +1,165 @@
+// API routes that drain a host or one of its workloads, report the remaining traffic, and end a
+// drain (ADR 163).
+
+import { type Context, Hono } from "hono";
+import * as z from "zod";
+import type { DrainReport } from "#agent/api/messages/drain-reports.ts";
+import type { DrainResponse } from "#agent/api/operator/operator-api.ts";
+import { isDrainedBy, WHOLE_HOST } from "#agent/api/session/drain.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
+import { err } from "#agent/base/result.ts";
+import { type DrainRequest, setDrained } from "#registry/changes/host-changes.ts";
+import type { ServerCore } from "#registry/core/core.ts";
+import { errorResponseOf } from "#registry/http/change-errors.ts";
+import { noVersion, refuse } from "#registry/http/errors.ts";
+import { reply } from "#registry/http/reply.ts";
+import type { OperatorEnv } from "#registry/http/require-operator.ts";
+import { jsonBody } from "#registry/http/validation.ts";
+import { queryHosts } from "#registry/push/host-queries.ts";
+import type { HostRecord } from "#registry/store/store.ts";
+import { findAffectedClusters, findEmptied } from "./last-endpoints.ts";
+
+const NAMES_MAX = 10;
+const NOT_CONNECTED = err("its agent is not connected");
+
+const drainBody = z.strictObject({
+  workload: z
+    .string()
+    .regex(/^[-a-z0-9]{1,63}\/[-a-z0-9.]{1,253}$/, "must be NAMESPACE/NAME")
+    .optional()
+    .describe("`NAMESPACE/NAME`. Absent: the whole host."),
+  isForced: z
+    .boolean()
+    .describe("Skips the check of the other endpoints, or of the returning apps."),
+});
+
+export function drainRoutes(core: ServerCore) {
+  return new Hono<OperatorEnv>()
+    .post("/v1/hosts/:name/drain", jsonBody(drainBody), (c) => {
+      const { workload: entry = WHOLE_HOST, isForced } = c.req.valid("json");
+      return drain(c, { name: c.req.param("name"), entry, isForced, isDrained: true }, core);
+    })
+    .post("/v1/hosts/:name/undrain", jsonBody(drainBody), (c) => {
+      const { workload: entry = WHOLE_HOST, isForced } = c.req.valid("json");
+      return undrain(c, { name: c.req.param("name"), entry, isForced, isDrained: false }, core);
+    })
+    .get("/v1/hosts/:name/drain", async (c) => {
+      const host = c.req.param("name");
+      if ((await core.store.host(host)) === undefined) return noSuchHost(c, host);
+      const { replies } = await queryHosts(core, "drain", [{ host }]);
+      const report = replies.get(host) ?? NOT_CONNECTED;
+      if (!report.ok)
+        return refuse(
+          c,
+          409,
+          "not_ready",
+          `cannot count the connections of ${host}: ${report.error}`,
+        );
+      const granted = grantedWorkloads(host, core);
+      const workloads = report.value.workloads.filter(({ workload }) => granted.includes(workload));
+      return reply<DrainReport>(c, { ...report.value, workloads });
+    });
+}
+
+async function drain(c: Context<OperatorEnv>, request: DrainRequest, core: ServerCore) {
+  const { name, entry, isForced } = request;
+  const current = await core.mesh.current();
+  if (!current.ok) return noVersion(c);
+  const { hosts } = current.value.state;
+  if (!hosts.some((host) => host.name === name)) return noSuchHost(c, name);
+  if (entry !== WHOLE_HOST && !grantedWorkloads(name, core).includes(entry))
+    return noSuchWorkload(c, request);
+  const after = (all: readonly HostRecord[]) => {
+    const [changed] = setDrained(request)(all)?.putHosts ?? [];
+    return all.map((host) => (host.name === changed?.name ? changed : host));
+  };
+  const clusters = isForced ? [] : await findAffectedClusters(current.value, after(hosts), core);
+  return commit(c, request, core, (latest) => findEmptied(current.value, clusters, after(latest)));
+}
+
+async function undrain(c: Context<OperatorEnv>, request: DrainRequest, core: ServerCore) {
+  const { name, entry, isForced } = request;
+  const host = await core.store.host(name);
+  if (host === undefined) return noSuchHost(c, name);
+  const { drained = [] } = host;
+  const granted = grantedWorkloads(name, core);
+  if (!drained.includes(entry) && entry !== WHOLE_HOST) {
+    if (!granted.includes(entry)) return noSuchWorkload(c, request);
+    if (drained.includes(WHOLE_HOST))
+      return refuse(c, 409, "host_drained", `the whole host ${name} is drained`, {
+        hint: `run \`meshctl host undrain ${name}\` without --workload`,
+      });
+  }
+  const remaining = drained.filter((other) => other !== entry);
+  const returning = granted.filter(
+    (workload) => isDrainedBy(drained, workload) && !isDrainedBy(remaining, workload),
+  );
+  const problems =
+    isForced || !drained.includes(entry) ? [] : await findAppProblems(name, returning, core);
+  if (problems.length > 0)
+    return refuse(c, 409, "not_ready", `${name} is not ready: ${formatList(problems, NAMES_MAX)}`);
+  return commit(c, request, core, () => []);
+}
+
+async function findAppProblems(host: string, workloads: readonly string[], core: ServerCore) {
+  const { replies } = await queryHosts(core, "apps", [{ host }]);
+  const report = replies.get(host) ?? NOT_CONNECTED;
+  if (!report.ok) return [report.error];
+  return workloads.flatMap((workload) => {
+    const app = report.value.find((reported) => reported.workload === workload);
+    if (app === undefined) return `${workload}: the agent does not serve it yet`;
+    if (app.isTask) return [];
+    if (app.problem !== undefined) return `${workload}: ${app.problem}`;
+    return app.closedPorts.map(
+      ({ port, isUdp }) => `${workload} does not listen on port ${port}${isUdp ? "/udp" : ""}`,
+    );
+  });
+}
+
+/** `check` runs in the transaction, and returns the clusters that would have no endpoint. */
+async function commit(
+  c: Context<OperatorEnv>,
+  request: DrainRequest,
+  { mesh, store }: ServerCore,
+  check: (hosts: readonly HostRecord[]) => readonly string[],
+) {
+  const { name } = request;
+  let emptied: readonly string[] = [];
+  let isChanged = false;
+  const stored = await mesh.changeHosts(c.get("operator"), (hosts) => {
+    emptied = check(hosts);
+    const change = emptied.length > 0 ? undefined : setDrained(request)(hosts);
+    isChanged = change !== undefined && change.actions.length > 0;
+    return change;
+  });
+  if (emptied.length > 0)
+    return refuse(
+      c,
+      409,
+      "last_endpoint",
+      `nothing was drained: ${name} has the last healthy endpoint of ${formatList(emptied, NAMES_MAX)}`,
+      {
+        hint: "start or undrain another endpoint (see `meshctl host list`), or accept the outage with --force",
+      },
+    );
+  if (!stored.ok)
+    return refuse(c, ...errorResponseOf(stored.error), { problems: stored.error.problems });
+  const { epoch, version } = stored.value;
+  const drained = (await store.host(name))?.drained ?? [];
+  return reply<DrainResponse>(c, { epoch, version, isChanged, drained });
+}
+
+const grantedWorkloads = (host: string, { hub }: ServerCore): string[] =>
+  [...(hub.latest?.facts.workloads ?? [])]
+    .filter(({ hosts }) => hosts.has(host))
+    .map(({ namespace, name }) => `${namespace}/${name}`);
+
+const noSuchHost = (c: Context, name: string) =>
+  refuse(c, 404, "not_found", `no host ${JSON.stringify(name)} has joined`, {
+    hint: "`meshctl host list` shows all hosts",
+  });
+
+const noSuchWorkload = (c: Context, { name, entry }: DrainRequest) =>
+  refuse(c, 404, "not_found", `host ${name} runs no Workload ${entry}`, {
+    hint: `\`meshctl host describe ${name}\` shows its Workloads`,
+  });
