@@ -13,6 +13,7 @@ import type { AddCommand, CommandContext, OptionsOf } from "#cli/client/command-
 import { localAccess } from "#cli/client/contexts.ts";
 import { ServerClient } from "#cli/client/server-client.ts";
 import { examples } from "#cli/help/help.ts";
+import { backupAdvice } from "#cli/output/backup-advice.ts";
 import { clean } from "#cli/output/output.ts";
 import type { ServerOptions } from "#registry/main.ts";
 import { caCommand, readCaOptions } from "./ca-command.ts";
@@ -114,10 +115,12 @@ async function rotate(
   if (options.resume && status.isPaused) status = await call({ action: "resume" });
   if (!(options.abort || options.skip || options.resume))
     status = await call(await startRequest(cli, server, options, status));
-  if (status.isPaused)
+  if (status.isPaused) {
+    terminal.err(backupAdvice("lack the new root"));
     return terminal.err(
       "next: add the new root to systems outside the mesh, and run `meshctl ca rotate --resume`",
     );
+  }
   reportEnd(terminal, status, await watch(terminal, call, status), options);
 }
 
@@ -135,6 +138,7 @@ function reportEnd(
     last.caSha256 !== first.nextSha256
   )
     throw new CommandFailure("the rotation was aborted or replaced", "see `meshctl auth audit`");
+  terminal.err(backupAdvice("may have a root that hosts now reject"));
 }
 
 async function startRequest(

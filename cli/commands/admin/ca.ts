@@ -3,6 +3,7 @@ import { SERVER_OPTIONS } from "#agent/api/options/server-options.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import type { AddCommand, CommandContext } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
+import { backupAdvice } from "#cli/output/backup-advice.ts";
 import { clean } from "#cli/output/output.ts";
 import type { CaCommands } from "#registry/ca/ca-commands.ts";
 import { type CaCommand, caCommand, readCaOptions } from "./ca-command.ts";
@@ -65,6 +66,7 @@ const addMoveRootKey: AddCommand = (ca, cli) => {
       cli.terminal.err(
         "next: store two copies offline; `meshctl ca renew` needs the key every year",
       );
+      cli.terminal.err(backupAdvice("contain the root key: delete those"));
     });
   examples(command, "meshctl ca move-root-key /mnt/usb/root-key.pem");
 };
@@ -89,4 +91,5 @@ function report(terminal: Terminal, installed: Awaited<ReturnType<CaCommands["im
     `${isChanged ? "installed" : "unchanged"}: "${clean(subject)}" signs for ${trustDomain} until ${new Date(notAfterMs).toISOString()}`,
   );
   for (const warning of warnings) terminal.err(`warning: ${clean(warning)}`);
+  if (isChanged) terminal.err(backupAdvice("lack this intermediate"));
 }

@@ -4,6 +4,7 @@ import type { Command } from "commander";
 import type { AddCommand, CommandContext } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { addServerOptions, readServerOptions, typedOptions } from "#cli/options/server-options.ts";
+import { backupAdvice } from "#cli/output/backup-advice.ts";
 import { SERVER_CONFIG, SERVER_UNIT } from "#cli/service/unit-files.ts";
 
 export const addServerMigrate: AddCommand = (server, cli) => {
@@ -22,6 +23,7 @@ export const addServerMigrate: AddCommand = (server, cli) => {
       terminal.err(
         `next: start the server with --registry consul (as a service: \`registry consul\` in ${SERVER_CONFIG}, then \`systemctl restart ${SERVER_UNIT}\`)`,
       );
+      terminal.err(backupAdvice("have the options of the embedded store"));
     });
   examples(
     command,

@@ -1,6 +1,7 @@
 // Implements `meshctl server rotate-secret`: replaces the secret that a mesh's servers share.
 import type { AddCommand } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
+import { backupAdvice } from "#cli/output/backup-advice.ts";
 import { SERVER_UNIT } from "#cli/service/unit-files.ts";
 import { addStoppedServerOptions, readStoppedServerOptions } from "./server-migrate.ts";
 
@@ -16,7 +17,8 @@ export const addServerRotateSecret: AddCommand = (server, cli) => {
       const file = await programs.rotateSecret(options);
       terminal.out(`wrote a new mesh secret to ${file}`);
       const copy = options.consul !== undefined ? "copy that file to each other server, " : "";
-      terminal.err(`next: ${copy}run \`systemctl start ${SERVER_UNIT}\`, and take a new backup`);
+      terminal.err(`next: ${copy}run \`systemctl start ${SERVER_UNIT}\``);
+      terminal.err(backupAdvice("restore the old secret"));
     });
   examples(command, "meshctl server rotate-secret");
 };

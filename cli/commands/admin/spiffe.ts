@@ -9,6 +9,7 @@ import { SPIFFE_PATHS } from "#agent/api/security/svid.ts";
 import { writeDurably } from "#agent/io/atomic-file.ts";
 import { type AddCommand, clientOf, contextOption, parser } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
+import { backupAdvice } from "#cli/output/backup-advice.ts";
 
 export const addSpiffe: AddCommand = (program, cli) => {
   const spiffe = program
@@ -65,6 +66,7 @@ const addRotate: AddCommand = (spiffe, cli) => {
       cli.terminal.err(
         "If a web server has exported keys, run `meshctl ca spiffe export` again now.",
       );
+      cli.terminal.err(backupAdvice("restore the old key"));
     });
   examples(command, "meshctl ca spiffe rotate", "meshctl ca spiffe rotate --compromised");
 };

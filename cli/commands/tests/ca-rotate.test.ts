@@ -155,7 +155,9 @@ test("after --compromised, only the join key renews a certificate of the old roo
   const session = new TestAgent(mesh.registry, thief.credentials);
   await session.opened();
   session.hello("a");
-  expect((await rotate("--compromised")).err).toContain("meshctl server rotate-secret");
+  expect((await rotate("--compromised")).err).toMatch(
+    /meshctl server rotate-secret.*take a new backup/s,
+  );
   await eventually("the thief's session ends", () => session.closed !== undefined);
   await mesh.start({ returnGraceMs: 1_000 });
   expect(await expired.renew(joinKey)).toBe(401);
