@@ -136,7 +136,9 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
       await local(`backup ${at("backup")} --recipient ${recipient}`);
 
       await cli("auth operator revoke fired");
-      for (const one of [policy("edited"), policy("added")]) await cli("apply --yes -f -", one);
+      for (const name of ["edited", "added"])
+        await cli(`apply --yes -f - --applyset ${name}`, policy(name));
+      await cli("host drain old --force --no-wait");
       await cli("delete --yes authorizationpolicy dropped");
       late = await connect("late", await joinHost("late", lateToken));
       await cli("host grant remove old default/db");
@@ -251,6 +253,7 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
         /host stolen +membership revoked/,
         /host late +joined after the backup/,
         /host old .*default\/db/,
+        /host old .*has drained/,
       ])
         expect(review).toMatch(line);
       await expect(local(`confirm ${earlier}`)).rejects.toThrow("findings have changed");
@@ -265,6 +268,7 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
       expect((await selfOf(late)).body.serviceAccounts).toEqual(["default/app"]);
       for (const host of [stolen, brief]) expect((await selfOf(host)).status).toBe(401);
       expect((await connect("old", old.credentials)).bodies.join()).toContain("added");
+      expect(await cli("host list")).toMatch(/^old .*whole host/m);
       expect((await joinHost("late", lateToken)).status).toBe(403);
       expect((await joinHost("web-1", groupToken)).status).toBe(403);
       await local(`confirm --reinstate ${/token\/\w+/.exec(await local("review"))}`);

@@ -2,7 +2,7 @@
 // kubectl uses a label. This is an annotation, because a Workload's labels select policies and subsets.
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 
-/** Only the server sets this annotation. */
+/** Only the server sets this annotation, or an admin during a restore's review. */
 export const APPLY_SET = "ironmesh.dev/applyset";
 export const APPLY_SET_NAME = /^[a-z0-9](?:[-a-z0-9.]{0,61}[a-z0-9])?$/;
 

@@ -1,11 +1,17 @@
 // Computes the resources that an apply deletes, and the ApplySet of those that it stores (ADR 131).
 // Pure: Mesh runs it on the state that it is about to change.
-import { APPLY_SET, applySetOf, withApplySet } from "#agent/api/operator/apply-set.ts";
+import {
+  APPLY_SET,
+  APPLY_SET_NAME,
+  applySetOf,
+  withApplySet,
+} from "#agent/api/operator/apply-set.ts";
 import type { ApplyRequest } from "#agent/api/operator/operator-api.ts";
 import { canonicalJson, refOf, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { storedAs } from "#registry/model/edits.ts";
+import { PENDING_RESTORE } from "#registry/store/rollback.ts";
 import { keyOf, keyText, type MeshState, type ResourceKey } from "#registry/store/store.ts";
 
 export interface DeletionRequest
@@ -14,6 +20,7 @@ export interface DeletionRequest
   readonly prunedNamespaces?: readonly string[] | undefined;
   /** An undo restores the earlier membership. */
   readonly undoes?: unknown;
+  readonly isByAdmin?: boolean;
 }
 
 interface Deletions {
@@ -30,7 +37,7 @@ interface Rejection {
 export function planDeletions(
   request: DeletionRequest,
   documents: readonly ResourceDocument[],
-  { resources }: MeshState,
+  { resources, secrets }: MeshState,
 ): Result<Deletions, Rejection> {
   if (request.undoes !== undefined) return ok({ members: documents, deleted: [], warnings: [] });
   const { applySet, delete: keys = [], prunedNamespaces } = request;
@@ -39,9 +46,16 @@ export function planDeletions(
   if (missing.length > 0) return err({ code: "not_found", problems: missing.map(notStored) });
   const applied = new Set(documents.map(refOf));
   const deleted = new Set(keys.flatMap((key) => stored.get(keyText(key)) ?? []));
-  const problems = documents.flatMap(
-    (one) => membershipProblem(one, stored.get(refOf(one)), request) ?? [],
-  );
+  // The resources of a restore's review have memberships that the backup lacks.
+  const isRecovery =
+    request.isByAdmin &&
+    applySet === undefined &&
+    secrets.some(({ name }) => name === PENDING_RESTORE);
+  const isRecovered = (document: ResourceDocument) =>
+    isRecovery && APPLY_SET_NAME.test(applySetOf(document) ?? "");
+  const problems = documents
+    .filter((document) => !isRecovered(document))
+    .flatMap((one) => membershipProblem(one, stored.get(refOf(one)), request) ?? []);
   for (const one of deleted)
     if (applied.has(refOf(one)))
       problems.push(problem(one, "is both applied and deleted", "error"));
@@ -54,8 +68,10 @@ export function planDeletions(
   }
   if (problems.some(({ severity }) => severity === "error"))
     return err({ code: "invalid_resource", problems });
-  const members = documents.map((one) =>
-    withApplySet(one, applySet?.name ?? applySetOf(stored.get(refOf(one)))),
+  const members = documents.map((document) =>
+    isRecovered(document)
+      ? document
+      : withApplySet(document, applySet?.name ?? applySetOf(stored.get(refOf(document)))),
   );
   return ok({ members, deleted: [...deleted], warnings: problems });
 }
