@@ -191,7 +191,12 @@ async function suggest(
   const query = { ...filter, workLimit: c.get("workLimit"), roles: c.get("roles") };
   const suggestion = await suggestPolicies(current.value, query, deps);
   if (suggestion !== undefined) return reply(c, suggestion);
-  return refuse(c, 404, "not_found", "no Workload matches: see `meshctl get workloads`");
+  return refuse(
+    c,
+    404,
+    "not_found",
+    "no Workload has this name or backs such a service: see `meshctl get workloads`",
+  );
 }
 
 export function resourceRoutes(deps: ResourceRoutesDeps) {

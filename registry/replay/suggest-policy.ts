@@ -40,9 +40,12 @@ export async function suggestPolicies(
   deps: ReplayDeps,
 ): Promise<PolicySuggestion | undefined> {
   const all = [...mesh.publication.facts.workloads];
+  const backends = backendsOf(query.workload, mesh);
+  const isNamed = (workload: WorkloadFacts) =>
+    (query.workload || workload.name) === workload.name || backends.has(titleOf(workload));
   const chosen = all.filter(
-    ({ namespace, name }) =>
-      (query.namespace || namespace) === namespace && (query.workload || name) === name,
+    (workload) =>
+      (query.namespace || workload.namespace) === workload.namespace && isNamed(workload),
   );
   if (chosen.length === 0) return undefined;
   const least = new Map(chosen.map((one) => [titleOf(one), new LeastRules()]));
@@ -93,6 +96,14 @@ export async function suggestPolicies(
     overMs: run.overMs,
     warnings: [...run.gaps, ...warnings],
   };
+}
+
+/** The workloads behind the services with this name, `NAME.NAMESPACE` or host. */
+function backendsOf(wanted: string, { catalog }: Candidate): ReadonlySet<string> {
+  const endpoints = catalog.services
+    .filter(({ name, host }) => name === wanted || host === wanted || host === `${wanted}.mesh`)
+    .flatMap(({ host }) => catalog.endpoints.get(host) ?? []);
+  return new Set(endpoints.map(({ namespace, workload }) => `${namespace}/${workload}`));
 }
 
 /** Returns a warning if the call gets no rule, or one without a path. */

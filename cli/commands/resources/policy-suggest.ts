@@ -17,7 +17,7 @@ export const addPolicySuggest: AddCommand = (policy, cli) => {
     .description(
       "Prints one AuthorizationPolicy for each workload, which allows only the calls that its agents recorded and that are allowed now. Comments list the existing rules that no recorded call used. Paths and addresses need the tap role.",
     )
-    .argument("[workload]", "show only workloads with this name")
+    .argument("[name]", "show only the workloads with this name, or behind this service")
     .option("-n, --namespace <name>", "show only workloads of this namespace")
     .addOption(outputOption())
     .addOption(contextOption())

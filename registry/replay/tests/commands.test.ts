@@ -169,3 +169,13 @@ test("only --no-prediction skips the replay", async () => {
   expect((await apply("--now --yes")).err).toContain("refuses shop");
   expect(await apply("--no-prediction --yes")).toMatchObject({ exitCode: 0, err: "" });
 });
+
+test("policy suggest takes the name of a service", async () => {
+  const hello = app("hello");
+  const services = [...hello.spec.services, ...app("greeter").spec.services];
+  await repo.mesh.apply([{ ...hello, spec: { ...hello.spec, services } }]);
+  atHello(getting(from("shop"), "/BSD"));
+  for (const name of ["greeter", "greeter.default", "greeter.default.mesh"])
+    expect((await repo.admin(`policy suggest ${name}`)).out).toContain("/BSD");
+  expect((await repo.admin("policy suggest greeter -n other")).exitCode).toBe(1);
+});
