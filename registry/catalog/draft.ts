@@ -36,3 +36,5 @@ export interface Gathered {
 /** A service's canonical host. */
 export const serviceHostOf = (name: string, namespace: string): string =>
   `${name}.${namespace}.mesh`;
+
+export const canonicalHost = (written: string): string => written.toLowerCase().replace(/\.$/, "");

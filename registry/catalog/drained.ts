@@ -2,12 +2,12 @@
 
 import { readServiceEntry } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import { isDrainedBy, WHOLE_HOST } from "#agent/api/session/drain.ts";
+import { asDrained, isDrainedBy, WHOLE_HOST } from "#agent/api/session/drain.ts";
 import type { CatalogEndpoint, CatalogService } from "#agent/api/session/session.ts";
 import { addTo } from "#agent/base/add-to.ts";
-import { asDrained, canonicalHost } from "#agent/policy/compile/services/services.ts";
-import { canonicalAddress } from "#agent/policy/match/address-block.ts";
+import { advertisableAddress } from "./addresses.ts";
 import type { CatalogHost } from "./catalog.ts";
+import { canonicalHost } from "./draft.ts";
 
 /** `host` is empty for an endpoint that belongs to no Workload. */
 export type EndpointOwner = Pick<CatalogEndpoint, "host" | "namespace" | "workload" | "address">;
@@ -34,7 +34,7 @@ export class Drains {
   }
 
   #hasAddress(address: string): boolean {
-    return this.#addresses.has(canonicalAddress(address) ?? address);
+    return this.#addresses.has(advertisableAddress(address) ?? address);
   }
 
   mark(endpoints: readonly CatalogEndpoint[]): readonly CatalogEndpoint[] {

@@ -19,7 +19,7 @@ import { type WorkloadPort, withAddressOwners } from "./address-owners.ts";
 import type { CatalogHost, CatalogInput, CatalogView } from "./catalog.ts";
 import { addDiscovered } from "./discovered.ts";
 import type { Draft, Gathered } from "./draft.ts";
-import { serviceHostOf } from "./draft.ts";
+import { canonicalHost, serviceHostOf } from "./draft.ts";
 import { Drains } from "./drained.ts";
 import { allocateVirtualIps, VIRTUAL_ADDRESSES_MAX, vip4Of, vip6Of } from "./virtual-addresses.ts";
 
@@ -383,8 +383,6 @@ function addSelected(
       gathered.drafts.get(canonicalHost(written))?.endpoints.push(...endpoints);
   }
 }
-
-const canonicalHost = (written: string): string => written.toLowerCase().replace(/\.$/, "");
 
 function portConflictsOf(
   host: CatalogHost | undefined,

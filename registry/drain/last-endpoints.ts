@@ -3,13 +3,14 @@
 
 import type { AppHealth } from "#agent/api/messages/drain-reports.ts";
 import { qualifiedNameOf } from "#agent/api/resource.ts";
+import type { MemberReport } from "#agent/api/session/gossip.ts";
+import type { Destination } from "#agent/policy/routing.ts";
 import { Drains, type EndpointOwner } from "#registry/catalog/drained.ts";
 import { type Candidate, dryCompileHost } from "#registry/changes/compile-hosts.ts";
 import { isGateway } from "#registry/changes/dry-compile-slice.ts";
 import { serviceScopeKeys } from "#registry/changes/host-classes.ts";
-import type { ServerCore } from "#registry/core/core.ts";
 import { normalizedGateways } from "#registry/model/gateways.ts";
-import { queryHosts } from "#registry/push/host-queries.ts";
+import { type HostQueryDeps, queryHosts } from "#registry/push/host-queries.ts";
 import type { HostRecord } from "#registry/store/store.ts";
 
 /** The endpoints of one cluster whose agents are queried. */
@@ -31,7 +32,7 @@ export interface Cluster {
 export async function findAffectedClusters(
   current: Candidate,
   hosts: readonly HostRecord[],
-  core: ServerCore,
+  core: HostQueryDeps & { members(): readonly MemberReport[] },
 ): Promise<Cluster[]> {
   const drains = new Drains(withAllGateways(current, hosts));
   const isAffected = ({ members }: Cluster): boolean =>
@@ -99,12 +100,21 @@ function representativeClients({ publication, state }: Candidate): string[] {
   return [...byScope.values()];
 }
 
-/** The compiler creates a subset's cluster only for a route that uses it. */
+/** Finds the clusters of all kinds of routes, except destinations with the weight 0. */
+function collectRouted(value: unknown, found = new Set<number>()): ReadonlySet<number> {
+  if (typeof value !== "object" || value === null) return found;
+  const { cluster, weight } = value as Partial<Destination>;
+  if (typeof cluster === "number" && weight !== 0) found.add(cluster);
+  for (const field of Object.values(value)) collectRouted(field, found);
+  return found;
+}
+
 function serviceClusters(current: Candidate, client: string): Cluster[] {
-  const { clusters, services, endpoints } = dryCompileHost(current, client).snapshot;
-  return clusters.flatMap(({ service, port, subset, endpoints: ready }) => {
+  const { clusters, services, endpoints, gateways } = dryCompileHost(current, client).snapshot;
+  const routed = collectRouted([services, gateways]);
+  return clusters.flatMap(({ service, port, subset, endpoints: ready }, cluster) => {
     const name = services[service]?.host;
-    if (name === undefined) return [];
+    if (name === undefined || (subset !== undefined && !routed.has(cluster))) return [];
     const members = ready.flatMap((index) => endpoints[index] ?? []);
     return {
       title: `${subset === undefined ? "" : `subset ${subset} of `}${name}:${port}`,

@@ -16,7 +16,7 @@ const remainingTraffic = z.object({
   requests: count,
   /** Opaque TCP connections and WebSockets. */
   connections: count,
-  /** A request or connection arrived within QUIET_MS. */
+  /** A request or connection arrived in the last 2 s. */
   hasNewTraffic: z.boolean(),
 });
 export type RemainingTraffic = Parsed<typeof remainingTraffic>;

@@ -1,11 +1,14 @@
 // The drains of one host (ADR 163). Each entry is a Workload's `NAMESPACE/NAME`, or WHOLE_HOST.
 
+import type { CatalogEndpoint } from "./session.ts";
+
 export const WHOLE_HOST = "*";
-/** A drained workload still counts as called for this long after a request or a new connection. */
-export const QUIET_MS = 2_000;
 
 export const isDrainedBy = (drained: readonly string[] | undefined, workload: string): boolean =>
   drained !== undefined && (drained.includes(WHOLE_HOST) || drained.includes(workload));
+
+export const asDrained = <Endpoint extends CatalogEndpoint>(endpoint: Endpoint): Endpoint =>
+  endpoint.isUnready ? endpoint : { ...endpoint, isUnready: true, isDrained: true };
 
 export const drainedText = (drained: readonly string[] = []): string =>
   drained.map((entry) => (entry === WHOLE_HOST ? "whole host" : entry)).join(", ");

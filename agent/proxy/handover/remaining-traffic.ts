@@ -1,15 +1,16 @@
 // Counts the traffic that this thread still serves for drained workloads. It scans the open
 // connections on demand, so the data path needs no counter.
 
-import type { RemainingTraffic } from "#agent/api/messages/drain-reports.ts";
-import { QUIET_MS } from "#agent/api/session/drain.ts";
 import { inboundFor } from "#agent/proxy/context/arrival.ts";
 import { gatewayListenerFor, inboundOf } from "#agent/proxy/context/gateway-listener.ts";
 import type { MeshView } from "#agent/proxy/context/mesh-view.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import type { Facts, TunnelRole } from "./restore-relay.ts";
 
-export function countRemainingTraffic({ view, context }: ProxyContext): RemainingTraffic[] {
+/** A drained workload counts as called for this long after a request or a new connection. */
+const QUIET_MS = 2_000;
+
+export function countRemainingTraffic({ view, context }: ProxyContext) {
   if (view === undefined) return [];
   const drained = view.snapshot.workloads.filter(({ isDrained }) => isDrained);
   const counts = new Map(drained.map((workload) => [workload, { requests: 0, connections: 0 }]));

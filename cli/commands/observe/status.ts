@@ -4,6 +4,7 @@ import { type Command, Option } from "commander";
 import type { MeshStatus, SourceStatus } from "#agent/api/operator/operator-api.ts";
 import type { AgentStatus } from "#agent/api/session/admin.ts";
 import { isSetupWarning } from "#agent/api/session/admin.ts";
+import { drainedText } from "#agent/api/session/drain.ts";
 import { EXIT_FAILED } from "#cli/base/failure.ts";
 import {
   type AddCommand,
@@ -65,10 +66,12 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
     if (severity === "error") cli.setExitCode(EXIT_FAILED);
     cli.terminal.err(clean(`${severity}: ${place}: ${message.replace(/\.$/, "")}; next: ${hint}`));
   }
+  const hasDrains = status.hosts.some(({ drained }) => drained !== undefined);
   const hasWarnings = status.hosts.some((host) => hostWarnings(host, nowMs).length > 0);
   await print(cli.terminal, options.output, status, () => ({
     columns: [
       ...["host", "address", "connected", "agent", "version", "certificate"],
+      ...(hasDrains ? ["drained"] : []),
       ...(hasWarnings ? ["trouble"] : []),
     ],
     rows: status.hosts.map((host) => [
@@ -78,6 +81,7 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
       host.agentVersion ?? "-",
       configVersionText(host, status),
       certificateText(host, nowMs),
+      ...(hasDrains ? [drainedText(host.drained) || "-"] : []),
       ...(hasWarnings ? [hostWarnings(host, nowMs).join("; ") || "-"] : []),
     ]),
     empty: "no host has joined yet; `meshctl host token create --host NAME` invites one",

@@ -5,6 +5,7 @@ import type { ServiceEntrySpec } from "#agent/api/networking/service-entry.ts";
 import { isOneAddress, isUnixSocket } from "#agent/api/schema/policy-values.ts";
 import { isUdpPort } from "#agent/api/schema/port-protocol.ts";
 import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
+import { asDrained } from "#agent/api/session/drain.ts";
 import type { CatalogEndpoint, CatalogService, EndpointPort } from "#agent/api/session/session.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import { type PortProtocol, portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
@@ -168,9 +169,6 @@ function sourceOf(
     endpoints: [...listed.map(withDiscoveredLookup), ...own.map(withDrain)],
   };
 }
-
-export const asDrained = (endpoint: EndpointSource): EndpointSource =>
-  endpoint.isUnready ? endpoint : { ...endpoint, isUnready: true, isDrained: true };
 
 const withDiscoveredLookup = (endpoint: CatalogEndpoint): EndpointSource =>
   isDiscoveredName(endpoint.address) ? { ...endpoint, lookup: "all" } : endpoint;

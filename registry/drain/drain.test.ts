@@ -1,0 +1,112 @@
+// Tests drains through the CLI and a real config server. test/vm/drain.test.ts has real traffic.
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
+import type { AppHealth, RemainingTraffic } from "#agent/api/messages/drain-reports.ts";
+import { istio } from "#test/support/replay/records.ts";
+import { app, openRepository } from "#test/support/server/resource-repository.ts";
+
+const HOSTS = ["a", "b"];
+const CLOSED = { closedPorts: [{ port: 8080, isUdp: false }] };
+let repo: Awaited<ReturnType<typeof openRepository>>;
+let faults: Record<string, Partial<AppHealth>>;
+let remaining: RemainingTraffic[];
+
+/** Each host has a Workload of its own name, and both back the service `hello`. */
+const backend = (host: string) => ({
+  ...app(host),
+  spec: { ...app(host).spec, services: app("hello").spec.services },
+});
+const drain = (words: string) => repo.admin(`host drain ${words} --no-wait`);
+const undrain = (words: string) => repo.admin(`host undrain ${words} --delay 0s --timeout 1s`);
+const drainsOf = async (host: string) =>
+  JSON.parse((await repo.admin(`host describe ${host} -o json`)).out).drained;
+
+async function join(host: string): Promise<void> {
+  await repo.mesh.join(host, `10.0.0.${HOSTS.indexOf(host) + 1}`, host);
+  const healthy = { workload: `default/${host}`, isTask: false, closedPorts: [] };
+  repo.mesh.agent(host).serve("apps", () => ({ result: [{ ...healthy, ...faults[host] }] }));
+  repo.mesh
+    .agent(host)
+    .serve("drain", () => ({ result: { workloads: remaining, oldConnections: 0 } }));
+}
+
+beforeAll(async () => {
+  repo = await openRepository();
+  for (const host of HOSTS) await join(host);
+});
+afterAll(() => repo.close());
+beforeEach(async () => {
+  faults = {};
+  remaining = [];
+  await repo.reset();
+  await repo.mesh.apply(HOSTS.map(backend));
+  for (const host of HOSTS)
+    await repo.mesh.request("POST", `/v1/hosts/${host}/undrain`, { isForced: true });
+});
+
+test("only one of two concurrent drains succeeds, and --force takes the last endpoint", async () => {
+  const results = await Promise.all(
+    HOSTS.map((host) => repo.mesh.request("POST", `/v1/hosts/${host}/drain`, { isForced: false })),
+  );
+  expect(results.map(({ status }) => status).sort()).toEqual([200, 409]);
+  for (const host of HOSTS) expect((await drain(`${host} --force`)).exitCode).toBe(0);
+  expect((await repo.admin("auth audit")).out).toMatch(/ drain host . \(forced\)/);
+  expect((await drain("a")).exitCode).toBe(0);
+});
+
+test.each([
+  CLOSED,
+  { problem: "its readiness probe does not pass" },
+  { workload: "default/other" },
+])("an app that reports %j replaces no endpoint, and stays drained", async (fault) => {
+  faults = { b: fault };
+  expect((await drain("a")).err).toContain("last healthy endpoint of hello.default.mesh:80");
+  await drain("b");
+  const refused = await repo.mesh.request("POST", "/v1/hosts/b/undrain", { isForced: false });
+  expect([refused.status, await drainsOf("b")]).toEqual([409, ["*"]]);
+  faults = {};
+  expect((await undrain("b")).out).toContain("ended the drain of b");
+});
+
+test("a subset's last endpoint is protected only if a route uses the subset", async () => {
+  const subsets = HOSTS.map((name) => ({ name, labels: { app: name } }));
+  const route = HOSTS.map((subset) => ({
+    destination: { host: "hello", subset },
+    weight: subset === "a" ? 100 : 0,
+  }));
+  await repo.mesh.apply([
+    istio("networking", "DestinationRule", { host: "hello", subsets }),
+    istio("networking", "VirtualService", { hosts: ["hello"], http: [{ route }] }),
+  ]);
+  expect((await drain("a")).err).toContain("subset a of hello.default.mesh:80");
+  expect(await drain("b")).toMatchObject({ exitCode: 0 });
+});
+
+test("the drains of a host and of its Workload end separately", async () => {
+  expect((await drain("a --workload b")).err).toContain("host a runs no Workload default/b");
+  await drain("a");
+  expect((await undrain("a --workload a")).err).toContain("the whole host a is drained");
+  await drain("a --workload a");
+  for (const command of ["host list", "status"])
+    expect((await repo.admin(command)).out).toMatch(/^a .*whole host, default\/a/m);
+  expect((await undrain("a")).err).toContain("still drained on a: default/a");
+  expect((await drain("b")).exitCode).toBe(1);
+  await undrain("a --workload default/a");
+  expect(await drainsOf("a")).toBeUndefined();
+});
+
+test("drain waits while traffic arrives, and ignores a report on another host's Workload", async () => {
+  const wait = () => repo.admin("host drain a --delay 0s --timeout 1s");
+  const traffic = { requests: 0, connections: 0, hasNewTraffic: true };
+  remaining = [{ workload: "default/a", ...traffic }];
+  expect(await wait()).toMatchObject({ exitCode: 5, err: expect.stringContaining("still arrive") });
+  remaining = [{ workload: "default/b", ...traffic }];
+  expect((await wait()).out).toContain("no traffic remains");
+});
+
+test("a drain outlasts a new join and a restart of the server", async () => {
+  await drain("a");
+  await join("a");
+  await repo.mesh.registry.close();
+  await repo.mesh.restart();
+  expect(await drainsOf("a")).toEqual(["*"]);
+});
