@@ -51,6 +51,8 @@ const list = (
 test("an absent host is an error, unless it still runs or its absence is expected", () => {
   expect(list("dead")).toEqual(["error host_down"]);
   expect(list("alive")).toEqual(["warning host_disconnected"]);
+  expect(list("dead", { drained: ["*"] })).toEqual([]);
+  expect(list("dead", { drained: ["default/web"] })).toEqual(["error host_down"]);
   expect(list("dead", { removeAfterMs: 60_000 })).toEqual([]);
   expect(list("unknown", {}, { missing: ["b"] })).toEqual(["warning server_missing"]);
 });

@@ -3,6 +3,7 @@
 
 import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
 import type { HostStatus, MeshStatus } from "#agent/api/operator/operator-api.ts";
+import { WHOLE_HOST } from "#agent/api/session/drain.ts";
 import type { MemberReport } from "#agent/api/session/gossip.ts";
 import type { HostRecord } from "#registry/store/store.ts";
 import type { TrafficMonitor } from "#registry/traffic/traffic-monitor.ts";
@@ -112,13 +113,15 @@ function serverProblems(status: Facts, nowMs: number): MeshProblem[] {
   ];
 }
 
+/** The hosts of a scaling group end without notice, and a drained host is under maintenance. */
+const mayBeAbsent = (record: HostRecord | undefined) =>
+  record?.removeAfterMs !== undefined || record?.drained?.includes(WHOLE_HOST);
+
 function absentHosts({ hosts, missing }: Facts, inputs: ProblemInputs): MeshProblem[] {
   const { monitor, nowMs } = inputs;
   const members = new Map(inputs.members.map((member) => [member.name, member]));
   return hosts.flatMap(({ name, isConnected }) => {
-    const record = inputs.recordOf(name);
-    // The hosts of a scaling group end without notice.
-    if (isConnected || record?.removeAfterMs !== undefined) return [];
+    if (isConnected || mayBeAbsent(inputs.recordOf(name))) return [];
     const { status, sinceMs = nowMs } = members.get(name) ?? {};
     const isDead = status === "dead" && nowMs - sinceMs >= DEAD_MS_MIN;
     // The host may be connected to a server that did not respond.
@@ -157,9 +160,9 @@ function sessionProblems({ name, nack, failClosed, copies }: HostStatus): MeshPr
 }
 
 /** The place always names the host, because the server cannot verify these reports. */
-const agentWarnings = ({ name, warnings = [] }: HostStatus): MeshProblem[] =>
+const agentWarnings = ({ name, drained, warnings = [] }: HostStatus): MeshProblem[] =>
   warnings.map(({ code, unavailable, message, hint }) =>
-    unavailable
+    unavailable && !drained?.includes(WHOLE_HOST)
       ? error(code, `${unavailable} on host ${name}`, message, hint)
       : warning(code, `host ${name}`, message, hint),
   );

@@ -33,8 +33,8 @@ interface TrackedEdge {
 export interface TrafficSlot {
   readonly startMs: number;
   readonly edges: readonly Edge[];
-  /** False if the host's reports of this slot may be lost. Its silence then means nothing. */
-  isReporting(host: string): boolean;
+  /** False if the host's reports of this slot may be lost, or an end of the edge is drained there. Its silence then means nothing. */
+  isReporting(host: string, edge: Edge): boolean;
 }
 
 export class EdgeOutages {
@@ -61,7 +61,7 @@ export class EdgeOutages {
     );
     this.#problems = new Map();
     for (const [id, { edge, idleSlots, replies, connections }] of this.#edges) {
-      if (idleSlots > 0 && !edge.hosts.values().some(isReporting)) continue;
+      if (idleSlots > 0 && !edge.hosts.values().some((host) => isReporting(host, edge))) continue;
       const { source, destination, protocol, sum } = edge;
       const context = {
         findChange: () =>

@@ -1,6 +1,7 @@
 // Feeds each completed slot of the whole mesh's traffic to the detection of outages (ADR 161).
 // Every server does so, from the same shares, so that any of them can list the problems.
 
+import { isDrainedBy } from "#agent/api/session/drain.ts";
 import { EDGE_REPORT_INTERVAL_MS } from "#agent/api/session/edges.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
@@ -22,7 +23,7 @@ const ABSENT_POLLS_MIN = 2;
 export interface TrafficMonitorDeps extends TaskDeps {
   readonly clock: Clock;
   readonly traffic: Pick<MeshTraffic, "read">;
-  readonly hub: { recordOf(host: string): unknown };
+  readonly hub: { recordOf(host: string): { readonly drained?: readonly string[] } | undefined };
   facts(): MeshIndex;
 }
 
@@ -78,7 +79,10 @@ export class TrafficMonitor {
     this.outages.add({
       startMs: window.firstSlot * SLOT_MS,
       edges: edgesIn(whole, facts(), window),
-      isReporting: (host) => (this.#hosts.get(host)?.connected ?? 0) >= CONNECTED_POLLS_MIN,
+      isReporting: (host, { source, destination }) =>
+        ![source, destination].some(({ namespace, name }) =>
+          isDrainedBy(hub.recordOf(host)?.drained, `${namespace}/${name}`),
+        ) && (this.#hosts.get(host)?.connected ?? 0) >= CONNECTED_POLLS_MIN,
     });
   }
 }

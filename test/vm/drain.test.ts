@@ -181,6 +181,7 @@ test.skipIf(!isHere)(
     expect(await b.sh("meshctl host wait; curl -s 127.0.0.1:15020/healthz/ready")).toContain(
       "drained",
     );
+    expect(await meshctl("status")).toMatchObject({ code: 0 });
     expect(await meshctl("host undrain b --timeout 90s")).toMatchObject({ code: 0 });
   },
 );

@@ -11,4 +11,4 @@ export const asDrained = <Endpoint extends CatalogEndpoint>(endpoint: Endpoint):
   endpoint.isUnready ? endpoint : { ...endpoint, isUnready: true, isDrained: true };
 
 export const drainedText = (drained: readonly string[] = []): string =>
-  drained.map((entry) => (entry === WHOLE_HOST ? "whole host" : entry)).join(", ");
+  drained.map((entry) => (entry === WHOLE_HOST ? "whole host" : entry)).join(", ") || "no";

@@ -55,7 +55,7 @@ export const addHostDescribe: AddCommand = (host, cli) => {
           ["name", name],
           ["address", status.address ?? "-"],
           ["connected", status.isConnected ? "yes" : `no${absence}`],
-          ["drained", drainedText(view.drained) || "no"],
+          ["drained", drainedText(view.drained)],
           ["gossip", gossip ?? "-"],
           ["agent", status.agentVersion ?? "-"],
           ["config version", configVersionText(status, mesh)],

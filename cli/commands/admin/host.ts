@@ -146,7 +146,7 @@ const tableOf = (hosts: readonly HostView[]): Table => ({
       group === undefined ? "-" : `${group.name} (token ${group.tokenId})`,
       removalText(removeAfterMs),
       absentMs === undefined ? "-" : shortDuration(absentMs),
-      drainedText(drained) || "-",
+      drainedText(drained),
     ],
   ),
   empty: "no host has joined yet; create a join token with `meshctl host token create --host NAME`",

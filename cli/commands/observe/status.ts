@@ -66,6 +66,7 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
     if (severity === "error") cli.setExitCode(EXIT_FAILED);
     cli.terminal.err(clean(`${severity}: ${place}: ${message.replace(/\.$/, "")}; next: ${hint}`));
   }
+  const absence = status.missing === undefined ? "no" : "unknown";
   const hasDrains = status.hosts.some(({ drained }) => drained !== undefined);
   const hasWarnings = status.hosts.some((host) => hostWarnings(host, nowMs).length > 0);
   await print(cli.terminal, options.output, status, () => ({
@@ -77,11 +78,11 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
     rows: status.hosts.map((host) => [
       host.name,
       host.address ?? "-",
-      host.isConnected ? "yes" : status.missing === undefined ? "no" : "unknown",
+      host.isConnected ? "yes" : absence,
       host.agentVersion ?? "-",
       configVersionText(host, status),
       certificateText(host, nowMs),
-      ...(hasDrains ? [drainedText(host.drained) || "-"] : []),
+      ...(hasDrains ? [drainedText(host.drained)] : []),
       ...(hasWarnings ? [hostWarnings(host, nowMs).join("; ") || "-"] : []),
     ]),
     empty: "no host has joined yet; `meshctl host token create --host NAME` invites one",

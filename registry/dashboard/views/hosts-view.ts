@@ -9,6 +9,7 @@ import type {
   HostRow,
   HostsPage,
 } from "#agent/api/operator/page-views.ts";
+import { drainedText, WHOLE_HOST } from "#agent/api/session/drain.ts";
 import { type StatusDeps, taskReportOf } from "#registry/diagnose/status-routes.ts";
 import { workloadsByHost } from "#registry/hosts/routes.ts";
 import { withoutUrlSecrets } from "#registry/model/redact.ts";
@@ -141,6 +142,7 @@ function evaluateHealth(
     ...late("expired", "has expired"),
   ];
   const warnings = [
+    ...(status.drained ? [`drained: ${drainedText(status.drained)}`] : []),
     ...late("overdue", "was not renewed in time"),
     ...warningsOf(status, report, version),
   ];
@@ -162,12 +164,14 @@ const reportedWarnings = ({ warnings = [] }: HostStatus, isOutage: boolean): str
     .map(({ message, hint }) => `the agent reports: ${message}; next: ${hint}`);
 
 function failuresOf(
-  { isConnected, nack, clockAheadMs }: HostStatus,
+  { isConnected, drained, nack, clockAheadMs }: HostStatus,
   report?: HostReport,
 ): string[] {
   const isUnredirected = report?.redirect.isApplied === false && report.redirect.backend !== "none";
   return [
-    !isConnected && "the agent is not connected: run `meshctl check` on the host",
+    !isConnected &&
+      !drained?.includes(WHOLE_HOST) &&
+      "the agent is not connected: run `meshctl check` on the host",
     isUnredirected && "the redirect rules are not applied: run `meshctl check` on the host",
     nack !== undefined && `the agent rejected version ${nack.version}: ${nack.reasons.join("; ")}`,
     clockAheadMs !== undefined &&
