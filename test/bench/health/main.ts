@@ -7,6 +7,8 @@ import { PublicDir } from "#test/support/base/public-dir.ts";
 import { runChanges } from "./changes.ts";
 import { prepareFiles } from "./files.ts";
 import { Mesh } from "./mesh.ts";
+import { runOutages } from "./outages.ts";
+import { runQuiet } from "./quiet.ts";
 import { isMet, printRow, type Row } from "./report.ts";
 
 const USAGE = `npm run bench:health -- changes|outages|quiet [OPTION]... > cases.jsonl
@@ -43,6 +45,8 @@ const countOr = (usual: number): number =>
 
 const MODES: Record<string, (meshes: readonly Mesh[]) => Promise<Row[]>> = {
   changes: (meshes) => runChanges(meshes, seeds(), countOr(100)),
+  outages: (meshes) => runOutages(meshes, seeds(), countOr(30)),
+  quiet: (meshes) => runQuiet(meshes, Number(values.seed), Number(values.minutes)),
 };
 const mode = MODES[positionals.join(" ")];
 const isValid =
