@@ -37,7 +37,8 @@ interface Call {
 }
 
 const [, , client = "", ...gateways] = process.argv;
-const TIMEOUT_MS = 2_000;
+/** With less, a busy machine makes healthy calls fail. */
+const TIMEOUT_MS = 5_000;
 const ROUND_MS = 500;
 const token = { authorization: `Bearer ${readFileSync("token", "utf8")}` };
 

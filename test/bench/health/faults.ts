@@ -9,6 +9,8 @@ export interface Fault {
   readonly description: string;
   /** A problem's place must contain one of these names. */
   readonly places: readonly string[];
+  /** Default: the time of the injection. */
+  readonly startMs?: number;
   undo(): Promise<unknown>;
 }
 
@@ -82,8 +84,13 @@ const firewall: Inject = async (mesh, random) => {
 const deleteSecret: Inject = async (mesh, random) => {
   const name = choose(random, SECRETS);
   await mesh.succeed(`resource secret delete ${name}`);
+  // A gateway may keep the certificate for a minute. The outage begins with the first failure.
+  const untilMs = Date.now() + 90_000;
+  let startMs = Date.now();
+  while (startMs < untilMs && (await mesh.judge()).length === 0) startMs = Date.now();
   return {
     description: `secret ${name} deleted`,
+    startMs,
     places: [name, "edge", ...GATEWAY_HOSTS],
     undo: () => mesh.createSecret(name),
   };

@@ -80,7 +80,7 @@ async function tryOutage(mesh: Mesh, seed: number): Promise<Outage | undefined> 
     const judged = mesh.judge();
     do {
       problems = await readProblems(mesh);
-      afterMs = Date.now() - startMs;
+      afterMs = Date.now() - (fault.startMs ?? startMs);
     } while (!problems.some(namesPlace) && !(await Promise.race([judged, Bun.sleep(2_000)])));
     failures = await judged;
   }

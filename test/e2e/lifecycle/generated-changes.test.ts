@@ -13,7 +13,7 @@ fullTierTest(await canRun("generated changes"))(
   async () => {
     const documents = baseline("", "");
     const seed = Array.from({ length: 10_000 }).findIndex((_, candidate) =>
-      mutate(documents, candidate).description.includes("legacy spec.ports.http: 8130"),
+      mutate(documents, candidate).description.includes("legacy spec.ports.http: 8130 -> 8131"),
     );
     const args = `test/bench/health/main.ts changes --seeds ${seed} --meshctl dist/meshctl`;
     const { code, stdout, stderr } = await run([process.execPath, ...args.split(" ")], {
