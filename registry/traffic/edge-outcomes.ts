@@ -13,8 +13,8 @@ const remainder = (all: number, part: number): number => (all - part > all * 1e-
 export function replyOutcomes(sum: Float64Array, protocol: EdgeProtocol): Outcomes {
   if (protocol === "http") return requestOutcomes(sum);
   const succeeded = at(sum, "responses") || Number(at(sum, "sentBytes") > 0);
-  // On an open TCP connection, a request without a reply may be a blocking read.
-  const hasRequests = at(sum, "receivedBytes") > 0 && (protocol === "udp" || at(sum, "opened") > 0);
+  // A TCP request without a reply may be a blocking read, unless the client keeps reconnecting.
+  const hasRequests = at(sum, "receivedBytes") > 0 && (protocol === "udp" || at(sum, "opened") > 1);
   const unanswered = at(sum, "stalls") + Number(hasRequests && succeeded === 0);
   return { ...NO_OUTCOMES, succeeded, unanswered };
 }

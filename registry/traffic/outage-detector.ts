@@ -80,6 +80,9 @@ interface Decline {
   slots: number;
   /** The latest consecutive slots without a success. */
   silentSlots: number;
+  /** The latest consecutive slots with calls, and those without any. */
+  busySlots: number;
+  emptySlots: number;
   sum: Outcomes;
   readonly change: string | undefined;
   outage?: Outage | undefined;
@@ -115,13 +118,24 @@ export class OutageDetector {
       this.#learn(slot);
       return;
     }
-    this.#decline ??= { slots: 0, silentSlots: 0, sum: NO_OUTCOMES, change: context.findChange() };
+    this.#decline ??= {
+      slots: 0,
+      silentSlots: 0,
+      busySlots: 0,
+      emptySlots: 0,
+      sum: NO_OUTCOMES,
+      change: context.findChange(),
+    };
     const decline = this.#decline;
-    decline.slots++;
-    decline.silentSlots = slot.succeeded > 0 ? 0 : decline.silentSlots + 1;
-    decline.sum = addOutcomes(decline.sum, slot);
+    extend(decline, slot);
     decline.outage = this.#evaluate(decline, usual, context);
-    if (decline.slots >= DECLINE_SLOTS_MAX) this.forget();
+    // A pool that has recovered dials no more, so no good slot would end its decline.
+    const isOver =
+      this.#config.mayPause &&
+      decline.emptySlots > DECLINE_SLOTS_MIN &&
+      decline.outage !== undefined &&
+      decline.outage.cause !== "stopped";
+    if (isOver || decline.slots >= DECLINE_SLOTS_MAX) this.forget();
     else if (decline.outage === undefined && decline.slots >= BASELINE_SLOTS) this.#endDecline();
   }
 
@@ -152,9 +166,10 @@ export class OutageDetector {
       this.#idleSlots++;
       return;
     }
+    const wasFailing = this.#attempts[0]?.succeeded === 0;
     this.#attempts = [slot, ...this.#attempts].slice(0, FAILURE_SLOTS);
     // One report fills two slots, so the second must not erase the gap before the first.
-    this.#previousIdleSlots = this.#idleSlots || this.#previousIdleSlots / 2;
+    this.#previousIdleSlots = wasFailing ? this.#idleSlots || this.#previousIdleSlots / 2 : 0;
     this.#idleSlots = 0;
   }
 
@@ -204,13 +219,26 @@ export class OutageDetector {
     if (!mayBlock && (isWaiting || hasReplaced("unanswered")))
       return outage("unanswered", sum.unanswered);
     const outcome = (["failed", "denied", "rejected"] as const).find(hasReplaced);
-    if (outcome !== undefined && (change !== undefined || (isSilent && sum.limited === 0)))
+    if (
+      outcome !== undefined &&
+      (change !== undefined || (isSilent && this.#keepsCalling(decline)))
+    )
       return outage(outcome === "failed" ? "failing" : outcome, sum[outcome]);
     return isSilent && this.#hasStopped(decline, lost) ? outage("stopped", 0) : undefined;
   }
 
+  /** False for a scan during a pause of the clients, and for a quota that has run out. */
+  #keepsCalling({ slots, busySlots, sum, outage }: Decline): boolean {
+    // A single burst can fill two slots.
+    const isContinuous = busySlots === slots && slots > DECLINE_SLOTS_MIN;
+    return (
+      outage !== undefined || (isContinuous && sum.limited === 0 && !this.#history.includes(0))
+    );
+  }
+
   #hasStopped({ silentSlots, change }: Decline, lost: number): boolean {
     const activity = activityOf(this.#history);
+    if (this.#config.mayPause && activity.intervals < BASELINE_SLOTS) return false;
     // A report is spread over two slots, so N empty slots mean N + 1 empty reports.
     const reports = silentSlots + 1;
     if (change !== undefined) return hasVanished(activity, reports, CONFIDENCE.possible);
@@ -221,6 +249,15 @@ export class OutageDetector {
       hasVanished(activityOf(this.#history, lost / silentSlots / 2), reports, CONFIDENCE.certain)
     );
   }
+}
+
+function extend(decline: Decline, slot: Outcomes): void {
+  const isEmpty = callsOf(slot) === 0;
+  decline.slots++;
+  decline.silentSlots = slot.succeeded > 0 ? 0 : decline.silentSlots + 1;
+  decline.busySlots = isEmpty ? 0 : decline.busySlots + 1;
+  decline.emptySlots = isEmpty ? decline.emptySlots + 1 : 0;
+  decline.sum = addOutcomes(decline.sum, slot);
 }
 
 /** A slot is active with more than `successesMin`. That reveals pauses that are shorter than a slot. */

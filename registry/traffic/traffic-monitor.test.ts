@@ -169,7 +169,7 @@ describe("an outage is reported after five reports, lasts, and ends after three 
     ["a change ends the traffic", "stopped", http(50), [], true],
   ])("%s", async (_name, cause, healthy, broken, hasChange) => {
     const mesh = await startMesh();
-    expect(await mesh.run(30, healthy)).toEqual([]);
+    expect(await mesh.run(70, healthy)).toEqual([]);
     if (hasChange) mesh.deleteWorkload("shop");
     for (const seconds of [25, 400]) {
       await mesh.run(seconds, broken);
@@ -198,6 +198,10 @@ describe("an hour of healthy traffic raises no alarm", () => {
     ["1 % of errors on a quiet edge", () => http(draw(10, 30), 500, draw(3, 1))],
     ["a scanner beside a batch job", (second) => http(second % 300 < 100 ? 500 : 0, 404, 20)],
     ["a scan beside steady clients", (second) => http(50, 404, second % 300 > 200 ? 900 : 0)],
+    [
+      "a scan at the end of a job",
+      (second) => http(second % 300 < 100 ? 50 : 0, 404, second % 300 === 105 ? 40 : 0),
+    ],
     ["a port scan", () => tcp({ ...FAILED_DIALS, reporter: "destination" }, UNKNOWN)],
     ["a client that is always denied", () => http(0, 403, 50)],
     ["a quota that runs out", (second) => (second % 120 < 80 ? http(50) : http(0, 429, 50))],
@@ -252,8 +256,9 @@ test("an edge without evidence of success is not healthy, and has no success rat
 
 test("failed dials end once a pool has reconnected, although it dials no more", async () => {
   const mesh = await startMesh();
-  await mesh.run(120, tcp(POOL));
+  await mesh.run(120, connecting);
+  await mesh.run(20, tcp(FAILED_DIALS));
   await mesh.run(5, tcp({ ...POOL, ...FAILED_DIALS, opened: 10 }));
-  expect(await mesh.run(15, tcp(POOL))).toEqual(["traffic_failing"]);
+  expect(await mesh.run(25, tcp(POOL))).toEqual(["traffic_failing"]);
   expect(await mesh.run(60, tcp(POOL))).toEqual([]);
 });
