@@ -217,7 +217,7 @@ const lazyGatewayHealth = (core: Core, threads: DataThreads) =>
   new LazySubsystem(
     ({ workloads }) => workloads.some(({ selector }) => selector.is === "agent"),
     async () => {
-      const { GatewayHealth } = await import("./control/host/gateway-health.ts");
+      const { GatewayHealth } = await import("./control/admin/gateways/gateway-health.ts");
       return new GatewayHealth({
         ...core,
         inspect: async (settings) =>

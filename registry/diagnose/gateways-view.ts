@@ -10,12 +10,18 @@ import { refOf, specOf, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import { lintGatewayBindings } from "#registry/changes/lint-gateways.ts";
-import type { ServerCore } from "#registry/core/core.ts";
 import { EMPTY_MESH_INDEX, type WorkloadFacts } from "#registry/model/mesh-index.ts";
-import { type HostReplies, queryHosts } from "#registry/push/host-queries.ts";
+import { type HostQueryDeps, type HostReplies, queryHosts } from "#registry/push/host-queries.ts";
+import type { Hub } from "#registry/push/hub.ts";
+import type { MeshSessions } from "#registry/push/mesh-sessions.ts";
+import type { Store } from "#registry/store/store.ts";
 import { statusesOf } from "./gateway-api/statuses.ts";
 
-export type GatewaysViewDeps = Pick<ServerCore, "hub" | "others" | "store" | "meshSessions">;
+export interface GatewaysViewDeps extends HostQueryDeps {
+  readonly hub: Hub;
+  readonly store: Pick<Store, "state">;
+  readonly meshSessions: Pick<MeshSessions, "statuses">;
+}
 
 export async function gatewaysView(deps: GatewaysViewDeps): Promise<GatewaysResponse> {
   const state = await deps.store.state();

@@ -9,7 +9,7 @@ import axe from "axe-core";
 import type { Page } from "playwright-core";
 import { WebSocket } from "ws";
 import { QUOTA_PATH } from "#agent/api/session/session.ts";
-import { NO_ROUTES } from "#agent/control/host/gateway-problems.ts";
+import { NO_ROUTES } from "#agent/control/admin/gateways/gateway-problems.ts";
 import type { TokenRequest, TokenResponse } from "#agent/quota/messages.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
 import { addAbsentHosts, route, viewedMesh } from "#test/support/server/dashboard-mesh.ts";

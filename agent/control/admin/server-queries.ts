@@ -10,11 +10,11 @@ import {
 } from "#agent/api/session/upgrades.ts";
 import { Lazy } from "#agent/base/lazy.ts";
 import { err, ok } from "#agent/base/result.ts";
-import type { GatewayHealth } from "#agent/control/host/gateway-health.ts";
 import type { DataThreads } from "#agent/control/supervisor/data-threads.ts";
 import type { BuildSwitch } from "#agent/control/upgrade/build-switch.ts";
 import type { DrainReportDeps } from "./drain-reports.ts";
 import type { ExplainHandler } from "./explain.ts";
+import type { GatewayHealth } from "./gateways/gateway-health.ts";
 import type { AdminSource } from "./routes.ts";
 import type { TapHandlerDeps } from "./tap.ts";
 

@@ -9,7 +9,6 @@ import type { SnapshotActivator } from "#agent/control/activate.ts";
 import type { Control } from "#agent/control/control.ts";
 import type { GossipPool } from "#agent/control/gossip/gossip-pool.ts";
 import type { DnsCache } from "#agent/control/host/dns-cache.ts";
-import type { GatewayHealth } from "#agent/control/host/gateway-health.ts";
 import type { HostComponents } from "#agent/control/host/host-components.ts";
 import { AGENT_VERSION } from "#agent/control/state/options.ts";
 import type { Subsystems } from "#agent/control/state/subsystem.ts";
@@ -20,6 +19,7 @@ import { wholeSnapshot } from "#agent/policy/lookup/snapshot-parts.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { AgentLogs } from "./agent-logs.ts";
 import { notReadyReason } from "./agent-readiness.ts";
+import type { GatewayHealth } from "./gateways/gateway-health.ts";
 import type { MetricsExport } from "./metrics-export.ts";
 import type { AdminSource } from "./routes.ts";
 

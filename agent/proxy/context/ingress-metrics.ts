@@ -1,5 +1,4 @@
 // Finds the metrics of a gateway port. A member of the mesh has none, because its own agent reports its calls.
-import type { EdgeProtocol } from "#agent/api/session/edges.ts";
 import { GatewayMetrics } from "#agent/observe/metrics/gateway-metrics.ts";
 import type { ClientInfo } from "./gateway-listener.ts";
 import type { ClientView } from "./mesh-view.ts";
@@ -10,7 +9,7 @@ const known = new WeakMap<ClientView, Map<string, GatewayMetrics>>();
 export function ingressMetrics(
   proxy: ProxyContext,
   { client, clientInfo }: { readonly client: ClientView; readonly clientInfo: ClientInfo },
-  protocol: EdgeProtocol,
+  protocol: "http" | "tcp" | "udp",
 ): GatewayMetrics | undefined {
   if (clientInfo.member !== undefined) return undefined;
   const { namespace, workload } = client.party;

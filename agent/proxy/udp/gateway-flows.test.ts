@@ -43,6 +43,18 @@ describe("a gateway's UDP port", () => {
     expect(edge.send(53)).toBe("two");
   });
 
+  test("counts its flows and their payload as ingress traffic", () => {
+    const edge = new UdpGateway(
+      gateway(`[${listener(53)}, ${listener(54)}]`) + udp(["one"], "name: public, port: 53"),
+    );
+    edge.send(53);
+    edge.send(54);
+    const count = (name: string, labels = {}) =>
+      edge.world.mesh.client.count(`ironmesh_gateway_${name}_total`, labels);
+    expect(["accepted", "failed"].map((event) => count("connections", { event }))).toEqual([2, 1]);
+    expect(count("sent_bytes")).toBeGreaterThan(0);
+  });
+
   test("can coexist with a TCP port of the same number", () => {
     const tcp = "{ name: tcp, port: 53, protocol: TCP }";
     const edge = new UdpGateway(gateway(`[${tcp}, ${listener(53)}]`) + udp(["one"]));

@@ -107,6 +107,15 @@ describe.skipIf(!can)("a gateway", () => {
     }
   });
 
+  test("is ready for the challenge while an ACME order is pending", async () => {
+    const server = ["--acme-server", "https://127.0.0.1:1/", "--agree-to-terms"];
+    await mesh.operate("resource", "secret", "order", "shop", ...server);
+    await untilUnavailable("certificate_missing", "port_unavailable");
+    expect(await mesh.isReady("a")).toBe(true);
+    await mesh.meshctl("resource", "secret", "delete", "shop");
+    await eventually("the gateway is not ready", async () => !(await mesh.isReady("a")));
+  });
+
   test("is ready with one working site, and counts each handshake by its cause", async () => {
     await writeCertificate("shop");
     await writeCertificate("blog", -60_000);

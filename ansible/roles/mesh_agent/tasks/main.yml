@@ -294,12 +294,12 @@
     PATH: "{{ mesh_agent_path }}"
   register: mesh_agent_status
   # A gateway's certificates and routes may come later, and one broken site must not block updates.
-  until:
-    - mesh_agent_status.stdout is search('"version"')
-    - (mesh_agent_status.stdout | from_json).redirect.isApplied
-    - (mesh_agent_status.stdout | from_json).problems | length == 0
-    - (mesh_agent_status.stdout | from_json).warnings | rejectattr('code', 'match', 'gateway_') | list | length == 0
-  failed_when: mesh_agent_status.stdout is not search('"version"')
+  failed_when: >-
+    mesh_agent_status.stdout is not search('"version"')
+    or not (mesh_agent_status.stdout | from_json).redirect.isApplied
+    or (mesh_agent_status.stdout | from_json).problems | length > 0
+    or (mesh_agent_status.stdout | from_json).warnings | rejectattr('code', 'match', 'gateway_') | list | length > 0
+  until: mesh_agent_status is not failed
   retries: "{{ mesh_agent_ready_seconds }}"
   delay: 1
   changed_when: false
