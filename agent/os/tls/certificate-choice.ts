@@ -58,7 +58,8 @@ export class CertificateChoice<Credential> {
 export function orderedChain(pem: string): string {
   const blocks = pem.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? [];
   // A text that is still being written must not pass as a shorter chain.
-  if (blocks.length < 2 || blocks.length !== pem.split("-----BEGIN CERT").length - 1) return pem;
+  if (blocks.length === 0 || blocks.length !== pem.split("-----BEGIN CERT").length - 1) return pem;
+  // The result has no private key, because Deno parses the first block as the certificate.
   return inChainOrder(blocks.map((block) => new (crypto().X509Certificate)(block))).join("");
 }
 
