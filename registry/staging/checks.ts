@@ -2,7 +2,7 @@
 import { pluginCodesOf } from "#agent/api/extensions/plugin-resources.ts";
 import { isKindWith, kindOf } from "#agent/api/kinds.ts";
 import { breaksLiveCalls, type Prediction } from "#agent/api/operator/prediction.ts";
-import { meshLimitCount, readWorkload, titleOf } from "#agent/api/resource.ts";
+import { meshLimitCount, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { ChangeScope } from "#agent/api/staging/stage-report.ts";
 import type { Edit } from "#registry/model/edits.ts";
@@ -134,10 +134,10 @@ const isPlugin = (one: ResourceDocument): boolean => pluginCodesOf(one).length >
 const workloadOf = (name: string, facts: MeshIndex) =>
   facts.workload(...(name.split("/") as [string, string]));
 
-const gatewaysOf = ({ resources }: MeshIndex): string[] =>
-  resources
-    .filter((document) => document.kind === "Workload" && readWorkload(document).process.agent)
-    .map(({ metadata }) => `${metadata.namespace}/${metadata.name}`);
+const gatewaysOf = ({ workloads }: MeshIndex): string[] =>
+  [...workloads].flatMap(({ namespace, name, isGateway }) =>
+    isGateway ? `${namespace}/${name}` : [],
+  );
 
 /** Indexes one version of the mesh, and returns a function from documents to their scopes. */
 function scopeReader(facts: MeshIndex) {

@@ -2,8 +2,12 @@
 // appear in sentences for operators, so they contain no spaces or control characters.
 
 import * as z from "zod";
-import { OUTAGES_MAX } from "#agent/api/staging/stage-report.ts";
-import { OUTCOMES_MAX, STAGE_EDGES_MAX, STAGES } from "#agent/api/staging/staged-change.ts";
+import {
+  OUTAGES_MAX,
+  OUTCOMES_MAX,
+  STAGE_EDGES_MAX,
+  STAGES,
+} from "#agent/api/staging/staged-change.ts";
 import type { Parsed } from "./parsed.ts";
 
 const count = z.number().min(0).max(1e12);

@@ -5,7 +5,6 @@ import type { PendingStep } from "#agent/api/session/adoption.ts";
 import type { Stage } from "./staged-change.ts";
 
 export const SAMPLE_INTERVAL_MS = 500;
-export const OUTAGES_MAX = 8;
 /** The subject of the outage of a gateway whose routes or listeners were removed. */
 export const UNCONFIGURED = "unconfigured";
 

@@ -44,3 +44,5 @@ export interface StagedChanges {
 export const STAGE_EDGES_MAX = 64;
 
 export const OUTCOMES_MAX = 16;
+
+export const OUTAGES_MAX = 8;

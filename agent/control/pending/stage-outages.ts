@@ -3,7 +3,8 @@
 // and the agent's own warnings.
 import type { StageEdge, StageOutage } from "#agent/api/messages/stage-report.ts";
 import type { AgentWarning } from "#agent/api/session/admin.ts";
-import { OUTAGES_MAX, type PendingStage, UNCONFIGURED } from "#agent/api/staging/stage-report.ts";
+import { type PendingStage, UNCONFIGURED } from "#agent/api/staging/stage-report.ts";
+import { OUTAGES_MAX } from "#agent/api/staging/staged-change.ts";
 import type { PortProbe } from "#agent/base/net/pending-connect.ts";
 import type { LocalWorkload, ProcessSelector } from "#agent/policy/local-workload.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
