@@ -21,7 +21,7 @@
         reboot_timeout: "{{ mesh_reboot_seconds | default(600) }}"
 
     # An earlier drain has another reason, which a reboot may not have removed.
-    - name: Return the host
+    - name: Return the host # noqa: no-handler
       ansible.builtin.include_role:
         name: ironmesh.mesh.mesh_agent
         tasks_from: undrain.yml
