@@ -7,7 +7,7 @@ import type { GraphView, NodeView } from "#agent/api/session/edges.ts";
 import { describeMostFrequent, isIdle, percent } from "./edge-figures.ts";
 import { byHealthThenRate, type Edge, explainNameOf } from "./edge-graph.ts";
 import { connectionOutcomes, replyOutcomes } from "./edge-outcomes.ts";
-import { MINUTE_MS, SLOT_MS } from "./edge-record.ts";
+import { FIELD, MINUTE_MS, SLOT_MS } from "./edge-record.ts";
 import { DECLINE_SLOTS_MAX, NO_OUTCOMES, type Outage, OutageDetector } from "./outage-detector.ts";
 import type { RecentChanges } from "./recent-changes.ts";
 
@@ -19,6 +19,9 @@ const CHANGE_LAG_MS = 3 * SLOT_MS;
 const ERROR_SLOTS = (15 * MINUTE_MS) / SLOT_MS;
 /** The slots between an edge's first success and the detection that it replaces another edge. */
 const MOVE_SLOTS = 6;
+/** A server freezes repeatedly if this many of the last slots have stalls. One freeze reaches three. */
+const STALLED_SLOTS_MIN = 4;
+const STALL_HISTORY_SLOTS = 6;
 
 interface TrackedEdge {
   /** As of its last slot with traffic. */
@@ -26,6 +29,8 @@ interface TrackedEdge {
   idleSlots: number;
   /** Consecutive slots with a success. */
   successSlots: number;
+  /** For each of the last slots, whether it had both stalls and responses. */
+  stalledSlots: readonly boolean[];
   readonly replies: OutageDetector;
   readonly connections: OutageDetector;
 }
@@ -60,7 +65,7 @@ export class EdgeOutages {
         .flatMap(({ edge }) => endsOf(edge)),
     );
     this.#problems = new Map();
-    for (const [id, { edge, idleSlots, replies, connections }] of this.#edges) {
+    for (const [id, { edge, idleSlots, stalledSlots, replies, connections }] of this.#edges) {
       if (idleSlots > 0 && !edge.hosts.values().some((host) => isReporting(host, edge))) continue;
       const { source, destination, protocol, sum } = edge;
       const context = {
@@ -83,6 +88,7 @@ export class EdgeOutages {
         detector.forget();
         return [];
       });
+      found.push(...describeStalls(edge, stalledSlots));
       const problem = found.find(({ code }) => code !== "traffic_stopped") ?? found.at(-1);
       if (problem !== undefined) this.#problems.set(id, problem);
     }
@@ -115,6 +121,8 @@ export class EdgeOutages {
       const { edge, idleSlots } = tracked;
       const hasSuccess = idleSlots === 0 && replyOutcomes(edge.sum, edge.protocol).succeeded > 0;
       tracked.successSlots = hasSuccess ? tracked.successSlots + 1 : 0;
+      const hasStalled = hasSuccess && edge.sum[FIELD.stalls] !== 0;
+      tracked.stalledSlots = [...tracked.stalledSlots, hasStalled].slice(-STALL_HISTORY_SLOTS);
       if (idleSlots > DECLINE_SLOTS_MAX) this.#edges.delete(id);
     }
   }
@@ -134,6 +142,7 @@ function startTracking(edge: Edge): TrackedEdge {
     edge,
     idleSlots: 0,
     successSlots: 0,
+    stalledSlots: [],
     replies: new OutageDetector({ isExposed: isUndeclared, mayPause: isUndeclared }),
     connections: new OutageDetector({
       isExposed: isUndeclared || isAnonymous(edge.source),
@@ -159,6 +168,16 @@ function withProblem<View extends Pick<NodeView, "health" | "figures">>(
 
 const titleOf = ({ kind, name, namespace }: Edge["source"]): string =>
   kind === "host" ? `host ${name}` : [namespace, name].filter(Boolean).join("/");
+
+/** The detectors miss short freezes, because the responses between them outnumber the stalls. */
+function describeStalls(edge: Edge, stalledSlots: readonly boolean[]): MeshProblem[] {
+  // Only an agent at the server can recognize a blocking read.
+  if (edge.destination.kind === "external") return [];
+  const slots = stalledSlots.filter(Boolean).length;
+  if (slots < STALLED_SLOTS_MIN) return [];
+  const problem = describeOutage(edge, { cause: "unanswered", share: 0, slots }, false);
+  return [{ ...problem, message: "the server repeatedly stops responding for over 1 s" }];
+}
 
 function describeOutage(edge: Edge, outage: Outage, isOfConnections: boolean): MeshProblem {
   const { source, destination, protocol, responses } = edge;

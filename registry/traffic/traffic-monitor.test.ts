@@ -262,3 +262,12 @@ test("failed dials end once a pool has reconnected, although it dials no more", 
   expect(await mesh.run(25, tcp(POOL))).toEqual(["traffic_failing"]);
   expect(await mesh.run(60, tcp(POOL))).toEqual([]);
 });
+
+test("a database that freezes every 10 s is a problem, and a single freeze is none", async () => {
+  const mesh = await startMesh();
+  const freezingEvery = (seconds: number) => (second: number) =>
+    tcp({ ...POOL, stalls: Number(second % seconds === 0) });
+  await mesh.run(60, tcp(POOL));
+  expect(await mesh.run(60, freezingEvery(60))).toEqual([]);
+  expect(await mesh.run(30, freezingEvery(10))).toEqual(["traffic_unanswered"]);
+});
