@@ -9,13 +9,13 @@ import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("databases"));
 const test = fullTierTest(can);
 const STALLS = "ironmesh_tcp_response_stalls_total";
-const CALLS = 80;
-const LUA_42_MS =
-  "local function now() local t = redis.call('time') return t[1] + t[2] / 1e6 end local due = now() + 0.042 while now() < due do end";
+const CALLS = 60;
+const LUA_WAIT =
+  "local function now() local t = redis.call('time') return t[1] + t[2] / 1e6 end local due = now() + (redis.call('incr', 'calls') % 5 > 0 and 0.042 or 0.108) while now() < due do end";
 let on: PeerMesh;
 
 /**
- * Each prints the milliseconds of its calls. A fifth of the SQL queries are slower. All calls take tens
+ * Each prints the milliseconds of its calls. A fifth of them are slower. All calls take tens
  * of milliseconds, because a client on a busy machine also measures its own wait for a CPU.
  */
 const CLIENTS = {
@@ -68,7 +68,7 @@ test("replicas, subscribers and blocking reads beside ordinary calls do not stal
     }),
   );
   const csv = await on.sh(
-    `redis-benchmark -h redis -c 1 -n 40 --csv eval "${LUA_42_MS}" 0 | tail -1`,
+    `redis-benchmark -h redis -c 1 -n ${CALLS} --csv eval "${LUA_WAIT}" 0 | tail -1`,
   );
   measured.set("redis", csv.replaceAll('"', "").split(",").slice(-4, -2).map(Number));
   await on.sh("psql -X -h pg-unsaid -U postgres -c 'notify news'");
@@ -98,10 +98,17 @@ test("a Redis that freezes for 2 s at a time is reported", async () => {
 test("the median and p95 are within 20 % or 1 ms of the client's, also inside PostgreSQL's TLS", async () => {
   expect(measured.size).toBe(3);
   for (const [service, quantiles] of measured) {
-    const figures = (await edgeTo(service))?.figures;
-    expect(figures?.connections).toMatchObject({ failed: 0, stalls: 0 });
+    const figures = await eventually(
+      `all calls to ${service} are reported`,
+      async () => {
+        const reported = (await edgeTo(service, "300s"))?.figures;
+        return 300 * (reported?.connections?.responsesPerSecond ?? 0) >= CALLS && reported;
+      },
+      30_000,
+    );
+    expect(figures.connections).toMatchObject({ failed: 0, stalls: 0 });
     for (const [at, clientMs] of quantiles.entries()) {
-      const ms = [figures?.p50Ms, figures?.p95Ms][at] ?? Number.NaN;
+      const ms = [figures.p50Ms, figures.p95Ms][at] ?? Number.NaN;
       expect(
         Math.abs(ms - clientMs),
         `${service}: ${ms} ms, and ${clientMs} ms at the client`,
