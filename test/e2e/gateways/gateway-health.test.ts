@@ -98,6 +98,10 @@ describe.skipIf(!can)("a gateway", () => {
       mesh.check("a"),
     ]);
     expect(view.code).toBe(1);
+    await eventually("the mesh's status names the cause", async () => {
+      const { code, stdout, stderr } = await mesh.operate("status");
+      return code === 1 && (stdout + stderr).includes("certificate shop is missing");
+    });
     expect(view.stdout).toMatch(
       /default\/edge +a +NO +HTTPS 443 +shop.test .* certificate missing/,
     );
@@ -112,7 +116,7 @@ describe.skipIf(!can)("a gateway", () => {
     await mesh.operate("resource", "secret", "order", "shop", ...server);
     await untilUnavailable("certificate_missing", "port_unavailable");
     expect(await mesh.isReady("a")).toBe(true);
-    await mesh.meshctl("resource", "secret", "delete", "shop");
+    await mesh.meshctl("resource", "secret", "delete", "shop", "--yes");
     await eventually("the gateway is not ready", async () => !(await mesh.isReady("a")));
   });
 
