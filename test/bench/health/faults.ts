@@ -83,7 +83,7 @@ const firewall: Inject = async (mesh, random) => {
 
 const deleteSecret: Inject = async (mesh, random) => {
   const name = choose(random, SECRETS);
-  await mesh.succeed(`resource secret delete ${name}`);
+  await mesh.succeed(`resource secret delete ${name} --yes`);
   // A gateway may keep the certificate for a minute. The outage begins with the first failure.
   const untilMs = Date.now() + 90_000;
   let startMs = Date.now();

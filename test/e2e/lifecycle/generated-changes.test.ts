@@ -9,11 +9,11 @@ import { canRun } from "#test/support/hosts/hosts.ts";
 const WITHIN_MS = 240_000;
 
 fullTierTest(await canRun("generated changes"))(
-  "a wrong port of an external service harms real clients, and staging does not store it",
+  "a wrong port of PostgreSQL harms real clients, and staging does not store it",
   async () => {
     const documents = baseline("", "");
     const seed = Array.from({ length: 10_000 }).findIndex((_, candidate) =>
-      mutate(documents, candidate).description.includes("legacy spec.ports.http: 8130 -> 8131"),
+      mutate(documents, candidate).description.includes("targetPort: 5432 -> 543"),
     );
     const args = `test/bench/health/main.ts changes --seeds ${seed} --meshctl dist/meshctl`;
     const { code, stdout, stderr } = await run([process.execPath, ...args.split(" ")], {
