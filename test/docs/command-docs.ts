@@ -15,6 +15,7 @@ This page lists every command, as \`meshctl COMMAND --help\` and \`man meshctl\`
 | 2 | the command line is invalid, whatever the mesh holds; an unknown name gives 1 |
 | 3 | a [checked change](../tasks/safe-changes.md) was rolled back |
 | 4 | a staged change was promoted, but may harm traffic |
+| 5 | a change was promoted but not verified, or traffic remains after a drain |
 
 | Variable | Effect |
 | --- | --- |

@@ -108,7 +108,7 @@ describe.skipIf(!can)("with one server", () => {
   });
 
   test("a route's own error status rolls back nothing once the operator has confirmed it", async () => {
-    const rejects = "fault: { abort: { httpStatus: 429, percentage: { value: 50 } } }";
+    const rejects = `${marks("first")}, fault: { abort: { httpStatus: 429, percentage: { value: 50 } } }`;
     const { staged } = JSON.parse(await mesh.meshctl(...applyArgs(rejects), "--yes"));
     expect(staged.phase).toBe("promoted");
     await mesh.meshctl("resource", "undo", `${staged.version}`, "--wait");
