@@ -92,7 +92,7 @@ async function stage(mesh: Mesh, { seed, mutation, forced }: Classified): Promis
   const tookMs = Date.now() - startMs;
   const output = stdout + stderr;
   // A crash or a lost server also exits with 1. A refusal names the option that overrides it.
-  const isError = !(code in OUTCOMES) || (code === 1 && !/--yes|--force/.test(output));
+  const isError = !(code in OUTCOMES) || (code === 1 && !/--yes|--force|--confirm/.test(output));
   const outcome = isError ? "error" : OUTCOMES[code as keyof typeof OUTCOMES];
   if (isError) await mesh.meshctl("rollout stage abort");
   const stored = STORED.includes(outcome) ? summarize(await mesh.judge()) : undefined;
