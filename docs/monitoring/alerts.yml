@@ -93,7 +93,7 @@ groups:
           summary: The agent lacks its configuration, its redirect, a valid certificate or a working gateway listener. Run `meshctl check` on the host.
       - alert: IronmeshGatewayHandshakesFailing
         # Scanners can cause all other results.
-        expr: sum by (gateway, port, result) (rate(ironmesh_gateway_handshakes_total{result=~"certificate_.*|overloaded"}[2m])) > 0
+        expr: sum by (gateway, port, result) (rate(ironmesh_gateway_handshakes_total{result=~"certificate_.*"}[2m])) > 0
         for: 3m
         labels: { severity: critical }
         annotations:

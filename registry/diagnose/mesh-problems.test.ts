@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import type { HostStatus, MeshStatus } from "#agent/api/operator/operator-api.ts";
 import type { MemberReport } from "#agent/api/session/gossip.ts";
+import type { WorkloadFacts } from "#registry/model/mesh-index.ts";
 import type { HostRecord } from "#registry/store/store.ts";
 import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 import { listProblems, PROBLEMS_MAX } from "./mesh-problems.ts";
@@ -36,13 +37,19 @@ const list = (
   status: MemberReport["status"],
   record: Partial<HostRecord> = {},
   facts: Partial<MeshStatus> = {},
+  gateways: WorkloadFacts[] = [],
 ) =>
   listProblems(
     { epoch: 0, version: 1, hosts: [ABSENT], ...facts },
     {
       nowMs: 60_000,
       traffic: [],
-      monitor: { hasCarriedTraffic: () => true, isAbsent: () => true },
+      monitor: {
+        hasCarriedTraffic: () => true,
+        isAbsent: () => true,
+        isIncomplete: false,
+        gateways,
+      },
       members: [{ name: "vm1", status, sinceMs: 0 } as MemberReport],
       recordOf: () => record as HostRecord,
     },
@@ -57,9 +64,26 @@ test("an absent host is an error, unless it still runs or its absence is expecte
   expect(list("unknown", {}, { missing: ["b"] })).toEqual(["warning server_missing"]);
 });
 
+test("a gateway without a running host is an error, also in a scaling group", () => {
+  const listFor = (status: MemberReport["status"], ...names: string[]) => {
+    const hosts: ReadonlySet<string> = new Set(names);
+    return list(status, { removeAfterMs: 60_000 }, {}, [{ hosts } as WorkloadFacts]);
+  };
+  expect(listFor("dead", "vm1")).toEqual(["error gateway_down"]);
+  expect(listFor("dead")).toEqual(["error gateway_down"]);
+  expect(listFor("dead", "vm1", "vm2")).toEqual([]);
+  expect(listFor("alive", "vm1")).toEqual([]);
+});
+
+test("the errors of a few hosts do not displace those of another", () => {
+  const host = { ...ABSENT, isConnected: true, warnings: Array(16).fill(OUTAGE) };
+  const hosts = [host, host, host, { ...host, warnings: [{ ...OUTAGE, code: "last" }] }];
+  expect(list("alive", {}, { hosts })).toContain("error last");
+});
+
 test("the warnings of many hosts do not displace other problems", () => {
   const noisy = Array(500).fill({ name: "vm2", isConnected: true, warnings: [OUTAGE] });
   const problems = list("dead", {}, { hosts: [...noisy, ABSENT] });
   expect(problems.length).toBeLessThanOrEqual(PROBLEMS_MAX);
-  expect([problems[0], problems.at(-1)]).toEqual(["error host_down", "warning list_truncated"]);
+  expect([problems[0], problems.at(-1)]).toEqual(["error host_down", "error list_truncated"]);
 });

@@ -5,6 +5,7 @@ import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
 import type { HostStatus, MeshStatus } from "#agent/api/operator/operator-api.ts";
 import { WHOLE_HOST } from "#agent/api/session/drain.ts";
 import type { MemberReport } from "#agent/api/session/gossip.ts";
+import { interleave } from "#agent/base/interleave.ts";
 import type { HostRecord } from "#registry/store/store.ts";
 import type { TrafficMonitor } from "#registry/traffic/traffic-monitor.ts";
 
@@ -20,7 +21,10 @@ type Facts = Omit<MeshStatus, "problems">;
 export interface ProblemInputs {
   readonly nowMs: number;
   readonly traffic: readonly MeshProblem[];
-  readonly monitor: Pick<TrafficMonitor, "hasCarriedTraffic" | "isAbsent">;
+  readonly monitor: Pick<
+    TrafficMonitor,
+    "hasCarriedTraffic" | "isAbsent" | "gateways" | "isIncomplete"
+  >;
   readonly members: readonly MemberReport[];
   recordOf(host: string): HostRecord | undefined;
 }
@@ -29,10 +33,10 @@ export interface ProblemInputs {
 export function listProblems(status: Facts, inputs: ProblemInputs): MeshProblem[] {
   const connected = status.hosts.filter(({ isConnected }) => isConnected);
   const groups = [
-    serverProblems(status, inputs.nowMs),
+    [...(inputs.monitor.isIncomplete ? [INCOMPLETE] : []), ...serverProblems(status, inputs.nowMs)],
     absentHosts(status, inputs),
     connected.flatMap(sessionProblems),
-    connected.flatMap(agentWarnings),
+    interleave(connected.map(agentWarnings)),
     inputs.traffic,
   ];
   // Each group has its own limit, so that the reports of hosts cannot displace other problems.
@@ -49,7 +53,7 @@ function bounded(problems: readonly MeshProblem[], countMax: number): readonly M
   const message = `${omitted.length} more problems are not listed`;
   return [
     ...listed,
-    warning(
+    withSeverity(omitted[0]?.severity ?? "warning")(
       "list_truncated",
       "mesh",
       message,
@@ -69,6 +73,13 @@ const withSeverity =
   });
 const error = withSeverity("error");
 const warning = withSeverity("warning");
+
+const INCOMPLETE = warning(
+  "traffic_incomplete",
+  SERVER,
+  "the mesh has more edges than its limits allow, so this list may lack outages",
+  "see the notes of `meshctl edges`, and alert on the agents' metrics too",
+);
 
 function serverProblems(status: Facts, nowMs: number): MeshProblem[] {
   const { storeFailure, taskProblems = [], caWarnings = [], credentialsEnding = [] } = status;
@@ -120,14 +131,31 @@ const mayBeAbsent = (record: HostRecord | undefined) =>
 function absentHosts({ hosts, missing }: Facts, inputs: ProblemInputs): MeshProblem[] {
   const { monitor, nowMs } = inputs;
   const members = new Map(inputs.members.map((member) => [member.name, member]));
-  return hosts.flatMap(({ name, isConnected }) => {
-    if (isConnected || mayBeAbsent(inputs.recordOf(name))) return [];
-    const { status, sinceMs = nowMs } = members.get(name) ?? {};
-    const isDead = status === "dead" && nowMs - sinceMs >= DEAD_MS_MIN;
-    // The host may be connected to a server that did not respond.
-    if (!isDead && (missing !== undefined || !monitor.isAbsent(name))) return [];
+  const absent = hosts
+    .filter(({ name, isConnected }) => {
+      const { status, sinceMs = nowMs } = members.get(name) ?? {};
+      const isDead = status === "dead" && nowMs - sinceMs >= DEAD_MS_MIN;
+      // The host may be connected to a server that did not respond.
+      return !isConnected && (isDead || (missing === undefined && monitor.isAbsent(name)));
+    })
+    .map(({ name }) => name);
+  const down = new Set(absent.filter((name) => members.get(name)?.status !== "alive"));
+  const ofGateways = monitor.gateways
+    .filter((gateway) => gateway.hosts.values().every((host) => down.has(host)))
+    .map(({ namespace, name }) =>
+      error(
+        "gateway_down",
+        `Workload ${namespace}/${name}`,
+        "this gateway has no running host",
+        "start one of its hosts, or delete the Workload",
+      ),
+    );
+  // The latest failures come first, because the list may be truncated.
+  absent.sort((a, b) => (members.get(b)?.sinceMs ?? 0) - (members.get(a)?.sinceMs ?? 0));
+  const ofHosts = absent.flatMap((name) => {
+    if (mayBeAbsent(inputs.recordOf(name))) return [];
     const place = `host ${name}`;
-    if (status === "alive")
+    if (!down.has(name))
       return warning(
         "host_disconnected",
         place,
@@ -141,6 +169,7 @@ function absentHosts({ hosts, missing }: Facts, inputs: ProblemInputs): MeshProb
       `start it and ${CHECK_HOST}, or remove it with \`meshctl host remove ${name}\``,
     );
   });
+  return [...ofGateways, ...ofHosts];
 }
 
 function sessionProblems({ name, nack, failClosed, copies }: HostStatus): MeshProblem[] {

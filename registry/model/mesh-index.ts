@@ -55,6 +55,10 @@ export class MeshIndex {
   workload(namespace: string, name: string): WorkloadFacts | undefined {
     return this.#workloads.get(`${namespace}/${name}`);
   }
+  /** By `NAMESPACE/NAME`. */
+  workloadNamed(name: string): WorkloadFacts | undefined {
+    return this.#workloads.get(name);
+  }
   /** Several workloads may share a service account. */
   workloadsOf(identity: string): readonly WorkloadFacts[] {
     return this.#byIdentity.get(identity) ?? [];

@@ -41,6 +41,9 @@ export interface Edge {
   readonly id: string;
   /** The hosts that reported its traffic. */
   readonly hosts: Set<string>;
+  /** The workloads at its ends, as `NAMESPACE/NAME`. Both parts may be UNKNOWN. */
+  readonly clients: Set<string>;
+  readonly servers: Set<string>;
   readonly source: Node;
   readonly destination: Node;
   readonly protocol: EdgeView["protocol"];
@@ -273,6 +276,8 @@ function merged(sums: readonly WindowSum[], naming: Naming): Edge[] {
       edge = {
         id,
         hosts: new Set(),
+        clients: new Set(),
+        servers: new Set(),
         source: from,
         destination: to,
         protocol,
@@ -283,16 +288,20 @@ function merged(sums: readonly WindowSum[], naming: Naming): Edge[] {
       edges.set(id, edge);
     }
     addTo(edge.sum, sum);
-    if (isIdle(sum)) continue;
+    if (!hasAttempts(sum)) continue;
     edge.hosts.add(record.host);
+    edge.clients.add(`${source.namespace}/${source.workload}`);
+    edge.servers.add(`${destination.namespace}/${destination.workload}`);
     edge.responses.push(...responses);
     // Weighted by requests and connections. An open connection that only moves bytes gets a tiny
     // weight, so that its mTLS state still shows.
-    edge.weights[security] +=
-      (sum[FIELD.requests] ?? 0) + (sum[FIELD.opened] ?? 0) + 1e-6;
+    edge.weights[security] += (sum[FIELD.requests] ?? 0) + (sum[FIELD.opened] ?? 0) + 1e-6;
   }
   return [...edges.values()];
 }
+
+export const hasAttempts = (sum: Float64Array): boolean =>
+  !isIdle(sum) || sum[FIELD.failedHandshakes] !== 0;
 
 const edgeId = (from: Node, to: Node, protocol: string): string =>
   `${from.id}>${to.id}>${protocol}`;
@@ -351,7 +360,7 @@ const CLIENTS: Node = {
   namespace: "",
   kind: "external",
 };
-const INGRESS: Node = {
+export const INGRESS: Node = {
   id: "external/ingress",
   name: "external clients",
   namespace: "",

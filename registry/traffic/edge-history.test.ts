@@ -391,6 +391,12 @@ describe("bounds", () => {
     for (let i = 0; i <= EDGES_MAX / EDGES_PER_HOST_MAX; i++) flood(`h${i}`, edges, 1);
     expect([history.evicted, [...history.records].length]).toEqual([0, EDGES_MAX]);
     expect(history.omitted).toBe(edges.reduce((sum, one) => sum + one.requests + one.opened, 0));
+    flood(
+      "late",
+      many(1).map((edge) => ({ ...edge, failed: 1 })),
+      1,
+    );
+    expect([...history.records].at(-1)?.host).toBe("late");
   });
 
   test("traffic that agents omitted from their reports is summed", () => {

@@ -17,8 +17,8 @@ import { EdgeRecord, MINUTE_MS, MINUTES } from "./edge-record.ts";
  */
 export const EDGES_MAX = 5_000;
 /**
- * An edge reported this recently is never evicted. Otherwise a large mesh would replace every edge
- * at every report.
+ * An edge reported this recently is evicted only for a failing one. Otherwise a large mesh would
+ * replace every edge at every report.
  */
 const LIVE_MS = 3 * EDGE_REPORT_INTERVAL_MS;
 /** Prevents one host from displacing the others. */
@@ -103,7 +103,7 @@ export class EdgeHistory {
     let record = this.#records.get(key);
     if (record === undefined) {
       if (state.edges >= EDGES_PER_HOST_MAX) return "too_many_edges";
-      if (this.#records.size >= EDGES_MAX && !this.#evictFirst(nowMs)) {
+      if (this.#records.size >= EDGES_MAX && !this.#evictFor(sample, nowMs)) {
         this.#omitted += sample.requests + sample.opened;
         return undefined;
       }
@@ -121,9 +121,10 @@ export class EdgeHistory {
     while (this.#forgetFirst(nowMs - MINUTES * MINUTE_MS));
   }
 
-  /** False: all edges are live. */
-  #evictFirst(nowMs: number): boolean {
-    if (!this.#forgetFirst(nowMs - LIVE_MS)) return false;
+  /** False: all edges are live. A sample with failures also replaces a live edge, so that its outage is found. */
+  #evictFor({ failed, failedDials = 0, stalls = 0 }: EdgeSample, nowMs: number): boolean {
+    if (!this.#forgetFirst(failed + failedDials + stalls > 0 ? nowMs : nowMs - LIVE_MS))
+      return false;
     this.#evicted++;
     return true;
   }

@@ -2,14 +2,18 @@
 // An edge has one detector for its replies and one for its new connections, so that a busy pool
 // cannot hide that no client can connect.
 
+import { latencyText } from "#agent/api/operator/latency-text.ts";
 import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
 import type { GraphView, NodeView } from "#agent/api/session/edges.ts";
-import { describeMostFrequent, isIdle, percent } from "./edge-figures.ts";
-import { byHealthThenRate, type Edge, explainNameOf } from "./edge-graph.ts";
-import { connectionOutcomes, replyOutcomes } from "./edge-outcomes.ts";
-import { FIELD, MINUTE_MS, SLOT_MS } from "./edge-record.ts";
-import { DECLINE_SLOTS_MAX, NO_OUTCOMES, type Outage, OutageDetector } from "./outage-detector.ts";
+import { interleave } from "#agent/base/interleave.ts";
+import { describeMostFrequent, percent } from "./edge-figures.ts";
+import { byHealthThenRate, type Edge, explainNameOf, hasAttempts, INGRESS } from "./edge-graph.ts";
+import { connectionOutcomes, replyOutcomes, withHandshakes } from "./edge-outcomes.ts";
+import { FIELD, FIELDS, MINUTE_MS, SLOT_MS } from "./edge-record.ts";
+import type { LatencyBaselines } from "./latency-baselines.ts";
+import { DECLINE_SLOTS_MAX, type Outage, OutageDetector } from "./outage-detector.ts";
 import type { RecentChanges } from "./recent-changes.ts";
+import { followSlowdown, type Slowdown } from "./slowdown.ts";
 
 /** At up to 6 KB each. */
 const TRACKED_EDGES_MAX = 10_000;
@@ -22,6 +26,11 @@ const MOVE_SLOTS = 6;
 /** A server freezes repeatedly if this many of the last slots have stalls. One freeze reaches three. */
 const STALLED_SLOTS_MIN = 4;
 const STALL_HISTORY_SLOTS = 6;
+/** A server is frozen after this many slots with stalls, and no response between them. */
+const FROZEN_SLOTS_MIN = 3;
+/** After a longer pause, the clients have given up. */
+const PAUSE_SLOTS_MAX = MINUTE_MS / SLOT_MS;
+const NO_TRAFFIC = new Float64Array(FIELDS);
 
 interface TrackedEdge {
   /** As of its last slot with traffic. */
@@ -31,6 +40,10 @@ interface TrackedEdge {
   successSlots: number;
   /** For each of the last slots, whether it had both stalls and responses. */
   stalledSlots: readonly boolean[];
+  /** The slots with stalls since the last response. */
+  frozenSlots: number;
+  hasReplied: boolean;
+  slowdown?: Slowdown | undefined;
   readonly replies: OutageDetector;
   readonly connections: OutageDetector;
 }
@@ -40,23 +53,36 @@ export interface TrafficSlot {
   readonly edges: readonly Edge[];
   /** False if the host's reports of this slot may be lost, or an end of the edge is drained there. Its silence then means nothing. */
   isReporting(host: string, edge: Edge): boolean;
+  /** True if the Workloads of the edge's clients have been deleted. */
+  isRetired(edge: Edge): boolean;
+  readonly baselines: LatencyBaselines;
 }
 
 export class EdgeOutages {
   readonly #changes: RecentChanges;
   readonly #edges = new Map<string, TrackedEdge>();
-  #problems = new Map<string, MeshProblem>();
+  /** Oldest first. */
+  readonly #problems = new Map<string, MeshProblem>();
 
   constructor(changes: RecentChanges) {
     this.#changes = changes;
   }
 
+  /** Newest first, and interleaved by the client's namespace, because the list may be truncated. */
   get problems(): MeshProblem[] {
-    return [...this.#problems.values()];
+    const byNamespace = Map.groupBy(
+      [...this.#problems].reverse(),
+      ([id]) => this.#edges.get(id)?.edge.source.namespace,
+    );
+    return interleave(byNamespace.values()).map(([, problem]) => problem);
   }
 
-  add({ startMs, edges, isReporting }: TrafficSlot): void {
-    this.#track(edges.filter(({ sum }) => !isIdle(sum)));
+  get isFull(): boolean {
+    return this.#edges.size >= TRACKED_EDGES_MAX;
+  }
+
+  add(slot: TrafficSlot): void {
+    this.#track(slot.edges.filter(({ sum }) => hasAttempts(sum)));
     const succeeding = [...this.#edges.values()].filter(({ successSlots }) => successSlots > 0);
     const replying = new Set(succeeding.map(({ edge }) => edge.destination.id));
     const started = new Set(
@@ -64,34 +90,42 @@ export class EdgeOutages {
         .filter(({ successSlots }) => successSlots <= MOVE_SLOTS)
         .flatMap(({ edge }) => endsOf(edge)),
     );
-    this.#problems = new Map();
-    for (const [id, { edge, idleSlots, stalledSlots, replies, connections }] of this.#edges) {
-      if (idleSlots > 0 && !edge.hosts.values().some((host) => isReporting(host, edge))) continue;
-      const { source, destination, protocol, sum } = edge;
-      const context = {
-        findChange: () =>
-          this.#changes.find([source, destination], startMs - CHANGE_LAG_MS, startMs + SLOT_MS),
-        // Only an agent at the server can recognize a blocking read.
-        mayBlock:
-          protocol === "tcp" && destination.kind === "external" && replying.has(destination.id),
-      };
-      replies.add(idleSlots > 0 ? NO_OUTCOMES : replyOutcomes(sum, protocol), context);
-      connections.add(idleSlots > 0 ? NO_OUTCOMES : connectionOutcomes(sum), context);
-      const found = [connections, replies].flatMap((detector) => {
-        const { outage } = detector;
-        if (outage === undefined) return [];
-        // A change has renamed an end, or routed the traffic to another service.
-        const mayHaveMoved =
-          outage.cause === "stopped" && outage.change && outage.slots < MOVE_SLOTS;
-        if (!(mayHaveMoved && endsOf(edge).some((end) => started.has(end))))
-          return describeOutage(edge, outage, detector === connections);
-        detector.forget();
-        return [];
-      });
-      found.push(...describeStalls(edge, stalledSlots));
-      const problem = found.find(({ code }) => code !== "traffic_stopped") ?? found.at(-1);
-      if (problem !== undefined) this.#problems.set(id, problem);
+    for (const [id, tracked] of this.#edges) {
+      const problem = this.#evaluate(tracked, slot, replying, started);
+      if (problem === undefined) this.#problems.delete(id);
+      else this.#problems.set(id, problem);
     }
+  }
+
+  /** `replying` has the destinations with a success, and `started` the ends of new edges. */
+  #evaluate(
+    tracked: TrackedEdge,
+    { startMs, isReporting, isRetired, baselines }: TrafficSlot,
+    replying: ReadonlySet<string>,
+    started: ReadonlySet<string>,
+  ): MeshProblem | undefined {
+    const { edge, idleSlots, replies, connections } = tracked;
+    if (idleSlots > 0 && !edge.hosts.values().some((host) => isReporting(host, edge)))
+      return undefined;
+    const change = this.#changes.find(edge, startMs - CHANGE_LAG_MS, startMs + SLOT_MS);
+    feedDetectors(tracked, change, replying.has(edge.destination.id));
+    tracked.slowdown =
+      idleSlots > 0 ? undefined : followSlowdown(tracked.slowdown, edge, change, baselines);
+    const found = [connections, replies].flatMap((detector) => {
+      const { outage } = detector;
+      if (outage === undefined) return [];
+      // A change has renamed an end, or routed the traffic to another service.
+      const mayHaveMoved = outage.cause === "stopped" && outage.change && outage.slots < MOVE_SLOTS;
+      if (!(mayHaveMoved && endsOf(edge).some((end) => started.has(end))))
+        return describeOutage(edge, outage, detector === connections);
+      detector.forget();
+      return [];
+    });
+    found.push(...describeStalls(tracked));
+    const problem = found.find(({ code }) => code !== "traffic_stopped") ?? found.at(-1);
+    if (problem?.code === "traffic_stopped" && isRetired(edge))
+      return { ...problem, severity: "warning" };
+    return problem ?? describeSlowdown(tracked);
   }
 
   /** Marks the edges with an outage and their destinations, whose figures may still be good. */
@@ -115,17 +149,46 @@ export class EdgeOutages {
     for (const edge of busy) {
       const tracked = this.#edges.get(edge.id);
       if (tracked !== undefined) Object.assign(tracked, { edge, idleSlots: 0 });
-      else if (this.#edges.size < TRACKED_EDGES_MAX) this.#edges.set(edge.id, startTracking(edge));
+      else if (!this.isFull) this.#edges.set(edge.id, startTracking(edge));
     }
+    const idleSlotsMax = this.isFull ? PAUSE_SLOTS_MAX : DECLINE_SLOTS_MAX;
     for (const [id, tracked] of this.#edges) {
-      const { edge, idleSlots } = tracked;
-      const hasSuccess = idleSlots === 0 && replyOutcomes(edge.sum, edge.protocol).succeeded > 0;
-      tracked.successSlots = hasSuccess ? tracked.successSlots + 1 : 0;
-      const hasStalled = hasSuccess && edge.sum[FIELD.stalls] !== 0;
-      tracked.stalledSlots = [...tracked.stalledSlots, hasStalled].slice(-STALL_HISTORY_SLOTS);
-      if (idleSlots > DECLINE_SLOTS_MAX) this.#edges.delete(id);
+      countSlot(tracked);
+      if (tracked.idleSlots > idleSlotsMax && !this.#problems.has(id)) this.#edges.delete(id);
     }
   }
+}
+
+function countSlot(tracked: TrackedEdge): void {
+  const { edge, idleSlots } = tracked;
+  const hasSuccess = idleSlots === 0 && replyOutcomes(edge.sum, edge.protocol).succeeded > 0;
+  const hasStalls = idleSlots === 0 && edge.sum[FIELD.stalls] !== 0;
+  tracked.hasReplied ||= hasSuccess;
+  tracked.successSlots = hasSuccess ? tracked.successSlots + 1 : 0;
+  tracked.stalledSlots = [...tracked.stalledSlots, hasSuccess && hasStalls].slice(
+    -STALL_HISTORY_SLOTS,
+  );
+  if (hasSuccess || idleSlots > PAUSE_SLOTS_MAX) tracked.frozenSlots = 0;
+  else if (hasStalls) tracked.frozenSlots++;
+}
+
+function feedDetectors(
+  { edge, idleSlots, hasReplied, replies, connections }: TrackedEdge,
+  change: string | undefined,
+  repliesToOthers: boolean,
+): void {
+  const { source, destination, protocol } = edge;
+  const sum = idleSlots > 0 ? NO_TRAFFIC : edge.sum;
+  const isUndeclared = isAnonymous(destination);
+  // Only an agent at the server can recognize a blocking read.
+  const mayBlock = protocol === "tcp" && destination.kind === "external" && repliesToOthers;
+  // A gateway's failed dials are also on its outbound edges.
+  const mayBeScan = source === INGRESS || (isAnonymous(source) && !hasReplied);
+  const outcomes = { replies: replyOutcomes(sum, protocol), connections: connectionOutcomes(sum) };
+  const calls = protocol === "http" ? "replies" : "connections";
+  outcomes[calls] = withHandshakes(outcomes[calls], sum);
+  replies.add(outcomes.replies, { change, mayBlock, isExposed: isUndeclared });
+  connections.add(outcomes.connections, { change, mayBlock, isExposed: isUndeclared || mayBeScan });
 }
 
 const endsOf = ({ source, destination }: Edge): string[] => [
@@ -137,17 +200,16 @@ const endsOf = ({ source, destination }: Edge): string[] => [
 const isAnonymous = ({ id }: Edge["source"]): boolean => id.startsWith("external/");
 
 function startTracking(edge: Edge): TrackedEdge {
-  const isUndeclared = isAnonymous(edge.destination);
+  const hasManyRoutes = edge.source === INGRESS;
   return {
     edge,
     idleSlots: 0,
     successSlots: 0,
     stalledSlots: [],
-    replies: new OutageDetector({ isExposed: isUndeclared, mayPause: isUndeclared }),
-    connections: new OutageDetector({
-      isExposed: isUndeclared || isAnonymous(edge.source),
-      mayPause: true,
-    }),
+    frozenSlots: 0,
+    hasReplied: false,
+    replies: new OutageDetector({ hasManyRoutes, mayPause: isAnonymous(edge.destination) }),
+    connections: new OutageDetector({ hasManyRoutes, mayPause: true }),
   };
 }
 
@@ -169,13 +231,29 @@ function withProblem<View extends Pick<NodeView, "health" | "figures">>(
 const titleOf = ({ kind, name, namespace }: Edge["source"]): string =>
   kind === "host" ? `host ${name}` : [namespace, name].filter(Boolean).join("/");
 
-/** The detectors miss short freezes, because the responses between them outnumber the stalls. */
-function describeStalls(edge: Edge, stalledSlots: readonly boolean[]): MeshProblem[] {
+const placeOf = ({ source, destination, protocol }: Edge): string =>
+  `${titleOf(source)} → ${titleOf(destination)} (${protocol})`;
+
+function describeSlowdown({ edge, slowdown }: TrackedEdge): MeshProblem | undefined {
+  if (slowdown?.usualP95Ms === undefined) return undefined;
+  return {
+    severity: "warning",
+    code: "traffic_slow",
+    place: placeOf(edge),
+    message: `p95 is far above the usual ${latencyText(slowdown.usualP95Ms)}; this began when ${slowdown.change}`,
+    hint: "run `meshctl stat`; `meshctl resource undo` reverts the last change",
+  };
+}
+
+/** Unlike the detectors, this needs no steady traffic, and finds short freezes between many responses. */
+function describeStalls({ edge, stalledSlots, frozenSlots }: TrackedEdge): MeshProblem[] {
   // Only an agent at the server can recognize a blocking read.
   if (edge.destination.kind === "external") return [];
   const slots = stalledSlots.filter(Boolean).length;
-  if (slots < STALLED_SLOTS_MIN) return [];
+  const isFrozen = frozenSlots >= FROZEN_SLOTS_MIN;
+  if (!isFrozen && slots < STALLED_SLOTS_MIN) return [];
   const problem = describeOutage(edge, { cause: "unanswered", share: 0, slots }, false);
+  if (isFrozen) return [problem];
   return [{ ...problem, message: "the server repeatedly stops responding for over 1 s" }];
 }
 
@@ -194,10 +272,16 @@ function describeOutage(edge: Edge, outage: Outage, isOfConnections: boolean): M
       `${share} are denied${most}, although they succeeded before`,
       `run \`meshctl explain --from ${explainNameOf(source)} --to ${explainNameOf(destination)}\``,
     ],
-    rejected: [
-      `${share} are rejected${most}, although they succeeded before`,
-      `check the routes and the app of ${destination.name}`,
-    ],
+    rejected:
+      (edge.sum[FIELD.failedHandshakes] ?? 0) > (edge.sum[FIELD.rejected] ?? 0)
+        ? [
+            `${share} fail in the TLS handshake, although they succeeded before`,
+            "check the host names and certificates in `meshctl status --gateways`",
+          ]
+        : [
+            `${share} are rejected${most}, although they succeeded before`,
+            `check the routes and the app of ${destination.name}`,
+          ],
     stopped: [
       `steady ${isOfConnections ? `${calls} have` : "traffic has"} stopped`,
       `check that the client runs, and that it can resolve and reach ${destination.name}`,
@@ -208,7 +292,7 @@ function describeOutage(edge: Edge, outage: Outage, isOfConnections: boolean): M
   return {
     severity: mayBeIntended && slots > ERROR_SLOTS ? "warning" : "error",
     code: `traffic_${cause}`,
-    place: `${titleOf(source)} → ${titleOf(destination)} (${protocol})`,
+    place: placeOf(edge),
     message: change === undefined ? message : `${message}; this began when ${change}`,
     hint:
       change === undefined ? hint : `\`meshctl resource undo\` reverts the last change; or ${hint}`,

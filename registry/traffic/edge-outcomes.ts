@@ -40,6 +40,12 @@ export function connectionOutcomes(sum: Float64Array): Outcomes {
   };
 }
 
+/** Adds the failed handshakes that are not among the failures. A scanner causes them, and so does a wrong certificate. */
+export const withHandshakes = (outcomes: Outcomes, sum: Float64Array): Outcomes => ({
+  ...outcomes,
+  rejected: outcomes.rejected + remainder(at(sum, "failedHandshakes"), outcomes.failed),
+});
+
 /** `sum` may mix protocols. A connection is a success, unless its client sent bytes and got none. */
 export const hasSuccess = (sum: Float64Array): boolean =>
   requestOutcomes(sum).succeeded > 0 ||

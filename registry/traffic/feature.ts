@@ -24,11 +24,12 @@ export function trafficFeature(core: ServerCore) {
   );
   const traffic = new MeshTraffic({ ...core, facts, edges, series });
   core.stack.defer(() => traffic.stop());
-  const monitor = new TrafficMonitor({ ...core, traffic, facts });
+  const secrets = () =>
+    hub.latest?.hosts
+      .flatMap(({ name }) => hub.latest?.secretsFor(name) ?? [])
+      .map(({ secret }) => secret) ?? [];
+  const monitor = new TrafficMonitor({ ...core, traffic, facts, secrets });
   core.stack.defer(() => monitor.stop());
-  const recordChanges = () => monitor.changes.record(facts().resources, core.clock.wallMs());
-  recordChanges();
-  core.events.on("published", recordChanges);
   core.events.on("serversChanged", () => {
     traffic.startFeeding();
     if (!others.isAlone) monitor.start();
@@ -50,7 +51,10 @@ export function trafficFeature(core: ServerCore) {
       breakdown: topic(breakdownQuery, (query) => breakdownShareOf(edges.breakdown, query)),
       minute: topic(minuteQuery, ({ minute }) => traffic.minute(minute)),
     },
-    // A server that cannot listen must not overwrite the file of the one that has the port.
-    start: () => core.stack.defer(() => writeSeries(seriesFile, series.saved(), log)),
+    start() {
+      monitor.resume();
+      // A server that cannot listen must not overwrite the file of the one that has the port.
+      core.stack.defer(() => writeSeries(seriesFile, series.saved(), log));
+    },
   };
 }

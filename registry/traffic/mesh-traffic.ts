@@ -31,6 +31,8 @@ export interface WholeTraffic extends GraphNotes {
   /** Hosts with a session on any server that responded. */
   readonly connected: ReadonlySet<string>;
   readonly missing: readonly string[];
+  /** True if another server truncated its list of edges. */
+  readonly isCut: boolean;
 }
 
 type Minute = ReturnType<typeof minuteShare.parse>;
@@ -77,6 +79,7 @@ export class MeshTraffic {
       omitted: all.reduce((sum, one) => sum + one.omitted, 0),
       evicted: all.reduce((sum, one) => sum + one.evicted, 0),
       refused: Object.fromEntries(refused),
+      isCut: cut.length > 0,
       missing: [
         ...missing,
         ...cut.map(({ url }) => missingDataMessage(url, "its list of edges was truncated")),

@@ -22,7 +22,7 @@ import { MINUTE_MS, SLOT_MS } from "./edge-record.ts";
 export interface Outcomes extends Evidence {
   /** The part of `denied` that got 429. */
   readonly limited: number;
-  /** Responses with a 4xx status that is no denial. */
+  /** Responses with a 4xx status that is no denial, and handshakes that a client may have failed. */
   readonly rejected: number;
   /** Calls without a reply. The client still waits, or has given up. */
   readonly unanswered: number;
@@ -48,15 +48,17 @@ export interface Outage {
 }
 
 export interface DetectorConfig {
-  /** Scanners cause failures here, so these count only in a decline. */
-  readonly isExposed: boolean;
+  /** The calls belong to many routes, of which a change may break only one. */
+  readonly hasManyRoutes: boolean;
   /** Only a change makes silence an outage, because a pool may stop connecting at any time. */
   readonly mayPause: boolean;
 }
 
 export interface SlotContext {
   /** A related change of the configuration that could have begun a decline in this slot. */
-  findChange(): string | undefined;
+  readonly change: string | undefined;
+  /** Scanners cause failures here, so these count only in a decline. */
+  readonly isExposed: boolean;
   /** True if a waiting client is probably in a blocking read. */
   readonly mayBlock: boolean;
 }
@@ -73,6 +75,7 @@ const DECLINE_SLOTS_MIN = 2;
 export const DECLINE_SLOTS_MAX = (60 * MINUTE_MS) / SLOT_MS;
 /** The least rise of the share of calls without success. */
 const RISE = 0.15;
+const RISE_OF_ONE_ROUTE = 0.02;
 /** Random arrivals leave no gap in which this many calls were expected. */
 const MISSING_CALLS_MIN = 14;
 
@@ -84,7 +87,8 @@ interface Decline {
   busySlots: number;
   emptySlots: number;
   sum: Outcomes;
-  readonly change: string | undefined;
+  change?: string | undefined;
+  slotsBeforeChange: number;
   outage?: Outage | undefined;
 }
 
@@ -109,10 +113,12 @@ export class OutageDetector {
   }
 
   add(slot: Outcomes, context: SlotContext): void {
-    this.#addAttempts(slot);
+    if (!context.isExposed) this.#addAttempts(slot);
+    const change = this.#decline?.change ?? context.change;
+    const rise = this.#config.hasManyRoutes && change !== undefined ? RISE_OF_ONE_ROUTE : RISE;
     // The last slot may already hold the start of the decline.
     const usual = this.#baseline.slice(0, -1).reduce(addOutcomes, NO_OUTCOMES);
-    const isDeclining = slot.succeeded === 0 || badShare(slot) >= badShare(usual) + RISE;
+    const isDeclining = slot.succeeded === 0 || badShare(slot) >= badShare(usual) + rise;
     if (!isDeclining || this.#baseline.length < BASELINE_SLOTS_MIN) {
       this.#endDecline();
       this.#learn(slot);
@@ -124,11 +130,13 @@ export class OutageDetector {
       busySlots: 0,
       emptySlots: 0,
       sum: NO_OUTCOMES,
-      change: context.findChange(),
+      slotsBeforeChange: 0,
     };
     const decline = this.#decline;
+    // A change did not cause an outage that preceded it.
+    if (decline.outage === undefined) decline.change = change;
     extend(decline, slot);
-    decline.outage = this.#evaluate(decline, usual, context);
+    decline.outage = this.#evaluate(decline, usual, rise, context);
     // A pool that has recovered dials no more, so no good slot would end its decline.
     const isOver =
       this.#config.mayPause &&
@@ -178,7 +186,7 @@ export class OutageDetector {
     // A pool that has reconnected dials no more, so its last slot has both outcomes.
     const gap = this.#attempts[0]?.succeeded === 0 ? this.#previousIdleSlots : 0;
     const isOverdue = this.#idleSlots > Math.min(BASELINE_SLOTS, 1 + 3 * gap);
-    if (this.#config.isExposed || isOverdue) return undefined;
+    if (isOverdue) return undefined;
     let sum = NO_OUTCOMES;
     for (const slot of this.#attempts) {
       sum = addOutcomes(sum, slot);
@@ -191,7 +199,12 @@ export class OutageDetector {
     return undefined;
   }
 
-  #evaluate(decline: Decline, usual: Outcomes, { mayBlock }: SlotContext): Outage | undefined {
+  #evaluate(
+    decline: Decline,
+    usual: Outcomes,
+    rise: number,
+    { mayBlock }: SlotContext,
+  ): Outage | undefined {
     const { slots, silentSlots, sum, change } = decline;
     if (slots < DECLINE_SLOTS_MIN || !isSteady(activityOf(this.#history.slice(-BASELINE_SLOTS))))
       return undefined;
@@ -204,15 +217,17 @@ export class OutageDetector {
     const usualSlots = this.#baseline.length - 1;
     const isSilent = silentSlots >= DECLINE_SLOTS_MIN;
     const lost = (usual.succeeded / usualSlots) * slots - sum.succeeded;
+    // The successes of one route are too few to miss, so its bad calls must outlast a single burst.
+    const isOfOneRoute = rise < RISE && decline.busySlots > DECLINE_SLOTS_MIN;
     // A scanner adds bad calls, but takes no successes away. When the other clients leave, its
     // share rises, but not its rate.
     const hasReplaced = (name: keyof Outcomes): boolean =>
-      lost >= RISE * sum.succeeded &&
+      (isOfOneRoute || lost >= RISE * sum.succeeded) &&
       sum[name] / slots > (1.5 * usual[name]) / usualSlots &&
       compareSamples(
         { calls: callsOf(usual), bad: usual[name] },
         { calls: callsOf(sum), bad: sum[name] },
-        { ...DEFAULT_CRITERIA, tolerance: RISE },
+        { ...DEFAULT_CRITERIA, tolerance: isOfOneRoute ? rise : RISE },
       ) === "worse";
     // A pool has few connections, and UDP has no count of calls. Waits alone prove those outages.
     const isWaiting = isSilent && sum.unanswered >= DECLINE_SLOTS_MIN && usual.unanswered === 0;
@@ -236,12 +251,14 @@ export class OutageDetector {
     );
   }
 
-  #hasStopped({ silentSlots, change }: Decline, lost: number): boolean {
+  #hasStopped({ silentSlots, change, slotsBeforeChange }: Decline, lost: number): boolean {
     const activity = activityOf(this.#history);
     if (this.#config.mayPause && activity.intervals < BASELINE_SLOTS) return false;
     // A report is spread over two slots, so N empty slots mean N + 1 empty reports.
     const reports = silentSlots + 1;
-    if (change !== undefined) return hasVanished(activity, reports, CONFIDENCE.possible);
+    const hadEnded = hasVanished(activity, slotsBeforeChange + 1, CONFIDENCE.possible);
+    if (change !== undefined && !hadEnded)
+      return hasVanished(activity, reports, CONFIDENCE.possible);
     return (
       !this.#config.mayPause &&
       activity.active === HISTORY_SLOTS &&
@@ -257,7 +274,9 @@ function extend(decline: Decline, slot: Outcomes): void {
   decline.silentSlots = slot.succeeded > 0 ? 0 : decline.silentSlots + 1;
   decline.busySlots = isEmpty ? 0 : decline.busySlots + 1;
   decline.emptySlots = isEmpty ? decline.emptySlots + 1 : 0;
-  decline.sum = addOutcomes(decline.sum, slot);
+  if (decline.change === undefined) decline.slotsBeforeChange++;
+  // Once the clients have given up, only their silence remains.
+  decline.sum = decline.emptySlots > BASELINE_SLOTS ? NO_OUTCOMES : addOutcomes(decline.sum, slot);
 }
 
 /** A slot is active with more than `successesMin`. That reveals pauses that are shorter than a slot. */

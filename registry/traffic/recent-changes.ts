@@ -1,54 +1,174 @@
-// Remembers the resources that changed in the last minute, to relate an outage to its cause.
+// Remembers the resources and secrets that changed in the last minute, and the workloads and services
+// that each reached before or after, to relate an outage to its cause. Pure.
 
 import { isDeepStrictEqual } from "node:util";
-import { readWorkload, refOf } from "#agent/api/resource.ts";
-import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
+import { usersOfSecret } from "#agent/api/references.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import type { NodeView } from "#agent/api/session/edges.ts";
+import { credentialOf } from "#registry/model/gateway-secrets.ts";
+import type { MeshIndex } from "#registry/model/mesh-index.ts";
+import { ResourceReach, resourceNameOf } from "#registry/model/resource-reach.ts";
+import type { SealedSecret } from "#registry/store/store.ts";
+import type { Edge } from "./edge-graph.ts";
 import { MINUTE_MS } from "./edge-record.ts";
 
-const CHANGES_MAX = 1_000;
+/** Of each type, in one call of record(). */
+const RESOURCES_MAX = 1_000;
+const SECRETS_MAX = 16;
 /** These kinds cannot stop traffic. */
 const PASSIVE_KINDS = ["Telemetry", "PolicyTest"];
-
-type End = Pick<NodeView, "name" | "namespace">;
+const WHOLE_MESH = "*";
 
 export class RecentChanges {
-  #documents: ReadonlyMap<string, ResourceDocument> | undefined;
-  #changes: { atMs: number; document: ResourceDocument; verb: string }[] = [];
+  #version: Version | undefined;
+  #secrets: ReadonlyMap<string, string> | undefined;
+  /** The last change of each target: `workload/NAMESPACE/NAME`, `service/HOST`, `namespace/NAME` or WHOLE_MESH. */
+  #periods: { atMs: number; changes: ReadonlyMap<string, string> }[] = [];
 
-  /** `resources` are those of a new version. */
-  record(resources: readonly ResourceDocument[], atMs: number): void {
-    const after = new Map(resources.map((document) => [refOf(document), document]));
-    const before = this.#documents ?? after;
-    this.#documents = after;
-    const changes = this.#changes.filter((change) => change.atMs > atMs - MINUTE_MS);
-    for (const [ref, document] of after)
-      if (!before.has(ref)) changes.push({ atMs, document, verb: "created" });
-    for (const [ref, document] of before)
-      if (!isDeepStrictEqual(document, after.get(ref)))
-        changes.push({ atMs, document, verb: after.has(ref) ? "changed" : "deleted" });
-    this.#changes = changes.slice(-CHANGES_MAX);
+  /** Records the differences from the previous call. */
+  record(facts: MeshIndex, sealed: readonly SealedSecret[], atMs: number): void {
+    const after = this.#version?.facts === facts ? this.#version : new Version(facts);
+    const before = this.#version ?? after;
+    const secrets = new Map(
+      sealed.flatMap(({ name, sealed }) => {
+        const credential = credentialOf(name);
+        return credential === undefined ? [] : [[credential, sealed] as const];
+      }),
+    );
+    const changedSecrets = differences(this.#secrets ?? secrets, secrets).slice(-SECRETS_MAX);
+    this.#version = after;
+    this.#secrets = secrets;
+    const changes = new Map<string, string>();
+    const note = (version: Version, document: ResourceDocument, text: string): void => {
+      for (const target of version.targetsOf(document, version === after ? before : after))
+        changes.set(target, text);
+    };
+    for (const [name, verb] of changedSecrets)
+      for (const user of facts.resources.filter((user) => usersOfSecret(name, [user]).length > 0))
+        note(after, user, `secret ${name} was ${verb}`);
+    for (const [ref, verb] of differences(before.documents, after.documents).slice(-RESOURCES_MAX))
+      for (const version of [before, after]) {
+        const document = version.documents.get(ref);
+        if (document === undefined) continue;
+        const { namespace, name } = document.metadata;
+        note(version, document, `${document.kind} ${namespace}/${name} was ${verb}`);
+      }
+    this.#periods = this.#periods.filter((period) => period.atMs > atMs - MINUTE_MS);
+    if (changes.size > 0) this.#periods.unshift({ atMs, changes });
   }
 
-  /** Describes the last change in that period that may affect one of an edge's ends. */
-  find(ends: readonly End[], fromMs: number, toMs: number): string | undefined {
-    const change = this.#changes.findLast(
-      ({ atMs, document }) =>
-        atMs >= fromMs && atMs <= toMs && ends.some((end) => mayAffect(document, end)),
-    );
-    if (change === undefined) return undefined;
-    const { kind, metadata } = change.document;
-    return `${kind} ${metadata.namespace}/${metadata.name} was ${change.verb}`;
+  /** Describes the last change in that period that reaches an end of the edge. */
+  find(
+    { source, destination, clients, servers }: Edge,
+    fromMs: number,
+    toMs: number,
+  ): string | undefined {
+    return this.#periods
+      .filter(({ atMs }) => atMs >= fromMs && atMs <= toMs)
+      .flatMap(({ changes }) =>
+        [
+          destination.id,
+          ...[...servers, ...clients].map((name) => `workload/${name}`),
+          ...[destination, source].map(({ namespace }) => `namespace/${namespace}`),
+          WHOLE_MESH,
+        ].flatMap((target) => changes.get(target) ?? []),
+      )[0];
   }
 }
 
-function mayAffect(document: ResourceDocument, end: End): boolean {
-  const { kind, metadata } = document;
-  if (PASSIVE_KINDS.includes(kind)) return false;
-  if (kind !== "Workload") return [end.namespace, ROOT_NAMESPACE].includes(metadata.namespace);
-  return (
-    metadata.namespace === end.namespace &&
-    [metadata, ...(readWorkload(document).services ?? [])].some(({ name }) => name === end.name)
-  );
+function differences<Value>(
+  before: ReadonlyMap<string, Value>,
+  after: ReadonlyMap<string, Value>,
+): [key: string, verb: string][] {
+  if (before === after) return [];
+  return [...new Set([...before.keys(), ...after.keys()])]
+    .filter((key) => !isDeepStrictEqual(before.get(key), after.get(key)))
+    .map((key) => {
+      if (!before.has(key)) return [key, "created"];
+      return [key, after.has(key) ? "changed" : "deleted"];
+    });
+}
+
+const keyOf = ({ kind, namespace, name }: ReturnType<typeof resourceNameOf>): string =>
+  `${kind} ${namespace}/${name}`;
+
+class Version {
+  readonly facts: MeshIndex;
+  readonly documents: ReadonlyMap<string, ResourceDocument>;
+  #reach: ResourceReach | undefined;
+  readonly #redeclared = new WeakMap<Version, string[]>();
+
+  constructor(facts: MeshIndex) {
+    this.facts = facts;
+    this.documents = new Map(
+      facts.resources.map((document) => [keyOf(resourceNameOf(document)), document]),
+    );
+  }
+
+  /** `other` is the version at the other side of the change. */
+  targetsOf(changed: ResourceDocument, other: Version): string[] {
+    const { namespace, name } = changed.metadata;
+    if (PASSIVE_KINDS.includes(changed.kind)) return [];
+    switch (changed.kind) {
+      case "Workload":
+        return this.#withServices(`${namespace}/${name}`);
+      case "MeshConfig":
+        return [WHOLE_MESH];
+      case "Namespace":
+        return [`namespace/${name}`, ...this.#gateways];
+      case "ReferenceGrant":
+        return [`namespace/${namespace}`, ...this.#gateways];
+      case "GatewayClass":
+        return this.#gateways;
+      default:
+        return (
+          this.#reachedBy(changed) ?? [
+            `workload/${namespace}/${name}`,
+            ...this.#redeclaredIn(other),
+          ]
+        );
+    }
+  }
+
+  /** Undefined: the resource declares endpoints. */
+  #reachedBy(changed: ResourceDocument): string[] | undefined {
+    this.#reach ??= new ResourceReach(this.facts);
+    const targets: string[][] = [];
+    // The iteration also visits the parents that it adds, such as a route's Gateway.
+    const documents = new Set([changed]);
+    for (const document of documents) {
+      const reach = this.#reach.of(document);
+      if (reach === undefined) return undefined;
+      for (const parent of reach.parents)
+        documents.add(this.documents.get(keyOf(parent)) ?? document);
+      targets.push(
+        reach.workloads.flatMap((workload) => this.#withServices(workload)),
+        reach.services.map((host) => `service/${host}`),
+      );
+    }
+    return targets.flat();
+  }
+
+  #redeclaredIn(other: Version): string[] {
+    const differing = (table: "services" | "endpoints") =>
+      differences<unknown>(this.facts[table], other.facts[table]).map(
+        ([host]) => `service/${host}`,
+      );
+    const targets = this.#redeclared.get(other) ?? [
+      ...differing("services"),
+      ...differing("endpoints"),
+    ];
+    this.#redeclared.set(other, targets);
+    return targets;
+  }
+
+  #withServices(workload: string): string[] {
+    const services = this.facts.workloadNamed(workload)?.services ?? [];
+    return [`workload/${workload}`, ...services.map((host) => `service/${host}`)];
+  }
+
+  get #gateways(): string[] {
+    return [...this.facts.workloads].flatMap(({ namespace, name, isGateway }) =>
+      isGateway ? `workload/${namespace}/${name}` : [],
+    );
+  }
 }

@@ -1,10 +1,12 @@
 // Sends agents' reports to one server, and reads the problems at another, on a virtual clock.
 import { describe, expect, test } from "bun:test";
 import type { EdgeSample } from "#agent/api/messages/edge-report.ts";
-import { EDGES_FORMAT, UNKNOWN } from "#agent/api/session/edges.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { EDGES_FORMAT, INGRESS_CLIENTS, UNKNOWN } from "#agent/api/session/edges.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { topic } from "#registry/http/peers.ts";
+import { secretOf } from "#registry/model/gateway-secrets.ts";
 import { MeshIndex } from "#registry/model/mesh-index.ts";
 import { LinkedServers } from "#test/support/server/linked-servers.ts";
 import { sample, TRUST_DOMAIN } from "#test/support/server/reporting-mesh.ts";
@@ -26,41 +28,67 @@ const workloads = NAMES.map((name) => ({
     services: [{ name, ports: [{ port: 80 }] }],
   },
 }));
-const index = new MeshIndex(
+const resource = (kind: string, spec: object, namespace = "default") =>
+  ({
+    apiVersion: "networking.istio.io/v1",
+    kind,
+    metadata: { name: "edge", namespace },
+    spec,
+  }) as ResourceDocument;
+const documents = [
+  ...workloads,
   {
-    resources: workloads.map((document) => ({ revision: 1, document })),
-    hosts: [
+    ...resource("Workload", { hosts: ["vm1"], serviceAccount: "web", process: { agent: true } }),
+    apiVersion: "ironmesh.dev/v1",
+  },
+  resource("Gateway", {
+    servers: [
       {
-        name: "vm1",
-        serviceAccounts: NAMES.map((name) => `default/${name}`),
-        addresses: [],
-        areAddressesPinned: false,
-        joinedAtMs: 0,
-        memberSinceMs: 0,
+        port: { number: 443, name: "https", protocol: "HTTPS" },
+        hosts: ["*"],
+        tls: { mode: "SIMPLE", credentialName: "site" },
       },
     ],
-  },
-  {
-    services: NAMES.map((name) => ({
-      host: `${name}.default.mesh`,
-      name,
-      namespace: "default",
-      vip4: "",
-      vip6: "",
-      ports: [],
-    })),
-    endpoints: new Map(),
-  },
-  TRUST_DOMAIN,
-);
+  }),
+];
+const indexOf = (resources: readonly ResourceDocument[]) =>
+  new MeshIndex(
+    {
+      resources: resources.map((document) => ({ revision: 1, document })),
+      hosts: [
+        {
+          name: "vm1",
+          serviceAccounts: NAMES.map((name) => `default/${name}`),
+          addresses: [],
+          areAddressesPinned: false,
+          joinedAtMs: 0,
+          memberSinceMs: 0,
+        },
+      ],
+    },
+    {
+      services: NAMES.map((name) => ({
+        host: `${name}.default.mesh`,
+        name,
+        namespace: "default",
+        vip4: "",
+        vip6: "",
+        ports: [],
+      })),
+      endpoints: new Map(),
+    },
+    TRUST_DOMAIN,
+  );
+const index = indexOf(documents);
 
 type Traffic = readonly EdgeSample[];
 
 async function startMesh() {
   const link = new LinkedServers();
   const { clock } = link;
-  const hub = { connectedHosts: [], recordOf: () => ({}) };
-  const deps = { clock, timers: clock, log: SILENT_LOG, facts: () => index, hub };
+  const state = { index, sealed: "first", drained: [] as string[], omitted: 0 };
+  const hub = { connectedHosts: [], recordOf: () => state };
+  const deps = { clock, timers: clock, log: SILENT_LOG, facts: () => state.index, hub };
   const remote = new EdgeHistory(deps);
   const connected = ["vm1"];
   link.serve("a", {
@@ -72,18 +100,21 @@ async function startMesh() {
     others: link.othersOf("b"),
     series: { recordMinute: () => {} },
   });
-  const monitor = new TrafficMonitor({ ...deps, traffic });
-  monitor.changes.record(workloads, 0);
-  monitor.start();
+  const secrets = () => [{ name: secretOf("site"), sealed: state.sealed }];
+  const monitor = new TrafficMonitor({ ...deps, traffic, secrets });
+  monitor.resume();
   await link.pass(2); // so that each report spans two slots
   return {
     monitor,
     connected,
-    deleteWorkload: (name: string) =>
-      monitor.changes.record(
-        workloads.filter(({ metadata }) => metadata.name !== name),
-        clock.wallMs() - 5_000, // at the start of the next report's period
-      ),
+    state,
+    traffic,
+    create(document: ResourceDocument) {
+      state.index = indexOf([...documents, document]);
+    },
+    deleteWorkload(name: string) {
+      state.index = indexOf(documents.filter(({ metadata }) => metadata.name !== name));
+    },
     graph: async () =>
       monitor.outages.mark(
         graphOf(await traffic.lastMinute(), index, {
@@ -99,7 +130,7 @@ async function startMesh() {
         const edges = typeof next === "function" ? next(second) : next;
         remote.onReport(
           "vm1",
-          { type: "edges", format: EDGES_FORMAT, overMs: 5_000, edges, omitted: 0 },
+          { type: "edges", format: EDGES_FORMAT, overMs: 5_000, edges, omitted: state.omitted },
           index,
         );
         await link.pass(5);
@@ -126,6 +157,8 @@ const udp = (sentBytes: number) =>
 const POOL = { responses: 50_000, sentBytes: 1e6, receivedBytes: 1e6 };
 const FAILED_DIALS = { opened: 5, broken: 5, failedDials: 5 };
 const connecting = tcp({ ...POOL, opened: 5 });
+const agentless = (counts: Partial<EdgeSample>) =>
+  tcp({ ...counts, reporter: "destination" }, UNKNOWN);
 const atServer = (counts: Partial<EdgeSample>) => [
   ...connecting,
   ...tcp({ ...POOL, reporter: "destination", ...counts }),
@@ -160,6 +193,13 @@ describe("an outage is reported after five reports, lasts, and ends after three 
       false,
     ],
     ["dials stop beside a busy pool after a change", "stopped", connecting, tcp(POOL), true],
+    [
+      "dials fail beside a pool without an agent",
+      "failing",
+      agentless(POOL),
+      agentless({ ...POOL, ...FAILED_DIALS }),
+      false,
+    ],
     ["a database is frozen", "unanswered", tcp(POOL), tcp({ stalls: 5 }), false],
     ["a UDP server is dead", "unanswered", udp(500), udp(0), false],
     ["a client is denied", "denied", http(50), http(0, 403, 50), false],
@@ -173,7 +213,8 @@ describe("an outage is reported after five reports, lasts, and ends after three 
     if (hasChange) mesh.deleteWorkload("shop");
     for (const seconds of [25, 400]) {
       await mesh.run(seconds, broken);
-      const place = `default/web → default/shop (${healthy[0]?.protocol})`;
+      const client = healthy[0]?.source.workload === UNKNOWN ? "plaintext clients" : "default/web";
+      const place = `${client} → default/shop (${healthy[0]?.protocol})`;
       expect(mesh.monitor.outages.problems).toMatchObject([
         { severity: "error", code: `traffic_${cause}`, place },
       ]);
@@ -270,4 +311,105 @@ test("a database that freezes every 10 s is a problem, and a single freeze is no
   await mesh.run(60, tcp(POOL));
   expect(await mesh.run(60, freezingEvery(60))).toEqual([]);
   expect(await mesh.run(30, freezingEvery(10))).toEqual(["traffic_unanswered"]);
+});
+
+async function meshAfter(seconds: number, traffic: Traffic) {
+  const mesh = await startMesh();
+  await mesh.run(seconds, traffic);
+  return mesh;
+}
+const ruleFor = (name: string) => resource("DestinationRule", { host: `${name}.default.mesh` });
+const ROUTE = resource("VirtualService", { hosts: ["*"], gateways: ["default/edge"] }, "team");
+const ingress = (traffic: Traffic, failedHandshakes = 0): Traffic =>
+  traffic.map((edge) => ({
+    ...edge,
+    reporter: "destination",
+    source: INGRESS_CLIENTS,
+    destination: { workload: "edge", namespace: "default", identity: UNKNOWN },
+    service: UNKNOWN,
+    failedHandshakes,
+  }));
+
+test.each<[string, ResourceDocument, string[]]>([
+  ["its service's rule", ruleFor("shop"), ["traffic_stopped"]],
+  ["another service's rule", ruleFor("other"), []],
+  ["a WorkloadGroup", resource("WorkloadGroup", { template: {} }), []],
+  ["a gateway's route", ROUTE, []],
+])("only a change that reaches a job explains its end: %s", async (_name, document, codes) => {
+  const mesh = await meshAfter(70, connecting);
+  mesh.create(document);
+  expect(await mesh.run(60, [])).toEqual(codes);
+});
+
+test("a deleted client is only a warning, and a drained server no problem", async () => {
+  const mesh = await meshAfter(620, http(50));
+  mesh.deleteWorkload("web");
+  await mesh.run(30, []);
+  expect(mesh.monitor.outages.problems).toMatchObject([{ severity: "warning" }]);
+  mesh.state.drained = ["default/shop"];
+  expect(await mesh.run(30, [])).toEqual([]);
+});
+
+test("a change during a pause explains later denials, but not the pause", async () => {
+  const mesh = await meshAfter(70, http(50));
+  await mesh.run(20, []);
+  mesh.create(ruleFor("shop"));
+  expect(await mesh.run(15, [])).toEqual([]);
+  expect(await mesh.run(25, http(0, 403, 50))).toEqual(["traffic_denied"]);
+});
+
+test.each<[string, Traffic]>([
+  ["404", ingress(http(92, 404, 8))],
+  ["failed handshakes", ingress(http(92), 8)],
+])("a few %s at a gateway are an outage only after a change", async (_name, broken) => {
+  const mesh = await meshAfter(70, ingress(http(100)));
+  expect(await mesh.run(30, broken)).toEqual([]);
+  await mesh.run(70, ingress(http(100)));
+  mesh.create(ROUTE);
+  expect(await mesh.run(25, broken)).toEqual(["traffic_rejected"]);
+});
+
+test("failed handshakes name the secret that was replaced", async () => {
+  const mesh = await meshAfter(70, ingress(http(100)));
+  mesh.state.sealed = "second";
+  await mesh.run(25, ingress(http(0), 20));
+  expect(mesh.monitor.outages.problems[0]?.message).toMatch(/handshake.*secret site was changed/);
+});
+
+test.each([0, 70])(
+  "a frozen database is reported until its clients give up, after %d s of replies",
+  async (seconds) => {
+    const mesh = await meshAfter(seconds, tcp(POOL));
+    expect(await mesh.run(25, tcp({ stalls: 5 }))).toEqual(["traffic_unanswered"]);
+    await mesh.run(75, []);
+    expect(mesh.monitor.outages.problems).toEqual([]);
+  },
+);
+
+test("an edge that a change slows is a warning until it recovers", async () => {
+  const mesh = await startMesh();
+  mesh.traffic.startFeeding();
+  await mesh.run(200, http(50));
+  mesh.create(ruleFor("shop"));
+  const slow = [sample("web", "shop", { requests: 50, latencies: [[60, 50]] })];
+  for (const seconds of [25, 60, 5])
+    expect(await mesh.run(seconds, slow)).toEqual(["traffic_slow"]);
+  await mesh.run(60, http(50));
+  expect(mesh.monitor.outages.problems).toEqual([]);
+});
+
+test("after a server's restart, a host that does not reconnect is absent", async () => {
+  const mesh = await startMesh();
+  mesh.connected.pop();
+  await mesh.run(80, []);
+  expect(mesh.monitor.isAbsent("vm1")).toBe(true);
+});
+
+test("the monitor is incomplete while traffic is omitted", async () => {
+  const mesh = await startMesh();
+  for (const omitted of [0, 9, 0]) {
+    mesh.state.omitted = omitted;
+    await mesh.run(70, http(50));
+    expect(mesh.monitor.isIncomplete).toBe(omitted > 0);
+  }
 });

@@ -2,14 +2,15 @@
 // Every server does so, from the same shares, so that any of them can list the problems.
 
 import { isDrainedBy } from "#agent/api/session/drain.ts";
-import { EDGE_REPORT_INTERVAL_MS } from "#agent/api/session/edges.ts";
+import { EDGE_REPORT_INTERVAL_MS, UNKNOWN } from "#agent/api/session/edges.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
-import type { MeshIndex } from "#registry/model/mesh-index.ts";
-import { edgesIn } from "./edge-graph.ts";
+import type { MeshIndex, WorkloadFacts } from "#registry/model/mesh-index.ts";
+import type { HostRecord, SealedSecret } from "#registry/store/store.ts";
+import { type Edge, edgesIn, INGRESS } from "./edge-graph.ts";
 import { EdgeOutages } from "./edge-outages.ts";
-import { SLOT_MS, windowBefore } from "./edge-record.ts";
-import type { MeshTraffic } from "./mesh-traffic.ts";
+import { MINUTE_MS, SLOT_MS, windowBefore } from "./edge-record.ts";
+import type { MeshTraffic, WholeTraffic } from "./mesh-traffic.ts";
 import { RecentChanges } from "./recent-changes.ts";
 
 /** The time that a report may be late. */
@@ -19,22 +20,30 @@ const READ_DEADLINE_MS = 2_000;
 const CONNECTED_POLLS_MIN = 4;
 /** An agent's restart is shorter. */
 const ABSENT_POLLS_MIN = 2;
+/** The time that agents get to reconnect to a server that has started. */
+const RECONNECT_POLLS = MINUTE_MS / SLOT_MS;
 
 export interface TrafficMonitorDeps extends TaskDeps {
   readonly clock: Clock;
   readonly traffic: Pick<MeshTraffic, "read">;
-  readonly hub: { recordOf(host: string): { readonly drained?: readonly string[] } | undefined };
+  readonly hub: { recordOf(host: string): Pick<HostRecord, "drained"> | undefined };
   facts(): MeshIndex;
+  secrets(): readonly SealedSecret[];
 }
 
 export class TrafficMonitor {
-  readonly changes = new RecentChanges();
-  readonly outages = new EdgeOutages(this.changes);
+  readonly #changes = new RecentChanges();
+  readonly outages = new EdgeOutages(this.#changes);
   readonly #deps: TrafficMonitorDeps;
   readonly #task: PeriodicTask;
   /** The members that have reported traffic, with their consecutive polls in either state. */
   readonly #hosts = new Map<string, { connected: number; absent: number }>();
+  /** The gateway Workloads that have had traffic, as `NAMESPACE/NAME`. */
+  readonly #gateways = new Set<string>();
   #slot = 0;
+  /** The servers' count of omitted traffic, if all of them responded to the last poll. */
+  #omitted: number | undefined;
+  #omittedAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(deps: TrafficMonitorDeps) {
     this.#deps = deps;
@@ -47,8 +56,29 @@ export class TrafficMonitor {
     if (!this.#task.isStopped) this.#task.start();
   }
 
+  /** Call it when the server starts. It does not know the earlier traffic, so it assumes some for each Workload. */
+  resume(): void {
+    for (const { namespace, name, hosts, isGateway } of this.#deps.facts().workloads) {
+      for (const host of hosts) this.#hosts.set(host, { connected: 0, absent: -RECONNECT_POLLS });
+      if (isGateway && hosts.size > 0) this.#gateways.add(`${namespace}/${name}`);
+    }
+    if (this.#hosts.size > 0) this.start();
+  }
+
   stop(): void {
     this.#task.stop();
+  }
+
+  /** True if a limit has hidden edges in the last minute. */
+  get isIncomplete(): boolean {
+    return this.#deps.clock.nowMs() - this.#omittedAtMs < MINUTE_MS;
+  }
+
+  /** The gateways that have had traffic, and are not drained. */
+  get gateways(): WorkloadFacts[] {
+    return [...this.#gateways]
+      .filter((name) => !this.#isDrained(name))
+      .flatMap((name) => this.#deps.facts().workloadNamed(name) ?? []);
   }
 
   hasCarriedTraffic(host: string): boolean {
@@ -61,12 +91,13 @@ export class TrafficMonitor {
   }
 
   async #poll(): Promise<void> {
-    const { clock, traffic, hub, facts } = this.#deps;
+    const { clock, traffic, hub, facts, secrets } = this.#deps;
     const window = windowBefore(clock.wallMs(), SLOT_MS, EDGE_REPORT_INTERVAL_MS);
     if (window.firstSlot === this.#slot) return;
     // After this server was stalled or its clock was set, the slots lack reports.
     const isContinuous = window.firstSlot === this.#slot + 1;
     this.#slot = window.firstSlot;
+    this.#changes.record(facts(), secrets(), clock.wallMs() - SLOT_MS);
     const whole = await traffic.read(window, READ_DEADLINE_MS);
     for (const { host } of whole.records)
       if (!this.#hosts.has(host)) this.#hosts.set(host, { connected: 0, absent: 0 });
@@ -76,13 +107,51 @@ export class TrafficMonitor {
       polls.absent = isConnected ? 0 : polls.absent + 1;
       if (hub.recordOf(host) === undefined) this.#hosts.delete(host);
     }
+    const edges = edgesIn(whole, facts(), window);
+    this.#noteGateways(edges);
     this.outages.add({
       startMs: window.firstSlot * SLOT_MS,
-      edges: edgesIn(whole, facts(), window),
-      isReporting: (host, { source, destination }) =>
-        ![source, destination].some(({ namespace, name }) =>
-          isDrainedBy(hub.recordOf(host)?.drained, `${namespace}/${name}`),
-        ) && (this.#hosts.get(host)?.connected ?? 0) >= CONNECTED_POLLS_MIN,
+      edges,
+      baselines: whole.baselines,
+      isReporting: (host, edge) => this.#isReporting(host, edge),
+      isRetired: ({ clients }) =>
+        clients
+          .values()
+          .every((name) => !name.endsWith(`/${UNKNOWN}`) && !facts().workloadNamed(name)),
     });
+    this.#noteOmissions(whole);
+  }
+
+  #noteGateways(edges: readonly Edge[]): void {
+    for (const { servers } of edges.filter(({ source }) => source === INGRESS))
+      for (const name of servers) this.#gateways.add(name);
+    for (const name of this.#gateways)
+      if (!this.#deps.facts().workloadNamed(name)?.isGateway) this.#gateways.delete(name);
+  }
+
+  #noteOmissions({ omitted, refused, missing, isCut }: WholeTraffic): void {
+    const count = omitted + (refused["too_many_edges"] ?? 0);
+    if (isCut || this.outages.isFull || count > (this.#omitted ?? count))
+      this.#omittedAtMs = this.#deps.clock.nowMs();
+    this.#omitted = missing.length === 0 ? count : undefined;
+  }
+
+  #isReporting(host: string, { source, clients, servers }: Edge): boolean {
+    const drained = this.#deps.hub.recordOf(host)?.drained;
+    const local = source === INGRESS ? servers : clients;
+    return (
+      (this.#hosts.get(host)?.connected ?? 0) >= CONNECTED_POLLS_MIN &&
+      !local.values().every((name) => isDrainedBy(drained, name)) &&
+      ![clients, servers].some((end) => end.values().every((name) => this.#isDrained(name)))
+    );
+  }
+
+  /** True if the workload is drained on all of its hosts. */
+  #isDrained(workload: string): boolean {
+    const { facts, hub } = this.#deps;
+    const hosts = [...(facts().workloadNamed(workload)?.hosts ?? [])];
+    return (
+      hosts.length > 0 && hosts.every((host) => isDrainedBy(hub.recordOf(host)?.drained, workload))
+    );
   }
 }

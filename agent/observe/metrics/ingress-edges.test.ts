@@ -16,6 +16,7 @@ test("scanners cause no failure on an ingress edge", () => {
   const { metrics, edges } = gateway("http");
   for (const result of [
     "not_tls",
+    "overloaded",
     "unknown_server_name",
     "rejected_by_client",
     "tls_error",
@@ -23,7 +24,7 @@ test("scanners cause no failure on an ingress edge", () => {
     metrics.countHandshake(result);
   metrics.countRequest(505, "DPE", undefined);
   metrics.countRequest(404, "NR", undefined);
-  expect(edges()).toMatchObject([{ requests: 1, failed: 0, broken: 0, failedHandshakes: 2 }]);
+  expect(edges()).toMatchObject([{ requests: 1, failed: 0, broken: 0, failedHandshakes: 4 }]);
 });
 
 test("a missing certificate fails a connection, and a policy denies it", () => {

@@ -76,6 +76,18 @@ test("towards a remote server, only a connection with a history of ordinary call
     expect(freeze(connection).counts.stalls).toBe(0);
 });
 
+test("a worker whose queue runs empty stalls once, for a limited time", () => {
+  const drainQueue = (worker: Connection) => worker.calls(200).send().wait(900_000).reply();
+  expect(drainQueue(drainQueue(open())).counts.stalls).toBe(30);
+});
+
+test("an unread upload stalls only once the server responds to no other connection", () => {
+  const upload = open().send();
+  upload.counters.respondedMs = 900;
+  expect(upload.wait(1_000, 10).counts.stalls).toBe(0);
+  expect(upload.wait(1_000, 10).counts.stalls).toBe(1);
+});
+
 test("timeouts, acknowledgements and streams are blocking reads, and slow queries are not", () => {
   const timeOut = (connection: Connection) => connection.send().wait(1_050).reply(5);
   expect(timeOut(timeOut(open())).send().wait(300).reply().counts.blocking).toBe(3);

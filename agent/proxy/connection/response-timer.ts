@@ -21,6 +21,8 @@ const ONE_WAY_READS = 3;
 /** A connection makes ordinary calls if it had this many, for this long, before its first long wait. */
 const ORDINARY_CALLS_MIN = 20;
 const ORDINARY_AGE_MIN_MS = 10_000;
+/** Without the server's socket, a longer wait counts as a blocking read, which may never end. */
+const INFERRED_STALL_MS_MAX = 30_000;
 
 export class ResponseTimer {
   /** When poll() is due. Infinity if it is not. */
@@ -95,24 +97,28 @@ export class ResponseTimer {
     counters: ResponseCounters,
   ): void {
     this.pollDueMs = NEVER;
+    // A server that responds on other connections has not stopped.
+    const respondsToOthers = nowMs - counters.respondedMs < STALL_MS / 2;
     if (unreadBytes === undefined) {
-      const hadCalls = this.#ordinaryCalls >= ORDINARY_CALLS_MIN;
-      this.#isOrdinary ??= hadCalls && ageMs >= ORDINARY_AGE_MIN_MS;
-      if (!this.#isOrdinary || !hadCalls || nowMs < this.#blockingUntilMs) return;
-      // A server that responds on other connections has not stopped.
-      if (nowMs - counters.respondedMs < STALL_MS / 2) {
-        this.#ordinaryCalls = 0;
-        return;
-      }
+      if (!this.#infersStall(nowMs, ageMs, respondsToOthers)) return;
       counters.stalled();
     } else {
       // The server of a blocking read has read the request. A server that has stopped reads nothing.
       if (unreadBytes < this.#pendingBytes) this.#reads++;
-      else if (unreadBytes > 0) counters.stalled();
+      else if (unreadBytes > 0 && !respondsToOthers) counters.stalled();
       this.#pendingBytes = unreadBytes;
       if (unreadBytes === 0 || this.#isOneWay) return;
     }
     this.pollDueMs = nowMs + STALL_MS;
+  }
+
+  #infersStall(nowMs: number, ageMs: number, respondsToOthers: boolean): boolean {
+    const hadCalls = this.#ordinaryCalls >= ORDINARY_CALLS_MIN;
+    this.#isOrdinary ??= hadCalls && ageMs >= ORDINARY_AGE_MIN_MS;
+    if (nowMs - this.#requestedMs > INFERRED_STALL_MS_MAX) this.#isOrdinary = false;
+    if (!this.#isOrdinary || !hadCalls || nowMs < this.#blockingUntilMs) return false;
+    if (respondsToOthers) this.#ordinaryCalls = 0;
+    return !respondsToOthers;
   }
 
   get #isOneWay(): boolean {
