@@ -26,7 +26,8 @@ export function queryHandler(deps: QueryDeps): (query: Query<ThreadQueryName>) =
     recall: (reply, query) => reply(logs.recorder.recall(query, decisions)),
     calls: (reply) => reply(readCalls()),
     probe: (reply, services) =>
-      void import("#agent/proxy/connect-check/probe-services.ts")
+      void deps.loop
+        .waitFor(import("#agent/proxy/connect-check/probe-services.ts"))
         .then(({ probeServices }) => probeServices(deps.plane, services))
         .then(reply, () => reply([])),
     remaining: (reply) => reply(countRemainingTraffic(deps.plane)),

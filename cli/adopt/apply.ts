@@ -55,7 +55,7 @@ export async function applySteps(
   terminal.err(
     `A step is rolled back within ${timing.withinMs / 1_000} s unless its checks pass, even if this command ends. \`meshctl adopt promote ID\` or \`abort\` decides sooner.`,
   );
-  const promoted: StepView[] = [];
+  const unprobed: StepView[] = [];
   for (const [i, step] of steps.entries()) {
     const edited = editedSince(
       resources,
@@ -72,12 +72,21 @@ export async function applySteps(
     const log = (line: string) => terminal.out(`  ${line}`);
     const ended = await followChange(ADOPTION_STEPS, client, terminal, started, log);
     if (ended.phase !== "promoted") ADOPTION_STEPS.throwIfFailed(ended);
-    promoted.push(ended);
+    if (!isProbedBy(steps.slice(i + 1), step)) unprobed.push(ended);
   }
   terminal.out(`all ${steps.length} steps are promoted. \`meshctl dashboard\` shows the traffic.`);
-  throwIfUnverified(promoted);
+  throwIfUnverified(unprobed);
   return result;
 }
+
+/** A later step's probe tests the identity of a client that was idle during its own step. */
+const isProbedBy = (later: readonly StepRequest[], { host, workload }: StepRequest): boolean =>
+  later
+    .flatMap(({ probes }) => probes)
+    .some(
+      (probe) =>
+        probe.host === host && probe.account === `${workload.namespace}/${workload.serviceAccount}`,
+    );
 
 async function proposed(
   client: ServerClient,

@@ -35,10 +35,10 @@ export const findRegressions = (comparison: Comparison): readonly string[] => [
   ...vanishedTraffic(comparison),
 ];
 
-/** The calls that the hosts of the wave carried. Responses on open connections count too. */
+/** The wave's requests and new connections. Old connections do not show that the build can open one. */
 export function evidenceOfWave({ rows }: HostTraffic) {
-  const own = rows.filter(({ host }) => host !== undefined);
-  return { succeeded: Math.round(successesOf(own)), failed: Math.round(sum(own, () => true).bad) };
+  const { calls, bad } = sum(rows, ({ host }) => host !== undefined);
+  return { succeeded: Math.round(Math.max(0, calls - bad)), failed: Math.round(bad) };
 }
 
 const successesOf = (rows: readonly TrafficRow[]): number =>

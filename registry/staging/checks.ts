@@ -1,21 +1,26 @@
 // Derives the checks of a staged change from its edits and its prediction. Pure.
+
 import { pluginCodesOf } from "#agent/api/extensions/plugin-resources.ts";
 import { isKindWith, kindOf } from "#agent/api/kinds.ts";
-import { breaksLiveCalls, type Prediction } from "#agent/api/operator/prediction.ts";
-import { meshLimitCount, titleOf } from "#agent/api/resource.ts";
+import { breaksLiveCalls, isBreaking, type Prediction } from "#agent/api/operator/prediction.ts";
+import { meshLimitCount, readServiceEntry, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { UNKNOWN } from "#agent/api/session/edges.ts";
 import type { ChangeScope } from "#agent/api/staging/stage-report.ts";
+import { HostResolver } from "#agent/policy/match/hosts.ts";
+import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { Edit } from "#registry/model/edits.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import { ResourceReach, resourceNameOf } from "#registry/model/resource-reach.ts";
 import type { Publication } from "#registry/model/units.ts";
 import type { StageChecks } from "#registry/store/store.ts";
 import {
+  changedBackends,
   changesBalancing,
-  differsIn,
+  handshakePorts,
   isReplayedPolicy,
   isTightening,
-  needsHandshake,
+  mayMisroute,
   needsNewConnections,
   unverifiableFields,
   valuesOf,
@@ -45,15 +50,18 @@ export function checksOf(input: ChecksInput): StageChecks {
   const moved = { services: effects.flatMap(({ to }) => to?.service ?? []) };
   const scope = merged([...oldScopes(old), ...freshScopes(fresh), moved, { services: redeclared }]);
   const checked = edits.filter(({ subject }) => !appliesTo(subject, "changes"));
+  const resolver = new HostResolver([...after.facts.services.values()]);
   const subjects = checked.slice(0, SUBJECTS_MAX).map((edit) => ({
     title: titleOf(edit.subject),
     // A policy that no longer selects its workloads gets no evidence from their traffic.
     scope: merged([
       ...(edit.after ? freshScopes([edit.after]) : oldScopes([edit.subject])),
-      appliesTo(edit.subject, "endpoints") ? { services: redeclared } : moved,
+      edit.subject.kind === "TaskWorkload" ? { services: redeclared } : {},
+      changedBackends(edit).length > 0 ? moved : {},
     ]),
     needsNewConnections: needsNewConnections(edit),
-    needsHandshake: needsHandshake(edit),
+    handshakePorts: [...new Set(handshakePorts(edit))],
+    backends: backendsOf(edit, resolver),
   }));
   const workloads = [...scope.clients, ...scope.destinations];
   const hosts = new Set(
@@ -72,6 +80,9 @@ export function checksOf(input: ChecksInput): StageChecks {
     isTightening:
       edits.some(isTightening) || (scope.clients.length > 0 && breaksLiveCalls(prediction)),
     hasReplayedPolicy: edits.some(isReplayedPolicy),
+    hasOnlyPolicies: documents.every(
+      (document) => appliesTo(document, "workloads") && !isPlugin(document),
+    ),
     hosts: [...hosts].slice(0, HOSTS_MAX),
     soleEnforcer: isLocal && hosts.size === 1 ? [...hosts][0] : undefined,
     gateways: gatewaysOf(before.facts).slice(0, NAMES_MAX),
@@ -93,6 +104,13 @@ export function checksOf(input: ChecksInput): StageChecks {
   };
 }
 
+function backendsOf(edit: Edit, resolver: HostResolver): string[] | undefined {
+  const hosts = changedBackends(edit).map(({ host, name = "", namespace }) =>
+    resolver.resolve(host ?? name, namespace ?? edit.subject.metadata.namespace),
+  );
+  return hosts.length === 0 ? undefined : [...new Set(hosts)].slice(0, NAMES_MAX);
+}
+
 function unverifiableOf(edits: readonly Edit[], effects: Prediction["effects"]): string[] {
   if (edits.length > SUBJECTS_MAX) return [`it changes more than ${SUBJECTS_MAX} resources`];
   const fields = edits.flatMap((edit) => {
@@ -101,13 +119,27 @@ function unverifiableOf(edits: readonly Edit[], effects: Prediction["effects"]):
       ? []
       : `successful calls do not show that ${titleOf(edit.subject)} has the right ${names}`;
   });
-  // Weights shift calls between destinations that the operator regards as equivalent.
-  const isShift = edits.some(
-    (edit) => edit.subject.kind === "Rollout" || differsIn(edit, ["weight"]),
-  );
-  return !isShift && effects.some(({ kind }) => kind === "moved")
-    ? [...fields, "calls reach another destination, and the mesh cannot check their content"]
-    : fields;
+  const isMisroutable = edits.some(mayMisroute) && effects.some(({ kind }) => kind === "moved");
+  // A gateway's effects name no backend, so they excuse the errors of all its routes.
+  const hidesErrors = effects.some((effect) => isBreaking(effect) && effect.service === UNKNOWN);
+  return [
+    ...fields,
+    ...(isMisroutable
+      ? ["calls reach another destination, and the mesh cannot check their content"]
+      : []),
+    ...(hidesErrors ? ["the confirmed failures may hide others at the same gateway"] : []),
+  ];
+}
+
+/** The ServiceEntries that select the endpoints of a Workload, WorkloadGroup or WorkloadEntry. */
+function selectingEntries({ metadata, spec }: ResourceDocument, { resources }: MeshIndex) {
+  const labels = Object.assign({}, metadata.labels, ...valuesOf(spec, ["labels"]));
+  return resources.filter((entry) => {
+    if (entry.kind !== "ServiceEntry" || entry.metadata.namespace !== metadata.namespace)
+      return false;
+    const { workloadSelector } = readServiceEntry(entry);
+    return workloadSelector !== undefined && labelsMatch(workloadSelector.labels ?? {}, labels);
+  });
 }
 
 /** A good change of these kinds fails, or acts everywhere, while only some hosts have it. */
@@ -152,8 +184,12 @@ function scopeReader(facts: MeshIndex) {
     const { namespace, name } = document.metadata;
     const found = reach.of(document);
     const own = [`${namespace}/${name}`];
-    if (found === undefined)
-      return { clients: own, destinations: own, backed: own.flatMap(servicesOf) };
+    if (found === undefined) {
+      const services = selectingEntries(document, facts).flatMap(
+        (entry) => reach.of(entry)?.services ?? [],
+      );
+      return { services, clients: own, destinations: own, backed: own.flatMap(servicesOf) };
+    }
     const { workloads, services, parents, isEmpty } = found;
     for (const parent of parents) documents.add(byName.get(nameKey(parent)) ?? document);
     if (!isEmpty && workloads.length + services.length + parents.length === 0)

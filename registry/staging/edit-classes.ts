@@ -11,11 +11,16 @@ export function isTightening(edit: Edit): boolean {
   if (edit.after === undefined && kind !== "DestinationRule" && !isRoute(kind)) return true;
   if (isKindWith(kind, "appliesTo", "endpoints"))
     return replaces(edit, ["hosts", "serviceAccount", "workloadApi"]);
-  if (isKindWith(kind, "appliesTo", "gateways")) return differsIn(edit, CLIENT_VALIDATION);
+  if (isKindWith(kind, "appliesTo", "gateways")) return changesClientValidation(edit);
   // TLS towards an endpoint protects other hosts' traffic too.
   return kind === "BackendTLSPolicy" || (kind === "DestinationRule" && differsIn(edit, ["tls"]));
 }
-const CLIENT_VALIDATION = ["mode", "caCertificates", "subjectAltNames", "frontend"];
+
+const changesClientValidation = (edit: Edit): boolean =>
+  differsIn(edit, ["frontend"]) ||
+  (differsIn(edit, ["tls"]) &&
+    valuesOf(edit.after?.spec, ["mode"]).some((mode) => String(mode).endsWith("MUTUAL")));
+
 const isRoute = (kind: string): boolean =>
   kind === "VirtualService" || kind === "Rollout" || isKindWith(kind, "appliesTo", "parentRefs");
 
@@ -27,9 +32,51 @@ export const isReplayedPolicy = ({ subject: { kind } }: Edit): boolean =>
 export const needsNewConnections = ({ subject }: Edit): boolean =>
   subject.kind === "RateLimit" || !isKindWith(kindOf(subject), "appliesTo", "workloads", "changes");
 
-export const needsHandshake = (edit: Edit): boolean =>
-  isKindWith(kindOf(edit.subject), "appliesTo", "gateways") &&
-  valuesOf(edit.after?.spec, ["credentialName", "certificateRefs", "serverCertificate"]).length > 0;
+/** The new and altered items of these lists. All items if there are none. */
+function changedItems({ before, after }: Edit, lists: readonly string[]): unknown[] {
+  const [old = [], items = []] = [before, after].map((document) =>
+    Object.entries(document?.spec ?? {}).flatMap(([key, value]) =>
+      lists.includes(key) ? value : [],
+    ),
+  );
+  const known = new Set(old.map((item) => JSON.stringify(item)));
+  const changed = items.filter((item) => !known.has(JSON.stringify(item)));
+  return changed.length > 0 ? changed : items;
+}
+
+const CERTIFICATE_FIELDS = [
+  "credentialName",
+  "credentialNames",
+  "certificateRefs",
+  "serverCertificate",
+];
+
+/** The ports of a gateway's changed listeners that terminate TLS. */
+export const handshakePorts = (edit: Edit): number[] =>
+  changedItems(edit, ["servers", "listeners"])
+    .filter((listener) => valuesOf(listener, CERTIFICATE_FIELDS).length > 0)
+    .map((listener) => {
+      const { port } = listener as { port: number | { number: number } };
+      return typeof port === "number" ? port : port.number;
+    });
+
+type Backend = { readonly host?: string; readonly name?: string; readonly namespace?: string };
+
+/** The destinations of a route's changed rules, as they are written. */
+export const changedBackends = (edit: Edit): Backend[] =>
+  valuesOf(changedItems(edit, ["http", "tcp", "tls", "rules"]), [
+    "destination",
+    "backendRefs",
+  ]).flat() as Backend[];
+
+/** True unless it only shifts weights, between destinations that the operator regards as equivalent. */
+export const mayMisroute = ({ before, after, subject }: Edit): boolean =>
+  subject.kind !== "Rollout" &&
+  isKindWith(kindOf(subject), "appliesTo", "services", "parentRefs", "gateways") &&
+  withoutWeights(before?.spec) !== withoutWeights(after?.spec);
+
+const withoutWeights = (spec: unknown) =>
+  JSON.stringify(spec, (key, value) => (key === "weight" ? undefined : value));
 
 /** Such a change moves requests between workloads in a way that no prediction covers. */
 export const changesBalancing = (edit: Edit): boolean =>
@@ -62,7 +109,7 @@ export function unverifiableFields(edit: Edit): string[] {
   ];
 }
 
-export const differsIn = ({ before, after }: Edit, fields: readonly string[]): boolean =>
+const differsIn = ({ before, after }: Edit, fields: readonly string[]): boolean =>
   !isSameJson(valuesOf(before?.spec, fields), valuesOf(after?.spec, fields));
 
 /** True if an old value of these fields is changed or removed. */

@@ -3,7 +3,13 @@
 import { UNKNOWN } from "#agent/api/session/edges.ts";
 import { isInScope, OUTCOME, SAMPLE_INTERVAL_MS } from "#agent/api/staging/stage-report.ts";
 import { CONFIDENCE, DEFAULT_CRITERIA } from "#agent/base/statistics/compare-samples.ts";
-import { hasVanished, healthOf, isSteady, SUCCESSES_MIN } from "#agent/base/statistics/health.ts";
+import {
+  hasVanished,
+  healthOf,
+  isSteady,
+  isVerified,
+  SUCCESSES_MIN,
+} from "#agent/base/statistics/health.ts";
 import type { StageChecks } from "#registry/store/store.ts";
 import { edgesText, type Harm, listed, sum } from "./harm.ts";
 import type { Period, Sample, Samples } from "./samples.ts";
@@ -66,8 +72,12 @@ export function missingEvidence(samples: Samples, checks: StageChecks): string[]
   return [
     ...(stopped.length > 0 ? [`${edgesText(stopped)}: its traffic stopped during the change`] : []),
     ...failingServices(all),
+    ...failingNewClients(samples.unserved),
     ...checks.subjects.flatMap((subject) => {
-      const edges = all.filter((edge) => isInScope(edge, subject.scope));
+      const edges = all.filter(
+        (edge) =>
+          isInScope(edge, subject.scope) && subject.backends?.includes(edge.service) !== false,
+      );
       return missingFor(subject, edges) ?? [];
     }),
     ...checks.unverifiable,
@@ -80,8 +90,11 @@ function missingFor(subject: StageChecks["subjects"][number], edges: readonly Sa
   const successes = successCount(edges);
   if (successes < SUCCESSES_MIN)
     return `${successes || "no"} successful calls used ${subject.title}, and ${SUCCESSES_MIN} are needed`;
-  if (subject.needsHandshake && withSuccess("handshakes").length === 0)
-    return `no client began a TLS handshake with ${subject.title}`;
+  const untested = subject.handshakePorts.find(
+    (port) => !withSuccess("handshakes").some(({ service }) => service.endsWith(`:${port}`)),
+  );
+  if (untested !== undefined)
+    return `no client completed a TLS handshake with port ${untested} of ${subject.title}`;
   const keyOf = ({ caller, service }: Sample) => `${caller} ${service}`;
   const connected = new Set(withSuccess("calls").map(keyOf));
   const pools = withSuccess("replies").filter((edge) => !connected.has(keyOf(edge)));
@@ -97,6 +110,20 @@ export function successCount(edges: readonly Sample[]): number {
   );
   const ends = [...Map.groupBy(useful, ({ reporter }) => reporter).values()];
   return Math.max(0, ...ends.map((some) => sum(some, ({ now }) => successesOf(now))));
+}
+
+/** A client that was idle in the baseline may have worked until the change. */
+function failingNewClients(unserved: readonly Sample[]): string[] {
+  const failing = unserved.filter(
+    ({ isPublic, before, now }) =>
+      !isPublic &&
+      before.errors === 0 &&
+      now.errors >= DEFAULT_CRITERIA.badMin &&
+      !isVerified(successesOf(now), now.errors, 1),
+  );
+  return failing.length === 0
+    ? []
+    : [`${edgesText(failing)}: most calls fail, and there were none to compare before the change`];
 }
 
 /** An outage that began before the change is no harm of it, but it is no success either. */

@@ -149,6 +149,54 @@ test("a tightening whose harm only one host reports is stored, and marked as sus
   });
 });
 
+const networking = (kind: string, spec: object) => ({
+  apiVersion: "networking.istio.io/v1",
+  kind,
+  metadata: { name: "legacy" },
+  spec,
+});
+
+/** Reports one client's calls to the service, for all stages. */
+function reportCalls(id: string | undefined, service: string, outcomes: object): void {
+  const counts = { baseline: { ...STEADY, outcomes: {} }, all: { ...STEADY, outcomes } };
+  const edges = [
+    { reporter: "source", workload: "default/web", caller: "c", service, unit: "calls", counts },
+  ];
+  mesh
+    .agent("a")
+    .send({ type: "stage", id, overMs: { baseline: 2_000, canary: 2_000, all: 2_000 }, edges });
+}
+
+test("a WorkloadEntry is checked by the calls to the ServiceEntry that selects it", async () => {
+  const labels = { app: "legacy" };
+  const ports = [{ number: 80, name: "http", protocol: "HTTP" }];
+  const service = {
+    hosts: ["legacy.test"],
+    location: "MESH_INTERNAL",
+    resolution: "STATIC",
+    ports,
+    workloadSelector: { labels },
+  };
+  await apply("staged=0", networking("ServiceEntry", service));
+  const entry = networking("WorkloadEntry", { address: "192.0.2.1", labels });
+  const { body } = await apply("staged=1&stageMs=2000", entry);
+  reportCalls(body.staged?.id, "legacy.test", { 503: [99, 4] });
+  await until("rolled_back");
+});
+
+test("calls to another backend do not verify a route", async () => {
+  const http = [
+    { match: [{ uri: { prefix: "/old" } }], route: [{ destination: { host: "legacy.test" } }] },
+  ];
+  const { body } = await apply(
+    "staged=1&stageMs=2000",
+    networking("VirtualService", { hosts: ["web"], http }),
+  );
+  reportCalls(body.staged?.id, "web.default.mesh", {});
+  await until("promoted");
+  expect((await latest()).notes[0]).toStartWith("not verified: no successful calls used");
+});
+
 test("an urgent change that is invalid together with the staged one rolls it back", async () => {
   const serving = (name: string, uid: number, protocol: string) => ({
     apiVersion: "ironmesh.dev/v1",

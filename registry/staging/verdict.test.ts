@@ -17,6 +17,7 @@ const ROUTE: StageChecks = {
   isTightening: false,
   hasPlugins: false,
   hasReplayedPolicy: false,
+  hasOnlyPolicies: false,
   hosts: [],
   gateways: [],
   unverifiable: [],
@@ -25,7 +26,7 @@ const ROUTE: StageChecks = {
       title: "route",
       scope: { ...NONE, services: ["web"] },
       needsNewConnections: true,
-      needsHandshake: false,
+      handshakePorts: [],
     },
   ],
   isConfirmed: false,
@@ -122,7 +123,7 @@ function run(checks: StageChecks, model: Model, edit = (all: HostReport[]) => al
 
 const predicted = (
   checks: StageChecks,
-  kind: "refused" | "moved" | "unknown",
+  kind: "refused" | "unroutable" | "moved" | "unknown",
   share = 1,
 ): StageChecks => ({
   ...checks,
@@ -314,17 +315,26 @@ test.each<[string, Model, RegExp]>([
     ({ call }) => call > 4 && { status: 503 },
     /^promoted: not verified: 50 % of the calls to web fail/,
   ],
+  [
+    "a client that begins after the change, and fails",
+    ({ host, stage }) => host === "c4" && (stage < 2 ? IDLE : { status: 401 }),
+    /^promoted: not verified: .*most calls fail/,
+  ],
 ])("evidence of success: %s", (_, model, result) => {
   expect(run(ROUTE, model)).toMatch(result);
 });
 
 test("one host's outage rolls back a tightening only if no other host enforces it", () => {
-  const outages = [{ subject: "web", text: "no certificate", isPersistent: true }];
+  const outages = [
+    { cause: "port" as const, subject: "web", text: "no certificate", isPersistent: true },
+  ];
   const reported = (all: HostReport[]) =>
     all.map((report) => (report.host === "d1" ? { ...report, outages } : report));
   const resultOf = (checks: StageChecks) => run(checks, () => ({}), reported);
-  expect(resultOf(ROUTE)).toStartWith("canary: no certificate");
-  expect(resultOf(predicted(ROUTE, "refused"))).toStartWith("promoted");
+  expect(resultOf(ROUTE)).toStartWith("all: no certificate");
+  expect(resultOf(predicted(ROUTE, "unroutable"))).toStartWith("promoted");
+  expect(resultOf(predicted(ROUTE, "refused"))).toStartWith("all:");
+  expect(resultOf({ ...POLICY, hasOnlyPolicies: true })).toStartWith("promoted: verified");
   expect(resultOf(POLICY)).toStartWith("promoted: warning");
   expect(resultOf({ ...POLICY, soleEnforcer: "d1" })).toStartWith("canary: no certificate");
 });

@@ -1,6 +1,7 @@
 // Decides whether a staged change waits, proceeds or is rolled back. Pure.
+import type { StageOutage } from "#agent/api/messages/stage-report.ts";
 import { isBreaking } from "#agent/api/operator/prediction.ts";
-import { SAMPLE_INTERVAL_MS, UNCONFIGURED } from "#agent/api/staging/stage-report.ts";
+import { SAMPLE_INTERVAL_MS } from "#agent/api/staging/stage-report.ts";
 import { CONFIDENCE } from "#agent/base/statistics/compare-samples.ts";
 import type { Assessment } from "#agent/base/statistics/health.ts";
 import type { StageChecks, StagedRecord } from "#registry/store/store.ts";
@@ -55,7 +56,7 @@ export function verdictOf(
   const stage = staged.phase === "watching" ? "all" : "canary";
   const samples = samplesOf(staged, reports);
   const vanished = findVanished(samples);
-  const outages = outagesOf(reports, checks);
+  const outages = outagesOf(reports, staged);
   const lasting = outages.filter(({ isPersistent }) => isPersistent);
   // One change causes up to a few thousand correlated tests.
   const harm = [...findHarm(samples, CONFIDENCE.certain), ...vanished].filter(
@@ -92,24 +93,33 @@ interface Outage {
   readonly isPersistent: boolean;
 }
 
-/** Omits the outages of the calls whose failure the operator has confirmed. */
-function outagesOf(
-  reports: readonly HostReport[],
+/** True if the operator has confirmed this effect. */
+function isIntended(
+  { cause, subject }: StageOutage,
   { effects, isConfirmed }: StageChecks,
-): Outage[] {
-  const intended = new Set(
-    effects.filter(isBreaking).flatMap(({ caller, service }) => [caller, service]),
+): boolean {
+  if (cause === "port")
+    return effects.some(({ kind, service }) => kind === "unroutable" && service === subject);
+  if (cause === "identity")
+    return effects.some((effect) => isBreaking(effect) && effect.caller === subject);
+  return cause === "unconfigured" && isConfirmed;
+}
+
+/** Omits the outages that are intended, or that the change cannot have caused. */
+function outagesOf(reports: readonly HostReport[], { phase, canaries, checks }: Staged): Outage[] {
+  const controls = reports.filter(({ host }) => phase === "applying" && !canaries.includes(host));
+  const unrelated = new Set(
+    controls.flatMap(({ outages = [] }) => outages.map(({ subject }) => subject)),
   );
-  if (isConfirmed) intended.add(UNCONFIGURED);
+  const counts = (outage: StageOutage) =>
+    !checks.hasOnlyPolicies && !unrelated.has(outage.subject) && !isIntended(outage, checks);
   return reports.flatMap(({ host, rejection, outages = [] }) =>
     rejection === undefined
-      ? outages
-          .filter(({ subject }) => !intended.has(subject))
-          .map(({ text, isPersistent }) => ({
-            host,
-            text: `${text} (reported by ${host})`,
-            isPersistent,
-          }))
+      ? outages.filter(counts).map(({ text, isPersistent }) => ({
+          host,
+          text: `${text} (reported by ${host})`,
+          isPersistent,
+        }))
       : {
           host,
           text: `the agent of ${host} rejected the change: ${rejection}`,

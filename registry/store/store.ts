@@ -185,6 +185,8 @@ export interface StageChecks {
   readonly isTightening: boolean;
   /** It has a policy whose effect on usual calls is known from replay. */
   readonly hasReplayedPolicy: boolean;
+  /** It cannot close a port or break a listener, so such outages have another cause. */
+  readonly hasOnlyPolicies: boolean;
   /** The hosts of the workloads in its scope. Only the first ones if there are many. */
   readonly hosts: readonly string[];
   /** The only host that enforces it. That host could ignore it, and so gains nothing from a rollback. */
@@ -196,7 +198,10 @@ export interface StageChecks {
     readonly title: string;
     readonly scope: ChangeScope;
     readonly needsNewConnections: boolean;
-    readonly needsHandshake: boolean;
+    /** The TLS ports of a gateway that each need a handshake. */
+    readonly handshakePorts: readonly number[];
+    /** For a route: the services whose calls count. Absent: all in the scope. */
+    readonly backends?: readonly string[] | undefined;
   }[];
   /** One sentence for each effect that traffic cannot confirm. */
   readonly unverifiable: readonly string[];

@@ -67,7 +67,8 @@ function activeSlots(record: EdgeRecord, window: Window): number {
   let active = 0;
   for (let slot = window.firstSlot; slot < window.endSlot; slot++) {
     record.sum(sum.fill(0), { ...window, firstSlot: slot, endSlot: slot + 1 });
-    if (field("requests") + field("responses") - field("failed") - field("refused") >= 1) active++;
+    const successes = field("requests") + field("responses") - field("failed") - field("refused");
+    active = successes >= 1 ? active + 1 : 0;
   }
   return active;
 }

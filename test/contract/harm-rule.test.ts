@@ -20,6 +20,7 @@ function stageRollsBack(errors: number): boolean {
     isTightening: false,
     hasPlugins: false,
     hasReplayedPolicy: false,
+    hasOnlyPolicies: false,
     hosts: [],
     gateways: [],
     unverifiable: [],

@@ -47,6 +47,8 @@ export type EdgeName = Omit<StageEdge, "counts">;
 
 const sentence = z.string().regex(/^[ -~]{0,300}$/);
 const outage = z.strictObject({
+  /** `unconfigured`: a gateway has lost its last route or listener. */
+  cause: z.enum(["port", "identity", "warning", "unconfigured"]),
   /** A service's host, a client's SPIFFE ID, or an AgentWarning's `unavailable`. */
   subject: sentence,
   text: sentence,

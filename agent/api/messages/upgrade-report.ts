@@ -52,7 +52,7 @@ export const trafficRow = z.object({
   errors: z.number(),
   /** Responses on TCP connections. Absent: none. */
   responses: z.number().optional(),
-  /** The most slots of five seconds in which one edge of a named host had a success. */
+  /** For a named host: the latest consecutive slots of five seconds in which one edge had a success. */
   activeSlots: z.number().optional(),
 });
 export type TrafficRow = Parsed<typeof trafficRow>;

@@ -5,8 +5,6 @@ import type { PendingStep } from "#agent/api/session/adoption.ts";
 import type { Stage } from "./staged-change.ts";
 
 export const SAMPLE_INTERVAL_MS = 500;
-/** The subject of the outage of a gateway whose routes or listeners were removed. */
-export const UNCONFIGURED = "unconfigured";
 
 /** The traffic that a change can affect. Workloads are `NAMESPACE/NAME`, and `*` matches all. */
 export interface ChangeScope {
@@ -61,3 +59,7 @@ export const isInScope = (edge: EdgeName, scope: ChangeScope): boolean =>
 
 export const isError = (outcome: string): boolean =>
   outcome !== OUTCOME.slow && !outcome.startsWith(OUTCOME.to);
+
+/** True if the agent of this workload enforces the change for it. */
+export const isEnforcedFor = (workload: string, scope: ChangeScope): boolean =>
+  has(scope.clients, workload) || has(scope.destinations, workload);

@@ -15,6 +15,7 @@ const POOL: StageEdge = {
   unit: "replies",
   counts: { baseline: { calls: 80, intervals: 8, active: 8, lastActive: 8, outcomes: {} } },
 };
+const SCOPE = { services: [], clients: ["default/shop"], destinations: [], backed: [] };
 interface State {
   readonly selector?: ProcessSelector;
   readonly result?: ConnectResult;
@@ -33,7 +34,9 @@ async function lastingOutages(before: State, after: State, samples = 8): Promise
     const { selector = { is: "uid", uid: 1_000 } } = state;
     const workload = { namespace: "default", name: "shop", identity: "shop", selector, ports: [] };
     const host = { workloads: [workload as unknown as LocalWorkload], services: [] };
-    return outages.sample({ id: "", stage, phase, stageMs: 0, withinMs: 0 }, host, [POOL]);
+    return outages.sample({ id: "", stage, phase, stageMs: 0, withinMs: 0, scope: SCOPE }, host, [
+      POOL,
+    ]);
   };
   let found = await sample("baseline", "preparing");
   state = after;

@@ -3,7 +3,7 @@
 // and the agent's own warnings.
 import type { StageEdge, StageOutage } from "#agent/api/messages/stage-report.ts";
 import type { AgentWarning } from "#agent/api/session/admin.ts";
-import { type PendingStage, UNCONFIGURED } from "#agent/api/staging/stage-report.ts";
+import { isEnforcedFor, type PendingStage } from "#agent/api/staging/stage-report.ts";
 import { OUTAGES_MAX } from "#agent/api/staging/staged-change.ts";
 import type { PortProbe } from "#agent/base/net/pending-connect.ts";
 import type { LocalWorkload, ProcessSelector } from "#agent/policy/local-workload.ts";
@@ -29,7 +29,7 @@ export class StageOutages {
   readonly #deps: HostChecks;
   /** The state before this host ran the change. */
   #workloads: readonly LocalWorkload[] = [];
-  readonly #unavailable = new Set<string | undefined>([undefined]);
+  readonly #warnings = new Set<string>();
   readonly #services = new Set<string>();
   readonly #listening = new Set<string>();
   #failed: readonly PortProbe[] = [];
@@ -47,7 +47,7 @@ export class StageOutages {
     // A version is served before its step is updated, so a later sample may already show the change.
     if (this.#samplesByStage.size === 0) {
       this.#workloads = host.workloads;
-      for (const { unavailable } of this.#deps.warnings()) this.#unavailable.add(unavailable);
+      for (const warning of this.#deps.warnings()) this.#warnings.add(warningKey(warning));
     }
     this.#samplesByStage.set(step.stage, samples);
     if (step.stage === "baseline") {
@@ -56,9 +56,10 @@ export class StageOutages {
     }
     if (samples <= PROBED_SAMPLES || this.#failed.length > 0) void this.#probe();
     const found = [
-      ...(step.phase === "preparing" ? [] : this.#newWarnings()),
+      ...(runsForOwnWorkload(step, host) ? this.#newWarnings() : []),
       ...this.#lostIdentities(host, edges),
       ...this.#failed.map(({ service, port, result }) => ({
+        cause: "port" as const,
         subject: service,
         text: `new connections to ${service}:${port} fail (${result})`,
       })),
@@ -66,7 +67,8 @@ export class StageOutages {
     this.#samplesBySubject = new Map(
       found.map(({ subject }) => [subject, (this.#samplesBySubject.get(subject) ?? 0) + 1]),
     );
-    return found.slice(0, OUTAGES_MAX).map(({ subject, text }) => ({
+    return found.slice(0, OUTAGES_MAX).map(({ cause, subject, text }) => ({
+      cause,
       subject: printable(subject),
       text: printable(text),
       isPersistent: (this.#samplesBySubject.get(subject) ?? 0) >= SAMPLES_MIN,
@@ -95,9 +97,10 @@ export class StageOutages {
   #newWarnings() {
     return this.#deps
       .warnings()
-      .filter(({ unavailable }) => !this.#unavailable.has(unavailable))
+      .filter((warning) => warning.unavailable && !this.#warnings.has(warningKey(warning)))
       .map(({ code, unavailable = "", message }) => ({
-        subject: code.startsWith("gateway_no_") ? UNCONFIGURED : unavailable,
+        cause: code.startsWith("gateway_no_") ? ("unconfigured" as const) : ("warning" as const),
+        subject: unavailable,
         text: message,
       }));
   }
@@ -114,7 +117,7 @@ export class StageOutages {
       if (task !== undefined || !isClient || successors.length === 0) return [];
       if (!successors.every((next) => this.#areDisjoint(selector, next.selector))) return [];
       const text = `Workload ${namespace}/${name} no longer selects the processes that make its calls, so their new connections lose its identity`;
-      return [{ subject: identity, text }];
+      return [{ cause: "identity" as const, subject: identity, text }];
     });
   }
 
@@ -132,6 +135,12 @@ export class StageOutages {
     return !containsSlice(a.slice, b.slice) && !containsSlice(b.slice, a.slice);
   }
 }
+
+const runsForOwnWorkload = ({ phase, scope }: PendingStage, { workloads }: Host): boolean =>
+  phase !== "preparing" &&
+  workloads.some(({ namespace, name }) => scope && isEnforcedFor(`${namespace}/${name}`, scope));
+
+const warningKey = ({ code, unavailable }: AgentWarning): string => `${code} ${unavailable}`;
 
 /** The services of this host's open connections, and the changed services that it backs. */
 function servicesToProbe({ scope }: PendingStage, host: Host, edges: readonly StageEdge[]) {

@@ -2,7 +2,12 @@
 // servers compare the counts (registry/staging/harm.ts).
 
 import type { EdgeName, StageCounts, StageEdge } from "#agent/api/messages/stage-report.ts";
-import { GRPC_AS_HTTP, LATENCY_BOUNDS, UNKNOWN } from "#agent/api/session/edges.ts";
+import {
+  GRPC_AS_HTTP,
+  HISTOGRAM_BOUNDS,
+  LATENCY_BOUNDS,
+  UNKNOWN,
+} from "#agent/api/session/edges.ts";
 import { type ChangeScope, isError, isInScope, OUTCOME } from "#agent/api/staging/stage-report.ts";
 import { OUTCOMES_MAX, STAGE_EDGES_MAX, type Stage } from "#agent/api/staging/staged-change.ts";
 import { histogramQuantile } from "#agent/base/statistics/quantile.ts";
@@ -99,7 +104,7 @@ export class StageTraffic {
   #slowFrom(edge: Edge, lateMs: number): number {
     const known = edge.latencies.length > 0 ? [edge] : [...this.#edges.values()];
     const usualMs = Math.max(lateMs, ...known.map(({ latencies }) => p90Of(latencies)));
-    const slowMs = Math.max(SLOW_MIN_MS, SLOW_FACTOR * usualMs);
+    const slowMs = roundUp(Math.max(SLOW_MIN_MS, SLOW_FACTOR * usualMs));
     return LATENCY_BOUNDS.filter((bound) => bound < slowMs).length + 1;
   }
 
@@ -226,8 +231,8 @@ function addInto(totals: number[], counts: readonly number[]): void {
   for (const [at, count] of counts.entries()) totals[at] = (totals[at] ?? 0) + count;
 }
 
-/** The upper bound of the bucket with the 90th percentile. */
-function p90Of(latencies: readonly number[]): number {
-  const ms = histogramQuantile(LATENCY_BOUNDS, latencies, 0.9) ?? 0;
-  return LATENCY_BOUNDS.find((bound) => bound >= ms) ?? ms;
-}
+/** A baseline of a few seconds is too short for finer limits than Istio's buckets. */
+const roundUp = (ms: number): number => HISTOGRAM_BOUNDS.find((bound) => bound >= ms) ?? ms;
+
+const p90Of = (latencies: readonly number[]): number =>
+  roundUp(histogramQuantile(LATENCY_BOUNDS, latencies, 0.9) ?? 0);

@@ -91,8 +91,8 @@ async function stage(mesh: Mesh, { seed, mutation, forced }: Classified): Promis
   const { code, stdout, stderr } = await mesh.meshctl("apply --staged -f -", mutation.changed);
   const tookMs = Date.now() - startMs;
   const output = stdout + stderr;
-  // A crash or a lost server also exits with 1. A refusal names the option that overrides it.
-  const isError = !(code in OUTCOMES) || (code === 1 && !/--yes|--force|--confirm/.test(output));
+  // A crash or a lost server also exits with 1.
+  const isError = !(code in OUTCOMES) || (code === 1 && !output.includes("nothing was changed"));
   const outcome = isError ? "error" : OUTCOMES[code as keyof typeof OUTCOMES];
   if (isError) await mesh.meshctl("rollout stage abort");
   const stored = STORED.includes(outcome) ? summarize(await mesh.judge()) : undefined;

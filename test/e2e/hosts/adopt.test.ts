@@ -82,7 +82,7 @@ spec: { hosts: [a], serviceAccount: client, process: { uid: ${UID.versionOne} } 
   expect(
     await mesh.operate("adopt", "--apply", "-f", file, "--stage-duration", "1s"),
   ).toMatchObject({
-    code: 0,
+    code: 5, // the client is idle
   });
   expect(await mesh.meshctl("get", "workload", "shop", "-o", "yaml")).toContain("app: shop");
 });
