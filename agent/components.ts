@@ -19,7 +19,10 @@ import type { Control } from "./control/control.ts";
 import { GossipPool } from "./control/gossip/gossip-pool.ts";
 import { DnsCache } from "./control/host/dns-cache.ts";
 import { type HostComponents, makeHostComponents } from "./control/host/host-components.ts";
-import { watchUnstoredSecrets } from "./control/identity/gateway-secrets.ts";
+import {
+  readOrderedCredentials,
+  watchUnstoredSecrets,
+} from "./control/identity/gateway-secrets.ts";
 import { JwksRefresher } from "./control/identity/jwks-refresher.ts";
 import { issuerKeyStore } from "./control/identity/jwks-store.ts";
 import type { QuotaAccess } from "./control/session/quota-client.ts";
@@ -223,7 +226,7 @@ const lazyGatewayHealth = (core: Core, threads: DataThreads) =>
         inspect: async (settings) =>
           threads.all[0] && queryThread(threads.all[0], "gateways", settings),
         certificates: () => core.control()?.identities.identities,
-        ordered: () => core.control()?.credentials.ordered ?? new Set(),
+        ordered: () => readOrderedCredentials(core.files),
       });
     },
   );
@@ -308,6 +311,7 @@ function addAdmin(options: AgentOptions, core: Host) {
     explainHandler,
     builds: upgrade.builds,
     workloads: () => core.control()?.applier.snapshot?.workloads ?? [],
+    identities: () => core.control()?.identities.identities ?? [],
     unseenConnections: () => older.status.reduce((sum, old) => sum + old.connections, 0),
   });
   const adminListeners: AdminListeners = new AdminListeners(options, {

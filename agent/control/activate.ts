@@ -22,6 +22,7 @@ export interface ActivatorDeps {
   readonly threads: DataThreads;
   readonly plugins: Lazy<PluginModules>;
   readonly quotas: Lazy<QuotaClient>;
+  readonly gateways: Lazy<{ checked(): Promise<void> }>;
   readonly threadCount: ThreadCount;
   readonly host: Pick<HostComponents, "redirect" | "portConflicts">;
   readonly upgrade: UpgradeCoordinator;
@@ -133,7 +134,10 @@ export class SnapshotActivator {
     systemd.status(
       `version ${epoch}.${version}, ${workloads.length} workloads; ${redirect.summary}`,
     );
-    if (this.isReady && upgrade.isSuccessor) await upgrade.takeOver();
+    if (!upgrade.isSuccessor) return;
+    // The takeover includes the health check of load balancers.
+    await this.#deps.gateways.value?.checked();
+    if (this.isReady && !this.#isAborted) await upgrade.takeOver();
   }
 
   #scheduleTrim({ parts }: Snapshot): void {

@@ -112,6 +112,7 @@ test.each<Case>([
   ["gateway", "Name: shop", "Name: shpo", "there is no secret shpo"],
   ["gateway", "SIMPLE", "MUTUAL", "requires a client certificate"],
   ["gateway", SIMPLE, "protocol: HTTP}", "accepts no TLS"],
+  ["gateway", "443", "445", "external clients -> edge:443"],
   ["gateway", "443", "444", "no such port or server"],
   ["gateway", "[hello]", "[helo]", "no such port or server"],
   ["gateway", ALL, "", "there is no such Gateway"],

@@ -39,7 +39,7 @@ export function predictionLines(prediction: Prediction): string[] {
 
 function effectLine(effect: PredictedEffect, all: readonly PredictedEffect[]): string {
   const { kind, service, share, to, requests, reason } = effect;
-  const caller = callerName(effect.caller);
+  const caller = callerName(effect);
   const called = calledName(effect, all);
   const details = [...requests, rateText(effect)].join(", ") + (reason ? ` (${reason})` : "");
   const edge = `${caller} -> ${called}, ${details}`;
@@ -79,9 +79,9 @@ function calledName(
 /** Omits the namespace `default`, and the mesh's DNS suffix. */
 const shortName = (name: string): string => name.replace(/^default\/|(\.default)?\.mesh$/, "");
 
-const callerName = (identity: string): string =>
+const callerName = ({ caller: identity, isGateway }: PredictedEffect): string =>
   identity === UNKNOWN
-    ? "plaintext clients"
+    ? `${isGateway ? "external" : "plaintext"} clients`
     : shortName(identity.replace(/^spiffe:\/\/[^/]+\/ns\/([^/]+)\/sa\//, "$1/"));
 
 const rounded = (value: number): number =>

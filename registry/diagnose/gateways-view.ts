@@ -1,4 +1,5 @@
 // Joins the gateway hosts' own reports with the conditions of their resources (ADR 160).
+
 import type { GatewayApiStatus } from "#agent/api/gateway-api/status.ts";
 import { kindOf } from "#agent/api/kinds.ts";
 import type {
@@ -15,6 +16,7 @@ import { type HostQueryDeps, type HostReplies, queryHosts } from "#registry/push
 import type { Hub } from "#registry/push/hub.ts";
 import type { MeshSessions } from "#registry/push/mesh-sessions.ts";
 import type { Store } from "#registry/store/store.ts";
+import { listenerFaults, withListenerFaults } from "./gateway-api/listener-faults.ts";
 import { statusesOf } from "./gateway-api/statuses.ts";
 
 export interface GatewaysViewDeps extends HostQueryDeps {
@@ -38,12 +40,17 @@ export async function gatewaysView(deps: GatewaysViewDeps): Promise<GatewaysResp
     deps.meshSessions.statuses(state),
   ]);
   const statuses = statusesOf(resources, facts, state, hosts);
+  const gateways = workloads.flatMap((workload) => gatewayHosts(workload, replies));
+  const faults = listenerFaults(gateways);
   return {
-    gateways: workloads.flatMap((workload) => gatewayHosts(workload, replies)),
+    gateways,
     conditions: [
       ...istioConditions(resources, workloads),
       ...resources.flatMap((document) =>
-        flattenStatus(titleOf(document), statuses[refOf(document)]),
+        flattenStatus(
+          titleOf(document),
+          withListenerFaults(document, statuses[refOf(document)] ?? {}, faults),
+        ),
       ),
     ],
     missing,
@@ -85,7 +92,7 @@ function gatewayHosts(
 
 function flattenStatus(
   title: string,
-  { conditions = [], listeners = [], parents = [] }: GatewayApiStatus = {},
+  { conditions = [], listeners = [], parents = [] }: GatewayApiStatus,
 ): ResourceCondition[] {
   const parts = [
     { resource: title, conditions },

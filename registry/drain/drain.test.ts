@@ -43,12 +43,12 @@ beforeEach(async () => {
     await repo.mesh.request("POST", `/v1/hosts/${host}/undrain`, { isForced: true });
 });
 
-test("only one of two concurrent drains succeeds, and --force takes the last endpoint", async () => {
+test("only one of two concurrent drains succeeds, and --skip-check takes the last endpoint", async () => {
   const results = await Promise.all(
     HOSTS.map((host) => repo.mesh.request("POST", `/v1/hosts/${host}/drain`, { isForced: false })),
   );
   expect(results.map(({ status }) => status).sort()).toEqual([200, 409]);
-  for (const host of HOSTS) expect((await drain(`${host} --force`)).exitCode).toBe(0);
+  for (const host of HOSTS) expect((await drain(`${host} --skip-check`)).exitCode).toBe(0);
   expect((await repo.admin("auth audit")).out).toMatch(/ drain host . \(forced\)/);
   expect((await drain("a")).exitCode).toBe(0);
 });
@@ -79,6 +79,65 @@ test("a subset's last endpoint is protected only if a route uses the subset", as
   ]);
   expect((await drain("a")).err).toContain("subset a of hello.default.mesh:80");
   expect(await drain("b")).toMatchObject({ exitCode: 0 });
+});
+
+test("a subset is protected if only another service routes to it", async () => {
+  const route = [{ destination: { host: "hello", subset: "a" } }];
+  await repo.mesh.apply([
+    app("front"),
+    istio("networking", "DestinationRule", {
+      host: "hello",
+      subsets: [{ name: "a", labels: { app: "a" } }],
+    }),
+    istio("networking", "VirtualService", { hosts: ["front"], http: [{ route }] }),
+  ]);
+  expect((await drain("a")).err).toContain("subset a of hello.default.mesh:80");
+});
+
+test("a broken listener blocks a drain and its end, unless it is broken everywhere", async () => {
+  const ports = [80, 443];
+  await repo.mesh.apply([
+    ...HOSTS.map((host) => ({
+      ...app(host),
+      spec: { hosts: [host], serviceAccount: host, process: { agent: true } },
+    })),
+    {
+      ...istio("networking", "Gateway", {
+        gatewayClassName: "ironmesh",
+        listeners: ports.map((port) => ({ name: `p${port}`, port, protocol: "HTTP" })),
+      }),
+      apiVersion: "gateway.networking.k8s.io/v1",
+    },
+  ]);
+  let broken = ["b:443"];
+  const problem = { code: "gateway_port_unavailable", message: "in use", hint: "" } as const;
+  const listenersOn = (host: string) =>
+    ports.map((port) => ({
+      resource: "Gateway default/hello",
+      port,
+      protocol: "HTTP",
+      hostnames: ["*"],
+      routes: [],
+      certificates: [],
+      problems: broken.includes(`${host}:${port}`) ? [problem] : [],
+    }));
+  for (const host of HOSTS)
+    repo.mesh.agent(host).serve("gateways", () => ({
+      result: [
+        { gateway: `default/${host}`, isReady: true, problems: [], listeners: listenersOn(host) },
+      ],
+    }));
+  expect((await drain("a")).err).toContain(
+    "last healthy endpoint of Gateway default/hello port 443",
+  );
+  expect((await repo.admin("status --gateways")).out).toMatch(
+    /p443 .*Programmed=False \(PortUnavailable/,
+  );
+  expect((await drain("b")).exitCode).toBe(0);
+  expect((await undrain("b")).err).toContain("port 443 works on a, but not here");
+  broken = ["a:443", "b:443"];
+  expect((await undrain("b")).exitCode).toBe(0);
+  expect((await drain("a")).exitCode).toBe(0);
 });
 
 test("the drains of a host and of its Workload end separately", async () => {

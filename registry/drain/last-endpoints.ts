@@ -2,19 +2,30 @@
 // endpoint. An endpoint with an agent is healthy only if that agent shows that its app listens.
 
 import type { AppHealth } from "#agent/api/messages/drain-reports.ts";
-import { qualifiedNameOf } from "#agent/api/resource.ts";
+import { qualifiedNameOf, readVirtualService } from "#agent/api/resource.ts";
 import type { MemberReport } from "#agent/api/session/gossip.ts";
+import type { CatalogService } from "#agent/api/session/session.ts";
+import type { Clock } from "#agent/base/clock.ts";
 import type { Destination } from "#agent/policy/routing.ts";
 import { Drains, type EndpointOwner } from "#registry/catalog/drained.ts";
 import { type Candidate, dryCompileHost } from "#registry/changes/compile-hosts.ts";
 import { isGateway } from "#registry/changes/dry-compile-slice.ts";
 import { serviceScopeKeys } from "#registry/changes/host-classes.ts";
+import {
+  hostsIn,
+  isParent,
+  labelOf,
+  mentions,
+  referencedNames,
+} from "#registry/changes/rule-references.ts";
 import { normalizedGateways } from "#registry/model/gateways.ts";
 import { type HostQueryDeps, queryHosts } from "#registry/push/host-queries.ts";
 import type { HostRecord } from "#registry/store/store.ts";
+import { compareListeners } from "./listener-health.ts";
 
 /** The endpoints of one cluster whose agents are queried. */
 const QUERIED_MAX = 32;
+const COMPILE_MAX_MS = 8_000;
 
 /** A gateway has no port here, because the agent itself listens. */
 type Member = EndpointOwner & { readonly port?: number; readonly isUdp?: boolean | undefined };
@@ -27,21 +38,30 @@ export interface Cluster {
 
 /**
  * The clusters that lose an endpoint to the drains of `hosts`, each with its other healthy members.
- * It waits for agents, so it runs before the transaction.
+ * It waits for agents, so it runs before the transaction. Undefined: it exceeded its time limit.
  */
 export async function findAffectedClusters(
   current: Candidate,
   hosts: readonly HostRecord[],
-  core: HostQueryDeps & { members(): readonly MemberReport[] },
-): Promise<Cluster[]> {
+  core: HostQueryDeps & {
+    readonly clock: Pick<Clock, "nowMs">;
+    members(): readonly MemberReport[];
+  },
+): Promise<Cluster[] | undefined> {
   const drains = new Drains(withAllGateways(current, hosts));
   const isAffected = ({ members }: Cluster): boolean =>
     members.some((member) => drains.has(member));
-  const affected = gatewayClusters(current).filter(isAffected);
-  for (const client of representativeClients(current)) {
-    affected.push(...serviceClusters(current, client).filter(isAffected));
+  const gateways = gatewayClusters(current, current.state.hosts).filter(isAffected);
+  const affected = [...gateways];
+  const services = relevantServices(current, drains);
+  const untilMs = core.clock.nowMs() + COMPILE_MAX_MS;
+  for (const client of services.length === 0 ? [] : representativeClients(current)) {
+    if (core.clock.nowMs() > untilMs) return undefined;
+    affected.push(...serviceClusters(current, client, services).filter(isAffected));
     await new Promise((resolve) => setImmediate(resolve));
   }
+  for (const listener of await listenersOf(gateways, (member) => drains.has(member), core))
+    if (listener.mayServe) affected.push({ title: listener.title, members: listener.replacements });
   const down = new Set(core.members().flatMap(({ name, isDown }) => (isDown ? name : [])));
   const downAddresses = new Set(
     hosts.flatMap(({ name, addresses }) => (down.has(name) ? addresses : [])),
@@ -65,6 +85,47 @@ export async function findAffectedClusters(
     );
   };
   return others.map(({ title, members }) => ({ title, members: members.filter(isHealthy) }));
+}
+
+/** The listeners that return with the drains of `hosts`, and are healthier on a host in service. */
+export async function findBrokenListeners(
+  current: Candidate,
+  hosts: readonly HostRecord[],
+  core: HostQueryDeps,
+): Promise<string[]> {
+  const drains = new Drains(withAllGateways(current, current.state.hosts));
+  const listeners = await listenersOf(
+    gatewayClusters(current, hosts),
+    (member) => drains.has(member),
+    core,
+  );
+  return listeners.flatMap(({ title, healthierPeer }) =>
+    healthierPeer
+      ? `${title} works on ${healthierPeer.host}, but not here (see \`meshctl status --gateways\`)`
+      : [],
+  );
+}
+
+/** Compares each changed member with the other members of its clusters. */
+async function listenersOf(
+  gateways: readonly Cluster[],
+  isChanged: (member: Member) => boolean,
+  core: HostQueryDeps,
+) {
+  const keyOf = ({ host, namespace, workload }: Member) => `${host} ${namespace}/${workload}`;
+  const distinct = (members: readonly Member[]) => [
+    ...new Map(members.map((member) => [keyOf(member), member])).values(),
+  ];
+  const listeners = [];
+  for (const own of distinct(gateways.flatMap(({ members }) => members.filter(isChanged)))) {
+    const peers = gateways
+      .filter(({ members }) => members.some((member) => keyOf(member) === keyOf(own)))
+      .flatMap(({ members }) =>
+        members.filter((member) => !isChanged(member)).slice(0, QUERIED_MAX),
+      );
+    listeners.push(await compareListeners(own, distinct(peers), core));
+  }
+  return listeners.flat();
 }
 
 /** The titles of the clusters with no member left. Call it in the transaction, which sees concurrent drains. */
@@ -109,8 +170,41 @@ function collectRouted(value: unknown, found = new Set<number>()): ReadonlySet<n
   return found;
 }
 
-function serviceClusters(current: Candidate, client: string): Cluster[] {
-  const { clusters, services, endpoints, gateways } = dryCompileHost(current, client).snapshot;
+/** The services that may lose an endpoint, and those whose routes may lead to them. */
+function relevantServices(
+  { catalog, publication: { resources } }: Candidate,
+  drains: Drains,
+): readonly CatalogService[] {
+  const losing = catalog.services.filter(({ host }) =>
+    catalog.endpoints.get(host)?.some((endpoint) => drains.has(endpoint)),
+  );
+  // The catalog lacks the endpoints of ServiceEntries.
+  const entries = resources.filter(({ kind }) => kind === "ServiceEntry").flatMap(hostsIn);
+  const names = new Set([...losing.map(({ host }) => host), ...entries].map(labelOf));
+  const rules = resources.filter(
+    (rule) => rule.kind !== "Workload" && (isParent(rule) || mentions(rule, names)),
+  );
+  const hasWildcardRoute = rules.some(
+    (rule) =>
+      rule.kind === "VirtualService" &&
+      hostsIn(rule).some((host) => host.startsWith("*")) &&
+      (!readVirtualService(rule).gateways?.length || referencedNames(rule).has("mesh")),
+  );
+  for (const rule of rules) for (const name of referencedNames(rule)) names.add(name);
+  return catalog.services.filter(({ host }) => hasWildcardRoute || names.has(labelOf(host)));
+}
+
+function serviceClusters(
+  current: Candidate,
+  client: string,
+  relevant: readonly CatalogService[],
+): Cluster[] {
+  const part = { resources: current.publication.documentsFor(client), services: relevant };
+  const { clusters, services, endpoints, gateways } = dryCompileHost(
+    current,
+    client,
+    part,
+  ).snapshot;
   const routed = collectRouted([services, gateways]);
   return clusters.flatMap(({ service, port, subset, endpoints: ready }, cluster) => {
     const name = services[service]?.host;
@@ -123,10 +217,10 @@ function serviceClusters(current: Candidate, client: string): Cluster[] {
   });
 }
 
-/** The hosts of each Gateway in each network. */
-function gatewayClusters(current: Candidate): Cluster[] {
+/** The undrained hosts of each Gateway in each network. */
+function gatewayClusters(current: Candidate, hosts: readonly HostRecord[]): Cluster[] {
   const { state, publication } = current;
-  const drains = new Drains(withAllGateways(current, state.hosts));
+  const drains = new Drains(withAllGateways(current, hosts));
   const workloads = publication.resources.filter(
     (document) => document.kind === "Workload" && isGateway(document),
   );

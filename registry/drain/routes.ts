@@ -17,7 +17,7 @@ import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody } from "#registry/http/validation.ts";
 import { queryHosts } from "#registry/push/host-queries.ts";
 import type { HostRecord } from "#registry/store/store.ts";
-import { findAffectedClusters, findEmptied } from "./last-endpoints.ts";
+import { findAffectedClusters, findBrokenListeners, findEmptied } from "./last-endpoints.ts";
 
 const NAMES_MAX = 10;
 const NOT_CONNECTED = err("its agent is not connected");
@@ -69,12 +69,29 @@ async function drain(c: Context<OperatorEnv>, request: DrainRequest, core: Serve
   if (!hosts.some((host) => host.name === name)) return noSuchHost(c, name);
   if (entry !== WHOLE_HOST && !grantedWorkloads(name, core).includes(entry))
     return noSuchWorkload(c, request);
-  const after = (all: readonly HostRecord[]) => {
-    const [changed] = setDrained(request)(all)?.putHosts ?? [];
-    return all.map((host) => (host.name === changed?.name ? changed : host));
-  };
-  const clusters = isForced ? [] : await findAffectedClusters(current.value, after(hosts), core);
-  return commit(c, request, core, (latest) => findEmptied(current.value, clusters, after(latest)));
+  const isStored = hosts.some((host) => host.name === name && isDrainedBy(host.drained, entry));
+  const clusters =
+    isForced || isStored
+      ? []
+      : await findAffectedClusters(current.value, hostsAfter(request, hosts), core);
+  if (clusters === undefined)
+    return refuse(
+      c,
+      409,
+      "not_ready",
+      `nothing was drained: the check of ${name} exceeded its time limit`,
+      {
+        hint: "drain one Workload at a time with --workload, or add --skip-check",
+      },
+    );
+  return commit(c, request, core, (latest) =>
+    findEmptied(current.value, clusters, hostsAfter(request, latest)),
+  );
+}
+
+function hostsAfter(request: DrainRequest, hosts: readonly HostRecord[]): HostRecord[] {
+  const [changed] = setDrained(request)(hosts)?.putHosts ?? [];
+  return hosts.map((host) => (host.name === changed?.name ? changed : host));
 }
 
 async function undrain(c: Context<OperatorEnv>, request: DrainRequest, core: ServerCore) {
@@ -94,8 +111,17 @@ async function undrain(c: Context<OperatorEnv>, request: DrainRequest, core: Ser
   const returning = granted.filter(
     (workload) => isDrainedBy(drained, workload) && !isDrainedBy(remaining, workload),
   );
-  const problems =
-    isForced || !drained.includes(entry) ? [] : await findAppProblems(name, returning, core);
+  if (isForced || !drained.includes(entry)) return commit(c, request, core, () => []);
+  let problems = await findAppProblems(name, returning, core);
+  if (problems.length === 0) {
+    const current = await core.mesh.current();
+    if (!current.ok) return noVersion(c);
+    problems = await findBrokenListeners(
+      current.value,
+      hostsAfter(request, current.value.state.hosts),
+      core,
+    );
+  }
   if (problems.length > 0)
     return refuse(c, 409, "not_ready", `${name} is not ready: ${formatList(problems, NAMES_MAX)}`);
   return commit(c, request, core, () => []);
@@ -139,7 +165,7 @@ async function commit(
       "last_endpoint",
       `nothing was drained: ${name} has the last healthy endpoint of ${formatList(emptied, NAMES_MAX)}`,
       {
-        hint: "start or undrain another endpoint (see `meshctl host list`), or accept the outage with --force",
+        hint: "start or undrain another endpoint (see `meshctl host list`), or accept the outage with --skip-check",
       },
     );
   if (!stored.ok)

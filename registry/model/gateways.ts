@@ -20,6 +20,7 @@ const INPUT_KINDS: readonly string[] = [
 ] satisfies Kind[];
 
 export interface NormalizedGateway {
+  readonly title: string;
   readonly namespace: string;
   readonly servers: readonly GatewayServerSpec[];
   /** Names of credentials for TLS with backends. */
@@ -47,13 +48,15 @@ export function normalizedGateways(
     ({ spec }) => spec.validation.caCertificateRefs ?? [],
   ).map(({ name }) => name);
   return [
-    ...sources.Gateway.map(({ namespace, spec: { selector = {}, servers } }) => ({
+    ...sources.Gateway.map(({ title, namespace, spec: { selector = {}, servers } }) => ({
+      title,
       namespace,
       servers,
       forBackends: { certificates: [], authorities: [] },
       isFor: ({ labels }: { readonly labels: Labels }) => labelsMatch(selector, labels),
     })),
     ...servedGateways(sources, problems).map((gateway) => ({
+      title: gateway.title,
       namespace: gateway.namespace,
       servers: listenersOf(gateway).flatMap((one) => serverOf(one, grants, problems) ?? []),
       forBackends: {

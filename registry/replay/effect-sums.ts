@@ -7,7 +7,7 @@ import type { CallEffect } from "./outcome.ts";
 
 const REQUESTS_LISTED_MAX = 3;
 
-type Edge = Pick<PredictedEffect, "caller" | "service" | "workload" | "port">;
+type Edge = Pick<PredictedEffect, "caller" | "service" | "workload" | "port" | "isGateway">;
 
 interface Sum {
   readonly effect: CallEffect & Pick<PredictedEffect, "reporter">;
@@ -89,7 +89,13 @@ export class EffectSums {
     workload,
     port,
   }: ConnectionAttributes): EdgeSums {
-    const edge = { caller, service, port, workload: side === "outbound" ? undefined : workload };
+    const edge: Edge = {
+      caller,
+      service,
+      port,
+      workload: side === "outbound" ? undefined : workload,
+      ...(side === "gateway" ? { isGateway: true } : {}),
+    };
     const key = JSON.stringify(edge);
     const sums = this.#edges.get(key) ?? new EdgeSums(edge);
     this.#edges.set(key, sums);

@@ -53,7 +53,7 @@ export class ReplayRun {
   overMs: number | undefined;
   /** True if the operator lacks the tap role for some calls. */
   isRedacted = false;
-  /** True if a connected host sent no valid record, or a limit ended the run. */
+  /** True if a host that may be connected sent no valid record, or a limit ended the run. */
   hasFailed = false;
   readonly #requester: Requester;
   readonly #deps: ReplayDeps;
@@ -88,6 +88,8 @@ export class ReplayRun {
           batch = await this.#pause(() => queryHosts(this.#deps, "calls", requests));
         }
         const reply = batch?.replies.get(host);
+        // The host may be connected to the server that did not respond.
+        this.hasFailed ||= reply === undefined && batch?.missing.length !== 0;
         const groups = this.#groupsOf(host, reply);
         if (groups !== undefined) await visit(host, groups);
         if (this.#isDue) await this.#pause(nextIteration);

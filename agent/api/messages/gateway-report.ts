@@ -20,6 +20,8 @@ const problem = z.strictObject({
   ]),
   message: text,
   hint: text,
+  /** Another certificate of the listener still serves its own names. */
+  isPartial: z.literal(true).optional(),
 });
 export type GatewayProblem = Parsed<typeof problem>;
 

@@ -1,6 +1,10 @@
 // The view of gateways, for `meshctl status --gateways` and the dashboard (ADR 160).
 import type { Condition } from "#agent/api/gateway-api/status.ts";
-import type { GatewayReport, ListenerReport } from "#agent/api/messages/gateway-report.ts";
+import type {
+  GatewayProblem,
+  GatewayReport,
+  ListenerReport,
+} from "#agent/api/messages/gateway-report.ts";
 
 /** GET /v1/gateways */
 export interface GatewaysResponse {
@@ -40,3 +44,15 @@ export const listenerRows = (gateways: readonly GatewayHost[]): ListenerRow[] =>
       return { ...host, listener, problems, state };
     }),
   );
+
+/** The listener's other names still work, and many load balancers do not verify names at all. */
+export const isServable = ({ code, isPartial }: GatewayProblem): boolean =>
+  code === "gateway_certificate_mismatch" || isPartial === true;
+
+export const listenerTitle = ({
+  resource,
+  port,
+  protocol,
+  hostnames: [host = "*"],
+}: Pick<ListenerReport, "resource" | "port" | "protocol" | "hostnames">): string =>
+  `${resource} port ${port}${protocol === "UDP" ? "/udp" : ""}${host === "*" ? "" : ` host ${host}`}`;

@@ -12,7 +12,7 @@ export interface Prediction {
   readonly overMs?: number | undefined;
   /** One sentence for each gap, such as a host that did not respond, or a full record. */
   readonly gaps: readonly string[];
-  /** A connected host sent no record, no host sent one, or the time limit ended the replay. */
+  /** A host that may be connected sent no record, no host sent one, or the time limit ended the replay. */
   readonly hasFailed?: boolean | undefined;
   /** The changed fields that replay does not evaluate. They may break calls without any effect above. */
   readonly unchecked: readonly UncheckedFields[];
@@ -45,6 +45,8 @@ export interface PredictedEffect {
   readonly service: string;
   /** `NAMESPACE/NAME` of the called workload or gateway. Absent for a client's routes. */
   readonly workload?: string | undefined;
+  /** `workload` is a gateway, so an UNKNOWN caller is an external client, with or without TLS. */
+  readonly isGateway?: true | undefined;
   /** The workload's port if `workload` is set, and otherwise the service's. */
   readonly port: number;
   /** The affected part of this reporter's recorded calls on the edge, from 0 to 1. */

@@ -80,5 +80,11 @@ export interface ServedCertificate {
 export type CredentialState =
   /** In the order of the credentials. */
   | { readonly is: "usable"; readonly certificates: readonly ServedCertificate[] }
+  | (CredentialFault & {
+      /** The other certificates, which clients still get by their SNI. */
+      readonly certificates?: readonly ServedCertificate[];
+    });
+
+type CredentialFault =
   | { readonly is: "missing"; readonly file: string }
   | { readonly is: "unusable"; readonly reason: string };

@@ -3,17 +3,24 @@
 
 import type { AppHealth, DrainReport } from "#agent/api/messages/drain-reports.ts";
 import { REPORT_TEXT_CHARS_MAX } from "#agent/api/session/host-report.ts";
+import type { Clock } from "#agent/base/clock.ts";
+import type { Lazy } from "#agent/base/lazy.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import type { HostComponents } from "#agent/control/host/host-components.ts";
 import { type QueriedThreads, queryThreads } from "#agent/control/supervisor/thread-queries.ts";
 import { readSocketTable } from "#agent/io/socket-table.ts";
 import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
+import type { GatewayHealth } from "./gateways/gateway-health.ts";
+import { identityProblem, type MeshCertificate } from "./gateways/gateway-problems.ts";
 import type { AdminSource } from "./routes.ts";
 
 export interface DrainReportDeps {
   readonly threads: QueriedThreads;
   readonly host: Pick<HostComponents, "probes">;
-  readonly source: Pick<AdminSource, "notReadyReason" | "certificates">;
+  readonly source: Pick<AdminSource, "notReadyReason">;
+  readonly gateways: Lazy<GatewayHealth>;
+  readonly clock: Clock;
+  identities(): readonly MeshCertificate[];
   workloads(): readonly LocalWorkload[];
   unseenConnections(): number;
 }
@@ -36,7 +43,9 @@ export async function reportDrain(deps: DrainReportDeps): Promise<Result<DrainRe
 
 export async function reportApps(deps: DrainReportDeps): Promise<Result<AppHealth[], string>> {
   const notReady = deps.source.notReadyReason();
-  if (notReady !== undefined) return err(notReady.slice(0, REPORT_TEXT_CHARS_MAX));
+  // A gateway does not affect the apps of its host. The server compares its listeners separately.
+  if (notReady !== undefined && notReady !== deps.gateways.value?.notReadyReason)
+    return err(notReady.slice(0, REPORT_TEXT_CHARS_MAX));
   const { replies } = await queryThreads(runningThreads(deps.threads).slice(0, 1), "listening");
   const [tcp] = replies;
   if (tcp === undefined) return err(NO_REPLY);
@@ -59,10 +68,10 @@ export async function reportApps(deps: DrainReportDeps): Promise<Result<AppHealt
 
 function findProblem(
   { namespace, name, identity, probe }: LocalWorkload,
-  { source, host }: DrainReportDeps,
+  { identities, clock, host }: DrainReportDeps,
 ): string | undefined {
-  if (!source.certificates().some((certificate) => certificate.identity === identity))
-    return "it has no certificate";
+  const invalid = identityProblem(identity, identities(), clock.wallMs());
+  if (invalid !== undefined) return invalid.message.slice(0, REPORT_TEXT_CHARS_MAX);
   // The server's record of the probe may predate a reboot.
   if (probe !== undefined && host.probes.value?.isPassing(`${namespace}/${name}`) !== true)
     return "its readiness probe does not pass";

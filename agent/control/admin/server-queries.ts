@@ -14,14 +14,12 @@ import type { DataThreads } from "#agent/control/supervisor/data-threads.ts";
 import type { BuildSwitch } from "#agent/control/upgrade/build-switch.ts";
 import type { DrainReportDeps } from "./drain-reports.ts";
 import type { ExplainHandler } from "./explain.ts";
-import type { GatewayHealth } from "./gateways/gateway-health.ts";
 import type { AdminSource } from "./routes.ts";
 import type { TapHandlerDeps } from "./tap.ts";
 
 interface ServerQueriesDeps extends TapHandlerDeps, DrainReportDeps {
   readonly threads: DataThreads;
   readonly explainHandler: ExplainHandler;
-  readonly gateways: Lazy<GatewayHealth>;
   readonly builds: Pick<BuildSwitch, "order">;
   readonly source: Pick<AdminSource, "status" | "certificates" | "notReadyReason">;
 }

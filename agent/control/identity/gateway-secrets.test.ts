@@ -16,6 +16,7 @@ import {
   GIVEN_CHALLENGES,
   GIVEN_CREDENTIALS,
   REMOVAL_DELAY_MS,
+  readOrderedCredentials,
   watchUnstoredSecrets,
 } from "./gateway-secrets.ts";
 
@@ -94,4 +95,14 @@ test("invalid secret names and path traversal are rejected by the parser", () =>
     ).ok;
   expect(["shop", "a.b-c"].map(parse)).toEqual([true, true]);
   expect(["..", "../x", "a/b", "", "A", ".x", 1, undefined].some(parse)).toBe(false);
+});
+
+test("the list of ACME orders outlasts a restart", async () => {
+  await receive([
+    { name: "new", isOrdered: true },
+    { name: "shop", pair: "x" },
+  ]);
+  expect([...readOrderedCredentials(stateFilesIn(stateDir))]).toEqual(["new"]);
+  await receive([]);
+  expect([...readOrderedCredentials(stateFilesIn(stateDir))]).toEqual([]);
 });

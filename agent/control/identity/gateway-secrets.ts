@@ -33,6 +33,20 @@ const FILE_BYTES_MAX = 4 * CREDENTIAL_PART_CHARS_MAX;
 /** Key and chain share one file, so that a thread never reads a mismatched pair. */
 const FILES = { pair: "tls.pem", authorities: "ca.crt" } as const;
 
+/** One name on each line. */
+const ORDERED_CREDENTIALS = "ordered-credentials";
+
+/** The credentials that have an ACME order. */
+export function readOrderedCredentials(files: StateFiles): ReadonlySet<string> {
+  try {
+    return new Set(
+      files.has(ORDERED_CREDENTIALS) ? files.readSync(ORDERED_CREDENTIALS).split("\n") : [],
+    );
+  } catch {
+    return new Set(); // the next session replaces an unreadable file
+  }
+}
+
 export interface GatewaySecretsDeps {
   readonly files: StateFiles;
   readonly timers: Timers;
@@ -40,8 +54,6 @@ export interface GatewaySecretsDeps {
 }
 
 export class GatewaySecrets {
-  /** The credentials that have an ACME order. */
-  ordered: ReadonlySet<string> = new Set();
   readonly #deps: GatewaySecretsDeps;
   /** Credentials accumulated until the last message of a batch. */
   #received: HostCredential[] = [];
@@ -58,7 +70,8 @@ export class GatewaySecrets {
     if (!isLast) return;
     const given = this.#received;
     this.#received = [];
-    this.ordered = new Set(given.flatMap(({ name, isOrdered }) => (isOrdered ? name : [])));
+    const ordered = given.flatMap(({ name, isOrdered }) => (isOrdered ? name : []));
+    void this.#deps.files.store(ORDERED_CREDENTIALS, ordered.join("\n") || undefined);
     for (const one of given) await this.#store(one);
     await this.#storeChallenges(challenges);
     const names = new Set(given.map(({ name }) => name));

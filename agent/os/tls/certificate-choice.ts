@@ -42,6 +42,12 @@ export class CertificateChoice<Credential> {
     return all.filter((_, i) => ranks[i] === best);
   }
 
+  /** The results of among() for the first name of each certificate. */
+  selections(all: readonly Credential[], nowMs: number): (readonly Credential[])[] {
+    const names = new Set(all.flatMap((credential) => this.#hostsOf(credential, nowMs)[0] ?? []));
+    return [...names].map((name) => this.among(all, name, nowMs));
+  }
+
   #hostsOf(credential: Credential, nowMs: number): readonly string[] {
     const key = JSON.stringify(credential);
     const known = this.#known.get(key);

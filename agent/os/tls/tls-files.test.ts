@@ -113,3 +113,18 @@ test("a client context needs the CA, certificate and key of its credential", asy
   expect(contexts()).toEqual([true, true]);
   rmSync(join(directory, "shop"), { recursive: true });
 });
+
+test("an inspection agrees with handshakes if one of two credentials is missing", async () => {
+  const { keyPem, certificates } = await leaf();
+  write("tls.pem", keyPem + certificates.join(""))();
+  const files = new TlsFiles({ nowMs: () => 0 } as Loop, SILENT_LOG, [directory]);
+  const both = { ...settings, credentials: [{ name: "absent" }, { name: "shop" }] };
+  expect(files.inspect(both)).toMatchObject({
+    is: "missing",
+    certificates: [{ names: ["shop.example.com"] }],
+  });
+  expect(files.serverContextOf(both, "shop.example.com")).toBeDefined();
+  const clients = { isRequired: true, trustedCas: { name: "absent" } };
+  expect(files.inspect({ ...both, clients }).certificates).toEqual([]);
+  rmSync(join(directory, "shop"), { recursive: true });
+});

@@ -85,6 +85,15 @@ export class TlsFiles {
 
   /** Checks the files now. It does not extend the cache's lifetime, which would delay a new file. */
   inspect(settings: TlsSettings): CredentialState {
+    const state = this.#stateOf(settings);
+    if (state.is === "usable" || settings.credentials.length < 2) return state;
+    const certificates = this.#choice
+      .selections(settings.credentials, this.#loop.nowMs())
+      .flatMap((credentials) => this.#stateOf({ ...settings, credentials }).certificates ?? []);
+    return { ...state, certificates };
+  }
+
+  #stateOf(settings: TlsSettings): CredentialState {
     const key = JSON.stringify(settings);
     const checkedMs = this.#known.get(key)?.checkedMs ?? Number.NEGATIVE_INFINITY;
     return this.#load(key, () => this.#serverParts(settings), checkedMs).state;

@@ -664,6 +664,22 @@ spec: { action: DENY, rules: [{ from: [{ source: { ipBlocks: [198.51.100.7] } }]
     expect(client?.text).toContain("PING");
   });
 
+  test("count as failed if the backend has no endpoint", () => {
+    const edge = world();
+    edge.use(
+      edge.resources.map((document) =>
+        document.metadata.name === "cache"
+          ? { ...document, spec: { ...(document.spec as object), hosts: ["absent"] } }
+          : document,
+      ),
+    );
+    edge.dial(6379);
+    edge.mesh.clock.pass(100);
+    const { client } = edge.mesh;
+    expect(client.count("istio_tcp_connections_closed_total", { response_flags: "UH" })).toBe(1);
+    expect(client.count("ironmesh_gateway_connections_total", { event: "failed" })).toBe(1);
+  });
+
   test("do not pass on a privileged source port", () => {
     const edge = world();
     const { plane } = edge.mesh.client;

@@ -345,6 +345,7 @@ class OutboundTcp implements RelayHooks {
     if (first === undefined && !cluster.isAwaitingNames) {
       this.#tcpPlan.cluster.releaseConnection();
       this.countRefused("UH");
+      this.#ingress?.countConnection("failed");
       this.#proxy.refuse(this.#stream, "no_healthy_upstream", {
         destination: this.#original,
         identity: this.#client.identity,

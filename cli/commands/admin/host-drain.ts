@@ -27,11 +27,11 @@ const NAMES_MAX = 10;
 /** The drain is in effect, but traffic remains. */
 const EXIT_TRAFFIC_REMAINS = 5;
 
-const defineCommon = (command: Command, force: string) =>
+const defineCommon = (command: Command, skipCheckHelp: string) =>
   command
     .argument("<host>", "name of the host")
-    .option("--workload <name>", "only this Workload: NAMESPACE/NAME, or NAME in `default`")
-    .option("--force", force)
+    .option("--workload <name>", "select one Workload: NAMESPACE/NAME, or NAME in `default`")
+    .option("--skip-check", skipCheckHelp)
     .option("--timeout <duration>", "how long to wait for each step", "5m")
     .option(
       "--delay <duration>",
@@ -47,15 +47,15 @@ type Operation = ReturnType<typeof prepare>;
 
 export const addHostDrain: AddCommand = (host, cli) => {
   const drainCommand = defineCommon(host.command("drain"), "also drain a last healthy endpoint")
-    .summary("take a host or one Workload out of load balancing")
+    .summary("remove a host or one Workload from load balancing")
     .description(
       "Stores the drain, waits until the agents have it, and waits until the remaining requests and connections have ended. It closes no TCP connection. The drain lasts until `meshctl host undrain`, also across reboots. Exits with 5 if traffic remains at the timeout.",
     )
-    .addOption(new Option("--no-wait", "only store the drain").conflicts(["timeout", "delay"]))
+    .addOption(new Option("--no-wait", "store the drain and exit").conflicts(["timeout", "delay"]))
     .action((name, options) => drain(prepare(cli, name, options), options.wait));
   examples(drainCommand, "meshctl host drain vm1", "meshctl host drain vm1 --workload shop/cart");
   const undrainCommand = defineUndrain(host)
-    .summary("return a drained host or Workload to load balancing")
+    .summary("move a drained host or Workload back into load balancing")
     .description(
       "Waits until the host's agent is ready, its apps listen on their ports and their readiness probes pass. Then it ends the drain, and waits until the agents have the change.",
     )
@@ -73,7 +73,7 @@ function prepare(cli: CommandContext, name: string, options: Options) {
     delayMs: parseSeconds("--delay", options.delay, "0s", "1h") * 1_000,
     client: clientOf(cli, options),
     subject: workload === undefined ? name : `${workload} on ${name}`,
-    request: { param: { name }, json: { workload, isForced: options.force === true } },
+    request: { param: { name }, json: { workload, isForced: options.skipCheck === true } },
   };
 }
 
@@ -108,7 +108,7 @@ async function drain(operation: Operation, waits: boolean): Promise<void> {
 
 async function undrain(operation: Operation): Promise<void> {
   const { terminal, client, request, subject, options } = operation;
-  const hint = "the drain stays: start the agent and the apps, or skip this check with --force";
+  const hint = "the drain stays: start the agent and the apps, or add --skip-check";
   const stored = await poll(operation, hint, async () =>
     ok(await client.v1.hosts[":name"].undrain.$post(request)),
   );

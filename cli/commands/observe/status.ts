@@ -30,7 +30,7 @@ const defineStatus = (program: Command) =>
     .command("status")
     .summary("show the status of the mesh, or of this host's agent")
     .description(
-      "Lists the mesh's problems, each with its place and the next action. Then shows each host's connection, configuration version and certificate, and the state of each service discovery source. FAIL-CLOSED marks resources that an agent cannot fully enforce, so that it denies more traffic. Exits with 1 if a problem is an error, such as traffic that fails or has stopped, a host that is down, or a rejected configuration. With --agent, it shows this host's agent, and exits with 1 if that reports a problem. That is also the default on a meshed host without a context.",
+      "Lists the mesh's problems, each with its place and the next action. Then shows each host's connection, configuration version and certificate, and the state of each service discovery source. FAIL-CLOSED marks resources that an agent cannot fully enforce, so that it denies more traffic. Exits with 1 if a problem is an error. Examples are traffic that fails or has stopped, a host that is down, or a rejected configuration. With --agent, it shows this host's agent, and exits with 1 if that reports a problem. That is also the default on a meshed host without a context.",
     )
     .addOption(
       new Option(

@@ -5,7 +5,6 @@ import type { LostProtection } from "#agent/api/operator/operator-api.ts";
 import { readDestinationRule, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
-import { readServerHost } from "#agent/policy/compile/gateways/gateway-servers.ts";
 import { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
 import { PeerAuthentications } from "#agent/policy/compile/services/peer-authentication.ts";
 import { compileAuthorization } from "#agent/policy/compile/workloads/authorization.ts";
@@ -13,9 +12,9 @@ import { timeSlices } from "#registry/changes/check-documents.ts";
 import { hostsIn } from "#registry/changes/rule-references.ts";
 import { WORK_MAX, type WorkLimit } from "#registry/changes/work-limit.ts";
 import type { Edit } from "#registry/model/edits.ts";
-import { normalizedGateways } from "#registry/model/gateways.ts";
 import { configuresGateways, type DeclaredMesh, type DeclaredWorkload } from "./declared-mesh.ts";
 import { indexOf, MATCHES_PER_WORK, policiesOf, workloadsOf } from "./opened-workloads.ts";
+import { weakenedListeners } from "./weakened-listeners.ts";
 
 /** Yields to the event loop between workloads. Undefined: the search exceeds `workLimit`. */
 export async function weakenedWorkloads(
@@ -111,11 +110,7 @@ export function weakenedSettings(
   const subjects = edits.map(({ subject }) => subject);
   const hasEdit = (...kinds: string[]) => subjects.some(({ kind }) => kinds.includes(kind));
   const found: LostProtection[] = [];
-  if (subjects.some(configuresGateways)) {
-    const old = listenerProtections(before);
-    // A listener that closes exposes nothing.
-    found.push(...compare(old, new Map([...old, ...listenerProtections(after)])));
-  }
+  if (subjects.some(configuresGateways)) found.push(...weakenedListeners(before, after));
   if (hasEdit("DestinationRule")) found.push(...weakenedClientTls(before, after));
   if (hasEdit("MeshConfig", "Sidecar")) found.push(...openedEgress(before, after, edits));
   return found;
@@ -127,25 +122,6 @@ const compare = (before: Protections, after: Protections): LostProtection[] =>
       protection && !after.get(subject)?.includes(protection) ? { subject, protection } : [],
     ),
   );
-
-function listenerProtections(documents: Documents): Protections {
-  const found = new Map<string, (string | false)[]>();
-  for (const { namespace, servers } of normalizedGateways(
-    documents.map((document) => ({ document })),
-  ))
-    for (const { port, hosts, tls = {} } of servers)
-      for (const host of hosts)
-        found.set(
-          `listener ${readServerHost(host).host}:${port.number} of namespace ${namespace}`,
-          [
-            (tls.mode !== undefined || tls.httpsRedirect === true) && "the requirement of TLS",
-            (tls.mode === "MUTUAL" || tls.mode === "ISTIO_MUTUAL") &&
-              !tls.insecureSkipVerify &&
-              "the verification of client certificates",
-          ],
-        );
-  return found;
-}
 
 function weakenedClientTls(before: Documents, after: Documents): LostProtection[] {
   const old = clientTlsByHost(before);

@@ -80,7 +80,8 @@ test.each<[string, string, CredentialState]>([
   ["unusable", "not ready", { is: "unusable", reason: "x".repeat(2_000) }],
   ["expired", "not ready", usable("shop.example.com", { notAfterMs: 1 })],
   ["expired", "not ready", usable("shop.example.com", { notBeforeMs: FAR_MS })],
-  ["mismatch", "ready", usable("*.com")],
+  ["missing", "ready", { ...usable("shop.example.com"), is: "missing", file: "tls.key" }],
+  ["missing", "not ready", { ...usable("other.org"), is: "missing", file: "tls.key" }],
 ])(
   "with the cause certificate_%s at its only site, a gateway is %s",
   async (cause, readiness, file) => {
@@ -152,4 +153,23 @@ test("a UDP port in use does not affect the TCP listener with its number", async
     "port_unavailable: Gateway default/public port 443/udp",
     "no_routes: no outage",
   ]);
+});
+
+test("a mismatch is an outage only if the certificate matched before", async () => {
+  const stateWith = async (name: string) => {
+    files.set("shop", usable(name));
+    await apply(gateway(https("shop")) + ROUTE);
+    return state();
+  };
+  expect(await stateWith("*.com")).toEqual(["ready", "certificate_mismatch: no outage"]);
+  expect(await stateWith("shop.example.com")).toEqual(["ready"]);
+  expect(await stateWith("*.com")).toEqual(["ready", `certificate_mismatch: ${SHOP}`]);
+});
+
+test("a successor can wait for the first check", async () => {
+  const applied = apply(gateway(https("shop")) + ROUTE, 0);
+  expect(state()).toEqual(["not ready"]);
+  await health.checked();
+  expect(state()).toEqual(["ready"]);
+  await applied;
 });

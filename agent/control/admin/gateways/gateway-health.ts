@@ -1,10 +1,12 @@
 // Evaluates whether this host's gateways can serve, for readiness, warnings and the gateway view
 // (ADR 160). It reads only the host's own state, so no client can make a gateway look unavailable.
+
 import type {
   GatewayProblem,
   GatewayReport,
   ListenerReport,
 } from "#agent/api/messages/gateway-report.ts";
+import { isServable, listenerTitle } from "#agent/api/operator/gateway-view.ts";
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { CredentialState, TlsSettings } from "#agent/base/net/tls-settings.ts";
@@ -76,6 +78,9 @@ export class GatewayHealth implements Subsystem {
   #sinceMs = new Map<string, number>();
   /** The gateways and listeners that could serve at some time. */
   #configured = new Set<string>();
+  /** The listeners that served all their names at some time. */
+  #matched = new Set<string>();
+  #ordered: ReadonlySet<string> = new Set();
 
   constructor(deps: GatewayHealthDeps) {
     this.#deps = deps;
@@ -102,6 +107,11 @@ export class GatewayHealth implements Subsystem {
     void this.#task.request();
   }
 
+  /** Resolves when the check of the last activated snapshot has ended. */
+  checked(): Promise<void> {
+    return this.#task.idle();
+  }
+
   /** A reply that exceeds the server's limits would end the session. */
   boundedReports(): Result<readonly GatewayReport[], string> {
     return Buffer.byteLength(JSON.stringify(this.reports)) <= REPORTS_BYTES_MAX
@@ -125,6 +135,7 @@ export class GatewayHealth implements Subsystem {
       credentials.delete(key);
       credentials.set(key, { terms, state: inspection.credentials[index] });
     }
+    this.#ordered = this.#deps.ordered();
     this.reports = this.#workloads.flatMap((workload, index) =>
       workload.selector.is === "agent" ? this.#evaluate(workload, index, inspection) : [],
     );
@@ -132,7 +143,7 @@ export class GatewayHealth implements Subsystem {
   }
 
   #evaluate(workload: LocalWorkload, index: number, inspection: Inspection): GatewayReport {
-    const { clock, ordered } = this.#deps;
+    const { clock } = this.#deps;
     const certificates = this.#deps.certificates();
     const own = this.#listeners
       .filter(({ port }) => port.workload === index)
@@ -143,7 +154,7 @@ export class GatewayHealth implements Subsystem {
         : undefined;
     const hasTls = own.some(({ tlsServer }) => tlsServer !== undefined);
     const usesAcme = own.some(({ terms }) =>
-      terms?.credentials.some((credential) => ordered().has(sourceOf(credential))),
+      terms?.credentials.some((credential) => this.#ordered.has(sourceOf(credential))),
     );
     const isReady = own.some(({ role, port, report: { problems } }) => {
       if (identity !== undefined && role !== "east_west") return false;
@@ -168,7 +179,7 @@ export class GatewayHealth implements Subsystem {
       "serves" in port ? unboundTcp.filter(({ address }) => address === port.address) : unboundUdp
     ).find((failed) => failed.port === port.at.appPort);
     const state = this.#credentials.get(listener.key)?.state;
-    const facts = { ordered: this.#deps.ordered(), wallMs: this.#deps.clock.wallMs() };
+    const facts = { ordered: this.#ordered, wallMs: this.#deps.clock.wallMs() };
     const problems = [
       unbound && portProblem(unbound),
       terms && state && certificateProblem(terms, state, hostnames, facts),
@@ -195,21 +206,29 @@ export class GatewayHealth implements Subsystem {
 
   #updateWarnings(): void {
     const parts = this.reports.flatMap(({ gateway, problems, listeners }) => [
-      { name: `Workload ${gateway}`, problems },
-      ...listeners.map((listener) => ({ name: nameOf(listener), problems: listener.problems })),
+      { name: `Workload ${gateway}`, problems, certificates: [] },
+      ...listeners.map((listener) => ({ ...listener, name: listenerTitle(listener) })),
     ]);
     this.#configured = new Set(
       parts.flatMap(({ name, problems }) =>
-        this.#configured.has(name) || problems.every(isServable) ? name : [],
+        this.#configured.has(name) || problems.every(isMismatch) ? name : [],
+      ),
+    );
+    this.#matched = new Set(
+      parts.flatMap(({ name, problems, certificates }) =>
+        this.#matched.has(name) || (certificates.length > 0 && problems.length === 0) ? name : [],
       ),
     );
     const found = new Map<string, AgentWarning>();
     for (const { name, problems } of parts)
       for (const problem of problems) {
-        const isOutage = !isSetupStep(problem) || this.#configured.has(name);
+        const isOutage = isMismatch(problem)
+          ? this.#matched.has(name)
+          : !isSetupStep(problem) || this.#configured.has(name);
         const message = `${name}: ${problem.message}`;
         found.set(`${name} ${problem.code}`, {
-          ...problem,
+          code: problem.code,
+          hint: problem.hint,
           message,
           ...(isOutage ? { unavailable: name } : {}),
         });
@@ -228,15 +247,11 @@ export class GatewayHealth implements Subsystem {
   }
 }
 
-/** The listener's other names still work, and many load balancers do not verify names at all. */
-const isServable = ({ code }: GatewayProblem): boolean => code === "gateway_certificate_mismatch";
+const isMismatch = ({ code }: GatewayProblem): boolean => code === "gateway_certificate_mismatch";
 
 /** A new gateway passes through these states. They are an outage only if it returns to them. */
 const isSetupStep = ({ code }: GatewayProblem): boolean =>
   code === NO_LISTENERS.code || code === NO_ROUTES.code || code === "gateway_certificate_pending";
-
-const nameOf = ({ resource, port, protocol, hostnames: [host = "*"] }: ListenerReport): string =>
-  `${resource} port ${port}${protocol === "UDP" ? "/udp" : ""}${host === "*" ? "" : ` host ${host}`}`;
 
 const shortened = (texts: readonly string[]): string[] =>
   texts.slice(0, LIST_MAX).map((text) => text.slice(0, TEXT_CHARS_MAX));

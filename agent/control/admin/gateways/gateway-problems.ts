@@ -73,10 +73,15 @@ export function certificateProblem(
 ): GatewayProblem | undefined {
   const sources = credentials.map(sourceOf);
   const isOrdered = sources.some((source) => ordered.has(source));
+  const valid = (state.certificates ?? []).filter(
+    ({ notBeforeMs, notAfterMs }) => notBeforeMs <= wallMs && wallMs <= notAfterMs,
+  );
+  const isCovered = (host: string) => valid.some((certificate) => covers(certificate, host));
   const problem = (code: GatewayProblem["code"], text: string): GatewayProblem => ({
     code,
     message: `certificate ${formatList(sources, 2)} ${text}`,
     hint: isOrdered ? "`meshctl resource secret list` shows the state of its ACME order" : REPLACE,
+    ...(state.is !== "usable" && hostnames.some(isCovered) ? { isPartial: true } : {}),
   });
   if (state.is === "unusable")
     return problem("gateway_certificate_unusable", `is unusable: ${state.reason}`);
@@ -89,9 +94,6 @@ export function certificateProblem(
           "gateway_certificate_missing",
           `is missing or incomplete: no secret or file provides ${state.file}`,
         );
-  const valid = state.certificates.filter(
-    ({ notBeforeMs, notAfterMs }) => notBeforeMs <= wallMs && wallMs <= notAfterMs,
-  );
   const [first] = state.certificates;
   if (first !== undefined && valid.length === 0)
     return problem(
@@ -104,9 +106,7 @@ export function certificateProblem(
   const lapsed = state.certificates
     .flatMap((certificate) => (valid.includes(certificate) ? [] : certificate.names))
     .filter((name) => hostnames.some((host) => wildcardMatches(host, name)));
-  const uncovered = [...hostnames, ...lapsed].filter(
-    (host) => !valid.some((certificate) => covers(certificate, host)),
-  );
+  const uncovered = [...hostnames, ...lapsed].filter((host) => !isCovered(host));
   if (uncovered.length === 0) return undefined;
   return problem("gateway_certificate_mismatch", `is not valid for ${formatList(uncovered, 2)}`);
 }

@@ -1,7 +1,7 @@
 ---
 - name: Store the drain
   ansible.builtin.command:
-    cmd: meshctl host drain {{ mesh_agent_host | quote }} --no-wait -o json {{ '--force' if mesh_agent_drain_force | bool else '' }}
+    cmd: meshctl host drain {{ mesh_agent_host | quote }} --no-wait -o json {{ '--skip-check' if mesh_agent_drain_force | bool else '' }}
   environment:
     PATH: "{{ mesh_agent_path }}"
     IRONMESH_CONFIG: "{{ mesh_agent_contexts }}"
