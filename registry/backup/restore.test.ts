@@ -138,7 +138,7 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
       await cli("auth operator revoke fired");
       for (const name of ["edited", "added"])
         await cli(`apply --yes -f - --applyset ${name}`, policy(name));
-      await cli("host drain old --force --no-wait");
+      await cli("host drain old --skip-check --no-wait");
       await cli("delete --yes authorizationpolicy dropped");
       late = await connect("late", await joinHost("late", lateToken));
       await cli("host grant remove old default/db");
