@@ -116,6 +116,8 @@ test.each<Case>([
   ["gateway", "443", "444", "no such port or server"],
   ["gateway", "[hello]", "[helo]", "no such port or server"],
   ["gateway", ALL, "", "there is no such Gateway"],
+  ["site", "uri: /new", "uri: /old", "the redirects form a loop"],
+  ["site", "{exact: /old}", "{prefix: /}", "the redirects form a loop"],
   ["edge", ALL, "", "is served by no host"],
   ["edge", "true}", "true}, proxyProtocol: true", "requires a PROXY header"],
   ["hello", "port: 80", "port: 81", "its port does not exist"],

@@ -8,9 +8,15 @@ import { routeIn, tcpRouteIn } from "#agent/policy/lookup/match-route.ts";
 import { RouteIndex } from "#agent/policy/lookup/route-index.ts";
 import { ID_SEGMENT } from "#agent/policy/match/path-template.ts";
 import { headerReader, type RequestView } from "#agent/policy/request-view.ts";
-import type { Destination, HttpMatch, HttpRoute, TcpRoute } from "#agent/policy/routing.ts";
+import type {
+  Destination,
+  HttpMatch,
+  HttpRoute,
+  RedirectAction,
+  TcpRoute,
+} from "#agent/policy/routing.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
-import type { KnownConnection, KnownRequest } from "./known-call.ts";
+import { type KnownConnection, KnownRequest } from "./known-call.ts";
 import { certain, dependsOn, isSameTarget, type Outcome, type OutcomePart } from "./outcome.ts";
 
 export interface ReplaySnapshot extends Snapshot {
@@ -20,7 +26,50 @@ export interface ReplaySnapshot extends Snapshot {
 
 export const NO_ROUTE = certain("unroutable", "no route matches");
 
-export const replayHttpRoutes = (
+const REDIRECTS_MAX = 8;
+const REDIRECT_LOOP = certain("unroutable", "the redirects form a loop");
+const DEAD_REDIRECT = certain("unroutable", "no route matches the target of the redirect");
+
+/** Follows the redirects that return to the same routes, as a client would. */
+export function replayHttpRoutes(
+  snapshot: ReplaySnapshot,
+  routes: readonly HttpRoute[],
+  request: KnownRequest,
+): Outcome {
+  const first = matchRoute(snapshot, routes, request);
+  let next = redirected(request, first);
+  for (let redirects = 0; next !== undefined; redirects++) {
+    if (redirects === REDIRECTS_MAX) return REDIRECT_LOOP;
+    const outcome = matchRoute(snapshot, routes, next);
+    if (outcome === NO_ROUTE) return DEAD_REDIRECT;
+    next = redirected(next, outcome);
+  }
+  return first;
+}
+
+/** The client's next request, with unknown headers. Undefined: there is none, or it may go elsewhere. */
+function redirected(request: KnownRequest, outcome: Outcome): KnownRequest | undefined {
+  if (outcome.is === "unknown" || outcome.parts[0]?.redirect === undefined) return undefined;
+  const action = outcome.parts[0].redirect as RedirectAction;
+  const {
+    authority = request.authority,
+    scheme = request.scheme,
+    uri = request.recorded.path,
+  } = action;
+  const isSameOrigin =
+    authority === request.authority && scheme === request.scheme && action.port === undefined;
+  if (!isSameOrigin || action.prefixRewrite !== undefined) return undefined;
+  const method = action.status >= 307 ? request.recorded.method : "GET";
+  return new KnownRequest({
+    ...request.recorded,
+    method,
+    path: uri?.split(/[?#]/)[0],
+    nameBits: -1,
+    hasQuery: true,
+  });
+}
+
+const matchRoute = (
   snapshot: ReplaySnapshot,
   routes: readonly HttpRoute[],
   request: KnownRequest,

@@ -8,7 +8,7 @@ import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { UNKNOWN } from "#agent/api/session/edges.ts";
 import type { ChangeScope } from "#agent/api/staging/stage-report.ts";
 import { HostResolver } from "#agent/policy/match/hosts.ts";
-import { labelsMatch } from "#agent/policy/match/labels.ts";
+import { type Labels, labelsMatch } from "#agent/policy/match/labels.ts";
 import type { Edit } from "#registry/model/edits.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import { ResourceReach, resourceNameOf } from "#registry/model/resource-reach.ts";
@@ -65,7 +65,7 @@ export function checksOf(input: ChecksInput): StageChecks {
   }));
   const workloads = [...scope.clients, ...scope.destinations];
   const hosts = new Set(
-    workloads.flatMap((name) => [...(workloadOf(name, before.facts)?.hosts ?? [])]),
+    workloads.flatMap((name) => [...(before.facts.workloadNamed(name)?.hosts ?? [])]),
   );
   const isLocal =
     scope.services.length === 0 &&
@@ -131,15 +131,21 @@ function unverifiableOf(edits: readonly Edit[], effects: Prediction["effects"]):
   ];
 }
 
-/** The ServiceEntries that select the endpoints of a Workload, WorkloadGroup or WorkloadEntry. */
-function selectingEntries({ metadata, spec }: ResourceDocument, { resources }: MeshIndex) {
-  const labels = Object.assign({}, metadata.labels, ...valuesOf(spec, ["labels"]));
-  return resources.filter((entry) => {
-    if (entry.kind !== "ServiceEntry" || entry.metadata.namespace !== metadata.namespace)
-      return false;
-    const { workloadSelector } = readServiceEntry(entry);
-    return workloadSelector !== undefined && labelsMatch(workloadSelector.labels ?? {}, labels);
+/** Returns a function that finds the services of the ServiceEntries that select an endpoint's labels. */
+function entrySelector({ resources }: MeshIndex, reach: ResourceReach) {
+  const entries = resources.flatMap((entry) => {
+    const selector = entry.kind === "ServiceEntry" && readServiceEntry(entry).workloadSelector;
+    return selector
+      ? { ...entry.metadata, selector, services: reach.of(entry)?.services ?? [] }
+      : [];
   });
+  return ({ namespace, labels }: { namespace: string; labels: Labels }): string[] =>
+    entries
+      .filter(
+        (entry) =>
+          entry.namespace === namespace && labelsMatch(entry.selector.labels ?? {}, labels),
+      )
+      .flatMap(({ services }) => services);
 }
 
 /** A good change of these kinds fails, or acts everywhere, while only some hosts have it. */
@@ -163,9 +169,6 @@ const appliesTo = (one: ResourceDocument, target: "endpoints" | "workloads" | "c
   isKindWith(kindOf(one), "appliesTo", target);
 const isPlugin = (one: ResourceDocument): boolean => pluginCodesOf(one).length > 0;
 
-const workloadOf = (name: string, facts: MeshIndex) =>
-  facts.workload(...(name.split("/") as [string, string]));
-
 const gatewaysOf = ({ workloads }: MeshIndex): string[] =>
   [...workloads].flatMap(({ namespace, name, isGateway }) =>
     isGateway ? `${namespace}/${name}` : [],
@@ -176,7 +179,11 @@ function scopeReader(facts: MeshIndex) {
   const reach = new ResourceReach(facts);
   const byName = new Map(facts.resources.map((one) => [nameKey(resourceNameOf(one)), one]));
   const gateways = new Set(gatewaysOf(facts));
-  const servicesOf = (workload: string) => workloadOf(workload, facts)?.services ?? [];
+  const selecting = entrySelector(facts, reach);
+  const servicesOf = (name: string): string[] => {
+    const workload = facts.workloadNamed(name);
+    return workload === undefined ? [] : [...workload.services, ...selecting(workload)];
+  };
   const scopeOf = (
     document: ResourceDocument,
     documents: Set<ResourceDocument>,
@@ -185,9 +192,12 @@ function scopeReader(facts: MeshIndex) {
     const found = reach.of(document);
     const own = [`${namespace}/${name}`];
     if (found === undefined) {
-      const services = selectingEntries(document, facts).flatMap(
-        (entry) => reach.of(entry)?.services ?? [],
+      const labels = Object.assign(
+        {},
+        document.metadata.labels,
+        ...valuesOf(document.spec, ["labels"]),
       );
+      const services = selecting({ namespace, labels });
       return { services, clients: own, destinations: own, backed: own.flatMap(servicesOf) };
     }
     const { workloads, services, parents, isEmpty } = found;
