@@ -331,7 +331,7 @@ function addAdmin(options: AgentOptions, core: Host) {
     adminListeners,
     warningReporter: warningReporter({
       ...core,
-      read: () => core.subsystems.warnings,
+      read: () => [...core.host.redirect.failure, ...core.subsystems.warnings],
       send: (report) => core.control()?.session.reportWarnings(report),
     }),
   };

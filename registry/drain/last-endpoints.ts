@@ -5,7 +5,8 @@ import type { AppHealth } from "#agent/api/messages/drain-reports.ts";
 import { qualifiedNameOf, readVirtualService } from "#agent/api/resource.ts";
 import type { MemberReport } from "#agent/api/session/gossip.ts";
 import type { CatalogService } from "#agent/api/session/session.ts";
-import type { Clock } from "#agent/base/clock.ts";
+import { DEFAULT_CRITERIA } from "#agent/base/statistics/compare-samples.ts";
+import { isVerified } from "#agent/base/statistics/health.ts";
 import type { Destination } from "#agent/policy/routing.ts";
 import { Drains, type EndpointOwner } from "#registry/catalog/drained.ts";
 import { type Candidate, dryCompileHost } from "#registry/changes/compile-hosts.ts";
@@ -21,14 +22,24 @@ import {
 import { normalizedGateways } from "#registry/model/gateways.ts";
 import { type HostQueryDeps, queryHosts } from "#registry/push/host-queries.ts";
 import type { HostRecord } from "#registry/store/store.ts";
+import {
+  type HostTrafficDeps,
+  hostTraffic,
+  meshHostTraffic,
+} from "#registry/traffic/host-traffic.ts";
 import { compareListeners } from "./listener-health.ts";
 
 /** The endpoints of one cluster whose agents are queried. */
 const QUERIED_MAX = 32;
 const COMPILE_MAX_MS = 8_000;
+const TRAFFIC_WINDOW_SECONDS = 15;
 
 /** A gateway has no port here, because the agent itself listens. */
-type Member = EndpointOwner & { readonly port?: number; readonly isUdp?: boolean | undefined };
+type Member = EndpointOwner & {
+  readonly service?: string;
+  readonly port?: number;
+  readonly isUdp?: boolean | undefined;
+};
 
 /** Ready endpoints that can replace each other. */
 export interface Cluster {
@@ -43,10 +54,7 @@ export interface Cluster {
 export async function findAffectedClusters(
   current: Candidate,
   hosts: readonly HostRecord[],
-  core: HostQueryDeps & {
-    readonly clock: Pick<Clock, "nowMs">;
-    members(): readonly MemberReport[];
-  },
+  core: HostQueryDeps & HostTrafficDeps & { members(): readonly MemberReport[] },
 ): Promise<Cluster[] | undefined> {
   const drains = new Drains(withAllGateways(current, hosts));
   const isAffected = ({ members }: Cluster): boolean =>
@@ -78,13 +86,30 @@ export async function findAffectedClusters(
     "apps",
     [...peers].map((host) => ({ host })),
   );
+  const failing = await failingApps([...peers], core);
   const isHealthy = (member: Member): boolean => {
+    if (failing.has(`${member.host} ${member.service}`)) return false;
     const reply = replies.get(member.host);
     return (
       member.host === "" || (reply?.ok === true && reply.value.some((app) => serves(app, member)))
     );
   };
   return others.map(({ title, members }) => ({ title, members: members.filter(isHealthy) }));
+}
+
+/** `HOST SERVICE` of the apps that fail most calls. The kernel accepts connections for a frozen app too. */
+async function failingApps(hosts: string[], deps: HostTrafficDeps): Promise<Set<string>> {
+  const request = { hosts, windowSeconds: TRAFFIC_WINDOW_SECONDS };
+  const traffic = await meshHostTraffic(deps, request);
+  // The hosts of a silent server send no report of their apps either.
+  const rows = traffic.ok ? traffic.value.rows : hostTraffic(deps, request);
+  const failing = rows.filter(
+    ({ reporter, calls, responses = 0, faults = 0 }) =>
+      reporter === "destination" &&
+      faults >= DEFAULT_CRITERIA.badMin &&
+      !isVerified(calls + responses - faults, faults, 1),
+  );
+  return new Set(failing.map(({ host, service }) => `${host} ${service}`));
 }
 
 /** The listeners that return with the drains of `hosts`, and are healthier on a host in service. */
@@ -212,7 +237,11 @@ function serviceClusters(
     const members = ready.flatMap((index) => endpoints[index] ?? []);
     return {
       title: `${subset === undefined ? "" : `subset ${subset} of `}${name}:${port}`,
-      members: members.map((endpoint) => ({ ...endpoint, host: endpoint.host ?? "" })),
+      members: members.map((endpoint) => ({
+        ...endpoint,
+        service: name,
+        host: endpoint.host ?? "",
+      })),
     };
   });
 }

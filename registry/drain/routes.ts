@@ -17,6 +17,7 @@ import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody } from "#registry/http/validation.ts";
 import { queryHosts } from "#registry/push/host-queries.ts";
 import type { HostRecord } from "#registry/store/store.ts";
+import type { HostTrafficDeps } from "#registry/traffic/host-traffic.ts";
 import { findAffectedClusters, findBrokenListeners, findEmptied } from "./last-endpoints.ts";
 
 const NAMES_MAX = 10;
@@ -33,7 +34,7 @@ const drainBody = z.strictObject({
     .describe("Skips the check of the other endpoints, or of the returning apps."),
 });
 
-export function drainRoutes(core: ServerCore) {
+export function drainRoutes(core: ServerCore & HostTrafficDeps) {
   return new Hono<OperatorEnv>()
     .post("/v1/hosts/:name/drain", jsonBody(drainBody), (c) => {
       const { workload: entry = WHOLE_HOST, isForced } = c.req.valid("json");
@@ -61,7 +62,11 @@ export function drainRoutes(core: ServerCore) {
     });
 }
 
-async function drain(c: Context<OperatorEnv>, request: DrainRequest, core: ServerCore) {
+async function drain(
+  c: Context<OperatorEnv>,
+  request: DrainRequest,
+  core: ServerCore & HostTrafficDeps,
+) {
   const { name, entry, isForced } = request;
   const current = await core.mesh.current();
   if (!current.ok) return noVersion(c);

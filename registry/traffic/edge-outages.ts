@@ -12,6 +12,7 @@ import { connectionOutcomes, replyOutcomes, withHandshakes } from "./edge-outcom
 import { FIELD, FIELDS, MINUTE_MS, SLOT_MS } from "./edge-record.ts";
 import type { LatencyBaselines } from "./latency-baselines.ts";
 import { DECLINE_SLOTS_MAX, type Outage, OutageDetector } from "./outage-detector.ts";
+import { PoolChurn } from "./pool-churn.ts";
 import type { RecentChanges } from "./recent-changes.ts";
 import { followSlowdown, type Slowdown } from "./slowdown.ts";
 
@@ -44,6 +45,7 @@ interface TrackedEdge {
   frozenSlots: number;
   hasReplied: boolean;
   slowdown?: Slowdown | undefined;
+  readonly pool: PoolChurn;
   readonly replies: OutageDetector;
   readonly connections: OutageDetector;
 }
@@ -173,7 +175,7 @@ function countSlot(tracked: TrackedEdge): void {
 }
 
 function feedDetectors(
-  { edge, idleSlots, hasReplied, replies, connections }: TrackedEdge,
+  { edge, idleSlots, hasReplied, pool, replies, connections }: TrackedEdge,
   change: string | undefined,
   repliesToOthers: boolean,
 ): void {
@@ -185,6 +187,9 @@ function feedDetectors(
   // A gateway's failed dials are also on its outbound edges.
   const mayBeScan = source === INGRESS || (isAnonymous(source) && !hasReplied);
   const outcomes = { replies: replyOutcomes(sum, protocol), connections: connectionOutcomes(sum) };
+  if (!isUndeclared && !isAnonymous(source)) pool.add(sum);
+  if (pool.isChurning)
+    outcomes.replies = { ...outcomes.replies, succeeded: 0, rejected: outcomes.replies.succeeded };
   const calls = protocol === "http" ? "replies" : "connections";
   outcomes[calls] = withHandshakes(outcomes[calls], sum);
   replies.add(outcomes.replies, { change, mayBlock, isExposed: isUndeclared });
@@ -208,6 +213,7 @@ function startTracking(edge: Edge): TrackedEdge {
     stalledSlots: [],
     frozenSlots: 0,
     hasReplied: false,
+    pool: new PoolChurn(),
     replies: new OutageDetector({ hasManyRoutes, mayPause: isAnonymous(edge.destination) }),
     connections: new OutageDetector({ hasManyRoutes, mayPause: true }),
   };
@@ -257,6 +263,11 @@ function describeStalls({ edge, stalledSlots, frozenSlots }: TrackedEdge): MeshP
   return [{ ...problem, message: "the server repeatedly stops responding for over 1 s" }];
 }
 
+const CHURN = [
+  "pooled clients now reconnect after almost every reply, so the server may reject them",
+  "check the server's log, its connection limit and the clients' credentials",
+] as const;
+
 function describeOutage(edge: Edge, outage: Outage, isOfConnections: boolean): MeshProblem {
   const { source, destination, protocol, responses } = edge;
   const { cause, slots, change } = outage;
@@ -287,7 +298,8 @@ function describeOutage(edge: Edge, outage: Outage, isOfConnections: boolean): M
       `check that the client runs, and that it can resolve and reach ${destination.name}`,
     ],
   };
-  const [message, hint] = texts[cause];
+  const isChurn = cause === "rejected" && protocol === "tcp" && !isOfConnections;
+  const [message, hint] = isChurn ? CHURN : texts[cause];
   const mayBeIntended = cause !== "failing" && cause !== "unanswered";
   return {
     severity: mayBeIntended && slots > ERROR_SLOTS ? "warning" : "error",

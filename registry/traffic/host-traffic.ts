@@ -16,7 +16,7 @@ import { type EdgeRecord, FIELD, FIELDS, type Window, windowBefore } from "./edg
 /** A wave reverts if a server misses it, so it is longer than a dashboard's. */
 const DEADLINE_MS = 5_000;
 
-interface HostTrafficDeps {
+export interface HostTrafficDeps {
   readonly edges: { readonly records: Iterable<EdgeRecord> };
   readonly others: OtherServers;
   readonly clock: Clock;
@@ -51,12 +51,13 @@ export function hostTraffic(
     const calls = field("requests") + field("opened");
     const errors = field("failed") + field("refused") + field("broken");
     const responses = field("responses");
-    if (calls + errors + responses === 0) continue;
+    const faults = field("failed") + field("failedDials") + field("cancelled") + field("stalls");
+    if (calls + errors + responses + faults === 0) continue;
     const { reporter, service } = record.facts;
     const host = named.has(record.host)
       ? { host: record.host, activeSlots: activeSlots(record, window) }
       : {};
-    rows.push({ ...host, reporter, service, calls, errors, responses });
+    rows.push({ ...host, reporter, service, calls, errors, responses, faults });
   }
   return sumRows(rows);
 }
@@ -81,6 +82,7 @@ function sumRows(rows: readonly TrafficRow[]): TrafficRow[] {
       calls: a.calls + b.calls,
       errors: a.errors + b.errors,
       responses: (a.responses ?? 0) + (b.responses ?? 0),
+      faults: (a.faults ?? 0) + (b.faults ?? 0),
       activeSlots: Math.max(a.activeSlots ?? 0, b.activeSlots ?? 0),
     })),
   );

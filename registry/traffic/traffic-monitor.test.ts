@@ -201,6 +201,13 @@ describe("an outage is reported after five reports, lasts, and ends after three 
       false,
     ],
     ["a database is frozen", "unanswered", tcp(POOL), tcp({ stalls: 5 }), false],
+    [
+      "a database is at its connection limit",
+      "rejected",
+      tcp({ ...POOL, responses: 30 }),
+      tcp({ ...POOL, opened: 15, responses: 15 }),
+      false,
+    ],
     ["a UDP server is dead", "unanswered", udp(500), udp(0), false],
     ["a client is denied", "denied", http(50), http(0, 403, 50), false],
     ["a change limits most requests", "denied", http(50), http(5, 429, 45), true],
@@ -247,6 +254,10 @@ describe("an hour of healthy traffic raises no alarm", () => {
     ["a client that is always denied", () => http(0, 403, 50)],
     ["a quota that runs out", (second) => (second % 120 < 80 ? http(50) : http(0, 429, 50))],
     ["a queue that runs empty", (second) => tcp(second % 300 < 100 ? POOL : { receivedBytes: 9 })],
+    [
+      "health checks beside a pool that pauses",
+      (second) => tcp({ ...POOL, opened: 5, responses: second % 300 < 200 ? 5_000 : 5 }),
+    ],
     ["idle timeouts in a pool", (second) => tcp({ ...POOL, broken: second % 300 ? 0 : 20 })],
     ["one-way UDP that ends", (second) => (second < 1_000 ? udp(0) : [])],
   ])("%s", async (_name, traffic) => {

@@ -103,6 +103,7 @@ export interface AgentWarning {
     | "container_runtime_unreachable"
     | "host_is_clone"
     | "jwks_fetch_failed"
+    | "redirect_failed"
     | "metric_series_overflow"
     | "metrics_certificate_failed"
     | "path_mtu_black_hole"

@@ -152,6 +152,21 @@ export class HostRedirect implements Subsystem {
     return this.#reconciler.problem ?? `redirect by ${this.#reconciler.backend}`;
   }
 
+  /** For the servers. The agent's own status has it in `redirect`. */
+  get failure(): AgentWarning[] {
+    const { hasFailed, problem } = this.status;
+    if (!hasFailed) return [];
+    const message = `the redirect rules cannot be applied: ${problem}`;
+    return [
+      {
+        code: "redirect_failed",
+        unavailable: "the redirect",
+        message,
+        hint: "run `meshctl check` on the host",
+      },
+    ];
+  }
+
   get warning(): AgentWarning | undefined {
     return this.#closed && SNAPSHOT_LOST;
   }

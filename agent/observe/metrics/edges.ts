@@ -203,6 +203,8 @@ function adderOf(name: string, labels: SeriesLabels): Adder | undefined {
       const flags = labels["response_flags"] ?? "-";
       return (edge, grown) => edge.addResponses(status, flags, grown[0] ?? 0);
     }
+    case "ironmesh_requests_abandoned_total":
+      return (edge, [count = 0]) => edge.addResponses(0, "DC", count);
     case "istio_request_duration_milliseconds":
       return (edge, grown) => edge.addLatencies(grown);
     case "istio_tcp_connections_opened_total":

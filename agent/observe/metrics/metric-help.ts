@@ -56,6 +56,8 @@ const HELP: { readonly [name: string]: string } = {
   ironmesh_rate_limit_shared_total: "Callers that had to share a rate limit bucket.",
   ironmesh_rate_limited_total: "Requests that a RateLimit rejected.",
   ironmesh_rls_checks_total: "Checks by external rate limit services.",
+  ironmesh_requests_abandoned_total:
+    "Requests that still waited for the app after their client had closed.",
   ironmesh_request_stalls_total:
     "Half seconds that requests waited for a response, from 1 s to 10 s.",
   ironmesh_requests_denied_total: "Requests that an AuthorizationPolicy denied.",

@@ -188,6 +188,11 @@ export class RequestFamily {
     this.#stalls.add();
   }
 
+  /** Counts a request that still waits, although its client has closed. */
+  abandoned(): void {
+    this.#table.counter("ironmesh_requests_abandoned_total", this.#labels).add();
+  }
+
   #messageCounter(name: string): Counter {
     return this.#table.counter(name, { ...this.#labels, request_protocol: "grpc" });
   }

@@ -55,10 +55,12 @@ import { NO_FILTERS } from "./stream-filter.ts";
 import { isForwardableStatus, isValidUpgrade, type Upgrade } from "./tunnel.ts";
 
 /** When a request without a response counts in `ironmesh_request_stalls_total`. */
-const STALL = { afterMs: 1_000, everyMs: 500, untilMs: 10_000 };
+const STALL = { afterMs: 1_000, everyMs: 500, untilMs: 10_000, laterEveryMs: 5_000 };
 
 const NEVER = Number.POSITIVE_INFINITY;
 const UNAUTHORIZED = 401;
+
+export type StallEvent = "stalled" | "abandoned";
 
 type State = "over" | "delayed" | "trying" | "responding";
 
@@ -80,7 +82,7 @@ export interface Downstream extends Requester, ResponseSink {
     headEnd: number,
     end: number,
   ): void;
-  recordStall(exchange: Exchange): void;
+  recordStall(exchange: Exchange, event: StallEvent): void;
   record(exchange: Exchange): void;
   recordMessages(exchange: Exchange): void;
   recordRetry(exchange: Exchange): void;
@@ -163,6 +165,7 @@ export class Exchange
   /** First the end of the fault delay, then the route's timeout. */
   #totalDueMs = NEVER;
   #stallDueMs = NEVER;
+  #isAbandoned = false;
 
   constructor(context: RequestContext) {
     this.#context = context;
@@ -250,6 +253,7 @@ export class Exchange
     this.attempts.reset();
     this.response.reset();
     this.#stallDueMs = nowMs + STALL.afterMs;
+    this.#isAbandoned = false;
     this.arm(this.#stallDueMs);
   }
 
@@ -750,11 +754,17 @@ export class Exchange
   #countStall(): void {
     const isWaiting =
       this.state === "trying" || this.state === "delayed" || this.paused !== undefined;
-    if (!isWaiting || this.#stallDueMs > this.startMs + STALL.untilMs) return;
+    if (!isWaiting) return;
     const nowMs = this.#context.nowMs();
     if (nowMs >= this.#stallDueMs) {
-      this.#stallDueMs = nowMs + STALL.everyMs;
-      this.#downstream?.recordStall(this);
+      const isEarly = this.#stallDueMs <= this.startMs + STALL.untilMs;
+      this.#stallDueMs = nowMs + (isEarly ? STALL.everyMs : STALL.laterEveryMs);
+      if (isEarly) this.#downstream?.recordStall(this, "stalled");
+      // A frozen app ignores its client's FIN, so the request does not end when the client gives up.
+      if (!this.#isAbandoned && this.#downstream?.hasHalfClosed === true) {
+        this.#isAbandoned = true;
+        this.#downstream.recordStall(this, "abandoned");
+      }
     }
     this.arm(this.#stallDueMs);
   }

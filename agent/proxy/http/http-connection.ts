@@ -25,7 +25,7 @@ import type {
 import type { PreambleBytes, UpstreamPreamble } from "#agent/proxy/connection/upstream-preamble.ts";
 import { FAILURES, type Failure, parseFailure } from "#agent/proxy/upstream/failure.ts";
 import type { HttpUpstream, Target } from "#agent/proxy/upstream/http-upstream.ts";
-import type { Downstream, Exchange } from "./exchange.ts";
+import type { Downstream, Exchange, StallEvent } from "./exchange.ts";
 import type { RequestHandler } from "./handler.ts";
 import type { HttpContext } from "./http-context.ts";
 import { Http2Downstream } from "./http2-downstream.ts";
@@ -460,8 +460,8 @@ export class HttpConnection
     if (this.#state === "body") this.#resume();
   }
 
-  recordStall(exchange: Exchange): void {
-    countStall(this.#handler, exchange);
+  recordStall(exchange: Exchange, event: StallEvent): void {
+    countStall(this.#handler, exchange, event);
   }
 
   record(exchange: Exchange): void {

@@ -3,7 +3,7 @@
 
 import type { Stream } from "#agent/base/net/net.ts";
 import { outcomeOf } from "#agent/observe/metrics/breakdown.ts";
-import type { Exchange } from "./exchange.ts";
+import type { Exchange, StallEvent } from "./exchange.ts";
 import type { RequestHandler } from "./handler.ts";
 import type { HttpContext } from "./http-context.ts";
 import { EndedCall, isFailed } from "./request/access-record.ts";
@@ -80,6 +80,6 @@ export function countMessages(
   accessLog.tags.messages(family.traffic, call, requests, responses);
 }
 
-export function countStall(handler: RequestHandler, exchange: Exchange): void {
-  handler.familyOf(exchange)?.stalled();
+export function countStall(handler: RequestHandler, exchange: Exchange, event: StallEvent): void {
+  handler.familyOf(exchange)?.[event]();
 }

@@ -1,0 +1,40 @@
+// Recognizes a server that rejects a pool's connections inside its own protocol, as at its connection
+// limit or with a wrong password. The clients then reconnect after almost every reply. Pure.
+import { FIELD } from "./edge-record.ts";
+
+/** A pool has at least this many responses for each connection. */
+const POOLED_RESPONSES_MIN = 20;
+/** A TLS handshake and a rejected login take at most this many. */
+const LOGIN_RESPONSES_MAX = 6;
+/** The new connections must exceed the usual ones by this factor, and by this number in a slot. */
+const OPENED_RISE = 3;
+/** The weight of a slot in the moving averages. */
+const WEIGHT = 0.1;
+/** After this many slots, short connections are the usual traffic. */
+const CHURN_SLOTS_MAX = 720;
+
+export class PoolChurn {
+  /** True if the last slot with traffic looked like that. */
+  isChurning = false;
+  #slots = 0;
+  #usualOpened = 0;
+  #usualResponses = 0;
+  /** The previous slot is learned late, because it may hold the start of the churn. */
+  #previous = { opened: 0, responses: 0 };
+
+  add(sum: Float64Array): void {
+    const [opened = 0, responses = 0] = [sum[FIELD.opened], sum[FIELD.responses]];
+    if (opened + responses === 0) return;
+    const isSuspect =
+      this.#usualResponses > POOLED_RESPONSES_MIN * this.#usualOpened &&
+      opened > OPENED_RISE * (1 + this.#usualOpened) &&
+      responses > 0 &&
+      responses <= LOGIN_RESPONSES_MAX * opened;
+    this.#slots = isSuspect ? this.#slots + 1 : 0;
+    this.isChurning = isSuspect && this.#slots <= CHURN_SLOTS_MAX;
+    if (this.isChurning) return;
+    this.#usualOpened += WEIGHT * (this.#previous.opened - this.#usualOpened);
+    this.#usualResponses += WEIGHT * (this.#previous.responses - this.#usualResponses);
+    this.#previous = { opened, responses };
+  }
+}
