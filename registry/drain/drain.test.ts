@@ -2,6 +2,7 @@
 import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import type { AppHealth, RemainingTraffic } from "#agent/api/messages/drain-reports.ts";
 import { istio } from "#test/support/replay/records.ts";
+import { sample } from "#test/support/server/reporting-mesh.ts";
 import { app, openRepository } from "#test/support/server/resource-repository.ts";
 
 const HOSTS = ["a", "b"];
@@ -168,4 +169,16 @@ test("a drain outlasts a new join and a restart of the server", async () => {
   await repo.mesh.registry.close();
   await repo.mesh.restart();
   expect(await drainsOf("a")).toEqual(["*"]);
+});
+
+test("an app that listens but does not respond replaces no endpoint, and may itself be drained", async () => {
+  const failedResponses = [{ status: 0, flags: "DC", count: 600 }];
+  const abandoned = sample("a", "b", {
+    reporter: "destination",
+    service: "hello.default.mesh",
+    failedResponses,
+  });
+  await repo.mesh.steady({ b: [abandoned] });
+  expect((await drain("a")).err).toContain("last healthy endpoint of hello.default.mesh:80");
+  expect((await drain("b")).exitCode).toBe(0);
 });

@@ -141,7 +141,11 @@ test("every server counts each request once, also when the ends report to differ
     for (const range of ["hour", "day"] as const) {
       const { values, partial } = server.series(range);
       expect(new Set(values.requestsPerSecond)).toEqual(new Set([null, 20]));
-      expect([values.p50Ms.at(-1), values.p95Ms.at(-1), partial]).toEqual([7.0241, 884.99, undefined]);
+      expect([values.p50Ms.at(-1), values.p95Ms.at(-1), partial]).toEqual([
+        7.0241,
+        884.99,
+        undefined,
+      ]);
     }
   }
 });
