@@ -178,6 +178,7 @@ test("an app that listens but does not respond replaces no endpoint, and may its
     service: "hello.default.mesh",
     failedResponses,
   });
+  for (const host of HOSTS) await join(host); // the previous test has restarted the server
   await repo.mesh.steady({ b: [abandoned] });
   expect((await drain("a")).err).toContain("last healthy endpoint of hello.default.mesh:80");
   expect((await drain("b")).exitCode).toBe(0);
