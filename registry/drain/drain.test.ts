@@ -183,3 +183,13 @@ test("an app that listens but does not respond replaces no endpoint, and may its
   expect((await drain("a")).err).toContain("last healthy endpoint of hello.default.mesh:80");
   expect((await drain("b")).exitCode).toBe(0);
 });
+
+test("an app that has just begun to fail replaces no healthy endpoint", async () => {
+  const served = (host: string, failed: number) => [
+    sample("a", host, { reporter: "destination", service: "hello.default.mesh", failed }),
+  ];
+  await repo.mesh.steady({ a: served("a", 0), b: served("b", 100) });
+  expect((await drain("a")).err).toContain("last healthy endpoint");
+  await repo.mesh.steady({ a: served("a", 100), b: served("b", 100) });
+  expect((await drain("a")).exitCode).toBe(0);
+});

@@ -5,8 +5,12 @@ import type { AppHealth } from "#agent/api/messages/drain-reports.ts";
 import { qualifiedNameOf, readVirtualService } from "#agent/api/resource.ts";
 import type { MemberReport } from "#agent/api/session/gossip.ts";
 import type { CatalogService } from "#agent/api/session/session.ts";
-import { DEFAULT_CRITERIA } from "#agent/base/statistics/compare-samples.ts";
-import { isVerified } from "#agent/base/statistics/health.ts";
+import {
+  CONFIDENCE,
+  compareSamples,
+  DEFAULT_CRITERIA,
+} from "#agent/base/statistics/compare-samples.ts";
+import { FAILING_RATIO, isVerified } from "#agent/base/statistics/health.ts";
 import type { Destination } from "#agent/policy/routing.ts";
 import { Drains, type EndpointOwner } from "#registry/catalog/drained.ts";
 import { type Candidate, dryCompileHost } from "#registry/changes/compile-hosts.ts";
@@ -97,18 +101,32 @@ export async function findAffectedClusters(
   return others.map(({ title, members }) => ({ title, members: members.filter(isHealthy) }));
 }
 
-/** `HOST SERVICE` of the apps that fail most calls. The kernel accepts connections for a frozen app too. */
+/** `HOST SERVICE` of the apps that fail most calls, or more than the drained one. The kernel accepts connections for a frozen app too. */
 async function failingApps(hosts: string[], deps: HostTrafficDeps): Promise<Set<string>> {
   const request = { hosts, windowSeconds: TRAFFIC_WINDOW_SECONDS };
   const traffic = await meshHostTraffic(deps, request);
   // The hosts of a silent server send no report of their apps either.
   const rows = traffic.ok ? traffic.value.rows : hostTraffic(deps, request);
-  const failing = rows.filter(
-    ({ reporter, calls, responses = 0, faults = 0 }) =>
-      reporter === "destination" &&
-      faults >= DEFAULT_CRITERIA.badMin &&
-      !isVerified(calls + responses - faults, faults, 1),
-  );
+  const served = rows
+    .filter(({ reporter }) => reporter === "destination")
+    .map(({ host, service, calls, responses = 0, faults: bad = 0 }) => ({
+      host,
+      service,
+      calls: Math.max(calls + responses, bad),
+      bad,
+    }));
+  const criteria = {
+    ...DEFAULT_CRITERIA,
+    tolerance: FAILING_RATIO,
+    confidence: CONFIDENCE.possible,
+  };
+  const failing = served.filter((app) => {
+    const drained = served.find(
+      ({ host, service }) => host === undefined && service === app.service,
+    );
+    if (drained !== undefined && compareSamples(drained, app, criteria) === "worse") return true;
+    return app.bad >= criteria.badMin && !isVerified(app.calls - app.bad, app.bad, 1);
+  });
   return new Set(failing.map(({ host, service }) => `${host} ${service}`));
 }
 

@@ -16,6 +16,7 @@ import type { Publication } from "#registry/model/units.ts";
 import type { StageChecks } from "#registry/store/store.ts";
 import {
   changedBackends,
+  changedLimits,
   changesBalancing,
   handshakePorts,
   isReplayedPolicy,
@@ -61,6 +62,7 @@ export function checksOf(input: ChecksInput): StageChecks {
     ]),
     needsNewConnections: needsNewConnections(edit),
     handshakePorts: [...new Set(handshakePorts(edit))],
+    limits: changedLimits(edit),
     backends: backendsOf(edit, resolver),
   }));
   const workloads = [...scope.clients, ...scope.destinations];

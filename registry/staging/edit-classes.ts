@@ -1,6 +1,8 @@
 // Classifies the edits of a staged change by the evidence that they need. Pure.
 import { pluginCodesOf } from "#agent/api/extensions/plugin-resources.ts";
+import type { LimitSpec } from "#agent/api/ironmesh/rate-limit.ts";
 import { isKindWith, kindOf } from "#agent/api/kinds.ts";
+import { durationMs } from "#agent/api/schema/duration.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
 import type { Edit } from "#registry/model/edits.ts";
 
@@ -30,7 +32,7 @@ export const isReplayedPolicy = ({ subject: { kind } }: Edit): boolean =>
 
 /** Agents apply policies to open connections too. Other edits act only on new ones. */
 export const needsNewConnections = ({ subject }: Edit): boolean =>
-  subject.kind === "RateLimit" || !isKindWith(kindOf(subject), "appliesTo", "workloads", "changes");
+  !isKindWith(kindOf(subject), "appliesTo", "workloads", "changes");
 
 /** The new and altered items of these lists. All items if there are none. */
 function changedItems({ before, after }: Edit, lists: readonly string[]): unknown[] {
@@ -59,6 +61,15 @@ export const handshakePorts = (edit: Edit): number[] =>
       const { port } = listener as { port: number | { number: number } };
       return typeof port === "number" ? port : port.number;
     });
+
+/** The sustained rates of a RateLimit's changed limits. */
+export const changedLimits = (edit: Edit) =>
+  (changedItems(edit, ["limits"]) as LimitSpec[])
+    .filter(({ dryRun }) => dryRun !== true)
+    .map(({ requests, per = "1s", scope }) => ({
+      perSecond: (1_000 * requests) / durationMs(per),
+      isMeshWide: scope === "MESH",
+    }));
 
 type Backend = { readonly host?: string; readonly name?: string; readonly namespace?: string };
 

@@ -1,7 +1,12 @@
 // Checks a staged change for evidence of success: finds the traffic that has vanished, and the
 // reasons why a change without harm is still not verified. Pure.
 import { UNKNOWN } from "#agent/api/session/edges.ts";
-import { isInScope, OUTCOME, SAMPLE_INTERVAL_MS } from "#agent/api/staging/stage-report.ts";
+import {
+  isEnforcedOn,
+  isInScope,
+  OUTCOME,
+  SAMPLE_INTERVAL_MS,
+} from "#agent/api/staging/stage-report.ts";
 import { CONFIDENCE, DEFAULT_CRITERIA } from "#agent/base/statistics/compare-samples.ts";
 import {
   hasVanished,
@@ -78,13 +83,33 @@ export function missingEvidence(samples: Samples, checks: StageChecks): string[]
         (edge) =>
           isInScope(edge, subject.scope) && subject.backends?.includes(edge.service) !== false,
       );
-      return missingFor(subject, edges) ?? [];
+      return missingFor(subject, edges) ?? exceededLimit(subject, edges) ?? [];
     }),
     ...checks.unverifiable,
   ];
 }
 
-function missingFor(subject: StageChecks["subjects"][number], edges: readonly Sample[]) {
+type Subject = StageChecks["subjects"][number];
+
+/** A new token bucket is full, and may outlast the stages. Its keys and paths may count fewer calls. */
+function exceededLimit({ title, scope, limits = [] }: Subject, edges: readonly Sample[]) {
+  const counted = edges.filter((edge) => edge.unit !== "handshakes" && isEnforcedOn(edge, scope));
+  const rateOf = (some: readonly Sample[]) =>
+    sum(some, ({ now }) => (1_000 * now.calls) / Math.max(1, now.overMs));
+  const busiest = Math.max(
+    0,
+    ...Map.groupBy(counted, ({ host }) => host)
+      .values()
+      .map(rateOf),
+  );
+  return limits.some(
+    ({ perSecond, isMeshWide }) => (isMeshWide ? rateOf(counted) : busiest) > perSecond,
+  )
+    ? `the traffic exceeds the rate of ${title}, so calls may get 429 once its burst is used up`
+    : undefined;
+}
+
+function missingFor(subject: Subject, edges: readonly Sample[]) {
   const withSuccess = (unit: Sample["unit"]) =>
     edges.filter((edge) => edge.unit === unit && edge.hasLateSuccess);
   const successes = successCount(edges);

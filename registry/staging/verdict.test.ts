@@ -348,3 +348,18 @@ test("a scanner's 404s at a gateway roll back nothing, unless they replace succe
     "canary:",
   );
 });
+
+test.each([
+  [10, false, "not verified: the traffic exceeds"],
+  [30, false, "verified"],
+  [30, true, "not verified: the traffic exceeds"],
+])(
+  "four hosts with 20 calls a second each, and a limit of %d (mesh-wide: %p)",
+  (perSecond, isMeshWide, text) => {
+    const subjects = ROUTE.subjects.map((subject) => ({
+      ...subject,
+      limits: [{ perSecond, isMeshWide }],
+    }));
+    expect(run({ ...ROUTE, subjects }, () => ({}))).toStartWith(`promoted: ${text}`);
+  },
+);

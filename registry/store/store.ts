@@ -200,6 +200,7 @@ export interface StageChecks {
     readonly needsNewConnections: boolean;
     /** The TLS ports of a gateway that each need a handshake. */
     readonly handshakePorts: readonly number[];
+    readonly limits?: readonly { readonly perSecond: number; readonly isMeshWide: boolean }[];
     /** For a route: the services whose calls count. Absent: all in the scope. */
     readonly backends?: readonly string[] | undefined;
   }[];

@@ -172,6 +172,7 @@ function describeResponse({ status, flags }: FailedResponse): string {
   const code = status === 0 ? "no response" : String(status);
   if (flags === "-" || flags === "") {
     if (status === 403) return "403 (a policy, or the app)";
+    if (status === 429) return "429 (a rate limit, or the app)";
     return `${code} (the app's own response)`;
   }
   const meaning = describeFlags(flags);

@@ -31,6 +31,7 @@ const STALL_HISTORY_SLOTS = 6;
 const FROZEN_SLOTS_MIN = 3;
 /** After a longer pause, the clients have given up. */
 const PAUSE_SLOTS_MAX = MINUTE_MS / SLOT_MS;
+const REVERT = "revert that change, which `meshctl auth audit` lists";
 const NO_TRAFFIC = new Float64Array(FIELDS);
 
 interface TrackedEdge {
@@ -247,7 +248,7 @@ function describeSlowdown({ edge, slowdown }: TrackedEdge): MeshProblem | undefi
     code: "traffic_slow",
     place: placeOf(edge),
     message: `p95 is far above the usual ${latencyText(slowdown.usualP95Ms)}; this began when ${slowdown.change}`,
-    hint: "run `meshctl stat`; `meshctl resource undo` reverts the last change",
+    hint: `${REVERT}; or run \`meshctl stat\``,
   };
 }
 
@@ -306,7 +307,6 @@ function describeOutage(edge: Edge, outage: Outage, isOfConnections: boolean): M
     code: `traffic_${cause}`,
     place: placeOf(edge),
     message: change === undefined ? message : `${message}; this began when ${change}`,
-    hint:
-      change === undefined ? hint : `\`meshctl resource undo\` reverts the last change; or ${hint}`,
+    hint: change === undefined ? hint : `${REVERT}; or ${hint}`,
   };
 }

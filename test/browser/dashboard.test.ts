@@ -104,7 +104,7 @@ describe("dashboard with six services", () => {
     const { page } = browser;
     const labels = await page.locator(".label[data-health=ok] text").allTextContents();
     expect(labels).toHaveLength(3);
-    for (const label of labels) expect(label).toMatch(/^\d+\.\d\/s · 100 % · 9\.8 ms$/);
+    for (const label of labels) expect(label).toMatch(/^\d+\.\d\/s · 100 % · 7\.0 ms$/);
     const locks = page.locator(".labels .lock");
     expect(
       await locks.evaluateAll((all) => all.map((one) => one.getAttribute("data-mtls")).sort()),

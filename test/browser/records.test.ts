@@ -188,6 +188,45 @@ test("with 1,000 hosts the page draws 50, and its filter searches all", async ()
   expect(browser.errors.filter((text) => !text.includes("401"))).toEqual([]);
 });
 
+test("gateways: a host reports only on its own Workload, and problems come first", async () => {
+  const workload = (name: string) => ({
+    apiVersion: "ironmesh.dev/v1",
+    kind: "Workload",
+    metadata: { name },
+    spec: {
+      hosts: ["vm1"],
+      serviceAccount: name === "edge" ? "cart" : name,
+      process: { agent: true },
+    },
+  });
+  const listener = {
+    resource: "Gateway default/public",
+    port: 443,
+    protocol: "HTTPS",
+    hostnames: ["shop.example.com"],
+    routes: ["default/shop:0"],
+    certificates: [{ source: "shop", names: [], notAfterMs: 2e12 }],
+    problems: [],
+  };
+  const listeners = [listener, { ...listener, routes: [], problems: [NO_ROUTES] }];
+  const result = ["default/edge", "default/ungranted"].map((gateway) => ({
+    gateway,
+    isReady: true,
+    problems: [],
+    listeners,
+  }));
+  mesh.agent("vm1").serve("gateways", () => ({ result }));
+  await mesh.apply([workload("edge"), workload("ungranted")]);
+  await open("Gateways");
+  await shows("the listener has no routes");
+  expect((await column(6)).map((text) => text.split("\n")[0])).toEqual([
+    "no routes",
+    "no report",
+    "ok",
+  ]);
+  await checkView("gateways");
+});
+
 test("quotas: the page shows each consumer, the most used first", async () => {
   const limits = [
     { name: "monthly", scope: "MESH", requests: 50_000, per: "30d", by: { header: "x-api-key" } },
@@ -239,43 +278,4 @@ test("quotas: the page shows each consumer, the most used first", async () => {
   expect(await column(1)).toEqual([...keys.slice(1), "<img src=x>", "(unused)"]);
   expect((await run("meshctl policy quota")).out).toMatch(/ba7816\w+ +42,?(100|09\d) /);
   await checkView("quotas");
-});
-
-test("gateways: a host reports only on its own Workload, and problems come first", async () => {
-  const workload = (name: string) => ({
-    apiVersion: "ironmesh.dev/v1",
-    kind: "Workload",
-    metadata: { name },
-    spec: {
-      hosts: ["vm1"],
-      serviceAccount: name === "edge" ? "cart" : name,
-      process: { agent: true },
-    },
-  });
-  const listener = {
-    resource: "Gateway default/public",
-    port: 443,
-    protocol: "HTTPS",
-    hostnames: ["shop.example.com"],
-    routes: ["default/shop:0"],
-    certificates: [{ source: "shop", names: [], notAfterMs: 2e12 }],
-    problems: [],
-  };
-  const listeners = [listener, { ...listener, routes: [], problems: [NO_ROUTES] }];
-  const result = ["default/edge", "default/ungranted"].map((gateway) => ({
-    gateway,
-    isReady: true,
-    problems: [],
-    listeners,
-  }));
-  mesh.agent("vm1").serve("gateways", () => ({ result }));
-  await mesh.apply([workload("edge"), workload("ungranted")]);
-  await open("Gateways");
-  await shows("the listener has no routes");
-  expect((await column(6)).map((text) => text.split("\n")[0])).toEqual([
-    "no routes",
-    "no report",
-    "ok",
-  ]);
-  await checkView("gateways");
 });

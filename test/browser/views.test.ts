@@ -289,7 +289,9 @@ describe("5 services", () => {
       try {
         for (const path of ["", "traffic", "hosts", "recordings", "refused"]) {
           await page.goto(urlOf(`#/${path}`));
-          const notice = page.getByText(`Data of the config server ${DEAD} is missing`);
+          const notice = page
+            .getByRole("main")
+            .getByText(`Data of the config server ${DEAD} is missing`);
           // The notice must be near the top. Below a chart or a long table, users would miss it.
           expect((await notice.boundingBox())?.y).toBeLessThan(300);
           if (path === "") expect(await faultsOf("5-missing-server")).toEqual([]);

@@ -121,6 +121,6 @@ spec: { action: DENY, rules: [{}] }`);
     async () => (await view<ChangesPage>("changes?text=mistake")).changes[0],
   );
   const { undo = "" } = await view<ChangePage>(`change?version=${version}`);
-  await mesh.meshctl(...undo.split(" ").slice(1), "--wait");
+  await mesh.meshctl(...undo.split(" ").slice(1), "--wait", "--confirm", "weaker-security");
   expect(await status()).toBe("200");
 });

@@ -227,19 +227,24 @@ timed(can, "Prometheus", () => {
     await client.run((kit) => void kit.sockets.delete("kept"));
     // This mesh has no gateway, quota, plug-in or audit sink. A later test causes the first denial.
     for (const [name] of rules.matchAll(
-      /(?<![:\w])(?:istio|ironmesh|citadel)_(?!server_problems|quota_|plugin_|log_lines_dropped|server_gateway|tcp_connections_denied)\w+/g,
+      /(?<![:\w])(?:istio|ironmesh|citadel)_(?!server_problems|gateway_|quota_|plugin_|log_lines_dropped|server_gateway|tcp_connections_denied)\w+/g,
     ))
       await until(name);
     expect(await query('ALERTS{alertstate="firing"}')).toEqual([]);
   });
 
-  test("promtool accepts /metrics, and flags only Istio's milliseconds on /stats/prometheus", async () => {
+  test("promtool accepts /metrics, and flags only the milliseconds on /stats/prometheus", async () => {
     const lint = (text: string) => promtool(text, "check", "metrics");
     const url = `http://${ADDRESS.b}:15020`;
     const istio = await curl("--compressed", `${url}/stats/prometheus`);
     const strict = await curl(`${url}/metrics`);
     expect(lint(istio.stdout).output).toBe(
-      'istio_request_duration_milliseconds use base unit "seconds" instead of "milliseconds"\n',
+      ["ironmesh_tcp_response", "istio_request"]
+        .map(
+          (name) =>
+            `${name}_duration_milliseconds use base unit "seconds" instead of "milliseconds"\n`,
+        )
+        .join(""),
     );
     expect(strict.stdout).toContain("istio_request_duration_seconds_bucket");
     expect(strict.stdout).not.toContain("docs/reference/metrics.md");
