@@ -175,19 +175,6 @@ test("changes: the diff shows an update, and the shown command undoes it", async
   await shows("The resources are as they were before this change.");
 });
 
-test("with 1,000 hosts the page draws 50, and its filter searches all", async () => {
-  await page.goto("about:blank");
-  await addAbsentHosts(mesh, 997);
-  await page.goto(`${mesh.registry.url}/dashboard/#/hosts`);
-  await page.fill("#token", mesh.operatorToken);
-  await page.click("button[type=submit]");
-  await shows("1000 of 1000");
-  expect(await column(1)).toHaveLength(50);
-  await page.getByLabel("Filter hosts").fill("web-987");
-  expect(await column(1)).toEqual([expect.stringContaining("web-987")]);
-  expect(browser.errors.filter((text) => !text.includes("401"))).toEqual([]);
-});
-
 test("gateways: a host reports only on its own Workload, and problems come first", async () => {
   const workload = (name: string) => ({
     apiVersion: "ironmesh.dev/v1",
@@ -225,6 +212,19 @@ test("gateways: a host reports only on its own Workload, and problems come first
     "ok",
   ]);
   await checkView("gateways");
+});
+
+test("with 1,000 hosts the page draws 50, and its filter searches all", async () => {
+  await page.goto("about:blank");
+  await addAbsentHosts(mesh, 997);
+  await page.goto(`${mesh.registry.url}/dashboard/#/hosts`);
+  await page.fill("#token", mesh.operatorToken);
+  await page.click("button[type=submit]");
+  await shows("1000 of 1000");
+  expect(await column(1)).toHaveLength(50);
+  await page.getByLabel("Filter hosts").fill("web-987");
+  expect(await column(1)).toEqual([expect.stringContaining("web-987")]);
+  expect(browser.errors.filter((text) => !text.includes("401"))).toEqual([]);
 });
 
 test("quotas: the page shows each consumer, the most used first", async () => {

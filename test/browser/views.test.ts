@@ -289,11 +289,11 @@ describe("5 services", () => {
       try {
         for (const path of ["", "traffic", "hosts", "recordings", "refused"]) {
           await page.goto(urlOf(`#/${path}`));
-          const notice = page
-            .getByRole("main")
-            .getByText(`Data of the config server ${DEAD} is missing`);
+          const notice = page.getByText(`Data of the config server ${DEAD} is missing`);
+          await page.getByRole("main").locator(notice).waitFor();
+          await page.getByRole("banner").locator(notice).waitFor();
           // The notice must be near the top. Below a chart or a long table, users would miss it.
-          expect((await notice.boundingBox())?.y).toBeLessThan(300);
+          expect((await notice.first().boundingBox())?.y).toBeLessThan(300);
           if (path === "") expect(await faultsOf("5-missing-server")).toEqual([]);
         }
       } finally {
