@@ -108,6 +108,7 @@ const DEPENDED_ON_FIELDS = [
   ...["headers", "requestHeaderModifier", "responseHeaderModifier", "corsPolicy", "cors"],
   ...["outputClaimToHeaders", "outputPayloadToHeader", "forwardOriginalToken"],
   ...["subsets", "consistentHash", "sessionPersistence", "process"],
+  ...["workloadSelector", "address", "targetPort"],
 ];
 
 /** The changed fields whose effect no count of successful calls can confirm. */

@@ -77,6 +77,7 @@ export function missingEvidence(samples: Samples, checks: StageChecks): string[]
   return [
     ...(stopped.length > 0 ? [`${edgesText(stopped)}: its traffic stopped during the change`] : []),
     ...failingServices(all),
+    ...newDestinations(samples.exposed),
     ...failingNewClients(samples.unserved),
     ...checks.subjects.flatMap((subject) => {
       const edges = all.filter(
@@ -137,6 +138,24 @@ export function successCount(edges: readonly Sample[]): number {
   return Math.max(0, ...ends.map((some) => sum(some, ({ now }) => successesOf(now))));
 }
 
+/** A wrong selector, label or service name adds endpoints that respond, but with another app's content. */
+function newDestinations(exposed: readonly Sample[]): string[] {
+  const unpredicted = exposed.filter(({ mayStop, before }) => !mayStop && before.calls > 0);
+  return [...Map.groupBy(unpredicted, ({ service }) => service)].flatMap(([service, group]) => {
+    const known = new Set(group.flatMap(({ before }) => Object.keys(before.outcomes)));
+    return group
+      .flatMap(({ now }) => Object.entries(now.outcomes))
+      .filter(
+        ([outcome, [count]]) =>
+          outcome.startsWith(OUTCOME.to) && !known.has(outcome) && count >= DEFAULT_CRITERIA.badMin,
+      )
+      .map(
+        ([outcome]) =>
+          `calls to ${service} now also go ${outcome}, and the mesh cannot check their content`,
+      );
+  });
+}
+
 /** A client that was idle in the baseline may have worked until the change. */
 function failingNewClients(unserved: readonly Sample[]): string[] {
   const failing = unserved.filter(
@@ -153,8 +172,12 @@ function failingNewClients(unserved: readonly Sample[]): string[] {
 
 /** An outage that began before the change is no harm of it, but it is no success either. */
 function failingServices(edges: readonly Sample[]): string[] {
-  const known = edges.filter(({ unit, service }) => unit === "calls" && service !== UNKNOWN);
-  return [...Map.groupBy(known, ({ service }) => service)].flatMap(([service, group]) => {
+  const known = edges.filter(
+    ({ unit, service, isPublic }) => unit === "calls" && (service !== UNKNOWN || isPublic),
+  );
+  return [
+    ...Map.groupBy(known, ({ service, workload }) => (service === UNKNOWN ? workload : service)),
+  ].flatMap(([service, group]) => {
     const failures = group
       .flatMap(({ now }) => Object.entries(now.outcomes))
       .filter(([outcome]) => outcome === OUTCOME.failed || outcome.startsWith("5"))

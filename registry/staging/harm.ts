@@ -41,7 +41,11 @@ const GROUPINGS: readonly ((one: Sample) => string)[] = [
 ];
 
 /** Lazy, because most callers need only the first result. */
-export function findHarm({ exposed, controls }: Samples, gMin: number): IteratorObject<Harm> {
+export function findHarm(samples: Samples, gMin: number): IteratorObject<Harm> {
+  const [exposed, controls] = [
+    withClientTotals(samples.exposed),
+    withClientTotals(samples.controls),
+  ];
   const groups = GROUPINGS.values().flatMap((keyOf) =>
     Map.groupBy(exposed, (edge) => `${edge.unit} ${keyOf(edge)}`).values(),
   );
@@ -49,6 +53,28 @@ export function findHarm({ exposed, controls }: Samples, gMin: number): Iterator
     const outcomes = new Set(group.flatMap(({ now }) => Object.keys(now.outcomes)));
     return [...outcomes].flatMap((outcome) => harmOf(group, outcome, controls, gMin) ?? []);
   });
+}
+
+/**
+ * A proxy's own responses have no service, so their edge never has a success, and its share of errors
+ * cannot rise. They replace the client's calls to any service, so those are their reference.
+ */
+function withClientTotals(edges: readonly Sample[]): Sample[] {
+  const clients = Map.groupBy(
+    edges,
+    ({ host, workload, reporter, unit }) => `${host} ${workload} ${reporter} ${unit}`,
+  );
+  return [...clients.values()].flatMap((siblings) =>
+    siblings.map((edge) => {
+      if (edge.reporter !== "source" || edge.service !== UNKNOWN) return edge;
+      const total = (period: "before" | "now"): Period => ({
+        ...edge[period],
+        calls: sum(siblings, (sibling) => sibling[period].calls),
+        errors: sum(siblings, (sibling) => sibling[period].errors),
+      });
+      return { ...edge, before: total("before"), now: total("now") };
+    }),
+  );
 }
 
 /**

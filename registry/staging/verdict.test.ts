@@ -47,6 +47,7 @@ interface Call {
   readonly ms?: number;
   readonly to?: string;
   readonly count?: number;
+  readonly service?: string;
   /** Replaces the request with a count of this metric. */
   readonly metric?: string;
 }
@@ -61,14 +62,14 @@ type Model = (at: {
 
 function seriesOf(
   host: string,
-  { status = 200, ms = 5, to = "v1", count = 1, metric }: Call,
+  { status = 200, ms = 5, to = "v1", count = 1, service = "web", metric }: Call,
 ): GrownSeries[] {
   const labels = {
     reporter: host.startsWith("c") ? "source" : "destination",
     source_principal: "shop",
     source_workload_namespace: "default",
     source_workload: "shop",
-    destination_service: "web",
+    destination_service: service,
     destination_workload_namespace: "default",
     destination_workload: to,
     response_code: `${status}`,
@@ -320,6 +321,11 @@ test.each<[string, Model, RegExp]>([
     ({ host, stage }) => host === "c4" && (stage < 2 ? IDLE : { status: 401 }),
     /^promoted: not verified: .*most calls fail/,
   ],
+  [
+    "a few calls to a new workload",
+    ({ runs, call }) => runs && call === 0 && { to: "legacy" },
+    /^promoted: not verified: .*also go to legacy/,
+  ],
 ])("evidence of success: %s", (_, model, result) => {
   expect(run(ROUTE, model)).toMatch(result);
 });
@@ -361,5 +367,23 @@ test.each([
       limits: [{ perSecond, isMeshWide }],
     }));
     expect(run({ ...ROUTE, subjects }, () => ({}))).toStartWith(`promoted: ${text}`);
+  },
+);
+
+test.each([
+  [301, 500],
+  [404, 404],
+])(
+  "a gateway's usual %d responses do not hide that one of its routes now gets %d",
+  (usual, broken) => {
+    const gateway = {
+      ...ROUTE,
+      scope: { ...NONE, clients: ["default/shop"] },
+      gateways: ["default/shop"],
+    };
+    const own = (status: number): Call => ({ service: "unknown", to: "unknown", status });
+    const model: Model = ({ runs, call }) =>
+      call === 0 ? own(usual) : runs && call < 4 && own(broken);
+    expect(run(gateway, model)).toMatch(new RegExp(`^(canary|all): .*got ${broken}`));
   },
 );
