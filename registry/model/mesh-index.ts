@@ -2,12 +2,14 @@
 // resolve names in the graph. It is built only from resources and grants, never from what a host
 // reports.
 
-import { readWorkload } from "#agent/api/resource.ts";
+import { readServiceEntry, readWorkload } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { hostIdentity, spiffeIdOf } from "#agent/api/schema/spiffe.ts";
 import type { CatalogEndpoint, CatalogService } from "#agent/api/session/session.ts";
 import { addTo } from "#agent/base/add-to.ts";
+import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { CatalogView } from "#registry/catalog/catalog.ts";
+import { canonicalHost } from "#registry/catalog/draft.ts";
 import type { MeshState } from "#registry/store/store.ts";
 
 export interface WorkloadFacts {
@@ -24,6 +26,7 @@ export interface WorkloadFacts {
 }
 
 export class MeshIndex {
+  #entries: ReturnType<typeof selectingEntriesIn> | undefined;
   readonly resources: readonly ResourceDocument[];
   readonly services: ReadonlyMap<string, CatalogService>;
   /** By the service's host. Includes the unready ones. */
@@ -58,6 +61,17 @@ export class MeshIndex {
   /** By `NAMESPACE/NAME`. */
   workloadNamed(name: string): WorkloadFacts | undefined {
     return this.#workloads.get(name);
+  }
+  /** The services that an endpoint backs: its own, and those of the ServiceEntries that select it. */
+  servicesOf(
+    endpoint: Pick<WorkloadFacts, "namespace" | "labels" | "services"> | undefined,
+  ): readonly string[] {
+    if (endpoint === undefined) return [];
+    this.#entries ??= selectingEntriesIn(this.resources);
+    const selecting = (this.#entries.get(endpoint.namespace) ?? []).filter(({ labels }) =>
+      labelsMatch(labels, endpoint.labels),
+    );
+    return [...endpoint.services, ...selecting.flatMap(({ hosts }) => hosts)];
   }
   /** Several workloads may share a service account. */
   workloadsOf(identity: string): readonly WorkloadFacts[] {
@@ -110,4 +124,17 @@ function workloadFacts(
     hosts: new Set(hosts.filter((host) => grants.get(host)?.includes(account))),
     services: services.map((service) => `${service.name}.${namespace}.mesh`).sort(),
   };
+}
+
+/** By namespace. */
+function selectingEntriesIn(resources: readonly ResourceDocument[]) {
+  const entries = resources
+    .filter(({ kind }) => kind === "ServiceEntry")
+    .flatMap((entry) => {
+      const { hosts, workloadSelector } = readServiceEntry(entry);
+      if (workloadSelector === undefined) return [];
+      const { labels = {} } = workloadSelector;
+      return { namespace: entry.metadata.namespace, labels, hosts: hosts.map(canonicalHost) };
+    });
+  return Map.groupBy(entries, ({ namespace }) => namespace);
 }

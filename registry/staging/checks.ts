@@ -3,12 +3,11 @@
 import { pluginCodesOf } from "#agent/api/extensions/plugin-resources.ts";
 import { isKindWith, kindOf } from "#agent/api/kinds.ts";
 import { breaksLiveCalls, isBreaking, type Prediction } from "#agent/api/operator/prediction.ts";
-import { meshLimitCount, readServiceEntry, titleOf } from "#agent/api/resource.ts";
+import { meshLimitCount, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { UNKNOWN } from "#agent/api/session/edges.ts";
 import type { ChangeScope } from "#agent/api/staging/stage-report.ts";
 import { HostResolver } from "#agent/policy/match/hosts.ts";
-import { type Labels, labelsMatch } from "#agent/policy/match/labels.ts";
 import type { Edit } from "#registry/model/edits.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import { ResourceReach, resourceNameOf } from "#registry/model/resource-reach.ts";
@@ -18,6 +17,7 @@ import {
   changedBackends,
   changedLimits,
   changesBalancing,
+  changesRouting,
   handshakePorts,
   isReplayedPolicy,
   isTightening,
@@ -121,33 +121,22 @@ function unverifiableOf(edits: readonly Edit[], effects: Prediction["effects"]):
       ? []
       : `successful calls do not show that ${titleOf(edit.subject)} has the right ${names}`;
   });
-  const isMisroutable = edits.some(mayMisroute) && effects.some(({ kind }) => kind === "moved");
+  const isMisroutable =
+    edits.some(mayMisroute) &&
+    effects.some(
+      ({ kind, reporter }) =>
+        kind === "moved" ||
+        (kind === "unknown" && reporter === "source" && edits.some(changesRouting)),
+    );
   // A gateway's effects name no backend, so they excuse the errors of all its routes.
   const hidesErrors = effects.some((effect) => isBreaking(effect) && effect.service === UNKNOWN);
   return [
     ...fields,
     ...(isMisroutable
-      ? ["calls reach another destination, and the mesh cannot check their content"]
+      ? ["calls may reach another destination, and the mesh cannot check their content"]
       : []),
     ...(hidesErrors ? ["the confirmed failures may hide others at the same gateway"] : []),
   ];
-}
-
-/** Returns a function that finds the services of the ServiceEntries that select an endpoint's labels. */
-function entrySelector({ resources }: MeshIndex, reach: ResourceReach) {
-  const entries = resources.flatMap((entry) => {
-    const selector = entry.kind === "ServiceEntry" && readServiceEntry(entry).workloadSelector;
-    return selector
-      ? { ...entry.metadata, selector, services: reach.of(entry)?.services ?? [] }
-      : [];
-  });
-  return ({ namespace, labels }: { namespace: string; labels: Labels }): string[] =>
-    entries
-      .filter(
-        (entry) =>
-          entry.namespace === namespace && labelsMatch(entry.selector.labels ?? {}, labels),
-      )
-      .flatMap(({ services }) => services);
 }
 
 /** A good change of these kinds fails, or acts everywhere, while only some hosts have it. */
@@ -181,11 +170,7 @@ function scopeReader(facts: MeshIndex) {
   const reach = new ResourceReach(facts);
   const byName = new Map(facts.resources.map((one) => [nameKey(resourceNameOf(one)), one]));
   const gateways = new Set(gatewaysOf(facts));
-  const selecting = entrySelector(facts, reach);
-  const servicesOf = (name: string): string[] => {
-    const workload = facts.workloadNamed(name);
-    return workload === undefined ? [] : [...workload.services, ...selecting(workload)];
-  };
+  const servicesOf = (name: string) => facts.servicesOf(facts.workloadNamed(name));
   const scopeOf = (
     document: ResourceDocument,
     documents: Set<ResourceDocument>,
@@ -199,7 +184,7 @@ function scopeReader(facts: MeshIndex) {
         document.metadata.labels,
         ...valuesOf(document.spec, ["labels"]),
       );
-      const services = selecting({ namespace, labels });
+      const services = facts.servicesOf({ namespace, labels, services: [] });
       return { services, clients: own, destinations: own, backed: own.flatMap(servicesOf) };
     }
     const { workloads, services, parents, isEmpty } = found;

@@ -86,6 +86,9 @@ export const mayMisroute = ({ before, after, subject }: Edit): boolean =>
   isKindWith(kindOf(subject), "appliesTo", "services", "parentRefs", "gateways") &&
   withoutWeights(before?.spec) !== withoutWeights(after?.spec);
 
+export const changesRouting = (edit: Edit): boolean =>
+  isRoute(kindOf(edit.subject)) && mayMisroute(edit);
+
 const withoutWeights = (spec: unknown) =>
   JSON.stringify(spec, (key, value) => (key === "weight" ? undefined : value));
 

@@ -2,7 +2,7 @@
 // is unlikely by chance, persists, and is absent on the hosts without the change. Pure.
 
 import { UNKNOWN } from "#agent/api/session/edges.ts";
-import { isError, OUTCOME } from "#agent/api/staging/stage-report.ts";
+import { isError, isLocalReply, OUTCOME } from "#agent/api/staging/stage-report.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import {
   type CallCounts,
@@ -66,7 +66,7 @@ function withClientTotals(edges: readonly Sample[]): Sample[] {
   );
   return [...clients.values()].flatMap((siblings) =>
     siblings.map((edge) => {
-      if (edge.reporter !== "source" || edge.service !== UNKNOWN) return edge;
+      if (!isLocalReply(edge)) return edge;
       const total = (period: "before" | "now"): Period => ({
         ...edge[period],
         calls: sum(siblings, (sibling) => sibling[period].calls),

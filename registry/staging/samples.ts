@@ -5,9 +5,9 @@ import type { EdgeName, StageCounts, StageEdge } from "#agent/api/messages/stage
 import { UNKNOWN } from "#agent/api/session/edges.ts";
 import {
   isEnforcedByPeers,
-  isEnforcedOn,
   isError,
   OUTCOME,
+  scopedEdge,
 } from "#agent/api/staging/stage-report.ts";
 import { STAGES, type Stage } from "#agent/api/staging/staged-change.ts";
 import type { Activity } from "#agent/base/statistics/health.ts";
@@ -62,8 +62,14 @@ export function samplesOf(
   const { scope } = checks;
   const edges = reports.flatMap((report) => report.edges.map((edge) => ({ report, edge })));
   for (const { report, edge } of edges) {
-    const byPeers = isEnforcedByPeers(edge, scope);
-    if (!byPeers && !isEnforcedOn(edge, scope)) continue;
+    // Other clients' edges without a service also carry their unrelated external traffic.
+    const scoped = scopedEdge(
+      edge,
+      checks.gateways.includes(edge.workload) ? report.edges : [],
+      scope,
+    );
+    if (scoped === undefined) continue;
+    const byPeers = isEnforcedByPeers(scoped, scope);
     const sample = samplerOf(report, edge, checks);
     const isControl = !byPeers && !canaries.includes(report.host);
     if (isControl) controls.push(sample(["baseline"], ["canary"]));

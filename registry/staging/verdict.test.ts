@@ -384,6 +384,7 @@ test.each([
     const own = (status: number): Call => ({ service: "unknown", to: "unknown", status });
     const model: Model = ({ runs, call }) =>
       call === 0 ? own(usual) : runs && call < 4 && own(broken);
+    expect(run({ ...gateway, scope: ROUTE.scope }, model)).toContain(`got ${broken}`);
     expect(run(gateway, model)).toMatch(new RegExp(`^(canary|all): .*got ${broken}`));
   },
 );

@@ -68,7 +68,7 @@ function isOwn(
 }
 
 const backs = ({ namespace, workload }: EdgeEnd, service: string, facts: MeshIndex): boolean =>
-  service === UNKNOWN || (facts.workload(namespace, workload)?.services.includes(service) ?? false);
+  service === UNKNOWN || facts.servicesOf(facts.workload(namespace, workload)).includes(service);
 
 /**
  * Without an identity, the traffic was plaintext and the destination's name is unverified; see
@@ -81,7 +81,9 @@ function isDestination(
 ): boolean {
   if (identity === UNKNOWN) return true;
   const known = facts.workload(namespace, workload);
-  return known !== undefined && known.identity === identity && known.services.includes(service);
+  // The endpoints of a ServiceEntry, such as WorkloadEntries, can have identities without a Workload.
+  if (known === undefined) return service !== UNKNOWN && !service.endsWith(".mesh");
+  return known.identity === identity && facts.servicesOf(known).includes(service);
 }
 
 /**
@@ -98,8 +100,8 @@ function isCaller({ workload, namespace, identity }: EdgeEnd, facts: MeshIndex):
 export function normalized(sample: EdgeSample, facts: MeshIndex): EdgeSample {
   if (isIngress(sample)) return sample;
   const { destination, service } = sample;
-  if (destination.identity !== UNKNOWN || destination.workload === UNKNOWN) return sample;
+  if (sample.reporter === "destination") return sample;
   const known = facts.workload(destination.namespace, destination.workload);
-  if (known?.services.includes(service)) return sample;
+  if (facts.servicesOf(known).includes(service)) return sample;
   return { ...sample, destination: { workload: UNKNOWN, namespace: UNKNOWN, identity: UNKNOWN } };
 }

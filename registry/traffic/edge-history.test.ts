@@ -346,6 +346,7 @@ describe("bounds", () => {
     );
   /** Facts in which every workload exists. */
   const permissiveFacts = Object.assign(Object.create(facts) as MeshIndex, {
+    servicesOf: () => SERVICES,
     workload: () => ({
       identity: shopV2.identity,
       hosts: { has: () => true },

@@ -162,7 +162,7 @@ class Version {
   }
 
   #withServices(workload: string): string[] {
-    const services = this.facts.workloadNamed(workload)?.services ?? [];
+    const services = this.facts.servicesOf(this.facts.workloadNamed(workload));
     return [`workload/${workload}`, ...services.map((host) => `service/${host}`)];
   }
 

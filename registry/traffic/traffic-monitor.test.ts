@@ -10,6 +10,7 @@ import { secretOf } from "#registry/model/gateway-secrets.ts";
 import { MeshIndex } from "#registry/model/mesh-index.ts";
 import { LinkedServers } from "#test/support/server/linked-servers.ts";
 import { sample, TRUST_DOMAIN } from "#test/support/server/reporting-mesh.ts";
+import { refusalOf } from "./edge-admission.ts";
 import { graphOf } from "./edge-graph.ts";
 import { EdgeHistory } from "./edge-history.ts";
 import { MeshTraffic } from "./mesh-traffic.ts";
@@ -263,6 +264,15 @@ describe("an hour of healthy traffic raises no alarm", () => {
   ])("%s", async (_name, traffic) => {
     expect(await (await startMesh()).run(3_600, traffic)).toEqual([]);
   });
+});
+
+test("calls to the endpoints that a ServiceEntry selects are admitted from both ends", () => {
+  const entry = resource("ServiceEntry", { hosts: ["other.default.mesh"], workloadSelector: {} });
+  for (const reporter of ["source", "destination"] as const) {
+    const calls = sample("web", "shop", { reporter, service: "other.default.mesh" });
+    expect(refusalOf(calls, "vm1", index)).toBeDefined();
+    expect(refusalOf(calls, "vm1", indexOf([...documents, entry]))).toBeUndefined();
+  }
 });
 
 test("long-steady traffic that ends is an error, then a warning, and then forgotten", async () => {

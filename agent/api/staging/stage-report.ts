@@ -1,7 +1,9 @@
 // The messages between servers and agents during a staged change: the config unit that names the
 // affected traffic, and the agents' counts of that traffic.
+
 import type { EdgeName } from "#agent/api/messages/stage-report.ts";
 import type { PendingStep } from "#agent/api/session/adoption.ts";
+import { UNKNOWN } from "#agent/api/session/edges.ts";
 import type { Stage } from "./staged-change.ts";
 
 export const SAMPLE_INTERVAL_MS = 500;
@@ -56,6 +58,24 @@ export const isEnforcedByPeers = (edge: EdgeName, scope: ChangeScope): boolean =
 
 export const isInScope = (edge: EdgeName, scope: ChangeScope): boolean =>
   isEnforcedOn(edge, scope) || isEnforcedByPeers(edge, scope);
+
+/** A proxy's own responses, such as for a lost backend, name no service. */
+export const isLocalReply = ({ reporter, service, unit }: EdgeName): boolean =>
+  reporter === "source" && service === UNKNOWN && unit === "calls";
+
+/** The edge that puts `edge` into the scope: itself, or for local replies another one of its client. */
+export function scopedEdge(
+  edge: EdgeName,
+  all: readonly EdgeName[],
+  scope: ChangeScope,
+): EdgeName | undefined {
+  if (isInScope(edge, scope)) return edge;
+  if (!isLocalReply(edge)) return undefined;
+  return all.find(
+    (other) =>
+      other.reporter === "source" && other.workload === edge.workload && isInScope(other, scope),
+  );
+}
 
 export const isError = (outcome: string): boolean =>
   outcome !== OUTCOME.slow && !outcome.startsWith(OUTCOME.to);

@@ -8,7 +8,14 @@ import {
   LATENCY_BOUNDS,
   UNKNOWN,
 } from "#agent/api/session/edges.ts";
-import { type ChangeScope, isError, isInScope, OUTCOME } from "#agent/api/staging/stage-report.ts";
+import {
+  type ChangeScope,
+  isError,
+  isInScope,
+  isLocalReply,
+  OUTCOME,
+  scopedEdge,
+} from "#agent/api/staging/stage-report.ts";
 import { OUTCOMES_MAX, STAGE_EDGES_MAX, type Stage } from "#agent/api/staging/staged-change.ts";
 import { histogramQuantile } from "#agent/base/statistics/quantile.ts";
 import { closeOutcomeOf } from "#agent/observe/metrics/breakdown.ts";
@@ -68,8 +75,9 @@ export class StageTraffic {
   /** The busiest edges. */
   get edges(): StageEdge[] {
     const weightOf = ({ counts }: Edge) => sum(Object.values(counts).map(({ calls }) => calls));
+    const names = [...this.#edges.values()].map(({ name }) => name);
     return [...this.#edges.values()]
-      .filter((edge) => weightOf(edge) > 0)
+      .filter((edge) => weightOf(edge) > 0 && scopedEdge(edge.name, names, this.#scope))
       .sort((a, b) => weightOf(b) - weightOf(a))
       .slice(0, STAGE_EDGES_MAX)
       .map(({ name, counts }) => ({
@@ -110,7 +118,8 @@ export class StageTraffic {
 
   #edgeOf(series: GrownSeries): Edge | undefined {
     const name = edgeNameOf(series);
-    if (name === undefined || !isInScope(name, this.#scope)) return undefined;
+    if (name === undefined || !(isInScope(name, this.#scope) || isLocalReply(name)))
+      return undefined;
     const key = JSON.stringify(name);
     const edge = this.#edges.get(key) ?? { name, counts: {}, latencies: [] };
     this.#edges.set(key, edge);

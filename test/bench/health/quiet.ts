@@ -23,7 +23,7 @@ const JOBS = [
   `${REDIS} -r 20 -i 0.05 rpush jobs work`,
   `${REDIS} -r 20 -i 0.1 publish news hello`,
   "redis-benchmark -h redis.default.mesh -q -n 3000 -c 5 -t set,get",
-  `pgbench ${POSTGRES} -i -q && pgbench ${POSTGRES} -c 4 -R 50 -T 5`,
+  `pgbench ${POSTGRES} -i -q postgres && pgbench ${POSTGRES} -c 4 -R 50 -T 5 postgres`,
   `psql ${POSTGRES} -c 'select pg_sleep(4)'`,
   `pg_dump ${POSTGRES} | wc -c`,
   "curl -sf 'http://catalog.store.mesh/items/[1-200]'",
