@@ -22,6 +22,7 @@ test("a program matches what re2js matches, and is no larger than its bound", ()
       const program = RegexProgram.compile(pattern);
       if (program === undefined) return;
       expect(program.size - 2).toBeLessThanOrEqual(Math.max(1, programSizeOf(pattern)));
+      if (pattern.split("(?P<n>").length > 2) return; // re2js rejects a repeated name: see regexSourceOf()
       const reference = RE2JS.compile(toByteString(pattern));
       for (const value of some) {
         const isMatch = reference.matches(toByteString(value));
