@@ -6,11 +6,16 @@ import { asDrained, isDrainedBy, WHOLE_HOST } from "#agent/api/session/drain.ts"
 import type { CatalogEndpoint, CatalogService } from "#agent/api/session/session.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import { advertisableAddress } from "./addresses.ts";
-import type { CatalogHost } from "./catalog.ts";
+import type { CatalogHost, CatalogView } from "./catalog.ts";
 import { canonicalHost } from "./draft.ts";
 
 /** `host` is empty for an endpoint that belongs to no Workload. */
 export type EndpointOwner = Pick<CatalogEndpoint, "host" | "namespace" | "workload" | "address">;
+
+function asUndrained(endpoint: CatalogEndpoint): CatalogEndpoint {
+  const { isDrained, isUnready: _, ...ready } = endpoint;
+  return isDrained ? ready : endpoint;
+}
 
 export class Drains {
   readonly #byHost = new Map<string, readonly string[]>();
@@ -40,6 +45,15 @@ export class Drains {
   mark(endpoints: readonly CatalogEndpoint[]): readonly CatalogEndpoint[] {
     if (this.#byHost.size === 0) return endpoints;
     return endpoints.map((endpoint) => (this.has(endpoint) ? asDrained(endpoint) : endpoint));
+  }
+
+  /** The catalog with these drains instead of its own. */
+  applyTo(catalog: CatalogView, resources: readonly ResourceDocument[]): CatalogView {
+    const services = catalog.services.map(({ drainedAddresses: _, ...service }) => service);
+    const endpoints = new Map(
+      Array.from(catalog.endpoints, ([host, all]) => [host, this.mark(all.map(asUndrained))]),
+    );
+    return { ...catalog, services: this.markEntries(services, resources), endpoints };
   }
 
   /** Agents build the endpoints of ServiceEntries and WorkloadEntries, so their services list the drained addresses. */

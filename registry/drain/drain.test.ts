@@ -10,6 +10,7 @@ const CLOSED = { closedPorts: [{ port: 8080, isUdp: false }] };
 let repo: Awaited<ReturnType<typeof openRepository>>;
 let faults: Record<string, Partial<AppHealth>>;
 let remaining: RemainingTraffic[];
+let onPoll: (() => unknown) | undefined;
 
 /** Each host has a Workload of its own name, and both back the service `hello`. */
 const backend = (host: string) => ({
@@ -25,9 +26,10 @@ async function join(host: string): Promise<void> {
   await repo.mesh.join(host, `10.0.0.${HOSTS.indexOf(host) + 1}`, host);
   const healthy = { workload: `default/${host}`, isTask: false, closedPorts: [] };
   repo.mesh.agent(host).serve("apps", () => ({ result: [{ ...healthy, ...faults[host] }] }));
-  repo.mesh
-    .agent(host)
-    .serve("drain", () => ({ result: { workloads: remaining, oldConnections: 0 } }));
+  repo.mesh.agent(host).serve("drain", () => {
+    onPoll?.();
+    return { result: { workloads: remaining, oldConnections: 0 } };
+  });
 }
 
 beforeAll(async () => {
@@ -38,6 +40,7 @@ afterAll(() => repo.close());
 beforeEach(async () => {
   faults = {};
   remaining = [];
+  onPoll = undefined;
   await repo.reset();
   await repo.mesh.apply(HOSTS.map(backend));
   for (const host of HOSTS)
@@ -160,7 +163,31 @@ test("drain waits while traffic arrives, and ignores a report on another host's 
   remaining = [{ workload: "default/a", ...traffic }];
   expect(await wait()).toMatchObject({ exitCode: 5, err: expect.stringContaining("still arrive") });
   remaining = [{ workload: "default/b", ...traffic }];
-  expect((await wait()).out).toContain("no traffic remains");
+  expect((await wait()).err).toContain("no traffic remains");
+});
+
+test.each(["a", "a --workload a"])(
+  "the drain of %s is rolled back if the other endpoint fails during the wait",
+  async (words) => {
+    onPoll = () => (faults = { b: CLOSED });
+    expect(await repo.admin(`host drain ${words} --delay 0s`)).toMatchObject({
+      exitCode: 1,
+      err: expect.stringMatching(/rolled back: .* last healthy endpoint of hello.default.mesh:80/),
+    });
+    expect(await drainsOf("a")).toBeUndefined();
+  },
+);
+
+test("an earlier drain of a last endpoint stays, and is no success unless it was accepted", async () => {
+  await drain("a --workload a");
+  faults = { b: CLOSED };
+  const wait = (words: string) => repo.admin(`host drain a ${words} --delay 0s`);
+  expect((await wait("--workload a")).err).toContain("the earlier drain stays");
+  expect(await drainsOf("a")).toEqual(["default/a"]);
+  expect((await wait("--workload a --skip-check")).exitCode).toBe(0);
+  // The drain of the whole host removes no further endpoint.
+  expect((await wait("--timeout 1s")).exitCode).toBe(0);
+  await undrain("a --workload a");
 });
 
 test("a drain outlasts a new join and a restart of the server", async () => {

@@ -4,17 +4,18 @@
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import type { DrainReport } from "#agent/api/messages/drain-reports.ts";
-import type { DrainResponse } from "#agent/api/operator/operator-api.ts";
+import type { DrainResponse, LastEndpointsResponse } from "#agent/api/operator/operator-api.ts";
 import { isDrainedBy, WHOLE_HOST } from "#agent/api/session/drain.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import { err } from "#agent/base/result.ts";
+import { Drains } from "#registry/catalog/drained.ts";
 import { type DrainRequest, setDrained } from "#registry/changes/host-changes.ts";
 import type { ServerCore } from "#registry/core/core.ts";
 import { errorResponseOf } from "#registry/http/change-errors.ts";
 import { noVersion, refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
-import { jsonBody } from "#registry/http/validation.ts";
+import { jsonBody, queryParams } from "#registry/http/validation.ts";
 import { queryHosts } from "#registry/push/host-queries.ts";
 import type { HostRecord } from "#registry/store/store.ts";
 import type { HostTrafficDeps } from "#registry/traffic/host-traffic.ts";
@@ -44,6 +45,9 @@ export function drainRoutes(core: ServerCore & HostTrafficDeps) {
       const { workload: entry = WHOLE_HOST, isForced } = c.req.valid("json");
       return undrain(c, { name: c.req.param("name"), entry, isForced, isDrained: false }, core);
     })
+    .get("/v1/hosts/:name/last-endpoints", queryParams(drainBody.pick({ workload: true })), (c) =>
+      listLastEndpoints(c, c.req.param("name"), c.req.valid("query").workload ?? WHOLE_HOST, core),
+    )
     .get("/v1/hosts/:name/drain", async (c) => {
       const host = c.req.param("name");
       if ((await core.store.host(host)) === undefined) return noSuchHost(c, host);
@@ -79,19 +83,36 @@ async function drain(
     isForced || isStored
       ? []
       : await findAffectedClusters(current.value, hostsAfter(request, hosts), core);
-  if (clusters === undefined)
-    return refuse(
-      c,
-      409,
-      "not_ready",
-      `nothing was drained: the check of ${name} exceeded its time limit`,
-      {
-        hint: "drain one Workload at a time with --workload, or add --skip-check",
-      },
-    );
+  if (clusters === undefined) return checkTimedOut(c, name);
   return commit(c, request, core, (latest) =>
     findEmptied(current.value, clusters, hostsAfter(request, latest)),
   );
+}
+
+/** Runs the check of a drain. A stored drain of `entry` does not change the result. */
+async function listLastEndpoints(
+  c: Context<OperatorEnv>,
+  name: string,
+  entry: string,
+  core: ServerCore & HostTrafficDeps,
+) {
+  const current = await core.mesh.current();
+  if (!current.ok) return noVersion(c);
+  const { state, catalog, publication } = current.value;
+  const request = { name, entry, isForced: false, isDrained: true };
+  if (!state.hosts.some((host) => host.name === name)) return noSuchHost(c, name);
+  if (entry !== WHOLE_HOST && !grantedWorkloads(name, core).includes(entry))
+    return noSuchWorkload(c, request);
+  const hosts = hostsAfter({ ...request, isDrained: false }, state.hosts);
+  const undrained = {
+    ...current.value,
+    state: { ...state, hosts },
+    catalog: new Drains(hosts).applyTo(catalog, publication.resources),
+  };
+  const drained = hostsAfter(request, hosts);
+  const affected = await findAffectedClusters(undrained, drained, core);
+  if (affected === undefined) return checkTimedOut(c, name);
+  return reply<LastEndpointsResponse>(c, { clusters: findEmptied(undrained, affected, drained) });
 }
 
 function hostsAfter(request: DrainRequest, hosts: readonly HostRecord[]): HostRecord[] {
@@ -184,6 +205,11 @@ const grantedWorkloads = (host: string, { hub }: ServerCore): string[] =>
   [...(hub.latest?.facts.workloads ?? [])]
     .filter(({ hosts }) => hosts.has(host))
     .map(({ namespace, name }) => `${namespace}/${name}`);
+
+const checkTimedOut = (c: Context, name: string) =>
+  refuse(c, 409, "not_ready", `the check for last endpoints on ${name} exceeded its time limit`, {
+    hint: "drain one Workload at a time with --workload, or add --skip-check",
+  });
 
 const noSuchHost = (c: Context, name: string) =>
   refuse(c, 404, "not_found", `no host ${JSON.stringify(name)} has joined`, {

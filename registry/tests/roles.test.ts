@@ -58,6 +58,7 @@ const ROUTES: { readonly [route: string]: "read" | "write" | "tap" | "admin" | "
   "POST /v1/rollouts/:namespace/:name": "write",
   "DELETE /v1/hosts/:name": "admin",
   "POST /v1/hosts/:name/grants": "admin",
+  "GET /v1/hosts/:name/last-endpoints": "admin",
   "GET /v1/hosts/:name/drain": "admin",
   "POST /v1/hosts/:name/drain": "admin",
   "POST /v1/hosts/:name/undrain": "admin",

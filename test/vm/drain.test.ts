@@ -214,6 +214,21 @@ test.skipIf(!isHere)("the playbook stops at a host whose app does not start", as
   expect((await meshctl("host list")).stdout).toMatch(/^a .*whole host/m);
 });
 
+test.skipIf(!isHere)("a drain is rolled back if the other app stops during the wait", async () => {
+  await a.sh("systemctl start web");
+  expect(await meshctl("host undrain a --timeout 90s")).toMatchObject({ code: 0 });
+  const draining = meshctl("host drain b --delay 15s");
+  await eventually(
+    "the drain is stored",
+    async () => /whole host/.test((await meshctl("host list")).stdout),
+    15_000,
+  );
+  await a.sh("systemctl stop web");
+  expect(await draining).toMatchObject({ code: 1, stderr: expect.stringContaining("rolled back") });
+  await eventually("b serves", async () => (await resultsDuring()).includes("http b"), 15_000);
+  expect(await meshctl("host drain a --no-wait --skip-check")).toMatchObject({ code: 0 });
+});
+
 test.skipIf(!isHere)("a reboot without a drain fails requests", async () => {
   await a.sh("systemctl start web");
   expect(await meshctl("host undrain a --timeout 90s")).toMatchObject({ code: 0 });

@@ -180,6 +180,12 @@ export interface HostView {
   readonly disconnectedMs?: number;
 }
 
+/** GET /v1/hosts/:name/last-endpoints. */
+export interface LastEndpointsResponse {
+  /** The service ports, subsets and gateways that have no healthy endpoint besides the selected ones. */
+  readonly clusters: readonly string[];
+}
+
 /** POST /v1/hosts/:name/drain and /undrain. */
 export interface DrainResponse {
   readonly epoch: number;

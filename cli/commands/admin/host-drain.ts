@@ -23,6 +23,7 @@ import { examples } from "#cli/help/help.ts";
 import { clean, print } from "#cli/output/output.ts";
 
 const POLL_MS = 500;
+const CHECK_INTERVAL_MS = 5_000;
 const NAMES_MAX = 10;
 /** The drain is in effect, but traffic remains. */
 const EXIT_TRAFFIC_REMAINS = 5;
@@ -81,17 +82,21 @@ async function drain(operation: Operation, waits: boolean): Promise<void> {
   const { terminal, client, request, subject, options } = operation;
   const route = client.v1.hosts[":name"].drain;
   const stored = await route.$post(request);
-  const storedText = `the drain of ${subject} is stored`;
-  if (!waits) return print(terminal, options.output, stored, storedText);
-  terminal.err(storedText);
+  await print(terminal, options.output, stored, `the drain of ${subject} is stored`);
+  if (!waits) return;
   await waitForClients(operation, stored);
   const hint = "the drain stays: run this command again to wait longer, or `meshctl host undrain`";
+  let nextCheckMs = 0;
   await poll(
     operation,
     hint,
     async () => {
       const report = await route.$get({ param: request.param });
       const remaining = remainingText(report, request.json.workload);
+      if (!options.skipCheck && (remaining === "" || terminal.nowMs() >= nextCheckMs)) {
+        await requireOtherEndpoints(operation, stored);
+        nextCheckMs = terminal.nowMs() + CHECK_INTERVAL_MS;
+      }
       return remaining === "" ? ok(undefined) : err(remaining);
     },
     EXIT_TRAFFIC_REMAINS,
@@ -103,7 +108,23 @@ async function drain(operation: Operation, waits: boolean): Promise<void> {
       `the drain of ${subject} was ended meanwhile`,
       "see `meshctl auth audit`",
     );
-  await print(terminal, options.output, stored, `${subject} is drained: no traffic remains`);
+  terminal.err(`${subject} is drained: no traffic remains`);
+}
+
+/** Throws if the other endpoints have failed, and first ends a drain that this command stored. */
+async function requireOtherEndpoints(
+  { client, request: { param, json }, subject }: Operation,
+  { isChanged }: DrainResponse,
+): Promise<void> {
+  const host = client.v1.hosts[":name"];
+  const query = json.workload === undefined ? {} : { workload: json.workload };
+  const { clusters } = await host["last-endpoints"].$get({ param, query });
+  if (clusters.length === 0) return;
+  if (isChanged) await host.undrain.$post({ param, json: { ...json, isForced: true } });
+  throw new CommandFailure(
+    `${isChanged ? "the drain was rolled back" : "the earlier drain stays"}: ${subject} now has the last healthy endpoint of ${clean(formatList(clusters, NAMES_MAX))}`,
+    "repair or undrain an endpoint (see `meshctl status`), or accept the outage with --skip-check",
+  );
 }
 
 async function undrain(operation: Operation): Promise<void> {

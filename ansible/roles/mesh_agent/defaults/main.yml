@@ -11,5 +11,5 @@ mesh_agent_server: "{{ groups['mesh_server'][0] }}"
 mesh_agent_ready_seconds: 30
 mesh_agent_drain_seconds: 300
 mesh_agent_drain_delay_seconds: 7
-mesh_agent_drain_force: false
+mesh_agent_drain_skip_check: false
 mesh_agent_drain_ignore_traffic: false

@@ -57,7 +57,7 @@ argument_specs:
         type: int
         default: 7
         description: The time that external load balancers need to remove or add the host.
-      mesh_agent_drain_force:
+      mesh_agent_drain_skip_check:
         type: bool
         default: false
         description: Also drains the last healthy endpoint of a service, which causes an outage.
