@@ -110,14 +110,17 @@ const CONTENT_FIELDS = ["rewrite", "urlRewrite", "redirect", "requestRedirect", 
 const DEPENDED_ON_FIELDS = [
   ...["headers", "requestHeaderModifier", "responseHeaderModifier", "corsPolicy", "cors"],
   ...["outputClaimToHeaders", "outputPayloadToHeader", "forwardOriginalToken"],
-  ...["subsets", "consistentHash", "sessionPersistence", "process"],
-  ...["workloadSelector", "address", "targetPort"],
+  ...["subsets", "consistentHash", "sessionPersistence", "process", "nomad", "mesos"],
+  ...["workloadSelector", "address", "targetPort", "taskPort"],
 ];
 
 /** The changed fields whose effect no count of successful calls can confirm. */
 export function unverifiableFields(edit: Edit): string[] {
   const isPlugin = edit.before !== undefined && pluginCodesOf(edit.before).length > 0;
   if (isPlugin) return isSameJson(edit.before?.spec, edit.after?.spec) ? [] : ["spec"];
+  // The versions of one service are equivalent, but another service may have other content.
+  if (edit.after?.kind === "Rollout" && differsIn(edit, ["host"]))
+    return new Set(valuesOf(edit.after.spec, ["host"])).size > 1 ? ["host"] : [];
   return [
     ...CONTENT_FIELDS.filter((field) => differsIn(edit, [field])),
     ...DEPENDED_ON_FIELDS.filter((field) => replaces(edit, [field])),

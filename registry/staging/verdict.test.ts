@@ -153,16 +153,29 @@ test("a move is compared with its predicted share", () => {
   expect(run(predicted(ROUTE, "moved", 0.1), moves)).toStartWith("canary:");
 });
 
-test.each<[string, Model]>([
-  ["an outage that hosts without the change have too", ({ stage }) => stage > 0 && { status: 500 }],
-  ["one burst of errors", ({ runs, sample }) => runs && sample === 0 && { status: 503 }],
+test.each<[string, Model, string]>([
+  [
+    "an outage that hosts without the change have too",
+    ({ stage }) => stage > 0 && { status: 500 },
+    "not verified",
+  ],
+  [
+    "one burst of errors",
+    ({ runs, sample }) => runs && sample === 0 && { status: 503 },
+    "verified",
+  ],
   [
     "a short stall of the machine",
     ({ stage, sample }) => stage === 2 && sample < 3 && { ms: 1_000 },
+    "verified",
   ],
-  ["an error that replaces another", ({ runs, call }) => call < 4 && { status: runs ? 504 : 500 }],
-])("%s rolls back no change", (_, model) => {
-  expect(run(ROUTE, model)).toStartWith("promoted");
+  [
+    "an error that replaces another",
+    ({ runs, call }) => call < 4 && { status: runs ? 504 : 500 },
+    "not verified",
+  ],
+])("%s rolls back no change", (_, model, assessment) => {
+  expect(run(ROUTE, model)).toStartWith(`promoted: ${assessment}`);
 });
 
 test.each([
