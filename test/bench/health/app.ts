@@ -2,9 +2,9 @@
 // After SIGUSR2, it fails all requests except its readiness probe.
 import { readFileSync } from "node:fs";
 import { createServer, type ServerHttp2Stream } from "node:http2";
-import { APPS, type App } from "./topology.ts";
+import { APPS, type App, TASK } from "./topology.ts";
 
-const { name, serves, port } = APPS.find((app) => app.name === process.argv[2]) as App;
+const { name, serves, port } = [...APPS, TASK].find((app) => app.name === process.argv[2]) as App;
 /** The mesh adds these, from a token or in a plug-in. */
 const REQUIRED_HEADERS: Record<string, string[]> = {
   orders: ["x-user"],

@@ -67,6 +67,8 @@ const CALLS: Record<string, readonly Call[]> = {
     meshPage("http://web.default.mesh/items/2", "web-v2 /items/2", { "x-beta": "enabled" }),
     meshPage("http://orders.default.mesh/items/3", "orders /items/3", token),
     meshPage("http://catalog.store.mesh/items/4", "catalog /items/4"),
+    meshPage("http://cart.default.mesh/items/4", "cart-v[12] /items/4"),
+    meshPage("http://search.default.mesh/items/4", "search /items/4"),
     meshPage("http://reports.example.com/items/5", "reports /items/5"),
     meshPage("http://legacy.example.com/items/5", "legacy /items/5"),
     meshPage("http://partner.example.com/items/6", "partner /items/6"),

@@ -1,5 +1,4 @@
-// The resources of the working mesh. They cover all kinds except TaskWorkload, which needs a
-// scheduler, and Rollout, whose state would pass from one case to the next.
+// The resources of the working mesh. They cover all kinds.
 import { parse } from "yaml";
 import { type Kind, typeOf } from "#agent/api/kinds.ts";
 import { APPS, type App, BATCH, CLIENTS, ISSUER, OUTSIDE_ADDRESS } from "./topology.ts";
@@ -80,6 +79,13 @@ const workloads = (): Document[] => [
     { istio: "ingressgateway" },
   ),
   resource(
+    "TaskWorkload",
+    "search",
+    `source: nomad, nomad: {namespace: default, job: search}, serviceAccount: search,
+     services: [{name: search, ports: [{port: 80, protocol: HTTP, taskPort: http}]}]`,
+    { app: "search" },
+  ),
+  resource(
     "WorkloadGroup",
     "reports",
     "metadata: {labels: {app: reports}}, template: {serviceAccount: reports, ports: {http: 8120}}",
@@ -155,6 +161,17 @@ const routes = (): Document[] => [
     `host: web, subsets: [{name: v1, labels: {version: v1}}, {name: v2, labels: {version: v2}}],
      trafficPolicy: {loadBalancer: {simple: ROUND_ROBIN},
        outlierDetection: {consecutive5xxErrors: 5, interval: 1s, baseEjectionTime: 1s}}`,
+  ),
+  resource(
+    "DestinationRule",
+    "cart",
+    "host: cart, subsets: [{name: v1, labels: {version: v1}}, {name: v2, labels: {version: v2}}]",
+  ),
+  // Each edit restarts a Rollout, so no state passes from one case to the next.
+  resource(
+    "Rollout",
+    "cart",
+    "from: {host: cart, subset: v1}, to: {host: cart, subset: v2}, steps: [30, 60], stepDuration: 600s",
   ),
   resource(
     "DestinationRule",

@@ -17,7 +17,7 @@ const USAGE = `npm run bench:health -- changes|outages|quiet [OPTION]... > cases
   --count N        changes: N harmful and N harmless ones, default 100; outages: default 30
   --minutes N      the duration of quiet; default 60
   --meshes N       meshes that work in parallel; default 1
-  --rate N         calls a second on each of the clients' 45 connections; default 3
+  --rate N         calls a second on each of the clients' 49 connections; default 3
   --meshctl FILE   default: build dist/meshctl
   --keep           keep the directory with the logs`;
 

@@ -13,6 +13,7 @@ import type { Command, Failure } from "./client.ts";
 import { Daemon } from "./daemon.ts";
 import type { Document } from "./documents.ts";
 import type { Files } from "./files.ts";
+import { startNomad, writeSources } from "./nomad.ts";
 import {
   APPS,
   type App,
@@ -24,9 +25,12 @@ import {
   type MeshHost,
   OUTSIDE_ADDRESS,
   SECRETS,
+  TASK,
 } from "./topology.ts";
 
 const AGENT = { uid: UID.agent, capabilities: ["net_admin", "net_raw", "net_bind_service"] };
+/** `ip netns exec` mounts a new /sys. */
+const MOUNT_CGROUPS = "mount -t cgroup2 none /sys/fs/cgroup";
 const COMMAND_MAX_MS = 180_000;
 const START_MAX_MS = 90_000;
 const RECOVERY_MAX_MS = 20_000;
@@ -57,12 +61,15 @@ export class Mesh {
     mkdirSync(this.directory);
     mkdirSync(`${this.directory}/server`, { mode: 0o700 });
     this.#server = new Server([files.meshctl], `${this.directory}/server`, [
+      "--sources",
+      writeSources(this),
       "--plugin-dir",
       files.directory,
     ]);
   }
 
   async start(perSecond: number): Promise<this> {
+    await startNomad(this);
     const { url } = await this.#server.start();
     const pin = readFileSync(`${this.directory}/server/ca-sha256`, "utf8").trim();
     await this.succeed(
@@ -88,7 +95,12 @@ export class Mesh {
   }
 
   spawn(host: HostName, name: string, user: { uid: number }, command: string): Daemon {
-    const args = [...enter(this.machines[host].namespace, user), "sh", "-c", `exec ${command}`];
+    const args = [
+      ...enter(this.machines[host].namespace, user, MOUNT_CGROUPS),
+      "sh",
+      "-c",
+      `exec ${command}`,
+    ];
     const daemon = new Daemon(args, this.files, `${this.directory}/${host}.${name}.log`);
     this.#daemons.set(`${host}/${name}`, daemon);
     return daemon;
@@ -207,7 +219,9 @@ export class Mesh {
   async #join(host: MeshHost): Promise<void> {
     const runsHere = ({ hosts }: { hosts: readonly HostName[] }) => hosts.includes(host);
     const accounts = new Set([
-      ...APPS.filter(runsHere).map(({ namespace, service }) => `${namespace}/${service}`),
+      ...[...APPS, TASK]
+        .filter(runsHere)
+        .map(({ namespace, service }) => `${namespace}/${service}`),
       ...[...CLIENTS, BATCH].filter(runsHere).map(({ name }) => `default/${name}`),
       ...(runsHere({ hosts: GATEWAY_HOSTS }) ? ["istio-system/edge"] : []),
     ]);

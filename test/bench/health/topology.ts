@@ -34,6 +34,8 @@ export const APPS: readonly App[] = [
   app("web-v2", "http", 8090, "app-2"),
   app("orders", "http", 8100, "app-1", "app-2"),
   app("catalog", "http", 8110, "app-1"),
+  app("cart-v1", "http", 8140, "app-1"),
+  app("cart-v2", "http", 8150, "app-1"),
   app("reports", "http", 8120, "db-1"),
   app("payments", "https", 8443, "app-2"),
   app("stock", "grpc", 9090, "db-1"),
@@ -43,6 +45,10 @@ export const APPS: readonly App[] = [
   app("partner", "https", 9443, "outside"),
   app("legacy", "http", 8130, "outside"),
 ];
+
+export const TASK_HOST = "db-1";
+/** Nomad starts this app. */
+export const TASK = app("search", "http", 8160, TASK_HOST);
 
 export const BATCH: Client = { name: "batch", hosts: ["app-2"], uid: 3030 };
 export const CLIENTS: readonly Client[] = [
