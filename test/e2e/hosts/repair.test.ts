@@ -114,8 +114,12 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
         await eventually("the agent reports it", async () => /dormant/.test(await problem()));
         const { stdout, stderr } = await lab.mesh.redirect("b", "status");
         expect(stdout + stderr).toContain("table ip nat is dormant");
+        const isListed = async () =>
+          (await lab.mesh.meshctl("status", "-o", "json")).includes("redirect_failed");
+        await eventually("the mesh's status lists it", isListed);
         await nft("add table ip nat");
         await eventually("the report ends", async () => !/dormant/.test(await problem()));
+        await eventually("the mesh's status omits it", async () => !(await isListed()));
         await eventually("allowed requests are served", isServed);
       });
 

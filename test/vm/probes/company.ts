@@ -1,6 +1,7 @@
 // Fixture of the probe tests: three machines of a typical company. Machine b runs the programs and
 // a container, a joins the mesh later, and c runs the config server without an agent.
 import { cpSync, existsSync, readFileSync } from "node:fs";
+import { EXIT_NOT_VERIFIED } from "#agent/api/operator/change-phases.ts";
 import { ADDRESS, ADDRESS6, eventually, Hosts } from "#test/support/hosts/hosts.ts";
 import type { ImageRecipe } from "#test/vm/support/base-image.ts";
 import { Machine } from "#test/vm/support/machine.ts";
@@ -123,7 +124,11 @@ export class Company {
       const missing = adopted.filter((text) => !proposal.includes(text));
       if (missing.length > 0) throw new Error(`${missing.join("; ")}: not in\n${proposal}`);
       const { code, log } = await this.adopt("--stage-duration 1s");
-      if (code !== 0) throw new Error(`${log}\n${proposal}`);
+      const expected = stepsWithoutProbe(programs);
+      const expectedCode = expected.length > 0 ? EXIT_NOT_VERIFIED : 0;
+      const unverified = /promoted, but not verified: (.*)/.exec(log)?.[1] ?? "";
+      if (code !== expectedCode || unverified !== expected.join("; "))
+        throw new Error(`exit code ${code}\n${log}\n${proposal}`);
     }
     await Bun.sleep(ADDRESSES_REPORTED_MS);
   }
@@ -220,6 +225,12 @@ export class Company {
     await this.#hosts.down();
   }
 }
+
+/** `meshctl adopt` cannot probe UDP ports, and their clients are idle during its steps. */
+const stepsWithoutProbe = (programs: readonly Program[]): readonly string[] =>
+  programs
+    .filter(({ ports }) => ports.length > 0 && ports.every(({ protocol }) => protocol === "UDP"))
+    .map(({ name }) => `${name} on b`);
 
 const usersOf = (programs: readonly Program[]): readonly string[] => [
   ...new Set(programs.filter(({ ports }) => ports.length > 0).map(({ user }) => user)),
