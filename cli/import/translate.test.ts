@@ -360,8 +360,13 @@ if (isFull)
       );
       await mesh.declare("vm", "db", "wiki");
       const first = await fromText(JSON.stringify([...MANY, intentions("old", allow("web"))]));
-      const applied = await meshctl(["apply", "-f", "-"], { env, stdin: first.out });
-      expect([applied.exitCode, applied.out]).toEqual([0, expect.stringContaining("consul-old")]);
+      // The terminating gateway becomes a DestinationRule with TLS instead of mTLS.
+      const apply = ["apply", "-f", "-", "--confirm", "weaker-security"];
+      const applied = await meshctl(apply, { env, stdin: first.out });
+      expect([applied.exitCode, applied.out], applied.err).toEqual([
+        0,
+        expect.stringContaining("consul-old"),
+      ]);
       const services = [{ name: "web", ports: [{ port: 80 }] }];
       const spec = { hosts: ["vm"], serviceAccount: "db", process: { user: "web" }, services };
       const door = { hosts: ["vm"], serviceAccount: "door", process: { agent: true } };

@@ -8,8 +8,6 @@ import { createServer } from "node:net";
 /** The lowest port to try, above the agent's own ports. */
 const FIRST = 16_384;
 const TRIES_MAX = 100;
-/** Tests in one process never get the same port twice. */
-const given = new Set<number>();
 
 /**
  * Returns a port that is free for TCP and UDP on all addresses, outside the ephemeral range. Throws
@@ -23,12 +21,18 @@ export async function freePort(): Promise<number> {
   const end = ephemeralFirst > FIRST ? ephemeralFirst : 65_536; // On some hosts the ephemeral range leaves no ports below it.
   for (let tries = 0; tries < TRIES_MAX; tries++) {
     const port = FIRST + Math.floor(Math.random() * (end - FIRST));
-    if (given.has(port)) continue;
-    given.add(port);
+    if (!(await reserve(port))) continue;
     if ((await isFreeForTcp(port)) && (await isFreeForUdp(port))) return port;
   }
   throw new Error(`no free port between ${FIRST} and ${end} in ${TRIES_MAX} tries`);
 }
+
+/** Holds an abstract Unix socket until this process ends, so that no other test gets the port. */
+const reserve = (port: number): Promise<boolean> =>
+  new Promise((resolve) => {
+    const server = createServer().once("error", () => resolve(false));
+    server.listen(`\0ironmesh-test-port-${port}`, () => resolve(true)).unref();
+  });
 
 const isFreeForTcp = (port: number): Promise<boolean> =>
   new Promise((resolve) => {
