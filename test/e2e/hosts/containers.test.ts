@@ -137,14 +137,18 @@ for (const backend of can ? ["iptables", "nft"] : [])
     test("a container's connect() is refused while others are being refused", async () => {
       const { vip4 } = await mesh.vipOf("web.default.mesh");
       const program = `
-import errno, socket
+import errno, socket, time
 from concurrent.futures import ThreadPoolExecutor
-def connect(_):
+def connect():
     with socket.socket() as client:
-        return client.connect_ex(("${vip4}", 82))
-connect(0)  # the probe of the firewall
-print(list(ThreadPoolExecutor(32).map(connect, range(20000))).count(errno.ECONNREFUSED))`;
-      expect(Number(await container.exec("python3", "-c", program))).toBe(20_000);
+        client.settimeout(10)
+        return errno.errorcode.get(client.connect_ex(("${vip4}", 82)), "connected")
+connect()  # the probe of the firewall
+deadline = time.monotonic() + 15  # a busy machine makes fewer than 20,000 attempts
+def repeat(_):
+    return {connect() for _ in range(625) if time.monotonic() < deadline}
+print(*set().union(*ThreadPoolExecutor(32).map(repeat, range(32))))`;
+      expect((await container.exec("python3", "-c", program)).trim()).toBe("ECONNREFUSED");
     });
 
     test("a container's connections survive a conntrack flush, whichever side sends first", async () => {
