@@ -14,6 +14,7 @@ import type { ReportedCalls } from "#agent/os/tcp/original-destinations.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { chooseBackend } from "./backends/apply.ts";
 import { routeDevices } from "./backends/device-routes.ts";
+import { dormantTables } from "./backends/iptables-kernel.ts";
 import { DriftDetector, type KernelRules } from "./drift-detector.ts";
 import { applyGuarded, type Growth, type GuardConntrack } from "./guard/apply.ts";
 import { resetBypasses } from "./guard/bypasses.ts";
@@ -249,6 +250,13 @@ export class RedirectReconciler {
       this.#driftDetector.start(rules, this.#open.table, this.#hasChanged);
     else this.#driftDetector.onEndpointsChanged(rules, this.#open.table, this.#growth);
     this.#schedulePoll(snapshot);
+  }
+
+  /** The reason why the planned rules are not in effect, if there is one. */
+  get failure(): string | undefined {
+    if (this.hasFailed) return this.problem;
+    if (this.problem === undefined || this.#applied === undefined) return undefined;
+    return dormantTables(this.#applied.rules, this.#runner)[0];
   }
 
   /** Stops all checks. The rules stay installed. */

@@ -154,9 +154,9 @@ export class HostRedirect implements Subsystem {
 
   /** For the servers. The agent's own status has it in `redirect`. */
   get failure(): AgentWarning[] {
-    const { hasFailed, problem } = this.status;
-    if (!hasFailed) return [];
-    const message = `the redirect rules cannot be applied: ${problem}`;
+    const { failure } = this.#reconciler;
+    if (failure === undefined) return [];
+    const message = `the redirect rules are not in effect: ${failure}`;
     return [
       {
         code: "redirect_failed",
