@@ -106,6 +106,8 @@ export const changesBalancing = (edit: Edit): boolean =>
 
 /** With a wrong value in these fields, calls can succeed and return the wrong content. */
 const CONTENT_FIELDS = ["rewrite", "urlRewrite", "redirect", "requestRedirect", "directResponse"];
+/** A wrong value in these fields may fail its first call only after the stages. */
+const DELAYED_FIELDS = ["probe", "idleTimeout", "maxConnectionDuration"];
 /** Clients and apps may depend on the old values of these fields. New ones are harmless. */
 const DEPENDED_ON_FIELDS = [
   ...["headers", "requestHeaderModifier", "responseHeaderModifier", "corsPolicy", "cors"],
@@ -122,7 +124,7 @@ export function unverifiableFields(edit: Edit): string[] {
   if (edit.after?.kind === "Rollout" && differsIn(edit, ["host"]))
     return new Set(valuesOf(edit.after.spec, ["host"])).size > 1 ? ["host"] : [];
   return [
-    ...CONTENT_FIELDS.filter((field) => differsIn(edit, [field])),
+    ...[...CONTENT_FIELDS, ...DELAYED_FIELDS].filter((field) => differsIn(edit, [field])),
     ...DEPENDED_ON_FIELDS.filter((field) => replaces(edit, [field])),
   ];
 }
