@@ -68,6 +68,8 @@ const BACKGROUND: CallCounts = { calls: 10_000, bad: 200 };
 const FAILURE_SLOTS = 6;
 /** Traffic must have been steady for this long before silence alone is an outage. */
 const HISTORY_SLOTS = (10 * MINUTE_MS) / SLOT_MS;
+/** Bursty traffic has phases of many slots, so a shorter silence may be one more phase. */
+const BURSTY_SILENCE_SLOTS = (3 * MINUTE_MS) / SLOT_MS;
 const BASELINE_SLOTS = MINUTE_MS / SLOT_MS;
 const BASELINE_SLOTS_MIN = 4;
 const DECLINE_SLOTS_MIN = 2;
@@ -143,8 +145,10 @@ export class OutageDetector {
       decline.emptySlots > DECLINE_SLOTS_MIN &&
       decline.outage !== undefined &&
       decline.outage.cause !== "stopped";
+    const isFirstPause = slot.succeeded === 0 && this.#hasNeverPaused;
+    const undecidedSlotsMax = BASELINE_SLOTS + (isFirstPause ? BURSTY_SILENCE_SLOTS : 0);
     if (isOver || decline.slots >= DECLINE_SLOTS_MAX) this.forget();
-    else if (decline.outage === undefined && decline.slots >= BASELINE_SLOTS) this.#endDecline();
+    else if (decline.outage === undefined && decline.slots >= undecidedSlotsMax) this.#endDecline();
   }
 
   /** Accepts the end of the earlier traffic. */
@@ -251,6 +255,10 @@ export class OutageDetector {
     );
   }
 
+  get #hasNeverPaused(): boolean {
+    return !this.#config.mayPause && activityOf(this.#history).active === HISTORY_SLOTS;
+  }
+
   #hasStopped({ silentSlots, change, slotsBeforeChange }: Decline, lost: number): boolean {
     const activity = activityOf(this.#history);
     if (this.#config.mayPause && activity.intervals < BASELINE_SLOTS) return false;
@@ -260,10 +268,10 @@ export class OutageDetector {
     if (change !== undefined && !hadEnded)
       return hasVanished(activity, reports, CONFIDENCE.possible);
     return (
-      !this.#config.mayPause &&
-      activity.active === HISTORY_SLOTS &&
+      this.#hasNeverPaused &&
+      (silentSlots >= BURSTY_SILENCE_SLOTS || !isBursty(this.#history)) &&
       (lost / silentSlots) * reports >= MISSING_CALLS_MIN &&
-      hasVanished(activityOf(this.#history, lost / silentSlots / 2), reports, CONFIDENCE.certain)
+      hasVanished(activity, reports, CONFIDENCE.certain)
     );
   }
 }
@@ -279,11 +287,17 @@ function extend(decline: Decline, slot: Outcomes): void {
   decline.sum = decline.emptySlots > BASELINE_SLOTS ? NO_OUTCOMES : addOutcomes(decline.sum, slot);
 }
 
-/** A slot is active with more than `successesMin`. That reveals pauses that are shorter than a slot. */
+/** A slot is active with more than `successesMin`. */
 const activityOf = (successes: readonly number[], successesMin = 0): Activity => ({
   intervals: successes.length,
   active: successes.filter((count) => count > successesMin).length,
 });
+
+/** True if the rate was below a third of its mean in over 5 % of the slots. */
+function isBursty(successes: readonly number[]): boolean {
+  const mean = successes.reduce((sum, count) => sum + count, 0) / successes.length;
+  return activityOf(successes, mean / 3).active < 0.95 * successes.length;
+}
 
 const callsOf = ({ succeeded, failed, denied, rejected, unanswered }: Outcomes): number =>
   succeeded + failed + denied + rejected + unanswered;

@@ -1,0 +1,41 @@
+// Tests silence after bursty traffic, over more hours than a real mesh can run in a test.
+import { expect, test } from "bun:test";
+import { SeededRandom } from "#agent/base/clock.ts";
+import { NO_OUTCOMES, OutageDetector } from "./outage-detector.ts";
+
+const SLOTS_PER_HOUR = 720;
+const CONTEXT = { change: undefined, isExposed: false, mayBlock: false };
+
+/** Returns the slots at which an outage begins. As on a server, each report fills two slots. */
+function findAlarms(reports: readonly number[]): number[] {
+  const detector = new OutageDetector({ hasManyRoutes: false, mayPause: false });
+  return reports.flatMap((calls, slot) => {
+    const earlier = detector.outage;
+    detector.add({ ...NO_OUTCOMES, succeeded: (calls + (reports[slot - 1] ?? 0)) / 2 }, CONTEXT);
+    return earlier === undefined && detector.outage !== undefined ? slot : [];
+  });
+}
+
+/** Phases of 5 to 60 s, each with one of these counts of calls in a slot. */
+function phases(hours: number, counts: readonly number[]): number[] {
+  const random = new SeededRandom(67);
+  const choose = (items: readonly number[]) => items[Math.floor(random.unit() * items.length)] ?? 0;
+  const reports: number[] = [];
+  while (reports.length < hours * SLOTS_PER_HOUR)
+    reports.push(...new Array(choose([1, 3, 6, 12])).fill(choose(counts)));
+  return reports;
+}
+
+test("bursty traffic with pauses raises at most one alarm in 50 hours", () => {
+  expect(findAlarms(phases(500, [0, 3, 10, 30, 30, 100])).length).toBeLessThanOrEqual(10);
+});
+
+test.each([
+  [[25, 30, 35], 20],
+  [[3, 10, 30, 100], 180],
+])("the end of traffic with %j calls in a slot is an outage within %d s", (counts, seconds) => {
+  const traffic = phases(1, counts);
+  const alarms = findAlarms([...traffic, ...new Array(seconds / 5 + 1).fill(0)]);
+  expect(alarms).toHaveLength(1);
+  expect(alarms[0]).toBeGreaterThan(traffic.length);
+});
