@@ -26,6 +26,7 @@ import {
   OUTSIDE_ADDRESS,
   SECRETS,
   TASK,
+  TASK_HOST,
 } from "./topology.ts";
 
 const AGENT = { uid: UID.agent, capabilities: ["net_admin", "net_raw", "net_bind_service"] };
@@ -177,6 +178,8 @@ export class Mesh {
     console.error(
       `restarting the agents, because the mesh did not recover: ${summarize(failures).join("; ")}`,
     );
+    const { stdout, stderr } = await this.meshctl("status");
+    console.error(stdout, stderr, this.daemon(TASK_HOST, "nomad").logTail);
     await this.restartAgents();
   }
 

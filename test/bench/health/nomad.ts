@@ -29,7 +29,8 @@ export async function startNomad(mesh: Mesh): Promise<void> {
     `data_dir = "/run/nomad"
      disable_update_check = true
      advertise { http = "${address}" rpc = "${address}" serf = "${address}" }
-     server { enabled = true bootstrap_expect = 1 num_schedulers = 1 }
+     # A missed heartbeat on a busy machine would restart the task.
+     server { enabled = true bootstrap_expect = 1 num_schedulers = 1 heartbeat_grace = "1h" }
      client {
        enabled = true network_interface = "eth0" cgroup_parent = "${cgroupOf(mesh)}" cpu_total_compute = 4000
        options { "fingerprint.denylist" = "env_aws,env_gce,env_azure,env_digitalocean" "driver.allowlist" = "raw_exec" }
