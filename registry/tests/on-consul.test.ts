@@ -126,7 +126,12 @@ async function upTo(agent: TestAgent, version: number): Promise<Manifest> {
   }
 }
 
-async function connected(server: Registry, host: string, as: Credentials): Promise<TestAgent> {
+async function connected(
+  server: Registry,
+  host: string,
+  as: Credentials,
+  version = 0,
+): Promise<TestAgent> {
   // The host may have joined at the other server, and this server may not have seen the change yet.
   const agent = await eventually(`a session of ${host}`, async () => {
     const one = new TestAgent(server, as);
@@ -136,7 +141,7 @@ async function connected(server: Registry, host: string, as: Credentials): Promi
     );
   });
   agent.hello(host);
-  await upTo(agent, 0);
+  await upTo(agent, version);
   return agent;
 }
 
@@ -420,9 +425,10 @@ test("both servers see a rollout's requests of all agents, and one of them takes
 
 test("with Consul stopped, changes fail and name it, certificates renew, and changes flow again after its return", async () => {
   const credentials = await joined(first, second, "vm-3");
+  const otherCredentials = await joined(first, first, "vm-1");
   const [here, there] = [
     await connected(first, "vm-3", credentials),
-    await connected(second, "vm-1", await joined(first, first, "vm-1")),
+    await connected(second, "vm-1", otherCredentials),
   ];
   await consul.kill();
   const refused = await operate(first, "POST", "/v1/apply", { documents: [workload("late")] });
@@ -446,9 +452,17 @@ test("with Consul stopped, changes fail and name it, certificates renew, and cha
   });
   expect(applied.status).toBe(200);
   const { version } = applied.body;
-  const manifests = await Promise.all([upTo(here, version), upTo(there, version)]);
-  expect(manifests.map((m) => m.version)).toEqual([version, version]);
-  for (const agent of [here, there]) agent.socket.close();
+  // A server that reaches Consul later than the other may hand its agent over.
+  for (const [agent, other, host, as] of [
+    [here, second, "vm-3", credentials],
+    [there, first, "vm-1", otherCredentials],
+  ] as const) {
+    const manifest = await upTo(agent, version).catch(() => undefined);
+    if (agent.closed?.reason === "this server cannot reach Consul")
+      (await connected(other, host, as, version)).socket.close();
+    else expect(manifest?.version).toBe(version);
+    agent.socket.close();
+  }
 });
 
 test("a server learns which hosts have sessions with other servers, excluding its own", async () => {
