@@ -137,18 +137,17 @@ for (const backend of can ? ["iptables", "nft"] : [])
     test("a container's connect() is refused while others are being refused", async () => {
       const { vip4 } = await mesh.vipOf("web.default.mesh");
       const program = `
-import errno, socket, time
+import errno, socket
 from concurrent.futures import ThreadPoolExecutor
-def connect():
+def connect(_):
     with socket.socket() as client:
         client.settimeout(10)
-        return errno.errorcode.get(client.connect_ex(("${vip4}", 82)), "connected")
-connect()  # the probe of the firewall
-deadline = time.monotonic() + 15  # a busy machine makes fewer than 20,000 attempts
-def repeat(_):
-    return {connect() for _ in range(625) if time.monotonic() < deadline}
-print(*set().union(*ThreadPoolExecutor(32).map(repeat, range(32))))`;
-      expect((await container.exec("python3", "-c", program)).trim()).toBe("ECONNREFUSED");
+        return client.connect_ex(("${vip4}", 82))
+connect(0)  # the probe of the firewall
+print(list(ThreadPoolExecutor(32).map(connect, range(5000))).count(errno.ECONNREFUSED))`;
+      // On a busy machine, one command with all 20,000 attempts would exceed its time limit.
+      for (let batch = 0; batch < 4; batch++)
+        expect(Number(await container.exec("python3", "-c", program))).toBe(5_000);
     });
 
     test("a container's connections survive a conntrack flush, whichever side sends first", async () => {
