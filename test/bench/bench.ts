@@ -1,5 +1,6 @@
 // `npm run bench [-- OPTIONS]` runs the data plane benchmark, and prints the rows of each case.
 //   --only CASE,...   cases of case-list.ts, or `targets` for those against the baseline
+//   --scenario NAME,...  only these scenarios of the cases `production` and `features`
 //   --rounds N        turns of each contender; --seconds N: of each turn; --warm-up N: the most seconds before them
 //   --brief           fewer peers and sizes
 //   --meshctl FILE    the executable to measure, instead of a new build
@@ -24,6 +25,7 @@ import { type Row, resultTable } from "./table.ts";
 const { values } = parseArgs({
   options: {
     only: { type: "string" },
+    scenario: { type: "string" },
     rounds: { type: "string", default: "7" },
     seconds: { type: "string", default: "0.7" },
     "warm-up": { type: "string", default: "6" },
@@ -73,9 +75,9 @@ async function runCase(name: string, meshctl: string, pace: Pace): Promise<Row[]
 
 /** The results that this run adds to, or undefined if it saves none. */
 function resultsFor(names: readonly string[], pace: Pace): Results | undefined {
-  if (values.old !== undefined || values.brief) {
+  if (values.old !== undefined || values.brief || values.scenario !== undefined) {
     if (values.write)
-      throw new Error("--write needs the baseline and all peers: omit --old and --brief");
+      throw new Error("--write needs whole cases: omit --old, --brief and --scenario");
     return undefined;
   }
   if (values.only === undefined) return newResults(names, pace);
@@ -97,6 +99,7 @@ async function main(): Promise<void> {
     rounds: positive("rounds"),
     seconds: positive("seconds"),
     warmUpSeconds: positive("warm-up"),
+    scenarios: values.scenario?.split(","),
     isBrief: values.brief,
     hasOld: values.old !== undefined,
   };

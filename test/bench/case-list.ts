@@ -17,6 +17,8 @@ import { ratesCase, youngCase } from "./cases/rate-cases.ts";
 import { refusedCase } from "./cases/refused-case.ts";
 import { scaleCase } from "./cases/scale-case.ts";
 import type { Lab } from "./lab.ts";
+import { PRODUCTION_SCENARIOS } from "./production/production.ts";
+import { runScenarios } from "./production/run.ts";
 import type { Row } from "./table.ts";
 import { memoryCase, startCase } from "./targets/agent-cases.ts";
 import {
@@ -62,6 +64,7 @@ export const TARGET_CASES: Cases = {
 const oldOf = (lab: Lab, pace: Pace) => (pace.hasOld === true ? lab.old() : undefined);
 
 export const CASES: Cases = {
+  production: (lab, pace) => runScenarios(lab, pace, PRODUCTION_SCENARIOS),
   ...TARGET_CASES,
   idle: async (lab, pace) => idleCase(lab.mesh, await oldOf(lab, pace)),
   connections: (lab) => connectionsCase(lab.mesh),

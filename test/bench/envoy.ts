@@ -9,6 +9,12 @@ export interface EnvoyHop {
   readonly filters?: readonly object[];
   /** The clusters that those filters call. */
   readonly clusters?: readonly object[];
+  /** Default: one route to the cluster `to`. */
+  readonly virtualHosts?: readonly object[];
+  /** Further fields of the HTTP connection manager. */
+  readonly connectionManager?: object;
+  /** Fields that replace those of the cluster `to`. Each entry gives one cluster. */
+  readonly upstreams?: readonly object[];
   /** Names of `NAME.crt` and `NAME.key` in the benchmark's directory. */
   readonly listenerTls?: {
     readonly certificate: string;
@@ -56,14 +62,16 @@ const tls = (side: "Upstream" | "Downstream", more: object) => ({
   },
 });
 
-function listener(host: HostName, { port, listenerTls, filters = [] }: EnvoyHop) {
+function listener(host: HostName, hop: EnvoyHop) {
+  const { port, listenerTls, filters = [] } = hop;
   const routes = [{ match: { prefix: "/" }, route: { cluster: "to", timeout: "0s" } }];
   const http = {
     "@type": `${TYPES}.filters.network.http_connection_manager.v3.HttpConnectionManager`,
     stat_prefix: "http",
     use_remote_address: true,
-    route_config: { virtual_hosts: [{ name: "all", domains: ["*"], routes }] },
+    route_config: { virtual_hosts: hop.virtualHosts ?? [{ name: "all", domains: ["*"], routes }] },
     http_filters: [...filters, ...HTTP_FILTERS],
+    ...hop.connectionManager,
   };
   const asksClients = listenerTls?.asksClients === true;
   const secured =
@@ -106,15 +114,16 @@ function cluster({ to }: EnvoyHop) {
 
 /** Returns the process id. `name` only names the configuration file. */
 export function startEnvoy(program: string, host: HostName, name: string, hop: EnvoyHop): number {
+  const upstreams = (hop.upstreams ?? [{}]).map((fields) => ({ ...cluster(hop), ...fields }));
   const config = {
     static_resources: {
       listeners: [listener(host, hop)],
-      clusters: [cluster(hop), ...(hop.clusters ?? [])],
+      clusters: [...upstreams, ...(hop.clusters ?? [])],
     },
   };
   const path = write(`envoy-${name}.json`, JSON.stringify(config));
-  // Envoys on one machine share a memory region unless each has its own base id.
-  const own = ["--base-id", `${hop.port}`];
+  // Envoys on one machine share a memory region unless each has its own base id. The flush interval is Istio's.
+  const own = ["--base-id", `${hop.port}`, "--file-flush-interval-msec", "1000"];
   const command = [program, "-c", path, "--concurrency", "1", "-l", "error", ...own];
   return start(host, command, { core: PROXY_CORE }).pid ?? 0;
 }

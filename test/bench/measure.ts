@@ -43,6 +43,11 @@ export function wrk(host: string, uid: number, url: string, load: WrkLoad): Load
     ],
     { core: LOAD_CORE, uid },
   );
+  return parseWrk(text);
+}
+
+/** Reads the output of `wrk --latency`. */
+export function parseWrk(text: string): LoadResult {
   const at = (pattern: RegExp): string => pattern.exec(text)?.[1] ?? "";
   return {
     requests: Number(at(/(\d+) requests in/)),

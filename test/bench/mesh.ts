@@ -51,7 +51,7 @@ type Ports = Map<number, string>;
 const resourcesOf = ({ a, b }: Site, ports: Ports): string => `
 apiVersion: ironmesh.dev/v1
 kind: Workload
-metadata: { name: backend }
+metadata: { name: backend, labels: { app: backend } }
 spec:
   hosts: [${b}]
   serviceAccount: backend
@@ -62,7 +62,7 @@ spec:
 ---
 apiVersion: ironmesh.dev/v1
 kind: Workload
-metadata: { name: client }
+metadata: { name: client, labels: { app: client } }
 spec:
   hosts: [${a}]
   serviceAccount: client
@@ -98,7 +98,7 @@ export interface Mesh {
 
 export const meshctl = (...args: readonly string[]): string => meshctlOf(SITE, ...args);
 
-function meshctlOf(site: Site, ...args: readonly string[]): string {
+export function meshctlOf(site: Site, ...args: readonly string[]): string {
   const run = (given: readonly string[]): string =>
     runToEnd(site.b, [programOf(site.b), ...given], { core: LOAD_CORE, env: contextOf(site) });
   // An executable of --old or --meshctl may have `login` and `token` at the top level.
@@ -243,10 +243,14 @@ export function agentCommand(host: string, workers: number): readonly string[] {
   return [programOf(host), "agent", ...files, "--workers", `${workers}`];
 }
 
+export async function metricsOf(host: string): Promise<string> {
+  const reply = await fetch(`http://agent${ADMIN_PATHS.metrics}`, { unix: socketOf(host) });
+  return reply.text();
+}
+
 /** Reads these counters from one scrape of an agent, each summed over its labels. */
 export async function countersOf(host: string, ...names: string[]): Promise<number[]> {
-  const reply = await fetch(`http://agent${ADMIN_PATHS.metrics}`, { unix: socketOf(host) });
-  const text = await reply.text();
+  const text = await metricsOf(host);
   return names.map((name) => {
     const samples = text.matchAll(new RegExp(`^${name}(?:{.*})? (\\S+)`, "gm"));
     return [...samples].reduce((sum, [, value]) => sum + Number(value), 0);

@@ -50,7 +50,7 @@ export function write(name: string, text: string): string {
   return `${DIRECTORY}/${name}`;
 }
 
-/** Serves 100 B at /100, 1 KB at /1k and in chunks at /chunked, 64 KB at /64k, and 50 MB at /50m. */
+/** Serves 100 B at /100, 64 KB at /64k, 50 MB at /50m, and 1 KB elsewhere: in chunks at /chunked. */
 export function startBackend(host: string, uid: number | undefined): void {
   mkdirSync(`${DIRECTORY}/nginx-${host}`, { recursive: true });
   if (uid !== undefined) chownSync(`${DIRECTORY}/nginx-${host}`, uid, uid);
@@ -67,7 +67,7 @@ ${uid === undefined ? "user root;" : ""}
 events { worker_connections 20000; }
 http { access_log off; keepalive_requests 1000000000; keepalive_timeout 1h;
   client_body_temp_path ${DIRECTORY}/nginx-${host}/c; proxy_temp_path ${DIRECTORY}/nginx-${host}/p; fastcgi_temp_path ${DIRECTORY}/nginx-${host}/f; uwsgi_temp_path ${DIRECTORY}/nginx-${host}/u; scgi_temp_path ${DIRECTORY}/nginx-${host}/s;
-  server { ${[BACKEND_PORT, PEER_BACKEND_PORT, OPAQUE_PORT].map((port) => `listen 0.0.0.0:${port} backlog=4096;`).join(" ")} location /100 { return 200 "${"x".repeat(100)}"; } location /1k { return 200 "${"x".repeat(1024)}"; }
+  server { ${[BACKEND_PORT, PEER_BACKEND_PORT, OPAQUE_PORT].map((port) => `listen 0.0.0.0:${port} backlog=4096;`).join(" ")} location /100 { return 200 "${"x".repeat(100)}"; } location / { return 200 "${"x".repeat(1024)}"; }
     root ${pages}; location /64k { } location /50m { sendfile on; } location /chunked { ssi on; ssi_types *; } } }`,
   );
   start(host, ["nginx", "-c", config], { core: LOAD_CORE, ...(uid === undefined ? {} : { uid }) });

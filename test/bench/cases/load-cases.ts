@@ -16,6 +16,8 @@ export interface Pace {
   readonly warmUpSeconds: number;
   /** Whether `--old` names an executable. */
   readonly hasOld?: boolean;
+  /** The scenarios of the cases against Envoy. Default: all. */
+  readonly scenarios?: readonly string[] | undefined;
   /** Uses fewer peers, sizes and connections. */
   readonly isBrief?: boolean;
 }

@@ -61,7 +61,7 @@ export function inboundFilters(
   ];
 }
 
-function translateJwtRules(rules: readonly Json[]): Json {
+export function translateJwtRules(rules: readonly Json[]): Json {
   const names = rules.map((_, i) => ({ provider_name: `origins-${i}` }));
   const optional = names.map((name) => ({
     requires_any: { requirements: [name, { allow_missing: {} }] },
@@ -128,7 +128,11 @@ const conditionsOf = (fields: Json): Condition[] =>
     return { key: KEYS[positive], [positive === field ? "values" : "notValues"]: values };
   });
 
-function translatePolicies(policies: readonly Resource[], action: string, isHttp: boolean): Json {
+export function translatePolicies(
+  policies: readonly Pick<Resource, "spec" | "namespace">[],
+  action: string,
+  isHttp: boolean,
+): Json {
   const translated = policies.flatMap(({ spec, namespace }) =>
     ((spec["rules"] ?? []) as Json[]).flatMap(
       (rule) => translateRule(rule, namespace, action, isHttp) ?? [],

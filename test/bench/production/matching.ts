@@ -1,0 +1,98 @@
+// Long lists of routes, authorization rules and services, which the requests hit evenly.
+import { metricsOf } from "#test/bench/mesh.ts";
+import { BACKEND_PORT } from "#test/bench/peers.ts";
+import { translateRoutes } from "#test/differential/istio/http-routes.ts";
+import { translatePolicies } from "#test/differential/istio/inbound.ts";
+import { type Json, typed } from "#test/differential/istio/xds.ts";
+import { apiPaths } from "./browser.ts";
+import { expectResponse } from "./requests.ts";
+import { BACKEND, type Features, resource, SERVICE, times } from "./scenario.ts";
+
+/** A VirtualService of the backend. Each rule gets the backend as its destination. */
+export function virtualService(rules: readonly Json[]): Features {
+  const http = rules.map((rule) => ({ ...rule, route: [{ destination: { host: SERVICE } }] }));
+  const routes = translateRoutes(http, {
+    sidecar: { namespace: "default", labels: {} },
+    port: BACKEND_PORT,
+    clusterOf: () => "to",
+    hashOf: () => undefined,
+  });
+  return {
+    resources: () => [
+      resource("networking.istio.io/v1", "VirtualService", "api", { hosts: [SERVICE], http }),
+    ],
+    outbound: { virtualHosts: [{ name: "all", domains: ["*"], routes }] },
+  };
+}
+
+export const regexRoutes = (count: number): Features => ({
+  ...virtualService(
+    times(count, (i) => ({ match: [{ uri: { regex: `/api/v[0-9]+/kind${i}/[^/]+/items` } }] })),
+  ),
+  requests: { paths: apiPaths(count) },
+  verify: (contender, requests) =>
+    expectResponse(contender, { ...requests, paths: ["/api/vx/kind1/a/items"] }, /^\S+ 404/),
+});
+
+/** Istio allows 512 rules in a policy. */
+const RULES_PER_POLICY = 500;
+
+export function allowRules(count: number): Features {
+  const rules = times(count, (i) => ({
+    to: [{ operation: { methods: ["GET"], paths: [`/api/{*}/kind${i}/{*}/items`] } }],
+  }));
+  const specs = times(Math.ceil(count / RULES_PER_POLICY), (i) => ({
+    selector: BACKEND,
+    rules: rules.slice(i * RULES_PER_POLICY, (i + 1) * RULES_PER_POLICY),
+  }));
+  const policies = specs.map((spec) => ({ namespace: "default", spec }));
+  const rbac = { rules: translatePolicies(policies, "ALLOW", true) };
+  return {
+    resources: () =>
+      specs.map((spec, i) =>
+        resource("security.istio.io/v1", "AuthorizationPolicy", `api-${i}`, spec),
+      ),
+    inbound: { filters: [typed("filters.http.rbac.v3.RBAC", rbac)] },
+    requests: { paths: apiPaths(count) },
+    verify: (contender, requests) =>
+      expectResponse(contender, { ...requests, method: "DELETE" }, /^\S+ 403/),
+  };
+}
+
+/** Each service has its own cluster, which the Host header selects at a local listener. */
+export function manyServices(count: number): Features {
+  const hosts = times(count, (i) => `service${i}.bench`);
+  const port = { number: BACKEND_PORT, name: "http", protocol: "HTTP" };
+  const egress = { bind: "127.0.0.1", port, captureMode: "NONE", hosts: ["*/*"] };
+  const virtualHosts = hosts.map((name) => ({
+    name,
+    domains: [name],
+    routes: [{ match: { prefix: "/" }, route: { cluster: name, timeout: "0s" } }],
+  }));
+  return {
+    listener: { address: egress.bind, port: egress.port.number },
+    resources: () => [
+      resource("networking.istio.io/v1", "Sidecar", "client", {
+        workloadSelector: { labels: { app: "client" } },
+        egress: [egress],
+      }),
+      ...hosts.map((host, i) =>
+        resource("networking.istio.io/v1", "ServiceEntry", `service${i}`, {
+          hosts: [host],
+          location: "MESH_INTERNAL",
+          resolution: "STATIC",
+          ports: [port],
+          workloadSelector: { labels: BACKEND.matchLabels },
+        }),
+      ),
+    ],
+    outbound: { virtualHosts, upstreams: hosts.map((name) => ({ name })) },
+    requests: { headers: { Host: hosts } },
+    async verify({ name, host }) {
+      if (host === undefined) return; // Envoy has no route but these.
+      const metrics = await metricsOf(host);
+      const unused = hosts.find((service) => !metrics.includes(`"${service}"`));
+      if (unused !== undefined) throw new Error(`${name} sent no request to ${unused}`);
+    },
+  };
+}

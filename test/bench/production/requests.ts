@@ -1,0 +1,84 @@
+// Sends varied requests with wrk.
+import { writeFileSync } from "node:fs";
+import type { Contender } from "#test/bench/cases/load-cases.ts";
+import { DIRECTORY, LOAD_CORE, runToEnd } from "#test/bench/hosts.ts";
+import { type LoadResult, parseWrk } from "#test/bench/measure.ts";
+import { CLIENT_UID } from "#test/bench/mesh.ts";
+import { SERVICE } from "./scenario.ts";
+
+/** Each request takes a random path, and a random value of each header. */
+export interface Requests {
+  readonly method?: string;
+  readonly paths?: readonly string[];
+  readonly headers?: { readonly [name: string]: readonly string[] };
+}
+
+const CONNECTIONS = 32;
+const SCRIPT_FILE = `${DIRECTORY}/requests.lua`;
+const PARTS_FILE = `${DIRECTORY}/requests.txt`;
+
+/**
+ * wrk aborts its last requests, and Envoy would pay for a TLS handshake to replace each aborted
+ * connection. The script therefore sends nothing in the last 50 ms.
+ */
+const SCRIPT = `
+local ffi = require("ffi")
+ffi.cdef("int clock_gettime(int, long *);")
+local time, parts, chosen, deadline = ffi.new("long[2]"), {}, {}
+local function now()
+  ffi.C.clock_gettime(1, time)
+  return tonumber(time[0]) + tonumber(time[1]) / 1e9
+end
+function init(args)
+  local part = {}
+  for line in io.lines("${PARTS_FILE}") do
+    if line == "" then parts[#parts + 1], part = part, {} else part[#part + 1] = line end
+  end
+  chosen[#parts + 1] = "\\r\\n"
+  math.randomseed(now())
+  deadline = now() + args[1] - 0.05
+end
+function request()
+  if now() > deadline then return "" end
+  for i, part in ipairs(parts) do chosen[i] = part[math.random(#part)] end
+  return table.concat(chosen, "\\r\\n")
+end`;
+
+const withDefaults = ({ method = "GET", paths = ["/1k"], headers }: Requests) => ({
+  method,
+  paths,
+  headers: Object.entries({ Host: [SERVICE], ...headers }),
+});
+
+/** Sets the requests of the following loads. */
+export function writeRequests(requests: Requests): void {
+  const { method, paths, headers } = withDefaults(requests);
+  const parts = [
+    paths.map((path) => `${method} ${path} HTTP/1.1`),
+    ...headers.map(([name, values]) => values.map((value) => `${name}: ${value}`)),
+  ];
+  writeFileSync(PARTS_FILE, parts.map((lines) => `${lines.join("\n")}\n\n`).join(""));
+  writeFileSync(SCRIPT_FILE, SCRIPT);
+}
+
+/** Seconds are rounded up. Throws if a request fails. */
+export function sendRequests(contender: Contender, seconds: number): LoadResult {
+  const { name, address, port, host = "a" } = contender;
+  const duration = `${Math.ceil(seconds)}`;
+  const options = ["-t1", `-c${CONNECTIONS}`, "-d", duration, "--latency", "-s", SCRIPT_FILE];
+  const command = ["wrk", ...options, `http://${address}:${port}`, "--", duration];
+  const result = parseWrk(runToEnd(host, command, { core: LOAD_CORE, uid: CLIENT_UID }));
+  if (result.errors !== undefined) throw new Error(`${name}: ${result.errors}`);
+  return result;
+}
+
+/** Sends the first of `requests`, and throws unless the response's head matches `expected`. */
+export function expectResponse(contender: Contender, requests: Requests, expected: RegExp): void {
+  const { name, address, port, host = "a" } = contender;
+  const { method, paths, headers } = withDefaults(requests);
+  const options = headers.flatMap(([header, values]) => ["-H", `${header}: ${values[0]}`]);
+  const url = `http://${address}:${port}${paths[0]}`;
+  const command = ["curl", "-sS", "-D-", "-o/dev/null", "-X", method, ...options, url];
+  const head = runToEnd(host, command, { core: LOAD_CORE, uid: CLIENT_UID });
+  if (!expected.test(head)) throw new Error(`${name}: expected ${expected} for ${url}:\n${head}`);
+}

@@ -1,0 +1,98 @@
+// Measures scenarios in turns. The agents live through all of them, as they do in production, and
+// Envoy starts anew for each.
+import { existsSync } from "node:fs";
+import type { Contender, Pace } from "#test/bench/cases/load-cases.ts";
+import { startEnvoy } from "#test/bench/envoy.ts";
+import { addressOf, listening, until } from "#test/bench/hosts.ts";
+import type { Lab } from "#test/bench/lab.ts";
+import { memoryOf } from "#test/bench/measure.ts";
+import { type Mesh, meshctlOf } from "#test/bench/mesh.ts";
+import { BACKEND_PORT, PEER_BACKEND_PORT, write } from "#test/bench/peers.ts";
+import type { Row } from "#test/bench/table.ts";
+import { alternate, compare, withCpu } from "#test/bench/targets/turns.ts";
+import { sendRequests, writeRequests } from "./requests.ts";
+import type { Features, Scenario, Scenarios } from "./scenario.ts";
+
+const OUTBOUND_PORT = 8461;
+const INBOUND_PORT = 8462;
+const [CPU, RSS, P99] = ["CPU us/request", "RSS MB", "p99 ms"];
+
+export const agentsOf = (mesh: Mesh, name = "ironmesh"): Contender => ({
+  name,
+  host: mesh.site.a,
+  address: mesh.backend,
+  port: BACKEND_PORT,
+  pids: [mesh.agents.a, mesh.agents.b],
+});
+
+/** MiB. */
+export const rssOf = ({ pids }: Contender): number =>
+  pids.reduce((sum, pid) => sum + memoryOf(pid).rss, 0);
+
+/** Applies or deletes the resources of `features`, and waits for both agents. */
+export function change({ site }: Mesh, action: "apply" | "delete", features: Features): void {
+  const documents = features.resources?.(site).map((document) => JSON.stringify(document)) ?? [];
+  if (documents.length === 0) return;
+  const file = write("scenario.yaml", documents.join("\n---\n"));
+  meshctlOf(site, action, "-f", file, "--wait", "--yes");
+}
+
+async function startEnvoys({ outbound, inbound }: Features): Promise<Contender> {
+  const program = process.env["IRONMESH_ENVOY"];
+  if (program === undefined) throw new Error("IRONMESH_ENVOY is not set: use `npm run bench`");
+  const address = addressOf("b");
+  const pids = [
+    startEnvoy(program, "a", "outbound", {
+      port: OUTBOUND_PORT,
+      to: { address, port: INBOUND_PORT, tls: { certificate: "client" } },
+      ...outbound,
+    }),
+    startEnvoy(program, "b", "inbound", {
+      port: INBOUND_PORT,
+      listenerTls: { certificate: "server", asksClients: true },
+      to: { address, port: PEER_BACKEND_PORT },
+      ...inbound,
+    }),
+  ];
+  await listening("a", OUTBOUND_PORT);
+  await listening("b", INBOUND_PORT);
+  return { name: "envoy", address: addressOf("a"), port: OUTBOUND_PORT, pids };
+}
+
+async function runScenario(lab: Lab, pace: Pace, scenario: Scenario): Promise<Row[]> {
+  const features = await scenario.features();
+  const { requests = {} } = features;
+  const old = pace.hasOld === true ? [await lab.old()] : [];
+  for (const mesh of [lab.mesh, ...old]) change(mesh, "apply", features);
+  const envoys = await startEnvoys(features);
+  const agents = (mesh: Mesh, name?: string) => ({ ...agentsOf(mesh, name), ...features.listener });
+  const contenders = [agents(lab.mesh), envoys, ...old.map((mesh) => agents(mesh, "old"))];
+  writeRequests(requests);
+  const sent = new Map<string, number>();
+  const series = await alternate(contenders, pace, (contender, seconds) => {
+    const [load, cpu] = withCpu(contender, () => sendRequests(contender, seconds));
+    sent.set(contender.name, (sent.get(contender.name) ?? 0) + load.requests);
+    return { [CPU]: cpu / load.requests, [RSS]: rssOf(contender), [P99]: load.p99Ms };
+  });
+  for (const contender of contenders)
+    await features.verify?.(contender, requests, sent.get(contender.name) ?? 0);
+  for (const pid of envoys.pids) process.kill(pid, "SIGKILL");
+  await until("the end of Envoy", () => envoys.pids.every((pid) => !existsSync(`/proc/${pid}`)));
+  for (const mesh of [lab.mesh, ...old]) change(mesh, "delete", features);
+  const targets = { [CPU]: scenario.cpu, [RSS]: scenario.rss, [P99]: scenario.p99 };
+  return compare(scenario.title, series)
+    .filter(({ measure }) => targets[measure] !== undefined)
+    .map((row) => (row.peerName === envoys.name ? { ...row, ...targets[row.measure] } : row));
+}
+
+export async function runScenarios(lab: Lab, pace: Pace, scenarios: Scenarios): Promise<Row[]> {
+  const known = Object.keys(scenarios);
+  const rows: Row[] = [];
+  for (const name of pace.scenarios ?? known) {
+    const scenario = scenarios[name];
+    if (scenario === undefined)
+      throw new Error(`no scenario ${name}; there are: ${known.join(", ")}`);
+    rows.push(...(await runScenario(lab, pace, scenario)));
+  }
+  return rows;
+}

@@ -1,0 +1,63 @@
+// A scenario gives two agents and two Envoys the same features, and the same requests.
+import type { Asked, Contender } from "#test/bench/cases/load-cases.ts";
+import type { EnvoyHop } from "#test/bench/envoy.ts";
+import type { Site } from "#test/bench/hosts.ts";
+import type { Requests } from "./requests.ts";
+
+export interface Features {
+  /** The mesh's resources. They are deleted after the scenario. */
+  resources?(site: Site): readonly object[];
+  /** The same configuration for the client's Envoy, and for the server's. */
+  readonly outbound?: Partial<EnvoyHop>;
+  readonly inbound?: Partial<EnvoyHop>;
+  readonly requests?: Requests;
+  /** Where the mesh's client connects. Default: the backend's virtual IP. */
+  readonly listener?: Pick<Contender, "address" | "port">;
+  /** Runs after the load, and throws unless the features were in effect. `sent` counts its requests. */
+  verify?(contender: Contender, requests: Requests, sent: number): void | Promise<void>;
+}
+
+export interface Scenario {
+  readonly title: string;
+  features(): Features | Promise<Features>;
+  /** Targets relative to Envoy. The memory and the p99 have a row only if they have a target. */
+  readonly cpu: Asked;
+  readonly rss?: Asked;
+  readonly p99?: Asked;
+}
+
+/** By the names that `--scenario` takes. */
+export type Scenarios = { readonly [name: string]: Scenario };
+
+export const SERVICE = "backend.default.mesh";
+export const BACKEND = { matchLabels: { app: "backend" } };
+
+export const resource = (apiVersion: string, kind: string, name: string, spec: object): object => ({
+  apiVersion,
+  kind,
+  metadata: { name },
+  spec,
+});
+
+export const times = <T>(count: number, make: (index: number) => T): T[] =>
+  Array.from({ length: count }, (_, index) => make(index));
+
+/** Turns all of `parts` on. Envoy's filters run in this order, and the last part's paths apply. */
+export function combine(...parts: readonly Features[]): Features {
+  const hopOf = (side: "outbound" | "inbound"): Partial<EnvoyHop> => ({
+    ...Object.assign({}, ...parts.map((part) => part[side])),
+    filters: parts.flatMap((part) => part[side]?.filters ?? []),
+  });
+  return {
+    resources: (site) => parts.flatMap((part) => part.resources?.(site) ?? []),
+    outbound: hopOf("outbound"),
+    inbound: hopOf("inbound"),
+    requests: {
+      ...Object.assign({}, ...parts.map((part) => part.requests)),
+      headers: Object.assign({}, ...parts.map((part) => part.requests?.headers)),
+    },
+    async verify(contender, requests, sent) {
+      for (const part of parts) await part.verify?.(contender, requests, sent);
+    },
+  };
+}
