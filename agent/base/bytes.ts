@@ -6,8 +6,10 @@
 // from U+DC80 to U+DCFF, as with Python's surrogateescape (PEP 383).
 
 const encoder = new TextEncoder();
-const latin1 = new TextDecoder("latin1");
-const utf8 = new TextDecoder("utf-8", { ignoreBOM: true });
+
+/** Unlike a TextDecoder, Buffer needs no view of the range, which would triple the cost. */
+const decode = (bytes: Uint8Array, start: number, end: number, as: "utf8" | "latin1"): string =>
+  Buffer.prototype.toString.call(bytes, as, start, end);
 
 const ESCAPE_BASE = 0xdc00;
 const isEscape = (point: number): boolean => point >= 0xdc80 && point <= 0xdcff;
@@ -40,17 +42,8 @@ function writeSequence(bytes: Uint8Array, at: number, point: number): number {
 
 /** Decodes bytes[start..end) as UTF-8, and escapes each invalid byte. */
 export function readText(bytes: Uint8Array, start: number, end: number): string {
-  if (end - start > 8) {
-    const text = utf8.decode(bytes.subarray(start, end));
-    return text.includes("\ufffd") ? readEscaping(bytes, start, end) : text;
-  }
-  let text = "";
-  for (let at = start; at < end; at++) {
-    const byte = bytes[at] as number;
-    if (byte >= 0x80) return readEscaping(bytes, start, end);
-    text += String.fromCharCode(byte);
-  }
-  return text;
+  const text = decode(bytes, start, end, "utf8");
+  return text.includes("\ufffd") ? readEscaping(bytes, start, end) : text;
 }
 
 function readEscaping(bytes: Uint8Array, start: number, end: number): string {
@@ -92,10 +85,7 @@ export const isAscii = (text: string): boolean => !NON_ASCII.test(text);
 export function toByteString(text: string): string {
   if (isAscii(text)) return text;
   const bytes = bytesOf(text);
-  let result = "";
-  for (let at = 0; at < bytes.length; at += POINTS_MAX)
-    result += Reflect.apply(String.fromCharCode, undefined, bytes.subarray(at, at + POINTS_MAX));
-  return result;
+  return readLatin1(bytes, 0, bytes.length);
 }
 
 /** Unlike toLowerCase(), never turns other characters, such as the Kelvin sign, into ASCII. */
@@ -108,23 +98,9 @@ export const percentEncoded = (text: string): string =>
     .join("")
     .toUpperCase();
 
-/**
- * Decodes bytes with one character per byte, for binary data and for text known to be ASCII.
- * TextDecoder's "latin1" is windows-1252, which differs from 0x80 to 0x9f. Ranges with such bytes,
- * and short ranges, are decoded byte by byte.
- */
-export function readLatin1(bytes: Uint8Array, start: number, end: number): string {
-  if (end - start > 8 && !hasC1(bytes, start, end))
-    return latin1.decode(bytes.subarray(start, end));
-  let text = "";
-  for (let i = start; i < end; i++) text += String.fromCharCode(bytes[i] as number);
-  return text;
-}
-
-function hasC1(bytes: Uint8Array, start: number, end: number): boolean {
-  for (let i = start; i < end; i++) if (((bytes[i] as number) & 0xe0) === 0x80) return true;
-  return false;
-}
+/** Decodes bytes with one character per byte, for binary data and for text known to be ASCII. */
+export const readLatin1 = (bytes: Uint8Array, start: number, end: number): string =>
+  decode(bytes, start, end, "latin1");
 
 export function concat(parts: readonly Uint8Array[]): Uint8Array {
   let length = 0;
