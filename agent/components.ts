@@ -112,7 +112,7 @@ function makeCore(
     threadCount: new ThreadCount(files),
     audit: new AgentAudit(options, {
       ...common,
-      writeStdout: (lines) => logs.writeAccess(lines, 0),
+      writeStdout: (lines) => logs.writeAccess(Buffer.from(lines), 0),
       onLost: (sink, count) => logs.countDropped(`audit/${sink}`, count),
     }),
     memoryTrimmer: new MemoryTrimmer({
@@ -188,7 +188,7 @@ function addTraffic(core: Core, agent: Later) {
         notifier?.notify(["FDSTOREREMOVE=1", `FDNAME=${storedName(set)}`]);
       closeLeftBehind(left);
     },
-    writeAccess: (...batch) => core.logs.writeAccess(...batch),
+    accessLines: core.logs.accessLines,
     writeAudit: (owner, lines) => core.audit.write(owner, lines),
     onScaledDown: () => core.memoryTrimmer.soon(), // frees the thread's leftovers on this heap
     onHostLost: (lost) => agent().pool.markUnreachable(lost),

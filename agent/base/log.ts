@@ -78,7 +78,7 @@ export const SILENT_LOG: Log = { error() {}, warn() {}, info() {}, debug() {} };
 export interface LineWriter {
   /** Called before each write. */
   open?(): Promise<void> | undefined;
-  /** Each line ends in a line feed. */
-  write(lines: string): Promise<void> | undefined;
+  /** Each line ends in a line feed. The caller reuses the memory once the write has ended. */
+  write(lines: Buffer): Promise<void> | undefined;
   close?(): void;
 }

@@ -34,8 +34,8 @@ export class Drain {
   }
 
   /**
-   * Reports once that the last connection has ended. Call it after the loop iteration's log lines
-   * are sent.
+   * Reports once that the last connection has ended. Call it after the loop iteration's audit
+   * records are sent.
    */
   poll(): void {
     if (this.#state !== "draining") return;

@@ -1,21 +1,18 @@
-// A data thread's logs, which it sends to the main thread for writing. The code for formats,
+// A data thread's logs, which it passes to the main thread for writing. The code for formats,
 // taps and expressions is loaded on demand.
 import type { Clock } from "#agent/base/clock.ts";
 import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import { Lazy } from "#agent/base/lazy.ts";
 import type { Log, LogFields, LogLevel } from "#agent/base/log.ts";
 import type { FromThread } from "#agent/control/supervisor/thread-messages.ts";
-import {
-  ACCESS_LOG_DEFAULTS,
-  AccessLog,
-  type AccessLogMode,
-} from "#agent/observe/logs/access-log.ts";
+import { AccessLog, type AccessLogMode } from "#agent/observe/logs/access-log.ts";
 import type { AccessOutputs, OpenLogExport } from "#agent/observe/logs/access-outputs.ts";
 import { FlightRecorder } from "#agent/observe/logs/flight-recorder.ts";
+import { LineProducer } from "#agent/observe/logs/shared-lines.ts";
 import type { SeriesTable } from "#agent/observe/metrics/series.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
-import type { AccessRule } from "#agent/policy/telemetry.ts";
+import type { AccessRule, LogDestination } from "#agent/policy/telemetry.ts";
 
 interface ThreadLogsDeps {
   readonly loop: Loop;
@@ -25,11 +22,15 @@ interface ThreadLogsDeps {
   fail(error: unknown): void;
 }
 
+const STDOUT: LogDestination = { is: "stdout" };
+
 export class ThreadLogs {
   readonly log: Log & { isDebug: boolean };
   readonly access: AccessLog;
   readonly recorder: FlightRecorder;
   readonly #deps: ThreadLogsDeps;
+  /** Keyed by the destination's JSON. */
+  readonly #producers = new Map<string, LineProducer>();
   #outputs: AccessOutputs | undefined;
   #openExport: OpenLogExport | undefined;
   #loading: Promise<AccessOutputs> | undefined;
@@ -46,17 +47,11 @@ export class ThreadLogs {
   constructor(mode: AccessLogMode, deps: ThreadLogsDeps) {
     this.#deps = deps;
     this.log = forwardingLog(deps.loop, deps.send);
-    this.access = new AccessLog(
-      { ...ACCESS_LOG_DEFAULTS, mode },
-      {
-        write: (lines, dropped, owner) =>
-          deps.send(
-            owner === undefined
-              ? { type: "access", lines, dropped }
-              : { type: "audit", owner, lines },
-          ),
-      },
-    );
+    const stdout = this.#open(STDOUT);
+    this.access = new AccessLog(mode, {
+      write: (line) => stdout.add(line),
+      writeAudit: (owner, lines) => deps.send({ type: "audit", owner, lines }),
+    });
     this.recorder = new FlightRecorder(deps.loop);
     this.access.recorder = this.recorder;
     this.setMode(mode);
@@ -80,6 +75,7 @@ export class ThreadLogs {
     const update = (outputs: AccessOutputs | undefined): void => {
       const { evaluator, tags } = this.#expressions.value ?? {};
       outputs?.update(snapshot, { openExport: this.#openExport, evaluator });
+      this.#closeUnused(rules);
       tags?.update(snapshot);
       this.access.tags = hasTags ? tags : undefined;
       serve();
@@ -97,13 +93,37 @@ export class ThreadLogs {
         .catch(this.#deps.fail);
   }
 
+  #open(to: LogDestination): LineProducer {
+    const key = JSON.stringify(to);
+    const producer =
+      this.#producers.get(key) ??
+      new LineProducer((event) => this.#deps.send({ type: "access", to, event }));
+    this.#producers.set(key, producer);
+    return producer;
+  }
+
+  #closeUnused(rules: readonly AccessRule[]): void {
+    const used = new Set(rules.map(({ to }) => JSON.stringify(to)));
+    const stdout = this.#open(STDOUT);
+    for (const [key, producer] of this.#producers) {
+      if (used.has(key) || producer === stdout) continue;
+      producer.release();
+      this.#producers.delete(key);
+    }
+  }
+
+  /** Call it when the thread is idle. */
+  releaseMemory(): void {
+    for (const producer of this.#producers.values()) producer.shrink();
+  }
+
   /** Calls `use` at once if the code is loaded, and otherwise after loading it. */
   withOutputs(use: (outputs: AccessOutputs) => void): void {
     if (this.#outputs !== undefined) {
       use(this.#outputs);
       return;
     }
-    const { loop, send, fail } = this.#deps;
+    const { loop, fail } = this.#deps;
     this.#loading ??= loop
       .waitFor(import("#agent/observe/logs/access-outputs.ts"))
       .then(({ AccessOutputs }) => {
@@ -111,7 +131,7 @@ export class ThreadLogs {
           accessLog: this.access,
           clock: loop,
           timers: loop.wheel,
-          write: (to, lines, dropped) => send({ type: "access", to, lines, dropped }),
+          open: (to) => this.#open(to),
         });
         return this.#outputs;
       });

@@ -62,6 +62,7 @@ function run(thread: ListeningThread): (message: ToThread) => void {
       !mover.isDrained,
   });
   loop.onIdle = (): void => {
+    logs.releaseMemory();
     streams.releaseMemory();
     plane.context.buffers.releaseMemory();
     collectWhenWorthIt(loop);
@@ -80,7 +81,7 @@ function run(thread: ListeningThread): (message: ToThread) => void {
   loop.onProgress = beat;
   loop.onIterationEnd = () => {
     beat();
-    logs.access.flush();
+    logs.access.flushAudits();
     rebalancer.poll();
     drain.poll();
     collectShortLived(loop);

@@ -4,17 +4,26 @@
 
 import { addressIn, type Operator, partsOf, portIn } from "#agent/base/format/field-format.ts";
 import {
-  boundedLine,
+  compileEscaping,
+  compileLiteral,
+  type Escaping,
+  JSON_STRING,
+  jsonKey,
+  type Literal,
+  type Render,
+  renderCall,
+} from "#agent/base/format/log-line.ts";
+import {
   calledIdentityOf,
   directionOf,
+  type FieldText,
+  type FieldValue,
   type LoggedCall,
   ownWorkloadOf,
-  truncate,
   withoutQuery,
 } from "#agent/base/format/logged-call.ts";
 import { PHASES, phaseField } from "#agent/base/format/phases.ts";
 import { formatTime, unknownTimeSpecifier } from "#agent/base/format/time-format.ts";
-import { escapeJsonForTerminal } from "#agent/base/log.ts";
 import { GRPC_STATUSES } from "#agent/base/net/grpc-status.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { headerReader } from "./call-attributes.ts";
@@ -28,11 +37,8 @@ export interface LogLabels {
   readonly [key: string]: string | number | boolean | LogLabels;
 }
 
-type Value = string | number | undefined;
 /** `host`: the name of this host in the mesh. */
-type Reader = (call: LoggedCall, host: string) => Value;
-/** Values longer than `valueCharsMax` are truncated. */
-type Renderer<T> = (call: LoggedCall, valueCharsMax: number) => T;
+type Reader = (call: LoggedCall, host: string) => FieldValue;
 
 /** `text` wins over `labels`. With neither, or with empty `labels`, a line is the default JSON. */
 export interface LogFormat {
@@ -42,105 +48,132 @@ export interface LogFormat {
   readonly omitsEmpty?: boolean | undefined;
 }
 
-/** Returns one line without a line feed. `json`: the call's default JSON. */
-export type RenderLine = (call: LoggedCall, json: string) => string;
-
 type FormatOptions = Pick<LogFormat, "omitsEmpty"> & { readonly host: string };
 
 /** `host` is this host's name in the mesh. An error is phrased to follow the field's name. */
 export function compileFormat(
   { text, labels = {}, omitsEmpty }: LogFormat,
   host: string,
-): Result<RenderLine, string> {
+): Result<Render, string> {
   if (text !== undefined) {
     const line = text.replace(/\n$/, "");
     if (/[^\P{Cc}\t]/u.test(line)) return err("must be one line, without control characters");
-    const render = compileTemplate(line, { host, omitsEmpty }, true);
-    return render.ok ? ok((call) => boundedLine((max) => render.value(call, max))) : render;
+    return compileTemplate(line, { host, omitsEmpty }, "text");
   }
-  if (Object.keys(labels).length === 0) return ok((_, json) => json);
-  const render = compileLabels(labels, { host, omitsEmpty });
-  if (!render.ok) return render;
-  return ok((call) =>
-    boundedLine((max) => escapeJsonForTerminal(JSON.stringify(render.value(call, max)))),
-  );
+  if (Object.keys(labels).length === 0) return ok(renderCall);
+  return compileLabels(labels, { host, omitsEmpty });
+}
+
+function compileLabels(labels: LogLabels, options: FormatOptions): Result<Render, string> {
+  const members: Render[] = [];
+  for (const [key, label] of Object.entries(labels)) {
+    const render = compileMember(jsonKey(key), label, options);
+    if (!render.ok) return err(`${render.error} (key ${JSON.stringify(key)})`);
+    members.push(render.value);
+  }
+  return ok((line, call) => {
+    line.openObject();
+    for (const render of members) render(line, call);
+    line.closeObject();
+  });
 }
 
 /** As in Envoy's typed JSON, an operator that stands alone keeps its type, and is null if it has no value. */
-function compileLabels(
-  labels: LogLabels,
-  options: FormatOptions,
-): Result<Renderer<{ readonly [key: string]: unknown }>, string> {
-  const entries: [string, Renderer<unknown>][] = [];
-  for (const [key, label] of Object.entries(labels)) {
-    const render = compileLabel(label, options);
-    if (!render.ok) return err(`${render.error} (key ${JSON.stringify(key)})`);
-    entries.push([key, render.value]);
-  }
-  return ok((call, max) =>
-    Object.fromEntries(entries.map(([key, render]) => [key, render(call, max)])),
-  );
-}
-
-function compileLabel(
+function compileMember(
+  key: Literal,
   label: LogLabels[string],
   options: FormatOptions,
-): Result<Renderer<unknown>, string> {
-  if (typeof label === "object") return compileLabels(label, options);
-  if (typeof label !== "string") return ok(() => label);
-  const [only, ...others] = partsOf(label) ?? [];
-  if (typeof only !== "object" || others.length > 0) return compileTemplate(label, options, false);
-  const read = compileOperator(only, options);
-  const absent = options.omitsEmpty ? undefined : null;
-  return read.ok ? ok((call, max) => read.value(call, max) ?? absent) : read;
+): Result<Render, string> {
+  const [only, ...others] = typeof label === "string" ? (partsOf(label) ?? []) : [];
+  if (typeof only !== "object" || others.length > 0) {
+    const render = compileLabel(label, options);
+    if (!render.ok) return render;
+    return ok((line, call) => {
+      line.key(key);
+      render.value(line, call);
+    });
+  }
+  const read = compileOperator(only);
+  if (!read.ok) return read;
+  return ok((line, call) => {
+    const value = presentValue(read.value(call, options.host));
+    if (value === undefined && options.omitsEmpty) return;
+    line.key(key);
+    line.json(value);
+  });
 }
+
+function compileLabel(label: LogLabels[string], options: FormatOptions): Result<Render, string> {
+  if (typeof label === "object") return compileLabels(label, options);
+  if (typeof label === "string") return compileTemplate(label, options, "json");
+  const constant = compileLiteral(JSON.stringify(label));
+  return ok((line) => line.literal(constant));
+}
+
+const presentValue = (value: FieldValue): FieldValue =>
+  typeof value === "string" && value.length === 0 ? undefined : value;
 
 // Escaping stops a value from ending its line, its quotes or its unquoted field. The escapes are
 // JSON's, so a text format may imitate JSON. A leading `<` is escaped because journald reads `<3>`
 // at the start of a line as a priority.
-const UNSAFE_IN_QUOTES = /[^ !#-[\]-~]/g;
-const UNSAFE_BARE = /[^!#-[\]-~]|^</g;
 const escaped = (character: string): string =>
   `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`;
+const escapingOf = (unsafe: RegExp): Escaping =>
+  compileEscaping((text) => text.toWellFormed().replace(unsafe, escaped));
+const IN_QUOTES = escapingOf(/[^ !#-[\]-~]/g);
+const BARE = escapingOf(/[^!#-[\]-~]|^</g);
+
+/** A template's result is a line of text, or a JSON string. */
+const ENCODINGS = {
+  text: { quote: "", literal: (text: string) => text, inQuotes: IN_QUOTES, bare: BARE },
+  json: { quote: '"', literal: JSON_STRING.escape, inQuotes: JSON_STRING, bare: JSON_STRING },
+};
 
 function compileTemplate(
   format: string,
-  options: FormatOptions,
-  escapes: boolean,
-): Result<Renderer<string>, string> {
+  { host, omitsEmpty }: FormatOptions,
+  encoding: keyof typeof ENCODINGS,
+): Result<Render, string> {
   const parts = partsOf(format);
   if (parts === undefined)
     return err("has a `%` that starts no operator: write `%%` for a literal percent sign");
-  const absent = options.omitsEmpty ? "" : "-";
-  const renders: Renderer<string>[] = [];
+  const { quote, literal, inQuotes, bare } = ENCODINGS[encoding];
+  const steps: { before: Literal; read: Reader; escaping: Escaping }[] = [];
+  let text = quote;
   let isQuoted = false;
   for (const part of parts) {
     if (typeof part === "string") {
       if (part.split('"').length % 2 === 0) isQuoted = !isQuoted;
-      renders.push(() => part);
+      text += literal(part);
       continue;
     }
-    const read = compileOperator(part, options);
+    const read = compileOperator(part);
     if (!read.ok) return read;
-    const unsafe = isQuoted || part.name === "START_TIME" ? UNSAFE_IN_QUOTES : UNSAFE_BARE;
-    renders.push((call, max) => {
-      const text = String(read.value(call, max) ?? absent);
-      return escapes ? text.toWellFormed().replace(unsafe, escaped) : text;
-    });
+    const escaping = isQuoted || part.name === "START_TIME" ? inQuotes : bare;
+    steps.push({ before: compileLiteral(text), read: read.value, escaping });
+    text = "";
   }
-  return ok((call, max) => renders.reduce((line, render) => line + render(call, max), ""));
+  const absent = compileLiteral(omitsEmpty ? "" : "-");
+  const last = compileLiteral(text + quote);
+  return ok((line, call) => {
+    for (const { before, read, escaping } of steps) {
+      line.literal(before);
+      const value = presentValue(read(call, host));
+      if (value === undefined) line.literal(absent);
+      else line.value(value, escaping);
+    }
+    line.literal(last);
+  });
 }
 
-function compileOperator(
-  operator: Operator,
-  { host }: FormatOptions,
-): Result<Renderer<Value>, string> {
+function compileOperator(operator: Operator): Result<Reader, string> {
   const { name, length } = operator;
   const read = readerOf(operator);
   if (!read.ok) return err(`has \`%${name}%\`: ${read.error}`);
-  return ok((call, max) => {
+  if (length === undefined) return read;
+  return ok((call, host) => {
     const value = read.value(call, host);
-    return typeof value === "string" ? truncate(value.slice(0, length), max) || undefined : value;
+    return typeof value === "number" ? value : value?.toString().slice(0, length);
   });
 }
 
@@ -154,31 +187,33 @@ function readerOf({ name, argument }: Operator): Result<Reader, string> {
 
 const field =
   (name: string) =>
-  ({ record }: LoggedCall): Value =>
+  ({ record }: LoggedCall): FieldValue =>
     record[name];
 
 /** Reads a header. `NAME?OTHER` falls back to OTHER if NAME has no value. */
 function headers(
   of: "request" | "response",
   argument: string,
-): Result<(call: LoggedCall) => string | undefined, string> {
+): Result<(call: LoggedCall) => FieldText | undefined, string> {
   const [name = "", other = name, more] = argument.split("?");
   if (more !== undefined) return err("it takes one header, or two as in (NAME?OTHER)");
   const [first, second] = [headerReader(of, name), headerReader(of, other)];
-  if (!first.ok) return first;
+  if (!first.ok || other === name) return first;
   return second.ok ? ok((call) => first.value(call) || second.value(call)) : second;
 }
 
 function headersWithoutQuery(argument: string): Result<Reader, string> {
   const read = headers("request", argument);
-  return read.ok ? ok((call) => withoutQuery(read.value(call))) : read;
+  return read.ok ? ok((call) => withoutQuery(read.value(call)?.toString())) : read;
 }
 
 function startTime(format: string): Result<Reader, string> {
   const unknown = unknownTimeSpecifier(format);
   if (unknown !== undefined) return err(`${unknown} is not supported in times`);
   const read = field("start_time");
-  return ok(format === "" ? read : (call) => formatTime(format, new Date(read(call) ?? 0)));
+  return ok(
+    format === "" ? read : (call) => formatTime(format, new Date(read(call)?.toString() ?? 0)),
+  );
 }
 
 function path(argument: string): Result<Reader, string> {
@@ -251,7 +286,7 @@ function addressOperators(prefix: string, name: string): { readonly [operator: s
 }
 
 /** From the upstream's response head to the last byte. Absent unless that response was completed. */
-const responseTxDuration = ({ responseMs, durationMs, record }: LoggedCall): Value =>
+const responseTxDuration = ({ responseMs, durationMs, record }: LoggedCall): FieldValue =>
   responseMs === undefined || record["response_code_details"] !== "via_upstream"
     ? undefined
     : Math.round(durationMs - responseMs);

@@ -5,6 +5,7 @@ import { portIn } from "#agent/base/format/field-format.ts";
 import {
   calledIdentityOf,
   directionOf,
+  type FieldText,
   type LoggedCall,
   ownWorkloadOf,
   withoutQuery,
@@ -37,30 +38,39 @@ const HEADER_MAPS = ["request.headers", "response.headers"];
 const CREDENTIALS = ["authorization", "proxy-authorization", "cookie", "set-cookie"];
 const HEADER_NAME = /^:?[!#$&'*+\-.^_`|~0-9a-z]{1,256}$/;
 
-type HeaderReader = (call: LoggedCall) => string | undefined;
+type HeaderReader = (call: LoggedCall) => FieldText | undefined;
 
 const field =
+  (name: string) =>
+  ({ record }: LoggedCall): string | undefined =>
+    record[name]?.toString();
+
+/** For a field that is never a number. It is not decoded. */
+const textField =
   (name: string): HeaderReader =>
   ({ record }) =>
-    record[name]?.toString();
+    record[name] as FieldText | undefined;
 
 /**
  * These are read from the access record, which has them without tokens, or with the value that this
  * agent generated.
  */
 const REQUEST_FIELDS = new Map<string, HeaderReader>([
-  [":method", field("method")],
-  [":path", field("path")],
-  [":authority", field("authority")],
-  ["host", field("authority")],
-  ["x-request-id", field("request_id")],
+  [":method", textField("method")],
+  [":path", textField("path")],
+  [":authority", textField("authority")],
+  ["host", textField("authority")],
+  ["x-request-id", textField("request_id")],
   // The record already has the original path. A client must not be able to override it with this
   // header.
   ["x-envoy-original-path", () => undefined],
 ]);
 const RESPONSE_FIELDS = new Map<string, HeaderReader>([
   [":status", ({ status }) => status?.toString()],
-  ["x-envoy-upstream-service-time", ({ responseMs }) => responseMs?.toFixed()],
+  [
+    "x-envoy-upstream-service-time",
+    ({ responseMs }) => (responseMs === undefined ? undefined : `${Math.round(responseMs)}`),
+  ],
   ["grpc-status", (call) => field("grpc_status")(call) || undefined],
 ]);
 
@@ -96,7 +106,8 @@ const flagBits = (flags: string): number =>
           0,
         );
 
-const text = (read: HeaderReader) => ({ type: "string", read }) as const;
+const text = (read: HeaderReader) =>
+  ({ type: "string", read: (call: LoggedCall) => read(call)?.toString() }) as const;
 const int = (read: (call: LoggedCall) => number | string | undefined) =>
   ({
     type: "int",

@@ -51,7 +51,7 @@ export const senderOf =
     // An access log's name ends in `.log`, so it cannot rotate this file.
     const path = join(config.logDir, `audit-${name}.jsonl`);
     await logFile({ path, ...rotationOf(file.rotation), isDurable: true }).write(
-      `${lines.join("\n")}\n`,
+      Buffer.from(`${lines.join("\n")}\n`),
     );
     return 0;
   };

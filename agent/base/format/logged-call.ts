@@ -1,11 +1,20 @@
-// The record of a finished request, connection or flow, for the access log and `meshctl tap`. Also
-// formats it as a line of bounded length.
-import { escapeJsonForTerminal } from "#agent/base/log.ts";
+// The record of a finished request, connection or flow, for the access log and `meshctl tap`.
 import type { TlsParameters } from "#agent/base/net/tls-settings.ts";
+
+/** Text that is still in bytes[start..end), as readText() decodes it. It is never empty. */
+export interface ByteText {
+  readonly bytes: Uint8Array;
+  readonly start: number;
+  readonly end: number;
+  toString(): string;
+}
+
+export type FieldText = string | ByteText;
+export type FieldValue = FieldText | number | undefined;
 
 /** Uses the field names of Istio's JSON access log. */
 export interface AccessRecord {
-  readonly [field: string]: string | number | undefined;
+  readonly [field: string]: FieldValue;
 }
 
 interface CallEnd {
@@ -33,7 +42,7 @@ export interface LoggedCall {
   readonly durationMs: number;
   /** True for an error status, a response flag, a denial or a failed gRPC call. */
   readonly isFailed: boolean;
-  /** Built on first use, which costs more than all other fields. */
+  /** Filled on first use, which costs more than all other fields. */
   readonly record: AccessRecord;
   /** Time from the start until the upstream's response head. */
   readonly responseMs?: number | undefined;
@@ -47,8 +56,8 @@ export interface LoggedCall {
   readonly tls?: TlsParameters | undefined;
   readonly grpcStatus?: string | undefined;
   readonly attempts?: number | undefined;
-  /** As received. `name` is in lower case. */
-  header(of: "request" | "response", name: string): string | undefined;
+  /** As received. `name` is in lower case. The result is valid until the next call. */
+  header(of: "request" | "response", name: string): FieldText | undefined;
 }
 
 export const directionOf = ({ traffic }: LoggedCall): "inbound" | "outbound" =>
@@ -101,42 +110,9 @@ export const recordedCall = (
  * splits it. A split would let a client forge a log line.
  */
 export const LINE_BYTES_MAX = 4_000;
-const VALUE_CHARS_MAX = 2_048;
 
 export const withoutQuery = (target: string | undefined): string | undefined =>
   target?.split("?", 1)[0];
 
 export const truncate = (value: string, charsMax: number): string =>
   value.length > charsMax ? `${value.slice(0, charsMax)}...` : value;
-
-/** Shortens the longest values until the line fits, so JSON stays valid and status and identities survive. */
-export function boundedLine(render: (valueCharsMax: number) => string): string {
-  for (let charsMax = VALUE_CHARS_MAX; ; charsMax >>= 1) {
-    const line = render(charsMax);
-    const isShort = line.length * 3 <= LINE_BYTES_MAX || Buffer.byteLength(line) <= LINE_BYTES_MAX;
-    if (isShort || charsMax === 0) return line;
-  }
-}
-
-/** One JSON object, without a line feed. */
-export function jsonLine(record: AccessRecord): string {
-  const whole = escapeJsonForTerminal(JSON.stringify(record));
-  if (whole.length * 3 <= LINE_BYTES_MAX) return whole;
-  return boundedLine((charsMax) =>
-    escapeJsonForTerminal(
-      JSON.stringify(record, (_, value) =>
-        typeof value === "string" ? truncate(value, charsMax) : value,
-      ),
-    ),
-  );
-}
-
-/** The default JSON line: the record, and the workload and direction that it belongs to. */
-export const callLine = (call: LoggedCall): string =>
-  jsonLine({
-    ...call.record,
-    upstream_peer_identity: calledIdentityOf(call),
-    direction: directionOf(call),
-    workload: ownWorkloadOf(call),
-    service: call.traffic.service.host,
-  });

@@ -37,12 +37,12 @@ const read = (name: string): string => readFileSync(`${directory}/${name}`, "utf
 test("a file is rotated between lines, keeps a bounded number of files, and follows logrotate", async () => {
   const path = `${directory}/a.log`;
   const file = logFile({ path, maxBytes: 10, maxFiles: 2 });
-  await file.write("111\n222\n333\n");
-  await file.write("444\n555\n666\n777\n");
+  await file.write(Buffer.from("111\n222\n333\n"));
+  await file.write(Buffer.from("444\n555\n666\n777\n"));
   expect(["a.log.2", "a.log.1", "a.log"].map(read)).toEqual(["333\n444\n", "555\n666\n", "777\n"]);
   expect(readdirSync(directory)).toHaveLength(3);
   renameSync(path, `${directory}/moved`);
-  await file.write("888\n");
+  await file.write(Buffer.from("888\n"));
   expect([read("a.log"), statSync(path).mode & 0o777]).toEqual(["888\n", 0o640]);
 });
 
@@ -75,7 +75,7 @@ spec: { ${spec} }`);
     for (let i = 0; i <= rotated; i++) {
       // A sparse file with space left for the first line only.
       truncateSync(`${logDir}/a.log`, bytes - 2);
-      logs.writeAccess("a\nb\n", 0, to);
+      logs.writeAccess(Buffer.from("a\nb\n"), 0, to);
       await logs.flush();
     }
     const names = readdirSync(logDir).sort();
@@ -91,7 +91,7 @@ spec: { ${spec} }`);
 function ownLog(...args: string[]) {
   const written: string[] = [];
   using _stderr = spyOn(streams, "standardStream").mockReturnValue({
-    write: (lines) => void written.push(lines),
+    write: (lines) => void written.push(`${lines}`),
   });
   const clock = new VirtualClock();
   const announced: string[] = [];
@@ -149,7 +149,7 @@ test("a link in the log directory is not followed, and the dropped lines are cou
     { clock, timers: clock, onLevel() {} },
   );
   for (const name of ["soft.log", "hard.log"])
-    logs.writeAccess("a\nb\n", 0, { is: "file", name, maxBytes: 0, maxFiles: 1 });
+    logs.writeAccess(Buffer.from("a\nb\n"), 0, { is: "file", name, maxBytes: 0, maxFiles: 1 });
   await logs.flush();
   expect([read("key"), logs.warnings.length]).toEqual(["secret", 2]);
   expect(renderPrometheus(logs.series)).toContain(
@@ -162,16 +162,16 @@ test("a stalled log destination has a bounded queue, counts dropped lines and re
   const stall = Promise.withResolvers<void>();
   const events: unknown[] = [];
   const queue = new LineQueue(
-    { charsMax: 4, batchDelayMs: 0 },
+    { bytesMax: 4, batchDelayMs: 0 },
     {
-      writer: { write: (lines) => (events.push(lines) === 1 ? stall.promise : undefined) },
+      writer: { write: (lines) => (events.push(`${lines}`) === 1 ? stall.promise : undefined) },
       timers: clock,
       onDropped: (lines) => events.push(lines),
       onFailing: (reason) => events.push(reason),
       onRecovered: (lost) => events.push(`lost ${lost}`),
     },
   );
-  for (const line of "abcde") queue.add(`${line}\n`);
+  for (const line of "abcde") queue.add(Buffer.from(`${line}\n`));
   stall.resolve();
   await queue.flush();
   expect(events).toEqual(["a\n", 1, "the destination is too slow", 1, "b\nc\n", "lost 2"]);
@@ -194,7 +194,7 @@ if $programname == "ironmesh" then action(type="omfile" file="${directory}/syslo
     const deps = { clock: systemClock(), timers: systemTimers(), onLevel() {} };
     const logs = new AgentLogs({ logLevel: "error", logDir: directory }, deps);
     const lines = ['{"path":"/é"}', `12 <0>1 ${"x".repeat(3_990)}`];
-    const text = `${lines.join("\n")}\n`;
+    const text = Buffer.from(`${lines.join("\n")}\n`);
     logs.writeAccess(text, 0, { is: "syslog", address: `tcp://127.0.0.1:${port}`, facility: 19 });
     await eventually("the refused connection", () => logs.warnings.length === 1);
     const args = ["-n", "-f", `${directory}/rsyslog.conf`, "-i", `${directory}/pid`];
@@ -225,7 +225,7 @@ fullTierTest()(
   "unread standard output does not block, and later receives whole lines",
   async () => {
     const program = `import { standardStream } from "${import.meta.dir}/../../os/files/standard-stream.ts";
-    const written = standardStream(1).write(("x".repeat(99) + "\\n").repeat(20_000));
+    const written = standardStream(1).write(Buffer.from(("x".repeat(99) + "\\n").repeat(20_000)));
     console.error(written === undefined ? "done" : "waiting");
     await written;`;
     // The reader starts only after the write call has returned.
@@ -242,7 +242,7 @@ fullTierTest()("a syslog port that refuses datagrams is reported without a crash
   const logs = new AgentLogs({ logLevel: "error", logDir: directory }, deps);
   const to = { is: "syslog", address: `udp://127.0.0.1:${await freePort()}`, facility: 1 } as const;
   const warning = await eventually("the refusal", () => {
-    logs.writeAccess("a\nb\n", 0, to);
+    logs.writeAccess(Buffer.from("a\nb\n"), 0, to);
     return logs.warnings[0];
   });
   expect(warning.message).toContain("ECONNREFUSED");

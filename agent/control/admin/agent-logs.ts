@@ -6,6 +6,7 @@ import { type Clock, type Timer, type Timers, within } from "#agent/base/clock.t
 import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import { LineLog, type LineWriter, type LogFields, type LogLevel } from "#agent/base/log.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
+import { LineConsumer } from "#agent/observe/logs/line-consumer.ts";
 import { LineQueue } from "#agent/observe/logs/line-queue.ts";
 import type { TableView } from "#agent/observe/metrics/prometheus.ts";
 import { GrownTable } from "#agent/observe/metrics/series-growth.ts";
@@ -24,7 +25,7 @@ export interface AgentLogsDeps {
 }
 
 /** Queue capacity per destination. */
-const QUEUE_CHARS_MAX = 4_194_304;
+const QUEUE_BYTES_MAX = 4_194_304;
 const BATCH_DELAY_MS = 100;
 /** An idle destination is closed after one to two of these intervals. */
 const IDLE_MS = 300_000;
@@ -44,6 +45,7 @@ interface Sink {
 
 export class AgentLogs implements Subsystem {
   readonly log: LineLog;
+  readonly accessLines: LineConsumer;
   readonly #config: AgentLogsConfig;
   readonly #deps: AgentLogsDeps;
   readonly #own: LineQueue;
@@ -55,9 +57,13 @@ export class AgentLogs implements Subsystem {
   constructor(config: AgentLogsConfig, deps: AgentLogsDeps) {
     this.#config = config;
     this.#deps = deps;
+    this.accessLines = new LineConsumer({
+      ...deps,
+      write: (...batch) => this.writeAccess(...batch),
+    });
     this.#own = this.#queue("stderr", standardStream(2), 0);
     this.log = new LineLog(config.logLevel, {
-      write: (line) => this.#own.add(line),
+      write: (line) => this.#own.add(Buffer.from(line)),
       wallMs: () => deps.clock.wallMs(),
     });
   }
@@ -74,8 +80,8 @@ export class AgentLogs implements Subsystem {
     this.log.info("log level changed", { to: level, seconds: forMs / 1_000 });
   }
 
-  /** `dropped` counts the lines that did not fit in the data thread's batch. */
-  writeAccess(lines: string, dropped: number, to = STDOUT): void {
+  /** Copies `lines`. `dropped` counts the lines that did not fit in the data thread's buffer. */
+  writeAccess(lines: Uint8Array, dropped: number, to = STDOUT): void {
     const key = JSON.stringify(to);
     const sink = this.#sinks.get(key) ?? this.#open(key, to);
     sink.isUsed = true;
@@ -99,6 +105,7 @@ export class AgentLogs implements Subsystem {
 
   /** Call before the process exits. */
   async flush(): Promise<void> {
+    this.accessLines.read();
     const queues = [...[...this.#sinks.values()].map(({ queue }) => queue), this.#own];
     const flushed = Promise.all(queues.map((queue) => queue.flush()));
     await within(this.#deps.timers, FLUSH_WITHIN_MS, flushed);
@@ -126,7 +133,7 @@ export class AgentLogs implements Subsystem {
       if (limiter.take(output) === 0) this.log.warn(message, { output, ...fields });
     };
     return new LineQueue(
-      { charsMax: QUEUE_CHARS_MAX, batchDelayMs },
+      { bytesMax: QUEUE_BYTES_MAX, batchDelayMs },
       {
         writer,
         timers: this.#deps.timers,

@@ -3,13 +3,13 @@
 import type { Clock, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { PendingQueries } from "#agent/base/pending-queries.ts";
+import type { LineConsumer } from "#agent/observe/logs/line-consumer.ts";
 import type { TableView } from "#agent/observe/metrics/prometheus.ts";
 import type { SeriesAnnouncement } from "#agent/observe/metrics/series.ts";
 import type { LeftBehind } from "#agent/os/loop/leaked-fds.ts";
 import type { JwksUpdate } from "#agent/policy/jwt/jwks-cache.ts";
 import type { ResolutionEvent, ResolvedHost } from "#agent/policy/resolved-hosts.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
-import type { LogDestination } from "#agent/policy/telemetry.ts";
 import type { QuotaFromThread } from "#agent/quota/messages.ts";
 import type { ScaledThread } from "./autoscaler.ts";
 import type { HandoverFromThread } from "./handover-messages.ts";
@@ -27,7 +27,7 @@ import type { QueriedThread } from "./thread-queries.ts";
 
 export interface DataThreadsDeps {
   spawn(events: ThreadEvents): ThreadHandle;
-  writeAccess(lines: string, dropped: number, to: LogDestination | undefined): void;
+  readonly accessLines: Pick<LineConsumer, "onEvent" | "onThreadExit">;
   writeAudit(owner: string, lines: string): void;
   /** See FromThread. */
   onHostLost(host: string): void;

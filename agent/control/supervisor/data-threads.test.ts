@@ -165,7 +165,7 @@ function start(count: number, names = NO_NAMES, growth?: Autoscaling, log = SILE
     },
     closeLeftBehind: ({ descriptors }) => closed.push(descriptors.epoll),
     writeAudit: () => undefined,
-    writeAccess() {},
+    accessLines: { onEvent() {}, onThreadExit() {} },
     onHostChanged: () => {},
     onHeartbeatEvent: () => {},
     onScaledDown: () => fewer.push(clock.nowMs()),

@@ -230,6 +230,7 @@ export class DataThreads {
   #closeAll(thread: Thread): void {
     const { descriptors, resources, config, series } = thread;
     if (series !== undefined) this.#retired.add(series);
+    this.#deps.accessLines.onThreadExit(thread.serial);
     const sets = [
       ...(config.opensListeners ? [config.index] : []),
       ...(this.#autoscaler?.setsOf(thread) ?? []),
@@ -583,7 +584,7 @@ const EVENTS = {
   lookup_event: (deps, message) => deps.names.onLookupEvent(message.event),
   cannot_listen: (deps, message) => deps.onFatal(new Error(message.reason)),
   audit: (deps, message) => deps.writeAudit(message.owner, message.lines),
-  access: (deps, message) => deps.writeAccess(message.lines, message.dropped, message.to),
+  access: (deps, { to, event }, thread) => deps.accessLines.onEvent(thread.serial, to, event),
   log: (deps, message, thread) =>
     deps.log[message.level](message.message, {
       ...message.fields,

@@ -10,6 +10,7 @@ import type { Query, Reply } from "#agent/base/pending-queries.ts";
 import type { FileContent } from "#agent/io/state-files.ts";
 import type { HeartbeatPlan } from "#agent/membership/heartbeats.ts";
 import type { AccessLogMode } from "#agent/observe/logs/access-log.ts";
+import type { LinesEvent } from "#agent/observe/logs/shared-lines.ts";
 import type { DroppedSeries, SeriesAnnouncement } from "#agent/observe/metrics/series.ts";
 import type { CallEnds, FlowOwnership } from "#agent/os/container-conntrack.ts";
 import type { LoopDescriptors } from "#agent/os/loop/leaked-fds.ts";
@@ -278,13 +279,7 @@ export type FromThread =
   | { readonly type: "drained"; readonly resources: ThreadResources; readonly calls: CallRecord }
   /** The snapshot is in use and all its listeners are open. */
   | { readonly type: "serving"; readonly epoch: number; readonly version: number }
-  /** Without `to`, the lines go to standard output. */
-  | {
-      readonly type: "access";
-      readonly lines: string;
-      readonly dropped: number;
-      readonly to?: LogDestination;
-    }
+  | { readonly type: "access"; readonly to: LogDestination; readonly event: LinesEvent }
   /** See AccessLog.addAudit(). */
   | { readonly type: "audit"; readonly owner: string; readonly lines: string }
   | {

@@ -1,75 +1,29 @@
 // The access log of a data thread (`--access-log`): one record per request or connection, written
 // when it ends. Logs configured by resources, and operators' taps, are in access-outputs.ts, which
 // is loaded on demand.
-import {
-  type AccessRecord,
-  callLine,
-  jsonLine,
-  type LoggedCall,
-} from "#agent/base/format/logged-call.ts";
+import { LogLine, renderCall, renderRecord } from "#agent/base/format/log-line.ts";
+import type { AccessRecord, LoggedCall } from "#agent/base/format/logged-call.ts";
 import type { CallTags } from "#agent/observe/metrics/request-metrics.ts";
 
 export type AccessLogMode = "off" | "on" | "errors";
 
-export interface AccessLogConfig {
-  readonly mode: AccessLogMode;
-  /**
-   * Maximum characters buffered until the next flush. Default 1 MiB. Further lines are dropped and
-   * counted.
-   */
-  readonly batchCharsMax: number;
-}
-export const ACCESS_LOG_DEFAULTS: AccessLogConfig = { mode: "off", batchCharsMax: 1_048_576 };
 const AUDIT_BATCH_CHARS = 65_536;
 
 export interface AccessLogSink {
-  /**
-   * Each of `lines` ends in a line feed. `dropped` counts the lines that did not fit in this batch.
-   * With `auditOwner`, they are audit records: see AccessLog.addAudit().
-   */
-  write(lines: string, dropped: number, auditOwner?: string): void;
-}
-
-/**
- * Batches lines, so that the sink is called once per loop iteration. A full batch drops lines and
- * never blocks.
- */
-export class LineBatch {
-  readonly #sink: AccessLogSink;
-  readonly #charsMax: number;
-  #lines = "";
-  #reported = 0;
-  dropped = 0;
-
-  constructor(charsMax: number, sink: AccessLogSink) {
-    this.#charsMax = charsMax;
-    this.#sink = sink;
-  }
-
-  /** `line` has no line feed. */
-  addLine(line: string): void {
-    if (this.#lines.length + line.length >= this.#charsMax) this.dropped++;
-    else this.#lines += `${line}\n`;
-  }
-
-  flush(): void {
-    if (this.#lines === "") return;
-    const [lines, dropped] = [this.#lines, this.dropped - this.#reported];
-    this.#lines = "";
-    this.#reported = this.dropped;
-    this.#sink.write(lines, dropped);
-  }
+  /** Never blocks. `line` is valid only during the call. */
+  write(line: LogLine): void;
+  /** Each of `lines` ends in a line feed. See AccessLog.addAudit(). */
+  writeAudit(owner: string, lines: string): void;
 }
 
 export interface CallListener {
   /** If false, the listener needs only the calls that the current mode logs. */
   readonly isActive: boolean;
-  /** `line` is the line that the current mode wrote for this call, if any. */
-  ended(call: LoggedCall, line: string | undefined): void;
-  flush(): void;
+  /** `isLogged` is true if the current mode wrote a line for this call. */
+  ended(call: LoggedCall, isLogged: boolean): void;
 }
 
-export class AccessLog extends LineBatch {
+export class AccessLog {
   mode: AccessLogMode;
   listener: CallListener | undefined;
   /** Receives failed calls, in every mode. */
@@ -81,12 +35,12 @@ export class AccessLog extends LineBatch {
   /** True if a format includes the local address of upstream connections. */
   readsLocalAddresses = false;
   readonly #sink: AccessLogSink;
+  readonly #line = new LogLine();
   /** The audit records of this iteration, by owner. */
   readonly #audits = new Map<string, string>();
 
-  constructor(config: AccessLogConfig, sink: AccessLogSink) {
-    super(config.batchCharsMax, sink);
-    this.mode = config.mode;
+  constructor(mode: AccessLogMode, sink: AccessLogSink) {
+    this.mode = mode;
     this.#sink = sink;
   }
 
@@ -114,33 +68,28 @@ export class AccessLog extends LineBatch {
   }
 
   ended(call: LoggedCall): void {
-    const line = this.wants(call.isFailed) ? callLine(call) : undefined;
-    if (line !== undefined) this.addLine(line);
-    this.listener?.ended(call, line);
+    const isLogged = this.wants(call.isFailed);
+    if (isLogged) this.#sink.write(this.#line.render(renderCall, call));
+    this.listener?.ended(call, isLogged);
     if (call.isFailed) this.recorder?.record(call);
   }
 
   /** Writes the record regardless of the mode. */
   add(record: AccessRecord): void {
-    this.addLine(jsonLine(record));
+    this.#sink.write(this.#line.render(renderRecord, record));
   }
 
   /** Never drops the line. `owner` names the share of the audit buffer that it uses. */
   addAudit(owner: string, line: string): void {
     const lines = `${this.#audits.get(owner) ?? ""}${line}\n`;
     this.#audits.set(owner, lines);
-    if (lines.length >= AUDIT_BATCH_CHARS) this.#flushAudits();
-  }
-
-  #flushAudits(): void {
-    for (const [owner, lines] of this.#audits) this.#sink.write(lines, 0, owner);
-    this.#audits.clear();
+    if (lines.length >= AUDIT_BATCH_CHARS) this.flushAudits();
   }
 
   /** Called once per iteration of the thread's event loop. */
-  override flush(): void {
-    super.flush();
-    if (this.#audits.size > 0) this.#flushAudits();
-    this.listener?.flush();
+  flushAudits(): void {
+    if (this.#audits.size === 0) return;
+    for (const [owner, lines] of this.#audits) this.#sink.writeAudit(owner, lines);
+    this.#audits.clear();
   }
 }

@@ -46,9 +46,11 @@ function logged(documents: string) {
     accessLog,
     clock: mesh.clock,
     timers: mesh.clock,
-    write: (_, lines) => {
-      written += lines;
-    },
+    open: () => ({
+      add(line) {
+        written += `${line}\n`;
+      },
+    }),
   });
   outputs.update(compileDocuments(documents).server, { evaluator: new Evaluator() });
   const request = (target = "/", ...headers: string[]): string => {
@@ -56,7 +58,6 @@ function logged(documents: string) {
     const head = [`GET ${target} HTTP/1.1`, "host: server", ...headers, "", ""].join("\r\n");
     mesh.dial("server.default.mesh", 80).send(bytesOfLatin1(head));
     mesh.clock.pass(100);
-    accessLog.flush();
     expect(mesh.bugs).toEqual([]);
     return written;
   };
@@ -146,7 +147,7 @@ test("filters choose by status, duration and caller, and an absent attribute mat
 test("Envoy's time points and a request's phases are logged", () => {
   const accessLogFormat =
     "%COMMON_DURATION(US_TX_BEG:DS_RX_END)% %COMMON_DURATION(DS_RX_END:US_RX_BEG)% %COMMON_DURATION(US_RX_BEG:DS_TX_END:us)% %COMMON_DURATION(DS_TX_END:DS_RX_BEG)% %UPSTREAM_CONNECTION_POOL_READY_DURATION% %IRONMESH_APP_DURATION%";
-  const { mesh, app, accessLog, lines } = logged(meshConfig({ ...STDOUT, accessLogFormat }));
+  const { mesh, app, lines } = logged(meshConfig({ ...STDOUT, accessLogFormat }));
   app.response = "";
   const client = mesh.dial("server.default.mesh", 80);
   client.send(bytesOfLatin1("POST / HTTP/1.1\r\nhost: server\r\ncontent-length: 2\r\n\r\na"));
@@ -157,16 +158,13 @@ test("Envoy's time points and a request's phases are logged", () => {
   mesh.clock.pass(350);
   app.send("x");
   mesh.clock.pass(100);
-  accessLog.flush();
   expect(lines().at(-1)).toMatch(/^1\d\d 2\d\d 3\d{5} - \d 4\d\d\b/);
 });
 
 test("the durations of a request, its response and their transfer are logged in milliseconds", () => {
   const accessLogFormat =
     "%REQUEST_DURATION% %RESPONSE_DURATION% %RESPONSE_TX_DURATION% %DURATION%";
-  const { mesh, app, request, accessLog, lines } = logged(
-    meshConfig({ ...STDOUT, accessLogFormat }),
-  );
+  const { mesh, app, request, lines } = logged(meshConfig({ ...STDOUT, accessLogFormat }));
   expect(request()).toMatch(/^0 \d \d \d\n$/);
   app.response = "";
   const post = (rest: string): number[] => {
@@ -180,7 +178,6 @@ test("the durations of a request, its response and their transfer are logged in 
     if (rest === "") client.stream?.reset();
     else app.send("x");
     mesh.clock.pass(100);
-    accessLog.flush();
     return (lines().at(-1) ?? "").split(" ").map((ms) => Math.round(Number(ms) / 100) * 100);
   };
   expect(post("b")).toEqual([300, 400, 500, 900]);

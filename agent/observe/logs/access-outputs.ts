@@ -2,31 +2,27 @@
 // for each output, and feeds the taps.
 
 import type { Tap } from "#agent/api/session/taps.ts";
-import { compileFormat, type RenderLine } from "#agent/api/telemetry/access-format.ts";
+import { compileFormat } from "#agent/api/telemetry/access-format.ts";
 import type { Clock, Timers } from "#agent/base/clock.ts";
-import {
-  callLine,
-  directionOf,
-  type LoggedCall,
-  ownWorkloadOf,
-} from "#agent/base/format/logged-call.ts";
+import { LogLine, type Render } from "#agent/base/format/log-line.ts";
+import { directionOf, type LoggedCall, ownWorkloadOf } from "#agent/base/format/logged-call.ts";
 import type { Result } from "#agent/base/result.ts";
 import { taskWorkloadOf } from "#agent/base/task-mark.ts";
 import type { Evaluator } from "#agent/observe/expressions/evaluator.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { AccessRule, LogCollector, LogDestination } from "#agent/policy/telemetry.ts";
-import { ACCESS_LOG_DEFAULTS, type AccessLog, type CallListener, LineBatch } from "./access-log.ts";
+import type { AccessLog, CallListener } from "./access-log.ts";
 import { Taps, type ThreadCalls } from "./taps.ts";
 
 export interface AccessOutputsDeps {
   readonly accessLog: AccessLog;
   readonly clock: Clock;
   readonly timers: Timers;
-  write(to: LogDestination, lines: string, dropped: number): void;
+  /** `line` is valid only during add(). */
+  open(to: LogDestination): { add(line: LogLine): void };
 }
 
-/** `line` is the call in the default JSON format. */
-type Write = (call: LoggedCall, line: string) => void;
+type Write = (call: LoggedCall) => void;
 
 /** The workload whose identity an export uses. Without a port, it is the host. */
 interface Owner {
@@ -37,7 +33,7 @@ interface Owner {
 /** See proxy/telemetry/log-records.ts. `attributes` renders a JSON object. */
 export type OpenLogExport = (
   to: LogCollector,
-  render: { readonly body: RenderLine; readonly attributes: RenderLine | undefined },
+  render: { readonly body: Render; readonly attributes: Render | undefined },
   owner: Owner,
 ) => Write;
 
@@ -57,14 +53,11 @@ const NO_RULES: readonly Rule[] = [];
 export class AccessOutputs implements CallListener {
   readonly #deps: AccessOutputsDeps;
   readonly #taps: Taps;
-  /** Keyed by the destination's JSON. */
-  #batches = new Map<string, LineBatch>();
+  readonly #line = new LogLine();
   /** Keyed by ownWorkloadOf(). */
   #rules = new Map<string, { readonly inbound: Rule[]; readonly outbound: Rule[] }>();
   #appliedConfig = "";
   #evaluator: Evaluator | undefined;
-  /** True if any batch has unflushed lines. */
-  #hasLines = false;
 
   constructor(deps: AccessOutputsDeps) {
     this.#deps = deps;
@@ -98,8 +91,6 @@ export class AccessOutputs implements CallListener {
     const text = JSON.stringify(owners);
     if (text === this.#appliedConfig) return;
     this.#appliedConfig = text;
-    this.flush();
-    this.#batches = new Map();
     this.#rules = new Map();
     for (const { name, logs, metrics: _, ...owner } of owners) {
       if (logs === undefined) continue;
@@ -126,34 +117,21 @@ export class AccessOutputs implements CallListener {
       /%RESP(?:ONSE_HEADER)?\(|response(?:\W|\\[nrt])+headers/.test(readers);
   }
 
-  #open(to: LogDestination, render: RenderLine): Write {
-    const key = JSON.stringify(to);
-    const batch =
-      this.#batches.get(key) ??
-      new LineBatch(ACCESS_LOG_DEFAULTS.batchCharsMax, {
-        write: (lines, dropped) => this.#deps.write(to, lines, dropped),
-      });
-    this.#batches.set(key, batch);
-    return (call, line) => batch.addLine(render(call, line));
+  #open(to: LogDestination, render: Render): Write {
+    const output = this.#deps.open(to);
+    return (call) => output.add(this.#line.render(render, call));
   }
 
-  ended(call: LoggedCall, written: string | undefined): void {
-    let line = written;
+  ended(call: LoggedCall, isLoggedByMode: boolean): void {
+    let isLogged = isLoggedByMode;
     const rules = this.#rules.get(ownWorkloadOf(call))?.[directionOf(call)] ?? NO_RULES;
     this.#evaluator?.beginCall();
     for (const { filter, write } of rules) {
       if (filter !== undefined && !filter(call)) continue;
-      line ??= callLine(call);
-      this.#hasLines = true;
-      write(call, line);
+      isLogged = true;
+      write(call);
     }
-    this.#taps.ended(call, line);
-  }
-
-  flush(): void {
-    if (!this.#hasLines) return;
-    this.#hasLines = false;
-    for (const batch of this.#batches.values()) batch.flush();
+    this.#taps.ended(call, isLogged);
   }
 
   read(tap: Tap): ThreadCalls {

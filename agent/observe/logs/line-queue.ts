@@ -6,7 +6,7 @@ import type { LineWriter } from "#agent/base/log.ts";
 
 export interface LineQueueConfig {
   /** Queue capacity. Further lines are dropped. */
-  readonly charsMax: number;
+  readonly bytesMax: number;
   /** Delay after an asynchronous write, during which lines are batched. */
   readonly batchDelayMs: number;
 }
@@ -22,11 +22,19 @@ export interface LineQueueDeps {
 }
 
 const RETRY_MS = 1_000;
+/** A larger buffer is released after its write. */
+const REUSED_BYTES_MAX = 1_048_576;
+const LINE_FEED = 10;
+const EMPTY: Buffer = Buffer.alloc(0);
 
 export class LineQueue {
   readonly #config: LineQueueConfig;
   readonly #deps: LineQueueDeps;
-  #pending = "";
+  /** The queued lines are #pending[0..#length). */
+  #pending = EMPTY;
+  #length = 0;
+  /** The buffer of the last completed write. */
+  #spare = EMPTY;
   #writing: Promise<void> | undefined;
   #pause: Timer | undefined;
   #lost = 0;
@@ -38,13 +46,32 @@ export class LineQueue {
     this.#deps = deps;
   }
 
-  add(lines: string): void {
-    if (this.#pending.length + lines.length > this.#config.charsMax) {
-      this.#fail(lines, this.failure ?? "the destination is too slow");
-      return;
-    }
-    this.#pending += lines;
+  /** Copies as many whole lines as fit, and drops the others. */
+  add(lines: Uint8Array): void {
+    const room = this.#config.bytesMax - this.#length;
+    const fitting = lines.subarray(0, room).lastIndexOf(LINE_FEED) + 1;
+    this.#reserve(this.#length + fitting);
+    this.#pending.set(lines.subarray(0, fitting), this.#length);
+    this.#length += fitting;
     if (this.#writing === undefined && this.#pause === undefined) this.#write();
+    if (fitting < lines.length)
+      this.#fail(lines.subarray(fitting), this.failure ?? "the destination is too slow");
+  }
+
+  #reserve(length: number): void {
+    if (length <= this.#pending.length) return;
+    const isSpareEnough = length <= this.#spare.length;
+    const larger = isSpareEnough ? this.#spare : Buffer.alloc(2 ** Math.ceil(Math.log2(length)));
+    this.#pending.copy(larger, 0, 0, this.#length);
+    this.#pending = larger;
+    this.#spare = EMPTY;
+  }
+
+  #takePending(): Buffer {
+    const lines = this.#pending.subarray(0, this.#length);
+    this.#pending = EMPTY;
+    this.#length = 0;
+    return lines;
   }
 
   /** Tries once to write the queued lines. It may never resolve, so the caller needs a timeout. */
@@ -57,15 +84,14 @@ export class LineQueue {
   /** Drops the queued lines and closes the writer. */
   close(): void {
     this.#pause?.cancel();
-    this.#deps.onDropped(countLines(this.#pending));
-    this.#pending = "";
+    this.#deps.onDropped(countLines(this.#takePending()));
     this.#deps.writer.close?.();
   }
 
   #write(): void {
     this.#pause?.cancel();
     this.#pause = undefined;
-    if (this.#pending === "") return;
+    if (this.#length === 0) return;
     const opening = this.#deps.writer.open?.();
     // Lines stay in the queue while the destination cannot be opened.
     const written =
@@ -73,7 +99,7 @@ export class LineQueue {
         ? this.#send()
         : opening.then(
             () => this.#send(),
-            (cause: unknown) => this.#fail("", cause),
+            (cause: unknown) => this.#fail(EMPTY, cause),
           );
     this.#writing = written?.then(() => {
       this.#writing = undefined;
@@ -84,9 +110,11 @@ export class LineQueue {
 
   /** Returns undefined if the write was synchronous, which a log line just before exit requires. */
   #send(): Promise<void> | undefined {
-    const [lines, lost] = [this.#pending, this.#lost];
-    this.#pending = "";
+    const buffer = this.#pending;
+    const lines = this.#takePending();
+    const lost = this.#lost;
     const written = (): void => {
+      if (buffer.length <= REUSED_BYTES_MAX) this.#spare = buffer;
       if (this.failure === undefined || this.#lost > lost) return;
       this.failure = undefined;
       this.#lost = 0;
@@ -97,7 +125,7 @@ export class LineQueue {
     return writing?.then(written, (cause: unknown) => this.#fail(lines, cause));
   }
 
-  #fail(lines: string, cause: unknown): void {
+  #fail(lines: Uint8Array, cause: unknown): void {
     const [isFirstFailure, count] = [this.failure === undefined, countLines(lines)];
     this.failure = messageOf(cause);
     this.#lost += count;
@@ -106,8 +134,8 @@ export class LineQueue {
   }
 }
 
-function countLines(lines: string): number {
+function countLines(lines: Uint8Array): number {
   let count = 0;
-  for (let at = lines.indexOf("\n"); at >= 0; at = lines.indexOf("\n", at + 1)) count++;
+  for (let at = lines.indexOf(LINE_FEED); at >= 0; at = lines.indexOf(LINE_FEED, at + 1)) count++;
   return count;
 }

@@ -1,14 +1,14 @@
 // Serves `meshctl tap` and `meshctl logs` on a data thread: buffers the calls that match each tap
 // until the main thread reads them.
 
-import { TAIL_MAX, TAP_CHARS_MAX, TAP_LEASE_MS, type Tap } from "#agent/api/session/taps.ts";
+import { TAP_CHARS_MAX, TAP_LEASE_MS, type Tap } from "#agent/api/session/taps.ts";
 import { BoundedMap } from "#agent/base/bounded-map.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
 import { portIn } from "#agent/base/format/field-format.ts";
+import { LogLine, renderCall } from "#agent/base/format/log-line.ts";
 import {
-  calledIdentityOf,
+  type AccessRecord,
   directionOf,
-  jsonLine,
   type LoggedCall,
   ownWorkloadOf,
   recordedCall,
@@ -16,6 +16,7 @@ import {
 } from "#agent/base/format/logged-call.ts";
 import { PHASES, phaseField } from "#agent/base/format/phases.ts";
 import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
+import { CallHistory } from "./call-history.ts";
 
 export interface ThreadCalls {
   /** JSON of calls from before the tap began. Only the first read returns them. */
@@ -42,17 +43,13 @@ interface ActiveTap {
   skipped: number;
 }
 
-interface Logged {
-  readonly traffic: LoggedCall["traffic"];
-  readonly isFailed: boolean;
-  readonly line: string;
-}
-
 export class Taps {
   readonly #timers: Timers;
   readonly #isWithinRate: (tap: Tap) => boolean;
   #active: readonly ActiveTap[] = [];
-  readonly #histories = new BoundedMap<string, Logged[]>(HISTORIES_MAX);
+  readonly #histories = new BoundedMap<string, CallHistory>(HISTORIES_MAX);
+  readonly #historyKeys = new WeakMap<LoggedCall["traffic"], string>();
+  readonly #line = new LogLine();
   /** True if a tap is active. Taps also need the calls that no log writes. */
   hasTaps = false;
 
@@ -61,31 +58,40 @@ export class Taps {
     this.#isWithinRate = tapRateLimiter(clock);
   }
 
-  /** `line` is the call in the default JSON format, if any access log wrote it. */
-  ended(call: LoggedCall, line: string | undefined): void {
-    if (line !== undefined) this.#remember(call, line);
+  /** `isLogged` is true if any access log wrote the call. */
+  ended(call: LoggedCall, isLogged: boolean): void {
+    if (isLogged) this.#historyOf(call).add(call);
     for (const one of this.#active) {
       const isTap = one.tap.kind === "tap";
-      if ((!isTap && line === undefined) || !isTapped(call, one.tap)) continue;
+      if ((!isTap && !isLogged) || !isTapped(call, one.tap)) continue;
       if (one.chars >= TAP_CHARS_MAX || !this.#isWithinRate(one.tap)) {
         one.skipped++;
         continue;
       }
-      const output = isTap || line === undefined ? tapLine(call) : logLine(line);
+      const output = this.#format(call, isTap ? tappedFields(call) : call.record);
       one.lines.push(output);
       one.chars += output.length;
     }
   }
 
-  #remember(call: LoggedCall, line: string): void {
-    const key = `${directionOf(call)} ${ownWorkloadOf(call)}`;
+  #historyOf(call: LoggedCall): CallHistory {
+    let key = this.#historyKeys.get(call.traffic);
+    if (key === undefined) {
+      key = `${directionOf(call)} ${ownWorkloadOf(call)}`;
+      this.#historyKeys.set(call.traffic, key);
+    }
     let history = this.#histories.get(key);
     if (history === undefined) {
-      history = [];
+      history = new CallHistory();
       this.#histories.set(key, history);
     }
-    if (history.push({ traffic: call.traffic, isFailed: call.isFailed, line }) > TAIL_MAX)
-      history.shift();
+    return history;
+  }
+
+  /** Omits the query string, which may contain secrets, and which the log's own format may omit. */
+  #format({ traffic, isFailed, record }: LoggedCall, fields: AccessRecord): string {
+    const shown = { ...fields, path: withoutQuery(record["path"]?.toString()) };
+    return this.#line.render(renderCall, recordedCall(traffic, isFailed, shown)).toString();
   }
 
   /**
@@ -109,11 +115,9 @@ export class Taps {
 
   #earlier(tap: Tap): string[] {
     return [...this.#histories.values()]
-      .flat()
-      .filter(({ traffic, isFailed, line }) =>
-        isTapped(recordedCall(traffic, isFailed, JSON.parse(line)), tap),
-      )
-      .map(({ line }) => logLine(line));
+      .flatMap((history) => history.read())
+      .filter((call) => isTapped(call, tap))
+      .map((call) => this.#format(call, call.record));
   }
 }
 
@@ -147,19 +151,5 @@ const TAPPED = [
   ...PHASES.map(phaseField),
 ];
 
-/** Omits the query string, which the same role cannot tap, and the log's own format may omit. */
-function logLine(line: string): string {
-  const record = JSON.parse(line);
-  return jsonLine({ ...record, path: withoutQuery(record.path ?? undefined) });
-}
-
-/** Formats a call for a tap. Omits the query string, which may contain secrets. */
-const tapLine = (call: LoggedCall): string =>
-  jsonLine({
-    ...Object.fromEntries(TAPPED.map((name) => [name, call.record[name]])),
-    path: withoutQuery(call.record["path"]?.toString()),
-    upstream_peer_identity: calledIdentityOf(call),
-    direction: directionOf(call),
-    workload: ownWorkloadOf(call),
-    service: call.traffic.service.host,
-  });
+const tappedFields = ({ record }: LoggedCall): AccessRecord =>
+  Object.fromEntries(TAPPED.map((name) => [name, record[name]]));

@@ -57,9 +57,8 @@ test("control characters from a peer are escaped in logs", () => {
   const fields = { user_agent: "x\u009b2J\u007f\u202ey" };
   const written: string[] = [];
   const write = (text: string): void => void written.push(text);
-  const log = new AccessLog({ mode: "on", batchCharsMax: 1000 }, { write });
+  const log = new AccessLog("on", { write: (line) => write(`${line}\n`), writeAudit() {} });
   log.add(fields);
-  log.flush();
   new LineLog("info", { write, wallMs: () => 0 }).info("said", fields);
   for (const line of written) {
     expect(line).toMatch(/^[ -~]+\n$/);
@@ -69,26 +68,13 @@ test("control characters from a peer are escaped in logs", () => {
 });
 
 describe("access log", () => {
-  function log(mode: "off" | "on" | "errors", batchCharsMax = 1000) {
-    const written: string[] = [];
-    const made = new AccessLog({ mode, batchCharsMax }, { write: (lines) => written.push(lines) });
-    return { log: made, written };
-  }
+  const log = (mode: AccessLog["mode"]) => new AccessLog(mode, { write() {}, writeAudit() {} });
 
   test("mode off logs nothing, errors logs errors, and on logs everything", () => {
-    expect(log("off").log.wants(true)).toBe(false);
-    expect(log("errors").log.wants(false)).toBe(false);
-    expect(log("errors").log.wants(true)).toBe(true);
-    expect(log("on").log.wants(false)).toBe(true);
-  });
-
-  test("records are written as lines in one batch, and overflow is counted as dropped", () => {
-    const { log: it, written } = log("on", 30);
-    for (let i = 0; i < 5; i++) it.add({ a: i, missing: undefined });
-    it.flush();
-    it.flush();
-    expect(written).toEqual(['{"a":0}\n{"a":1}\n{"a":2}\n']);
-    expect(it.dropped).toBe(2);
+    expect(log("off").wants(true)).toBe(false);
+    expect(log("errors").wants(false)).toBe(false);
+    expect(log("errors").wants(true)).toBe(true);
+    expect(log("on").wants(false)).toBe(true);
   });
 });
 

@@ -29,7 +29,7 @@ const writes = new Serial();
 export function logFile(config: LogFileConfig): LineWriter {
   return {
     write(lines) {
-      return writes.run(() => append(config, Buffer.from(lines)));
+      return writes.run(() => append(config, lines));
     },
   };
 }

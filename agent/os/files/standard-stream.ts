@@ -2,7 +2,7 @@
 // or a stalled journald, and the watchdog would then kill the agent. O_NONBLOCK would affect other
 // processes that share the descriptor. So each write follows a poll(2) and fits the space that
 // POLLOUT guarantees.
-import { writeSync } from "node:fs";
+import { fstatSync, writeSync } from "node:fs";
 import type { LineWriter } from "#agent/base/log.ts";
 import { mapArena, openLibrary } from "#agent/os/sys/ffi.ts";
 
@@ -32,7 +32,7 @@ export function standardStream(fd: 1 | 2): LineWriter {
     const nextMs = rest.length < bytes.length ? 1 : Math.min(2 * pauseMs, PAUSE_MS_MAX);
     return new Promise((resolve) => setTimeout(() => resolve(write(rest, nextMs)), nextMs));
   };
-  return { write: (lines) => write(Buffer.from(lines), 1) };
+  return { write: (lines) => write(lines, 1) };
 }
 
 /** Returns the bytes that could not be written yet. */
@@ -40,8 +40,10 @@ function writeSome(fd: number, bytes: Buffer): Buffer | Error {
   canWrite ??= openPoll();
   let rest = bytes;
   try {
+    // A write to a regular file is atomic at any size, and poll(2) says nothing about it.
+    const pieceBytes = bytes.length > PIPE_BUF && fstatSync(fd).isFile() ? bytes.length : PIPE_BUF;
     while (rest.length > 0 && canWrite(fd)) {
-      const piece = rest.subarray(0, PIPE_BUF);
+      const piece = rest.subarray(0, pieceBytes);
       rest = rest.subarray(
         writeSync(fd, piece, 0, piece.lastIndexOf(LINE_FEED) + 1 || piece.length),
       );

@@ -26,7 +26,7 @@ const STALL_MS = 10_000;
 export function syslogWriter(address: string, facility: number): LineWriter {
   if (address.startsWith("/")) return localWriter(address, priorityOf(facility));
   const url = new URL(address);
-  const messagesOf = (lines: string) => prefixed(syslogHeader(facility, "access"), lines);
+  const messagesOf = (lines: Buffer) => prefixed(syslogHeader(facility, "access"), lines);
   return (url.protocol === "udp:" ? udpWriter : tcpWriter)(serverOf(url, 514), messagesOf);
 }
 
@@ -47,15 +47,16 @@ export function syslogHeader(facility: number, messageId: string): string {
 export const octetCounted = (messages: readonly string[]): string =>
   messages.map((one) => `${Buffer.byteLength(one)} ${one}`).join("");
 
-const prefixed = (header: string, lines: string): string[] =>
+const prefixed = (header: string, lines: Buffer): string[] =>
   lines
+    .toString()
     .slice(0, -1)
     .split("\n")
     .map((line) => header + line);
 
 type Server = { readonly host: string; readonly port: number };
 
-function tcpWriter(server: Server, messagesOf: (lines: string) => string[]): LineWriter {
+function tcpWriter(server: Server, messagesOf: (lines: Buffer) => string[]): LineWriter {
   let socket: Socket | undefined;
   /**
    * Resolves when `done` is called. A failure closes the connection, so a partial message is never
@@ -95,7 +96,7 @@ function tcpWriter(server: Server, messagesOf: (lines: string) => string[]): Lin
   };
 }
 
-function udpWriter({ host, port }: Server, messagesOf: (lines: string) => string[]): LineWriter {
+function udpWriter({ host, port }: Server, messagesOf: (lines: Buffer) => string[]): LineWriter {
   let socket: DatagramSocket | undefined;
   /** An ICMP error about an earlier message. */
   let refusal: Error | undefined;

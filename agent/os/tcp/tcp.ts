@@ -115,6 +115,8 @@ interface RareState {
    * may also hold a copy.
    */
   closeMode: "plain" | "guarded" | "shared";
+  /** Cached, because an access log reads it for each request. */
+  localEnd: string | undefined;
 }
 
 /**
@@ -165,7 +167,9 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
   }
 
   get localEnd(): string | undefined {
-    return this.isOpen ? localEndText(this.#loop, this.fd) : undefined;
+    if (!this.isOpen) return undefined;
+    this.#rareState.localEnd ??= localEndText(this.#loop, this.fd);
+    return this.#rareState.localEnd;
   }
   get isOpen(): boolean {
     return this.#state === "open";
@@ -508,6 +512,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
       hasReceivedUrgent: false,
       bytesBeforeUrgent: undefined,
       closeMode: "plain",
+      localEnd: undefined,
     };
     return this.#rare;
   }

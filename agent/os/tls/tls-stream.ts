@@ -107,6 +107,8 @@ export class TlsStream implements Stream {
   readonly #view: Buffer;
   connectMs: number | undefined;
   #socket: RawSocket | undefined;
+  /** Cached, because an access log reads it for each request. */
+  #localEnd: string | undefined;
   /** The socket until the runtime gets it. */
   #connecting: TcpStream | undefined;
   readonly #isWatched: boolean;
@@ -161,7 +163,9 @@ export class TlsStream implements Stream {
   }
 
   get localEnd(): string | undefined {
-    return this.isOpen ? this.#socket && localEndText(this.#loop, this.#socket.fd) : undefined;
+    if (!this.isOpen || this.#socket === undefined) return undefined;
+    this.#localEnd ??= localEndText(this.#loop, this.#socket.fd);
+    return this.#localEnd;
   }
   get isOpen(): boolean {
     return this.#isOpen && !this.#isClosed;
@@ -195,6 +199,7 @@ export class TlsStream implements Stream {
       return;
     }
     this.#socket = socket;
+    this.#localEnd = undefined;
     // Already set for a dialled stream, and when a load balancer has supplied the client's address.
     if (this.peerAddress === "") {
       this.peerAddress = unmapped(socket.remoteAddress);

@@ -1,5 +1,7 @@
 // Resolves an inbound connection: how it arrived, its target workload port, the client's identity,
 // and how to dial the app.
+
+import { addressText } from "#agent/base/net/address-text.ts";
 import { isIpv6Text, isLinkLocal, isLoopback } from "#agent/base/net/ip-text.ts";
 import type { OriginalDestination, PlainTarget, Stream } from "#agent/base/net/net.ts";
 import type { Denial } from "#agent/observe/logs/denial-log.ts";
@@ -316,9 +318,9 @@ export const inboundPeers = (
   caller: Caller,
   stream: Stream,
 ): Peers => ({
-  downstreamAddress: `${caller.address}:${stream.peerPort}`,
+  downstreamAddress: addressText(caller.address, stream.peerPort),
   downstreamIdentity: caller.identity,
-  localAddress: `${at.port.appAddress}:${at.port.appPort}`,
+  localAddress: addressText(at.port.appAddress, at.port.appPort),
   serverName: arrival.is === "mesh" ? arrival.serverName : undefined,
   tls: caller.tls,
 });

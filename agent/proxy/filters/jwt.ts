@@ -16,8 +16,8 @@ import { cutQuery, dropLookAlikes, foldedName } from "#agent/protocol/http1/stri
 import type { FilterRequest, HttpFilter } from "#agent/proxy/context/http-filter.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import type { Pause } from "#agent/proxy/http/paused-request.ts";
-import { hideParam } from "#agent/proxy/http/request/access-record.ts";
 import type { HeadView } from "#agent/proxy/http/request/head-view.ts";
+import { hideParam } from "#agent/proxy/http/request/record-text.ts";
 import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import { type FilterFactory, perThread } from "./factory.ts";

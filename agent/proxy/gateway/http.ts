@@ -1,5 +1,7 @@
 // Handles HTTP requests at a gateway: runs the filter chain of the gateway's workload, then routes
 // them by the VirtualServices bound to it.
+
+import { addressText } from "#agent/base/net/address-text.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import type { GatewayMetrics } from "#agent/observe/metrics/gateway-metrics.ts";
 import type { RequestFamily } from "#agent/observe/metrics/request-metrics.ts";
@@ -254,9 +256,9 @@ const peersAt = (
 ): Peers => {
   const { appAddress = "", appPort = 0 } = listener?.gateway.at ?? {};
   return {
-    downstreamAddress: `${downstream.peerAddress}:${downstream.peerPort}`,
+    downstreamAddress: addressText(downstream.peerAddress, downstream.peerPort),
     downstreamIdentity: caller.identity,
-    localAddress: `${appAddress}:${appPort}`,
+    localAddress: addressText(appAddress, appPort),
     serverName: listener?.clientInfo.tls?.serverName,
     certificate:
       listener?.clientInfo.tls?.certificate ?? (caller.identity && `URI=${caller.identity}`),

@@ -1,5 +1,7 @@
 // Exports access log entries as OTLP log records, for the provider `envoyOtelAls`.
 // https://opentelemetry.io/docs/specs/otel/logs/data-model/
+
+import { LogLine } from "#agent/base/format/log-line.ts";
 import type { LoggedCall } from "#agent/base/format/logged-call.ts";
 import type { OpenLogExport } from "#agent/observe/logs/access-outputs.ts";
 import { OtlpWriter } from "#agent/protocol/otlp/otlp-writer.ts";
@@ -13,15 +15,17 @@ const [INFO, WARN] = [9, 13];
 
 export function logExports(proxy: ProxyContext, exporter: OtlpExporter): OpenLogExport {
   const writer = new OtlpWriter();
+  const line = new LogLine();
   return ({ collector, logName }, render, owner) => {
     let queue: OtlpQueue | undefined;
-    return (call, line) => {
+    return (call) => {
       const client = queue === undefined ? proxy.view?.clientOf(owner) : undefined;
       if (client !== undefined) {
         const resource = { ...resourceOf(client), log_name: logName };
         queue = exporter.queue({ collector, signal: "logs", client, resource });
       }
-      const [body, labels] = [render.body(call, line), render.attributes?.(call, line)];
+      const labels = render.attributes && line.render(render.attributes, call).toString();
+      const body = line.render(render.body, call);
       queue?.add(writeRecord(writer, call, { body, labels, wallMs: proxy.deps.clock.wallMs() }));
     };
   };
@@ -31,7 +35,7 @@ export function logExports(proxy: ProxyContext, exporter: OtlpExporter): OpenLog
 function writeRecord(
   writer: OtlpWriter,
   call: LoggedCall,
-  { body, labels = "{}", wallMs }: { body: string; labels: string | undefined; wallMs: number },
+  { body, labels = "{}", wallMs }: { body: LogLine; labels: string | undefined; wallMs: number },
 ): Uint8Array {
   const traceId = call.record["trace_id"];
   writer.length = 0;
@@ -39,7 +43,7 @@ function writeRecord(
   writer.time(OBSERVED_TIME, wallMs);
   writer.number(SEVERITY, call.isFailed ? WARN : INFO);
   const start = writer.open(BODY);
-  writer.text(1, body);
+  writer.message(1, body.bytes, body.length);
   writer.close(start);
   for (const [key, value] of Object.entries(JSON.parse(labels)))
     if (value !== null) writer.attribute(ATTRIBUTES, key, attributeOf(value));

@@ -100,7 +100,7 @@ describe.each([
         slots,
         buckets: new KeyedBuckets([1, 2], bucketMemory(64)),
         metrics: new SeriesTable({ cells: 16_384 }, () => {}),
-        accessLog: new AccessLog({ mode: "off", batchCharsMax: 1 }, { write: () => {} }),
+        accessLog: new AccessLog("off", { write() {}, writeAudit() {} }),
         decisions: new DenialLog({ nonce: 1, hashSeed: 2 }, { wallMs: Date.now, log: SILENT_LOG }),
         log: SILENT_LOG,
         tokens: { verify: async () => false, requestKeys: () => {} },

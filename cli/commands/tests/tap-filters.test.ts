@@ -63,7 +63,12 @@ async function join(name: string, address: string, account: string, host: Host):
   await control.join(name, address, account);
   const { clock } = planes;
   const { accessLog } = host.plane.deps;
-  const outputs = new AccessOutputs({ accessLog, clock, timers: clock, write() {} });
+  const outputs = new AccessOutputs({
+    accessLog,
+    clock,
+    timers: clock,
+    open: () => ({ add() {} }),
+  });
   const agent = control.agent(name);
   const polled = new Set<string>();
   agent.socket.on("message", (data) => {

@@ -126,7 +126,7 @@ export function planeOf(
     slots: new SharedSlots(new SharedArrayBuffer(65_536)),
     buckets: new KeyedBuckets([1, 2], bucketMemory(64)),
     metrics: new SeriesTable(SERIES_TABLE_DEFAULTS, () => {}),
-    accessLog: new AccessLog({ mode: "off", bytesMax: 1 << 16 } as never, { write: () => {} }),
+    accessLog: new AccessLog("off", { write() {}, writeAudit() {} }),
     decisions: new DenialLog({ nonce: 1, hashSeed: 2 }, { wallMs: () => 1_000, log: SILENT_LOG }),
     log: SILENT_LOG,
     tokens: { verify: async () => true, requestKeys: () => {} },

@@ -167,7 +167,7 @@ function throughAgents<T>(read: (call: LoggedCall) => T): T[] {
   const results: T[] = [];
   const { accessLog } = mesh.server.plane.deps;
   accessLog.readsResponses = true;
-  accessLog.listener = { isActive: true, flush() {}, ended: (call) => results.push(read(call)) };
+  accessLog.listener = { isActive: true, ended: (call) => results.push(read(call)) };
   for (const call of CALLS) {
     response = responseOf(`${call[1]}\r\nconnection: close`);
     mesh.dial("server.default.mesh", 80).send(bytesOfLatin1(requestOf(call[0])));

@@ -277,14 +277,12 @@ export class Host {
         log: { ...SILENT_LOG, info: (_, fields) => void this.refusals.push(fields ?? {}) },
       },
     );
-    this.#accessLog = new AccessLog(
-      { mode: options.accessLog ?? "off", batchCharsMax: 1 << 20 },
-      {
-        write: (lines) => {
-          for (const line of lines.trim().split("\n")) this.log.push(JSON.parse(line));
-        },
+    this.#accessLog = new AccessLog(options.accessLog ?? "off", {
+      write: (line) => this.log.push(JSON.parse(line.toString())),
+      writeAudit: (_, lines) => {
+        for (const line of lines.trim().split("\n")) this.log.push(JSON.parse(line));
       },
-    );
+    });
     this.recorder = new FlightRecorder(fabric.clock);
     this.#accessLog.recorder = this.recorder;
     const http2 = sharedByThread(options.config?.headersMax ?? DATA_PLANE_DEFAULTS.headersMax, {
@@ -415,7 +413,7 @@ export class Host {
   }
 
   records(): Record<string, unknown>[] {
-    this.#accessLog.flush();
+    this.#accessLog.flushAudits();
     return this.log;
   }
 

@@ -4,7 +4,7 @@ import { SeededRandom } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import type { OriginalDestination } from "#agent/base/net/net.ts";
 import { SharedSlots } from "#agent/base/slots.ts";
-import { ACCESS_LOG_DEFAULTS, AccessLog } from "#agent/observe/logs/access-log.ts";
+import { AccessLog } from "#agent/observe/logs/access-log.ts";
 import { DenialLog } from "#agent/observe/logs/denial-log.ts";
 import { SERIES_TABLE_DEFAULTS, SeriesTable } from "#agent/observe/metrics/series.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
@@ -57,11 +57,11 @@ export function realPlane(
     SILENT_LOG,
     credentialDirs,
   );
-  const accessLog = new AccessLog(
-    { ...ACCESS_LOG_DEFAULTS, mode: writeAccess === undefined ? "off" : "on" },
-    { write: (lines) => writeAccess?.(lines) },
-  );
-  loop.onIterationEnd = () => accessLog.flush();
+  const accessLog = new AccessLog(writeAccess === undefined ? "off" : "on", {
+    write: (line) => writeAccess?.(`${line}\n`),
+    writeAudit: (_, lines) => writeAccess?.(lines),
+  });
+  loop.onIterationEnd = () => accessLog.flushAudits();
   const metrics = new SeriesTable(SERIES_TABLE_DEFAULTS, () => {});
   const http2 = sharedByThread(DATA_PLANE_DEFAULTS.headersMax, {
     budget: new TestWindowBudget(),

@@ -1,6 +1,7 @@
 // The router of outbound and gateway requests: finds the route, injects faults, and picks the
 // destination. An outbound request is routed by the dialled service, by its Host, or as passthrough.
 
+import { addressText } from "#agent/base/net/address-text.ts";
 import { isVirtual } from "#agent/base/net/ip-text.ts";
 import type { OriginalDestination, Stream } from "#agent/base/net/net.ts";
 import type { GroupCounters } from "#agent/observe/calls/call-recorder.ts";
@@ -288,9 +289,9 @@ export class Routing extends RouteSteps {
   peersOf(from: Stream): Peers {
     const { address, port } = this.#original;
     return {
-      downstreamAddress: `${from.peerAddress}:${from.peerPort}`,
+      downstreamAddress: addressText(from.peerAddress, from.peerPort),
       downstreamIdentity: this.client.identity,
-      localAddress: `${address}:${port}`,
+      localAddress: addressText(address, port),
       serverName: undefined,
     };
   }

@@ -1,20 +1,37 @@
 // Builds HTTP access log records, with the field names of Istio's JSON access log. The request head
 // is copied while it is available, and only if the log is enabled.
 
-import { readLatin1, readText } from "#agent/base/bytes.ts";
 import type { Clock } from "#agent/base/clock.ts";
-import type { AccessRecord, LoggedCall } from "#agent/base/format/logged-call.ts";
+import type {
+  AccessRecord,
+  FieldText,
+  FieldValue,
+  LoggedCall,
+} from "#agent/base/format/logged-call.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import type { TlsParameters } from "#agent/base/net/tls-settings.ts";
 import { REQUEST_ID_CHARS } from "#agent/observe/logs/request-id.ts";
-import { paramName } from "#agent/policy/jwt/token-locations.ts";
 import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { GrpcCall } from "./grpc-call.ts";
 import { HeadCopy } from "./head-copy.ts";
+import { TextView, TimeView, withoutTokens } from "./record-text.ts";
 import type { RequestLine } from "./request-line.ts";
 import type { RequestTiming } from "./request-timing.ts";
 import type { ForwardPlan } from "./traffic-plan.ts";
+
+/** A thread reports one request at a time, so all requests share one record and its views. */
+const RECORD: Record<string, FieldValue> = {};
+const VIEWS = {
+  startTime: new TimeView(),
+  method: new TextView(),
+  authority: new TextView(),
+  path: new TextView(),
+  requestId: new TextView(),
+  userAgent: new TextView(),
+  forwardedFor: new TextView(),
+  header: new TextView(),
+};
 
 /** Copies of the heads of one request and its response. An Exchange reuses it. */
 export class RequestEntry {
@@ -72,21 +89,22 @@ export class RequestEntry {
     this.response.copyFrom(head);
   }
 
-  get method(): string {
-    return readLatin1(this.request.bytes, 0, this.#methodEnd);
+  get method(): FieldText {
+    return VIEWS.method.range(this.request.bytes, 0, this.#methodEnd);
   }
 
-  get authority(): string {
-    return readLatin1(this.request.bytes, this.#hostStart, this.#hostEnd);
+  get authority(): FieldText {
+    return VIEWS.authority.range(this.request.bytes, this.#hostStart, this.#hostEnd);
   }
 
-  get path(): string {
-    return withoutTokens(readText(this.request.bytes, this.#targetStart, this.#targetEnd));
+  get path(): FieldText {
+    return withoutTokens(VIEWS.path.range(this.request.bytes, this.#targetStart, this.#targetEnd));
   }
 
-  get requestId(): string | undefined {
-    const made = this.#hasMadeId ? readLatin1(this.#madeId, 0, REQUEST_ID_CHARS) : undefined;
-    return this.request.joined("x-request-id") ?? made;
+  get requestId(): FieldText | undefined {
+    const received = VIEWS.requestId.header(this.request, "x-request-id");
+    if (received !== undefined || !this.#hasMadeId) return received;
+    return VIEWS.requestId.range(this.#madeId, 0, REQUEST_ID_CHARS);
   }
 }
 
@@ -117,24 +135,6 @@ export interface EndedRequest {
 /** True for requests that an errors-only access log records. */
 export const isFailed = ({ status, flags, grpc }: EndedRequest): boolean =>
   status >= 400 || status === 0 || flags !== "-" || grpc.isFailed;
-
-/**
- * Query parameters that hold tokens: that of RFC 6750 2.3, and those named by this host's
- * RequestAuthentications.
- */
-const HIDDEN = new Set(["access_token"]);
-export const hideParam = (name: string): void => void HIDDEN.add(paramName(name));
-
-function withoutTokens(target: string): string {
-  const query = target.indexOf("?") + 1;
-  if (query === 0) return target;
-  const redacted = target
-    .slice(query)
-    .replace(/(?<=^|[&;])([^&;=]*)=[^&;]*/g, (part, name) =>
-      HIDDEN.has(paramName(name)) ? `${name}=-` : part,
-    );
-  return target.slice(0, query) + redacted;
-}
 
 /** Returns the HTTP/1 version, or undefined if the head could not be parsed. */
 function versionOf({ entry, response }: EndedRequest): string | undefined {
@@ -210,14 +210,12 @@ export class EndedCall implements LoggedCall {
     return this.#handler.peersOf(this.#downstream).tls;
   }
   get record(): AccessRecord {
-    this.#record ??= requestRecord(
+    this.#record ??= fillRecord(
       this.#request,
       this.#downstream,
       this.#handler.peersOf(this.#downstream),
-      {
-        durationMs: this.durationMs,
-        wallMs: this.#clock.wallMs(),
-      },
+      this.durationMs,
+      this.#clock.wallMs(),
     );
     return this.#record;
   }
@@ -226,55 +224,57 @@ export class EndedCall implements LoggedCall {
     return atMs === undefined ? undefined : Math.max(0, atMs - this.#request.startMs);
   }
 
-  header(of: "request" | "response", name: string): string | undefined {
-    const value = this.#request.entry?.[of]?.joined(name);
+  header(of: "request" | "response", name: string): FieldText | undefined {
+    const { entry } = this.#request;
+    const value = VIEWS.header.header(of === "request" ? entry?.request : entry?.response, name);
     return value !== undefined && URL_HEADERS.includes(name) ? withoutTokens(value) : value;
   }
 }
 
 const URL_HEADERS = ["referer", "location"];
 
-function requestRecord(
+function fillRecord(
   request: EndedRequest,
   downstream: Stream,
   peers: Peers,
-  { durationMs, wallMs }: { durationMs: number; wallMs: number },
+  durationMs: number,
+  wallMs: number,
 ): AccessRecord {
   const { entry, plan, timing } = request;
   const named = entry ?? request.line;
-  return {
-    start_time: new Date(wallMs - durationMs).toISOString(),
-    method: named?.method,
-    path: named?.path,
-    protocol: downstream.wireProtocol ?? versionOf(request),
-    response_code: request.status,
-    grpc_status: request.grpc.label,
-    response_flags: request.flags,
-    response_code_details: request.details,
-    decision_id: request.decision,
-    upstream_transport_failure_reason: request.attempts.transportFailure,
-    bytes_received: request.requestBytes,
-    bytes_sent: request.responseBytes,
-    duration: Math.round(durationMs),
-    duration_queue: timing?.durationOf("queue"),
-    duration_connect: timing?.durationOf("connect"),
-    duration_plugins: timing?.durationOf("plugins"),
-    duration_network: timing?.durationOf("network"),
-    duration_app: timing?.durationOf("app"),
-    duration_retry: timing?.durationOf("retry"),
-    duration_transfer: timing?.durationOf("transfer"),
-    user_agent: entry?.request.joined("user-agent"),
-    x_forwarded_for: entry?.request.joined("x-forwarded-for"),
-    request_id: named?.requestId,
-    trace_id: named?.traceId,
-    authority: entry?.authority,
-    upstream_host: request.target?.endpoint.id,
-    upstream_local_address: request.attempts.localEnd,
-    upstream_cluster: plan?.cluster?.view.name,
-    downstream_local_address: peers.localAddress,
-    downstream_remote_address: peers.downstreamAddress,
-    downstream_peer_identity: peers.downstreamIdentity,
-    requested_server_name: peers.serverName,
-    route_name: plan?.name,
-  };
+  const record = RECORD;
+  record["start_time"] = VIEWS.startTime.at(wallMs - durationMs);
+  record["method"] = named?.method;
+  record["path"] = named?.path;
+  record["protocol"] = downstream.wireProtocol ?? versionOf(request);
+  record["response_code"] = request.status;
+  record["grpc_status"] = request.grpc.label;
+  record["response_flags"] = request.flags;
+  record["response_code_details"] = request.details;
+  record["decision_id"] = request.decision;
+  record["upstream_transport_failure_reason"] = request.attempts.transportFailure;
+  record["bytes_received"] = request.requestBytes;
+  record["bytes_sent"] = request.responseBytes;
+  record["duration"] = Math.round(durationMs);
+  record["duration_queue"] = timing?.durationOf("queue");
+  record["duration_connect"] = timing?.durationOf("connect");
+  record["duration_plugins"] = timing?.durationOf("plugins");
+  record["duration_network"] = timing?.durationOf("network");
+  record["duration_app"] = timing?.durationOf("app");
+  record["duration_retry"] = timing?.durationOf("retry");
+  record["duration_transfer"] = timing?.durationOf("transfer");
+  record["user_agent"] = VIEWS.userAgent.header(entry?.request, "user-agent");
+  record["x_forwarded_for"] = VIEWS.forwardedFor.header(entry?.request, "x-forwarded-for");
+  record["request_id"] = named?.requestId;
+  record["trace_id"] = named?.traceId;
+  record["authority"] = entry?.authority;
+  record["upstream_host"] = request.target?.endpoint.id;
+  record["upstream_local_address"] = request.attempts.localEnd;
+  record["upstream_cluster"] = plan?.cluster?.view.name;
+  record["downstream_local_address"] = peers.localAddress;
+  record["downstream_remote_address"] = peers.downstreamAddress;
+  record["downstream_peer_identity"] = peers.downstreamIdentity;
+  record["requested_server_name"] = peers.serverName;
+  record["route_name"] = plan?.name;
+  return record;
 }
