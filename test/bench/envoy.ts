@@ -21,6 +21,8 @@ export interface EnvoyHop {
     readonly alpn?: readonly string[];
     readonly asksClients?: boolean;
   };
+  /** Gives each server name a filter chain, with the certificate of that name. */
+  readonly serverNames?: readonly string[];
   readonly to: {
     readonly address: string;
     readonly port: number;
@@ -39,7 +41,7 @@ const HTTP_FILTERS = [
   ["fault", `${FILTERS}.fault.v3.HTTPFault`],
   ["cors", `${FILTERS}.cors.v3.Cors`],
   ["router", `${FILTERS}.router.v3.Router`],
-].map(([name, type]) => ({ name, typed_config: { "@type": type } }));
+].map(([name, type]) => ({ name: `envoy.filters.http.${name}`, typed_config: { "@type": type } }));
 
 const file = (name: string) => ({ filename: `${DIRECTORY}/${name}` });
 const socket = (address: string, port: number) => ({
@@ -62,8 +64,8 @@ const tls = (side: "Upstream" | "Downstream", more: object) => ({
   },
 });
 
-function listener(host: HostName, hop: EnvoyHop) {
-  const { port, listenerTls, filters = [] } = hop;
+function filterChain(hop: EnvoyHop) {
+  const { listenerTls, filters = [] } = hop;
   const routes = [{ match: { prefix: "/" }, route: { cluster: "to", timeout: "0s" } }];
   const http = {
     "@type": `${TYPES}.filters.network.http_connection_manager.v3.HttpConnectionManager`,
@@ -85,14 +87,48 @@ function listener(host: HostName, hop: EnvoyHop) {
             ...(asksClients ? { validation_context: { trusted_ca: file("ca.crt") } } : {}),
           },
         });
+  return { ...secured, filters: [{ name: "http", typed_config: http }] };
+}
+
+function listener(host: HostName, hop: EnvoyHop) {
+  const address = socket(addressOf(host), hop.port);
+  if (hop.serverNames === undefined) return { address, filter_chains: [filterChain(hop)] };
+  const inspector = { "@type": `${TYPES}.filters.listener.tls_inspector.v3.TlsInspector` };
   return {
-    address: socket(addressOf(host), port),
-    filter_chains: [{ ...secured, filters: [{ name: "http", typed_config: http }] }],
+    address,
+    listener_filters: [{ name: "tls_inspector", typed_config: inspector }],
+    filter_chains: hop.serverNames.map((name) => ({
+      filter_chain_match: { server_names: [name] },
+      ...filterChain({ ...hop, listenerTls: { certificate: name } }),
+    })),
   };
 }
 
+export const loadAssignment = (name: string, addresses: readonly string[], port: number) => ({
+  cluster_name: name,
+  endpoints: [
+    {
+      lb_endpoints: addresses.map((address) => ({ endpoint: { address: socket(address, port) } })),
+    },
+  ],
+});
+
+export const plainCluster = (name: string, addresses: readonly string[], port: number) => ({
+  name,
+  load_assignment: loadAssignment(name, addresses, port),
+});
+
+/** The fields of a cluster that uses HTTP/2. */
+export const HTTP2_UPSTREAM = {
+  typed_extension_protocol_options: {
+    "envoy.extensions.upstreams.http.v3.HttpProtocolOptions": {
+      "@type": `${TYPES}.upstreams.http.v3.HttpProtocolOptions`,
+      explicit_http_config: { http2_protocol_options: {} },
+    },
+  },
+};
+
 function cluster({ to }: EnvoyHop) {
-  const endpoint = { address: socket(to.address, to.port) };
   const secured =
     to.tls === undefined
       ? {}
@@ -107,7 +143,7 @@ function cluster({ to }: EnvoyHop) {
     name: "to",
     connect_timeout: "5s",
     circuit_breakers: { thresholds: [{ max_connections: 2_000, max_requests: 2_000 }] },
-    load_assignment: { cluster_name: "to", endpoints: [{ lb_endpoints: [{ endpoint }] }] },
+    load_assignment: loadAssignment("to", [to.address], to.port),
     ...secured,
   };
 }
@@ -116,6 +152,7 @@ function cluster({ to }: EnvoyHop) {
 export function startEnvoy(program: string, host: HostName, name: string, hop: EnvoyHop): number {
   const upstreams = (hop.upstreams ?? [{}]).map((fields) => ({ ...cluster(hop), ...fields }));
   const config = {
+    node: { id: name, cluster: name },
     static_resources: {
       listeners: [listener(host, hop)],
       clusters: [...upstreams, ...(hop.clusters ?? [])],

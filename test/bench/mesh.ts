@@ -40,7 +40,7 @@ const siteOf = (host: string): Site =>
   host === OLD_SITE.a || host === OLD_SITE.b ? OLD_SITE : SITE;
 const programOf = (host: string): string =>
   `${DIRECTORY}/${siteOf(host) === SITE ? "new" : "old"}/meshctl`;
-const contextOf = (site: Site): { readonly [name: string]: string } => ({
+export const contextOf = (site: Site): { readonly [name: string]: string } => ({
   IRONMESH_CONFIG: `${DIRECTORY}/contexts-${site.b}`,
   IRONMESH_CONTEXT: "bench",
 });
@@ -106,7 +106,7 @@ export function meshctlOf(site: Site, ...args: readonly string[]): string {
   return run(isFlat && /^(?:auth|host)$/.test(args[0] ?? "") ? args.slice(1) : args);
 }
 
-const stateOf = (name: string): string => `${DIRECTORY}/state-${name}`;
+export const stateOf = (name: string): string => `${DIRECTORY}/state-${name}`;
 const socketOf = (host: string): string => `${stateOf(host)}/admin.sock`;
 
 function directoryFor(name: string, uid: number): string {

@@ -14,7 +14,7 @@ export function virtualService(rules: readonly Json[]): Features {
   const routes = translateRoutes(http, {
     sidecar: { namespace: "default", labels: {} },
     port: BACKEND_PORT,
-    clusterOf: () => "to",
+    clusterOf: ({ host }) => (host === SERVICE ? "to" : host),
     hashOf: () => undefined,
   });
   return {
@@ -70,7 +70,7 @@ export function manyServices(count: number): Features {
     routes: [{ match: { prefix: "/" }, route: { cluster: name, timeout: "0s" } }],
   }));
   return {
-    listener: { address: egress.bind, port: egress.port.number },
+    listener: () => ({ address: egress.bind }),
     resources: () => [
       resource("networking.istio.io/v1", "Sidecar", "client", {
         workloadSelector: { labels: { app: "client" } },

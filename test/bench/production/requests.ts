@@ -4,6 +4,7 @@ import type { Contender } from "#test/bench/cases/load-cases.ts";
 import { DIRECTORY, LOAD_CORE, runToEnd } from "#test/bench/hosts.ts";
 import { type LoadResult, parseWrk } from "#test/bench/measure.ts";
 import { CLIENT_UID } from "#test/bench/mesh.ts";
+import { program } from "#test/bench/programs.ts";
 import { SERVICE } from "./scenario.ts";
 
 /** Each request takes a random path, and a random value of each header. */
@@ -13,7 +14,13 @@ export interface Requests {
   readonly headers?: { readonly [name: string]: readonly string[] };
 }
 
-const CONNECTIONS = 32;
+/** Sends requests for about `seconds`. Throws if one fails. */
+export type Sender = (
+  contender: Contender,
+  seconds: number,
+) => { readonly requests: number; readonly p99Ms?: number };
+
+export const CONNECTIONS = 32;
 const SCRIPT_FILE = `${DIRECTORY}/requests.lua`;
 const PARTS_FILE = `${DIRECTORY}/requests.txt`;
 
@@ -63,22 +70,49 @@ export function writeRequests(requests: Requests): void {
 
 /** Seconds are rounded up. Throws if a request fails. */
 export function sendRequests(contender: Contender, seconds: number): LoadResult {
-  const { name, address, port, host = "a" } = contender;
+  const { name, address, port } = contender;
   const duration = `${Math.ceil(seconds)}`;
   const options = ["-t1", `-c${CONNECTIONS}`, "-d", duration, "--latency", "-s", SCRIPT_FILE];
   const command = ["wrk", ...options, `http://${address}:${port}`, "--", duration];
-  const result = parseWrk(runToEnd(host, command, { core: LOAD_CORE, uid: CLIENT_UID }));
+  const result = parseWrk(runClient(contender, command));
   if (result.errors !== undefined) throw new Error(`${name}: ${result.errors}`);
   return result;
 }
 
-/** Sends the first of `requests`, and throws unless the response's head matches `expected`. */
-export function expectResponse(contender: Contender, requests: Requests, expected: RegExp): void {
-  const { name, address, port, host = "a" } = contender;
+/** Runs a client on the contender's host, and returns its output. */
+export const runClient = ({ host = "a" }: Contender, command: readonly string[]): string =>
+  runToEnd(host, command, { core: LOAD_CORE, uid: CLIENT_UID });
+
+/** A program of programs/ that takes `ADDRESS PORT SECONDS ...args`, and prints its number of requests. */
+export const programSender =
+  (name: string, ...args: readonly string[]): Sender =>
+  (contender, seconds) => {
+    const command = program(name, contender.address, `${contender.port}`, `${seconds}`, ...args);
+    return { requests: Number(runClient(contender, command)) };
+  };
+
+/** h2load gets a count, so that it aborts no request. The count follows from the previous turn's rate. */
+export function h2loadSender(options: (contender: Contender) => readonly string[]): Sender {
+  const rates = new Map<string, number>();
+  return (contender, seconds) => {
+    const requests = Math.ceil(
+      Math.max(8 * CONNECTIONS, (rates.get(contender.name) ?? 0) * seconds),
+    );
+    const report = runClient(contender, ["h2load", `-n${requests}`, ...options(contender)]);
+    if (!report.includes(` ${requests} 2xx`)) throw new Error(`${contender.name}: ${report}`);
+    rates.set(contender.name, Number(/([\d.]+) req\/s/.exec(report)?.[1]));
+    return { requests };
+  };
+}
+
+/** Sends the first of `requests`, and returns the response's head. Throws unless it matches `expected`. */
+export function expectResponse(contender: Contender, requests: Requests, expected: RegExp): string {
+  const { name, address, port } = contender;
   const { method, paths, headers } = withDefaults(requests);
   const options = headers.flatMap(([header, values]) => ["-H", `${header}: ${values[0]}`]);
   const url = `http://${address}:${port}${paths[0]}`;
   const command = ["curl", "-sS", "-D-", "-o/dev/null", "-X", method, ...options, url];
-  const head = runToEnd(host, command, { core: LOAD_CORE, uid: CLIENT_UID });
+  const head = runClient(contender, command);
   if (!expected.test(head)) throw new Error(`${name}: expected ${expected} for ${url}:\n${head}`);
+  return head;
 }

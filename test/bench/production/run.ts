@@ -1,9 +1,10 @@
 // Measures scenarios in turns. The agents live through all of them, as they do in production, and
 // Envoy starts anew for each.
 import { existsSync } from "node:fs";
+import { messageOf } from "#agent/base/errors.ts";
 import type { Contender, Pace } from "#test/bench/cases/load-cases.ts";
 import { startEnvoy } from "#test/bench/envoy.ts";
-import { addressOf, listening, until } from "#test/bench/hosts.ts";
+import { addressOf, listening, logTails, until } from "#test/bench/hosts.ts";
 import type { Lab } from "#test/bench/lab.ts";
 import { memoryOf } from "#test/bench/measure.ts";
 import { type Mesh, meshctlOf } from "#test/bench/mesh.ts";
@@ -37,7 +38,10 @@ export function change({ site }: Mesh, action: "apply" | "delete", features: Fea
   meshctlOf(site, action, "-f", file, "--wait", "--yes");
 }
 
-async function startEnvoys({ outbound, inbound }: Features): Promise<Contender> {
+async function startEnvoys(
+  { outbound, inbound }: Features,
+  stack: AsyncDisposableStack,
+): Promise<Contender> {
   const program = process.env["IRONMESH_ENVOY"];
   if (program === undefined) throw new Error("IRONMESH_ENVOY is not set: use `npm run bench`");
   const address = addressOf("b");
@@ -54,6 +58,11 @@ async function startEnvoys({ outbound, inbound }: Features): Promise<Contender> 
       ...inbound,
     }),
   ];
+  const running = () => pids.filter((pid) => existsSync(`/proc/${pid}`));
+  stack.defer(() => {
+    for (const pid of running()) process.kill(pid, "SIGKILL");
+    return until("the end of Envoy", () => running().length === 0);
+  });
   await listening("a", OUTBOUND_PORT);
   await listening("b", INBOUND_PORT);
   return { name: "envoy", address: addressOf("a"), port: OUTBOUND_PORT, pids };
@@ -61,30 +70,35 @@ async function startEnvoys({ outbound, inbound }: Features): Promise<Contender> 
 
 async function runScenario(lab: Lab, pace: Pace, scenario: Scenario): Promise<Row[]> {
   const features = await scenario.features();
-  const { requests = {} } = features;
+  const { requests = {}, send = sendRequests } = features;
   const old = pace.hasOld === true ? [await lab.old()] : [];
-  for (const mesh of [lab.mesh, ...old]) change(mesh, "apply", features);
-  const envoys = await startEnvoys(features);
-  const agents = (mesh: Mesh, name?: string) => ({ ...agentsOf(mesh, name), ...features.listener });
-  const contenders = [agents(lab.mesh), envoys, ...old.map((mesh) => agents(mesh, "old"))];
+  await using stack = new AsyncDisposableStack();
+  const configure = async (mesh: Mesh, name?: string): Promise<Contender> => {
+    await features.prepare?.(mesh, stack.use(new DisposableStack()));
+    change(mesh, "apply", features);
+    stack.defer(() => change(mesh, "delete", features));
+    return { ...agentsOf(mesh, name), ...(await features.listener?.(mesh)) };
+  };
+  const agents = await configure(lab.mesh);
+  const envoys = await startEnvoys(features, stack);
+  const contenders = [agents, envoys];
+  for (const mesh of old) contenders.push(await configure(mesh, "old"));
   writeRequests(requests);
   const sent = new Map<string, number>();
   const series = await alternate(contenders, pace, (contender, seconds) => {
-    const [load, cpu] = withCpu(contender, () => sendRequests(contender, seconds));
+    const [load, cpu] = withCpu(contender, () => send(contender, seconds));
     sent.set(contender.name, (sent.get(contender.name) ?? 0) + load.requests);
-    return { [CPU]: cpu / load.requests, [RSS]: rssOf(contender), [P99]: load.p99Ms };
+    return { [CPU]: cpu / load.requests, [RSS]: rssOf(contender), [P99]: load.p99Ms ?? Number.NaN };
   });
   for (const contender of contenders)
     await features.verify?.(contender, requests, sent.get(contender.name) ?? 0);
-  for (const pid of envoys.pids) process.kill(pid, "SIGKILL");
-  await until("the end of Envoy", () => envoys.pids.every((pid) => !existsSync(`/proc/${pid}`)));
-  for (const mesh of [lab.mesh, ...old]) change(mesh, "delete", features);
   const targets = { [CPU]: scenario.cpu, [RSS]: scenario.rss, [P99]: scenario.p99 };
   return compare(scenario.title, series)
     .filter(({ measure }) => targets[measure] !== undefined)
     .map((row) => (row.peerName === envoys.name ? { ...row, ...targets[row.measure] } : row));
 }
 
+/** A scenario that fails has no rows, and sets the exit code. */
 export async function runScenarios(lab: Lab, pace: Pace, scenarios: Scenarios): Promise<Row[]> {
   const known = Object.keys(scenarios);
   const rows: Row[] = [];
@@ -92,7 +106,12 @@ export async function runScenarios(lab: Lab, pace: Pace, scenarios: Scenarios): 
     const scenario = scenarios[name];
     if (scenario === undefined)
       throw new Error(`no scenario ${name}; there are: ${known.join(", ")}`);
-    rows.push(...(await runScenario(lab, pace, scenario)));
+    try {
+      rows.push(...(await runScenario(lab, pace, scenario)));
+    } catch (error) {
+      console.error(`${logTails()}\nbench: scenario ${name} failed: ${messageOf(error)}`);
+      process.exitCode = 1;
+    }
   }
   return rows;
 }

@@ -2,19 +2,24 @@
 import type { Asked, Contender } from "#test/bench/cases/load-cases.ts";
 import type { EnvoyHop } from "#test/bench/envoy.ts";
 import type { Site } from "#test/bench/hosts.ts";
-import type { Requests } from "./requests.ts";
+import type { Mesh } from "#test/bench/mesh.ts";
+import type { Requests, Sender } from "./requests.ts";
 
 export interface Features {
+  /** Runs first, for each mesh. `stack` is disposed after the scenario. */
+  prepare?(mesh: Mesh, stack: DisposableStack): void | Promise<void>;
   /** The mesh's resources. They are deleted after the scenario. */
   resources?(site: Site): readonly object[];
   /** The same configuration for the client's Envoy, and for the server's. */
   readonly outbound?: Partial<EnvoyHop>;
   readonly inbound?: Partial<EnvoyHop>;
   readonly requests?: Requests;
+  /** Default: wrk sends `requests`. */
+  readonly send?: Sender;
   /** Where the mesh's client connects. Default: the backend's virtual IP. */
-  readonly listener?: Pick<Contender, "address" | "port">;
+  listener?(mesh: Mesh): Partial<Contender> | Promise<Partial<Contender>>;
   /** Runs after the load, and throws unless the features were in effect. `sent` counts its requests. */
-  verify?(contender: Contender, requests: Requests, sent: number): void | Promise<void>;
+  verify?(contender: Contender, requests: Requests, sent: number): unknown;
 }
 
 export interface Scenario {
@@ -42,13 +47,17 @@ export const resource = (apiVersion: string, kind: string, name: string, spec: o
 export const times = <T>(count: number, make: (index: number) => T): T[] =>
   Array.from({ length: count }, (_, index) => make(index));
 
-/** Turns all of `parts` on. Envoy's filters run in this order, and the last part's paths apply. */
+/** Turns all of `parts` on. Envoy's filters run in this order, and the last paths, sender and listener apply. */
 export function combine(...parts: readonly Features[]): Features {
   const hopOf = (side: "outbound" | "inbound"): Partial<EnvoyHop> => ({
     ...Object.assign({}, ...parts.map((part) => part[side])),
     filters: parts.flatMap((part) => part[side]?.filters ?? []),
   });
   return {
+    ...Object.assign({}, ...parts),
+    async prepare(mesh, stack) {
+      for (const part of parts) await part.prepare?.(mesh, stack);
+    },
     resources: (site) => parts.flatMap((part) => part.resources?.(site) ?? []),
     outbound: hopOf("outbound"),
     inbound: hopOf("inbound"),

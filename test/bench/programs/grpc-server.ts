@@ -1,7 +1,7 @@
 // The benchmark's gRPC server: `bun grpc-server.ts PORT...`. It responds to each unary call on any
 // path with one message of 100 bytes and status OK. It must cost less than the proxies, so it
 // parses frames but no header fields, and encodes its response once. RFC 9113; "gRPC over HTTP/2"
-// for the form of request and response.
+// for the form of request and response. The variable MESSAGE_HEX replaces the message.
 import type { Socket } from "bun";
 
 const PREFACE_BYTES = 24;
@@ -32,10 +32,11 @@ const word = (value: number): Uint8Array =>
 
 // RFC 7541: `:status: 200` is index 8, `content-type` is 31; literals that are not indexed.
 const HEAD = Uint8Array.of(0x88, 0x0f, 31 - 15, ...text("application/grpc"));
+const CONTENT = Buffer.from(process.env["MESSAGE_HEX"] ?? "78".repeat(MESSAGE_BYTES), "hex");
 const MESSAGE = Uint8Array.of(
   0, // Not compressed.
-  ...word(MESSAGE_BYTES),
-  ...new Uint8Array(MESSAGE_BYTES).fill(120),
+  ...word(CONTENT.length),
+  ...CONTENT,
 );
 const TRAILERS = Uint8Array.of(0, ...text("grpc-status"), ...text("0"));
 const FRAMES = [
