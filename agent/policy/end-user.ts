@@ -97,7 +97,7 @@ const begins = (text: string, pattern: string): boolean =>
  * separator. Both claims must be present, even for `*`.
  */
 export function isPrincipalOf(pattern: string, { claims }: EndUser): boolean {
-  const [issuer, subject] = [claimAt(claims, ["iss"]), claimAt(claims, ["sub"])];
+  const { iss: issuer, sub: subject } = claims;
   if (typeof issuer !== "string" || typeof subject !== "string") return false;
   const slash = pattern.lastIndexOf("/");
   if (slash < 0) {
@@ -123,7 +123,7 @@ export function isAnyPrincipal(patterns: Patterns, user: EndUser | undefined): b
  */
 export function principalText(user: EndUser | undefined): string | undefined {
   if (user === undefined) return undefined;
-  const [issuer, subject] = [claimAt(user.claims, ["iss"]), claimAt(user.claims, ["sub"])];
+  const { iss: issuer, sub: subject } = user.claims;
   return typeof issuer === "string" && typeof subject === "string"
     ? `${issuer}/${subject}`
     : undefined;

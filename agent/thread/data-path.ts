@@ -1,5 +1,4 @@
 // Wires a data thread's data path in three layers: logs and shared memory, transports, and the proxy.
-import type { PublicKey } from "#agent/api/security/jwks.ts";
 import { MESH_ALPN_STREAMS, MESH_ALPNS } from "#agent/api/session/mesh-wire.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { stackOf } from "#agent/base/errors.ts";
@@ -18,12 +17,14 @@ import { isLocalAddress } from "#agent/os/netlink/route.ts";
 import { hasUnaccepted, ownerOf } from "#agent/os/netlink/socket-owner.ts";
 import { OsNetwork } from "#agent/os/network.ts";
 import { threadResources } from "#agent/os/sys/ffi.ts";
+import { SYNC_SIGNATURE_CHECKS } from "#agent/os/sys/runtime.ts";
 import { ownThreadId } from "#agent/os/sys/thread-time.ts";
 import { webSocketKeys } from "#agent/os/sys/websocket-keys.ts";
 import { AppDials } from "#agent/os/tcp/transparent-dial.ts";
 import { threadCalls } from "#agent/os/thread-listeners.ts";
 import { readChallenge } from "#agent/os/tls/challenge-files.ts";
 import { MeshTls } from "#agent/os/tls/mesh-tls.ts";
+import { signatureVerifier, tokenDigest } from "#agent/pki/token-signature.ts";
 import { AppConnections } from "#agent/protocol/http2/pools/app-connections.ts";
 import { HboneDialer } from "#agent/protocol/http2/pools/hbone-dialer.ts";
 import { sharedByThread } from "#agent/protocol/http2/thread-state.ts";
@@ -77,8 +78,9 @@ export function makeDataPath(context: ThreadContext) {
       decisions,
       log,
       tokens: {
-        verify: (...args) => loop.waitFor(verifySignature(...args)),
-        onJudging: () => loop.yieldSoon(),
+        digest: tokenDigest,
+        verify: signatureVerifier(SYNC_SIGNATURE_CHECKS, loop),
+        onVerifying: () => loop.yieldSoon(),
         requestKeys: (url) => send({ type: "request_keys", url }),
       },
       isLocalAddress: (address) => isLocalAddress(loop, address),
@@ -191,12 +193,6 @@ function makeTransports(
   const tunnels = new HboneDialer(streams, http2);
   const network = new AppConnections(sockets.withTlsInside(tunnels), http2);
   return { calls, handover, streams, http2, tunnels, network };
-}
-
-/** Loads the JWT package at the first token. */
-async function verifySignature(token: string, algorithm: string, key: PublicKey): Promise<boolean> {
-  const { verifyToken } = await import("#agent/pki/token-signature.ts");
-  return verifyToken(token, algorithm, key);
 }
 
 /** Random values, so that a replacement thread does not repeat decision ids. */

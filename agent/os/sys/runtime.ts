@@ -21,3 +21,9 @@ export const PROMISE_POLL_MS = isBun ? Number.POSITIVE_INFINITY : 1;
  * (agent/os/tls/tls-over-streams.ts).
  */
 export const HANDSHAKE_STEPS = isBun ? 4 : Number.POSITIVE_INFINITY;
+
+/**
+ * Token signatures that a data thread checks itself in one iteration of its loop, which takes up to
+ * 2.5 ms. Deno needs 15 times as long for RSA and ECDSA, so it always uses its thread pool.
+ */
+export const SYNC_SIGNATURE_CHECKS = isBun ? 32 : 0;

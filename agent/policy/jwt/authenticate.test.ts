@@ -3,10 +3,11 @@
 import { beforeAll, beforeEach, describe, expect, test } from "bun:test";
 import { exportJWK, generateKeyPair, type JWK, SignJWT } from "jose";
 import type { RequestAuthenticationSpec } from "#agent/api/security/request-authentication.ts";
-import { verifyToken } from "#agent/pki/token-signature.ts";
+import { signatureVerifier, tokenDigest } from "#agent/pki/token-signature.ts";
 import { compileTokenRules } from "#agent/policy/compile/workloads/request-authentication.ts";
 import { HEAD_LIMITS, RequestHead } from "#agent/protocol/http1/head.ts";
 import { readRequestHead } from "#agent/protocol/http1/read-request.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { Authenticator } from "./authenticate.ts";
 import { JwksCache } from "./jwks-cache.ts";
 import { JwtVerifier } from "./verifier.ts";
@@ -47,16 +48,21 @@ let evaluations: number;
 let wanted: string[];
 let nowMs: number;
 let jwksCache: JwksCache;
+let clock: VirtualClock;
 let verifier: JwtVerifier;
 beforeEach(() => {
   [verified, evaluations, wanted, nowMs] = [0, 0, [], NOW_MS];
   jwksCache = new JwksCache((url) => wanted.push(url));
+  clock = new VirtualClock();
+  const verify = signatureVerifier(32, { nowMs: () => nowMs, waitFor: (work) => work });
   verifier = new JwtVerifier({
+    timers: clock,
+    digest: tokenDigest,
     keys: jwksCache,
     wallMs: () => nowMs,
     verify: (...results) => {
       verified++;
-      return verifyToken(...results);
+      return verify(...results);
     },
     onVerifying: () => void evaluations++,
     bug: (error) => {
@@ -97,7 +103,7 @@ async function authenticate(
     found = of.check(headOf(fields, target), nowMs, held);
   }
   if (found === undefined) return undefined;
-  if (found.is === "verified") return String(found.claims["sub"]);
+  if (found.is === "verified") return String(found.user.claims["sub"]);
   return found.is === "refused" ? `${found.status} ${found.reason}` : found.is;
 }
 
@@ -113,10 +119,53 @@ describe("a token", () => {
     },
   );
 
-  test("that matches no key still makes the loop yield, although no signature is checked", async () => {
+  test("that matches no inline key is rejected without a pause", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
-    expect(await authenticate(of, bearer(await sign({}, "other")))).toStartWith("401 ");
-    expect([verified, evaluations]).toEqual([0, 1]);
+    expect(of.check(headOf(bearer(await sign({}, "other"))), nowMs)?.is).toBe("refused");
+    expect([verified, evaluations]).toEqual([0, 0]);
+  });
+
+  test("pauses its request and makes the loop yield only until its key is imported", async () => {
+    const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
+    await authenticate(of, bearer(await sign({})));
+    expect(of.check(headOf(bearer(await sign({ sub: "bob" }))), nowMs)?.is).toBe("verified");
+    expect([verified, evaluations]).toEqual([2, 1]);
+  });
+
+  test("from the cache has its own claims, also after its head is overwritten", async () => {
+    const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
+    const tokens = [await sign({ sub: "Jörg", scope: "a  b" }), await sign({ sub: "bob" })];
+    for (const token of tokens) await authenticate(of, bearer(token));
+    const users = tokens.map((token) => {
+      const head = headOf(bearer(token));
+      const found = of.check(head, nowMs);
+      head.bytes.fill(0);
+      return found?.is === "verified" ? found.user.claims : undefined;
+    });
+    expect(users).toMatchObject([{ sub: "Jörg", scope: ["a", "b"] }, { sub: "bob" }]);
+    expect(verified).toBe(2);
+  });
+
+  test("from the cache keeps its rule, and does not pass other rules", async () => {
+    const rule = { issuer: ISSUER, jwks: keySet("ES256"), audiences: ["x"] };
+    const of = checker(rule, { ...rule, audiences: ["y"], forwardOriginalToken: true });
+    const token = bearer(await sign({ aud: "y" }));
+    await authenticate(of, token);
+    const head = headOf(token);
+    expect([of.check(head, nowMs)?.is, head.dropped[1], verified]).toEqual(["verified", 0, 1]);
+    expect(await authenticate(checker(rule), token)).toStartWith("403");
+  });
+
+  test("stays cached while tokens arrive, and is released after an idle minute", async () => {
+    const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
+    const token = bearer(await sign({}));
+    const counts = [];
+    for (const idleMs of [0, 29_000, 29_000, 29_000, 61_000, 61_000]) {
+      clock.pass(idleMs);
+      expect(await authenticate(of, token)).toBe("alice");
+      counts.push(verified);
+    }
+    expect(counts).toEqual([1, 1, 1, 1, 2, 3]);
   });
 
   test("is verified once, then cached by its full text", async () => {

@@ -3,11 +3,12 @@
 // that location's rules. Among several valid tokens, the first by rule order identifies the end
 // user.
 // https://istio.io/latest/docs/reference/config/security/request_authentication/
-import { bytesOf, readLatin1 } from "#agent/base/bytes.ts";
+import { bytesOf, NO_BYTES } from "#agent/base/bytes.ts";
 import type { TokenLocation, TokenRule } from "#agent/policy/jwt-rules.ts";
+import type { CurrentToken } from "./token-content.ts";
 import { cookiesNamed, type FoundParam, paramsNamed, type TokenHead } from "./token-locations.ts";
 import type { RefusedToken, TokenResult, VerifiedToken } from "./validate.ts";
-import { isCurrent, type JwtVerifier, type Verification } from "./verifier.ts";
+import { isCurrent, type JwtVerifier, type RuleList, type Verification } from "./verifier.ts";
 
 /**
  * Some token is still being verified. The request must be checked again after the callback, or
@@ -40,16 +41,14 @@ export interface TooManyTokens {
 }
 
 /** Undefined: the request has no token. */
-export type Authentication = VerifiedToken | RefusedToken | TokenWait | TooManyTokens | undefined;
+export type Authentication = CurrentToken | RefusedToken | TokenWait | TooManyTokens | undefined;
 
-interface LocationRules {
+interface LocationRules extends RuleList {
   readonly at: TokenLocation;
   /** The header's token prefix, in lower case. */
   readonly prefix: Uint8Array;
   /** Without a prefix: those of other rules for this header. A line that has one is theirs to check. */
   readonly otherPrefixes: readonly Uint8Array[];
-  readonly rules: readonly TokenRule[];
-  readonly owner: number;
 }
 
 const OVERDUE: RefusedToken = {
@@ -73,6 +72,7 @@ export class Authenticator {
   readonly #withinMs: number;
   /** State of the current request. */
   #found: VerifiedToken | undefined;
+  #foundBytes = NO_BYTES;
   #refused: RefusedToken | TooManyTokens | undefined;
   #waits: Promise<void>[] = [];
   #count = 0;
@@ -107,11 +107,19 @@ export class Authenticator {
     this.#usedCount = 0;
     this.#held = held;
     for (const location of this.#locations) this.#checkLocation(location, head, wallMs);
+    return this.#conclude();
+  }
+
+  #conclude(): Authentication {
+    const found = this.#found;
+    const bytes = this.#foundBytes;
+    this.#foundBytes = NO_BYTES; // The view would keep the request's buffer alive.
     if (this.#refused !== undefined) {
       this.#waits = [];
       return this.#refused;
     }
-    if (this.#waits.length === 0) return this.#found;
+    if (this.#waits.length === 0)
+      return found && this.#verifier.currentToken.set(bytes, found.rule, found.content);
     const waits = this.#waits;
     this.#waits = [];
     return new TokenWait(waits, this.#withinMs);
@@ -135,9 +143,10 @@ export class Authenticator {
     } else if (at.is === "param") {
       if (head.queryEnd === head.queryStart) return;
       for (const { token } of paramsNamed(head.query, at.name))
-        this.#checkText(location, token, wallMs);
+        this.#checkToken(location, bytesOf(token), wallMs);
     } else
-      for (const token of cookiesNamed(head, at.name)) this.#checkText(location, token, wallMs);
+      for (const token of cookiesNamed(head, at.name))
+        this.#checkToken(location, bytesOf(token), wallMs);
   }
 
   #checkField(location: LocationRules, head: TokenHead, index: number, wallMs: number): void {
@@ -147,53 +156,48 @@ export class Authenticator {
     if (start >= end) return;
     for (const other of location.otherPrefixes)
       if (start + other.length < end && isPrefixAt(bytes, start, other)) return;
-    const known = this.#checkToken(location, bytes, start, end, wallMs);
+    const known = this.#checkToken(location, bytes.subarray(start, end), wallMs);
     if (known?.is === "verified" && known.rule.isForwarded !== true) head.dropField(index);
-  }
-
-  #checkText(location: LocationRules, token: string, wallMs: number): void {
-    const bytes = bytesOf(token);
-    this.#checkToken(location, bytes, 0, bytes.length, wallMs);
   }
 
   /** Returns undefined while the token is being verified. */
   #checkToken(
     location: LocationRules,
-    bytes: Uint8Array,
-    start: number,
-    end: number,
+    token: Uint8Array,
     wallMs: number,
   ): TokenResult | TooManyTokens | undefined {
     if (++this.#count > TOKENS_MAX) {
       this.#refused ??= MANY_IN_ONE;
       return MANY_IN_ONE;
     }
-    const known = this.#resultOf(location, bytes, start, end, wallMs);
+    const known = this.#resultOf(location, token, wallMs);
     if (known instanceof Promise) {
       this.#waits.push(known);
       return undefined;
     }
     // An earlier token's rejection comes first, whether or not it is cached.
     if (known.is !== "verified") this.#refused ??= this.#waits.length === 0 ? known : undefined;
-    else if (this.#found === undefined || this.#isBefore(known, this.#found)) this.#found = known;
+    else if (this.#found === undefined || this.#isBefore(known, this.#found)) {
+      this.#found = known;
+      this.#foundBytes = token;
+    }
     return known;
   }
 
   #resultOf(
-    { owner, rules }: LocationRules,
-    bytes: Uint8Array,
-    start: number,
-    end: number,
+    location: LocationRules,
+    token: Uint8Array,
     wallMs: number,
   ): Verification["result"] | TooManyTokens {
-    const held = this.#held && findIn(this.#held, bytes.subarray(start, end), owner);
+    const digest = this.#verifier.digest(token);
+    const held = this.#held && findIn(this.#held, digest, location.owner);
     if (held?.awaitsKeys === true) return OVERDUE;
     // A rejection is final for its request, which could otherwise fetch keys without end.
     const verification =
       held !== undefined && (settled(held)?.is === "refused" || isCurrent(held, wallMs))
         ? held
-        : (this.#verifier.find(bytes, start, end, owner, wallMs) ??
-          this.#verifier.verify(readLatin1(bytes, start, end), rules, owner, this.#caller));
+        : (this.#verifier.find(digest, location, wallMs) ??
+          this.#verifier.verify(token, digest, location, this.#caller));
     if (verification === undefined) return TOO_MANY;
     this.#used[this.#usedCount++] = verification;
     return verification.result;
@@ -209,7 +213,8 @@ export class Authenticator {
       at.is !== "param"
         ? []
         : paramsNamed(head.query, at.name).filter(({ token }) => {
-            const known = settled(findIn(this.verifications, bytesOf(token), owner));
+            const digest = this.#verifier.digest(bytesOf(token));
+            const known = settled(findIn(this.verifications, digest, owner));
             return known?.is !== "verified" || known.rule.isForwarded !== true;
           }),
     );
@@ -247,14 +252,8 @@ function locationsOf(rules: readonly TokenRule[], verifier: JwtVerifier): Locati
   }));
 }
 
-const findIn = (all: readonly Verification[], token: Uint8Array, owner: number) =>
-  all.find((known) => known.owner === owner && isSameToken(known.bytes, token));
-
-function isSameToken(a: Uint8Array, b: Uint8Array): boolean {
-  if (a.length !== b.length) return false;
-  for (let at = 0; at < a.length; at++) if (a[at] !== b[at]) return false;
-  return true;
-}
+const findIn = (all: readonly Verification[], digest: string, owner: number) =>
+  all.find((known) => known.owner === owner && known.digest === digest);
 
 const settled = (verification: Verification | undefined): TokenResult | undefined =>
   verification?.result instanceof Promise ? undefined : verification?.result;

@@ -10,14 +10,16 @@ export interface JwksUpdate {
   readonly keys: readonly PublicKey[] | undefined;
 }
 
+let generations = 0;
+
 /** Keys of one source. */
 export class IssuerKeys {
   /** Undefined: no keys have arrived yet. */
   keys: readonly PublicKey[] | undefined;
   /** Counts key set changes. A token that was rejected for a missing key may pass after one. */
   changes = 0;
-  /** Counts the changes that removed a key, which invalidates the tokens that it signed. */
-  removals = 0;
+  /** Unique in the thread. Changes when a key is removed, which invalidates the verified tokens. */
+  generation = ++generations;
   #waiting: (() => void)[] = [];
 
   constructor(keys?: readonly PublicKey[]) {
@@ -41,7 +43,7 @@ export class IssuerKeys {
     if (!isLost && this.keys !== undefined && before.length === now.length) return;
     this.keys = keys;
     this.changes++;
-    if (isLost) this.removals++;
+    if (isLost) this.generation = ++generations;
   }
 }
 
@@ -60,8 +62,8 @@ export class JwksCache {
   }
 
   of(source: KeySource): IssuerKeys {
-    const [bySource, name] =
-      source.is === "url" ? [this.#byUrl, source.url] : [this.#inline, source.keySet];
+    const bySource = source.is === "url" ? this.#byUrl : this.#inline;
+    const name = source.is === "url" ? source.url : source.keySet;
     let found = bySource.get(name);
     if (found === undefined) {
       found = new IssuerKeys(source.is === "url" ? undefined : (parseKeySet(name) ?? []));

@@ -1,112 +1,128 @@
-// Caches verification results, keyed by all bytes of the token. Lookups allocate nothing, because
-// most requests with a token hit the cache. Invalid tokens use a separate instance, so a flood of
-// them cannot evict valid ones.
+// Caches the digests of verified tokens, in a hash table with linear probing outside the JavaScript
+// heap (ADR 167). Invalid tokens never enter, so a flood of them cannot evict valid ones.
 
-export interface CacheKey {
-  /** The whole token. The cache keeps this array. */
-  readonly bytes: Uint8Array;
-  /**
-   * Identifies the list of rules, because the same token may have another result under other rules.
-   */
-  readonly owner: number;
+/** An entry has 32 bytes. Its key is the first 128 bits of the token's SHA-256, and the owner. */
+const DIGEST_WORDS = 4;
+const OWNER = 4;
+const RULE_INDEX = 5;
+const GENERATION = 6;
+/** Unix seconds, rounded down. 0: the entry was never used. */
+const UNTIL = 7;
+const ENTRY_WORDS = 8;
+
+const ENTRIES_MIN = 1_024;
+/** 4 MiB. */
+const ENTRIES_MAX = 131_072;
+/** If this many consecutive entries are in use, the table doubles or evicts one of them. */
+const PROBES_MAX = 32;
+
+export interface CachedToken {
+  /** The rule that the token satisfied, in its owner's list. */
+  readonly ruleIndex: number;
+  /** See IssuerKeys. */
+  readonly generation: number;
+  /** Unix milliseconds. The cache rounds it down to seconds. */
+  readonly untilMs: number;
 }
 
-interface Entry<T> {
-  readonly value: T;
-  readonly owner: number;
-  readonly bytes: Uint8Array;
-  readonly view: DataView;
-  /** Estimated memory use in bytes. */
-  readonly size: number;
-  /** The CLOCK reference bit: read since the last eviction pass. */
-  isUsed: boolean;
-}
+export class TokenCache {
+  readonly #entriesMax: number;
+  #table = new Uint32Array(ENTRIES_MIN * ENTRY_WORDS);
+  /** The entry that is being searched or stored. */
+  readonly #entry = new Uint32Array(ENTRY_WORDS);
+  #evictions = 0;
 
-/** Estimated size of an entry besides the token: its claims. */
-const ENTRY_BYTES = 2_048;
-
-export class TokenCache<T extends CacheKey> {
-  readonly #bytesMax: number;
-  /** Keyed by hash, in eviction order. On a collision, the newer entry wins. */
-  readonly #entries = new Map<number, Entry<T>>();
-  #bytes = 0;
-  /** Caches a view of the last input array, which is nearly always the same. */
-  #array: Uint8Array = new Uint8Array(0);
-  #view: DataView = new DataView(this.#array.buffer);
-
-  constructor(bytesMax: number) {
-    this.#bytesMax = bytesMax;
+  /** `entriesMax` is a power of two, and at least 1,024. */
+  constructor(entriesMax = ENTRIES_MAX) {
+    this.#entriesMax = entriesMax;
   }
 
-  get size(): number {
-    return this.#entries.size;
+  get sizeBytes(): number {
+    return this.#table.byteLength;
   }
 
-  find(bytes: Uint8Array, start: number, end: number, owner: number): T | undefined {
-    const entry = this.#entries.get(hashOf(bytes, start, end, owner));
-    if (entry === undefined || entry.owner !== owner) return undefined;
-    if (!this.#isSame(entry, bytes, start, end)) return undefined;
-    entry.isUsed = true;
-    return entry.value;
-  }
-
-  /** `valueBytes`: memory that the value holds besides the token's claims. */
-  add(value: T, valueBytes = 0): void {
-    const { bytes: own, owner } = value;
-    const hash = hashOf(own, 0, own.length, owner);
-    this.#remove(hash);
-    const view = new DataView(own.buffer, own.byteOffset, own.length);
-    const size = own.length + valueBytes + ENTRY_BYTES;
-    this.#entries.set(hash, { value, owner, bytes: own, view, size, isUsed: false });
-    this.#bytes += size;
-    this.#shrink();
-  }
-
-  /** Evicts with the CLOCK algorithm: an entry that was read gets a second chance. */
-  #shrink(): void {
-    for (const [hash, entry] of this.#entries) {
-      if (this.#bytes <= this.#bytesMax) return;
-      this.#remove(hash);
-      if (!entry.isUsed) continue;
-      entry.isUsed = false;
-      this.#entries.set(hash, entry);
-      this.#bytes += entry.size;
+  /** `digest` has one character per byte. The result may have expired. */
+  find(digest: string, owner: number): CachedToken | undefined {
+    this.#setKey(digest, owner);
+    const table = this.#table;
+    for (let probe = 0; probe < PROBES_MAX; probe++) {
+      const at = this.#offsetOf(probe);
+      if (table[at + UNTIL] === 0) break;
+      if (this.#hasKeyAt(at))
+        return {
+          ruleIndex: table[at + RULE_INDEX] as number,
+          generation: table[at + GENERATION] as number,
+          untilMs: (table[at + UNTIL] as number) * 1_000,
+        };
     }
+    return undefined;
   }
 
-  #remove(hash: number): void {
-    const entry = this.#entries.get(hash);
-    if (entry === undefined) return;
-    this.#entries.delete(hash);
-    this.#bytes -= entry.size;
-  }
-
-  /** Constant-time comparison of all bytes, 16 at a time. */
-  #isSame({ view, bytes: own }: Entry<T>, bytes: Uint8Array, start: number, end: number): boolean {
-    const length = end - start;
-    if (own.length !== length) return false;
-    if (this.#array !== bytes) {
-      this.#array = bytes;
-      this.#view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
+  /** Entries that have expired at `wallMs` are reused. */
+  add(digest: string, owner: number, token: CachedToken, wallMs: number): void {
+    const nowSeconds = Math.max(0, wallMs / 1_000);
+    this.#setKey(digest, owner);
+    this.#entry[RULE_INDEX] = token.ruleIndex;
+    this.#entry[GENERATION] = token.generation;
+    this.#entry[UNTIL] = Math.min(token.untilMs / 1_000, 0xffff_ffff);
+    if (this.#store(nowSeconds)) return;
+    if (this.#table.length < this.#entriesMax * ENTRY_WORDS) {
+      this.#grow(nowSeconds);
+      this.add(digest, owner, token, wallMs);
+      return;
     }
-    const other = this.#view;
-    let differs = 0;
-    let at = 0;
-    for (; at + 16 <= length; at += 16)
-      differs |=
-        (view.getInt32(at, true) ^ other.getInt32(start + at, true)) |
-        (view.getInt32(at + 4, true) ^ other.getInt32(start + at + 4, true)) |
-        (view.getInt32(at + 8, true) ^ other.getInt32(start + at + 8, true)) |
-        (view.getInt32(at + 12, true) ^ other.getInt32(start + at + 12, true));
-    for (; at < length; at++) differs |= (own[at] as number) ^ (bytes[start + at] as number);
-    return differs === 0;
+    // Random eviction, because LRU never hits if more users than entries take turns.
+    this.#table.set(this.#entry, this.#offsetOf(this.#evictions++ % PROBES_MAX));
   }
-}
 
-/** Hashes only the last bytes, which belong to the signature and are effectively random. */
-function hashOf(bytes: Uint8Array, start: number, end: number, owner: number): number {
-  let hash = Math.imul(owner + 1, 0x9e3779b1) ^ (end - start);
-  for (let at = Math.max(start, end - 12); at < end; at++)
-    hash = Math.imul(hash ^ (bytes[at] as number), 0x01000193);
-  return hash;
+  /** Removes all entries, and frees their memory without waiting for a garbage collection. */
+  clear(): void {
+    this.#table.buffer.transfer(0);
+    this.#table = new Uint32Array(ENTRIES_MIN * ENTRY_WORDS);
+  }
+
+  /** An older entry with the same key may remain, but find() reaches the new one first. */
+  #store(nowSeconds: number): boolean {
+    for (let probe = 0; probe < PROBES_MAX; probe++) {
+      const at = this.#offsetOf(probe);
+      if ((this.#table[at + UNTIL] as number) > nowSeconds && !this.#hasKeyAt(at)) continue;
+      this.#table.set(this.#entry, at);
+      return true;
+    }
+    return false;
+  }
+
+  #grow(nowSeconds: number): void {
+    const old = this.#table;
+    this.#table = new Uint32Array(2 * old.length);
+    for (let at = 0; at < old.length; at += ENTRY_WORDS) {
+      if ((old[at + UNTIL] as number) <= nowSeconds) continue;
+      for (let word = 0; word < ENTRY_WORDS; word++) this.#entry[word] = old[at + word] as number;
+      this.#store(nowSeconds);
+    }
+    old.buffer.transfer(0);
+  }
+
+  #setKey(digest: string, owner: number): void {
+    for (let word = 0; word < DIGEST_WORDS; word++)
+      this.#entry[word] =
+        digest.charCodeAt(4 * word) |
+        (digest.charCodeAt(4 * word + 1) << 8) |
+        (digest.charCodeAt(4 * word + 2) << 16) |
+        (digest.charCodeAt(4 * word + 3) << 24);
+    this.#entry[OWNER] = owner;
+  }
+
+  #offsetOf(probe: number): number {
+    const hash = (this.#entry[0] as number) ^ Math.imul(this.#entry[OWNER] as number, 0x9e3779b1);
+    return Math.imul(hash + probe, ENTRY_WORDS) & (this.#table.length - 1);
+  }
+
+  /** Takes constant time, so that a client cannot guess a digest word by word. */
+  #hasKeyAt(at: number): boolean {
+    let difference = 0;
+    for (let word = 0; word <= OWNER; word++)
+      difference |= (this.#table[at + word] as number) ^ (this.#entry[word] as number);
+    return difference === 0;
+  }
 }

@@ -4,7 +4,7 @@ import { isMapping } from "#agent/api/schema/document.ts";
 import { bytesOf } from "#agent/base/bytes.ts";
 import { isNumberClaim } from "#agent/policy/end-user.ts";
 import type { TokenRule } from "#agent/policy/jwt-rules.ts";
-import type { ParsedToken } from "./parse.ts";
+import type { TokenPayload } from "./parse.ts";
 
 type OutputField = readonly [lowerCaseName: string, value: string];
 
@@ -12,7 +12,7 @@ type OutputField = readonly [lowerCaseName: string, value: string];
 export const OUTPUT_BYTES_MAX = 60 * 1024;
 
 export function outputOf(
-  { claims, payload }: ParsedToken,
+  { claims, payload }: Omit<TokenPayload, "json">,
   rule: TokenRule,
 ): readonly OutputField[] {
   const { payloadHeader, claimHeaders = [] } = rule;

@@ -1,24 +1,21 @@
 // Validates a JWT against the rules for its location. Issuer, time and audience are checked first
 // and synchronously. Only a token that passes them costs a signature verification.
 import { keysFor, type PublicKey } from "#agent/api/security/jwks.ts";
-import type { EndUser } from "#agent/policy/end-user.ts";
 import { bareAudience, type TokenRule } from "#agent/policy/jwt-rules.ts";
 import type { IssuerKeys, JwksCache } from "./jwks-cache.ts";
-import { exactClaims, type ParsedToken, readToken } from "./parse.ts";
-import { fieldBytes, OUTPUT_BYTES_MAX, outputOf } from "./token-output.ts";
+import { type ParsedToken, readToken } from "./parse.ts";
+import { buildContent, type TokenContent } from "./token-content.ts";
+import { OUTPUT_BYTES_MAX } from "./token-output.ts";
 
-export interface VerifiedToken extends EndUser {
+export interface VerifiedToken {
   readonly is: "verified";
   readonly rule: TokenRule;
-  /** The claim headers for the app, each line with its CRLF. */
-  readonly output: Uint8Array;
+  /** Undefined for a cached token. */
+  readonly content: TokenContent | undefined;
   readonly untilMs: number;
   readonly keys: IssuerKeys;
-  /**
-   * The issuer's count of key removals at verification time. If it has changed, the token's key may
-   * be gone.
-   */
-  readonly removals: number;
+  /** That of `keys` at verification time. If it has changed, the token's key may be gone. */
+  readonly generation: number;
 }
 
 export interface RefusedToken {
@@ -50,8 +47,8 @@ export interface VerifyDeps {
   readonly keys: JwksCache;
   /** Unix milliseconds. */
   wallMs(): number;
-  /** Resolves to false for any failure. Never rejects. */
-  verify(token: string, algorithm: string, key: PublicKey): Promise<boolean>;
+  /** False for any failure. Never throws or rejects. */
+  verify(token: string, algorithm: string, key: PublicKey): boolean | Promise<boolean>;
 }
 
 export interface Progress {
@@ -92,87 +89,72 @@ export function precheckToken(
   return { is: "claimed", token, rules: forUs };
 }
 
-export async function verifyToken(
+/**
+ * Yields each promise that it must wait for, and is resumed with the promise's value. Unlike an
+ * async function, it completes synchronously if it needs no wait.
+ */
+export type VerifySteps = Generator<Promise<unknown>, TokenResult, unknown>;
+
+export function* verifyToken(
   { token, rules }: UnverifiedToken,
   deps: VerifyDeps,
   progress: Progress,
-): Promise<TokenResult> {
+): VerifySteps {
   let failed: RefusedToken | undefined;
   for (const rule of rules) {
-    const found = await verifyWithRule(rule, token, deps, progress);
+    const found = yield* verifyWithRule(rule, token, deps, progress);
     if (found.is === "verified") return found;
     failed ??= found;
   }
   return failed ?? refused("Jwt issuer is not configured");
 }
 
-async function verifyWithRule(
+function* verifyWithRule(
   rule: TokenRule,
   token: ParsedToken,
   deps: VerifyDeps,
   progress: Progress,
-): Promise<TokenResult> {
+): VerifySteps {
   const { keys: jwks, verify, wallMs } = deps;
   const keys = jwks.of(rule.keys);
   const find = () => keysFor(keys.keys ?? [], token.algorithm, token.keyId);
-  if (find().length === 0 && rule.keys.is === "url") {
+  if (rule.keys.is === "url" && find().length === 0) {
     progress.awaitsKeys = true;
-    await jwks.renew(rule.keys);
+    yield jwks.renew(rule.keys);
     progress.awaitsKeys = false;
   }
   const candidates = find().slice(0, KEYS_TRIED_MAX);
-  const { changes, removals } = keys;
-  if (candidates.length === 0)
-    return {
-      ...refused(
-        keys.keys === undefined
-          ? "Jwks remote fetch is failed"
-          : "Jwks doesn't have key to match kid or alg from Jwt",
-        401,
-        rule.keys.is === "inline" ? FOREVER : wallMs() + KEYS_MISSING_MS,
-      ),
-      fromMs: rule.keys.is === "inline" ? undefined : wallMs() - KEYS_MISSING_MS,
-      keys,
-      changes,
-    };
+  const { changes, generation } = keys;
+  if (candidates.length === 0) return rejectWithoutKey(rule, keys, wallMs());
   for (const key of candidates) {
-    if (!(await verify(token.text, token.algorithm, key))) continue;
+    const check = verify(token.text, token.algorithm, key);
+    const isSigned = typeof check === "boolean" ? check : yield check;
+    if (isSigned !== true) continue;
     // A key was removed during verification, and it may be this one.
-    if (keys.removals !== removals) return verifyWithRule(rule, token, deps, progress);
-    return accept(rule, token, keys, removals);
+    if (keys.generation !== generation) return yield* verifyWithRule(rule, token, deps, progress);
+    return accept(rule, token, keys);
   }
   return { ...refused("Jwt verification fails"), keys, changes };
 }
 
-function accept(
-  rule: TokenRule,
-  parsed: ParsedToken,
-  keys: IssuerKeys,
-  removals: number,
-): TokenResult {
-  const token = { ...parsed, claims: exactClaims(parsed) };
-  const output = fieldBytes(outputOf(token, rule));
-  if (output.length > OUTPUT_BYTES_MAX)
-    return refused("Jwt has more claims than fit into the configured headers", 431);
+function rejectWithoutKey(rule: TokenRule, keys: IssuerKeys, wallMs: number): RefusedToken {
+  const isInline = rule.keys.is === "inline";
+  const reason =
+    keys.keys === undefined
+      ? "Jwks remote fetch is failed"
+      : "Jwks doesn't have key to match kid or alg from Jwt";
   return {
-    is: "verified",
-    claims: withSplitClaims(token, rule),
-    rule,
-    output,
-    untilMs: token.expiresMs + CLOCK_SKEW_MS,
+    ...refused(reason, 401, isInline ? FOREVER : wallMs + KEYS_MISSING_MS),
+    fromMs: isInline ? undefined : wallMs - KEYS_MISSING_MS,
     keys,
-    removals,
+    changes: keys.changes,
   };
 }
 
-/** Splits space-delimited claims into lists. */
-function withSplitClaims(
-  { claims }: ParsedToken,
-  { spaceDelimitedClaims }: TokenRule,
-): EndUser["claims"] {
-  const lists = spaceDelimitedClaims.flatMap((name) => {
-    const value = Object.hasOwn(claims, name) ? claims[name] : undefined;
-    return typeof value === "string" ? [[name, value.split(" ").filter(Boolean)] as const] : [];
-  });
-  return lists.length === 0 ? claims : { ...claims, ...Object.fromEntries(lists) };
+function accept(rule: TokenRule, token: ParsedToken, keys: IssuerKeys): TokenResult {
+  const content = buildContent(token, rule);
+  if (content.output.length > OUTPUT_BYTES_MAX)
+    return refused("Jwt has more claims than fit into the configured headers", 431);
+  const untilMs = token.expiresMs + CLOCK_SKEW_MS;
+  return { is: "verified", rule, content, untilMs, keys, generation: keys.generation };
 }

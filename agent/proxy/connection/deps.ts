@@ -8,20 +8,17 @@ import type { TimerWheel } from "#agent/base/timer-wheel.ts";
 import type { AccessLog } from "#agent/observe/logs/access-log.ts";
 import type { DenialLog } from "#agent/observe/logs/denial-log.ts";
 import type { SeriesTable } from "#agent/observe/metrics/series.ts";
-import type { VerifyDeps } from "#agent/policy/jwt/validate.ts";
+import type { JwtVerifierDeps } from "#agent/policy/jwt/verifier.ts";
 import type { Http2Deps } from "#agent/protocol/http2/thread-state.ts";
 import type { KeyedBuckets } from "#agent/resilience/keyed-buckets.ts";
 
 /** Dependencies for verifying end users' JWTs. */
-export interface TokenDeps {
-  readonly verify: VerifyDeps["verify"];
+export interface TokenDeps extends Pick<JwtVerifierDeps, "digest" | "verify" | "onVerifying"> {
   /**
    * Requests a JWKS refresh, because a token needs newer keys than those cached for this URL. A
    * call of onKeys() always follows.
    */
   requestKeys(url: string): void;
-  /** See JwtVerifierDeps. */
-  onJudging?(): void;
 }
 
 export interface DataPlaneDeps {

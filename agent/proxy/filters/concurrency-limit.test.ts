@@ -214,7 +214,7 @@ test.each([3, 4])(
 );
 
 test("a queued request keeps its turn if the cache drops its token", async () => {
-  const [{ mesh }, signer] = [serving(), await Signer.make("ES256")];
+  const [{ mesh }, signer] = [serving(), await Signer.make("ES512")];
   const [at, spec] = [
     { namespace: "default", labels: {} },
     { jwtRules: [{ issuer: "a", jwks: keySetOf(signer) }] },

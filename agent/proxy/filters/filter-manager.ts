@@ -91,7 +91,7 @@ export abstract class FilterManager<Request extends ChainRequest> implements Cha
 
   #run(pause: Pause | undefined): LocalReply | Pause | undefined {
     const { headView } = this.proxy;
-    headView.user = undefined;
+    headView.token = undefined;
     this.begin(headView, pause);
     if (pause !== undefined) return this.#resume();
     const { filters, byPosition } = this.chain;

@@ -168,7 +168,7 @@ export class JwtAuthenticator {
     if (found.is === "too_many") return localReply(FAILURES.too_many_paused);
     if (found.is === "paused") return Object.assign(found, { before: pause });
     if (found.is !== "verified") return found;
-    view.user = found;
+    view.token = found;
     return appendFields(head, found.output) ? undefined : localReply(FAILURES.head_too_long);
   }
 
@@ -193,7 +193,7 @@ export class JwtAuthenticator {
       this.#verifier,
     );
     const found = this.#reader.check(view.head, wallMs, pause && heldBy(pause));
-    if (found?.is === "verified") view.user = found;
+    if (found?.is === "verified") view.token = found;
     if (found?.is !== "paused") return undefined;
     held.set(found, this.#reader.verifications);
     return Object.assign(found, { before: pause });
@@ -261,12 +261,14 @@ class JwtAuthenticators {
   }
 }
 
-export const jwtAuthenticators = perThread(({ deps: { tokens, clock, bug } }) => {
+export const jwtAuthenticators = perThread(({ deps: { tokens, clock, wheel, bug } }) => {
   const keys = new JwksCache((url) => tokens.requestKeys(url));
   const verifier = new JwtVerifier({
     keys,
-    verify: (...args) => tokens.verify(...args),
-    onVerifying: () => tokens.onJudging?.(),
+    timers: wheel,
+    digest: tokens.digest,
+    verify: tokens.verify,
+    onVerifying: () => tokens.onVerifying?.(),
     wallMs: () => clock.wallMs(),
     bug,
   });

@@ -24,6 +24,7 @@ import { SOL_SOCKET } from "#agent/os/sys/libc.ts";
 import { webSocketKeys } from "#agent/os/sys/websocket-keys.ts";
 import { SCRATCH_END, TcpStream } from "#agent/os/tcp/tcp.ts";
 import { listenOn, type TcpListener } from "#agent/os/tcp/tcp-listener.ts";
+import { tokenDigest } from "#agent/pki/token-signature.ts";
 import { sharedByThread } from "#agent/protocol/http2/thread-state.ts";
 import { DATA_PLANE_DEFAULTS } from "#agent/proxy/connection/config.ts";
 import { DataPlane } from "#agent/proxy/data-plane.ts";
@@ -103,7 +104,7 @@ describe.each([
         accessLog: new AccessLog("off", { write() {}, writeAudit() {} }),
         decisions: new DenialLog({ nonce: 1, hashSeed: 2 }, { wallMs: Date.now, log: SILENT_LOG }),
         log: SILENT_LOG,
-        tokens: { verify: async () => false, requestKeys: () => {} },
+        tokens: { digest: tokenDigest, verify: () => false, requestKeys: () => {} },
         hasUnaccepted: () => false,
         isLocalAddress: () => false,
         ownerOf: () => undefined,

@@ -10,6 +10,7 @@ import { AccessLog } from "#agent/observe/logs/access-log.ts";
 import { DenialLog } from "#agent/observe/logs/denial-log.ts";
 import { SERIES_TABLE_DEFAULTS, SeriesTable } from "#agent/observe/metrics/series.ts";
 import { webSocketKeys } from "#agent/os/sys/websocket-keys.ts";
+import { tokenDigest } from "#agent/pki/token-signature.ts";
 import { AppConnections } from "#agent/protocol/http2/pools/app-connections.ts";
 import { sharedByThread } from "#agent/protocol/http2/thread-state.ts";
 import { MuxPool } from "#agent/protocol/mesh/mux/pool.ts";
@@ -129,7 +130,7 @@ export function planeOf(
     accessLog: new AccessLog("off", { write() {}, writeAudit() {} }),
     decisions: new DenialLog({ nonce: 1, hashSeed: 2 }, { wallMs: () => 1_000, log: SILENT_LOG }),
     log: SILENT_LOG,
-    tokens: { verify: async () => true, requestKeys: () => {} },
+    tokens: { digest: tokenDigest, verify: () => true, requestKeys: () => {} },
     hasUnaccepted: () => false,
     isLocalAddress: () => false,
     ownerOf: () => undefined,

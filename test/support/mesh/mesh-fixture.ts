@@ -22,8 +22,9 @@ import { AccessLog, type AccessLogMode } from "#agent/observe/logs/access-log.ts
 import { DenialLog } from "#agent/observe/logs/denial-log.ts";
 import { FlightRecorder } from "#agent/observe/logs/flight-recorder.ts";
 import { cellsOf, type SeriesAnnouncement, SeriesTable } from "#agent/observe/metrics/series.ts";
+import { SYNC_SIGNATURE_CHECKS } from "#agent/os/sys/runtime.ts";
 import { webSocketKeys } from "#agent/os/sys/websocket-keys.ts";
-import { verifyToken } from "#agent/pki/token-signature.ts";
+import { signatureVerifier, tokenDigest } from "#agent/pki/token-signature.ts";
 import type { Cluster, Endpoint } from "#agent/policy/clusters.ts";
 import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
 import type { HttpRoute } from "#agent/policy/routing.ts";
@@ -329,11 +330,14 @@ export class Host {
         decisions: this.decisions,
         log: this.#agentLog,
         tokens: {
-          verify: (token, algorithm, key) => {
-            const verdict = verifyToken(token, algorithm, key);
-            this.#verifications.push(verdict);
-            return verdict;
-          },
+          digest: tokenDigest,
+          verify: signatureVerifier(SYNC_SIGNATURE_CHECKS, {
+            nowMs: () => fabric.clock.nowMs(),
+            waitFor: (verdict) => {
+              this.#verifications.push(verdict);
+              return verdict;
+            },
+          }),
           requestKeys: (url) => void this.wantedKeys.push(url),
         },
         hasUnaccepted: () => false,
@@ -355,7 +359,7 @@ export class Host {
     });
   }
 
-  /** Signatures are verified on another thread, in real time. Resolves when the data plane has all pending verdicts. */
+  /** Some signatures are verified on another thread, in real time. Resolves when the data plane has all pending verdicts. */
   async tokensVerified(): Promise<void> {
     do {
       await Promise.all(this.#verifications.splice(0));

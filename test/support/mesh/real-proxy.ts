@@ -14,6 +14,7 @@ import { webSocketKeys } from "#agent/os/sys/websocket-keys.ts";
 import { TcpListener } from "#agent/os/tcp/tcp-listener.ts";
 import { AppDials } from "#agent/os/tcp/transparent-dial.ts";
 import { type MeshAcceptor, type MeshKeys, MeshTls } from "#agent/os/tls/mesh-tls.ts";
+import { tokenDigest } from "#agent/pki/token-signature.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { AppConnections } from "#agent/protocol/http2/pools/app-connections.ts";
 import { sharedByThread } from "#agent/protocol/http2/thread-state.ts";
@@ -86,7 +87,7 @@ export function realPlane(
     accessLog,
     decisions: new DenialLog({ nonce: 1, hashSeed: 2 }, { wallMs: () => 1_000, log: SILENT_LOG }),
     log: SILENT_LOG,
-    tokens: { verify: async () => false, requestKeys: () => {} },
+    tokens: { digest: tokenDigest, verify: () => false, requestKeys: () => {} },
     hasUnaccepted: () => false,
     isLocalAddress: () => false,
     ownerOf: () => undefined,

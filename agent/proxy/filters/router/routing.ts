@@ -297,7 +297,7 @@ export class Routing extends RouteSteps {
   }
 
   find(head: RequestHead, pause: Pause | undefined): HttpRoute | ForwardPlan | LocalReply | Pause {
-    this.proxy.headView.user = undefined;
+    this.proxy.headView.token = undefined;
     // HTTP/1.1 has no scheme. As in Envoy, a local proxy that terminated TLS can report it.
     if (!this.isHttp2 && head.joined("x-forwarded-proto") === "https") head.scheme = "https";
     const resolved = this.#destination;

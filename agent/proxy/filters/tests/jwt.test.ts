@@ -27,7 +27,7 @@ type JwtRule = NonNullable<RequestAuthenticationSpec["jwtRules"]>[number];
 const ISSUER = "https://id.example.com";
 let signer: Signer;
 beforeAll(async () => {
-  signer = await Signer.make("ES256");
+  signer = await Signer.make("ES512"); // Slow, so that each new token pauses its request.
 });
 const alice = (claims: object = {}) => signer.sign({ iss: ISSUER, sub: "alice", ...claims });
 
@@ -350,6 +350,27 @@ describe("policies", () => {
     expect((await request(hop, { target: "/user" })).status).toBe(403);
     expect((await request(hop, { target: "/team", fields })).status).toBe(200);
     expect((await request(hop, { target: "/team", fields: "x-team: blue\r\n" })).status).toBe(403);
+  });
+
+  test.each([
+    [
+      0,
+      { to: [{ operation: { paths: ["/a"] } }], from: [{ source: { ipBlocks: ["0.0.0.0/0"] } }] },
+    ],
+    [
+      1,
+      {
+        from: [{ source: { requestPrincipals: ["*"] } }],
+        when: [{ key: "request.auth.claims[sub]", values: ["alice"] }],
+      },
+    ],
+  ])("parse a cached token %d times for %j", async (count, rule) => {
+    const hop = appWith({}, only(rule));
+    const fields = bearer(await alice());
+    await request(hop, { fields });
+    using parse = spyOn(JSON, "parse");
+    expect((await request(hop, { fields })).status).toBe(200);
+    expect(parse.mock.calls.filter(([text]) => text.includes("alice"))).toHaveLength(count);
   });
 
   test("explain a denial with the token's relevant claims", async () => {

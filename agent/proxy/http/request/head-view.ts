@@ -7,12 +7,16 @@ import type { RequestHead } from "#agent/protocol/http1/head.ts";
 export class HeadView implements RequestView {
   readonly head: RequestHead;
   /** Must be set for every request, because the view is shared. */
-  user: EndUser | undefined;
+  token: { readonly user: EndUser } | undefined;
 
   constructor(head: RequestHead) {
     this.head = head;
   }
 
+  /** The first read decodes the token's claims, which takes a few microseconds. */
+  get user(): EndUser | undefined {
+    return this.token?.user;
+  }
   get method(): string {
     return this.head.method;
   }
