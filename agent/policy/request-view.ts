@@ -51,6 +51,12 @@ export function repeatedValues(
   return values.length > 1 ? values : undefined;
 }
 
+/** Returns the path without its query. */
+export function barePath(path: string): string {
+  const query = path.indexOf("?");
+  return query < 0 ? path : path.slice(0, query);
+}
+
 /** The authenticated peer of the connection. */
 export interface Caller {
   /** SPIFFE ID from mTLS; undefined for plaintext. */

@@ -166,7 +166,7 @@ export class HostReplay {
         "the host",
         serves.hosts.map((one) => [one.names, outcomeOf(one)]),
       );
-    const host = virtualHostsOf(serves).find(request.authority)?.source;
+    const host = virtualHostsOf(serves).find(request.authority);
     return host === undefined ? NO_ROUTE : outcomeOf(host);
   }
 

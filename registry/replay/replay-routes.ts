@@ -5,8 +5,6 @@ import { every, some, type Truth } from "#agent/policy/authz/truth.ts";
 import type { Endpoint } from "#agent/policy/clusters.ts";
 import type { PeerAuthentications } from "#agent/policy/compile/services/peer-authentication.ts";
 import { routeIn, tcpRouteIn } from "#agent/policy/lookup/match-route.ts";
-import { RouteIndex } from "#agent/policy/lookup/route-index.ts";
-import { ID_SEGMENT } from "#agent/policy/match/path-template.ts";
 import { headerReader, type RequestView } from "#agent/policy/request-view.ts";
 import type {
   Destination,
@@ -16,6 +14,7 @@ import type {
   TcpRoute,
 } from "#agent/policy/routing.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { candidateRoutes } from "./candidate-routes.ts";
 import { type KnownConnection, KnownRequest } from "./known-call.ts";
 import { certain, dependsOn, isSameTarget, type Outcome, type OutcomePart } from "./outcome.ts";
 
@@ -75,20 +74,12 @@ const matchRoute = (
   request: KnownRequest,
 ): Outcome =>
   firstMatch(
-    candidatesOf(routes, request),
+    candidateRoutes(routes, request),
     (route) =>
       some(route.matches, (match) => every(testsOf(route, match), (test) => test(request))),
     (route) => actionOutcome(snapshot, route),
     NO_ROUTE,
   );
-
-const indexes = new WeakMap<readonly HttpRoute[], RouteIndex>();
-
-function candidatesOf(routes: readonly HttpRoute[], request: KnownRequest): readonly HttpRoute[] {
-  if (request.recorded.path?.startsWith(ID_SEGMENT, 1) !== false) return routes;
-  if (!indexes.has(routes)) indexes.set(routes, new RouteIndex(routes));
-  return indexes.get(routes)?.candidates(request) ?? routes;
-}
 
 export function replayTcpRoutes(
   snapshot: ReplaySnapshot,

@@ -18,6 +18,7 @@ import { refusedCase } from "./cases/refused-case.ts";
 import { scaleCase } from "./cases/scale-case.ts";
 import type { Lab } from "./lab.ts";
 import { FEATURE_SCENARIOS } from "./production/features.ts";
+import { matchingCase } from "./production/matching-case.ts";
 import { PRODUCTION_SCENARIOS } from "./production/production.ts";
 import { runScenarios } from "./production/run.ts";
 import type { Row } from "./table.ts";
@@ -67,6 +68,7 @@ const oldOf = (lab: Lab, pace: Pace) => (pace.hasOld === true ? lab.old() : unde
 export const CASES: Cases = {
   production: (lab, pace) => runScenarios(lab, pace, PRODUCTION_SCENARIOS),
   features: (lab, pace) => runScenarios(lab, pace, FEATURE_SCENARIOS),
+  matching: matchingCase,
   ...TARGET_CASES,
   idle: async (lab, pace) => idleCase(lab.mesh, await oldOf(lab, pace)),
   connections: (lab) => connectionsCase(lab.mesh),

@@ -38,6 +38,12 @@ export class Lab {
     });
   }
 
+  /** A second mesh of our executable. It takes the baseline's hosts, so a case uses only one of them. */
+  secondMesh(): Promise<Mesh> {
+    addSite(OLD_SITE);
+    return startSite(this.mesh.executable, OLD_SITE);
+  }
+
   async meshes(): Promise<readonly [ours: Mesh, baseline: Mesh]> {
     return [this.mesh, await this.old()];
   }

@@ -7,7 +7,7 @@ import { messageOf } from "#agent/base/errors.ts";
 
 const REGEX_LENGTH_MAX = 1_024;
 /** In instructions, as programSizeOf() counts them. */
-const PROGRAM_SIZE_MAX = 1_024;
+export const PROGRAM_SIZE_MAX = 1_024;
 /** For regexSizeIn() of one resource, and for the sum in a namespace that writers edit. */
 export const REGEX_SIZE_SUM_MAX = 32_768;
 /** The parser needs about as long for a class such as `\pL` as for this many instructions. */
@@ -124,7 +124,9 @@ const TOKEN = new RegExp(
   "gs",
 );
 
-const tokensOf = (pattern: string): readonly string[] => toByteString(pattern).match(TOKEN) ?? [];
+/** Splits the bytes of a pattern into literals, escapes, classes, counts and operators. */
+export const tokensOf = (pattern: string): readonly string[] =>
+  toByteString(pattern).match(TOKEN) ?? [];
 
 const escapesIn = (token: string): readonly string[] =>
   (token.length > 1 && !token.startsWith("\\Q") && token.match(ESCAPE)) || [];

@@ -5,16 +5,15 @@
 
 import {
   type Authorization,
-  type AuthorizationRules,
   type ExtAuthzRules,
   isOpen,
   type OperationMatch,
 } from "#agent/policy/authorization-rules.ts";
 import type { InboundPort } from "#agent/policy/local-workload.ts";
-import { isInScope } from "#agent/policy/policy-scope.ts";
 import type { Caller, RequestView } from "#agent/policy/request-view.ts";
 import type { AuthzInput, ReachedPort } from "./attributes.ts";
-import { type Action, isAnyOperation, ruleMatches } from "./clauses.ts";
+import { isAnyOperation } from "./clauses.ts";
+import { appliesTo, firstMatchingPolicy, matchingPolicies } from "./matching-policies.ts";
 
 export type Verdict =
   /** `policy` is the ALLOW policy that matched. Undefined if none applies to the workload. */
@@ -33,16 +32,14 @@ export const violatesStrictMtls = (caller: Caller, port: InboundPort): boolean =
 
 /** True if one of the provider's CUSTOM policies matches the call. */
 export const needsExtAuthz = ({ policies }: ExtAuthzRules, input: AuthzInput): boolean =>
-  policies.some((policy) => appliesTo(policy, input) && anyRuleMatches(policy, input, "deny"));
+  firstMatchingPolicy(policies, input, "deny") !== undefined;
 
 export const isAllowed = (authorization: Authorization, input: AuthzInput): boolean =>
   decide(authorization, input).allowed;
 
 /** Names of the AUDIT policies that match. As for DENY, rules are matched without their HTTP parts on an opaque connection. */
 export const auditsOf = ({ audit = [] }: Authorization, input: AuthzInput): string[] =>
-  audit
-    .filter((policy) => appliesTo(policy, input) && anyRuleMatches(policy, input, "deny"))
-    .map(({ policy }) => policy);
+  matchingPolicies(audit, input, "deny").map(({ policy }) => policy);
 
 /**
  * Returns the verdict with dry-run policies enforced, or undefined if it equals the actual verdict.
@@ -91,31 +88,29 @@ export const needsServerName = ({ deny, allow }: Authorization): boolean =>
     rules.some(({ when }) => when.some(({ key }) => key.is === "connection.sni")),
   );
 
-export function decide(authorization: Authorization, input: AuthzInput): Verdict {
-  const { deny, allow, extAuthz } = authorization;
-  if (extAuthz !== undefined && input.request === undefined) {
-    const unchecked = extAuthz.find((rules) => needsExtAuthz(rules, input));
-    if (unchecked !== undefined) return deniedWithoutExtAuthz(unchecked);
-  }
-  for (const policy of deny)
-    if (appliesTo(policy, input) && anyRuleMatches(policy, input, "deny"))
-      return { allowed: false, policy: policy.policy, reason: `denied by ${policy.policy}` };
-  let hasAllowPolicy = false;
-  for (const policy of allow) {
-    if (!appliesTo(policy, input)) continue;
-    if (anyRuleMatches(policy, input, "allow")) return { allowed: true, policy: policy.policy };
-    hasAllowPolicy = true;
-  }
-  if (!hasAllowPolicy) return OPEN;
+/** `findPolicy` is for a caller that has already matched the rules. */
+export function decide(
+  { deny, allow, extAuthz }: Authorization,
+  input: AuthzInput,
+  findPolicy = firstMatchingPolicy,
+): Verdict {
+  if (extAuthz !== undefined && input.request === undefined)
+    for (const rules of extAuthz)
+      if (findPolicy(rules.policies, input, "deny")) return deniedWithoutExtAuthz(rules);
+  const denying = findPolicy(deny, input, "deny")?.policy;
+  if (denying !== undefined)
+    return { allowed: false, policy: denying, reason: `denied by ${denying}` };
+  const allowing = findPolicy(allow, input, "allow")?.policy;
+  if (allowing !== undefined) return { allowed: true, policy: allowing };
+  return allow.length === 0 ? OPEN : verdictWithoutMatch(allow, input);
+}
+
+function verdictWithoutMatch(allow: Authorization["allow"], input: AuthzInput): Verdict {
   const applicable = allow.filter((policy) => appliesTo(policy, input));
+  if (applicable.length === 0) return OPEN;
   const names = applicable.map((policy) => policy.policy).join(", ");
   return { allowed: false, policy: names, reason: `not allowed by ${names}` };
 }
-
-const appliesTo = (
-  policy: AuthorizationRules,
-  { destination, request, serverName }: AuthzInput,
-): boolean => isInScope(policy, destination, request?.authority ?? serverName);
 
 /**
  * ext_authz works only for HTTP requests, so other traffic that a CUSTOM policy matches is denied.
@@ -124,11 +119,6 @@ function deniedWithoutExtAuthz({ provider, policies }: ExtAuthzRules): Verdict {
   const policy = policies.map((one) => one.policy).join(", ");
   const reason = `ext_authz provider ${provider.name} checks only HTTP, and this traffic is not HTTP`;
   return { allowed: false, policy, reason };
-}
-
-function anyRuleMatches({ rules }: AuthorizationRules, input: AuthzInput, action: Action): boolean {
-  for (const rule of rules) if (ruleMatches(rule, input, action)) return true;
-  return false;
 }
 
 /**

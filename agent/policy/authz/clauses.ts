@@ -21,7 +21,7 @@ import type { InboundPort } from "#agent/policy/local-workload.ts";
 import { type AddressBlocks, addressBlocks } from "#agent/policy/match/address-block.ts";
 import { comparedHost } from "#agent/policy/match/hosts.ts";
 import { matchingSteps, stepsToRead } from "#agent/policy/match/matching-steps.ts";
-import { type RequestView, repeatedValues } from "#agent/policy/request-view.ts";
+import { barePath, type RequestView, repeatedValues } from "#agent/policy/request-view.ts";
 import type { AuthzInput, ReachedPort } from "./attributes.ts";
 import { clientAddress } from "./client-address.ts";
 import { accountOf, namespaceOf, principalOf, trustDomainOf } from "./identity-parts.ts";
@@ -136,9 +136,9 @@ const isListed = <From>(
 ): boolean =>
   (wanted ?? unwanted) === undefined || valueMatches(wanted, unwanted, readValue(from), matches);
 
-const readMethod = (request: RequestView): string => read(request.method);
-const readPath = (request: RequestView): string => read(pathOf(request.path));
-const readHost = (request: RequestView): string => comparedHost(read(request.authority));
+export const readMethod = (request: RequestView): string => read(request.method);
+export const readPath = (request: RequestView): string => read(pathOf(request.path));
+export const readHost = (request: RequestView): string => comparedHost(read(request.authority));
 
 /**
  * Compares hosts case-insensitively (RFC 9110 4.2.3), including the port if the client sent one.
@@ -296,11 +296,6 @@ function matchesAny(patterns: Patterns, value: string, matches: Matcher): boolea
     if (matches(pattern, value)) return true;
   }
   return false;
-}
-
-export function barePath(path: string): string {
-  const query = path.indexOf("?");
-  return query < 0 ? path : path.slice(0, query);
 }
 
 const addressMatches = (wanted: OptionalPatterns, unwanted: OptionalPatterns, address: string) =>

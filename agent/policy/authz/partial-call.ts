@@ -85,6 +85,7 @@ export function decideCase(
   return decide(
     { deny: assume(deny, !isBest), allow: assume(allow, isBest), extAuthz: custom },
     call,
+    (policies) => policies.find(({ rules }) => rules === MATCH_ALL),
   );
 }
 

@@ -10,9 +10,22 @@ export type Matcher = (pattern: string, value: string) => boolean;
  */
 export function matchesPattern(pattern: string, value: string): boolean {
   if (pattern === "*") return value !== "";
-  if (pattern.startsWith("*")) return value.endsWith(pattern.slice(1));
-  if (pattern.endsWith("*")) return value.startsWith(pattern.slice(0, -1));
-  return pattern === value;
+  if (pattern.startsWith("*")) return endsWithRest(value, pattern, 1);
+  if (!pattern.endsWith("*")) return pattern === value;
+  if (value.length < pattern.length - 1) return false;
+  // Backwards, because the prefixes of a list tend to begin alike.
+  for (let at = pattern.length - 2; at >= 0; at--)
+    if (value.charCodeAt(at) !== pattern.charCodeAt(at)) return false;
+  return true;
+}
+
+/** `value.endsWith(pattern.slice(from))`, without allocating. */
+function endsWithRest(value: string, pattern: string, from: number): boolean {
+  const shift = value.length - pattern.length;
+  if (from + shift < 0) return false;
+  for (let at = from; at < pattern.length; at++)
+    if (value.charCodeAt(at + shift) !== pattern.charCodeAt(at)) return false;
+  return true;
 }
 
 /** A triplet, or a character that a URI must encode. `{*}` and `{**}` belong to templates. */
@@ -38,19 +51,29 @@ export const matchesPath: Matcher = (pattern, value) =>
 function matchesTemplate(template: string, path: string): boolean {
   let from = 0;
   for (let at = 0; at < template.length; ) {
-    if (template.startsWith("{**}", at)) {
-      const rest = template.slice(at + 4);
-      return path.length - from >= rest.length && path.endsWith(rest);
-    }
-    if (template.startsWith("{*}", at)) {
-      const slash = path.indexOf("/", from);
-      const end = slash < 0 ? path.length : slash;
-      if (end === from) return false;
-      from = end;
-      at += 3;
-    } else if (template[at++] !== path[from++]) return false;
+    const code = template.charCodeAt(at);
+    const operator = operatorAt(template, at);
+    at += operator?.length ?? 1;
+    if (operator === "{**}")
+      return path.length - from >= template.length - at && endsWithRest(path, template, at);
+    if (from === path.length) return false;
+    if (operator === undefined) {
+      if (code !== path.charCodeAt(from++)) return false;
+    } else if (path[from] === "/") return false;
+    else from = segmentEnd(path, from);
   }
   return from === path.length;
+}
+
+function operatorAt(template: string, at: number): "{*}" | "{**}" | undefined {
+  if (template[at] !== "{") return undefined;
+  if (template.startsWith("{*}", at)) return "{*}";
+  return template.startsWith("{**}", at) ? "{**}" : undefined;
+}
+
+function segmentEnd(path: string, from: number): number {
+  const slash = path.indexOf("/", from);
+  return slash < 0 ? path.length : slash;
 }
 
 /** For headers and hosts: `*` only requires the field to be present. It may be empty. */

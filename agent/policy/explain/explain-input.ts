@@ -2,11 +2,12 @@
 // its time read, and lacks values that were too long or looked like secrets.
 import type { DecisionRecord } from "#agent/api/messages/decision.ts";
 import type { ReachedPort } from "#agent/policy/authz/attributes.ts";
-import { AUTHORITY, barePath, conditionValue } from "#agent/policy/authz/clauses.ts";
+import { AUTHORITY, conditionValue } from "#agent/policy/authz/clauses.ts";
 import { FORWARDED_FOR } from "#agent/policy/authz/client-address.ts";
 import type { Attribute, PartialCall } from "#agent/policy/authz/partial-call.ts";
 import { claimName } from "#agent/policy/authz/recorded-claims.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import { barePath } from "#agent/policy/request-view.ts";
 
 /** The called workload, as compiled. */
 export type CalledWorkload = Pick<

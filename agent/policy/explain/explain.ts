@@ -7,7 +7,7 @@ import { LISTED_POLICIES_MAX, LISTED_RULES_MAX } from "#agent/api/session/explai
 import { formatList } from "#agent/base/format/list-format.ts";
 import type { Authorization } from "#agent/policy/authorization-rules.ts";
 import { violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
-import { type Action, barePath } from "#agent/policy/authz/clauses.ts";
+import type { Action } from "#agent/policy/authz/clauses.ts";
 import {
   anyMatches,
   decideCase,
@@ -20,6 +20,7 @@ import {
 import type { ExtAuthzProvider } from "#agent/policy/ext-authz-provider.ts";
 import type { InboundPort, RateLimit } from "#agent/policy/local-workload.ts";
 import { rateText } from "#agent/policy/lookup/rate-limits.ts";
+import { barePath } from "#agent/policy/request-view.ts";
 import type { CalledWorkload, ExplainInput } from "./explain-input.ts";
 import { outcomeOf, traceRule } from "./rule-trace.ts";
 import { suggestEdits } from "./suggest-edit.ts";

@@ -6,10 +6,11 @@ import { unreachable } from "#agent/base/assert.ts";
 import { claimAt, claimMatches } from "#agent/policy/end-user.ts";
 import { type AddressBlocks, addressBlocks } from "#agent/policy/match/address-block.ts";
 import { wildcardMatches } from "#agent/policy/match/hosts.ts";
-import { CHARS_PER_STEP, matchingSteps, stepsToRead } from "#agent/policy/match/matching-steps.ts";
+import { type ListIndex, ListIndexer } from "#agent/policy/match/list-index/list-index.ts";
+import { CHARS_PER_STEP, stepsToRead } from "#agent/policy/match/matching-steps.ts";
 import { RegexCache } from "#agent/policy/match/regex-cache.ts";
 import { RegexBudget, RegexProgram } from "#agent/policy/match/regex-program.ts";
-import { type RequestView, repeatedValues } from "#agent/policy/request-view.ts";
+import { barePath, type RequestView, repeatedValues } from "#agent/policy/request-view.ts";
 import type {
   ClaimMatch,
   Destination,
@@ -21,6 +22,8 @@ import type {
   TcpRoute,
 } from "#agent/policy/routing.ts";
 import type { ServicePort } from "#agent/policy/snapshot.ts";
+import { queryValueOf } from "./query-values.ts";
+import { routeConditions } from "./route-conditions.ts";
 import type { Tables } from "./tables.ts";
 
 /**
@@ -44,16 +47,28 @@ const budget = new RegexBudget();
  * exceeds its budget. A later route must not get a request that an earlier one might have taken.
  */
 export function routeIn(routes: readonly HttpRoute[], request: RequestView): HttpRoute | undefined {
+  const index = indexes.get(routes) ?? indexRoutes(routes);
   budget.reset();
-  for (const route of routes) {
-    if (route.matches.length === 0) return route;
-    for (const match of route.matches) {
+  for (let at = index.first(request); at < routes.length; at = index.next(at)) {
+    const matches = index.items[at] as readonly HttpMatch[];
+    if (matches.length === 0) return routes[at];
+    for (const match of matches) {
       const isMatch = matchesHttp(match, request);
       if (budget.isExceeded) return undefined;
-      if (isMatch) return route;
+      if (isMatch) return routes[at];
     }
   }
   return undefined;
+}
+
+type RouteIndex = ListIndex<readonly HttpMatch[], RequestView>;
+const indexer = new ListIndexer(routeConditions);
+const indexes = new WeakMap<readonly HttpRoute[], RouteIndex>();
+
+function indexRoutes(routes: readonly HttpRoute[]): RouteIndex {
+  const index = indexer.index(routes.map(({ matches }) => matches));
+  indexes.set(routes, index);
+  return index;
 }
 
 /** For the origins of a CORS policy. A regex that is unusable or exceeds the budget never matches. */
@@ -178,8 +193,7 @@ function matchesString(match: StringMatch, value: string | undefined): boolean {
 
 function matchesUri({ uri, ignoreUriCase }: HttpMatch, path: string): boolean {
   if (uri === undefined) return true;
-  const query = path.indexOf("?");
-  const bare = read(query < 0 ? path : path.slice(0, query));
+  const bare = read(barePath(path));
   if (ignoreUriCase !== true || uri.is === "regex" || uri.is === "present")
     return matchesString(uri, bare);
   budget.spend(stepsToRead(uri.value));
@@ -241,33 +255,6 @@ const claimPorts = new WeakMap<ServicePort, boolean>();
 
 const matchesQuery = (wanted: readonly NamedMatch[], path: string): boolean =>
   wanted.every(({ name, match }) => matchesString(match, queryValueOf(path, name)));
-
-/** The query that was read last. Each route may read the same long query. */
-let lastQuery = { path: "", values: new Map<string, string>() };
-
-/**
- * Returns the first value of that name without percent-decoding, as Envoy does. Undefined if the
- * path has no parameter of that name.
- */
-export function queryValueOf(path: string, name: string): string | undefined {
-  // Also stores an equal path, because the same string is compared in constant time.
-  if (path === lastQuery.path) lastQuery.path = path;
-  else lastQuery = { path, values: parseQuery(path) };
-  return lastQuery.values.get(name);
-}
-
-function parseQuery(path: string): Map<string, string> {
-  const values = new Map<string, string>();
-  const at = path.indexOf("?");
-  const pairs = at < 0 ? [] : path.slice(at + 1).split("&");
-  matchingSteps.total += 4 * pairs.length;
-  for (const pair of pairs) {
-    const equals = pair.indexOf("=");
-    const name = equals < 0 ? pair : pair.slice(0, equals);
-    if (pair !== "" && !values.has(name)) values.set(name, pair.slice(name.length + 1));
-  }
-  return values;
-}
 
 function matchesRegex(match: StringMatch & { is: "regex" }, value: string): boolean {
   if (budget.isExceeded) return false;

@@ -1,13 +1,11 @@
-// Compiles each regex of a snapshot once. A route is copied for each of its hosts and ports, and
-// the copies share one program.
-
-const PATTERNS_MAX = 8_192;
+// Compiles each regex of a snapshot once, when the first request reaches it.
+import { CompiledCache } from "./compiled-cache.ts";
 
 export class RegexCache<Program extends object> {
   readonly #compile: (pattern: string) => Program | undefined;
   /** Keyed by the pattern's owner, so that programs are freed with their snapshot. */
   readonly #byOwner = new WeakMap<object, Program | "unusable">();
-  readonly #byPattern = new Map<string, WeakRef<Program>>();
+  readonly #byPattern = new CompiledCache<Program>();
 
   /** `compile` returns undefined for a pattern that `apply` would reject. */
   constructor(compile: (pattern: string) => Program | undefined) {
@@ -18,10 +16,13 @@ export class RegexCache<Program extends object> {
   of(owner: object, pattern: string): Program | "unusable" {
     const known = this.#byOwner.get(owner);
     if (known !== undefined) return known;
-    const program = this.#byPattern.get(pattern)?.deref() ?? this.#compile(pattern);
-    this.#byOwner.set(owner, program ?? "unusable");
-    if (this.#byPattern.size >= PATTERNS_MAX) this.#byPattern.clear();
-    if (program !== undefined) this.#byPattern.set(pattern, new WeakRef(program));
-    return program ?? "unusable";
+    const program = this.#byPattern.get(pattern) ?? this.#add(pattern);
+    this.#byOwner.set(owner, program);
+    return program;
+  }
+
+  #add(pattern: string): Program | "unusable" {
+    const program = this.#compile(pattern);
+    return program === undefined ? "unusable" : this.#byPattern.add(pattern, program);
   }
 }

@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { RE2JS } from "re2js";
 import { programSizeOf, regexReason } from "#agent/api/schema/regex.ts";
-import { toByteString } from "#agent/base/bytes.ts";
+import { readText, toByteString } from "#agent/base/bytes.ts";
 import { RegexBudget, RegexProgram } from "./regex-program.ts";
 
 const PIECES =
@@ -33,6 +33,19 @@ test("a program matches what re2js matches, and is no larger than its bound", ()
     { numRuns: 4_000 },
   );
   expect(matches).toBeGreaterThan(100);
+});
+
+test("literals and classes match the same bytes as in re2js, with and without case", () => {
+  const atoms = String.raw`k S @ \xb5 \xd7 \xe9 \xff \570 \777 . [^/] [Kk] \pL \W`.split(" ");
+  const bytes = Array.from({ length: 256 }, (_, byte) => readText(Uint8Array.of(byte), 0, 1));
+  for (const pattern of atoms.flatMap((atom) => [atom, `(?is)${atom}`])) {
+    const program = RegexProgram.compile(pattern);
+    const reference = RE2JS.compile(pattern);
+    const differing = bytes.filter(
+      (byte) => program?.matches(byte, new RegexBudget()) !== reference.matches(toByteString(byte)),
+    );
+    expect([pattern, differing]).toEqual([pattern, []]);
+  }
 });
 
 test("a regex is limited by its program, not by its text", () => {

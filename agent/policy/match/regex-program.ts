@@ -2,7 +2,8 @@
 // program, and this file runs it as an NFA (Thompson 1968). The library's own matchers cannot be
 // interrupted, and its DFA may take 8 MiB for each regex.
 import { RE2Set } from "re2js";
-import { regexReason, regexSourceOf } from "#agent/api/schema/regex.ts";
+import { PROGRAM_SIZE_MAX, regexReason, regexSourceOf } from "#agent/api/schema/regex.ts";
+import { assert } from "#agent/base/assert.ts";
 import { toByteString } from "#agent/base/bytes.ts";
 import { matchingSteps } from "./matching-steps.ts";
 
@@ -31,6 +32,10 @@ export class RegexBudget {
     return this.#steps > this.#limit;
   }
 
+  get stepsLeft(): number {
+    return this.#limit - this.#steps;
+  }
+
   reset(): void {
     this.#steps = 0;
     this.#limit = this.#stepsMin;
@@ -57,6 +62,8 @@ interface Instruction {
   readonly op: number;
   readonly out: number;
   readonly arg: number;
+  /** One rune, which may ignore case, or the first and last rune of each range. */
+  readonly runes: ArrayLike<number>;
   matchRune(rune: number): boolean;
 }
 const ALT = 1;
@@ -66,6 +73,7 @@ const FAIL = 5;
 const MATCH = 6;
 /** This and all higher operations consume a byte. */
 const RUNE = 8;
+const RUNE1 = 9;
 
 // Go's syntax.EmptyOp. Claims may contain line feeds.
 const BEGIN_LINE = 1;
@@ -76,16 +84,21 @@ const WORD_BOUNDARY = 16;
 const NO_WORD_BOUNDARY = 32;
 const LINE_FEED = 10;
 
+// Matching is synchronous, so all programs of a thread share these lists.
+const INSTRUCTIONS_MAX = PROGRAM_SIZE_MAX + 2;
+/** By instruction: 1 + the position at which it was last visited. */
+const visited = new Int32Array(INSTRUCTIONS_MAX);
+/** Instructions to visit at the current position: those of `next`, and one more for each branch. */
+const pending = new Uint16Array(2 * INSTRUCTIONS_MAX);
+/** Instructions to visit at the next position. */
+const next = new Uint16Array(INSTRUCTIONS_MAX);
+
 export class RegexProgram {
-  readonly #instructions: readonly Instruction[];
+  /** The number of instructions. */
+  readonly size: number;
+  /** See writeProgram(). */
+  readonly #code: Uint16Array;
   readonly #start: number;
-  /** By instruction: 1 + the position at which it was last visited. */
-  readonly #visited: Int32Array;
-  /** Instructions to visit at the current position. Each visit adds at most two. */
-  readonly #pending: Int32Array;
-  /** Instructions to visit at the next position. */
-  readonly #next: Int32Array;
-  #nextCount = 0;
 
   /** Returns undefined for a pattern that `apply` would reject. */
   static compile(pattern: string): RegexProgram | undefined {
@@ -96,16 +109,10 @@ export class RegexProgram {
     const set = new RE2Set();
     set.add(regexSourceOf(pattern));
     set.compile();
-    this.#instructions = set.prog.inst;
+    this.size = set.prog.inst.length;
+    assert(this.size <= INSTRUCTIONS_MAX, "a regex program is larger than its bound");
+    this.#code = writeProgram(set.prog.inst);
     this.#start = set.prog.start;
-    this.#visited = new Int32Array(this.size);
-    this.#pending = new Int32Array(2 * this.size + 1);
-    this.#next = new Int32Array(this.size);
-  }
-
-  /** The number of instructions. */
-  get size(): number {
-    return this.#instructions.length;
   }
 
   /** Returns false if the budget runs out. Allocates nothing for an ASCII value. */
@@ -115,51 +122,79 @@ export class RegexProgram {
     budget.allowFor(bytes.length);
     // Clearing and the check for ASCII are much cheaper than a step for each element.
     if (!budget.spend((this.size + bytes.length) >> 3)) return false;
-    this.#visited.fill(0);
-    this.#next[0] = this.#start;
-    this.#nextCount = 1;
-    for (let at = 0; this.#nextCount > 0; at++) {
-      if (this.#advance(bytes, at, budget)) return true;
-      if (budget.isExceeded) return false;
-    }
-    return false;
-  }
-
-  /** Runs all threads at one position. Returns true if one matches at the end of the value. */
-  #advance(bytes: string, at: number, budget: RegexBudget): boolean {
-    const pending = this.#pending;
-    const byte = byteAt(bytes, at);
-    let count = 0;
-    while (this.#nextCount > 0) pending[count++] = this.#next[--this.#nextCount] as number;
-    let steps = 0;
-    let isMatch = false;
-    while (count > 0) {
-      const index = pending[--count] as number;
-      if (this.#visited[index] === at + 1) continue;
-      this.#visited[index] = at + 1;
-      steps++;
-      const instruction = this.#instructions[index] as Instruction;
-      if (instruction.op >= RUNE) this.#consume(instruction, byte);
-      else if (instruction.op === MATCH) isMatch = byte < 0;
-      else count = this.#follow(instruction, bytes, at, count);
-    }
-    budget.spend(steps);
-    return isMatch;
-  }
-
-  #consume(instruction: Instruction, byte: number): void {
-    if (byte >= 0 && instruction.matchRune(byte)) this.#next[this.#nextCount++] = instruction.out;
-  }
-
-  /** Adds the successors of an instruction that consumes nothing. Returns the new count. */
-  #follow({ op, out, arg }: Instruction, bytes: string, at: number, count: number): number {
-    if (op === FAIL || (op === EMPTY_WIDTH && (arg & ~contextAt(bytes, at)) !== 0)) return count;
-    this.#pending[count] = out;
-    if (op !== ALT && op !== ALT_MATCH) return count + 1;
-    this.#pending[count + 1] = arg;
-    return count + 2;
+    visited.fill(0, 0, this.size);
+    next[0] = this.#start;
+    return run(this.#code, bytes, budget);
   }
 }
+
+// biome-ignore lint/complexity/noExcessiveCognitiveComplexity: a call for each position costs more than its instructions
+function run(code: Uint16Array, bytes: string, budget: RegexBudget): boolean {
+  const { stepsLeft } = budget;
+  let steps = 0;
+  let isMatch = false;
+  for (let at = 0, nextCount = 1; nextCount > 0 && steps <= stepsLeft; at++) {
+    const byte = byteAt(bytes, at);
+    let count = 0;
+    while (nextCount > 0) pending[count++] = next[--nextCount] as number;
+    while (count > 0) {
+      const index = pending[--count] as number;
+      if (visited[index] === at + 1) continue;
+      visited[index] = at + 1;
+      steps++;
+      const op = code[3 * index] as number;
+      const out = code[3 * index + 1] as number;
+      const arg = code[3 * index + 2] as number;
+      if (op >= RUNE) {
+        if (op === RUNE1 ? byte === arg : isInSet(code, arg, byte)) next[nextCount++] = out;
+      } else if (op === MATCH) isMatch = byte < 0;
+      else if (op !== FAIL && (op !== EMPTY_WIDTH || (arg & ~contextAt(bytes, at)) === 0)) {
+        pending[count++] = out;
+        if (op === ALT || op === ALT_MATCH) pending[count++] = arg;
+      }
+    }
+  }
+  // spend() counts nothing beyond the limit, but the thread has taken these steps.
+  if (!budget.spend(steps)) matchingSteps.total += steps;
+  return isMatch;
+}
+
+/**
+ * Writes (op, out, arg) for each instruction, and then sets of 256 bits. The argument of RUNE1 is its
+ * byte, and that of RUNE is the offset of its set.
+ */
+function writeProgram(instructions: readonly Instruction[]): Uint16Array {
+  const code: number[] = [];
+  const sets: number[] = [];
+  for (const instruction of instructions) {
+    const { op, out, arg, runes } = instruction;
+    if (op < RUNE) code.push(op, out, arg);
+    else if (op === RUNE1) code.push(op, out, Math.min(runes[0] as number, 256));
+    else {
+      code.push(RUNE, out, 3 * instructions.length + sets.length);
+      sets.push(...byteSetOf(instruction));
+    }
+  }
+  return new Uint16Array(code.concat(sets));
+}
+
+function byteSetOf(instruction: Instruction): number[] {
+  const { runes } = instruction;
+  const words = new Array<number>(16).fill(0);
+  const add = (first: number, last: number): void => {
+    for (let byte = first; byte <= Math.min(last, 255); byte++)
+      words[byte >> 4] = (words[byte >> 4] as number) | (1 << (byte & 15));
+  };
+  for (let i = 1; i < runes.length; i += 2) add(runes[i - 1] as number, runes[i] as number);
+  // In Latin-1, the cases of a letter differ in one bit.
+  if (runes.length === 1)
+    for (const rune of [runes[0] as number, (runes[0] as number) ^ 32])
+      if (instruction.matchRune(rune)) add(rune, rune);
+  return words;
+}
+
+const isInSet = (code: Uint16Array, offset: number, byte: number): boolean =>
+  byte >= 0 && ((code[offset + (byte >> 4)] as number) & (1 << (byte & 15))) !== 0;
 
 /** Returns -1 outside the value. */
 const byteAt = (bytes: string, at: number): number =>

@@ -14,6 +14,7 @@ import {
 } from "#agent/policy/gateway-ports.ts";
 import { fieldBytes } from "#agent/policy/jwt/token-output.ts";
 import { virtualHostsOf } from "#agent/policy/lookup/gateway-hosts.ts";
+import { routeIn } from "#agent/policy/lookup/match-route.ts";
 import { bareHost } from "#agent/policy/match/hosts.ts";
 import type { Caller, RequestView } from "#agent/policy/request-view.ts";
 import type { HeaderField, HttpRoute } from "#agent/policy/routing.ts";
@@ -358,7 +359,7 @@ class GatewayRouting extends RouteSteps {
       return localReply(FAILURES.misdirected);
     if (host === undefined) return localReply(FAILURES.no_route);
     if (host.wantsHttps && !isByTls(this.request)) return HTTPS;
-    return host.routes.find(this.request) ?? localReply(FAILURES.no_route);
+    return routeIn(host.routes, this.request) ?? localReply(FAILURES.no_route);
   }
 
   /** Adds the CORS headers of the route that a denied request would have taken. */

@@ -3,7 +3,7 @@
 import { isLoopback, isVirtual } from "#agent/base/net/ip-text.ts";
 import type { HashBy } from "#agent/policy/clusters.ts";
 import { cookiesNamed } from "#agent/policy/jwt/token-locations.ts";
-import { queryValueOf } from "#agent/policy/lookup/match-route.ts";
+import { queryValueOf } from "#agent/policy/lookup/query-values.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
 import { keyHash } from "#agent/resilience/consistent-hash.ts";
 

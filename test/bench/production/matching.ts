@@ -18,11 +18,25 @@ export function virtualService(rules: readonly Json[]): Features {
     hashOf: () => undefined,
   });
   return {
-    resources: () => [
-      resource("networking.istio.io/v1", "VirtualService", "api", { hosts: [SERVICE], http }),
-    ],
+    resources: () => virtualServices(http),
     outbound: { virtualHosts: [{ name: "all", domains: ["*"], routes }] },
   };
+}
+
+/** The regexes of more routes could exceed the limit of one resource. */
+const ROUTES_PER_RESOURCE = 500;
+
+function virtualServices(http: readonly Json[]): object[] {
+  const named = (name: string, spec: object) =>
+    resource("networking.istio.io/v1", "VirtualService", name, spec);
+  if (http.length <= ROUTES_PER_RESOURCE) return [named("api", { hosts: [SERVICE], http })];
+  const names = times(Math.ceil(http.length / ROUTES_PER_RESOURCE), (i) => `api-${i}`);
+  return [
+    named("api", { hosts: [SERVICE], http: names.map((name) => ({ delegate: { name } })) }),
+    ...names.map((name, i) =>
+      named(name, { http: http.slice(i * ROUTES_PER_RESOURCE, (i + 1) * ROUTES_PER_RESOURCE) }),
+    ),
+  ];
 }
 
 export const regexRoutes = (count: number): Features => ({
@@ -32,6 +46,18 @@ export const regexRoutes = (count: number): Features => ({
   requests: { paths: apiPaths(count) },
   verify: (contender, requests) =>
     expectResponse(contender, { ...requests, paths: ["/api/vx/kind1/a/items"] }, /^\S+ 404/),
+});
+
+/** Routes that differ only in the value of a header. */
+export const tenantRoutes = (count: number): Features => ({
+  ...virtualService(
+    times(count, (i) => ({
+      match: [{ uri: { prefix: "/api/" }, headers: { "x-tenant": { exact: `tenant-${i}` } } }],
+    })),
+  ),
+  requests: { paths: apiPaths(count), headers: { "X-Tenant": times(count, (i) => `tenant-${i}`) } },
+  verify: (contender, requests) =>
+    expectResponse(contender, { ...requests, headers: {} }, /^\S+ 404/),
 });
 
 /** Istio allows 512 rules in a policy. */
