@@ -1,24 +1,92 @@
 // The serialized header map of proxy-wasm, which the Lua interpreter uses too: a count, the lengths
 // of each name and value, then the strings, each with a zero byte. Numbers are 32-bit little-endian.
 import { asciiLowerCase } from "#agent/base/bytes.ts";
+import { copyBytes } from "#agent/base/copy-bytes.ts";
 import type { HeaderField } from "#agent/policy/routing.ts";
-import type { GuestMemory } from "./sandbox/guest-memory.ts";
+import { LOWER } from "#agent/protocol/http1/grammar.ts";
+import type { Head } from "#agent/protocol/http1/head.ts";
+import { type GuestMemory, writeBinaryString } from "./sandbox/guest-memory.ts";
 
 const PAIRS_MAX = 1_024;
 const PAIRS_BYTES_MAX = 1024 * 1024;
 
-const u32 = (value: number): string =>
-  String.fromCharCode(value & 0xff, (value >> 8) & 0xff, (value >> 16) & 0xff, value >>> 24);
+/** All writers of a thread share it. A larger map gets a buffer that is used only once. */
+const SCRATCH = new Uint8Array(16_384);
 
-/** Returns a binary string. */
-export function writePairs(pairs: readonly HeaderField[]): string {
-  let lengths = u32(pairs.length);
-  let strings = "";
-  for (const [name, value] of pairs) {
-    lengths += u32(name.length) + u32(value.length);
-    strings += `${name}\0${value}\0`;
+/** Serializes one map. The result is valid until the thread creates another writer. */
+export class PairWriter {
+  #bytes = SCRATCH;
+  #count = 0;
+  #end: number;
+  readonly #countMax: number;
+
+  constructor(countMax: number) {
+    this.#countMax = countMax;
+    this.#end = 4 + 8 * countMax;
+    this.#grow();
   }
-  return lengths + strings;
+
+  /** Takes binary strings. */
+  add(name: string, value: string): void {
+    const at = this.#reserve(name.length, value.length);
+    writeBinaryString(name, this.#bytes, at);
+    writeBinaryString(value, this.#bytes, at + name.length + 1);
+  }
+
+  /** Copies a head's field, with its name in lower case. */
+  addField({ bytes, fields }: Head, index: number): void {
+    const nameStart = fields[index * 4] as number;
+    const nameLength = (fields[index * 4 + 1] as number) - nameStart;
+    const valueStart = fields[index * 4 + 2] as number;
+    const valueEnd = fields[index * 4 + 3] as number;
+    const at = this.#reserve(nameLength, valueEnd - valueStart);
+    const to = this.#bytes;
+    for (let i = 0; i < nameLength; i++)
+      to[at + i] = LOWER[bytes[nameStart + i] as number] as number;
+    copyBytes(bytes, valueStart, valueEnd, to, at + nameLength + 1);
+  }
+
+  finish(): Uint8Array {
+    const unusedBytes = 8 * (this.#countMax - this.#count);
+    writeU32(this.#bytes, 0, this.#count);
+    if (unusedBytes > 0) this.#bytes.copyWithin(unusedBytes, 0, 4 + 8 * this.#count);
+    return this.#bytes.subarray(unusedBytes, this.#end);
+  }
+
+  /** Writes a pair's lengths and zero bytes. Returns the offset of its name. */
+  #reserve(nameLength: number, valueLength: number): number {
+    const at = this.#end;
+    this.#end += nameLength + valueLength + 2;
+    this.#grow();
+    const bytes = this.#bytes;
+    writeU32(bytes, 4 + 8 * this.#count, nameLength);
+    writeU32(bytes, 8 + 8 * this.#count, valueLength);
+    this.#count++;
+    bytes[at + nameLength] = 0;
+    bytes[this.#end - 1] = 0;
+    return at;
+  }
+
+  #grow(): void {
+    if (this.#end <= this.#bytes.length) return;
+    const larger = new Uint8Array(2 * this.#end);
+    larger.set(this.#bytes);
+    this.#bytes = larger;
+  }
+}
+
+function writeU32(bytes: Uint8Array, at: number, value: number): void {
+  bytes[at] = value;
+  bytes[at + 1] = value >>> 8;
+  bytes[at + 2] = value >>> 16;
+  bytes[at + 3] = value >>> 24;
+}
+
+/** The result is valid as long as that of a PairWriter. */
+export function writePairs(pairs: readonly HeaderField[]): Uint8Array {
+  const writer = new PairWriter(pairs.length);
+  for (const [name, value] of pairs) writer.add(name, value);
+  return writer.finish();
 }
 
 /** Converts names to lower case. Returns undefined if the map is malformed or too large. */

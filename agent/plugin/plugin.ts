@@ -84,6 +84,8 @@ export interface HeaderMap {
   /** One entry for each header line. */
   values(name: string): readonly string[];
   entries(): readonly HeaderField[];
+  /** The entries in the format of header-pairs.ts. Valid until the thread serializes another map. */
+  serialize(): Uint8Array;
   add(name: string, value: string): boolean;
   set(name: string, value: string): boolean;
   remove(name: string): boolean;

@@ -21,6 +21,8 @@ tonumber("inf"), tonumber("nan"), tonumber("-Infinity"), tonumber("0b11")
 ("abc"):find("", 10)
 ("a\0b"):find("%z"), ("a\0b"):find("\0"), ("f(a(b))"):match("%b()"), ("THE x"):match("%f[%l]%g")
 local n = 0 for _ in ("a,b"):gmatch("[^,]*") do n = n + 1 end return n
+match_randomly(20000)
+0, 1, 10, 99999999999999, 1e14, 123456789012346, 4294967296, 1.5, -7, 12 .. ""
 "\x41\65\z   b", #"é", ("é"):upper(), "a" < "B"
 "\u{e9}\u{20AC}\u{41}\u{1F600}", 0b101
 bit.band(0xff, 0x0f, 7), bit.bor(2^31, 1), bit.bxor(-1, 5), bit.lshift(1, 33), bit.rshift(-1, 1), bit.arshift(-8, 1)
@@ -60,6 +62,31 @@ local function show(ok, ...)
   for i = 1, select("#", ...) do texts[i] = tostring(texts[i]) end
   return ok and table.concat(texts, " | ") or "error"
 end
+-- Returns a checksum of the results of random patterns, some of which are malformed.
+function match_randomly(count)
+  local seed, sum = 1, 0
+  local function random(limit) seed = seed * 16807 % 2147483647 return seed % limit + 1 end
+  local function join(parts, count_max)
+    local text = ""
+    for _ = 2, random(count_max) do text = text .. parts[random(#parts)] end
+    return text
+  end
+  local items = { "a", "b", ";", ".", "%d", "%W", "[^;]", "[a-b1]", "[^;]*", "(%w+)", "(.-)", ".-", "(", ")", "()",
+    "*", "+", "-", "?", "^", "$", "%1", "%bab", "%f[%d]", "[", "%;", "[" .. ("x"):rep(60) .. "a]", "[" .. ("x"):rep(60) .. "b]" }
+  local pieces = { "a", "b", "1", ";", " ", "$", "*", string.char(0), string.char(233), "aaaaaaaaa", "1234567" }
+  local function all(text, pattern)
+    local found = ""
+    for first in text:gmatch(pattern) do found = found .. "," .. first end
+    return found
+  end
+  for _ = 1, count do
+    local text, pattern = join(pieces, 10), join(items, 6)
+    local result = show(pcall(string.find, text, pattern)) .. show(pcall(all, text, pattern))
+      .. show(pcall(string.gsub, text, pattern, "<%0>", random(4)))
+    for i = 1, #result do sum = (sum * 31 + result:byte(i)) % 2147483647 end
+  end
+  return sum
+end
 function envoy_on_request(handle)
   h = handle
   local lines = {}
@@ -83,5 +110,6 @@ test("Lua fragments give the same results as in Envoy", async () => {
   socket.write("GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n");
   const wanted = (await text(socket)).split("\r\n\r\n")[1]?.split("\n");
   expect(wanted).toHaveLength(FRAGMENTS.length);
+  expect(wanted).not.toContain("match_randomly(20000) => error");
   expect(new Exchange(await new Harness().lua(SCRIPT)).reply?.body.split("\n")).toEqual(wanted);
 });

@@ -41,7 +41,7 @@ export class ModuleLoader {
   async load(key: string): Promise<Result<PreparedModule, string>> {
     const { files, timers } = this.#deps;
     if (key === LUA_MODULE)
-      return ok(await (await import("#agent/plugin/lua/interpreter.ts")).prepareLua(timers));
+      return ok(await (await import("#agent/plugin/lua/interpreter.ts")).loadLua(timers));
     if (!SHA256.test(key)) return err("its resource pins no module");
     const path = `${DIRECTORY}/${key}`;
     const text = await files.read(path, 2 * MODULE_BYTES_MAX).catch(() => undefined);

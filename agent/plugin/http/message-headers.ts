@@ -1,6 +1,7 @@
 // The headers or trailers of one message, as plug-ins see them. Every change is validated here, so a
 // plug-in can neither break the message's framing nor forge an identity.
 import { bytesOf } from "#agent/base/bytes.ts";
+import { PairWriter } from "#agent/plugin/header-pairs.ts";
 import type { HeaderMap } from "#agent/plugin/plugin.ts";
 import type { HeaderField } from "#agent/policy/routing.ts";
 import { mayBeTrailer } from "#agent/protocol/http1/body.ts";
@@ -19,6 +20,8 @@ export interface ReceivedFields {
   readonly length: number;
   valuesOf(name: string): readonly string[];
   list(): readonly Field[];
+  /** Writes the fields of list(), as `headers` has removed or replaced them. */
+  writeTo(writer: PairWriter, headers: MessageHeaders): void;
   /** No other call follows. */
   release(): void;
 }
@@ -131,6 +134,19 @@ export class MessageHeaders implements HeaderMap {
     return this.fields.map(({ name, value }) => [name, value]);
   }
 
+  serialize(): Uint8Array {
+    const writer = new PairWriter(this.#source.length + this.added.length);
+    this.#source.writeTo(writer, this);
+    for (const field of this.added) if (!isPseudo(field)) writer.add(field.name, field.value);
+    return writer.finish();
+  }
+
+  /** Skips a removed field, and gives a pseudo-header its new value. */
+  writeReceived(writer: PairWriter, name: string, value: string): void {
+    if (!this.isRemoved(name)) writer.add(name, value);
+    else if (name.startsWith(":")) writer.add(name, this.values(name)[0] as string);
+  }
+
   add(given: string, value: string): boolean {
     const name = this.#resolve(given);
     if (this.#formOf(name) !== undefined) return this.set(name, value);
@@ -231,6 +247,9 @@ const listed = (fields: readonly Field[]): ReceivedFields => ({
   length: fields.length,
   valuesOf: (name) => valuesIn(fields, name),
   list: () => fields,
+  writeTo(writer, headers) {
+    for (const { name, value } of fields) headers.writeReceived(writer, name, value);
+  },
   release() {},
 });
 const RELEASED = listed(NO_FIELDS);
@@ -257,6 +276,7 @@ export const readOnly = (headers: HeaderMap): HeaderMap => ({
   },
   values: (name) => headers.values(name),
   entries: () => headers.entries(),
+  serialize: () => headers.serialize(),
   add: () => false,
   set: () => false,
   remove: () => false,

@@ -79,6 +79,7 @@ export class LuaVm extends Vm<LuaStream> implements Interpreter {
     this.#error = undefined;
     this.sandbox.run(this.#resume);
     this.#running = undefined;
+    this.#longResult = ""; // its bytes may next belong to another workload
     if (this.sandbox.isDisposed) return;
     if (handler.thread !== 0 && handler.state !== "running") return;
     const error = handler.thread === 0 ? this.#error : "script performed an unexpected yield";

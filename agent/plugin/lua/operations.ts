@@ -1,10 +1,10 @@
 // The host's operations, on which interpreter/stream.lua builds Envoy's stream API. Arguments and
 // results are strings. The error messages are Envoy's.
 
-import { NO_BYTES } from "#agent/base/bytes.ts";
+import { NO_BYTES, readLatin1 } from "#agent/base/bytes.ts";
 import { readName, readPairs, writePairs } from "#agent/plugin/header-pairs.ts";
 import type { HeaderMap } from "#agent/plugin/plugin.ts";
-import { type GuestMemory, toBinaryString } from "#agent/plugin/sandbox/guest-memory.ts";
+import type { GuestMemory } from "#agent/plugin/sandbox/guest-memory.ts";
 import type { Vm } from "#agent/plugin/vm.ts";
 import type { HeaderField } from "#agent/policy/routing.ts";
 import type { Awaited, Handler } from "./lua-stream.ts";
@@ -53,7 +53,7 @@ export const STREAM_OPERATIONS: Record<string, (call: Call) => Outcome> = {
   },
   getAtIndex: (call) => valuesOf(call)[integerOf(second(call))],
   count: (call) => String(valuesOf(call).length),
-  entries: (call) => writePairs(mapOf(call)?.entries() ?? []),
+  entries: (call) => mapOf(call)?.serialize() ?? writePairs([]),
   add: (call) => change(call, "add"),
   replace: (call) => change(call, "set"),
   remove: (call) => change(call, "remove"),
@@ -93,7 +93,10 @@ export const STREAM_OPERATIONS: Record<string, (call: Call) => Outcome> = {
   metadata({ handler }) {
     const entries = [...handler.stream.host.metadata].filter(([key]) => key.startsWith(METADATA));
     return writePairs(
-      entries.map(([key, value]) => [key.slice(METADATA.length), toBinaryString(value)]),
+      entries.map(([key, value]) => [
+        key.slice(METADATA.length),
+        readLatin1(value, 0, value.length),
+      ]),
     );
   },
   setMetadata: (call) =>

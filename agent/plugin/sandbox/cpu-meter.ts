@@ -57,15 +57,15 @@ export class CpuMeter {
   }
 
   /** Takes the negative rest of a slice, and returns the next slice. Traps after the deadline. */
-  refuel(rest: number): number {
-    this.#usedFuel += SLICE_FUEL - rest;
+  refuel(rest: number, sliceFuel = SLICE_FUEL): number {
+    this.#usedFuel += sliceFuel - rest;
     const nowMs = this.#deps.clock.nowMs();
-    if (nowMs - this.#sampledAtMs < SAMPLE_INTERVAL_MS && -rest < LARGE_FUEL) return SLICE_FUEL;
+    if (nowMs - this.#sampledAtMs < SAMPLE_INTERVAL_MS && -rest < LARGE_FUEL) return sliceFuel;
     this.#sample(nowMs);
     const graceMs = this.#usedFuel < BUSY_FUEL ? ENGINE_GRACE_MS : 0;
     if (this.#usedMs - this.#longestStepMs > this.#limitMs + graceMs)
       throw new Trap("cpu_limit", `a callback exceeded ${this.#limitMs} ms of CPU time`);
-    return SLICE_FUEL;
+    return sliceFuel;
   }
 
   /** Switches to the CPU clock, before long work that uses no fuel. */

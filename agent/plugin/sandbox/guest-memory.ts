@@ -1,6 +1,6 @@
 // The host's access to a module's linear memory. Each access checks its bounds and spends fuel.
 // Pointers and lengths arrive as signed 32-bit numbers, or as any value if an import has a wrong type.
-import { NO_BYTES } from "#agent/base/bytes.ts";
+import { NO_BYTES, readLatin1 } from "#agent/base/bytes.ts";
 import type { CpuMeter } from "./cpu-meter.ts";
 import { Trap } from "./trap.ts";
 
@@ -38,7 +38,7 @@ export class GuestMemory {
   string(at: number, length: number): string {
     this.#check(at, length, STRING_BYTES_MAX);
     const bytes = this.#bytes;
-    if (length > CACHED_BYTES_MAX) return toBinaryString(bytes.subarray(at, at + length));
+    if (length > CACHED_BYTES_MAX) return readLatin1(bytes, at, at + length);
     const slot = (at + length) % CACHE_SLOTS;
     const cached = this.#strings[slot] as string;
     if (cached.length === length) {
@@ -46,7 +46,7 @@ export class GuestMemory {
       while (same < length && cached.charCodeAt(same) === bytes[at + same]) same++;
       if (same === length) return cached;
     }
-    const text = toBinaryString(bytes.subarray(at, at + length));
+    const text = readLatin1(bytes, at, at + length);
     this.#strings[slot] = text;
     return text;
   }
@@ -81,23 +81,24 @@ export class GuestMemory {
   }
 }
 
-const ARGUMENTS_MAX = 4_096;
-
-/** One character for each byte. Unlike readLatin1(), its cost does not depend on the bytes. */
-export function toBinaryString(bytes: Uint8Array): string {
-  if (bytes.length <= ARGUMENTS_MAX) return Reflect.apply(String.fromCharCode, undefined, bytes);
-  let text = "";
-  for (let at = 0; at < bytes.length; at += ARGUMENTS_MAX)
-    text += toBinaryString(bytes.subarray(at, at + ARGUMENTS_MAX));
-  return text;
-}
-
 export function fromBinaryString(text: string): Uint8Array {
   const bytes = new Uint8Array(text.length);
   writeBinaryString(text, bytes, 0);
   return bytes;
 }
 
-function writeBinaryString(text: string, bytes: Uint8Array, at: number): void {
-  for (let i = 0; i < text.length; i++) bytes[at + i] = text.charCodeAt(i);
+/** Up to this length a loop is cheaper than a call into the runtime. */
+const LOOP_BYTES_MAX = 128;
+const encoder = new TextEncoder();
+
+/** `bytes` must have room for the text. */
+export function writeBinaryString(text: string, bytes: Uint8Array, at: number): void {
+  const { length } = text;
+  // Only ASCII text fits as UTF-8. Under Deno, Buffer's Latin-1 encoder is slower than the loop.
+  if (
+    length > LOOP_BYTES_MAX &&
+    encoder.encodeInto(text, bytes.subarray(at, at + length)).read === length
+  )
+    return;
+  for (let i = 0; i < length; i++) bytes[at + i] = text.charCodeAt(i);
 }

@@ -12,6 +12,8 @@ export interface PreparedModule {
   readonly module: WebAssembly.Module;
   /** The memory of a new instance. */
   readonly initialBytes: number;
+  /** The fuel between two checks of the clock. The default assumes the slowest instructions. */
+  readonly sliceFuel?: number;
 }
 
 /** Validates, instruments and compiles a module. `bytes` must not change meanwhile. */

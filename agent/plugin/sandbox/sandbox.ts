@@ -77,7 +77,7 @@ export class Sandbox {
 
   /** Returns the exported functions. */
   instantiate(
-    { module, initialBytes }: PreparedModule,
+    { module, initialBytes, sliceFuel }: PreparedModule,
     imports: Record<string, HostFunctions>,
   ): Record<string, GuestFunction | undefined> {
     this.reserve(initialBytes);
@@ -87,7 +87,7 @@ export class Sandbox {
     this.memory.attach(memory.buffer);
     table.set(
       HOST_FUNCTIONS.refuel,
-      asTableElement((rest) => this.meter.refuel(rest)),
+      asTableElement((rest) => this.meter.refuel(rest, sliceFuel)),
     );
     table.set(
       HOST_FUNCTIONS.grow,

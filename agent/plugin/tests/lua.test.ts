@@ -1,7 +1,7 @@
 // Envoy's Lua stream API. test/differential/lua-language.test.ts compares the language itself.
 import { expect, test } from "bun:test";
 import { createHash } from "node:crypto";
-import { readFileSync } from "node:fs";
+import { readdirSync, readFileSync } from "node:fs";
 import { bytesOf } from "#agent/base/bytes.ts";
 import { systemTimers } from "#agent/os/sys/clock.ts";
 import { checkPlugin } from "#agent/plugin/check.ts";
@@ -20,8 +20,9 @@ const httpCall = (cluster: string, options = "500") =>
 
 test("the committed interpreter was built from the current sources", () => {
   const hash = createHash("sha256");
-  for (const name of ["bit.c", "library.lua", "luajit.patch", "main.c", "stream.lua"])
-    hash.update(readFileSync(`agent/plugin/lua/interpreter/${name}`));
+  const folder = "agent/plugin/lua/interpreter";
+  for (const name of readdirSync(folder).sort())
+    if (/\.(c|lua|patch)$/.test(name)) hash.update(readFileSync(`${folder}/${name}`));
   expect(interpreter.sourcesSha256).toBe(hash.digest("hex"));
 });
 
@@ -36,6 +37,32 @@ test("a script reads, changes and lists headers as bytes", async () => {
   );
   expect(printed()).toEqual([",5\t2\t5\t0", ":method3", ":path1", "x-a0", "x-a1", "x-b6000"]);
   expect(exchange.request.header("x-b")).toBe(long);
+});
+
+test("strings of each length are copied, compared and found as keys by all their bytes", async () => {
+  const { printed } = await start(`local text, keys = "", {}
+    for length = 1, 80 do
+      text = text .. string.char(length)
+      keys[text] = length
+      for i = 1, length do
+        local before, after = text:sub(1, i - 1), text:sub(i + 1)
+        assert(text:byte(i) == i and keys[before .. string.char(i) .. after] == length)
+        assert(not text:find(before .. "~" .. after, 1, true))
+      end
+    end
+    print(#text, ("@AZ[az{"):lower(), ("@AZ[az{"):upper())`);
+  expect(printed()).toEqual(["80\t@az[az{\t@AZ[AZ{"]);
+});
+
+test("patterns find runs of each length, with more classes than the matcher caches", async () => {
+  const { printed } = await start(`for byte = 128, 255 do
+      local mark, run = string.char(byte), string.char(byte - 1):rep(byte % 20)
+      local text = run .. mark .. run
+      assert(text:match("[^" .. mark .. "]*") == run and text:match("(.-)" .. mark) == run)
+      assert(text:gsub(mark, "") == run .. run and text:gmatch("()" .. mark)() == #run + 1)
+    end
+    print(("xxb"):match("a?b"), ("xxb"):match("a*b"), ("xxb"):match("a-b"), ("xxb"):match("()$"))`);
+  expect(printed()).toEqual(["b\tb\tb\t4"]);
 });
 
 test("body() holds the request until its trailers, and setBytes() replaces the body", async () => {

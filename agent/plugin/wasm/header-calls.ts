@@ -38,7 +38,7 @@ export function headerCalls(vm: AbiState): HostFunctions {
     proxy_get_header_map_pairs(type, pointerOut, lengthOut) {
       const map = mapOf(vm, type);
       if (map === undefined) return STATUS.badArgument;
-      return vm.output(writePairs(map.entries()), pointerOut, lengthOut);
+      return vm.output(map.serialize(), pointerOut, lengthOut);
     },
     proxy_get_header_map_size(type, out) {
       const map = mapOf(vm, type);
@@ -101,6 +101,7 @@ const readOnly = (fields: readonly HeaderField[]): HeaderMap => ({
   size: fields.length,
   values: (wanted) => fields.filter(([name]) => name === wanted).map(([, value]) => value),
   entries: () => fields,
+  serialize: () => writePairs(fields),
   add: () => false,
   set: () => false,
   remove: () => false,

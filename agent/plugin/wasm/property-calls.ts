@@ -1,6 +1,5 @@
 // Host calls for Envoy's attributes and filter state. Zero bytes separate the segments of a path.
 import { asciiLowerCase, toByteString } from "#agent/base/bytes.ts";
-import { writePairs } from "#agent/plugin/header-pairs.ts";
 import type { PropertyValue } from "#agent/plugin/plugin.ts";
 import type { HostFunctions } from "#agent/plugin/sandbox/sandbox.ts";
 import { type AbiState, STATUS } from "./abi.ts";
@@ -47,7 +46,7 @@ function lookUp(vm: AbiState, path: string): string | Uint8Array | undefined {
     (second === "headers" || second === "trailers")
   ) {
     const map = host?.[second](first);
-    if (header === undefined) return map && writePairs(map.entries());
+    if (header === undefined) return map?.serialize();
     const values = map?.values(asciiLowerCase(header));
     return values?.length ? values.join(",") : undefined;
   }

@@ -74,6 +74,7 @@ export class WasmVm extends Vm<HttpContext> implements AbiState {
   output(data: string | Uint8Array, pointerOut: number, lengthOut: number): number {
     const { memory } = this.sandbox;
     // The allocator can make host calls, so each level of such a recursion would retain its data.
+    // It could also overwrite `data`, because serialized header maps share one buffer.
     const { allocate } = this.callbacks;
     if (allocate === undefined) throw new Trap("trap", "a host call cannot allocate at this point");
     this.callbacks.allocate = undefined;

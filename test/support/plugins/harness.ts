@@ -5,6 +5,7 @@ import { LineLog } from "#agent/base/log.ts";
 import { systemTimers } from "#agent/os/sys/clock.ts";
 import { threadCpuMs } from "#agent/os/sys/thread-cpu.ts";
 import type { PluginDeps } from "#agent/plugin/deps.ts";
+import { writePairs } from "#agent/plugin/header-pairs.ts";
 import { PLUGIN_LIMITS, type PluginLimits } from "#agent/plugin/limits.ts";
 import { prepareLua } from "#agent/plugin/lua/interpreter.ts";
 import type {
@@ -156,6 +157,9 @@ class Fields implements HeaderMap {
   }
   entries(): readonly HeaderField[] {
     return this.#fields;
+  }
+  serialize(): Uint8Array {
+    return writePairs(this.#fields);
   }
   add(name: string, value: string): boolean {
     return this.size < 100 && !value.includes("\n") && this.#fields.push([name, value]) > 0;

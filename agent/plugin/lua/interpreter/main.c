@@ -1,5 +1,7 @@
 // The Lua interpreter as a WebAssembly module. ../lua-vm.ts is its host, and trusts nothing here.
 // Run build.sh after a change.
+#include <ctype.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <wasi/api.h>
@@ -41,6 +43,18 @@ __attribute__((noinline)) static void try_call(void *function, void *state, void
 #define LUA_USE_AFORMAT
 #define LUA_STRFTIMEOPTIONS {"aAbBcCdDeFgGhHIjmMnprRsStTuUVwWxXyYzZ%", ""}
 #define L_tmpnam 1 // only unreachable code uses it
+
+#include "strings.c"
+// Lua ignores the result of memcpy, and compares that of memcmp only with 0.
+#define memcpy(to, from, length) copy_bytes((char *)(to), (const char *)(from), length)
+#define memcmp(a, b, length) (!equal_bytes((const char *)(a), (const char *)(b), length))
+// These replace the C library's, so that the compiler can inline them.
+#define tolower lower_byte
+#define toupper upper_byte
+static inline int lower_byte(int byte) { return byte + 32 * isupper(byte); }
+static inline int upper_byte(int byte) { return byte - 32 * islower(byte); }
+// Each collection marks the whole library, so it waits for at least this much garbage.
+#define GARBAGE_BYTES_MIN (192 * 1024)
 
 // Lua is compiled as one unit. These names select the internal parts of its headers.
 #define LUA_CORE
@@ -123,6 +137,33 @@ static int bind(lua_State *L) {
   return 1;
 }
 
+// Upvalues: the serialized map, the next pair's index, and the offset of its name among the strings.
+static int next_pair(lua_State *L) {
+  TValue *upvalues = clCvalue(L->ci->func)->upvalue;
+  const uint32_t *numbers = (const uint32_t *)svalue(upvalues);
+  uint64_t size = tsvalue(upvalues)->len;
+  uint32_t index = (int)nvalue(upvalues + 1), offset = (int)nvalue(upvalues + 2);
+  if (index == numbers[0]) return 0;
+  uint64_t at = 4 + 8ull * numbers[0] + offset;
+  const uint32_t *lengths = numbers + 1 + 2 * index;
+  if (at > size || at + lengths[0] + lengths[1] + 2 > size) return luaL_error(L, "malformed list of pairs");
+  setnvalue(upvalues + 1, index + 1);
+  setnvalue(upvalues + 2, offset + lengths[0] + lengths[1] + 2);
+  lua_pushlstring(L, svalue(upvalues) + at, lengths[0]);
+  lua_pushlstring(L, svalue(upvalues) + at + lengths[0] + 1, lengths[1]);
+  return 2;
+}
+
+// each_pair(bytes) returns an iterator over a map in the format of ../../header-pairs.ts.
+static int each_pair(lua_State *L) {
+  luaL_argcheck(L, lua_type(L, 1) == LUA_TSTRING && lua_rawlen(L, 1) >= 4, 1, "malformed list of pairs");
+  lua_settop(L, 1);
+  lua_pushinteger(L, 0);
+  lua_pushinteger(L, 0);
+  lua_pushcclosure(L, next_pair, 3);
+  return 1;
+}
+
 // The message handler. Prefixes the script's current line, unless the message names one.
 static int add_line(lua_State *L) {
   const char *message = lua_isstring(L, -1) ? lua_tostring(L, -1) : "the error is not a string";
@@ -156,11 +197,13 @@ EXPORT(load) int load_script(char *source, size_t length) {
   srand(random_seed());
   for (int i = 0; i < sizeof libraries / sizeof *libraries; i++) luaL_requiref(L, libraries[i].name, libraries[i].func, 1);
   lua_settop(L, 0);
-  // The results of library.lua are the arguments of stream.lua, whose result is the handle.
+  // each_pair and the results of library.lua are the arguments of stream.lua, whose result is the handle.
   if (luaL_loadbuffer(L, STREAM, sizeof STREAM, "=stream") || luaL_loadbuffer(L, LIBRARY, sizeof LIBRARY, "=library"))
     return report_error(L);
+  lua_pushcfunction(L, each_pair);
+  lua_insert(L, -2);
   lua_pushcfunction(L, bind);
-  if (lua_pcall(L, 1, 2, 0) || lua_pcall(L, 2, 1, 0)) return report_error(L);
+  if (lua_pcall(L, 1, 2, 0) || lua_pcall(L, 3, 1, 0)) return report_error(L);
   lua_pushcfunction(L, add_line);
   if (luaL_loadbuffer(L, source, length, "=script") || lua_pcall(L, 0, 0, -2)) return report_error(L);
   free(source);

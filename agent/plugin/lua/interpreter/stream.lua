@@ -1,8 +1,8 @@
 -- Envoy's stream API, on the operations of ../operations.ts. Run build.sh after a change.
 -- The objects hold no state. They refer to the running request, so a request allocates none.
-local bind, unsupported = ...
+local each_pair, bind, unsupported = ...
 local error, ipairs, next, pairs, setmetatable, tonumber, tostring, type = error, ipairs, next, pairs, setmetatable, tonumber, tostring, type
-local byte, char, format, gmatch, sub = string.byte, string.char, string.format, string.gmatch, string.sub
+local char, format, gmatch, sub = string.char, string.format, string.gmatch, string.sub
 local concat, floor = table.concat, math.floor
 
 -- Lists of alternating names and values cross to the host in the format of ../../header-pairs.ts.
@@ -12,23 +12,6 @@ local function pack(list)
   local lengths = {}
   for i, text in ipairs(list) do lengths[i] = u32(#text) end
   return u32(#list / 2) .. concat(lengths) .. concat(list, "\0") .. "\0"
-end
-
-local function number_at(bytes, at)
-  local a, b, c, d = byte(bytes, at, at + 3)
-  return a + 256 * (b + 256 * (c + 256 * d))
-end
-
-local function each_pair(bytes)
-  local index, count = 0, number_at(bytes, 1)
-  local at = 5 + 8 * count
-  return function()
-    if index == count then return end
-    local name_at, value_at = at, at + number_at(bytes, 5 + 8 * index) + 1
-    at = value_at + number_at(bytes, 9 + 8 * index) + 1
-    index = index + 1
-    return sub(bytes, name_at, value_at - 2), sub(bytes, value_at, at - 2)
-  end
 end
 
 local function text_of(value)

@@ -1,7 +1,11 @@
 // A copy of a head, from which plug-ins read. It makes strings only for the headers that they ask
 // for, and its memory is reused. Converting whole heads was most of a small plug-in's cost.
+
+import { readLatin1 } from "#agent/base/bytes.ts";
+import type { PairWriter } from "#agent/plugin/header-pairs.ts";
 import {
   type Field,
+  type MessageHeaders,
   NO_FIELDS,
   NO_TEXTS,
   type ReceivedFields,
@@ -10,7 +14,7 @@ import {
 } from "#agent/plugin/http/message-headers.ts";
 import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
 import { HeadCopy } from "#agent/proxy/http/request/head-copy.ts";
-import { binaryString, readFields } from "./wire.ts";
+import { readFields } from "./wire.ts";
 
 const FREE_MAX = 512;
 const OF_REQUEST = [":authority", ":path", ":method", ":scheme"];
@@ -76,7 +80,7 @@ export class StoredHead implements ReceivedFields {
 
   /** A request's target, or a response's reason phrase. */
   get lineText(): string {
-    return binaryString(this.#copy.bytes, this.#start, this.#end);
+    return readLatin1(this.#copy.bytes, this.#start, this.#end);
   }
 
   get length(): number {
@@ -100,9 +104,23 @@ export class StoredHead implements ReceivedFields {
     return [...pseudo, ...readFields(this.#copy), ...this.#more];
   }
 
+  writeTo(writer: PairWriter, headers: MessageHeaders): void {
+    const copy = this.#copy;
+    for (const name of this.#pseudo) headers.writeReceived(writer, name, this.#pseudoValue(name));
+    for (let i = 0; i < copy.fieldCount; i++)
+      if (copy.dropped[i] === 0 && !this.#isAnyOf(i, headers.removed)) writer.addField(copy, i);
+    for (const { name, value } of this.#more) headers.writeReceived(writer, name, value);
+  }
+
   release(): void {
     this.#copy.clear();
     if (this.#free.length < FREE_MAX) this.#free.push(this);
+  }
+
+  #isAnyOf(index: number, names: readonly string[]): boolean {
+    for (let i = 0; i < names.length; i++)
+      if (this.#copy.isNamed(index, names[i] as string)) return true;
+    return false;
   }
 
   #pseudoValue(name: string): string {
@@ -115,6 +133,6 @@ export class StoredHead implements ReceivedFields {
 
   #valueAt(index: number): string {
     const { bytes, fields } = this.#copy;
-    return binaryString(bytes, fields[index * 4 + 2] as number, fields[index * 4 + 3] as number);
+    return readLatin1(bytes, fields[index * 4 + 2] as number, fields[index * 4 + 3] as number);
   }
 }

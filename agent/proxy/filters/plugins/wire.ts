@@ -1,7 +1,7 @@
 // Converts between HTTP/1.1 bytes and the headers, content and trailers that plug-ins see. A plug-in
 // never writes framing: the encoder checks each body against the head that was sent.
 
-import { concat, readText } from "#agent/base/bytes.ts";
+import { concat, readLatin1, readText } from "#agent/base/bytes.ts";
 import { BodyBuffer } from "#agent/plugin/http/body-buffer.ts";
 import {
   type Field,
@@ -16,10 +16,6 @@ import { BodyReader, type Framing } from "#agent/protocol/http1/body.ts";
 import type { BodyKind, Head } from "#agent/protocol/http1/head.ts";
 import { withoutBlanks } from "#agent/proxy/filters/mutations.ts";
 
-/** Unlike readLatin1(), its cost does not depend on the bytes, which a client chooses. */
-export const binaryString = (bytes: Uint8Array, start: number, end: number): string =>
-  Buffer.prototype.toString.call(bytes, "latin1", start, end);
-
 /** Converts a binary string to the text that policies compare (ADR 101). */
 export const textOf = (binary: string): string =>
   readText(fromBinaryString(binary), 0, binary.length);
@@ -30,7 +26,7 @@ export function readFields(head: Head): Field[] {
   const list: Field[] = [];
   for (let i = 0; i < head.fieldCount; i++) {
     if (dropped[i] === 1) continue;
-    const value = binaryString(bytes, fields[i * 4 + 2] as number, fields[i * 4 + 3] as number);
+    const value = readLatin1(bytes, fields[i * 4 + 2] as number, fields[i * 4 + 3] as number);
     list.push(receivedField(head.name(i), value));
   }
   return list;
@@ -72,7 +68,7 @@ function writeText(text: string, to: Uint8Array, at: number): number {
 
 /** Parses valid field lines that end in CR or CRLF. */
 export function parseLines(bytes: Uint8Array, length: number): Field[] {
-  const lines = binaryString(bytes, 0, length).matchAll(/([^\r\n:]+):[ \t]*([^\r]*)\r/g);
+  const lines = readLatin1(bytes, 0, length).matchAll(/([^\r\n:]+):[ \t]*([^\r]*)\r/g);
   return Array.from(lines, ([, name = "", value = ""]) => receivedField(name, value));
 }
 

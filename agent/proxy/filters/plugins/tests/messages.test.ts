@@ -1,6 +1,7 @@
 // Lua plug-ins with the less common forms of HTTP, their limits, and their telemetry.
-import { describe, expect, test } from "bun:test";
+import { describe, expect, spyOn, test } from "bun:test";
 import { BUFFERED_BYTES_MAX } from "#agent/plugin/http/stage.ts";
+import { GuestMemory } from "#agent/plugin/sandbox/guest-memory.ts";
 import { denialMessage } from "#agent/policy/explain/denial-messages.ts";
 import type { PluginConfig } from "#agent/policy/plugins.ts";
 import {
@@ -181,6 +182,23 @@ test("a script sees a failed call if its service is gone, and can deny the reque
   const script = `handle:respond((${call("outbound|80||gone.default.mesh")}), "")`;
   const { hop } = await hopWith("outbound", [script], respondEach(OK));
   expect([hop.send(GET).statuses, hop.seen]).toEqual([[503], ""]);
+});
+
+test("a deleted plug-in's memory is collected while its client stays connected", async () => {
+  const attach = spyOn(GuestMemory.prototype, "attach");
+  const script = "for _ in pairs(handle:headers()) do end";
+  const { hop, host } = await hopWith("inbound", [script, MARK], respondEach(OK));
+  expect(hop.send(GET).statuses).toEqual([200]);
+  const memory = new WeakRef(attach.mock.lastCall?.[0] as ArrayBuffer);
+  attach.mockRestore();
+  changeWorkload(host, { plugins: [] });
+  // The collector scans the stack conservatively, so it can need several attempts.
+  for (let i = 0; i < 10 && memory.deref() !== undefined; i++) {
+    await new Promise((resolve) => setImmediate(resolve));
+    Bun.gc(true);
+  }
+  expect(memory.deref()?.byteLength).toBeUndefined();
+  expect(hop.client.closed).toBeUndefined();
 });
 
 describe.each([...WAYS, "mesh" as const])("a body after an early 2xx response, %s", (way) => {
