@@ -58,7 +58,7 @@ export class AgentLogs implements Subsystem {
     this.#config = config;
     this.#deps = deps;
     this.accessLines = new LineConsumer({
-      ...deps,
+      timers: deps.timers,
       write: (...batch) => this.writeAccess(...batch),
     });
     this.#own = this.#queue("stderr", standardStream(2), 0);

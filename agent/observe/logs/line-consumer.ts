@@ -1,14 +1,13 @@
 // Reads the data threads' access log lines from shared memory, on the main thread. See
 // shared-lines.ts.
-import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
+import type { Timer, Timers } from "#agent/base/clock.ts";
 import type { LogDestination } from "#agent/policy/telemetry.ts";
 import { type LinesEvent, SharedLines } from "./shared-lines.ts";
 
-/** Minimum time between two reads, unless a batch is full. A line after a pause is read at once. */
-export const READ_INTERVAL_MS = 50;
+/** Under load, a line waits in shared memory for up to this time. */
+export const POLL_INTERVAL_MS = 100;
 
 export interface LineConsumerDeps {
-  readonly clock: Clock;
   readonly timers: Timers;
   /** `lines` is valid only during the call. `dropped` counts the lines that did not fit. */
   write(lines: Uint8Array, dropped: number, to: LogDestination): void;
@@ -23,7 +22,6 @@ interface Source {
 export class LineConsumer {
   readonly #deps: LineConsumerDeps;
   readonly #sources = new Map<string, Source>();
-  #nextReadMs = Number.NEGATIVE_INFINITY;
   #timer: Timer | undefined;
 
   constructor(deps: LineConsumerDeps) {
@@ -32,10 +30,7 @@ export class LineConsumer {
 
   /** `thread` is a serial number, which a replacement does not reuse. */
   onEvent(thread: number, to: LogDestination, event: LinesEvent): void {
-    const { clock, timers } = this.#deps;
-    const waitMs = event.is === "first_line" ? this.#nextReadMs - clock.nowMs() : 0;
-    if (waitMs > 0) this.#timer ??= timers.after(waitMs, () => this.read(), 0);
-    else this.read();
+    this.read();
     if (event.is !== "replaced") return;
     const key = JSON.stringify([thread, to]);
     if (event.memory === undefined) this.#sources.delete(key);
@@ -55,7 +50,7 @@ export class LineConsumer {
     for (const { shared, to } of this.#sources.values()) {
       const { lines, dropped } = shared.take();
       if (lines.length + dropped === 0) continue;
-      this.#nextReadMs = this.#deps.clock.nowMs() + READ_INTERVAL_MS;
+      this.#timer ??= this.#deps.timers.after(POLL_INTERVAL_MS, () => this.read(), 0);
       this.#deps.write(lines, dropped, to);
     }
   }

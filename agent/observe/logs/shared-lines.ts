@@ -4,13 +4,19 @@
 // One word holds the active half and its length. The data thread copies a line to the end of that
 // half, and publishes it with a compare-and-swap. The main thread switches halves, and then reads
 // the old one. It therefore sees only whole lines, also if the data thread dies.
+//
+// The main thread polls until it finds no lines. Only the next line after that needs a message.
 import { copyBytes } from "#agent/base/copy-bytes.ts";
 import type { LogLine } from "#agent/base/format/log-line.ts";
 
-/** The header's words. STATE is twice the length, plus the number of the active half. */
+/** The header's words. */
 const STATE = 0;
 const DROPPED = 1;
 const HEADER_BYTES = 8;
+/** The bits of STATE. */
+const HALF = 1;
+const IS_POLLED = 2;
+const LENGTH_SHIFT = 2;
 const LINE_FEED = 10;
 
 /** The main thread reads a batch of this size without a delay. */
@@ -33,17 +39,20 @@ export class SharedLines {
     this.capacity = this.#bytes.length >> 1;
   }
 
-  /** Appends the line and a line feed. Returns the unread bytes before it, or -1 if it does not fit. */
-  append({ bytes, length }: Line): number {
+  /** Appends the line and a line feed. With `needs_read`, the caller notifies the main thread. */
+  append({ bytes, length }: Line): "added" | "needs_read" | "full" {
     for (;;) {
       const state = Atomics.load(this.#header, STATE);
-      const unread = state >> 1;
-      if (unread + length >= this.capacity) return -1;
-      const at = (state & 1) * this.capacity + unread;
+      const unread = state >> LENGTH_SHIFT;
+      if (unread + length >= this.capacity) return "full";
+      const at = (state & HALF) * this.capacity + unread;
       copyBytes(bytes, 0, length, this.#bytes, at);
       this.#bytes[at + length] = LINE_FEED;
-      const next = state + 2 * (length + 1);
-      if (Atomics.compareExchange(this.#header, STATE, state, next) === state) return unread;
+      const next = state + ((length + 1) << LENGTH_SHIFT);
+      if (Atomics.compareExchange(this.#header, STATE, state, next) !== state) continue;
+      const isFirst = unread === 0 && (state & IS_POLLED) === 0;
+      const fillsBatch = unread <= BATCH_BYTES && unread + length >= BATCH_BYTES;
+      return isFirst || fillsBatch ? "needs_read" : "added";
     }
   }
 
@@ -51,10 +60,12 @@ export class SharedLines {
     Atomics.add(this.#header, DROPPED, 1);
   }
 
-  /** Removes the unread lines. They are valid until the next call. */
+  /** Removes the unread lines, which are valid until the next call. If there are any, poll again. */
   take(): { readonly lines: Uint8Array; readonly dropped: number } {
-    const half = Atomics.load(this.#header, STATE) & 1;
-    const length = Atomics.exchange(this.#header, STATE, 1 - half) >> 1;
+    const state = Atomics.load(this.#header, STATE);
+    const half = state & HALF;
+    const next = (half ^ HALF) | (state >> LENGTH_SHIFT > 0 ? IS_POLLED : 0);
+    const length = Atomics.exchange(this.#header, STATE, next) >> LENGTH_SHIFT;
     const start = half * this.capacity;
     const dropped = Atomics.exchange(this.#header, DROPPED, 0);
     return { lines: this.#bytes.subarray(start, start + length), dropped };
@@ -65,7 +76,7 @@ export class SharedLines {
 export type LinesEvent =
   /** Further lines go to `memory`, if there is one. The old memory may have unread lines. */
   | { readonly is: "replaced"; readonly memory: SharedArrayBuffer | undefined }
-  | { readonly is: "first_line" | "full_batch" };
+  | { readonly is: "needs_read" };
 
 /** The data thread's side. It allocates the memory for the first line. */
 export class LineProducer {
@@ -79,13 +90,14 @@ export class LineProducer {
   /** Copies the line, or counts it as dropped. */
   add(line: Line): void {
     const lines = this.#lines ?? this.#allocate(CAPACITY_BYTES_MIN);
-    let unread = lines.append(line);
-    if (unread < 0 && lines.capacity < CAPACITY_BYTES_MAX)
-      unread = this.#allocate(2 * lines.capacity).append(line);
-    if (unread < 0) lines.countDropped();
-    else if (unread === 0) this.#notify({ is: "first_line" });
-    else if (unread <= BATCH_BYTES && unread + line.length >= BATCH_BYTES)
-      this.#notify({ is: "full_batch" });
+    const outcome = lines.append(line);
+    if (outcome === "added") return;
+    if (outcome === "needs_read") this.#notify({ is: outcome });
+    else if (lines.capacity === CAPACITY_BYTES_MAX) lines.countDropped();
+    else {
+      this.#allocate(2 * lines.capacity);
+      this.add(line);
+    }
   }
 
   /** Releases the memory if it has grown. */
