@@ -270,20 +270,22 @@ export function readResume(bytes: Uint8Array, at: number): Resume | undefined {
   };
 }
 
-/** Encodes one word for each of PHASES, in steps of 0.1 ms. */
+const TIMING_PAYLOAD = new Uint8Array(TIMING_BYTES);
+
+/** Encodes one word for each of PHASES, in steps of 0.1 ms. The result is valid until the next call. */
 export function writeTiming(durations: PhaseDurations): Uint8Array {
-  const payload = new Uint8Array(TIMING_BYTES);
-  PHASES.forEach((phase, i) => {
-    const steps = Math.round(durations[phase] * STEPS_PER_MS);
+  const payload = TIMING_PAYLOAD;
+  for (let i = 0; i < PHASES.length; i++) {
+    const steps = Math.round((durations[i] as number) * STEPS_PER_MS);
     writeWord(payload, i * WORD_BYTES, Math.min(steps, 2 ** 32 - 1));
-  });
+  }
   return payload;
 }
 
 export function readTiming(bytes: Uint8Array, at: number): PhaseDurations {
   const durations = zeroDurations();
-  PHASES.forEach((phase, i) => {
-    durations[phase] = readWord(bytes, at + i * WORD_BYTES) / STEPS_PER_MS;
-  });
+  for (let i = 0; i < PHASES.length; i++) {
+    durations[i] = readWord(bytes, at + i * WORD_BYTES) / STEPS_PER_MS;
+  }
   return durations;
 }

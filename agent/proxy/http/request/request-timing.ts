@@ -7,7 +7,8 @@
 // The destination's agent reports its own phases. They replace `app`, and the remainder is `network`.
 import type { Clock } from "#agent/base/clock.ts";
 import {
-  PHASES,
+  PHASE_INDEX,
+  type PhaseIndex,
   type Phase,
   type PhaseDurations,
   STEPS_PER_MS,
@@ -20,7 +21,7 @@ export class RequestTiming {
   sentMs: number | undefined;
   readonly #clock: Pick<Clock, "nowMs" | "preciseMs">;
   readonly #durations = zeroDurations();
-  #phase: Phase = "queue";
+  #phase: PhaseIndex = PHASE_INDEX.queue;
   #sinceMs: number;
   #isInPlugins = false;
   /** When the last attempt first requested a connection. */
@@ -41,20 +42,20 @@ export class RequestTiming {
   /** Rounded milliseconds. `network` is undefined unless the destination's agent has reported. */
   durationOf(phase: Phase): number | undefined {
     if (phase === "network" && !this.#hasReport) return undefined;
-    return Math.round(this.#durations[phase] * STEPS_PER_MS) / STEPS_PER_MS;
+    return Math.round(this.#durations[PHASE_INDEX[phase]] * STEPS_PER_MS) / STEPS_PER_MS;
   }
 
   /** Adds the time since the last call to the current phase, and returns the current time. */
   update(): number {
     const nowMs = this.#clock.preciseMs?.() ?? this.#clock.nowMs(); // a plug-in runs within one iteration
-    this.#durations[this.#isInPlugins ? "plugins" : this.#phase] += nowMs - this.#sinceMs;
+    this.#durations[this.#isInPlugins ? PHASE_INDEX.plugins : this.#phase] += nowMs - this.#sinceMs;
     this.#sinceMs = nowMs;
     return nowMs;
   }
 
   enter(phase: Phase): void {
     this.update();
-    this.#phase = phase;
+    this.#phase = PHASE_INDEX[phase];
   }
 
   /** Pass true while a plug-in runs or keeps a message waiting. */
@@ -80,9 +81,9 @@ export class RequestTiming {
   onRetry(): void {
     this.enter("retry");
     const own = this.#durations;
-    own.retry += own.connect + own.app;
-    own.connect = 0;
-    own.app = 0;
+    own[PHASE_INDEX.retry] += own[PHASE_INDEX.connect] + own[PHASE_INDEX.app];
+    own[PHASE_INDEX.connect] = 0;
+    own[PHASE_INDEX.app] = 0;
     this.sentMs = undefined;
     this.#attemptMs = undefined;
     this.#upstream = undefined;
@@ -98,7 +99,7 @@ export class RequestTiming {
 
   /** Call it before each write of the response. It reports once, before the final head. */
   reportTo(downstream: Stream): void {
-    if (downstream.wantsTiming !== true || this.#phase !== "transfer") return;
+    if (downstream.wantsTiming !== true || this.#phase !== PHASE_INDEX.transfer) return;
     this.update();
     downstream.reportTiming?.(this.#durations);
   }
@@ -106,14 +107,14 @@ export class RequestTiming {
   /** The peer is not trusted, so its phases are limited to the time that this agent has waited. */
   #merge(reported: PhaseDurations): void {
     const own = this.#durations;
-    let leftMs = own.app;
-    own.app = 0;
-    for (const phase of PHASES) {
+    let leftMs = own[PHASE_INDEX.app];
+    own[PHASE_INDEX.app] = 0;
+    for (let phase = 0 as PhaseIndex; phase < own.length; phase++) {
       const ms = Math.min(leftMs, reported[phase]);
       own[phase] += ms;
       leftMs -= ms;
     }
-    own.network += leftMs;
+    own[PHASE_INDEX.network] += leftMs;
     this.#hasReport = true;
   }
 }

@@ -1,7 +1,7 @@
 // Injects a delay at one place of two agents' data path, and expects it in that phase alone.
 
 import { describe, expect, test } from "bun:test";
-import { PHASES, phaseField, zeroDurations } from "#agent/base/format/phases.ts";
+import { PHASES, phaseField } from "#agent/base/format/phases.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import type { Direction } from "#agent/plugin/plugin.ts";
 import { DEFAULT_RETRY } from "#agent/policy/default-route.ts";
@@ -236,6 +236,6 @@ test("a peer cannot report more than the wait, and without a report the network 
     request.onResponse();
     return [request.durationOf("app"), request.durationOf("network")];
   };
-  expect(phasesWith({ ...zeroDurations(), app: 1e8 })).toEqual([50, 0]);
+  expect(phasesWith([0, 0, 0, 0, 1e8, 0, 0])).toEqual([50, 0]);
   expect(phasesWith(undefined)).toEqual([50, undefined]);
 });
