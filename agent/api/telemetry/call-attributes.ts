@@ -138,7 +138,7 @@ const ATTRIBUTES = new Map(
     "response.code_details": text(field("response_code_details")),
     "response.flags": int(({ flags }) => flagBits(flags)),
     "response.grpc_status": int(field("grpc_status")),
-    "response.total_size": int(field("bytes_sent")),
+    "response.total_size": int((call) => call.responseBytes ?? field("bytes_sent")(call)),
     "request.duration": { type: "duration", read: (call: LoggedCall) => call.durationMs },
     "request.method": text(field("method")),
     "request.path": text(field("path")),
@@ -149,7 +149,7 @@ const ATTRIBUTES = new Map(
     "request.id": text(field("request_id")),
     "request.useragent": text((call) => call.header("request", "user-agent")),
     "request.referer": text((call) => call.header("request", "referer")),
-    "request.total_size": int(field("bytes_received")),
+    "request.total_size": int((call) => call.requestBytes ?? field("bytes_received")(call)),
     "connection.mtls": {
       type: "bool",
       read: (call: LoggedCall) => call.traffic.security === "mutual_tls",

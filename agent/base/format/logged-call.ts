@@ -55,6 +55,9 @@ export interface LoggedCall {
   /** Set if the agent terminates the client's TLS, or that of its agent. */
   readonly tls?: TlsParameters | undefined;
   readonly grpcStatus?: string | undefined;
+  /** The sizes of HTTP messages with their heads. The record counts only the bodies, as in Envoy. */
+  readonly requestBytes?: number;
+  readonly responseBytes?: number;
   readonly attempts?: number | undefined;
   /** As received. `name` is in lower case. The result is valid until the next call. */
   header(of: "request" | "response", name: string): FieldText | undefined;

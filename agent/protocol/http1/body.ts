@@ -138,6 +138,8 @@ export class BodyReader {
   isDone = true;
   /** Bytes of this body scanned so far, chunk framing included. */
   bytesSeen = 0;
+  /** The same without the framing. */
+  contentBytes = 0;
   /** The run of content found by the last nextContent(). */
   contentStart = 0;
   contentEnd = 0;
@@ -168,6 +170,7 @@ export class BodyReader {
   /** Starts the body of a parsed head. */
   begin(framing: Framing): void {
     this.bytesSeen = 0;
+    this.contentBytes = 0;
     this.#kind = framing.bodyKind;
     this.#state = framing.bodyKind === "chunked" ? SIZE_FIRST : DATA;
     this.#left = framing.bodyKind === "length" ? framing.contentLength : 0;
@@ -206,6 +209,7 @@ export class BodyReader {
     while (refused === 0 && !this.isDone && p < end) {
       if (this.#state === DATA) {
         p = this.#takeData(p, Math.min(end, p + contentMax));
+        this.contentBytes += p - this.contentStart;
         break;
       }
       refused = this.#take(bytes[p] as number);

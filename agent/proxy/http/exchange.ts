@@ -241,6 +241,7 @@ export class Exchange
     this.startMs = nowMs;
     this.attemptStartMs = nowMs;
     this.requestBytes = 0;
+    this.requestBody.contentBytes = 0;
     this.responseBytes = 0;
     this.status = 0;
     this.flags = "-";

@@ -1,6 +1,7 @@
 // Writes the current response to the client. Handles keep-alive, HTTP/1.0 clients and the buffering
 // of unsent bytes.
 import type { Stream } from "#agent/base/net/net.ts";
+import { BodyReader } from "#agent/protocol/http1/body.ts";
 import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
 import { encodeReply } from "#agent/protocol/http1/local-reply.ts";
 import { SendBuffer } from "#agent/proxy/buffers/send-buffer.ts";
@@ -18,6 +19,8 @@ export interface ResponseSink {
   sendResponse(bytes: Uint8Array, start: number, end: number): void;
 }
 
+const HEAD_END = Buffer.from("\r\n\r\n");
+
 export class ResponseWriter {
   readonly #exchange: { readonly connection: ResponseSink };
   readonly #context: WriterContext;
@@ -32,6 +35,11 @@ export class ResponseWriter {
   /** An HTTP/0.9 client: no response head either. */
   #isSimple = false;
   #dechunker: Dechunker | undefined;
+  /** The body bytes passed to this writer, without chunk framing. */
+  contentBytes = 0;
+  #isChunked = false;
+  /** Counts the content of a chunked body. A filter may have changed it since the upstream's scan. */
+  #chunks: BodyReader | undefined;
 
   constructor(exchange: { readonly connection: ResponseSink }, context: WriterContext) {
     this.#exchange = exchange;
@@ -52,6 +60,7 @@ export class ResponseWriter {
   reset(): void {
     this.keepsAlive = true;
     this.isComplete = false;
+    this.contentBytes = 0;
     this.#isHead = false;
     this.isHttp10 = false;
     this.#isSimple = false;
@@ -85,6 +94,7 @@ export class ResponseWriter {
       isLast: !this.keepsAlive,
       isHead: this.#isHead,
     });
+    this.contentBytes = bytes.length - Buffer.prototype.indexOf.call(bytes, HEAD_END) - HEAD_END.length;
     connection.sendResponse(bytes, 0, bytes.length);
     return bytes.length;
   }
@@ -104,6 +114,8 @@ export class ResponseWriter {
     const { connection } = this.#exchange;
     if (head.bodyKind === "until_close" || connection.closesAfterThis) this.keepsAlive = false;
     const { sender } = this.#context;
+    this.#beginCount(head);
+    this.#count(bytes, headEnd, stop);
     const strips = this.isHttp10 && head.isChunked;
     if (strips) {
       this.keepsAlive = false; // only a close can end the decoded body
@@ -111,7 +123,7 @@ export class ResponseWriter {
       this.#dechunker = new Dechunker();
     }
     if (this.#isSimple) {
-      if (headEnd < stop) this.sendBody(bytes, headEnd, stop);
+      if (headEnd < stop) this.#writeBody(bytes, headEnd, stop);
       return stop - headEnd;
     }
     const until = strips ? headEnd : stop;
@@ -120,7 +132,7 @@ export class ResponseWriter {
     if (cut < 0) return -1;
     const sent = sender.end - sender.start + stop - cut;
     connection.sendResponse(sender.bytes, sender.start, sender.end);
-    if (cut < stop) this.sendBody(bytes, cut, stop);
+    if (cut < stop) this.#writeBody(bytes, cut, stop);
     return sent;
   }
 
@@ -135,6 +147,24 @@ export class ResponseWriter {
   }
 
   sendBody(bytes: Uint8Array, start: number, end: number): void {
+    this.#count(bytes, start, end);
+    this.#writeBody(bytes, start, end);
+  }
+
+  #beginCount(head: ResponseHead): void {
+    this.#isChunked = head.bodyKind === "chunked";
+    if (!this.#isChunked) return;
+    this.#chunks ??= new BodyReader();
+    this.#chunks.begin(head);
+  }
+
+  #count(bytes: Uint8Array, start: number, end: number): void {
+    const chunks = this.#isChunked ? this.#chunks : undefined;
+    chunks?.scan(bytes, start, end);
+    this.contentBytes = chunks?.contentBytes ?? this.contentBytes + end - start;
+  }
+
+  #writeBody(bytes: Uint8Array, start: number, end: number): void {
     const { connection } = this.#exchange;
     if (this.#dechunker === undefined) connection.sendResponse(bytes, start, end);
     else this.#dechunker.scan(bytes, start, end, (b, s, e) => connection.sendResponse(b, s, e));

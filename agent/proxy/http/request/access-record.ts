@@ -124,7 +124,8 @@ export interface EndedRequest {
   readonly requestBytes: number;
   readonly responseBytes: number;
   readonly grpc: Pick<GrpcCall, "isFailed" | "label">;
-  readonly response: { readonly isHttp10: boolean };
+  readonly requestBody: { readonly contentBytes: number };
+  readonly response: { readonly isHttp10: boolean; readonly contentBytes: number };
   readonly attempts: {
     readonly transportFailure: string | undefined;
     readonly localEnd?: string | undefined;
@@ -191,6 +192,12 @@ export class EndedCall implements LoggedCall {
   get grpcStatus(): string | undefined {
     return this.#request.grpc.label;
   }
+  get requestBytes(): number {
+    return this.#request.requestBytes;
+  }
+  get responseBytes(): number {
+    return this.#request.responseBytes;
+  }
   get attempts(): number {
     return this.#request.attempts.attempts;
   }
@@ -253,8 +260,8 @@ function fillRecord(
   record["response_code_details"] = request.details;
   record["decision_id"] = request.decision;
   record["upstream_transport_failure_reason"] = request.attempts.transportFailure;
-  record["bytes_received"] = request.requestBytes;
-  record["bytes_sent"] = request.responseBytes;
+  record["bytes_received"] = request.requestBody.contentBytes;
+  record["bytes_sent"] = request.response.contentBytes;
   record["duration"] = Math.round(durationMs);
   record["duration_queue"] = timing?.durationOf("queue");
   record["duration_connect"] = timing?.durationOf("connect");
