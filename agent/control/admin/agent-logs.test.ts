@@ -1,5 +1,6 @@
 // Tests access log destinations on real files and sockets, and the level of the agent's own log.
 import { afterAll, expect, spyOn, test } from "bun:test";
+import { LineProducer } from "#agent/observe/logs/shared-lines.ts";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import {
@@ -157,6 +158,17 @@ test("a link in the log directory is not followed, and the dropped lines are cou
   );
 });
 
+test("the flush before an exit writes the lines that are still in shared memory", async () => {
+  const clock = new VirtualClock();
+  const deps = { clock, timers: clock, onLevel() {} };
+  const logs = new AgentLogs({ logLevel: "error", logDir: directory }, deps);
+  const to = { is: "file", name: "exit.log", maxBytes: 0, maxFiles: 1 } as const;
+  const producer = new LineProducer((event) => logs.accessLines.onEvent(0, to, event));
+  for (const line of "abc") producer.add({ bytes: Buffer.from(line), length: 1 });
+  await logs.flush();
+  expect(read("exit.log")).toBe("a\nb\nc\n");
+});
+
 test("a stalled log destination has a bounded queue, counts dropped lines and recovers", async () => {
   const clock = new VirtualClock();
   const stall = Promise.withResolvers<void>();
@@ -171,7 +183,7 @@ test("a stalled log destination has a bounded queue, counts dropped lines and re
       onRecovered: (lost) => events.push(`lost ${lost}`),
     },
   );
-  for (const line of "abcde") queue.add(Buffer.from(`${line}\n`));
+  for (const lines of ["a\n", "b\n", "c\nd\n", "e\n"]) queue.add(Buffer.from(lines));
   stall.resolve();
   await queue.flush();
   expect(events).toEqual(["a\n", 1, "the destination is too slow", 1, "b\nc\n", "lost 2"]);

@@ -2,7 +2,7 @@
 // compiler and two real data planes.
 import { expect, test } from "bun:test";
 import { readResources } from "#agent/api/read-yaml.ts";
-import { TAP_LEASE_MS, type Tap } from "#agent/api/session/taps.ts";
+import { TAIL_MAX, TAP_LEASE_MS, type Tap } from "#agent/api/session/taps.ts";
 import { LINE_BYTES_MAX } from "#agent/base/format/logged-call.ts";
 import { Evaluator } from "#agent/observe/expressions/evaluator.ts";
 import { failClosedForm } from "#agent/policy/fail-closed/closed-form.ts";
@@ -332,6 +332,42 @@ test("tailing the logs returns only logged calls, also earlier ones, without que
   expect(paths(outputs.read(tap).earlier)).toEqual(["/a1"]);
   for (const path of ["/a2?secret=1", "/a-quiet", "/other"]) request(path);
   expect(paths(outputs.read(tap).lines)).toEqual(["/a2"]);
+});
+
+test("the history holds the last logged calls, with the values of their lines", () => {
+  const { outputs, request } = logged(meshConfig({ ...STDOUT, accessLogEncoding: "JSON" }));
+  const headers = [[], ["user-agent: \xff\xc3\xa9"], ["x-forwarded-for: a", "x-forwarded-for: b"]];
+  const lines = Array.from({ length: TAIL_MAX + 5 }, (_, i) =>
+    request(`/${i}`.repeat(i === 50 ? 3_000 : 1 + (i % 7)), ...(headers[i % 3] ?? [])).trim(),
+  );
+  expect(lines[2]).toContain('"x_forwarded_for":"a,b"');
+  expect(outputs.read({ ...TAP, kind: "logs", tail: 1 }).earlier).toEqual(lines.slice(5));
+});
+
+test("byte counts cover the bodies without chunk framing, and total_size also the heads", () => {
+  const filter = { expression: "request.total_size > 30 && response.total_size > 30" };
+  const { mesh, app, request, lines } = logged(
+    meshConfig({ accessLogFormat: "%BYTES_RECEIVED% %BYTES_SENT%" }) +
+      logging("default/all", { ...to("envoy"), filter }),
+  );
+  app.response = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 3\r\n\r\nabc";
+  expect(request()).toBe("0 3\n");
+  app.response = "";
+  const chunked = "transfer-encoding: chunked\r\n\r\n2\r\nab\r\n";
+  const post = `POST / HTTP/1.1\r\nhost: server\r\n${chunked}0\r\n\r\n`;
+  mesh.dial("server.default.mesh", 80).send(bytesOfLatin1(post));
+  for (const piece of [`HTTP/1.1 200 OK\r\n${chunked}3\r\nc`, "de\r\n0\r\n\r\n"]) {
+    mesh.clock.pass(100);
+    app.send(piece);
+  }
+  mesh.clock.pass(100);
+  expect(lines().at(-1)).toBe("2 5");
+  const rejected = mesh.dial("server.default.mesh", 80);
+  mesh.client.plane.deps.accessLog.mode = "on";
+  rejected.send(bytesOfLatin1("GET / HTTP/1.1\r\n\r\n"));
+  mesh.clock.pass(100);
+  const body = rejected.text.split("\r\n\r\n")[1];
+  expect(mesh.client.records().at(-1)).toMatchObject({ bytes_received: 0, bytes_sent: body?.length });
 });
 
 test("the debug log names the endpoint and the reason of a failed attempt, and no query", () => {

@@ -110,6 +110,7 @@ function envoyConfig(filters: readonly string[]): string {
       })),
       logTo("tags", TAGS.map((tag) => `%CEL(${tag})%`).join("|")),
       logTo("durations", DURATIONS),
+      logTo("sizes", "%BYTES_RECEIVED% %BYTES_SENT%"),
     ],
   });
   const at = (name: string) => ({ pipe: { path: `${files}/${name}.sock` } });
@@ -253,4 +254,14 @@ test("Envoy measures the durations between the events that access-outputs.test.t
     poolMs <= requestMs - 95,
   ]).not.toContain(false);
   expect(backwards).toBeNaN();
+});
+
+test("Envoy counts the body bytes that access-outputs.test.ts expects", async () => {
+  const chunked = "transfer-encoding: chunked";
+  onRequest = (write) => write(`HTTP/1.1 200 OK\r\n${chunked}\r\n\r\n5\r\nabcde\r\n0\r\n\r\n`);
+  const client = connect(`${files}/envoy.sock`);
+  client.write(`${requestOf(`POST /\r\n${chunked}`)}2\r\nab\r\n0\r\n\r\n`);
+  await eventually("Envoy logs the sizes", () => linesOf("sizes").includes("2 5"));
+  client.destroy();
+  expect(linesOf("sizes")[0]).toBe("0 0");
 });
