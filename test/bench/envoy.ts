@@ -13,6 +13,8 @@ export interface EnvoyHop {
   readonly virtualHosts?: readonly object[];
   /** Further fields of the HTTP connection manager. */
   readonly connectionManager?: object;
+  /** Runtime settings, by key. */
+  readonly runtime?: object;
   /** Fields that replace those of the cluster `to`. Each entry gives one cluster. */
   readonly upstreams?: readonly object[];
   /** Names of `NAME.crt` and `NAME.key` in the benchmark's directory. */
@@ -153,6 +155,7 @@ export function startEnvoy(program: string, host: HostName, name: string, hop: E
   const upstreams = (hop.upstreams ?? [{}]).map((fields) => ({ ...cluster(hop), ...fields }));
   const config = {
     node: { id: name, cluster: name },
+    layered_runtime: hop.runtime && { layers: [{ name: "bench", static_layer: hop.runtime }] },
     static_resources: {
       listeners: [listener(host, hop)],
       clusters: [...upstreams, ...(hop.clusters ?? [])],

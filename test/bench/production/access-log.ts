@@ -6,26 +6,35 @@ import { until } from "#test/bench/hosts.ts";
 import { typed } from "#test/differential/istio/xds.ts";
 import { type Features, resource } from "./scenario.ts";
 
-const connectionManager = {
-  access_log: [
-    typed("access_loggers.file.v3.FileAccessLog", {
-      path: "/dev/stdout",
-      log_format: { text_format_source: { inline_string: ISTIO_TEXT_FORMAT } },
-    }),
-  ],
-};
+interface LogOptions {
+  /** Envoy's `log_format`. */
+  readonly envoyFormat?: object;
+  /** A CEL filter, which must select every request. */
+  readonly expression?: string;
+}
+
+function envoyHop({ envoyFormat, expression }: LogOptions) {
+  const logger = typed("access_loggers.file.v3.FileAccessLog", {
+    path: "/dev/stdout",
+    log_format: envoyFormat ?? { text_format_source: { inline_string: ISTIO_TEXT_FORMAT } },
+  });
+  const filter = expression && {
+    extension_filter: typed("access_loggers.filters.cel.v3.ExpressionFilter", { expression }),
+  };
+  return { connectionManager: { access_log: [{ ...logger, filter }] } };
+}
 
 const linesOf = (path: string): number =>
   Number.parseInt(execFileSync("wc", ["-l", path]).toString(), 10);
 
-export const accessLog = (): Features => ({
+export const accessLog = (options: LogOptions = {}): Features => ({
   resources: () => [
     resource("telemetry.istio.io/v1", "Telemetry", "logs", {
-      accessLogging: [{ providers: [{ name: "envoy" }] }],
+      accessLogging: [{ providers: [{ name: "envoy" }], filter: options.expression && { expression: options.expression } }],
     }),
   ],
-  outbound: { connectionManager },
-  inbound: { connectionManager },
+  outbound: envoyHop(options),
+  inbound: envoyHop(options),
   async verify({ name, pids }, _, sent) {
     for (const pid of pids) {
       const output = `/proc/${pid}/fd/1`;

@@ -1,5 +1,6 @@
 // The other features, each alone.
 import { extAuthz, keyedLimit } from "./admission.ts";
+import { TELEMETRY_SCENARIOS } from "./telemetry.ts";
 import { grpcStreams, uploads } from "./bodies.ts";
 import { consistentHash, endpointChanges } from "./endpoints.ts";
 import { browserOverHttp2, manySites } from "./gateways.ts";
@@ -16,6 +17,7 @@ export const FEATURE_SCENARIOS: Scenarios = {
   limit: { title: "A rate limit for each of 20,000 keys", features: () => keyedLimit(20_000), cpu },
   "authz-grpc": { title: "ext_authz over gRPC", features: () => extAuthz("GRPC"), cpu },
   "authz-http": { title: "ext_authz over HTTP", features: () => extAuthz("HTTP"), cpu },
+  ...TELEMETRY_SCENARIOS,
   "upload-64k": { title: "Uploads of 64 KB", features: () => uploads(65_536), cpu },
   "upload-1m": { title: "Uploads of 1 MB", features: () => uploads(1_048_576), cpu },
   streams: { title: "Messages on gRPC streams", features: grpcStreams, cpu },
