@@ -83,6 +83,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     await within(agent.timers, UNWIND_WITHIN_MS, unwound);
     throw error;
   }
+  fatalError.promise.catch(() => logs.accessLines.read()); // the process exits without a flush
   agent.memoryTrimmer.soon();
   agent.systemd.ready();
   return {

@@ -202,32 +202,37 @@ export const jsonKey = (name: string): Literal => compileLiteral(`"${JSON_STRING
 /** Bounded, because only our code names the fields of records. */
 const fieldKeys = new Map<string, Literal>();
 
-function renderField(line: LogLine, name: string, value: FieldValue): void {
-  if (value === undefined) return;
-  let key = fieldKeys.get(name);
-  if (key === undefined) {
-    key = jsonKey(name);
-    fieldKeys.set(name, key);
+function renderFields(line: LogLine, record: AccessRecord): void {
+  for (const name in record) {
+    const value = record[name];
+    if (value === undefined) continue;
+    line.key(fieldKeys.get(name) ?? addFieldKey(name));
+    line.json(value);
   }
-  line.key(key);
-  line.json(value);
+}
+
+function addFieldKey(name: string): Literal {
+  const key = jsonKey(name);
+  fieldKeys.set(name, key);
+  return key;
 }
 
 /** One JSON object. */
 export function renderRecord(line: LogLine, record: AccessRecord): void {
   line.openObject();
-  for (const name in record) renderField(line, name, record[name]);
+  renderFields(line, record);
   line.closeObject();
 }
 
 /** The default JSON line: the record, and the workload and direction that it belongs to. */
 export function renderCall(line: LogLine, call: LoggedCall): void {
-  const { record } = call;
   line.openObject();
-  for (const name in record) renderField(line, name, record[name]);
-  renderField(line, "upstream_peer_identity", calledIdentityOf(call));
-  renderField(line, "direction", directionOf(call));
-  renderField(line, "workload", ownWorkloadOf(call));
-  renderField(line, "service", call.traffic.service.host);
+  renderFields(line, call.record);
+  renderFields(line, {
+    upstream_peer_identity: calledIdentityOf(call),
+    direction: directionOf(call),
+    workload: ownWorkloadOf(call),
+    service: call.traffic.service.host,
+  });
   line.closeObject();
 }

@@ -115,7 +115,7 @@ export const recordedCall = (
 export const LINE_BYTES_MAX = 4_000;
 
 export const withoutQuery = (target: string | undefined): string | undefined =>
-  target?.split("?", 1)[0];
+  target?.includes("?") ? target.slice(0, target.indexOf("?")) : target;
 
 export const truncate = (value: string, charsMax: number): string =>
   value.length > charsMax ? `${value.slice(0, charsMax)}...` : value;

@@ -15,7 +15,15 @@ export type Phase = (typeof PHASES)[number];
 /** Milliseconds in each phase, in the order of PHASES. A lookup by a variable name is much slower. */
 export type PhaseDurations = [number, number, number, number, number, number, number];
 
-export const PHASE_INDEX = { queue: 0, connect: 1, plugins: 2, network: 3, app: 4, retry: 5, transfer: 6 } as const satisfies Record<Phase, number>;
+export const PHASE_INDEX = {
+  queue: 0,
+  connect: 1,
+  plugins: 2,
+  network: 3,
+  app: 4,
+  retry: 5,
+  transfer: 6,
+} as const satisfies Record<Phase, number>;
 export type PhaseIndex = (typeof PHASE_INDEX)[Phase];
 
 /** Durations leave an agent in steps of 0.1 ms. Finer ones would help a client's timing attack. */

@@ -1,6 +1,5 @@
 // Tests access log destinations on real files and sockets, and the level of the agent's own log.
 import { afterAll, expect, spyOn, test } from "bun:test";
-import { LineProducer } from "#agent/observe/logs/shared-lines.ts";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import {
@@ -17,6 +16,7 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { LineQueue } from "#agent/observe/logs/line-queue.ts";
+import { LineProducer } from "#agent/observe/logs/shared-lines.ts";
 import { renderPrometheus } from "#agent/observe/metrics/prometheus.ts";
 import { logFile } from "#agent/os/files/log-file.ts";
 import * as streams from "#agent/os/files/standard-stream.ts";

@@ -145,14 +145,16 @@ export class ExpressionTags implements CallTags {
     call: LoggedCall,
     Family: new (table: FamilyTable, traffic: Traffic) => F,
   ): F {
-    const tags = JSON.stringify(
-      group.tags.map(([name, evaluate]) => [name, labelValueOf(evaluate(call))]),
-    );
-    const known = group.families.get(traffic)?.get(tags);
+    // A label's value has no control characters.
+    let key = "";
+    for (const [, evaluate] of group.tags) key += `${labelValueOf(evaluate(call))}\n`;
+    const known = group.families.get(traffic)?.get(key);
     if (known !== undefined) return known as F;
     if (++this.#familyCount > FAMILIES_MAX) this.#forgetFamilies();
+    const values = key.split("\n");
+    const tags = JSON.stringify(group.tags.map(([name], i) => [name, values[i]]));
     const made = new Family(this.#tableOf(group, tags), traffic);
-    group.families.set(traffic, (group.families.get(traffic) ?? new Map()).set(tags, made));
+    group.families.set(traffic, (group.families.get(traffic) ?? new Map()).set(key, made));
     return made;
   }
 

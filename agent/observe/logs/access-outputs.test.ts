@@ -367,7 +367,10 @@ test("byte counts cover the bodies without chunk framing, and total_size also th
   rejected.send(bytesOfLatin1("GET / HTTP/1.1\r\n\r\n"));
   mesh.clock.pass(100);
   const body = rejected.text.split("\r\n\r\n")[1];
-  expect(mesh.client.records().at(-1)).toMatchObject({ bytes_received: 0, bytes_sent: body?.length });
+  expect(mesh.client.records().at(-1)).toMatchObject({
+    bytes_received: 0,
+    bytes_sent: body?.length,
+  });
 });
 
 test("the debug log names the endpoint and the reason of a failed attempt, and no query", () => {

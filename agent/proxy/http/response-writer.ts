@@ -94,7 +94,8 @@ export class ResponseWriter {
       isLast: !this.keepsAlive,
       isHead: this.#isHead,
     });
-    this.contentBytes = bytes.length - Buffer.prototype.indexOf.call(bytes, HEAD_END) - HEAD_END.length;
+    this.contentBytes =
+      bytes.length - Buffer.prototype.indexOf.call(bytes, HEAD_END) - HEAD_END.length;
     connection.sendResponse(bytes, 0, bytes.length);
     return bytes.length;
   }

@@ -25,18 +25,21 @@ export function logExports(proxy: ProxyContext, exporter: OtlpExporter): OpenLog
         queue = exporter.queue({ collector, signal: "logs", client, resource });
       }
       const labels = render.attributes && line.render(render.attributes, call).toString();
-      const body = line.render(render.body, call);
-      queue?.add(writeRecord(writer, call, { body, labels, wallMs: proxy.deps.clock.wallMs() }));
+      line.render(render.body, call);
+      writeRecord(writer, call, line, labels, proxy.deps.clock.wallMs());
+      queue?.add(writer.bytes, 1, writer.length);
     };
   };
 }
 
-/** `labels` is a JSON object. The result is valid until the writer's next use. */
+/** `labels` is a JSON object. */
 function writeRecord(
   writer: OtlpWriter,
   call: LoggedCall,
-  { body, labels = "{}", wallMs }: { body: LogLine; labels: string | undefined; wallMs: number },
-): Uint8Array {
+  body: LogLine,
+  labels: string | undefined,
+  wallMs: number,
+): void {
   const traceId = call.record["trace_id"];
   writer.length = 0;
   writer.time(TIME, wallMs - call.durationMs);
@@ -45,10 +48,10 @@ function writeRecord(
   const start = writer.open(BODY);
   writer.message(1, body.bytes, body.length);
   writer.close(start);
-  for (const [key, value] of Object.entries(JSON.parse(labels)))
-    if (value !== null) writer.attribute(ATTRIBUTES, key, attributeOf(value));
-  if (traceId !== undefined) writer.id(TRACE_ID, new TextEncoder().encode(`${traceId}`));
-  return writer.written;
+  const values = labels && JSON.parse(labels);
+  for (const key in values)
+    if (values[key] !== null) writer.attribute(ATTRIBUTES, key, attributeOf(values[key]));
+  if (typeof traceId === "object") writer.id(TRACE_ID, traceId.bytes); // see Span.traceId
 }
 
 /** Non-negative integers stay numbers. Other non-string values become their JSON. */

@@ -1,12 +1,15 @@
 // The span of one sampled request, encoded as OTLP while the request runs. Values are copied from
 // the head at once, because its buffer is reused. Attributes and errors follow
 // https://opentelemetry.io/docs/specs/semconv/http/http-spans/, plus Istio's tags.
+
+import type { FieldText } from "#agent/base/format/logged-call.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import type { Side, Tracing } from "#agent/policy/telemetry.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
 import { OtlpWriter } from "#agent/protocol/otlp/otlp-writer.ts";
 import { FORMATS, type TraceContext } from "#agent/protocol/trace-context.ts";
 import type { FieldTail } from "#agent/proxy/http/request/field-tail.ts";
+import { TextView } from "#agent/proxy/http/request/record-text.ts";
 import type { RequestTrace, TracedRequest } from "#agent/proxy/http/request/request-trace.ts";
 import type { ForwardPlan } from "#agent/proxy/http/request/traffic-plan.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
@@ -27,6 +30,7 @@ const STATUS = 15;
 
 const KINDS = { server: 2, client: 3 } as const;
 const ERROR = 2;
+const TRACE_ID_VIEW = new TextView();
 const TRACE_STATE_CHARS_MAX = 512;
 /** Maximum cached encodings per endpoint. */
 const SHARED_MAX = 8;
@@ -68,6 +72,8 @@ export interface SpanDeps extends Pick<RequestTrace, "propagate"> {
 export class Span implements RequestTrace {
   readonly #deps: SpanDeps;
   readonly #writer = new OtlpWriter();
+  /** Hexadecimal digits. */
+  readonly #traceId = new Uint8Array(32);
   #source: SpanSource;
   #method = "";
   #scheme = "";
@@ -85,6 +91,7 @@ export class Span implements RequestTrace {
     this.#startMs = this.#deps.preciseWallMs() - waitedMs;
     this.#respondedMs = 0;
     writer.length = 0;
+    this.#traceId.set(context.traceId);
     writer.id(TRACE_ID, context.traceId);
     writer.id(SPAN_ID, context.spanId);
     if (context.hasParent) writer.id(PARENT_ID, context.parentId);
@@ -107,9 +114,9 @@ export class Span implements RequestTrace {
     }
   }
 
-  /** Read from the encoded span, whose first field it is. */
-  get traceId(): string {
-    return Buffer.from(this.#writer.bytes.subarray(2, 18)).toString("hex");
+  /** Valid until the thread begins or reads another span. */
+  get traceId(): FieldText {
+    return TRACE_ID_VIEW.range(this.#traceId, 0, this.#traceId.length);
   }
 
   propagate(

@@ -30,7 +30,12 @@ const linesOf = (path: string): number =>
 export const accessLog = (options: LogOptions = {}): Features => ({
   resources: () => [
     resource("telemetry.istio.io/v1", "Telemetry", "logs", {
-      accessLogging: [{ providers: [{ name: "envoy" }], filter: options.expression && { expression: options.expression } }],
+      accessLogging: [
+        {
+          providers: [{ name: "envoy" }],
+          filter: options.expression && { expression: options.expression },
+        },
+      ],
     }),
   ],
   outbound: envoyHop(options),

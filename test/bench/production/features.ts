@@ -1,11 +1,11 @@
 // The other features, each alone.
 import { extAuthz, keyedLimit } from "./admission.ts";
-import { TELEMETRY_SCENARIOS } from "./telemetry.ts";
 import { grpcStreams, uploads } from "./bodies.ts";
 import { consistentHash, endpointChanges } from "./endpoints.ts";
 import { browserOverHttp2, manySites } from "./gateways.ts";
 import { cors, headerEdits, mirror } from "./routing.ts";
 import type { Scenarios } from "./scenario.ts";
+import { TELEMETRY_SCENARIOS } from "./telemetry.ts";
 
 const cpu = { must: 0.7 };
 

@@ -97,7 +97,8 @@ function exported(provider: object, spec: object, connectionManager: object): Fe
     ...bothSides({ clusters, connectionManager }),
     async verify({ name, host = "a" }, _, sent) {
       const curl = ["curl", "-sS", `127.0.0.1:${name === "envoy" ? ENVOYS_PORT : AGENTS_PORT}`];
-      const count = () => Number(runToEnd(collectorHosts.get(host) ?? "", curl, { core: LOAD_CORE }));
+      const count = () =>
+        Number(runToEnd(collectorHosts.get(host) ?? "", curl, { core: LOAD_CORE }));
       await until(`${2 * sent} items from ${name}`, () => count() >= 2 * sent);
     },
   });
@@ -110,7 +111,10 @@ function otlpLog(): Features {
     status: "%RESPONSE_CODE%",
     cluster: "%UPSTREAM_CLUSTER%",
   };
-  const values = Object.entries(labels).map(([key, text]) => ({ key, value: { string_value: text } }));
+  const values = Object.entries(labels).map(([key, text]) => ({
+    key,
+    value: { string_value: text },
+  }));
   const logger = typed("access_loggers.open_telemetry.v3.OpenTelemetryAccessLogConfig", {
     http_service: httpService("logs"),
     buffer_size_bytes: 262_144, // the size of the agents' batches
@@ -129,7 +133,10 @@ function traces(): Features {
   const tracing = { provider: { name: "envoy.tracers.opentelemetry", typed_config } };
   const spec = { tracing: [{ providers, randomSamplingPercentage: 100 }] };
   // By default, Envoy sends a request for every 5 spans.
-  const runtime = { "tracing.opentelemetry.min_flush_spans": 400, "tracing.opentelemetry.flush_interval_ms": 1_000 };
+  const runtime = {
+    "tracing.opentelemetry.min_flush_spans": 400,
+    "tracing.opentelemetry.flush_interval_ms": 1_000,
+  };
   return combine(exported({ opentelemetry: PROVIDER }, spec, { tracing }), bothSides({ runtime }));
 }
 

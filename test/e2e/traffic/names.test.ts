@@ -122,7 +122,9 @@ if (can)
       expect(await resolved("git.names.test")).toStartWith("240.240.");
       expect(await resolved("private.names.test")).toBe(ADDRESS.c);
       expect(await getAll(Object.keys(expected))).toEqual(expected);
-      expect(mesh.log("agent-a")).toContain("PassthroughCluster|git.names.test:22");
+      await eventually("the connection is logged", () =>
+        mesh.log("agent-a").includes("PassthroughCluster|git.names.test:22"),
+      );
     });
 
     test("logs what to write if a declared port leads to a workload, and that restores mTLS", async () => {

@@ -36,7 +36,7 @@ const VIEWS = {
 /** Copies of the heads of one request and its response. An Exchange reuses it. */
 export class RequestEntry {
   /** Set if the request is sampled. */
-  traceId: string | undefined;
+  traceId: FieldText | undefined;
   /** When the upstream's response head arrived. */
   responseStartMs: number | undefined;
   /** When the last byte of the request arrived. 0 if it has no body. */

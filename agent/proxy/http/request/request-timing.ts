@@ -8,9 +8,9 @@
 import type { Clock } from "#agent/base/clock.ts";
 import {
   PHASE_INDEX,
-  type PhaseIndex,
   type Phase,
   type PhaseDurations,
+  type PhaseIndex,
   STEPS_PER_MS,
   zeroDurations,
 } from "#agent/base/format/phases.ts";

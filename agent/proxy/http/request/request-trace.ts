@@ -1,5 +1,7 @@
 // The tracing interfaces that the request path uses. The implementation is in proxy/telemetry/ and
 // is loaded only when a Telemetry resource enables tracing.
+
+import type { FieldText } from "#agent/base/format/logged-call.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import type { Tracing } from "#agent/policy/telemetry.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
@@ -25,7 +27,7 @@ export interface TraceGate {
 
 export interface RequestTrace {
   /** Hexadecimal, computed on each read. Absent if the request is not sampled. */
-  readonly traceId?: string;
+  readonly traceId?: FieldText;
   /**
    * Writes the trace headers for the next hop. Call it within the event that started the trace.
    * `madeId` is the x-request-id, if this agent generated it.

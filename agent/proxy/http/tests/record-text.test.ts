@@ -2,7 +2,12 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { addressText } from "#agent/base/net/address-text.ts";
-import { hideParam, TextView, TimeView, withoutTokens } from "#agent/proxy/http/request/record-text.ts";
+import {
+  hideParam,
+  TextView,
+  TimeView,
+  withoutTokens,
+} from "#agent/proxy/http/request/record-text.ts";
 
 test("a URL loses the same tokens as bytes and as a string", () => {
   hideParam("id.token");
