@@ -5,8 +5,8 @@ import { NO_BYTES } from "#agent/base/bytes.ts";
 import { copyBytes } from "#agent/base/copy-bytes.ts";
 import { Head } from "#agent/protocol/http1/head.ts";
 
-/** A larger head gets a buffer that is used only once. */
-const BUFFER_BYTES = 2_048;
+/** Fits a browser's cookies and a token. A larger head gets a buffer that is used only once. */
+const BUFFER_BYTES = 8_192;
 
 export class HeadCopy extends Head {
   #buffer: Uint8Array = NO_BYTES;
