@@ -190,7 +190,7 @@ function addTraffic(core: Core, agent: Later) {
     },
     accessLines: core.logs.accessLines,
     writeAudit: (owner, lines) => core.audit.write(owner, lines),
-    onScaledDown: () => core.memoryTrimmer.soon(), // frees the thread's leftovers on this heap
+    onLoadEnded: () => core.memoryTrimmer.soon(), // frees the thread's leftovers on this heap
     onHostLost: (lost) => agent().pool.markUnreachable(lost),
     onHeartbeatEvent: (event) => agent().pool.onHeartbeatEvent(event),
     onHostChanged: () => {

@@ -10,7 +10,7 @@ import type { LazyFilter } from "#agent/proxy/filters/factory.ts";
 import type { ListeningThread } from "./listeners.ts";
 import { ThreadModules } from "./plugins/thread-modules.ts";
 
-export function snapshotReceiver(thread: ListeningThread) {
+export function snapshotReceiver(thread: ListeningThread, onReplaced: () => void) {
   const { config, loop, plane, logs, telemetry, send, bug, fail } = thread;
   const { names, sets, datagrams, connectCheck, demoPorts } = thread;
   const assembly = new SnapshotAssembly();
@@ -34,7 +34,7 @@ export function snapshotReceiver(thread: ListeningThread) {
     datagrams.proxy,
   ];
   const serve = (snapshot: Snapshot): void => {
-    loop.events = Number.POSITIVE_INFINITY; // triggers a collection: the previous snapshot is garbage now
+    onReplaced();
     loop.keepalive = snapshot.keepalive;
     modules.update(snapshot);
     plane.swap(snapshot);

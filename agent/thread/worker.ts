@@ -11,7 +11,8 @@ import { HostChanges } from "#agent/os/host/host-changes.ts";
 import { releaseSockets } from "#agent/os/loop/leaked-fds.ts";
 import { CannotListen } from "#agent/os/loop/listen-error.ts";
 import { Loop } from "#agent/os/loop/loop.ts";
-import { collectShortLived, collectWhenWorthIt, collectWhileBusy } from "#agent/os/sys/memory.ts";
+import { HeapTrimmer } from "#agent/os/sys/heap-trimmer.ts";
+import { collectGarbage, releaseFreePages, shrinkHeap } from "#agent/os/sys/memory.ts";
 import { makeDataPath } from "./data-path.ts";
 import { Drain } from "./drain.ts";
 import { HeartbeatSender } from "./heartbeats.ts";
@@ -61,12 +62,24 @@ function run(thread: ListeningThread): (message: ToThread) => void {
       meshTls.handshakes > 0 ||
       !mover.isDrained,
   });
-  loop.onIdle = (): void => {
-    logs.releaseMemory();
-    streams.releaseMemory();
-    plane.context.buffers.releaseMemory();
-    collectWhenWorthIt(loop);
-  };
+  const trimmer = new HeapTrimmer({
+    loop,
+    releaseBuffers: () => {
+      logs.releaseMemory();
+      streams.releaseMemory();
+      plane.context.buffers.releaseMemory();
+    },
+    collectGarbage,
+    shrinkHeap: () => {
+      shrinkHeap();
+      loop.yieldSoon(); // the runtime shrinks only while none of our code runs
+    },
+    releaseFreePages: () => {
+      releaseFreePages();
+      send({ type: "load_ended" });
+    },
+  });
+  loop.onIdle = () => trimmer.onIdle();
   const pulse = new Int32Array(config.beat);
   const beat = (): void => {
     pulse[0] = (pulse[0] as number) + 1;
@@ -77,18 +90,16 @@ function run(thread: ListeningThread): (message: ToThread) => void {
     (event) => send({ type: "heartbeat_event", event }),
     config.demo?.address,
   );
-  const collectIfDue = collectWhileBusy(loop);
   loop.onProgress = beat;
   loop.onIterationEnd = () => {
     beat();
     logs.access.flushAudits();
     rebalancer.poll();
     drain.poll();
-    collectShortLived(loop);
-    collectIfDue();
+    trimmer.poll();
   };
   if (config.watchesHost) new HostChanges(loop, () => send({ type: "host_changed" }));
-  const snapshots = snapshotReceiver(thread);
+  const snapshots = snapshotReceiver(thread, () => trimmer.noteGarbage());
   loop.start().catch(bug);
   return messageHandler({ ...thread, ...snapshots, lookups, heartbeatSender, rebalancer, drain });
 }

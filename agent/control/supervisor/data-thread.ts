@@ -39,8 +39,8 @@ export interface DataThreadsDeps {
    * held.
    */
   closeLeftBehind(left: LeftBehind, sets: readonly number[]): void;
-  /** Called when a thread exits after scaling down. */
-  onScaledDown(): void;
+  /** Called when a thread exits after scaling down, or has shrunk its heap after a load. */
+  onLoadEnded(): void;
   /** The DNS cache for endpoint host names: agent/control/host/dns-cache.ts. */
   readonly names: {
     used(name: string): void;

@@ -168,7 +168,7 @@ function start(count: number, names = NO_NAMES, growth?: Autoscaling, log = SILE
     accessLines: { onEvent() {}, onThreadExit() {} },
     onHostChanged: () => {},
     onHeartbeatEvent: () => {},
-    onScaledDown: () => fewer.push(clock.nowMs()),
+    onLoadEnded: () => fewer.push(clock.nowMs()),
     onHostLost: () => {},
     onServing: (_epoch, version) => served.push(version),
     onFatal: (error) => unable.push(error.message),

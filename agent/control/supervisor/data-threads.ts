@@ -207,7 +207,7 @@ export class DataThreads {
     const isDraining = this.#whenDrained !== undefined;
     if (thread.isDrained && (!isDraining || this.#isShrinking)) {
       this.#forget(at);
-      this.#deps.onScaledDown();
+      this.#deps.onLoadEnded();
       return;
     }
     const isLast = this.#deaths.isTooOften(this.#deps.clock.nowMs());
@@ -574,6 +574,7 @@ type EventHandlers = {
 
 /** The messages that concern other components, and change no state of the supervisor. */
 const EVENTS = {
+  load_ended: (deps) => deps.onLoadEnded(),
   host_changed: (deps) => deps.onHostChanged(),
   heartbeat_event: (deps, message) => deps.onHeartbeatEvent(message.event),
   quota: (deps, message, thread) => deps.onQuota?.(thread, message.quota),

@@ -255,6 +255,8 @@ export type FromThread =
   | UdpRekey
   /** Another program may have changed the host's configuration. */
   | { readonly type: "host_changed" }
+  /** The thread has shrunk its heap. The main thread releases the rest of the memory. */
+  | { readonly type: "load_ended" }
   /** These are forwarded to all threads. */
   | ConntrackEntryLost
   | FlowOwnerQuery

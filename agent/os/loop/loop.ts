@@ -163,12 +163,7 @@ export class Loop implements Clock {
   #isStopped = false;
   #quietSince = 0;
   readonly #coalescer = new WakeupCoalescer(threadScheduling(this.libc, this.at(ZEROS_AT)));
-  /**
-   * Bytes of single-use buffers that the runtime allocated for events. The code that triggers
-   * garbage collection resets it.
-   */
-  shortLivedBytes = 0;
-  /** Number of events, reset in the same way. */
+  /** Number of events since the start. */
   events = 0;
   /**
    * Number of messages in this iteration's events. One event may carry many, and their readers add

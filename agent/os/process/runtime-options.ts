@@ -11,9 +11,19 @@ export const RUNTIME_OPTIONS: Readonly<Record<string, string>> = {
   // The top-tier JIT optimises a function after 10,800 calls instead of 4,300. Optimising all
   // request-serving functions takes 1.5 s of CPU.
   BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "160000",
+  // A heap grows by a third between collections, or to 32 MiB (ADR 170). By default it doubles, or
+  // triples from 16 GB of RAM on. Its size includes 14 MB of shared tables that are mostly untouched.
+  BUN_JSC_smallHeapGrowthFactor: "1.33",
+  BUN_JSC_heapGrowthMaxIncrease: "0.33",
+  BUN_JSC_largeHeapSize: `${32 << 20}`,
+  // A full collection follows when survivors have added half. With the default, every second
+  // collection of so small a nursery would be a full one.
+  BUN_JSC_minEdenToOldGenerationRatio: "0.18",
+  // A helper thread would allocate the heap's blocks ahead of their use, which keeps more resident.
+  BUN_JSC_useWarmUpMarkedBlocks: "0",
   // By default the allocator scans for memory to release ten times a second, even when idle (ADR
   // 36).
-  MIMALLOC_PURGE_DELAY: "5000",
+  MIMALLOC_PURGE_DELAY: "1000",
   MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "10000",
 };
 /**

@@ -2,15 +2,7 @@
 import { describe, expect, test } from "bun:test";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
-import {
-  collectGarbage,
-  collectShortLived,
-  collectWhenWorthIt,
-  collectWhileBusy,
-  MemoryTrimmer,
-  releaseChunk,
-  shrinkHeap,
-} from "./memory.ts";
+import { collectGarbage, MemoryTrimmer, releaseChunk, shrinkHeap } from "./memory.ts";
 
 function world() {
   const timers = new VirtualClock();
@@ -73,14 +65,14 @@ test("a version every ten seconds causes a trim only every two minutes, and one 
 
 test("pages that pile up under load are dropped within 10 s, and not after stop()", () => {
   const w = world();
-  w.touch(30_000);
+  w.touch(8_000);
   w.trimmer.soon();
   w.timers.pass(60_000);
   w.take();
-  w.touch(40_000);
+  w.touch(12_000);
   w.timers.pass(10_000);
   expect(w.take()).toEqual(["drop"]);
-  w.touch(20_000);
+  w.touch(8_000);
   w.timers.pass(60_000);
   expect(w.take()).toEqual([]);
   w.touch(40_000);
@@ -89,17 +81,17 @@ test("pages that pile up under load are dropped within 10 s, and not after stop(
   expect(w.take()).toEqual([]);
 });
 
-test("pages that return right after a drop are not dropped again", () => {
+test("pages that return after a drop are dropped again, but not for ever", () => {
   const w = world();
-  w.touch(30_000);
-  w.trimmer.soon();
-  w.timers.pass(60_000);
-  w.take();
   w.touch(36_000);
+  w.trimmer.soon();
+  w.timers.pass(10_000);
+  w.take();
+  w.timers.pass(20_000);
+  expect(w.take()).toEqual(["drop", "drop"]);
   w.timers.pass(120_000);
-  expect(w.take()).toEqual(["drop"]);
-  w.touch(39_000);
-  w.timers.pass(60_000);
+  w.take();
+  w.timers.pass(600_000);
   expect(w.take()).toEqual([]);
 });
 
@@ -129,59 +121,36 @@ test("a full collection frees garbage", async () => {
   expect(await finalizedAfter(collectGarbage)).toBeGreaterThan(30);
 });
 
-// The runtime may collect at any time, so only a count of calls can show that we did not.
-test("an idle thread collects only after 2,000 events", () => {
-  let collections = 0;
-  const loop = { events: 1_999 };
-  collectWhenWorthIt(loop, () => collections++);
-  expect([collections, loop.events]).toEqual([0, 1_999]);
-  loop.events++;
-  collectWhenWorthIt(loop, () => collections++);
-  expect([collections, loop.events]).toEqual([1, 0]);
-});
-
-test("short-lived buffers are collected once they total 4 MiB", async () => {
-  const loop = { shortLivedBytes: (4 << 20) - 1 };
-  collectShortLived(loop);
-  expect(loop.shortLivedBytes).toBe((4 << 20) - 1);
-  loop.shortLivedBytes++;
-  expect(await finalizedAfter(() => collectShortLived(loop))).toBeGreaterThan(30);
-  expect(loop.shortLivedBytes).toBe(0);
-});
-
 describe("a chunk allocated for one event", () => {
   test("is freed at once if it is large, as a Uint8Array or a Buffer", () => {
-    const loop = { shortLivedBytes: 0 };
     const chunks = [new Uint8Array(32_768), Buffer.allocUnsafeSlow(500_000)];
-    for (const chunk of chunks) releaseChunk(chunk, loop);
+    for (const chunk of chunks) releaseChunk(chunk);
     expect(chunks.map(({ length }) => length)).toEqual([0, 0]);
-    expect(loop.shortLivedBytes).toBe(0);
   });
 
   test("is left to the garbage collector if it is small or part of a shared buffer", () => {
-    const loop = { shortLivedBytes: 0 };
     const whole = new Uint8Array(100_000).fill(7);
     const chunks = [new Uint8Array(32_767), whole.subarray(10, 50_010)];
-    for (const chunk of chunks) releaseChunk(chunk, loop);
+    for (const chunk of chunks) releaseChunk(chunk);
     expect(chunks.map(({ length }) => length)).toEqual([32_767, 50_000]);
     expect(whole[60_000]).toBe(7);
-    expect(loop.shortLivedBytes).toBe(82_767);
   });
 });
 
-test("a thread that is never idle collects every two minutes, and one with little to do never", () => {
-  const collectionsInAnHour = (eventsPerSecond: number, isIdleAtTimes = false): number => {
-    let [nowMs, count] = [0, 0];
-    const loop = { events: 0, nowMs: () => nowMs };
-    const afterIteration = collectWhileBusy(loop, () => count++);
-    for (; nowMs < 3_600_000; nowMs += 1_000) {
-      loop.events += eventsPerSecond;
-      afterIteration();
-      if (isIdleAtTimes && nowMs % 60_000 === 0) loop.events = 0;
-    }
-    return count;
-  };
-  expect(collectionsInAnHour(100_000)).toBe(29);
-  expect(collectionsInAnHour(2)).toBe(0);
-  expect(collectionsInAnHour(1_000, true)).toBe(0);
+/** Keeps every eighth of 6,000 buffers, and prints how many MiB releaseFreePages() returns. */
+const FRAGMENTING_SCRIPT = `
+import { collectGarbage, releaseFreePages } from ${JSON.stringify(`${import.meta.dir}/memory.ts`)};
+const buffers = Array.from({ length: 6_000 }, () => new Uint8Array(8_000).fill(1));
+globalThis.kept = buffers.filter((_, index) => index % 8 === 0);
+buffers.fill(undefined);
+collectGarbage();
+const before = process.memoryUsage.rss();
+releaseFreePages();
+process.stdout.write(String((before - process.memoryUsage.rss()) >> 20));
+`;
+
+// Bun does not document this, so a new version may change it.
+test("free pages between live allocations return to the kernel", () => {
+  const { stdout } = Bun.spawnSync([process.execPath, "-e", FRAGMENTING_SCRIPT]);
+  expect(Number(stdout.toString())).toBeGreaterThan(20);
 });

@@ -18,9 +18,21 @@ export function collectGarbage(): void {
  * has done most of its work. Takes effect when the thread is idle.
  */
 export function shrinkHeap(): void {
+  collectGarbage(); // ends a concurrent collection, during which Bun would discard no code
   if (isBun) (globalThis as unknown as { Bun: { shrink(): void } }).Bun.shrink();
-  else collectGarbage();
 }
+
+/** Bun's allocator treats a thread as idle once it has waited for 100 ms. */
+const ALLOCATOR_IDLE_MS = 101;
+
+/**
+ * Returns the free pages between this thread's allocations to the kernel. Blocks for 0.1 s. Bun does
+ * this by itself for a thread that sleeps in its event loop, but a data thread sleeps in ours.
+ */
+export function releaseFreePages(): void {
+  if (isBun) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ALLOCATOR_IDLE_MS);
+}
+
 let collectByV8: (() => void) | undefined;
 
 /** Gets V8's gc(), which --expose-gc exposes only to contexts created after the flag is set. */
@@ -29,83 +41,15 @@ function v8Collector(): () => void {
   return process.getBuiltinModule("node:vm").runInNewContext("gc") as () => void;
 }
 
-interface RuntimeHeap {
-  edenGC(): void;
-}
-/**
- * Undefined on a runtime without manual eden collection (Deno). Loaded lazily, to keep it out of
- * startup.
- */
-const runtimeHeap = (): RuntimeHeap | undefined =>
-  process.getBuiltinModule("bun:jsc" as "node:v8") as unknown as RuntimeHeap | undefined;
-/** The runtime itself collects only at 32 MB. Collecting this amount takes 0.15 ms. */
-const SHORT_LIVED_BYTES_MAX = 4 << 20;
-
 /**
  * From this size on, freeing a chunk immediately (2 us) costs less than its share of a collection.
  */
 const FREED_FROM_BYTES = 32_768;
 
-/**
- * Releases a single-use chunk that is no longer referenced. A large chunk is freed immediately; a
- * small one counts towards the next collection. Otherwise a busy thread holds 20 to 30 MB of them.
- */
-export function releaseChunk(chunk: Uint8Array, loop: { shortLivedBytes: number }): void {
-  const { length } = chunk;
-  if (length < FREED_FROM_BYTES || chunk.buffer.byteLength !== length)
-    loop.shortLivedBytes += length;
-  else (chunk.buffer as ArrayBuffer).transfer(0);
-}
-
-/**
- * Call at the end of a loop iteration. Collects the buffers that the runtime's sockets allocated
- * for past events.
- */
-export function collectShortLived(loop: { shortLivedBytes: number }): void {
-  if (loop.shortLivedBytes < SHORT_LIVED_BYTES_MAX) return;
-  loop.shortLivedBytes = 0;
-  runtimeHeap()?.edenGC();
-}
-
-/** About 500 requests. */
-const EVENTS_MIN = 2_000;
-
-/**
- * Collects on a thread that has become idle, if it did enough work. A collection costs as much as
- * 50 requests, and discards compiled functions that were not called recently. Collecting after each
- * health check would be most of a quiet host's work.
- */
-export function collectWhenWorthIt(loop: { events: number }, collect = collectGarbage): void {
-  if (loop.events < EVENTS_MIN) return;
-  loop.events = 0;
-  collect();
-}
-
-/** A full collection stops a data thread for about 20 ms, so a busy one needs this much time and work between two. */
-const BUSY_GAP_MS = 120_000;
-const BUSY_EVENTS_MIN = 10_000;
-
-/**
- * Returns a function to call after each loop iteration, for a thread that may never become idle.
- * Connections that survive a minor collection are freed only by a full one. The runtime postpones
- * that for many minutes, during which four busy threads accumulated 20 MB.
- */
-export function collectWhileBusy(
-  loop: { events: number; nowMs(): number },
-  collect = collectGarbage,
-): () => void {
-  let dueMs: number | undefined;
-  return () => {
-    if (loop.events < BUSY_EVENTS_MIN) {
-      dueMs = undefined;
-      return;
-    }
-    dueMs ??= loop.nowMs() + BUSY_GAP_MS;
-    if (loop.nowMs() < dueMs) return;
-    dueMs = undefined;
-    loop.events = 0;
-    collect();
-  };
+/** Frees a large single-use chunk that is no longer referenced. The collector frees small ones. */
+export function releaseChunk(chunk: Uint8Array): void {
+  if (chunk.length >= FREED_FROM_BYTES && chunk.buffer.byteLength === chunk.length)
+    (chunk.buffer as ArrayBuffer).transfer(0);
 }
 
 const GROWTH_CHECK_MS = 2_000;
@@ -144,12 +88,12 @@ const TRIM_AFTER_MS = 5_000;
  * next version costs several times as much.
  */
 const VERSIONS_TRIM_GAP_MS = 120_000;
-/**
- * Allowed growth of file pages above the working set, which is measured one check after the last
- * drop. The excess comes from startup, compiles or past load. Measured: an idle agent needs 30 MiB,
- * a loaded one 32 to 36, and 42 stay resident without these checks.
- */
-const FILE_PAGES_MARGIN_KIB = 4 * 1024;
+/** An agent needs 10 MiB of file pages, or 30 to 36 MiB if the kernel maps 64 KiB for each fault. */
+const FILE_PAGES_INITIAL_KIB = 12 * 1024;
+/** Allowed growth above the working set. The excess comes from startup, compiles or past load. */
+const FILE_PAGES_MARGIN_KIB = 3 * 1024;
+/** Each drop raises the limit, so that drops stop if the pages are in use. */
+const FILE_PAGES_BACKOFF = 1.1;
 const CHECK_EVERY_MS = 10_000;
 
 export interface MemoryTrimmerDeps extends TaskDeps {
@@ -168,8 +112,7 @@ export class MemoryTrimmer {
   readonly #deps: MemoryTrimmerDeps;
   #due: Timer | undefined;
   readonly #task: PeriodicTask;
-  /** The working set. Undefined until the first check after a drop. */
-  #neededKib: number | undefined;
+  #filePagesLimitKib = FILE_PAGES_INITIAL_KIB;
   /**
    * The last drop was the first after a version or key. It is repeated, because the trim itself
    * touched pages that are not needed again.
@@ -193,7 +136,7 @@ export class MemoryTrimmer {
     this.#due?.cancel();
     this.#due = this.#deps.timers.after(TRIM_AFTER_MS, () => {
       this.#deps.shrinkHeap();
-      this.#drop();
+      this.#deps.dropCleanPages();
       this.#dropsAgain = true;
       this.#beginGap();
     });
@@ -229,16 +172,13 @@ export class MemoryTrimmer {
     if (this.#dropsAgain) {
       this.#dropsAgain = false;
       this.#deps.collectGarbage();
-      this.#drop();
+      this.#deps.dropCleanPages();
       if (this.#repeats) this.soon();
       this.#repeats = false;
-    } else if (this.#neededKib === undefined) this.#neededKib = kib;
-    else if (kib > this.#neededKib + FILE_PAGES_MARGIN_KIB) this.#drop();
-  }
-
-  #drop(): void {
-    this.#deps.dropCleanPages();
-    this.#neededKib = undefined;
+    } else if (kib > this.#filePagesLimitKib) {
+      this.#deps.dropCleanPages();
+      this.#filePagesLimitKib *= FILE_PAGES_BACKOFF;
+    } else this.#filePagesLimitKib = Math.min(this.#filePagesLimitKib, kib + FILE_PAGES_MARGIN_KIB);
   }
 
   stop(): void {

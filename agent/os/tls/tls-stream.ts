@@ -248,7 +248,7 @@ export class TlsStream implements Stream {
     this.#isClosed = true;
     this.#openStreams?.delete(this);
     this.#connecting?.reset();
-    while (this.#buffered.length > 0) releaseChunk(this.#takeBuffered(), this.#loop);
+    while (this.#buffered.length > 0) releaseChunk(this.#takeBuffered());
   }
   /** `run` is called once: the handshake is done, or the connection is gone. */
   whenHandshakeOver(run: () => void): void {
@@ -283,7 +283,7 @@ export class TlsStream implements Stream {
 
   received(chunk: Uint8Array): void {
     this.#loop.onProgress();
-    if (this.#isClosed || !this.#isOpen) releaseChunk(chunk, this.#loop);
+    if (this.#isClosed || !this.#isOpen) releaseChunk(chunk);
     else if (this.#isPaused || this.#buffered.length > 0) this.#buffered.push(this.#counted(chunk));
     else this.#deliver(chunk);
   }
@@ -303,7 +303,7 @@ export class TlsStream implements Stream {
   #deliver(chunk: Uint8Array): void {
     if (this.handler.copiesInput === true) this.handler.onData(this, chunk, 0, chunk.length);
     else if (!this.#deliverFromArena(chunk)) return;
-    releaseChunk(chunk, this.#loop);
+    releaseChunk(chunk);
   }
   /** Returns false if the chunk stays in use, because the handler has paused. */
   #deliverFromArena(chunk: Uint8Array): boolean {
