@@ -19,7 +19,7 @@ import { scaleCase } from "./cases/scale-case.ts";
 import type { Lab } from "./lab.ts";
 import { FEATURE_SCENARIOS } from "./production/features.ts";
 import { matchingCase } from "./production/matching-case.ts";
-import { PRODUCTION_SCENARIOS } from "./production/production.ts";
+import { productionCase } from "./production/production-case.ts";
 import { runScenarios } from "./production/run.ts";
 import type { Row } from "./table.ts";
 import { memoryCase, startCase } from "./targets/agent-cases.ts";
@@ -66,7 +66,7 @@ export const TARGET_CASES: Cases = {
 const oldOf = (lab: Lab, pace: Pace) => (pace.hasOld === true ? lab.old() : undefined);
 
 export const CASES: Cases = {
-  production: (lab, pace) => runScenarios(lab, pace, PRODUCTION_SCENARIOS),
+  production: productionCase,
   features: (lab, pace) => runScenarios(lab, pace, FEATURE_SCENARIOS),
   matching: matchingCase,
   ...TARGET_CASES,

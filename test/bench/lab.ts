@@ -56,8 +56,12 @@ export class Lab {
   }
 }
 
-function startSite(meshctl: string, site: Site): Promise<Mesh> {
+export function startSite(
+  meshctl: string,
+  site: Site,
+  serverOptions?: readonly string[],
+): Promise<Mesh> {
   startBackend(site.a, undefined);
   startBackend(site.b, BACKEND_UID);
-  return startMesh(meshctl, site);
+  return startMesh(meshctl, site, serverOptions);
 }

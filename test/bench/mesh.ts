@@ -115,11 +115,15 @@ function directoryFor(name: string, uid: number): string {
   return stateOf(name);
 }
 
-export async function startMesh(executable: string, site = SITE): Promise<Mesh> {
+export async function startMesh(
+  executable: string,
+  site = SITE,
+  serverOptions: readonly string[] = [],
+): Promise<Mesh> {
   const program = programOf(site.b);
   mkdirSync(dirname(program), { mode: 0o755 });
   copyProgram(executable, program); // Other users may be unable to read its original directory.
-  const server = await startServer(site);
+  const server = await startServer(site, serverOptions);
   const resources = `${DIRECTORY}/resources-${site.b}.yaml`;
   const ports: Ports = new Map().set(BACKEND_PORT, "HTTP").set(OPAQUE_PORT, "TCP");
   writeFileSync(resources, resourcesOf(site, ports));
@@ -165,13 +169,13 @@ export async function declarePort(
 }
 
 /** Returns the process id. */
-async function startServer(site: Site): Promise<number> {
+async function startServer(site: Site, options: readonly string[]): Promise<number> {
   const state = directoryFor(`server-${site.b}`, SERVER_UID);
   const address = addressOf(site.b);
   const command = [programOf(site.b), "server", "--state-dir", state, "--advertise", address];
   mkdirSync(PLUGIN_DIRECTORY, { recursive: true });
   if (site === SITE) command.push("--plugin-dir", PLUGIN_DIRECTORY);
-  const { pid = 0 } = start(site.b, command, { core: LOAD_CORE, uid: SERVER_UID });
+  const { pid = 0 } = start(site.b, [...command, ...options], { core: LOAD_CORE, uid: SERVER_UID });
   const log = `${DIRECTORY}/meshctl-${site.b}.log`;
   await until("the config server", () => /^config server /m.test(readFileSync(log, "utf8")));
   const caSha256 = readFileSync(`${state}/ca-sha256`, "utf8").trim();
