@@ -156,6 +156,24 @@ describe("a token", () => {
     expect(await authenticate(checker(rule), token)).toStartWith("403");
   });
 
+  test("reuses its decoded claims if they fit into the cache, which empties every 30 s", async () => {
+    const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
+    const isReused = async (): Promise<boolean> => {
+      const token = bearer(await sign({ jti: crypto.randomUUID(), long: "x".repeat(22_000) }));
+      await authenticate(of, token);
+      const read = () => {
+        const found = of.check(headOf(token), nowMs);
+        return found?.is === "verified" ? found.user : {};
+      };
+      return Object.is(read(), read());
+    };
+    expect(await isReused()).toBe(true);
+    for (let i = 0; i < 70; i++) await isReused();
+    expect(await isReused()).toBe(false);
+    clock.pass(31_000);
+    expect(await isReused()).toBe(true);
+  });
+
   test("stays cached while tokens arrive, and is released after an idle minute", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
     const token = bearer(await sign({}));
@@ -464,6 +482,21 @@ describe("headers for the app", () => {
     expect(await outputOf({ outputClaimToHeaders }, { ...claims, evil: "a\r\nx-s: root" })).toBe(
       `x-s: alice\r\nx-l: 7\r\nx-a: true\r\nx-g: ${btoa('["a"]')}\r\nx-a: Bonn\r\nx-n: Jörg\r\n`,
     );
+  });
+
+  test("one cached token gets the headers of each workload's own rule", async () => {
+    const token = bearer(await sign({}));
+    for (const header of ["x-a", "x-b"]) {
+      const of = checker({
+        jwks: keySet("ES256"),
+        outputClaimToHeaders: [{ header, claim: "sub" }],
+      });
+      await authenticate(of, token);
+      const found = of.check(headOf(token), nowMs);
+      expect(found?.is === "verified" && new TextDecoder().decode(found.output)).toBe(
+        `${header}: alice\r\n`,
+      );
+    }
   });
 
   test("the payload is passed as signed, and an oversized one is rejected", async () => {

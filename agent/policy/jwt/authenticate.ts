@@ -73,6 +73,7 @@ export class Authenticator {
   /** State of the current request. */
   #found: VerifiedToken | undefined;
   #foundBytes = NO_BYTES;
+  #foundDigest = "";
   #refused: RefusedToken | TooManyTokens | undefined;
   #waits: Promise<void>[] = [];
   #count = 0;
@@ -119,7 +120,10 @@ export class Authenticator {
       return this.#refused;
     }
     if (this.#waits.length === 0)
-      return found && this.#verifier.currentToken.set(bytes, found.rule, found.content);
+      return (
+        found &&
+        this.#verifier.currentToken.set(bytes, this.#foundDigest, found.rule, found.content)
+      );
     const waits = this.#waits;
     this.#waits = [];
     return new TokenWait(waits, this.#withinMs);
@@ -170,7 +174,8 @@ export class Authenticator {
       this.#refused ??= MANY_IN_ONE;
       return MANY_IN_ONE;
     }
-    const known = this.#resultOf(location, token, wallMs);
+    const digest = this.#verifier.digest(token);
+    const known = this.#resultOf(location, token, digest, wallMs);
     if (known instanceof Promise) {
       this.#waits.push(known);
       return undefined;
@@ -180,6 +185,7 @@ export class Authenticator {
     else if (this.#found === undefined || this.#isBefore(known, this.#found)) {
       this.#found = known;
       this.#foundBytes = token;
+      this.#foundDigest = digest;
     }
     return known;
   }
@@ -187,9 +193,9 @@ export class Authenticator {
   #resultOf(
     location: LocationRules,
     token: Uint8Array,
+    digest: string,
     wallMs: number,
   ): Verification["result"] | TooManyTokens {
-    const digest = this.#verifier.digest(token);
     const held = this.#held && findIn(this.#held, digest, location.owner);
     if (held?.awaitsKeys === true) return OVERDUE;
     // A rejection is final for its request, which could otherwise fetch keys without end.

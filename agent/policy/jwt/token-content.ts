@@ -1,4 +1,4 @@
-// The claims and the headers of a verified token. The cache stores neither, so a request decodes
+// The claims and the headers of a verified token. TokenCache stores neither, so a request decodes
 // them from its token when they are first read (ADR 167).
 import { assert } from "#agent/base/assert.ts";
 import { NO_BYTES, readText } from "#agent/base/bytes.ts";
@@ -16,6 +16,9 @@ export interface TokenContent {
 }
 
 const DOT = 46;
+/** Estimated memory for the content of frequent tokens. A typical one counts 3 KB. */
+const CONTENT_BYTES_MAX = 2 * 1024 * 1024;
+const ENTRY_BYTES = 2_048;
 
 /**
  * The token that identifies the user of a thread's current request. The next request reuses this
@@ -25,33 +28,56 @@ export class CurrentToken implements TokenContent {
   readonly is = "verified";
   /** A copy, because later filters edit the head in place. */
   #bytes = NO_BYTES;
+  #digest = "";
   #rule: TokenRule | undefined;
   #content: TokenContent | undefined;
+  /**
+   * By digest. It fills once after each clearCache(), and frequent tokens tend to come first. With
+   * eviction, the claims of every request would survive a minor garbage collection.
+   */
+  readonly #cache = new Map<TokenRule, Map<string, TokenContent>>();
+  #cachedBytes = 0;
 
-  set(token: Uint8Array, rule: TokenRule, content: TokenContent | undefined): this {
+  set(token: Uint8Array, digest: string, rule: TokenRule, content: TokenContent | undefined): this {
     if (this.#bytes.length < token.length) this.#bytes = new Uint8Array(token.length);
     copyBytes(token, 0, token.length, this.#bytes, 0);
+    this.#digest = digest;
     this.#rule = rule;
     this.#content = content;
     return this;
   }
 
   get user(): EndUser {
-    return (this.#content ?? this.#decode()).user;
+    return this.#read().user;
   }
 
   get output(): Uint8Array {
-    return this.#rule && hasOutput(this.#rule)
-      ? (this.#content ?? this.#decode()).output
-      : NO_BYTES;
+    return this.#rule && hasOutput(this.#rule) ? this.#read().output : NO_BYTES;
   }
 
-  #decode(): TokenContent {
-    const start = this.#bytes.indexOf(DOT) + 1;
-    const payload = readPayload(readText(this.#bytes, start, this.#bytes.indexOf(DOT, start)));
-    assert(payload !== undefined && this.#rule !== undefined, "a verified token has a payload");
-    this.#content = buildContent(payload, this.#rule);
+  clearCache(): void {
+    this.#cache.clear();
+    this.#cachedBytes = 0;
+  }
+
+  #read(): TokenContent {
+    const rule = this.#rule;
+    assert(rule !== undefined, "a token is set before it is read");
+    this.#content ??= this.#cache.get(rule)?.get(this.#digest) ?? this.#decode(rule);
     return this.#content;
+  }
+
+  #decode(rule: TokenRule): TokenContent {
+    const start = this.#bytes.indexOf(DOT) + 1;
+    const end = this.#bytes.indexOf(DOT, start);
+    const payload = readPayload(readText(this.#bytes, start, end));
+    assert(payload !== undefined, "a verified token has a payload");
+    const content = buildContent(payload, rule);
+    if (this.#cachedBytes < CONTENT_BYTES_MAX) {
+      this.#cachedBytes += ENTRY_BYTES + end - start + content.output.length;
+      this.#cache.set(rule, (this.#cache.get(rule) ?? new Map()).set(this.#digest, content));
+    }
+    return content;
   }
 }
 

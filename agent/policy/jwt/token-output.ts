@@ -31,6 +31,7 @@ export function outputOf(
  */
 export function findClaim(claims: unknown, name: string): unknown {
   if (!isMapping(claims)) return undefined;
+  if (!name.includes(".")) return Object.hasOwn(claims, name) ? claims[name] : undefined;
   const keys = Object.keys(claims).filter(
     (key) => (name[key.length] ?? ".") === "." && name.startsWith(key),
   );
@@ -51,7 +52,7 @@ function textOf(claim: unknown): string {
   return typeof claim === "object" && claim !== null ? base64(JSON.stringify(claim)) : "";
 }
 
-const base64 = (text: string): string => btoa(String.fromCharCode(...bytesOf(text)));
+const base64 = (text: string): string => bytesOf(text).toBase64();
 
 /** Serialises the fields for the next hop, with non-ASCII text as UTF-8. */
 export const fieldBytes = (fields: readonly OutputField[]): Uint8Array =>

@@ -178,6 +178,7 @@ export class JwtVerifier {
 
   #startIdleTimer(): Timer {
     return this.#deps.timers.after(IDLE_INTERVAL_MS, () => {
+      this.currentToken.clearCache();
       if (this.#isIdle) {
         this.#verified.clear();
         this.#rejected.clear();
