@@ -6,10 +6,12 @@ import { browserOverHttp2, manySites } from "./gateways.ts";
 import { cors, headerEdits, mirror } from "./routing.ts";
 import type { Scenarios } from "./scenario.ts";
 import { TELEMETRY_SCENARIOS } from "./telemetry.ts";
+import { TOKEN_SCENARIOS } from "./tokens.ts";
 
 const cpu = { must: 0.7 };
 
 export const FEATURE_SCENARIOS: Scenarios = {
+  ...TOKEN_SCENARIOS,
   cors: { title: "CORS", features: cors, cpu },
   headers: { title: "Header edits and a regex rewrite", features: headerEdits, cpu },
   mirror: { title: "A mirror of every request", features: mirror, cpu },

@@ -31,7 +31,7 @@ const PARTS_FILE = `${DIRECTORY}/requests.txt`;
 const SCRIPT = `
 local ffi = require("ffi")
 ffi.cdef("int clock_gettime(int, long *);")
-local time, parts, chosen, deadline = ffi.new("long[2]"), {}, {}
+local time, parts, chosen, sent, deadline, count = ffi.new("long[2]"), {}, {}, 0
 local function now()
   ffi.C.clock_gettime(1, time)
   return tonumber(time[0]) + tonumber(time[1]) / 1e9
@@ -44,10 +44,12 @@ function init(args)
   chosen[#parts + 1] = "\\r\\n"
   math.randomseed(now())
   deadline = now() + args[1] - 0.05
+  count = tonumber(args[2])
 end
 function request()
-  if now() > deadline then return "" end
-  for i, part in ipairs(parts) do chosen[i] = part[math.random(#part)] end
+  if now() > deadline or sent == count then return "" end
+  sent = sent + 1
+  for i, part in ipairs(parts) do chosen[i] = part[count and sent % #part + 1 or math.random(#part)] end
   return table.concat(chosen, "\\r\\n")
 end`;
 
@@ -68,12 +70,13 @@ export function writeRequests(requests: Requests): void {
   writeFileSync(SCRIPT_FILE, SCRIPT);
 }
 
-/** Seconds are rounded up. Throws if a request fails. */
-export function sendRequests(contender: Contender, seconds: number): LoadResult {
+/** Seconds are rounded up. With `countMax`, requests take their values in order. Throws if one fails. */
+export function sendRequests(contender: Contender, seconds: number, countMax?: number): LoadResult {
   const { name, address, port } = contender;
   const duration = `${Math.ceil(seconds)}`;
   const options = ["-t1", `-c${CONNECTIONS}`, "-d", duration, "--latency", "-s", SCRIPT_FILE];
   const command = ["wrk", ...options, `http://${address}:${port}`, "--", duration];
+  if (countMax !== undefined) command.push(`${countMax}`);
   const result = parseWrk(runClient(contender, command));
   if (result.errors !== undefined) throw new Error(`${name}: ${result.errors}`);
   return result;

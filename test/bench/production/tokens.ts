@@ -1,9 +1,10 @@
 // RS256 tokens of many users, which the server's proxy validates.
 import { generateKeyPairSync, sign } from "node:crypto";
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
-import { translateJwtRules } from "#test/differential/istio/inbound.ts";
-import { expectResponse } from "./requests.ts";
-import { BACKEND, type Features, resource, times } from "./scenario.ts";
+import { translateJwtRules, translatePolicies } from "#test/differential/istio/inbound.ts";
+import { typed } from "#test/differential/istio/xds.ts";
+import { expectResponse, sendRequests, writeRequests } from "./requests.ts";
+import { BACKEND, combine, type Features, resource, type Scenarios, times } from "./scenario.ts";
 
 const ISSUER = "https://login.example.com";
 const YEAR_2100 = 4_102_444_800;
@@ -41,9 +42,9 @@ function issueOnce(users: number): Issued {
   return JSON.parse(readFileSync(path, "utf8"));
 }
 
-export function userTokens(users: number): Features {
+export function userTokens(users: number, rule: object = {}): Features {
   const { jwks, tokens } = issueOnce(users);
-  const jwtRules = [{ issuer: ISSUER, audiences: ["api"], jwks }];
+  const jwtRules = [{ issuer: ISSUER, audiences: ["api"], jwks, ...rule }];
   const [first = "", second = ""] = tokens;
   const forged = first.replace(/[^.]*$/, second.replace(/.*\./, ""));
   return {
@@ -61,3 +62,57 @@ export function userTokens(users: number): Features {
     },
   };
 }
+
+/** Each user has a few of the allowed groups, at any position in the token. */
+function claimsPolicy(): Features {
+  const values = ["admins", "team-1*", "team-2*", "*0-members"];
+  const rule = {
+    from: [{ source: { requestPrincipals: [`${ISSUER}/*`] } }],
+    when: [{ key: "request.auth.claims[groups]", values }],
+  };
+  const spec = { selector: BACKEND, rules: [rule] };
+  const rules = translatePolicies([{ namespace: "default", spec }], "ALLOW", true);
+  return {
+    resources: () => [resource("security.istio.io/v1", "AuthorizationPolicy", "groups", spec)],
+    inbound: { filters: [typed("filters.http.rbac.v3.RBAC", { rules })] },
+    verify: (contender) => expectResponse(contender, {}, /^\S+ 403/),
+  };
+}
+
+const TURNS_MAX = 40;
+
+/**
+ * Signing new tokens for each turn would take minutes. The agent caches tokens per location, so each
+ * turn uses another header instead, and sends each token at most once.
+ */
+function newTokens(users: number): Features {
+  const { tokens } = issueOnce(users);
+  const names = times(TURNS_MAX, (turn) => ({ name: `token${turn}` }));
+  const turns = new Map<string, number>();
+  return {
+    ...userTokens(users, { fromHeaders: names }),
+    send(contender, seconds) {
+      const turn = turns.get(contender.name) ?? 0;
+      if (turn === TURNS_MAX)
+        throw new Error(`new tokens last for ${TURNS_MAX} turns: lower --rounds`);
+      turns.set(contender.name, turn + 1);
+      writeRequests({ headers: { [`token${turn}`]: tokens } });
+      return sendRequests(contender, seconds, users);
+    },
+    verify: (contender) =>
+      expectResponse(contender, { headers: { token0: [`${tokens[0]}AA`] } }, /^\S+ 401/),
+  };
+}
+
+export const TOKEN_SCENARIOS: Scenarios = {
+  claims: {
+    title: "Tokens of 20,000 users, and a policy on principals and groups",
+    features: () => combine(userTokens(20_000), claimsPolicy()),
+    cpu: { must: 0.42, goal: 0.2 },
+  },
+  "new-tokens": {
+    title: "A new RS256 token in every request",
+    features: () => newTokens(20_000),
+    cpu: { must: 0.7, goal: 0.42 },
+  },
+};
