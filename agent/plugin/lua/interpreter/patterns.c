@@ -1,7 +1,7 @@
 // Scans runs of bytes for Lua's pattern matcher. speed.patch includes this file in lstrlib.c.
 // A character class is the part [class, class_end) of a pattern, such as `a`, `%d` or `[^;]`.
 enum { UNKNOWN, INSIDE, OUTSIDE };
-enum { CLASS_SLOTS = 32, CLASS_BYTES_MAX = 60 };
+enum { CLASS_SLOTS = 32, CLASS_PROBES = 4, CLASS_BYTES_MAX = 60 };
 
 // The results of singlematch() for recent classes. They are filled on demand, so a miss costs little.
 static struct CachedClass {
@@ -11,12 +11,17 @@ static struct CachedClass {
 } cached_classes[CLASS_SLOTS];
 
 static inline unsigned char *results_of(const char *class, size_t length) {
-  struct CachedClass *slot = cached_classes + hash_bytes(class, length, 0) % CLASS_SLOTS;
-  if (slot->length != length || !equal_bytes(slot->text, class, length)) {
-    slot->length = length <= CLASS_BYTES_MAX ? length : 0;
-    copy_bytes(slot->text, class, slot->length);
-    memset(slot->results, UNKNOWN, sizeof slot->results);
+  unsigned hash = hash_bytes(class, length, 0);
+  struct CachedClass *slot;
+#pragma nounroll
+  for (int i = 0; i < CLASS_PROBES; i++) {
+    slot = cached_classes + (hash + i) % CLASS_SLOTS;
+    if (slot->length == length && equal_bytes(slot->text, class, length)) return slot->results;
+    if (slot->length == 0) break;
   }
+  slot->length = length <= CLASS_BYTES_MAX ? length : 0;
+  copy_bytes(slot->text, class, slot->length);
+  memset(slot->results, UNKNOWN, sizeof slot->results);
   return slot->results;
 }
 
