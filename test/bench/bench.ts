@@ -1,6 +1,6 @@
 // `npm run bench [-- OPTIONS]` runs the data plane benchmark, and prints the rows of each case.
 //   --only CASE,...   cases of case-list.ts, or `targets` for those against the baseline
-//   --scenario NAME,...  only these scenarios of the cases `production` and `features`
+//   --scenario NAME,...  only these scenarios of the cases `production`, `features` and `matching`
 //   --rounds N        turns of each contender; --seconds N: of each turn; --warm-up N: the most seconds before them
 //   --brief           fewer peers and sizes
 //   --meshctl FILE    the executable to measure, instead of a new build

@@ -7,17 +7,18 @@ import { allowRules, regexRoutes, tenantRoutes } from "./matching.ts";
 import { sendRequests, writeRequests } from "./requests.ts";
 import { agentsOf, change } from "./run.ts";
 
-const LISTS = {
-  "2,000 regex routes": regexRoutes,
-  "2,000 routes by a header": tenantRoutes,
-  "2,000 ALLOW rules": allowRules,
-};
+const LISTS = [
+  { name: "routes", title: "2,000 regex routes", createList: regexRoutes },
+  { name: "tenants", title: "2,000 routes by a header", createList: tenantRoutes },
+  { name: "rules", title: "2,000 ALLOW rules", createList: allowRules },
+];
 const TARGET = { measure: "CPU us/request", must: 1.2 };
 
 export async function matchingCase(lab: Lab, pace: Pace): Promise<Row[]> {
   const secondMesh = await lab.secondMesh();
   const rows: Row[] = [];
-  for (const [title, createList] of Object.entries(LISTS)) {
+  for (const { name, title, createList } of LISTS) {
+    if (pace.scenarios?.includes(name) === false) continue;
     const long = { ...agentsOf(lab.mesh), mesh: lab.mesh, list: createList(2_000) };
     const short = { ...agentsOf(secondMesh, "with 20"), mesh: secondMesh, list: createList(20) };
     for (const { mesh, list } of [long, short]) change(mesh, "apply", list);
