@@ -35,10 +35,10 @@ const SPELLINGS = /%[0-9a-f]{1,2}|\{\*{1,2}\}|["<>^`{|}]/gi;
  * Returns the one spelling in which policies compare a path or a pattern. Hexadecimal digits are in
  * upper case (RFC 3986 6.2.2.1), and the characters that RFC 3986 3.3 excludes are encoded.
  */
-export const comparedPath = (text: string): string =>
-  text.replace(SPELLINGS, (part) =>
-    part.length === 1 ? percentEncoded(part) : part.toUpperCase(),
-  );
+export const comparedPath = (text: string): string => text.replace(SPELLINGS, respell);
+
+const respell = (part: string): string =>
+  part.length === 1 ? percentEncoded(part) : part.toUpperCase();
 
 /** For paths, which may be templates (Envoy: uri_template). */
 export const matchesPath: Matcher = (pattern, value) =>

@@ -8,7 +8,8 @@ import { ANY_IN_SEGMENT, ANY_TEXT, type Glob, wildcardFor } from "./glob-trie.ts
 const GLOBS_MAX = 16;
 /** In characters and in instructions. Such a regex is within all limits of RE2 and of `apply`. */
 const SIZE_MAX = 1_000;
-const STEPS_PER_CHAR = 4;
+const STEPS_PER_CHAR = 6;
+const STEPS_PER_GLOB = 8;
 
 type Globs = readonly Glob[];
 
@@ -30,6 +31,7 @@ function readAlternatives(tokens: string[]): Globs | undefined {
   do {
     const sequence = readSequence(tokens);
     if (sequence === undefined) return undefined;
+    matchingSteps.total += STEPS_PER_GLOB * sequence.length;
     globs.push(...sequence);
   } while (skip(tokens, "|"));
   return globs.length > GLOBS_MAX ? toWildcard(globs) : globs;
