@@ -1,6 +1,6 @@
 // Evaluates the clauses of an AuthorizationPolicy rule.
 // Enforcement (authorize.ts) and partial-call.ts share this code, so they always agree.
-// Results need no allocation.
+// Results need no allocation. A clause that accepts more values needs wider globs in rule-conditions.ts.
 // https://istio.io/latest/docs/reference/config/security/authorization-policy/
 import { unreachable } from "#agent/base/assert.ts";
 import type {

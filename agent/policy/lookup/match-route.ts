@@ -1,5 +1,5 @@
 // Matches requests and connections against routes, with Istio's VirtualService semantics. The first
-// match wins.
+// match wins. A matcher that accepts more values needs wider globs in route-conditions.ts.
 // https://istio.io/latest/docs/reference/config/networking/virtual-service/#HTTPMatchRequest
 
 import { unreachable } from "#agent/base/assert.ts";

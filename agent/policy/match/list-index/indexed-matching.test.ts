@@ -43,7 +43,10 @@ const requests = fc
     path,
     authority: text,
     scheme: text,
-    fields: few(fc.tuple(words("x x y"), text), 0),
+    fields: fc.oneof(
+      few(fc.tuple(words("x y"), text), 0),
+      few(fc.tuple(words("x"), words("a b")), 2),
+    ),
     user: optional(fc.record({ claims: fc.record({ iss: text, sub: text, x: claim, y: claim }) })),
   })
   .map(({ fields, ...request }) => ({ ...request, ...headerReader(fields) }));
@@ -163,7 +166,7 @@ test("the index finds the same policies as a scan", () => {
         expect(firstMatchingPolicy(policies, call, action)).toBe(expected[0]);
       }
     }),
-    { numRuns: 120, seed: 1 },
+    { numRuns: 300, seed: 1 },
   );
 });
 
