@@ -1,6 +1,7 @@
 // Finds the policies of a list that match a call. The rules of all its policies share one index.
 import type { AuthorizationRule, AuthorizationRules } from "#agent/policy/authorization-rules.ts";
 import { type ListIndex, ListIndexer } from "#agent/policy/match/list-index/list-index.ts";
+import { matchingSteps } from "#agent/policy/match/matching-steps.ts";
 import { isInScope } from "#agent/policy/policy-scope.ts";
 import type { AuthzInput } from "./attributes.ts";
 import { type Action, ruleMatches } from "./clauses.ts";
@@ -64,7 +65,17 @@ interface IndexedRules {
   readonly owners: readonly Owner[];
 }
 
-const indexer = new ListIndexer(ruleConditions);
+/**
+ * No queue bounds the checks of connections, and a snapshot checks all open ones at once. So after
+ * a build, other lists are scanned until the thread has matched for as many steps as the build took.
+ */
+let nextBuildAtSteps = 0;
+const indexer = new ListIndexer(ruleConditions, {
+  isAvailable: () => matchingSteps.total >= nextBuildAtSteps,
+  spend(steps) {
+    nextBuildAtSteps = Math.max(nextBuildAtSteps, matchingSteps.total) + steps;
+  },
+});
 const indexedRules = new WeakMap<Policies, IndexedRules>();
 
 const indexedRulesOf = (policies: Policies): IndexedRules =>

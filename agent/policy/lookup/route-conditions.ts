@@ -11,9 +11,6 @@ import { queryValueOf } from "./query-values.ts";
 
 type RouteAttribute = Attribute<RequestView>;
 
-/** The cost of adding a glob to a trie. */
-const STEPS_PER_GLOB = 64;
-
 /** A route with an unusable regex has no conditions, so that requests reach it and fail closed. */
 export function routeConditions(matches: readonly HttpMatch[]): Condition<RequestView>[] {
   const [match] = matches;
@@ -23,7 +20,6 @@ export function routeConditions(matches: readonly HttpMatch[]): Condition<Reques
     if (wanted === undefined) continue;
     const globs = globsOf(wanted);
     if (globs === undefined) return [];
-    matchingSteps.total += STEPS_PER_GLOB * globs.length;
     if (attribute !== undefined) conditions.push([attribute, globs]);
   }
   return conditions;

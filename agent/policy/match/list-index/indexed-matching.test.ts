@@ -153,10 +153,16 @@ const calls: fc.Arbitrary<AuthzInput> = fc.record({
   serverName: optional(text),
 });
 
+/** Without this, the next list of rules might be scanned. */
+function allowNextBuild(): void {
+  matchingSteps.total += 10_000_000;
+}
+
 test("the index finds the same policies as a scan", () => {
   const sample = fc.sample(calls, { numRuns: 60, seed: 1 });
   fc.assert(
     fc.property(policyLists, fc.constantFrom("allow", "deny"), (policies, action) => {
+      allowNextBuild();
       for (const call of sample) {
         const expected = policies.filter(
           (policy) =>
@@ -192,6 +198,7 @@ const exact = (name: string, value: string | number) =>
   ({ name, match: { is: "exact", value: `${value}` } }) as const;
 
 function expectLastInFewSteps(find: () => string | undefined): void {
+  allowNextBuild();
   expect(find()).toBe("1999");
   const before = matchingSteps.total;
   find();
@@ -233,6 +240,20 @@ test.each<[string, (name: string) => Partial<AuthorizationRule>]>([
 ])("2,000 policies that differ in %s take few steps", (_, toClauses) => {
   const policies = NAMES.map((name, i) => ({ policy: `${i}`, rules: [toRule(toClauses(name))] }));
   expectLastInFewSteps(() => firstMatchingPolicy(policies, LAST, "allow")?.policy);
+});
+
+test("after one list of rules is indexed, the next is scanned until that has cost as much", () => {
+  const rules = NAMES.map((name) => toRule({ from: [{ namespaces: [name] }] }));
+  const first = [{ policy: "first", rules: rules.slice(1) }];
+  const second = [{ policy: "second", rules: rules.slice(2) }];
+  const isScanned = (policies: typeof first): boolean => {
+    const before = matchingSteps.total;
+    expect(firstMatchingPolicy(policies, LAST, "deny")).toBe(policies[0]);
+    return matchingSteps.total - before > rules.length;
+  };
+  allowNextBuild();
+  expect(isScanned(first)).toBe(false);
+  expect(Array.from({ length: 100 }, () => isScanned(second)).indexOf(false)).toBeGreaterThan(10);
 });
 
 test("the index never skips a route with an unusable regex, so no later route gets the request", () => {

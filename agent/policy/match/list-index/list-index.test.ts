@@ -26,6 +26,7 @@ test("an equal list of a later snapshot is not indexed again, and a changed one 
 
 test("a search that backtracks stops at its limit, and leaves all items as candidates", () => {
   const index = new ListIndexer(conditionsOf).index(numbered(100, `${ANY_TEXT}a`.repeat(50)));
+  index.first("");
   const before = matchingSteps.total;
   expect(candidates(index, "a".repeat(60_000))).toHaveLength(100);
   expect(matchingSteps.total - before).toBeWithin(1_000, 2_000);
@@ -50,4 +51,25 @@ test("an item whose globs are far larger than the list is always a candidate", (
     conditionsOf(glob.replace("5", "5".repeat(9_000))),
   );
   expect(candidates(indexer.index(numbered(12, "/path/")), "/path/3")).toEqual([3, 5]);
+});
+
+test("a build counts steps for each character of its globs", () => {
+  const before = matchingSteps.total;
+  new ListIndexer(conditionsOf).index(numbered(100, "", "a".repeat(200))).first("");
+  expect(matchingSteps.total - before).toBeGreaterThan(100 * 200);
+});
+
+test("a list beyond the memory for all indexes is scanned until others are collected", async () => {
+  const indexer = new ListIndexer(conditionsOf);
+  const shared = numbered(10, "", "a".repeat(100_000));
+  const others = numbered(20).map((own) => indexer.index([own, ...shared]));
+  for (const other of others) other.first("");
+  const index = indexer.index(numbered(12, "/path/"));
+  expect(candidates(index, "/path/3")).toHaveLength(12);
+  others.length = 0;
+  for (let i = 0; i < 20 && index.first("/path/3") === 0; i++) {
+    await new Promise((resolve) => setImmediate(resolve));
+    Bun.gc(true);
+  }
+  expect(candidates(index, "/path/3")).toEqual([3]);
 });

@@ -4,7 +4,7 @@
 //
 //   for (let at = index.first(request); at < index.items.length; at = index.next(at)) ...
 import { CompiledCache } from "#agent/policy/match/compiled-cache.ts";
-import { matchingSteps, stepsToRead } from "#agent/policy/match/matching-steps.ts";
+import { matchingSteps } from "#agent/policy/match/matching-steps.ts";
 import { type Glob, GlobTrie } from "./glob-trie.ts";
 
 /** The value of an attribute that excludes no item for this input. */
@@ -30,38 +30,64 @@ const GLOB_BYTES_MAX = 2_097_152;
 /** The alternatives of a regex multiply its text. */
 const GLOB_BYTES_PER_JSON_CHAR = 8;
 const NODE_BYTES = 48;
+/** For all lists of one type. One resource can be part of a different list for each workload and port. */
+const CACHE_BYTES_MAX = 32 * 1_048_576;
+const JSON_CHARS_PER_STEP = 8;
+const STEPS_PER_GLOB_BYTE = 2;
+
+/** Bounds the time that a thread takes to index many lists. */
+export interface BuildBudget {
+  isAvailable(): boolean;
+  spend(steps: number): void;
+}
+
+/** For lists whose requests all pass the routing queue. */
+const ITERATION_BUDGET: BuildBudget = {
+  isAvailable: () => true,
+  spend(steps) {
+    matchingSteps.total += steps;
+  },
+};
 
 /** Indexes the lists of one type. Equal lists share their tries, also across snapshots. */
 export class ListIndexer<Item, Input> {
   readonly #conditionsOf: (item: Item) => readonly Condition<Input>[];
   readonly #cache = new CompiledCache<Compiled<Item, Input>>();
+  readonly #budget: BuildBudget;
 
   /** `conditionsOf` adds to `matchingSteps` if it does more than copy the item's text. */
-  constructor(conditionsOf: (item: Item) => readonly Condition<Input>[]) {
+  constructor(
+    conditionsOf: (item: Item) => readonly Condition<Input>[],
+    budget = ITERATION_BUDGET,
+  ) {
     this.#conditionsOf = conditionsOf;
+    this.#budget = budget;
   }
 
-  /** Reads the whole list, so callers store the result for the life of their snapshot. Items are JSON. */
+  /** A first search reads the whole list, so callers store the result with their snapshot. Items are JSON. */
   index(items: readonly Item[]): ListIndex<Item, Input> {
-    if (items.length < ITEMS_MIN) return new ListIndex(items, NOT_INDEXED);
+    return new ListIndex(items, items.length < ITEMS_MIN ? undefined : () => this.#build(items));
+  }
+
+  #build(items: readonly Item[]): Compiled<Item, Input> | undefined {
+    if (!this.#budget.isAvailable() || this.#cache.sizeBytes >= CACHE_BYTES_MAX) return undefined;
     let source = "";
     let count = 0;
     for (; count < items.length; count++) {
       const json = JSON.stringify(items[count]);
-      matchingSteps.total += stepsToRead(json);
+      this.#budget.spend(Math.ceil(json.length / JSON_CHARS_PER_STEP));
       if (source.length + json.length > JSON_CHARS_MAX) break;
       source += json;
     }
-    const compiled =
-      this.#cache.get(source) ??
-      this.#cache.add(source, this.#compile(items.slice(0, count), source.length));
-    return new ListIndex(compiled.items.concat(items.slice(count)), compiled);
+    return this.#cache.get(source) ?? this.#compile(items.slice(0, count), source);
   }
 
-  #compile(items: readonly Item[], jsonChars: number): Compiled<Item, Input> {
+  #compile(items: readonly Item[], source: string): Compiled<Item, Input> {
+    const { groups, globBytes } = this.#groupConditions(items, source.length);
+    this.#budget.spend(STEPS_PER_GLOB_BYTE * globBytes);
     const words = Math.ceil(items.length / 32);
     const filters: Filter<Input>[] = [];
-    for (const { attribute, globsByItem } of this.#groupConditions(items, jsonChars)) {
+    for (const { attribute, globsByItem } of groups.values()) {
       if (globsByItem.size < ITEMS_MIN) continue;
       const trie = new GlobTrie(globsByItem);
       const unconditional = new Int32Array(words).fill(-1);
@@ -70,39 +96,45 @@ export class ListIndexer<Item, Input> {
         unconditional[at >> 5] = (unconditional[at >> 5] as number) & ~(1 << (at & 31));
       if (trie.size > 1) filters.push({ attribute, trie, unconditional });
     }
-    return {
+    const compiled = {
       items,
       filters: filters.sort((a, b) => b.trie.size - a.trie.size).slice(0, ATTRIBUTES_MAX),
       candidates: new Int32Array(words),
       found: new Int32Array(words),
     };
+    return this.#cache.add(source, compiled, 2 * source.length + globBytes);
   }
 
-  #groupConditions(items: readonly Item[], jsonChars: number): Iterable<ConditionGroup<Input>> {
+  #groupConditions(items: readonly Item[], jsonChars: number) {
     const groups = new Map<string, ConditionGroup<Input>>();
     const stepsEnd = matchingSteps.total + BUILD_STEPS_MAX;
-    let bytesLeft = Math.min(GLOB_BYTES_MAX, GLOB_BYTES_PER_JSON_CHAR * jsonChars);
+    let globBytes = 0;
+    const bytesMax = Math.min(GLOB_BYTES_MAX, GLOB_BYTES_PER_JSON_CHAR * jsonChars);
     for (let at = 0; at < items.length && matchingSteps.total < stepsEnd; at++)
       for (const [attribute, globs] of this.#conditionsOf(items[at] as Item)) {
         const bytes = globs.reduce((sum, glob) => sum + NODE_BYTES + glob.length, 0);
-        if (bytes > bytesLeft) continue;
-        bytesLeft -= bytes;
+        if (globBytes + bytes > bytesMax) continue;
+        globBytes += bytes;
         const group = groups.get(attribute.name) ?? { attribute, globsByItem: new Map() };
         group.globsByItem.set(at, globs);
         groups.set(attribute.name, group);
       }
-    return groups.values();
+    return { groups, globBytes };
   }
 }
 
+/** Returns undefined if the thread lacks time or memory. All items are then candidates for this search. */
+type Build<Item, Input> = () => Compiled<Item, Input> | undefined;
+
 export class ListIndex<Item, Input> {
   /** Equal to the given items. They may be an earlier snapshot's, whose regexes are already compiled. */
-  readonly items: readonly Item[];
-  readonly #compiled: Compiled<Item, Input>;
+  items: readonly Item[];
+  #compiled: Compiled<Item, Input> = NOT_INDEXED;
+  #build: Build<Item, Input> | undefined;
 
-  constructor(items: readonly Item[], compiled: Compiled<Item, Input>) {
+  constructor(items: readonly Item[], build: Build<Item, Input> | undefined) {
     this.items = items;
-    this.#compiled = compiled;
+    this.#build = build;
   }
 
   /**
@@ -110,6 +142,12 @@ export class ListIndex<Item, Input> {
    * candidate, or `items.length` if there is none.
    */
   first(input: Input): number {
+    const built = this.#build?.();
+    if (built !== undefined) {
+      this.items = built.items.concat(this.items.slice(built.items.length));
+      this.#compiled = built;
+      this.#build = undefined;
+    }
     const { filters, candidates, found } = this.#compiled;
     for (let word = 0; word < candidates.length; word++) candidates[word] = -1;
     for (const { attribute, trie, unconditional } of filters) {
