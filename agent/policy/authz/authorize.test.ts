@@ -288,9 +288,7 @@ test("a list of address blocks is parsed only for the first request", () => {
 });
 
 test("rules and sources count as work even without patterns, so that a large policy must yield", () => {
-  const policy = allow(...Array(100).fill(rule({ from: [{ principals: [] }] })));
-  allows(policy, PAGE); // The first request also pays for the index.
   const before = matchingSteps.total;
-  allows(policy, PAGE);
+  allows(allow(...Array(100).fill(rule({ from: [{ principals: [] }] }))), PAGE);
   expect(matchingSteps.total - before).toBe(200);
 });
