@@ -95,9 +95,10 @@ export class MessageHeaders implements HeaderMap {
 
   /** The fields after all changes. Pseudo-headers keep their positions. */
   get fields(): readonly Field[] {
-    const { added, removed } = this;
+    const { added } = this;
+    const removed = new Set(this.removed);
     const kept = this.received.flatMap((one) => {
-      if (!removed.includes(one.name)) return one;
+      if (!removed.has(one.name)) return one;
       return isPseudo(one) ? added.filter(({ name }) => name === one.name) : [];
     });
     return [...kept, ...added.filter((one) => !isPseudo(one))];

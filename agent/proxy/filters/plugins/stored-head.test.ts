@@ -37,3 +37,21 @@ test("a serialized head has the entries of its header map, after any changes", (
     }),
   );
 });
+
+test("listing a head does not compare each field with each removed name", () => {
+  const bytes = Buffer.from(`GET / HTTP/1.1\r\nHost: a\r\n${"x-kept: 1\r\n".repeat(99)}\r\n`);
+  const head = new RequestHead(100);
+  expect(readRequestHead(head, bytes, 0, bytes.length, HEAD_LIMITS)).toBe(bytes.length);
+  const headers = new MessageHeaders("request", new HeadPool(100).take().ofRequest(head, []));
+  for (let i = 0; i < 200; i++) headers.remove(`x-${i}`);
+  let reads = 0;
+  headers.removed = new Proxy(headers.removed, {
+    get(names, key) {
+      reads++;
+      return Reflect.get(names, key);
+    },
+  });
+  headers.serialize();
+  headers.entries();
+  expect(reads).toBeWithin(200, 2_000);
+});

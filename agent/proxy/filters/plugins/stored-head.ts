@@ -107,20 +107,17 @@ export class StoredHead implements ReceivedFields {
   writeTo(writer: PairWriter, headers: MessageHeaders): void {
     const copy = this.#copy;
     for (const name of this.#pseudo) headers.writeReceived(writer, name, this.#pseudoValue(name));
+    // A removed field costs no fuel, so it must not be compared with each removed name.
+    const removed = headers.removed.length > 0 ? new Set(headers.removed) : undefined;
     for (let i = 0; i < copy.fieldCount; i++)
-      if (copy.dropped[i] === 0 && !this.#isAnyOf(i, headers.removed)) writer.addField(copy, i);
+      if (copy.dropped[i] === 0 && !removed?.has(copy.name(i).toLowerCase()))
+        writer.addField(copy, i);
     for (const { name, value } of this.#more) headers.writeReceived(writer, name, value);
   }
 
   release(): void {
     this.#copy.clear();
     if (this.#free.length < FREE_MAX) this.#free.push(this);
-  }
-
-  #isAnyOf(index: number, names: readonly string[]): boolean {
-    for (let i = 0; i < names.length; i++)
-      if (this.#copy.isNamed(index, names[i] as string)) return true;
-    return false;
   }
 
   #pseudoValue(name: string): string {
