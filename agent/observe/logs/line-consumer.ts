@@ -30,9 +30,11 @@ export class LineConsumer {
 
   /** `thread` is a serial number, which a replacement does not reuse. */
   onEvent(thread: number, to: LogDestination, event: LinesEvent): void {
-    this.read();
-    if (event.is !== "replaced") return;
     const key = JSON.stringify([thread, to]);
+    // An early read of the other sources would find no lines, and so end their polling.
+    const source = this.#sources.get(key);
+    if (source !== undefined) this.#readSource(source);
+    if (event.is !== "replaced") return;
     if (event.memory === undefined) this.#sources.delete(key);
     else this.#sources.set(key, { thread, to, shared: new SharedLines(event.memory) });
   }
@@ -47,11 +49,13 @@ export class LineConsumer {
   read(): void {
     this.#timer?.cancel();
     this.#timer = undefined;
-    for (const { shared, to } of this.#sources.values()) {
-      const { lines, dropped } = shared.take();
-      if (lines.length + dropped === 0) continue;
-      this.#timer ??= this.#deps.timers.after(POLL_INTERVAL_MS, () => this.read(), 0);
-      this.#deps.write(lines, dropped, to);
-    }
+    for (const source of this.#sources.values()) this.#readSource(source);
+  }
+
+  #readSource({ shared, to }: Source): void {
+    const { lines, dropped } = shared.take();
+    if (lines.length + dropped === 0) return;
+    this.#timer ??= this.#deps.timers.after(POLL_INTERVAL_MS, () => this.read(), 0);
+    this.#deps.write(lines, dropped, to);
   }
 }

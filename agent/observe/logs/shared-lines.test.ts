@@ -39,6 +39,23 @@ test("a line after a pause is read at once, and the following lines need no mess
   expect(read.text).toEndWith("e\n");
 });
 
+test("threads that log in turns need one notification each", () => {
+  const { clock, read, consumer } = connected();
+  let notifications = 0;
+  const producers = [1, 2].map(
+    (thread) =>
+      new LineProducer((event) => {
+        if (event.is === "needs_read") notifications++;
+        consumer.onEvent(thread, { is: "stdout" }, event);
+      }),
+  );
+  for (let i = 0; i < 100; i++) {
+    for (const producer of producers) producer.add({ bytes: Buffer.from("a"), length: 1 });
+    clock.pass(POLL_INTERVAL_MS / 10);
+  }
+  expect([notifications, read.text]).toEqual([2, "a\n".repeat(200)]);
+});
+
 test("a full batch is read before the next poll", () => {
   const { read, events, add, deliver } = connected();
   add("");
