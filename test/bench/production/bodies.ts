@@ -8,11 +8,11 @@ import { CONNECTIONS, h2loadSender, programSender } from "./requests.ts";
 import { combine, type Features } from "./scenario.ts";
 
 /** Replaces nginx, which would respond before it has read a body. Envoy uses an undeclared port. */
-function bodyServer(protocol: "HTTP" | "GRPC", port: number): Features {
+function bodyServer(protocol: "HTTP" | "GRPC", port: number, server: readonly string[]): Features {
   const peerPort = port + 1;
   return {
     async prepare(mesh, stack) {
-      const command = program("body-server", protocol, `${port}`, `${peerPort}`);
+      const command = [...server, `${port}`, `${peerPort}`];
       stack.use(start(mesh.site.b, command, { core: LOAD_CORE, uid: BACKEND_UID }));
       await listening(mesh.site.b, peerPort);
       await declarePort(mesh, port, protocol);
@@ -25,15 +25,15 @@ function bodyServer(protocol: "HTTP" | "GRPC", port: number): Features {
 export function uploads(bytes: number): Features {
   const options = ["--h1", `-c${CONNECTIONS}`, "-d", write("upload", "x".repeat(bytes - 1))];
   return {
-    ...bodyServer("HTTP", 9020),
+    ...bodyServer("HTTP", 9020, program("upload-server")),
     send: h2loadSender(({ address, port }) => [...options, `http://${address}:${port}/${bytes}`]),
   };
 }
 
 /** A message and its echo count as one request. */
 export const grpcStreams = (): Features =>
-  combine(bodyServer("GRPC", 9022), {
+  combine(bodyServer("GRPC", 9022, program("grpc-echo", "serve")), {
     outbound: { upstreams: [HTTP2_UPSTREAM] },
     inbound: { upstreams: [HTTP2_UPSTREAM] },
-    send: programSender("stream-client"),
+    send: programSender("grpc-echo"),
   });
