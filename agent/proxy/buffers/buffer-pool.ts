@@ -3,14 +3,17 @@
 // count as backlog while they are in use.
 import { BUFFER_BYTES_MIN, type WindowBudget } from "#agent/base/net/window-budget.ts";
 
-/** The last two fit an HTTP/2 frame and a read, with the bytes that the agent adds. */
-const CLASSES = [256, 1024, 4096, 8192, 17_408, 73_728] as const;
+/**
+ * The last three fit an HTTP/2 frame, a read, and the two reads that an upload retains for a retry,
+ * with the bytes that the agent adds.
+ */
+const CLASSES = [256, 1024, 4096, 8192, 17_408, 73_728, 131_072] as const;
 /**
  * Maximum free buffers per size class; the rest is garbage collected. Each in-flight request holds
  * one of the smallest, and a few HTTP/2 connections can have hundreds in flight. Each stream of a
- * blocked mux session holds one of the largest.
+ * blocked mux session holds one read.
  */
-const FREE_MAX = [1024, 1024, 256, 128, 128, 256] as const;
+const FREE_MAX = [1024, 1024, 256, 128, 128, 256, 32] as const;
 
 export class BufferPool {
   readonly #free: Uint8Array[][] = CLASSES.map(() => []);
@@ -46,9 +49,9 @@ export class BufferPool {
     return new Uint8Array(bytes);
   }
 
-  /** Drops the free buffers of the largest class, for a thread that is idle. */
+  /** Drops the free buffers of the two largest classes, for a thread that is idle. */
   releaseMemory(): void {
-    this.#free.at(-1)?.splice(0);
+    for (const free of this.#free.slice(-2)) free.length = 0;
   }
 
   give(buffer: Uint8Array): void {

@@ -24,3 +24,21 @@ test.each([
     expect(budget.backlog).toBe(mib << 20);
   },
 );
+
+test("uploads reuse their buffer for a retry, until the thread is idle", () => {
+  const pool = new BufferPool({ poisons: false }, new TestWindowBudget());
+  const read = new Uint8Array(64_000);
+  const upload = () => {
+    const buffer = new SendBuffer(pool);
+    buffer.retain(65_536);
+    buffer.waitAtLimit();
+    for (const bytes of [200, read.length, read.length]) buffer.send(undefined, read, 0, bytes);
+    const used = buffer.peek((bytes) => bytes);
+    buffer.clear();
+    return used;
+  };
+  const first = upload();
+  expect(upload() === first).toBe(true);
+  pool.releaseMemory();
+  expect(upload() === first).toBe(false);
+});

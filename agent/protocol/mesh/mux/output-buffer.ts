@@ -10,7 +10,8 @@ import { FRAME, FRAME_HEADER_BYTES } from "./frame.ts";
 
 /** The current chunk grows to this size. Further chunks count against the budget. */
 const CHUNK_BYTES = 294_912;
-const FREE_CHUNKS_MAX = 16;
+/** Covers the base windows of 45 transfers. An idle thread frees them. */
+const FREE_CHUNKS_MAX = 40;
 /** Only control frames fill more chunks than the budget allows. */
 const EXCESS_CHUNKS_MAX = 4;
 
