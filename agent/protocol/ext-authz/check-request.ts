@@ -1,15 +1,19 @@
 // Encodes Envoy's CheckRequest (envoy/service/auth/v3/attribute_context.proto) from a request head.
 
+import type { Head } from "#agent/protocol/http1/head.ts";
 import { ProtobufWriter } from "#agent/protocol/protobuf/writer.ts";
 import {
   type Check,
   type CheckedBody,
+  type CheckedField,
   type CheckedPeer,
-  type Field,
   PARTIAL_BODY,
+  valueIn,
 } from "./check.ts";
 
 const decoder = new TextDecoder();
+/** For checks without a body. It grows only to the size of a head. */
+const sharedWriter = new ProtobufWriter();
 
 const METADATA_CONTEXT = 11;
 const ROUTE_METADATA_CONTEXT = 13;
@@ -24,7 +28,8 @@ export function writeCheckRequest(
   start: number,
   end: number,
 ): number {
-  const to = new ProtobufWriter();
+  const to = check.body === undefined ? sharedWriter : new ProtobufWriter();
+  to.length = 0;
   const attributes = to.open(1);
   writePeer(to, 1, check.source);
   writePeer(to, 2, check.destination);
@@ -69,10 +74,13 @@ function writeRequest(to: ProtobufWriter, check: Check): void {
 }
 
 function writeHttp(to: ProtobufWriter, { head, target, fields, body }: Check): void {
-  const headers = joined(fields);
-  writeText(to, 1, headers.get("x-request-id") ?? "");
+  const headers = joined(head, fields);
+  writeText(to, 1, valueIn(head, headers.get("x-request-id") ?? ""));
   writeText(to, 2, head.method);
-  for (const [name, value] of headers) writeEntry(to, name, value);
+  headers.forEach((value, name) => {
+    if (typeof value === "number") writeEntryFrom(to, name, head, value);
+    else writeEntry(to, name, value);
+  });
   if (body !== undefined) writeEntry(to, PARTIAL_BODY, String(body.isPartial));
   // Envoy lists HTTP/2 pseudo-headers among the other headers, and policies expect them there.
   writeEntry(to, ":method", head.method);
@@ -89,11 +97,17 @@ function writeHttp(to: ProtobufWriter, { head, target, fields, body }: Check): v
 }
 
 /** Joins repeated headers, because a map has one value per name. */
-function joined(fields: readonly Field[]): ReadonlyMap<string, string> {
-  const headers = new Map<string, string>();
-  for (const [name, value] of fields) {
+function joined(
+  head: Head,
+  fields: readonly CheckedField[],
+): ReadonlyMap<string, CheckedField["value"]> {
+  const headers = new Map<string, CheckedField["value"]>();
+  for (const { name, value } of fields) {
     const before = headers.get(name);
-    headers.set(name, before === undefined ? value : `${before},${value}`);
+    headers.set(
+      name,
+      before === undefined ? value : `${valueIn(head, before)},${valueIn(head, value)}`,
+    );
   }
   return headers;
 }
@@ -109,6 +123,16 @@ function writeEntry(to: ProtobufWriter, name: string, value: string): void {
   const entry = to.open(3);
   writeText(to, 1, name);
   writeText(to, 2, value);
+  to.close(entry);
+}
+
+/** Like writeEntry(), with the value of a field of `head`. */
+function writeEntryFrom(to: ProtobufWriter, name: string, head: Head, index: number): void {
+  const start = head.fields[4 * index + 2] as number;
+  const end = head.fields[4 * index + 3] as number;
+  const entry = to.open(3);
+  writeText(to, 1, name);
+  if (start < end) to.textFrom(2, head.bytes, start, end);
   to.close(entry);
 }
 

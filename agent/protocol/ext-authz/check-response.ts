@@ -151,9 +151,10 @@ function allowedResult(allowed: Allowed | undefined): Result<CheckResult, string
   const { headers, remove, response, setQuery, removeQuery } = allowed;
   if (setQuery.length + removeQuery.length > EDITS_MAX)
     return err(`changes more than ${EDITS_MAX} query parameters`);
-  const wrong = unusable([...headers, ...response]);
+  const options = headers.concat(response);
+  const wrong = unusable(options);
   if (wrong !== undefined) return err(wrong);
-  const forbidden = [...headers, ...response].find(({ field: [name] }) => !isEditable(name));
+  const forbidden = options.find(({ field: [name] }) => !isEditable(name));
   if (forbidden !== undefined) return err(`changes ${forbidden.field[0]}, which is not allowed`);
   const conditional = response.find(({ append, action }) => append === undefined && action % 2 > 0);
   if (conditional !== undefined)
@@ -176,9 +177,10 @@ function allowedResult(allowed: Allowed | undefined): Result<CheckResult, string
       add: fieldsOf(response, (option) => !isSet(option)),
       remove: [],
     },
-    ...(setQuery.length + removeQuery.length === 0
-      ? {}
-      : { query: { set: setQuery, remove: removeQuery } }),
+    query:
+      setQuery.length + removeQuery.length === 0
+        ? undefined
+        : { set: setQuery, remove: removeQuery },
   });
 }
 

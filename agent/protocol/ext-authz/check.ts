@@ -1,7 +1,7 @@
 // The request and result types of an ext_authz check, shared by its gRPC and HTTP forms. Also
 // decides which headers a provider receives and may change.
 // https://www.envoyproxy.io/docs/envoy/latest/configuration/http/http_filters/ext_authz_filter
-import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import type { Head, RequestHead } from "#agent/protocol/http1/head.ts";
 
 export interface CheckedPeer {
   readonly address: string;
@@ -14,11 +14,8 @@ export interface Check {
   readonly head: RequestHead;
   /** The path and query as the app would currently receive them. */
   readonly target: string;
-  /**
-   * The headers as the app would receive them, one per line, without Host. Values have one
-   * character per byte.
-   */
-  readonly fields: readonly Field[];
+  /** The headers as the app would receive them, one per line, without Host. */
+  readonly fields: readonly CheckedField[];
   /** The HTTP form's additional headers, with their operators filled in. Default: as configured. */
   readonly added?: readonly Field[] | undefined;
   readonly source: CheckedPeer;
@@ -45,18 +42,47 @@ export const PARTIAL_BODY = "x-envoy-auth-partial-body";
 /** Names are in lower case. */
 export type Field = readonly [name: string, value: string];
 
+/** A number is the field's index in the head. Most values are never decoded. */
+export interface CheckedField {
+  readonly name: string;
+  readonly value: string | number;
+}
+
+export const valueIn = (head: Head, value: CheckedField["value"]): string =>
+  typeof value === "number" ? head.value(value) : value;
+
 /**
- * Returns the client's headers that are forwarded to the app. PARTIAL_BODY is excluded, so that a
- * client cannot forge it.
+ * Returns the headers that the app would receive: the client's, and then the agent's `own`, which
+ * replace those of their names. PARTIAL_BODY is excluded, so that a client cannot forge it.
  */
-export function fieldsOf(head: RequestHead): readonly Field[] {
-  const fields: Field[] = [];
+export function fieldsOf(head: RequestHead, own: readonly Field[] = []): readonly CheckedField[] {
+  const fields: CheckedField[] = [];
   for (let i = 0; i < head.fieldCount; i++) {
-    const name = head.name(i).toLowerCase();
-    if (head.dropped[i] === 0 && i !== head.hostField && name !== PARTIAL_BODY)
-      fields.push([name, head.value(i)]);
+    let isOmitted = head.dropped[i] !== 0 || i === head.hostField || head.isNamed(i, PARTIAL_BODY);
+    for (const field of own) isOmitted ||= head.isNamed(i, field[0]);
+    if (!isOmitted) fields.push({ name: lowerCaseName(head, i), value: i });
   }
+  for (const [name, value] of own) fields.push({ name, value });
   return fields;
+}
+
+const CACHED_NAMES = 512;
+const CACHED_NAME_BYTES_MAX = 64;
+/** Indexed by a hash of the name. A collision replaces the entry. */
+const cachedNames = new Array<string>(CACHED_NAMES).fill("");
+
+/** The name of a field. Messages repeat few names, so most calls allocate nothing. */
+export function lowerCaseName(head: Head, index: number): string {
+  const { bytes, fields } = head;
+  const end = fields[4 * index + 1] as number;
+  let hash = 0;
+  for (let at = fields[4 * index] as number; at < end; at++)
+    hash = (31 * hash + (bytes[at] as number)) & (CACHED_NAMES - 1);
+  const cached = cachedNames[hash] as string;
+  if (head.isNamed(index, cached)) return cached;
+  const name = head.name(index).toLowerCase();
+  if (name.length <= CACHED_NAME_BYTES_MAX) cachedNames[hash] = name;
+  return name;
 }
 
 /** A provider's header mutations for an allowed message. */
@@ -93,7 +119,7 @@ export type CheckResult =
 export const NO_EDITS: FieldEdits = { set: [], add: [], remove: [] };
 
 /** Framing, routing and identity headers, which only the forwarding agent controls. */
-const FRAMING = new Set([
+const FRAMING = [
   "host",
   "connection",
   "content-length",
@@ -106,12 +132,13 @@ const FRAMING = new Set([
   "transfer-encoding",
   "upgrade",
   "x-forwarded-client-cert",
-]);
+];
+const FRAMING_SPELLINGS = new RegExp(`^(?:${FRAMING.join("|").replaceAll("-", "[^a-z0-9]")})$`);
 const NAME = /^[!#$%&'*+\-.^_`|~0-9a-z]{1,256}$/;
 // biome-ignore lint/suspicious/noControlCharactersInRegex: control bytes are what this is about
 const VALUE = /^[^\u0000-\u0008\u000a-\u001f\u007f]{0,65536}$/;
 
 /** True if a provider may set, add or remove this header. That also removes its other spellings. */
 export const isEditable = (name: string): boolean =>
-  NAME.test(name) && !FRAMING.has(name.replace(/[^a-z0-9]/g, "-"));
+  NAME.test(name) && !FRAMING_SPELLINGS.test(name);
 export const isFieldValue = (value: string): boolean => VALUE.test(value);

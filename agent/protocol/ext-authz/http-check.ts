@@ -9,7 +9,9 @@ import {
   type Field,
   isEditable,
   isFieldValue,
+  lowerCaseName,
   PARTIAL_BODY,
+  valueIn,
 } from "./check.ts";
 import { CUT, type Reply } from "./reply.ts";
 
@@ -40,11 +42,11 @@ export function httpCheckOf(
   const authority = head.authority || host;
   let text = `${head.method} ${form.pathPrefix}${target} HTTP/1.1\r\nhost: ${authority}\r\n`;
   const isAdded = (name: string): boolean => form.added.some(([one]) => one === name);
-  for (const [name, value] of fields) {
+  for (const { name, value } of fields) {
     const isIncluded = name === ALWAYS_INCLUDED || isNamed(name, form.includedHeaders);
-    if (!isEditable(name) || !isIncluded || isAdded(name)) continue;
+    if (!isIncluded || !isEditable(name) || isAdded(name)) continue;
     if (name === "accept-encoding") continue; // the agent must be able to read the response
-    text += `${name}: ${value}\r\n`;
+    text += `${name}: ${valueIn(head, value)}\r\n`;
   }
   for (const [name, value] of trace)
     if (!isNamed(name, form.includedHeaders) && !isAdded(name)) text += `${name}: ${value}\r\n`;
@@ -68,17 +70,15 @@ export function readHttpResult(
   // A truncated denial is still a denial. An error would let the request pass if the provider fails
   // open.
   if (status === 200 && !isWhole) return err(CUT);
-  const fields: Field[] = [];
-  for (let i = 0; i < head.fieldCount; i++) {
-    const field = [head.name(i).toLowerCase(), head.value(i)] as const;
-    if (head.dropped[i] === 0 && isEditable(field[0]) && isFieldValue(field[1])) fields.push(field);
-  }
+  const names: string[] = [];
+  for (let i = 0; i < head.fieldCount; i++) names.push(lowerCaseName(head, i));
+  const matching = (patterns: NamePatterns): Field[] => usableFields(head, names, patterns);
   const named = (patterns: NamePatterns): Field[] =>
-    fields.filter(([name]) => name !== REMOVED && isNamed(name, patterns));
+    matching(patterns).filter(([name]) => name !== REMOVED);
   if (status !== 200) {
     const { toClientOnDeny } = form;
     const forwarded = toClientOnDeny.length === 0 ? ["*"] : [...toClientOnDeny, ...ALWAYS_ON_DENY];
-    const isCoded = fields.some(([name]) => name === CODING);
+    const isCoded = matching([CODING]).length > 0;
     return ok({
       is: "denied",
       status,
@@ -86,8 +86,7 @@ export function readHttpResult(
       body: isCoded || !isWhole ? "" : decoder.decode(content),
     });
   }
-  const remove = fields
-    .filter(([name]) => name === REMOVED)
+  const remove = matching([REMOVED])
     .flatMap(([, value]) => value.toLowerCase().split(","))
     .map((name) => name.trim());
   return ok({
@@ -96,6 +95,21 @@ export function readHttpResult(
     append: [],
     response: { set: [], add: named(form.toClientOnAllow), remove: [] },
   });
+}
+
+/** Decodes and validates only the fields that match. */
+function usableFields(
+  head: Reply["head"],
+  names: readonly string[],
+  patterns: NamePatterns,
+): Field[] {
+  const fields: Field[] = [];
+  for (let i = 0; i < names.length; i++) {
+    const name = names[i] as string;
+    if (head.dropped[i] !== 0 || !isNamed(name, patterns) || !isEditable(name)) continue;
+    if (isFieldValue(head.value(i))) fields.push([name, head.value(i)]);
+  }
+  return fields;
 }
 
 const decoder = new TextDecoder();

@@ -1,5 +1,6 @@
 // Parses a provider's fully buffered HTTP/1.1 response into its status, headers and content.
-import { concat } from "#agent/base/bytes.ts";
+// It copies with slice(), because the first view of a small array makes the runtime move that array.
+import { concat, readWord } from "#agent/base/bytes.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { grpcStatusOfHttp, statusInHead, statusInTrailers } from "#agent/protocol/grpc.ts";
 import { BodyReader } from "#agent/protocol/http1/body.ts";
@@ -35,10 +36,10 @@ export function readReply(
   const body = new BodyReader(true);
   const runs: Uint8Array[] = [];
   body.begin(head);
-  body.watcher = { onContent: (from, start, end) => void runs.push(from.subarray(start, end)) };
+  body.watcher = { onContent: (from, start, end) => void runs.push(from.slice(start, end)) };
   const isWhole = body.scan(bytes, at, bytes.length) >= NEED_MORE && body.end();
   const grpcStatus = statusInTrailers(body.trailers, body.trailerBytes) ?? statusInHead(head);
-  const trailers = body.trailers.subarray(0, body.trailerBytes);
+  const trailers = body.trailers.slice(0, body.trailerBytes);
   return ok({ head, content: concat(runs), trailers, isWhole, grpcStatus });
 }
 
@@ -57,10 +58,9 @@ export function messageIn({
   if (head.status !== 200)
     return err(`responded with ${head.status} (gRPC status ${grpcStatusOfHttp(head.status)})`);
   if (grpcStatus !== "0") return err(`responded with gRPC status ${grpcStatus ?? "(missing)"}`);
-  const length = new DataView(content.buffer, content.byteOffset, content.length);
   const isOne =
     content.length >= PREFIX_BYTES &&
     content[0] === 0 &&
-    length.getUint32(1) === content.length - PREFIX_BYTES;
-  return isOne ? ok(content.subarray(PREFIX_BYTES)) : err("did not send exactly one gRPC message");
+    readWord(content, 1) === content.length - PREFIX_BYTES;
+  return isOne ? ok(content.slice(PREFIX_BYTES)) : err("did not send exactly one gRPC message");
 }

@@ -4,8 +4,11 @@ import { FOLDED, isNameOrDisguise } from "./grammar.ts";
 import type { Head, RequestHead } from "./head.ts";
 
 /** Returns a field name in FOLDED form, for dropLookAlikes(). */
-export const foldedName = (name: string): Uint8Array =>
-  Uint8Array.from(name, (c) => FOLDED[c.charCodeAt(0)] as number);
+export function foldedName(name: string): Uint8Array {
+  const folded = new Uint8Array(name.length);
+  for (let i = 0; i < name.length; i++) folded[i] = FOLDED[name.charCodeAt(i)] as number;
+  return folded;
+}
 
 /** Drops every field whose name folds to `folded`, except those spelled exactly `keptName`. */
 export function dropLookAlikes(head: Head, folded: Uint8Array, keptName?: string): void {

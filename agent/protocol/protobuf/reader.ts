@@ -1,13 +1,13 @@
 // Reads the fields of one protocol buffer message in order. Strict: a length beyond the message's
 // end, a group or an unterminated varint invalidates the whole message. The caller skips unknown
 // fields. https://protobuf.dev/programming-guides/encoding/
+import { readText } from "#agent/base/bytes.ts";
+
 const VARINT = 0;
 const FIXED64 = 1;
 const LENGTH = 2;
 const FIXED32 = 5;
 const VARINT_BYTES_MAX = 10;
-
-const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 export class ProtobufReader {
   readonly #bytes: Uint8Array;
@@ -93,11 +93,9 @@ export class ProtobufReader {
   }
 
   text(): string {
-    try {
-      return decoder.decode(this.content());
-    } catch {
-      this.isBroken = true; // invalid UTF-8
-      return "";
-    }
+    const text = readText(this.#bytes, this.#start, Math.max(this.#start, this.#stop));
+    if (this.#stop >= 0 && text.isWellFormed()) return text;
+    this.isBroken = true; // another wire type, or invalid UTF-8
+    return "";
   }
 }

@@ -1,5 +1,6 @@
 // Writes protocol buffers front to back, into a buffer that grows and is reused.
 // https://protobuf.dev/programming-guides/encoding/
+import { readText } from "#agent/base/bytes.ts";
 import { copyBytes } from "#agent/base/copy-bytes.ts";
 
 const VARINT = 0;
@@ -126,16 +127,24 @@ export class ProtobufWriter {
     this.close(start);
   }
 
+  /** Like text(), for from[start..end). ASCII is not decoded. */
+  textFrom(field: number, from: Uint8Array, start: number, end: number): void {
+    let bits = 0;
+    for (let at = start; at < end; at++) bits |= from[at] as number;
+    if (bits < 128) this.message(field, from, end - start, start);
+    else this.text(field, readText(from, start, end));
+  }
+
   /** Appends fields that are already encoded. */
   append(fields: Uint8Array): void {
     this.reserve(fields.length).set(fields, this.length);
     this.length += fields.length;
   }
 
-  /** Writes fields[0..size) as a `bytes` field, or as a nested message that is already encoded. */
-  message(field: number, fields: Uint8Array, size = fields.length): void {
+  /** Writes `size` bytes from `start` as a `bytes` field, or as an encoded nested message. */
+  message(field: number, fields: Uint8Array, size = fields.length, start = 0): void {
     this.length = this.#varint(this.open(field) - 1, size);
-    copyBytes(fields, 0, size, this.reserve(size), this.length);
+    copyBytes(fields, start, start + size, this.reserve(size), this.length);
     this.length += size;
   }
 }

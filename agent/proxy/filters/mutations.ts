@@ -61,6 +61,7 @@ const without = (
   fields: readonly HeaderField[],
   names: Iterable<string>,
 ): readonly HeaderField[] => {
+  if (fields.length === 0) return fields;
   const gone = new Set([...names].map(folded));
   return gone.size === 0 ? fields : fields.filter(([name]) => !gone.has(folded(name)));
 };
@@ -76,6 +77,7 @@ export function mutatedFields(
 ): readonly HeaderField[] {
   const last = new Map(set);
   const there = [...without(fields, last.keys()), ...last, ...add];
+  if (append.length + remove.length === 0) return there;
   const names = new Set(there.map(([name]) => name));
   const appended = append.filter(([name]) => names.has(name) || isElsewhere(name));
   return without([...there, ...appended], remove);

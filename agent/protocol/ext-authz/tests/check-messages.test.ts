@@ -121,6 +121,26 @@ describe("a CheckRequest", () => {
     });
   });
 
+  test("has only its own headers, after checks with thousands of other names", () => {
+    for (let round = 0; round < 30; round++) {
+      const fields = Array.from({ length: 90 }, (_, i) => [`x-${round}-${i}`, "7".repeat(2 * i)]);
+      const lines = fields.map((field) => `${field.join(": ").toUpperCase()}\r\n`).join("");
+      const { http } =
+        check(`GET / HTTP/1.1\r\nhost: a\r\n${lines}\r\n`)?.["attributes"].request ?? {};
+      expect<unknown>(Object.entries(http.headers).filter(([name]) => name[0] !== ":")).toEqual(
+        fields,
+      );
+    }
+  });
+
+  test("has the agent's headers in place of all client headers of those names", () => {
+    const head = headOf("GET / HTTP/1.1\r\nhost: a\r\nX-Own: 1\r\nX-Other: 2\r\nx-own: 3\r\n\r\n");
+    expect(fieldsOf(head, [["x-own", "4"]])).toEqual([
+      { name: "x-other", value: 2 },
+      { name: "x-own", value: "4" },
+    ]);
+  });
+
   test("carries the body as text or as raw bytes", () => {
     const text = "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 3\r\n\r\n";
     const content = Uint8Array.of(97, 0xe9);

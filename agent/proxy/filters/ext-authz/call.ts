@@ -1,11 +1,12 @@
 // The client side of an in-memory connection that carries one of the agent's own requests.
 // agent/proxy/context/provider-calls.ts routes it.
+import { copyBytes } from "#agent/base/copy-bytes.ts";
 import { type CloseReason, IGNORE, type Stream } from "#agent/base/net/net.ts";
 
 /** Maximum response size, including the head. The rest of a longer response is not read. */
 const RESPONSE_BYTES_MAX = 262_144;
 /** Initial buffer size. Most responses are one head and one small message. */
-const RESPONSE_BYTES_INITIAL = 1_024;
+const RESPONSE_BYTES_INITIAL = 512;
 const GONE: CloseReason = { is: "failed", code: "ECONNRESET" };
 
 export interface ProviderCallDeps {
@@ -62,7 +63,7 @@ export class ProviderCall implements Stream {
   #finish(): void {
     if (this.#isDone) return;
     this.#isDone = true;
-    const response = this.#response.subarray(0, this.#end);
+    const response = this.#response.slice(0, this.#end);
     this.#deps.soon(() => this.#done(response));
   }
 
@@ -82,10 +83,10 @@ export class ProviderCall implements Stream {
     const length = this.#end + end - start;
     if (length > this.#response.length) {
       const grown = new Uint8Array(Math.max(length, 2 * this.#response.length));
-      grown.set(this.#response.subarray(0, this.#end));
+      grown.set(this.#response);
       this.#response = grown;
     }
-    this.#response.set(bytes.subarray(start, end), this.#end);
+    copyBytes(bytes, start, end, this.#response, this.#end);
     this.#end = length;
   }
 
@@ -116,15 +117,11 @@ export function unaryCallHead(
   bodyBytes: number,
   more: readonly (readonly [name: string, value: string])[] = [],
 ): string {
-  const lines = [
-    `POST ${path} HTTP/1.1`,
-    `host: ${host}`,
-    "content-type: application/grpc",
-    "te: trailers",
-    `grpc-timeout: ${Math.min(timeoutMs, 99_999_999)}m`,
-    `content-length: ${bodyBytes}`,
-    "connection: te, close",
-    ...more.map((field) => field.join(": ")),
-  ];
-  return `${lines.join("\r\n")}\r\n\r\n`;
+  let head =
+    `POST ${path} HTTP/1.1\r\nhost: ${host}\r\n` +
+    "content-type: application/grpc\r\nte: trailers\r\n" +
+    `grpc-timeout: ${Math.min(timeoutMs, 99_999_999)}m\r\n` +
+    `content-length: ${bodyBytes}\r\nconnection: te, close\r\n`;
+  for (const [name, value] of more) head += `${name}: ${value}\r\n`;
+  return `${head}\r\n`;
 }

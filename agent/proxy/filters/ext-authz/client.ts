@@ -2,14 +2,13 @@
 // matching request is paused until the provider responds, and then goes through the filter chain
 // again with the result. A timeout, a malformed response and an inconsistent response all count as
 // failures, which deny the request by default.
-import { NO_BYTES, toByteString } from "#agent/base/bytes.ts";
+import { bytesOf, NO_BYTES, toByteString, writeWord } from "#agent/base/bytes.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { EDIT_HEADROOM, type Stream } from "#agent/base/net/net.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import type { SeriesTable } from "#agent/observe/metrics/series.ts";
+import type { Counter, SeriesTable } from "#agent/observe/metrics/series.ts";
 import type { ExtAuthzProvider } from "#agent/policy/ext-authz-provider.ts";
-import { fieldBytes } from "#agent/policy/jwt/token-output.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 import type { Check, CheckResult, Field } from "#agent/protocol/ext-authz/check.ts";
 import { writeCheckRequest } from "#agent/protocol/ext-authz/check-request.ts";
@@ -52,7 +51,8 @@ const SILENT_MS = 1_000;
 
 export type Allowed = Extract<CheckResult, { readonly is: "allowed" }>;
 
-const bytesIn = (fields: readonly Field[]): number => fieldBytes(fields).length;
+const bytesIn = (fields: readonly Field[]): number =>
+  fields.reduce((sum, [name, value]) => sum + toByteString(`${name}: ${value}\r\n`).length, 0);
 
 /** Upper bound of the bytes that these mutations add to a head. */
 const editBytes = (results: readonly Allowed[]): number =>
@@ -61,8 +61,8 @@ const editBytes = (results: readonly Allowed[]): number =>
       sum +
       bytesIn(query?.set ?? []) +
       Math.max(
-        bytesIn([...request.set, ...request.add, ...append]),
-        bytesIn([...response.set, ...response.add]),
+        bytesIn(request.set) + bytesIn(request.add) + bytesIn(append),
+        bytesIn(response.set) + bytesIn(response.add),
       ),
     0,
   );
@@ -86,6 +86,8 @@ export class ExtAuthzClient {
   /** Buffer for the current check request. Each request is sent before the next one is written. */
   #bytes = new Uint8Array(0);
   readonly #warnedMs = new Map<string, number>();
+  /** By provider name and result. */
+  readonly #counters = new Map<string, { [result: string]: Counter }>();
   /** Pending checks, keyed by provider name and also by provider and workload name. */
   readonly #pending = new Map<string, { count: number; sinceMs: number }>();
   /** Each workload of the current snapshot, with its providers serialized. */
@@ -96,6 +98,7 @@ export class ExtAuthzClient {
   }
 
   update(workloads: readonly LocalWorkload[]): void {
+    this.#counters.clear();
     this.#workloads = workloads.map(({ namespace, name, authorization: { extAuthz = [] } }) => [
       `${namespace}/${name}`,
       extAuthz.map(({ provider }) => JSON.stringify(provider)),
@@ -179,7 +182,13 @@ export class ExtAuthzClient {
   recordResult({ name }: ExtAuthzProvider, result: Result<CheckResult, string>): void {
     const { metrics, log, clock } = this.deps;
     const outcome = result.ok ? result.value.is : "failed";
-    metrics.counter("ironmesh_ext_authz_checks_total", { provider: name, result: outcome }).add();
+    const counters = this.#counters.get(name) ?? {};
+    this.#counters.set(name, counters);
+    counters[outcome] ??= metrics.counter("ironmesh_ext_authz_checks_total", {
+      provider: name,
+      result: outcome,
+    });
+    counters[outcome].add();
     const nowMs = clock.nowMs();
     if (result.ok || nowMs - (this.#warnedMs.get(name) ?? -WARN_EVERY_MS) < WARN_EVERY_MS) return;
     this.#warnedMs.set(name, nowMs);
@@ -209,7 +218,7 @@ function writeCheck(
   const start = writeCheckRequest(check, bytes, PREFIX_BYTES, end);
   if (start < 0) return start;
   const length = end - start;
-  new DataView(bytes.buffer).setUint32(start - 4, length);
+  writeWord(bytes, start - 4, length);
   bytes[start - PREFIX_BYTES] = 0;
   const head = unaryCallHead(provider, CHECK_PATH, length + PREFIX_BYTES, check.trace);
   return writeBefore(head, bytes, start - PREFIX_BYTES);
@@ -217,9 +226,9 @@ function writeCheck(
 
 /** Writes a head so that it ends at `end`. Returns its start, which is negative if it does not fit. */
 function writeBefore(head: string, bytes: Uint8Array, end: number): number {
-  const text = toByteString(head);
+  const text = bytesOf(head);
   const start = end - text.length;
-  for (let i = 0; start >= 0 && i < text.length; i++) bytes[start + i] = text.charCodeAt(i);
+  if (start >= 0) bytes.set(text, start);
   return start;
 }
 

@@ -7,7 +7,12 @@ import { needsExtAuthz } from "#agent/policy/authz/authorize.ts";
 import { clientAddress } from "#agent/policy/authz/client-address.ts";
 import { DEFAULT_RETRY } from "#agent/policy/default-route.ts";
 import type { ExtAuthzProvider } from "#agent/policy/ext-authz-provider.ts";
-import { type Field, fieldsOf } from "#agent/protocol/ext-authz/check.ts";
+import {
+  type CheckedField,
+  type Field,
+  fieldsOf,
+  valueIn,
+} from "#agent/protocol/ext-authz/check.ts";
 import { traceFieldsOf } from "#agent/protocol/trace-headers.ts";
 import type { ChainRequest, FilterRequest, HttpFilter } from "#agent/proxy/context/http-filter.ts";
 import { writtenFields } from "#agent/proxy/context/identity-headers.ts";
@@ -48,7 +53,8 @@ function applyMutations(
     if (before !== undefined && name >= before) continue;
     pending.delete(name);
     const { append, query } = allowed;
-    const tooLarge = request.mutate({ ...allowed.request, append, query });
+    const { set, add, remove } = allowed.request;
+    const tooLarge = request.mutate({ set, add, remove, append, query });
     if (tooLarge !== undefined) return tooLarge;
     if (mutatesResponse(allowed)) request.watchResponse(APPLY_MUTATIONS, allowed);
   }
@@ -134,14 +140,14 @@ class ExtAuthzFilter implements HttpFilter {
     const { head, caller, pause } = request;
     const { at, workload, reached } = request.inbound;
     const wanted = bodyFor(provider, pause);
-    const fields = forwardedFields(request);
+    const fields = fieldsOf(head, writtenFields(request));
     const check = {
       head,
       target: head.target,
       fields,
       added: this.#addedFields(provider, request, fields),
       source: { address: caller.address, port: 0, identity: caller.identity },
-      destination: { ...reached, identity: workload.identity },
+      destination: { address: reached.address, port: reached.port, identity: workload.identity },
       wallMs: this.#proxy.deps.clock.wallMs(),
       trace: workload.telemetry?.tracing && traceFieldsOf(head),
       // Absent if the request has no body, as in Envoy.
@@ -159,7 +165,7 @@ class ExtAuthzFilter implements HttpFilter {
   #addedFields(
     provider: ExtAuthzProvider,
     { head, caller, inbound, view, from }: FilterRequest,
-    fields: readonly Field[],
+    fields: readonly CheckedField[],
   ): readonly Field[] | undefined {
     if (provider.form !== "http" || !provider.added.some(([, value]) => value.includes("%")))
       return undefined;
@@ -184,14 +190,12 @@ class ExtAuthzFilter implements HttpFilter {
       host: inbound.view.snapshot.host.name,
       cluster: undefined,
     };
-    return fillFields(provider.added, info, fields);
+    return fillFields(
+      provider.added,
+      info,
+      fields.map(({ name, value }) => [name, valueIn(head, value)]),
+    );
   }
-}
-
-/** Returns the headers that the app would receive: the head's and the agent's own. */
-function forwardedFields(request: FilterRequest): readonly Field[] {
-  const own = writtenFields(request);
-  return [...fieldsOf(request.head).filter(([name]) => own.every(([one]) => one !== name)), ...own];
 }
 
 /** Buffers the request body if the provider needs it. Returns undefined once the check can be sent. */
