@@ -3,7 +3,7 @@
 
 import { fail } from "node:assert";
 import type { ChildProcess } from "node:child_process";
-import { mkdirSync, readFileSync, renameSync } from "node:fs";
+import { mkdirSync, readFileSync, renameSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
 import { fileURLToPath } from "node:url";
 import type { Contender } from "#test/bench/cases/load-cases.ts";
@@ -19,6 +19,8 @@ const ENDPOINTS = 10;
 export const CHANGES_PER_SECOND = 10;
 /** Envoy needs an inotify instance for each EDS file, so its other clusters are static. */
 export const CHANGING_SERVICES = 10;
+/** Names the contender whose endpoints change now. */
+export const TURN_FILE = `${DIRECTORY}/turn`;
 
 /** The plaintext service NAME.bench. */
 export const serviceEntry = (
@@ -107,7 +109,7 @@ export function endpointChanges(services: number): Features {
   const clusters = times(services, envoyCluster);
   const changed = "pool0.bench";
   /** By the client's host, or `envoy`. */
-  const writers = new Map<string, { child: ChildProcess; log: string; seconds: number }>();
+  const writers = new Map<string, { target: string; log: string; seconds: number }>();
   const startWriter = async (site: Site, target: string): Promise<ChildProcess> => {
     const log = write(`changes-${target}.log`, "");
     const child = start(site.b, [process.execPath, script, target], {
@@ -115,7 +117,7 @@ export function endpointChanges(services: number): Features {
       env: contextOf(site),
       log,
     });
-    writers.set(target, { child, log, seconds: 0 });
+    writers.set(target, { target, log, seconds: 0 });
     await until("the writer of endpoints", () => readFileSync(log, "utf8").includes("ready"));
     return child;
   };
@@ -123,6 +125,7 @@ export function endpointChanges(services: number): Features {
     writers.get(host) ?? fail(`no writer for ${host}`);
   return combine(browser(), {
     async prepare({ site }, stack) {
+      writeFileSync(TURN_FILE, "");
       stack.use(await startWriter(site, site.a));
       if (site === SITE) stack.use(await startWriter(site, "envoy"));
     },
@@ -138,9 +141,9 @@ export function endpointChanges(services: number): Features {
     send(contender, seconds) {
       const writer = writerOf(contender);
       writer.seconds += Math.ceil(seconds);
-      writer.child.kill("SIGUSR2");
+      writeFileSync(TURN_FILE, writer.target);
       const load = sendRequests(contender, seconds);
-      writer.child.kill("SIGHUP");
+      writeFileSync(TURN_FILE, "");
       return load;
     },
     async verify(contender) {
