@@ -9,7 +9,8 @@ import {
   CHANGING_SERVICES,
   endpointsOf,
   serviceEntry,
-  TURN_FILE, writeEds,
+  TURN_FILE,
+  writeEds,
 } from "#test/bench/production/endpoints.ts";
 
 const client = new ServerClient(chooseContext(process.env, process.env["IRONMESH_CONTEXT"]));
