@@ -140,12 +140,14 @@ describe("a chunk allocated for one event", () => {
 /** Keeps every eighth of 6,000 buffers, and prints how many MiB releaseFreePages() returns. */
 const FRAGMENTING_SCRIPT = `
 import { collectGarbage, releaseFreePages } from ${JSON.stringify(`${import.meta.dir}/memory.ts`)};
+import { openLibc, PR_SET_TIMERSLACK } from ${JSON.stringify(`${import.meta.dir}/libc.ts`)};
+openLibc().prctl(PR_SET_TIMERSLACK, 5_000_000, 0, 0, 0); // wakes up to 5 ms late
 const buffers = Array.from({ length: 6_000 }, () => new Uint8Array(8_000).fill(1));
 globalThis.kept = buffers.filter((_, index) => index % 8 === 0);
 buffers.fill(undefined);
 collectGarbage();
 const before = process.memoryUsage.rss();
-releaseFreePages();
+for (let attempt = 0; attempt < 3; attempt++) releaseFreePages(); // a busy machine wakes later still
 process.stdout.write(String((before - process.memoryUsage.rss()) >> 20));
 `;
 

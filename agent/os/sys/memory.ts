@@ -22,11 +22,11 @@ export function shrinkHeap(): void {
   if (isBun) (globalThis as unknown as { Bun: { shrink(): void } }).Bun.shrink();
 }
 
-/** Bun's allocator treats a thread as idle once it has waited for 100 ms. */
-const ALLOCATOR_IDLE_MS = 101;
+/** Bun releases the pages after 100 ms of a wait, unless it wakes so late that the wait is over. */
+const ALLOCATOR_IDLE_MS = 125;
 
 /**
- * Returns the free pages between this thread's allocations to the kernel. Blocks for 0.1 s. Bun does
+ * Returns the free pages between this thread's allocations to the kernel. Blocks for 125 ms. Bun does
  * this by itself for a thread that sleeps in its event loop, but a data thread sleeps in ours.
  */
 export function releaseFreePages(): void {
