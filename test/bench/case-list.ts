@@ -6,7 +6,6 @@ import { smallTcpCase } from "./cases/connection-cases.ts";
 import { consulCase } from "./cases/consul-case.ts";
 import { datagramCase } from "./cases/datagram-case.ts";
 import { denoCase } from "./cases/deno-case.ts";
-import { envoyPairCase } from "./cases/envoy-pair-case.ts";
 import { edgeCase } from "./cases/gateway-case.ts";
 import { http2Case } from "./cases/http2-cases.ts";
 import { connectionsCase, idleCase } from "./cases/idle-cases.ts";
@@ -74,7 +73,6 @@ export const CASES: Cases = {
   connections: (lab) => connectionsCase(lab.mesh),
   hop: async (lab, pace) => hopCase(lab.mesh, await lab.peers(), pace, await oldOf(lab, pace)),
   pair: async (lab, pace) => pairCase(lab.mesh, await lab.peers(), pace, await oldOf(lab, pace)),
-  envoy: (lab, pace) => envoyPairCase(lab.mesh, pace),
   bulk: async (lab, pace) => bulkCase(lab.mesh, await lab.peers(), pace),
   small: async (lab, pace) => smallTcpCase(lab.mesh, await lab.peers(), pace),
   young: async (lab, pace) => youngCase(lab.mesh, await oldOf(lab, pace), pace),

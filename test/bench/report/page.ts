@@ -1,8 +1,9 @@
 // Renders the benchmark pages and the chart from the saved results.
 import { figureTable } from "#test/bench/table.ts";
 import { chart } from "./chart.ts";
+import { productionChart, productionSection } from "./production.ts";
 import type { Results } from "./results.ts";
-import { PRODUCTION_SECTION, ZTUNNEL_SECTION } from "./separate-runs.ts";
+import { ZTUNNEL_SECTION } from "./separate-runs.ts";
 import { barsOf, summaryOf } from "./summary.ts";
 import { targetsPage } from "./targets-page.ts";
 
@@ -12,6 +13,7 @@ const TITLE = "Bare traffic: CPU of two agents, relative to two HAProxy processe
 export const render = (results: Results): { readonly [path: string]: string } => ({
   "docs/benchmarks.md": page(results),
   "docs/development/benchmark-targets.md": targetsPage(results),
+  "docs/images/benchmarks-production.svg": productionChart(results),
   "docs/images/benchmarks.svg": chart(TITLE, barsOf(results)),
 });
 
@@ -25,14 +27,14 @@ function caveatsOf({ cases, repeated }: Results): string {
 
 function page(results: Results): string {
   const { date, machine, versions, loadAverage, pace } = results;
-  const { deno = [], ...cases } = results.cases;
+  const { deno = [], production, features, matching, ...cases } = results.cases;
   const rows = Object.values(cases).flat();
   const lines = summaryOf(results).map((line) => `- ${line}`);
   return `# Benchmarks
 
 The cost of a request depends on the features that it uses. [Sizing](operations/sizing.md) has the figures of the config server.
 
-${PRODUCTION_SECTION}
+${productionSection(results)}
 
 ## Bare traffic
 Unless a row says otherwise, **all further figures are for bare traffic**: one route, and no access log, token or policy.
@@ -42,7 +44,7 @@ Unless a row says otherwise, **all further figures are for bare traffic**: one r
 ${lines.join("\n")}
 
 ## Method
-\`npm run bench\` measured the bare traffic on ${date}.${caveatsOf(results)}
+\`npm run bench\` measured these figures on ${date}.${caveatsOf(results)}
 
 - **Machine:** ${machine}. The load average before the run was ${loadAverage.toFixed(1)}. Ratios carry over to other machines better than absolute figures do.
 - **Versions:** ${versions}.
@@ -50,7 +52,7 @@ ${lines.join("\n")}
 - **Hosts** are network namespaces. Clients and servers share one core, and both proxies share the other, with one data thread each. In rows that name cores, proxies use all of them.
 - **CPU** is the scheduler's count for all threads of the proxies, including their time in the kernel.
 - **Ironmesh** has its default settings, with the redirect, identities, metrics and request ids.
-- **HAProxy, nginx and Envoy** reuse HTTP connections, set request ids and write no access log. Pairs use TLS 1.3 and verify both certificates. Clients connect to them without a redirect.
+- **HAProxy, nginx and Envoy** reuse HTTP connections and set request ids. Pairs use TLS 1.3 and verify both certificates. Clients connect to them without a redirect, but their packets pass the agents' firewall rules.
 - **Databases and transfers** use redis-benchmark, pgbench (select only), curl, iperf3 and grpc-js. HAProxy relays them in TCP mode, with a TLS connection for each client connection.
 - **Opening connections** is subtracted from the CPU of persistent database connections. All other figures include it, once in each turn.
 - **Delay and loss** come from a process between two TUN devices with an MTU of 9,000. The link with loss has a round trip of 1 ms, and drops packets in both directions.

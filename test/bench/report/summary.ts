@@ -47,7 +47,7 @@ export function summaryOf(results: Results): string[] {
   const loaded = rowOf(results, ["pair", "haproxy", "1 KB, c64"])?.details ?? [];
   const idle = results.cases["idle"]?.find(({ measure }) => measure === "RSS MB");
   return [
-    `**HTTP:** At full load, a bare request costs both agents together ${both("pair", "µs of CPU", "1 KB, c64")}. That is ${ratio("envoy", "envoy")} times the cost of two Envoys.`,
+    `**HTTP:** At full load, a bare request costs both agents together ${both("pair", "µs of CPU", "1 KB, c64")}.`,
     `**Databases:** A Redis request costs ${both("redis50", "µs")}, and a PostgreSQL query ${both("postgres", "µs")}, with many busy connections.`,
     `**New connections:** A TCP connection with one request costs ${both("redis-new", "µs")}.`,
     `**Bulk transfers:** One core that runs both agents carries ${both("iperf", "Mbit/s", "Mbit/s")}.`,
