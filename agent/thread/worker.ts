@@ -67,7 +67,7 @@ function run(thread: ListeningThread): (message: ToThread) => void {
     releaseBuffers: () => {
       logs.releaseMemory();
       streams.releaseMemory();
-      plane.context.buffers.releaseMemory();
+      plane.context.releaseMemory();
     },
     collectGarbage,
     shrinkHeap: () => {

@@ -10,6 +10,8 @@ import { RoutingQueue } from "./routing-queue.ts";
  * discarded.
  */
 const FREE_EXCHANGES_MAX = 1024;
+/** An idle thread keeps enough for its health checks. */
+const IDLE_EXCHANGES_MAX = 8;
 
 export class HttpContext extends RequestContext {
   /** By connection, because one more field would enlarge each by 48 bytes. Created at its first use. */
@@ -30,5 +32,11 @@ export class HttpContext extends RequestContext {
     if (exchange.state === "over" && this.#exchanges.length < FREE_EXCHANGES_MAX) {
       this.#exchanges.push(exchange);
     } else exchange.discard();
+  }
+
+  /** Shrinks the pools of a thread that is idle. An exchange may hold the log's copies of two heads. */
+  releaseMemory(): void {
+    for (const exchange of this.#exchanges.splice(IDLE_EXCHANGES_MAX)) exchange.discard();
+    this.buffers.releaseMemory();
   }
 }
