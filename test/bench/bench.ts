@@ -28,7 +28,7 @@ const { values } = parseArgs({
     scenario: { type: "string" },
     rounds: { type: "string", default: "7" },
     seconds: { type: "string", default: "0.7" },
-    "warm-up": { type: "string", default: "6" },
+    "warm-up": { type: "string", default: "20" },
     brief: { type: "boolean", default: false },
     meshctl: { type: "string" },
     write: { type: "boolean", default: false },

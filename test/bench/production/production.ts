@@ -34,6 +34,12 @@ export const PRODUCTION_SCENARIOS: Scenarios = {
     rss: { must: 1.5, goal: 1 },
     p99: { must: 0.6, goal: 0.3 },
   },
+  paced: {
+    title: "A production request, about 1,000/s",
+    features: () => combine(production(), { requests: { pauseMs: 30 } }),
+    cpu: {},
+    p99: {},
+  },
   lua: {
     title: "Lua that reads headers and cookies",
     features: luaCookies,

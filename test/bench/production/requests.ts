@@ -9,6 +9,8 @@ import { SERVICE } from "./scenario.ts";
 
 /** Each request takes a random path, and a random value of each header. */
 export interface Requests {
+  /** The mean time that a connection waits before each request. Default: none. */
+  readonly pauseMs?: number;
   readonly method?: string;
   readonly paths?: readonly string[];
   readonly headers?: { readonly [name: string]: readonly string[] };
@@ -67,7 +69,10 @@ export function writeRequests(requests: Requests): void {
     ...headers.map(([name, values]) => values.map((value) => `${name}: ${value}`)),
   ];
   writeFileSync(PARTS_FILE, parts.map((lines) => `${lines.join("\n")}\n\n`).join(""));
-  writeFileSync(SCRIPT_FILE, SCRIPT);
+  const { pauseMs } = requests;
+  const delay =
+    pauseMs === undefined ? "" : `function delay() return math.random(0, ${2 * pauseMs}) end`;
+  writeFileSync(SCRIPT_FILE, `${SCRIPT}\n${delay}`);
 }
 
 /** Seconds are rounded up. With `countMax`, requests take their values in order. Throws if one fails. */
