@@ -26,6 +26,9 @@ export const ADDED_BYTES_MAX = 8192;
 /** Identity headers that only the agent may set, regardless of the sender. */
 export const FORGEABLE = ["x-forwarded-client-cert"];
 
+/** Up to this many names, a search for each costs less than decoding the names of all fields. */
+export const SEARCHED_NAMES_MAX = 16;
+
 /** How the body is delimited, RFC 9112 6.3. */
 export type BodyKind = "none" | "length" | "chunked" | "until_close";
 
@@ -212,6 +215,17 @@ export class Head {
       count++;
     }
     return count;
+  }
+
+  /** Like drop() for each name, in linear time. A tenant may choose both the names and the fields. */
+  dropAll(lowerNames: readonly string[]): void {
+    if (lowerNames.length <= SEARCHED_NAMES_MAX) {
+      for (let i = 0; i < lowerNames.length; i++) this.drop(lowerNames[i] as string);
+      return;
+    }
+    const names = new Set(lowerNames);
+    for (let i = 0; i < this.fieldCount; i++)
+      if (names.has(this.name(i).toLowerCase())) this.dropField(i);
   }
 
   dropField(index: number): void {

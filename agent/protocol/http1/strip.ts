@@ -1,7 +1,9 @@
 // Removes headers and query parameters that must not reach the app. Call it after the request is
 // decided, because it changes the received bytes.
+
+import { readLatin1 } from "#agent/base/bytes.ts";
 import { FOLDED, isNameOrDisguise } from "./grammar.ts";
-import type { Head, RequestHead } from "./head.ts";
+import { type Head, type RequestHead, SEARCHED_NAMES_MAX } from "./head.ts";
 
 /** Returns a field name in FOLDED form, for dropLookAlikes(). */
 export function foldedName(name: string): Uint8Array {
@@ -19,6 +21,19 @@ export function dropLookAlikes(head: Head, folded: Uint8Array, keptName?: string
     if (keptName === undefined || !head.isNamed(i, keptName)) head.dropField(i);
   }
 }
+
+/** Drops every field whose name folds like one of `names`, in linear time. */
+export function dropAllLookAlikes(head: Head, names: readonly string[]): void {
+  if (names.length <= SEARCHED_NAMES_MAX) {
+    for (const name of names) dropLookAlikes(head, foldedName(name));
+    return;
+  }
+  const folded = new Set(names.map(foldedText));
+  for (let i = 0; i < head.fieldCount; i++)
+    if (folded.has(foldedText(head.name(i)))) head.dropField(i);
+}
+
+const foldedText = (name: string): string => readLatin1(foldedName(name), 0, name.length);
 
 const AMPERSAND = 38;
 

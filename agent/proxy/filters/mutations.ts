@@ -5,14 +5,14 @@ import { fieldBytes } from "#agent/policy/jwt/token-output.ts";
 import type { HeaderField } from "#agent/policy/routing.ts";
 import { appendFields, replaceQuery } from "#agent/protocol/http1/extend.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
-import { dropLookAlikes, foldedName } from "#agent/protocol/http1/strip.ts";
+import { dropAllLookAlikes } from "#agent/protocol/http1/strip.ts";
 import type { HeaderMutation, RequestMutation } from "#agent/proxy/context/http-filter.ts";
 import type { FieldPlan, ForwardPlan } from "#agent/proxy/http/request/traffic-plan.ts";
 import { editQuery } from "./query.ts";
 
 /** Applies a mutation to the head. Returns false if the head gets too large. */
 export function mutateHead(head: RequestHead, mutation: RequestMutation): boolean {
-  for (const name of replacedBy(mutation)) dropLookAlikes(head, foldedName(name));
+  dropAllLookAlikes(head, replacedBy(mutation));
   const fields = mutatedFields([], mutation, (name) => head.find(name) >= 0);
   // Policies must see a value as the app's parser reads it.
   const lines = fieldBytes(fields.map(([name, value]) => [name, withoutBlanks(value)]));

@@ -19,6 +19,7 @@ export interface ResponseSink {
   sendResponse(bytes: Uint8Array, start: number, end: number): void;
 }
 
+const CHUNKED = { bodyKind: "chunked", contentLength: -1 } as const;
 const HEAD_END = Buffer.from("\r\n\r\n");
 
 export class ResponseWriter {
@@ -115,7 +116,7 @@ export class ResponseWriter {
     const { connection } = this.#exchange;
     if (head.bodyKind === "until_close" || connection.closesAfterThis) this.keepsAlive = false;
     const { sender } = this.#context;
-    this.#beginCount(head);
+    this.#beginCount(head.bodyKind === "chunked" || plan?.isChunked === true);
     this.#count(bytes, headEnd, stop);
     const strips = this.isHttp10 && head.isChunked;
     if (strips) {
@@ -152,11 +153,11 @@ export class ResponseWriter {
     this.#writeBody(bytes, start, end);
   }
 
-  #beginCount(head: ResponseHead): void {
-    this.#isChunked = head.bodyKind === "chunked";
+  #beginCount(isChunked: boolean): void {
+    this.#isChunked = isChunked;
     if (!this.#isChunked) return;
     this.#chunks ??= new BodyReader();
-    this.#chunks.begin(head);
+    this.#chunks.begin(CHUNKED);
   }
 
   #count(bytes: Uint8Array, start: number, end: number): void {

@@ -49,11 +49,13 @@ export function applyChanges(
  */
 function dropRemoved(request: ChainRequest, headers: MessageHeaders): void {
   const remove: string[] = [];
+  const exact: string[] = [];
   for (const name of headers.removed) {
     if (name.startsWith(":")) continue;
     if (foldName(name) === name || headers.values(name).length > 0) remove.push(name);
-    else request.head.drop(name);
+    else exact.push(name);
   }
+  request.head.dropAll(exact);
   request.mutate({ remove });
 }
 

@@ -83,7 +83,7 @@ export class FilteredResponse {
     plan: FieldPlan | undefined,
     heads: HeadPool,
   ) {
-    if (plan !== undefined) for (const name of plan.drops) head.drop(name);
+    if (plan !== undefined) head.dropAll(plan.drops);
     const added = plan?.tail.length ? parseLines(plan.tail, plan.tail.length) : NO_FIELDS;
     // The translation to gRPC-Web frames the body anew.
     const framing = valuesIn(added, "transfer-encoding").length > 0 ? CHUNKED : head;

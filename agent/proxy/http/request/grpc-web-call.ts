@@ -113,7 +113,11 @@ export class WebCall implements StreamFilter {
       : `content-type: ${WEB_TYPES[this.#responseForm]}\r\n`;
     const framing = hasBody && !head.isChunked ? CHUNKED : "";
     const own = hasBody ? ["content-type", "trailer", "content-length"] : ["content-type"];
-    return { drops: [...drops, ...own], tail: concat([tail, bytesOf(type + framing)]) };
+    return {
+      drops: [...drops, ...own],
+      tail: concat([tail, bytesOf(type + framing)]),
+      isChunked: hasBody,
+    };
   }
 
   onResponseBody(bytes: Uint8Array, start: number, end: number): void {

@@ -117,7 +117,7 @@ export class HeadSender {
     const tail = this.#tail;
     tail.reset();
     if (plan !== undefined) {
-      for (const name of plan.drops) head.drop(name);
+      head.dropAll(plan.drops);
       tail.append(plan.tail);
     }
     if (option !== undefined) tail.append(CONNECTION_FIELDS[option]);
@@ -150,7 +150,7 @@ export class HeadSender {
     const tail = this.#tail;
     tail.reset();
     const { drops } = plan;
-    for (const name of drops) head.drop(name);
+    head.dropAll(drops);
     // Do not generate an id that the route sets or removes.
     this.#hasMadeId = head.find("x-request-id") < 0 && !drops.includes("x-request-id");
     if (this.#hasMadeId) tail.end = this.#requestIds.write(tail.bytes, tail.end);

@@ -266,3 +266,21 @@ spec: { hosts: ["*"], gateways: [public], http: [{ route: [{ destination: { host
   expect(typeWith("GRPC-WEB")).toBe("application/grpc");
   expect(typeWith("GRPC")).toBe("application/grpc-web");
 });
+
+test("the log counts a gRPC-Web body without the chunk framing that the agent adds", () => {
+  const mesh = new MeshFixture({ accessLog: "on" });
+  const ports = serverWorkload().ports.map((port) => ({ ...port, takesGrpcWeb: true as const }));
+  mesh.swapServer({ workloads: [serverWorkload({ ports })] });
+  const [app, client] = [new TextEnd(), new TextEnd()];
+  mesh.server.network.listen(8080, (stream) => void app.attach(stream));
+  client.attach(mesh.client.dialOut(TO, client));
+  const body = `content-length: ${MESSAGE.length}\r\n\r\n${MESSAGE}`;
+  client.send(
+    `POST /a/b HTTP/1.1\r\nhost: server\r\ncontent-type: application/grpc-web\r\n${body}`,
+  );
+  settle(mesh, 50);
+  app.send(`HTTP/1.1 200 OK\r\ncontent-type: application/grpc\r\n${body}`);
+  settle(mesh, 50);
+  expect(client.text).toContain("chunked");
+  expect(mesh.server.records()).toMatchObject([{ bytes_sent: MESSAGE.length }]);
+});
