@@ -62,9 +62,9 @@ test("a long header or target is decoded once, however many rules read it", () =
   const mesh = new MeshFixture();
   const deny = [{ policy: "default/deny", rules: [...rules, EVERYBODY] }];
   mesh.swapServer(serverWith({}, { authorization: { deny, allow: [] } }));
-  const decode = spyOn(TextDecoder.prototype, "decode");
+  const decode = spyOn(Buffer.prototype, "toString");
   const text = sendRequest(mesh, `GET /?${long} HTTP/1.1\r\nhost: a\r\nx: ${long}\r\nx: b\r\n\r\n`);
-  const decoded = decode.mock.calls.filter(([bytes]) => (bytes?.byteLength ?? 0) >= long.length);
+  const decoded = decode.mock.results.filter(({ value }) => `${value}`.length >= long.length);
   decode.mockRestore();
   expect(text).toStartWith("HTTP/1.1 403 ");
   // The client's agent and the test's network decode them too.
