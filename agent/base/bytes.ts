@@ -7,6 +7,9 @@
 
 const encoder = new TextEncoder();
 
+/** The dashboard imports types that lead here, and is checked without Node's. */
+declare const Buffer: { prototype: { toString(as: string, start: number, end: number): string } };
+
 /** Unlike a TextDecoder, Buffer needs no view of the range, which would triple the cost. */
 const decode = (bytes: Uint8Array, start: number, end: number, as: "utf8" | "latin1"): string =>
   Buffer.prototype.toString.call(bytes, as, start, end);

@@ -344,6 +344,29 @@ test("the history holds the last logged calls, with the values of their lines", 
   expect(outputs.read({ ...TAP, kind: "logs", tail: 1 }).earlier).toEqual(lines.slice(5));
 });
 
+test("a route's header operators read the generated request id that both agents log", () => {
+  const { mesh, lines } =
+    logged(`${meshConfig({ ...STDOUT, accessLogFormat: "%REQ(X-REQUEST-ID)% %REQ(X-COPY)%" })}---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: { name: server }
+spec:
+  hosts: [server.default.mesh]
+  http:
+    - route: [{ destination: { host: server.default.mesh } }]
+      headers:
+        request: { set: { x-copy: "%REQ(x-request-id)%" } }
+        response: { set: { x-id: "%REQ(X-REQUEST-ID)%" } }
+`);
+  mesh.client.plane.deps.accessLog.mode = "on";
+  const client = mesh.dial("server.default.mesh", 80);
+  client.send(bytesOfLatin1("POST / HTTP/1.1\r\nhost: server\r\ncontent-length: 2\r\n\r\nab"));
+  mesh.clock.pass(100);
+  const id = /x-id: ([\da-f-]{36})\r/.exec(client.text)?.[1];
+  expect(lines()).toEqual([`${id} ${id}`]);
+  expect(mesh.client.records()).toMatchObject([{ request_id: id, bytes_received: 2 }]);
+});
+
 test("byte counts cover the bodies without chunk framing, and total_size also the heads", () => {
   const filter = { expression: "request.total_size > 30 && response.total_size > 30" };
   const { mesh, app, request, lines } = logged(

@@ -23,6 +23,7 @@ import type {
   RolloutPart,
 } from "#agent/policy/routing.ts";
 import type { Service, ServicePort } from "#agent/policy/snapshot.ts";
+import { appendFields } from "#agent/protocol/http1/extend.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
 import { goesToOriginal } from "#agent/proxy/context/cluster-view.ts";
 import {
@@ -168,6 +169,10 @@ export abstract class RouteSteps {
     return {
       head,
       written: this.writtenFields(head),
+      addRequestId: () => {
+        if (head.find("x-request-id") < 0 && head.fieldCount < head.dropped.length)
+          appendFields(head, this.proxy.context.requestIds.next());
+      },
       peers: this.peersOf(from),
       client: this.clientOf(from),
       tls: from.tls,

@@ -67,6 +67,8 @@ export interface RequestInfo {
   readonly head: RequestHead;
   /** Headers that the agent writes in place of the head's. */
   readonly written?: readonly HeaderField[];
+  /** Adds the generated x-request-id to a head without one, so that an operator can read it. */
+  addRequestId?(): void;
   readonly peers: Peers;
   /** `ADDRESS:PORT` of the original client. The port is 0 if a proxy reported the address. */
   readonly client: string;
@@ -137,7 +139,10 @@ function requestValue(
       return paramIn(head.query, argument);
     case "REQ":
     case "REQUEST_HEADER":
-      return firstOf(argument, (one) => pseudo(one, head) ?? fields.get(one));
+      return firstOf(argument, (header) => {
+        if (header === "x-request-id") info.addRequestId?.();
+        return pseudo(header, head) ?? fields.get(header);
+      });
     case "PROTOCOL":
       return info.protocol;
     case "START_TIME":
