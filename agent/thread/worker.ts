@@ -12,7 +12,7 @@ import { releaseSockets } from "#agent/os/loop/leaked-fds.ts";
 import { CannotListen } from "#agent/os/loop/listen-error.ts";
 import { Loop } from "#agent/os/loop/loop.ts";
 import { HeapTrimmer } from "#agent/os/sys/heap-trimmer.ts";
-import { collectGarbage, releaseFreePages, shrinkHeap } from "#agent/os/sys/memory.ts";
+import { collectGarbage, shrinkHeap } from "#agent/os/sys/memory.ts";
 import { makeDataPath } from "./data-path.ts";
 import { Drain } from "./drain.ts";
 import { HeartbeatSender } from "./heartbeats.ts";
@@ -75,7 +75,7 @@ function run(thread: ListeningThread): (message: ToThread) => void {
       loop.yieldSoon(); // the runtime shrinks only while none of our code runs
     },
     releaseFreePages: () => {
-      releaseFreePages();
+      loop.sleepInRuntime();
       send({ type: "load_ended" });
     },
   });

@@ -91,6 +91,8 @@ const RUNTIME_TICK_SLACK_MS = 200;
 const UPKEEP_SLACK_MS = 30;
 /** After this long without an event, the loop calls `onIdle` once to release memory. */
 const IDLE_AFTER_MS = 2_000;
+/** A shorter timer may be due before the runtime sleeps. */
+const RUNTIME_SLEEP_MS = 3;
 
 /** `onReady` receives epoll's event bits. Edge-triggered unless watched with "level". */
 export interface Watcher {
@@ -160,6 +162,7 @@ export class Loop implements Clock {
   #runtimeIterationsOwed = 0;
   /** Number of unsettled promises passed to waitFor(). */
   #promises = 0;
+  #sleepsInRuntime = false;
   #isStopped = false;
   #quietSince = 0;
   readonly #coalescer = new WakeupCoalescer(threadScheduling(this.libc, this.at(ZEROS_AT)));
@@ -316,6 +319,14 @@ export class Loop implements Clock {
     this.#runtimeIterationsOwed = RUNTIME_ITERATIONS;
   }
   /**
+   * Sleeps once in the runtime's loop instead of ours, which delays events like a collection. Only then does
+   * Bun return the free pages between this thread's allocations to the kernel (ADR 170).
+   */
+  sleepInRuntime(): void {
+    this.#sleepsInRuntime = true;
+    this.yieldSoon();
+  }
+  /**
    * Keeps the runtime running until `work` settles. Every import() and asynchronous runtime call on
    * this thread needs this, or it may wait for the next tick. Use it only for short work, because
    * under Deno the loop polls meanwhile.
@@ -389,7 +400,9 @@ export class Loop implements Clock {
       if (this.#runtimeIterationsOwed > 0) break;
     }
     this.#runtimeIterationsOwed--;
-    setImmediate(this.#iterate);
+    if (this.#sleepsInRuntime) setTimeout(this.#iterate, RUNTIME_SLEEP_MS);
+    else setImmediate(this.#iterate);
+    this.#sleepsInRuntime = false;
   };
 
   /** Runs upkeep that is due soon while the thread is awake, to save a wake-up. */

@@ -25,6 +25,9 @@ export const RUNTIME_OPTIONS: Readonly<Record<string, string>> = {
   // 36).
   MIMALLOC_PURGE_DELAY: "1000",
   MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "10000",
+  // Each thread releases its free pages before it sleeps. The scavenger thread would do so only
+  // during a sleep of 100 ms in the runtime, which a data thread cannot afford.
+  MIMALLOC_SCAVENGER: "0",
 };
 /**
  * The top-tier JIT took 38 % of a server's CPU during changes. With this threshold it compiles only

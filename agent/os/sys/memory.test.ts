@@ -1,6 +1,7 @@
 // Tests when garbage is collected and memory is returned to the kernel.
 import { describe, expect, test } from "bun:test";
 import { SILENT_LOG } from "#agent/base/log.ts";
+import { RUNTIME_OPTIONS } from "#agent/os/process/runtime-options.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { collectGarbage, MemoryTrimmer, releaseChunk, shrinkHeap } from "./memory.ts";
 
@@ -137,22 +138,27 @@ describe("a chunk allocated for one event", () => {
   });
 });
 
-/** Keeps every eighth of 6,000 buffers, and prints how many MiB releaseFreePages() returns. */
+/** Keeps every eighth of 6,000 buffers, and prints how many MiB a sleep in the runtime returns. */
 const FRAGMENTING_SCRIPT = `
-import { collectGarbage, releaseFreePages } from ${JSON.stringify(`${import.meta.dir}/memory.ts`)};
-import { openLibc, PR_SET_TIMERSLACK } from ${JSON.stringify(`${import.meta.dir}/libc.ts`)};
-openLibc().prctl(PR_SET_TIMERSLACK, 5_000_000, 0, 0, 0); // wakes up to 5 ms late
+import { collectGarbage } from ${JSON.stringify(`${import.meta.dir}/memory.ts`)};
+import { Loop } from ${JSON.stringify(`${import.meta.dir}/../loop/loop.ts`)};
+const loop = new Loop();
+await loop.start();
 const buffers = Array.from({ length: 6_000 }, () => new Uint8Array(8_000).fill(1));
 globalThis.kept = buffers.filter((_, index) => index % 8 === 0);
 buffers.fill(undefined);
 collectGarbage();
 const before = process.memoryUsage.rss();
-for (let attempt = 0; attempt < 3; attempt++) releaseFreePages(); // a busy machine wakes later still
-process.stdout.write(String((before - process.memoryUsage.rss()) >> 20));
+for (const ms of [100, 200, 300]) loop.wheel.after(ms, () => loop.sleepInRuntime());
+loop.wheel.after(600, () => {
+  console.write(String((before - process.memoryUsage.rss()) >> 20));
+  process.exit();
+});
 `;
 
 // Bun does not document this, so a new version may change it.
 test("free pages between live allocations return to the kernel", () => {
-  const { stdout } = Bun.spawnSync([process.execPath, "-e", FRAGMENTING_SCRIPT]);
+  const env = { ...RUNTIME_OPTIONS, MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "50" };
+  const { stdout } = Bun.spawnSync([process.execPath, "-e", FRAGMENTING_SCRIPT], { env });
   expect(Number(stdout.toString())).toBeGreaterThan(20);
 });

@@ -22,17 +22,6 @@ export function shrinkHeap(): void {
   if (isBun) (globalThis as unknown as { Bun: { shrink(): void } }).Bun.shrink();
 }
 
-/** Bun releases the pages after 100 ms of a wait, unless it wakes so late that the wait is over. */
-const ALLOCATOR_IDLE_MS = 125;
-
-/**
- * Returns the free pages between this thread's allocations to the kernel. Blocks for 125 ms. Bun does
- * this by itself for a thread that sleeps in its event loop, but a data thread sleeps in ours.
- */
-export function releaseFreePages(): void {
-  if (isBun) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ALLOCATOR_IDLE_MS);
-}
-
 let collectByV8: (() => void) | undefined;
 
 /** Gets V8's gc(), which --expose-gc exposes only to contexts created after the flag is set. */
