@@ -36,10 +36,10 @@ Two agents and two Envoys take turns, with mTLS, one thread each, 32 connections
 The agents live through all rows of a table, and Envoy starts anew for each. The machine's speed drifts, so compare only within a row.
 The agents cache verified tokens. Envoy's token cache is off, which is its default.
 
-${figureTable(production)}
+${figureTable(production.filter(({ peer }) => peer !== undefined))}
 
 ### Other features
-Each row turns on one feature.
+Each row turns on one feature. Large uploads and gRPC streams cost about as much as in Envoy, because the kernel and TLS do most of their work.
 
 ${figureTable(features)}
 
