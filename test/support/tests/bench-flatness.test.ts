@@ -1,7 +1,7 @@
 // Tests the verdict of the soak run.
 import { expect, test } from "bun:test";
+import { flatnessRow } from "#test/bench/production/flatness.ts";
 import { verdict } from "#test/bench/table.ts";
-import { flatnessRow } from "./flatness.ts";
 import { times } from "./scenario.ts";
 
 const verdictFor = (rssAt: (minute: number) => number) =>
