@@ -1,8 +1,8 @@
 // Tests the verdict of the soak run.
 import { expect, test } from "bun:test";
 import { flatnessRow } from "#test/bench/production/flatness.ts";
+import { times } from "#test/bench/production/scenario.ts";
 import { verdict } from "#test/bench/table.ts";
-import { times } from "./scenario.ts";
 
 const verdictFor = (rssAt: (minute: number) => number) =>
   verdict(flatnessRow("agent", "RSS MB", times(120, rssAt)));
