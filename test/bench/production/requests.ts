@@ -10,7 +10,7 @@ import { SERVICE } from "./scenario.ts";
 /** Each request takes a random path, and a random value of each header. */
 export interface Requests {
   /** The mean time that a connection waits before each request. Default: none. */
-  readonly pauseMs?: number;
+  readonly pauseMs?: number | undefined;
   readonly method?: string;
   readonly paths?: readonly string[];
   readonly headers?: { readonly [name: string]: readonly string[] };

@@ -1,6 +1,7 @@
 // `npm run bench:soak [-- --minutes N] [--meshctl FILE]` sends production requests for two hours,
 // while the configuration changes and certificates are renewed. It prints a line each minute. It
 // fails if a request fails, or if the memory or the descriptors of a process grow.
+// The load saturates two cores, unless `--rate N` limits it to about N requests a second.
 import { readdirSync, truncateSync } from "node:fs";
 import { parseArgs } from "node:util";
 import { messageOf } from "#agent/base/errors.ts";
@@ -17,7 +18,7 @@ import { endpointsOf, serviceEntry } from "./endpoints.ts";
 import { flatnessRow } from "./flatness.ts";
 import { allowRules, regexRoutes } from "./matching.ts";
 import { production } from "./production.ts";
-import { writeRequests } from "./requests.ts";
+import { CONNECTIONS, writeRequests } from "./requests.ts";
 import { agentsOf, change } from "./run.ts";
 import type { Features } from "./scenario.ts";
 
@@ -128,10 +129,15 @@ class Soak {
 
 async function main(): Promise<void> {
   const { values } = parseArgs({
-    options: { minutes: { type: "string", default: "120" }, meshctl: { type: "string" } },
+    options: {
+      minutes: { type: "string", default: "120" },
+      rate: { type: "string" },
+      meshctl: { type: "string" },
+    },
   });
-  if (!/^[1-9]\d*$/.test(values.minutes))
-    throw new Error(`--minutes ${values.minutes}: write a positive integer`);
+  for (const name of ["minutes", "rate"] as const)
+    if (!/^[1-9]\d*$/.test(values[name] ?? "1"))
+      throw new Error(`--${name} ${values[name]}: write a positive integer`);
   if (process.getuid?.() !== 0) throw new Error("network namespaces need root: run it as root");
   await holdAlone("ironmesh-bench");
   const meshctl = values.meshctl ?? buildNow();
@@ -141,7 +147,9 @@ async function main(): Promise<void> {
     makeCertificates();
     const mesh = await startSite(meshctl, SITE, ["--certificate-lifetime", CERTIFICATE_LIFETIME]);
     change(mesh, "apply", features);
-    writeRequests(features.requests ?? {});
+    const pauseMs =
+      values.rate === undefined ? undefined : (1_000 * CONNECTIONS) / Number(values.rate);
+    writeRequests({ ...features.requests, pauseMs });
     await new Soak(mesh).run(Number(values.minutes));
   } catch (error) {
     console.error(logTails());
