@@ -152,8 +152,8 @@ function underDeno(deno: string): void {
     suites(["agent/os/tls/tests/handshake-fairness.test.ts"], [behind]);
   });
 
-  test("memory is released as on Bun, except for short-lived buffers, which V8 collects itself", () => {
-    const byJsc = "short-lived buffers are collected once they total 4 MiB";
+  test("memory is released as on Bun, except for the free pages of Bun's allocator", () => {
+    const byJsc = "free pages between live allocations return to the kernel";
     suites(["agent/os/sys/memory.test.ts"], [byJsc]);
   });
 
