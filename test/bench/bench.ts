@@ -125,7 +125,7 @@ async function main(): Promise<void> {
 try {
   if (values.render) writePage();
   else await main();
-  process.exit();
+  process.exit(0);
 } catch (error) {
   console.error(`bench: ${messageOf(error)}`);
   process.exit(1);

@@ -9,7 +9,7 @@ import type { Lab } from "#test/bench/lab.ts";
 import { memoryOf } from "#test/bench/measure.ts";
 import { type Mesh, meshctlOf } from "#test/bench/mesh.ts";
 import { BACKEND_PORT, PEER_BACKEND_PORT, write } from "#test/bench/peers.ts";
-import type { Row } from "#test/bench/table.ts";
+import { type Row, resultTable } from "#test/bench/table.ts";
 import { alternate, compare, withCpu } from "#test/bench/targets/turns.ts";
 import { sendRequests, writeRequests } from "./requests.ts";
 import type { Features, Scenario, Scenarios } from "./scenario.ts";
@@ -98,10 +98,11 @@ async function runScenario(lab: Lab, pace: Pace, scenario: Scenario): Promise<Ro
     .map((row) => (row.peerName === envoys.name ? { ...row, ...targets[row.measure] } : row));
 }
 
-/** A scenario that fails has no rows, and sets the exit code. */
+/** Runs all scenarios, and then throws if any failed, so that no page gets an incomplete table. */
 export async function runScenarios(lab: Lab, pace: Pace, scenarios: Scenarios): Promise<Row[]> {
   const known = Object.keys(scenarios);
   const rows: Row[] = [];
+  const failed: string[] = [];
   for (const name of pace.scenarios ?? known) {
     const scenario = scenarios[name];
     if (scenario === undefined)
@@ -110,8 +111,10 @@ export async function runScenarios(lab: Lab, pace: Pace, scenarios: Scenarios): 
       rows.push(...(await runScenario(lab, pace, scenario)));
     } catch (error) {
       console.error(`${logTails()}\nbench: scenario ${name} failed: ${messageOf(error)}`);
-      process.exitCode = 1;
+      failed.push(name);
     }
   }
+  if (failed.length > 0)
+    throw new Error(`scenarios failed: ${failed}. The others gave:\n${resultTable(rows)}`);
   return rows;
 }
