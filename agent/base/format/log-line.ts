@@ -115,7 +115,7 @@ export class LogLine {
     return unsafe === 0;
   }
 
-  /** Writes what String() returns. Counts are integers, and durations have one decimal. */
+  /** Writes the same text as String(). Counts are integers, and durations have one decimal. */
   #number(value: number): void {
     const tenths = (value * 10 + 0.5) | 0;
     if (tenths < 0 || tenths / 10 !== value) {
