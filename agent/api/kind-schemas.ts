@@ -15,7 +15,9 @@ import { grpcRouteSchema } from "./gateway-api/grpc-route.ts";
 import { httpRouteSchema } from "./gateway-api/http-route.ts";
 import { listenerSetSchema } from "./gateway-api/listener-set.ts";
 import { namespaceSchema } from "./gateway-api/namespace.ts";
+import { bodyLimitSchema } from "./ironmesh/body-limit.ts";
 import { concurrencyLimitSchema } from "./ironmesh/concurrency-limit.ts";
+import { errorPageSchema } from "./ironmesh/error-page.ts";
 import { meshConfigSchema } from "./ironmesh/mesh-config.ts";
 import { policyTestSchema } from "./ironmesh/policy-test.ts";
 import { rateLimitSchema } from "./ironmesh/rate-limit.ts";
@@ -60,6 +62,8 @@ export const KIND_SCHEMAS = {
   WasmPlugin: wasmPluginSchema,
   EnvoyFilter: envoyFilterSchema,
   RateLimit: rateLimitSchema,
+  BodyLimit: bodyLimitSchema,
+  ErrorPage: errorPageSchema,
   ConcurrencyLimit: concurrencyLimitSchema,
   Rollout: rolloutSchema,
   MeshConfig: meshConfigSchema,

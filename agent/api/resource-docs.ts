@@ -11,6 +11,7 @@ interface Shape {
   readonly enum?: readonly unknown[];
   readonly properties?: Readonly<Record<string, Shape>>;
   readonly required?: readonly string[];
+  readonly anyOf?: readonly Shape[];
   readonly items?: Shape;
   readonly additionalProperties?: Shape;
   readonly notYet?: Readonly<Record<string, string>>;
@@ -121,6 +122,7 @@ function typeOf(
 
 function plainType(field: Shape): string {
   if (field.enum !== undefined) return field.enum.map((v) => `\`${String(v)}\``).join(" or ");
+  if (field.anyOf !== undefined) return field.anyOf.map(plainType).join(" or ");
   if (field.type === "string") return "text";
   if (field.type === "integer") return "whole number";
   return field.type ?? "any";

@@ -101,6 +101,9 @@ const SUMMARIES: {
   AuthorizationPolicy: ({ action = "ALLOW", rules = [], ...policy }) =>
     `${action} for ${targetsText(policy)}: ${count(rules.length, "rule")}`,
   RateLimit: (_, doc) => rateLimitText(doc),
+  BodyLimit: ({ maxSize = "1Mi", rules = [], ...policy }) =>
+    `${maxSize} for ${targetsText(policy)}: ${count(rules.length, "rule")}`,
+  ErrorPage: ({ pages, ...policy }) => `${count(pages.length, "page")} for ${targetsText(policy)}`,
   ConcurrencyLimit: ({ selector, maxRequests = "as many as measured" }) =>
     `${maxRequests} at once for ${selected(selector?.matchLabels)}`,
   TrafficExtension: pluginsText,

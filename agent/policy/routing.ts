@@ -152,6 +152,11 @@ export interface Rewrite {
 export interface RetryPolicy {
   /** Retries after the first try. */
   readonly attempts: number;
+  /**
+   * Set if the route states `attempts` above 0. They then include the resends after a closed pooled
+   * connection or a silent host, so that apps get a request at most `attempts` + 1 times.
+   */
+  readonly countsResends?: true | undefined;
   readonly perTryTimeoutMs: number | undefined;
   /** The per-try timeout ends with the response's last byte. Absent: with its head. */
   readonly perTryCoversBody?: true | undefined;

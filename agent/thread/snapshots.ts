@@ -5,7 +5,7 @@ import type { SnapshotPiece } from "#agent/policy/lookup/snapshot-chunks.ts";
 import { SnapshotAssembly } from "#agent/policy/lookup/snapshot-chunks.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { namesOf } from "#agent/proxy/dns/server.ts";
-import { plugins, quota, rls } from "#agent/proxy/filters/chain.ts";
+import { bodyLimit, errorPage, plugins, quota, rls } from "#agent/proxy/filters/chain.ts";
 import type { LazyFilter } from "#agent/proxy/filters/factory.ts";
 import type { ListeningThread } from "./listeners.ts";
 import { ThreadModules } from "./plugins/thread-modules.ts";
@@ -25,6 +25,14 @@ export function snapshotReceiver(thread: ListeningThread, onReplaced: () => void
     lazyFilter(plugins, async () =>
       (await import("./plugins/start-plugins.ts")).startPlugins(plane, modules, send),
     ),
+    lazyFilter(bodyLimit, async () => {
+      const { bodyLimitFilter } = await import("#agent/proxy/filters/body-limit/filter.ts");
+      bodyLimit.install(plane, bodyLimitFilter);
+    }),
+    lazyFilter(errorPage, async () => {
+      const { errorPageFilter } = await import("#agent/proxy/filters/error-page/filter.ts");
+      errorPage.install(plane, errorPageFilter);
+    }),
     lazyFilter(rls, async () =>
       rls.install(plane, (await import("#agent/proxy/filters/rls/filter.ts")).rlsFilter),
     ),

@@ -183,6 +183,16 @@ function workloadRows(workload: LocalWorkload): string[][] {
   const rules = [
     ...authorizationRows(workload.authorization),
     ...(workload.rateLimits ?? []).map((limit) => [limit.name, limitText(limit)]),
+    ...(workload.bodyLimits ?? []).flatMap((limit) =>
+      limit.rules.map(({ to, bytesMax = "unlimited" }) => [
+        limit.name,
+        `bodies of ${bytesMax} bytes: ${ruleText({ from: [], to, when: [] })}`,
+      ]),
+    ),
+    ...(workload.errorPages ?? []).map(({ name, to, statuses, contentType }) => [
+      name,
+      `page for ${statuses.join(", ")} as ${contentType}: ${ruleText({ from: [], to, when: [] })}`,
+    ]),
     ...(workload.externalRateLimits ?? []).map(({ name, provider, domain }) => [
       name,
       `domain ${domain} of the rate limit service ${provider.name}`,

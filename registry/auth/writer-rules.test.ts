@@ -96,6 +96,8 @@ const overriding = (count: number, how: object, copies = 1): string => {
 const CASES: readonly (readonly [Kind, string, string?])[] = [
   ["AuthorizationPolicy", "{}"],
   ["PeerAuthentication", "{mtls: {mode: STRICT}}"],
+  ["BodyLimit", "{}"],
+  ["ErrorPage", "{pages: [{body: sorry}]}"],
   ["RateLimit", "{limits: [{name: a, requests: 5, per: 1s}]}"],
   ["ConcurrencyLimit", "{maxRequests: 5}"],
   ["Telemetry", "{tracing: [{customTags: {a: {header: {name: a}}}}]}"],

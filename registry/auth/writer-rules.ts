@@ -181,9 +181,11 @@ function quotaProblems(
     [REGEX_SIZE_SUM_MAX, "instructions in regexes", ({ spec }) => regexSizeIn(spec)],
     [
       NAMESPACE_POLICY_VALUES_MAX,
-      "values in policies (AuthorizationPolicy and RateLimit)",
+      "values in policies that match requests",
       ({ kind, spec }) =>
-        ["AuthorizationPolicy", "RateLimit"].includes(kind) ? valuesIn(spec) : 0,
+        ["AuthorizationPolicy", "RateLimit", "BodyLimit", "ErrorPage"].includes(kind)
+          ? valuesIn(spec)
+          : 0,
     ],
     [NAMESPACE_EXPRESSION_CHARS_MAX, "characters in expressions", expressionSizeOf],
     [NAMESPACE_CHARS_MAX, "characters of JSON", (one) => JSON.stringify(one).length],

@@ -17,6 +17,7 @@ test.each<[Kind, object, object, string[]]>([
   ["TaskWorkload", task("search", "http"), task("index", "http"), ["nomad"]],
   ["TaskWorkload", task("search", "http"), task("search", "admin"), ["taskPort"]],
   ["TaskWorkload", task("search", "http"), task("search", "http", "admin"), []],
+  ["BodyLimit", {}, { maxSize: "1Ki" }, ["spec"]],
   ["Workload", {}, { probe: { tcpSocket: { port: 80 } } }, ["probe"]],
 ])("a %s from %j to %j has the unverifiable fields %j", (kind, oldSpec, spec, fields) => {
   const after = { ...typeOf(kind), metadata: { namespace: "default", name: "edited" }, spec };

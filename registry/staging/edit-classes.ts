@@ -119,7 +119,10 @@ const DEPENDED_ON_FIELDS = [
 /** The changed fields whose effect no count of successful calls can confirm. */
 export function unverifiableFields(edit: Edit): string[] {
   const isPlugin = edit.before !== undefined && pluginCodesOf(edit.before).length > 0;
-  if (isPlugin) return isSameJson(edit.before?.spec, edit.after?.spec) ? [] : ["spec"];
+  // Large uploads and errors may be too rare to occur during the stages.
+  const actsRarely = edit.after?.kind === "BodyLimit" || edit.after?.kind === "ErrorPage";
+  if (isPlugin || actsRarely)
+    return isSameJson(edit.before?.spec, edit.after?.spec) ? [] : ["spec"];
   // The versions of one service are equivalent, but another service may have other content.
   if (edit.after?.kind === "Rollout" && differsIn(edit, ["host"]))
     return new Set(valuesOf(edit.after.spec, ["host"])).size > 1 ? ["host"] : [];

@@ -48,6 +48,8 @@ export const targetRefs = nonEmptyList(targetRef)
 
 export const KINDS_WITH_TARGET_REF = [
   "AuthorizationPolicy",
+  "BodyLimit",
+  "ErrorPage",
   "RequestAuthentication",
   "Telemetry",
   "WasmPlugin",

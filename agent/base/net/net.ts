@@ -115,6 +115,10 @@ export interface Stream {
   markAppReset?(): void;
   /** On a dialled MuxStream: the peer has made that report. The stream is then retiring. */
   readonly isAppReset?: boolean;
+  /** On a MuxStream: adds to the peer's `marks`. Call it before the head that the mark concerns. */
+  mark?(mark: RequestMark): void;
+  /** On a MuxStream: the peer's marks of the current request. The owner clears them for the next. */
+  readonly marks?: Set<RequestMark> | undefined;
   /** On a dialled MuxStream: requests the peer's phases of the next request, and clears `timing`. */
   requestTiming?(): void;
   /** On an accepted MuxStream: true from that request until reportTiming(). */
@@ -479,3 +483,6 @@ const ROUND_TRIP_MS_MAX = 3_000;
  */
 export const handshakeGraceMs = (stream: Stream | undefined): number =>
   3 * Math.min(stream?.connectMs ?? 0, ROUND_TRIP_MS_MAX);
+
+/** See the frames with these names in agent/protocol/mesh/mux/frame.ts. */
+export type RequestMark = "meshError" | "resent" | "lastAttempt";

@@ -20,6 +20,7 @@ const HELP: { readonly [name: string]: string } = {
   ironmesh_gateway_sent_bytes_total: "TCP and UDP payload to a gateway's external clients.",
   ironmesh_gateway_handshakes_total: "TLS handshakes at a gateway, by result.",
   ironmesh_internal_errors_total: "Internal errors of the agent. Must stay 0.",
+  ironmesh_body_limited_total: "Requests whose body exceeded a BodyLimit.",
   ironmesh_concurrency_limited_total: "Requests that a ConcurrencyLimit rejected.",
   ironmesh_connections_dropped_total: "Silent connections dropped at --connections-max.",
   ironmesh_connections_lost_total: "TCP connections that could not be resumed.",

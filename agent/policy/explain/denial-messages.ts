@@ -22,6 +22,26 @@ export function denialMessage(code: string): DenialMessage {
   const ofPlugin = PLUGIN_MESSAGES.get(kind);
   if (name !== undefined && ofPlugin !== undefined)
     return { ...ofPlugin, reason: `the plug-in ${name} ${ofPlugin.reason}` };
+  const found = limitMessage(code) ?? DENIAL_MESSAGES.get(code);
+  if (found !== undefined) return found;
+  return code.startsWith("Jwt")
+    ? {
+        reason: `the end user's token is not a valid JWT: ${code}`,
+        hint: "check whether the client sends an opaque token or another format: it must be a signed JWT (RFC 7519)",
+      }
+    : {
+        reason: `it was refused: ${code}`,
+        hint: "see /usr/share/doc/ironmesh/docs/operations/troubleshooting.md",
+      };
+}
+
+function limitMessage(code: string): DenialMessage | undefined {
+  const [kind, name, bytesMax] = code.split(" ", 3);
+  if (kind === "body_too_large")
+    return {
+      reason: `the request body exceeded the ${bytesMax} bytes that BodyLimit ${name} allows`,
+      hint: "raise `maxSize` or add a rule in that BodyLimit: another one cannot lift it, and a gRPC stream counts as one body",
+    };
   if (kind === "rls_limited")
     return {
       reason: `the rate limit service of RateLimit ${name} reported that the request is over a limit`,
@@ -37,17 +57,7 @@ export function denialMessage(code: string): DenialMessage {
       reason: `no config server granted tokens in time for RateLimit ${name}, and its failureMode is DENY`,
       hint: "run `meshctl policy quota`, and `meshctl status --agent` on that host; or change the limit's `timeout` or `failureMode`",
     };
-  const found = DENIAL_MESSAGES.get(code);
-  if (found !== undefined) return found;
-  return code.startsWith("Jwt")
-    ? {
-        reason: `the end user's token is not a valid JWT: ${code}`,
-        hint: "check whether the client sends an opaque token or another format: it must be a signed JWT (RFC 7519)",
-      }
-    : {
-        reason: `it was refused: ${code}`,
-        hint: "see /usr/share/doc/ironmesh/docs/operations/troubleshooting.md",
-      };
+  return undefined;
 }
 
 /**

@@ -10,6 +10,7 @@ import { isMapping } from "#agent/api/schema/document.ts";
 import { closedAuthorization, denyAll } from "./closed-authorization.ts";
 import { closedPlugin } from "./closed-plugins.ts";
 import {
+  closedBodyLimit,
   closedConcurrencyLimit,
   closedMeshConfig,
   closedPeerAuthentication,
@@ -155,6 +156,8 @@ const CLOSERS: Readonly<Record<KindWith<"ifFieldUnsupported", "custom">, Closer>
     ...document,
     spec: closedRateLimit(document.spec, reader, path),
   }),
+  BodyLimit: (document, reader, path) =>
+    withSpec(document, closedBodyLimit(document.spec, reader, path)),
   ConcurrencyLimit: (document, reader, path) =>
     closedConcurrencyLimit(document.spec, reader, path) ? document : undefined,
   MeshConfig: (document, reader, path) => {

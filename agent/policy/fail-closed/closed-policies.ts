@@ -1,9 +1,8 @@
-// Fail-closed forms of PeerAuthentication, RateLimit, ConcurrencyLimit, MeshConfig and a Workload's
-// process selector.
+// Fail-closed forms of PeerAuthentication, the limits, MeshConfig and a Workload's process selector.
 import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
 import { isPortText } from "#agent/api/schema/policy-values.ts";
-import { readAlternatives, readSelector } from "./closed-authorization.ts";
-import type { DocumentReader, FieldPath } from "./document-reader.ts";
+import { denyAll, readAlternatives, readSelector } from "./closed-authorization.ts";
+import { DocumentReader, type FieldPath } from "./document-reader.ts";
 import { REPORTING_FIELDS } from "./enforced-fields.ts";
 
 /**
@@ -119,6 +118,13 @@ function readLimit(limit: unknown, reader: DocumentReader, path: FieldPath): Map
     ...(called["hosts"] === undefined ? {} : { outbound: called }),
     ...(areNumbersKnown ? numbers : CLOSED_LIMIT),
   };
+}
+
+/** An unknown part may lower the size for any request, so the closed form allows no body. */
+export function closedBodyLimit(spec: unknown, reader: DocumentReader, path: FieldPath): Mapping {
+  reader.readDeep(spec, path);
+  const { action: _, rules: __, ...targets } = denyAll(spec, new DocumentReader(), path);
+  return { ...targets, maxSize: 0 };
 }
 
 /**

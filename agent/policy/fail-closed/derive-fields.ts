@@ -52,6 +52,7 @@ const OVERRIDES: readonly (readonly [path: RegExp, form: FieldForm])[] = [
   [/^AuthorizationPolicy\.rules\.when\.key$/, CONDITION_KEYS],
   [/\.operation\.(paths|notPaths)$/, "paths"],
   [/\.source\.(serviceAccounts|notServiceAccounts)$/, "accounts"],
+  [/^BodyLimit\.(rules\.)?maxSize$/, "sizeLimit"],
   [/\.exportTo$/, "list"],
   [/Policy\.(portLevelSettings\.)?(loadBalancer|connectionPool|outlierDetection)$/, "mapping"],
   [/\.trafficPolicy\.(retryBudget|tunnel|proxyProtocol)$/, "mapping"],

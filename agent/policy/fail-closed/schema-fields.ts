@@ -485,6 +485,54 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     address: "true",
     identity: "true",
   },
+  "BodyLimit.selector": {
+    matchLabels: "labels",
+  },
+  "BodyLimit.targetRefs": {
+    kind: ["Service","ServiceEntry","Gateway","GatewayClass"],
+    group: "string",
+    name: "text",
+  },
+  "BodyLimit": {
+    maxSize: "sizeLimit",
+  },
+  "BodyLimit.rules.to.operation": {
+    hosts: "texts",
+    notHosts: "texts",
+    ports: "ports",
+    notPorts: "ports",
+    methods: "texts",
+    notMethods: "texts",
+    paths: "paths",
+    notPaths: "paths",
+  },
+  "BodyLimit.rules": {
+    maxSize: "sizeLimit",
+  },
+  "ErrorPage.selector": {
+    matchLabels: "labels",
+  },
+  "ErrorPage.targetRefs": {
+    kind: ["Service","ServiceEntry","Gateway","GatewayClass"],
+    group: "string",
+    name: "text",
+  },
+  "ErrorPage.pages.to.operation": {
+    hosts: "texts",
+    notHosts: "texts",
+    ports: "ports",
+    notPorts: "ports",
+    methods: "texts",
+    notMethods: "texts",
+    paths: "paths",
+    notPaths: "paths",
+  },
+  "ErrorPage.pages": {
+    statuses: "list",
+    contentType: "text",
+    body: "text",
+    interceptErrors: "boolean",
+  },
   "ConcurrencyLimit.selector": {
     matchLabels: "labels",
   },

@@ -12,6 +12,7 @@ import {
   TERMINATE_MODE,
   TERMINATE_MODES,
 } from "#agent/api/schema/policy-values.ts";
+import { isSizeLimit } from "#agent/api/schema/quantity.ts";
 import { isBlock } from "#agent/policy/match/address-block.ts";
 
 export type Form = (value: unknown) => boolean;
@@ -183,6 +184,7 @@ export const FORMS = {
     return parsed?.ok === true && parsed.value >= 1;
   },
   period: (value: unknown) => typeof value === "string" && parsePeriod(value).ok,
+  sizeLimit: isSizeLimit,
   mapping: isMapping,
   list: Array.isArray,
   texts: listOf(() => true),

@@ -167,6 +167,11 @@ export class BodyReader {
     this.#keepsTrailers = keepsTrailers;
   }
 
+  /** True if a chunk or the last chunk may follow. */
+  get isBetweenChunks(): boolean {
+    return this.#state === SIZE_FIRST;
+  }
+
   /** Starts the body of a parsed head. */
   begin(framing: Framing): void {
     this.bytesSeen = 0;

@@ -8,12 +8,18 @@ import { ErrorBoundary } from "./error-boundary.ts";
 import type { OpenConnection } from "./open-connections.ts";
 import type { ThreadContext } from "./thread-context.ts";
 
+/** nginx's defaults for lingering_timeout and lingering_time. */
+const UPLOAD_SILENCE_MS = 5_000;
+const UPLOAD_MS_MAX = 30_000;
+
 export class Lingering extends ErrorBoundary implements OpenConnection, Due {
   openIndex = -1;
   readonly #stream: Stream;
   readonly #deadline: Deadline;
 
   #rest: Uint8Array;
+  /** Until then, input postpones the close. */
+  #uploadDueMs: number | undefined;
 
   /**
    * Takes over the stream of `predecessor` and its entry among the open connections. The stream
@@ -36,6 +42,11 @@ export class Lingering extends ErrorBoundary implements OpenConnection, Due {
     this.#sendRest();
   }
 
+  /** Keeps reading for as long as the client sends, within UPLOAD_MS_MAX. */
+  awaitUpload(): void {
+    this.#uploadDueMs = this.context.nowMs() + UPLOAD_MS_MAX;
+  }
+
   #sendRest(): void {
     const { length } = this.#rest;
     if (length > 0) this.#rest = this.#rest.subarray(this.#stream.write(this.#rest, 0, length));
@@ -43,7 +54,11 @@ export class Lingering extends ErrorBoundary implements OpenConnection, Due {
   }
 
   /** Input is discarded. */
-  protected override received(): void {}
+  protected override received(): void {
+    if (this.#uploadDueMs !== undefined)
+      this.#deadline.set(Math.min(this.#uploadDueMs, this.context.nowMs() + UPLOAD_SILENCE_MS));
+  }
+
   protected override writable(): void {
     this.#sendRest();
   }

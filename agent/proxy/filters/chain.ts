@@ -33,12 +33,16 @@ export const PLUGIN_PHASES = {
 };
 export const quota = new LazyFilter(({ rateLimits = [] }) => rateLimits.some(({ mesh }) => mesh));
 export const rls = new LazyFilter(({ externalRateLimits }) => externalRateLimits !== undefined);
+export const bodyLimit = new LazyFilter(({ bodyLimits }) => bodyLimits !== undefined);
+export const errorPage = new LazyFilter(({ errorPages }) => errorPages !== undefined);
 
 /** Requests pass the filters in this order, and responses in reverse order (ADR 111). */
 export const HTTP_FILTERS: FilterList = [
   peerAuthn,
+  errorPage,
   jwtSanitizer,
   plugins,
+  bodyLimit, // before all filters that request the body
   extAuthz,
   PLUGIN_PHASES.authn,
   jwt,

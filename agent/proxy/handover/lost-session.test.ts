@@ -1,8 +1,11 @@
 // Tests that open work survives a reset or silent session, case by case.
 // test/simulation/resumption.test.ts mixes the cases at random.
+
 import { expect, test } from "bun:test";
+import { compileRetry } from "#agent/policy/compile/routes/route-fields.ts";
+import { defaultHttpRoute } from "#agent/policy/default-route.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
-import { cluster, endpoint, VIP } from "#test/support/mesh/mesh-fixture.ts";
+import { cluster, endpoint, service, VIP } from "#test/support/mesh/mesh-fixture.ts";
 import { MovingMesh } from "#test/support/mesh/moving-mesh.ts";
 
 const RESET = { is: "failed", code: "ECONNRESET" } as const;
@@ -118,6 +121,33 @@ test("silence sends a GET to another endpoint at once, and leaves a POST with it
   beginOutage(mesh);
   mesh.pass(2_100);
   expect([...other, ...clients].map(({ text }) => text.slice(0, 3))).toEqual(["GET", "", ""]);
+});
+
+test.each([1, 2])("leaving a silent endpoint uses one of a route's %d attempts", (attempts) => {
+  const { mesh, send, respond } = httpMesh();
+  const failure = OK.replace("200", "500");
+  const route = defaultHttpRoute(0);
+  const action = { ...route.action, retry: compileRetry({ attempts, retryOn: "500" }) };
+  const ports = service().ports.map((port) => ({ ...port, httpRoutes: [{ ...route, action }] }));
+  mesh.caller.swap({ ...mesh.caller.snapshot, services: [service({ ports })] });
+  const client = send(GET);
+  respond(failure); // the first retry then waits at the same endpoint
+  let elsewhere = 0;
+  mesh.fabric.host("10.0.0.3").listen(8080, (stream) => {
+    const app = new TextEnd().attach(stream);
+    app.onText = () => {
+      elsewhere++;
+      app.send(failure);
+    };
+  });
+  mesh.caller.swap({
+    ...mesh.caller.snapshot,
+    clusters: [cluster({ endpoints: [0, 1] })],
+    endpoints: [endpoint(0), endpoint(1, { mesh: undefined })],
+  });
+  beginOutage(mesh);
+  mesh.pass(2_500);
+  expect([elsewhere, client.text.includes(" 500 ")]).toEqual([attempts - 1, attempts === 2]);
 });
 
 test("a silent session stays if its requests are in a process that accepts no more sessions", () => {

@@ -3,7 +3,8 @@
 // over.
 //
 // A request that no app has processed is resent, whatever its method and its route's retries
-// (ADR 99). Only TCP, HTTP/2 or the peer's agent can prove that, and never a response.
+// (ADR 99). Only TCP, HTTP/2 or the peer's agent can prove that, and never a response. Every other
+// resend uses one of the `attempts` that a route states, also at the peer's agent (ADR 172).
 //
 //   idle -> waiting? -> connecting? -> sent -> (response) idle
 //             ^---- backing off <---------|
@@ -299,6 +300,7 @@ export class Attempts implements Waiter {
   #reuse(idle: HttpUpstream): void {
     this.#use(idle);
     this.#exchange.timing?.onConnected(idle.stream);
+    if (!this.#mayResend()) idle.stream.mark?.("lastAttempt");
     this.#state = "sent";
     if (this.#sendBuffer.unsentBytes > 0) this.writable();
   }
@@ -322,6 +324,7 @@ export class Attempts implements Waiter {
 
   connected(): void {
     this.#exchange.timing?.onConnected(this.#upstream?.stream);
+    if (!this.#mayResend()) this.stream?.mark?.("lastAttempt");
     this.#noteLocalEnd();
     this.#state = "sent";
     this.#stepDueMs = NEVER;
@@ -371,7 +374,12 @@ export class Attempts implements Waiter {
     const isSilent = upstream !== undefined && !upstream.hasResponse;
     const wasReused = isSilent && upstream.wasInUse;
     const isFirstTime = !this.#wantsNewConnection;
-    if (wasReused && isFirstTime && this.#exchange.isIdempotent && this.#sendBuffer.isReplayable) {
+    const isRepeatable = this.#exchange.isIdempotent && this.#sendBuffer.isReplayable;
+    const { from } = this.#exchange.connection;
+    const isAllowed = this.#mayResend() && from.marks?.has("lastAttempt") !== true;
+    if (wasReused && isFirstTime && isRepeatable && isAllowed) {
+      this.#retries.resends++;
+      from.mark?.("resent");
       this.#resend();
       return;
     }
@@ -448,9 +456,11 @@ export class Attempts implements Waiter {
   #failOver(reason: "app_unreachable" | "host_silent"): boolean {
     const { plan } = this.#exchange;
     if (plan?.cluster === undefined || plan.pinned !== undefined) return false;
-    if (!this.#sendBuffer.isReplayable) return false;
+    const mayHaveArrived = reason === "host_silent" && this.#state === "sent";
+    if (!this.#sendBuffer.isReplayable || (mayHaveArrived && !this.#mayResend())) return false;
     const next = this.#retries.failOver(plan.cluster, this.#position, this.#hash);
     if (next < 0) return false;
+    if (mayHaveArrived) this.#retries.resends++;
     if (this.#context.deps.log.isDebug) this.#debug("attempt failed", { reason });
     if (reason === "app_unreachable") this.reportLoss();
     this.drop();
@@ -534,7 +544,17 @@ export class Attempts implements Waiter {
     else connection.from.markAppReset?.();
   }
 
+  #countPeersResend(): void {
+    if (this.stream?.marks?.delete("resent") === true) this.#retries.resends++;
+  }
+
+  #mayResend(): boolean {
+    this.#countPeersResend();
+    return this.#retries.mayResend(this.#exchange.plan);
+  }
+
   #mayRetry(): boolean {
+    this.#countPeersResend();
     const { plan } = this.#exchange;
     return plan !== undefined && this.#sendBuffer.isReplayable && this.#retries.tryClaim(plan);
   }
@@ -604,6 +624,7 @@ export class Attempts implements Waiter {
     this.#state = "idle";
     const upstream = this.#upstream;
     if (upstream === undefined) return;
+    this.#countPeersResend();
     this.#upstream = undefined;
     upstream.exchange = undefined;
     upstream.cluster.countActive(upstream.target, -1);

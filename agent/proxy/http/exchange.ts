@@ -44,6 +44,7 @@ import {
   withField,
 } from "./request/traffic-plan.ts";
 import type { RequestContext } from "./request-context.ts";
+import { type BodyLimit, type ErrorPages, isMeshError } from "./request-hooks.ts";
 import { type ResponseSink, ResponseWriter } from "./response-writer.ts";
 import type {
   FilteredExchange,
@@ -117,6 +118,9 @@ export class Exchange
   paused: PausedRequest | undefined;
   /** The request's body passes them from first to last, and the response in reverse. */
   filters = NO_FILTERS;
+  /** See RequestHooks. */
+  bodyLimit: BodyLimit | undefined;
+  errorPages: ErrorPages | undefined;
   /** The first step of each direction. Without filters, it is also the last. */
   #toUpstream: RequestReceiver = this;
   #toClient: ResponseReceiver = this;
@@ -192,6 +196,8 @@ export class Exchange
     this.pace.end();
     this.plan = undefined;
     this.paused = undefined;
+    this.bodyLimit = undefined;
+    this.errorPages = undefined;
     this.entry = undefined;
     this.line = undefined;
     this.timing = undefined;
@@ -295,9 +301,16 @@ export class Exchange
     this.details = reply.details;
     this.decision = reply.decision;
     this.timing?.onResponse();
-    this.#sendReply(reply);
+    this.#sendReply(this.#withPage(reply));
     this.connection.record(this);
     this.connection.responseDone();
+  }
+
+  /** Without a page here, the client's agent may have one. */
+  #withPage(given: LocalReply): LocalReply {
+    const reply = this.errorPages?.forReply(given) ?? given;
+    if (isMeshError(reply)) this.connection.from.mark?.("meshError");
+    return reply;
   }
 
   #sendReply(reply: LocalReply): void {
@@ -390,7 +403,14 @@ export class Exchange
 
   /** Forwards further body bytes, which requestBody has already scanned. */
   sendBody(bytes: Uint8Array, start: number, end: number): void {
-    const { filters } = this;
+    const { filters, bodyLimit } = this;
+    if (bodyLimit !== undefined && this.requestBody.contentBytes > bodyLimit.bytesMax) {
+      const denial = bodyLimit.deny();
+      // These bytes may end the body, so #finish() would take the mirrors' copies for complete.
+      for (const copy of this.plan?.copies ?? []) copy.abort();
+      if (denial !== undefined) this.interrupt(denial);
+      return;
+    }
     this.#toUpstream.onRequestBody(bytes, start, end);
     this.#flush(filters);
     if (this.isUploading && this.isRequestSent) this.#onUploadSent();
@@ -490,19 +510,39 @@ export class Exchange
       this.entry.responseStartMs = this.#context.nowMs();
       if (this.#context.deps.accessLog.readsResponses) this.entry.keepResponse(head);
     }
+    const fields = this.#responseFields(head);
+    if (head.status >= 400 && this.#replaceError(head, fields, isReusable)) return false;
     if (!this.isRequestSent) this.#onEarlyResponse(head);
-    if (!this.#toClient.onResponseHead(head, this.#responseFields(head), stop, limit)) {
+    if (!this.#toClient.onResponseHead(head, fields, stop, limit)) {
       this.onInvalidResponse();
       return false;
     }
-    this.attempts.onResponse(head.status);
-    if (this.plan?.share !== undefined) this.#permit.onResponse();
-    if (this.plan?.version !== undefined) this.#counted.onResponse(this.#context.nowMs());
+    this.#countResponse(head.status);
     this.state = "responding";
     this.pace.end();
     this.status = head.status;
     this.#countMessages();
     return this.#flush(this.filters);
+  }
+
+  #countResponse(status: number): void {
+    this.attempts.onResponse(status);
+    if (this.plan?.share !== undefined) this.#permit.onResponse();
+    if (this.plan?.version !== undefined) this.#counted.onResponse(this.#context.nowMs());
+  }
+
+  /** Sends an error page instead of the upstream's response. Returns false if none applies. */
+  #replaceError(head: ResponseHead, fields: FieldPlan | undefined, isReusable: boolean): boolean {
+    const isOfMesh = this.attempts.stream?.marks?.has("meshError") === true;
+    const page = this.errorPages?.forResponse(head, fields, isOfMesh);
+    if (page === undefined) {
+      if (isOfMesh) this.connection.from.mark?.("meshError");
+      return false;
+    }
+    this.#countResponse(head.status);
+    this.attempts.drop(isReusable && this.isRequestSent);
+    this.#respondWith(page);
+    return true;
   }
 
   #onEarlyResponse(head: ResponseHead): void {
@@ -701,11 +741,22 @@ export class Exchange
     this.details = reply.details;
     this.decision = reply.decision;
     if (!hasBegun && reply.status !== 0) this.#completeWith(reply);
-    else {
+    else if (!this.#endWithTrailers(reply)) {
       this.flags = FAILURES.plugin_reset.flag;
       this.#finish();
       this.connection.breakOff();
     }
+  }
+
+  /** Ends a begun gRPC response with the reply's status. Returns false if only a reset can end it. */
+  #endWithTrailers(reply: LocalReply): boolean {
+    // As in Envoy, a plug-in's late reply is a reset.
+    if (reply.details !== FAILURES.body_too_large.details) return false;
+    const end = this.response.takesTrailers ? this.grpc.endWith(reply) : undefined;
+    if (end === undefined) return false;
+    this.onResponseBody(end, 0, end.length);
+    this.onResponseEnd();
+    return true;
   }
 
   /** The filters have the whole response, and complete the exchange now or later. */
@@ -812,7 +863,10 @@ export class Exchange
 
   #completeWith(given: LocalReply): void {
     this.timing?.onResponse();
-    const reply = this.plan?.filterReply?.(given) ?? given;
+    this.#respondWith(this.#withPage(this.plan?.filterReply?.(given) ?? given));
+  }
+
+  #respondWith(reply: LocalReply): void {
     this.#linkFilters();
     if (this.filters.findLast((filter) => filter.onLocalReply?.(this.grpc.asGrpc(reply)))) {
       this.status = reply.status;

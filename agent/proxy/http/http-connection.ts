@@ -205,6 +205,7 @@ export class HttpConnection
     const { start, droppedCount } = head; // a filter may move the head
     this.context.streamFilters = exchange.filters;
     this.context.timing = exchange.timing;
+    this.context.hooks = exchange;
     const decision = this.#decisionFor(head, exchange);
     exchange.filters = this.context.streamFilters;
     exchange.entry?.update(head, bytes, droppedCount);
@@ -271,6 +272,7 @@ export class HttpConnection
     request.add(received, 0, received.length);
     request.timing = exchange.timing;
     request.timing?.enter(decision.phase ?? "queue");
+    request.takeHooks(exchange, head);
     request.filters = exchange.filters;
     exchange.filters = NO_FILTERS;
     this.#requests--;
@@ -291,6 +293,7 @@ export class HttpConnection
     exchange.paused = request;
     exchange.timing = request.timing;
     exchange.timing?.enter("queue");
+    exchange.errorPages = request.errorPages;
     exchange.filters = request.filters;
     request.filters = NO_FILTERS;
     this.#continue();
@@ -427,6 +430,7 @@ export class HttpConnection
       return;
     }
     this.#state = "head";
+    this.#stream.marks?.clear();
     this.#giveExchangeBack();
     // A response that began before a change has not announced the close.
     if (
@@ -567,8 +571,20 @@ export class HttpConnection
       this.#finish();
       return;
     }
+    const awaitsUpload = this.#awaitsUpload;
     this.#leaveStream();
-    new Lingering(this.#stream, this, this.context);
+    const lingering = new Lingering(this.#stream, this, this.context);
+    if (awaitsUpload) lingering.awaitUpload();
+  }
+
+  /**
+   * Many clients read the response only after their upload. Within the mesh, only a 413 waits for
+   * that, because the writes of an endless upload must fail soon after its app has gone.
+   */
+  get #awaitsUpload(): boolean {
+    const status = this.#exchange?.status;
+    if (this.#state !== "body" || status === FAILURES.body_timeout.status) return false;
+    return status === FAILURES.body_too_large.status || this.#handler.ingress !== undefined;
   }
 
   /**

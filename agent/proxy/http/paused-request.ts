@@ -6,9 +6,11 @@
 import { bytesOf } from "#agent/base/bytes.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
+import { BodyReader, type Framing } from "#agent/protocol/http1/body.ts";
 import { ByteBuffer } from "#agent/proxy/buffers/byte-buffer.ts";
 import type { RequestTiming } from "./request/request-timing.ts";
 import type { RequestContext } from "./request-context.ts";
+import type { ErrorPages, RequestHooks } from "./request-hooks.ts";
 import { NO_FILTERS } from "./stream-filter.ts";
 
 /**
@@ -53,6 +55,9 @@ export class PausedRequest extends ByteBuffer implements Due {
   /** Closed with the pause, unless an exchange has taken it back. */
   filters = NO_FILTERS;
   timing: RequestTiming | undefined;
+  /** For a reply that follows the pause without a pass through the filters. */
+  errorPages: ErrorPages | undefined;
+  #limitedBody: { readonly reader: BodyReader; readonly bytesMax: number } | undefined;
   readonly #context: RequestContext;
   readonly #caller: string;
   readonly #namespace: string | undefined;
@@ -79,6 +84,14 @@ export class PausedRequest extends ByteBuffer implements Due {
     context.pausedRequestQuota.take(caller, 1, namespace);
   }
 
+  /** Call it before the first deliverBody(). */
+  takeHooks({ bodyLimit, errorPages }: RequestHooks, framing: Framing): void {
+    this.errorPages = errorPages;
+    if (bodyLimit === undefined || this.decision.takeBody === undefined) return;
+    this.#limitedBody = { reader: new BodyReader(), bytesMax: bodyLimit.bytesMax };
+    this.#limitedBody.reader.begin(framing);
+  }
+
   /** Starts waiting. Call it after adding the request's bytes. */
   wait(): void {
     const nowMs = this.#context.nowMs();
@@ -99,6 +112,11 @@ export class PausedRequest extends ByteBuffer implements Due {
 
   /** Passes body bytes to the pause. Returns undefined if it does not need the body. */
   deliverBody(bytes: Uint8Array, start: number, end: number): boolean | undefined {
+    if (this.#limitedBody !== undefined) {
+      const { reader, bytesMax } = this.#limitedBody;
+      reader.scan(bytes, start, end);
+      if (reader.contentBytes > bytesMax) return true; // the filter denies the resumed request
+    }
     const hasRoom = this.#context.pausedByteQuota.hasCapacityFor(this.#caller, this.#namespace);
     return this.decision.takeBody?.(bytes, start, end, hasRoom);
   }

@@ -11,6 +11,7 @@ import { HeadSender } from "./request/head-sender.ts";
 import { HeadView } from "./request/head-view.ts";
 import type { RequestTiming } from "./request/request-timing.ts";
 import type { RequestTracer, TraceGate } from "./request/request-trace.ts";
+import type { RequestHooks } from "./request-hooks.ts";
 import { NO_FILTERS } from "./stream-filter.ts";
 
 const PAUSED_BYTES_MAX = 67_108_864;
@@ -23,6 +24,12 @@ export class RequestContext extends ThreadContext {
   streamFilters = NO_FILTERS;
   /** The timing of that request, if it has one. */
   timing: RequestTiming | undefined;
+  /** The hooks of that request. */
+  hooks: RequestHooks = {
+    requestBody: { contentBytes: 0 },
+    bodyLimit: undefined,
+    errorPages: undefined,
+  };
   readonly requestIds: RequestIds;
   readonly pinnedUpstreams = new PinnedUpstreams();
   /** From the current snapshot. */

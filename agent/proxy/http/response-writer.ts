@@ -153,6 +153,11 @@ export class ResponseWriter {
     this.#writeBody(bytes, start, end);
   }
 
+  /** True if the response so far can end with trailers. Valid once its head is sent. */
+  get takesTrailers(): boolean {
+    return this.#isChunked && !this.isHttp10 && this.#chunks?.isBetweenChunks === true;
+  }
+
   #beginCount(isChunked: boolean): void {
     this.#isChunked = isChunked;
     if (!this.#isChunked) return;

@@ -1,6 +1,8 @@
 // The retry state of one request: the count, the endpoints already tried, and the backoff.
+
 import { Backoff } from "#agent/base/backoff.ts";
 import type { Random } from "#agent/base/clock.ts";
+import type { RetryPolicy } from "#agent/policy/routing.ts";
 import type { UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts";
 import { FAILOVERS_MAX } from "#agent/resilience/retry.ts";
 import type { ForwardPlan } from "./request/traffic-plan.ts";
@@ -14,6 +16,8 @@ export class Retries {
   count = 0;
   /** Attempts that followed an unreachable app or a silent host. They are not part of `count`. */
   failovers = 0;
+  /** Resends outside the retry policy, by either agent, of a request that an app may have received. */
+  resends = 0;
   /** Positions of the cluster's targets that the next attempt should avoid. */
   tried: readonly number[] = NONE;
   /** Positions of all attempted targets, even if a retry may use them again. */
@@ -30,6 +34,7 @@ export class Retries {
   reset(): void {
     this.count = 0;
     this.failovers = 0;
+    this.resends = 0;
     this.tried = NONE;
     this.#attempted = NONE;
     this.#backoff = undefined;
@@ -41,7 +46,7 @@ export class Retries {
    */
   tryClaim(plan: ForwardPlan): boolean {
     const { retry, cluster } = plan;
-    if (retry === undefined || cluster === undefined || this.count >= retry.attempts) return false;
+    if (retry === undefined || cluster === undefined || this.#isSpent(retry)) return false;
     this.release();
     if (cluster.claimRetry()) this.#claimed = cluster;
     return this.#claimed !== undefined;
@@ -89,7 +94,16 @@ export class Retries {
 
   /** True if all retries that the policy allows were used. */
   areExhausted(plan: ForwardPlan | undefined): boolean {
-    return this.count > 0 && this.count >= (plan?.retry?.attempts ?? 0);
+    return plan?.retry !== undefined && plan.retry.attempts > 0 && this.#isSpent(plan.retry);
+  }
+
+  /** True if the route allows one more of `resends`. */
+  mayResend(plan: ForwardPlan | undefined): boolean {
+    return plan?.retry?.countsResends !== true || !this.#isSpent(plan.retry);
+  }
+
+  #isSpent({ attempts, countsResends }: RetryPolicy): boolean {
+    return this.count + (countsResends ? this.resends : 0) >= attempts;
   }
 
   release(): void {

@@ -49,6 +49,13 @@ export const FAILURES = {
     side: "upstream",
     body: "no healthy upstream",
   },
+  body_too_large: {
+    status: 413,
+    flag: "-",
+    details: "request_payload_too_large",
+    side: "policy",
+    body: "the request body is too large",
+  },
   ext_authz_denied: {
     status: 403,
     flag: "UAEX",

@@ -183,6 +183,7 @@ export class HttpUpstream extends ErrorBoundary {
   begin(exchange: UpstreamListener): void {
     this.exchange = exchange;
     this.requests++;
+    this.stream.marks?.clear();
     this.#isInBody = false;
     if (this.#hasInterim) this.#interim.begin();
     this.#hasInterim = false;

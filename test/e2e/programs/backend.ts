@@ -19,6 +19,9 @@ function download(response: ServerResponse, bytes: number): void {
   push();
 }
 
+/** The requests so far for each `/resets/N`, of which the first N get a reset. */
+const requestCounts = new Map<string, number>();
+
 function handle(request: IncomingMessage, response: ServerResponse): void {
   const [, verb = "", argument = ""] = (request.url ?? "").split(/[/?]/);
   switch (verb) {
@@ -32,6 +35,12 @@ function handle(request: IncomingMessage, response: ServerResponse): void {
     case "status":
       response.writeHead(Number(argument));
       return void response.end(argument === "204" ? undefined : `status ${argument}\n`);
+    case "resets": {
+      const count = (requestCounts.get(argument) ?? 0) + 1;
+      requestCounts.set(argument, count);
+      if (count <= Number(argument)) return void request.socket.resetAndDestroy();
+      return void response.end(`${count} requests\n`);
+    }
     case "slow":
       return void setTimeout(() => response.end("slow\n"), Number(argument));
     case "early":

@@ -47,3 +47,12 @@ export function expectResponses(yaml: string, rows: Rows, port = 80): GatewayMes
 
 export const warningsOf = ({ problems }: GatewayMesh): string[] =>
   problems.map(({ document, path: at, reason }) => `${document}: ${at} ${reason}`);
+
+/** A resource of ironmesh.dev/v1. Without `metadata`, it is an admin's, for the gateway alone. */
+export const policy = (kind: string, fields: string, metadata?: string): string => `
+apiVersion: ironmesh.dev/v1
+kind: ${kind}
+metadata: { ${metadata ?? "name: edge, namespace: istio-system"} }
+spec: { ${metadata === undefined ? "selector: { matchLabels: { istio: ingressgateway } }," : ""} ${fields} }
+---
+`;

@@ -1,6 +1,7 @@
 // Two in-memory hosts, configured by YAML resources: `edge` serves Gateways, and `apps` runs the
 // apps behind it. Each app responds with its workload's name and the request that it received.
 // The query can make it fail: `status=N`, `delay=MS`, `reset`, or `stall` before the last byte.
+
 import { readResources } from "#agent/api/read-yaml.ts";
 import { readWorkload } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
@@ -12,6 +13,9 @@ import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/alloc
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { ServerConnection } from "#agent/protocol/http2/server-connection.ts";
 import type { DataPlaneConfig } from "#agent/proxy/connection/config.ts";
+import { bodyLimitFilter } from "#agent/proxy/filters/body-limit/filter.ts";
+import { bodyLimit, errorPage } from "#agent/proxy/filters/chain.ts";
+import { errorPageFilter } from "#agent/proxy/filters/error-page/filter.ts";
 import { buildCatalog } from "#registry/catalog/embedded.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import { MeshFixture } from "#test/support/mesh/mesh-fixture.ts";
@@ -77,6 +81,10 @@ export class GatewayMesh {
       config,
       sharesConnections: true,
     });
+    for (const { plane } of [this.mesh.client, this.mesh.server]) {
+      bodyLimit.install(plane, bodyLimitFilter);
+      errorPage.install(plane, errorPageFilter);
+    }
     const declared = apps.map((name, i) => appCalled(name).replace("PORT", String(8_080 + i)));
     this.use(`${GATEWAY_WORKLOAD}${declared.join("")}${yaml}`);
     for (const { name, ports } of this.#compile("apps").workloads)

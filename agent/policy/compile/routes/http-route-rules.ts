@@ -190,6 +190,7 @@ function retryOf(
   return {
     ...base,
     attempts,
+    ...(spec.attempts ? { countsResends: true } : {}),
     retriesAppFailures: true,
     statusCodes,
     on: [

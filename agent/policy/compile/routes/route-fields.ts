@@ -132,6 +132,7 @@ export function compileRetry(spec: HttpRouteSpec["retries"]): RetryPolicy | unde
     named.push("retriable-status-codes");
   return {
     attempts,
+    countsResends: true,
     perTryTimeoutMs: milliseconds(spec.perTryTimeout, undefined),
     on: spec.retryOn === undefined || spec.retryOn === "" ? DEFAULT_RETRY.on : named,
     statusCodes,

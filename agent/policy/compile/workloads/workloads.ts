@@ -29,7 +29,9 @@ import {
 import { type HostResolver, meshHost } from "#agent/policy/match/hosts.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import { compileAuthorization } from "./authorization.ts";
+import { compileBodyLimits } from "./body-limits.ts";
 import { compileConcurrencyLimit } from "./concurrency-limits.ts";
+import { compileErrorPages } from "./error-pages.ts";
 import { type ExtAuthzProviders, withoutLoops } from "./ext-authz.ts";
 import { compileExternalRateLimits } from "./external-rate-limits.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
@@ -50,6 +52,8 @@ const FILTER_COMPILERS: {
   readonly [Name in keyof Required<FilterConfigs>]: (inputs: FilterInputs) => FilterConfigs[Name];
 } = {
   rateLimits: compileRateLimits,
+  bodyLimits: compileBodyLimits,
+  errorPages: compileErrorPages,
   externalRateLimits: compileExternalRateLimits,
   concurrencyLimit: compileConcurrencyLimit,
   plugins: compilePlugins,

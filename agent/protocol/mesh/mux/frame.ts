@@ -34,6 +34,12 @@ export const FRAME = {
   unprocessed: 9,
   /** The app closed without a response to the current request. An error response follows. */
   appReset: 10,
+  /** The response that follows is an agent's own error, so an ErrorPage may replace its body. */
+  meshError: 36,
+  /** The current request was resent after a pooled connection closed. The app may get it twice. */
+  resent: 37,
+  /** The route's retries are used up, so the next request must not be resent in that way. */
+  lastAttempt: 38,
   /** One at a time. `pong` follows once the stream's owner has read the data before it. */
   ping: 11,
   pong: 12,
@@ -130,6 +136,9 @@ const RULES: Readonly<Record<Exclude<FrameKind, typeof FRAME.data>, FrameRule>> 
   [FRAME.release]: { bytes: WORD_BYTES },
   [FRAME.unprocessed]: { from: "acceptor" },
   [FRAME.appReset]: { from: "acceptor" },
+  [FRAME.meshError]: { from: "acceptor" },
+  [FRAME.resent]: { from: "acceptor" },
+  [FRAME.lastAttempt]: { from: "dialler" },
   [FRAME.peerCheck]: {},
   [FRAME.peerAlive]: {},
   [FRAME.ping]: { from: "dialler" },

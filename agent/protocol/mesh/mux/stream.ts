@@ -12,6 +12,7 @@ import {
   IGNORE,
   type MeshPeer,
   type MeshTarget,
+  type RequestMark,
   type Stream,
   type StreamHandler,
   UNPROCESSED,
@@ -85,6 +86,7 @@ export class MuxStream implements Stream {
   isSessionGone = false;
   isUnprocessed = false;
   isAppReset = false;
+  marks: Set<RequestMark> | undefined;
   isOnlyEndpoint = false;
   awaitsPong = false;
   wantsTiming = false;
@@ -194,6 +196,10 @@ export class MuxStream implements Stream {
 
   markAppReset(): void {
     this.sendFrame(FRAME.appReset);
+  }
+
+  mark(mark: RequestMark): void {
+    this.sendFrame(FRAME[mark]);
   }
 
   requestTiming(): void {
@@ -462,12 +468,24 @@ export class MuxStream implements Stream {
       case FRAME.appReset:
         this.isAppReset = true;
         return true;
+      case FRAME.meshError:
+        return this.#onMark("meshError");
+      case FRAME.resent:
+        return this.#onMark("resent");
+      case FRAME.lastAttempt:
+        return this.#onMark("lastAttempt");
       case FRAME.timingRequest:
         this.wantsTiming = true;
         return true;
       default:
         return this.resumption.onFrame(kind);
     }
+  }
+
+  #onMark(mark: RequestMark): true {
+    this.marks ??= new Set();
+    this.marks.add(mark);
+    return true;
   }
 
   /** Returns false on a protocol error: this end has not requested the report. */

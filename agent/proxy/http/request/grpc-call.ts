@@ -117,6 +117,15 @@ export class GrpcCall {
     return this.isGrpc ? this.status : undefined;
   }
 
+  /** The last chunk and the trailers that end a begun response with the reply's status. */
+  endWith({ grpcStatus, body }: LocalReply): Uint8Array | undefined {
+    if (!this.isGrpc || this.web !== undefined || !grpcStatus) return undefined;
+    this.status = `${grpcStatus}`;
+    return bytesOf(
+      `0\r\ngrpc-status: ${grpcStatus}\r\ngrpc-message: ${grpcMessage(body.trim())}\r\n\r\n`,
+    );
+  }
+
   /** Converts a local error reply to a trailers-only gRPC response. */
   asGrpc(reply: LocalReply): LocalReply {
     const { grpcStatus } = reply;

@@ -1,0 +1,82 @@
+// Filter for BodyLimits (ADR 172). It denies a declared length at once, before any 100 Continue
+// (RFC 9110 10.1.1, 15.5.14). For any other body, it sets the limit that the Exchange enforces.
+// No header exempts a request. The bytes of a tunnel are no body, so they do not count.
+import { matchesOperations } from "#agent/policy/authz/authorize.ts";
+import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import { withoutHostPort } from "#agent/policy/lookup/selected-requests.ts";
+import { isInScope } from "#agent/policy/policy-scope.ts";
+import { headerReader, type RequestView } from "#agent/policy/request-view.ts";
+import type { FilterRequest, HttpFilter } from "#agent/proxy/context/http-filter.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import type { FilterFactory } from "#agent/proxy/filters/factory.ts";
+import { withDecision } from "#agent/proxy/http/request/denial.ts";
+import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
+import type { BodyLimit } from "#agent/proxy/http/request-hooks.ts";
+import { FAILURES } from "#agent/proxy/upstream/failure.ts";
+
+const RESOURCE_EXHAUSTED = 8;
+
+type Policies = NonNullable<LocalWorkload["bodyLimits"]>;
+
+interface Limit {
+  readonly name: string;
+  readonly bytesMax: number;
+}
+
+export const bodyLimitFilter: FilterFactory = {
+  create: ({ bodyLimits }, _port, proxy) => bodyLimits && new BodyLimitFilter(bodyLimits, proxy),
+};
+
+class BodyLimitFilter implements HttpFilter {
+  readonly #policies: Policies;
+  readonly #proxy: ProxyContext;
+
+  constructor(policies: Policies, proxy: ProxyContext) {
+    this.#policies = policies;
+    this.#proxy = proxy;
+  }
+
+  onRequest(request: FilterRequest): LocalReply | undefined {
+    const { bodyKind, contentLength } = request.head;
+    const limit = bodyKind === "none" ? undefined : this.#smallestLimit(request);
+    if (limit === undefined) return undefined;
+    const { hooks } = this.#proxy.context;
+    if (Math.max(contentLength, hooks.requestBody.contentBytes) > limit.bytesMax)
+      return this.#deny(request, request.view, limit);
+    if (bodyKind === "chunked") hooks.bodyLimit = this.#denyLater(request, limit);
+    return undefined;
+  }
+
+  #smallestLimit({ caller, inbound: { reached }, view: sent }: FilterRequest): Limit | undefined {
+    const view = withoutHostPort(sent);
+    let smallest: Limit | undefined;
+    for (const { name, scope, rules } of this.#policies) {
+      if (!isInScope(scope, reached, view.authority)) continue;
+      const bytesMax = rules.find(({ to }) =>
+        matchesOperations(to, caller, reached, view),
+      )?.bytesMax;
+      if (bytesMax === undefined) continue;
+      if (smallest === undefined || bytesMax < smallest.bytesMax) smallest = { name, bytesMax };
+    }
+    return smallest;
+  }
+
+  #denyLater(request: FilterRequest, limit: Limit): BodyLimit {
+    // Only these are copied, because every gRPC call comes this way.
+    const { method, path, authority, scheme } = request.view;
+    let isDenied = false;
+    const deny = (): LocalReply | undefined => {
+      if (isDenied) return undefined;
+      isDenied = true;
+      return this.#deny(request, { method, path, authority, scheme, ...headerReader([]) }, limit);
+    };
+    return { bytesMax: limit.bytesMax, deny };
+  }
+
+  #deny(request: FilterRequest, view: RequestView, { name, bytesMax }: Limit): LocalReply {
+    this.#proxy.deps.metrics.counter("ironmesh_body_limited_total", { limit: name }).add();
+    const by = `body_too_large ${name} ${bytesMax}`;
+    const reply = { ...localReply(FAILURES.body_too_large), grpcStatus: RESOURCE_EXHAUSTED };
+    return withDecision(reply, request.recordDenial({ cause: "connection", by }, view));
+  }
+}
