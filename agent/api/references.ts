@@ -15,6 +15,7 @@ export interface Reference {
     | "account"
     | "namespace"
     | "gateway"
+    | "plugin"
     | "service"
     | "servicePort"
     | "workloadPort"
@@ -45,6 +46,7 @@ const OPERATION: Fields = {
 };
 
 const FIELDS: { readonly [kind in Kind]?: Fields } = {
+  MeshConfig: { "overrides.plugin": "plugin" },
   Gateway: SERVER_TLS,
   KubernetesGateway: CERTIFICATE_REFS,
   ListenerSet: CERTIFICATE_REFS,

@@ -1,10 +1,12 @@
 // Validates a plug-in before it is stored, by starting it in the sandbox.
+
 import { type LogFields, SILENT_LOG } from "#agent/base/log.ts";
+import { PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
 import type { LuaCode, WasmCode } from "#agent/policy/plugins.ts";
 import type { PluginDeps } from "./deps.ts";
-import { PLUGIN_LIMITS } from "./limits.ts";
-import type { PluginHost } from "./plugin.ts";
+import type { PluginFailure, PluginHost } from "./plugin.ts";
 import type { PreparedModule } from "./sandbox/module.ts";
+import { Scheduler, TIME_SLICE_MS } from "./sandbox/scheduler.ts";
 import { Supervisor } from "./supervisor.ts";
 
 export interface PluginProblem {
@@ -19,30 +21,34 @@ const NO_WORKLOAD: PluginHost = {
   property: (name) => (name.startsWith("node.") ? "unknown" : undefined),
 };
 
-/** Returns undefined if the plug-in starts. Blocks for at most PLUGIN_LIMITS.startCpuMs of CPU time. */
-export function checkPlugin(
+/** Returns undefined if the plug-in starts. The event loop keeps running meanwhile. */
+export async function checkPlugin(
   code: LuaCode | WasmCode,
   module: PreparedModule,
   deps: PluginDeps,
-): PluginProblem | undefined {
+  limits = PLUGIN_LIMITS,
+): Promise<PluginProblem | undefined> {
   let lastWarning = "";
   const warn = (_: string, fields?: LogFields): void => {
     if (fields?.["text"] !== undefined) lastWarning = `; it logged: ${fields["text"]}`;
   };
+  const { promise: outcome, resolve } = Promise.withResolvers<PluginFailure | undefined>();
   const plugin = new Supervisor(
     { name: "check", code },
     {
       ...deps,
       log: { ...SILENT_LOG, warn },
       metrics: undefined,
-      limits: PLUGIN_LIMITS,
-      host: NO_WORKLOAD,
+      limits,
+      scheduler: new Scheduler(TIME_SLICE_MS, deps),
+      host: { ...NO_WORKLOAD, onUnavailable: resolve },
+      started: () => resolve(undefined),
       shared: [],
       moduleOf: () => module,
       released() {},
     },
   );
-  const failure = plugin.start();
+  const failure = plugin.start() ?? (await outcome);
   plugin.release();
   if (failure === undefined) return undefined;
   const message = `${failure.message}${lastWarning}`.replace(/\p{C}+/gu, " ");

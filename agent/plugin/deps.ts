@@ -8,6 +8,8 @@ export interface PluginDeps {
   /** CPU time of the calling thread. Only long callbacks read it. */
   threadCpuMs(): number;
   readonly timers: Timers;
+  /** Runs `task` after the event loop has polled for I/O. The runtime settles promises right after it. */
+  defer(task: () => void): void;
   /** Modules derive keys from it, so it must come from the operating system. */
   readonly random: Random;
   readonly log: Log;

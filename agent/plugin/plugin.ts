@@ -4,7 +4,7 @@
 import type { PluginConfig } from "#agent/policy/plugins.ts";
 import type { HeaderField } from "#agent/policy/routing.ts";
 
-/** The plug-ins of one thread, with their CPU and memory budgets. */
+/** The plug-ins of one thread, with their scheduler and memory budgets. */
 export interface PluginRuntime {
   /** Never throws. If the plug-in cannot start, its open() returns the reason. */
   load(config: PluginConfig, host: PluginHost): Plugin;
@@ -20,8 +20,15 @@ export interface Plugin {
 
 export interface PluginFailure {
   readonly is: "failure";
-  /** A metric label. `suspended`: it failed or exceeded its budget recently, and was not run. */
-  readonly reason: "unavailable" | "trap" | "cpu_limit" | "memory_limit" | "suspended" | "timeout";
+  /** A metric label. `suspended`: it failed recently, and was not run. */
+  readonly reason:
+    | "unavailable"
+    | "trap"
+    | "cpu_limit"
+    | "memory_limit"
+    | "suspended"
+    | "overloaded"
+    | "timeout";
   readonly message: string;
 }
 
@@ -30,7 +37,8 @@ export type Direction = "request" | "response";
 /**
  * - `continue`: everything that is held in this direction passes on.
  * - `buffer`: it stays held, and further body and trailers are delivered. The body accumulates.
- * - `wait`: it stays held, and nothing more is delivered until StreamHost.resume().
+ * - `wait`: it stays held, and nothing more is delivered until StreamHost.resume(). A callback
+ *   that is queued or preempted also waits.
  */
 export type StreamAction = "continue" | "buffer" | "wait";
 
@@ -47,8 +55,11 @@ export interface PluginStream {
   onTrailers(direction: Direction): StreamAction;
   /** False if nothing more in this direction can matter to the plug-in. The host may then skip it. */
   wants(direction: Direction): boolean;
-  /** Called once, when the exchange ends for any reason. The headers are readable during the call. */
-  close(): void;
+  /**
+   * Called once, when the exchange ends for any reason. Returns `pending` if a callback has yet to
+   * finish. The host's headers and properties must then stay readable after the call.
+   */
+  close(): "pending" | undefined;
 }
 
 /** The proxy's side of a PluginStream. No method throws, or calls a plug-in before it returns. */
@@ -102,6 +113,8 @@ export interface PluginReply {
 export interface PluginHost {
   /** Selects the budgets. Absent outside the proxy. */
   readonly workload?: { readonly namespace: string; readonly name: string } | undefined;
+  /** Called when a start fails, or the plug-in rejects a request. */
+  onUnavailable?(failure: PluginFailure): void;
   /**
    * Calls a mesh service under the workload's identity. Returns a function that cancels the call, or
    * the reason why it was rejected. `done` is called once and later, with undefined after a failure.

@@ -1,10 +1,12 @@
-// The plug-ins of one thread, and the budgets that they share.
+// The plug-ins of one thread, and the scheduler and memory budgets that they share.
+
+import type { PluginLimits } from "#agent/base/plugin-limits.ts";
 import type { LuaCode, PluginConfig, WasmCode } from "#agent/policy/plugins.ts";
 import type { PluginDeps } from "./deps.ts";
-import type { BudgetLimits, PluginLimits } from "./limits.ts";
 import type { Plugin, PluginHost, PluginRuntime } from "./plugin.ts";
-import { Budget } from "./sandbox/budget.ts";
+import type { Budget } from "./sandbox/budget.ts";
 import type { PreparedModule } from "./sandbox/module.ts";
+import { Scheduler, TIME_SLICE_MS } from "./sandbox/scheduler.ts";
 import { Supervisor } from "./supervisor.ts";
 
 export interface RuntimeDeps extends PluginDeps {
@@ -28,10 +30,13 @@ interface SharedBudget {
 export class SandboxRuntime implements PluginRuntime {
   readonly #limits: PluginLimits;
   readonly #deps: RuntimeDeps;
+  readonly #scheduler: Scheduler;
   readonly #plugins = new Set<Supervisor>();
   readonly #budgets = new Map<string, SharedBudget>();
 
-  constructor(limits: PluginLimits, deps: RuntimeDeps) {
+  /** `limits` apply where a plug-in's configuration sets none. */
+  constructor(limits: PluginLimits, deps: RuntimeDeps, sliceMs = TIME_SLICE_MS) {
+    this.#scheduler = new Scheduler(sliceMs, deps);
     this.#limits = limits;
     this.#deps = deps;
   }
@@ -40,11 +45,12 @@ export class SandboxRuntime implements PluginRuntime {
     const { workload } = host;
     // Mesh-wide plug-ins have a budget in each namespace, so that no tenant can exhaust another's.
     const key = `${config.namespace}/${workload?.namespace ?? config.namespace}`;
-    const shared = [this.#retain(key, this.#limits.namespace)];
-    if (workload) shared.push(this.#retain(`${key}/${workload.name}`, this.#limits.workload));
+    const shared = [this.#retain(key, "namespaceMemoryBytes")];
+    if (workload) shared.push(this.#retain(`${key}/${workload.name}`, "workloadMemoryBytes"));
     const plugin = new Supervisor(config, {
       ...this.#deps,
-      limits: this.#limits,
+      limits: { ...this.#limits, ...config.limits },
+      scheduler: this.#scheduler,
       host,
       shared: shared.map(({ budget }) => budget),
       released: () => {
@@ -56,9 +62,8 @@ export class SandboxRuntime implements PluginRuntime {
     return plugin;
   }
 
-  #retain(key: string, limits: BudgetLimits): SharedBudget {
-    const { clock } = this.#deps;
-    const shared = this.#budgets.get(key) ?? { key, budget: new Budget(limits, clock), users: 0 };
+  #retain(key: string, limit: Budget["limit"]): SharedBudget {
+    const shared = this.#budgets.get(key) ?? { key, budget: { limit, usedBytes: 0 }, users: 0 };
     shared.users++;
     this.#budgets.set(key, shared);
     return shared;
@@ -69,7 +74,7 @@ export class SandboxRuntime implements PluginRuntime {
     const usage = { cpuMs: 0, startCpuMs: 0, memoryBytes: 0 };
     for (const plugin of this.#plugins) {
       if (plugin.name !== name) continue;
-      usage.cpuMs += plugin.account.cpuMs;
+      usage.cpuMs += plugin.account.cpuMs - plugin.startCpuMs;
       usage.startCpuMs += plugin.startCpuMs;
       usage.memoryBytes += plugin.account.memoryBytes;
     }

@@ -1,19 +1,20 @@
 // Starts, restarts and suspends one plug-in of one workload (ADR 115).
 //
-//   stopped --open() or timer--> running --failure--> stopped
-//                                        --repeated failures, or a failed start--> backoff --> stopped
+//   stopped --open() or timer--> starting --> running --failure--> stopped
+//                                --a failed start, or repeated failures--> backoff --> stopped
 //
-// In any state, an exhausted CPU budget rejects new streams until it has refilled. That causes no
-// backoff, so a suspension by load ends with the load.
+// A starting VM accepts streams. Their callbacks wait in its queue.
+
 import { Backoff } from "#agent/base/backoff.ts";
 import type { Timer } from "#agent/base/clock.ts";
+import { limitExceeded, MIB, type PluginLimits } from "#agent/base/plugin-limits.ts";
 import type { LuaCode, PluginConfig, WasmCode } from "#agent/policy/plugins.ts";
 import type { PluginDeps } from "./deps.ts";
-import { MIB, type PluginLimits } from "./limits.ts";
 import { LuaVm } from "./lua/lua-vm.ts";
 import type { Plugin, PluginFailure, PluginHost, PluginStream, StreamHost } from "./plugin.ts";
-import { Account, Budget } from "./sandbox/budget.ts";
+import { Account, type Budget } from "./sandbox/budget.ts";
 import type { PreparedModule } from "./sandbox/module.ts";
+import type { Scheduler } from "./sandbox/scheduler.ts";
 import { PluginTelemetry } from "./telemetry.ts";
 import type { Vm, VmDeps } from "./vm.ts";
 import { CustomMetrics } from "./wasm/custom-metrics.ts";
@@ -22,6 +23,9 @@ import { WasmVm } from "./wasm/wasm-vm.ts";
 export interface SupervisorDeps extends PluginDeps {
   readonly limits: PluginLimits;
   readonly host: PluginHost;
+  readonly scheduler: Scheduler;
+  /** Called after each successful start. */
+  started?(): void;
   /** The budgets of its workload and namespace. */
   readonly shared: readonly Budget[];
   moduleOf(code: LuaCode | WasmCode): PreparedModule | undefined;
@@ -34,9 +38,10 @@ const IMMEDIATE_RESTARTS_MAX = 3;
 const BACKOFF = { baseMs: 200, maxMs: 10_000 };
 /** A plug-in that has worked probably fails on some input, and a client may send that on purpose. */
 const WORKING_BACKOFF_MS_MAX = 1_000;
-/** Only the garbage collector frees a failed instance. This charge bounds the rate of that garbage. */
-const DISPOSAL_CPU_MS = 10;
-const DISPOSAL_CPU_MS_PER_MIB = 2;
+/** Only the garbage collector frees a failed instance. A leaky bucket bounds the rate of that garbage. */
+const DISPOSAL = { instanceMs: 50, mibMs: 4, burstMs: 2_500 };
+/** The backoff grows by this multiple of a failed start's CPU time. */
+const FAILED_START_FACTOR = 4;
 /** A stopped plug-in also starts without a request, because it may depend on ticks. */
 const RETRY_MS = 1_000;
 
@@ -45,10 +50,6 @@ const failure = (reason: PluginFailure["reason"], message: string): PluginFailur
   reason,
   message,
 });
-const OVER_BUDGET = failure(
-  "suspended",
-  "the plug-in, its workload or its namespace exceeded its CPU budget",
-);
 const NO_MODULE = failure("unavailable", "the plug-in's module is not on this host yet");
 const RELEASED = failure("unavailable", "the plug-in was removed");
 
@@ -66,6 +67,7 @@ export class Supervisor implements Plugin {
   #lastFailure: PluginFailure | undefined;
   #consecutiveFailures = 0;
   #backoffUntilMs = Number.NEGATIVE_INFINITY;
+  #disposedAtMs = Number.NEGATIVE_INFINITY;
   #backoffMsMax = BACKOFF.maxMs;
   #isReleased = false;
 
@@ -73,42 +75,48 @@ export class Supervisor implements Plugin {
     this.name = name;
     this.#code = code;
     this.#deps = deps;
-    this.#telemetry = new PluginTelemetry(name, deps);
-    this.#customMetrics = new CustomMetrics(name, deps.metrics);
+    this.#telemetry = new PluginTelemetry(name, deps.limits, deps);
+    this.#customMetrics = new CustomMetrics(name, deps.limits.metricNames, deps.metrics);
     this.#backoff = new Backoff(BACKOFF, deps.random);
-    this.account = new Account(
-      new Budget(deps.limits.plugin, deps.clock),
-      deps.shared,
-      this.#telemetry,
-    );
+    this.account = new Account(deps.limits, deps.shared, this.#telemetry);
     if (code.is === "wasm") this.#startAfter(0);
   }
 
   open(host: StreamHost): PluginStream | PluginFailure {
-    const obstacle = this.start();
+    const obstacle = this.start() ?? this.#overload();
     if (obstacle === undefined) return (this.#vm as Vm).open(host);
     if (obstacle !== this.#lastFailure) this.#telemetry.failed(obstacle.reason, obstacle.message);
+    this.#deps.host.onUnavailable?.(obstacle);
     return obstacle;
   }
 
-  /** Starts a VM unless one is running. Returns the reason if the plug-in cannot accept a stream. */
+  #overload(): PluginFailure | undefined {
+    const { queuedCallbacks } = this.#deps.limits;
+    if ((this.#vm as Vm).executor.queuedTasks < queuedCallbacks) return undefined;
+    return failure(
+      "overloaded",
+      limitExceeded("the plug-in's queue", "queuedCallbacks", queuedCallbacks),
+    );
+  }
+
+  /** Begins to start a VM unless one exists. Returns the reason if the plug-in cannot accept a stream. */
   start(): PluginFailure | undefined {
     if (this.#isReleased) return RELEASED;
-    if (!this.account.hasCpu()) return OVER_BUDGET;
     if (this.#vm !== undefined) return undefined;
     if (this.#deps.clock.nowMs() < this.#backoffUntilMs)
       return failure("suspended", `the plug-in is suspended after: ${this.#lastFailure?.message}`);
     const module = this.#deps.moduleOf(this.#code);
     if (module === undefined) return NO_MODULE;
     const vm = this.#createVm();
-    const cpuMs = vm.sandbox.start(() => vm.initialize(module));
-    this.startCpuMs += cpuMs;
-    this.#telemetry.usedCpu(cpuMs);
-    // The first start is free, so that a rollout to many workloads suspends nothing.
-    if (this.#lastFailure !== undefined) this.account.debit(cpuMs);
-    if (vm.sandbox.isDisposed) return this.#lastFailure;
+    const started = (): void => {
+      vm.hasStarted = true;
+      this.startCpuMs += vm.executor.taskCpuMs;
+      this.#deps.started?.();
+    };
     this.#vm = vm;
-    return undefined;
+    if (vm.executor.run({ steps: vm.initialize(module), finishedLater: started, isStart: true }))
+      started();
+    return vm.sandbox.isDisposed ? this.#lastFailure : undefined;
   }
 
   release(): void {
@@ -122,6 +130,7 @@ export class Supervisor implements Plugin {
     const deps: VmDeps = {
       ...this.#deps,
       name: this.name,
+      owner: this.#deps.host.workload ?? { namespace: "", name: "" },
       account: this.account,
       telemetry: this.#telemetry,
       failed: (cause) => this.#failed(cause),
@@ -133,28 +142,32 @@ export class Supervisor implements Plugin {
   }
 
   #completed(): void {
-    this.#consecutiveFailures = 0;
-    this.#backoff.reset();
-    this.#backoffMsMax = WORKING_BACKOFF_MS_MAX;
+    if (this.#vm?.hasStarted === true) {
+      this.#consecutiveFailures = 0;
+      this.#backoff.reset();
+      this.#backoffMsMax = WORKING_BACKOFF_MS_MAX;
+    }
     if (this.#isReleased) this.#stopIfDrained();
   }
 
   #failed(cause: PluginFailure): void {
-    const wasRunning = this.#vm !== undefined;
+    const { hasStarted, executor } = this.#vm as Vm;
     this.#vm = undefined;
     this.#lastFailure = cause;
     this.#telemetry.failed(cause.reason, cause.message);
-    this.account.debit(
-      DISPOSAL_CPU_MS + (this.account.memoryBytes / MIB) * DISPOSAL_CPU_MS_PER_MIB,
-    );
     if (this.#isReleased) {
-      if (wasRunning) this.#stopIfDrained();
+      this.#deps.released();
       return;
     }
-    if (cause.reason !== "suspended") this.#consecutiveFailures++;
-    if (!wasRunning || this.#consecutiveFailures > IMMEDIATE_RESTARTS_MAX)
-      this.#backoffUntilMs = this.#deps.clock.nowMs() + this.#backoff.nextMs(this.#backoffMsMax);
+    const nowMs = this.#deps.clock.nowMs();
+    const disposalMs = DISPOSAL.instanceMs + (this.account.memoryBytes / MIB) * DISPOSAL.mibMs;
+    this.#disposedAtMs = Math.max(nowMs, this.#disposedAtMs) + disposalMs;
+    const isRepeated = ++this.#consecutiveFailures > IMMEDIATE_RESTARTS_MAX;
+    let backoffMs = isRepeated || !hasStarted ? this.#backoff.nextMs(this.#backoffMsMax) : 0;
+    if (!hasStarted) backoffMs += executor.taskCpuMs * FAILED_START_FACTOR;
+    this.#backoffUntilMs = Math.max(nowMs + backoffMs, this.#disposedAtMs - DISPOSAL.burstMs);
     if (this.#code.is === "wasm") this.#startAfter(RETRY_MS);
+    if (!hasStarted) this.#deps.host.onUnavailable?.(cause);
   }
 
   #startAfter(delayMs: number): void {
@@ -168,8 +181,10 @@ export class Supervisor implements Plugin {
   #stopIfDrained(): void {
     const vm = this.#vm;
     if (vm !== undefined && vm.streams.size > 0) return;
-    this.#vm = undefined;
-    vm?.stop();
-    this.#deps.released();
+    if (vm?.hasStarted === true) vm.stop(() => this.#deps.released());
+    else {
+      vm?.dispose();
+      this.#deps.released();
+    }
   }
 }

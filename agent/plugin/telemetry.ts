@@ -1,14 +1,14 @@
 // The logs and metrics of one plug-in. A plug-in controls their content, so both are bounded.
+
 import { readText } from "#agent/base/bytes.ts";
 import type { LogFields, LogLevel } from "#agent/base/log.ts";
+import type { PluginLimits } from "#agent/base/plugin-limits.ts";
 import type { PluginDeps } from "./deps.ts";
 import type { PluginFailure } from "./plugin.ts";
 import type { UsageObserver } from "./sandbox/budget.ts";
 import { requireStack } from "./sandbox/trap.ts";
 
-const LINES_PER_SECOND_MAX = 100;
 const WARNINGS_PER_SECOND_MAX = 5;
-const LINE_BYTES_MAX = 2_048;
 const NOTICES_MAX = 32;
 
 /** Envoy's levels. */
@@ -16,16 +16,19 @@ export const LOG_LEVEL = { trace: 0, debug: 1, info: 2, warn: 3, error: 4, criti
 
 export class PluginTelemetry implements UsageObserver {
   readonly #plugin: string;
+  readonly #lineBytesMax: number;
   readonly #deps: PluginDeps;
   readonly #cpu: { add(seconds: number): void } | undefined;
   readonly #memory: { add(bytes: number): void } | undefined;
   readonly #failures = new Map<string, { add(count: number): void } | undefined>();
   readonly #notices = new Set<string>();
   /** Separate limits, so that a plug-in's own lines cannot hide its failures. */
-  readonly #lines = new LineLimit(LINES_PER_SECOND_MAX);
+  readonly #lines: LineLimit;
   readonly #warnings = new LineLimit(WARNINGS_PER_SECOND_MAX);
 
-  constructor(plugin: string, deps: PluginDeps) {
+  constructor(plugin: string, limits: PluginLimits, deps: PluginDeps) {
+    this.#lines = new LineLimit(limits.logLinesPerSecond);
+    this.#lineBytesMax = limits.logLineBytes;
     this.#plugin = plugin;
     this.#deps = deps;
     this.#cpu = deps.metrics?.counter("ironmesh_plugin_cpu_seconds_total", { plugin });
@@ -48,7 +51,7 @@ export class PluginTelemetry implements UsageObserver {
   /** Writes a plug-in's own line. Its errors become warnings, because the agent itself is healthy. */
   log(level: number, bytes: Uint8Array): void {
     if (level < this.level || !this.#lines.admits(this.#deps.clock.nowMs())) return;
-    const text = readText(bytes, 0, Math.min(bytes.length, LINE_BYTES_MAX)).trimEnd();
+    const text = readText(bytes, 0, Math.min(bytes.length, this.#lineBytesMax)).trimEnd();
     const name = level < LOG_LEVEL.info ? "debug" : level === LOG_LEVEL.info ? "info" : "warn";
     this.#write(name, "plug-in log", { text, dropped: this.#lines.takeDropped() });
   }

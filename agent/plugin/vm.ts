@@ -1,7 +1,8 @@
 // The parts that Wasm and Lua plug-ins share: a sandbox, its open streams, its HTTP calls, and the
 // accounting of memory that the host holds for them. As in Envoy, one running instance is a VM.
+
+import { limitExceeded, type PluginLimits } from "#agent/base/plugin-limits.ts";
 import type { PluginDeps } from "./deps.ts";
-import { ENTRY_BYTES, type PluginLimits } from "./limits.ts";
 import type {
   Direction,
   HttpCall,
@@ -13,17 +14,17 @@ import type {
   StreamAction,
   StreamHost,
 } from "./plugin.ts";
-import type { Account } from "./sandbox/budget.ts";
+import { ENTRY_BYTES } from "./sandbox/budget.ts";
+import type { Executor, Steps, Task } from "./sandbox/executor.ts";
 import type { PreparedModule } from "./sandbox/module.ts";
-import { Sandbox } from "./sandbox/sandbox.ts";
+import { Sandbox, type SandboxDeps } from "./sandbox/sandbox.ts";
 import { requireStack, Trap } from "./sandbox/trap.ts";
 import type { PluginTelemetry } from "./telemetry.ts";
 
-export interface VmDeps extends PluginDeps {
+export interface VmDeps extends PluginDeps, SandboxDeps {
   readonly name: string;
   readonly limits: PluginLimits;
   readonly host: PluginHost;
-  readonly account: Account;
   readonly telemetry: PluginTelemetry;
   /** Called once, before the VM frees its memory and fails its streams. */
   failed(failure: PluginFailure): void;
@@ -42,17 +43,20 @@ export const ROOT_ID = 1;
 export abstract class Vm<Stream extends VmStream = VmStream> {
   readonly deps: VmDeps;
   readonly sandbox: Sandbox;
+  readonly executor: Executor;
   readonly streams = new Map<number, Stream>();
+  hasStarted = false;
   readonly #calls = new Set<() => void>();
   #lastId = ROOT_ID;
 
   constructor(deps: VmDeps) {
     this.deps = deps;
     this.sandbox = new Sandbox(deps.limits, { ...deps, failed: (failure) => this.#fail(failure) });
+    this.executor = this.sandbox.executor;
   }
 
-  /** Instantiates and configures the module, or throws. Runs within Sandbox.start(). */
-  abstract initialize(module: PreparedModule): void;
+  /** Instantiates and configures the module, or throws. */
+  abstract initialize(module: PreparedModule): Steps;
   protected abstract createStream(id: number, host: StreamHost): Stream;
   /** Drops timers and every reference to the instance, because a stream may outlive its VM. */
   protected abstract detach(): void;
@@ -62,18 +66,33 @@ export abstract class Vm<Stream extends VmStream = VmStream> {
     while (this.streams.has(this.#lastId));
     const stream = this.createStream(this.#lastId, host);
     this.streams.set(stream.id, stream);
-    this.allow(this.deps.limits.requestCpuMs);
     return stream;
   }
 
-  /** Grants CPU time for traffic. */
-  allow(cpuMs: number): void {
-    this.deps.account.allow(cpuMs, this.streams.size * this.deps.limits.requestCpuMs);
+  /** Runs a task, and then `done`, unless the VM fails. */
+  run(steps: Steps, done: () => void): void {
+    if (this.executor.run({ steps, finishedLater: done })) done();
   }
 
-  /** Ends a VM that has no streams. */
-  stop(): void {
-    this.#dispose();
+  /** Like run(), for the response to an HTTP call. Without memory for its wait, the call fails. */
+  runWithResponse(
+    response: HttpMessage | undefined,
+    stepsFor: (response: HttpMessage | undefined) => Steps,
+    done?: () => void,
+  ): void {
+    const bytes = response === undefined ? 0 : sizeOf(response);
+    const denial = this.sandbox.tryReserve(bytes);
+    if (denial !== undefined) this.deps.telemetry.failed("memory_limit", denial);
+    this.run(stepsFor(denial === undefined ? response : undefined), () => {
+      if (denial === undefined) this.sandbox.reserve(-bytes);
+      done?.();
+    });
+  }
+
+  /** Ends a VM that has started and has no streams. Calls `done`, unless the VM fails meanwhile. */
+  stop(done: () => void): void {
+    this.dispose();
+    done();
   }
 
   /** Like PluginHost.httpCall(). The end of the VM cancels the call. */
@@ -101,11 +120,11 @@ export abstract class Vm<Stream extends VmStream = VmStream> {
       return started;
     }
     this.#calls.add(cancel);
-    this.deps.account.debit(HTTP_CALL_CPU_MS);
+    this.deps.scheduler.charge(HTTP_CALL_CPU_MS);
     return cancel;
   }
 
-  #dispose(): void {
+  dispose(): void {
     this.sandbox.dispose();
     this.detach();
     for (const cancel of this.#calls) cancel();
@@ -113,10 +132,10 @@ export abstract class Vm<Stream extends VmStream = VmStream> {
 
   #fail(failure: PluginFailure): void {
     this.deps.failed(failure);
-    this.#dispose();
+    this.dispose();
     const lost = [...this.streams.values()];
     this.streams.clear();
-    for (const stream of lost) if (stream.needsVm()) stream.host.fail(failure);
+    for (const stream of lost) stream.onVmFailed(failure);
   }
 }
 
@@ -126,10 +145,10 @@ function sizeOf({ headers, body }: Pick<HttpMessage, "headers"> & { body?: Uint8
   return bytes;
 }
 
-/** The allowance for body data, in addition to PluginLimits.requestCpuMs. */
-const CHUNK_CPU_MS = 0.02;
-const BYTE_CPU_MS = 0.01 / 1_024;
-const METADATA_BYTES_MAX = 256 * 1_024;
+/** A callback for a part of a message. */
+interface Delivery extends Task {
+  readonly direction: Direction;
+}
 
 export abstract class VmStream implements PluginStream {
   readonly is = "stream";
@@ -137,6 +156,13 @@ export abstract class VmStream implements PluginStream {
   readonly host: StreamHost;
   readonly #vm: Vm;
   #reservedBytes = 0;
+  /** Queued or preempted. At most one for each direction. */
+  #pending: Delivery[] | undefined;
+  /** Continues the stream, if the VM failed while it had no state of this stream. */
+  #successor: PluginStream | undefined;
+  #hasRequestBody = false;
+  #hasResponseBody = false;
+  #isOver = false;
   /** Of each held body: its last known length, and the bytes that the plug-in has added. */
   #held: Record<Direction, { length: number; addedBytes: number }> | undefined;
 
@@ -146,30 +172,111 @@ export abstract class VmStream implements PluginStream {
     this.#vm = vm;
   }
 
-  abstract onHeaders(direction: Direction, isEnd: boolean): StreamAction;
-  abstract onTrailers(direction: Direction): StreamAction;
   /** Whether the stream is lost if its VM fails now. */
-  abstract needsVm(): boolean;
-  abstract wants(direction: Direction): boolean;
-  protected abstract deliverBody(
+  protected abstract needsVm(): boolean;
+  protected abstract isDone(direction: Direction): boolean;
+  /** These three return the callback for a part, or undefined if it needs none. */
+  protected abstract headerSteps(direction: Direction, isEnd: boolean): Steps | undefined;
+  protected abstract bodySteps(
     direction: Direction,
     length: number,
     isEnd: boolean,
-  ): StreamAction;
-  /** Frees the stream's state in the module. */
-  protected abstract finish(): void;
+  ): Steps | undefined;
+  protected abstract trailerSteps(direction: Direction): Steps | undefined;
+  /** Called once after each part and its callback. */
+  protected abstract nextAction(direction: Direction): StreamAction;
+  /** Frees the stream's state in the module. Undefined if it has none. */
+  protected abstract closeSteps(): Steps | undefined;
+
+  wants(direction: Direction): boolean {
+    return this.#successor?.wants(direction) ?? !this.isDone(direction);
+  }
+
+  onHeaders(direction: Direction, isEnd: boolean): StreamAction {
+    if (direction === "request") this.#hasRequestBody = !isEnd;
+    else this.#hasResponseBody = !isEnd;
+    if (this.#vm.sandbox.isDisposed && !this.isDone(direction)) this.#reopen();
+    return (
+      this.#successor?.onHeaders(direction, isEnd) ??
+      this.#deliver(direction, this.headerSteps(direction, isEnd))
+    );
+  }
 
   onBody(direction: Direction, length: number, isEnd: boolean): StreamAction {
-    const held = this.#heldBody(direction);
-    this.#vm.allow(CHUNK_CPU_MS + Math.max(0, length - held.length) * BYTE_CPU_MS);
-    held.length = length;
-    const action = this.deliverBody(direction, length, isEnd);
+    this.#heldBody(direction).length = length;
+    return (
+      this.#successor?.onBody(direction, length, isEnd) ??
+      this.#deliver(direction, this.bodySteps(direction, length, isEnd))
+    );
+  }
+
+  onTrailers(direction: Direction): StreamAction {
+    return (
+      this.#successor?.onTrailers(direction) ??
+      this.#deliver(direction, this.trailerSteps(direction))
+    );
+  }
+
+  close(): "pending" | undefined {
+    const vm = this.#vm;
+    this.#isOver = true;
+    if (vm.sandbox.isDisposed) return this.#successor?.close();
+    if (this.#pending) for (const delivery of this.#pending) vm.executor.cancel(delivery);
+    const steps = this.closeSteps();
+    if (steps && !vm.executor.run({ steps, finishedLater: () => this.#forget() })) return "pending";
+    this.#forget();
+    return undefined;
+  }
+
+  /** Fails the stream, or passes the heads that were only queued to the next VM. */
+  onVmFailed(failure: PluginFailure): void {
+    const queued = this.#pending?.splice(0) ?? [];
+    if (this.#isOver) return;
+    if (this.needsVm() || !this.#vm.hasStarted) this.#fail(failure);
+    else
+      for (const { direction } of queued) {
+        const hasBody = direction === "request" ? this.#hasRequestBody : this.#hasResponseBody;
+        const action = this.onHeaders(direction, !hasBody);
+        if (action !== "wait") this.host.resume(direction, action);
+      }
+  }
+
+  /** Passes on the result of a callback that ended outside a call by the host. */
+  protected resumeAfterCallback(direction: Direction): void {
+    const action = this.nextAction(direction);
+    if (action !== "wait") this.resume(direction, action);
+  }
+
+  #deliver(direction: Direction, steps: Steps | undefined): StreamAction {
+    if (steps !== undefined) {
+      const finishedLater = (): void => {
+        this.#pending = this.#pending?.filter((other) => other !== delivery);
+        this.resumeAfterCallback(direction);
+      };
+      const delivery: Delivery = { steps, finishedLater, direction };
+      if (!this.#vm.executor.run(delivery)) {
+        this.#pending = [...(this.#pending ?? []), delivery];
+        return "wait";
+      }
+    }
+    const action = this.nextAction(direction);
     if (action === "continue") this.#releaseBody(direction);
     return action;
   }
 
-  close(): void {
-    this.finish();
+  #reopen(): void {
+    if (this.#isOver || this.#successor !== undefined) return;
+    const opened = this.#vm.deps.reopen(this.host);
+    if (opened.is === "failure") this.#fail(opened);
+    else this.#successor = opened;
+  }
+
+  #fail(failure: PluginFailure): void {
+    this.#isOver = true;
+    this.host.fail(failure);
+  }
+
+  #forget(): void {
     if (!this.#vm.streams.delete(this.id)) return;
     this.#reserve(-this.#reservedBytes);
     this.#vm.deps.completed();
@@ -204,8 +311,12 @@ export abstract class VmStream implements PluginStream {
     for (const [other, { length }] of metadata)
       if (other !== key) total += ENTRY_BYTES + other.length + length;
     this.#vm.sandbox.meter.spend(metadata.size * 20);
-    if (total > METADATA_BYTES_MAX)
-      throw new Trap("memory_limit", `a request's metadata exceeds ${METADATA_BYTES_MAX} bytes`);
+    const { metadataBytes } = this.#vm.deps.limits;
+    if (total > metadataBytes)
+      throw new Trap(
+        "memory_limit",
+        limitExceeded("a request's metadata", "metadataBytes", metadataBytes),
+      );
     const old = metadata.get(key);
     this.#reserve(old === undefined ? bytes : Math.max(0, value.length - old.length));
     metadata.set(key, value);
@@ -220,6 +331,7 @@ export abstract class VmStream implements PluginStream {
   }
 
   #releaseBody(direction: Direction): void {
+    if (this.#held === undefined) return;
     const held = this.#heldBody(direction);
     this.#reserve(-held.addedBytes);
     held.addedBytes = 0;

@@ -10,7 +10,6 @@ export const ERRNO = { success: 0, badf: 8, inval: 28, nosys: 52, notsup: 58 } a
 const [STDOUT, STDERR] = [1, 2];
 const [REALTIME, MONOTONIC] = [0, 1];
 const IOVECS_MAX = 1_024;
-const IOVEC_LOGGED_BYTES_MAX = 2_048;
 const RANDOM_BYTES_MAX = 65_536;
 const FDSTAT_BYTES = 24;
 const CHARACTER_DEVICE = 2;
@@ -76,7 +75,7 @@ function descriptorCalls(vm: Vm): HostFunctions {
       let written = 0;
       for (let i = 0; i < count; i++) {
         const part = memory.view(memory.u32(iovecs + i * 8), memory.u32(iovecs + i * 8 + 4));
-        parts.push(part.subarray(0, IOVEC_LOGGED_BYTES_MAX));
+        parts.push(part.subarray(0, Math.max(0, vm.deps.limits.logLineBytes - written)));
         written += part.length;
       }
       vm.deps.telemetry.log(fd === STDOUT ? LOG_LEVEL.info : LOG_LEVEL.error, concat(parts));

@@ -1,4 +1,5 @@
 // A plug-in in the snapshot. TrafficExtension, WasmPlugin and EnvoyFilter all compile to this form.
+import { type LimitName, PLUGIN_LIMITS, type PluginLimits } from "#agent/base/plugin-limits.ts";
 import type { PolicyScope } from "./policy-scope.ts";
 
 /** In chain order: before authentication, before authorization, after it, and before routing. */
@@ -7,9 +8,9 @@ export type PluginPhase = "authn" | "authz" | "stats" | "router";
 export interface PluginConfig {
   /** `namespace/name` of the resource, for logs and metrics. Unique among a workload's plug-ins. */
   readonly name: string;
-  /** The resource's namespace. Its plug-ins share CPU and memory budgets. */
+  /** The resource's namespace. Its plug-ins share a memory budget. */
   readonly namespace: string;
-  /** Changes whenever `code`, `clusters` or `failStrategy` changes. */
+  /** Changes whenever `code`, `clusters`, `limits` or `failStrategy` changes. */
   readonly revision: string;
   readonly phase: PluginPhase;
   /** The plug-in runs where any entry matches. Never empty. */
@@ -20,7 +21,12 @@ export interface PluginConfig {
   readonly code: LuaCode | WasmCode;
   /** Targets of HTTP calls by cluster name, in addition to Istio's `outbound|PORT||HOST` names. */
   readonly clusters: Readonly<Record<string, { readonly host: string; readonly port: number }>>;
+  /** Only those that the MeshConfig sets. */
+  readonly limits?: Partial<PluginLimits> | undefined;
 }
+
+export const limitOf = (config: PluginConfig | undefined, name: LimitName): number =>
+  config?.limits?.[name] ?? PLUGIN_LIMITS[name];
 
 export interface PluginMatch {
   readonly listener: "inbound" | "outbound" | "gateway";

@@ -23,7 +23,7 @@ export function snapshotReceiver(thread: ListeningThread, onReplaced: () => void
   });
   const lazySubsystems = [
     lazyFilter(plugins, async () =>
-      (await import("./plugins/start-plugins.ts")).startPlugins(plane, modules, send),
+      (await import("./plugins/start-plugins.ts")).startPlugins(plane, loop, modules, send),
     ),
     lazyFilter(bodyLimit, async () => {
       const { bodyLimitFilter } = await import("#agent/proxy/filters/body-limit/filter.ts");

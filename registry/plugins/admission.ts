@@ -1,6 +1,7 @@
 // The step of an admin's `apply` for plug-ins. It fetches and pins their modules, and starts each
 // script and module once in the sandbox. It runs before the change takes its turn in the write path,
 // so a slow download delays no other change.
+
 import {
   digestLine,
   type ModuleSource,
@@ -8,10 +9,12 @@ import {
   pinnedDigest,
 } from "#agent/api/extensions/module-source.ts";
 import type { PluginCode } from "#agent/api/extensions/plugin-code.ts";
+import { configuredLimits } from "#agent/api/extensions/plugin-limits.ts";
 import { pluginCodesOf, withModuleDigests } from "#agent/api/extensions/plugin-resources.ts";
 import { pathText } from "#agent/api/parse-resource.ts";
-import { refOf, titleOf } from "#agent/api/resource.ts";
+import { refOf, specOf, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { limitExceeded, PLUGIN_LIMITS, type PluginLimits } from "#agent/base/plugin-limits.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 import { compileCode } from "#agent/policy/compile/workloads/plugins.ts";
@@ -22,6 +25,8 @@ export interface AdmissionRequest {
   readonly documents: readonly ResourceDocument[];
   /** The stored resources, by refOf(). */
   readonly stored: ReadonlyMap<string, ResourceDocument>;
+  /** The stored MeshConfig. One among `documents` replaces it. */
+  readonly meshConfig?: ResourceDocument | undefined;
   /** The documents are earlier stored ones, and must get exactly their earlier modules. */
   readonly isUndo: boolean;
   readonly isDryRun: boolean;
@@ -32,7 +37,11 @@ interface AdmissionDeps {
   readonly library: Pick<ModuleLibrary, "read" | "add">;
   fetch(source: ModuleSource): Promise<Result<Uint8Array, string>>;
   /** Starts the code in the sandbox. `bytes` is the module of Wasm code. */
-  start(code: PluginConfig["code"], bytes?: Uint8Array): Promise<Result<unknown, string>>;
+  start(
+    code: PluginConfig["code"],
+    bytes?: Uint8Array,
+    limits?: PluginLimits,
+  ): Promise<Result<unknown, string>>;
 }
 
 const STORE_FULL = `the mesh's Wasm modules would exceed ${STORED_BYTES_MAX / 1_048_576} MiB: delete unused plug-ins, and try again in 5 minutes`;
@@ -78,12 +87,22 @@ export class PluginAdmission {
   async #admit(code: PluginCode, document: ResourceDocument): Promise<Result<string, string>> {
     const bytes = code.is === "wasm" ? await this.#moduleOf(code.module, document) : ok(undefined);
     if (!bytes.ok) return bytes;
-    const started = await this.#deps.start(compileCode(code, undefined), bytes.value);
+    const limits = this.#limitsOf(document);
+    if (bytes.value !== undefined && bytes.value.length > limits.moduleBytes)
+      return err(limitExceeded("names a module that", "moduleBytes", limits.moduleBytes));
+    const started = await this.#deps.start(compileCode(code, undefined), bytes.value, limits);
     if (!started.ok) return started;
     if (code.is === "lua" || bytes.value === undefined) return ok("");
     const digest = sha256Hex(bytes.value);
     this.#modules.set(digest, bytes.value);
     return ok(digestLine(digest, code.module));
+  }
+
+  #limitsOf({ metadata: { namespace, name } }: ResourceDocument): PluginLimits {
+    const { documents, meshConfig } = this.#request;
+    const config = documents.find(({ kind }) => kind === "MeshConfig") ?? meshConfig;
+    const spec = config && specOf(config, "MeshConfig").pluginLimits;
+    return { ...PLUGIN_LIMITS, ...configuredLimits(spec, `${namespace}/${name}`) };
   }
 
   async #moduleOf(

@@ -21,9 +21,17 @@ export async function admitPlugins(
   deps: PluginDeps,
 ): Promise<Admitted> {
   if (documents.every((one) => pluginCodesOf(one).length === 0)) return ok(documents);
-  const stored = storedAs((await deps.store.state()).resources, documents.map(keyOf));
+  const { resources } = await deps.store.state();
+  const meshConfig = resources.find(({ document }) => document.kind === "MeshConfig")?.document;
+  const stored = storedAs(resources, documents.map(keyOf));
   if (isByAdmin === true && deps.admitPlugins !== undefined)
-    return deps.admitPlugins({ documents, stored, isDryRun, isUndo: undoes !== undefined });
+    return deps.admitPlugins({
+      documents,
+      stored,
+      meshConfig,
+      isDryRun,
+      isUndo: undoes !== undefined,
+    });
   return ok(
     documents.map((one) =>
       withModuleDigests(one, stored.get(refOf(one))?.metadata.annotations?.[MODULE_DIGESTS]),

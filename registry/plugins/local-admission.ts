@@ -1,6 +1,8 @@
 // Admits plug-ins as `apply` does, but without a server or a store: for `meshctl resource plugin test` and
 // `npm run local`.
+
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { PluginLimits } from "#agent/base/plugin-limits.ts";
 import { ok, type Result } from "#agent/base/result.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 import type { PreparedModule } from "#agent/plugin/sandbox/module.ts";
@@ -11,6 +13,7 @@ import { fetchModule } from "./fetch-module.ts";
 type Start = (
   code: PluginConfig["code"],
   bytes?: Uint8Array,
+  limits?: PluginLimits,
 ) => Promise<Result<PreparedModule, string>>;
 
 /** Returns the pinned documents, and their modules by moduleKey(). By default, any file may be read. */
@@ -25,8 +28,8 @@ export async function admitLocally(
     {
       library: { read: async () => undefined, add: async () => true },
       fetch: (source) => fetchModule(source, pluginDir),
-      async start(code, bytes) {
-        const started = await start(code, bytes);
+      async start(code, bytes, limits) {
+        const started = await start(code, bytes, limits);
         if (started.ok)
           modules.set(bytes === undefined ? LUA_MODULE : sha256Hex(bytes), started.value);
         return started;

@@ -38,7 +38,7 @@ const origin = createServer({ cert, key }, ({ url: path = "" }, response) => {
   const location = { "/moved": "/m", "/loop": "/loop", "/plain": "http://localhost:1/m" }[path];
   const body = { "/m": served, "/cut": first.slice(0, 99), "/page": "<html>" }[path];
   if (location !== undefined) response.writeHead(302, { location }).end();
-  else if (path === "/huge") response.end(Buffer.alloc(33 * 1_048_576));
+  else if (path === "/huge") response.end(Buffer.alloc(129 * 1_048_576));
   else response.writeHead(body === undefined ? 404 : 200).end(body);
 });
 await once(origin.listen(0, "127.0.0.1"), "listening");
@@ -102,6 +102,21 @@ afterAll(async () => {
   await server.close();
   origin.close();
   rmSync(root, { recursive: true });
+});
+
+test("apply checks a plug-in under the stored limits, and names the field to raise", async () => {
+  const setLimits = (pluginLimits: object) =>
+    apply(resource("MeshConfig", "mesh", { pluginLimits }, { namespace: "istio-system" }));
+  const problemOf = async (name: string) =>
+    JSON.stringify((await apply(wasm(name, { url: url("/m") }))).body);
+  const { body } = await setLimits({
+    moduleSize: 10,
+    overrides: [{ plugin: "default/own", moduleSize: "1Mi", memory: "64Ki" }],
+  });
+  expect(JSON.stringify(body)).toContain("the plug-in default/own, which does not exist");
+  expect(await problemOf("other")).toContain("pluginLimits.moduleSize");
+  expect(await problemOf("own")).toContain("64Ki; an admin can raise pluginLimits.memory");
+  await setLimits({});
 });
 
 test("a module is fetched once, stays pinned when its origin changes, and returns with undo after a restart", async () => {

@@ -1,13 +1,17 @@
 // Fuzzes the rewriter of plug-in modules against the engine. Runs for half of FUZZ_SECONDS (default 2).
 // A failure prints its seed; pass it as FUZZ_SEED.
+
 import { expect, test } from "bun:test";
 import { SeededRandom } from "#agent/base/clock.ts";
-import { PLUGIN_LIMITS } from "#agent/plugin/limits.ts";
+import { MIB, PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
+import { type GuestFunction, NO_RESULT } from "#agent/plugin/sandbox/adapters.ts";
 import { Reader, UnsupportedModule } from "#agent/plugin/sandbox/binary.ts";
-import { Account, Budget } from "#agent/plugin/sandbox/budget.ts";
+import { Account } from "#agent/plugin/sandbox/budget.ts";
+import type { Steps } from "#agent/plugin/sandbox/executor.ts";
 import { instrument } from "#agent/plugin/sandbox/instrument.ts";
 import { EMPTY_BLOCK, OP, skipImmediates } from "#agent/plugin/sandbox/opcodes.ts";
-import { type GuestFunction, Sandbox } from "#agent/plugin/sandbox/sandbox.ts";
+import { Sandbox } from "#agent/plugin/sandbox/sandbox.ts";
+import { Scheduler } from "#agent/plugin/sandbox/scheduler.ts";
 import { assemble } from "#test/support/plugins/wat.ts";
 
 const SECONDS = Number(process.env["FUZZ_SECONDS"] ?? 2) / 2;
@@ -48,43 +52,45 @@ const moduleOf = (code: string) =>
     (func $start (drop (call $next))) (start $start)
     (func (export "f") (result i32) (i32.xor (block $l0 (result i32) ${code}) (global.get 0))))`);
 
-/** Each reading of the clock takes 0.25 ms, so the deadline is a count of fuel slices. */
-function runSandboxed(bytes: Uint8Array): { result: unknown; slices: number } {
+/** Each reading of the clock takes 0.25 ms, so the deadline is a count of fuel slices. Every second one is preempted. */
+async function runSandboxed(bytes: Uint8Array): Promise<{ result: unknown; slices: number }> {
   const steps = instrument(bytes);
   let step = steps.next();
   while (!step.done) step = steps.next();
   const prepared = { ...step.value, module: new WebAssembly.Module(step.value.bytes) };
   let slices = 0;
-  let result: unknown;
+  const { promise, resolve } = Promise.withResolvers<unknown>();
   const clock = { nowMs: () => slices++ / 4, wallMs: () => 0 };
-  const budget = () => new Budget(PLUGIN_LIMITS.plugin, clock);
-  const sandbox = new Sandbox(PLUGIN_LIMITS, {
+  const limits = { ...PLUGIN_LIMITS, callbackCpuMs: 1_000, memoryBytes: 64 * MIB };
+  const sandbox = new Sandbox(limits, {
     clock,
     threadCpuMs: () => slices / 4,
-    account: new Account(budget(), [], { usedCpu() {}, usedMemory() {} }),
-    failed({ reason }) {
-      result = reason;
-    },
+    account: new Account(limits, [], { usedCpu() {}, usedMemory() {} }),
+    scheduler: new Scheduler(0.3, { defer: (task) => setImmediate(task) }),
+    owner: { namespace: "", name: "" },
+    failed: ({ reason }) => resolve(reason),
   });
-  sandbox.start(() => {
-    result = sandbox.instantiate(prepared, {})["f"]?.();
-  });
-  return { result, slices };
+  function* run(): Steps {
+    const exports = yield* sandbox.instantiate(prepared, {});
+    resolve(exports["f"] && (yield sandbox.executor.call(exports["f"])));
+  }
+  sandbox.executor.run({ steps: run() });
+  return { result: await promise, slices };
 }
 
 function runOriginal(bytes: Uint8Array<ArrayBuffer>): unknown {
   try {
     const { exports } = new WebAssembly.Instance(new WebAssembly.Module(bytes));
-    return (exports["f"] as GuestFunction | undefined)?.();
+    return exports["f"] && ((exports["f"] as GuestFunction)() ?? NO_RESULT);
   } catch {
     return "trap";
   }
 }
 
 /** Returns false if the sandbox rejected or stopped the module, so that there is no result. */
-function compare(bytes: Uint8Array<ArrayBuffer>, seed: number): boolean {
+async function compare(bytes: Uint8Array<ArrayBuffer>, seed: number): Promise<boolean> {
   try {
-    const { result } = runSandboxed(bytes);
+    const { result } = await runSandboxed(bytes);
     if (result === "cpu_limit" || result === "memory_limit") return false;
     expect(result).toBe(runOriginal(bytes));
     return true;
@@ -99,10 +105,10 @@ test("generated and mutated modules give the same results after the rewrite", as
   for (let seed = START; seed < START + 10 || performance.now() < untilMs; seed++) {
     const random = new SeededRandom(seed);
     const bytes = await moduleOf(expression(random, 4, 1));
-    expect([seed, compare(bytes, seed)]).toEqual([seed, true]);
+    expect([seed, await compare(bytes, seed)]).toEqual([seed, true]);
     for (let i = 0; i < 30; i++) {
       const mutated = bytes.with(Math.floor(random.unit() * bytes.length), random.int32());
-      if (WebAssembly.validate(mutated)) compare(mutated, seed);
+      if (WebAssembly.validate(mutated)) await compare(mutated, seed);
     }
   }
 });
@@ -138,9 +144,9 @@ test("the rewriter and the engine agree on the length of each plain instruction"
 test("code without loops or calls uses fuel, even if branches skip most of it", async () => {
   const work = "(global.set 0 (i32.popcnt (global.get 0)))".repeat(10);
   const code = `${work} (block (br_if 0 (i32.const 1)) (loop))`.repeat(2_000);
-  const idle = runSandboxed(await moduleOf("(i32.const 0)")).slices;
+  const idle = (await runSandboxed(await moduleOf("(i32.const 0)"))).slices;
   expect(
-    runSandboxed(await moduleOf(`${code} (i32.const 0)`)).slices - idle,
+    (await runSandboxed(await moduleOf(`${code} (i32.const 0)`))).slices - idle,
   ).toBeGreaterThanOrEqual(6);
 });
 
@@ -162,6 +168,6 @@ test("large fills and overlapping copies give the same memory when they are spli
       (memory.${name} ${operands.map((one) => `(i32.const ${one})`).join(" ")})
       ${eachWord("(local.set 1 (i32.add (i32.rotl (local.get 1) (i32.const 5)) (i32.load (local.get 0))))")}
       (local.get 1)))`);
-    expect(runSandboxed(bytes).result).toBe(runOriginal(bytes));
+    expect((await runSandboxed(bytes)).result).toBe(runOriginal(bytes));
   }
 });

@@ -17,7 +17,7 @@ export function pluginCodesOf(document: ResourceDocument): PluginCode[] {
   );
 }
 
-const PLUGIN_KINDS = ["TrafficExtension", "WasmPlugin", "EnvoyFilter"];
+export const PLUGIN_KINDS = ["TrafficExtension", "WasmPlugin", "EnvoyFilter"];
 
 /** The SHA-256 of a stored resource's modules. The annotation has no effect on a kind that writers control. */
 export const pinnedModules = ({ kind, metadata }: ResourceDocument): string[] =>

@@ -58,7 +58,7 @@ const failStrategy = (otherwise: string) =>
     .enum(FAIL_STRATEGIES)
     .optional()
     .describe(
-      `The effect of a trap or an exceeded budget. FAIL_CLOSE and FAIL_RELOAD fail the request with 503, and FAIL_OPEN skips the plug-in. Default ${otherwise}.`,
+      `The effect of a trap or an exceeded limit. FAIL_CLOSE and FAIL_RELOAD fail the request with 503, and FAIL_OPEN skips the plug-in. Default ${otherwise}.`,
     );
 
 const variable = fields({
@@ -171,7 +171,7 @@ export type TrafficExtensionSpec = z.infer<typeof trafficExtensionSpec>;
 export const trafficExtensionSchema = {
   spec: trafficExtensionSpec,
   description:
-    "Runs a Lua script or a proxy-wasm module on the HTTP requests of workloads and gateways, in a sandbox with CPU and memory budgets. Opaque TCP, TLS that the agent does not terminate, and UDP bypass it. Only admins may write it. A resource in the root namespace `istio-system` applies to all namespaces.",
+    "Runs a Lua script or a proxy-wasm module on the HTTP requests of workloads and gateways, in a sandbox with CPU and memory limits. Opaque TCP, TLS that the agent does not terminate, and UDP bypass it. Only admins may write it. A resource in the root namespace `istio-system` applies to all namespaces.",
   example: "plugin-api-key.yaml",
 };
 

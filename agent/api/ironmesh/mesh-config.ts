@@ -23,6 +23,7 @@ import { openTelemetryProvider } from "#agent/api/telemetry/otlp-provider.ts";
 import { HIDDEN_REASON, HIDDEN_VALUE } from "#agent/api/telemetry/provider-headers.ts";
 import { providerService } from "#agent/api/telemetry/provider-service.ts";
 import { rateLimitProvider } from "./external-rate-limit.ts";
+import { pluginLimits } from "./plugin-limits.ts";
 
 /** Case-insensitive header name patterns, in AuthorizationPolicy's pattern syntax. */
 const headerNames = nonEmptyList(
@@ -256,6 +257,11 @@ export const meshConfigSpec = fields(
     })
       .optional()
       .describe("Not in Istio. Settings of [staged changes](../tasks/staged-changes.md)."),
+    pluginLimits: pluginLimits
+      .optional()
+      .describe(
+        "Not in Istio. The [limits of plug-ins](plugins.md#limits) on each data thread. A change restarts the plug-ins that it affects.",
+      ),
     audit: auditSettings
       .optional()
       .describe(

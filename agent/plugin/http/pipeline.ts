@@ -139,9 +139,12 @@ export class Pipeline implements StageOwner {
     this.interruption = undefined;
   }
 
-  close(): void {
+  /** See PluginStream.close(). */
+  close(): "pending" | undefined {
     this.#state = "closed";
-    for (let i = 0; i < this.#stages.length; i++) this.#stages[i]?.close();
+    let outcome: "pending" | undefined;
+    for (let i = 0; i < this.#stages.length; i++) outcome = this.#stages[i]?.close() ?? outcome;
+    return outcome;
   }
 
   // ---- StageOwner

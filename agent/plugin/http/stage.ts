@@ -13,13 +13,12 @@ import type {
   StreamAction,
   StreamHost,
 } from "#agent/plugin/plugin.ts";
-import type { PluginConfig } from "#agent/policy/plugins.ts";
+import { limitOf, type PluginConfig } from "#agent/policy/plugins.ts";
 import { BodyBuffer, joinBodies } from "./body-buffer.ts";
 import { type MessageHeaders, readOnly } from "./message-headers.ts";
 
-/** Maximum body that a plug-in can buffer: Envoy's default `per_connection_buffer_limit_bytes`. */
-export const BUFFERED_BYTES_MAX = 1_048_576;
-const REPLACED_BYTES_MAX = 4 * BUFFERED_BYTES_MAX;
+/** A plug-in's own body may be this many times as large as one that it buffers. */
+const REPLACED_FACTOR = 4;
 
 export interface LoadedPlugin {
   readonly config: PluginConfig;
@@ -158,7 +157,7 @@ export class Stage implements StreamHost {
     flow.held = joinBodies(flow.held, flow.body);
     flow.body = undefined;
     const length = flow.held?.length ?? 0;
-    if (flow.action === "buffer" && length > BUFFERED_BYTES_MAX) {
+    if (flow.action === "buffer" && length > limitOf(this.config, "bufferedBodyBytes")) {
       // FAIL_OPEN does not apply, because a client could then skip the plug-in with a large body.
       this.#owner.interrupt({ is: "too_large", direction, by: this.config });
       return undefined;
@@ -182,9 +181,11 @@ export class Stage implements StreamHost {
     return this.#stream;
   }
 
-  close(): void {
-    this.#stream?.close();
+  /** See PluginStream.close(). */
+  close(): "pending" | undefined {
+    const stream = this.#stream;
     this.#stream = undefined;
+    return stream?.close();
   }
 
   // ---- StreamHost, used by the plug-in
@@ -213,7 +214,7 @@ export class Stage implements StreamHost {
   setBody(direction: Direction, bytes: Uint8Array): void {
     const flow = this.flowOf(direction);
     if (flow.delivered === "nothing" || flow.passed === "end" || this.#hasFailed) return;
-    if (bytes.length > REPLACED_BYTES_MAX) {
+    if (bytes.length > REPLACED_FACTOR * limitOf(this.config, "bufferedBodyBytes")) {
       this.#owner.interrupt({ is: "too_large", direction, by: this.config });
       return;
     }
@@ -229,6 +230,7 @@ export class Stage implements StreamHost {
     const flow = this.flowOf(direction);
     if (flow.action === "continue") return;
     flow.action = action;
+    if (action === "continue") flow.isBypassed = this.#stream?.wants(direction) !== true;
     this.#owner.wake();
   }
 

@@ -5,13 +5,9 @@
 //                    running <--> body | chunk | trailers | call   (suspended until that arrives)
 //
 // The headers stay held while a handler awaits `body` or `call`, and pass on in the other states.
-import type {
-  Direction,
-  HttpMessage,
-  PluginStream,
-  StreamAction,
-  StreamHost,
-} from "#agent/plugin/plugin.ts";
+
+import type { Direction, HttpMessage, StreamAction, StreamHost } from "#agent/plugin/plugin.ts";
+import type { Steps } from "#agent/plugin/sandbox/executor.ts";
 import { type Vm, VmStream } from "#agent/plugin/vm.ts";
 
 export type Awaited = "body" | "chunk" | "trailers" | "call" | "responded";
@@ -43,17 +39,15 @@ export interface Interpreter extends Vm {
   readonly hasRequestHandler: boolean;
   readonly hasResponseHandler: boolean;
   /** Starts or resumes a handler, and updates its state. */
-  run(handler: Handler): void;
+  resume(handler: Handler): Steps;
   /** Ends a handler, and frees its coroutine. */
-  abort(handler: Handler): void;
+  abort(handler: Handler): Steps;
 }
 
 export class LuaStream extends VmStream {
   readonly #vm: Interpreter;
   readonly #request: Handler;
   readonly #response: Handler;
-  /** Runs the response's handler, if the VM failed while the request was at its server. */
-  #successor: PluginStream | undefined;
 
   constructor(id: number, host: StreamHost, vm: Interpreter) {
     super(id, host, vm);
@@ -62,72 +56,72 @@ export class LuaStream extends VmStream {
     this.#response = new Handler(this, "response", vm.hasResponseHandler);
   }
 
-  onHeaders(direction: Direction, isEnd: boolean): StreamAction {
+  protected headerSteps(direction: Direction, isEnd: boolean): Steps | undefined {
     const handler = this.#handler(direction);
-    if (handler.state === "new" && this.#vm.sandbox.isDisposed) return this.#reopen(isEnd);
     handler.isEnd = isEnd;
-    if (handler.state === "new") this.#vm.run(handler);
-    return nextAction(handler);
+    return handler.state === "new" ? this.#vm.resume(handler) : undefined;
   }
 
-  protected deliverBody(direction: Direction, length: number, isEnd: boolean): StreamAction {
-    if (this.#successor && direction === "response")
-      return this.#successor.onBody(direction, length, isEnd);
+  protected bodySteps(direction: Direction, _length: number, isEnd: boolean): Steps | undefined {
     const handler = this.#handler(direction);
     const { state } = handler;
     handler.isEnd = isEnd;
     handler.hasSeenBody = true;
     handler.hasBody = true;
-    if (state === "chunk" || (isEnd && (state === "body" || state === "trailers")))
-      this.#vm.run(handler);
-    return nextAction(handler);
+    const isAwaited = state === "chunk" || (isEnd && (state === "body" || state === "trailers"));
+    return isAwaited ? this.#vm.resume(handler) : undefined;
   }
 
-  onTrailers(direction: Direction): StreamAction {
-    if (this.#successor && direction === "response") return this.#successor.onTrailers(direction);
+  protected trailerSteps(direction: Direction): Steps | undefined {
     const handler = this.#handler(direction);
     const { state } = handler;
     handler.isEnd = true;
-    if (state === "chunk" || state === "body" || state === "trailers") this.#vm.run(handler);
-    return nextAction(handler);
+    const isAwaited = state === "chunk" || state === "body" || state === "trailers";
+    return isAwaited ? this.#vm.resume(handler) : undefined;
   }
 
   onCallResponse(handler: Handler, response: HttpMessage | undefined): void {
     handler.cancelCall = undefined;
+    this.#vm.runWithResponse(
+      response,
+      (kept) => this.#returnFromCall(handler, kept),
+      () => this.resumeAfterCallback(handler.direction),
+    );
+  }
+
+  protected nextAction(direction: Direction): StreamAction {
+    const handler = this.#handler(direction);
+    if (handler.state === "body") return "buffer";
+    if (handler.state === "call" || handler.state === "responded") return "wait";
+    handler.haveHeadersPassed = true;
+    handler.hasBody = false;
+    return "continue";
+  }
+
+  protected isDone(direction: Direction): boolean {
+    return this.#handler(direction).state === "done";
+  }
+
+  protected needsVm(): boolean {
+    return isActive(this.#request) || isActive(this.#response);
+  }
+
+  protected closeSteps(): Steps | undefined {
+    return this.needsVm() ? this.#abort() : undefined;
+  }
+
+  *#returnFromCall(handler: Handler, response: HttpMessage | undefined): Steps {
+    if (handler.state !== "call") return; // it has ended while the response was queued
     handler.callResponse = response;
-    this.#vm.run(handler);
+    yield* this.#vm.resume(handler);
     handler.callResponse = undefined;
-    const action = nextAction(handler);
-    if (action !== "wait" && !this.#vm.sandbox.isDisposed) this.resume(handler.direction, action);
   }
 
-  wants(direction: Direction): boolean {
-    return this.#handler(direction).state !== "done";
-  }
-
-  needsVm(): boolean {
-    const { state } = this.#response;
-    return this.#request.state !== "done" || (state !== "new" && state !== "done");
-  }
-
-  protected finish(): void {
-    this.#successor?.close();
-    this.#request.state = "done";
-    this.#response.state = "done";
-    this.#vm.abort(this.#request);
-    this.#vm.abort(this.#response);
-  }
-
-  #reopen(isEnd: boolean): StreamAction {
-    if (this.needsVm()) return "continue"; // the host has already received the failure
-    const opened = this.#vm.deps.reopen(this.host);
-    if (opened.is === "failure") {
-      this.host.fail(opened);
-      return "wait";
+  *#abort(): Steps {
+    for (const handler of [this.#request, this.#response]) {
+      handler.state = "done";
+      yield* this.#vm.abort(handler);
     }
-    if (opened instanceof LuaStream) opened.#request.state = "done";
-    this.#successor = opened;
-    return opened.onHeaders("response", isEnd);
   }
 
   #handler(direction: Direction): Handler {
@@ -135,10 +129,4 @@ export class LuaStream extends VmStream {
   }
 }
 
-function nextAction(handler: Handler): StreamAction {
-  if (handler.state === "body") return "buffer";
-  if (handler.state === "call" || handler.state === "responded") return "wait";
-  handler.haveHeadersPassed = true;
-  handler.hasBody = false;
-  return "continue";
-}
+const isActive = ({ state }: Handler): boolean => state !== "new" && state !== "done";

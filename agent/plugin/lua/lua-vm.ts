@@ -1,8 +1,11 @@
 // Hosts the Lua interpreter of interpreter/main.c, with one script.
+
 import { bytesOf, readText } from "#agent/base/bytes.ts";
 import type { StreamHost } from "#agent/plugin/plugin.ts";
+import { catching, type GuestFunction, longJump } from "#agent/plugin/sandbox/adapters.ts";
+import type { Steps } from "#agent/plugin/sandbox/executor.ts";
 import type { PreparedModule } from "#agent/plugin/sandbox/module.ts";
-import type { GuestFunction, HostFunctions } from "#agent/plugin/sandbox/sandbox.ts";
+import type { HostFunctions } from "#agent/plugin/sandbox/sandbox.ts";
 import { OUT_OF_MEMORY, Trap } from "#agent/plugin/sandbox/trap.ts";
 import { Vm, type VmDeps } from "#agent/plugin/vm.ts";
 import { wasiCalls } from "#agent/plugin/wasi.ts";
@@ -20,8 +23,6 @@ import {
 const RESULT = { noValue: -1, yield: -2, error: -3 } as const;
 const SCRATCH_BYTES = 4_096;
 
-/** Lua's longjmp. It is the only exception that the import `try` catches, so pcall() catches no trap. */
-const LONG_JUMP = Symbol("longjmp");
 const LONG_JUMP_FUEL = 10_000;
 const OPERATION_FUEL = 300;
 const MESSAGE_BYTES_MAX = 1_024;
@@ -37,8 +38,9 @@ type Exports = Record<
 >;
 
 export class LuaVm extends Vm<LuaStream> implements Interpreter {
-  hasRequestHandler = false;
-  hasResponseHandler = false;
+  /** Both are true during the start, so that the requests of that time wait. */
+  hasRequestHandler = true;
+  hasResponseHandler = true;
   /** The first arguments of httpCall(), because an operation has only two. */
   callTarget = { cluster: "", timeoutMs: 0 };
   readonly #source: string;
@@ -53,17 +55,19 @@ export class LuaVm extends Vm<LuaStream> implements Interpreter {
     this.#source = code.source;
   }
 
-  initialize(module: PreparedModule): void {
-    const imports = { lua: this.#imports(), wasi_snapshot_preview1: wasiCalls(this, {}) };
-    const exports = this.sandbox.instantiate(module, imports) as Exports;
+  *initialize(module: PreparedModule): Steps {
+    const invoke = new WebAssembly.Table({ element: "anyfunc", initial: 1 });
+    const imports = { lua: this.#imports(invoke), wasi_snapshot_preview1: wasiCalls(this, {}) };
+    const exports = (yield* this.sandbox.instantiate(module, imports)) as Exports;
     this.#exports = exports;
-    exports._initialize();
-    this.#scratchAt = exports.scratch();
+    invoke.set(0, exports.invoke);
+    yield this.executor.call(exports._initialize);
+    this.#scratchAt = yield this.executor.call(exports.scratch);
     const source = bytesOf(this.#source);
-    const at = exports.allocate(source.length + 1);
+    const at = yield this.executor.call(exports.allocate, source.length + 1);
     if (at === 0) throw new Trap("memory_limit", OUT_OF_MEMORY);
     this.sandbox.memory.write(at, source);
-    const handlers = exports.load(at, source.length);
+    const handlers = yield this.executor.call(exports.load, at, source.length);
     if (handlers === 0)
       throw new Trap(
         "unavailable",
@@ -74,25 +78,31 @@ export class LuaVm extends Vm<LuaStream> implements Interpreter {
     this.hasResponseHandler = (handlers & 2) !== 0;
   }
 
-  run(handler: Handler): void {
+  *resume(handler: Handler): Steps {
+    const isRequest = handler.direction === "request";
+    const isDefined = isRequest ? this.hasRequestHandler : this.hasResponseHandler;
+    handler.state = (isDefined ? "running" : "done") as Handler["state"]; // host calls change it
+    if (!isDefined) return;
     this.#running = handler;
     this.#error = undefined;
-    this.sandbox.run(this.#resume);
+    handler.thread = yield this.executor.call(
+      this.#exports?.run,
+      handler.thread,
+      isRequest ? 0 : 1,
+    );
     this.#running = undefined;
-    this.#longResult = ""; // its bytes may next belong to another workload
-    if (this.sandbox.isDisposed) return;
     if (handler.thread !== 0 && handler.state !== "running") return;
     const error = handler.thread === 0 ? this.#error : "script performed an unexpected yield";
-    this.abort(handler);
+    if (error !== undefined || handler.cancelCall !== undefined) yield* this.abort(handler);
     if (handler.state !== "responded") handler.state = "done";
     if (error !== undefined) this.#scriptFailed(handler, error);
   }
 
-  abort(handler: Handler): void {
+  *abort(handler: Handler): Steps {
     const { thread } = handler;
     handler.thread = 0;
     handler.cancelCall?.();
-    if (thread !== 0) this.sandbox.run(() => this.#exports?.release(thread));
+    if (thread !== 0) yield this.executor.call(this.#exports?.release, thread);
   }
 
   protected createStream(id: number, host: StreamHost): LuaStream {
@@ -103,15 +113,6 @@ export class LuaVm extends Vm<LuaStream> implements Interpreter {
     this.#exports = undefined;
   }
 
-  readonly #resume = (): void => {
-    const handler = this.#running as Handler;
-    handler.state = "running";
-    handler.thread = (this.#exports as Exports).run(
-      handler.thread,
-      handler.direction === "request" ? 0 : 1,
-    );
-  };
-
   /** The request continues, as in Envoy, unless Envoy would have run the rest of the script. */
   #scriptFailed(handler: Handler, message: string): void {
     this.deps.telemetry.failed("script_error", message);
@@ -120,19 +121,13 @@ export class LuaVm extends Vm<LuaStream> implements Interpreter {
     handler.stream.host.fail({ is: "failure", reason: "trap", message });
   }
 
-  #imports(): HostFunctions {
+  #imports(invoke: WebAssembly.Table): HostFunctions {
     const { memory, meter } = this.sandbox;
     return {
-      try: (f, state, data) => {
-        try {
-          this.#exports?.invoke(f, state, data);
-        } catch (thrown) {
-          if (thrown !== LONG_JUMP) throw thrown;
-        }
-      },
+      try: catching(invoke),
       throw() {
         meter.spend(LONG_JUMP_FUEL);
-        throw LONG_JUMP;
+        throw longJump();
       },
       out_of_memory() {
         throw new Trap("memory_limit", OUT_OF_MEMORY);
@@ -164,7 +159,9 @@ export class LuaVm extends Vm<LuaStream> implements Interpreter {
     if (outcome === YIELD) return RESULT.yield;
     if (typeof outcome !== "string" && "error" in outcome)
       return RESULT.error - this.#result(outcome.error);
-    if (outcome.length > SCRATCH_BYTES) this.#longResult = outcome;
+    // The script may be preempted before it takes the bytes, which may then belong to another request.
+    if (outcome.length > SCRATCH_BYTES)
+      this.#longResult = typeof outcome === "string" ? outcome : new Uint8Array(outcome);
     else this.sandbox.memory.write(this.#scratchAt, outcome);
     return outcome.length;
   }

@@ -10,10 +10,18 @@ export interface Appended {
   readonly global: number;
 }
 
-/** Positions in the appended table. Both functions map an i32 to an i32. */
-export const HOST_FUNCTIONS = { refuel: 0, grow: 1 } as const;
+/** Positions in the appended table. Each maps an i32 to an i32. If `refuel` returns 0, `suspend` follows. */
+export const HOST_FUNCTIONS = { refuel: 0, grow: 1, suspend: 2 } as const;
 /** Positions in appendedFunctions(). `init` and `table` precede their instruction; the others replace it. */
-const APPENDED = { refuel: 0, grow: 1, init: 2, table: 3, fill: 4, copy: 5 } as const;
+export const APPENDED = {
+  refuel: 0,
+  grow: 1,
+  init: 2,
+  table: 3,
+  fill: 4,
+  copy: 5,
+  drainFuel: 6,
+} as const;
 
 export const APPENDED_TYPES = [
   I32_TO_I32,
@@ -47,15 +55,22 @@ export function appendedFunctions(appended: Appended): { type: number; code: num
     ...leb(table),
   ];
   const argument = [OP.localGet, 0];
-  const refuel = [OP.globalGet, ...leb(global), ...host(HOST_FUNCTIONS.refuel)];
+  const fuel = leb(global);
+  // biome-ignore format: one statement on each line
+  const refuel = [
+    OP.globalGet, ...fuel, ...host(HOST_FUNCTIONS.refuel), OP.globalSet, ...fuel,
+    OP.globalGet, ...fuel, OP.i32Eqz,
+    OP.if, EMPTY_BLOCK, OP.i32Const, 0, ...host(HOST_FUNCTIONS.suspend), OP.drop, OP.end,
+  ];
   return [
-    { type: type + 1, code: [...refuel, OP.globalSet, ...leb(global)] },
+    { type: type + 1, code: refuel },
     { type, code: [...argument, ...host(HOST_FUNCTIONS.grow)] },
     { type, code: [...check(appended, [...argument, OP.i32Const, 2, OP.i32ShrU]), ...argument] },
     // A length that overflows here is out of bounds, so the operation traps.
     { type, code: [...check(appended, [...argument, OP.i32Const, 5, OP.i32Shl]), ...argument] },
     { type: type + 2, code: inChunks(appended, "fill") },
     { type: type + 2, code: inChunks(appended, "copy") },
+    { type: type + 1, code: [OP.i32Const, 0, OP.globalSet, ...fuel] },
   ];
 }
 

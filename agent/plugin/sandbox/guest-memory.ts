@@ -13,12 +13,15 @@ const CACHE_SLOTS = 61;
 
 export class GuestMemory {
   readonly #meter: CpuMeter;
+  readonly #stringBytesMax: number;
   /** Recent short strings, by address. Most are header names, which repeat in every request. */
   readonly #strings: string[] = new Array(CACHE_SLOTS).fill("");
   #bytes = NO_BYTES;
   #numbers = new DataView(NO_BYTES.buffer);
 
-  constructor(meter: CpuMeter) {
+  /** A string may be as long as a body of `bodyBytesMax`. */
+  constructor(meter: CpuMeter, bodyBytesMax = 0) {
+    this.#stringBytesMax = Math.max(STRING_BYTES_MAX, bodyBytesMax);
     this.#meter = meter;
   }
 
@@ -36,7 +39,7 @@ export class GuestMemory {
 
   /** Reads a binary string. */
   string(at: number, length: number): string {
-    this.#check(at, length, STRING_BYTES_MAX);
+    this.#check(at, length, this.#stringBytesMax);
     const bytes = this.#bytes;
     if (length > CACHED_BYTES_MAX) return readLatin1(bytes, at, at + length);
     const slot = (at + length) % CACHE_SLOTS;

@@ -1,7 +1,13 @@
 // Rewrites a module so that the host controls its CPU time and memory (ADR 115). The engine must
 // have validated the original: valid code cannot address the global, table and functions appended here.
 
-import { APPENDED_TYPES, type Appended, appendedFunctions } from "./appended.ts";
+import {
+  APPENDED,
+  APPENDED_TYPES,
+  type Appended,
+  appendedFunctions,
+  HOST_FUNCTIONS,
+} from "./appended.ts";
 import {
   encodeName,
   FUNCREF,
@@ -26,6 +32,7 @@ export const EXPORTS = {
   table: "ironmesh.table",
   memory: "ironmesh.memory",
   start: "ironmesh.start",
+  drainFuel: "ironmesh.drain_fuel",
 };
 
 /** Bounds the work of instantiation, which no fuel check can interrupt. */
@@ -169,11 +176,16 @@ function additionsOf(sections: Sections, appended: Appended): Record<number, num
   return {
     [SECTION.type]: APPENDED_TYPES,
     [SECTION.function]: functions.map(({ type }) => leb(type)),
-    [SECTION.table]: [fixedTable(FUNCREF, 2)],
+    [SECTION.table]: [fixedTable(FUNCREF, Object.keys(HOST_FUNCTIONS).length)],
     [SECTION.global]: [[I32, 1, OP.i32Const, 0, OP.end]],
     [SECTION.export]: [
       [...encodeName(EXPORTS.table), KIND.table, ...leb(appended.table)],
       [...encodeName(EXPORTS.memory), KIND.memory, 0],
+      [
+        ...encodeName(EXPORTS.drainFuel),
+        KIND.function,
+        ...leb(appended.function + APPENDED.drainFuel),
+      ],
       ...(start === undefined ? [] : [[...encodeName(EXPORTS.start), KIND.function, ...start]]),
     ],
     [SECTION.code]: functions.map(({ code }) => sized([0, ...code, OP.end])),

@@ -1,11 +1,13 @@
 // Turns a module's bytes into code that the sandbox can run, without stalling the calling thread.
+
 import { sleep, type Timers } from "#agent/base/clock.ts";
+import { LIMIT_FIELDS, MIB } from "#agent/base/plugin-limits.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { MIB } from "#agent/plugin/limits.ts";
 import { UnsupportedModule } from "./binary.ts";
 import { instrument } from "./instrument.ts";
 
-export const MODULE_BYTES_MAX = 32 * MIB;
+/** `apply` checks the configured limit, so that a lower one stops no running plug-in. */
+export const MODULE_BYTES_MAX = LIMIT_FIELDS.moduleBytes.max;
 
 /** Can be posted to another thread. */
 export interface PreparedModule {

@@ -10,7 +10,7 @@ export class Trap extends Error {
   }
 }
 
-export const OUT_OF_MEMORY = "the plug-in, its workload or its namespace exceeded its memory limit";
+export const OUT_OF_MEMORY = "the plug-in requested more memory than its module can address";
 
 const descend = (depth: number): number => (depth === 0 ? 0 : descend(depth - 1) + 1);
 

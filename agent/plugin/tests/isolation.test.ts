@@ -1,19 +1,21 @@
 // Hostile modules and scripts against the sandbox, with the real clocks.
+
 import { expect, test } from "bun:test";
+import { readFileSync } from "node:fs";
+import { MIB, PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
 import { systemTimers } from "#agent/os/sys/clock.ts";
-import { MIB, PLUGIN_LIMITS } from "#agent/plugin/limits.ts";
 import { prepareModule } from "#agent/plugin/sandbox/module.ts";
+import { TIME_SLICE_MS } from "#agent/plugin/sandbox/scheduler.ts";
 import { Exchange, Harness, NO_CPU_LIMITS } from "#test/support/plugins/harness.ts";
 import { assemble, call, hostCall, onHeaders, pluginModule } from "#test/support/plugins/wat.ts";
 
 const forever = (code: string): string => `(loop ${code} (br 0))`;
 const repeat = (name: string, ...args: (number | string)[]): string =>
   `${hostCall(name, args.length)} ${onHeaders(forever(`(drop ${call(name, ...args)})`))}`;
-const SMALL_MEMORY = {
+const limitsFor = (reason: string) => ({
   ...NO_CPU_LIMITS,
-  plugin: { ...NO_CPU_LIMITS.plugin, memoryBytes: 2 * MIB },
-};
-const limitsFor = (reason: string) => (reason === "cpu_limit" ? PLUGIN_LIMITS : SMALL_MEMORY);
+  ...(reason === "cpu_limit" ? { callbackCpuMs: 50 } : { memoryBytes: 2 * MIB }),
+});
 const NEXT_KEY =
   "(block (result i32) (i32.store (i32.const 0) (i32.add (i32.load (i32.const 0)) (i32.const 1))) (i32.const 0))";
 
@@ -50,9 +52,9 @@ const MODULES: Record<string, Record<string, string>> = {
 };
 for (const [reason, modules] of Object.entries(MODULES))
   test.each(Object.keys(modules))(`a module with %s ends with ${reason}`, async (name) => {
-    const harness = new Harness(limitsFor(reason));
+    const harness = new Harness(limitsFor(reason), "real", TIME_SLICE_MS);
     const plugin = await harness.wasm(await pluginModule(modules[name] as string));
-    expect(new Exchange(plugin).close().failure).toMatchObject({ reason });
+    expect(await new Exchange(plugin).outcome()).toMatchObject({ reason });
     expect(harness.metrics.get(`ironmesh_plugin_failures_total shop/test ${reason}`)).toBe(1);
     expect(harness.metrics.get("ironmesh_plugin_memory_bytes shop/test")).toBe(0);
     expect(harness.calls.filter(({ isCancelled }) => !isCancelled)).toEqual([]);
@@ -77,17 +79,32 @@ for (const [reason, scripts] of Object.entries(SCRIPTS))
   test.each(Object.keys(scripts))(
     `a script with %s ends with ${reason}, despite pcall`,
     async (name) => {
-      const plugin = await new Harness(limitsFor(reason)).lua(`function envoy_on_request(handle)
+      const plugin = await new Harness(
+        limitsFor(reason),
+        "real",
+        TIME_SLICE_MS,
+      ).lua(`function envoy_on_request(handle)
       if handle:headers():get("x-attack") then pcall(function() ${scripts[name]} end) end end`);
-      expect(new Exchange(plugin, { "x-attack": "1" }).close().failure).toMatchObject({ reason });
-      expect(new Exchange(plugin).close().failure).toBeUndefined();
+      expect(await new Exchange(plugin, { "x-attack": "1" }).outcome()).toMatchObject({ reason });
+      expect(await new Exchange(plugin).outcome()).toBeUndefined();
     },
   );
+
+test("a script parses 200 KB of JSON within the default limits", async () => {
+  const plugin = await new Harness(PLUGIN_LIMITS).lua(
+    readFileSync("test/plugins/json.lua", "utf8"),
+  );
+  const body = JSON.stringify(new Array(5_000).fill({ id: 12, name: "a name", tags: ["x"], n: 1 }));
+  const { reply } = new Exchange(plugin, {}, false).sendBody("request", body);
+  expect(reply).toMatchObject({ status: 200, headers: [["x-items", "5000"]] });
+});
 
 test("a module's start function runs under the start-up deadline", async () => {
   const bytes = await pluginModule(`(func $f ${forever("")}) (start $f)`);
   const plugin = await new Harness({ ...PLUGIN_LIMITS, startCpuMs: 5 }).wasm(bytes);
-  expect(new Exchange(plugin).failure?.message).toBe("a callback exceeded 5 ms of CPU time");
+  expect((await new Exchange(plugin).outcome())?.message).toContain(
+    "5ms; an admin can raise pluginLimits.startCpu",
+  );
 });
 
 test("a module cannot grow a table", async () => {
@@ -95,7 +112,7 @@ test("a module cannot grow a table", async () => {
   const bytes = await pluginModule(
     `(table 1 funcref) ${onHeaders(`(if (i32.ge_s ${grow} (i32.const 0)) (then unreachable))`)}`,
   );
-  expect(new Exchange(await new Harness().wasm(bytes)).failure).toBeUndefined();
+  expect(await new Exchange(await new Harness().wasm(bytes)).outcome()).toBeUndefined();
 });
 
 test("a module cannot make the stack overflow inside the proxy's code", async () => {
@@ -112,7 +129,7 @@ test("a module cannot make the stack overflow inside the proxy's code", async ()
   const bytes = await pluginModule(`${hostCall("http_call", 10)}
     (func $f (param i32) (if (i32.eqz (i32.and (local.get 0) (i32.const 15))) (then (drop ${httpCall})))
       ${call("f", "(i32.add (local.get 0) (i32.const 1))")}) ${onHeaders(call("f", 0))}`);
-  expect(new Exchange(await harness.wasm(bytes)).failure?.reason).toBe("trap");
+  expect((await new Exchange(await harness.wasm(bytes)).outcome())?.reason).toBe("trap");
   expect(unfinished).toBe(0);
 });
 

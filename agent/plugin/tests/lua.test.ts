@@ -180,7 +180,7 @@ test("a trap spares requests whose handlers are not suspended", async () => {
     function envoy_on_request(h) if h:headers():get("x-attack") then ("x"):rep(2^29) end h:body() end
     function envoy_on_response(h) h:headers():add("x-seen", "1") end`);
   const [forwarded, suspended] = [new Exchange(plugin), new Exchange(plugin, {}, false)];
-  new Exchange(plugin, { "x-attack": "1" }).close();
+  await new Exchange(plugin, { "x-attack": "1" }).outcome();
   expect(suspended.close().failure?.reason).toBe("memory_limit");
   expect(forwarded.sendHeaders("response", {}).close().failure).toBeUndefined();
   expect(forwarded.response.header("x-seen")).toBe("1");
@@ -189,11 +189,11 @@ test("a trap spares requests whose handlers are not suspended", async () => {
 test("checkPlugin() reports a script's problem with its line", async () => {
   const module = await prepareLua(systemTimers());
   const check = (source: string) => checkPlugin({ is: "lua", source }, module, new Harness().deps);
-  expect(check("function envoy_on_response() end")).toBeUndefined();
-  expect(check("\nx = = 1")).toEqual({ line: 2, message: "unexpected symbol near '='" });
-  expect(check("\n\nlocal j = require 'cjson'")).toEqual({
+  expect(await check("function envoy_on_response() end")).toBeUndefined();
+  expect(await check("\nx = = 1")).toEqual({ line: 2, message: "unexpected symbol near '='" });
+  expect(await check("\n\nlocal j = require 'cjson'")).toEqual({
     line: 3,
     message: "require of 'cjson' is not available in Ironmesh",
   });
-  expect(check("x = 1")?.message).toContain("must define envoy_on_request");
+  expect((await check("x = 1"))?.message).toContain("must define envoy_on_request");
 });

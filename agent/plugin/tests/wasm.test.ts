@@ -31,7 +31,7 @@ test("an unsupported function returns Unimplemented, and is logged once", async 
   const bytes = await pluginModule(
     hostCall("grpc_cancel", 1) + onHeaders(expecting(12, call("grpc_cancel", 1)).repeat(2)),
   );
-  expect(new Exchange(await harness.wasm(bytes)).failure).toBeUndefined();
+  expect(await new Exchange(await harness.wasm(bytes)).outcome()).toBeUndefined();
   expect(harness.logs.map((line) => line["name"])).toEqual(["proxy_grpc_cancel"]);
 });
 
@@ -40,7 +40,9 @@ test("WASI gives a module only its configured environment, and logs its output",
   const bytes =
     await pluginModule(`${wasi("environ_get", 2)} ${wasi("environ_sizes_get", 2)} ${wasi("fd_write", 4)}
     ${onHeaders(expecting(0, call("environ_sizes_get", 8, 4)) + expecting(0, call("environ_get", 0, 64)) + expecting(0, call("fd_write", 1, 0, 1, 8)) + expecting(8, call("fd_write", 3, 0, 1, 8)))}`);
-  expect(new Exchange(await harness.wasm(bytes, { env: { A: "b" } })).failure).toBeUndefined();
+  expect(
+    await new Exchange(await harness.wasm(bytes, { env: { A: "b" } })).outcome(),
+  ).toBeUndefined();
   expect(harness.logs.map((line) => line["text"])).toEqual(["A=b\0"]);
 });
 
@@ -50,7 +52,7 @@ test("a malformed header map is a bad argument", async () => {
   const bytes = await pluginModule(
     hostCall("set_header_map_pairs", 3) + data + onHeaders(set(0) + set(4)),
   );
-  expect(new Exchange(await new Harness().wasm(bytes)).failure).toBeUndefined();
+  expect(await new Exchange(await new Harness().wasm(bytes)).outcome()).toBeUndefined();
 });
 
 test("continuing a stream within its callback overrides the pause", async () => {
@@ -89,12 +91,17 @@ test("a module's metric names are bounded", async () => {
 
 test("checkPlugin() names the reason why a module cannot start", async () => {
   const check = async (bytes: Promise<Uint8Array>, configuration = "") =>
-    checkPlugin({ ...WASM_CODE, configuration }, await prepared(await bytes), new Harness().deps)
-      ?.message;
+    (
+      await checkPlugin(
+        { ...WASM_CODE, configuration },
+        await prepared(await bytes),
+        new Harness().deps,
+      )
+    )?.message;
   expect(await check(headersModule())).toBeUndefined();
   expect(await check(headersModule(), "!")).toContain("rejected its configuration");
   expect(await check(assemble("(module (memory 1))"))).toContain("proxy_abi_version_0_2_1");
-  expect(await check(assemble("(module (memory 2000))"))).toContain("memory limit");
+  expect(await check(assemble("(module (memory 20000))"))).toContain("pluginLimits.memory");
   expect(await check(pluginModule(`(import "env" "constructor" (func))`))).toContain(
     "imports env.constructor",
   );

@@ -1,7 +1,7 @@
 // Constants of the proxy-wasm ABI 0.2.1, and the state of a VM that its host calls use.
 
 import type { Direction, HttpMessage } from "#agent/plugin/plugin.ts";
-import type { GuestFunction } from "#agent/plugin/sandbox/sandbox.ts";
+import type { GuestFunction } from "#agent/plugin/sandbox/adapters.ts";
 import type { Vm, VmStream } from "#agent/plugin/vm.ts";
 import type { WasmCode } from "#agent/policy/plugins.ts";
 
@@ -66,7 +66,6 @@ export interface AbiState extends Vm<HttpContext> {
   callResponse: HttpMessage | undefined;
   /** Copies data into memory that the module allocates, and stores its address and length. */
   output(data: string | Uint8Array, pointerOut: number, lengthOut: number): number;
-  runInRoot(task: () => void): void;
   setTickPeriod(periodMs: number): void;
   /** Schedules one call of proxy_on_queue_ready. */
   notifyQueue(id: number): void;

@@ -7,8 +7,6 @@ import { requireStack } from "#agent/plugin/sandbox/trap.ts";
 import { STATUS } from "./abi.ts";
 
 const [COUNTER, GAUGE, HISTOGRAM] = [0, 1, 2];
-/** Further names share the label `other`. An error would make the SDKs panic. */
-const METRICS_MAX = 100;
 const NAME_BYTES_MAX = 200;
 const BUCKETS = [1, 5, 10, 50, 100, 500, 1_000, 5_000, 10_000, 100_000, 1_000_000];
 
@@ -20,11 +18,14 @@ interface Metric {
 
 export class CustomMetrics {
   readonly #plugin: string;
+  /** Further names share the label `other`. An error would make the SDKs panic. */
+  readonly #namesMax: number;
   readonly #table: PluginMetrics | undefined;
   readonly #ids = new Map<string, number>();
   readonly #metrics = new Map<number, Metric>();
 
-  constructor(plugin: string, table: PluginMetrics | undefined) {
+  constructor(plugin: string, namesMax: number, table: PluginMetrics | undefined) {
+    this.#namesMax = namesMax;
     this.#plugin = plugin;
     this.#table = table;
   }
@@ -72,7 +73,7 @@ export class CustomMetrics {
     const key = `${type} ${name}`;
     const known = this.#ids.get(key);
     if (known !== undefined) return known;
-    if (this.#ids.size >= METRICS_MAX && name !== "other") return this.#define(type, "other");
+    if (this.#ids.size >= this.#namesMax && name !== "other") return this.#define(type, "other");
     requireStack();
     const id = this.#ids.size + 1;
     this.#metrics.set(id, { type, series: this.#register(type, name), value: 0n });

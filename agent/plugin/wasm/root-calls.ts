@@ -1,6 +1,8 @@
 // Host calls that need no stream: logs, time, ticks and HTTP calls.
+
 import { readPairs } from "#agent/plugin/header-pairs.ts";
 import type { HttpMessage } from "#agent/plugin/plugin.ts";
+import type { Steps } from "#agent/plugin/sandbox/executor.ts";
 import type { HostFunctions } from "#agent/plugin/sandbox/sandbox.ts";
 import { LOG_LEVEL } from "#agent/plugin/telemetry.ts";
 import { ROOT_ID } from "#agent/plugin/vm.ts";
@@ -68,17 +70,20 @@ function httpCall(vm: AbiState): HostFunctions[string] {
     lastToken = token;
     memory.setU32(tokenOut, token);
     const call = { cluster, headers, body, trailers, timeoutMs: timeoutMs >>> 0 };
-    const started = vm.httpCall(call, (response) => deliver(vm, token, response));
+    const started = vm.httpCall(call, (response) =>
+      vm.runWithResponse(response, (kept) => deliver(vm, token, kept)),
+    );
     if (typeof started === "function") return STATUS.ok;
     return started === "too_many_calls" ? STATUS.internalFailure : STATUS.badArgument;
   };
 }
 
-function deliver(vm: AbiState, token: number, response: HttpMessage | undefined): void {
+function* deliver(vm: AbiState, token: number, response: HttpMessage | undefined): Steps {
   const sizes = [response?.headers, response?.body, response?.trailers].map(
     (part) => part?.length ?? 0,
   );
   vm.callResponse = response;
-  vm.runInRoot(() => vm.callbacks.callResponse?.(ROOT_ID, token, ...sizes));
+  vm.context = undefined;
+  yield vm.executor.call(vm.callbacks.callResponse, ROOT_ID, token, ...sizes);
   vm.callResponse = undefined;
 }

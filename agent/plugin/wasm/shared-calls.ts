@@ -1,6 +1,6 @@
 // Host calls for shared data and shared queues. Unlike Envoy's, they belong to one VM, so they are
 // no channel between workloads. Their content counts against the plug-in's memory limit.
-import { ENTRY_BYTES } from "#agent/plugin/limits.ts";
+import { ENTRY_BYTES } from "#agent/plugin/sandbox/budget.ts";
 import type { HostFunctions } from "#agent/plugin/sandbox/sandbox.ts";
 import { type AbiState, STATUS } from "./abi.ts";
 

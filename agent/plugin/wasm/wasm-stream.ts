@@ -3,9 +3,13 @@
 //   open --event--> running --Continue--> open, or done after the last event
 //                           --Pause--> paused --proxy_continue_stream--> open or done
 //                           --proxy_continue_stream--> continuing, which overrides Pause
+//
+// An event may be queued before it runs. Only its own callback can pass its data on.
+
 import { NO_BYTES } from "#agent/base/bytes.ts";
 import type { Direction, StreamAction, StreamHost } from "#agent/plugin/plugin.ts";
-import type { GuestFunction } from "#agent/plugin/sandbox/sandbox.ts";
+import type { GuestFunction } from "#agent/plugin/sandbox/adapters.ts";
+import type { Steps } from "#agent/plugin/sandbox/executor.ts";
 import { ROOT_ID, VmStream } from "#agent/plugin/vm.ts";
 import type { AbiState, HttpContext } from "./abi.ts";
 
@@ -14,7 +18,7 @@ const CONTINUE = 0;
 const STOP_WITHOUT_BUFFER = 3;
 
 interface Flow {
-  state: "open" | "running" | "continuing" | "paused" | "done";
+  state: "open" | "queued" | "running" | "continuing" | "paused" | "done";
   isEnd: boolean;
   hasBody: boolean;
 }
@@ -30,33 +34,35 @@ export class WasmStream extends VmStream implements HttpContext {
     this.#vm = vm;
   }
 
-  /** As in Envoy, a pause at the headers also stops the delivery of the body. */
-  onHeaders(direction: Direction, isEnd: boolean): StreamAction {
+  protected headerSteps(direction: Direction, isEnd: boolean): Steps {
     const count = this.host.headers(direction)?.size ?? 0;
-    const result = this.#call(direction, this.#callbacks(direction).headers, count, isEnd);
-    return result === CONTINUE ? "continue" : "wait";
+    return this.#call(this.#enqueue(direction, isEnd), this.#callbacks(direction).headers, count);
   }
 
-  protected deliverBody(direction: Direction, length: number, isEnd: boolean): StreamAction {
-    this.#flow(direction).hasBody = true;
-    const result = this.#call(direction, this.#callbacks(direction).body, length, isEnd);
-    if (result === CONTINUE) return "continue";
-    if (result === STOP_WITHOUT_BUFFER) this.setBody(direction, NO_BYTES);
-    return isEnd ? "wait" : "buffer";
+  protected bodySteps(direction: Direction, length: number, isEnd: boolean): Steps {
+    const flow = this.#enqueue(direction, isEnd);
+    flow.hasBody = true;
+    return this.#call(flow, this.#callbacks(direction).body, length, direction);
   }
 
-  onTrailers(direction: Direction): StreamAction {
+  protected trailerSteps(direction: Direction): Steps {
     const count = this.host.trailers(direction)?.size ?? 0;
-    const result = this.#call(direction, this.#callbacks(direction).trailers, count, true);
-    return result === CONTINUE ? "continue" : "wait";
+    return this.#call(this.#enqueue(direction, true), this.#callbacks(direction).trailers, count);
   }
 
-  wants(direction: Direction): boolean {
-    return this.#flow(direction).state !== "done";
+  /** As in Envoy, a pause at the headers also stops the delivery of the body. */
+  protected nextAction(direction: Direction): StreamAction {
+    const { state, hasBody, isEnd } = this.#flow(direction);
+    if (state !== "paused") return "continue";
+    return hasBody && !isEnd ? "buffer" : "wait";
   }
 
-  needsVm(): boolean {
-    return this.wants("request") || this.wants("response");
+  protected isDone(direction: Direction): boolean {
+    return this.#flow(direction).state === "done";
+  }
+
+  protected needsVm(): boolean {
+    return this.#isCreated && !(this.isDone("request") && this.isDone("response"));
   }
 
   hasBody(direction: Direction): boolean {
@@ -71,18 +77,19 @@ export class WasmStream extends VmStream implements HttpContext {
     passOn(flow);
   }
 
-  protected finish(): void {
+  protected closeSteps(): Steps | undefined {
+    return this.#isCreated ? this.#delete() : undefined;
+  }
+
+  *#delete(): Steps {
+    const vm = this.#vm;
     this.#request.state = "done";
     this.#response.state = "done";
-    if (!this.#isCreated) return;
-    const vm = this.#vm;
-    vm.sandbox.run(() => {
-      vm.context = this;
-      vm.callbacks.done?.(this.id);
-      vm.context = this;
-      vm.callbacks.log?.(this.id);
-      vm.callbacks.delete?.(this.id);
-    });
+    vm.context = this;
+    yield vm.executor.call(vm.callbacks.done, this.id);
+    vm.context = this;
+    yield vm.executor.call(vm.callbacks.log, this.id);
+    yield vm.executor.call(vm.callbacks.delete, this.id);
     vm.context = undefined;
   }
 
@@ -94,27 +101,30 @@ export class WasmStream extends VmStream implements HttpContext {
     return direction === "request" ? this.#vm.callbacks.request : this.#vm.callbacks.response;
   }
 
-  #call(
-    direction: Direction,
-    callback: GuestFunction | undefined,
-    size: number,
-    isEnd: boolean,
-  ): number {
-    const vm = this.#vm;
+  #enqueue(direction: Direction, isEnd: boolean): Flow {
     const flow = this.#flow(direction);
-    let result = CONTINUE;
+    flow.state = "queued";
     flow.isEnd = isEnd;
-    vm.sandbox.run(() => {
-      flow.state = "running";
-      vm.context = this;
-      if (!this.#isCreated) vm.callbacks.create?.(this.id, ROOT_ID);
+    return flow;
+  }
+
+  /** `body` is the direction of a callback for body data. */
+  *#call(flow: Flow, callback: GuestFunction | undefined, size: number, body?: Direction): Steps {
+    const vm = this.#vm;
+    flow.state = "running" as Flow["state"]; // a host call can change it
+    vm.context = this;
+    if (!this.#isCreated) {
       this.#isCreated = true;
-      if (callback !== undefined) result = callback(this.id, size, isEnd ? 1 : 0);
-    });
-    if (flow.state === "continuing") result = CONTINUE;
-    if (result === CONTINUE) passOn(flow);
-    else flow.state = "paused";
-    return result;
+      yield vm.executor.call(vm.callbacks.create, this.id, ROOT_ID);
+    }
+    const result = callback
+      ? yield vm.executor.call(callback, this.id, size, flow.isEnd ? 1 : 0)
+      : CONTINUE;
+    if (result === CONTINUE || flow.state === "continuing") passOn(flow);
+    else {
+      flow.state = "paused";
+      if (body !== undefined && result === STOP_WITHOUT_BUFFER) this.setBody(body, NO_BYTES);
+    }
   }
 }
 

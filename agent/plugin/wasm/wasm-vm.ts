@@ -1,7 +1,10 @@
 // Runs a proxy-wasm module: linking, start-up, and the root context's ticks and queue events.
+
 import { bytesOf } from "#agent/base/bytes.ts";
 import type { Timer } from "#agent/base/clock.ts";
 import type { HttpMessage, StreamHost } from "#agent/plugin/plugin.ts";
+import type { GuestFunction } from "#agent/plugin/sandbox/adapters.ts";
+import type { Steps } from "#agent/plugin/sandbox/executor.ts";
 import type { PreparedModule } from "#agent/plugin/sandbox/module.ts";
 import type { HostFunctions } from "#agent/plugin/sandbox/sandbox.ts";
 import { requireStack, Trap } from "#agent/plugin/sandbox/trap.ts";
@@ -17,11 +20,9 @@ import { queueCalls, sharedDataCalls } from "./shared-calls.ts";
 import { bufferCalls, streamCalls } from "./stream-calls.ts";
 import { WasmStream } from "./wasm-stream.ts";
 
-/** The pause after a tick is at least this multiple of its cost, so ticks use at most 5 % of a thread. */
-const TICK_PAUSE_FACTOR = 19;
-const BUDGET_RETRY_MS = 50;
-/** Queue events run for about this long before the thread serves other work. */
-const QUEUE_BATCH_MS = 1;
+/** Queue events run in batches with a pause between them, because each can cause another. */
+const QUEUE_BATCH_EVENTS = 256;
+const QUEUE_PAUSE_MS = 1;
 /** More than an event needs, so that the memory limit also keeps the list of events short. */
 const QUEUE_EVENT_BYTES = 1_024;
 
@@ -33,6 +34,7 @@ export class WasmVm extends Vm<HttpContext> implements AbiState {
   readonly #metrics: CustomMetrics;
   #tickPeriodMs = 0;
   #tickNotBeforeMs = 0;
+  #isTickPending = false;
   #tickTimer: Timer | undefined;
   #queueEvents: number[] = [];
   #queueTimer: Timer | undefined;
@@ -43,8 +45,9 @@ export class WasmVm extends Vm<HttpContext> implements AbiState {
     this.#metrics = metrics;
   }
 
-  initialize(prepared: PreparedModule): void {
-    const exports = this.sandbox.instantiate(prepared, this.#link(prepared.module));
+  *initialize(prepared: PreparedModule): Steps {
+    const { executor, code } = this;
+    const exports = yield* this.sandbox.instantiate(prepared, this.#link(prepared.module));
     this.callbacks = callbacksOf(exports);
     if (!("proxy_abi_version_0_2_1" in exports || "proxy_abi_version_0_2_0" in exports))
       throw rejected(
@@ -52,45 +55,35 @@ export class WasmVm extends Vm<HttpContext> implements AbiState {
       );
     if (this.callbacks.allocate === undefined)
       throw rejected("exports neither proxy_on_memory_allocate nor malloc");
-    if (exports["_initialize"] === undefined) exports["_start"]?.();
+    if (exports["_initialize"] === undefined) yield executor.call(exports["_start"]);
     else {
-      exports["_initialize"]();
-      exports["main"]?.(0, 0);
+      yield executor.call(exports["_initialize"]);
+      yield executor.call(exports["main"]);
     }
-    this.callbacks.create?.(ROOT_ID, 0);
-    if (exports["proxy_on_vm_start"]?.(ROOT_ID, bytesOf(this.code.vmConfiguration).length) === 0)
+    yield executor.call(this.callbacks.create, ROOT_ID);
+    const configure = (name: string, text: string) =>
+      executor.call(exports[name], ROOT_ID, bytesOf(text).length);
+    if ((yield configure("proxy_on_vm_start", code.vmConfiguration)) === 0)
       throw rejected("failed to start: proxy_on_vm_start returned false");
-    if (exports["proxy_on_configure"]?.(ROOT_ID, bytesOf(this.code.configuration).length) === 0)
+    if ((yield configure("proxy_on_configure", code.configuration)) === 0)
       throw rejected("rejected its configuration: proxy_on_configure returned false");
   }
 
-  override stop(): void {
-    this.runInRoot(() => {
-      if (this.callbacks.done?.(ROOT_ID) !== 0) this.callbacks.delete?.(ROOT_ID);
-    });
-    super.stop();
+  override stop(done: () => void): void {
+    this.run(this.#deleteRoot(), () => super.stop(done));
   }
 
   output(data: string | Uint8Array, pointerOut: number, lengthOut: number): number {
     const { memory } = this.sandbox;
-    // The allocator can make host calls, so each level of such a recursion would retain its data.
-    // It could also overwrite `data`, because serialized header maps share one buffer.
     const { allocate } = this.callbacks;
     if (allocate === undefined) throw new Trap("trap", "a host call cannot allocate at this point");
-    this.callbacks.allocate = undefined;
-    const at = data.length === 0 ? 0 : allocate(data.length);
-    this.callbacks.allocate = allocate;
+    const at = data.length === 0 ? 0 : this.executor.callNested(allocate, data.length);
     if (at === 0 && data.length > 0)
       throw new Trap("memory_limit", "the module's allocator failed");
     memory.write(at, data);
     memory.setU32(pointerOut, at);
     memory.setU32(lengthOut, data.length);
     return STATUS.ok;
-  }
-
-  runInRoot(task: () => void): void {
-    this.context = undefined;
-    this.sandbox.run(task);
   }
 
   setTickPeriod(periodMs: number): void {
@@ -102,7 +95,7 @@ export class WasmVm extends Vm<HttpContext> implements AbiState {
   notifyQueue(id: number): void {
     this.sandbox.reserve(QUEUE_EVENT_BYTES);
     this.#queueEvents.push(id);
-    this.#scheduleQueueEvents(1);
+    this.#scheduleQueueEvents();
   }
 
   protected createStream(id: number, host: StreamHost): HttpContext {
@@ -117,37 +110,53 @@ export class WasmVm extends Vm<HttpContext> implements AbiState {
     this.#metrics.resetGauges();
   }
 
+  *#callRoot(callback: GuestFunction | undefined, argument = 0): Steps {
+    this.context = undefined;
+    yield this.executor.call(callback, ROOT_ID, argument);
+  }
+
+  *#deleteRoot(): Steps {
+    this.context = undefined;
+    if ((yield this.executor.call(this.callbacks.done, ROOT_ID)) !== 0)
+      yield* this.#callRoot(this.callbacks.delete);
+  }
+
   #scheduleTick(): void {
     this.#tickTimer?.cancel();
-    if (this.#tickPeriodMs === 0) return;
-    const { account, clock, timers } = this.deps;
+    if (this.#tickPeriodMs === 0 || this.#isTickPending) return;
+    const { clock, timers, limits } = this.deps;
     const delayMs = Math.max(this.#tickPeriodMs, this.#tickNotBeforeMs - clock.nowMs());
     this.#tickTimer = timers.after(delayMs, () => {
-      const beforeMs = account.cpuMs;
-      const hasCpu = account.hasCpu();
-      if (hasCpu) this.runInRoot(() => this.callbacks.tick?.(ROOT_ID));
-      const pauseMs = hasCpu ? (account.cpuMs - beforeMs) * TICK_PAUSE_FACTOR : BUDGET_RETRY_MS;
-      this.#tickNotBeforeMs = clock.nowMs() + pauseMs;
-      this.#scheduleTick();
+      this.#isTickPending = true;
+      this.run(this.#callRoot(this.callbacks.tick), () => {
+        const pauseMs = this.executor.taskCpuMs * (100 / limits.tickCpuPercent - 1);
+        this.#tickNotBeforeMs = clock.nowMs() + pauseMs;
+        this.#isTickPending = false;
+        this.#scheduleTick();
+      });
     });
   }
 
-  #scheduleQueueEvents(delayMs: number): void {
+  #scheduleQueueEvents(): void {
     if (this.#queueTimer !== undefined || this.#queueEvents.length === 0) return;
     requireStack();
-    const { account, timers } = this.deps;
-    this.#queueTimer = timers.after(delayMs, () => {
-      const untilMs = account.cpuMs + QUEUE_BATCH_MS;
-      const events = this.#queueEvents;
-      const count = events.length;
-      let done = 0;
-      for (; done < count && account.cpuMs < untilMs && account.hasCpu(); done++)
-        this.runInRoot(() => this.callbacks.queueReady?.(ROOT_ID, events[done] as number));
-      events.splice(0, done);
-      this.sandbox.reserve(-done * QUEUE_EVENT_BYTES);
-      this.#queueTimer = undefined;
-      this.#scheduleQueueEvents(done === 0 ? BUDGET_RETRY_MS : 1);
-    });
+    this.#queueTimer = this.deps.timers.after(QUEUE_PAUSE_MS, () =>
+      this.run(this.#deliverQueueEvents(), () => {
+        this.#queueTimer = undefined;
+        this.#scheduleQueueEvents();
+      }),
+    );
+  }
+
+  *#deliverQueueEvents(): Steps {
+    const events = this.#queueEvents;
+    const count = Math.min(events.length, QUEUE_BATCH_EVENTS);
+    let done = 0;
+    // A preemption ends the batch, so that its events do not share one CPU limit.
+    while (done < count && this.executor.taskCpuMs === 0)
+      yield* this.#callRoot(this.callbacks.queueReady, events[done++]);
+    events.splice(0, done);
+    this.sandbox.reserve(-done * QUEUE_EVENT_BYTES);
   }
 
   /** SDKs import functions that they never call, so an unsupported one fails only when called. */

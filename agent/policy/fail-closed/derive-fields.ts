@@ -72,7 +72,7 @@ const OVERRIDES: readonly (readonly [path: RegExp, form: FieldForm])[] = [
   [/^MeshConfig\.extensionProviders\.(envoyFileAccessLog|envoyOtelAls|syslog)$/, "mapping"],
   [/^MeshConfig\.extensionProviders\.(prometheus|opentelemetry)$/, "mapping"],
   [/^MeshConfig\.extensionProviders\.envoyRateLimit$/, "rateLimitService"],
-  [/^MeshConfig\.(audit|staging|tcpKeepalive)$/, "mapping"],
+  [/^MeshConfig\.(audit|pluginLimits|staging|tcpKeepalive)$/, "mapping"],
   [/^Sidecar\.(inboundConnectionPool|ingress\.connectionPool)$/, "mapping"],
   [/^Gateway\.servers$/, "gatewayServers"],
   [/^(KubernetesGateway|ListenerSet)\.listeners$/, "listeners"],

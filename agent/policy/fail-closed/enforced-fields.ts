@@ -21,6 +21,7 @@ export const REPORTING_FIELDS = [
   "audit",
   "staging", // only servers read it
   "tcpKeepalive",
+  "pluginLimits",
 ];
 
 /** Maps `KIND.FIELD` to the form of its value, or to its allowed values. */

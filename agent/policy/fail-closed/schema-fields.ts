@@ -565,6 +565,7 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     accessLogEncoding: ["TEXT","JSON"],
     jwtIssuer: "text",
     staging: "mapping",
+    pluginLimits: "mapping",
     audit: "mapping",
   },
   "MeshConfig.pathNormalization": {

@@ -649,7 +649,12 @@ export class Exchange
     const head = this.#context.responseHead;
     let fields = this.#responseFields(head);
     for (const filter of this.filters.toReversed()) {
-      const edited = filter.onUpgrade?.(head, fields) ?? fields;
+      const edited = filter.onUpgrade?.(head, fields, () => upstream.repeatHead()) ?? fields;
+      if (edited === "wait") {
+        this.#awaitFilters();
+        upstream.holdHead(bytes, head.start, end);
+        return;
+      }
       if (edited !== undefined && "is" in edited) {
         this.interrupt(edited);
         return;

@@ -52,8 +52,15 @@ export interface StreamFilter extends RequestReceiver, ResponseReceiver {
   onForward(head: RequestHead, fields: Uint8Array): Uint8Array | undefined;
   /** Returns false if the filter has already seen a response. The reply then bypasses it. */
   onLocalReply?(reply: LocalReply): boolean;
-  /** Filters a 101 at once. Returns all edits of its head, or the reply that replaces it. */
-  onUpgrade?(head: ResponseHead, plan: FieldPlan | undefined): FieldPlan | LocalReply;
+  /**
+   * Filters a 101. Returns all edits of its head, or the reply that replaces it. After `wait`, the
+   * filter calls `retry` from a flush(), and all filters get the 101 again.
+   */
+  onUpgrade?(
+    head: ResponseHead,
+    plan: FieldPlan | undefined,
+    retry: () => void,
+  ): FieldPlan | LocalReply | "wait";
   /** Sends queued output, which can end the exchange. Called in the same event as each input. */
   flush?(): void;
   /** Called once, when the request ends for any reason. */

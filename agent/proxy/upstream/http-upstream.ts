@@ -144,7 +144,7 @@ export class HttpUpstream extends ErrorBoundary {
   readonly #interim = new InterimAllowance();
   /** True if an interim response was forwarded. */
   #hasInterim = false;
-  /** An incomplete response head. */
+  /** An incomplete or held response head. */
   #partialHead: ByteBuffer | undefined;
   #isCounted = true;
   /** Undefined if the connection's duration is unlimited. */
@@ -334,10 +334,26 @@ export class HttpUpstream extends ErrorBoundary {
       this.#receiveHead(this.exchange, bytes, start, end, end + EDIT_HEADROOM);
       return;
     }
-    if (!partial.addToHead(bytes, start, end)) return;
+    if (partial.addToHead(bytes, start, end)) this.#receiveStoredHead();
+  }
+
+  /** Stores a 101 and the bytes behind it, and stops reading until repeatHead(). */
+  holdHead(bytes: Uint8Array, start: number, end: number): void {
+    this.#partialHead = new ByteBuffer();
+    this.#partialHead.add(bytes, start, end);
+    this.pause();
+  }
+
+  repeatHead(): void {
+    this.resume();
+    this.#receiveStoredHead();
+  }
+
+  #receiveStoredHead(): void {
+    const joined = this.#partialHead?.take();
     this.#partialHead = undefined;
-    const joined = partial.take();
-    this.#receiveHead(this.exchange, joined, 0, joined.length - EDIT_HEADROOM, joined.length);
+    if (joined !== undefined && this.exchange !== undefined)
+      this.#receiveHead(this.exchange, joined, 0, joined.length - EDIT_HEADROOM, joined.length);
   }
 
   #receiveHead(

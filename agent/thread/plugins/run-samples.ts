@@ -1,10 +1,11 @@
 // Wires the sandbox for `meshctl resource plugin test`: the limits of a data thread, with samples in place of
 // a network. All plug-ins of the documents run in chain order, regardless of their selectors.
+
 import type { PluginTestReport, Sample } from "#agent/api/extensions/plugin-samples.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Log, LogFields } from "#agent/base/log.ts";
+import { PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
 import { systemTimers } from "#agent/os/sys/clock.ts";
-import { PLUGIN_LIMITS } from "#agent/plugin/limits.ts";
 import type { PluginHost } from "#agent/plugin/plugin.ts";
 import { SandboxRuntime } from "#agent/plugin/runtime.ts";
 import type { PreparedModule } from "#agent/plugin/sandbox/module.ts";
@@ -32,10 +33,14 @@ export async function runSamples(
     systemTimers(),
     logInto(() => current),
   );
-  const runtime = new SandboxRuntime(PLUGIN_LIMITS, {
-    ...deps,
-    moduleOf: (code) => modules.get(moduleKey(code)),
-  });
+  const runtime = new SandboxRuntime(
+    PLUGIN_LIMITS,
+    {
+      ...deps,
+      moduleOf: (code) => modules.get(moduleKey(code)),
+    },
+    Number.POSITIVE_INFINITY, // no other work shares this thread, so a message waits only if it is paused
+  );
   const host = hostOf(() => current);
   const plugins = compileAllPlugins(documents).map((config) => ({
     config,

@@ -1,6 +1,8 @@
 // Wires the sandbox to the operating system, for data threads, the config server and the CLI.
+
 import type { Timers } from "#agent/base/clock.ts";
 import { type Log, SILENT_LOG } from "#agent/base/log.ts";
+import type { PluginLimits } from "#agent/base/plugin-limits.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { SystemRandom } from "#agent/os/sys/system-random.ts";
@@ -16,6 +18,7 @@ export const sandboxDeps = (timers: Timers, log: Log): PluginDeps => ({
   threadCpuMs,
   random: new SystemRandom(),
   timers,
+  defer: (task) => void setImmediate(task),
   log,
 });
 
@@ -23,16 +26,17 @@ export const sandboxDeps = (timers: Timers, log: Log): PluginDeps => ({
 export async function startOnce(
   code: PluginConfig["code"],
   bytes?: Uint8Array,
+  limits?: PluginLimits,
 ): Promise<Result<PreparedModule, string>> {
   const timers = systemTimers();
-  // A start can take half a second, so the event loop runs between two of them.
+  // Each start has its own time slice, so the event loop runs between two of them.
   await new Promise((resolve) => setImmediate(resolve));
   const prepared =
     bytes === undefined
       ? ok(await (await import("#agent/plugin/lua/interpreter.ts")).prepareLua(timers))
       : await prepareModule(bytes, timers);
   if (!prepared.ok) return err(`is not a usable module: ${prepared.error}`);
-  const failure = checkPlugin(code, prepared.value, sandboxDeps(timers, SILENT_LOG));
+  const failure = await checkPlugin(code, prepared.value, sandboxDeps(timers, SILENT_LOG), limits);
   if (failure === undefined) return prepared;
   if (failure.line === undefined || code.is !== "lua")
     return err(`does not start: ${failure.message}`);

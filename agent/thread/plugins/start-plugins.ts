@@ -1,6 +1,6 @@
 // Installs the plug-in filter and its sandbox in a data thread.
+import { PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
 import type { PluginUnavailable } from "#agent/control/supervisor/thread-messages.ts";
-import { PLUGIN_LIMITS } from "#agent/plugin/limits.ts";
 import { SandboxRuntime } from "#agent/plugin/runtime.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { installPlugins } from "#agent/proxy/filters/plugins/filter.ts";
@@ -12,6 +12,7 @@ const REPORT_INTERVAL_MS = 5_000;
 /** `report` receives the plug-ins that cannot run, for `meshctl status`. */
 export function startPlugins(
   plane: ProxyContext,
+  loop: { yieldSoon(): void },
   modules: ThreadModules,
   report: (message: PluginUnavailable) => void,
 ): void {
@@ -19,25 +20,25 @@ export function startPlugins(
   const runtime = new SandboxRuntime(PLUGIN_LIMITS, {
     ...sandboxDeps(wheel, log),
     metrics,
+    defer(task) {
+      setImmediate(task);
+      loop.yieldSoon();
+    },
     moduleOf: (code) => modules.moduleOf(code),
   });
   installPlugins(plane, {
     load(config, host) {
-      const plugin = runtime.load(config, host);
       const { name, revision, code } = config;
       let nextReportMs = 0;
-      return {
-        release: () => plugin.release(),
-        open(stream) {
-          const opened = plugin.open(stream);
+      return runtime.load(config, {
+        ...host,
+        onUnavailable({ message: reason }) {
           // The main thread reports a missing module itself.
-          if (opened.is === "failure" && clock.nowMs() >= nextReportMs && modules.moduleOf(code)) {
-            nextReportMs = clock.nowMs() + REPORT_INTERVAL_MS;
-            report({ type: "plugin_unavailable", name, revision, reason: opened.message });
-          }
-          return opened;
+          if (clock.nowMs() < nextReportMs || !modules.moduleOf(code)) return;
+          nextReportMs = clock.nowMs() + REPORT_INTERVAL_MS;
+          report({ type: "plugin_unavailable", name, revision, reason });
         },
-      };
+      });
     },
   });
 }

@@ -82,9 +82,12 @@ test("plugin test shows a module's changes and cost, and fails on an endless loo
     /GET \/: 200 from the app\n {2}request {2}\+ x-plugin: \{"a":1\}.*default\/m-wasm +[\d.]+ us/s,
   );
   expect(exitCode).toBe(0);
-  expect(await run(module, "-H", "x-loop: 1")).toMatchObject({
+  const limited = `{apiVersion: extensions.istio.io/v1alpha1, kind: WasmPlugin, metadata: {name: m-wasm}, spec: {url: "file://${module}"}}
+---
+{apiVersion: ironmesh.dev/v1, kind: MeshConfig, metadata: {name: mesh, namespace: istio-system}, spec: {pluginLimits: {callbackCpu: 20ms}}}`;
+  expect(await run(file("limited.yaml", limited), "-H", "x-loop: 1")).toMatchObject({
     exitCode: 1,
-    out: expect.stringMatching(/503 from default\/m-wasm.*FAILED.*CPU/s),
+    out: expect.stringMatching(/503 from default\/m-wasm.*FAILED.*20ms.*pluginLimits.callbackCpu/s),
   });
 });
 

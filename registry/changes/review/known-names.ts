@@ -1,6 +1,7 @@
 // Warns about references (agent/api/references.ts) whose target the mesh lacks. Every role may list
 // these names, so a warning reveals nothing. Patterns, and other trust domains, are not checked.
 
+import { PLUGIN_KINDS } from "#agent/api/extensions/plugin-resources.ts";
 import { kindOf } from "#agent/api/kinds.ts";
 import { type Reference, referencesIn } from "#agent/api/references.ts";
 import { qualifiedNameOf, readDestinationRule, titleOf } from "#agent/api/resource.ts";
@@ -109,6 +110,10 @@ export class KnownNames {
         if (name === "mesh") return undefined;
         const list = () => this.#ofKind("Gateway").map(qualifiedNameOf);
         return { noun: "Gateway", name: qualifiedGateway(name, namespace), absence: MISSING, list };
+      }
+      case "plugin": {
+        const list = () => PLUGIN_KINDS.flatMap((kind) => this.#ofKind(kind)).map(qualifiedNameOf);
+        return { noun: "plug-in", name, absence: MISSING, list };
       }
       case "service": {
         const list = () => [

@@ -1,15 +1,16 @@
 // Runs modules built with the proxy-wasm Rust SDK (test/plugins/rust) in the sandbox.
+
 import { expect, test } from "bun:test";
 import { execFileSync } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { bytesOf } from "#agent/base/bytes.ts";
-import { PLUGIN_LIMITS } from "#agent/plugin/limits.ts";
+import { MIB, PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
 import { Exchange, Harness } from "#test/support/plugins/harness.ts";
 
 const folder = execFileSync("bash", [".ci/wasm-plugins"], { encoding: "utf8" }).trim();
 
 async function load(name: string, configuration = "") {
-  const harness = new Harness(PLUGIN_LIMITS);
+  const harness = new Harness({ ...PLUGIN_LIMITS, callbackCpuMs: 500, memoryBytes: 64 * MIB });
   return {
     harness,
     plugin: await harness.wasm(readFileSync(`${folder}/${name}.wasm`), { configuration }),
@@ -100,9 +101,9 @@ test("a module uses shared data, a metric, a queue and ticks", async () => {
 
 test("a panic, a loop and a leak each fail one request", async () => {
   const { harness, plugin } = await load("faults");
-  const reasons = ["panic", "loop", "allocate", "none"].map(
-    (fault) => new Exchange(plugin, { "x-fault": fault }).close().failure?.reason,
-  );
+  const reasons = [];
+  for (const fault of ["panic", "loop", "allocate", "none"])
+    reasons.push((await new Exchange(plugin, { "x-fault": fault }).outcome())?.reason);
   expect(reasons).toEqual(["trap", "cpu_limit", "memory_limit", undefined]);
   expect(harness.logs[0]?.["text"]).toContain("requested by x-fault");
 });

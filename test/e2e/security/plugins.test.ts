@@ -34,6 +34,16 @@ spec:
   lua: { inlineCode: 'function envoy_on_response(h) h:headers():add("x-version", "n") end' }
 `;
 
+/** Each hostile request would otherwise take seconds. */
+const LIMITS = `
+apiVersion: ironmesh.dev/v1
+kind: MeshConfig
+metadata: { name: mesh, namespace: istio-system }
+spec:
+  pluginLimits:
+    overrides: [{ plugin: default/tested, callbackCpu: 50ms, memory: 64Mi }]
+`;
+
 /** A gateway on a, whose script calls the backend by the name of a CLUSTER patch. */
 const GATEWAY = `
 apiVersion: ironmesh.dev/v1
@@ -205,7 +215,7 @@ describe.skipIf(!can)("plug-ins", () => {
     const app = `require("http").createServer((_, response) => response.end()).listen(${VERSIONS.one})`;
     mesh.hosts.spawn("b", ["node", "-e", app], { uid: UID.versionOne, log: "neighbour" });
     await mesh.meshctl("host", "grant", "add", "b", "other/neighbour");
-    await mesh.apply(NEIGHBOUR);
+    await mesh.apply(`${NEIGHBOUR}---${LIMITS}`);
     await eventually(
       "the neighbour responds",
       async () => distinct(await send("neighbour.other.mesh")) === "200:n",
@@ -239,11 +249,6 @@ describe.skipIf(!can)("plug-ins", () => {
 
   test("see every request during an upgrade of the agent", async () => {
     await install(await version(4));
-    await eventually(
-      "the namespace has CPU budget again",
-      async () => distinct(await send()) === "200:4",
-      PATIENCE_MS,
-    );
     expect(
       await underLoad("web", async () =>
         expect(await mesh.upgrade("b")).toMatchObject({ code: 0 }),

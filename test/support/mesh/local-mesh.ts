@@ -121,7 +121,7 @@ const first = await load(file, 0);
 if (first === undefined) process.exit(1);
 const meshPort = local.listenMesh(await makeKeys(first));
 const modules = new ThreadModules();
-startPlugins(local.plane, modules, ({ name, reason }) => console.error(`${name}: ${reason}`));
+startPlugins(local.plane, loop, modules, ({ name, reason }) => console.error(`${name}: ${reason}`));
 const serve = async (): Promise<void> => {
   const snapshot = await load(file, meshPort);
   if (snapshot === undefined) return;

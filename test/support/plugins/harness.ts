@@ -1,12 +1,13 @@
 // Runs plug-ins in the real sandbox, with in-memory requests and virtual timers.
+
 import { bytesOf, concat } from "#agent/base/bytes.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { LineLog } from "#agent/base/log.ts";
+import { PLUGIN_LIMITS, type PluginLimits } from "#agent/base/plugin-limits.ts";
 import { systemTimers } from "#agent/os/sys/clock.ts";
 import { threadCpuMs } from "#agent/os/sys/thread-cpu.ts";
 import type { PluginDeps } from "#agent/plugin/deps.ts";
 import { writePairs } from "#agent/plugin/header-pairs.ts";
-import { PLUGIN_LIMITS, type PluginLimits } from "#agent/plugin/limits.ts";
 import { prepareLua } from "#agent/plugin/lua/interpreter.ts";
 import type {
   Direction,
@@ -42,10 +43,16 @@ export const NO_CPU_LIMITS: PluginLimits = {
   ...PLUGIN_LIMITS,
   callbackCpuMs: 20_000,
   startCpuMs: 20_000,
-  plugin: { ...PLUGIN_LIMITS.plugin, cpuBurstMs: 1e6 },
-  workload: { ...PLUGIN_LIMITS.workload, cpuBurstMs: 1e6 },
-  namespace: { ...PLUGIN_LIMITS.namespace, cpuBurstMs: 1e6 },
 };
+
+/** Lets deferred tasks and promises run, at least once. A trap is reported through a promise. */
+export async function turnsUntil(isDone = () => true): Promise<void> {
+  for (let turn = 0; turn < 20_000; turn++) {
+    await new Promise((resolve) => setImmediate(resolve));
+    if (isDone()) return;
+  }
+  throw new Error("the plug-ins did not finish");
+}
 
 export async function prepared(bytes: Uint8Array): Promise<PreparedModule> {
   const result = await prepareModule(bytes, systemTimers());
@@ -67,8 +74,12 @@ export class Harness implements PluginHost {
   readonly #modules = new Map<LuaCode | WasmCode, PreparedModule>();
   #burntMs = 0;
 
-  /** With `virtual` time, only burn() uses CPU time. An endless loop then never ends. */
-  constructor(limits = NO_CPU_LIMITS, time: "real" | "virtual" = "real") {
+  /** With `virtual` time, only burn() uses CPU time. An endless loop then never ends. By default nothing is preempted. */
+  constructor(
+    limits = NO_CPU_LIMITS,
+    time: "real" | "virtual" = "real",
+    sliceMs = Number.POSITIVE_INFINITY,
+  ) {
     const series = (name: string, labels: Readonly<Record<string, string>>) => {
       const key = [name, ...Object.values(labels)].join(" ");
       const add = (amount: number) =>
@@ -84,14 +95,19 @@ export class Harness implements PluginHost {
           : this.clock,
       threadCpuMs: time === "real" ? threadCpuMs : () => this.#burntMs,
       timers: this.clock,
+      defer: (task) => void setImmediate(task),
       random: new SeededRandom(1),
       log: new LineLog("info", { write: (line) => this.logs.push(JSON.parse(line)), wallMs }),
       metrics: { counter: series, gauge: series, histogram: series },
     };
-    this.runtime = new SandboxRuntime(limits, {
-      ...this.deps,
-      moduleOf: (code) => this.#modules.get(code),
-    });
+    this.runtime = new SandboxRuntime(
+      limits,
+      {
+        ...this.deps,
+        moduleOf: (code) => this.#modules.get(code),
+      },
+      sliceMs,
+    );
   }
 
   async lua(source: string, name = "shop/test"): Promise<Plugin> {
@@ -224,6 +240,11 @@ export class Exchange implements StreamHost {
   sendTrailers(direction: Direction, trailers: Record<string, string>): this {
     this[direction].trailers = new Fields(trailers);
     return this.resume(direction, this.#stream?.onTrailers(direction));
+  }
+  /** Closes the exchange once the request has continued or failed. Returns the failure. */
+  async outcome(): Promise<PluginFailure | undefined> {
+    await turnsUntil(() => this.failure !== undefined || this.request.action === "continue");
+    return this.close().failure;
   }
   close(): this {
     this.#stream?.close();

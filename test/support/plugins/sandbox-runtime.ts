@@ -1,4 +1,5 @@
 // The real sandbox for a data plane in a test.
+import { PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
 import { systemTimers } from "#agent/os/sys/clock.ts";
 import type { PluginDeps } from "#agent/plugin/deps.ts";
 import { prepareLua } from "#agent/plugin/lua/interpreter.ts";
@@ -23,5 +24,21 @@ export async function sandboxRuntime(
       timers,
       moduleOf: (code) => (code.is === "lua" ? lua : byHash.get(code.sha256)),
     },
+    Number.POSITIVE_INFINITY,
   );
+}
+
+/** Runs a module, or else scripts, with the real time slice. Each slice of fuel takes 0.25 ms. */
+export async function preemptingRuntime(timers: PluginDeps["timers"], bytes?: Uint8Array) {
+  const module = await (bytes ? prepared(bytes) : prepareLua(systemTimers()));
+  const { deps, logs } = new Harness();
+  let readings = 0;
+  const runtime = new SandboxRuntime(PLUGIN_LIMITS, {
+    ...deps,
+    timers,
+    clock: { nowMs: () => readings++ / 4, wallMs: () => 0 },
+    threadCpuMs: () => readings / 4,
+    moduleOf: () => module,
+  });
+  return { runtime, logs };
 }

@@ -43,6 +43,31 @@ test("plug-ins of both kinds are ordered by phase, then descending priority, the
   ).toBe("f:authn g:authz e:stats d:router a:router b:router c:router");
 });
 
+const limits = (spec: string) =>
+  `{apiVersion: ironmesh.dev/v1, kind: MeshConfig, metadata: {name: mesh, namespace: istio-system}, spec: {pluginLimits: {${spec}}}}`;
+
+test("an override replaces single limits of the mesh, and restarts only its own plug-in", () => {
+  const mesh = "callbackCpu: 1s, memory: 1Mi";
+  const before = pluginsOf(lua("a"), lua("b"), limits(mesh));
+  const after = pluginsOf(
+    lua("a"),
+    lua("b"),
+    limits(`${mesh}, overrides: [{plugin: default/b, memory: 2Mi}]`),
+  );
+  expect(after[0]).toEqual(before[0]);
+  expect(after[1]?.limits).toEqual({ callbackCpuMs: 1_000, memoryBytes: 2_097_152 });
+  expect(after[1]?.revision).not.toBe(before[1]?.revision);
+});
+
+test.each([
+  ["bufferedBody: 1Gi", "at most 12Mi"],
+  ["callbackCpu: 0s", "must be a positive value"],
+  ["overrides: [{plugin: a/b, memory: 2Gi}]", "exceeds the `workloadMemory`"],
+  ["overrides: [{plugin: a/b}, {plugin: a/b}]", "named twice"],
+])("the plug-in limits `%s` are rejected", (spec, reason) => {
+  expect(JSON.stringify(readResources(limits(spec), "limits.yaml").problems)).toContain(reason);
+});
+
 test("EnvoyFilter patches insert their filters relative to Istio's chain", () => {
   const patches = [
     filter(

@@ -2,10 +2,11 @@
 
 import { pinnedDigest } from "#agent/api/extensions/module-source.ts";
 import type { PluginCode } from "#agent/api/extensions/plugin-code.ts";
+import { configuredLimits } from "#agent/api/extensions/plugin-limits.ts";
 import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
-import { sortSources } from "#agent/policy/compile/inputs/sources.ts";
+import { type Sources, sortSources } from "#agent/policy/compile/inputs/sources.ts";
 import { matchesListener, type PluginConfig } from "#agent/policy/plugins.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
 import { type ChainInputs, type ChainPlugin, pluginChain } from "./plugin-chain.ts";
@@ -44,7 +45,9 @@ export function compilePlugins(inputs: FilterInputs): readonly PluginConfig[] | 
     name,
     { host: hosts.resolve(host, workload.namespace), port },
   ]);
-  return plugins.length === 0 ? undefined : pluginConfigs(plugins, Object.fromEntries(clusters));
+  return plugins.length === 0
+    ? undefined
+    : pluginConfigs(plugins, Object.fromEntries(clusters), sources);
 }
 
 /** The plug-ins of these resources in chain order, as if each selected every request. */
@@ -54,6 +57,7 @@ export function compileAllPlugins(resources: readonly ResourceDocument[]): Plugi
   return pluginConfigs(
     pluginChain({ sources, rootNamespace: ROOT_NAMESPACE, problems, scopeOf: () => ({}) }).plugins,
     {},
+    sources,
   );
 }
 
@@ -61,6 +65,7 @@ export function compileAllPlugins(resources: readonly ResourceDocument[]): Plugi
 function pluginConfigs(
   plugins: readonly ChainPlugin[],
   clusters: PluginConfig["clusters"],
+  { MeshConfig: [meshConfig] }: Pick<Sources, "MeshConfig">,
 ): PluginConfig[] {
   const counts = new Map<string, number>();
   return plugins.map(({ rule, phase, match, scope, code, annotations }) => {
@@ -68,10 +73,12 @@ function pluginConfigs(
     const count = (counts.get(name) ?? 0) + 1;
     counts.set(name, count);
     const strategy = code?.failStrategy ?? (code?.is === "lua" ? "FAIL_RELOAD" : "FAIL_CLOSE");
+    const limits = configuredLimits(meshConfig?.spec.pluginLimits, name);
     const behaviour = {
       failStrategy: FAIL_STRATEGIES[strategy],
       code: compileCode(code, annotations),
       clusters,
+      ...(limits && { limits }),
     };
     return {
       name: count === 1 ? name : `${name}#${count}`,

@@ -3,7 +3,7 @@
 import { copyBytes } from "#agent/base/copy-bytes.ts";
 import { type CloseReason, IGNORE, type Stream } from "#agent/base/net/net.ts";
 
-/** Maximum response size, including the head. The rest of a longer response is not read. */
+/** Default maximum response size, including the head. The rest of a longer response is not read. */
 const RESPONSE_BYTES_MAX = 262_144;
 /** Initial buffer size. Most responses are one head and one small message. */
 const RESPONSE_BYTES_INITIAL = 512;
@@ -23,6 +23,7 @@ export class ProviderCall implements Stream {
   readonly peerPort = 0;
   /** Called before the response grows by this many bytes. False truncates the response. */
   reserve: ((bytes: number) => boolean) | undefined;
+  responseBytesMax = RESPONSE_BYTES_MAX;
   isTruncated = false;
   readonly #deps: ProviderCallDeps;
   readonly #done: (response: Uint8Array) => void;
@@ -68,7 +69,7 @@ export class ProviderCall implements Stream {
   }
 
   write(bytes: Uint8Array, start: number, end: number): number {
-    const room = this.reserve?.(end - start) === false ? 0 : RESPONSE_BYTES_MAX - this.#end;
+    const room = this.reserve?.(end - start) === false ? 0 : this.responseBytesMax - this.#end;
     const stop = Math.min(end, start + room);
     this.#append(bytes, start, stop);
     if (stop < end) {

@@ -11,20 +11,16 @@ import {
 } from "#agent/plugin/http/message-headers.ts";
 import type { HttpCall, HttpMessage, PluginHost } from "#agent/plugin/plugin.ts";
 import { fromBinaryString } from "#agent/plugin/sandbox/guest-memory.ts";
-import type { PluginConfig } from "#agent/policy/plugins.ts";
+import { limitOf, type PluginConfig } from "#agent/policy/plugins.ts";
 import type { HeaderField } from "#agent/policy/routing.ts";
 import { readReply } from "#agent/protocol/ext-authz/reply.ts";
 import type { ClientView } from "#agent/proxy/context/mesh-view.ts";
 import { connectorToProvider } from "#agent/proxy/context/provider-calls.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { ProviderCall } from "#agent/proxy/filters/ext-authz/call.ts";
+import { LimitLog } from "./limit-log.ts";
 import { isFraming, lineOf, parseLines, readFields } from "./wire.ts";
 
-/** For each plug-in and thread. */
-const CALLS_MAX = 1_024;
-/** The requests and unfinished responses of those calls. */
-const BYTES_MAX = 16_777_216;
-const TIMEOUT_MS_MAX = 30_000;
 const ISTIO_CLUSTER = /^outbound\|(\d{1,5})\|\|([^|]+)$/;
 const PSEUDO = [":method", ":path", ":authority"];
 
@@ -42,12 +38,14 @@ export interface HttpCallDeps {
 export class HttpCalls {
   readonly #config: PluginConfig;
   readonly #deps: HttpCallDeps;
+  readonly #limitLog: LimitLog;
   #calls = 0;
   #bytes = 0;
 
   constructor(config: PluginConfig, deps: HttpCallDeps) {
     this.#config = config;
     this.#deps = deps;
+    this.#limitLog = new LimitLog(deps.proxy);
   }
 
   /** See PluginHost.httpCall(). */
@@ -57,12 +55,18 @@ export class HttpCalls {
   ): ReturnType<PluginHost["httpCall"]> {
     const target = this.#targetOf(call.cluster);
     if (target === undefined) return "unknown_cluster";
-    if (this.#calls >= CALLS_MAX || this.#bytes >= BYTES_MAX) return "too_many_calls";
+    if (
+      !this.#allows("openCalls", this.#calls + 1) ||
+      !this.#allows("callMemoryBytes", this.#bytes + 1)
+    )
+      return "too_many_calls";
     const bytes = encodeCall(call);
     if (bytes === undefined) return "invalid_request";
-    const { http2 } = this.#deps.proxy.deps;
+    const { http2, clock } = this.#deps.proxy.deps;
     const isHead = call.headers.some(([name, value]) => name === ":method" && value === "HEAD");
-    const timeoutMs = Math.min(call.timeoutMs || TIMEOUT_MS_MAX, TIMEOUT_MS_MAX);
+    const timeoutMsMax = limitOf(this.#config, "callTimeoutMs");
+    const startMs = clock.nowMs();
+    const timeoutMs = Math.min(call.timeoutMs || timeoutMsMax, timeoutMsMax);
     let isOpen = true;
     let heldBytes = bytes.length;
     const end = (): void => {
@@ -72,10 +76,15 @@ export class HttpCalls {
     const stream = new ProviderCall(http2, (response) => {
       if (!isOpen) return;
       end();
+      if (clock.nowMs() - startMs >= timeoutMsMax)
+        this.#limitLog.exceeded(this.#config, "callTimeoutMs");
       done(stream.isTruncated ? undefined : this.#decode(response, isHead));
     });
+    stream.responseBytesMax = limitOf(this.#config, "callResponseBytes");
     stream.reserve = (length) => {
-      if (!isOpen || this.#bytes + length > BYTES_MAX) return false;
+      if (!isOpen || stream.isTruncated) return false;
+      if (!this.#allows("callResponseBytes", heldBytes - bytes.length + length)) return false;
+      if (!this.#allows("callMemoryBytes", this.#bytes + length)) return false;
       heldBytes += length;
       this.#count(0, length);
       return true;
@@ -92,6 +101,12 @@ export class HttpCalls {
       end();
       http2.soon(() => stream.cancel());
     };
+  }
+
+  #allows(limit: Parameters<LimitLog["exceeded"]>[1], amount: number): boolean {
+    if (amount <= limitOf(this.#config, limit)) return true;
+    this.#limitLog.exceeded(this.#config, limit);
+    return false;
   }
 
   #count(calls: number, bytes: number): void {

@@ -2,13 +2,13 @@
 
 import { foldName } from "#agent/plugin/http/message-headers.ts";
 import type { LoadedPlugin } from "#agent/plugin/http/stage.ts";
-import type { PluginFailure } from "#agent/plugin/plugin.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
-import type { PluginConfig, PluginPhase } from "#agent/policy/plugins.ts";
+import type { PluginPhase } from "#agent/policy/plugins.ts";
 import type { FilterRequest, OutboundRequest } from "#agent/proxy/context/http-filter.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { perThread } from "#agent/proxy/filters/factory.ts";
 import { claimHeadersOf } from "#agent/proxy/filters/jwt.ts";
+import { LimitLog } from "./limit-log.ts";
 import { ResponseScratch } from "./response.ts";
 import type { SharedPlugin } from "./shared-plugin.ts";
 import { HeadPool } from "./stored-head.ts";
@@ -18,8 +18,6 @@ export type PluginRequest = FilterRequest | OutboundRequest;
 export const PHASES: readonly PluginPhase[] = ["authn", "authz", "stats", "router"];
 /** The first phase after authorization. */
 export const STATS = PHASES.indexOf("stats");
-
-const WARNING_INTERVAL_MS = 60_000;
 
 const scratchOf = perThread(
   ({ context }) => new ResponseScratch(context.responseHead.dropped.length),
@@ -41,11 +39,12 @@ export class PluginChain {
   readonly reserved: readonly string[];
   readonly heads: HeadPool;
   readonly scratch: ResponseScratch;
-  #warnedMs = Number.NEGATIVE_INFINITY;
+  readonly limitLog: LimitLog;
 
   constructor(plugins: PluginChain["plugins"], workload: LocalWorkload, proxy: ProxyContext) {
     this.proxy = proxy;
     this.plugins = plugins;
+    this.limitLog = new LimitLog(proxy);
     this.phaseEnds = PHASES.map(
       (phase) => plugins.findLastIndex(({ config }) => config.phase === phase) + 1,
     );
@@ -63,14 +62,5 @@ export class PluginChain {
 
   release(): void {
     for (let i = 0; i < this.plugins.length; i++) this.plugins[i]?.plugin.release();
-  }
-
-  /** Logs at most once a minute. */
-  onTimeout({ name: plugin }: PluginConfig, { reason, message }: PluginFailure): void {
-    const { context, deps } = this.proxy;
-    deps.metrics.counter("ironmesh_plugin_failures_total", { plugin, reason }).add();
-    if (context.recentMs - this.#warnedMs < WARNING_INTERVAL_MS) return;
-    this.#warnedMs = context.recentMs;
-    deps.log.warn("plug-in failed", { plugin, reason, error: message });
   }
 }

@@ -8,7 +8,7 @@ import type { MessageHeaders } from "#agent/plugin/http/message-headers.ts";
 import { Pipeline, type PipelineDeps } from "#agent/plugin/http/pipeline.ts";
 import type { PluginFailure, PropertyValue } from "#agent/plugin/plugin.ts";
 import type { EndUser } from "#agent/policy/end-user.ts";
-import type { PluginConfig } from "#agent/policy/plugins.ts";
+import { limitOf, type PluginConfig } from "#agent/policy/plugins.ts";
 import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
 import { encodeReply } from "#agent/protocol/http1/local-reply.ts";
 import { DECISION_FIELD } from "#agent/proxy/http/request/denial.ts";
@@ -27,19 +27,11 @@ import type {
 } from "#agent/proxy/http/stream-filter.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import type { PluginChain, PluginRequest } from "./plugin-chain.ts";
-import { type RequestFacts, requestProperty } from "./properties.ts";
+import { type RequestFacts, requestProperties, requestProperty } from "./properties.ts";
 import { replyFor } from "./replies.ts";
 import { frameRequest, viewOfFields } from "./request-head.ts";
 import { FilteredResponse } from "./response.ts";
 import { BodyDecoder, BodyEncoder } from "./wire.ts";
-
-/** A plug-in fails if it keeps a message waiting for this long. */
-export const WAIT_MS_MAX = 60_000;
-const TIMEOUT: PluginFailure = {
-  is: "failure",
-  reason: "timeout",
-  message: `it paused a message for ${WAIT_MS_MAX / 1_000} s`,
-};
 
 export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts, Due {
   readonly chain: PluginChain;
@@ -71,6 +63,9 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
   /** Body bytes that the connection will deliver again, because it has parsed the request anew. */
   #replayedBytes = 0;
   #chargedBytes = 0;
+  /** Set if the response is a 101. */
+  #retryUpgrade: (() => void) | undefined;
+  #finalProperties: ReadonlyMap<string, PropertyValue | undefined> | undefined;
   #deadline: Deadline | undefined;
   #isWaking = false;
   #isClosed = false;
@@ -106,11 +101,12 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
     pipeline.advance();
     const unsent = this.#encoder === undefined ? pipeline.request.body : undefined;
     unsent?.retain();
-    const waiting =
-      pipeline.waitingStage("request")?.request ?? pipeline.waitingStage("response")?.response;
+    const inRequest = pipeline.waitingStage("request");
+    const stage = inRequest ?? pipeline.waitingStage("response");
+    const waiting = inRequest?.request ?? stage?.response;
     this.#timing?.setInPlugins(waiting !== undefined);
     if (waiting !== undefined) {
-      waiting.dueMs ??= context.nowMs() + WAIT_MS_MAX;
+      waiting.dueMs ??= context.nowMs() + limitOf(stage?.config, "waitTimeoutMs");
       this.#deadline ??= new Deadline(deps.wheel, this);
       this.#deadline.set(waiting.dueMs);
     }
@@ -130,8 +126,9 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
   onDue(): void {
     const { pipeline } = this;
     const stage = pipeline.waitingStage("request") ?? pipeline.waitingStage("response");
-    if (stage !== undefined) this.chain.onTimeout(stage.config, TIMEOUT);
-    stage?.fail(TIMEOUT);
+    if (stage === undefined) return;
+    const message = this.chain.limitLog.exceeded(stage.config, "waitTimeoutMs");
+    stage.fail({ is: "failure", reason: "timeout", message });
   }
 
   /** Returns the reply if a plug-in has stopped the request or its response. */
@@ -148,6 +145,8 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
     const plugin = by?.name ?? this.chain.names;
     const labels = { plugin, reason: reply.details, response_code: `${reply.status}` };
     this.chain.proxy.deps.metrics.counter("ironmesh_plugin_replies_total", labels).add();
+    if (by && reply.details.endsWith("_too_large"))
+      this.chain.limitLog.exceeded(by, "bufferedBodyBytes");
     const details = `${reply.details}[${plugin}]`;
     // Timeouts and overloads are no decisions of the plug-in.
     if (reply.status < 400 || !reply.details.startsWith("plugin_")) return { ...reply, details };
@@ -180,6 +179,7 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
   }
 
   property(name: string): PropertyValue | undefined {
+    if (this.#finalProperties !== undefined) return this.#finalProperties.get(name);
     return requestProperty(name, this, this.chain.proxy);
   }
 
@@ -235,11 +235,18 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
     return true;
   }
 
-  onUpgrade(head: ResponseHead, plan: FieldPlan | undefined): FieldPlan | LocalReply {
-    this.onResponseHead(head, plan, head.headEnd);
+  onUpgrade(
+    head: ResponseHead,
+    plan: FieldPlan | undefined,
+    retry: () => void,
+  ): FieldPlan | LocalReply | "wait" {
+    if (this.#response === undefined) this.onResponseHead(head, plan, head.headEnd);
+    else if (plan !== undefined) head.dropAll(plan.drops);
+    this.#retryUpgrade = retry;
     this.advance();
-    const holder = this.pipeline.waitingStage("response")?.config;
-    return this.takeInterruption() ?? this.#response?.upgradeEdits() ?? this.#invalid(holder);
+    const reply = this.takeInterruption();
+    if (reply === undefined && !this.pipeline.response.hasHead) return "wait";
+    return reply ?? this.#response?.upgradeEdits() ?? this.#invalid(undefined);
   }
 
   flush(): void {
@@ -248,6 +255,7 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
     const hasMemory = (!pipeline.hasWork && this.#chargedBytes === 0) || this.advance();
     const reply = hasMemory ? this.takeInterruption() : localReply(FAILURES.too_many_paused);
     if (reply !== undefined) exchange.interrupt(reply);
+    else if (this.#retryUpgrade !== undefined) this.#retryUpgrade();
     else if (this.#response?.send(exchange, downstream, this.chain.scratch, this.#isHead) === false)
       exchange.interrupt(this.#invalid(pipeline.response.resizedBy));
     else if (this.#isResponseEnded && this.#response?.isSent === true) downstream.onResponseEnd();
@@ -277,9 +285,13 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
 
   close(): void {
     this.#isClosed = true;
-    this.pipeline.close();
-    for (let i = 0; i < this.phases.length; i++) this.phases[i]?.release();
-    this.pipeline.response.headers?.release();
+    // A callback that finishes later keeps the heads, and needs a copy of the reused exchange's values.
+    if (this.pipeline.close() === "pending")
+      this.#finalProperties = requestProperties(this, this.chain.proxy);
+    else {
+      for (let i = 0; i < this.phases.length; i++) this.phases[i]?.release();
+      this.pipeline.response.headers?.release();
+    }
     this.chain.release();
     this.exchange = undefined;
     this.onProgress = undefined;

@@ -1,11 +1,11 @@
 // Pauses a request while a plug-in holds its head: for the rest of the body, or for its own work.
-import { BUFFERED_BYTES_MAX } from "#agent/plugin/http/stage.ts";
+import { limitOf } from "#agent/policy/plugins.ts";
 import type { Pause } from "#agent/proxy/http/paused-request.ts";
 import { FAILURES, type Failure } from "#agent/proxy/upstream/failure.ts";
-import { type PluginExchange, WAIT_MS_MAX } from "./plugin-exchange.ts";
+import type { PluginExchange } from "./plugin-exchange.ts";
 
 /** The connection keeps the body as it was received, with its chunk framing. */
-const RECEIVED_BYTES_MAX = 4 * BUFFERED_BYTES_MAX;
+const FRAMING_FACTOR = 4;
 
 type Need = "body" | "plugin";
 
@@ -19,7 +19,7 @@ export function needOf({ pipeline, decoder }: PluginExchange): Need | undefined 
 
 export class PluginPause implements Pause {
   readonly is = "paused";
-  readonly withinMs = WAIT_MS_MAX;
+  readonly withinMs: number;
   readonly before: Pause | undefined;
   readonly takeBody?: NonNullable<Pause["takeBody"]>;
   /** Why the request must fail when it resumes. A pause that times out keeps the first value. */
@@ -31,6 +31,7 @@ export class PluginPause implements Pause {
   constructor(exchange: PluginExchange, need: Need, before: Pause | undefined) {
     this.#exchange = exchange;
     this.#need = need;
+    this.withinMs = limitOf(exchange.pipeline.requestHolder?.config, "waitTimeoutMs");
     this.before = before;
     if (need !== "body") return;
     this.failure = FAILURES.body_timeout;
@@ -48,7 +49,11 @@ export class PluginPause implements Pause {
     const hasMemory = exchange.advance() && hasRoom;
     if (isMalformed || needOf(exchange) !== this.#need) this.failure = undefined;
     else if (!hasMemory) this.failure = FAILURES.too_many_paused;
-    else if (bytesSeen > RECEIVED_BYTES_MAX) this.failure = FAILURES.plugin_request_too_large;
+    else if (
+      bytesSeen >
+      FRAMING_FACTOR * limitOf(exchange.pipeline.requestHolder?.config, "bufferedBodyBytes")
+    )
+      this.failure = FAILURES.plugin_request_too_large;
     else return false;
     this.#isOver = true;
     return true;

@@ -96,6 +96,9 @@ const OF_REQUEST: ReadonlyMap<string, Reader> = new Map(
 export const requestProperty = (name: string, facts: RequestFacts, proxy: ProxyContext) =>
   OF_REQUEST.get(name)?.(facts, proxy);
 
+export const requestProperties = (facts: RequestFacts, proxy: ProxyContext) =>
+  new Map(OF_REQUEST.entries().map(([name, read]) => [name, read(facts, proxy)]));
+
 const METADATA = /^(?:xds\.)?node\.metadata\.(?:LABELS\.(.+)|(\w+))$/;
 
 export function workloadProperty(

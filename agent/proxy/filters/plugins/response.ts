@@ -201,10 +201,10 @@ export class FilteredResponse {
     return `${text}${keepsFraming ? "" : framingLine(framing)}\r\n`;
   }
 
-  /** The edits that turn a 101 into the plug-ins' result. Undefined if they hold or replace it. */
+  /** The edits that turn a 101 into the plug-ins' result. Undefined if they replace it. */
   upgradeEdits(): FieldPlan | undefined {
     const { received, fields, removed } = this.#headers;
-    if (!this.#pipeline.response.hasHead || removed.includes(":status")) return undefined;
+    if (removed.includes(":status")) return undefined;
     const lines = fields.filter((one) => !isPseudo(one) && !isFraming(one)).map(lineOf);
     return { drops: received.map(({ name }) => name), tail: fromBinaryString(lines.join("")) };
   }

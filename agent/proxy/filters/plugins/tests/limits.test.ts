@@ -1,8 +1,9 @@
 // The bounds on the time and memory that plug-ins hold in the proxy.
+
 import { expect, test } from "bun:test";
+import { MIB, PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
 import type { PluginHost, PluginStream, StreamHost } from "#agent/plugin/plugin.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
-import { WAIT_MS_MAX } from "#agent/proxy/filters/plugins/plugin-exchange.ts";
 import { Hop, OK, respondEach } from "#test/support/http/one-hop.ts";
 import { pluginConfig, withPlugins } from "#test/support/plugins/plugin-hop.ts";
 import { sandboxRuntime } from "#test/support/plugins/sandbox-runtime.ts";
@@ -22,7 +23,7 @@ function install(
     onBody: () => "continue",
     onTrailers: () => "continue",
     wants: () => true,
-    close() {},
+    close: () => undefined,
   });
   const load = (_: unknown, host: PluginHost) => {
     loaded = host;
@@ -43,7 +44,7 @@ test.each([
   install(hop, () => (direction) => (direction === held ? "wait" : "continue"), [
     pluginConfig("test", { failStrategy }),
   ]);
-  expect(hop.send(GET).pass(WAIT_MS_MAX - 1_000).statuses).toEqual([]);
+  expect(hop.send(GET).pass(PLUGIN_LIMITS.waitTimeoutMs - 1_000).statuses).toEqual([]);
   expect(hop.pass(2_000).statuses).toEqual([status]);
 });
 
@@ -88,6 +89,23 @@ test("calls fail if their unfinished responses exceed 16 MiB", () => {
   hop.respond("x");
   expect(lengths).toEqual([250_001]);
 });
+
+test.each([
+  [{}, undefined],
+  [{ callResponseBytes: 2 * MIB }, MIB],
+  [{ callResponseBytes: 2 * MIB, callMemoryBytes: MIB }, undefined],
+  [{ callResponseBytes: 2 * MIB, callTimeoutMs: 100 }, "upstream request timeout".length],
+])(
+  "a call with a late response of 1 MiB under the limits %j returns %p bytes",
+  (limits, length) => {
+    const hop = new Hop();
+    const lengths: unknown[] = [];
+    const host = install(hop, () => () => "continue", [pluginConfig("test", { limits })]);
+    host?.httpCall(callWith("a"), (response) => lengths.push(response?.body.length));
+    hop.pass().respond(`HTTP/1.1 200 OK\r\ncontent-length: ${MIB}\r\n\r\n${"x".repeat(MIB)}`);
+    expect(lengths).toStrictEqual([length]);
+  },
+);
 
 test("a module cannot replace a denial with a successful reply of its own", () => {
   const hop = new Hop();

@@ -1,6 +1,7 @@
 // Lua plug-ins with the less common forms of HTTP, their limits, and their telemetry.
+
 import { describe, expect, spyOn, test } from "bun:test";
-import { BUFFERED_BYTES_MAX } from "#agent/plugin/http/stage.ts";
+import { PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
 import { GuestMemory } from "#agent/plugin/sandbox/guest-memory.ts";
 import { denialMessage } from "#agent/policy/explain/denial-messages.ts";
 import type { PluginConfig } from "#agent/policy/plugins.ts";
@@ -12,6 +13,7 @@ import {
   WAYS,
   type Way,
 } from "#test/support/http/one-hop.ts";
+import { turnsUntil } from "#test/support/plugins/harness.ts";
 import { changeWorkload, pluginConfig, withPlugins } from "#test/support/plugins/plugin-hop.ts";
 import { sandboxRuntime } from "#test/support/plugins/sandbox-runtime.ts";
 
@@ -91,7 +93,9 @@ describe.each([...WAYS])("a plug-in on a listener of type %s", (way) => {
 
   test("cannot be skipped with a large body, even if it fails open", async () => {
     const { hop } = await hopWith(way, ["handle:body()"], undefined, { failStrategy: "open" });
-    hop.send(post(BUFFERED_BYTES_MAX + 1) + "x".repeat(BUFFERED_BYTES_MAX + 1));
+    hop.send(
+      post(PLUGIN_LIMITS.bufferedBodyBytes + 1) + "x".repeat(PLUGIN_LIMITS.bufferedBodyBytes + 1),
+    );
     expect([hop.statuses, hop.seen]).toEqual([[413], ""]);
   });
 
@@ -156,7 +160,7 @@ test("a waiting plug-in stops the app's response, instead of buffering it", asyn
     .send(GET)
     .apps[0]?.send(`HTTP/1.1 200 OK\r\ncontent-length: ${length}\r\n\r\n${"x".repeat(length)}`);
   expect(hop.pass().client.bytesReceived).toBe(0);
-  expect(host.plane.context.pausedBytes).toBeWithin(1, BUFFERED_BYTES_MAX);
+  expect(host.plane.context.pausedBytes).toBeWithin(1, PLUGIN_LIMITS.bufferedBodyBytes);
   expect(hop.respond(OK, 1).client.bytesReceived).toBeGreaterThan(length);
 });
 
@@ -223,7 +227,8 @@ describe.each([...WAYS, "mesh" as const])("a body after an early 2xx response, %
     });
     hop.send(post(6));
     hop.send("abc");
-    expect(hop.seen).toEndWith("\r\n\r\n");
+    await turnsUntil();
+    expect(hop.pass().seen).toEndWith("\r\n\r\n");
     expect(hop.apps[0]?.closed).toEqual({ is: "failed", code: "ECONNRESET" });
     hop.expectNothingLeft();
   });
