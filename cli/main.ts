@@ -23,6 +23,11 @@ const PROGRAMS: Programs = {
   redirect,
   containers: async (report) =>
     (await import("#agent/os/host/container-runtimes.ts")).reportContainers(report),
+  checkScripts: async (documents) => {
+    const { checkScripts } = await import("#registry/plugins/local-admission.ts");
+    const { startOnce } = await import("#agent/thread/plugins/sandbox-start.ts");
+    return checkScripts(documents, startOnce);
+  },
   testPlugins: async (documents, samples, pluginDir) => {
     const { admitLocally } = await import("#registry/plugins/local-admission.ts");
     const { startOnce } = await import("#agent/thread/plugins/sandbox-start.ts");

@@ -18,7 +18,10 @@ export interface PluginProblem {
 /** No workload exists yet. Calls are accepted but never sent, and the node's attributes are placeholders. */
 const NO_WORKLOAD: PluginHost = {
   httpCall: () => () => {},
-  property: (name) => (name.startsWith("node.") ? "unknown" : undefined),
+  property(name) {
+    if (name === "node.metadata" || name === "node.metadata.LABELS") return {};
+    return name.startsWith("node.") ? "unknown" : undefined;
+  },
 };
 
 /** Returns undefined if the plug-in starts. The event loop keeps running meanwhile. */

@@ -13,8 +13,13 @@ export interface PluginDeps {
   /** Modules derive keys from it, so it must come from the operating system. */
   readonly random: Random;
   readonly log: Log;
+  /** Takes a SubjectPublicKeyInfo as DER. Returns undefined unless it is a usable RSA or EC key. */
+  importPublicKey(der: Uint8Array): VerifySignature | undefined;
   readonly metrics?: PluginMetrics | undefined;
 }
+
+/** `hash` is a name such as `sha256`. The signature is PKCS #1 v1.5, or ECDSA as DER. */
+type VerifySignature = (hash: string, signature: Uint8Array, data: Uint8Array) => boolean;
 
 type Labels = Readonly<Record<string, string>>;
 

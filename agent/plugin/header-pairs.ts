@@ -1,6 +1,6 @@
 // The serialized header map of proxy-wasm, which the Lua interpreter uses too: a count, the lengths
 // of each name and value, then the strings, each with a zero byte. Numbers are 32-bit little-endian.
-import { asciiLowerCase } from "#agent/base/bytes.ts";
+import { asciiLowerCase, readLatin1 } from "#agent/base/bytes.ts";
 import { copyBytes } from "#agent/base/copy-bytes.ts";
 import type { HeaderField } from "#agent/policy/routing.ts";
 import { LOWER } from "#agent/protocol/http1/grammar.ts";
@@ -87,6 +87,12 @@ export function writePairs(pairs: readonly HeaderField[]): Uint8Array {
   const writer = new PairWriter(pairs.length);
   for (const [name, value] of pairs) writer.add(name, value);
   return writer.finish();
+}
+
+/** Like writePairs(), but as a binary string, which can be a value of another map. */
+export function pairsText(pairs: readonly HeaderField[]): string {
+  const bytes = writePairs(pairs);
+  return readLatin1(bytes, 0, bytes.length);
 }
 
 /** Converts names to lower case. Returns undefined if the map is malformed or too large. */

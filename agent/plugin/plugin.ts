@@ -78,13 +78,20 @@ export interface StreamHost {
   reset(): void;
   /** Reports that the plug-in has lost this stream. The host applies the `failStrategy`. */
   fail(failure: PluginFailure): void;
-  /** An Envoy attribute, such as `source.address`. Times and durations are in milliseconds. */
+  /** One of attributes.ts, such as `source.address`. Times and durations are in milliseconds. */
   property(name: string): PropertyValue | undefined;
   /** Dynamic metadata and filter state, which all plug-ins of the request share. Plug-ins bound it. */
   readonly metadata: Map<string, Uint8Array>;
 }
 
-export type PropertyValue = string | number | boolean;
+export type PropertyValue =
+  | string
+  | number
+  | boolean
+  | readonly (PropertyValue | undefined)[]
+  | Struct;
+/** Protobuf's Struct. Its null is undefined. */
+export type Struct = { readonly [key: string]: PropertyValue | undefined };
 
 /**
  * Names are in lower case. Requests have `:authority`, `:path`, `:method` and `:scheme`, and responses

@@ -138,7 +138,9 @@ export class Supervisor implements Plugin {
       completed: () => this.#completed(),
     };
     const code = this.#code;
-    return code.is === "lua" ? new LuaVm(code, deps) : new WasmVm(code, deps, this.#customMetrics);
+    return code.is === "lua"
+      ? new LuaVm(code, deps, this.#customMetrics)
+      : new WasmVm(code, deps, this.#customMetrics);
   }
 
   #completed(): void {

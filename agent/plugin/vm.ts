@@ -2,6 +2,7 @@
 // accounting of memory that the host holds for them. As in Envoy, one running instance is a VM.
 
 import { limitExceeded, type PluginLimits } from "#agent/base/plugin-limits.ts";
+import { CoarseClock } from "./coarse-clock.ts";
 import type { PluginDeps } from "./deps.ts";
 import type {
   Direction,
@@ -44,6 +45,8 @@ export abstract class Vm<Stream extends VmStream = VmStream> {
   readonly deps: VmDeps;
   readonly sandbox: Sandbox;
   readonly executor: Executor;
+  readonly wallClock: CoarseClock;
+  readonly monotonicClock: CoarseClock;
   readonly streams = new Map<number, Stream>();
   hasStarted = false;
   readonly #calls = new Set<() => void>();
@@ -51,6 +54,8 @@ export abstract class Vm<Stream extends VmStream = VmStream> {
 
   constructor(deps: VmDeps) {
     this.deps = deps;
+    this.wallClock = new CoarseClock(() => deps.clock.wallMs(), deps.random);
+    this.monotonicClock = new CoarseClock(() => deps.clock.nowMs(), deps.random);
     this.sandbox = new Sandbox(deps.limits, { ...deps, failed: (failure) => this.#fail(failure) });
     this.executor = this.sandbox.executor;
   }

@@ -14,12 +14,9 @@ const RANDOM_BYTES_MAX = 65_536;
 const FDSTAT_BYTES = 24;
 const CHARACTER_DEVICE = 2;
 
-/** Rounds down to a millisecond, because a precise clock would help timing attacks. */
-export const nanosecondsOf = (ms: number): bigint => BigInt(Math.floor(ms)) * 1_000_000n;
-
 export function wasiCalls(vm: Vm, env: Readonly<Record<string, string>>): HostFunctions {
   const { memory } = vm.sandbox;
-  const { clock, random } = vm.deps;
+  const { random } = vm.deps;
   const variables = Object.entries(env).map(([name, value]) => `${name}=${value}`);
   return {
     ...stringListCalls(vm, "environ", variables),
@@ -27,7 +24,7 @@ export function wasiCalls(vm: Vm, env: Readonly<Record<string, string>>): HostFu
     ...descriptorCalls(vm),
     clock_time_get(id, _precision, out) {
       if (id !== REALTIME && id !== MONOTONIC) return ERRNO.notsup;
-      memory.setU64(out, nanosecondsOf(id === REALTIME ? clock.wallMs() : clock.nowMs()));
+      memory.setU64(out, (id === REALTIME ? vm.wallClock : vm.monotonicClock).nowNs());
       return ERRNO.success;
     },
     random_get(at, length) {

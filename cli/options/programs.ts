@@ -52,6 +52,8 @@ export interface Programs {
    * first line.
    */
   containers(onLine: (line: string) => void): Promise<void>;
+  /** Checks the documents' Lua scripts, and loads each in the sandbox. */
+  checkScripts(documents: readonly ResourceDocument[]): Promise<readonly Problem[]>;
   /** Fetches the documents' modules, and runs their plug-ins in the sandbox. */
   testPlugins(
     documents: readonly ResourceDocument[],

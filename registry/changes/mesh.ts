@@ -141,7 +141,8 @@ export class Mesh {
       return err({ code: "invalid_resource", problems: [...problems, ...admitted.error] });
     const { hub, meshSessions, clock } = this.#deps;
     const agents = { hub, remote: await meshSessions?.remoteCapabilities() };
-    const input = { documents: admitted.value, problems, agents, onPlanned };
+    const { documents, warnings } = admitted.value;
+    const input = { documents, problems: [...problems, ...warnings], agents, onPlanned };
     return this.#serial.run(() =>
       this.#change(request, (state) =>
         planApply(state, request, { ...input, nowMs: clock.wallMs() }),

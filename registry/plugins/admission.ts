@@ -19,6 +19,7 @@ import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 import { compileCode } from "#agent/policy/compile/workloads/plugins.ts";
 import type { PluginConfig } from "#agent/policy/plugins.ts";
+import { type CodeProblem, checkCode } from "./code-check.ts";
 import { type ModuleLibrary, STORED_BYTES_MAX } from "./module-library.ts";
 
 export interface AdmissionRequest {
@@ -30,8 +31,13 @@ export interface AdmissionRequest {
   /** The documents are earlier stored ones, and must get exactly their earlier modules. */
   readonly isUndo: boolean;
   readonly isDryRun: boolean;
+  /** Checks only the scripts, and fetches nothing. */
+  readonly skipsModules?: boolean;
 }
-export type Admitted = Result<readonly ResourceDocument[], readonly Problem[]>;
+export type Admitted = Result<
+  { readonly documents: readonly ResourceDocument[]; readonly warnings: readonly Problem[] },
+  readonly Problem[]
+>;
 
 interface AdmissionDeps {
   readonly library: Pick<ModuleLibrary, "read" | "add">;
@@ -64,29 +70,38 @@ export class PluginAdmission {
     for (const document of this.#request.documents) {
       const lines = new Set<string>();
       for (const code of pluginCodesOf(document)) {
+        if (code.is === "wasm" && this.#request.skipsModules) continue;
         const line = await this.#admit(code, document);
         if (line.ok) lines.add(line.value);
-        else
-          this.#problems.push({
-            document: titleOf(document),
-            path: pathText(["spec", ...code.path]),
-            reason: line.error,
-            severity: "error",
-          });
+        else this.#report(document, code, { reason: line.error, severity: "error" });
       }
       documents.push(withModuleDigests(document, [...lines].filter(Boolean).join("\n")));
     }
-    if (this.#problems.length > 0) return err(this.#problems);
+    if (this.#problems.some(({ severity }) => severity === "error")) return err(this.#problems);
     const fits =
       this.#modules.size === 0 ||
       (await this.#deps.library.add(this.#modules, this.#request.isDryRun));
-    return fits ? ok(documents) : err([{ path: "", reason: STORE_FULL, severity: "error" }]);
+    return fits
+      ? ok({ documents, warnings: this.#problems })
+      : err([{ path: "", reason: STORE_FULL, severity: "error" }]);
+  }
+
+  #report(document: ResourceDocument, code: PluginCode, problem: CodeProblem): void {
+    this.#problems.push({
+      document: titleOf(document),
+      path: pathText(["spec", ...code.path]),
+      ...problem,
+    });
   }
 
   /** Returns the module's line of the annotation, which is empty for a script. */
   async #admit(code: PluginCode, document: ResourceDocument): Promise<Result<string, string>> {
     const bytes = code.is === "wasm" ? await this.#moduleOf(code.module, document) : ok(undefined);
     if (!bytes.ok) return bytes;
+    const problems = checkCode(code, bytes.value, this.#request.documents);
+    for (const problem of problems) this.#report(document, code, problem);
+    // A start would report the same call again, without the advice.
+    if (problems.some(({ severity }) => severity === "error")) return ok("");
     const limits = this.#limitsOf(document);
     if (bytes.value !== undefined && bytes.value.length > limits.moduleBytes)
       return err(limitExceeded("names a module that", "moduleBytes", limits.moduleBytes));

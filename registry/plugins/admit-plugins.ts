@@ -20,7 +20,8 @@ export async function admitPlugins(
   { isByAdmin, isDryRun, undoes }: { isByAdmin?: boolean; isDryRun: boolean; undoes?: unknown },
   deps: PluginDeps,
 ): Promise<Admitted> {
-  if (documents.every((one) => pluginCodesOf(one).length === 0)) return ok(documents);
+  if (documents.every((one) => pluginCodesOf(one).length === 0))
+    return ok({ documents, warnings: [] });
   const { resources } = await deps.store.state();
   const meshConfig = resources.find(({ document }) => document.kind === "MeshConfig")?.document;
   const stored = storedAs(resources, documents.map(keyOf));
@@ -32,9 +33,10 @@ export async function admitPlugins(
       isDryRun,
       isUndo: undoes !== undefined,
     });
-  return ok(
-    documents.map((one) =>
+  return ok({
+    warnings: [],
+    documents: documents.map((one) =>
       withModuleDigests(one, stored.get(refOf(one))?.metadata.annotations?.[MODULE_DIGESTS]),
     ),
-  );
+  });
 }

@@ -3,7 +3,7 @@
 
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { PluginLimits } from "#agent/base/plugin-limits.ts";
-import { ok, type Result } from "#agent/base/result.ts";
+import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 import type { PreparedModule } from "#agent/plugin/sandbox/module.ts";
 import { LUA_MODULE, type PluginConfig } from "#agent/policy/plugins.ts";
@@ -16,6 +16,8 @@ type Start = (
   limits?: PluginLimits,
 ) => Promise<Result<PreparedModule, string>>;
 
+const NO_LIBRARY = { read: async () => undefined, add: async () => true };
+
 /** Returns the pinned documents, and their modules by moduleKey(). By default, any file may be read. */
 export async function admitLocally(
   documents: readonly ResourceDocument[],
@@ -26,7 +28,7 @@ export async function admitLocally(
   const admitted = await new PluginAdmission(
     { documents, stored: new Map(), isUndo: false, isDryRun: true },
     {
-      library: { read: async () => undefined, add: async () => true },
+      library: NO_LIBRARY,
       fetch: (source) => fetchModule(source, pluginDir),
       async start(code, bytes, limits) {
         const started = await start(code, bytes, limits);
@@ -36,5 +38,17 @@ export async function admitLocally(
       },
     },
   ).run();
-  return admitted.ok ? ok({ documents: admitted.value, modules }) : admitted;
+  return admitted.ok ? ok({ ...admitted.value, modules }) : admitted;
+}
+
+/** Returns the errors and warnings that `apply` would report for the documents' scripts. */
+export async function checkScripts(
+  documents: readonly ResourceDocument[],
+  start: Start,
+): Promise<readonly Problem[]> {
+  const admitted = await new PluginAdmission(
+    { documents, stored: new Map(), isUndo: false, isDryRun: true, skipsModules: true },
+    { library: NO_LIBRARY, fetch: async () => err("is not fetched"), start },
+  ).run();
+  return admitted.ok ? admitted.value.warnings : admitted.error;
 }

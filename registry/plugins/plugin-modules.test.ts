@@ -185,6 +185,22 @@ test.each([
   ]);
 });
 
+test("apply rejects a handler that needs a file, and warns of a default for a variable", async () => {
+  const withCode = (code: string) =>
+    apply(
+      resource("TrafficExtension", "zone", {
+        lua: { inlineCode: `function envoy_on_request() ${code} end` },
+      }),
+      "?dryRun=1",
+    );
+  expect(JSON.stringify((await withCode('dofile("a")')).body)).toContain(
+    "an error in line 1 of the script: dofile",
+  );
+  expect(JSON.stringify((await withCode('print(os.getenv("A") or "")')).body.warnings)).toContain(
+    "os.getenv",
+  );
+});
+
 test("apply rejects a script with the line of its error", async () => {
   const { body } = await apply(
     resource("TrafficExtension", "bad", { lua: { inlineCode: "local a\nlocal b = = 1\n" } }),

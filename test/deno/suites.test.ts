@@ -62,6 +62,7 @@ function underDeno(deno: string): void {
     const names = ["budgets", "isolation", "lua", "wasm"];
     suites([
       ...names.map((name) => `agent/plugin/tests/${name}.test.ts`),
+      "agent/proxy/filters/plugins/tests/certificates.test.ts",
       "test/e2e/programs/rust-plugins.test.ts",
     ]);
   });

@@ -35,7 +35,15 @@ export class Envoy implements Disposable {
       admin: { address: loopback(0) },
       layered_runtime: { layers: [{ name: "istio", static_layer: RUNTIME }] },
       stats_config: {
-        stats_matcher: { inclusion_list: { patterns: [{ prefix: "wasmcustom." }] } },
+        stats_matcher: {
+          inclusion_list: {
+            patterns: [
+              { prefix: "wasmcustom." },
+              { contains: ".lua." },
+              { suffix: ".membership_total" },
+            ],
+          },
+        },
       },
       static_resources: {
         clusters,

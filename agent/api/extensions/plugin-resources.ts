@@ -17,6 +17,13 @@ export function pluginCodesOf(document: ResourceDocument): PluginCode[] {
   );
 }
 
+/** The clusters that an EnvoyFilter adds for the HTTP calls of plug-ins. Empty for other kinds. */
+export function clusterNamesOf(document: ResourceDocument): string[] {
+  if (document.kind !== "EnvoyFilter") return [];
+  const { patches } = readPatches(specOf(document, "EnvoyFilter").configPatches);
+  return patches.flatMap((patch) => (patch.is === "cluster" ? patch.name : []));
+}
+
 export const PLUGIN_KINDS = ["TrafficExtension", "WasmPlugin", "EnvoyFilter"];
 
 /** The SHA-256 of a stored resource's modules. The annotation has no effect on a kind that writers control. */

@@ -1,6 +1,7 @@
 // Defines the attributes of a call that expressions read, and the headers that telemetry may read.
 // Data threads load this file, so it imports no schema. Attribute names are Envoy's:
 // https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/advanced/attributes
+
 import { portIn } from "#agent/base/format/field-format.ts";
 import {
   calledIdentityOf,
@@ -10,6 +11,7 @@ import {
   ownWorkloadOf,
   withoutQuery,
 } from "#agent/base/format/logged-call.ts";
+import { flagBits } from "#agent/base/format/response-flags.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 
 /** Undefined if the call does not have the attribute. A duration is in milliseconds. */
@@ -89,22 +91,6 @@ export function headerReader(
   const own = (of === "request" ? REQUEST_FIELDS : RESPONSE_FIELDS).get(name);
   return ok(own ?? ((call) => call.header(of, name)));
 }
-
-/** In the order of their bits in Envoy's CoreResponseFlag. */
-const FLAGS =
-  "LH UH UT LR UR UF UC UO NR DI FI RL UAEX RLSE DC URX SI IH DPE UMSDR RFCF NFCF DT UPE NC OM DF".split(
-    " ",
-  );
-const OTHER_FLAG = 2 ** 30;
-const flagBits = (flags: string): number =>
-  flags === "-"
-    ? 0
-    : flags
-        .split(",")
-        .reduce(
-          (bits, flag) => bits | (FLAGS.includes(flag) ? 1 << FLAGS.indexOf(flag) : OTHER_FLAG),
-          0,
-        );
 
 const text = (read: HeaderReader) =>
   ({ type: "string", read: (call: LoggedCall) => read(call)?.toString() }) as const;

@@ -3,7 +3,7 @@
 // test/support/network/memory-network.ts implements them in memory, on virtual time.
 import type { PhaseDurations } from "#agent/base/format/phases.ts";
 import type { PeerExpiry } from "./peer-expiry.ts";
-import type { TlsFacts, TlsParameters } from "./tls-settings.ts";
+import type { TlsDetails, TlsFacts, TlsParameters } from "./tls-settings.ts";
 
 /**
  * The bytes of an event are in the thread's arena and valid only while the handler runs. For plain
@@ -188,6 +188,10 @@ export interface Stream {
   readonly peerSerial?: string | undefined;
   /** Set if a gateway terminates the client's TLS. Computed on demand. */
   readonly tls?: TlsFacts | undefined;
+  /** On an open TLS connection. The first read parses its certificates. */
+  readonly tlsDetails?: TlsDetails | undefined;
+  /** On mux and HTTP/2 streams: the underlying connection. */
+  readonly parent?: Stream | undefined;
   /** Set on the stream that a TLS listener hands over. It remains after the stream has closed. */
   readonly tlsParameters?: TlsParameters | undefined;
 }

@@ -68,6 +68,33 @@ export interface CertificateFacts {
   readonly untilMs: number;
 }
 
+/** A TLS connection as plug-ins see it. In its strings, one character is one byte. */
+export type TlsDetails = {
+  readonly version: string;
+  readonly cipher: string;
+  readonly local: CertificateDetails | undefined;
+  readonly peer: CertificateDetails | undefined;
+  /** The issuer of a validated `peer`. */
+  readonly issuer: CertificateDetails | undefined;
+  /** The peer's certificate and its intermediates, as PEM. */
+  readonly chainPem: string;
+};
+
+export type CertificateDetails = Pick<
+  CertificateFacts,
+  "issuer" | "serial" | "fromMs" | "untilMs"
+> & {
+  readonly sha256: string;
+  readonly pem: string;
+  /** RFC 2253. */
+  readonly subject: string;
+  readonly commonNames: readonly string[];
+  readonly organizations: readonly string[];
+  readonly uris: readonly string[];
+  readonly dnsNames: readonly string[];
+  readonly extensionOids: readonly string[];
+};
+
 /** A certificate that a gateway presents. */
 export interface ServedCertificate {
   /** DNS names in lower case, and IP addresses. */

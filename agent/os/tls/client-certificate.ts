@@ -1,8 +1,17 @@
 // Reads a TLS client's certificate and chain. Formats the certificate as one x-forwarded-client-cert
 // element, as Envoy does for Istio's gateways (SANITIZE_SET with cert, subject, uri and dns).
 import type { X509Certificate } from "node:crypto";
-import type { CertificateFacts } from "#agent/base/net/tls-settings.ts";
-import { alternativeNames, distinguishedName } from "./trust/certificate-names.ts";
+import type {
+  CertificateDetails,
+  CertificateFacts,
+  TlsDetails,
+} from "#agent/base/net/tls-settings.ts";
+import {
+  alternativeNames,
+  attributeValues,
+  distinguishedName,
+  extensionOids,
+} from "./trust/certificate-names.ts";
 import { fieldsOf } from "./trust/der.ts";
 
 /**
@@ -28,7 +37,7 @@ function describeNames(der: Uint8Array): string {
   ].join(";");
 }
 
-function unlessMalformed(read: () => string): string | undefined {
+function unlessMalformed<T>(read: () => T): T | undefined {
   try {
     return read();
   } catch {
@@ -43,6 +52,43 @@ export const certificateFacts = (certificate: X509Certificate): CertificateFacts
   fromMs: Date.parse(certificate.validFrom),
   untilMs: Date.parse(certificate.validTo),
 });
+
+/** Bounds the cost of a client's chain. */
+const DETAILED_CHAIN_LENGTH_MAX = 8;
+
+/** Takes DER, with the peer's leaf first. A malformed certificate counts as absent. */
+export function describeCertificates(
+  local: Uint8Array | undefined,
+  peerChain: readonly Uint8Array[],
+  isValidated: boolean,
+): Omit<TlsDetails, "version" | "cipher"> {
+  const [peer, ...issuers] = peerChain.slice(0, DETAILED_CHAIN_LENGTH_MAX).map(certificateDetails);
+  // The runtime appends the trusted root, which the peer did not send.
+  const intermediates = issuers.filter((ca) => ca?.subject !== ca?.issuer);
+  return {
+    local: local && certificateDetails(local),
+    peer,
+    issuer: isValidated ? issuers[0] : undefined,
+    chainPem: [peer, ...intermediates].map((certificate) => certificate?.pem).join(""),
+  };
+}
+
+const certificateDetails = (der: Uint8Array): CertificateDetails | undefined =>
+  unlessMalformed(() => {
+    const certificate = new (process.getBuiltinModule("node:crypto").X509Certificate)(der);
+    const { subject, extensions } = fieldsOf(der);
+    return {
+      ...certificateFacts(certificate),
+      sha256: certificate.fingerprint256.replaceAll(":", "").toLowerCase(),
+      pem: `${certificate.toString().trimEnd()}\n`,
+      subject: distinguishedName(subject),
+      commonNames: attributeValues(subject, "CN"),
+      organizations: attributeValues(subject, "O"),
+      uris: alternativeNames(extensions, "URI"),
+      dnsNames: alternativeNames(extensions, "DNS"),
+      extensionOids: extensionOids(extensions),
+    };
+  });
 
 /** Quotes or percent-encodes the characters that would end the element or the header field. */
 function quoted(name: string): string {

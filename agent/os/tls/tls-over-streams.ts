@@ -192,6 +192,7 @@ class HandshakeServer {
       SNICallback: (name, callback) => {
         this.#current?.socket.setRequestedName(name);
         const context = name === "" ? undefined : handlers.serverName?.(undefined, name);
+        if (context && this.#current) this.#current.socket.chosenContext = context;
         if (context === false) callback(new Error("no such server name"));
         else callback(null, context === undefined ? undefined : contextOf(context));
       },
@@ -243,6 +244,8 @@ class StreamSocket implements RawSocket {
   // Set by the `open` handler, before any other event.
   declare data: TlsStream;
   readonly transport: StreamDuplex;
+  /** The context that the SNI has selected. Deno reports the default certificate regardless. */
+  chosenContext: unknown;
   readonly #loop: Loop;
   readonly #stream: TcpStream;
   readonly #handlers: RawHandlers;
@@ -447,6 +450,11 @@ class StreamSocket implements RawSocket {
   }
   getPeerX509Certificate(): PeerCertificate | undefined {
     return this.#tls && certificateOf(this.#tls);
+  }
+  getX509Certificate(): Pick<PeerCertificate, "raw"> | undefined {
+    if (this.chosenContext === undefined) return this.#tls?.getX509Certificate();
+    const [chain = ""] = [settingsIn(this.chosenContext).cert].flat();
+    return new X509Certificate(blockIn(chain, "CERTIFICATE"));
   }
   getPeerCertificate(): ReturnType<RawSocket["getPeerCertificate"]> {
     return this.#tls?.getPeerCertificate(true);

@@ -14,7 +14,7 @@ import type {
 } from "#agent/base/net/net.ts";
 import { EDIT_HEADROOM, IGNORE } from "#agent/base/net/net.ts";
 import type { PeerExpiry } from "#agent/base/net/peer-expiry.ts";
-import type { TlsFacts, TlsParameters } from "#agent/base/net/tls-settings.ts";
+import type { TlsDetails, TlsFacts, TlsParameters } from "#agent/base/net/tls-settings.ts";
 import { userTimeoutMsOf } from "#agent/base/net/user-timeout.ts";
 import { BUFFER_BYTES_MIN } from "#agent/base/net/window-budget.ts";
 import { type Loop, RECEIVE_AT, RECEIVE_BYTES } from "#agent/os/loop/loop.ts";
@@ -23,7 +23,12 @@ import { localEnd, localEndText, setLiveness, setOption } from "#agent/os/loop/s
 import { SOL_TCP, TCP_NOTSENT_LOWAT } from "#agent/os/sys/libc.ts";
 import { releaseChunk } from "#agent/os/sys/memory.ts";
 import { TcpStream } from "#agent/os/tcp/tcp.ts";
-import { type ChainCertificate, certificateFacts, chainOf } from "./client-certificate.ts";
+import {
+  type ChainCertificate,
+  certificateFacts,
+  chainOf,
+  describeCertificates,
+} from "./client-certificate.ts";
 import { SilenceWatch } from "./silence-watch.ts";
 
 export interface PeerCertificate {
@@ -68,6 +73,8 @@ export interface RawSocket {
   getPeerX509Certificate(): PeerCertificate | undefined;
   /** Returns the whole chain. The argument is the opposite of node:tls's `detailed`. */
   getPeerCertificate(isAbbreviated: false): ChainCertificate | undefined;
+  /** The local certificate. */
+  getX509Certificate?(): Pick<PeerCertificate, "raw"> | undefined;
   getCipher(): { readonly name: string };
   getTLSVersion(): string;
   isSessionReused(): boolean;
@@ -109,6 +116,7 @@ export class TlsStream implements Stream {
   #socket: RawSocket | undefined;
   /** Cached, because an access log reads it for each request. */
   #localEnd: string | undefined;
+  #tlsDetails: TlsDetails | undefined;
   /** The socket until the runtime gets it. */
   #connecting: TcpStream | undefined;
   readonly #isWatched: boolean;
@@ -153,6 +161,19 @@ export class TlsStream implements Stream {
       ...tlsParametersOf(socket),
       certificate: certificate && certificateFacts(certificate),
     };
+  }
+  get tlsDetails(): TlsDetails | undefined {
+    const socket = this.#socket;
+    if (socket === undefined || !this.isOpen) return this.#tlsDetails;
+    this.#tlsDetails ??= {
+      ...tlsParametersOf(socket),
+      ...describeCertificates(
+        socket.getX509Certificate?.()?.raw,
+        this.peerChain,
+        this.peerExpiry !== undefined,
+      ),
+    };
+    return this.#tlsDetails;
   }
   get peerChain(): readonly Uint8Array[] {
     return chainOf(this.#socket?.getPeerCertificate(false)).map(({ raw }) => raw);

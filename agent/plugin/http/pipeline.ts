@@ -30,6 +30,7 @@ const newMessage = (direction: Direction): Message => ({
   direction,
   headers: undefined,
   trailers: undefined,
+  receivedBytes: 0,
   resizedBy: undefined,
   hasHead: false,
   body: undefined,
@@ -71,6 +72,7 @@ export class Pipeline implements StageOwner {
   /** The bytes must stay valid until the output of the next advance() is taken. */
   addBody(message: Message, body: BodyBuffer): void {
     const input = this.#inputOf(message);
+    message.receivedBytes += body.length;
     input.body = joinBodies(input.body, body);
   }
 

@@ -46,6 +46,8 @@ export interface Message extends Input {
   readonly direction: Direction;
   headers: MessageHeaders | undefined;
   trailers: MessageHeaders | undefined;
+  /** The body bytes that have entered the pipeline. */
+  receivedBytes: number;
   /** The last plug-in that has changed the body's length. */
   resizedBy: PluginConfig | undefined;
 }

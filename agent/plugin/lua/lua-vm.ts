@@ -9,15 +9,11 @@ import type { HostFunctions } from "#agent/plugin/sandbox/sandbox.ts";
 import { OUT_OF_MEMORY, Trap } from "#agent/plugin/sandbox/trap.ts";
 import { Vm, type VmDeps } from "#agent/plugin/vm.ts";
 import { wasiCalls } from "#agent/plugin/wasi.ts";
+import type { CustomMetrics } from "#agent/plugin/wasm/custom-metrics.ts";
 import type { LuaCode } from "#agent/policy/plugins.ts";
+import { UNSUPPORTED } from "./api.ts";
 import { type Handler, type Interpreter, LuaStream } from "./lua-stream.ts";
-import {
-  GLOBAL_OPERATIONS,
-  type Outcome,
-  STREAM_OPERATIONS,
-  UNSUPPORTED,
-  YIELD,
-} from "./operations.ts";
+import { GLOBAL_OPERATIONS, type Outcome, STREAM_OPERATIONS, YIELD } from "./operations.ts";
 
 /** As in main.c. */
 const RESULT = { noValue: -1, yield: -2, error: -3 } as const;
@@ -43,6 +39,7 @@ export class LuaVm extends Vm<LuaStream> implements Interpreter {
   hasResponseHandler = true;
   /** The first arguments of httpCall(), because an operation has only two. */
   callTarget = { cluster: "", timeoutMs: 0 };
+  readonly metrics: CustomMetrics;
   readonly #source: string;
   #exports: Exports | undefined;
   #scratchAt = 0;
@@ -50,8 +47,9 @@ export class LuaVm extends Vm<LuaStream> implements Interpreter {
   #longResult: string | Uint8Array = "";
   #error: string | undefined;
 
-  constructor(code: LuaCode, deps: VmDeps) {
+  constructor(code: LuaCode, deps: VmDeps, metrics: CustomMetrics) {
     super(deps);
+    this.metrics = metrics;
     this.#source = code.source;
   }
 
@@ -111,6 +109,7 @@ export class LuaVm extends Vm<LuaStream> implements Interpreter {
 
   protected detach(): void {
     this.#exports = undefined;
+    this.metrics.resetGauges();
   }
 
   /** The request continues, as in Envoy, unless Envoy would have run the rest of the script. */

@@ -1,25 +1,43 @@
 // The host's operations, on which interpreter/stream.lua builds Envoy's stream API. Arguments and
 // results are strings. The error messages are Envoy's.
 
-import { NO_BYTES, readLatin1 } from "#agent/base/bytes.ts";
-import { readName, readPairs, writePairs } from "#agent/plugin/header-pairs.ts";
-import type { HeaderMap } from "#agent/plugin/plugin.ts";
-import type { GuestMemory } from "#agent/plugin/sandbox/guest-memory.ts";
+import { NO_BYTES } from "#agent/base/bytes.ts";
+import {
+  ATTRIBUTE_FUEL,
+  DYNAMIC_METADATA,
+  FILTER_NAMESPACES,
+  FILTER_STATE,
+  headerValues,
+  readMetadata,
+  STRUCT_DEPTH_MAX,
+} from "#agent/plugin/attributes.ts";
+import { pairsText, readName, readPairs, writePairs } from "#agent/plugin/header-pairs.ts";
+import type { HeaderMap, PropertyValue, StreamHost } from "#agent/plugin/plugin.ts";
+import { fromBinaryString, type GuestMemory } from "#agent/plugin/sandbox/guest-memory.ts";
 import type { Vm } from "#agent/plugin/vm.ts";
+import type { CustomMetrics } from "#agent/plugin/wasm/custom-metrics.ts";
 import type { HeaderField } from "#agent/policy/routing.ts";
+import { LUA_LIBRARIES, LUA_OBJECTS, UNSUPPORTED } from "./api.ts";
 import type { Awaited, Handler } from "./lua-stream.ts";
 
 export const YIELD = Symbol("yield");
 /** Undefined is no value, which Lua treats as false. Every string is true. */
 export type Outcome = string | Uint8Array | undefined | typeof YIELD | { readonly error: string };
 
-export const UNSUPPORTED = "is not available in Ironmesh";
+const API = new Map(Object.entries({ ...LUA_OBJECTS, ...LUA_LIBRARIES }));
+/** The operation `value` takes a position in this list. */
+const VALUES = [...API.values()].flatMap((members) =>
+  Object.values(members).filter((entry) => entry.is === "value"),
+);
 
 interface Call {
-  readonly vm: Vm & { callTarget: { cluster: string; timeoutMs: number } };
+  readonly vm: Vm & {
+    callTarget: { cluster: string; timeoutMs: number };
+    readonly metrics: CustomMetrics;
+  };
   readonly memory: GuestMemory;
   readonly handler: Handler;
-  /** 1 selects the trailers, or an asynchronous call. */
+  /** Selects a header map (see mapOf), an asynchronous call, a value, or a metric's type. */
   readonly target: number;
   readonly a: number;
   readonly aLength: number;
@@ -34,15 +52,41 @@ export const GLOBAL_OPERATIONS: Record<
 > = {
   log: (vm, level, at, length) =>
     void vm.deps.telemetry.log(level, vm.sandbox.memory.view(at, length)),
-  now: (vm) => String(Math.floor(vm.deps.clock.wallMs())),
-  uptime: (vm) => String(Math.floor(vm.deps.clock.nowMs())),
+  nowUs: (vm) => String(vm.wallClock.nowUs()),
+  uptimeUs: (vm) => String(vm.monotonicClock.nowUs()),
+  /** The members that the interpreter must add to an object: a position in VALUES, or "". */
+  members: (vm, _, at, length) =>
+    writePairs(
+      Object.entries(API.get(vm.sandbox.memory.string(at, length)) ?? {}).flatMap(
+        ([name, entry]): HeaderField[] => {
+          if (entry.is === "value") return [[name, `${VALUES.indexOf(entry)}`]];
+          return entry.is === "unavailable" ? [[name, ""]] : [];
+        },
+      ),
+    ),
+  base64Decode(vm, _, at, length) {
+    vm.sandbox.meter.spend(DECODE_FUEL);
+    const text = vm.sandbox.memory.string(at, length);
+    try {
+      return atob(text);
+    } catch {
+      return undefined; // not base64
+    }
+  },
+  isPublicKey(vm, _, at, length) {
+    vm.sandbox.meter.spend(CRYPTO_FUEL);
+    return vm.deps.importPublicKey(vm.sandbox.memory.view(at, length)) && "true";
+  },
   base64Escape: (vm, _, at, length) => btoa(vm.sandbox.memory.string(at, length)),
   unsupported: (vm, _, at, length) => ({
     error: `${vm.sandbox.memory.string(at, Math.min(length, 100))} ${UNSUPPORTED}`,
   }),
 };
 
-const METADATA = "dynamic_metadata\0";
+const DECODE_FUEL = 2_000;
+/** Makes the meter use the CPU clock. */
+const CRYPTO_FUEL = 200_000;
+const HASHES = ["sha1", "sha224", "sha256", "sha384", "sha512"];
 const FAILED_CALL: readonly HeaderField[] = [[":status", "503"]];
 const TOO_MANY_HEADERS = { error: `a header table of this size ${UNSUPPORTED}` };
 
@@ -89,18 +133,32 @@ export const STREAM_OPERATIONS: Record<string, (call: Call) => Outcome> = {
     return undefined;
   },
 
-  property: (call) => call.handler.stream.host.property(first(call))?.toString(),
-  metadata({ handler }) {
-    const entries = [...handler.stream.host.metadata].filter(([key]) => key.startsWith(METADATA));
-    return writePairs(
-      entries.map(([key, value]) => [
-        key.slice(METADATA.length),
-        readLatin1(value, 0, value.length),
-      ]),
+  value: (call) => encode(VALUES[call.target]?.read(attributesOf(call))),
+  property: (call) => attributesOf(call).property(first(call))?.toString(),
+  metadata: (call) => encode(readMetadata(attributesOf(call), first(call))),
+  metadataNamespaces(call) {
+    const keys = [...attributesOf(call).metadata.keys()].filter((key) =>
+      key.startsWith(DYNAMIC_METADATA),
     );
+    return encode([...new Set([...FILTER_NAMESPACES, ...keys.map((key) => key.split("\0")[1])])]);
   },
   setMetadata: (call) =>
-    void call.handler.stream.setMetadata(METADATA + first(call), secondBytes(call)),
+    void call.handler.stream.setMetadata(DYNAMIC_METADATA + first(call), secondBytes(call)),
+  filterState(call) {
+    const host = attributesOf(call);
+    const key = first(call);
+    return (
+      host.property(`filter_state.${key}`)?.toString() ?? host.metadata.get(FILTER_STATE + key)
+    );
+  },
+  setFilterState: (call) =>
+    void call.handler.stream.setMetadata(FILTER_STATE + first(call), secondBytes(call)),
+  metric(call) {
+    const amount = call.bLength === 0 ? Number.NaN : integerOf(second(call));
+    const change = Number.isSafeInteger(amount) ? BigInt(amount) : undefined;
+    return String(call.vm.metrics.update(call.target, first(call), change));
+  },
+  verifySignature,
 
   respond,
   setCallTarget(call) {
@@ -125,14 +183,56 @@ const integerOf = (text: string): number => Math.trunc(Number(text));
 const bodyOf = ({ hasBody, stream, direction }: Handler): Uint8Array =>
   hasBody ? stream.host.body(direction) : NO_BYTES;
 
-const mapOf = ({ handler: { stream, direction }, target }: Call): HeaderMap | undefined =>
-  target === 0 ? stream.host.headers(direction) : stream.host.trailers(direction);
+/** The targets of a header map, besides 0 for the handler's own headers. */
+const TRAILERS = 1;
+const REQUEST_HEADERS = 2;
+
+const directionOf = ({ handler, target }: Call) =>
+  target === REQUEST_HEADERS ? "request" : handler.direction;
+
+function mapOf(call: Call): HeaderMap | undefined {
+  const { host } = call.handler.stream;
+  return call.target === TRAILERS
+    ? host.trailers(directionOf(call))
+    : host.headers(directionOf(call));
+}
+
+function attributesOf({ vm, handler }: Call): StreamHost {
+  vm.sandbox.meter.spend(ATTRIBUTE_FUEL);
+  return handler.stream.host;
+}
+
+/** A letter for the type, and the content. See decode() in stream.lua. */
+function encode(value: PropertyValue | undefined, depth = 0): string {
+  if (typeof value === "string") return `s${value}`;
+  if (typeof value === "number") return `n${value}`;
+  if (typeof value === "boolean") return value ? "1" : "0";
+  if (!value || depth > STRUCT_DEPTH_MAX) return "-";
+  const pairs = Object.entries(value).map(
+    ([key, item]): HeaderField => [key, encode(item, depth + 1)],
+  );
+  return (Array.isArray(value) ? "l" : "m") + pairsText(pairs);
+}
+
+/** Returns "" for a valid signature, and otherwise the reason. */
+function verifySignature({ vm, memory, a, aLength, b, bLength }: Call): Outcome {
+  vm.sandbox.meter.spend(CRYPTO_FUEL);
+  const fields = readPairs(memory, a, aLength);
+  // An error would let the request continue, and a client chooses the signature.
+  if (fields === undefined) return "the signature is too long";
+  const { hash = "", key = "", signature = "" } = Object.fromEntries(fields);
+  const verify = vm.deps.importPublicKey(fromBinaryString(key));
+  if (verify === undefined) return { error: "invalid public key" };
+  if (!HASHES.includes(hash.toLowerCase())) return `${hash} is not supported.`;
+  const isValid = verify(hash.toLowerCase(), fromBinaryString(signature), memory.view(b, bLength));
+  return isValid ? "" : "Failed to verify digest. Error code: 0";
+}
 
 const valuesOf = (call: Call): readonly string[] =>
-  mapOf(call)?.values(readName(call.memory, call.a, call.aLength)) ?? [];
+  headerValues(mapOf(call), readName(call.memory, call.a, call.aLength), directionOf(call));
 
 function change(call: Call, method: "add" | "set" | "remove"): Outcome {
-  if (call.target === 0 && call.handler.haveHeadersPassed)
+  if (call.target !== TRAILERS && call.handler.haveHeadersPassed)
     return { error: "header map can no longer be modified" };
   const name = readName(call.memory, call.a, call.aLength);
   if (!mapOf(call)?.[method](name, second(call))) call.vm.deps.telemetry.rejectedHeader(name);

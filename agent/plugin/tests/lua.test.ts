@@ -164,15 +164,53 @@ test.each([
 });
 
 test.each([
-  `io.open("/etc/passwd")`,
-  `os.getenv("PATH")`,
+  `io.lines("/etc/passwd")`,
+  `io.popen("id")`,
   `require("ffi")`,
   `dofile("x")`,
-  "h:verifySignature()",
+  "h:setUpstreamOverrideHost()",
 ])("the request fails if the script needs %s", async (code) => {
   expect((await start(code)).exchange.failure?.message).toMatch(
     /^script:1: .* is not available in Ironmesh$/,
   );
+});
+
+test("a script finds none of the host's files and variables", async () => {
+  const { printed } = await start(
+    `io.write(os.getenv("PATH") or "none", io.open("/etc/passwd") or 1, loadfile("/dev/null") or 2)`,
+  );
+  expect(printed()).toEqual(["none12"]);
+});
+
+test.each(["os.clock()", "os.time() + os.clock()", "os.clock() * 1e11", "h:timestampString(1)"])(
+  "ids that are seeded from %s are distinct within one millisecond",
+  async (seed) => {
+    const plugin = await new Harness(undefined, "virtual").lua(
+      `function envoy_on_request(h) math.randomseed(${seed}) h:headers():add("id", math.random(1e9)) end`,
+    );
+    const ids = Array.from({ length: 200 }, () =>
+      new Exchange(plugin).close().request.header("id"),
+    );
+    expect(new Set(ids).size).toBe(200);
+  },
+);
+
+test("a script's clock does not reveal the time within a millisecond", async () => {
+  const readAfter = async (cpuMs: number) => {
+    const harness = new Harness(undefined, "virtual");
+    const plugin = await harness.lua(
+      `function envoy_on_request(h) h:headers():add("t", os.clock()) end`,
+    );
+    harness.burn(cpuMs);
+    return new Exchange(plugin).request.header("t");
+  };
+  expect(await readAfter(0.1)).toBe(await readAfter(0.9));
+  expect(await readAfter(0.1)).not.toBe(await readAfter(1.1));
+});
+
+test("a script's stats become the plug-in's metrics", async () => {
+  const { harness } = await start(`h:stats():counter("a b"):add(3)`);
+  expect(harness.metrics.get("ironmesh_plugin_custom_total shop/test a_b")).toBe(3);
 });
 
 test("a trap spares requests whose handlers are not suspended", async () => {

@@ -1,7 +1,11 @@
 // The proxy-wasm ABI, with modules in text form. test/e2e/programs/rust-plugins.test.ts uses the SDK.
+
 import { expect, test } from "bun:test";
+import { UNAVAILABLE_ATTRIBUTES } from "#agent/plugin/attributes.ts";
 import { checkPlugin } from "#agent/plugin/check.ts";
+import { checkModule } from "#agent/plugin/wasm/module-check.ts";
 import { Exchange, Harness, prepared, WASM_CODE } from "#test/support/plugins/harness.ts";
+import { propertyModule } from "#test/support/plugins/property-module.ts";
 import {
   assemble,
   call,
@@ -105,4 +109,10 @@ test("checkPlugin() names the reason why a module cannot start", async () => {
   expect(await check(pluginModule(`(import "env" "constructor" (func))`))).toContain(
     "imports env.constructor",
   );
+});
+
+test("checkModule() names each unavailable attribute that a module reads", async () => {
+  const check = async (name: string) => checkModule(await propertyModule([name.replace(".", "/")]));
+  expect(await check("upstream.port")).toEqual([]);
+  for (const name of UNAVAILABLE_ATTRIBUTES) expect((await check(name)).join()).toContain(name);
 });

@@ -34,9 +34,7 @@ export class CustomMetrics {
     return {
       proxy_define_metric: (type, at, length, idOut) => {
         if (type !== COUNTER && type !== GAUGE && type !== HISTOGRAM) return STATUS.badArgument;
-        const name = memory
-          .string(at, Math.min(length, NAME_BYTES_MAX))
-          .replace(/[^\w.=:/-]/g, "_");
+        const name = memory.string(at, Math.min(length, NAME_BYTES_MAX));
         memory.setU32(idOut, this.#define(type, name));
         return STATUS.ok;
       },
@@ -63,13 +61,21 @@ export class CustomMetrics {
     };
   }
 
+  /** For scripts. `type` is proxy-wasm's. Adds or records `amount`, and returns the metric's value. */
+  update(type: number, name: string, amount: bigint | undefined): bigint {
+    const metric = this.#metrics.get(this.#define(type, name)) as Metric;
+    if (amount !== undefined && (amount >= 0 || type === GAUGE)) add(metric, amount);
+    return metric.value;
+  }
+
   /** Removes an ended VM's share from the gauges. */
   resetGauges(): void {
     for (const metric of this.#metrics.values())
       if (metric.type === GAUGE) add(metric, -metric.value);
   }
 
-  #define(type: number, name: string): number {
+  #define(type: number, given: string): number {
+    const name = given.slice(0, NAME_BYTES_MAX).replace(/[^\w.=:/-]/g, "_");
     const key = `${type} ${name}`;
     const known = this.#ids.get(key);
     if (known !== undefined) return known;

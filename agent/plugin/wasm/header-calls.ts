@@ -1,6 +1,7 @@
 // Host calls for header maps. A change that the proxy rejects is logged but returns OK, because the
 // SDKs panic on any other status, and a client's input could then end the instance.
 
+import { headerValues } from "#agent/plugin/attributes.ts";
 import { readName, readPairs, writePairs } from "#agent/plugin/header-pairs.ts";
 import type { HeaderMap } from "#agent/plugin/plugin.ts";
 import type { HostFunctions } from "#agent/plugin/sandbox/sandbox.ts";
@@ -20,7 +21,8 @@ export function headerCalls(vm: AbiState): HostFunctions {
     proxy_get_header_map_value(type, nameAt, nameLength, pointerOut, lengthOut) {
       const map = mapOf(vm, type);
       if (map === undefined) return STATUS.badArgument;
-      const value = map.values(readName(memory, nameAt, nameLength))[0];
+      const direction = type === MAP.requestHeaders ? "request" : "response";
+      const value = headerValues(map, readName(memory, nameAt, nameLength), direction)[0];
       return value === undefined ? STATUS.notFound : vm.output(value, pointerOut, lengthOut);
     },
     proxy_add_header_map_value(type, nameAt, nameLength, valueAt, valueLength) {

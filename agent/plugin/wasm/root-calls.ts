@@ -6,7 +6,6 @@ import type { Steps } from "#agent/plugin/sandbox/executor.ts";
 import type { HostFunctions } from "#agent/plugin/sandbox/sandbox.ts";
 import { LOG_LEVEL } from "#agent/plugin/telemetry.ts";
 import { ROOT_ID } from "#agent/plugin/vm.ts";
-import { nanosecondsOf } from "#agent/plugin/wasi.ts";
 import { type AbiState, STATUS } from "./abi.ts";
 
 const TIMER_FUEL = 5_000;
@@ -15,7 +14,7 @@ const TICK_PERIOD_MS_MAX = 2 ** 30;
 
 export function rootCalls(vm: AbiState): HostFunctions {
   const { memory, meter } = vm.sandbox;
-  const { telemetry, clock } = vm.deps;
+  const { telemetry } = vm.deps;
   return {
     proxy_log(level, at, length) {
       if (level >>> 0 > LOG_LEVEL.critical) return STATUS.badArgument;
@@ -27,7 +26,7 @@ export function rootCalls(vm: AbiState): HostFunctions {
       return STATUS.ok;
     },
     proxy_get_current_time_nanoseconds(out) {
-      memory.setU64(out, nanosecondsOf(clock.wallMs()));
+      memory.setU64(out, vm.wallClock.nowNs());
       return STATUS.ok;
     },
     proxy_set_tick_period_milliseconds(periodMs) {
@@ -36,7 +35,9 @@ export function rootCalls(vm: AbiState): HostFunctions {
       return STATUS.ok;
     },
     proxy_call_foreign_function(at, length) {
-      telemetry.unsupported(`proxy_call_foreign_function ${memory.string(at, length)}`);
+      const name = memory.string(at, length);
+      if (name === "clear_route_cache") return STATUS.ok; // routing follows the plug-ins
+      telemetry.unsupported(`proxy_call_foreign_function ${name}`);
       return STATUS.notFound;
     },
     proxy_http_call: httpCall(vm),

@@ -14,12 +14,23 @@ export function readCheckResponse(bytes: Uint8Array): Result<CheckResult, string
   let code: number | undefined;
   let denied: Denied | undefined;
   let allowed: Allowed | undefined;
+  let metadata: Uint8Array | undefined;
   while (reader.next()) {
     if (reader.field === 1) code = numberIn(reader, 1);
     else if (reader.field === 2) denied = readDenied(reader);
     else if (reader.field === 3) allowed = readAllowed(reader);
+    else if (reader.field === 4) metadata = Uint8Array.from(reader.content());
   }
   if (reader.isBroken) return err("is not a CheckResponse");
+  const result = toResult(code, denied, allowed);
+  return result.ok && metadata ? ok({ ...result.value, metadata }) : result;
+}
+
+function toResult(
+  code: number | undefined,
+  denied: Denied | undefined,
+  allowed: Allowed | undefined,
+): Result<CheckResult, string> {
   if ((code ?? 0) !== 0)
     return ok(deniedResult(denied ?? { status: FORBIDDEN, headers: [], body: "" }));
   // Envoy allows both of these cases, because it checks only the code, whose default is 0.

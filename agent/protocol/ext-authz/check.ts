@@ -100,7 +100,10 @@ export interface QueryEdits {
   readonly remove: readonly string[];
 }
 
-export type CheckResult =
+export type CheckResult = {
+  /** A gRPC provider's `dynamic_metadata`: an encoded Struct, which only plug-ins decode. */
+  readonly metadata?: Uint8Array;
+} & (
   | {
       readonly is: "allowed";
       readonly request: FieldEdits;
@@ -114,7 +117,8 @@ export type CheckResult =
       readonly status: number;
       readonly fields: readonly Field[];
       readonly body: string;
-    };
+    }
+);
 
 export const NO_EDITS: FieldEdits = { set: [], add: [], remove: [] };
 

@@ -103,6 +103,9 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
   get tls(): TlsFacts | undefined {
     return this.stream?.tls;
   }
+  get parent(): Stream | undefined {
+    return this.stream;
+  }
   get peerExpiry(): Stream["peerExpiry"] {
     return this.stream?.peerExpiry;
   }

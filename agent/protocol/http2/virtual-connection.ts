@@ -39,7 +39,7 @@ export const UNTIL_ITS_END = { bodyKind: "until_close", contentLength: -1 } as c
 /** The part of an Http2Connection (connection.ts) that its virtual connections use. */
 export interface ParentConnection
   extends ReceivingConnection,
-    Pick<Stream, "peerAddress" | "peerPort"> {
+    Pick<Stream, "parent" | "peerAddress" | "peerPort"> {
   readonly tls: Stream["tls"];
   readonly peerExpiry: Stream["peerExpiry"];
   readonly localEnd: string | undefined;
@@ -102,6 +102,9 @@ export abstract class VirtualConnection implements Stream {
   }
   get tls(): TlsFacts | undefined {
     return this.wire.tls;
+  }
+  get parent(): Stream | undefined {
+    return this.wire.parent;
   }
   get peerExpiry(): Stream["peerExpiry"] {
     return this.wire.peerExpiry;

@@ -55,7 +55,7 @@ function wildcardAbove(
   return tables.serviceByHost(host, port) ?? tables.serviceByServerName(host, port);
 }
 
-type ResolvedService = Extract<ResolvedDestination, { readonly is: "service" }>;
+export type ResolvedService = Extract<ResolvedDestination, { readonly is: "service" }>;
 
 /**
  * For a wildcard service dialled by address, returns the more specific service for the name that

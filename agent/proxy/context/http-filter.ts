@@ -3,7 +3,7 @@
 import type { OriginalDestination, Stream } from "#agent/base/net/net.ts";
 import type { Denial } from "#agent/observe/logs/denial-log.ts";
 import type { Caller, RequestView } from "#agent/policy/request-view.ts";
-import type { HeaderField } from "#agent/policy/routing.ts";
+import type { HeaderField, HttpRoute } from "#agent/policy/routing.ts";
 import type { Service } from "#agent/policy/snapshot.ts";
 import type { QueryEdits } from "#agent/protocol/ext-authz/check.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
@@ -67,6 +67,8 @@ export interface ChainRequest {
   readonly pause: Pause | undefined;
   /** True if the request passed this filter before a later filter paused it. Do not count it twice. */
   readonly hasPassed: boolean;
+  /** Undefined at an inbound port, which has no routes. */
+  readonly router: RouteFinder | undefined;
   /**
    * Changes the request for later filters, the router and the upstream. If the head gets too large,
    * returns the 431 that the filter must return.
@@ -102,6 +104,16 @@ export interface OutboundRequest extends ChainRequest {
   readonly original: OriginalDestination;
   /** The service that the address or else the Host names. Undefined for passthrough traffic. */
   readonly service: Service | undefined;
+  /**
+   * Lets the Host select the service, after a filter has changed it. If it names no service that the
+   * workload can see on this port, the destination stays, or REGISTRY_ONLY gives the returned reply.
+   */
+  routeByHost(): LocalReply | undefined;
+}
+
+export interface RouteFinder {
+  /** Returns the route that a request would take, without any effect. */
+  routeFor(request: RequestView): HttpRoute | undefined;
 }
 
 export type DenialReason = Pick<Denial, "cause" | "by">;

@@ -54,6 +54,7 @@ export abstract class FilterManager<Request extends ChainRequest> implements Cha
   overridden = NO_NAMES;
   pause: Pause | undefined;
   share: Share | undefined;
+  router: ChainRequest["router"];
   protected readonly proxy: ProxyContext;
   protected readonly chain: FilterChain<Request>;
   /** The subclass itself, as its filters see it. */

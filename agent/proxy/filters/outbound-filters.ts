@@ -1,19 +1,29 @@
 // The filter manager of one workload's requests to one destination.
+
 import type { OriginalDestination } from "#agent/base/net/net.ts";
+import { routeHttp } from "#agent/policy/lookup/match-route.ts";
+import type { RequestView } from "#agent/policy/request-view.ts";
+import type { HttpRoute } from "#agent/policy/routing.ts";
 import type { Service } from "#agent/policy/snapshot.ts";
 import {
   type ResolvedDestination,
+  type ResolvedService,
   refineWildcard,
   serviceOf,
 } from "#agent/proxy/context/destination.ts";
 import type { DenialReason, OutboundRequest } from "#agent/proxy/context/http-filter.ts";
 import type { ClientView } from "#agent/proxy/context/mesh-view.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
+import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import { FilterManager } from "./filter-manager.ts";
 
 export class OutboundFilters extends FilterManager<OutboundRequest> implements OutboundRequest {
   readonly client: ClientView;
   readonly original: OriginalDestination;
+  /** The current request's destination, if routeByHost() has changed it. */
+  rerouted: ResolvedService | undefined;
   protected readonly request: OutboundRequest = this;
   readonly #destination: ResolvedDestination;
 
@@ -27,21 +37,64 @@ export class OutboundFilters extends FilterManager<OutboundRequest> implements O
     this.client = client;
     this.original = original;
     this.#destination = destination;
+    this.router = this;
+  }
+
+  protected override begin(view: RequestView, pause: Pause | undefined): void {
+    super.begin(view, pause);
+    this.rerouted = undefined;
   }
 
   get service(): Service | undefined {
-    return this.#serviceFor(this.view.authority);
+    return this.rerouted?.service ?? this.#serviceFor(this.view.authority);
+  }
+
+  routeByHost(): LocalReply | undefined {
+    const { client, original } = this;
+    // These are routed by their Host anyway, and an egress listener has its own list of services.
+    if (this.#destination.is === "unknown" || client.listenerAt(original) !== undefined)
+      return undefined;
+    const named = this.#visibleService(this.view.authority);
+    // A dialled endpoint keeps its requests under any name of its service.
+    this.rerouted =
+      named?.service === serviceOf(client.mesh, this.#destination) ? undefined : named;
+    if (named !== undefined || client.outboundPolicy !== "registry_only") return undefined;
+    return this.deny(localReply(FAILURES.not_mesh), { cause: "connection", by: "registry_only" });
+  }
+
+  routeFor(request: RequestView): HttpRoute | undefined {
+    const { mesh, workload } = this.client;
+    const destination = this.#resolve(request.authority);
+    return destination.is === "service"
+      ? routeHttp(mesh.tables, workload, destination.port, request)
+      : undefined;
+  }
+
+  #serviceFor(authority: string): Service | undefined {
+    return serviceOf(this.client.mesh, this.#resolve(authority));
   }
 
   /** Follows Routing.find(). */
-  #serviceFor(authority: string): Service | undefined {
-    const { mesh } = this.client;
+  #resolve(authority: string): ResolvedDestination {
     const destination = this.#destination;
     if (destination.is === "service")
-      return refineWildcard(mesh, destination, "serviceByHost", authority).service;
-    if (destination.is === "endpoint") return serviceOf(mesh, destination);
-    const at = mesh.tables.serviceByHost(authority, this.original.port);
-    return at && mesh.snapshot.services[at.service];
+      return refineWildcard(this.client.mesh, destination, "serviceByHost", authority);
+    return destination.is === "endpoint"
+      ? destination
+      : (this.#namedService(authority) ?? destination);
+  }
+
+  #visibleService(authority: string): ResolvedService | undefined {
+    const at = this.client.mesh.tables.serviceByHost(authority, this.original.port);
+    return at && !this.client.isHidden(at) ? this.#namedService(authority) : undefined;
+  }
+
+  #namedService(authority: string): ResolvedService | undefined {
+    const { tables, snapshot } = this.client.mesh;
+    const at = tables.serviceByHost(authority, this.original.port);
+    const service = at && snapshot.services[at.service];
+    const port = at && service?.ports[at.portIndex];
+    return service && port && { is: "service", service, port };
   }
 
   recordDenial(why: DenialReason, request = this.view): string {
@@ -49,7 +102,7 @@ export class OutboundFilters extends FilterManager<OutboundRequest> implements O
       ...why,
       caller: this.caller,
       workload: undefined,
-      service: this.#serviceFor(request.authority)?.host,
+      service: (request === this.view ? this.service : this.#serviceFor(request.authority))?.host,
       destination: this.original,
       request,
     });

@@ -106,6 +106,7 @@ export class GatewayHandler implements RequestHandler {
       listener !== undefined && filters !== undefined && serves?.is === "http"
         ? new GatewayRouting(this.#proxy, listener, serves, filters, this.#isHttp2)
         : undefined;
+    if (filters !== undefined) filters.router = this.#routing;
     if (listener !== undefined)
       this.#families = new OutboundFamilies(this.#proxy, listener.client.party);
   }
@@ -360,6 +361,11 @@ class GatewayRouting extends RouteSteps {
     if (host === undefined) return localReply(FAILURES.no_route);
     if (host.wantsHttps && !isByTls(this.request)) return HTTPS;
     return routeIn(host.routes, this.request) ?? localReply(FAILURES.no_route);
+  }
+
+  routeFor(request: RequestView): HttpRoute | undefined {
+    const host = this.#hosts.find(request.authority);
+    return host && routeIn(host.routes, request);
   }
 
   /** Adds the CORS headers of the route that a denied request would have taken. */

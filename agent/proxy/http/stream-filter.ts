@@ -3,10 +3,11 @@
 //
 //   client -> filter -> filter -> Exchange -> upstream      (RequestReceiver)
 //   client <- Exchange <- filter <- filter <- upstream      (ResponseReceiver)
+import type { Stream } from "#agent/base/net/net.ts";
 import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
 import type { Failure } from "#agent/proxy/upstream/failure.ts";
 import type { StoredView } from "./request/head-view.ts";
-import type { FieldPlan, LocalReply } from "./request/traffic-plan.ts";
+import type { FieldPlan, ForwardPlan, LocalReply } from "./request/traffic-plan.ts";
 
 /** The next step of a request: a filter, or the Exchange, which writes to the upstream. */
 export interface RequestReceiver {
@@ -70,9 +71,16 @@ export interface StreamFilter extends RequestReceiver, ResponseReceiver {
 /** The part of an Exchange that its StreamFilter uses. */
 export interface FilteredExchange {
   readonly connection: { runProtected(task: () => void): void };
-  readonly response: { readonly unsentBytes: number };
-  readonly plan: { readonly name: string } | undefined;
-  readonly target: { readonly endpoint: { readonly id: string } } | undefined;
+  readonly response: { readonly unsentBytes: number; readonly contentBytes: number };
+  readonly plan: ForwardPlan | undefined;
+  readonly attempts: {
+    readonly attempts: number;
+    readonly stream: Stream | undefined;
+    readonly target: ForwardPlan["pinned"];
+    readonly transportFailure: string | undefined;
+  };
+  readonly attemptStartMs: number;
+  readonly flags: string;
   readonly clusterName: string | undefined;
   readonly details: string;
   readonly responseBytes: number;

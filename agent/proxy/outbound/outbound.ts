@@ -118,7 +118,16 @@ export function isTunnelAllowed(
   { authority }: RequestView,
 ): boolean {
   const named = view.tables.serviceByHost(authority, original.port);
-  return !isNowBlocked(view.clientOf(client), original, named, wasUnknown);
+  const current = view.clientOf(client);
+  const mayBeRerouted = view.snapshot.workloads[current.workload ?? -1]?.plugins !== undefined;
+  if (
+    mayBeRerouted &&
+    current.outboundPolicy === "registry_only" &&
+    named &&
+    current.isHidden(named)
+  )
+    return false;
+  return !isNowBlocked(current, original, named, wasUnknown);
 }
 
 const NO_IDENTITY = new Uint8Array(0);
@@ -202,7 +211,18 @@ class OutboundHandler implements RequestHandler {
       this.#original,
     );
     const filters = this.#filters;
-    return filters.run(pause, from) ?? filters.finish(this.#routing.route(head, pause, from));
+    return (
+      filters.run(pause, from) ??
+      filters.finish(this.#routingAfter(filters).route(head, pause, from))
+    );
+  }
+
+  /** A rerouted request goes where it would if the workload had dialled its new service. */
+  #routingAfter({ rerouted }: OutboundFilters): Routing {
+    if (rerouted === undefined) return this.#routing;
+    const { address, port } = this.#original;
+    const dialled = { address: rerouted.service.vip4 ?? address, port };
+    return new Routing(this.#proxy, this.#client, rerouted, dialled, this.#isHttp2);
   }
 
   fieldsFor(): Uint8Array {

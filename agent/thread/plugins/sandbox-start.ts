@@ -11,11 +11,13 @@ import { checkPlugin } from "#agent/plugin/check.ts";
 import type { PluginDeps } from "#agent/plugin/deps.ts";
 import { type PreparedModule, prepareModule } from "#agent/plugin/sandbox/module.ts";
 import type { PluginConfig } from "#agent/policy/plugins.ts";
+import { importPublicKey } from "./public-key.ts";
 
 /** The clock is the system's, because an event loop's clock stands still during a plug-in's call. */
 export const sandboxDeps = (timers: Timers, log: Log): PluginDeps => ({
   clock: systemClock(),
   threadCpuMs,
+  importPublicKey,
   random: new SystemRandom(),
   timers,
   defer: (task) => void setImmediate(task),

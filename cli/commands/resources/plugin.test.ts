@@ -123,3 +123,24 @@ test("plugin test fails with the place of a syntax error, a script error or a ba
     "samples[0].request.pth",
   );
 });
+
+test.each([
+  [
+    'require "cjson"',
+    false,
+    'error in line 2 of the script: require of \\"cjson\\" is not available',
+  ],
+  ["end error('at load') do", false, "error in line 2 of the script"],
+  ['print(os.getenv("ZONE") or "none")', true, "os.getenv always returns nil"],
+])("validate reports the script %s without a server", async (code, isValid, message) => {
+  const resource = {
+    apiVersion: "extensions.istio.io/v1alpha1",
+    kind: "TrafficExtension",
+    metadata: { name: "script" },
+    spec: { lua: { inlineCode: `function envoy_on_request(h)\n${code}\nend` } },
+  };
+  const path = file("script.yaml", JSON.stringify(resource));
+  const { out } = await meshctl(["resource", "validate", "-f", path, "-o", "json"]);
+  expect(JSON.parse(out).isValid).toBe(isValid);
+  expect(out).toContain(message);
+});

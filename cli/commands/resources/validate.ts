@@ -1,5 +1,6 @@
 // Implements `meshctl resource validate`: checks resource files locally, and optionally against the config
 // server.
+import { pluginCodesOf } from "#agent/api/extensions/plugin-resources.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { EXIT_FAILED } from "#cli/base/failure.ts";
 import {
@@ -39,6 +40,12 @@ export const addValidate: AddCommand = (program, cli) => {
             await clientOf(cli, options).v1.validate.$post({ json: { documents: resources } })
           ).problems.map(locate),
         );
+      if (resources.flatMap(pluginCodesOf).some(({ is }) => is === "lua")) {
+        // The server reports the same, but only to an admin.
+        const reported = new Set(problems.map(({ reason }) => reason));
+        const ofScripts = await cli.programs.checkScripts(resources);
+        problems.push(...ofScripts.filter(({ reason }) => !reported.has(reason)).map(locate));
+      }
       if (hasErrors(problems)) cli.setExitCode(EXIT_FAILED);
       if (options.output === "table") await printProblems(problems, terminal);
       const isValid = !hasErrors(problems);

@@ -287,3 +287,19 @@ function envoy_on_request(handle)
   local ok, length = pcall(function() return handle:body():length() end)
   handle:headers():add("x-result", tostring(ok) .. " " .. length)
 end
+
+-- script: other-service
+-- call: GET /; x-to: ratings
+-- call: POST /; x-to: ratings.default.mesh:80; body: text
+-- call: GET /; x-to: unknown.example
+function envoy_on_request(handle)
+  handle:headers():replace(":authority", handle:headers():get("x-to"))
+end
+
+-- script: request-headers-of-a-response
+-- call: GET /a; origin: https://shop.example
+function envoy_on_response(handle)
+  local request = handle:requestHeaders()
+  handle:headers():add("x-request", request:get("origin") .. request:get(":path"))
+  handle:headers():add("x-route", "[" .. handle:streamInfo():routeName() .. "]")
+end

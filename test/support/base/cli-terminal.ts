@@ -22,6 +22,11 @@ const NO_PROGRAMS: Programs = {
   join: unexpected,
   redirect: unexpected,
   containers: unexpected,
+  checkScripts: async (documents) => {
+    const { checkScripts } = await import("#registry/plugins/local-admission.ts");
+    const { startOnce } = await import("#agent/thread/plugins/sandbox-start.ts");
+    return checkScripts(documents, startOnce);
+  },
   testPlugins: async (documents, samples, pluginDir) => {
     const { admitLocally } = await import("#registry/plugins/local-admission.ts");
     const { startOnce } = await import("#agent/thread/plugins/sandbox-start.ts");

@@ -57,6 +57,9 @@ export class RealGateway {
   get caFile(): string {
     return `${this.directory}/authority.pem`;
   }
+  get plane(): RealPlane["plane"] {
+    return this.#real.plane;
+  }
   get openConnections(): number {
     return this.#real.plane.openConnections;
   }

@@ -1,4 +1,5 @@
 // One host's data plane on real sockets, in this process.
+
 import { MESH_ALPN_HBONE, MESH_ALPNS } from "#agent/api/session/mesh-wire.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
@@ -10,11 +11,12 @@ import { SERIES_TABLE_DEFAULTS, SeriesTable } from "#agent/observe/metrics/serie
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { listenTcp, localEnd } from "#agent/os/loop/socket.ts";
 import { OsNetwork } from "#agent/os/network.ts";
+import { SYNC_SIGNATURE_CHECKS } from "#agent/os/sys/runtime.ts";
 import { webSocketKeys } from "#agent/os/sys/websocket-keys.ts";
 import { TcpListener } from "#agent/os/tcp/tcp-listener.ts";
 import { AppDials } from "#agent/os/tcp/transparent-dial.ts";
 import { type MeshAcceptor, type MeshKeys, MeshTls } from "#agent/os/tls/mesh-tls.ts";
-import { tokenDigest } from "#agent/pki/token-signature.ts";
+import { signatureVerifier, tokenDigest } from "#agent/pki/token-signature.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { AppConnections } from "#agent/protocol/http2/pools/app-connections.ts";
 import { sharedByThread } from "#agent/protocol/http2/thread-state.ts";
@@ -87,7 +89,12 @@ export function realPlane(
     accessLog,
     decisions: new DenialLog({ nonce: 1, hashSeed: 2 }, { wallMs: () => 1_000, log: SILENT_LOG }),
     log: SILENT_LOG,
-    tokens: { digest: tokenDigest, verify: () => false, requestKeys: () => {} },
+    tokens: {
+      digest: tokenDigest,
+      verify: signatureVerifier(SYNC_SIGNATURE_CHECKS, loop),
+      onVerifying: () => loop.yieldSoon(),
+      requestKeys: () => {},
+    },
     hasUnaccepted: () => false,
     isLocalAddress: () => false,
     ownerOf: () => undefined,

@@ -27,6 +27,7 @@ import { SandboxRuntime } from "#agent/plugin/runtime.ts";
 import { type PreparedModule, prepareModule } from "#agent/plugin/sandbox/module.ts";
 import type { LuaCode, WasmCode } from "#agent/policy/plugins.ts";
 import type { HeaderField } from "#agent/policy/routing.ts";
+import { importPublicKey } from "#agent/thread/plugins/public-key.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 
 export const WASM_CODE: WasmCode = {
@@ -96,6 +97,7 @@ export class Harness implements PluginHost {
       threadCpuMs: time === "real" ? threadCpuMs : () => this.#burntMs,
       timers: this.clock,
       defer: (task) => void setImmediate(task),
+      importPublicKey,
       random: new SeededRandom(1),
       log: new LineLog("info", { write: (line) => this.logs.push(JSON.parse(line)), wallMs }),
       metrics: { counter: series, gauge: series, histogram: series },

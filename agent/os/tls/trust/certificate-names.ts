@@ -56,6 +56,21 @@ export function alternativeNames(extensions: Element | undefined, kind: "DNS" | 
     .map(({ content }) => Buffer.from(content).toString("latin1"));
 }
 
+export const extensionOids = (extensions: Element | undefined): string[] =>
+  elementsIn(extensions?.content).flatMap(({ content }) =>
+    elementsIn(content).slice(0, 1).map(oidOf),
+  );
+
+/** The unescaped values of one attribute of a name, with one character for each byte of UTF-8. */
+export const attributeValues = (name: Element, shortName: "CN" | "O"): string[] =>
+  elementsIn(name.content)
+    .flatMap(({ content }) => elementsIn(content))
+    .flatMap(({ content }) => {
+      const [type, value] = elementsIn(content);
+      const isWanted = type && value && ATTRIBUTES[oidOf(type)] === shortName;
+      return isWanted ? (utf8Of(value)?.toString("latin1") ?? []) : [];
+    });
+
 /** Formats a name like `openssl x509 -nameopt RFC2253`. The result is printable ASCII. */
 export const distinguishedName = (name: Element): string =>
   elementsIn(name.content)

@@ -2,30 +2,50 @@
 local bind = ...
 local debug, error, ipairs, next, select, tonumber, tostring, type = debug, error, ipairs, next, select, tonumber, tostring, type
 local concat, gmatch, globals = table.concat, string.gmatch, _G
-local log, uptime, raise = bind("log", 2, 1), bind("uptime", 0, 0), bind("unsupported", 0, 1)
+local log, uptime_us, raise = bind("log", 2, 1), bind("uptimeUs", 0, 0), bind("unsupported", 0, 1)
+local function nothing() end
 
--- Adds functions that Envoy has and Ironmesh lacks. If their error is not caught, the request fails.
-local function unsupported(object, prefix, names)
-  for name in gmatch(names, "%S+") do
-    object[name] = function() raise(nil, prefix .. name) end
-  end
-  return object
-end
-
+-- stream.lua adds the functions that ../api.ts lists as unavailable.
 _VERSION = "Lua 5.1"
-_G.debug = unsupported({ traceback = debug.traceback, getinfo = debug.getinfo }, "debug.",
-  "getlocal getmetatable getregistry getupvalue sethook setlocal setmetatable setupvalue")
-io = unsupported({}, "io.", "close flush input lines open output popen read tmpfile type write")
-for _, name in ipairs({ "stdin", "stdout", "stderr" }) do
-  io[name] = unsupported({}, "io." .. name .. ":", "close flush lines read setvbuf write")
-end
-jit = unsupported({}, "jit.", "flush off on status")
-unsupported(_G, "", "dofile loadfile module newproxy")
-unsupported(string, "string.", "dump")
--- A getenv that returned nil would make `key == os.getenv("KEY")` true for a request without a key.
-unsupported(os, "os.", "execute exit getenv remove rename setlocale tmpname")
+_G.debug = { traceback = debug.traceback, getinfo = debug.getinfo }
+jit = { version = "LuaJIT 2.1.ROLLING", version_num = 20199, os = "Linux", flush = nothing, off = nothing, on = nothing }
+function jit.status() return false end
 
-function os.clock() return tonumber(uptime()) / 1000 end
+-- These act as in an Envoy without files and environment. Standard output and error are the log.
+local output = { flush = function() return true end, setvbuf = function() return true end }
+function output:write(...)
+  log(nil, concat({ ... }))
+  return self
+end
+io = { stdout = output, stderr = output, flush = output.flush }
+function io.write(...) return output:write(...) end
+function io.open(path) return nil, path .. ": No such file or directory", 2 end
+function loadfile(path) return nil, "cannot open " .. path .. ": No such file or directory" end
+function os.getenv() return nil end
+function os.setlocale(name) return (name == nil or name == "" or name == "C") and "C" or nil end
+
+-- LuaJIT uses all bits of a seed, such as the fraction of os.clock(). Lua 5.2 truncates it to 32 bits.
+-- This is L'Ecuyer's combined generator (CACM 31, 1988), whose products fit into a double.
+local floor, frexp = math.floor, math.frexp
+local first_state, second_state = math.random(2147483562), math.random(2147483398)
+
+local function random(low, high)
+  first_state, second_state = first_state * 40014 % 2147483563, second_state * 40692 % 2147483399
+  local unit = (first_state - second_state) % 2147483562 / 2147483562
+  if not low then return unit end
+  if not high then return floor(unit * low) + 1 end
+  return floor(unit * (high - low + 1)) + low
+end
+math.random = random
+
+function math.randomseed(seed)
+  local fraction, exponent = frexp(seed or random())
+  local bits = fraction - fraction == 0 and fraction * 2 ^ 53 or 0
+  first_state, second_state = bits % 2147483562 + 1, (bits % 2147483398 + exponent * 1000003) % 2147483398 + 1
+  for _ = 1, 3 do random() end
+end
+
+function os.clock() return tonumber(uptime_us()) / 1e6 end
 function coroutine.isyieldable() return not select(2, coroutine.running()) end
 function gcinfo() return math.floor(collectgarbage("count")) end
 function table.getn(list) return #list end
@@ -74,7 +94,8 @@ end
 
 local loaded, preload = {}, {}
 for name in gmatch("_G bit coroutine debug io jit math os string table", "%S+") do loaded[name] = _G[name] end
-package = { loaded = loaded, preload = preload, path = "", cpath = "" }
+package = { loaded = loaded, preload = preload, path = "", cpath = "", config = "/\n;\n?\n!\n-\n" }
+loaded.package = package
 
 preload["table.new"] = function()
   function table.new() return {} end
@@ -96,4 +117,4 @@ function require(name)
   return loaded[name]
 end
 
-return bind, unsupported
+return bind, raise

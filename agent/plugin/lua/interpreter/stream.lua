@@ -1,8 +1,8 @@
 -- Envoy's stream API, on the operations of ../operations.ts. Run build.sh after a change.
 -- The objects hold no state. They refer to the running request, so a request allocates none.
-local each_pair, bind, unsupported = ...
+local each_pair, bind, raise = ...
 local error, ipairs, next, pairs, setmetatable, tonumber, tostring, type = error, ipairs, next, pairs, setmetatable, tonumber, tostring, type
-local char, format, gmatch, sub = string.char, string.format, string.gmatch, string.sub
+local byte, char, format, gmatch, gsub, sub = string.byte, string.char, string.format, string.gmatch, string.gsub, string.sub
 local concat, floor = table.concat, math.floor
 
 -- Lists of alternating names and values cross to the host in the format of ../../header-pairs.ts.
@@ -30,18 +30,43 @@ local function pack_headers(headers)
   return pack(list)
 end
 
-local function with_logs(object)
-  for level, name in ipairs({ "Trace", "Debug", "Info", "Warn", "Err", "Critical" }) do
-    object["log" .. name] = bind("log", level - 1, 1)
-  end
-  return object
+local logs = {}
+for level, name in ipairs({ "Trace", "Debug", "Info", "Warn", "Err", "Critical" }) do
+  logs["log" .. name] = bind("log", level - 1, 1)
 end
+
+-- Every object of Envoy has the log methods. `iterate` serves pairs().
+local plain = { __index = logs }
+local function object(methods, iterate) return setmetatable(methods, iterate and { __index = logs, __pairs = iterate } or plain) end
+
+-- A value from the host is a letter for its type, and its content.
+local function decode(bytes)
+  local kind, content = sub(bytes, 1, 1), sub(bytes, 2)
+  if kind == "s" then return content end
+  if kind == "n" then return tonumber(content) end
+  if kind == "-" then return nil end
+  if kind ~= "l" and kind ~= "m" then return kind == "1" end
+  local map = {}
+  for key, item in each_pair(content) do map[kind == "l" and key + 1 or key] = decode(item) end
+  return map
+end
+
+-- Adds the values and the unavailable functions that ../api.ts lists for a class or a library.
+local members = bind("members", 0, 1)
+local function complete(class, methods, prefix)
+  for name, position in each_pair(members(nil, class)) do
+    local read = position ~= "" and bind("value", tonumber(position), 0)
+    methods[name] = read and function() return decode(read()) end or function() raise(nil, (prefix or "") .. name) end
+  end
+  return methods
+end
+for name, library in pairs(package.loaded) do complete(name, library, name ~= "_G" and name .. ".") end
 
 local function returning(value) return function() return value end end
 
 local function header_map(target)
   local count, entries = bind("count", target, 1), bind("entries", target, 0)
-  return setmetatable(with_logs({
+  return object({
     get = bind("get", target, 1),
     getAtIndex = bind("getAtIndex", target, 2),
     getNumValues = function(self, name) return tonumber(count(self, name)) end,
@@ -49,118 +74,139 @@ local function header_map(target)
     replace = bind("replace", target, 2),
     remove = bind("remove", target, 1),
     setHttp1ReasonPhrase = bind("setReasonPhrase", target, 1),
-  }), { __pairs = function() return each_pair(entries()) end })
+  }, function() return each_pair(entries()) end)
 end
 local headers, trailers = header_map(0), header_map(1)
 
 local body_length, set_bytes = bind("bodyLength", 0, 0), bind("setBytes", 0, 1)
-local buffer = with_logs({ getBytes = bind("getBytes", 0, 2) })
+local buffer = object({ getBytes = bind("getBytes", 0, 2) })
 function buffer.length() return tonumber(body_length()) end
 function buffer:setBytes(bytes)
   set_bytes(self, bytes)
   return tonumber(body_length())
 end
 
--- A metadata value is a letter for its type, and its content.
-local function encode(value)
+local function escape(character) return format("\\u%04x", byte(character)) end
+
+-- As in Envoy, a table with a first element is a list.
+local function to_json(value)
   local kind = type(value)
-  if kind == "string" then return "s" .. value end
-  if kind == "number" then return format("n%.17g", value) end
-  if kind == "boolean" or kind == "nil" then return value == nil and "-" or value and "1" or "0" end
+  if kind == "string" then return '"' .. gsub(value, '[%c"\\]', escape) .. '"' end
+  if kind == "number" then return value - value == 0 and format("%.17g", value) or "null" end
+  if kind == "boolean" or kind == "nil" then return value == nil and "null" or tostring(value) end
   if kind ~= "table" then error("unexpected type '" .. kind .. "' in dynamicMetadata", 0) end
-  local list = {}
-  for key, item in next, value do
-    list[#list + 1] = encode(key)
-    list[#list + 1] = encode(item)
-  end
-  return "t" .. pack(list)
+  local items = {}
+  for i = 1, #value do items[i] = to_json(value[i]) end
+  if #items > 0 then return "[" .. concat(items, ",") .. "]" end
+  for key, item in next, value do items[#items + 1] = to_json(text_of(key)) .. ":" .. to_json(item) end
+  return "{" .. concat(items, ",") .. "}"
 end
 
-local function decode(bytes)
-  local kind, content = sub(bytes, 1, 1), sub(bytes, 2)
-  if kind == "s" then return content end
-  if kind == "n" then return tonumber(content) end
-  if kind == "-" then return nil end
-  if kind ~= "t" then return kind == "1" end
-  local map = {}
-  for key, item in each_pair(content) do map[decode(key)] = decode(item) end
-  return map
+local get_metadata, set_metadata, namespaces = bind("metadata", 0, 1), bind("setMetadata", 0, 2), bind("metadataNamespaces", 0, 0)
+
+local function metadata_of(self, namespace)
+  local values = decode(get_metadata(self, namespace))
+  if not values then return end
+  -- Until 1.21, Istio stored a token's claims under its issuer.
+  local issuer = namespace == "envoy.filters.http.jwt_authn" and type(values.payload) == "table" and values.payload.iss
+  return issuer and setmetatable(values, { __index = { [issuer] = values.payload } }) or values
 end
 
-local get_metadata, set_metadata = bind("metadata", 0, 0), bind("setMetadata", 0, 2)
-local function all_metadata()
-  local filters = {}
-  for path, value in each_pair(get_metadata()) do
-    local filter, key = each_pair(path)()
-    filters[filter] = filters[filter] or {}
-    filters[filter][key] = decode(value)
-  end
-  return filters
+local dynamic_metadata = object({ get = metadata_of }, function()
+  local all = {}
+  for _, namespace in ipairs(decode(namespaces())) do all[namespace] = metadata_of(nil, namespace) end
+  return pairs(all)
+end)
+function dynamic_metadata:set(namespace, key, value) set_metadata(self, text_of(namespace) .. "\0" .. text_of(key), to_json(value)) end
+
+local get_state, set_state = bind("filterState", 0, 1), bind("setFilterState", 0, 2)
+local filter_state = object({})
+function filter_state:get(key, field)
+  if field == nil then return get_state(self, key) end
 end
-
-local dynamic_metadata = setmetatable({}, { __pairs = function() return pairs(all_metadata()) end })
-function dynamic_metadata:set(filter, key, value) set_metadata(self, pack({ text_of(filter), text_of(key) }), encode(value)) end
-
--- Envoy's own filters fill these. An empty result could make a script skip its check of a token.
-local envoy_metadata = unsupported({}, "the dynamic metadata of ", "envoy.filters.http.jwt_authn istio_authn")
-function dynamic_metadata:get(filter)
-  local values = all_metadata()[filter]
-  if values then return values end
-  if envoy_metadata[filter] then envoy_metadata[filter]() end
+function filter_state:set(key, factory, value)
+  if factory ~= "envoy.string" then raise(self, "the filter state factory " .. text_of(factory)) end
+  set_state(self, key, value)
 end
 
 local property = bind("property", 0, 1)
-local function attribute(name) return function() return property(nil, name) or "" end end
-local function attribute_list(name) return function() return { property(nil, name) } end end
 local function is_mutual() return property(nil, "connection.mtls") == "true" end
-
-local ssl = unsupported({
-  peerCertificatePresented = is_mutual,
-  peerCertificateValidated = is_mutual,
-  uriSanPeerCertificate = attribute_list("connection.uri_san_peer_certificate"),
-  uriSanLocalCertificate = attribute_list("connection.uri_san_local_certificate"),
-}, "ssl:", [[ciphersuiteId ciphersuiteString dnsSansLocalCertificate dnsSansPeerCertificate expirationPeerCertificate
-  issuerPeerCertificate oidsLocalCertificate oidsPeerCertificate parsedSubjectPeerCertificate serialNumberPeerCertificate
-  sessionId sha256PeerCertificateDigest subjectLocalCertificate subjectPeerCertificate tlsVersion
-  urlEncodedPemEncodedPeerCertificate urlEncodedPemEncodedPeerCertificateChain validFromPeerCertificate]])
-for method, name in pairs({
-  tlsVersion = "tls_version",
-  subjectPeerCertificate = "subject_peer_certificate",
-  subjectLocalCertificate = "subject_local_certificate",
-  sha256PeerCertificateDigest = "sha256_peer_certificate_digest",
-}) do
-  local fail = ssl[method]
-  ssl[method] = function() return property(nil, "connection." .. name) or fail() end
-end
+local subject = complete("ParsedX509Name", object({}))
+local ssl = complete("SslConnection", object({
+  sessionId = returning(""),
+  parsedSubjectPeerCertificate = function() return is_mutual() and subject or nil end,
+}))
 local function get_ssl() return (is_mutual() or property(nil, "connection.tls_version")) and ssl or nil end
 
-local stream_info = unsupported(with_logs({
-  protocol = attribute("request.protocol"),
-  routeName = attribute("xds.route_name"),
-  virtualClusterName = returning(""),
-  requestedServerName = attribute("connection.requested_server_name"),
-  downstreamLocalAddress = attribute("destination.address"),
-  downstreamDirectLocalAddress = attribute("destination.address"),
-  downstreamRemoteAddress = attribute("source.address"),
-  downstreamDirectRemoteAddress = attribute("source.address"),
+-- Routes and connections have no metadata, filters have no context, and no metadata is typed.
+local no_metadata = returning(object({ get = function() end }, function() return pairs({}) end))
+
+local stream_info = complete("StreamInfo", object({
   downstreamSslConnection = get_ssl,
   dynamicMetadata = returning(dynamic_metadata),
-}), "streamInfo:", "drainConnectionUponCompletion dynamicTypedMetadata filterState")
+  dynamicTypedMetadata = returning(nil),
+  filterState = returning(filter_state),
+}))
 
--- Routes have no metadata, and filters no context.
-local no_metadata = returning(setmetatable({ get = function() end }, { __pairs = function() return pairs({}) end }))
+local function non_negative(amount, description)
+  if amount + 0 < 0 then error(description .. " must be non-negative", 0) end
+  return amount
+end
 
-local handle = unsupported(with_logs({
+-- Each adds an amount, unless that is empty, and returns the metric's value.
+local counter, gauge, histogram = bind("metric", 0, 2), bind("metric", 1, 2), bind("metric", 2, 2)
+local function metric_class(methods)
+  local class = { __index = object(methods) }
+  return function(_, name) return setmetatable({ name = text_of(name) }, class) end
+end
+
+local stats = object({
+  counter = metric_class({
+    inc = function(self) counter(self, self.name, 1) end,
+    add = function(self, amount) counter(self, self.name, non_negative(amount, "counter add amount")) end,
+    value = function(self) return tonumber(counter(self, self.name, "")) end,
+  }),
+  gauge = metric_class({
+    inc = function(self) self:add(1) end,
+    dec = function(self) self:sub(1) end,
+    add = function(self, amount) gauge(self, self.name, non_negative(amount, "gauge add amount")) end,
+    sub = function(self, amount) gauge(self, self.name, -non_negative(amount, "gauge sub amount")) end,
+    set = function(self, value) gauge(self, self.name, floor(non_negative(value, "gauge set value")) - self:value()) end,
+    value = function(self) return tonumber(gauge(self, self.name, "")) end,
+  }),
+  histogram = metric_class({
+    recordValue = function(self, value) histogram(self, self.name, non_negative(value, "histogram value")) end,
+  }),
+})
+
+local handle = complete("StreamHandle", object({
   headers = returning(headers),
+  requestHeaders = returning(header_map(2)),
   streamInfo = returning(stream_info),
-  connection = returning({ ssl = get_ssl }),
+  connection = returning(object({ ssl = get_ssl })),
+  connectionStreamInfo = returning(object({ dynamicMetadata = no_metadata, dynamicTypedMetadata = returning(nil) })),
   metadata = no_metadata,
   filterContext = no_metadata,
-  route = returning({ metadata = no_metadata }),
-  virtualHost = returning({ metadata = no_metadata }),
+  route = returning(object({ metadata = no_metadata })),
+  virtualHost = returning(object({ metadata = no_metadata })),
+  stats = returning(stats),
   clearRouteCache = function() end, -- routing follows the plug-ins
   base64Escape = bind("base64Escape", 0, 1),
-}), "", "connectionStreamInfo importPublicKey setUpstreamOverrideHost stats verifySignature")
+}))
+
+local base64_decode, is_public_key, verify = bind("base64Decode", 0, 1), bind("isPublicKey", 0, 1), bind("verifySignature", 0, 2)
+function handle:base64Decode(text) return (base64_decode(self, text)) end
+
+function handle:importPublicKey(der, length)
+  der = sub(der, 1, length)
+  return object({ get = returning(is_public_key(self, der) and der) })
+end
+
+function handle:verifySignature(hash, key, signature, signature_length, data, data_length)
+  local fields = pack({ "hash", text_of(hash), "key", text_of(key), "signature", sub(signature, 1, signature_length) })
+  local failure = verify(self, fields, sub(data, 1, data_length))
+  return failure == "", failure ~= "" and failure or nil
+end
 
 local await_body, await_chunk, await_trailers = bind("awaitBody", 0, 0), bind("awaitChunk", 0, 0), bind("awaitTrailers", 0, 0)
 local begin_chunks, has_body, has_trailers = bind("beginChunks", 0, 0), bind("hasBody", 0, 0), bind("hasTrailers", 0, 0)
@@ -214,7 +260,8 @@ function handle:httpCall(cluster, request_headers, body, options, asynchronous)
   return result, (call_body())
 end
 
-local now = bind("now", 0, 0)
+local now_us = bind("nowUs", 0, 0)
+local function now() return sub(now_us(), 1, -4) end
 EnvoyTimestampResolution = { MILLISECOND = 0, MICROSECOND = 1 }
 
 function handle:timestamp(resolution)
@@ -223,7 +270,7 @@ function handle:timestamp(resolution)
 end
 
 function handle:timestampString(resolution)
-  if resolution == 1 then return now() .. "000" end
+  if resolution == 1 then return now_us() end
   if (resolution or 0) ~= 0 then error("timestamp format must be MILLISECOND or MICROSECOND.", 0) end
   return now()
 end

@@ -46,6 +46,7 @@ export interface MuxStreamDeps extends ReceiverDeps, ResumptionDeps<MuxStream> {
 /** The part of a MuxSession (session.ts) that its streams use. */
 interface ParentSession
   extends Pick<Stream, "peerExpiry" | "peerSerial" | "localEnd" | "peerAddress" | "peerPort"> {
+  readonly connection: Stream | undefined;
   readonly retirement: "none" | "requested" | "retired";
   readonly writer: FrameWriter;
   readonly ping: SessionPing;
@@ -142,6 +143,9 @@ export class MuxStream implements Stream {
   }
   get isRetiring(): boolean {
     return this.#session?.retirement !== "none" || this.isAppReset; // the mark must not apply to a later response
+  }
+  get parent(): Stream | undefined {
+    return this.#session?.connection;
   }
   get peerExpiry(): Stream["peerExpiry"] {
     return this.#session?.peerExpiry;

@@ -1,6 +1,7 @@
 // The plug-in filters. The first attaches a PluginExchange to the request, so that scripts also see
 // the replies of later filters. Each of the others runs one phase. A request keeps the plug-ins with
 // which it began, also if a snapshot changes them during a pause.
+
 import type { PluginRuntime } from "#agent/plugin/plugin.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 import { matchesListener, type PluginConfig } from "#agent/policy/plugins.ts";
@@ -11,8 +12,9 @@ import { PLUGIN_PHASES, plugins } from "#agent/proxy/filters/chain.ts";
 import type { FilterFactory } from "#agent/proxy/filters/factory.ts";
 import type { StreamFilter } from "#agent/proxy/http/stream-filter.ts";
 import { PluginInstances } from "./instances.ts";
+import { authorizerMetadataIn } from "./metadata.ts";
 import { runPhase } from "./phases.ts";
-import { PHASES, PluginChain, type PluginRequest } from "./plugin-chain.ts";
+import { PHASES, PluginChain, type PluginRequest, STATS } from "./plugin-chain.ts";
 import { PluginExchange } from "./plugin-exchange.ts";
 
 type PluginFilter = HttpFilter<unknown, PluginRequest>;
@@ -28,26 +30,33 @@ export function installPlugins(proxy: ProxyContext, runtime: PluginRuntime): voi
     const filter: PluginFilter = {
       onRequest(request) {
         const exchange = proxy.context.streamFilters.find(isPluginExchange);
-        return exchange && runPhase(exchange, request, index);
+        if (exchange === undefined) return undefined;
+        if ("inbound" in request || index < STATS) return runPhase(exchange, request, index);
+        // Outbound rate limits follow all plug-ins, because each of them can choose another service.
+        if (index > STATS) return undefined;
+        return runPhase(exchange, request, STATS) ?? runPhase(exchange, request, STATS + 1);
       },
     };
     // The AUTHZ step also matches the changes of AUTHN plug-ins against the DENY policies.
-    const isNeededBy = (one: PluginConfig): boolean =>
-      one.phase === phase || (phase === "authz" && one.phase === "authn");
-    const factory = factoryOf((workload) =>
-      workload.plugins?.some(isNeededBy) ? filter : undefined,
-    );
+    const factory = factoryOf(({ plugins = [] }, isOutbound) => {
+      const steps = plugins.map((config) =>
+        isOutbound && config.phase === "router" ? "stats" : config.phase,
+      );
+      return steps.includes(phase) || (phase === "authz" && steps.includes("authn"))
+        ? filter
+        : undefined;
+    });
     PLUGIN_PHASES[phase].install(proxy, { ...factory, withoutPolicy: filter });
   }
 }
 
 function factoryOf(
-  filterFor: (workload: LocalWorkload) => PluginFilter | undefined,
+  filterFor: (workload: LocalWorkload, isOutbound: boolean) => PluginFilter | undefined,
 ): FilterFactory {
   const create = (workload: LocalWorkload, isOutbound: boolean): PluginFilter | undefined => {
     const matches = workload.plugins?.flatMap(({ match }) => match) ?? [];
     const isUsed = matches.some(({ listener }) => (listener === "outbound") === isOutbound);
-    return isUsed ? filterFor(workload) : undefined;
+    return isUsed ? filterFor(workload, isOutbound) : undefined;
   };
   return { create: (one) => create(one, false), createOutbound: (one) => create(one, true) };
 }
@@ -71,7 +80,11 @@ class AttachFilter implements PluginFilter {
 
   onRequest(request: PluginRequest): undefined {
     const { context } = this.#proxy;
-    if (context.streamFilters.some(isPluginExchange)) return;
+    const resumed = context.streamFilters.find(isPluginExchange);
+    if (resumed !== undefined) {
+      resumed.authorizerMetadata = authorizerMetadataIn(request.pause);
+      return;
+    }
     const chain = this.#onlyChain ?? this.#chainFor(request);
     if (chain.plugins.length > 0)
       context.streamFilters = [...context.streamFilters, new PluginExchange(chain, request)];

@@ -27,6 +27,7 @@ export function runPhase(
   phase: number,
 ): LocalReply | Pause | undefined {
   const stages = exchange.chain.phaseEnds[phase] as number;
+  exchange.user ??= request.view.user;
   const stopped = stages === 0 ? undefined : runPlugins(exchange, request, phase, stages);
   if (stopped !== undefined || !("inbound" in request)) return stopped;
   if (request.inbound.workload.authorization.deny.length === 0) return undefined;
@@ -58,7 +59,6 @@ function runPlugins(
       chain.reserved,
     );
     exchange.phases[phase] = headers;
-    exchange.user = request.view.user;
     pipeline.addHeaders(pipeline.request, headers);
     pipeline.requestStages = stages;
   }
@@ -99,8 +99,11 @@ function leavePhase(
   if (isInbound && phase >= STATS && isCheckedAgain(request, headers, hasLaterPhase))
     exchange.authorized ??= storedView(chain.proxy.headView);
   if (isInbound && changesLine(headers)) dropUnverifiedClaims(request, headers);
+  const oldHost = headers.isRemoved(":authority") ? request.head.authority : undefined;
   const failure = applyChanges(request, headers, chain.proxy.context.pathNormalization);
-  return failure && exchange.attribute(localReply(failure));
+  if (failure !== undefined) return exchange.attribute(localReply(failure));
+  const hasNewHost = oldHost !== undefined && oldHost !== request.head.authority;
+  return hasNewHost && !isInbound ? request.routeByHost() : undefined;
 }
 
 /** True if policies may need the request as it is before the changes of this phase. */

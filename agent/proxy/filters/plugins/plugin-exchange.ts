@@ -7,6 +7,7 @@ import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
 import type { MessageHeaders } from "#agent/plugin/http/message-headers.ts";
 import { Pipeline, type PipelineDeps } from "#agent/plugin/http/pipeline.ts";
 import type { PluginFailure, PropertyValue } from "#agent/plugin/plugin.ts";
+import { clientAddress } from "#agent/policy/authz/client-address.ts";
 import type { EndUser } from "#agent/policy/end-user.ts";
 import { limitOf, type PluginConfig } from "#agent/policy/plugins.ts";
 import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
@@ -44,7 +45,11 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
   readonly decoder: BodyDecoder | undefined;
   /** The request's headers in each phase that it has entered. */
   readonly phases: (MessageHeaders | undefined)[] = [undefined, undefined, undefined, undefined];
+  readonly proxiedClient: string | undefined;
   user: EndUser | undefined;
+  authorizerMetadata: readonly Uint8Array[] | undefined;
+  upstreamStream: PluginRequest["from"];
+  upstreamEndMs: number | undefined;
   authorized: StoredView | undefined;
   /** Called after a plug-in has acted, while one of them pauses the request. */
   onProgress: (() => void) | undefined;
@@ -81,6 +86,10 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
     this.from = request.from;
     this.startMs = chain.proxy.context.recentMs;
     this.minorVersion = head.minorVersion;
+    if ("inbound" in request && request.isProxied) {
+      const { caller, inbound, view } = request;
+      this.proxiedClient = clientAddress({ caller, destination: inbound.reached, request: view });
+    }
     this.#clientKey = request.clientKey;
     this.#isHead = head.isHead;
     this.#timing = chain.proxy.context.timing;
@@ -179,7 +188,7 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
   }
 
   property(name: string): PropertyValue | undefined {
-    if (this.#finalProperties !== undefined) return this.#finalProperties.get(name);
+    if (this.#finalProperties?.has(name)) return this.#finalProperties.get(name);
     return requestProperty(name, this, this.chain.proxy);
   }
 
@@ -205,6 +214,7 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
   }
 
   onResponseHead(head: ResponseHead, plan: FieldPlan | undefined, stop: number): boolean {
+    this.upstreamStream = this.exchange?.attempts.stream;
     this.#response = new FilteredResponse(this.pipeline, head, plan, this.chain.heads);
     this.onResponseBody(head.bytes, head.headEnd, stop);
     return true;
@@ -217,6 +227,7 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
   onResponseEnd(): void {
     this.#response?.decoder?.end();
     this.#isResponseEnded = true;
+    if (this.upstreamStream !== undefined) this.upstreamEndMs = this.chain.proxy.context.recentMs;
   }
 
   onLocalReply(reply: LocalReply): boolean {

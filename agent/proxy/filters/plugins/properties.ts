@@ -1,14 +1,23 @@
-// The attributes that plug-ins can read, by Envoy's names and Istio's node metadata.
-// https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/advanced/attributes
+// Reads the attributes that agent/plugin/attributes.ts lists, and Istio's node metadata.
 import { toByteString } from "#agent/base/bytes.ts";
+import { flagBits } from "#agent/base/format/response-flags.ts";
+import { addressText } from "#agent/base/net/address-text.ts";
 import type { Stream } from "#agent/base/net/net.ts";
+import type { TlsDetails } from "#agent/base/net/tls-settings.ts";
+import { type AttributeName, headerValues } from "#agent/plugin/attributes.ts";
+import type { MessageHeaders } from "#agent/plugin/http/message-headers.ts";
 import type { Pipeline } from "#agent/plugin/http/pipeline.ts";
 import type { PropertyValue } from "#agent/plugin/plugin.ts";
+import type { Cluster } from "#agent/policy/clusters.ts";
+import type { EndUser } from "#agent/policy/end-user.ts";
+import type { HttpRoute } from "#agent/policy/routing.ts";
+import { grpcStatusOfHttp } from "#agent/protocol/grpc.ts";
 import type { ClientView } from "#agent/proxy/context/mesh-view.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
-import { certificatePart } from "#agent/proxy/http/request/certificate-parts.ts";
 import type { FilteredExchange } from "#agent/proxy/http/stream-filter.ts";
+import { istioAuthnMetadata, readStructs, toProperty } from "./metadata.ts";
 import type { PluginRequest } from "./plugin-chain.ts";
+import { viewOfFields } from "./request-head.ts";
 
 export interface RequestFacts {
   /** Only the members that describe its connection are valid. */
@@ -18,30 +27,42 @@ export interface RequestFacts {
   readonly exchange: FilteredExchange | undefined;
   readonly startMs: number;
   readonly minorVersion: number;
+  /** The client's address according to trusted proxies. */
+  readonly proxiedClient: string | undefined;
+  readonly user: EndUser | undefined;
+  readonly authorizerMetadata: readonly Uint8Array[] | undefined;
+  /** The connection on which the response arrived, and the time of its last byte. */
+  readonly upstreamStream: Stream | undefined;
+  readonly upstreamEndMs: number | undefined;
 }
 
 type Messages = Pick<RequestFacts, "pipeline">;
 type Reader = (facts: RequestFacts, proxy: ProxyContext) => PropertyValue | undefined;
 
 const header = (name: string) => (facts: Messages) =>
-  facts.pipeline.request.headers?.values(name)[0];
+  headerValues(facts.pipeline.request.headers, name, "request")[0];
 const responseHeader = ({ pipeline }: Messages, name: string) =>
   pipeline.response.trailers?.values(name)[0] ?? pipeline.response.headers?.values(name)[0];
 const path = header(":path");
 const numberOf = (text: string | undefined) =>
   /^\d+$/.test(text ?? "") ? Number(text) : undefined;
+const sizeOf = (headers: MessageHeaders | undefined): number =>
+  headers?.fields.reduce((sum, { name, value }) => sum + name.length + value.length, 0) ?? 0;
 const inboundOf = ({ request }: RequestFacts) =>
   "inbound" in request ? request.inbound : undefined;
 const destinationOf = ({ request }: RequestFacts) =>
   "inbound" in request ? request.inbound.reached : request.original;
 /** An outbound request's connection is local, and has no TLS. */
 const peerOf = (facts: RequestFacts) => inboundOf(facts) && facts.request.caller.identity;
-const socketAddress = (address: string, port: number): string =>
-  address.includes(":") ? `[${address}]:${port}` : `${address}:${port}`;
-const ofCertificate = (facts: RequestFacts, key: Parameters<typeof certificatePart>[1]) =>
-  toByteString(certificatePart(inboundOf(facts)?.certificate, key)) || undefined;
+const ownIdentityOf = (facts: RequestFacts) => peerOf(facts) && inboundOf(facts)?.workload.identity;
+const endpointOf = ({ exchange }: RequestFacts) => exchange?.attempts.target?.endpoint;
+const tlsOf = (stream: Stream | undefined): TlsDetails | undefined =>
+  stream && (stream.tlsDetails ?? tlsOf(stream.parent));
+const connectionOf = ({ from }: RequestFacts) => (from?.wireProtocol ? from.parent : from);
+const downstreamTls = ({ from }: RequestFacts) => tlsOf(from);
+const upstreamTls = ({ upstreamStream }: RequestFacts) => tlsOf(upstreamStream);
 
-const OF_MESSAGES: Readonly<Record<string, (facts: Messages) => PropertyValue | undefined>> = {
+const OF_MESSAGES = {
   "request.path": path,
   "request.url_path": (facts) => path(facts)?.split("?", 1)[0],
   "request.query": (facts) => path(facts)?.replace(/^[^?]*\??/, ""),
@@ -51,72 +72,183 @@ const OF_MESSAGES: Readonly<Record<string, (facts: Messages) => PropertyValue | 
   "request.referer": header("referer"),
   "request.useragent": header("user-agent"),
   "request.id": header("x-request-id"),
-  "request.size": (facts) => numberOf(header("content-length")(facts)) ?? 0,
+  "request.size": (facts) =>
+    numberOf(header("content-length")(facts)) ?? facts.pipeline.request.receivedBytes,
+  "request.headers_bytes": ({ pipeline }) => sizeOf(pipeline.request.headers),
+  "request.total_size": ({ pipeline: { request } }) =>
+    sizeOf(request.headers) + request.receivedBytes,
+  "response.headers_bytes": ({ pipeline }) => sizeOf(pipeline.response.headers),
   "response.code": (facts) => numberOf(responseHeader(facts, ":status")),
-  "response.grpc_status": (facts) => numberOf(responseHeader(facts, "grpc-status")),
-};
+  "response.grpc_status": (facts) => {
+    const status = responseHeader(facts, ":status");
+    return numberOf(
+      responseHeader(facts, "grpc-status") ?? (status && grpcStatusOfHttp(Number(status))),
+    );
+  },
+} satisfies Record<string, (facts: Messages) => PropertyValue | undefined>;
 
 /** The attributes that need no connection, for `meshctl resource plugin test`. */
 export const messageProperty = (name: string, pipeline: Pipeline) =>
-  Object.hasOwn(OF_MESSAGES, name) ? OF_MESSAGES[name]?.({ pipeline }) : undefined;
+  Object.hasOwn(OF_MESSAGES, name)
+    ? OF_MESSAGES[name as keyof typeof OF_MESSAGES]({ pipeline })
+    : undefined;
 
-const OF_REQUEST: ReadonlyMap<string, Reader> = new Map(
-  Object.entries<Reader>({
-    ...OF_MESSAGES,
-    "request.protocol": ({ from, minorVersion }) => from?.wireProtocol ?? `HTTP/1.${minorVersion}`,
-    "request.time": ({ startMs }, { context, deps }) =>
-      deps.clock.wallMs() - (context.nowMs() - startMs),
-    "request.duration": ({ startMs }, { context }) => context.nowMs() - startMs,
-    "response.code_details": ({ pipeline, exchange }) =>
-      pipeline.response.headers && exchange?.details,
-    "response.total_size": ({ exchange }) => exchange?.responseBytes,
-    "source.address": ({ from }) => from && socketAddress(from.peerAddress, from.peerPort),
-    "source.port": ({ from }) => from?.peerPort,
-    "destination.address": (facts) =>
-      socketAddress(destinationOf(facts).address, destinationOf(facts).port),
-    "destination.port": (facts) => destinationOf(facts).port,
-    "connection.mtls": (facts) => (peerOf(facts) ?? inboundOf(facts)?.certificate) !== undefined,
-    "connection.requested_server_name": (facts) => inboundOf(facts)?.serverName ?? "",
-    "connection.tls_version": ({ from, request }) => (from?.tls ?? request.caller.tls)?.version,
-    "connection.uri_san_peer_certificate": (facts) => peerOf(facts) ?? ofCertificate(facts, "URI"),
-    "connection.uri_san_local_certificate": (facts) =>
-      peerOf(facts) && inboundOf(facts)?.workload.identity,
-    "connection.dns_san_peer_certificate": (facts) => ofCertificate(facts, "DNS"),
-    "connection.subject_peer_certificate": (facts) => ofCertificate(facts, "Subject"),
-    "connection.sha256_peer_certificate_digest": (facts) => ofCertificate(facts, "Hash"),
-    "upstream.address": ({ exchange }) => exchange?.target?.endpoint.id,
-    "xds.cluster_name": ({ exchange }) => exchange?.clusterName,
-    "xds.route_name": ({ exchange }) => exchange?.plan && toByteString(exchange.plan.name),
-    // Envoy's TrafficDirection. Istio's gateways are outbound.
-    "xds.listener_direction": (facts) =>
-      inboundOf(facts) && !inboundOf(facts)?.isGatewayPort ? 1 : 2,
-  }),
-);
+const OF_TLS = {
+  tls_version: ({ version }) => version,
+  subject_local_certificate: ({ local }) => local?.subject ?? "",
+  subject_peer_certificate: ({ peer }) => peer?.subject ?? "",
+  dns_san_local_certificate: ({ local }) => local?.dnsNames[0],
+  dns_san_peer_certificate: ({ peer }) => peer?.dnsNames[0],
+  uri_san_local_certificate: ({ local }) => local?.uris[0],
+  uri_san_peer_certificate: ({ peer }) => peer?.uris[0],
+  sha256_peer_certificate_digest: ({ peer }) => peer?.sha256,
+  peer_certificate: ({ peer }) => peer?.pem,
+} satisfies Record<string, (tls: TlsDetails) => string | undefined>;
+
+function tlsReaders<Side extends string>(side: Side, find: typeof downstreamTls) {
+  const readers = Object.entries(OF_TLS).map(([name, read]): [string, Reader] => [
+    `${side}.${name}`,
+    (facts) => {
+      const tls = find(facts);
+      return tls && read(tls);
+    },
+  ]);
+  return Object.fromEntries(readers) as Record<`${Side}.${keyof typeof OF_TLS}`, Reader>;
+}
+
+const READERS: Record<AttributeName, Reader> = {
+  ...OF_MESSAGES,
+  ...tlsReaders("connection", downstreamTls),
+  ...tlsReaders("upstream", upstreamTls),
+  "request.protocol": ({ from, minorVersion }) => from?.wireProtocol ?? `HTTP/1.${minorVersion}`,
+  "request.time": ({ startMs }, { context, deps }) =>
+    deps.clock.wallMs() - (context.nowMs() - startMs),
+  "request.duration": ({ startMs }, { context }) => context.nowMs() - startMs,
+  "response.code_details": ({ pipeline, exchange }) =>
+    pipeline.response.headers && exchange?.details,
+  "response.flags": ({ exchange }) => flagBits(exchange?.flags ?? "-"),
+  "response.size": ({ exchange }) => exchange?.response.contentBytes ?? 0,
+  "response.total_size": ({ exchange, pipeline: { response } }) =>
+    (exchange?.response.contentBytes ?? 0) + sizeOf(response.headers) + sizeOf(response.trailers),
+  "response.backend_latency": ({ exchange, upstreamEndMs }) =>
+    exchange && upstreamEndMs && Math.max(0, upstreamEndMs - exchange.attemptStartMs),
+  "source.address": (facts) => addressText(...sourceOf(facts)),
+  "source.port": (facts) => sourceOf(facts)[1],
+  "destination.address": (facts) =>
+    addressText(destinationOf(facts).address, destinationOf(facts).port),
+  "destination.port": (facts) => destinationOf(facts).port,
+  "connection.id": connectionId,
+  "connection.mtls": (facts) => (peerOf(facts) ?? inboundOf(facts)?.certificate) !== undefined,
+  "connection.peer_certificate_valid": (facts) =>
+    (peerOf(facts) ?? facts.from?.peerExpiry) !== undefined,
+  "connection.requested_server_name": (facts) =>
+    inboundOf(facts)?.serverName ?? connectionOf(facts)?.mesh?.serverName ?? "",
+  // A container on this host has an identity without TLS.
+  "connection.uri_san_peer_certificate": (facts) =>
+    peerOf(facts) ?? downstreamTls(facts)?.peer?.uris[0],
+  "connection.uri_san_local_certificate": (facts) =>
+    ownIdentityOf(facts) ?? downstreamTls(facts)?.local?.uris[0],
+  "upstream.address": (facts) => endpointOf(facts)?.id,
+  "upstream.port": (facts) => endpointOf(facts)?.port,
+  "upstream.local_address": ({ upstreamStream }) => upstreamStream?.localEnd,
+  "upstream.num_endpoints": (facts) =>
+    (facts.exchange?.plan?.cluster?.view.targets ?? expectedCluster(facts)?.endpoints)?.length,
+  "upstream.request_attempt_count": ({ exchange }) => exchange?.attempts.attempts ?? 0,
+  "upstream.transport_failure_reason": ({ exchange }) =>
+    exchange?.plan && (exchange.attempts.transportFailure ?? ""),
+  "xds.cluster_name": clusterName,
+  "xds.route_name": routeName,
+  // Envoy's TrafficDirection. Istio's gateways are outbound.
+  "xds.listener_direction": (facts) =>
+    inboundOf(facts) && !inboundOf(facts)?.isGatewayPort ? 1 : 2,
+  "metadata.filter_metadata.envoy.filters.http.jwt_authn": ({ user }) =>
+    user && { payload: toProperty(user.claims) },
+  "metadata.filter_metadata.envoy.filters.http.ext_authz": (facts) =>
+    readStructs(facts.authorizerMetadata),
+  "metadata.filter_metadata.istio_authn": (facts) => istioAuthnMetadata(facts.user, peerOf(facts)),
+  "filter_state.io.istio.peer_principal": peerOf,
+  "filter_state.io.istio.local_principal": ownIdentityOf,
+  "lua.tls": downstreamTls,
+  "lua.direct_source_address": ({ from }) => from && addressText(from.peerAddress, from.peerPort),
+};
 
 export const requestProperty = (name: string, facts: RequestFacts, proxy: ProxyContext) =>
-  OF_REQUEST.get(name)?.(facts, proxy);
+  Object.hasOwn(READERS, name) ? READERS[name as AttributeName](facts, proxy) : undefined;
 
+/** Certificates and metadata are expensive, and need no Exchange. */
+const EXPIRING = Object.entries(READERS).filter(
+  ([name]) => !/^metadata|certificate|[.]tls/.test(name),
+);
+
+/** Copies the attributes that may become unreadable when the request has ended. */
 export const requestProperties = (facts: RequestFacts, proxy: ProxyContext) =>
-  new Map(OF_REQUEST.entries().map(([name, read]) => [name, read(facts, proxy)]));
+  new Map(EXPIRING.map(([name, read]) => [name, read(facts, proxy)]));
 
-const METADATA = /^(?:xds\.)?node\.metadata\.(?:LABELS\.(.+)|(\w+))$/;
+function sourceOf({ from, proxiedClient }: RequestFacts): [address: string, port: number] {
+  const { peerAddress = "", peerPort = 0 } = from ?? {};
+  return proxiedClient === undefined || proxiedClient === peerAddress
+    ? [peerAddress, peerPort]
+    : [proxiedClient, 0];
+}
 
+const connectionIds = new WeakMap<Stream, number>();
+
+/** Random, because a counter would repeat on other threads, and reveal other workloads' traffic. */
+function connectionId(facts: RequestFacts, { deps: { random } }: ProxyContext): number | undefined {
+  const connection = connectionOf(facts);
+  if (connection === undefined) return undefined;
+  if (!connectionIds.has(connection))
+    connectionIds.set(connection, (random.int32() >>> 12) * 2 ** 32 + (random.int32() >>> 0));
+  return connectionIds.get(connection);
+}
+
+/** Envoy matches a route before its filters run. The agent does so only if a plug-in reads it. */
+const expectedRoute = ({ request, pipeline, user }: RequestFacts): HttpRoute | undefined =>
+  request.router?.routeFor(viewOfFields(pipeline.request.headers?.received ?? [], user));
+
+/** As in Istio, this is the rule's own name, without its resource. An unnamed rule has none. */
+function routeName(facts: RequestFacts): string {
+  if (facts.request.router === undefined) return "default";
+  const { name = "" } = facts.exchange?.plan ?? expectedRoute(facts) ?? {};
+  return toByteString(name.replace(/^[^:]*:(?:\d+$)?/, ""));
+}
+
+function clusterName(facts: RequestFacts): string | undefined {
+  const inbound = inboundOf(facts);
+  if (inbound !== undefined && !inbound.isGatewayPort)
+    return `inbound|${inbound.at.port.appPort}||`;
+  return facts.exchange?.clusterName ?? expectedCluster(facts)?.name;
+}
+
+/** Undefined for a route with weights, because the router has not chosen yet. */
+function expectedCluster(facts: RequestFacts): Cluster | undefined {
+  const { request } = facts;
+  const { snapshot } = "inbound" in request ? request.inbound.view : request.client.mesh;
+  const action = expectedRoute(facts)?.action;
+  if (action?.is !== "forward" || action.destinations.length > 1) return undefined;
+  return snapshot.clusters[action.destinations[0]?.cluster ?? -1];
+}
+
+/** Reads `node.id`, `node.cluster` or `node.metadata`, in Istio's formats. */
 export function workloadProperty(
   name: string,
   client: ClientView | undefined,
 ): PropertyValue | undefined {
   const workload = client?.mesh.snapshot.workloads[client.workload ?? -1];
   if (client === undefined || workload === undefined) return undefined;
-  const [, label, key = ""] = METADATA.exec(name) ?? [];
-  const values: Readonly<Record<string, string>> =
-    label === undefined
-      ? {
-          NAME: workload.name,
-          NAMESPACE: workload.namespace,
-          WORKLOAD_NAME: client.party.workload,
-          SERVICE_ACCOUNT: workload.serviceAccount,
-          NODE_NAME: client.mesh.snapshot.host.name,
-        }
-      : workload.labels;
-  return Object.hasOwn(values, label ?? key) ? values[label ?? key] : undefined;
+  const { host } = client.mesh.snapshot;
+  const { namespace, labels } = workload;
+  if (name === "node.id")
+    return `sidecar~${host.addresses[0]}~${workload.name}.${namespace}~${namespace}.mesh`;
+  if (name === "node.cluster") return `${labels["app"] ?? workload.name}.${namespace}`;
+  if (name !== "node.metadata") return undefined;
+  return {
+    NAME: workload.name,
+    NAMESPACE: namespace,
+    WORKLOAD_NAME: client.party.workload,
+    SERVICE_ACCOUNT: workload.serviceAccount,
+    NODE_NAME: host.name,
+    INSTANCE_IPS: host.addresses.join(),
+    LABELS: labels,
+  };
 }

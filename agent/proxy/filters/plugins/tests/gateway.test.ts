@@ -110,3 +110,9 @@ test("if a plug-in writes invalid base64, the gRPC-Web error passes the plug-in 
   expect(hop.seen).not.toContain("!!!!");
   expect(atob(/x-body: (\S+)/.exec(client.text)?.[1] ?? "")).toContain("grpc-status:13");
 });
+
+test("the remote address is that of the proxied client, and the direct one is the proxy's", async () => {
+  const hop = await gatewayWith(`local info = handle:streamInfo()
+    headers:add("x-from", info:downstreamRemoteAddress() .. " " .. info:downstreamDirectRemoteAddress())`);
+  expect(hop.send(get()).seen).toMatch(/x-from: 192\.0\.2\.1:0 (?!192\.0\.2\.1:)\d/);
+});

@@ -156,3 +156,16 @@ test("a plug-in cannot give a denied gRPC call the status OK", async () => {
   const { response } = await get("/admin", "content-type: application/grpc\r\n");
   expect(response.match(/grpc-status: .*/g)).toEqual(["grpc-status: 7"]);
 });
+
+test("a script reads the verified identities in the layouts of old and new Istio", async () => {
+  const script = `local info = handle:streamInfo()
+    local jwt, authn = info:dynamicMetadata():get("envoy.filters.http.jwt_authn"), info:dynamicMetadata():get("istio_authn")
+    headers:add("x-peer", authn["source.namespace"] .. " " .. info:filterState():get("io.istio.peer_principal"))
+    headers:add("x-claims", jwt and jwt.payload.sub .. jwt.login.sub .. authn["request.auth.claims"].sub[1] .. authn["request.auth.principal"] or "none")`;
+  const get = await hostWith(TOKENS, plugin("AUTHZ", script));
+  const token = await tokenOf({ signer: "login", claims: { iss: "login", sub: "a" } });
+  const { app } = await get("/", `authorization: Bearer ${token}\r\n`);
+  expect(app).toContain("x-peer: default spiffe://mesh/ns/default/sa/client\r\n");
+  expect(app).toContain("x-claims: aaalogin/a\r\n");
+  expect((await get("/")).app).toContain("x-claims: none\r\n");
+});

@@ -1,0 +1,97 @@
+// A plug-in that changes the `:authority` of an outbound request.
+
+import { expect, test } from "bun:test";
+import { installPlugins } from "#agent/proxy/filters/plugins/filter.ts";
+import { viewOf } from "#agent/proxy/http/request/head-view.ts";
+import { isTunnelAllowed } from "#agent/proxy/outbound/outbound.ts";
+import { GatewayMesh, readAll } from "#test/support/gateway/gateway-mesh.ts";
+import { sandboxRuntime } from "#test/support/plugins/sandbox-runtime.ts";
+
+const resource = (apiVersion: string, kind: string, spec: string): string =>
+  `---\n{ apiVersion: ${apiVersion}, kind: ${kind}, metadata: { name: client }, spec: ${spec} }\n`;
+const CLIENT = resource(
+  "ironmesh.dev/v1",
+  "Workload",
+  "{ hosts: [edge], serviceAccount: client, process: { user: client } }",
+);
+const plugin = (phase = "UNSPECIFIED", more = ""): string =>
+  resource(
+    "extensions.istio.io/v1alpha1",
+    "TrafficExtension",
+    `{ phase: ${phase}, match: [{ mode: CLIENT }], lua: { inlineCode: 'function envoy_on_request(h)
+      h:headers():replace(":authority", h:headers():get("x-to")) ${more} end' } }`,
+  );
+
+async function meshWith(yaml: string) {
+  const gateway = new GatewayMesh(CLIENT, ["old", "new"]);
+  const { client, server, clock } = gateway.mesh;
+  for (const { plane } of [client, server]) installPlugins(plane, await sandboxRuntime(clock));
+  gateway.use([...gateway.resources, ...readAll(yaml)]);
+  return gateway;
+}
+
+/** Returns a function that dials the service `old`, and lets the plug-in write another host. */
+async function clientWith(yaml: string) {
+  const gateway = await meshWith(yaml);
+  return (to: string, host = "old") =>
+    gateway.responseWithin("client", "old", `GET /; host: ${host}; x-to: ${to}`);
+}
+
+test("only a changed authority selects another service, and only for that request", async () => {
+  const send = await clientWith(plugin());
+  expect([send("new"), send("new", "new"), send("unknown")]).toEqual([
+    "200 new",
+    "200 old",
+    "200 old",
+  ]);
+});
+
+test.each([
+  ["ALLOW_ANY", "200 old"],
+  ["REGISTRY_ONLY", "502"],
+])("a plug-in cannot reach a service that the Sidecar hides under %s", async (mode, result) => {
+  const spec = `{ egress: [{ hosts: [./old.default.mesh] }], outboundTrafficPolicy: { mode: ${mode} } }`;
+  const send = await clientWith(plugin() + resource("networking.istio.io/v1", "Sidecar", spec));
+  expect([send("new"), send("old.default.mesh")]).toEqual([result, "200 old"]);
+});
+
+const CALL = `h:httpCall("outbound|80||old.default.mesh", { [":method"] = "GET", [":path"] = "/", host = "old" }, "", 99)`;
+
+test.each([
+  ["AUTHN", ""],
+  ["UNSPECIFIED", ""],
+  ["UNSPECIFIED", CALL],
+])(
+  "the outbound limit of the new service counts a request from phase %s once",
+  async (phase, more) => {
+    const spec =
+      "{ limits: [{ name: all, outbound: { hosts: [new.default.mesh] }, requests: 2, per: 1h }] }";
+    const send = await clientWith(
+      plugin(phase, more) + resource("ironmesh.dev/v1", "RateLimit", spec),
+    );
+    expect(["new", "new", "new", "old"].map((to) => send(to))).toEqual([
+      "200 new",
+      "200 new",
+      "429",
+      "200 old",
+    ]);
+  },
+);
+
+test("a rerouted WebSocket is no longer allowed once the Sidecar hides its service", async () => {
+  const spec =
+    "{ egress: [{ hosts: [./old.default.mesh] }], outboundTrafficPolicy: { mode: REGISTRY_ONLY } }";
+  const { mesh } = await meshWith(plugin() + resource("networking.istio.io/v1", "Sidecar", spec));
+  const { view } = mesh.client.plane;
+  const client = view?.snapshot.workloads.find(({ name }) => name === "client");
+  const address = view?.snapshot.services.find(({ name }) => name === "old")?.vip4 ?? "";
+  const isAllowed = (authority: string) =>
+    view &&
+    client &&
+    isTunnelAllowed(
+      view,
+      { client, original: { address, port: 80 }, wasUnknown: false },
+      viewOf({ method: "GET", path: "/", scheme: "http", authority, user: undefined, fields: [] }),
+    );
+  expect(["old", "new"].map(isAllowed)).toEqual([true, false]);
+});
