@@ -61,6 +61,9 @@ const STALL = { afterMs: 1_000, everyMs: 500, untilMs: 10_000, laterEveryMs: 5_0
 const NEVER = Number.POSITIVE_INFINITY;
 const UNAUTHORIZED = 401;
 
+const blocksRequest = (filter: StreamFilter) => filter.blocksRequest;
+const blocksResponse = (filter: StreamFilter) => filter.blocksResponse;
+
 export type StallEvent = "stalled" | "abandoned";
 
 type State = "over" | "delayed" | "trying" | "responding";
@@ -160,7 +163,11 @@ export class Exchange
   #awaitsContinue = false;
   #holdsRequest = false;
   #isUpstreamBlocked = false;
-  #isFilterBlocked = false;
+  /** True while the request or the response is paused for a filter. */
+  #isRequestBlocked = false;
+  #isResponseBlocked = false;
+  /** How far the response's head has come. A failure can replace it until the client has it. */
+  #responseHeadAt: "upstream" | "filters" | "client" = "upstream";
   /** The concurrency permit, held while the app works on the request. */
   readonly #permit = new Permit();
   readonly #counted = new CountedRequest();
@@ -256,6 +263,8 @@ export class Exchange
     this.entry = undefined;
     this.isHead = false;
     this.#sentBody = this.requestBody;
+    this.#isUpstreamBlocked = false;
+    this.#responseHeadAt = "upstream";
     this.grpc.forget();
     this.attempts.reset();
     this.response.reset();
@@ -443,7 +452,7 @@ export class Exchange
 
   resumeRequest(): void {
     this.#isUpstreamBlocked = false;
-    if (this.#isFilterBlocked) return;
+    if (this.#isRequestBlocked) return;
     this.pace.resume(this.#context.nowMs());
     this.arm(this.pace.dueMs);
     if (this.isUploading && this.isRequestSent) this.#onUploadSent();
@@ -513,6 +522,7 @@ export class Exchange
     const fields = this.#responseFields(head);
     if (head.status >= 400 && this.#replaceError(head, fields, isReusable)) return false;
     if (!this.isRequestSent) this.#onEarlyResponse(head);
+    this.#responseHeadAt = "filters";
     if (!this.#toClient.onResponseHead(head, fields, stop, limit)) {
       this.onInvalidResponse();
       return false;
@@ -568,8 +578,10 @@ export class Exchange
     limit: number,
   ): boolean {
     const sent = this.response.sendHead(head, plan, head.bytes, head.headEnd, stop, limit);
-    if (sent >= 0) this.responseBytes += sent;
-    return sent >= 0;
+    if (sent < 0) return false;
+    this.#responseHeadAt = "client";
+    this.responseBytes += sent;
+    return true;
   }
 
   onResponseBody(bytes: Uint8Array, start: number, end: number): void {
@@ -603,8 +615,9 @@ export class Exchange
 
   forwardBody(bytes: Uint8Array, start: number, end: number): void {
     this.#countMessages();
+    const { filters } = this;
     this.#toClient.onResponseBody(bytes, start, end);
-    this.#flush(this.filters);
+    this.#flush(filters);
   }
 
   /** Counts gRPC messages as they pass, because a stream may last for days. */
@@ -645,6 +658,7 @@ export class Exchange
     }
     this.timing?.onResponse();
     this.status = 101;
+    this.#responseHeadAt = "filters";
     this.state = "responding";
     const head = this.#context.responseHead;
     let fields = this.#responseFields(head);
@@ -680,17 +694,13 @@ export class Exchange
   }
 
   resumeResponse(): void {
-    this.attempts.resumeResponse();
+    if (!this.#isResponseBlocked) this.attempts.resumeResponse();
   }
 
   // ---- stream filters
 
   get #isFiltered(): boolean {
     return this.filters !== NO_FILTERS;
-  }
-
-  get #isResponseHeld(): boolean {
-    return this.filters.some((filter) => filter.holdsResponseHead);
   }
 
   /** See StreamFilter.onForward(). Reads the head again, because the filters may have changed it. */
@@ -725,27 +735,41 @@ export class Exchange
     }
   }
 
+  wakeFilters(): void {
+    this.connection.runProtected(() => {
+      if (this.#flush(this.filters) && this.isUploading && this.isRequestSent) this.#onUploadSent();
+    });
+  }
+
   /** Returns false if their request has ended. The exchange may then serve another one. */
   #flush(filters: readonly StreamFilter[]): boolean {
-    for (let i = 0; i < filters.length && this.filters === filters; i++) filters[i]?.flush?.();
+    // To the last filter and back, so that each output reaches the end of its direction.
+    const last = filters.length - 1;
+    for (let step = -last; step <= last && this.filters === filters; step++)
+      filters[last - Math.abs(step)]?.flush?.();
+    if (last >= 0 && this.filters === filters) this.#applyBackpressure();
     return this.filters === filters;
   }
 
-  throttleRequest(isWaiting: boolean): void {
-    const wasWaiting = this.#isFilterBlocked;
-    const isFree = !isWaiting && !this.#isUpstreamBlocked;
-    this.#isFilterBlocked = isWaiting;
-    this.#pace(isFree);
-    if ((wasWaiting || this.isUploading) && isFree) this.resumeRequest();
+  /** Each direction is read only while its receiver and all filters can take more. */
+  #applyBackpressure(): void {
+    const wasRequestBlocked = this.#isRequestBlocked;
+    const wasResponseBlocked = this.#isResponseBlocked;
+    this.#isRequestBlocked = this.filters.some(blocksRequest);
+    this.#isResponseBlocked = this.filters.some(blocksResponse);
+    if (this.#isResponseBlocked) this.pauseResponse();
+    else if (wasResponseBlocked && this.response.unsentBytes === 0) this.resumeResponse();
+    const isFree = !this.#isRequestBlocked && !this.#isUpstreamBlocked;
+    if (!this.#sentBody.isDone) this.#pace(isFree);
+    if (isFree && wasRequestBlocked) this.resumeRequest();
   }
 
   interrupt(reply: LocalReply): void {
-    const hasBegun = this.state === "responding" && !this.#isResponseHeld;
     this.attempts.drop();
     this.flags = reply.flag;
     this.details = reply.details;
     this.decision = reply.decision;
-    if (!hasBegun && reply.status !== 0) this.#completeWith(reply);
+    if (this.#responseHeadAt !== "client" && reply.status !== 0) this.#completeWith(reply);
     else if (!this.#endWithTrailers(reply)) {
       this.flags = FAILURES.plugin_reset.flag;
       this.#finish();
@@ -775,7 +799,8 @@ export class Exchange
   #closeFilters(): void {
     const { filters } = this;
     this.filters = NO_FILTERS;
-    this.#isFilterBlocked = false;
+    this.#isRequestBlocked = false;
+    this.#isResponseBlocked = false;
     this.#linkFilters();
     for (const filter of filters) filter.close?.();
   }
@@ -873,7 +898,10 @@ export class Exchange
 
   #respondWith(reply: LocalReply): void {
     this.#linkFilters();
-    if (this.filters.findLast((filter) => filter.onLocalReply?.(this.grpc.asGrpc(reply)))) {
+    // Filters see one response. A reply that replaces it bypasses them, and their queues are dropped.
+    const filters = this.#responseHeadAt === "upstream" ? this.filters : NO_FILTERS;
+    this.#responseHeadAt = "filters";
+    if (filters.findLast((filter) => filter.onLocalReply?.(this.grpc.asGrpc(reply)))) {
       this.status = reply.status;
       this.#awaitFilters();
       this.#flush(this.filters);
@@ -888,7 +916,7 @@ export class Exchange
    * If a filter still holds all of the response, the client gets `failure` instead.
    */
   cut(failure: Failure, flag: string = FAILURES.upstream_cut.flag): void {
-    if (this.#isResponseHeld) {
+    if (this.#responseHeadAt === "filters") {
       this.fail(failure);
       return;
     }

@@ -34,8 +34,9 @@ export interface ResponseReceiver {
 export const NO_FILTERS: readonly StreamFilter[] = [];
 
 /**
- * A filter passes its output on at once, or queues it until flush(). Only one filter of a request
- * may queue, because the Exchange has one state of backpressure.
+ * A filter passes its output on at once, or queues it until a flush(). Any number of filters may
+ * queue. A filter must accept input even while it blocks, because its neighbour may still have some.
+ * It sees at most one response. While it takes a response, it ends the exchange only from flush().
  */
 export interface StreamFilter extends RequestReceiver, ResponseReceiver {
   /** The Exchange sets these three before it passes a body or a response. */
@@ -44,14 +45,16 @@ export interface StreamFilter extends RequestReceiver, ResponseReceiver {
   downstream: ResponseReceiver | undefined;
   /** The request as authorization saw it, if the filter has run after that. */
   readonly authorized?: StoredView | undefined;
-  /** True if the filter has the response's head, and the client does not. */
-  readonly holdsResponseHead?: boolean;
+  /** Backpressure, read after each flush(). The client is not read while any filter sets it. */
+  readonly blocksRequest?: boolean;
+  /** The same for the upstream. */
+  readonly blocksResponse?: boolean;
   /**
    * Called before the request is forwarded. Gives `head` the framing of the filtered body. Returns
    * `fields` with the header lines that it adds, or undefined if the head gets too large.
    */
   onForward(head: RequestHead, fields: Uint8Array): Uint8Array | undefined;
-  /** Returns false if the filter has already seen a response. The reply then bypasses it. */
+  /** Returns true to pass the reply on as the response. Not called once a response has arrived. */
   onLocalReply?(reply: LocalReply): boolean;
   /**
    * Filters a 101. Returns all edits of its head, or the reply that replaces it. After `wait`, the
@@ -62,7 +65,7 @@ export interface StreamFilter extends RequestReceiver, ResponseReceiver {
     plan: FieldPlan | undefined,
     retry: () => void,
   ): FieldPlan | LocalReply | "wait";
-  /** Sends queued output, which can end the exchange. Called in the same event as each input. */
+  /** Sends queued output, which can end the exchange. Called at least once in the event of each input. */
   flush?(): void;
   /** Called once, when the request ends for any reason. */
   close?(): void;
@@ -70,8 +73,7 @@ export interface StreamFilter extends RequestReceiver, ResponseReceiver {
 
 /** The part of an Exchange that its StreamFilter uses. */
 export interface FilteredExchange {
-  readonly connection: { runProtected(task: () => void): void };
-  readonly response: { readonly unsentBytes: number; readonly contentBytes: number };
+  readonly response: { readonly contentBytes: number };
   readonly plan: ForwardPlan | undefined;
   readonly attempts: {
     readonly attempts: number;
@@ -85,10 +87,8 @@ export interface FilteredExchange {
   readonly details: string;
   readonly responseBytes: number;
   status: number;
-  /** Reports whether the filter can take more of the request. */
-  throttleRequest(isWaiting: boolean): void;
-  pauseResponse(): void;
-  resumeResponse(): void;
+  /** Flushes all filters. Call it from a filter's own event, such as a timer, never from a hook. */
+  wakeFilters(): void;
   /** Abandons the upstream and sends `reply`. If a response has begun, resets the connection. */
   interrupt(reply: LocalReply): void;
   giveUp(failure: Failure): void;

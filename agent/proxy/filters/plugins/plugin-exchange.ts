@@ -63,8 +63,7 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
   /** Undefined unless the request's body is being forwarded. */
   #encoder: BodyEncoder | undefined;
   #response: FilteredResponse | undefined;
-  #isResponseEnded = false;
-  #isResponsePaused = false;
+  #isEndQueued = false;
   /** Body bytes that the connection will deliver again, because it has parsed the request anew. */
   #replayedBytes = 0;
   #chargedBytes = 0;
@@ -73,7 +72,6 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
   #finalProperties: ReadonlyMap<string, PropertyValue | undefined> | undefined;
   #deadline: Deadline | undefined;
   #isWaking = false;
-  #isClosed = false;
 
   constructor(chain: PluginChain, request: PluginRequest) {
     const { head } = request;
@@ -177,7 +175,7 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
     this.chain.proxy.deps.http2.soon(() => {
       this.#isWaking = false;
       if (this.exchange === undefined) this.onProgress?.();
-      else this.exchange.connection.runProtected(() => this.flush());
+      else this.exchange.wakeFilters();
     });
   }
 
@@ -194,8 +192,12 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
 
   // ---- StreamFilter
 
-  get holdsResponseHead(): boolean {
-    return this.#response?.isHeadSent === false;
+  get blocksRequest(): boolean {
+    return this.#encoder?.isDone === false && this.pipeline.waitingStage("request") !== undefined;
+  }
+
+  get blocksResponse(): boolean {
+    return this.#response !== undefined && this.pipeline.waitingStage("response") !== undefined;
   }
 
   onForward(head: RequestHead, fields: Uint8Array): Uint8Array | undefined {
@@ -226,12 +228,11 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
 
   onResponseEnd(): void {
     this.#response?.decoder?.end();
-    this.#isResponseEnded = true;
+    this.#isEndQueued = true;
     if (this.upstreamStream !== undefined) this.upstreamEndMs = this.chain.proxy.context.recentMs;
   }
 
   onLocalReply(reply: LocalReply): boolean {
-    if (this.#response !== undefined) return false;
     const { scratch } = this.chain;
     const { status, fields, bytes: body = reply.body } = reply;
     const bytes = encodeReply({ status, fields, body, isHead: this.#isHead });
@@ -269,11 +270,10 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
     else if (this.#retryUpgrade !== undefined) this.#retryUpgrade();
     else if (this.#response?.send(exchange, downstream, this.chain.scratch, this.#isHead) === false)
       exchange.interrupt(this.#invalid(pipeline.response.resizedBy));
-    else if (this.#isResponseEnded && this.#response?.isSent === true) downstream.onResponseEnd();
-    else {
-      this.#sendRequest(exchange);
-      if (!this.#isClosed && this.#response !== undefined) this.#throttleResponse(exchange);
-    }
+    else if (this.#isEndQueued && this.#response?.isSent === true) {
+      this.#isEndQueued = false;
+      downstream.onResponseEnd();
+    } else this.#sendRequest(exchange);
   }
 
   #sendRequest(exchange: FilteredExchange): void {
@@ -283,19 +283,9 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
     const body = encoder.take(pipeline.request);
     if (body === "mismatch") exchange.interrupt(this.#invalid(pipeline.request.resizedBy));
     else if (body !== undefined) this.upstream?.onRequestBody(body.bytes, body.start, body.end);
-    if (this.#encoder !== undefined)
-      exchange.throttleRequest(pipeline.waitingStage("request") !== undefined);
-  }
-
-  #throttleResponse(exchange: FilteredExchange): void {
-    const wasPaused = this.#isResponsePaused;
-    this.#isResponsePaused = this.pipeline.waitingStage("response") !== undefined;
-    if (this.#isResponsePaused) exchange.pauseResponse();
-    else if (wasPaused && exchange.response.unsentBytes === 0) exchange.resumeResponse();
   }
 
   close(): void {
-    this.#isClosed = true;
     // A callback that finishes later keeps the heads, and needs a copy of the reused exchange's values.
     if (this.pipeline.close() === "pending")
       this.#finalProperties = requestProperties(this, this.chain.proxy);

@@ -100,10 +100,6 @@ export class FilteredResponse {
     else this.decoder = new BodyDecoder(framing, pipeline, pipeline.response);
   }
 
-  get isHeadSent(): boolean {
-    return this.#encoder !== undefined;
-  }
-
   get isSent(): boolean {
     return this.#encoder?.isDone === true;
   }
