@@ -16,6 +16,7 @@ import { httpRouteSchema } from "./gateway-api/http-route.ts";
 import { listenerSetSchema } from "./gateway-api/listener-set.ts";
 import { namespaceSchema } from "./gateway-api/namespace.ts";
 import { bodyLimitSchema } from "./ironmesh/body-limit.ts";
+import { compressionSchema } from "./ironmesh/compression.ts";
 import { concurrencyLimitSchema } from "./ironmesh/concurrency-limit.ts";
 import { errorPageSchema } from "./ironmesh/error-page.ts";
 import { meshConfigSchema } from "./ironmesh/mesh-config.ts";
@@ -64,6 +65,7 @@ export const KIND_SCHEMAS = {
   RateLimit: rateLimitSchema,
   BodyLimit: bodyLimitSchema,
   ErrorPage: errorPageSchema,
+  Compression: compressionSchema,
   ConcurrencyLimit: concurrencyLimitSchema,
   Rollout: rolloutSchema,
   MeshConfig: meshConfigSchema,

@@ -66,6 +66,7 @@ const FIELDS: { readonly [kind in Kind]?: Fields } = {
     "subsets.labels": "endpointLabel",
     "portLevelSettings.port.number": "servicePort",
   },
+  Compression: OPERATION,
   PeerAuthentication: { "spec.portLevelMtls": "workloadPort" },
   AuthorizationPolicy: {
     ...OPERATION,

@@ -100,6 +100,8 @@ const SUMMARIES: {
   },
   AuthorizationPolicy: ({ action = "ALLOW", rules = [], ...policy }) =>
     `${action} for ${targetsText(policy)}: ${count(rules.length, "rule")}`,
+  Compression: ({ disabled, encodings, ...policy }) =>
+    `${disabled ? "off" : (encodings?.map(({ name }) => name).join(", ") ?? "on")} for ${targetsText(policy)}`,
   RateLimit: (_, doc) => rateLimitText(doc),
   BodyLimit: ({ maxSize = "1Mi", rules = [], ...policy }) =>
     `${maxSize} for ${targetsText(policy)}: ${count(rules.length, "rule")}`,

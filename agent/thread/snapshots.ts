@@ -5,7 +5,14 @@ import type { SnapshotPiece } from "#agent/policy/lookup/snapshot-chunks.ts";
 import { SnapshotAssembly } from "#agent/policy/lookup/snapshot-chunks.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { namesOf } from "#agent/proxy/dns/server.ts";
-import { bodyLimit, errorPage, plugins, quota, rls } from "#agent/proxy/filters/chain.ts";
+import {
+  bodyLimit,
+  compression,
+  errorPage,
+  plugins,
+  quota,
+  rls,
+} from "#agent/proxy/filters/chain.ts";
 import type { LazyFilter } from "#agent/proxy/filters/factory.ts";
 import type { ListeningThread } from "./listeners.ts";
 import { ThreadModules } from "./plugins/thread-modules.ts";
@@ -36,6 +43,11 @@ export function snapshotReceiver(thread: ListeningThread, onReplaced: () => void
     lazyFilter(rls, async () =>
       rls.install(plane, (await import("#agent/proxy/filters/rls/filter.ts")).rlsFilter),
     ),
+    lazyFilter(compression, async () => {
+      const { CONTENT_ENCODERS } = await import("#agent/os/compression/encoders.ts");
+      const { installCompression } = await import("#agent/proxy/filters/compression/filter.ts");
+      installCompression(plane, CONTENT_ENCODERS);
+    }),
     quotaTokens,
     telemetry.tracer,
     sets.gatewayCode,

@@ -182,6 +182,10 @@ function workloadRows(workload: LocalWorkload): string[][] {
   const ports = workload.ports.map((p) => [name, String(p.appPort), p.mtls, "", ""]);
   const rules = [
     ...authorizationRows(workload.authorization),
+    ...(workload.compression ?? []).map(({ name, encodings }) => [
+      name,
+      `compression: ${encodings.map((encoding) => encoding.name).join(", ") || "off"}`,
+    ]),
     ...(workload.rateLimits ?? []).map((limit) => [limit.name, limitText(limit)]),
     ...(workload.bodyLimits ?? []).flatMap((limit) =>
       limit.rules.map(({ to, bytesMax = "unlimited" }) => [

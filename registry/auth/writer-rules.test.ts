@@ -98,6 +98,7 @@ const CASES: readonly (readonly [Kind, string, string?])[] = [
   ["PeerAuthentication", "{mtls: {mode: STRICT}}"],
   ["BodyLimit", "{}"],
   ["ErrorPage", "{pages: [{body: sorry}]}"],
+  ["Compression", "{}"],
   ["RateLimit", "{limits: [{name: a, requests: 5, per: 1s}]}"],
   ["ConcurrencyLimit", "{maxRequests: 5}"],
   ["Telemetry", "{tracing: [{customTags: {a: {header: {name: a}}}}]}"],

@@ -183,7 +183,7 @@ function quotaProblems(
       NAMESPACE_POLICY_VALUES_MAX,
       "values in policies that match requests",
       ({ kind, spec }) =>
-        ["AuthorizationPolicy", "RateLimit", "BodyLimit", "ErrorPage"].includes(kind)
+        ["AuthorizationPolicy", "RateLimit", "BodyLimit", "Compression", "ErrorPage"].includes(kind)
           ? valuesIn(spec)
           : 0,
     ],

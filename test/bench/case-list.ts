@@ -2,6 +2,7 @@
 import { arrivalCase } from "./cases/arrival-case.ts";
 import { bulkCase } from "./cases/bulk-case.ts";
 import { changeCase } from "./cases/change-case.ts";
+import { compressionCase } from "./cases/compression-case.ts";
 import { smallTcpCase } from "./cases/connection-cases.ts";
 import { consulCase } from "./cases/consul-case.ts";
 import { datagramCase } from "./cases/datagram-case.ts";
@@ -79,6 +80,7 @@ export const CASES: Cases = {
   rates: async (lab, pace) => ratesCase(lab.mesh, await lab.peers(), pace, await oldOf(lab, pace)),
   http2: (lab, pace) => http2Case(lab.mesh, pace),
   edge: (lab, pace) => lab.peers().then(() => edgeCase(lab.mesh, pace)),
+  compression: (lab, pace) => compressionCase(lab.mesh, pace),
   consul: (lab, pace) => consulCase(lab.mesh, pace),
   datagrams: (lab, pace) => datagramCase(lab.mesh, pace),
   arrivals: (lab, pace) => arrivalCase(lab.mesh, pace),

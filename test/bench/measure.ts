@@ -96,6 +96,7 @@ export function http1Requests(
   url: string,
   connections: number,
   count: number,
+  options: readonly string[] = [],
 ): LoadResult {
   const headers = BROWSER_HEADERS.flatMap((header) => ["-H", header]);
   const answers = h2loadAnswers(host, uid, [
@@ -103,6 +104,7 @@ export function http1Requests(
     `-c${connections}`,
     `-n${count}`,
     ...headers,
+    ...options,
     url,
   ]);
   if (answers.length < count)

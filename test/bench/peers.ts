@@ -52,6 +52,7 @@ export function write(name: string, text: string): string {
 
 /**
  * Serves 100 B at /100, 64 KB at /64k, 50 MB at /50m, and 1 KB elsewhere: in chunks at /chunked.
+ * /orders/ serves a random file of that folder.
  * /echo describes the request in a header, /authz is an ext_authz service, and /status counts requests.
  */
 export function startBackend(host: string, uid: number | undefined): void {
@@ -73,7 +74,8 @@ http { access_log off; keepalive_requests 1000000000; keepalive_timeout 1h;
   server { ${[BACKEND_PORT, PEER_BACKEND_PORT, OPAQUE_PORT].map((port) => `listen 0.0.0.0:${port} backlog=4096;`).join(" ")} location /100 { return 200 "${"x".repeat(100)}"; } location / { return 200 "${"x".repeat(1024)}"; }
     location /echo { add_header x-echo "uri=$uri user=$http_x_user address=$server_addr"; return 200; }
     location /authz { add_header x-user $cookie_c0; return 200; } location /status { stub_status; }
-    root ${pages}; location /64k { } location /50m { sendfile on; } location /chunked { ssi on; ssi_types *; } } }`,
+    root ${pages}; location /orders/ { random_index on; default_type application/json; ssi on; ssi_types *; }
+    location /64k { } location /50m { sendfile on; } location /chunked { ssi on; ssi_types *; } } }`,
   );
   start(host, ["nginx", "-c", config], { core: LOAD_CORE, ...(uid === undefined ? {} : { uid }) });
 }

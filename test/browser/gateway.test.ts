@@ -1,7 +1,6 @@
 // Tests an ingress gateway with a real browser: HTTP/2, cookies, CORS, WebSockets and TLS
 // passthrough. Full tier, like dashboard.test.ts.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { createHash, X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import type { Page } from "playwright-core";
 import { freePort } from "#test/support/base/free-port.ts";
@@ -118,11 +117,9 @@ beforeAll(async () => {
   port = await freePort();
   gateway = resources(own.port ?? 0, web.port ?? 0);
   edge.use(gateway);
-  const key = new X509Certificate(cert).publicKey.export({ type: "spki", format: "der" });
-  const hash = createHash("sha256").update(key).digest("base64");
   browser = await launchBrowser(`${edge.directory}/profile`, {
     args: [
-      `--ignore-certificate-errors-spki-list=${hash}`,
+      `--ignore-certificate-errors-spki-list=${edge.keyHash("shop")}`,
       "--host-resolver-rules=MAP *.example.com 127.0.0.1",
     ],
   });

@@ -25,6 +25,10 @@ if (suite !== undefined) {
     expect(suite("traffic/rate-limit-service", "^concurrent")).toBe(1);
   });
 
+  test("agents compress responses", () => {
+    expect(suite("traffic/compression")).toBe(1);
+  });
+
   test("a gateway terminates client TLS and forwards over mTLS", () => {
     expect(suite("gateways/gateways", "^an agent at the edge (serves|ends|carries)")).toBe(3);
   });

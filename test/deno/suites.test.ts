@@ -67,6 +67,10 @@ function underDeno(deno: string): void {
     ]);
   });
 
+  test("the encoders of response compression pass their own suite", () => {
+    suites(["agent/os/compression/encoders.test.ts"]);
+  });
+
   test("the Consul client passes its own suite, with mutual TLS and reloaded certificates", () => {
     suites(["registry/consul/client.test.ts"]);
   });

@@ -50,6 +50,7 @@ export const KINDS_WITH_TARGET_REF = [
   "AuthorizationPolicy",
   "BodyLimit",
   "ErrorPage",
+  "Compression",
   "RequestAuthentication",
   "Telemetry",
   "WasmPlugin",

@@ -274,6 +274,13 @@ test("a RateLimit with unknown parts counts more requests and allows fewer", () 
     expect(close(odd)).toEqual([least]);
 });
 
+test("a Compression with an unknown part disables compression for its workloads", () => {
+  const selector = { matchLabels: { app: "a" } };
+  const spec = { selector, to: [{ operation: { tenants: ["x"] } }] };
+  const closed = failClosedForm(at("Compression", spec, "ironmesh.dev/v1"));
+  expect(specOf(closed)).toEqual({ selector, disabled: true });
+});
+
 test("an unknown kind denies all traffic that it may protect, unless its API group has no security role", () => {
   const selector = { matchLabels: { app: "a" } };
   for (const group of ["security.istio.io", "ironmesh.dev", "extensions.istio.io"]) {

@@ -160,6 +160,12 @@ const CLOSERS: Readonly<Record<KindWith<"ifFieldUnsupported", "custom">, Closer>
     withSpec(document, closedBodyLimit(document.spec, reader, path)),
   ConcurrencyLimit: (document, reader, path) =>
     closedConcurrencyLimit(document.spec, reader, path) ? document : undefined,
+  // The resource may exempt pages with secrets, so its closed form compresses nothing.
+  Compression: (document, reader, path) => {
+    reader.readDeep(document.spec, path);
+    const { selector, targetRefs } = denyAll(document.spec, new DocumentReader(), path);
+    return withSpec(document, { selector, targetRefs, disabled: true });
+  },
   MeshConfig: (document, reader, path) => {
     const closed = closedMeshConfig(document.spec, reader, path);
     return closed === undefined ? asPolicy(document, DENY_ALL) : { ...document, spec: closed };

@@ -74,6 +74,7 @@ const OVERRIDES: readonly (readonly [path: RegExp, form: FieldForm])[] = [
   [/^MeshConfig\.extensionProviders\.envoyRateLimit$/, "rateLimitService"],
   [/^MeshConfig\.(audit|pluginLimits|staging|tcpKeepalive)$/, "mapping"],
   [/^Sidecar\.(inboundConnectionPool|ingress\.connectionPool)$/, "mapping"],
+  [/^Compression\.contentTypes$/, "texts"],
   [/^Gateway\.servers$/, "gatewayServers"],
   [/^(KubernetesGateway|ListenerSet)\.listeners$/, "listeners"],
   [/^KubernetesGateway\.infrastructure$/, "infrastructure"],

@@ -533,6 +533,33 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     body: "text",
     interceptErrors: "boolean",
   },
+  "Compression.selector": {
+    matchLabels: "labels",
+  },
+  "Compression.targetRefs": {
+    kind: ["Service","ServiceEntry","Gateway","GatewayClass"],
+    group: "string",
+    name: "text",
+  },
+  "Compression.to.operation": {
+    hosts: "texts",
+    notHosts: "texts",
+    ports: "ports",
+    notPorts: "ports",
+    methods: "texts",
+    notMethods: "texts",
+    paths: "paths",
+    notPaths: "paths",
+  },
+  "Compression.encodings": {
+    name: ["zstd","br","gzip"],
+    level: "count",
+  },
+  "Compression": {
+    contentTypes: "texts",
+    minBytes: "count",
+    disabled: "boolean",
+  },
   "ConcurrencyLimit.selector": {
     matchLabels: "labels",
   },

@@ -31,6 +31,7 @@ export const PLUGIN_PHASES = {
   stats: pluginFilter(),
   router: pluginFilter(),
 };
+export const compression = new LazyFilter((workload) => workload.compression !== undefined);
 export const quota = new LazyFilter(({ rateLimits = [] }) => rateLimits.some(({ mesh }) => mesh));
 export const rls = new LazyFilter(({ externalRateLimits }) => externalRateLimits !== undefined);
 export const bodyLimit = new LazyFilter(({ bodyLimits }) => bodyLimits !== undefined);
@@ -41,6 +42,7 @@ export const HTTP_FILTERS: FilterList = [
   peerAuthn,
   errorPage,
   jwtSanitizer,
+  compression,
   plugins,
   bodyLimit, // before all filters that request the body
   extAuthz,

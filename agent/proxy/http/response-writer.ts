@@ -116,7 +116,7 @@ export class ResponseWriter {
     const { connection } = this.#exchange;
     if (head.bodyKind === "until_close" || connection.closesAfterThis) this.keepsAlive = false;
     const { sender } = this.#context;
-    this.#beginCount(head.bodyKind === "chunked" || plan?.isChunked === true);
+    this.#beginCount(plan?.isChunked ?? head.bodyKind === "chunked");
     this.#count(bytes, headEnd, stop);
     const strips = this.isHttp10 && head.isChunked;
     if (strips) {

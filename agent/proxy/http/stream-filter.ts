@@ -1,5 +1,5 @@
 // The interface of a filter that sees whole messages: it can hold and change heads, bodies and
-// trailers in both directions. Plug-ins and the translation of gRPC-Web implement it.
+// trailers in both directions. Plug-ins, compression and gRPC-Web are examples.
 //
 //   client -> filter -> filter -> Exchange -> upstream      (RequestReceiver)
 //   client <- Exchange <- filter <- filter <- upstream      (ResponseReceiver)
@@ -36,7 +36,7 @@ export const NO_FILTERS: readonly StreamFilter[] = [];
 /**
  * A filter passes its output on at once, or queues it until a flush(). Any number of filters may
  * queue. A filter must accept input even while it blocks, because its neighbour may still have some.
- * It sees at most one response. While it takes a response, it ends the exchange only from flush().
+ * It sees at most one response. It must not end the exchange from onResponseHead().
  */
 export interface StreamFilter extends RequestReceiver, ResponseReceiver {
   /** The Exchange sets these three before it passes a body or a response. */

@@ -7,6 +7,7 @@ const PIECE = Buffer.alloc(65_536, "0123456789abcdef");
 
 /** Writes `bytes` bytes, as fast as the client reads them. */
 function download(response: ServerResponse, bytes: number): void {
+  response.setHeader("content-type", "text/plain");
   let left = bytes;
   const push = (): void => {
     while (left > 0) {

@@ -8,6 +8,7 @@ import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
 import type { Problem } from "#agent/base/result.ts";
+import { CONTENT_ENCODERS } from "#agent/os/compression/encoders.ts";
 import { type Compiled, compile } from "#agent/policy/compile/compile.ts";
 import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
@@ -15,6 +16,7 @@ import { ServerConnection } from "#agent/protocol/http2/server-connection.ts";
 import type { DataPlaneConfig } from "#agent/proxy/connection/config.ts";
 import { bodyLimitFilter } from "#agent/proxy/filters/body-limit/filter.ts";
 import { bodyLimit, errorPage } from "#agent/proxy/filters/chain.ts";
+import { installCompression } from "#agent/proxy/filters/compression/filter.ts";
 import { errorPageFilter } from "#agent/proxy/filters/error-page/filter.ts";
 import { buildCatalog } from "#registry/catalog/embedded.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
@@ -83,6 +85,7 @@ export class GatewayMesh {
     });
     for (const { plane } of [this.mesh.client, this.mesh.server]) {
       bodyLimit.install(plane, bodyLimitFilter);
+      installCompression(plane, CONTENT_ENCODERS);
       errorPage.install(plane, errorPageFilter);
     }
     const declared = apps.map((name, i) => appCalled(name).replace("PORT", String(8_080 + i)));

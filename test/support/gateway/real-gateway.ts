@@ -1,10 +1,13 @@
 // A gateway on real loopback sockets in this process, with the agent's own listeners and TLS. The
 // test provides the app behind it.
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { createHash, X509Certificate } from "node:crypto";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { SILENT_LOG } from "#agent/base/log.ts";
+import { CONTENT_ENCODERS } from "#agent/os/compression/encoders.ts";
 import { Loop } from "#agent/os/loop/loop.ts";
 import { ListenerStore } from "#agent/os/tcp/listener-store.ts";
+import { installCompression } from "#agent/proxy/filters/compression/filter.ts";
 import { ThreadGateways } from "#agent/thread/gateway/gateways.ts";
 import { type RealPlane, realPlane } from "#test/support/mesh/real-proxy.ts";
 import { type TestCa, testCa } from "#test/support/security/test-pki.ts";
@@ -38,6 +41,7 @@ export class RealGateway {
       },
       [this.directory],
     );
+    installCompression(this.#real.plane, CONTENT_ENCODERS);
     this.#gateways = new ThreadGateways({
       loop: this.#loop,
       store: new ListenerStore({ thread: 0, notifySocket: undefined, stored: [] }, this.#loop),
@@ -67,6 +71,14 @@ export class RealGateway {
   /** Writes a credential that Gateways can name. */
   addCredential(name: string, ...hosts: readonly string[]): Promise<void> {
     return writeCredential(this.directory, name, this.ca, hosts);
+  }
+
+  /** The hash by which Chromium trusts a credential's key. */
+  keyHash(name: string): string {
+    const { publicKey } = new X509Certificate(readFileSync(`${this.directory}/${name}/tls.crt`));
+    return createHash("sha256")
+      .update(publicKey.export({ type: "spki", format: "der" }))
+      .digest("base64");
   }
 
   /** Serves these resources, besides the Workload of the gateway. */

@@ -30,6 +30,7 @@ import { type HostResolver, meshHost } from "#agent/policy/match/hosts.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import { compileAuthorization } from "./authorization.ts";
 import { compileBodyLimits } from "./body-limits.ts";
+import { compileCompression } from "./compression.ts";
 import { compileConcurrencyLimit } from "./concurrency-limits.ts";
 import { compileErrorPages } from "./error-pages.ts";
 import { type ExtAuthzProviders, withoutLoops } from "./ext-authz.ts";
@@ -57,6 +58,7 @@ const FILTER_COMPILERS: {
   externalRateLimits: compileExternalRateLimits,
   concurrencyLimit: compileConcurrencyLimit,
   plugins: compilePlugins,
+  compression: compileCompression,
 };
 
 interface WorkloadsDeps {

@@ -1,9 +1,9 @@
 // Chooses among media types by a request's Accept header (RFC 9110 12.5.1). Parameters other than
 // `q` are ignored.
+import { readWeights } from "#agent/protocol/http1/weights.ts";
 
 /** Bounds the work for a hostile header. Chromium sends 135 characters. */
 const ACCEPT_CHARS_MAX = 1_024;
-const WEIGHT = /^q=(0(?:\.\d{0,3})?|1(?:\.0{0,3})?)$/;
 
 /**
  * Returns the offer with the highest weight, or undefined if none is acceptable. With equal weights,
@@ -14,7 +14,7 @@ export function preferredOffer<Offer extends { readonly mediaType: string }>(
   accept: string | undefined,
 ): Offer | undefined {
   if (!accept || offers.length === 0) return offers[0];
-  const weights = readWeights(accept);
+  const weights = readWeights(accept.slice(0, ACCEPT_CHARS_MAX));
   let best: { offer?: Offer; weight: number; rank: number } = { weight: 0, rank: -1 };
   for (const offer of offers) {
     const ranges = [offer.mediaType, offer.mediaType.replace(/\/.*/, "/*"), "*/*"];
@@ -24,14 +24,4 @@ export function preferredOffer<Offer extends { readonly mediaType: string }>(
       best = { offer, weight, rank };
   }
   return best.offer;
-}
-
-function readWeights(accept: string): Map<string, number> {
-  const weights = new Map<string, number>();
-  for (const element of accept.slice(0, ACCEPT_CHARS_MAX).toLowerCase().split(",")) {
-    const [range = "", ...parameters] = element.split(";").map((part) => part.trim());
-    const weight = WEIGHT.exec(parameters.find((part) => part.startsWith("q=")) ?? "q=1");
-    if (weight !== null) weights.set(range, Number(weight[1]));
-  }
-  return weights;
 }

@@ -31,7 +31,7 @@ export interface FieldPlan {
    * the others.
    */
   readonly late?: readonly HeaderEdit[];
-  /** True if a filter sends the body in chunks, whatever its framing was. */
+  /** Whether a filter sends the body in chunks. Absent: the head states the framing. */
   readonly isChunked?: boolean;
 }
 

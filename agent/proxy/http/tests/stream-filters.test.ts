@@ -4,7 +4,12 @@ import { HEAD_LIMITS, type RequestHead, ResponseHead } from "#agent/protocol/htt
 import { readResponseHead } from "#agent/protocol/http1/read-response.ts";
 import type { FilterFactory } from "#agent/proxy/filters/factory.ts";
 import type { FieldPlan } from "#agent/proxy/http/request/traffic-plan.ts";
-import type { FilteredExchange, RequestReceiver, ResponseReceiver, StreamFilter } from "#agent/proxy/http/stream-filter.ts";
+import type {
+  FilteredExchange,
+  RequestReceiver,
+  ResponseReceiver,
+  StreamFilter,
+} from "#agent/proxy/http/stream-filter.ts";
 import { Hop, OK } from "#test/support/http/one-hop.ts";
 
 /** Queues all input, and sends it in a flush() unless the direction is blocked. */
@@ -47,8 +52,10 @@ class Queueing implements StreamFilter {
   }
   flush(): void {
     if (!this.blocksRequest)
-      for (const bytes of this.#request.splice(0)) this.upstream?.onRequestBody(bytes, 0, bytes.length);
-    if (!this.blocksResponse && !this.holdsResponse) for (const send of this.#response.splice(0)) send();
+      for (const bytes of this.#request.splice(0))
+        this.upstream?.onRequestBody(bytes, 0, bytes.length);
+    if (!this.blocksResponse && !this.holdsResponse)
+      for (const send of this.#response.splice(0)) send();
   }
 }
 

@@ -1,0 +1,44 @@
+// The compression filter. It selects the policy and the encoding before any plug-in or route can
+// change the request, and adds the StreamFilter that is nearest to the client.
+import type { ContentEncoders } from "#agent/base/content-encoder.ts";
+import { matchesOperations } from "#agent/policy/authz/authorize.ts";
+import { withoutHostPort } from "#agent/policy/lookup/selected-requests.ts";
+import { isInScope } from "#agent/policy/policy-scope.ts";
+import { isGrpc } from "#agent/protocol/grpc.ts";
+import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { compression } from "#agent/proxy/filters/chain.ts";
+import { CompressionBudget } from "./budget.ts";
+import { Compressor } from "./compressor.ts";
+import { CompressionCounters } from "./counters.ts";
+
+/** Call it once for each thread, before the first snapshot that has a Compression. */
+export function installCompression(proxy: ProxyContext, encoders: ContentEncoders): void {
+  const { context } = proxy;
+  const { clock, wheel, metrics } = proxy.deps;
+  const deps = { encoders, clock, wheel, budget: new CompressionBudget() };
+  compression.install(proxy, {
+    create: ({ compression: policies, namespace }) => {
+      if (policies === undefined) return undefined;
+      const rules = policies.map((policy) => ({
+        policy,
+        namespace,
+        counters: new CompressionCounters(policy.name, metrics),
+      }));
+      return {
+        onRequest({ head, view: sent, caller, clientKey, inbound: { reached } }): undefined {
+          if (head.isUpgrade || isGrpc(head)) return;
+          if (context.streamFilters.some((filter) => filter instanceof Compressor)) return; // after a pause
+          const view = withoutHostPort(sent);
+          const rule = rules.find(
+            ({ policy: { scope, to } }) =>
+              isInScope(scope, reached, head.authority) &&
+              matchesOperations(to, caller, reached, view),
+          );
+          if (rule === undefined || rule.policy.encodings.length === 0) return;
+          const compressor = new Compressor({ ...rule, clientKey }, head, deps);
+          context.streamFilters = [compressor, ...context.streamFilters];
+        },
+      };
+    },
+  });
+}

@@ -1,0 +1,13 @@
+# Compresses the responses of the gateway edge, except those of the account pages.
+apiVersion: ironmesh.dev/v1
+kind: Compression
+metadata:
+  name: edge
+  namespace: istio-system
+spec:
+  selector:
+    matchLabels:
+      istio: ingressgateway
+  to:
+    - operation:
+        notPaths: ["/account/*"]
