@@ -15,7 +15,7 @@ declare module "../../local-workload.ts" {
   }
 }
 
-export interface CompressionPolicy {
+interface CompressionPolicy {
   /** `NAMESPACE/NAME`. */
   readonly name: string;
   readonly scope: PolicyScope;

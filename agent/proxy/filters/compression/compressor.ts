@@ -3,7 +3,6 @@
 import { bytesOf, concat, NO_BYTES, readText } from "#agent/base/bytes.ts";
 import type { ContentEncoder, ContentEncoders, Encoding } from "#agent/base/content-encoder.ts";
 import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
-import type { CompressionPolicy } from "#agent/policy/compile/workloads/compression.ts";
 import { BodyReader } from "#agent/protocol/http1/body.ts";
 import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
 import { ByteBuffer } from "#agent/proxy/buffers/byte-buffer.ts";
@@ -19,7 +18,7 @@ import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import type { CompressionBudget } from "./budget.ts";
 import type { CompressionCounters } from "./counters.ts";
 import { selectEncoding } from "./negotiation.ts";
-import { lastChunk, ResponseHeaders } from "./response-headers.ts";
+import { type CompressionPolicy, lastChunk, ResponseHeaders } from "./response-headers.ts";
 
 /** A body with a declared length is buffered up to these bounds, because larger pieces cost less. */
 const BUFFER_BYTES = 65_536;

@@ -1,10 +1,12 @@
 // Reads and edits a response's headers for compression. It sees them as the client would, with the
 // edits of the route and of other filters.
 import { bytesOf, readText } from "#agent/base/bytes.ts";
-import type { CompressionPolicy } from "#agent/policy/compile/workloads/compression.ts";
+import type { FilterConfig } from "#agent/policy/local-workload.ts";
 import type { ResponseHead } from "#agent/protocol/http1/head.ts";
 import type { FieldPlan } from "#agent/proxy/http/request/traffic-plan.ts";
 import { forbidsTransform } from "./negotiation.ts";
+
+export type CompressionPolicy = FilterConfig<"compression">[number];
 
 /** Compression would make these false (RFC 9530, RFC 3230, RFC 1864, RFC 9421). */
 const INTEGRITY_FIELDS = [
