@@ -406,6 +406,15 @@ export class HttpConnection
     if (!exchange.response.send(this.#stream, bytes, start, end)) exchange.pauseResponse();
   }
 
+  /** With HTTP/2, curl 7.88 loses a response if RST_STREAM(NO_ERROR) follows it at once. */
+  delayReset(): boolean {
+    if (this.#state !== "body" || this.#stream.enableFullDuplex === undefined) return false;
+    const isOverLimit = this.#exchange?.details === FAILURES.body_too_large.details;
+    if (!isOverLimit && this.#handler.ingress === undefined) return false;
+    this.#stream.enableFullDuplex();
+    return true;
+  }
+
   responseDone(): void {
     const exchange = this.#exchange;
     if (this.#state === "closed" || exchange === undefined) return;
@@ -416,7 +425,8 @@ export class HttpConnection
   #next(keepsAlive: boolean): void {
     // The app has stopped the upload, but the response has announced no close. The client's next
     // request may be in transit, so the rest of the body is discarded if it ends soon.
-    if (keepsAlive && this.#state === "body" && !this.#hasEnded) {
+    const awaitsEnd = keepsAlive || this.#exchange?.response.delaysReset === true;
+    if (awaitsEnd && this.#state === "body" && !this.#hasEnded) {
       this.#exchange?.awaitBodyEnd();
       this.#resume();
       return;

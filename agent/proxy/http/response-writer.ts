@@ -16,6 +16,8 @@ type WriterContext = Pick<ThreadContext, "buffers"> & { readonly sender: HeadSen
 export interface ResponseSink {
   /** True if the connection closes after the current request, regardless of its headers. */
   readonly closesAfterThis: boolean;
+  /** Called before the head of an error. Returns true if the stream stays open for the upload. */
+  delayReset(): boolean;
   sendResponse(bytes: Uint8Array, start: number, end: number): void;
 }
 
@@ -28,6 +30,8 @@ export class ResponseWriter {
   readonly #sendBuffer: SendBuffer;
   /** True if the connection stays open for another request. */
   keepsAlive = true;
+  /** See ResponseSink.delayReset(). */
+  delaysReset = false;
   /** True once the whole response was passed to this writer. Some of it may be unsent. */
   isComplete = false;
   #isHead = false;
@@ -60,6 +64,7 @@ export class ResponseWriter {
   /** Sets the defaults, which also apply to a request whose head cannot be parsed. */
   reset(): void {
     this.keepsAlive = true;
+    this.delaysReset = false;
     this.isComplete = false;
     this.contentBytes = 0;
     this.#isHead = false;
@@ -83,6 +88,7 @@ export class ResponseWriter {
   /** Sends a local reply and returns its length in bytes. */
   sendReply({ status, body, bytes: content, fields }: LocalReply): number {
     const { connection } = this.#exchange;
+    if (status >= 400) this.delaysReset = connection.delayReset();
     if (connection.closesAfterThis) this.keepsAlive = false;
     // HTTP/0.9 has no status, so an error body would look like content, or like a passed health
     // check.
@@ -114,6 +120,8 @@ export class ResponseWriter {
     limit: number,
   ): number {
     const { connection } = this.#exchange;
+    if (head.status >= 400 && head.bodyKind !== "until_close")
+      this.delaysReset = connection.delayReset();
     if (head.bodyKind === "until_close" || connection.closesAfterThis) this.keepsAlive = false;
     const { sender } = this.#context;
     this.#beginCount(plan?.isChunked ?? head.bodyKind === "chunked");

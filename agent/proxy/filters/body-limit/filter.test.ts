@@ -117,7 +117,7 @@ describe.each<Way>(["gateway", "inbound", "mesh"])("a BodyLimit on the path %s",
 
 const GRPC_HEAD = `HTTP/1.1 200 OK\r\ncontent-type: application/grpc\r\n${CHUNKED}\r\n\r\n`;
 test.each([
-  ["text/plain", "", /:status=413 .*END,RST 1 0$/s],
+  ["text/plain", "", /:status=413 .*END$/s],
   ["application/grpc", "", /grpc-status=8 .*END,RST 1 0$/],
   [
     "application/grpc",
@@ -134,6 +134,7 @@ test.each([
     hop.pass().client.data(1, "abcde");
     expect(hop.pass().received().join()).toMatch(frames);
     expect(hop.apps[0]?.closed?.is).toBe("failed");
+    expect(hop.pass(1_000).received()).toEqual(type === "text/plain" ? ["RST 1 0"] : []);
     hop.expectServing(3);
   },
 );
