@@ -46,6 +46,7 @@ export class Executor implements Runnable {
   readonly #deps: ExecutorDeps;
   readonly #queue = new Set<Task>();
   readonly #entries = new Map<GuestFunction, Entry>();
+  readonly #afterTask: (() => void)[] = [];
   #task: Task | undefined;
   #resume: ((unused: number) => void) | undefined;
   /** Undefined until the current call returns. */
@@ -96,6 +97,11 @@ export class Executor implements Runnable {
   /** Returns false if the task has already begun. */
   cancel(task: Task): boolean {
     return this.#queue.delete(task);
+  }
+
+  /** Runs `action` at the end of the current task, unless the instance fails before that. */
+  afterTask(action: () => void): void {
+    this.#afterTask.push(action);
   }
 
   /** Calls an export from a task, which must yield the return value. */
@@ -156,6 +162,7 @@ export class Executor implements Runnable {
     this.#resume = undefined;
     this.drainFuel = undefined;
     this.#queue.clear();
+    this.#afterTask.length = 0;
     this.#entries.clear();
   }
 
@@ -196,6 +203,7 @@ export class Executor implements Runnable {
         this.#deps.scheduler.wake();
         return false;
       }
+      if (this.#afterTask.length > 0) for (const action of this.#afterTask.splice(0)) action();
     } catch (error) {
       this.#fail(error);
       return false;

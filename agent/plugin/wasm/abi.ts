@@ -51,7 +51,7 @@ const messageCallbacksOf = (exports: Exports, direction: Direction) => ({
 });
 
 export interface HttpContext extends VmStream {
-  /** Continues a paused direction, or the one whose callback is running. */
+  /** Continues a paused or running direction, when the current callback ends. */
   continue(direction: Direction): void;
   /** Whether body bytes of this direction are being delivered, or are held. */
   hasBody(direction: Direction): boolean;

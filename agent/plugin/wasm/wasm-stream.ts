@@ -1,14 +1,14 @@
 // The HTTP context of one request in a proxy-wasm module. Each direction has a state:
 //
 //   open --event--> running --Continue--> open, or done after the last event
-//                           --Pause--> paused --proxy_continue_stream--> open or done
+//                           --Pause--> paused --proxy_continue_stream--> continuing
 //                           --proxy_continue_stream--> continuing, which overrides Pause
+//   continuing --the calling callback ends--> open or done
 //
 // An event may be queued before it runs. Only its own callback can pass its data on.
 
 import { NO_BYTES } from "#agent/base/bytes.ts";
 import type { Direction, StreamAction, StreamHost } from "#agent/plugin/plugin.ts";
-import type { GuestFunction } from "#agent/plugin/sandbox/adapters.ts";
 import type { Steps } from "#agent/plugin/sandbox/executor.ts";
 import { ROOT_ID, VmStream } from "#agent/plugin/vm.ts";
 import type { AbiState, HttpContext } from "./abi.ts";
@@ -16,6 +16,8 @@ import type { AbiState, HttpContext } from "./abi.ts";
 const CONTINUE = 0;
 /** Envoy's FilterDataStatus, which the C++ SDK exposes. */
 const STOP_WITHOUT_BUFFER = 3;
+
+type Part = "headers" | "body" | "trailers";
 
 interface Flow {
   state: "open" | "queued" | "running" | "continuing" | "paused" | "done";
@@ -36,18 +38,17 @@ export class WasmStream extends VmStream implements HttpContext {
 
   protected headerSteps(direction: Direction, isEnd: boolean): Steps {
     const count = this.host.headers(direction)?.size ?? 0;
-    return this.#call(this.#enqueue(direction, isEnd), this.#callbacks(direction).headers, count);
+    return this.#enqueue(direction, "headers", count, isEnd);
   }
 
   protected bodySteps(direction: Direction, length: number, isEnd: boolean): Steps {
-    const flow = this.#enqueue(direction, isEnd);
-    flow.hasBody = true;
-    return this.#call(flow, this.#callbacks(direction).body, length, direction);
+    this.#flow(direction).hasBody = true;
+    return this.#enqueue(direction, "body", length, isEnd);
   }
 
   protected trailerSteps(direction: Direction): Steps {
     const count = this.host.trailers(direction)?.size ?? 0;
-    return this.#call(this.#enqueue(direction, true), this.#callbacks(direction).trailers, count);
+    return this.#enqueue(direction, "trailers", count, true);
   }
 
   /** As in Envoy, a pause at the headers also stops the delivery of the body. */
@@ -73,8 +74,13 @@ export class WasmStream extends VmStream implements HttpContext {
     const flow = this.#flow(direction);
     if (flow.state === "running") flow.state = "continuing";
     if (flow.state !== "paused") return;
-    this.resume(direction, "continue");
-    passOn(flow);
+    // The callback may be preempted now, and still change or deny the message afterwards.
+    this.#vm.executor.afterTask(() => {
+      if (flow.state !== "continuing") return; // more of the body has arrived
+      this.resume(direction, "continue");
+      passOn(flow);
+    });
+    flow.state = "continuing";
   }
 
   protected closeSteps(): Steps | undefined {
@@ -97,20 +103,18 @@ export class WasmStream extends VmStream implements HttpContext {
     return direction === "request" ? this.#request : this.#response;
   }
 
-  #callbacks(direction: Direction): AbiState["callbacks"]["request"] {
-    return direction === "request" ? this.#vm.callbacks.request : this.#vm.callbacks.response;
-  }
-
-  #enqueue(direction: Direction, isEnd: boolean): Flow {
+  #enqueue(direction: Direction, part: Part, size: number, isEnd: boolean): Steps {
     const flow = this.#flow(direction);
     flow.state = "queued";
     flow.isEnd = isEnd;
-    return flow;
+    return this.#call(direction, part, size);
   }
 
-  /** `body` is the direction of a callback for body data. */
-  *#call(flow: Flow, callback: GuestFunction | undefined, size: number, body?: Direction): Steps {
+  *#call(direction: Direction, part: Part, size: number): Steps {
     const vm = this.#vm;
+    const flow = this.#flow(direction);
+    // The module may have had no instance, and so no callbacks, when this task was queued.
+    const callback = vm.callbacks[direction][part];
     flow.state = "running" as Flow["state"]; // a host call can change it
     vm.context = this;
     if (!this.#isCreated) {
@@ -123,7 +127,7 @@ export class WasmStream extends VmStream implements HttpContext {
     if (result === CONTINUE || flow.state === "continuing") passOn(flow);
     else {
       flow.state = "paused";
-      if (body !== undefined && result === STOP_WITHOUT_BUFFER) this.setBody(body, NO_BYTES);
+      if (part === "body" && result === STOP_WITHOUT_BUFFER) this.setBody(direction, NO_BYTES);
     }
   }
 }

@@ -13,10 +13,18 @@ import {
 import { turnsUntil, WASM_CODE } from "#test/support/plugins/harness.ts";
 import { changeWorkload, pluginConfig, withPlugins } from "#test/support/plugins/plugin-hop.ts";
 import { preemptingRuntime } from "#test/support/plugins/sandbox-runtime.ts";
-import { call, hostCall, pluginModule } from "#test/support/plugins/wat.ts";
+import {
+  call,
+  headersModule,
+  hostCall,
+  onHeaders,
+  pluginModule,
+} from "#test/support/plugins/wat.ts";
 
 /** Lasts for several time slices. */
 const WORK = "pcall(function() for i = 1, 50000 do end error() end)";
+const WASM_WORK =
+  "(loop (br_if 0 (i32.lt_u (local.tee 0 (i32.add (local.get 0) (i32.const 1))) (i32.const 20000))))";
 const get = (path: string, more = "") => `GET ${path} HTTP/1.1\r\nhost: server\r\n${more}\r\n`;
 const post = (body: string) =>
   `POST / HTTP/1.1\r\nhost: server\r\ncontent-length: ${body.length}\r\n\r\n${body}`;
@@ -80,6 +88,39 @@ test("requests that are queued behind an endless loop move to the next instance"
   expect(logs[0]?.["error"]).toContain("100ms; an admin can raise pluginLimits.callbackCpu");
 });
 
+test("a module checks the requests that were queued before its instantiation", async () => {
+  const { request, statusesOf } = await hopWith(await headersModule(), {
+    limits: { callbackCpuMs: 102 },
+  });
+  await statusesOf(request(get("/")));
+  // The loop fails at the end of a time slice, so the next instance waits for its turn.
+  const clients = ["x-loop", "x-deny"].map((name) => request(get("/", `${name}: 1\r\n`)));
+  expect(await statusesOf(...clients)).toEqual([503, 403]);
+});
+
+test("a module checks the requests that arrive during its start function", async () => {
+  const { request, statusesOf } = await hopWith(
+    await pluginModule(`${hostCall("send_local_response", 8)}
+      (func $start (local i32) ${WASM_WORK}) (start $start)
+      ${onHeaders(`(drop ${call("send_local_response", 403, 0, 0, 0, 0, 0, 0, -1)})`)}`),
+  );
+  expect(await statusesOf(request(get("/")))).toEqual([403]);
+});
+
+test("a request that another callback continues gets all changes of that callback", async () => {
+  const { hop, request, statusesOf } = await hopWith(
+    await pluginModule(`${hostCall("set_tick_period_milliseconds", 1)} ${hostCall("set_effective_context", 1)}
+      ${hostCall("continue_stream", 1)} ${hostCall("remove_header_map_value", 3)}
+      (data (i32.const 16) "x-user")
+      ${onHeaders(`(drop ${call("set_tick_period_milliseconds", 1)}) (return (i32.const 1))`)}
+      (func (export "proxy_on_tick") (param i32)
+        (drop ${call("set_effective_context", 2)}) (drop ${call("continue_stream", 0)})
+        ${WASM_WORK} (drop ${call("remove_header_map_value", 0, 16, 6)}))`),
+  );
+  expect(await statusesOf(request(get("/", "x-user: admin\r\n")))).toEqual([200]);
+  expect(hop.seen).not.toContain("x-user");
+});
+
 test("a full queue rejects new requests, and a client that leaves frees its place", async () => {
   const { hop, request, statusesOf, logs } = await hopWith(LOOPING, {
     limits: { queuedCallbacks: 2 },
@@ -106,7 +147,7 @@ test("a callback that ends after its request reads the values of that request", 
     await pluginModule(`${hostCall("get_header_map_value", 5)} ${hostCall("get_property", 4)} ${hostCall("log", 3)}
       (data (i32.const 16) ":pathresponse.code_details")
       (func (export "proxy_on_log") (param i32)
-        (loop (br_if 0 (i32.lt_u (local.tee 0 (i32.add (local.get 0) (i32.const 1))) (i32.const 20000))))
+        ${WASM_WORK}
         (drop ${call("get_header_map_value", 0, 16, 5, 0, 4)}) ${log} (drop ${call("get_property", 21, 21, 0, 4)}) ${log})`),
   );
   hop.send(get("/a") + get("/b"));
