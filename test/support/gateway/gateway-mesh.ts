@@ -20,7 +20,7 @@ import { installCompression } from "#agent/proxy/filters/compression/filter.ts";
 import { errorPageFilter } from "#agent/proxy/filters/error-page/filter.ts";
 import { buildCatalog } from "#registry/catalog/embedded.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
-import { MeshFixture } from "#test/support/mesh/mesh-fixture.ts";
+import { type FixtureOptions, MeshFixture } from "#test/support/mesh/mesh-fixture.ts";
 import { helloFor } from "#test/support/network/client-hello-bytes.ts";
 import { enterGateway } from "./gateway-fixture.ts";
 
@@ -76,12 +76,14 @@ export class GatewayMesh {
     yaml: string,
     apps: readonly string[] = ["web"],
     config: Partial<DataPlaneConfig> = {},
+    options: FixtureOptions = {},
   ) {
     this.mesh = new MeshFixture({
       network: { latencyMs: 0 },
       accessLog: "on",
       config,
       sharesConnections: true,
+      ...options,
     });
     for (const { plane } of [this.mesh.client, this.mesh.server]) {
       bodyLimit.install(plane, bodyLimitFilter);
