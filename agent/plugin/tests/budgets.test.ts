@@ -109,7 +109,9 @@ test("traps between successful requests restart a plug-in at a bounded rate", as
   const harness = virtual();
   const plugin = await harness.wasm(await headersModule());
   for (let i = 0; i < 200; i++) await outcome(plugin, i % 2 === 0 ? {} : { "x-trap": "" });
-  expect(harness.metrics.get("ironmesh_plugin_failures_total shop/test trap")).toBeWithin(40, 60);
+  const traps = harness.metrics.get("ironmesh_plugin_failures_total shop/test trap");
+  expect(traps).toBeGreaterThanOrEqual(40);
+  expect(traps).toBeLessThan(60);
 });
 
 test("expensive ticks are delayed to a twentieth of the thread, and end with the plug-in", async () => {
