@@ -139,7 +139,10 @@ export class MuxStream implements Stream {
   }
   /** False for an HTTP client, which closes only when it no longer needs its request. */
   get #lingers(): boolean {
-    return this.isResumable && (this.isOpaque || this.#session?.target === undefined);
+    return this.isResumable && (this.isOpaque || this.#isServer);
+  }
+  get #isServer(): boolean {
+    return this.#session?.target === undefined;
   }
   get isRetiring(): boolean {
     return this.#session?.retirement !== "none" || this.isAppReset; // the mark must not apply to a later response
@@ -175,7 +178,8 @@ export class MuxStream implements Stream {
     if (this.#state !== "open" || this.ownEnd !== "none" || this.isSuspended || this.id === 0) {
       this.#isWriteBlocked = true;
       const code = this.#pendingError;
-      if (code !== undefined && this.isOpaque) this.deps.soon(() => this.#die(code));
+      if (code !== undefined && (this.isOpaque || this.#isServer))
+        this.deps.soon(() => this.#die(code));
       return 0;
     }
     const written = this.sendData(bytes, start, end);
@@ -376,7 +380,8 @@ export class MuxStream implements Stream {
 
   /**
    * A TCP stream drops its unread bytes, unless their end or the peer's reset has arrived. A write
-   * fails even then, because a program that is blocked in it would never read them.
+   * fails even then, because a program that is blocked in it would never read them. Neither would
+   * an HTTP server that waits to send its response.
    */
   fail(code: string, isPeerReset = false): void {
     const { end, bufferedBytes } = this.receiver;
@@ -385,7 +390,7 @@ export class MuxStream implements Stream {
       this.ownEnd === "none" && (this.#isWriteBlocked || this.isSuspended || this.awaitsPong);
     const delivers = this.isOpaque
       ? (end === "pending" || (isPeerReset && this.receiver.isBuffering)) && !isBlocked
-      : end === "pending" || bufferedBytes > 0;
+      : (end === "pending" || bufferedBytes > 0) && !(this.#isServer && this.#isWriteBlocked);
     // A revoked peer's buffered requests must not reach the application.
     if (delivers && code !== "EKEYREVOKED") this.#pendingError = code;
     else this.#die(code);

@@ -168,7 +168,7 @@ class Traffic {
       if (request === undefined) return;
       call.isUploaded = true;
       expect(request.content).toBe(call.upload);
-      expect(["deny", "too_large"]).not.toContain(call.fault);
+      expect(["deny", "too_large"]).not.toContain(call.fault ?? "");
       if (!isEarly) this.#respond(app, call);
       this.#stall(app);
     };
