@@ -66,6 +66,13 @@ test.each([
   await exchanges.at(-1)?.outcome();
 });
 
+test("a request that is queued before the module's exports are known does not skip its callback", async () => {
+  const plugin = await preempting().wasm(
+    await pluginModule(`${BURNER} (func $f ${burn(9)}) (start $f) ${onHeaders("unreachable")}`),
+  );
+  expect(await Promise.all([outcome(plugin), outcome(plugin)])).toEqual(["trap", "trap"]);
+});
+
 test("an expensive plug-in serves a burst of requests late, and fails none", async () => {
   const plugin = await preempting().wasm(await costing(30));
   const outcomes = await Promise.all(Array.from({ length: 40 }, () => outcome(plugin)));
