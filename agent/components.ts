@@ -200,9 +200,11 @@ function addTraffic(core: Core, agent: Later) {
     onServing: (epoch, version) => agent().activator.onServing(epoch, version),
     onMoving: (thread, message) => agent().upgrade.moves.onMessage(thread, message),
     onQuota: ({ handle }, message) => quotas.value?.onMessage(handle, message),
+    serveOidc: (query) => relyingParty.value?.serve(query),
     onSeries: (series) => agent().metrics.onSeries(series),
     onFatal: core.fatalError.reject,
   });
+  const relyingParty = lazyRelyingParty(core, threads);
   watchUnstoredSecrets(files, (unstored) => threads.publishUnstoredFiles(unstored));
   return {
     ...core,
@@ -212,9 +214,26 @@ function addTraffic(core: Core, agent: Later) {
     issuerKeys,
     quotaAccess,
     quotas,
+    relyingParty,
     threads,
   };
 }
+
+const lazyRelyingParty = (core: Core, threads: DataThreads) =>
+  new LazySubsystem(
+    ({ workloads }) => workloads.some(({ oidc }) => oidc !== undefined),
+    async () => {
+      const { RelyingParty } = await import("./control/identity/oidc/relying-party.ts");
+      (await import("./os/tls/trust/fetch-cas.ts")).enableFetchCas();
+      return new RelyingParty({
+        ...core,
+        client: () => core.control()?.client,
+        onKeysChanged: () => {
+          for (const { handle } of threads.all) handle.send({ type: "oidc_keys_changed" });
+        },
+      });
+    },
+  );
 
 const lazyGatewayHealth = (core: Core, threads: DataThreads) =>
   new LazySubsystem(

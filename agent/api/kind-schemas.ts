@@ -20,6 +20,7 @@ import { compressionSchema } from "./ironmesh/compression.ts";
 import { concurrencyLimitSchema } from "./ironmesh/concurrency-limit.ts";
 import { errorPageSchema } from "./ironmesh/error-page.ts";
 import { meshConfigSchema } from "./ironmesh/mesh-config.ts";
+import { oidcAuthenticationSchema } from "./ironmesh/oidc-authentication.ts";
 import { policyTestSchema } from "./ironmesh/policy-test.ts";
 import { rateLimitSchema } from "./ironmesh/rate-limit.ts";
 import { rolloutSchema } from "./ironmesh/rollout.ts";
@@ -57,6 +58,7 @@ export const KIND_SCHEMAS = {
   ProxyConfig: proxyConfigSchema,
   PeerAuthentication: peerAuthenticationSchema,
   RequestAuthentication: requestAuthenticationSchema,
+  OIDCAuthentication: oidcAuthenticationSchema,
   AuthorizationPolicy: authorizationPolicySchema,
   Telemetry: telemetrySchema,
   TrafficExtension: trafficExtensionSchema,

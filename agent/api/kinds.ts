@@ -236,6 +236,19 @@ const TABLE = {
     ifUnsupported: "deny",
     ifFieldUnsupported: "custom",
   },
+  OIDCAuthentication: {
+    ...IRONMESH,
+    plural: "oidcauthentications",
+    shortNames: ["oidc"],
+    appliesTo: "workloads",
+    rootSelector: "namespace",
+    isReferenced: false,
+    sentTo: "namespace",
+    role: "admin", // agents send a secret of the mesh to the URL that it names
+    recompiles: "targets",
+    ifUnsupported: "deny",
+    ifFieldUnsupported: "custom",
+  },
   AuthorizationPolicy: {
     ...SECURITY,
     plural: "authorizationpolicies",

@@ -67,6 +67,7 @@ const FIELDS: { readonly [kind in Kind]?: Fields } = {
     "portLevelSettings.port.number": "servicePort",
   },
   Compression: OPERATION,
+  OIDCAuthentication: { ...OPERATION, credentialName: "secret" },
   PeerAuthentication: { "spec.portLevelMtls": "workloadPort" },
   AuthorizationPolicy: {
     ...OPERATION,

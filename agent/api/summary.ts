@@ -98,6 +98,7 @@ const SUMMARIES: {
     const issuers = jwtRules.map(({ issuer = "any issuer" }) => issuer);
     return `tokens of ${issuers.join(", ") || "no issuer"} for ${targetsText(policy)}`;
   },
+  OIDCAuthentication: (policy) => `login at ${policy.issuer} for ${targetsText(policy)}`,
   AuthorizationPolicy: ({ action = "ALLOW", rules = [], ...policy }) =>
     `${action} for ${targetsText(policy)}: ${count(rules.length, "rule")}`,
   Compression: ({ disabled, encodings, ...policy }) =>

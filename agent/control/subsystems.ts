@@ -33,6 +33,7 @@ export interface Components {
   readonly gateways: Lazy<Subsystem>;
   readonly names: Subsystem;
   readonly quotas: Lazy<Subsystem>;
+  readonly relyingParty: Lazy<Subsystem>;
   readonly workloadApi: Subsystem;
   readonly issuerKeys: Subsystem;
   readonly metrics: Subsystem;
@@ -75,6 +76,7 @@ export function listSubsystems(
     host.taskProblems,
     agent.plugins,
     agent.quotas,
+    agent.relyingParty,
     agent.gateways,
     agent.workloadApi,
     agent.names,

@@ -5,7 +5,7 @@ import type { PolicyScope } from "./policy-scope.ts";
  * How one issuer's tokens are located, verified and forwarded. A token must satisfy one of the
  * rules that read its location.
  */
-export interface TokenRule extends PolicyScope {
+export interface TokenRule extends PolicyScope, ClaimOutput {
   /** `NAMESPACE/NAME` of the resource, and the rule in it: `spec.jwtRules[0]`. */
   readonly policy: string;
   readonly path: string;
@@ -17,6 +17,10 @@ export interface TokenRule extends PolicyScope {
   readonly from: readonly TokenLocation[];
   /** The token is forwarded to the app. */
   readonly isForwarded?: true | undefined;
+}
+
+/** How policies and the app receive the claims of a token or a session. */
+export interface ClaimOutput {
   /** Lower case, like the names in `claimHeaders`. */
   readonly payloadHeader?: string | undefined;
   readonly claimHeaders?: readonly ClaimHeader[] | undefined;

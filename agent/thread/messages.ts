@@ -10,12 +10,14 @@ import type { ThreadTokens } from "#agent/quota/thread-tokens.ts";
 import type { Drain } from "./drain.ts";
 import type { HeartbeatSender } from "./heartbeats.ts";
 import type { ListeningThread } from "./listeners.ts";
+import type { startOidc } from "./oidc.ts";
 import { queryHandler } from "./queries.ts";
 import type { Rebalancer } from "./rebalance.ts";
 import { injectFault } from "./test-faults.ts";
 
 export interface MessageDeps extends ListeningThread {
   readonly lookups: Lazy<DnsRefresher>;
+  readonly logins: Lazy<ReturnType<typeof startOidc>>;
   readonly quotaTokens: Lazy<ThreadTokens>;
   readonly heartbeatSender: HeartbeatSender;
   readonly rebalancer: Rebalancer;
@@ -48,6 +50,8 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
       send({ type: "revoked", requestId: message.requestId });
     },
     snapshot: (message) => deps.onSnapshotPiece(message.piece),
+    oidc_reply: (message) => deps.logins.value?.pending.onReply(message.reply),
+    oidc_keys_changed: () => deps.logins.value?.queries.clear(),
     quota: (message) => deps.quotaTokens.value?.onMessage(message.quota),
     hosts: () => {
       plane.hostsChanged();

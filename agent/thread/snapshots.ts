@@ -9,6 +9,7 @@ import {
   bodyLimit,
   compression,
   errorPage,
+  oidc,
   plugins,
   quota,
   rls,
@@ -28,6 +29,7 @@ export function snapshotReceiver(thread: ListeningThread, onReplaced: () => void
     const { installQuota } = await import("#agent/proxy/filters/quota/filter.ts");
     return installQuota(plane, (message) => send({ type: "quota", quota: message }));
   });
+  const logins = lazyFilter(oidc, async () => (await import("./oidc.ts")).startOidc(plane, send));
   const lazySubsystems = [
     lazyFilter(plugins, async () =>
       (await import("./plugins/start-plugins.ts")).startPlugins(plane, loop, modules, send),
@@ -49,6 +51,7 @@ export function snapshotReceiver(thread: ListeningThread, onReplaced: () => void
       installCompression(plane, CONTENT_ENCODERS);
     }),
     quotaTokens,
+    logins,
     telemetry.tracer,
     sets.gatewayCode,
     datagrams.proxy,
@@ -86,5 +89,5 @@ export function snapshotReceiver(thread: ListeningThread, onReplaced: () => void
     if (whole === undefined) send({ type: "chunk_ack" });
     else loadAndServe(whole);
   };
-  return { onSnapshotPiece, quotaTokens };
+  return { onSnapshotPiece, quotaTokens, logins };
 }

@@ -11,6 +11,7 @@ import {
   SUBJECT_FORMS,
 } from "#agent/api/operator/oidc.ts";
 import { err, ok } from "#agent/base/result.ts";
+import { isSafeUrl } from "#agent/pki/oidc/provider-fetch.ts";
 import { refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
 import { bearerOf, type OperatorEnv, requireCredential } from "#registry/http/require-operator.ts";
@@ -20,7 +21,6 @@ import { type LoginRoutesDeps, refuseLogin } from "./login-routes.ts";
 import { NO_PROVIDER } from "./logins.ts";
 import { boundRoles } from "./oidc-user.ts";
 import { revokedGroupTokens, revokeJoinTokensOf } from "./operator-access.ts";
-import { isSafeUrl } from "./provider-fetch.ts";
 import { haveSameSubjects, isLoginSecret, type Provider } from "./session-store.ts";
 
 export const BINDINGS_MAX = 1_000;

@@ -4,13 +4,10 @@
 // provider fails or denies; reasonOf() formats the error.
 import * as oidc from "openid-client";
 import type { ProviderRequest } from "#agent/api/operator/oidc.ts";
-import { isMapping } from "#agent/api/schema/document.ts";
 import { parseExternalJson } from "#agent/base/format/external-json.ts";
+import { checkedLoginUrl, discoverProvider } from "#agent/pki/oidc/discovery.ts";
 import { claimAt, type OidcUser, userFromClaims } from "./oidc-user.ts";
-import { isSafeUrl, providerFetch } from "./provider-fetch.ts";
 
-const TIMEOUT_SECONDS = 10;
-const CLOCK_SKEW_SECONDS = 60;
 const DEVICE_GRANT = "urn:ietf:params:oauth:grant-type:device_code";
 const REASON_CHARS_MAX = 500;
 
@@ -38,34 +35,7 @@ export class ProviderClient {
   }
 
   static async discover(settings: ProviderRequest): Promise<ProviderClient> {
-    const { issuer, clientId, clientSecret, caPem } = settings;
-    const fetcher = providerFetch(issuer, caPem);
-    const document = `${issuer.replace(/\/$/, "")}/.well-known/openid-configuration`;
-    const response = await fetcher(document, {
-      signal: AbortSignal.timeout(TIMEOUT_SECONDS * 1000),
-    });
-    const found: unknown = response.ok ? await response.json().catch(() => undefined) : undefined;
-    if (!isMapping(found))
-      throw new Error(`${document} answered ${response.status} without a discovery document`);
-    // oidc.discovery() is avoided because it accepts every tenant of Entra ID's `common` issuer.
-    if (found["issuer"] !== issuer)
-      throw new Error(
-        `issuer mismatch: the provider reports ${JSON.stringify(found["issuer"])}, not "${issuer}"`,
-      );
-    const metadata = found as oidc.ServerMetadata;
-    const client = { [oidc.clockTolerance]: CLOCK_SKEW_SECONDS };
-    const config = new oidc.Configuration(
-      metadata,
-      clientId,
-      client,
-      authOf(metadata, clientSecret),
-    );
-    config[oidc.customFetch] = fetcher;
-    config.timeout = TIMEOUT_SECONDS;
-    if (issuer.startsWith("http:")) oidc.allowInsecureRequests(config);
-    // Checks the ID token's signature, which the library otherwise leaves to TLS.
-    oidc.enableNonRepudiationChecks(config);
-    return new ProviderClient(settings, config);
+    return new ProviderClient(settings, await discoverProvider(settings));
   }
 
   async authorizationUrl({ redirectUri, state, nonce, verifier }: CodeChecks): Promise<string> {
@@ -148,23 +118,6 @@ export class ProviderClient {
       hasGroupsElsewhere: claimAt(claims, "_claim_names.groups") !== undefined,
     };
   }
-}
-
-/**
- * Prefers client_secret_post. Basic is the default (OpenID Connect Discovery 3), but providers
- * disagree about its encoding.
- */
-function authOf(metadata: oidc.ServerMetadata, secret: string | undefined): oidc.ClientAuth {
-  if (secret === undefined) return oidc.None();
-  const isPosted = metadata.token_endpoint_auth_methods_supported?.includes("client_secret_post");
-  return isPosted === true ? oidc.ClientSecretPost(secret) : oidc.ClientSecretBasic(secret);
-}
-
-/** Throws unless the URL is safe to open, because the dashboard navigates to it. */
-function checkedLoginUrl(text: string): string {
-  const url = new URL(text);
-  if (!isSafeUrl(url)) throw new Error("the provider's login page is not https");
-  return url.href;
 }
 
 /**

@@ -13,6 +13,7 @@ import { x509 } from "#agent/pki/x509-package.ts";
 
 export interface CheckedCredential {
   readonly pair?: string;
+  readonly clientSecret?: string;
   readonly authorities?: string;
   readonly certificate?: CertificateView;
   readonly warnings: readonly string[];
@@ -42,13 +43,9 @@ export function checkCredential(
   given: CredentialRequest,
   nowMs: number,
 ): Result<CheckedCredential, string> {
-  const { certificate, key, authorities } = given;
-  if ((certificate === undefined) !== (key === undefined))
-    return err("a certificate and its key belong together: give both");
-  if (certificate === undefined && authorities === undefined)
-    return err(
-      "the secret is empty: give a certificate with its key, client CA certificates, or both",
-    );
+  const { certificate, key, authorities, clientSecret } = given;
+  const parts = checkParts(given);
+  if (!parts.ok) return parts;
   // An empty file is a mistake, and must not remove the stored value.
   const pair =
     certificate !== undefined && key !== undefined ? checkPair(certificate, key, nowMs) : undefined;
@@ -67,9 +64,30 @@ export function checkCredential(
   );
   return ok({
     ...pair?.value,
+    ...(clientSecret === undefined ? {} : { clientSecret }),
     warnings: [...(pair?.value.warnings ?? []), ...expiryWarnings],
     ...(clientCas === undefined ? {} : { authorities: clientCas.value.map(String).join("") }),
   });
+}
+
+function checkParts({
+  certificate,
+  key,
+  authorities,
+  clientSecret,
+}: CredentialRequest): Result<undefined, string> {
+  if (clientSecret !== undefined && certificate !== undefined)
+    return err("a secret has a certificate or a client secret: create two secrets");
+  // RFC 6749 A.2.
+  if (clientSecret !== undefined && !/^[ -~]{1,4096}$/.test(clientSecret))
+    return err("the client secret must be one line of ASCII: give a file with only the secret");
+  if ((certificate === undefined) !== (key === undefined))
+    return err("a certificate and its key belong together: give both");
+  if ((certificate ?? authorities ?? clientSecret) === undefined)
+    return err(
+      "the secret is empty: give a certificate with its key, client CA certificates, or both",
+    );
+  return ok(undefined);
 }
 
 function checkPair(

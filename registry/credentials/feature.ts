@@ -4,6 +4,7 @@ import type { ServerCore } from "#registry/core/core.ts";
 import { orderCertificate } from "./acme-order.ts";
 import { CertificateOrders } from "./certificate-orders.ts";
 import { issuerKeyRoutes } from "./jwks-routes.ts";
+import { oidcSessionRoutes } from "./oidc/routes.ts";
 import { credentialRoutes } from "./routes.ts";
 import { SecretCodec } from "./stored-secrets.ts";
 
@@ -17,10 +18,12 @@ export function credentialsFeature(core: ServerCore) {
   });
   core.stack.defer(() => orders.stop());
   core.stack.defer(() => core.vault?.stop());
+  const oidcSessions = oidcSessionRoutes(core);
   return {
     secrets,
     routes: credentialRoutes({ ...core, secrets, orders }),
-    publicRoutes: issuerKeyRoutes(core),
+    publicRoutes: issuerKeyRoutes(core).route("/", oidcSessions.routes),
+    topics: oidcSessions.topics,
     start() {
       void orders.reconcile();
       core.vault?.start(core.issuer);

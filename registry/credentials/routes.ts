@@ -1,6 +1,7 @@
 // API routes for gateway certificates: upload, order by ACME, list (without keys) and delete. push/
 // distributes them to hosts.
 
+import { randomBytes } from "node:crypto";
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import { isHttpProtocol } from "#agent/api/networking/gateway.ts";
@@ -33,7 +34,12 @@ export interface CredentialRoutesDeps extends ServerCore {
 }
 
 const part = z.string().max(CREDENTIAL_PART_CHARS_MAX).optional();
-const credentialBody = z.strictObject({ certificate: part, key: part, authorities: part });
+const credentialBody = z.strictObject({
+  certificate: part,
+  key: part,
+  authorities: part,
+  clientSecret: part,
+});
 /** A DNS name that an ACME server can resolve. */
 const host = z
   .string()
@@ -71,18 +77,30 @@ export function credentialRoutes(deps: CredentialRoutesDeps) {
       const checked = checkCredential(c.req.valid("json"), by.atMs);
       if (!checked.ok) return refuse(c, 400, "invalid_credential", checked.error);
       const { warnings, ...checkedParts } = checked.value;
-      const put = await replace(
-        deps,
-        name,
-        by,
-        secretCodec.seal(secretOf(name), { ...checkedParts, ...by }),
+      const stored = secretCodec.read<StoredCredential>(
+        (await store.state()).secrets,
+        secretOf(name),
       );
+      const { cookieSecret, isUnchanged } = chooseCookieSecret(checkedParts, stored);
+      const put = isUnchanged
+        ? ok(false)
+        : await replace(
+            deps,
+            name,
+            by,
+            secretCodec.seal(secretOf(name), { ...checkedParts, cookieSecret, ...by }),
+          );
       if (!put.ok) return refuse(c, 409, ...TOO_MANY);
       const credential = secretCodec
         .views(await store.state(), clock.wallMs())
         .find((one) => one.name === name);
       if (credential === undefined) return refuse(c, 409, ...DELETED);
-      return reply<CredentialResponse>(c, { credential, isNew: put.value, warnings });
+      return reply<CredentialResponse>(c, {
+        credential,
+        isNew: put.value,
+        warnings,
+        ...(isUnchanged && { isUnchanged }),
+      });
     })
     .post("/v1/secrets/:name/order", jsonBody(orderBody), (c) =>
       order(c, c.req.valid("json"), deps),
@@ -100,6 +118,19 @@ export function credentialRoutes(deps: CredentialRoutesDeps) {
         hint: "`meshctl resource secret list` shows them",
       });
     });
+}
+
+/** Sessions survive an upload of the same client secret. */
+function chooseCookieSecret(
+  { clientSecret, authorities }: Partial<StoredCredential>,
+  stored: StoredCredential | undefined,
+) {
+  const isSameClient = clientSecret !== undefined && clientSecret === stored?.clientSecret;
+  const cookieSecret = isSameClient
+    ? stored.cookieSecret
+    : clientSecret && randomBytes(32).toString("hex");
+  const isUnchanged = isSameClient && authorities === stored.authorities;
+  return { cookieSecret, isUnchanged };
 }
 
 const BAD_NAME = ["invalid_name", "the name may contain only a-z, 0-9, `-` and `.`"] as const;

@@ -11,6 +11,7 @@ import {
   orderOf,
   secretOf,
 } from "#registry/model/gateway-secrets.ts";
+import { servedOidcPolicies } from "#registry/model/oidc-secrets.ts";
 import type { MeshState, SealedSecret } from "#registry/store/store.ts";
 import type { AcmeServer } from "./acme-order.ts";
 import { hostsDue, type Order } from "./renewal.ts";
@@ -19,6 +20,9 @@ import { hostsDue, type Order } from "./renewal.ts";
 export interface StoredCredential extends Pick<CredentialView, "certificate"> {
   readonly pair?: string;
   readonly authorities?: string;
+  readonly clientSecret?: string;
+  /** Random, and replaced with the client secret. Cookie keys derive from it. No host receives it. */
+  readonly cookieSecret?: string | undefined;
   readonly atMs: number;
   readonly user: string;
 }
@@ -70,15 +74,19 @@ export class SecretCodec {
     const { secrets } = state;
     const names = listCredentials(secrets);
     const needs = names.length === 0 ? [] : [...credentialsByHost(state)];
+    const logins = Map.groupBy(servedOidcPolicies(state), ({ credential }) => credential);
     return [...new Set(names)].sort().flatMap((name) => {
       const stored = this.read<StoredCredential>(secrets, secretOf(name));
       const order = this.read<Order>(secrets, orderOf(name));
       const last = stored ?? order;
       if (last === undefined) return [];
+      const hosts = new Set(needs.flatMap(([host, needed]) => (needed.has(name) ? host : [])));
+      for (const { host } of logins.get(name) ?? []) hosts.add(host);
       return {
         name,
         certificate: stored?.certificate,
         hasAuthorities: stored?.authorities !== undefined,
+        ...(stored?.clientSecret === undefined ? {} : { hasClientSecret: true as const }),
         changedAtMs: last.atMs,
         changedBy: last.user,
         ...(order === undefined
@@ -91,7 +99,7 @@ export class SecretCodec {
                   : {}),
               },
             }),
-        hosts: needs.flatMap(([host, needed]) => (needed.has(name) ? host : [])).sort(),
+        hosts: [...hosts].sort(),
       };
     });
   }

@@ -43,6 +43,8 @@ export type NeededCredentials = ReadonlyMap<string, CredentialPart>;
 export interface NeededSecret {
   readonly secret: SealedSecret;
   readonly part: CredentialPart;
+  /** The host also gets the client secret, and the cookie key of this OIDCAuthentication. */
+  readonly oidcPolicy?: string;
 }
 type Need = readonly [name: string, part: CredentialPart];
 

@@ -32,6 +32,7 @@ import { type FailClosedUnit, HostCapabilities } from "./host-capabilities.ts";
 import { HostView, Segment, SharedSegments } from "./host-view.ts";
 import { EMPTY_MESH_INDEX, MeshIndex } from "./mesh-index.ts";
 import { HostNetworks, networkGateways } from "./network-gateways.ts";
+import { servedOidcPolicies } from "./oidc-secrets.ts";
 
 /**
  * The hosts that receive a unit. Scoping means least privilege and less data: other hosts never
@@ -144,7 +145,11 @@ export class Publication {
     // A host that reverts without a server needs the stored configuration's secrets too.
     const both = [...this.overlay.stored.secretsFor(host), ...own];
     both.sort((a, b) => Number(a.part === "all") - Number(b.part === "all"));
-    return [...new Map(both.map((one) => [one.secret.name, one])).values()];
+    return [
+      ...new Map(
+        both.map((needed) => [`${needed.secret.name} ${needed.oidcPolicy}`, needed]),
+      ).values(),
+    ];
   }
 
   get resources(): readonly ResourceDocument[] {
@@ -428,7 +433,16 @@ function secretsByHost(state: MeshState): ReadonlyMap<string, readonly NeededSec
     });
     return [host, secrets] as const;
   });
-  return new Map(given);
+  const byHost = new Map<string, readonly NeededSecret[]>(given);
+  for (const { host, policy, credential } of servedOidcPolicies(state)) {
+    const secret = state.secrets.find(({ name }) => name === secretOf(credential));
+    if (secret !== undefined)
+      byHost.set(host, [
+        ...(byHost.get(host) ?? []),
+        { secret, part: "authorities", oidcPolicy: policy },
+      ]);
+  }
+  return byHost;
 }
 
 /**

@@ -10,6 +10,7 @@ const needed = (name: string, part: NeededSecret["part"]): NeededSecret => ({
 const STORED: Readonly<Record<string, object>> = {
   shop: { pair: "key and chain", authorities: "roots" },
   plain: { pair: "key and chain" },
+  login: { clientSecret: "client", cookieSecret: "cookie" },
 };
 const open = ({ sealed }: { readonly sealed: string }) => JSON.stringify(STORED[sealed]);
 const given = (offer: CredentialOffer, ...secrets: readonly NeededSecret[]) =>
@@ -29,4 +30,16 @@ test("a secret that the host already has is not sent again", () => {
   const offer = new CredentialOffer();
   expect(given(offer, needed("shop", "all"))).toHaveLength(1);
   expect(offer.due([needed("shop", "all")], open)).toEqual([]);
+});
+
+test("only an OIDCAuthentication gives a host a client secret, and each has its own cookie key", () => {
+  const offer = new CredentialOffer();
+  expect(given(offer, needed("login", "all"))).toEqual([]);
+  const needs = ["a/wiki", "b/wiki"].map((oidcPolicy) => ({
+    ...needed("login", "authorities"),
+    oidcPolicy,
+  }));
+  const { cookieKeys, ...others } = JSON.parse(given(offer, ...needs)[0]?.oidc ?? "");
+  expect(others).toEqual({ clientSecret: "client" });
+  expect(new Set([...Object.values(cookieKeys), "cookie"]).size).toBe(3);
 });

@@ -1,5 +1,8 @@
 // Tracks which credentials one agent has received, so that they are resent only when they change.
+
+import { createHmac } from "node:crypto";
 import type { AcmeChallenge, HostCredential } from "#agent/api/session/credentials.ts";
+import type { OidcCredential } from "#agent/api/session/oidc.ts";
 import type { ServerMessage } from "#agent/api/session/session.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 import {
@@ -31,7 +34,10 @@ export class CredentialOffer {
     this.#sent = now;
     const given: HostCredential[] = [];
     const challenges: AcmeChallenge[] = [];
-    for (const { secret, part } of secrets) {
+    const { tls = [], logins = [] } = Object.groupBy(secrets, ({ oidcPolicy }) =>
+      oidcPolicy === undefined ? "tls" : "logins",
+    );
+    for (const { secret, part } of tls) {
       const text = open(secret);
       const [name, token] = [credentialOf(secret.name), tokenOf(secret.name)];
       if (text === undefined) continue;
@@ -41,6 +47,14 @@ export class CredentialOffer {
     const byName = new Map(given.map((credential) => [credential.name, credential]));
     for (const name of secrets.flatMap(({ secret }) => orderedCredentialOf(secret.name) ?? []))
       byName.set(name, { ...byName.get(name), name, isOrdered: true });
+    for (const [name = "", needs] of Map.groupBy(logins, ({ secret }) =>
+      credentialOf(secret.name),
+    )) {
+      const policies = needs.flatMap(({ oidcPolicy }) => oidcPolicy ?? []);
+      const oidc = buildOidcCredential(needs[0] && open(needs[0].secret), policies);
+      if (oidc !== undefined)
+        byName.set(name, { ...byName.get(name), name, oidc: JSON.stringify(oidc) });
+    }
     return messagesOf([...byName.values()], challenges);
   }
 }
@@ -53,6 +67,22 @@ function neededOf(name: string, text: string, part: CredentialPart): HostCredent
   return pair === undefined && authorities === undefined ? [] : [{ name, pair, authorities }];
 }
 
+/** Each policy has its own key, so a host cannot forge sessions for another policy with the same secret. */
+function buildOidcCredential(
+  text: string | undefined,
+  policies: readonly string[],
+): OidcCredential | undefined {
+  const { clientSecret, cookieSecret, authorities }: Partial<Record<string, string>> = JSON.parse(
+    text ?? "{}",
+  );
+  if (clientSecret === undefined || cookieSecret === undefined) return undefined;
+  const keys = policies.map((policy) => [
+    policy,
+    createHmac("sha256", cookieSecret).update(policy).digest("base64url"),
+  ]);
+  return { clientSecret, authorities, cookieKeys: Object.fromEntries(keys) };
+}
+
 function messagesOf(
   given: readonly HostCredential[],
   challenges: readonly AcmeChallenge[],
@@ -60,7 +90,7 @@ function messagesOf(
   const parts: HostCredential[][] = [[]];
   let chars = 0;
   for (const one of given) {
-    const more = (one.pair?.length ?? 0) + (one.authorities?.length ?? 0);
+    const more = (one.pair?.length ?? 0) + (one.authorities?.length ?? 0) + (one.oidc?.length ?? 0);
     if (chars > 0 && chars + more > MESSAGE_CHARS) {
       parts.push([]);
       chars = 0;

@@ -89,7 +89,10 @@ export class HostReplay {
     const seen = afterPlugins(workload, recorded);
     const isChecked =
       connection.side === "gateway" && workload?.authorization.extAuthz !== undefined;
-    const request = new KnownRequest(isChecked ? afterExtAuthz(seen) : seen, workload?.tokenRules);
+    const request = new KnownRequest(isChecked ? afterExtAuthz(seen) : seen, [
+      ...(workload?.tokenRules ?? []),
+      ...(workload?.oidc ?? []),
+    ]);
     if (connection.side === "outbound") return this.#outbound(connection, request);
     const gateway = this.#gateway(connection);
     if (gateway === undefined) return NO_SERVER;

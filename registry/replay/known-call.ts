@@ -5,6 +5,7 @@ import type { ConnectionAttributes, RequestAttributes } from "#agent/api/message
 import type { Truth } from "#agent/policy/authz/truth.ts";
 import type { TokenRule } from "#agent/policy/jwt-rules.ts";
 import { ID_SEGMENT, isIdSegment } from "#agent/policy/match/path-template.ts";
+import type { OidcPolicy } from "#agent/policy/oidc/policy.ts";
 import type { RequestView } from "#agent/policy/request-view.ts";
 import { nameBitOf } from "#agent/protocol/http1/head.ts";
 
@@ -42,14 +43,14 @@ export class KnownRequest implements RequestView {
   readonly scheme: string;
   /** True if `path` is the path of every such request. */
   readonly isExact: boolean;
-  /** The rules that may find a token in the request. */
-  readonly tokenRules: readonly TokenRule[];
+  /** The rules that may find a token in the request, or require a session. */
+  readonly tokenRules: readonly (TokenRule | OidcPolicy)[];
   /** False if an id stands for any segment, even a word. */
   protected readonly hasRealIds: boolean = true;
   readonly #firstId: number;
   #segments: readonly string[] | undefined;
 
-  constructor(recorded: RequestAttributes, tokenRules: readonly TokenRule[] = []) {
+  constructor(recorded: RequestAttributes, tokenRules: readonly (TokenRule | OidcPolicy)[] = []) {
     this.recorded = recorded;
     this.method = recorded.method ?? "";
     this.path = withAnyId(recorded.path ?? "/");
@@ -57,12 +58,14 @@ export class KnownRequest implements RequestView {
     this.scheme = recorded.scheme ?? "";
     this.#firstId = this.path.indexOf(ANY_ID);
     this.isExact = this.path === recorded.path;
-    this.tokenRules = tokenRules.filter(({ from }) =>
-      from.some(({ is, name }) =>
-        is === "param"
-          ? recorded.hasQuery !== false
-          : this.#mayHaveSent(is === "cookie" ? is : name),
-      ),
+    this.tokenRules = tokenRules.filter(
+      (rule) =>
+        !("from" in rule) ||
+        rule.from.some(({ is, name }) =>
+          is === "param"
+            ? recorded.hasQuery !== false
+            : this.#mayHaveSent(is === "cookie" ? is : name),
+        ),
     );
   }
 
@@ -75,7 +78,7 @@ export class KnownRequest implements RequestView {
 
   /** Includes the headers that the agent adds before it evaluates policies and routes. */
   mayHaveHeader(name: string): boolean {
-    const isWritten = ({ payloadHeader, claimHeaders = [] }: TokenRule): boolean =>
+    const isWritten = ({ payloadHeader, claimHeaders = [] }: TokenRule | OidcPolicy): boolean =>
       payloadHeader === name || claimHeaders.some(({ header }) => header === name);
     return (
       this.#mayHaveSent(name) || name === "x-forwarded-proto" || this.tokenRules.some(isWritten)

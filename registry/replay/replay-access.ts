@@ -11,6 +11,7 @@ import {
   scopeTruth,
 } from "#agent/policy/authz/partial-call.ts";
 import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
+import { coversHost } from "#agent/policy/oidc/policy.ts";
 import { isInScope, type PolicyScope } from "#agent/policy/policy-scope.ts";
 import { type KnownConnection, KnownRequest } from "./known-call.ts";
 import { certain, dependsOn, type Outcome } from "./outcome.ts";
@@ -43,7 +44,7 @@ export function replayAccess(
   const hasUnknownScope = (policy: PolicyScope): boolean =>
     typeof scopeTruth(policy, input) === "string";
   if (connection.side === "gateway" && [deny, allow, ...custom].flat().some(hasUnknownScope))
-    return dependsOn("the host", [deny, allow, custom, workload.tokenRules]);
+    return dependsOn("the host", [deny, allow, custom, workload.tokenRules, workload.oidc]);
   return authorize(called, input);
 }
 
@@ -65,11 +66,19 @@ export function inputOf(
   const tokenRules = workload.tokenRules?.filter(
     (rule) => seen.authority === undefined || isInScope(rule, destination, seen.authority),
   );
+  const client = { identity: caller, address: source };
+  const logins = workload.oidc?.filter(
+    (policy) =>
+      seen.authority === undefined ||
+      coversHost(policy, { caller: client, destination, request: new KnownRequest(seen) }),
+  );
   return {
     connection,
-    caller: { identity: caller, address: source },
+    caller: client,
     destination,
-    request: isHttp ? new KnownRequest(seen, tokenRules) : undefined,
+    request: isHttp
+      ? new KnownRequest(seen, logins ? [...(tokenRules ?? []), ...logins] : tokenRules)
+      : undefined,
     serverName: (readsSni && serverName) || undefined,
     missing,
     matchesPath,

@@ -14,6 +14,7 @@ test.each<[Kind, object, object, string[]]>([
   ["Rollout", rollout(V2), rollout({ ...V2, subset: "v3" }), []],
   ["Rollout", rollout(V2), rollout({ host: "orders" }), ["host"]],
   ["Rollout", rollout({ host: "next" }), rollout({ host: "next" }, [20]), []],
+  ["OIDCAuthentication", { clientId: "a" }, { clientId: "b" }, ["spec"]],
   ["TaskWorkload", task("search", "http"), task("index", "http"), ["nomad"]],
   ["TaskWorkload", task("search", "http"), task("search", "admin"), ["taskPort"]],
   ["TaskWorkload", task("search", "http"), task("search", "http", "admin"), []],

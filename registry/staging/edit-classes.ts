@@ -121,7 +121,8 @@ export function unverifiableFields(edit: Edit): string[] {
   const isPlugin = edit.before !== undefined && pluginCodesOf(edit.before).length > 0;
   // Large uploads and errors may be too rare to occur during the stages.
   const actsRarely = edit.after?.kind === "BodyLimit" || edit.after?.kind === "ErrorPage";
-  if (isPlugin || actsRarely)
+  // A redirect to a login that cannot succeed counts as a success.
+  if (isPlugin || actsRarely || edit.subject.kind === "OIDCAuthentication")
     return isSameJson(edit.before?.spec, edit.after?.spec) ? [] : ["spec"];
   // The versions of one service are equivalent, but another service may have other content.
   if (edit.after?.kind === "Rollout" && differsIn(edit, ["host"]))

@@ -368,6 +368,44 @@ test("an OIDC login begins at one server and ends at another, and both see the s
   }
 });
 
+test("two servers grant one lock for a session's refresh, and only to hosts of its policy", async () => {
+  const host = await joined(first, first, "vm-wiki");
+  const stranger = await joined(first, first, "vm-stranger");
+  const wiki = workload("wiki");
+  const spec = {
+    selector: { matchLabels: { app: "wiki" } },
+    issuer: "https://id.test",
+    clientId: "wiki",
+    credentialName: "wiki",
+  };
+  await operate(first, "PUT", "/v1/secrets/wiki", { clientSecret: "secret" });
+  await operate(first, "POST", "/v1/apply", {
+    documents: [
+      { ...wiki, spec: { ...wiki.spec, hosts: ["vm-wiki"] } },
+      { ...wiki, kind: "OIDCAuthentication", spec },
+    ],
+  });
+  const update = (server: Registry, fields: object = {}, as = host) =>
+    apiRequest<{ is: string }>(
+      server,
+      "POST",
+      "/v1/oidc-sessions",
+      { policy: "default/wiki", id: "a", generation: 0, ...fields },
+      { host: as },
+    );
+  for (const server of [first, second])
+    await eventually(
+      "the policy",
+      async () => (await update(server, { sealed: "old" })).status === 200,
+    );
+  const replies = await Promise.all([first, second, first, second].map((server) => update(server)));
+  expect(replies.map(({ body }) => body.is).sort()).toEqual(["locked", "locked", "locked", "ok"]);
+  const sealed = "x".repeat(32_000);
+  await update(first, { generation: 1, sealed });
+  expect((await update(second)).body).toMatchObject({ is: "outdated", sealed });
+  expect((await update(first, {}, stranger)).status).toBe(403);
+});
+
 test("both servers sign the same audit checkpoints, also if both create the key at once", async () => {
   const signed = [first, second].map(async (server) => {
     const { body } = await operate<AuditResponse>(server, "GET", "/v1/audit/checkpoints");

@@ -11,6 +11,7 @@ import { edgeCase } from "./cases/gateway-case.ts";
 import { http2Case } from "./cases/http2-cases.ts";
 import { connectionsCase, idleCase } from "./cases/idle-cases.ts";
 import { hopCase, type Pace, pairCase } from "./cases/load-cases.ts";
+import { loginCase } from "./cases/login-case.ts";
 import { pluginCase } from "./cases/plugin-case.ts";
 import { quotaCase } from "./cases/quota-case.ts";
 import { ratesCase, youngCase } from "./cases/rate-cases.ts";
@@ -87,6 +88,7 @@ export const CASES: Cases = {
   change: (_, pace) => changeCase(pace.rounds),
   refused: (_, pace) => refusedCase(pace.rounds),
   quota: (lab, pace) => quotaCase(lab.mesh, pace),
+  login: (lab, pace) => loginCase(lab.mesh, pace),
   plugins: (lab, pace) => pluginCase(lab.mesh, pace),
   scale: (lab, pace) => scaleCase(lab.mesh, pace),
   deno: denoCase,

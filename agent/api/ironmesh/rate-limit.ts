@@ -62,7 +62,7 @@ const by = fields({
   claim: claimName
     .optional()
     .describe(
-      "One bucket per issuer and value of this JWT claim, such as `sub`, or `[A][B]` for claim B inside A. A RequestAuthentication must verify the token. Requests without a string or number there share one bucket, as do datagrams.",
+      "One bucket per issuer and value of this JWT claim, such as `sub`, or `[A][B]` for claim B inside A. It needs a RequestAuthentication or an OIDCAuthentication. Requests without a string or number there share one bucket, as do datagrams.",
     ),
   header: headerName
     .optional()

@@ -19,7 +19,7 @@ import { selector } from "./security.ts";
 /** Headers that frame the message or identify the client. Claims must not be written to them. */
 const RESERVED =
   /^(?:host|connection|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade|content-length|x-forwarded-client-cert)$/i;
-const claimHeader = headerName.refine((name) => !RESERVED.test(name), {
+export const claimHeader = headerName.refine((name) => !RESERVED.test(name), {
   error: "cannot hold claims: it frames the message, or names the calling workload",
 });
 
@@ -42,6 +42,12 @@ const claimToHeader = fields({
       "Name of the claim. `a.b` is `b` inside `a`, or else a claim with a dot in its name.",
     ),
 });
+
+export const outputClaimToHeaders = nonEmptyList(claimToHeader)
+  .optional()
+  .describe(
+    "Claims to copy into headers for the app. Strings, numbers and booleans are copied as they are, and lists and objects as base64-encoded JSON. Numbers are never rounded.",
+  );
 
 const parameterName = z
   .string()
@@ -96,11 +102,7 @@ const jwtRule = fields(
       .describe(
         "Forwards the token to the app. Default false: it is removed from the headers and the query. Cookies are always kept.",
       ),
-    outputClaimToHeaders: nonEmptyList(claimToHeader)
-      .optional()
-      .describe(
-        "Claims to copy into headers for the app. Strings, numbers and booleans are copied as they are, and lists and objects as base64-encoded JSON. Numbers are never rounded.",
-      ),
+    outputClaimToHeaders,
     timeout: duration.optional().describe("How long to wait for the issuer's keys. Default 5s."),
     spaceDelimitedClaims: list(nonEmpty)
       .max(64)
@@ -128,12 +130,16 @@ interface KeyFields {
 }
 
 function checkKeySource(rule: KeyFields, report: Report): void {
-  const { issuer, jwks, jwksUri, jwks_uri, outputClaimToHeaders = [] } = rule;
+  const { issuer, jwks, jwksUri, jwks_uri } = rule;
   const given = [jwks, jwksUri, jwks_uri].filter((one) => one !== undefined).length;
   if (given > 1) report("must have only one of jwks and jwksUri");
   if (given === 0 && issuer === undefined) report("must have an issuer, jwks or jwksUri");
   if (given === 0 && issuer !== undefined && keysUrlProblem(issuer) !== undefined)
     report("is not a URL, so its keys cannot be discovered: add jwks or jwksUri", "issuer");
+  checkClaimHeaders(rule, report);
+}
+
+export function checkClaimHeaders({ outputClaimToHeaders = [] }: KeyFields, report: Report): void {
   const seen = new Set<string>();
   outputClaimToHeaders.forEach(({ header }, i) => {
     if (seen.has(header.toLowerCase()))

@@ -102,7 +102,7 @@ const source = fields({
   requestPrincipals: patterns
     .optional()
     .describe(
-      "End users from a verified token: `ISSUER/SUBJECT`, exact, `prefix*`, `*suffix` or `*` (any valid token). Needs a RequestAuthentication.",
+      "End users from a verified token: `ISSUER/SUBJECT`, exact, `prefix*`, `*suffix` or `*` (any valid token). Needs a RequestAuthentication or an OIDCAuthentication.",
     ),
   notRequestPrincipals: patterns
     .optional()

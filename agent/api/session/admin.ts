@@ -108,6 +108,7 @@ export interface AgentWarning {
     | "metrics_certificate_failed"
     | "path_mtu_black_hole"
     | "plugin_unavailable"
+    | "oidc_unavailable"
     | "quota_unavailable"
     | "snapshot_lost"
     | "state_write_failed";

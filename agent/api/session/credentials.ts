@@ -16,6 +16,8 @@ export interface HostCredential {
   readonly pair?: string | undefined;
   /** CA certificates for verifying clients. */
   readonly authorities?: string | undefined;
+  /** An OidcCredential as JSON. */
+  readonly oidc?: string | undefined;
   /** The server obtains and renews it by ACME. `pair` is absent until the first order succeeds. */
   readonly isOrdered?: true;
 }
@@ -36,11 +38,15 @@ export interface CredentialRequest {
   /** The server's certificate, followed by its chain. */
   readonly certificate?: string | undefined;
   readonly key?: string | undefined;
+  /** For an OIDCAuthentication, instead of a certificate. `authorities` then verify its provider. */
+  readonly clientSecret?: string | undefined;
   readonly authorities?: string | undefined;
 }
 export interface CredentialResponse {
   readonly credential: CredentialView;
   readonly isNew: boolean;
+  /** The same client secret and CA certificates were stored already. */
+  readonly isUnchanged?: true;
   /** Problems that may make clients reject the certificate. */
   readonly warnings: readonly string[];
 }
@@ -51,9 +57,10 @@ export interface CredentialsResponse {
 }
 export interface CredentialView {
   readonly name: string;
-  /** Absent: the credential has only CA certificates. */
+  /** Absent: the credential has only CA certificates or a client secret. */
   readonly certificate?: CertificateView | undefined;
   readonly hasAuthorities: boolean;
+  readonly hasClientSecret?: true;
   readonly changedAtMs: number;
   readonly changedBy: string;
   /** The ACME order. Absent: operators replace the credential manually. */

@@ -9,6 +9,7 @@ import {
   CREDENTIALS_MAX,
   type HostCredential,
 } from "#agent/api/session/credentials.ts";
+import type { OidcCredential } from "#agent/api/session/oidc.ts";
 import type { ServerMessage } from "#agent/api/session/session.ts";
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
@@ -31,7 +32,7 @@ export const REMOVAL_DELAY_MS = 60_000;
 const FILE_BYTES_MAX = 4 * CREDENTIAL_PART_CHARS_MAX;
 
 /** Key and chain share one file, so that a thread never reads a mismatched pair. */
-const FILES = { pair: "tls.pem", authorities: "ca.crt" } as const;
+const FILES = { pair: "tls.pem", authorities: "ca.crt", oidc: "oidc.json" } as const;
 
 /** One name on each line. */
 const ORDERED_CREDENTIALS = "ordered-credentials";
@@ -44,6 +45,17 @@ export function readOrderedCredentials(files: StateFiles): ReadonlySet<string> {
     );
   } catch {
     return new Set(); // the next session replaces an unreadable file
+  }
+}
+
+/** Undefined if the secret is missing or damaged, or has no client secret. */
+export function readOidcCredential(files: StateFiles, name: string): OidcCredential | undefined {
+  const path = `${GIVEN_CREDENTIALS}/${name}/${FILES.oidc}`;
+  try {
+    const credential = files.has(path) ? JSON.parse(files.readSync(path)) : undefined;
+    return isMapping(credential?.cookieKeys) ? credential : undefined;
+  } catch {
+    return undefined; // the next session replaces an unreadable file
   }
 }
 
@@ -94,12 +106,13 @@ export class GatewaySecrets {
     this.#removalTimer?.cancel();
   }
 
-  async #store({ name, pair, authorities }: HostCredential): Promise<void> {
+  async #store({ name, pair, authorities, oidc }: HostCredential): Promise<void> {
     const { files, log } = this.#deps;
     const directory = `${GIVEN_CREDENTIALS}/${name}`;
     const wanted = [
       { path: `${directory}/${FILES.pair}`, text: pair },
       { path: `${directory}/${FILES.authorities}`, text: authorities },
+      { path: `${directory}/${FILES.oidc}`, text: oidc },
     ];
     const before = await Promise.all(
       wanted.map(({ path }) => files.read(path, FILE_BYTES_MAX).catch(() => "")),
@@ -169,11 +182,12 @@ export function parseCredentials(message: {
     return err("too many credentials at once");
   const parsed: HostCredential[] = [];
   for (const one of credentials) {
-    const { name, pair, authorities, isOrdered } = isMapping(one) ? one : {};
+    const { name, pair, authorities, oidc, isOrdered } = isMapping(one) ? one : {};
     if (typeof name !== "string" || !CREDENTIAL_NAME.test(name))
       return err("a credential without a name");
-    if (!isPart(pair) || !isPart(authorities)) return err("a credential is not text");
-    parsed.push({ name, pair, authorities, ...(isOrdered === true ? { isOrdered } : {}) });
+    if (!isPart(pair) || !isPart(authorities) || !isPart(oidc))
+      return err("a credential is not text");
+    parsed.push({ name, pair, authorities, oidc, ...(isOrdered === true ? { isOrdered } : {}) });
   }
   if (
     !Array.isArray(challenges) ||

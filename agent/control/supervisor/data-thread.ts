@@ -8,6 +8,7 @@ import type { TableView } from "#agent/observe/metrics/prometheus.ts";
 import type { SeriesAnnouncement } from "#agent/observe/metrics/series.ts";
 import type { LeftBehind } from "#agent/os/loop/leaked-fds.ts";
 import type { JwksUpdate } from "#agent/policy/jwt/jwks-cache.ts";
+import type { OidcQuery, OidcResult } from "#agent/policy/oidc/session.ts";
 import type { ResolutionEvent, ResolvedHost } from "#agent/policy/resolved-hosts.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { QuotaFromThread } from "#agent/quota/messages.ts";
@@ -67,6 +68,7 @@ export interface DataThreadsDeps {
   onHeartbeatEvent(event: HeartbeatEvent): void;
   /** See agent/control/upgrade/relay-moves.ts. */
   onMoving?(thread: Thread, message: HandoverFromThread): void;
+  serveOidc?(query: OidcQuery): Promise<OidcResult> | undefined;
   onQuota?(thread: Thread, message: QuotaFromThread): void;
   /** All threads serve this version. */
   onServing(epoch: number, version: number): void;

@@ -19,6 +19,7 @@ import type { ReportedCalls } from "#agent/os/tcp/original-destinations.ts";
 import type { JwksUpdate } from "#agent/policy/jwt/jwks-cache.ts";
 import type { AppliedSelectors } from "#agent/policy/lookup/applied-selectors.ts";
 import type { ContainerNames } from "#agent/policy/lookup/container-networks.ts";
+import type { OidcQuery } from "#agent/policy/oidc/session.ts";
 import type { ResolvedHost } from "#agent/policy/resolved-hosts.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { ThreadAutoscaler } from "./autoscaler.ts";
@@ -578,6 +579,12 @@ const EVENTS = {
   host_changed: (deps) => deps.onHostChanged(),
   heartbeat_event: (deps, message) => deps.onHeartbeatEvent(message.event),
   quota: (deps, message, thread) => deps.onQuota?.(thread, message.quota),
+  oidc_query: (deps, { query: { name, requestId, body } }, { handle }) =>
+    void deps
+      .serveOidc?.(body as OidcQuery)
+      ?.then((result) =>
+        handle.send({ type: "oidc_reply", reply: { type: "reply", name, requestId, result } }),
+      ),
   name_used: (deps, message) => deps.names.used(message.name),
   plugin_unavailable: (deps, message) => deps.plugins?.value?.onUnavailable(message),
   host_lost: (deps, message) => deps.onHostLost(message.host),

@@ -166,6 +166,8 @@ export type ToThread =
   | RebalanceToThread
   | HandoverToThread
   | Query<ThreadQueryName>
+  | { readonly type: "oidc_reply"; readonly reply: Reply }
+  | { readonly type: "oidc_keys_changed" }
   | { readonly type: "quota"; readonly quota: QuotaToThread }
   | { readonly type: "start"; readonly config: ThreadConfig }
   | { readonly type: "keys"; readonly keys: ThreadKeys }
@@ -235,6 +237,8 @@ export type FromThread =
   | RebalanceFromThread
   | HandoverFromThread
   | Reply<ThreadQueryName>
+  /** The body is an OidcQuery. */
+  | { readonly type: "oidc_query"; readonly query: Query }
   | { readonly type: "quota"; readonly quota: QuotaFromThread }
   | {
       readonly type: "started";

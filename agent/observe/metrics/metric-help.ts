@@ -54,6 +54,7 @@ const HELP: { readonly [name: string]: string } = {
   ironmesh_plugin_replies_total: "Requests that a plug-in responded to, or made fail.",
   ironmesh_plugin_skipped_total: "Requests that skipped a failed plug-in, because it fails open.",
   ironmesh_ext_authz_checks_total: "Checks by external authorization services.",
+  ironmesh_oidc_responses_total: "Responses that an OIDCAuthentication sent instead of the app.",
   ironmesh_quota_unavailable_total: "Requests that followed a mesh-wide limit's failureMode.",
   ironmesh_quota_waits_total: "Requests that waited for a token of a mesh-wide limit.",
   ironmesh_rate_limit_dry_run_total: "Requests that a RateLimit in dry run would have rejected.",

@@ -19,10 +19,7 @@ export function denialMessage(code: string): DenialMessage {
           ? "ask the provider's operator: it received the client, the method, the path and the headers"
           : "the agent's log says why; the provider's `service`, `port` and `timeout` are in the MeshConfig",
     };
-  const ofPlugin = PLUGIN_MESSAGES.get(kind);
-  if (name !== undefined && ofPlugin !== undefined)
-    return { ...ofPlugin, reason: `the plug-in ${name} ${ofPlugin.reason}` };
-  const found = limitMessage(code) ?? DENIAL_MESSAGES.get(code);
+  const found = namedMessage(kind, name) ?? limitMessage(code) ?? DENIAL_MESSAGES.get(code);
   if (found !== undefined) return found;
   return code.startsWith("Jwt")
     ? {
@@ -59,6 +56,51 @@ function limitMessage(code: string): DenialMessage | undefined {
     };
   return undefined;
 }
+
+function namedMessage(kind: string, name: string | undefined): DenialMessage | undefined {
+  const message = PLUGIN_MESSAGES.get(kind) ?? OIDC_MESSAGES.get(kind);
+  if (message === undefined || name === undefined) return undefined;
+  const subject = OIDC_MESSAGES.has(kind) ? "OIDCAuthentication" : "the plug-in";
+  return { ...message, reason: `${subject} ${name} ${message.reason}` };
+}
+
+const OIDC_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
+  [
+    "oidc_login_required",
+    {
+      reason: "requires a login, and the request had no valid session",
+      hint: "log in with a browser; for API clients, set `allowBearerTokens` or exclude their paths in `to`",
+    },
+  ],
+  [
+    "oidc_login_failed",
+    {
+      reason: "rejected the callback of a login",
+      hint: "read the agent's log; if it has no reason, the login's cookie was missing or older than 30 minutes",
+    },
+  ],
+  [
+    "oidc_logout_denied",
+    {
+      reason: "denied a logout that no link or form of the same origin caused",
+      hint: "link to the logout path from the site's own pages",
+    },
+  ],
+  [
+    "oidc_rate_limited",
+    {
+      reason: "received too many callbacks or logouts",
+      hint: "behind a proxy, set the Workload's `numTrustedProxies`, so that each client has its own limit",
+    },
+  ],
+  [
+    "oidc_unavailable",
+    {
+      reason: "lacks its client secret, or its provider failed",
+      hint: "`meshctl status --agent` on that host shows the reason",
+    },
+  ],
+]);
 
 /**
  * Keyed by the reason labels of `ironmesh_connections_refused_total` and

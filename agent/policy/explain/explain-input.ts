@@ -12,7 +12,7 @@ import { barePath } from "#agent/policy/request-view.ts";
 /** The called workload, as compiled. */
 export type CalledWorkload = Pick<
   LocalWorkload,
-  "name" | "namespace" | "identity" | "labels" | "authorization" | "rateLimits"
+  "name" | "namespace" | "identity" | "labels" | "authorization" | "rateLimits" | "oidc"
 >;
 
 export interface ExplainInput extends PartialCall {

@@ -20,6 +20,7 @@ import {
 import type { ExtAuthzProvider } from "#agent/policy/ext-authz-provider.ts";
 import type { InboundPort, RateLimit } from "#agent/policy/local-workload.ts";
 import { rateText } from "#agent/policy/lookup/rate-limits.ts";
+import { requiresLogin } from "#agent/policy/oidc/policy.ts";
 import { barePath } from "#agent/policy/request-view.ts";
 import type { CalledWorkload, ExplainInput } from "./explain-input.ts";
 import { outcomeOf, traceRule } from "./rule-trace.ts";
@@ -61,8 +62,12 @@ export function explain(
   const checks = enforced.extAuthz.filter((check) => anyMatches(check.policies) !== false);
   const mayNeedProviderHeaders =
     verdict !== "allowed" && peer.outcome !== "denies" && isRequest && checks.length > 0;
+  const login = workload.oidc?.find((policy) => requiresLogin(policy, input));
   const notes = [
     ...admit.notes,
+    ...(login
+      ? [`OIDCAuthentication ${login.name} requires a login first: simulate its user with --claim`]
+      : []),
     ...checks.map(({ provider }) => extAuthzNote(provider, input)),
     ...(mayNeedProviderHeaders ? [PROVIDER_HEADERS_NOTE] : []),
     ...enforced.deny.flatMap(missingProviderNote),

@@ -149,6 +149,12 @@ const CLOSERS: Readonly<Record<KindWith<"ifFieldUnsupported", "custom">, Closer>
     const closed = closedTokens(document.spec, reader, path);
     return closed === undefined ? document : asPolicy(document, closed);
   },
+  OIDCAuthentication: (document, reader, path) => {
+    reader.readDeep(document.spec, path);
+    return reader.count === 0
+      ? document
+      : asPolicy(document, denyAll(document.spec, new DocumentReader(), path));
+  },
   TrafficExtension: closedPlugin,
   WasmPlugin: closedPlugin,
   EnvoyFilter: closedPlugin,

@@ -4,7 +4,7 @@ import { assert } from "#agent/base/assert.ts";
 import { NO_BYTES, readText } from "#agent/base/bytes.ts";
 import { copyBytes } from "#agent/base/copy-bytes.ts";
 import { type EndUser, mayHaveInexactNumber, parseClaims } from "#agent/policy/end-user.ts";
-import type { TokenRule } from "#agent/policy/jwt-rules.ts";
+import type { ClaimOutput, TokenRule } from "#agent/policy/jwt-rules.ts";
 import { matchingSteps } from "#agent/policy/match/matching-steps.ts";
 import { readPayload, type TokenPayload } from "./parse.ts";
 import { fieldBytes, outputOf } from "./token-output.ts";
@@ -81,7 +81,7 @@ export class CurrentToken implements TokenContent {
   }
 }
 
-const hasOutput = (rule: TokenRule): boolean =>
+const hasOutput = (rule: ClaimOutput): boolean =>
   (rule.payloadHeader ?? rule.claimHeaders) !== undefined;
 
 /** The cost of parsing, so that the routing queue bounds the time that large tokens take. */
@@ -89,7 +89,7 @@ const STEPS_PER_CHAR = 1 / 4;
 const EXACT_STEPS_PER_CHAR = 2;
 
 /** Exact numbers need a second, slower parse, so verify the token first. */
-export function buildContent(token: TokenPayload, rule: TokenRule): TokenContent {
+export function buildContent(token: TokenPayload, rule: ClaimOutput): TokenContent {
   const { json, payload } = token;
   const isInexact = mayHaveInexactNumber(json);
   const claims: Record<string, unknown> = {

@@ -3,7 +3,7 @@
 import { isMapping } from "#agent/api/schema/document.ts";
 import { bytesOf } from "#agent/base/bytes.ts";
 import { isNumberClaim } from "#agent/policy/end-user.ts";
-import type { TokenRule } from "#agent/policy/jwt-rules.ts";
+import type { ClaimOutput } from "#agent/policy/jwt-rules.ts";
 import type { TokenPayload } from "./parse.ts";
 
 type OutputField = readonly [lowerCaseName: string, value: string];
@@ -13,7 +13,7 @@ export const OUTPUT_BYTES_MAX = 60 * 1024;
 
 export function outputOf(
   { claims, payload }: Omit<TokenPayload, "json">,
-  rule: TokenRule,
+  rule: ClaimOutput,
 ): readonly OutputField[] {
   const { payloadHeader, claimHeaders = [] } = rule;
   const fields: OutputField[] = payloadHeader === undefined ? [] : [[payloadHeader, payload]];

@@ -32,6 +32,9 @@ export const PLUGIN_PHASES = {
   router: pluginFilter(),
 };
 export const compression = new LazyFilter((workload) => workload.compression !== undefined);
+const oidcFilter = (): LazyFilter => new LazyFilter((workload) => workload.oidc !== undefined);
+export const oidcSanitizer = oidcFilter();
+export const oidc = oidcFilter();
 export const quota = new LazyFilter(({ rateLimits = [] }) => rateLimits.some(({ mesh }) => mesh));
 export const rls = new LazyFilter(({ externalRateLimits }) => externalRateLimits !== undefined);
 export const bodyLimit = new LazyFilter(({ bodyLimits }) => bodyLimits !== undefined);
@@ -43,11 +46,13 @@ export const HTTP_FILTERS: FilterList = [
   errorPage,
   jwtSanitizer,
   compression,
+  oidcSanitizer,
   plugins,
   bodyLimit, // before all filters that request the body
   extAuthz,
   PLUGIN_PHASES.authn,
   jwt,
+  oidc,
   PLUGIN_PHASES.authz,
   audit,
   rbac,

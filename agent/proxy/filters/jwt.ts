@@ -7,7 +7,7 @@ import { JwksCache, type JwksUpdate } from "#agent/policy/jwt/jwks-cache.ts";
 import { isPreflight } from "#agent/policy/jwt/token-locations.ts";
 import type { RefusedToken } from "#agent/policy/jwt/validate.ts";
 import { JwtVerifier, type Verification } from "#agent/policy/jwt/verifier.ts";
-import type { TokenRule } from "#agent/policy/jwt-rules.ts";
+import type { ClaimOutput, TokenRule } from "#agent/policy/jwt-rules.ts";
 import { isInScope } from "#agent/policy/policy-scope.ts";
 import { forbidTrailer } from "#agent/protocol/http1/body.ts";
 import { appendFields } from "#agent/protocol/http1/extend.ts";
@@ -90,7 +90,7 @@ const heldBy = (pause: Pause): readonly Verification[] | undefined =>
   held.get(pause) ?? (pause.before && heldBy(pause.before));
 
 /** The headers that only a verified token may fill. */
-export const claimHeadersOf = (rules: readonly TokenRule[]): string[] =>
+export const claimHeadersOf = (rules: readonly ClaimOutput[]): string[] =>
   rules.flatMap(({ payloadHeader = [], claimHeaders = [] }) => [
     ...[payloadHeader].flat(),
     ...claimHeaders.map(({ header }) => header),

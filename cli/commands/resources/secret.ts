@@ -22,7 +22,7 @@ import { addOrder } from "./secret-order.ts";
 export const addSecret: AddCommand = (program, cli) => {
   const secret = program
     .command("secret")
-    .summary("manage the TLS certificates of gateways")
+    .summary("manage TLS certificates and client secrets")
     .description(
       "The config server stores the certificates of gateways, and sends each one only to the hosts that need it.",
     );
@@ -38,9 +38,9 @@ export const addSecret: AddCommand = (program, cli) => {
       const nowMs = cli.terminal.nowMs();
       await print(cli.terminal, options.output, credentials, () => ({
         columns: ["name", "for", "issuer", "ends in", "hosts", "changed by"],
-        rows: credentials.map(({ name, certificate, order, hosts, changedBy }) => [
+        rows: credentials.map(({ name, certificate, hosts, changedBy, ...others }) => [
           name,
-          certificate?.names.join(", ") ?? (order ? "ordered" : "authorities of clients"),
+          certificate?.names.join(", ") ?? purposeText(others),
           certificate?.issuer ?? "-",
           certificate === undefined ? "-" : endsIn(certificate.notAfterMs - nowMs),
           hosts.join(", ") || "-",
@@ -73,7 +73,7 @@ export const addSecret: AddCommand = (program, cli) => {
       if (users.length > 0 && !options.yes)
         await requireConfirmation(
           cli.terminal,
-          "secret is in use, so TLS handshakes would fail",
+          `secret is in use, so ${credentials.some((stored) => stored.name === name && stored.hasClientSecret) ? "logins" : "TLS handshakes"} would fail`,
           "--yes",
         );
       await client.v1.secrets[":name"].$delete({ param: { name } });
@@ -85,7 +85,7 @@ export const addSecret: AddCommand = (program, cli) => {
 const defineCreate = (secret: Command) =>
   secret
     .command("create")
-    .summary("upload or replace a certificate and its key")
+    .summary("upload or replace a certificate or a client secret")
     .description(
       "Uploads a certificate and its key. The server sends them to the hosts that serve a Gateway with `credentialName: NAME`. If the secret exists, new connections use the new certificate, and open connections stay open.",
     )
@@ -95,7 +95,14 @@ const defineCreate = (secret: Command) =>
     )
     .option("--cert <file>", "file with the PEM certificate chain, such as fullchain.pem")
     .option("--key <file>", "file with the PEM private key, without a passphrase")
-    .option("--ca <file>", "file with the PEM CA certificates that verify clients, for mode MUTUAL")
+    .option(
+      "--ca <file>",
+      "file with the PEM CA certificates that verify clients for mode MUTUAL, or an OpenID provider",
+    )
+    .option(
+      "--client-secret <file>",
+      "file with the client secret of an OIDCAuthentication; a new one ends its sessions",
+    )
     .option(
       "-f, --filename <file>",
       "read Kubernetes Secrets from this YAML file instead, or - for standard input",
@@ -127,7 +134,7 @@ async function create(
         `${JSON.stringify(called)} is not a valid name for a secret`,
         "use a-z, 0-9, - and .",
       );
-    const { credential, isNew, warnings } = await client.v1.secrets[":name"].$put({
+    const { credential, isNew, isUnchanged, warnings } = await client.v1.secrets[":name"].$put({
       param: { name: called },
       json: parts,
     });
@@ -136,22 +143,25 @@ async function create(
       terminal,
       options.output,
       credential,
-      `secret ${called} is ${isNew ? "created" : "replaced"}${hostsText(credential)}`,
+      `secret ${called} is ${isNew ? "created" : isUnchanged ? "unchanged" : "replaced"}${hostsText(credential)}`,
     );
   }
 }
 
-const hostsText = ({ name, hosts }: CredentialView): string =>
+const purposeText = ({ order, hasClientSecret }: Partial<CredentialView>): string =>
+  order ? "ordered" : hasClientSecret ? "OpenID Connect" : "authorities of clients";
+
+const hostsText = ({ name, hosts, hasClientSecret }: CredentialView): string =>
   hosts.length === 0
-    ? `; no host needs it yet: a Gateway names it by \`credentialName: ${name}\``
+    ? `; no host needs it yet: ${hasClientSecret ? "an OIDCAuthentication" : "a Gateway"} names it by \`credentialName: ${name}\``
     : `, for ${hosts.join(", ")}`;
 
 async function readGiven(
   { terminal }: CommandContext,
   name: string | undefined,
-  { filename, cert, key, ca }: CreateOptions,
+  { filename, cert, key, ca, clientSecret }: CreateOptions,
 ): Promise<readonly NamedCredential[]> {
-  const parts = [cert, key, ca].filter((one) => one !== undefined);
+  const parts = [cert, key, ca, clientSecret].filter((one) => one !== undefined);
   if (filename !== undefined) {
     if (parts.length > 0) throw usage("give -f, or --cert, --key and --ca, not both");
     const secrets = await readSecrets(await readPart(filename, terminal), filename);
@@ -169,7 +179,15 @@ async function readGiven(
   const read = async (file: string | undefined) =>
     file === undefined ? undefined : await readPart(file, terminal);
   const [certificate, keyText] = [await read(cert), await read(key)];
-  return [{ name, certificate, key: keyText, authorities: await read(ca) }];
+  return [
+    {
+      name,
+      certificate,
+      key: keyText,
+      authorities: await read(ca),
+      clientSecret: (await read(clientSecret))?.trim(),
+    },
+  ];
 }
 
 export const endsIn = (leftMs: number): string => (leftMs > 0 ? shortDuration(leftMs) : "ENDED");

@@ -17,6 +17,7 @@ const ACCESS_KINDS = [
   ...WORKLOAD_KINDS,
   "AuthorizationPolicy",
   "PeerAuthentication",
+  "OIDCAuthentication",
   "ServiceEntry",
   "MeshConfig",
 ];

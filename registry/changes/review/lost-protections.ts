@@ -8,6 +8,8 @@ import type { MeshSettings } from "#agent/api/session/session.ts";
 import { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
 import { PeerAuthentications } from "#agent/policy/compile/services/peer-authentication.ts";
 import { compileAuthorization } from "#agent/policy/compile/workloads/authorization.ts";
+import { oidcScopeOf } from "#agent/policy/compile/workloads/oidc.ts";
+import type { PolicyScope } from "#agent/policy/policy-scope.ts";
 import { timeSlices } from "#registry/changes/check-documents.ts";
 import { hostsIn } from "#registry/changes/rule-references.ts";
 import { WORK_MAX, type WorkLimit } from "#registry/changes/work-limit.ts";
@@ -64,15 +66,16 @@ const lostBetween = (before: PortProtections, after: PortProtections): string[] 
     before.mtls === "permissive" && after.mtls === "disable" && "mTLS",
     before.denyCount > after.denyCount && "a DENY policy",
     before.customCount > after.customCount && "a CUSTOM policy",
+    before.loginCount > after.loginCount && "an OIDCAuthentication",
   ].filter((protection) => protection !== false);
 
-const UNPROTECTED = { mtls: undefined, denyCount: 0, customCount: 0 };
+const UNPROTECTED = { mtls: undefined, denyCount: 0, customCount: 0, loginCount: 0 };
 
 export const portsOf = ({ backs = [], serves = [] }: Partial<DeclaredWorkload> = {}): Set<number> =>
   new Set([...backs.flatMap(({ ports }) => ports), ...serves.map(({ port }) => port)]);
 
 function protectionsIn(declared: DeclaredMesh, mesh: MeshSettings) {
-  const { PeerAuthentication } = declared.sources;
+  const { PeerAuthentication, OIDCAuthentication } = declared.sources;
   const modes = new PeerAuthentications(PeerAuthentication, mesh.rootNamespace, new ProblemList());
   const byNamespace = Map.groupBy(PeerAuthentication, ({ namespace }) => namespace);
   const denying = declared.sources.AuthorizationPolicy.filter(
@@ -81,18 +84,27 @@ function protectionsIn(declared: DeclaredMesh, mesh: MeshSettings) {
   const policiesFor = indexOf(policiesOf(denying), mesh);
   return {
     cost: (workload: DeclaredWorkload): number =>
-      policiesFor(workload).length + (byNamespace.get(workload.namespace)?.length ?? 0),
+      policiesFor(workload).length +
+      OIDCAuthentication.length +
+      (byNamespace.get(workload.namespace)?.length ?? 0),
     at(workload: DeclaredWorkload, port: number) {
       const { namespace, labels, backs } = workload;
+      const coversPort = ({ ports, clients }: PolicyScope) =>
+        ports?.includes(port) !== false || clients?.some((listener) => listener.port === port);
+      const logins = OIDCAuthentication.flatMap((policy) => oidcScopeOf(policy, workload) ?? []);
       // Without providers, each CUSTOM policy compiles to a DENY that lacks its provider.
       const policies = compileAuthorization(policiesFor(workload), workload, mesh).deny.filter(
-        ({ ports, clients }) =>
-          ports?.includes(port) !== false || clients?.some((listener) => listener.port === port),
+        coversPort,
       );
       const customCount = policies.filter(({ lacks }) => lacks !== undefined).length;
       const isBacked = backs.some(({ ports }) => ports.includes(port));
       const mtls = isBacked ? modes.modeOf(namespace, labels, port) : undefined;
-      return { mtls, denyCount: policies.length - customCount, customCount };
+      return {
+        mtls,
+        denyCount: policies.length - customCount,
+        customCount,
+        loginCount: logins.filter(coversPort).length,
+      };
     },
   };
 }

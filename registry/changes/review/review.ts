@@ -87,8 +87,8 @@ async function findLosses(
   const before = documentsOf(state);
   const after = documentsOf(state, edits);
   const settings = weakenedSettings(before, after, edits);
-  const hasPolicy = [...before, ...after].some(
-    ({ kind }) => kind === "AuthorizationPolicy" || kind === "PeerAuthentication",
+  const hasPolicy = [...before, ...after].some(({ kind }) =>
+    ["AuthorizationPolicy", "PeerAuthentication", "OIDCAuthentication"].includes(kind),
   );
   if (!hasPolicy || !edits.some(({ subject }) => affectsAccess(subject)))
     return { opened: [], weakened: settings };

@@ -2,7 +2,7 @@
 // even if a credential is missing, as after a reboot while Vault is unavailable.
 import type { OptionValues } from "#agent/api/options/option-table.ts";
 import { VAULT_DEFAULTS, VAULT_OPTIONS } from "#agent/api/options/server-options.ts";
-import { isSafeUrl } from "#registry/auth/provider-fetch.ts";
+import { isSafeUrl } from "#agent/pki/oidc/provider-fetch.ts";
 
 const TTL_MIN_MS = 60_000;
 /** parseDuration() ends at the longest timer, which is too short for a CA. */

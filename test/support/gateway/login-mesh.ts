@@ -26,7 +26,7 @@ export interface LoginSettings {
 
 export const resource = (kind: string, spec: object, name = "main", namespace = "istio-system") => {
   const isSecurity = /^(?:Authorization|Request)/.test(kind);
-  const isOwn = /^(?:MeshConfig|RateLimit)/.test(kind);
+  const isOwn = /^(?:MeshConfig|OIDC|RateLimit)/.test(kind);
   const group = isOwn ? "ironmesh.dev" : `${isSecurity ? "security" : "networking"}.istio.io`;
   return { apiVersion: `${group}/v1`, kind, metadata: { name, namespace }, spec };
 };

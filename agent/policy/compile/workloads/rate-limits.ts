@@ -12,6 +12,7 @@ import { namesPortsOnly } from "#agent/policy/lookup/rate-limits.ts";
 import { type Labels, labelsMatch } from "#agent/policy/match/labels.ts";
 import { compileOperation } from "./authorization.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
+import { oidcScopeOf } from "./oidc.ts";
 import { policyScopeOf } from "./policy-targets.ts";
 
 declare module "../../local-workload.ts" {
@@ -116,6 +117,7 @@ function* inboundGaps(limit: RateLimit, inputs: FilterInputs): Iterable<Gap> {
   const title = `${workload.namespace}/${workload.name}`;
   if (
     limit.byClaim &&
+    !sources.OIDCAuthentication.some((policy) => oidcScopeOf(policy, target)) &&
     !sources.RequestAuthentication.some((one) => policyScopeOf(one, target, mesh.rootNamespace))
   )
     yield [

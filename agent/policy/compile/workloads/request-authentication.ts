@@ -9,6 +9,7 @@ import type {
 import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
 import {
   bareAudience,
+  type ClaimOutput,
   type KeySource,
   type TokenLocation,
   type TokenRule,
@@ -43,11 +44,7 @@ function byIssuer({ issuer: a = "" }: TokenRule, { issuer: b = "" }: TokenRule):
 const SPACE_DELIMITED_CLAIMS = ["permission", "scope"];
 
 function compileRule(rule: JwtRuleSpec, policy: string, path: string): TokenRule {
-  const { issuer, audiences, forwardOriginalToken, outputPayloadToHeader } = rule;
-  const claimHeaders = rule.outputClaimToHeaders?.map(({ header, claim }) => ({
-    header: header.toLowerCase(),
-    claim: claim.split("."),
-  }));
+  const { issuer, audiences, forwardOriginalToken } = rule;
   return {
     policy,
     path,
@@ -56,6 +53,22 @@ function compileRule(rule: JwtRuleSpec, policy: string, path: string): TokenRule
     keys: keySource(rule),
     from: locationsOf(rule),
     ...(forwardOriginalToken === true ? { isForwarded: true } : {}),
+    ...compileClaimOutput(rule),
+  };
+}
+
+export function compileClaimOutput(
+  rule: Pick<
+    JwtRuleSpec,
+    "outputClaimToHeaders" | "outputPayloadToHeader" | "spaceDelimitedClaims"
+  >,
+): ClaimOutput {
+  const { outputPayloadToHeader } = rule;
+  const claimHeaders = rule.outputClaimToHeaders?.map(({ header, claim }) => ({
+    header: header.toLowerCase(),
+    claim: claim.split("."),
+  }));
+  return {
     ...(outputPayloadToHeader === undefined
       ? {}
       : { payloadHeader: outputPayloadToHeader.toLowerCase() }),

@@ -36,6 +36,7 @@ import { compileErrorPages } from "./error-pages.ts";
 import { type ExtAuthzProviders, withoutLoops } from "./ext-authz.ts";
 import { compileExternalRateLimits } from "./external-rate-limits.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
+import { compileOidc, withOpaqueDenied } from "./oidc.ts";
 import { compilePlugins } from "./plugins.ts";
 import {
   listenersServed,
@@ -52,6 +53,7 @@ type Workload = Rule<WorkloadSpec>;
 const FILTER_COMPILERS: {
   readonly [Name in keyof Required<FilterConfigs>]: (inputs: FilterInputs) => FilterConfigs[Name];
 } = {
+  oidc: compileOidc,
   rateLimits: compileRateLimits,
   bodyLimits: compileBodyLimits,
   errorPages: compileErrorPages,
@@ -131,10 +133,18 @@ export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
       target,
       deps.mesh.rootNamespace,
     );
-    if (tokenRules.length === 0)
-      warnIfNoEndUser(`${namespace}/${name}`, authorization, deps.problems);
     const undeclared = ports.filter(({ protocol }) => protocol === "auto");
-    if (undeclared.length > 0) warnIfNoProtocol(title, undeclared, deps.problems);
+    warnIfNoProtocol(title, undeclared, deps.problems);
+    const filters = filterConfigsOf({
+      ...deps,
+      workload,
+      target,
+      inboundPorts: ports,
+      undeclared: portsIn(undeclared),
+      ignoresTrailingSlash: ignoresSlashIn(deps.sources),
+    });
+    if (tokenRules.length === 0 && filters.oidc === undefined)
+      warnIfNoEndUser(`${namespace}/${name}`, authorization, deps.problems);
     compiled.push({
       name,
       namespace,
@@ -149,16 +159,9 @@ export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
       ...taskOf(workload),
       outboundPort,
       ports,
-      authorization,
+      authorization: withOpaqueDenied(authorization, filters.oidc, ports),
       ...(tokenRules.length === 0 ? {} : { tokenRules }),
-      ...filterConfigsOf({
-        ...deps,
-        workload,
-        target,
-        inboundPorts: ports,
-        undeclared: portsIn(undeclared),
-        ignoresTrailingSlash: ignoresSlashIn(deps.sources),
-      }),
+      ...filters,
       ...probeOf(spec),
       ...workloadApiOf(spec),
     });
@@ -255,6 +258,7 @@ function warnIfNoProtocol(
   undeclared: readonly InboundPort[],
   problems: ProblemList,
 ): void {
+  if (undeclared.length === 0) return;
   problems.warn(
     title,
     "spec.services",

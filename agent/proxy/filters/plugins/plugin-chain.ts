@@ -50,7 +50,9 @@ export class PluginChain {
     );
     this.names = plugins.map(({ config }) => config.name).join(",");
     this.namespace = workload.namespace;
-    this.reserved = claimHeadersOf(workload.tokenRules ?? []).map(foldName);
+    this.reserved = claimHeadersOf([...(workload.tokenRules ?? []), ...(workload.oidc ?? [])]).map(
+      foldName,
+    );
     this.heads = headsOf(proxy);
     this.scratch = scratchOf(proxy);
   }

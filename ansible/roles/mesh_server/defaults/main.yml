@@ -13,6 +13,7 @@ mesh_server_vault_credential: ""
 mesh_server_sources: []
 mesh_server_forgotten_sources: []
 mesh_server_source_files: {}
+mesh_server_client_secrets: {}
 mesh_server_resource_set: default
 mesh_server_resources_confirm: []
 mesh_server_resources_force_conflicts: false

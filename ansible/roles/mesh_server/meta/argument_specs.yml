@@ -91,6 +91,11 @@ argument_specs:
           - Resource files and directories on the control node. Directories are read recursively. The list must not be empty.
           - A resource that an earlier run applied is deleted when it is no longer in these files.
           - If the variable is undefined, the role applies and deletes nothing.
+      mesh_server_client_secrets:
+        type: dict
+        default: {}
+        no_log: true
+        description: The client secrets of OIDCAuthentications, by their credentialName. The role deletes none.
       mesh_server_resource_set:
         type: str
         default: default

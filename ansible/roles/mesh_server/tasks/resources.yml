@@ -1,4 +1,16 @@
 ---
+- name: Store the client secrets of OIDCAuthentications
+  ansible.builtin.command:
+    argv: ["{{ mesh_server_executable }}", resource, secret, create, "{{ item }}", --client-secret, "-"]
+    stdin: "{{ mesh_server_client_secrets[item] }}"
+  environment:
+    IRONMESH_CONFIG: "{{ mesh_server_contexts }}"
+  loop: "{{ mesh_server_client_secrets | list }}"
+  register: mesh_server_stored_secret
+  changed_when: "' is unchanged' not in mesh_server_stored_secret.stdout"
+  when: not ansible_check_mode
+  no_log: true
+
 # An undefined list leaves the mesh unchanged.
 - name: Apply the listed resources and delete the dropped ones
   ironmesh.mesh.resources:

@@ -1,5 +1,5 @@
 // Normalizes an OpenID provider's JSON before openid-client validates it. The library rejects a
-// response for any malformed field, also one that a login never reads, such as `refresh_token`.
+// response for any malformed field, also one that a login never reads, such as `scope`.
 import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
 import { parseExternalJson } from "#agent/base/format/external-json.ts";
 
@@ -18,10 +18,20 @@ export function normalizedBody(body: Buffer): Buffer {
 
 function usedFields(json: Mapping): Mapping {
   const fields = Object.fromEntries(Object.entries(json).filter(([, value]) => value !== ""));
-  const { access_token, token_type, id_token, device_code, interval } = fields;
+  const { access_token, token_type, id_token, refresh_token, expires_in, device_code, interval } =
+    fields;
   // RFC 6749 5.1.
   if (access_token !== undefined && token_type !== undefined)
-    return { access_token, token_type, id_token };
+    return {
+      access_token,
+      token_type,
+      id_token,
+      refresh_token: typeof refresh_token === "string" ? refresh_token : undefined,
+      expires_in:
+        Number.isFinite(Number(expires_in)) && Number(expires_in) > 0
+          ? Number(expires_in)
+          : undefined,
+    };
   if (device_code === undefined) return fields;
   // RFC 8628 3.2. The library requires `expires_in`, but the login's handle has its own expiry.
   return {

@@ -9,7 +9,10 @@ const RESPONSE_BYTES_MAX = 1_048_576;
 /** For a request without a signal. openid-client passes one with its own timeout. */
 const TIMEOUT_DEFAULT_MS = 30_000;
 
-/** Plain HTTP is safe on the server's own machine only. */
+/** The provider gave no usable response. */
+export class ProviderUnavailable extends Error {}
+
+/** Plain HTTP is safe on the same machine only. */
 export const isSafeUrl = ({ protocol, hostname }: URL): boolean =>
   protocol === "https:" ||
   (protocol === "http:" && /^(?:127(?:\.\d+){3}|\[::1\]|localhost)$/.test(hostname));
@@ -24,22 +27,22 @@ interface FetchOptions {
 
 /**
  * Creates the fetch function. An undefined `caPem` means the system's CAs. The function follows no
- * redirects and rejects with an Error that names the URL.
+ * redirects and rejects with a ProviderUnavailable that names the URL.
  */
 export const providerFetch =
   (issuer: string, caPem: string | undefined) =>
   async (url: string, options: FetchOptions): Promise<Response> => {
     const target = new URL(url);
-    // A remote provider must not send the server to plain HTTP services of its own machine.
+    // A remote provider must not send its client to plain HTTP services of its own machine.
     if (!isSafeUrl(target) || (target.protocol === "http:" && issuer.startsWith("https:")))
-      throw new Error(`${target.origin} is not https`);
+      throw new ProviderUnavailable(`${target.origin} is not https`);
     try {
       return caPem === undefined || target.protocol === "http:"
         ? await fetchPublic(target, options)
         : await fetchPrivate(target, options, caPem);
     } catch (cause) {
       const reason = messageOf(cause);
-      throw new Error(`${target.origin}${target.pathname}: ${reason}`);
+      throw new ProviderUnavailable(`${target.origin}${target.pathname}: ${reason}`);
     }
   };
 

@@ -1,0 +1,105 @@
+// Compiles the OIDCAuthentications of a workload.
+import type { OidcAuthenticationSpec } from "#agent/api/ironmesh/oidc-authentication.ts";
+import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
+import { milliseconds } from "#agent/api/schema/duration.ts";
+import { OIDC_PATHS } from "#agent/api/session/oidc.ts";
+import type { Authorization } from "#agent/policy/authorization-rules.ts";
+import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
+import type { InboundPort } from "#agent/policy/local-workload.ts";
+import type { OidcPolicy } from "#agent/policy/oidc/policy.ts";
+import type { PolicyScope } from "#agent/policy/policy-scope.ts";
+import { compileOperation } from "./authorization.ts";
+import type { FilterInputs } from "./filter-inputs.ts";
+import { type Policy, type PolicyTarget, policyScopeOf } from "./policy-targets.ts";
+import { compileClaimOutput } from "./request-authentication.ts";
+
+const MINUTE_MS = 60_000;
+const HOUR_MS = 60 * MINUTE_MS;
+
+/**
+ * Like policyScopeOf(), but a selector never leaves its namespace. A tenant's labels could otherwise
+ * bring the client secret to its host.
+ */
+export const oidcScopeOf = (policy: Policy, target: PolicyTarget): PolicyScope | undefined =>
+  policy.spec.targetRefs === undefined && policy.namespace !== target.namespace
+    ? undefined
+    : policyScopeOf(policy, target, ROOT_NAMESPACE);
+
+export function compileOidc(inputs: FilterInputs): OidcPolicy[] | undefined {
+  const { sources, target, workload, inboundPorts, problems } = inputs;
+  const policies = sources.OIDCAuthentication.flatMap((resource) => {
+    const scope = oidcScopeOf(resource, target);
+    if (scope === undefined) return [];
+    const policy = { ...compilePolicy(resource, inputs), ...scope };
+    for (const { appPort, protocol } of inboundPorts)
+      if (protocol !== "http" && protocol !== "udp" && coversPort(policy, appPort))
+        problems.warn(
+          resource.title,
+          "spec",
+          `${protocol === "auto" ? "denies all but HTTP at" : "does not protect"} port ${appPort} of ${workload.namespace}/${workload.name}: declare \`protocol: HTTP\` there, or exclude the port with \`notPorts\``,
+        );
+    return policy;
+  });
+  return policies.length === 0 ? undefined : policies;
+}
+
+function compilePolicy(
+  { namespace, name, spec }: Rule<OidcAuthenticationSpec>,
+  { ignoresTrailingSlash }: FilterInputs,
+): OidcPolicy {
+  const {
+    to = [{ operation: {} }],
+    scopes = ["email", "profile"],
+    authorizationParams = [],
+    session,
+  } = spec;
+  return {
+    name: `${namespace}/${name}`,
+    to: to.map(({ operation }) => compileOperation(operation, ignoresTrailingSlash)),
+    issuer: spec.issuer,
+    clientId: spec.clientId,
+    credential: spec.credentialName,
+    parameters: {
+      ...Object.fromEntries(authorizationParams.map((param) => [param.name, param.value])),
+      scope: [...new Set(["openid", ...scopes])].join(" "),
+    },
+    readsUserInfo: spec.userInfo ?? true,
+    allowsBearerTokens: spec.allowBearerTokens ?? false,
+    callbackPath: spec.callbackPath ?? OIDC_PATHS.callback,
+    logoutPath: spec.logoutPath ?? OIDC_PATHS.logout,
+    postLogoutUrl: spec.postLogoutRedirectUri,
+    lifetimeMs: milliseconds(session?.lifetime, 12 * HOUR_MS),
+    refreshIntervalMs: milliseconds(session?.refreshInterval, 5 * MINUTE_MS),
+    graceMs: milliseconds(session?.gracePeriod, HOUR_MS),
+    ...compileClaimOutput(spec),
+  };
+}
+
+const coversPort = (policy: OidcPolicy, port: number): boolean =>
+  policy.ports?.includes(port) !== false &&
+  policy.to.some(
+    ({ ports, notPorts }) => ports?.includes(port) !== false && !notPorts?.includes(port),
+  );
+
+/**
+ * At a port without a protocol, the client decides whether its bytes are parsed as HTTP. Adds a DENY
+ * rule that matches no request, but every opaque connection, for which only ports are compared.
+ */
+export function withOpaqueDenied(
+  authorization: Authorization,
+  policies: readonly OidcPolicy[] | undefined,
+  inboundPorts: readonly InboundPort[],
+): Authorization {
+  const denials = (policies ?? []).flatMap((policy) => {
+    const ports = inboundPorts
+      .filter(({ protocol, appPort }) => protocol === "auto" && coversPort(policy, appPort))
+      .map(({ appPort }) => appPort);
+    const rules = [{ from: [], to: [{ ports, notMethods: ["*"] }], when: [] }];
+    return ports.length === 0
+      ? []
+      : { policy: policy.name.replace("/", "/oidcauthentication."), rules };
+  });
+  return denials.length === 0
+    ? authorization
+    : { ...authorization, deny: [...authorization.deny, ...denials] };
+}
