@@ -15,9 +15,10 @@ import {
   claimHeader,
   outputClaimToHeaders,
 } from "#agent/api/security/request-authentication.ts";
-import { operation, selector } from "#agent/api/security/security.ts";
+import { selector } from "#agent/api/security/security.ts";
 import { CREDENTIAL_NAME } from "#agent/api/session/credentials.ts";
 import { OIDC_PATHS } from "#agent/api/session/oidc.ts";
+import { requestSelection } from "./request-selection.ts";
 
 const URL_CHARS_MAX = 2_048;
 /** OpenID Connect Discovery 1.0, 3. */
@@ -31,14 +32,6 @@ const path = z
   .string()
   .max(256)
   .regex(/^(?:\/\.?[\w~-][\w.~-]*)+$/, { error: "must be a path such as /oauth2/callback" });
-
-const hostOperation = operation.check(
-  across((given, report) => {
-    for (const field of ["hosts", "notHosts"] as const)
-      if (given[field]?.some((host) => host.includes(":")))
-        report("must be names without a port: use `ports` for the listener's port", field);
-  }),
-);
 
 const session = fields({
   lifetime: duration
@@ -63,13 +56,7 @@ const oidcAuthenticationSpec = fields({
   targetRefs: targetRefs.describe(
     "Alternative to a selector: applies the policy to calls to these Services and to clients of these Gateways.",
   ),
-  to: nonEmptyList(
-    fields({
-      operation: hostOperation.describe(
-        "All specified conditions must match. Hosts are compared without their port.",
-      ),
-    }),
-  )
+  to: requestSelection
     .optional()
     .describe(
       "Requests that need a login. Any entry may match. Other requests pass without a user. Default: all.",

@@ -1,4 +1,5 @@
-// The field `to` of BodyLimit, Compression and ErrorPage. Like routes, they ignore the port in a request's Host.
+// The field `to` of BodyLimit, Compression, ErrorPage and OIDCAuthentication. Like routes, they
+// ignore the port in a request's Host.
 
 import { across, fields, nonEmptyList } from "#agent/api/schema/schema-parts.ts";
 import { operation } from "#agent/api/security/security.ts";

@@ -73,6 +73,13 @@ const OIDC_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     },
   ],
   [
+    "oidc_ambiguous",
+    {
+      reason: "matches another form of the request, which a plug-in rewrote or an app may decode",
+      hint: "let `to` match both forms; for `//` or `%2F` in a path, set the MeshConfig's `pathNormalization`",
+    },
+  ],
+  [
     "oidc_login_failed",
     {
       reason: "rejected the callback of a login",
@@ -89,7 +96,7 @@ const OIDC_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
   [
     "oidc_rate_limited",
     {
-      reason: "received too many callbacks or logouts",
+      reason: "received too many callbacks",
       hint: "behind a proxy, set the Workload's `numTrustedProxies`, so that each client has its own limit",
     },
   ],

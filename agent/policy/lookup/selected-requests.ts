@@ -1,4 +1,4 @@
-// Prepares a request for the rules of BodyLimit, Compression and ErrorPage.
+// Prepares a request for the rules of BodyLimit, Compression, ErrorPage and OIDCAuthentication.
 import type { RequestView } from "#agent/policy/request-view.ts";
 
 /**

@@ -35,6 +35,7 @@ export const compression = new LazyFilter((workload) => workload.compression !==
 const oidcFilter = (): LazyFilter => new LazyFilter((workload) => workload.oidc !== undefined);
 export const oidcSanitizer = oidcFilter();
 export const oidc = oidcFilter();
+export const oidcRecheck = oidcFilter();
 export const quota = new LazyFilter(({ rateLimits = [] }) => rateLimits.some(({ mesh }) => mesh));
 export const rls = new LazyFilter(({ externalRateLimits }) => externalRateLimits !== undefined);
 export const bodyLimit = new LazyFilter(({ bodyLimits }) => bodyLimits !== undefined);
@@ -61,6 +62,7 @@ export const HTTP_FILTERS: FilterList = [
   rls,
   quota,
   PLUGIN_PHASES.router,
+  oidcRecheck,
   concurrencyLimit,
 ];
 

@@ -1,6 +1,6 @@
 // Applies the header and query mutations of filters to a request and to its response. Each mutation
 // works on the result of the earlier ones.
-import { bytesOf, concat } from "#agent/base/bytes.ts";
+import { bytesOf, concat, readLatin1 } from "#agent/base/bytes.ts";
 import { fieldBytes } from "#agent/policy/jwt/token-output.ts";
 import type { HeaderField } from "#agent/policy/routing.ts";
 import { appendFields, replaceQuery } from "#agent/protocol/http1/extend.ts";
@@ -94,8 +94,16 @@ export function withMutations(plan: FieldPlan, mutations: readonly HeaderMutatio
   return {
     ...plan,
     drops: [...plan.drops, ...drops],
-    tail: concat([plan.tail, fieldBytes(lines)]),
+    tail: concat([...linesWithout(plan.tail, drops), fieldBytes(lines)]),
   };
+}
+
+/** A plan's `drops` apply only to the app's headers, and not to the lines that the route adds. */
+function linesWithout(tail: Uint8Array, names: readonly string[]): Uint8Array[] {
+  if (tail.length === 0 || names.length === 0) return [tail];
+  return [...readLatin1(tail, 0, tail.length).matchAll(/([^:]+):[^\n]*\n/g)]
+    .filter(([, name = ""]) => !names.includes(name))
+    .map((line) => tail.subarray(line.index, line.index + line[0].length));
 }
 
 /** Returns a response header's joined values after the mutations. Undefined means absent. */

@@ -281,6 +281,13 @@ export const FAILURES = {
     side: "policy",
     body: "login required: open or reload the page in a browser",
   },
+  oidc_ambiguous: {
+    status: 403,
+    flag: "-",
+    details: "oidc_ambiguous",
+    side: "policy",
+    body: "this URL may lead to a page that requires a login: use that page's own URL",
+  },
   oidc_login_failed: {
     status: 403,
     flag: "-",

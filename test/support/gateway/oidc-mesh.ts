@@ -13,6 +13,7 @@ import { systemTimers } from "#agent/os/sys/clock.ts";
 import { cookieCipher } from "#agent/pki/oidc/cookie-cipher.ts";
 import { installOidc } from "#agent/proxy/filters/oidc/filter.ts";
 import { RefreshLocks } from "#registry/credentials/oidc/refresh-locks.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
 import { browse } from "#test/support/security/login-issuer.ts";
 import { SITE_CLIENT, siteProvider } from "#test/support/security/site-provider.ts";
 import { GatewayMesh, readAll } from "./gateway-mesh.ts";
@@ -164,6 +165,13 @@ class OidcMesh extends GatewayMesh {
   apply(...resources: readonly object[]): void {
     this.use([...this.#base, ...(resources.length === 0 ? [] : readAll(toYaml(resources)))]);
     this.party.apply({ workloads: this.mesh.client.plane.view?.snapshot.workloads ?? [] });
+  }
+
+  /** Replaces the app. `head` starts with the status. */
+  respondWith(head: string, body = ""): void {
+    this.mesh.server.network.listen(8_080, (stream) => {
+      new TextEnd().attach(stream).onText = (end) => end.send(`HTTP/1.1 ${head}\r\n\r\n${body}`);
+    });
   }
 
   /** `line` is a target, or a method and a target. The response updates the jar. */

@@ -18,7 +18,7 @@ test.each([
   [{ selector: undefined }, "must have a selector"],
   [{ issuer: "http://id.test" }, "must be an https URL"],
   [{ clientSecret: "secret" }, "clientSecret"],
-  [{ to: [{ operation: { hosts: ["wiki.test:8443"] } }] }, "without a port"],
+  [{ to: [{ operation: { hosts: ["wiki.test:8443"] } }] }, "must have no port"],
   [{ authorizationParams: [{ name: "redirect_uri", value: "a" }] }, "is set by the agent"],
   [{ callbackPath: "/a/../b" }, "must be a path"],
   [{ logoutPath: "/oauth2/callback" }, "must differ"],

@@ -1,24 +1,26 @@
 // OpenID Connect filter (OIDCAuthentication). Its first part removes our cookies and forged claim
 // headers, before plug-ins and ext_authz see them. Its second part follows the JWT filter, and
-// identifies the user.
+// identifies the user. Its third part follows all plug-ins, and denies a request that needs another
+// login in another form: as the client sent it, as plug-ins left it, or as an app may read its path.
 import { NO_BYTES } from "#agent/base/bytes.ts";
 import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import type { AuthzInput } from "#agent/policy/authz/attributes.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import { hasHiddenParent, lenientPath } from "#agent/policy/oidc/lenient-path.ts";
 import { coversHost, requiresLogin } from "#agent/policy/oidc/policy.ts";
-import { barePath } from "#agent/policy/request-view.ts";
+import { barePath, headerReader } from "#agent/policy/request-view.ts";
 import { forbidTrailer } from "#agent/protocol/http1/body.ts";
 import { appendFields, replaceQuery } from "#agent/protocol/http1/extend.ts";
 import { dropLookAlikes, foldedName } from "#agent/protocol/http1/strip.ts";
 import type { FilterRequest, HttpFilter } from "#agent/proxy/context/http-filter.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
-import { oidc, oidcSanitizer } from "#agent/proxy/filters/chain.ts";
+import { oidc, oidcRecheck, oidcSanitizer } from "#agent/proxy/filters/chain.ts";
 import { claimHeadersOf } from "#agent/proxy/filters/jwt.ts";
 import type { Pause } from "#agent/proxy/http/paused-request.ts";
 import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import { NO_COOKIES, PolicyCookies, takeCookies } from "./cookies.ts";
-import { LoginFlow, type OidcThread, type PreparedPolicy } from "./login-flow.ts";
+import { LoginFlow, type Logout, type OidcThread, type PreparedPolicy } from "./login-flow.ts";
 import { Queries, type SendQuery } from "./queries.ts";
 import { SessionCache } from "./session-cache.ts";
 
@@ -47,11 +49,13 @@ export function installOidc(
   };
   oidcSanitizer.install(proxy, { create: (workload) => create(workload)?.sanitizer });
   oidc.install(proxy, { create });
+  oidcRecheck.install(proxy, { create: (workload) => create(workload)?.recheck });
   return thread.queries;
 }
 
 class OidcFilter implements HttpFilter {
   readonly sanitizer: HttpFilter = { onRequest: (request) => this.#sanitize(request) };
+  readonly recheck: HttpFilter = { onRequest: (request) => this.#recheck(request) };
   readonly #thread: OidcThread;
   readonly #policies: readonly PreparedPolicy[];
   readonly #cookiePrefixes: ReadonlySet<string>;
@@ -59,8 +63,10 @@ class OidcFilter implements HttpFilter {
   /** Those of all policies, because a public path or another host may reach the same app. */
   readonly #claimHeaders: readonly Uint8Array[];
   readonly #allClaimHeaders: readonly Uint8Array[];
-  /** Those of the current request. Both parts run in one event, also after a pause. */
+  // The state of the current request. All parts run in one event, also after a pause.
   #sent = NO_COOKIES;
+  #policyAsSent: PreparedPolicy | undefined;
+  #appliedPolicy: PreparedPolicy | undefined;
 
   constructor({ oidc: policies = [], tokenRules = [] }: LocalWorkload, thread: OidcThread) {
     this.#thread = thread;
@@ -79,7 +85,13 @@ class OidcFilter implements HttpFilter {
     this.#allClaimHeaders = [...names.union(new Set(claimHeadersOf(tokenRules)))].map(foldedName);
   }
 
-  #sanitize({ head }: FilterRequest): LocalReply | undefined {
+  #policyFor(input: AuthzInput): PreparedPolicy | undefined {
+    return this.#policies.find(({ policy }) => requiresLogin(policy, input));
+  }
+
+  #sanitize(request: FilterRequest): LocalReply | undefined {
+    const { head } = request;
+    this.#policyAsSent = mayHavePlugins(request) ? this.#policyFor(inputOf(request)) : undefined;
     for (const name of this.#claimHeaders) dropLookAlikes(head, name);
     const sent = takeCookies(head, this.#cookiePrefixes);
     this.#sent = sent ?? NO_COOKIES;
@@ -102,7 +114,8 @@ class OidcFilter implements HttpFilter {
         );
       if (served !== undefined) return served;
     }
-    const prepared = this.#policies.find(({ policy }) => requiresLogin(policy, input));
+    const prepared = this.#policyFor(input);
+    this.#appliedPolicy = prepared;
     const { headView } = this.#thread.proxy;
     if (prepared === undefined || (prepared.policy.allowsBearerTokens && headView.token))
       return undefined;
@@ -117,6 +130,24 @@ class OidcFilter implements HttpFilter {
       : localReply(FAILURES.head_too_long);
   }
 
+  #recheck(request: FilterRequest): LocalReply | undefined {
+    const { view } = request;
+    const forwarded = barePath(view.path);
+    const path = lenientPath(forwarded);
+    if (path === forwarded && !mayHavePlugins(request)) return undefined;
+    const input = inputOf(request);
+    const required = [this.#policyAsSent, this.#policyFor(input)];
+    if (hasHiddenParent(forwarded))
+      required.push(...this.#policies.filter(({ policy }) => coversHost(policy, input)));
+    else if (path !== forwarded) {
+      const { method, authority, scheme } = view;
+      const lenient = { method, authority, scheme, path, ...headerReader([]) };
+      required.push(this.#policyFor({ ...input, request: lenient }));
+    }
+    const avoided = required.find((policy) => policy && policy !== this.#appliedPolicy);
+    return avoided && new LoginFlow(this.#thread, avoided, request, this.#sent).deny("ambiguous");
+  }
+
   #serveCallback(request: FilterRequest, candidates: readonly PreparedPolicy[]) {
     const { query } = request.head;
     const state = /(?:^|&)state=([\w-]+)/.exec(query)?.[1] ?? "";
@@ -129,24 +160,33 @@ class OidcFilter implements HttpFilter {
   }
 
   #serveLogout(request: FilterRequest, candidates: readonly PreparedPolicy[]) {
-    const prepared =
-      candidates.find(({ cookies }) => cookies.readSession(this.#sent) !== "") ?? candidates[0];
-    if (prepared === undefined) return undefined;
-    const flow = new LoginFlow(this.#thread, prepared, request, this.#sent);
-    return (
-      flow.loadKey() ??
-      flow.logOut(candidates.flatMap(({ cookies }) => cookies.writeSession(this.#sent, "", 0)))
+    const active = candidates.filter(({ cookies }) => cookies.readSession(this.#sent) !== "");
+    const flows = (active.length > 0 ? active : candidates.slice(0, 1)).map(
+      (prepared) => new LoginFlow(this.#thread, prepared, request, this.#sent),
     );
+    const logouts: Logout[] = [];
+    for (const flow of flows) {
+      const logout = flow.loadKey() ?? flow.endSession();
+      if ("is" in logout) return logout;
+      logouts.push(logout);
+    }
+    return flows[0]?.finishLogout(logouts);
   }
 
-  /** A tunnel keeps the user that it started with. A new policy closes one that has none. */
+  /** A tunnel keeps the user that it started with. A new policy closes one without its own user. */
   onTunnel(request: FilterRequest): LocalReply | undefined {
-    const isDenied =
-      request.view.user === undefined &&
-      this.#policies.some(({ policy }) => requiresLogin(policy, inputOf(request)));
-    return isDenied ? localReply(FAILURES.oidc_login_required) : undefined;
+    const policy = this.#policyFor(inputOf(request))?.policy;
+    const { user } = request.view;
+    const isAllowed =
+      policy === undefined ||
+      (user !== undefined && (policy.allowsBearerTokens || user.claims["iss"] === policy.issuer));
+    return isAllowed ? undefined : localReply(FAILURES.oidc_login_required);
   }
 }
+
+/** A paused request keeps the plug-ins of an earlier snapshot. */
+const mayHavePlugins = ({ inbound, pause }: FilterRequest): boolean =>
+  inbound.workload.plugins !== undefined || pause !== undefined;
 
 const inputOf = ({ caller, inbound, view }: FilterRequest): AuthzInput => ({
   caller,

@@ -33,7 +33,7 @@ export interface OidcThread {
   readonly cipher: CookieCipher & { random(bytes: number): string; sha256(text: string): string };
   readonly queries: Queries;
   readonly sessions: SessionCache;
-  /** Limit the callbacks and logouts of each client, and of all clients of a policy. */
+  /** Limit the callbacks of each client, and of all clients of a policy. */
   readonly clientLimiter: KeyedRateLimiter;
   readonly policyLimiter: KeyedRateLimiter;
 }
@@ -43,6 +43,13 @@ export interface PreparedPolicy {
   /** Changes with each field of the policy. */
   readonly digest: string;
   readonly cookies: PolicyCookies;
+}
+
+export interface Logout {
+  /** The browser's next URL. Empty if there is none. */
+  readonly url: string;
+  /** They delete the session's cookies, even if the provider is unavailable. */
+  readonly fields: readonly HeaderField[];
 }
 
 /** A shared cache must not give one user's cookie to others. CDNs prefer their own headers (RFC 9213). */
@@ -82,7 +89,7 @@ export class LoginFlow {
     const { policy, digest } = this.#prepared;
     const key = this.#thread.queries.run({ is: "key", policy }, digest, this.#request.pause);
     if (key instanceof QueryPause) return key;
-    if (!key.ok) return this.#deny("unavailable");
+    if (!key.ok) return this.deny("unavailable");
     this.#key = key.value;
     return undefined;
   }
@@ -101,7 +108,7 @@ export class LoginFlow {
     );
     if (result instanceof QueryPause) return result;
     if (!result.ok && result.error === "unavailable" && !isNavigation(request.view))
-      return this.#deny("unavailable");
+      return this.deny("unavailable");
     const refreshed = result.ok ? this.#open(result.value) : undefined;
     if (!result.ok || refreshed === undefined) return this.#startLogin();
     if (result.value !== sealed)
@@ -119,13 +126,13 @@ export class LoginFlow {
     const { cipher, queries } = this.#thread;
     const origin = isNavigation(view) ? originOf(view) : undefined;
     if (origin === undefined)
-      return this.#deny("login_required", [["www-authenticate", `Bearer realm="${policy.name}"`]]);
+      return this.deny("login_required", [["www-authenticate", `Bearer realm="${policy.name}"`]]);
     const returnUrl = new URL(origin + view.path);
     if (!isHttps(view))
       return this.#redirect("redirected", `https://${returnUrl.hostname}${view.path}`, []);
     const base = queries.run({ is: "authorization_url", policy }, digest, pause);
     if (base instanceof QueryPause) return base;
-    if (!base.ok) return this.#deny("unavailable");
+    if (!base.ok) return this.deny("unavailable");
     const login = {
       state: cipher.random(16),
       nonce: cipher.random(16),
@@ -155,35 +162,42 @@ export class LoginFlow {
     if (login?.state !== state || this.#wallMs >= login.expiryMs) {
       // The back button and a forgotten tab lead here.
       const hasSession = this.#open(cookies.readSession(this.#sent)) !== undefined;
-      return hasSession ? this.#redirect("redirected", "/", []) : this.#deny("login_failed");
+      return hasSession ? this.#redirect("redirected", "/", []) : this.deny("login_failed");
     }
     const result = this.#runLimited({ is: "callback", ...this.#site, login, query }, query);
     if ("is" in result) return result;
     if (!result.ok)
       return result.error === "rejected"
-        ? this.#deny("login_failed", [deleteCookie(name)])
-        : this.#deny("unavailable");
+        ? this.deny("login_failed", [deleteCookie(name)])
+        : this.deny("unavailable");
     const fields = cookies.writeSession(this.#sent, result.value, policy.lifetimeMs);
     return this.#redirect("logged_in", login.returnUrl, [...fields, deleteCookie(name)]);
   }
 
-  /** `deletions` delete the session cookies, even if the provider is unavailable. */
-  logOut(deletions: readonly HeaderField[]): LocalReply | Pause {
-    const { view } = this.#request;
-    const { policy, cookies } = this.#prepared;
+  /** Has no rate limit, which others could exhaust. Each session reaches the provider only once. */
+  endSession(): Logout | LocalReply | Pause {
+    const { view, pause } = this.#request;
+    const { policy, digest, cookies } = this.#prepared;
     const isOwnPage = !view.header("sec-fetch-site")?.endsWith("-site");
     if (!isOwnPage || !(view.method === "POST" || isNavigation(view)) || view.header("sec-purpose"))
-      return this.#deny("logout_denied");
+      return this.deny("logout_denied");
     const sent = cookies.readSession(this.#sent);
     const session = this.#open(sent);
     const sealed = session === undefined ? "" : sent;
-    const result = this.#runLimited({ is: "logout", ...this.#site, sealed }, sealed);
+    const id = `${digest} ${session?.id}`; // all clients without a session share one query
+    const result = this.#thread.queries.run({ is: "logout", ...this.#site, sealed }, id, pause);
     if (result instanceof QueryPause) return result;
-    const fields = [...deletions];
+    const fields = cookies.writeSession(this.#sent, "", 0);
     if (session !== undefined)
       fields.push(setCookie(cookies.logoutName, session.id, policy.lifetimeMs));
-    if ("value" in result && result.value !== "")
-      return this.#redirect("logged_out", result.value, fields);
+    return { url: result.ok ? result.value : "", fields };
+  }
+
+  /** Takes the logouts of all policies of the host. A browser can visit only one provider. */
+  finishLogout(logouts: readonly Logout[]): LocalReply {
+    const fields = logouts.flatMap((logout) => logout.fields);
+    const next = logouts.find(({ url }) => url !== "");
+    if (next !== undefined) return this.#redirect("logged_out", next.url, fields);
     return { ...this.#reply("logged_out", 200, fields), body: "You are logged out.\n" };
   }
 
@@ -194,10 +208,9 @@ export class LoginFlow {
     const id = this.#digest(text);
     const isLimited =
       queries.find(query.is, id, pause) === undefined &&
-      (clientLimiter.take(clientKey) > 0 ||
-        policyLimiter.take(`${query.is} ${query.policy.name}`) > 0);
+      (clientLimiter.take(clientKey) > 0 || policyLimiter.take(query.policy.name) > 0);
     return isLimited
-      ? this.#deny("rate_limited", [["retry-after", "1"]])
+      ? this.deny("rate_limited", [["retry-after", "1"]])
       : queries.run(query, id, pause);
   }
 
@@ -249,8 +262,14 @@ export class LoginFlow {
     };
   }
 
-  #deny(
-    result: "login_required" | "login_failed" | "logout_denied" | "rate_limited" | "unavailable",
+  deny(
+    result:
+      | "ambiguous"
+      | "login_required"
+      | "login_failed"
+      | "logout_denied"
+      | "rate_limited"
+      | "unavailable",
     fields: readonly HeaderField[] = [],
   ): LocalReply {
     this.#count(result);

@@ -250,3 +250,27 @@ test("logins start, and the warning ends, once the provider's discovery document
   expect(await gateway.status("/", undefined, NAVIGATE)).toBe(303);
   expect(gateway.party.warnings).toEqual([undefined]);
 });
+
+test("a path that an app may read as a protected one needs that login", async () => {
+  const gateway = await world.gateway(
+    world.policy({ to: [{ operation: { paths: ["/admin/*"] } }] }, "admin"),
+    world.policy({ to: [{ operation: { notPaths: ["/public/*", "*.css"] } }] }),
+  );
+  const jar = await gateway.logIn();
+  for (const path of ["/public/..%2fa", "/public/%2e%2e%5Ca", "/public/;%2f..%2f..", "/a;.css"])
+    expect([path, await gateway.status(path)]).toEqual([path, 403]);
+  for (const path of ["//admin/a", "/admin%2Fa", "/admin;v/a", "/;v/admin/a", "/.%2fadmin/a"])
+    expect([path, await gateway.status(path, jar)]).toEqual([path, 403]);
+  expect(await gateway.status("/public//a%2Fb;v?/..%2f")).toBe(200);
+  expect(await gateway.status("//a%2Fb;v", jar)).toBe(200);
+});
+
+test("a client cannot remove a claim header, and a claim cannot add a header", async () => {
+  const gateway = await world.gateway();
+  const { body } = await gateway.send("/", await gateway.logIn(), "connection: x-email");
+  expect(valuesIn(body, "x-email")).toEqual(["ann@example.com"]);
+  world.editResponse = (path, claims) =>
+    path === "/me" && Object.assign(claims, { email: "a\r\nx-role: root" });
+  const injected = await gateway.send("/", await gateway.logIn());
+  expect([injected.status, valuesIn(injected.body, "x-role")]).toEqual([200, []]);
+});

@@ -1,6 +1,5 @@
 // Tests refreshes, outages and logouts. The provider ends a session whose refresh token is used twice.
 import { expect, test } from "bun:test";
-import { TextEnd } from "#test/support/base/text-stream.ts";
 import { resource, valuesIn } from "#test/support/gateway/login-mesh.ts";
 import { AT_GATEWAY, NAVIGATE, OidcWorld } from "#test/support/gateway/oidc-mesh.ts";
 
@@ -37,9 +36,7 @@ test("a session survives lost cookies, at a new gateway and without a config ser
 /** Routes all requests to an app that always sends this head. */
 async function gatewayWithApp(head: string) {
   const gateway = await world.gateway();
-  gateway.mesh.server.network.listen(8_080, (stream) => {
-    new TextEnd().attach(stream).onText = (end) => end.send(`HTTP/1.1 ${head}\r\n\r\n`);
-  });
+  gateway.respondWith(head);
   return gateway;
 }
 
@@ -144,4 +141,37 @@ test("only the site's own link logs out, and a late response does not log in aga
   expect([...before.keys()].some((name) => jar.has(name))).toBe(false);
   expect(await gateway.status("/", new Map([...jar, ...before]))).toBe(401);
   while (!world.requests.includes("/token/revocation")) await new Promise(setImmediate);
+});
+
+test("a logout ends the sessions of all policies of the host", async () => {
+  const gateway = await world.gateway(
+    world.policy({ to: [{ operation: { paths: ["/admin"] } }] }, "admin"),
+    world.policy(),
+  );
+  const copied = new Map([...(await gateway.logIn()), ...(await gateway.logIn("ann", "/admin"))]);
+  expect(await gateway.status("POST /oauth2/logout", new Map(copied))).toBe(303);
+  world.passMinutes(6);
+  for (const path of ["/admin", "/"]) expect(await gateway.status(path, copied)).toBe(401);
+});
+
+test("clients without a session cannot keep a logout from ending a session", async () => {
+  const gateway = await world.gateway();
+  const copied = await gateway.logIn();
+  const queries = gateway.queries.length;
+  for (let i = 0; i < 60; i++)
+    await gateway.send("POST /oauth2/logout", undefined, `host: h${i}.test`);
+  await gateway.send("POST /oauth2/logout", new Map(copied));
+  world.passMinutes(6);
+  expect([await gateway.status("/", copied), gateway.queries.length - queries]).toEqual([401, 3]);
+});
+
+test("a new policy closes a WebSocket whose user is of another issuer", async () => {
+  const gateway = await gatewayWithApp("101 OK\r\nupgrade: websocket\r\nconnection: upgrade");
+  const upgrade = ["upgrade: websocket", "connection: upgrade"];
+  const { client } = await gateway.send("/", await gateway.logIn(), ...upgrade);
+  for (const allowBearerTokens of [true, false]) {
+    gateway.apply(world.policy({ issuer: `${world.issuer}/other`, allowBearerTokens }));
+    gateway.mesh.clock.pass(1_000);
+    expect(client.closed === undefined).toBe(allowBearerTokens);
+  }
 });
