@@ -19,8 +19,6 @@ const STOP_WITHOUT_BUFFER = 3;
 
 type Part = "headers" | "body" | "trailers";
 
-type Part = "headers" | "body" | "trailers";
-
 interface Flow {
   state: "open" | "queued" | "running" | "continuing" | "paused" | "done";
   isEnd: boolean;
