@@ -5,7 +5,6 @@ import { type Document, isMap, isNode, isScalar, isSeq, LineCounter, type Node }
 import { messageOf } from "#agent/base/errors.ts";
 import type { Problem } from "#agent/base/result.ts";
 import type { FieldPath } from "./empty-fields.ts";
-import { equivalentRateLimits } from "./extensions/envoy-rate-limits.ts";
 import { parseKubernetesYaml, valueOfDocument } from "./kubernetes-yaml.ts";
 import { checkResource } from "./parse-resource.ts";
 import { refOf, titleOf } from "./resource.ts";
@@ -39,18 +38,13 @@ export function readResources(text: string, file: string): ReadResources {
   const resources: ResourceDocument[] = [];
   const problems: Problem[] = [];
   const locations = new Map<string, (path: FieldPath) => string>();
-  const envoyFilters: RejectedFilter[] = [];
   documents.forEach((document, i) => {
     const locationOf = (offset: number): string => `${file}:${lines.linePos(offset).line}`;
-    const read = readDocument(document, locationOf, envoyFilters);
+    const read = readDocument(document, locationOf);
     resources.push(...read.resources);
     problems.push(...read.problems.map((p) => withDocumentNumber(p, i)).sort(byLine));
     for (const [title, at] of read.locations) locations.set(title, at);
   });
-  for (const [{ location }, yaml] of equivalentRateLimits(envoyFilters)) {
-    const reason = `replace the rate limit of this EnvoyFilter with:\n${yaml}`;
-    problems.push({ location, path: "", reason, severity: "error" });
-  }
   problems.push(...findDuplicates(resources, file));
   return { resources, problems, locations };
 }
@@ -72,17 +66,7 @@ const pathOfText = (text: string): FieldPath =>
     index === undefined ? (key ?? name ?? "") : Number(index),
   );
 
-interface RejectedFilter {
-  readonly document: unknown;
-  readonly location: string;
-}
-
-/** Adds the EnvoyFilters with a rejected patch to `envoyFilters`. */
-function readDocument(
-  document: Document,
-  locationOf: (offset: number) => string,
-  envoyFilters: RejectedFilter[],
-): ReadResources {
+function readDocument(document: Document, locationOf: (offset: number) => string): ReadResources {
   const broken = (offset: number, reason: string): Problem => ({
     location: locationOf(offset),
     path: "",
@@ -109,10 +93,7 @@ function readDocument(
   if (value === null) return NOTHING;
   const checked = itemsOf(value).map(([item, path]) => {
     const at = (inner: FieldPath) => locationOf(offsetOf(contents, [...path, ...inner]));
-    const result = checkResource(item, at);
-    if (result.problems.some((one) => /^spec\.configPatches\[\d+\]$/.test(one.path)))
-      envoyFilters.push({ document: item, location: at([]) });
-    return { ...result, at };
+    return { ...checkResource(item, at), at };
   });
   const accepted = checked.flatMap(({ resource, at }) =>
     resource === undefined ? [] : [{ resource, at }],
@@ -128,7 +109,7 @@ function readDocument(
  * Unwraps a `v1 List`, as printed by `kubectl get -o yaml` and `meshctl get -o json`, or a typed
  * list such as `VirtualServiceList`.
  */
-function itemsOf(value: unknown): (readonly [item: unknown, path: FieldPath])[] {
+export function itemsOf(value: unknown): (readonly [item: unknown, path: FieldPath])[] {
   if (typeof value === "object" && value !== null && "kind" in value && "items" in value) {
     const { kind, items } = value;
     if (typeof kind === "string" && kind.endsWith("List") && Array.isArray(items))

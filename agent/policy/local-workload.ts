@@ -2,7 +2,7 @@
 import type { ReadinessProbe } from "#agent/api/schema/probe.ts";
 import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
 import type { TaskLocations } from "#agent/base/task-mark.ts";
-import type { Authorization, OperationMatch } from "./authorization-rules.ts";
+import type { Authorization, ConditionMatch, OperationMatch } from "./authorization-rules.ts";
 import type { AppPool } from "./clusters.ts";
 import type { TokenRule } from "./jwt-rules.ts";
 import type { Labels } from "./match/labels.ts";
@@ -85,6 +85,10 @@ export interface RateLimit {
   readonly name: string;
   /** Any entry may match, and an empty list matches every request. */
   readonly to: readonly OperationMatch[];
+  /** All must match. A limit with conditions counts no datagrams. */
+  readonly when?: readonly ConditionMatch[] | undefined;
+  /** Names are in lower case. */
+  readonly denialHeaders?: readonly (readonly [name: string, value: string])[] | undefined;
   readonly byIdentity: boolean;
   readonly byAddress?: true | undefined;
   /** Lower case. */

@@ -4,9 +4,9 @@
 import { wildcardMatches } from "#agent/policy/match/hosts.ts";
 import { type Route, servicesIn, type Target, timeoutOf, UNMATCHED } from "./chains.ts";
 import type { Fields } from "./consul/fields.ts";
-import { type Advice, NO_ACTION } from "./consul/losses.ts";
 import { filled, labelOf, sorted } from "./draft.ts";
 import { credentialOf, readTlsLimits, type Site, writeListener } from "./gateways.ts";
+import { type Advice, NO_ACTION } from "./losses.ts";
 import { readLimits, type UpstreamLimits } from "./resolvers.ts";
 import {
   type Comparison,

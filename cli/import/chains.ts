@@ -3,8 +3,8 @@
 // https://developer.hashicorp.com/consul/docs/manage-traffic/discovery-chain
 import type { HttpMatchSpec } from "#agent/api/networking/http-match.ts";
 import type { Fields } from "./consul/fields.ts";
-import type { Advice } from "./consul/losses.ts";
 import { type Draft, durationText, filled, sorted } from "./draft.ts";
+import type { Advice } from "./losses.ts";
 import { type Resolver, readResolver } from "./resolvers.ts";
 import {
   type HeaderEdits,

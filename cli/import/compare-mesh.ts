@@ -6,8 +6,8 @@ import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { isSameProtocol } from "#agent/api/schema/port-protocol.ts";
 import type { AuthorizationPolicySpec } from "#agent/api/security/security.ts";
-import type { Advice, Loss } from "./consul/losses.ts";
 import { ORIGIN_LABEL } from "./draft.ts";
+import type { Advice, Loss } from "./losses.ts";
 import { NAMESPACE_POLICY } from "./policies.ts";
 import type { ExpectedService, Imported } from "./translate.ts";
 

@@ -3,9 +3,9 @@
 // https://developer.hashicorp.com/consul/docs/reference/config-entry/service-defaults
 import { MESH_CONFIG_NAME, ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import type { Fields } from "./consul/fields.ts";
-import { type Advice, NO_ACTION } from "./consul/losses.ts";
 import { type Draft, filled } from "./draft.ts";
 import { ANY_SERVICE } from "./intentions.ts";
+import { type Advice, NO_ACTION } from "./losses.ts";
 
 export const PROTOCOLS = ["", "tcp", "http", "http2", "grpc"] as const;
 type Protocol = Exclude<(typeof PROTOCOLS)[number], "">;

@@ -7,9 +7,9 @@ import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import { Entries } from "./consul/entries.ts";
 import type { ConsulInput } from "./consul/input.ts";
-import type { Advice, Loss } from "./consul/losses.ts";
+import type { Advice, Loss } from "./losses.ts";
 
-/** Set on every imported resource, with the value `consul`. */
+/** Set on every imported resource, with the value `consul` or `envoyfilter`. */
 export const ORIGIN_LABEL = "ironmesh.dev/imported-from";
 
 export interface ImportOptions {

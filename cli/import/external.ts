@@ -3,9 +3,9 @@
 // https://developer.hashicorp.com/consul/docs/reference/config-entry/terminating-gateway
 import { isAddress } from "#agent/api/schema/schema-parts.ts";
 import type { Fields } from "./consul/fields.ts";
-import { type Advice, NO_ACTION } from "./consul/losses.ts";
 import { type Draft, filled, sorted } from "./draft.ts";
 import { ANY_SERVICE, type Intentions, isAllow } from "./intentions.ts";
+import { type Advice, NO_ACTION } from "./losses.ts";
 
 export interface External {
   /** The hosts that clients use: those of its Destination, or the service's own. */

@@ -5,8 +5,8 @@
 import { ELSEWHERE } from "./consul/entries.ts";
 import type { Fields } from "./consul/fields.ts";
 import type { Verdict } from "./consul/input.ts";
-import { type Advice, NO_ACTION } from "./consul/losses.ts";
 import type { Draft } from "./draft.ts";
+import { type Advice, NO_ACTION } from "./losses.ts";
 import { readPermission } from "./permissions.ts";
 import type { Permission, RequestSet } from "./request-sets.ts";
 import type { Tokens } from "./tokens.ts";

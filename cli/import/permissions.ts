@@ -4,7 +4,7 @@
 import { conditionCapability, HEADER_CAPABILITY } from "#agent/api/schema/policy-values.ts";
 import type { Fields } from "./consul/fields.ts";
 import type { Verdict } from "./consul/input.ts";
-import type { Advice } from "./consul/losses.ts";
+import type { Advice } from "./losses.ts";
 import { type Condition, METHOD, PATH, type Permission, type RequestSet } from "./request-sets.ts";
 
 /**

@@ -23,8 +23,8 @@ import {
   type Upstream,
   type Verdict,
 } from "./consul/input.ts";
-import type { Loss } from "./consul/losses.ts";
 import { mayRefuse } from "./defaults.ts";
+import type { Loss } from "./losses.ts";
 import { loseRegistration } from "./sidecars.ts";
 
 const SERVICES_MAX = 20_000;

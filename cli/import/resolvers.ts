@@ -3,8 +3,8 @@
 // https://developer.hashicorp.com/consul/docs/reference/config-entry/service-resolver
 import { labels as labelsSchema } from "#agent/api/schema/schema-parts.ts";
 import type { Fields } from "./consul/fields.ts";
-import type { Advice } from "./consul/losses.ts";
 import { durationText, filled } from "./draft.ts";
+import type { Advice } from "./losses.ts";
 
 /** Selects the Workloads of a subset whose filter cannot be expressed as labels. */
 const SUBSET_LABEL = "consul-subset";

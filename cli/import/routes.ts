@@ -2,11 +2,11 @@
 // the same form.
 import { type Chains, type Route, servicesIn, type Target } from "./chains.ts";
 import type { Fields } from "./consul/fields.ts";
-import { NO_ACTION } from "./consul/losses.ts";
 import type { Defaults } from "./defaults.ts";
 import { type Draft, durationText, filled, sorted } from "./draft.ts";
 import type { External } from "./external.ts";
 import { ANY_SERVICE, type Intentions } from "./intentions.ts";
+import { NO_ACTION } from "./losses.ts";
 import { readLimits, type UpstreamLimits } from "./resolvers.ts";
 
 /** No service has this host (RFC 6761 6.4), so calls to it fail. */

@@ -3,8 +3,8 @@
 // https://developer.hashicorp.com/consul/docs/reference/proxy/connect-proxy
 
 import type { Fields } from "./consul/fields.ts";
-import type { Advice } from "./consul/losses.ts";
 import { EXTENSION, mayRefuse } from "./defaults.ts";
+import type { Advice } from "./losses.ts";
 
 const LOOPBACK = ["", "localhost", "127.0.0.1", "::1"];
 

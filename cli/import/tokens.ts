@@ -3,8 +3,8 @@
 // https://developer.hashicorp.com/consul/docs/reference/config-entry/jwt-provider
 
 import type { Fields } from "./consul/fields.ts";
-import { type Advice, NO_ACTION } from "./consul/losses.ts";
 import { type Draft, durationText, filled } from "./draft.ts";
+import { type Advice, NO_ACTION } from "./losses.ts";
 import type { Condition, RequestSet } from "./request-sets.ts";
 
 /** Policies split these claims into words, and Consul compares the whole text. */

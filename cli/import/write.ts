@@ -1,8 +1,8 @@
-// Formats the output of `meshctl resource import consul`: the resources as YAML, and the settings that could
+// Formats the output of `meshctl resource import`: the resources as YAML, and the settings that could
 // not be translated, each with its remedy.
 import { clean, cleanLines } from "#cli/output/output.ts";
 import { stringify } from "#cli/output/yaml-package.ts";
-import type { Loss } from "./consul/losses.ts";
+import type { Loss } from "./losses.ts";
 import type { ExpectedService, Imported } from "./translate.ts";
 
 /** Two lines: the loss, and the remedy. */
@@ -17,6 +17,17 @@ export function yamlOf({ resources, losses, services }: Imported, defaultVerdict
     `Written by \`meshctl resource import consul\`. Consul's default policy for intentions: ${defaultVerdict}.`,
     ...(services.length === 0 ? [] : ["", "These resources expect Workloads with:"]),
     ...services.map(serviceLine),
+  ];
+  return commentedYaml(head, resources, losses);
+}
+
+export function commentedYaml(
+  comments: readonly string[],
+  resources: readonly object[],
+  losses: readonly Loss[],
+): string {
+  const head = [
+    ...comments,
     ...(losses.length === 0 ? [] : ["", "Not translated:"]),
     ...losses.flatMap(lossLines),
   ].map((line) => `# ${line}`.trimEnd());

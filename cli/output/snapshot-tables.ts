@@ -248,6 +248,7 @@ function limitText(limit: RateLimit): string {
     `at most ${rateText(limit)}`,
     outboundHosts === undefined ? "" : `outbound to ${outboundHosts.join(", ")}`,
     to.length === 0 ? "" : `to ${to.map(fieldsText).join(" or ")}`,
+    limit.when === undefined ? "" : `when ${limit.when.map(fieldsText).join(" and ")}`,
     by.join("") === "" ? "" : `for each ${by.filter((one) => one !== "").join(" and ")}`,
   ];
   return parts.filter((part) => part !== "").join(" ");

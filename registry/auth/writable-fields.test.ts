@@ -17,7 +17,7 @@ attempts attributes audiences authority backendRef backendRefs backendRequest ba
 budgetInterval burst by bytes caCertCredentialName caCertCredentialNames caCertificateRefs caCertificates caCrl
 captureMode cases cipherSuites claim clientCertificate codes command connectTimeout connectionPool consecutive5xxErrors
 consecutiveErrors consecutiveGatewayErrors consecutiveLocalOriginFailures consistentHash contentType contentTypes cookie cors corsPolicy cost
-credentialName credentialNames customTags defaultEndpoint defaultValue delay delegate denominator derivePort descriptors destination
+credentialName credentialNames customTags defaultEndpoint defaultValue delay delegate denialHeaders denominator derivePort descriptors destination
 destinationSubnets directResponse disableSpanReporting disabled distribute domain dryRun duration egress enableIstioTags enabled encodings
 entries environment exact exec expect exportTo exposeHeaders expression external externalTracesPerSecond
 failover failoverPriority failureMode failureThreshold fault filter filters

@@ -3,7 +3,6 @@ import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { readResources } from "#agent/api/read-yaml.ts";
 import { readPatches } from "./envoy-patches.ts";
-import { equivalentRateLimits } from "./envoy-rate-limits.ts";
 import { pluginCodesOf } from "./plugin-resources.ts";
 
 const TYPE = "type.googleapis.com/envoy.extensions.filters.http";
@@ -61,17 +60,7 @@ test("an EnvoyFilter's Wasm filter yields its module, configuration and failure 
 });
 
 test.each([
-  [
-    "ExtAuthz\\) is not supported.*action: CUSTOM",
-    patch(`typed_config: {"@type": ${TYPE}.ext_authz.v3.ExtAuthz}`),
-  ],
-  [
-    "RequestAuthentication",
-    patch(`typed_config: {"@type": ${TYPE}.jwt_authn.v3.JwtAuthentication}`),
-  ],
-  ["\\(CLUSTER MERGE\\).*connectTimeout", patch("connect_timeout: 1s", "", "CLUSTER MERGE")],
-  ["--access-log on", patch("typed_config: {access_log: []}", "", "NETWORK_FILTER MERGE")],
-  ["native code", patch("name: envoy.extensions.filters.http.dynamic_modules")],
+  ["meshctl resource import envoyfilter", patch("connect_timeout: 1s", "", "CLUSTER MERGE")],
   ["operation must be", patch(SCRIPT, "", "HTTP_FILTER REPLACE")],
   ["after the router", patch(SCRIPT, "", "HTTP_FILTER INSERT_AFTER")],
   ["match.proxy is not supported", patch(SCRIPT, "proxy: {proxyVersion: x}")],
@@ -90,86 +79,12 @@ test.each([
   );
 });
 
-function printed(...filters: string[]) {
-  const [, yaml = ""] = errorsOf(filters.join("\n---\n")).split("with:\n");
-  expect(errorsOf(yaml)).toBe("");
-  return { yaml, specs: readResources(yaml, "printed").resources.map(({ spec }) => spec) };
-}
-const selector = { matchLabels: { app: "a" } };
-const BUCKET =
-  "stat_prefix: s, token_bucket: {max_tokens: 20, tokens_per_fill: 4, fill_interval: 60s}";
-const local = (value: string) => wrapped("local_ratelimit.v3.LocalRateLimit", value);
-
-test("a local rate limit on a route prints a valid RateLimit with the same buckets", () => {
-  const all = "{runtime_key: k, default_value: {numerator: 100, denominator: HUNDRED}}";
-  const login =
-    "descriptors: [{entries: [{key: header_match, value: login}], token_bucket: {max_tokens: 2, fill_interval: 120s}}]";
-  const actions = `[{header_value_match: {descriptor_value: login, headers: [{name: ":path", string_match: {prefix: /login}}]}}]`;
-  const config = local(`${BUCKET}, filter_enabled: ${all}, filter_enforced: ${all}, ${login}`);
-  const route = patch(
-    `route: {rate_limits: [{actions: ${actions}}]}, typed_per_filter_config: {envoy.filters.http.local_ratelimit: ${config}}`,
-    `context: SIDECAR_INBOUND, routeConfiguration: {vhost: {name: "inbound|http|9080", route: {action: ANY}}}`,
-    "HTTP_ROUTE MERGE",
-  );
-  const { specs, yaml } = printed(filter(patch(`typed_config: ${local("stat_prefix: s")}`), route));
-  const limits = [
-    {
-      name: "limit-1",
-      to: [{ operation: { ports: ["9080"] } }],
-      requests: 4,
-      per: "60s",
-      burst: 20,
-    },
-    {
-      name: "limit-2",
-      to: [{ operation: { ports: ["9080"], paths: ["/login*"] } }],
-      requests: 1,
-      per: "120s",
-      burst: 2,
-    },
-  ];
-  expect(specs).toEqual([{ selector, limits }]);
-  expect(yaml).not.toContain("Not translated");
-});
-
-test("a local rate limit that Envoy does not enforce prints a dry run, and names untranslated settings", () => {
-  const { specs, yaml } = printed(
-    filter(patch(`typed_config: ${local(`${BUCKET}, status: {code: 503}`)}`)),
-  );
-  expect(specs).toMatchObject([{ limits: [{ dryRun: true }] }]);
-  expect(yaml).toMatch(/for 0 % of requests.*\n# Not translated: .*status/);
-});
-
-test("a global rate limit in two documents prints one valid RateLimit and its provider", () => {
-  const service = `{grpc_service: {envoy_grpc: {cluster_name: "outbound|8081||rls.default.svc.cluster.local"}}, transport_api_version: V3}`;
-  const first = filter(
-    patch(
-      `typed_config: {"@type": ${TYPE}.ratelimit.v3.RateLimit, domain: shop, failure_mode_deny: true, timeout: 10s, rate_limit_service: ${service}}`,
-    ),
-  );
-  const actions = `[{request_headers: {header_name: ":path", descriptor_key: PATH}}, {remote_address: {}}, {generic_key: {descriptor_value: v}}]`;
-  const second = filter(
-    patch(`rate_limits: [{actions: ${actions}}]`, "context: GATEWAY", "VIRTUAL_HOST MERGE"),
-  );
-  const entries = [
-    { key: "PATH", header: ":path" },
-    { key: "remote_address", address: true },
-    { key: "generic_key", value: "v" },
-  ];
-  const envoyRateLimit = {
-    service: "rls.default.svc.cluster.local",
-    port: 8081,
-    timeout: "10s",
-    failOpen: false,
-  };
-  expect(printed(first, second).specs).toEqual([
-    {
-      selector,
-      external: { provider: { name: "ratelimit" }, domain: "shop", descriptors: [{ entries }] },
-    },
-    { extensionProviders: [{ name: "ratelimit", envoyRateLimit }] },
+test("a plug-in before ext_authz gets a warning", () => {
+  const match =
+    "listener: {filterChain: {filter: {subFilter: {name: envoy.filters.http.ext_authz}}}}";
+  expect(readResources(filter(patch(SCRIPT, match)), "f").problems).toMatchObject([
+    { severity: "warning", reason: expect.stringContaining("after external authorization") },
   ]);
-  for (const half of [first, second]) expect(printed(half).yaml).toContain("only a part");
 });
 
 test("the readers of patches throw for no value", () => {
@@ -203,7 +118,6 @@ test("the readers of patches throw for no value", () => {
   fc.assert(
     fc.property(one as fc.Arbitrary<unknown>, (written) => {
       readPatches([written]);
-      equivalentRateLimits([{ document: { spec: { configPatches: [written] } } }]);
     }),
     { examples },
   );

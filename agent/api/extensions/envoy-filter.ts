@@ -1,10 +1,9 @@
 // Schema of Istio's EnvoyFilter. The mesh runs no Envoy, so only plug-ins are accepted
-// (envoy-patches.ts). The error for any other patch names the equivalent feature.
+// (envoy-patches.ts). cli/import/envoy/ translates the other patches.
 import * as z from "zod";
 import { across, fields, labels, nonEmptyList } from "#agent/api/schema/schema-parts.ts";
 import { checkSelectorOrTargets, targetRefs } from "#agent/api/schema/target-refs.ts";
-import { rejectionOf } from "./envoy-advice.ts";
-import { readPatches } from "./envoy-patches.ts";
+import { IMPORT_ADVICE, readPatches } from "./envoy-patches.ts";
 import { priority } from "./traffic-extension.ts";
 
 const envoyFilterSpec = fields({
@@ -28,7 +27,8 @@ const envoyFilterSpec = fields({
   across((spec, report) => {
     checkSelectorOrTargets({ ...spec, selector: spec.workloadSelector }, report);
     const { others, findings } = readPatches(spec.configPatches);
-    for (const i of others) report(rejectionOf(spec.configPatches[i]), "configPatches", i);
+    for (const i of others)
+      report(`adds no Lua or Wasm filter: ${IMPORT_ADVICE}`, "configPatches", i);
     for (const { severity, reason, path } of findings)
       if (severity === "error") report(reason, ...path);
   }),
@@ -38,5 +38,5 @@ export type EnvoyFilterSpec = z.infer<typeof envoyFilterSpec>;
 export const envoyFilterSchema = {
   spec: envoyFilterSpec,
   description:
-    "Runs the Lua and Wasm filters of an existing Istio mesh as plug-ins. Any other patch is rejected, and the error names the resource to write instead. Only admins may write it. Write a TrafficExtension for a new plug-in.",
+    "Runs the Lua and Wasm filters of an existing Istio mesh as plug-ins. Any other patch is rejected: [translate it](../tasks/from-envoyfilters.md) into other resources. Only admins may write it. Write a TrafficExtension for a new plug-in.",
 };

@@ -6,7 +6,10 @@ import { LUA, readFilterCode, WASM } from "./envoy-plugins.ts";
 import type { PluginCode } from "./plugin-code.ts";
 import { ProtoMessage } from "./proto-json.ts";
 
-const CONTEXTS = ["ANY", "SIDECAR_INBOUND", "SIDECAR_OUTBOUND", "GATEWAY"] as const;
+/** Follows the reason for which a patch is rejected. */
+export const IMPORT_ADVICE = "translate it with `meshctl resource import envoyfilter FILE`";
+
+export const CONTEXTS = ["ANY", "SIDECAR_INBOUND", "SIDECAR_OUTBOUND", "GATEWAY"] as const;
 
 export interface FilterPatch {
   readonly is: "filter";
@@ -37,7 +40,7 @@ const BUILT_IN_FILTERS = new Map<string, string | undefined>([
   [JWT_FILTER, JWT_FILTER],
   ["istio_authn", JWT_FILTER],
   [RBAC_FILTER, RBAC_FILTER],
-  ...["cors", "fault", "grpc_stats", "grpc_web"].flatMap((name) =>
+  ...["cors", "fault", "grpc_stats", "grpc_web", "ratelimit", "local_ratelimit"].flatMap((name) =>
     [`envoy.${name}`, `envoy.filters.http.${name}`].map((one) => [one, STATS_FILTER] as const),
   ),
   ["istio.alpn", STATS_FILTER],
@@ -66,7 +69,11 @@ export function readPatches(configPatches: readonly unknown[] = []): ReadPatches
     read.patches.push(patch);
     read.findings.push(...root.findings);
     for (const path of root.unread())
-      read.findings.push({ path, reason: "is not supported: remove it", severity: "error" });
+      read.findings.push({
+        path,
+        reason: `is not supported: remove it, or ${IMPORT_ADVICE}`,
+        severity: "error",
+      });
   }
   return read;
 }
@@ -80,13 +87,9 @@ function readPatch(root: ProtoMessage): Patch | undefined {
   const value = patch.message("value");
   const name = value.text("name") ?? "";
   const context = match.oneOf("context", CONTEXTS) ?? "ANY";
-  match.unsupported(
-    ["proxy"],
-    "agents have no Istio version or metadata. Keep one variant of the patch, without `proxy`",
-  );
   if (applyTo === "CLUSTER" && patch.text("operation") === "ADD") {
     match.withoutEffect(["cluster"], "Istio ignores it for ADD too");
-    return { is: "cluster", name, ...readCluster(value) };
+    return { is: "cluster", name, ...readClusterAddress(value) };
   }
   const code = readFilterCode(value);
   if (applyTo === "EXTENSION_CONFIG" && code !== undefined) {
@@ -124,7 +127,6 @@ function readPosition(listener: ProtoMessage, patch: ProtoMessage) {
   const chain = listener.message("filter_chain");
   const filter = chain.message("filter");
   listener.unsupported(["name", "port_name"], "write `portNumber`");
-  chain.unsupported(["sni"], "test the server name or `:authority` in the plug-in");
   filter.oneOf("name", [
     "envoy.filters.network.http_connection_manager",
     "envoy.http_connection_manager",
@@ -148,6 +150,11 @@ function readPosition(listener: ProtoMessage, patch: ProtoMessage) {
   if (operation === "INSERT_FIRST") return { port, neighbour: undefined, isAfter: false };
   const neighbour = BUILT_IN_FILTERS.has(named ?? "") ? BUILT_IN_FILTERS.get(named ?? "") : named;
   const isAfter = operation === "INSERT_AFTER";
+  if (!isAfter && named?.endsWith(".ext_authz"))
+    filter.withoutEffect(
+      ["sub_filter"],
+      "plug-ins run after external authorization, so the authorizer sees none of their changes",
+    );
   if (isAfter && (named === undefined || neighbour === ROUTER_FILTER))
     patch.reject(
       "operation",
@@ -167,15 +174,12 @@ const CLUSTER_SETTINGS = [
   "typed_extension_protocol_options",
 ];
 
-function readCluster(cluster: ProtoMessage): { host: string; port: number } {
+/** Reads an added cluster, except for its TLS settings. */
+export function readClusterAddress(cluster: ProtoMessage): { host: string; port: number } {
   cluster.oneOf("type", ["STRICT_DNS", "LOGICAL_DNS", "STATIC"]);
   cluster.withoutEffect(
     CLUSTER_SETTINGS,
     "calls follow the target's service and its DestinationRule",
-  );
-  cluster.unsupported(
-    ["transport_socket", "tls_context"],
-    "write `tls` in a DestinationRule for the target",
   );
   const assignment = cluster.message("load_assignment");
   assignment.text("cluster_name");

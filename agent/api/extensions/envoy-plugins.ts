@@ -22,10 +22,6 @@ export function readFilterCode(filter: ProtoMessage): PluginCode | undefined {
 }
 
 function readLua(lua: ProtoMessage): PluginCode {
-  lua.unsupported(
-    ["source_codes"],
-    "write one script in `default_source_code`, and test `:path` in it",
-  );
   lua.withoutEffect(["stat_prefix"], "metrics name the resource");
   const [holder, name] = lua.has("default_source_code")
     ? [lua.message("default_source_code"), "inline_string"]

@@ -13,7 +13,7 @@ export class ProtoMessage {
   readonly findings: Finding[];
   readonly #value: Mapping;
   readonly #read = new Set<string>();
-  readonly #children: ProtoMessage[] = [];
+  readonly #children = new Map<string, ProtoMessage>();
 
   constructor(value: unknown, path: SpecPath = [], findings: Finding[] = []) {
     this.path = path;
@@ -56,6 +56,32 @@ export class ProtoMessage {
       : this.reject(name, `must be a whole number from 0 to ${max}`);
   }
 
+  flag(name: string): boolean | undefined {
+    return this.oneOf(name, [true, false]);
+  }
+
+  texts(name: string): string[] {
+    const value = this.value(name) ?? [];
+    if (Array.isArray(value) && value.every((item) => typeof item === "string")) return value;
+    return this.reject(name, "must be a list of texts") ?? [];
+  }
+
+  /** The names of the fields, or the keys of a map. */
+  keys(): string[] {
+    return Object.keys(this.#value);
+  }
+
+  /** Returns a message as it is written. All of its fields count as read. */
+  copy(name: string): unknown {
+    this.#children.delete(JSON.stringify(this.pathOf(name)));
+    return this.value(name);
+  }
+
+  /** The nested message at a path such as `listener.filter_chain`. */
+  at(path: string): ProtoMessage {
+    return path.split(".").reduce((parent: ProtoMessage, name) => parent.message(name), this);
+  }
+
   oneOf<const T>(name: string, values: readonly T[]): T | undefined {
     const value = this.value(name) as T | undefined;
     return value === undefined || values.includes(value)
@@ -89,8 +115,9 @@ export class ProtoMessage {
   }
 
   #child(value: unknown, path: SpecPath): ProtoMessage {
-    const child = new ProtoMessage(value, path, this.findings);
-    this.#children.push(child);
+    const id = JSON.stringify(path);
+    const child = this.#children.get(id) ?? new ProtoMessage(value, path, this.findings);
+    this.#children.set(id, child);
     return child;
   }
 
@@ -122,7 +149,7 @@ export class ProtoMessage {
       ...Object.keys(this.#value)
         .filter((key) => !this.#read.has(key) && this.#value[key] !== null)
         .map((key) => [...this.path, key]),
-      ...this.#children.flatMap((child) => child.unread()),
+      ...[...this.#children.values()].flatMap((child) => child.unread()),
     ];
   }
 }

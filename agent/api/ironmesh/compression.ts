@@ -14,7 +14,7 @@ import { selector } from "#agent/api/security/security.ts";
 import { requestSelection } from "./request-selection.ts";
 
 /** Encoders run on the data threads. Higher levels can block one for tens of milliseconds. */
-const LEVEL_MAX = 6;
+export const LEVEL_MAX = 6;
 const NAME = "[a-z0-9][a-z0-9!#$&^_.+-]{0,126}"; // RFC 6838 4.2
 const CONTENT_TYPE = new RegExp(`^(?:${NAME}/(?:${NAME}|\\*)|\\*\\+${NAME})$`);
 

@@ -9,7 +9,7 @@ import {
   nonEmpty,
   nonEmptyList,
 } from "#agent/api/schema/schema-parts.ts";
-import { operation } from "#agent/api/security/security.ts";
+import { condition, operation } from "#agent/api/security/security.ts";
 import { providerService } from "#agent/api/telemetry/provider-service.ts";
 
 const HEADER = /^(?:[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,128}|:(?:path|method|authority|scheme))$/;
@@ -18,6 +18,19 @@ const CLAIM = /^(?:[^[\]\s]{1,128}|(?:\[[^[\]\s]{1,128}\]){1,8})$/;
 export const claimName = z
   .string()
   .regex(CLAIM, { error: "must be the name of a claim, or `[A][B]` for claim B inside A" });
+export const limitConditions = nonEmptyList(
+  condition.check(
+    across(({ key }, report) => {
+      if (key === "connection.sni")
+        report("is not available in a RateLimit: match `hosts` in `to`", "key");
+    }),
+  ),
+)
+  .max(64)
+  .optional()
+  .describe(
+    "Further conditions on HTTP requests, as in a DENY AuthorizationPolicy, but without `connection.sni`. All must match. Default: none.",
+  );
 const text = z.string().min(1).max(256);
 const flag = z.literal(true, { error: "must be true, or left out" }).optional();
 
@@ -60,6 +73,7 @@ const descriptor = fields({
   )
     .optional()
     .describe("Requests that have this descriptor. Any entry may match. Default: every request."),
+  when: limitConditions,
   entries: nonEmptyList(entry)
     .max(8)
     .describe(

@@ -4,6 +4,7 @@
 
 import * as z from "zod";
 import { milliseconds, parsePeriod } from "#agent/api/schema/duration.ts";
+import { editableHeader } from "#agent/api/schema/http-fields.ts";
 import {
   across,
   atLeast,
@@ -16,10 +17,10 @@ import {
   uniqueNames,
 } from "#agent/api/schema/schema-parts.ts";
 import { operation, selector } from "#agent/api/security/security.ts";
-import { claimName, externalRateLimit } from "./external-rate-limit.ts";
+import { claimName, externalRateLimit, limitConditions } from "./external-rate-limit.ts";
 
 /** Maximum bucket size in tokens, because buckets use 32-bit arithmetic. */
-const BURST_MAX = 1_000_000;
+export const BURST_MAX = 1_000_000;
 /** Maximum time to refill an empty bucket, which bounds how long a client is tracked. */
 const REFILL_MS_MAX = 86_400_000;
 const HEADER_NAME = /^[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,128}$/;
@@ -76,6 +77,21 @@ const by = fields({
   }),
 );
 
+const denialHeader = fields({
+  name: editableHeader
+    .refine(
+      (name) => name.length <= 128 && !/^(?:content-|grpc-|x-ironmesh-|x-envoy-)/i.test(name),
+      { error: "is too long, or is reserved for the agent: choose another name" },
+    )
+    .describe("Name of the header."),
+  value: z
+    .string()
+    .regex(/^[!-~](?:[ -~]{0,254}[!-~])?$/, {
+      error: "must be 1 to 256 printable ASCII characters",
+    })
+    .describe("A fixed text."),
+});
+
 const limitFields = fields({
   name: dnsLabel.describe(
     "Name of the limit in responses, logs and `ironmesh_rate_limited_total`.",
@@ -98,6 +114,7 @@ const limitFields = fields({
     .describe(
       "Requests that count against the limit. Any entry may match. An operation with only ports also counts datagrams. Default: every request, and every datagram on UDP ports.",
     ),
+  when: limitConditions,
   by: by
     .optional()
     .describe(
@@ -131,6 +148,12 @@ const limitFields = fields({
     .describe(
       "Sets `x-ratelimit-limit`, `-remaining` and `-reset` on every response. Of several limits, the one with the fewest remaining tokens is reported. Default: only on a 429.",
     ),
+  denialHeaders: nonEmptyList(denialHeader)
+    .max(8)
+    .optional()
+    .describe(
+      "Headers of this limit's 429. They replace `retry-after` or an `x-ratelimit-*` header of the same name. Default: none.",
+    ),
   failureMode: z
     .enum(["DENY", "ALLOW"])
     .optional()
@@ -159,6 +182,8 @@ const limit = limitFields.check(
     for (const key of ["address", "claim"] as const)
       if (given.outbound !== undefined && given.by?.[key] !== undefined)
         report("is not available with `outbound`: use identity or header", "by", key);
+    if (given.outbound && given.when?.some(({ key }) => !key.startsWith("request.headers[")))
+      report("can test only `request.headers` with `outbound`", "when");
     const per = parsePeriod(given.per ?? "1s");
     if (per.ok)
       (given.scope === "MESH" ? checkMeshScope : checkHostScope)(given, per.value, report);

@@ -159,7 +159,7 @@ const KEYS = [
 ];
 const KEYS_NOT_YET = /^experimental\..+$/;
 
-const condition = fields({
+export const condition = fields({
   key: z
     .string()
     .check(across(knownKey))

@@ -255,7 +255,12 @@ const limitSteps = (limits: readonly RateLimit[], input: ExplainInput): ExplainS
     .filter(({ outboundHosts }) => outboundHosts === undefined)
     .map((limit): ExplainStep => {
       const { policy, path } = limitPath(limits, limit.name);
-      const rule = traceRule({ from: [], to: limit.to, when: [] }, path, input, "deny");
+      const rule = traceRule(
+        { from: [], to: limit.to, when: limit.when ?? [] },
+        path,
+        input,
+        "deny",
+      );
       return {
         kind: "RateLimit",
         name: policy,

@@ -119,7 +119,7 @@ export function readAlternatives(
 }
 
 /** All conditions must match, so dropping an unknown one only widens the rule. */
-function readConditions(
+export function readConditions(
   list: unknown,
   reader: DocumentReader,
   path: FieldPath,

@@ -1,7 +1,7 @@
 // Fail-closed forms of PeerAuthentication, the limits, MeshConfig and a Workload's process selector.
 import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
 import { isPortText } from "#agent/api/schema/policy-values.ts";
-import { denyAll, readAlternatives, readSelector } from "./closed-authorization.ts";
+import { denyAll, readAlternatives, readConditions, readSelector } from "./closed-authorization.ts";
 import { DocumentReader, type FieldPath } from "./document-reader.ts";
 import { REPORTING_FIELDS } from "./enforced-fields.ts";
 
@@ -93,7 +93,8 @@ function isExternalKnown(external: unknown, reader: DocumentReader, path: FieldP
   if (provider !== undefined) readAll(provider, path.in("provider"), "name");
   listAt(descriptors, path.in("descriptors")).forEach((descriptor, i) => {
     const at = path.in("descriptors").item(i);
-    const { to, entries } = readAll(descriptor, at, "entries");
+    const { to, when, entries } = readAll(descriptor, at, "entries");
+    readConditions(when, reader, at.in("when"));
     readAlternatives(to, "operation", reader, at.in("to"));
     for (const [k, entry] of listAt(entries, at.in("entries")).entries())
       readAll(entry, at.in("entries").item(k), "key");
@@ -101,19 +102,33 @@ function isExternalKnown(external: unknown, reader: DocumentReader, path: FieldP
   return reader.count === before;
 }
 
+function areHeadersKnown(headers: unknown, reader: DocumentReader, path: FieldPath): boolean {
+  const before = reader.count;
+  for (const [i, header] of reader.nonEmptyList(headers, path).entries()) {
+    const { name, value } = reader.read(header, path.item(i));
+    if (reader.count === before && !(name && value)) reader.note(path.item(i));
+  }
+  return reader.count === before;
+}
+
 function readLimit(limit: unknown, reader: DocumentReader, path: FieldPath): Mapping {
   const before = reader.count;
-  const { name, to, by, outbound, ...numbers } = reader.read(limit, path);
+  const { name, to, when, denialHeaders, by, outbound, ...numbers } = reader.read(limit, path);
   if (numbers["cost"] !== undefined) reader.read(numbers["cost"], path.in("cost"));
   const called = outbound === undefined ? {} : reader.read(outbound, path.in("outbound"));
   if (numbers["requests"] === undefined && reader.count === before)
     reader.note(path.in("requests"));
   const areNumbersKnown = reader.count === before;
   const operations = readAlternatives(to, "operation", reader, path.in("to"));
+  const conditions = readConditions(when, reader, path.in("when"));
+  const hasHeaders =
+    denialHeaders !== undefined && areHeadersKnown(denialHeaders, reader, path.in("denialHeaders"));
   const apart = by === undefined ? {} : reader.read(by, path.in("by"));
   return {
     name: name ?? "unknown",
     ...(operations === undefined ? {} : { to: operations }),
+    ...(conditions === undefined ? {} : { when: conditions }),
+    ...(hasHeaders ? { denialHeaders } : {}),
     ...(Object.keys(apart).length === 0 ? {} : { by: apart }),
     ...(called["hosts"] === undefined ? {} : { outbound: called }),
     ...(areNumbersKnown ? numbers : CLOSED_LIMIT),

@@ -49,7 +49,7 @@ const CONDITION_KEYS = [
  * load balancer. The others have a form that checks the whole value (value-forms.ts).
  */
 const OVERRIDES: readonly (readonly [path: RegExp, form: FieldForm])[] = [
-  [/^AuthorizationPolicy\.rules\.when\.key$/, CONDITION_KEYS],
+  [/\.when\.key$/, CONDITION_KEYS],
   [/\.operation\.(paths|notPaths)$/, "paths"],
   [/\.source\.(serviceAccounts|notServiceAccounts)$/, "accounts"],
   [/^BodyLimit\.(rules\.)?maxSize$/, "sizeLimit"],

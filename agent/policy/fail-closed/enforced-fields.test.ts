@@ -41,7 +41,7 @@ test("schema-fields.ts is up to date: run `npm run generate`", () => {
 // you update this name: test that the field changes traffic. If the old set was released, add it to
 // FIELD_SETS. See docs/development/adding-a-field.md.
 test("the announced fields change only on purpose", () => {
-  expect(OWN_FIELD_SET).toBe("fields@8010e8a7");
+  expect(OWN_FIELD_SET).toBe("fields@516cc147");
 });
 
 test("an unknown field set grants no fields", () => {
@@ -72,12 +72,20 @@ test("the list has exactly the fields and values that the schemas of security-re
     const shape = z.toJSONSchema(KIND_SCHEMAS[kind].spec, options) as Shape;
     return schemaWords(shape, kind);
   });
-  // The schema validates this key with a function, while the list enumerates its values.
-  const key = "AuthorizationPolicy.rules.when.key";
+  // The schema validates these keys with a function, while the list enumerates their values.
+  const keys = [
+    "AuthorizationPolicy.rules.when.key",
+    "RateLimit.limits.when.key",
+    "RateLimit.external.descriptors.when.key",
+  ];
   // The server resolves this field, and no agent receives it: registry/model/selected-hosts.test.ts.
   const resolved = "Workload.hostSelector";
   expect(accepted.sort()).toEqual(
-    [...fields.filter((word) => !word.startsWith(`${key}=`)), key, resolved].sort(),
+    [
+      ...fields.filter((word) => !keys.some((key) => word.startsWith(`${key}=`))),
+      ...keys,
+      resolved,
+    ].sort(),
   );
 });
 

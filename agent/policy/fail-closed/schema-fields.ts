@@ -493,6 +493,11 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     paths: "paths",
     notPaths: "paths",
   },
+  "RateLimit.limits.when": {
+    key: ["request.headers[NAME]","request.headers[:authority]","request.auth.claims[NAME]","connection.sni","destination.ip","destination.port","remote.ip","request.auth.audiences","request.auth.presenter","request.auth.principal","source.ip","source.namespace","source.principal","source.serviceAccount","source.trustDomain"],
+    values: "texts",
+    notValues: "texts",
+  },
   "RateLimit.limits.by": {
     identity: "true",
     address: "true",
@@ -501,6 +506,10 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
   },
   "RateLimit.limits.cost": {
     responseHeader: "text",
+  },
+  "RateLimit.limits.denialHeaders": {
+    name: "text",
+    value: "text",
   },
   "RateLimit.external.provider": {
     name: "text",
@@ -519,6 +528,11 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     notMethods: "texts",
     paths: "paths",
     notPaths: "paths",
+  },
+  "RateLimit.external.descriptors.when": {
+    key: ["request.headers[NAME]","request.headers[:authority]","request.auth.claims[NAME]","connection.sni","destination.ip","destination.port","remote.ip","request.auth.audiences","request.auth.presenter","request.auth.principal","source.ip","source.namespace","source.principal","source.serviceAccount","source.trustDomain"],
+    values: "texts",
+    notValues: "texts",
   },
   "RateLimit.external.descriptors.entries": {
     key: "text",

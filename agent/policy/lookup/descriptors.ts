@@ -1,11 +1,11 @@
 // The compiled `external` part of a RateLimit, and the descriptors that it derives from a request.
 import { unreachable } from "#agent/base/assert.ts";
-import type { OperationMatch } from "#agent/policy/authorization-rules.ts";
+import type { ConditionMatch, OperationMatch } from "#agent/policy/authorization-rules.ts";
 import type { AuthzInput } from "#agent/policy/authz/attributes.ts";
 import { matchesOperations } from "#agent/policy/authz/authorize.ts";
 import { clientAddress } from "#agent/policy/authz/client-address.ts";
 import type { RequestView } from "#agent/policy/request-view.ts";
-import { claimText } from "./rate-limits.ts";
+import { claimText, meetsConditions } from "./rate-limits.ts";
 
 /** Keeps a check below gRPC's limit of 4 MiB. A client must not be able to make its check fail. */
 const VALUE_CHARS_MAX = 2_048;
@@ -32,6 +32,7 @@ export interface ExternalRateLimit {
   readonly domain: string;
   readonly descriptors: readonly {
     readonly to: readonly OperationMatch[];
+    readonly when?: readonly ConditionMatch[];
     readonly entries: readonly DescriptorEntry[];
   }[];
   /** App ports of rate limit and ext_authz providers. */
@@ -48,7 +49,8 @@ type Descriptor = (readonly [key: string, value: string])[];
  * line each yield a descriptor. The values can hold secrets, and must not be logged.
  */
 export function descriptorsOf({ descriptors }: ExternalRateLimit, input: Input): Descriptor[] {
-  return descriptors.flatMap(({ to, entries }) => {
+  return descriptors.flatMap(({ to, when, entries }) => {
+    if (when && !meetsConditions(when, input)) return [];
     if (!matchesOperations(to, input.caller, input.destination, input.request)) return [];
     const lists = entries.map((entry) => valuesOf(entry, input));
     if (lists.some(([first]) => first === undefined)) return [];

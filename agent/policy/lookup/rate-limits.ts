@@ -1,8 +1,9 @@
 // Evaluates compiled RateLimits of both scopes: the bucket that a request uses, and a limit's
 // description.
 import { networkOf } from "#agent/base/net/ip-text.ts";
-import type { OperationMatch } from "#agent/policy/authorization-rules.ts";
+import type { ConditionMatch, OperationMatch } from "#agent/policy/authorization-rules.ts";
 import type { AuthzInput } from "#agent/policy/authz/attributes.ts";
+import { conditionMatches } from "#agent/policy/authz/clauses.ts";
 import { clientAddress } from "#agent/policy/authz/client-address.ts";
 import { claimAt, type EndUser, isNumberClaim } from "#agent/policy/end-user.ts";
 import type { RateLimit } from "#agent/policy/local-workload.ts";
@@ -32,6 +33,11 @@ export function bucketKey(limit: RateLimit, input: AuthzInput): string {
   const header = byHeader === undefined ? undefined : request && onlyValue(request, byHeader);
   return `${identity}\n${line(address)}\n${line(claim)}\n${line(issuer)}\n${line(header)}`;
 }
+
+/** Evaluates a limit's `when` like that of a DENY rule, so a repeated header does not avoid the limit. */
+export const meetsConditions = (when: readonly ConditionMatch[], input: AuthzInput): boolean =>
+  input.request !== undefined &&
+  when.every((condition) => conditionMatches(condition, input, "deny"));
 
 const ISSUER = ["iss"];
 

@@ -63,11 +63,14 @@ export const excessCounter = (
 
 export function rateLimitedReply(limit: RateLimit, waitMs: number): LocalReply {
   const seconds = Math.max(1, Math.ceil(waitMs / 1_000));
-  const reply = localReply(FAILURES.rate_limited, [
+  const { denialHeaders = [] } = limit;
+  const standard: HeaderField[] = [
     ["retry-after", String(seconds)],
     NO_RETRY_FIELD,
     ...limitFields(limit, 0, seconds),
-  ]);
+  ];
+  const kept = standard.filter(([name]) => !denialHeaders.some(([own]) => own === name));
+  const reply = localReply(FAILURES.rate_limited, [...kept, ...denialHeaders]);
   return { ...reply, body: `${reply.body} (${limit.name})\n` };
 }
 

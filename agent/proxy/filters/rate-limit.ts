@@ -12,7 +12,12 @@ import type { AuthzInput, ReachedPort } from "#agent/policy/authz/attributes.ts"
 import { matchesOperations } from "#agent/policy/authz/authorize.ts";
 import { clientAddress } from "#agent/policy/authz/client-address.ts";
 import type { RateLimit } from "#agent/policy/local-workload.ts";
-import { bucketKey, coversService, namesPortsOnly } from "#agent/policy/lookup/rate-limits.ts";
+import {
+  bucketKey,
+  coversService,
+  meetsConditions,
+  namesPortsOnly,
+} from "#agent/policy/lookup/rate-limits.ts";
 import type { Caller, RequestView } from "#agent/policy/request-view.ts";
 import type { Inbound } from "#agent/proxy/context/arrival.ts";
 import type { ChainRequest, FilterResponse } from "#agent/proxy/context/http-filter.ts";
@@ -109,7 +114,8 @@ class Limit {
   }
 
   counts(caller: Caller, reached: ReachedPort, request: RequestView | undefined): boolean {
-    const { to } = this.config;
+    const { to, when } = this.config;
+    if (when && !meetsConditions(when, { caller, destination: reached, request })) return false;
     if (!coversService(this.config, reached.service)) return false;
     if (request !== undefined || to.length === 0)
       return matchesOperations(to, caller, reached, request);

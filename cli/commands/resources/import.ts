@@ -1,5 +1,5 @@
-// Implements `meshctl resource import consul`: translates Consul's config entries and intentions into
-// resources, and lists the losses.
+// Implements `meshctl resource import`: translates Consul's config entries or Istio's EnvoyFilters
+// into resources, and lists the losses.
 import { type Command, Option } from "commander";
 import { EXIT_FAILED, usage } from "#cli/base/failure.ts";
 import {
@@ -9,15 +9,41 @@ import {
   contextOption,
   filenameOption,
   type OptionsOf,
+  recursiveOption,
 } from "#cli/client/command-context.ts";
+import { FileListing } from "#cli/commands/file-listing.ts";
+import { printProblems, readText } from "#cli/commands/resource-files.ts";
 import { examples } from "#cli/help/help.ts";
 import type { ConsulInput } from "#cli/import/consul/input.ts";
-import { changesTraffic, inOrder } from "#cli/import/consul/losses.ts";
+import { changesTraffic, inOrder, type Loss } from "#cli/import/losses.ts";
 import { jsonText } from "#cli/output/output.ts";
 
 type Rename = readonly [old: string, name: string];
 
 const LABEL = /^[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?$/;
+
+const acceptLossesOption = () =>
+  new Option("--accept-losses", "exit with 0 even if untranslated fields affect traffic");
+const formatOption = () =>
+  new Option(
+    "-o, --output <format>",
+    "output format, where JSON also lists the untranslated fields",
+  )
+    .choices(["yaml", "json"])
+    .default("yaml");
+
+const defineEnvoyFilter = (parent: Command) =>
+  parent
+    .command("envoyfilter")
+    .summary("translate Istio's EnvoyFilters")
+    .description(
+      "Translates EnvoyFilters into resources, and lists each field that it cannot translate. Other documents pass through. Give all related files at once, with the VirtualServices, Workloads and MeshConfig that the patches affect. It needs no server and changes nothing. Exits with 1 if an untranslated field affects traffic.",
+    )
+    .argument("[files...]", "files or directories to read, like -f")
+    .addOption(acceptLossesOption())
+    .addOption(formatOption())
+    .addOption(filenameOption())
+    .addOption(recursiveOption());
 
 const defineConsul = (parent: Command) =>
   parent
@@ -44,15 +70,8 @@ const defineConsul = (parent: Command) =>
     .option("--rename <old=new>", "rename a service; repeatable", renameOf)
     .option("--datacenter <name>", "datacenter to import (default: that of the Consul agent)")
     .option("--server", "compare the result with the config server's Workloads and resources")
-    .option("--accept-losses", "exit with 0 even if untranslated fields affect traffic")
-    .addOption(
-      new Option(
-        "-o, --output <format>",
-        "output format, where JSON also lists the untranslated fields",
-      )
-        .choices(["yaml", "json"])
-        .default("yaml"),
-    )
+    .addOption(acceptLossesOption())
+    .addOption(formatOption())
     .addOption(filenameOption())
     .addOption(contextOption());
 type CommandOptions = OptionsOf<typeof defineConsul>;
@@ -68,7 +87,47 @@ export const addImport: AddCommand = (program, cli) => {
     "meshctl resource import consul -f config-entries/ --default-policy deny > from-consul.yaml",
     "meshctl resource import consul -o json | jq .losses",
   );
+  examples(
+    defineEnvoyFilter(parent).action((files, given) => importEnvoyFilters(cli, files, given)),
+    "meshctl resource import envoyfilter filters/ mesh-config.yaml > imported.yaml",
+  );
 };
+
+async function importEnvoyFilters(
+  cli: CommandContext,
+  files: readonly string[],
+  given: OptionsOf<typeof defineEnvoyFilter>,
+): Promise<void> {
+  const { terminal } = cli;
+  const listing = new FileListing([...files, ...given.filename], given.recursive === true);
+  await printProblems(listing.warnings, terminal);
+  if (listing.files.length === 0)
+    throw usage("the file is missing", "give files, directories, or - for standard input");
+  const input = [];
+  for (const file of listing.files)
+    input.push(
+      file === "-"
+        ? { location: "stdin", text: await terminal.readStdin() }
+        : { location: file, text: readText(file) },
+    );
+  const { translateEnvoyFilters } = await import("#cli/import/envoy/translate.ts");
+  const { commentedYaml } = await import("#cli/import/write.ts");
+  const { documents, losses, patchCount } = await translateEnvoyFilters(
+    input,
+    cli.programs.checkScripts,
+  );
+  terminal.out(
+    given.output === "json"
+      ? jsonText({ apiVersion: "v1", kind: "List", items: documents, losses }, 2)
+      : commentedYaml(["Written by `meshctl resource import envoyfilter`."], documents, losses),
+  );
+  await reportLosses(
+    cli,
+    `patches read: ${patchCount}, documents written: ${documents.length}`,
+    losses,
+    given.acceptLosses,
+  );
+}
 
 function namespaceOf(text: string): string {
   if (!LABEL.test(text)) throw usage("--namespace must be a DNS label in lower case");
@@ -85,7 +144,7 @@ function renameOf(text: string, before: readonly Rename[] = []): readonly Rename
 async function importConsul(cli: CommandContext, given: CommandOptions): Promise<void> {
   const { terminal } = cli;
   const input = await readInput(cli, given);
-  const [{ translate }, { compareMesh }, { lossLines, yamlOf }] = await Promise.all([
+  const [{ translate }, { compareMesh }, { yamlOf }] = await Promise.all([
     import("#cli/import/translate.ts"),
     import("#cli/import/compare-mesh.ts"),
     import("#cli/import/write.ts"),
@@ -101,12 +160,28 @@ async function importConsul(cli: CommandContext, given: CommandOptions): Promise
       ? jsonText({ apiVersion: "v1", kind: "List", items: resources, services, losses }, 2)
       : yamlOf({ resources, services, losses }, input.defaultVerdict),
   );
+  await reportLosses(
+    cli,
+    `entries read: ${input.entries.length}, resources written: ${resources.length}`,
+    losses,
+    given.acceptLosses,
+  );
+}
+
+async function reportLosses(
+  cli: CommandContext,
+  counts: string,
+  losses: readonly Loss[],
+  areAccepted = false,
+): Promise<void> {
+  const { terminal } = cli;
+  const { lossLines } = await import("#cli/import/write.ts");
   for (const line of losses.flatMap(lossLines)) terminal.err(line);
   const serious = losses.filter(changesTraffic).length;
   terminal.err(
-    `entries read: ${input.entries.length}, resources written: ${resources.length}, losses that change traffic: ${serious}, notes: ${losses.length - serious}`,
+    `${counts}, losses that change traffic: ${serious}, notes: ${losses.length - serious}`,
   );
-  if (serious === 0 || given.acceptLosses) return;
+  if (serious === 0 || areAccepted) return;
   terminal.err("review the losses before you apply the result; --accept-losses exits with 0");
   cli.setExitCode(EXIT_FAILED);
 }

@@ -1,8 +1,9 @@
 // Indexes Consul's config entries by kind and name.
 // https://developer.hashicorp.com/consul/docs/fundamentals/config-entry
+
+import type { Advice, Loss } from "#cli/import/losses.ts";
 import { Fields } from "./fields.ts";
 import type { ConsulInput } from "./input.ts";
-import type { Advice, Loss } from "./losses.ts";
 
 const SITES: Advice = [
   "refuses",

@@ -5,7 +5,8 @@
 import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
 import { parseDuration } from "#agent/api/schema/duration.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
-import { type Advice, adviceFor, fieldKey, hasAdvice, type Loss } from "./losses.ts";
+import type { Advice, Loss } from "#cli/import/losses.ts";
+import { adviceFor, fieldKey, hasAdvice } from "./advice.ts";
 
 const DEPTH_MAX = 32;
 

@@ -6,9 +6,9 @@ import { isMapping } from "#agent/api/schema/document.ts";
 import { codeOf } from "#agent/base/errors.ts";
 import { tryParseJson } from "#agent/base/format/json.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
+import type { Advice, Loss } from "#cli/import/losses.ts";
 import { Fields, type Origin } from "./fields.ts";
 import { parseHcl } from "./hcl.ts";
-import type { Advice, Loss } from "./losses.ts";
 
 export const INPUT_BYTES_MAX = 64 * 1024 * 1024;
 

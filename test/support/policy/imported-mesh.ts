@@ -6,7 +6,7 @@ import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { authorizeConnection, authorizeRequest } from "#agent/policy/authz/authorize.ts";
 import { reachedPort } from "#agent/policy/authz/clauses.ts";
 import { headerReader } from "#agent/policy/request-view.ts";
-import type { Loss } from "#cli/import/consul/losses.ts";
+import type { Loss } from "#cli/import/losses.ts";
 import { type CliResult, meshctl } from "#test/support/base/cli-terminal.ts";
 import { compileFor, readAll } from "#test/support/gateway/gateway-mesh.ts";
 

@@ -206,7 +206,7 @@ function withSlashVariants(pattern: string): string[] {
   return [pattern, pattern.endsWith("/") ? pattern.slice(0, -1) : `${pattern}/`];
 }
 
-function compileCondition(
+export function compileCondition(
   { key, values, notValues }: ConditionSpec,
   context: PolicyContext,
 ): ConditionMatch {

@@ -2,7 +2,7 @@
 import type { ExternalRateLimitSpec } from "#agent/api/ironmesh/external-rate-limit.ts";
 import { durationMs } from "#agent/api/schema/duration.ts";
 import type { DescriptorEntry, ExternalRateLimit } from "#agent/policy/lookup/descriptors.ts";
-import { compileOperation } from "./authorization.ts";
+import { compileCondition, compileOperation } from "./authorization.ts";
 import { findProviderPort } from "./ext-authz.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
 import { claimPathOf, selectsWorkload } from "./rate-limits.ts";
@@ -30,8 +30,16 @@ export function compileExternalRateLimits(inputs: FilterInputs): ExternalRateLim
         name: `${policy.namespace}/${policy.name}`,
         provider: compileProvider(policy.title, external.provider.name, inputs),
         domain: external.domain,
-        descriptors: external.descriptors.map(({ to = [], entries }) => ({
+        descriptors: external.descriptors.map(({ to = [], when, entries }) => ({
           to: to.map(({ operation }) => compileOperation(operation, ignoresTrailingSlash)),
+          ...(when && {
+            when: when.map((condition) =>
+              compileCondition(condition, {
+                namespace: policy.namespace,
+                trustDomain: inputs.mesh.trustDomain,
+              }),
+            ),
+          }),
           entries: entries.map(compileEntry),
         })),
         exemptPorts: providerPorts(inputs),

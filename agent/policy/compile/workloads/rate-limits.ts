@@ -10,7 +10,7 @@ import { sourceFor } from "#agent/policy/compile/services/services.ts";
 import type { RateLimit } from "#agent/policy/local-workload.ts";
 import { namesPortsOnly } from "#agent/policy/lookup/rate-limits.ts";
 import { type Labels, labelsMatch } from "#agent/policy/match/labels.ts";
-import { compileOperation } from "./authorization.ts";
+import { compileCondition, compileOperation } from "./authorization.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
 import { oidcScopeOf } from "./oidc.ts";
 import { policyScopeOf } from "./policy-targets.ts";
@@ -86,6 +86,19 @@ function compileLimit(
   return {
     name,
     to: (limit.to ?? []).map(({ operation }) => compileOperation(operation, ignoresTrailingSlash)),
+    ...(limit.when && {
+      when: limit.when.map((condition) =>
+        compileCondition(condition, {
+          namespace: policy.namespace,
+          trustDomain: inputs.mesh.trustDomain,
+        }),
+      ),
+    }),
+    ...(limit.denialHeaders && {
+      denialHeaders: limit.denialHeaders.map(
+        (header) => [header.name.toLowerCase(), header.value] as const,
+      ),
+    }),
     byIdentity: by.identity === true,
     ...(by.address && { byAddress: true }),
     ...(by.claim !== undefined && { byClaim: claimPathOf(by.claim) }),

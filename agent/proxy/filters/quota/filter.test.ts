@@ -93,6 +93,16 @@ describe.each(["scope: HOST", "scope: MESH"])("a limit with %s", (scope) => {
     expect(await fields()).toEqual(["429 Too Many Requests", "2, 2;w=3600", "0", "1800"]);
   });
 
+  test("counts only requests that meet its conditions, and sets its own headers on the 429", async () => {
+    const when = 'when: [{ key: "request.headers[x-plan]", values: [free] }]';
+    const { codes, get } = limited(
+      policy(`${scope}, requests: 1, ${when}, denialHeaders: [{ name: Retry-After, value: "7" }]`),
+    );
+    expect(await codes(["x: y", "x-plan: free", "x-plan: paid"])).toBe("200 200 200");
+    const denied = await get("x-plan: paid\r\nx-plan: free");
+    expect(denied.match(/retry-after: \d+/gi)).toEqual(["retry-after: 7"]);
+  });
+
   test("in dry run counts the excess and admits it", async () => {
     const { mesh, codes } = limited(
       policy(`${scope}, requests: 1, dryRun: true`, `${scope}, requests: 3`),

@@ -4,7 +4,7 @@ import type { Counter, SeriesTable } from "#agent/observe/metrics/series.ts";
 import type { ReachedPort } from "#agent/policy/authz/attributes.ts";
 import { matchesOperations } from "#agent/policy/authz/authorize.ts";
 import type { RateLimit } from "#agent/policy/local-workload.ts";
-import { bucketKey, coversService } from "#agent/policy/lookup/rate-limits.ts";
+import { bucketKey, coversService, meetsConditions } from "#agent/policy/lookup/rate-limits.ts";
 import type { ChainRequest, FilterResponse } from "#agent/proxy/context/http-filter.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { quota } from "#agent/proxy/filters/chain.ts";
@@ -76,7 +76,8 @@ class QuotaFilter implements LimitCheck {
       const { limit } = check;
       if (
         !coversService(limit, destination.service) ||
-        !matchesOperations(limit.to, caller, destination, view)
+        !matchesOperations(limit.to, caller, destination, view) ||
+        (limit.when && !meetsConditions(limit.when, { caller, destination, request: view }))
       )
         continue;
       check.key = bucketKey(limit, { caller, destination, request: view });

@@ -28,7 +28,7 @@ spec:
   external:
     provider: { name: rls }
     domain: shop
-    descriptors: [{ to: [{ operation: { paths: [/a] } }], entries: [${entries}] }]
+    descriptors: [{ to: [{ operation: { paths: [/a] } }], when: [{ key: "request.headers[x-free]", notValues: ["*"] }], entries: [${entries}] }]
 `;
 
 for (const [name, provider, path, status, failed] of [
@@ -69,6 +69,17 @@ for (const [name, provider, path, status, failed] of [
     expect(client.text).toStartWith(`HTTP/1.1 ${status}`);
     expect(mesh.server.count("ironmesh_rls_checks_total", { result: "failed" })).toBe(failed);
   });
+
+test("a request that fails a descriptor's condition is not checked", () => {
+  const mesh = new DocumentMesh("");
+  rls.install(mesh.server.plane, rlsFilter);
+  mesh.apply(documents("prometheus: {}"));
+  serve(mesh, 8080, undefined, "10.0.0.2");
+  const client = mesh.dial("server.default.mesh", 80);
+  client.send("GET /a HTTP/1.1\r\nhost: server\r\nx-free: 1\r\n\r\n");
+  mesh.clock.pass(1_500);
+  expect(client.text).toStartWith("HTTP/1.1 200");
+});
 
 test("a descriptor has claims, the identity and bounded values, or is omitted without one", () => {
   const entries = '{ key: c, claim: "[a][b]" }, { key: i, identity: true }, { key: h, header: H }';

@@ -1,32 +1,6 @@
-// Losses (everything that an import could not translate), and the advice for Consul fields that
-// have no counterpart. A loss names a field by its path and never shows its value, because config
-// entries contain private keys.
+// The advice for Consul fields that have no counterpart.
+import { type Advice, NO_ACTION } from "#cli/import/losses.ts";
 
-/** Most harmful first. `opens`: a protection is weaker until the operator acts. `refuses`: calls that Consul admitted fail.
- *  `differs`: calls pass, but behave differently. `todo`: the operator must declare something. `unused`: no effect on calls. */
-export const EFFECTS = ["opens", "refuses", "differs", "todo", "unused"] as const;
-export type Effect = (typeof EFFECTS)[number];
-
-export interface Loss {
-  readonly effect: Effect;
-  /** The file, if the entry came from one. */
-  readonly location?: string;
-  /** `KIND/NAME` of the config entry, or another subject. */
-  readonly entry: string;
-  /** Such as `Routes[0].Destination.IdleTimeout`. Empty: the whole entry. */
-  readonly path: string;
-  readonly reason: string;
-  /** The remedy for the operator. */
-  readonly hint: string;
-}
-
-export type Advice = readonly [effect: Effect, reason: string, hint: string];
-
-/** Whether the loss changes which calls pass, or how. */
-export const changesTraffic = ({ effect }: Loss): boolean =>
-  effect !== "todo" && effect !== "unused";
-
-export const NO_ACTION = "no action is needed";
 const NO_COUNTERPART = "Ironmesh has no such setting";
 const CHECK = "check that the service works without it";
 const TWO_SITES = "join the sites into one mesh, with gateways between their networks";
@@ -135,11 +109,3 @@ export const adviceFor = (name: string): Advice =>
     "the import does not know this field",
     "check its spelling, and look for its counterpart in /usr/share/doc/ironmesh/docs/reference/resources.md",
   ];
-
-/** Sorts by harm, then by entry and path, and removes duplicates. */
-export function inOrder(losses: readonly Loss[]): readonly Loss[] {
-  const keyOf = ({ effect, entry, path, reason }: Loss): string =>
-    [EFFECTS.indexOf(effect), entry, path, reason].join("\0");
-  const unique = new Map(losses.map((loss) => [keyOf(loss), loss]));
-  return [...unique].sort(([a], [b]) => (a < b ? -1 : 1)).map(([, loss]) => loss);
-}

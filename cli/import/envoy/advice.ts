@@ -1,0 +1,73 @@
+// The losses for Envoy's fields and filters that no translator reads.
+import { type Advice, NO_ACTION } from "#cli/import/losses.ts";
+
+export const CHECK = "check that the service works without it";
+const SAME: Advice = ["unused", "agents behave this way by default", NO_ACTION];
+
+/** Fields that only name or version Envoy's own objects. They are not reported. */
+export const INTERNAL_FIELD =
+  /\.(?:stat_prefix|runtime_key|transport_api_version|google_re2|filter_class|listener_filter)=/;
+
+/** The first pattern that matches `PATH=JSON` applies. The path is in snake case. */
+export const FIELD_ADVICE: readonly (readonly [RegExp, Advice])[] = [
+  [
+    /\.(?:skip_xff_append|local_rate_limit_per_downstream_connection|rate_limited_as_resource_exhausted|disable_on_etag_header|include_peer_certificate|ignore_case|skip_if_absent|forward_bearer_token|allow_requests_without_proxy_protocol|failure_mode_allow_header_add)=false$/,
+    SAME,
+  ],
+  [
+    /\.(?:normalize_path|accept_http_10|bypass_cors_preflight|case_sensitive|use_refresh_token|enable_trailers|proxy_100_continue|suppress_envoy_headers|disable_x_envoy_ratelimited_header)=true$/,
+    SAME,
+  ],
+  [
+    /\.(?:codec_type="AUTO"|request_type="both"|priority="DEFAULT"|listener\.name="virtualInbound"|(?:request_timeout|route\.idle_timeout|max_stream_duration)="0s")$/,
+    SAME,
+  ],
+  [
+    /\.status=\{"code":(?:429|"TooManyRequests")\}$|\.upgrade_configs=\[\{"upgrade_?type":"websocket"(?:,"enabled":true)?\}\]$/i,
+    SAME,
+  ],
+  [
+    /\.(?:runtime_)?enabled=.*"default_?value":true|\.request_direction_config=.*"default_?value":false/i,
+    SAME,
+  ],
+  [/\.(?:header_key_format|use_downstream_protocol_config)=.*preserve_?case/i, SAME],
+  [
+    /\.(?:per_connection_buffer_limit_bytes|initial_(?:stream|connection)_window_size|connection_balance_config|memory_level|window_bits|chunk_size|compression_strategy|encoder_mode|input_block_bits|dns_refresh_rate|respect_dns_ttl|cache_duration|async_fetch|jwt_cache_config|max_dynamic_descriptors)=/,
+    ["unused", "agents tune their own buffers, threads and caches", NO_ACTION],
+  ],
+  [/\.clear_route_cache=/, ["unused", "agents select the route after all filters", NO_ACTION]],
+  [/\.envoy_grpc\.authority=/, ["unused", "checks name the service's host", NO_ACTION]],
+  [
+    /\.remove_accept_encoding_header=/,
+    ["unused", "a response that the app has compressed passes unchanged", NO_ACTION],
+  ],
+  [
+    /\.(?:ignore_case|case_sensitive)=/,
+    [
+      "opens",
+      "policies compare paths and header values with their case",
+      "check that the app does too",
+    ],
+  ],
+  [/\.allow_missing_or_failed=/, ["refuses", "an invalid token gets 401", CHECK]],
+  [/\.max_request_headers_kb=/, ["differs", "the headers of a request can have 60 KiB", CHECK]],
+  [
+    /\.(?:rate_limits|typed_per_filter_config\..*)=/,
+    [
+      "opens",
+      "no translated filter of the same workloads uses this setting",
+      "import it together with the EnvoyFilter that adds the filter",
+    ],
+  ],
+  [/\.tracing=/, ["differs", "tracing is not translated", "write `tracing` in a Telemetry"]],
+];
+
+/** The remedy for a patch without a translator, by its signature. */
+export const FILTER_HINTS: readonly (readonly [RegExp, string])[] = [
+  [/^NETWORK.*(?:wasm|extauthz)/, "restrict TCP with an AuthorizationPolicy"],
+  [/^NETWORK.*limit/, "write `maxConnections` in a Sidecar's `inboundConnectionPool`"],
+  [/dynamicmodule|golang/, "native code has no sandbox: build it for proxy-wasm"],
+  [/extproc/, "write a TrafficExtension that calls your service, or a CUSTOM AuthorizationPolicy"],
+  [/adaptiveconcurrency|admissioncontrol/, "write a ConcurrencyLimit"],
+  [/^(?:HTTP_ROUTE|VIRTUAL_HOST)/, "write the route in a VirtualService"],
+];

@@ -1,0 +1,112 @@
+// Reads the `rate_limits` of routes, which derive descriptors from a request.
+// https://www.envoyproxy.io/docs/envoy/latest/api-v3/config/route/v3/route_components.proto#config-route-v3-ratelimit
+import type { ProtoMessage } from "#agent/api/extensions/proto-json.ts";
+import type { Draft } from "./draft.ts";
+import { headerIn, literal, readHeaderMatchers } from "./matchers.ts";
+import { type Patch, Untranslatable, unsupported } from "./patch.ts";
+import { ALL, and, not, type Requests, where } from "./requests.ts";
+import { readRequests, routePatchesOf } from "./scope.ts";
+
+/** As in a RateLimit's `external`. */
+export interface Entry {
+  readonly key: string | undefined;
+  readonly value?: string | undefined;
+  readonly header?: string;
+  readonly claim?: string;
+  readonly address?: true;
+}
+
+export interface Descriptor {
+  readonly requests: Requests;
+  readonly entries: readonly Entry[];
+}
+
+function readClaim(action: ProtoMessage): Entry {
+  const source = action.message("metadata_key");
+  if (source.text("key") !== "envoy.filters.http.jwt_authn") unsupported(action);
+  const [, ...path] = source.list("path").map((segment) => `[${segment.text("key")}]`);
+  return { key: action.text("descriptor_key"), claim: path.join("") };
+}
+
+const ACTIONS: Record<string, (action: ProtoMessage) => Entry & { requests?: Requests }> = {
+  remote_address: () => ({ key: "remote_address", address: true }),
+  request_headers: (action) => ({
+    key: action.text("descriptor_key"),
+    header: action.text("header_name") ?? unsupported(action),
+  }),
+  generic_key: (action) => ({
+    key: action.text("descriptor_key") ?? "generic_key",
+    value: action.text("descriptor_value") ?? unsupported(action),
+  }),
+  header_value_match: (action) => ({
+    key: action.text("descriptor_key") ?? "header_match",
+    value: action.text("descriptor_value") ?? unsupported(action),
+    requests:
+      action.flag("expect_match") === false
+        ? not(readHeaderMatchers(action))
+        : readHeaderMatchers(action),
+  }),
+  metadata: readClaim,
+  dynamic_metadata: readClaim,
+};
+
+function readRateLimits(holder: ProtoMessage, scope: Requests, stage: number): Descriptor[] {
+  return holder
+    .list("rate_limits")
+    .filter((limit) => (limit.count("stage") ?? 0) === stage)
+    .map((limit) => {
+      const actions = limit.list("actions").map((action) => {
+        const [name, read] =
+          Object.entries(ACTIONS).find(([field]) => action.has(field)) ?? unsupported(action);
+        const fields = action.message(name);
+        // A descriptor without entries is not sent either.
+        if (limit.list("actions").length === 1) fields.flag("skip_if_absent");
+        return read(fields);
+      });
+      return {
+        requests: and(scope, ...actions.map(({ requests = ALL }) => requests)),
+        entries: actions.map(({ requests: _, ...entry }) => entry),
+      };
+    });
+}
+
+/** The actions of `config` replace those of a route, which replace those of its virtual host. */
+export function readDescriptors(
+  filter: Patch,
+  config: ProtoMessage,
+  scope: Requests,
+  draft: Draft,
+): Descriptor[] {
+  const stage = config.count("stage") ?? 0;
+  if (config.has("rate_limits")) return readRateLimits(config, scope, stage);
+  let inheriting = scope;
+  return routePatchesOf(filter, draft).flatMap((patch) => {
+    const isRoute = patch.applyTo === "HTTP_ROUTE";
+    const holder = isRoute ? patch.value.message("route") : patch.value;
+    if (!holder.has("rate_limits")) return [];
+    const requests = readRequests(patch, draft);
+    if (isRoute && !holder.flag("include_vh_rate_limits"))
+      inheriting = and(inheriting, not(requests));
+    return readRateLimits(holder, and(requests, isRoute ? scope : inheriting), stage);
+  });
+}
+
+/** The requests in which an entry has this value. Without a value: those in which it has any. */
+export function withValue(entry: Entry, value: string | undefined): Requests {
+  if (entry.value !== undefined) return (value ?? entry.value) === entry.value ? ALL : [];
+  if (entry.address) return value === undefined ? ALL : where("remote.ip", value);
+  const pattern = value === undefined ? "*" : literal(value);
+  return entry.header === undefined
+    ? where(`request.auth.claims${entry.claim}`, pattern)
+    : headerIn(entry.header, pattern);
+}
+
+/** The `by` of a limit that has one bucket for each value of these entries. */
+export function bucketsBy(entries: readonly Entry[]) {
+  const sources = entries.flatMap(({ key: _key, value: _value, ...source }) =>
+    Object.entries(source),
+  );
+  if (new Map(sources).size < sources.length)
+    throw new Untranslatable("a limit counts by at most one header and one claim");
+  return sources.length === 0 ? undefined : Object.fromEntries(sources);
+}

@@ -1,0 +1,230 @@
+// Translates the `match` of a patch: the workloads and the requests that it applies to.
+import { ProtoMessage } from "#agent/api/extensions/proto-json.ts";
+import type { SpecOfKind } from "#agent/api/resource.ts";
+import type { Advice } from "#cli/import/losses.ts";
+import type { Draft } from "./draft.ts";
+import { headerIn, readPatterns } from "./matchers.ts";
+import { type Patch, ROUTE_LEVELS, shortType, Untranslatable, unsupported } from "./patch.ts";
+import { ALL, and, firstMatches, not, type Requests, where } from "./requests.ts";
+
+/** The `selector` or `targetRefs` of a resource for the patch's workloads. */
+export function readTarget(patch: Patch, draft: Draft) {
+  const { labels, targetRefs } = patch.filter;
+  if (patch.context !== "GATEWAY" || (labels ?? targetRefs) !== undefined)
+    return { selector: labels && { matchLabels: labels }, targetRefs };
+  draft.report(patch, [
+    "todo",
+    "it applies to all gateways, and the result selects them by a label",
+    "give each gateway's Workload the label `istio: ingressgateway`",
+  ]);
+  return { selector: { matchLabels: { istio: "ingressgateway" } }, targetRefs };
+}
+
+/** Like readTarget, for a kind that applies only to incoming requests. */
+export function readInboundTarget(patch: Patch, draft: Draft) {
+  const reason = "the equivalent resource does not apply to outgoing requests";
+  if (patch.context === "SIDECAR_OUTBOUND")
+    throw new Untranslatable(reason, "configure the called service or an egress gateway");
+  if (patch.context === "ANY")
+    draft.report(patch, [
+      "differs",
+      reason,
+      "if that is intended, set `match.context` to SIDECAR_INBOUND or GATEWAY",
+    ]);
+  else if (patch.context === "SIDECAR_INBOUND" && patch.filter.labels === undefined)
+    draft.report(patch, [
+      "todo",
+      "the result also applies to gateways",
+      "add a selector to exempt them",
+    ]);
+  return readTarget(patch, draft);
+}
+
+/** Istio names a virtual host `inbound|http|PORT` or `HOST:PORT`. */
+export function readRouteScope({ match, applyTo }: Patch) {
+  const routes = match.message("route_configuration");
+  const name = routes.message("vhost").text("name") || "*";
+  const [, host = "*", port] = /^(?:inbound\|\w+\||(.+):)(\d+)$/.exec(name) ?? [name, name];
+  const route = routes.at("vhost.route");
+  route.oneOf("action", ["ANY", "ROUTE"]);
+  const routeName = route.text("name");
+  // Istio names a route configuration `PORT`, `http.PORT` or `inbound|PORT||`, among other forms.
+  const [, namedPort] = /^(?:http\.|inbound\|)?(\d+)\|*$/.exec(routes.text("name") ?? "") ?? [];
+  if (routes.text("name") && !namedPort)
+    routes.reject("name", "is ignored: write portNumber or the virtual host's name");
+  const listenerPort = routes.count("port_number") || Number(namedPort) || undefined;
+  // Istio reads only the parts of a match down to the level that is patched.
+  if (applyTo === "ROUTE_CONFIGURATION") return { host: "*", port: listenerPort };
+  return {
+    host,
+    port: Number(port) || listenerPort,
+    routeName: (applyTo === "HTTP_ROUTE" && routeName) || undefined,
+  };
+}
+
+/** Istio's gateway pods listen on these ports in place of the Gateway's. */
+const GATEWAY_PORTS = new Map([
+  [8080, 80],
+  [8443, 443],
+]);
+
+export function equivalentPorts({ context }: Patch, port: number): number[] {
+  const own = context === "GATEWAY" && GATEWAY_PORTS.get(port);
+  return own ? [port, own] : [port];
+}
+
+export function readListenerPort({ match }: Patch): number | undefined {
+  const listener = match.message("listener");
+  return (
+    listener.count("port_number") || listener.message("filter_chain").count("destination_port")
+  );
+}
+
+export function readServerName({ match }: Patch): Requests {
+  const name = match.at("listener.filter_chain").text("sni");
+  return name ? where("connection.sni", name) : ALL;
+}
+
+const WILDCARD_HOST: Advice = [
+  "opens",
+  "a wildcard host does not match a Host header with an arbitrary port",
+  "list the host names",
+];
+
+export function readRequests(patch: Patch, draft: Draft): Requests {
+  const { host, port = readListenerPort(patch), routeName } = readRouteScope(patch);
+  const sets = [readServerName(patch)];
+  if (port) {
+    sets.push(where("ports", ...equivalentPorts(patch, port).map(String)));
+    if (patch.context === "SIDECAR_INBOUND" && patch.changesRoutes)
+      draft.report(patch, [
+        "todo",
+        `the result applies to the app's port ${port}`,
+        "if the service has another targetPort, write that instead",
+      ]);
+  }
+  if (host.startsWith("*.")) draft.report(patch, WILDCARD_HOST);
+  sets.push(hostIn([host], patch.filter.namespace));
+  if (routeName !== undefined) sets.push(namedRoute(patch, routeName, draft));
+  return and(...sets);
+}
+
+/** The names by which a client in `namespace` reaches a host. */
+export function aliasesOf(host: string, namespace: string): string[] {
+  const [, name, own] = /^([^.*]+)\.([^.]+)\.(?:svc\.cluster\.local|mesh)$/.exec(host) ?? [];
+  if (name === undefined) return [host];
+  const names = ["", ".mesh", ".svc", ".svc.cluster.local"].map((end) => `${name}.${own}${end}`);
+  return own === namespace ? [name, ...names] : names;
+}
+
+const hostIn = (hosts: readonly string[], namespace: string): Requests =>
+  where(
+    "hosts",
+    ...hosts
+      .flatMap((host) => aliasesOf(host.toLowerCase(), namespace))
+      .flatMap((host) => (host.startsWith("*") ? host : [host, `${host}:*`])),
+  );
+
+/** True if the routes of this VirtualService are among those that the patch matches. */
+export function patchesService(
+  patch: Patch,
+  { hosts = [], gateways = ["mesh"] }: SpecOfKind["VirtualService"],
+  namespace: string,
+): boolean {
+  const { host } = readRouteScope(patch);
+  const contexts: string[] = gateways.map((name) =>
+    name === "mesh" ? "SIDECAR_OUTBOUND" : "GATEWAY",
+  );
+  return (
+    ["ANY", ...contexts].includes(patch.context) &&
+    (host === "*" || aliasesOf(host, namespace).some((alias) => hosts.includes(alias)))
+  );
+}
+
+export const missingRoutes = () =>
+  new Untranslatable(
+    "the input has no VirtualService with the routes that are patched",
+    "add it to the input",
+  );
+
+function namedRoute(patch: Patch, name: string, draft: Draft): Requests {
+  const found = draft.all("VirtualService").flatMap(({ spec, metadata: { namespace } }) => {
+    const { http = [], hosts = [] } = spec;
+    if (!patchesService(patch, spec, namespace)) return [];
+    return http.flatMap((rule, i) => {
+      if (rule.name !== name) return [];
+      if (hosts.some((host) => host.startsWith("*."))) draft.report(patch, WILDCARD_HOST);
+      return [
+        and(
+          hostIn(hosts, namespace),
+          ruleRequests(rule),
+          not(http.slice(0, i).flatMap(ruleRequests)),
+        ),
+      ];
+    });
+  });
+  if (found.length > 0) return found.flat();
+  if (name === "default" && patch.context !== "GATEWAY") return ALL;
+  throw missingRoutes();
+}
+
+const ruleRequests = ({
+  match = [{}],
+}: {
+  readonly match?: readonly object[] | undefined;
+}): Requests =>
+  match.flatMap((written) => {
+    const entry = new ProtoMessage(written);
+    const headers = entry.message("headers");
+    const sets = [
+      ...Object.entries({ uri: ":path", method: ":method", authority: ":authority" }).map(
+        ([field, name]) =>
+          entry.has(field) ? headerIn(name, ...readPatterns(entry.message(field))) : ALL,
+      ),
+      ...headers.keys().map((name) => headerIn(name, ...readPatterns(headers.message(name)))),
+    ];
+    return entry.unread().length > 0 ? unsupported(entry) : and(...sets);
+  });
+
+/** The route patches for a filter's workloads. Of two that match a request, the earlier applies. */
+export const routePatchesOf = (filter: Patch, draft: Draft): Patch[] =>
+  ROUTE_LEVELS.flatMap((level) =>
+    draft.patches
+      .filter((patch) => patch.applyTo === level && patch.changesRoutes && patch.covers(filter))
+      .reverse(),
+  );
+
+interface Variant {
+  readonly requests: Requests;
+  /** Absent: the filter's own configuration applies. */
+  readonly override?: ProtoMessage;
+}
+
+/** Divides `scope` by the routes' `typed_per_filter_config`, and omits routes that disable the filter. */
+export function readVariants(
+  filter: Patch,
+  draft: Draft,
+  scope = readRequests(filter, draft),
+): Variant[] {
+  const overrides = routePatchesOf(filter, draft).flatMap((patch) => {
+    const configs = patch.value.message("typed_per_filter_config");
+    const key = configs.keys().find((name) => shortType(name) === shortType(filter.name));
+    if (key === undefined) return [];
+    const { type, message } = configs.any(key);
+    const override = type.endsWith(".FilterConfig") ? message.any("config").message : message;
+    const isDisabled = message.flag("disabled") || override.flag("disabled");
+    if (isDisabled && patch.match.at("route_configuration.vhost").text("name")?.startsWith("*"))
+      draft.report(patch, [
+        "opens",
+        "the exemption also covers hosts that have their own virtual host",
+        "list the host names",
+      ]);
+    return { requests: readRequests(patch, draft), override, isDisabled };
+  });
+  return firstMatches([...overrides, { requests: ALL, isDisabled: filter.value.flag("disabled") }])
+    .map((variant) => ({ ...variant, requests: and(variant.requests, scope) }))
+    .filter(({ isDisabled, requests }) => !isDisabled && requests.length > 0);
+}
+
+export const readEnabled = (filter: Patch, draft: Draft): Requests =>
+  readVariants(filter, draft).flatMap(({ requests }) => requests);
