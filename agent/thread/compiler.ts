@@ -1,4 +1,4 @@
-// Entry point of the thread that runs one full compile. agent/control/config/compiler-threads.ts
+// Entry point of the thread that runs one large compile. agent/control/config/compiler-threads.ts
 // starts it.
 import {
   type CompileJob,
@@ -13,7 +13,7 @@ declare const self: {
   postMessage(outcome: Outcome): void;
 };
 
-self.onmessage = async ({ data: { change, slots, ports, ...job } }) => {
+self.onmessage = async ({ data: { change, ids, slots, ports, ...job } }) => {
   const allocators = { slots: SlotAllocator.of(slots), ports: PortAllocator.of(ports) };
-  self.postMessage(await compileParts(change, { ...job, ...allocators, compile }));
+  self.postMessage(await compileParts(change, { ...job, ...allocators, compile }, ids));
 };

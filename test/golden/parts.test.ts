@@ -473,6 +473,32 @@ test("the compiler thread gives the same snapshot, slots and errors for a large 
   expect([booted.compiled, booted.plane.unitHashes]).toEqual([[], here.plane.unitHashes]);
 });
 
+test("a large core never compiles on the main thread, with or without packed services", async () => {
+  const denying = (...paths: readonly string[]): ConfigUnit =>
+    policy("AuthorizationPolicy", { action: "DENY", rules: [{ to: [{ operation: { paths } }] }] });
+  const paths = Array.from({ length: 1_000 }, (_, i) => `/${i}`);
+  const manyUnits = paths.map((path) => denying(path));
+  const oneLongUnit = [denying(...paths.map((path) => path.padEnd(500, "a")))];
+  for (const [packsFrom, core] of [
+    [Number.POSITIVE_INFINITY, manyUnits],
+    [0, oneLongUnit],
+  ] as const) {
+    const stateDir = mkdtempSync(`${root}/`);
+    const apart = new Host(packsFrom, diskAt(stateDir), threads());
+    const here = new Host(packsFrom);
+    const dictionaries = new Set<unknown>();
+    for (const version of [1, 2]) {
+      for (const host of [apart, here]) await host.store(version, unitsAt(version, ...core));
+      dictionaries.add(apart.snapshot.parts?.table.dictionary);
+    }
+    expect(dictionaries.size).toBe(1); // the second version is a delta
+    expect([apart.compiled, apart.snapshot.version]).toEqual([[], 2]);
+    expect(wholeSnapshot(apart.snapshot)).toEqual(wholeSnapshot(here.snapshot));
+    const booted = await new Host(packsFrom, diskAt(stateDir)).boot();
+    expect(booted.snapshot.version).toBe(2);
+  }
+});
+
 test("an agent that cannot start the compiler thread compiles on its own thread", async () => {
   const start = (): never => {
     throw new Error("no thread left");

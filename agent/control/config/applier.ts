@@ -61,7 +61,7 @@ export interface ConfigApplierConfig {
 export interface ConfigApplierDeps extends VersionWriterDeps {
   /** The compiler. loadCompiler() loads it lazily. */
   compile(input: CompileInput): Promise<Compiled> | Compiled;
-  /** Runs full compiles of large versions off the main thread. */
+  /** Runs large compiles off the main thread. */
   readonly threadCompiler?: ThreadCompiler | undefined;
   /** This host's addresses, read at each compile. */
   hostAddresses(): readonly string[];

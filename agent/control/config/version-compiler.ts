@@ -19,14 +19,17 @@ import type {
   PortAllocator,
   SlotAllocator,
 } from "#agent/policy/compile/inputs/allocators.ts";
+import type { PackedTable } from "#agent/policy/packed-table.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { affectedParts, openSources, type UnitCache, unitsOf } from "./unit-cache.ts";
 
 /** A mesh with fewer services is fully compiled at every change, and never packed. */
 export const PACKED_FROM_SERVICES = 100;
 
-/** A full compile of this many units delays gossip and DNS, and fragments the heap (ADR 87). */
+// A compile of this many units, or of this much JSON, delays gossip and DNS, and fragments the heap
+// (ADR 87).
 const THREAD_COMPILE_FROM_UNITS = 1_000;
+const THREAD_COMPILE_FROM_CHARS = 500_000;
 
 export interface VersionChange {
   readonly manifest: Manifest;
@@ -34,7 +37,9 @@ export interface VersionChange {
   readonly added: readonly ConfigUnit[];
   readonly removed: readonly string[];
   /** Absent if no version runs, or its units are unknown. */
-  readonly running?: { readonly cache: UnitCache; readonly snapshot: Snapshot } | undefined;
+  readonly running?:
+    | { readonly cache: UnitCache; readonly snapshot: Pick<Snapshot, "parts"> }
+    | undefined;
 }
 
 export interface CompilerDeps {
@@ -47,9 +52,11 @@ export interface CompilerDeps {
   readonly threadCompiler?: ThreadCompiler | undefined;
 }
 
-/** A full compile, as plain data that can be sent to a thread. */
+/** A compile, as plain data that can be sent to a thread. */
 export interface CompileJob extends Pick<CompilerDeps, "host" | "packsFromServices"> {
   readonly change: VersionChange;
+  /** See compileParts(). */
+  readonly ids: ReadonlySet<number> | undefined;
   readonly slots: AllocatorState;
   readonly ports: AllocatorState;
 }
@@ -83,22 +90,56 @@ export type Outcome = Result<CompiledVersion, readonly string[]>;
 export async function compileVersion(change: VersionChange, deps: CompilerDeps): Promise<Outcome> {
   const { running, added, removed } = change;
   const ids = running && affectedParts(running.cache, added, removed);
-  const partial = ids && (await compileParts(change, deps, ids));
+  const partial = ids && (await compileOnAnyThread(change, deps, ids));
   const isPacked = partial?.ok === true && partial.value.cache.parts !== undefined;
-  if (isPacked) return partial;
-  // A mesh that cannot be packed is fully compiled at every change. A new thread each time would be
-  // too expensive.
-  const isRare = running === undefined || running.cache.parts !== undefined;
-  const isLarge = change.manifest.units.length >= THREAD_COMPILE_FROM_UNITS;
-  const outcome =
-    isRare && isLarge ? await deps.threadCompiler?.compile(jobOf(change, deps)) : undefined;
-  return outcome ?? compileParts(change, deps);
+  return isPacked ? partial : compileOnAnyThread(change, deps);
 }
 
-function jobOf({ running, ...change }: VersionChange, deps: CompilerDeps): CompileJob {
+async function compileOnAnyThread(
+  change: VersionChange,
+  deps: CompilerDeps,
+  ids?: ReadonlySet<number>,
+): Promise<Outcome> {
+  const outcome = isLarge(change, ids)
+    ? await deps.threadCompiler?.compile(jobOf(change, deps, ids))
+    : undefined;
+  if (outcome === undefined) return compileParts(change, deps, ids);
+  if (outcome.ok && ids !== undefined) {
+    const { cache, snapshot } = outcome.value;
+    restoreDictionary(cache.parts?.table, change.running?.cache.parts?.table);
+    restoreDictionary(snapshot.parts?.table, change.running?.snapshot.parts?.table);
+  }
+  return outcome;
+}
+
+/**
+ * The same dictionary object marks a table as an edit of another, which allows deltas on disk and in
+ * the firewall. A message from a thread has a new object for the same memory.
+ */
+function restoreDictionary(edited: PackedTable | undefined, base: PackedTable | undefined): void {
+  if (edited && base) Object.assign(edited, { dictionary: base.dictionary });
+}
+
+/** Even an incremental compile covers the whole core, which has the sites of a gateway. */
+function isLarge({ manifest, added, running }: VersionChange, ids?: ReadonlySet<number>): boolean {
+  const unpacked = [...added, ...(running?.cache.core.values() ?? [])];
+  const units = Math.max(unpacked.length, ids === undefined ? manifest.units.length : 0);
+  const chars = unpacked.reduce((sum, { body }) => sum + body.length, 0);
+  return units >= THREAD_COMPILE_FROM_UNITS || chars >= THREAD_COMPILE_FROM_CHARS;
+}
+
+function jobOf(
+  { running, ...change }: VersionChange,
+  deps: CompilerDeps,
+  ids: CompileJob["ids"],
+): CompileJob {
   const { host, packsFromServices, slots, ports } = deps;
   return {
-    change: { ...change, running: running && { cache: running.cache, snapshot: running.snapshot } },
+    change: {
+      ...change,
+      running: running && { cache: running.cache, snapshot: { parts: running.snapshot.parts } },
+    },
+    ids,
     host,
     packsFromServices,
     slots: slots.state,
