@@ -9,6 +9,7 @@ import type { EnvoyFilterSpec } from "./extensions/envoy-filter.ts";
 import { readPatches } from "./extensions/envoy-patches.ts";
 import { KIND_SCHEMAS, type KindSchema } from "./kind-schemas.ts";
 import { typeOf } from "./kinds.ts";
+import { suitesWarnings } from "./networking/cipher-suites.ts";
 import { destinationRuleSpec } from "./networking/destination-rule.ts";
 import { trafficPolicyWarnings, type Warning, warningIf } from "./networking/policy-warnings.ts";
 import { proxyConfigSpec } from "./networking/proxy-config.ts";
@@ -18,7 +19,7 @@ import { serviceEntryWarnings } from "./networking/service-entry-warnings.ts";
 import type { VirtualServiceSpec } from "./networking/virtual-service.ts";
 import { canonicalJson } from "./resource.ts";
 import type { ResourceDocument } from "./schema/document.ts";
-import { DRY_RUN, isDryRun } from "./schema/policy-values.ts";
+import { CIPHER_SUITES, DRY_RUN, isDryRun } from "./schema/policy-values.ts";
 import { REGEX_SIZE_SUM_MAX, regexSizeIn } from "./schema/regex.ts";
 import { SYSTEM_NAMESPACE } from "./schema/spiffe.ts";
 import { withTargetList } from "./schema/target-refs.ts";
@@ -293,8 +294,29 @@ function warningsOf({ kind, metadata }: Envelope, spec: unknown): Warning[] {
   if (kind === "ServiceEntry") return serviceEntryWarnings(serviceEntrySpec.parse(spec));
   // The spec is valid, and parsing it again would parse every regex again.
   if (kind === "VirtualService") return routeWarnings(spec as VirtualServiceSpec);
-  return [];
+  return cipherWarnings(spec as TlsServers);
 }
+
+interface TlsServer {
+  readonly tls?: {
+    readonly cipherSuites?: readonly string[];
+    readonly options?: { readonly [CIPHER_SUITES]?: string };
+  };
+}
+/** The fields of both kinds of Gateway, of ListenerSet and of Sidecar. */
+const TLS_SERVER_LISTS = ["servers", "listeners", "ingress"] as const;
+type TlsServers = Partial<Record<(typeof TLS_SERVER_LISTS)[number], readonly TlsServer[]>>;
+
+const cipherWarnings = (spec: TlsServers | undefined): Warning[] =>
+  TLS_SERVER_LISTS.flatMap((list) =>
+    (spec?.[list] ?? []).flatMap(({ tls }, i) => {
+      const entries = tls?.cipherSuites ?? tls?.options?.[CIPHER_SUITES];
+      if (entries === undefined) return [];
+      const field = typeof entries === "string" ? ["options", CIPHER_SUITES] : ["cipherSuites"];
+      const path = ["spec", list, i, "tls", ...field];
+      return suitesWarnings([entries].flat()).map((reason): Warning => [path, reason]);
+    }),
+  );
 
 /** Istio's sidecars send `outbound_.PORT_.SUBSET_.HOST` as the SNI of their own mTLS. */
 const ISTIO_SERVER_NAME = /^outbound[_|*]|_\./;

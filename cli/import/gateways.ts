@@ -1,7 +1,7 @@
 // Translates Consul's ingress gateways, and has the parts that API gateways share with them. Each
 // listener becomes a Gateway `consul-NAME.PORT`.
 // https://developer.hashicorp.com/consul/docs/reference/config-entry/ingress-gateway
-import { cipherSuite } from "#agent/api/networking/gateway-tls.ts";
+import { suiteNames, suitesError } from "#agent/api/networking/cipher-suites.ts";
 import { type Route, servicesIn, type Target } from "./chains.ts";
 import type { Fields } from "./consul/fields.ts";
 import { PROTOCOLS } from "./defaults.ts";
@@ -88,14 +88,9 @@ export function readTlsLimits(tls: Fields): object {
     const given = tls.text(`TLS${bound}Version`) || tls.text(`${bound}Version`);
     return given.toUpperCase() || undefined;
   };
-  const suites = tls.texts("CipherSuites").map((name) =>
-    name
-      .replace(/^TLS_(?:RSA_WITH_)?|WITH_|CBC_|(?<=POLY1305)_SHA256/g, "")
-      .replace(/AES_(\d+)/, "AES$1")
-      .replaceAll("_", "-"),
-  );
-  if (suites.some((name) => !cipherSuite.safeParse(name).success))
-    tls.fail("CipherSuites", "contain an unknown cipher suite");
+  const suites = suiteNames(tls.texts("CipherSuites"));
+  if (suites.length > 0 && suitesError(suites) !== undefined)
+    tls.fail("CipherSuites", "contain no supported cipher suite");
   const all = {
     minProtocolVersion: versionOf("Min"),
     maxProtocolVersion: versionOf("Max"),

@@ -2,13 +2,8 @@
 // towards backends.
 // https://gateway-api.sigs.k8s.io/reference/spec/#gatewaytlsconfig
 import * as z from "zod";
-import { cipherSuite } from "#agent/api/networking/gateway-tls.ts";
-import {
-  CIPHER_SUITES,
-  suitesIn,
-  TERMINATE_MODE,
-  TERMINATE_MODES,
-} from "#agent/api/schema/policy-values.ts";
+import { checkSuites } from "#agent/api/networking/gateway-tls.ts";
+import { CIPHER_SUITES, TERMINATE_MODE, TERMINATE_MODES } from "#agent/api/schema/policy-values.ts";
 import { resourceName } from "#agent/api/schema/route-refs.ts";
 import { across, fields, list, nonEmptyList, port } from "#agent/api/schema/schema-parts.ts";
 
@@ -64,15 +59,9 @@ const options = fields(
       ),
     [CIPHER_SUITES]: z
       .string()
-      .check(
-        across((text, report) => {
-          const odd = suitesIn(text).find((name) => !cipherSuite.safeParse(name).success);
-          if (odd !== undefined)
-            report(`has ${odd || "an empty name"}, which is not a cipher suite`);
-        }),
-      )
+      .check(across((text, report) => checkSuites([text], report)))
       .optional()
-      .describe("Same as `cipherSuites` in Istio's Gateway, separated by commas."),
+      .describe("Same as `cipherSuites` in Istio's Gateway, separated by commas or colons."),
   },
   {
     notYet: {

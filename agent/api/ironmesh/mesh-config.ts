@@ -278,7 +278,9 @@ export const meshConfigSpec = fields(
       trustDomainAliases: "",
       rootNamespace: "it is istio-system",
       localityLbSetting: "",
-      meshMTLS: "",
+      meshMTLS: "remove it; agents always use TLS 1.3, with fixed cipher suites and curves",
+      tlsDefaults:
+        "write cipherSuites and minProtocolVersion into each Gateway; the curves are fixed",
     },
   },
 ).check(

@@ -9,6 +9,7 @@ import {
   type Report,
 } from "#agent/api/schema/schema-parts.ts";
 import { CREDENTIAL_NAME } from "#agent/api/session/credentials.ts";
+import { suitesError } from "./cipher-suites.ts";
 
 const file = nonEmpty.check(
   across((path, report) => {
@@ -20,12 +21,13 @@ const credential = z.string().regex(CREDENTIAL_NAME, {
   error: "must be a credential's name: a-z, 0-9, `-` and `.`",
 });
 const VERSIONS = ["TLS_AUTO", "TLSV1_0", "TLSV1_1", "TLSV1_2", "TLSV1_3"] as const;
-const SUITE = /^(?:TLS_[A-Z0-9_]+|(?:ECDHE-|AES|CHACHA)[A-Z0-9-]+)$/;
-export const cipherSuite = z.string().regex(SUITE, {
-  error: "must be a cipher suite as OpenSSL names it, such as ECDHE-ECDSA-AES128-GCM-SHA256",
-});
 
-const tlsFields = fields({
+export function checkSuites(entries: readonly string[], report: Report): void {
+  const reason = suitesError(entries);
+  if (reason !== undefined) report(reason);
+}
+
+const tlsShape = {
   httpsRedirect: z
     .boolean()
     .optional()
@@ -103,11 +105,17 @@ const tlsFields = fields({
     .describe("Accepts client certificates that no trusted CA issued. Default false."),
   minProtocolVersion: z.enum(VERSIONS).optional().describe("Default TLSV1_2."),
   maxProtocolVersion: z.enum(VERSIONS).optional().describe("Default TLSV1_3."),
-  cipherSuites: nonEmptyList(cipherSuite)
+  cipherSuites: nonEmptyList(nonEmpty)
+    .check(across(checkSuites))
     .optional()
     .describe(
-      "Cipher suites for TLS 1.2 and older. TLS 1.3 suites (`TLS_...`) are not configurable and are ignored, as in Istio. Default: the secure suites.",
+      "Cipher suites for TLS 1.2 and older, by OpenSSL's or IANA's names. An item can hold several, separated by colons. Unsupported suites are skipped with a warning, if others remain. The suites of TLS 1.3 are always enabled. See docs/tasks/gateways.md, Cipher suites.",
     ),
+};
+const tlsFields = fields(tlsShape, {
+  notYet: {
+    ecdhCurves: "remove it, because the curves are fixed (docs/tasks/gateways.md, Cipher suites)",
+  },
 });
 
 export const gatewayTls = tlsFields.check(across(checkTls));

@@ -89,4 +89,3 @@ export const RETRY_NEVER = ["retriable-headers", "http3-post-connect-failure"];
 export const TERMINATE_MODE = "gateway.istio.io/tls-terminate-mode";
 export const CIPHER_SUITES = "gateway.istio.io/tls-cipher-suites";
 export const TERMINATE_MODES = ["SIMPLE", "MUTUAL", "OPTIONAL_MUTUAL", "ISTIO_MUTUAL"] as const;
-export const suitesIn = (text: string): string[] => text.split(",").map((name) => name.trim());

@@ -83,8 +83,8 @@ test("a listener accepts Istio's TLS `options`, only in mode Terminate", () => {
   expect(withTls(`options: { ${mode}: MUTUAL }`)).toEqual([
     `${path}.certificateRefs is missing: name a certificate`,
   ]);
-  expect(withTls(`${shop}, options: { ${suites}: 'ECDHE-RSA-AES128-GCM-SHA256, DES' }`)).toEqual([
-    `${path}.options["${suites}"] has DES, which is not a cipher suite`,
+  expect(withTls(`${shop}, options: { ${suites}: 'ECDHE-RSA-AES128-GCM-SHA256, !AES' }`)).toEqual([
+    `${path}.options["${suites}"] has !AES, which could exclude a listed suite: OpenSSL's keywords are not expanded, so paste the output of \`openssl ciphers 'YOUR LIST'\``,
   ]);
   expect(withTls(`mode: Passthrough, options: { ${mode}: SIMPLE }`, "TLS")).toEqual([
     `${path}.options is allowed only for mode Terminate`,

@@ -1,5 +1,6 @@
 // Compiles the servers of a gateway port: virtual hosts, TCP routes and TLS termination.
 
+import { enabledSuites } from "#agent/api/networking/cipher-suites.ts";
 import {
   type GatewayServerSpec,
   type GatewaySpec,
@@ -8,6 +9,7 @@ import {
 } from "#agent/api/networking/gateway.ts";
 import type { GatewayTlsSpec } from "#agent/api/networking/gateway-tls.ts";
 import { NETWORK } from "#agent/api/networks.ts";
+import { addTo } from "#agent/base/add-to.ts";
 import type { Credential, TlsSettings, TlsVersion } from "#agent/base/net/tls-settings.ts";
 import type { WholeVirtualService } from "#agent/policy/compile/inputs/delegates.ts";
 import type { ReferenceGrants } from "#agent/policy/compile/inputs/reference-grants.ts";
@@ -17,7 +19,8 @@ import type { ConnectionRoutes } from "#agent/policy/compile/routes/connection-r
 import type { HttpRoutes } from "#agent/policy/compile/routes/http-route-hosts.ts";
 import type { Listener } from "#agent/policy/compile/routes/listeners.ts";
 import type { Rollouts } from "#agent/policy/compile/routes/rollouts.ts";
-import { boundTo, type Routes } from "#agent/policy/compile/routes/routes.ts";
+import type { Routes } from "#agent/policy/compile/routes/routes.ts";
+import { qualifiedGateway } from "#agent/policy/compile/routes/routes.ts";
 import { HostDrafts } from "#agent/policy/compile/routes/virtual-hosts.ts";
 import type { AutoPassthrough } from "#agent/policy/compile/services/auto-passthrough.ts";
 import type { DestinationRules } from "#agent/policy/compile/services/destination-rules.ts";
@@ -215,7 +218,7 @@ const VERSIONS: { readonly [name: string]: TlsVersion } = {
 export function tlsSettingsOf(spec: GatewayTlsSpec, isForHttp: boolean): TlsSettings | undefined {
   const { mode = "PASSTHROUGH", minProtocolVersion = "", maxProtocolVersion = "" } = spec;
   if (mode === "PASSTHROUGH") return undefined;
-  const ciphers = spec.cipherSuites?.filter((name) => !name.startsWith("TLS_")) ?? [];
+  const ciphers = enabledSuites(spec.cipherSuites ?? []);
   return {
     credentials: credentialsOf(spec),
     ...(mode === "SIMPLE" ? {} : { clients: clientAuthOf(spec, mode === "MUTUAL") }),
@@ -271,13 +274,27 @@ const routeContextOf = (
 
 /** The VirtualServices that are bound to the server's Gateway and may serve one of its hosts. */
 const rulesAt = (server: Server, client: LocalWorkload, { sources, hosts }: GatewaysDeps) =>
-  sources.VirtualService.filter(
+  (rulesByGateway(sources.VirtualService).get(qualifiedName(server.gateway)) ?? []).filter(
     (rule) =>
       server.listener === undefined &&
       isExportedTo(client.namespace, rule.namespace, rule.spec.exportTo) &&
-      boundTo(rule, qualifiedName(server.gateway)) &&
       namesOf(rule, server, hosts).length > 0,
   );
+
+const indexes = new WeakMap<readonly VirtualService[], Map<string, VirtualService[]>>();
+
+/** Without this index, the time of a compile grows with the square of a gateway's sites. */
+function rulesByGateway(rules: readonly VirtualService[]): Map<string, VirtualService[]> {
+  let index = indexes.get(rules);
+  if (index !== undefined) return index;
+  index = new Map();
+  for (const rule of rules) {
+    const gateways = rule.spec.gateways?.map((name) => qualifiedGateway(name, rule.namespace));
+    for (const gateway of new Set(gateways)) addTo(index, gateway, rule);
+  }
+  indexes.set(rules, index);
+  return index;
+}
 
 export function readServerHost(text: string): {
   readonly host: string;

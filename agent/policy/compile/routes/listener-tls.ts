@@ -4,7 +4,7 @@
 import type { ClientValidationSpec } from "#agent/api/gateway-api/listener-tls.ts";
 import type { GatewayServerSpec } from "#agent/api/networking/gateway.ts";
 import type { GatewayTlsSpec } from "#agent/api/networking/gateway-tls.ts";
-import { CIPHER_SUITES, suitesIn, TERMINATE_MODE } from "#agent/api/schema/policy-values.ts";
+import { CIPHER_SUITES, TERMINATE_MODE } from "#agent/api/schema/policy-values.ts";
 import type { ReferenceGrants, Referrer } from "#agent/policy/compile/inputs/reference-grants.ts";
 import type { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
 import type { Listener } from "./listeners.ts";
@@ -47,7 +47,7 @@ export function serverOf(
       credentialNames,
       ...clientAuth,
       ...(clientAuth.mode === "SIMPLE" ? {} : { caCertCredentialNames: caNames }),
-      ...(suites === undefined ? {} : { cipherSuites: suitesIn(suites) }),
+      ...(suites === undefined ? {} : { cipherSuites: [suites] }),
     },
   };
 }

@@ -83,7 +83,7 @@ export function qualifiedGateway(gateway: string, namespace: string): string {
   return `${of}/${name}`;
 }
 /** True if the rule applies at that gateway, which may be `mesh`. */
-export const boundTo = ({ spec, namespace }: VirtualService, gateway: string): boolean =>
+const boundTo = ({ spec, namespace }: VirtualService, gateway: string): boolean =>
   spec.gateways === undefined || spec.gateways.length === 0
     ? gateway === MESH
     : spec.gateways.some((one) => qualifiedGateway(one, namespace) === gateway);
