@@ -14,7 +14,12 @@ export type ClientHello =
    * `serverName` is lower case, without a trailing dot. Undefined if the SNI is absent or is an IP
    * address.
    */
-  | { readonly is: "hello"; readonly serverName: string | undefined };
+  | {
+      readonly is: "hello";
+      readonly serverName: string | undefined;
+      /** The first 16 bytes of an offered session ticket, which name its key (RFC 5077 4). */
+      readonly ticketKeyName?: string | undefined;
+    };
 
 /**
  * Maximum message size, as in Envoy's tls_inspector. With a post-quantum key share a ClientHello
@@ -33,6 +38,9 @@ const SESSION_ID_BYTES_MAX = 32;
 /** RFC 1035 2.3.4. */
 const NAME_BYTES_MAX = 255;
 const SERVER_NAME = 0;
+const SESSION_TICKET = 35;
+const PRE_SHARED_KEY = 41;
+const KEY_NAME_BYTES = 16;
 const HOST_NAME = 0;
 /** DNS labels as used in practice, including underscores. */
 const NAME = /^[a-z0-9_]([a-z0-9_-]*[a-z0-9_])?(\.[a-z0-9_]([a-z0-9_-]*[a-z0-9_])?)*$/;
@@ -143,17 +151,21 @@ function readMessage(fields: Fields): ClientHello {
 function readExtensions(extensions: Fields): ClientHello {
   const seen = new Set<number>();
   let serverName: string | undefined;
+  let ticket: Fields | undefined;
   while (extensions.length > 0) {
     const kind = extensions.number(2);
     const content = extensions.vector(2);
     if (kind === undefined || content === undefined || seen.has(kind)) return MALFORMED;
     seen.add(kind);
+    if (kind === SESSION_TICKET) ticket = content;
+    // RFC 8446 4.2.11: this extension is the last one. Servers try its first identity.
+    if (kind === PRE_SHARED_KEY) ticket = content.vector(2)?.vector(2);
     if (kind !== SERVER_NAME) continue;
     const name = readServerName(content);
     if (name === undefined) return MALFORMED;
     if (!ADDRESS.test(name)) serverName = name;
   }
-  return { is: "hello", serverName };
+  return { is: "hello", serverName, ticketKeyName: ticket?.take(KEY_NAME_BYTES)?.text() };
 }
 
 /**
@@ -202,7 +214,11 @@ class Fields {
   /** Reads a vector with a length prefix of `size` bytes. */
   vector(size: 1 | 2): Fields | undefined {
     const length = this.number(size);
-    if (length === undefined || length > this.length) return undefined;
+    return length === undefined ? undefined : this.take(length);
+  }
+
+  take(length: number): Fields | undefined {
+    if (length > this.length) return undefined;
     const from = this.#at;
     this.#at += length;
     return new Fields(this.#bytes, from, this.#at);

@@ -11,6 +11,7 @@ import type { ThreadListeners, WorkloadListener } from "#agent/os/thread-listene
 import type { MeshKeys } from "#agent/os/tls/mesh-tls.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { GatewaysDeps, ThreadGateways } from "./gateway/gateways.ts";
+import type { TerminationDeps } from "./gateway/termination.ts";
 
 interface ListenerSet {
   readonly listeners: ThreadListeners;
@@ -18,7 +19,9 @@ interface ListenerSet {
   gateways?: ThreadGateways | undefined;
 }
 
-export interface ListenerSetsDeps extends Omit<GatewaysDeps, "store"> {
+export interface ListenerSetsDeps
+  extends Omit<GatewaysDeps, "store" | "termination">,
+    TerminationDeps {
   readonly notifySocket: string | undefined;
   open(store: ListenerStore): ThreadListeners;
 }
@@ -28,7 +31,12 @@ export class ListenerSets {
     ({ gateways = [], workloads }) =>
       gateways.length > 0 ||
       workloads.some(({ ports }) => ports.some((port) => port.endsTls !== undefined)),
-    () => this.#deps.loop.waitFor(import("./gateway/gateways.ts")),
+    async () => {
+      const [{ ThreadGateways }, { TlsTermination }] = await this.#deps.loop.waitFor(
+        Promise.all([import("./gateway/gateways.ts"), import("./gateway/termination.ts")]),
+      );
+      return { ThreadGateways, termination: new TlsTermination(this.#deps) };
+    },
   );
   readonly #deps: ListenerSetsDeps;
   readonly #sets = new Map<number, ListenerSet>();
@@ -86,6 +94,7 @@ export class ListenerSets {
     this.#sets.delete(set);
     given.listeners.handOver();
     given.gateways?.end("handOver");
+    if (this.#sets.size === 0) this.gatewayCode.value?.termination.mailbox.close();
     return sockets;
   }
 
@@ -110,8 +119,13 @@ export class ListenerSets {
   #updateSet(set: ListenerSet, snapshot: Snapshot, workloads: readonly WorkloadListener[]): void {
     const code = this.gatewayCode.value;
     set.listeners.update(workloads);
-    set.gateways ??= code && new code.ThreadGateways({ ...this.#deps, store: set.store });
-    if (!this.#isClosed) set.gateways?.update(snapshot.gateways ?? []);
+    set.gateways ??=
+      code &&
+      new code.ThreadGateways({ ...this.#deps, store: set.store, termination: code.termination });
+    if (!this.#isClosed) {
+      set.gateways?.update(snapshot.gateways ?? []);
+      code?.termination.mailbox.open();
+    }
     set.store.retireRest("gateways");
   }
 
@@ -135,6 +149,7 @@ export class ListenerSets {
   }
   #end(how: "close" | "handOver"): void {
     this.#isClosed = true;
+    this.gatewayCode.value?.termination.mailbox.close();
     for (const { listeners, gateways } of this.#sets.values()) {
       listeners[how]();
       gateways?.end(how);

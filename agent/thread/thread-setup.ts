@@ -18,6 +18,7 @@ import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
 import { endListeners, storedOfThread, threadOf } from "#agent/os/tcp/listener-names.ts";
 import { SLOTS_PER_CALLER } from "#agent/proxy/connection/caller-shares.ts";
 import { bucketMemory } from "#agent/resilience/keyed-buckets.ts";
+import { resumptionMemory } from "./gateway/resumption-memory.ts";
 
 /**
  * Number of shared slots. Those below SLOT_FIRST are the agent's own; the compiler allocates the
@@ -56,6 +57,7 @@ export class ThreadSetup {
   readonly #random: Random;
   readonly #slotMemory = new SharedArrayBuffer(SLOT_BYTES);
   readonly slots = new SharedSlots(this.#slotMemory);
+  readonly #resumptionMemory = resumptionMemory();
   readonly #buckets: ThreadConfig["buckets"];
   /** Secret seed of the hash that selects clients' slots and buckets. */
   readonly seed: readonly [number, number];
@@ -117,6 +119,7 @@ export class ThreadSetup {
       windowSlots: WINDOW_SLOTS,
       beat: new SharedArrayBuffer(4),
       buckets: this.#buckets,
+      resumptionMemory: this.#resumptionMemory,
       hostListenerPort: HOST_LISTENER_PORT,
       inboundPort: INBOUND_PORT,
       containerPort: CONTAINER_PORT,

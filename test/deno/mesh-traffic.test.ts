@@ -29,6 +29,10 @@ if (suite !== undefined) {
     expect(suite("traffic/compression")).toBe(1);
   });
 
+  test("a gateway resumes sessions on all threads, and verifies their clients again", () => {
+    expect(suite("gateways/session-resumption", "OpenSSL|new site|client CA")).toBe(5);
+  });
+
   test("a gateway terminates client TLS and forwards over mTLS", () => {
     expect(suite("gateways/gateways", "^an agent at the edge (serves|ends|carries)")).toBe(3);
   });

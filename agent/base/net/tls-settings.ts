@@ -43,6 +43,16 @@ export interface ClientCertSettings {
   readonly skipsVerification?: true | undefined;
 }
 
+/** The port and the ClientHello of a client. */
+export interface TlsOffer {
+  /** The same for all connections to one address and port. */
+  readonly destinationKey: string;
+  /** The SNI, which selects among several certificates. */
+  readonly serverName: string | undefined;
+  /** Set if the client offers a session ticket. */
+  readonly ticketKeyName?: string | undefined;
+}
+
 /** The result of a TLS handshake, as reported by the runtime. */
 export interface TlsParameters {
   /** Such as `TLSv1.3`. */

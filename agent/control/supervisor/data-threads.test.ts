@@ -27,6 +27,7 @@ const config = (index: number): ThreadConfig => ({
   beat: new SharedArrayBuffer(4),
   allowsTestFaults: false,
   buckets: { memory: new SharedArrayBuffer(16), reserved: 0, seed: [1, 2] },
+  resumptionMemory: { issuers: SLOTS, mailboxes: SLOTS },
   connectionsMax: 10,
   windowSlots: { first: 8, count: 3 },
   callerSlots: { first: 0, count: 2 },

@@ -61,6 +61,8 @@ export interface ThreadConfig extends ListenerPorts {
     readonly seed: readonly [number, number];
     readonly reserved: number;
   };
+  /** Shared by all threads. See agent/thread/gateway/termination.ts. */
+  readonly resumptionMemory: Readonly<Record<"issuers" | "mailboxes", SharedArrayBuffer>>;
   readonly connectionsMax: number;
   /** See proxy/config.ts. */
   readonly callerSlots: { readonly first: number; readonly count: number };

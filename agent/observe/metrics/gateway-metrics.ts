@@ -44,8 +44,9 @@ export class GatewayMetrics {
     this.#labels = { gateway, port: String(port), protocol };
   }
 
-  countHandshake(result: HandshakeResult): void {
+  countHandshake(result: HandshakeResult, isResumed = false): void {
     this.#counter(GATEWAY_HANDSHAKES, { result }).add();
+    if (isResumed) this.#counter("ironmesh_gateway_resumed_total").add();
   }
 
   /** A gRPC error counts as its HTTP equivalent. */

@@ -19,6 +19,7 @@ const HELP: { readonly [name: string]: string } = {
   ironmesh_gateway_received_bytes_total: "TCP and UDP payload from a gateway's external clients.",
   ironmesh_gateway_sent_bytes_total: "TCP and UDP payload to a gateway's external clients.",
   ironmesh_gateway_handshakes_total: "TLS handshakes at a gateway, by result.",
+  ironmesh_gateway_resumed_total: "TLS handshakes at a gateway that resumed a session.",
   ironmesh_internal_errors_total: "Internal errors of the agent. Must stay 0.",
   ironmesh_body_limited_total: "Requests whose body exceeded a BodyLimit.",
   ironmesh_compression_input_bytes_total: "Response bytes before compression.",

@@ -9,6 +9,7 @@ import { IGNORE, type MeshRefusal, type Stream } from "#agent/base/net/net.ts";
 import type {
   ClientCertSettings,
   CredentialState,
+  TlsOffer,
   TlsSettings,
 } from "#agent/base/net/tls-settings.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
@@ -19,6 +20,7 @@ import { handshakeQueueOf } from "./accept-queue.ts";
 import { ChainExpiries } from "./chain-expiry.ts";
 import { describeCertificate } from "./client-certificate.ts";
 import { chainRefusal, namesIn } from "./mesh-certificate.ts";
+import { TicketContexts } from "./ticket-contexts.ts";
 import { type TlsContext, TlsFiles } from "./tls-files.ts";
 import { acceptTls } from "./tls-runtime.ts";
 import { HANDLERS, type RawSocket, TlsStream, tlsParametersOf } from "./tls-stream.ts";
@@ -45,14 +47,12 @@ export type GatewayTlsRefusal =
  */
 const CERTIFICATE_ALERT = /alert.*(?:certificate|unknown_?ca)|BAD_PACKET_LENGTH|cannot decrypt/i;
 
-export interface GatewayTlsClient {
-  /** The client's SNI, which selects among several certificates. */
-  readonly serverName: string | undefined;
+export interface GatewayTlsClient extends TlsOffer {
   /**
    * The handshake is done, and the client's certificate meets the settings. `certificate` is the
    * output of describeCertificate(), or undefined if it presented none.
    */
-  onEstablished(stream: Stream, certificate?: string): void;
+  onEstablished(stream: Stream, certificate: string | undefined, isResumed: boolean): void;
   /** No further call follows. */
   refused(reason: GatewayTlsRefusal): void;
 }
@@ -60,6 +60,7 @@ export interface GatewayTlsClient {
 export class GatewayTls {
   readonly #loop: Loop;
   readonly #files: TlsFiles;
+  readonly #ticketContexts: TicketContexts;
   readonly #view: Buffer;
   readonly #expiries: ChainExpiries;
   readonly #trustWatcher: TrustWatcher;
@@ -79,6 +80,7 @@ export class GatewayTls {
     this.#expiries = new ChainExpiries(loop);
     this.#files = new TlsFiles(loop, log, credentialDirs);
     this.#trustWatcher = new TrustWatcher(loop.wheel, log);
+    this.#ticketContexts = new TicketContexts(loop.wheel);
     this.#view = Buffer.from(loop.arena.buffer);
   }
 
@@ -118,7 +120,7 @@ export class GatewayTls {
         received: hello,
         timeoutMs: HANDSHAKE_TIMEOUT_MS,
         tls: {
-          secureContext: context.secureContext,
+          secureContext: this.#resumable(context, settings, client) ?? context.secureContext,
           requestCert: settings.clients !== undefined,
           rejectUnauthorized: false,
           ALPNProtocols: wireAlpn(settings.alpn),
@@ -134,6 +136,15 @@ export class GatewayTls {
       beginHandshake: begin,
     };
     if (handshakeQueueOf(this.#loop).request(waiter)) begin();
+  }
+
+  /**
+   * Returns undefined if the handshake must be a full one. The runtime verifies no certificate on
+   * resumption, and cannot fall back to a full handshake if our own check fails.
+   */
+  #resumable(context: TlsContext, { clients }: TlsSettings, offer: TlsOffer): unknown {
+    if (clients !== undefined || context.firstExpiryMs <= this.#loop.wallMs()) return undefined;
+    return this.#ticketContexts.of(`${offer.destinationKey} ${offer.serverName ?? ""}`, context);
   }
 
   #refuse(stream: TlsStream, reason: GatewayTlsRefusal): void {
@@ -184,7 +195,11 @@ export class GatewayTls {
       stream.tlsParameters = tlsParametersOf(socket);
       stream.handshakeDone();
       stream.setOpen();
-      waiting.client.onEstablished(stream, certificate && describeCertificate(certificate));
+      waiting.client.onEstablished(
+        stream,
+        certificate && describeCertificate(certificate),
+        socket.isSessionReused(),
+      );
     },
   };
 }

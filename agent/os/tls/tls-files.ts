@@ -12,6 +12,7 @@ import {
   type TlsSettings,
 } from "#agent/base/net/tls-settings.ts";
 import { HOST_CA_BUNDLES } from "#agent/io/distribution.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { CertificateChoice, describeLeaf, orderedChain } from "./certificate-choice.ts";
 import { readCredentialFile, versionOf } from "./credential-files.ts";
@@ -21,6 +22,7 @@ import type { Trust } from "./trust/trust-watcher.ts";
 /** Cache lifetime. The files are checked again on the next use. */
 const KNOWN_FOR_MS = 1_000;
 const CONTEXTS_MAX = 1_024;
+const SSL_OP_NO_TICKET = 0x4000;
 
 type Files = Pick<
   TlsOrigination,
@@ -38,10 +40,15 @@ const PARTS = {
 } as const;
 
 export interface TlsContext {
-  /** The runtime's object. */
+  /** The runtime's object. A server's issues and accepts no session tickets. */
   readonly secureContext: unknown;
+  /** Creates another such object, with a new ticket key. */
+  withTickets(lifetimeSeconds: number): unknown;
+  /** Equal for contexts with the same certificates, TLS versions and cipher suites. */
+  readonly digest: string;
   readonly trust: Trust;
-  /** The last expiry among its own certificates. */
+  /** The first and the last expiry among its own certificates. */
+  readonly firstExpiryMs: number;
   readonly notAfterMs: number;
 }
 
@@ -120,7 +127,12 @@ export class TlsFiles {
       key: own.map(({ keyFile }) => keyFile),
       ca: caFiles,
       crl: clients?.crlFile,
-      options: { minVersion, maxVersion, ...(ciphers ? { ciphers: ciphers.join(":") } : {}) },
+      options: {
+        minVersion,
+        maxVersion,
+        secureOptions: SSL_OP_NO_TICKET,
+        ...(ciphers ? { ciphers: ciphers.join(":") } : {}),
+      },
     };
   }
 
@@ -215,15 +227,20 @@ export class TlsFiles {
       const settings = { ...options, crl: crls, cert: read(cert, chainOf), key: read(key) };
       const flaw = contextFlaw(settings);
       if (flaw !== undefined) throw new Error(flaw);
-      const context = tls.createSecureContext({ ca: read(ca), ...settings });
+      const all = { ca: read(ca), ...settings };
+      const secureContext = createContext(all);
       if (before !== undefined) this.#log.info("reloaded certificate files", { files });
       const joined = (names: FileNames): string => [read(names) ?? []].flat().join("\n");
       const certificates = [settings.cert ?? []].flat().map(describeLeaf);
       const trust: Trust = { cas: joined(ca), crls: joined(crl), current: () => reload(trust) };
       return {
         context: {
-          secureContext: (context as unknown as { readonly context: unknown }).context,
+          secureContext,
+          withTickets: (sessionTimeout) =>
+            createContext({ ...all, secureOptions: 0, sessionTimeout }),
+          digest: sha256Hex(JSON.stringify([settings.cert, options])),
           trust,
+          firstExpiryMs: Math.min(...certificates.map(({ notAfterMs }) => notAfterMs)),
           notAfterMs: Math.max(...certificates.map(({ notAfterMs }) => notAfterMs)),
         },
         state: { is: "usable", certificates },
@@ -246,6 +263,9 @@ export class TlsFiles {
     }
   }
 }
+
+const createContext = (options: tls.SecureContextOptions): unknown =>
+  tls.createSecureContext(options).context;
 
 const pemBlocksOf = (text: string): string[] =>
   text.slice(text.indexOf("-----BEGIN ")).split(/(?=-----BEGIN )/);

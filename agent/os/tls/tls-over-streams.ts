@@ -197,7 +197,7 @@ class HandshakeServer {
         else callback(null, context === undefined ? undefined : contextOf(context));
       },
     });
-    const { ca: roots = "" } = own;
+    const roots = [own.ca ?? []].flat().join("\n");
     this.#server.on("secureConnection", (tlsSocket: TLSSocket) =>
       this.#over((socket) => socket.secured(tlsSocket, verdictOf(tlsSocket, roots))),
     );
@@ -228,7 +228,7 @@ class HandshakeServer {
 interface ContextSettings {
   readonly key: string[];
   readonly cert: string[];
-  readonly ca: string | undefined;
+  readonly ca: string | string[] | undefined;
   readonly minVersion: tls.SecureVersion;
   readonly maxVersion: tls.SecureVersion;
 }

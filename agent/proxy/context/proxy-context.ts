@@ -1,6 +1,6 @@
 // The interface of a thread's data plane (agent/proxy/data-plane.ts) that connections use.
 import type { MeshRefusal, OriginalDestination, Stream } from "#agent/base/net/net.ts";
-import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
+import type { TlsOffer, TlsSettings } from "#agent/base/net/tls-settings.ts";
 import type { CallRecorder } from "#agent/observe/calls/call-recorder.ts";
 import type { Denial } from "#agent/observe/logs/denial-log.ts";
 import type { PolicyLog } from "#agent/observe/logs/policy-log.ts";
@@ -60,14 +60,15 @@ export type RefusalReason =
   | "wrong_certificate";
 
 export interface TlsClient {
-  /** The SNI of the ClientHello. */
-  readonly serverName: string | undefined;
+  readonly offer: TlsOffer;
   /**
    * Called when the handshake is done and the client certificate meets the requirements.
    * `certificate` is an element of x-forwarded-client-cert, or undefined if the client presented
    * none.
    */
-  onEstablished(stream: Stream, certificate?: string): void;
+  onEstablished(stream: Stream, certificate?: string, isResumed?: boolean): void;
+  /** Called if another thread serves the client. No further calls follow. */
+  onMoved(): void;
   /** Called if the handshake is rejected. No further calls follow. */
   refused(reason: RefusalReason): void;
 }

@@ -1,7 +1,7 @@
 // Accepts connections on a gateway port: reads the PROXY header and the SNI, terminates or passes
 // through TLS, and hands over to the HTTP or TCP path.
 import type { Stream } from "#agent/base/net/net.ts";
-import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
+import type { TlsOffer, TlsSettings } from "#agent/base/net/tls-settings.ts";
 import type { HandshakeResult } from "#agent/observe/metrics/gateway-metrics.ts";
 import { type GatewayTls, tlsServerFor } from "#agent/policy/gateway-ports.ts";
 import type { Caller } from "#agent/policy/request-view.ts";
@@ -20,6 +20,7 @@ import type {
   RefusalReason,
   Refused,
   TerminateTls,
+  TlsClient,
 } from "#agent/proxy/context/proxy-context.ts";
 import { HttpConnection } from "#agent/proxy/http/http-connection.ts";
 import { Handshake } from "#agent/proxy/inbound/handshake.ts";
@@ -55,6 +56,23 @@ export function serveGateway(
       enter(proxy, now, stream, terminateTls);
     else proxy.refuse(stream, "connection_limit", at(clientInfo.listenAddress));
   });
+}
+
+/** Serves a client whose PROXY header and ClientHello another thread has read. */
+export function serveMovedClient(
+  proxy: ProxyContext,
+  view: MeshView,
+  { listenAddress, hello }: { readonly listenAddress: GatewayAddress; readonly hello: Uint8Array },
+  stream: Stream,
+  terminateTls: TerminateTls,
+): void {
+  const listener = gatewayListenerFor(view, { listenAddress });
+  if (listener?.serves.is !== "tls") {
+    proxy.refuse(stream, "not_declared", at(listenAddress));
+    return;
+  }
+  enter(proxy, listener, stream, terminateTls);
+  stream.handler.onData(stream, hello, 0, hello.length);
 }
 
 function enter(
@@ -118,7 +136,8 @@ function inspectTls(
       refuseHandshake(proxy, accepted, stream, sni.is);
       return;
     }
-    const { serverName } = sni;
+    const { serverName, ticketKeyName } = sni;
+    const offer = { destinationKey: options.destinationKey, serverName, ticketKeyName };
     const listener =
       proxy.view && gatewayListenerFor(proxy.view, { ...clientInfo, tls: { serverName } }); // the snapshot may have changed meanwhile
     const settings = listener && tlsSettingsOf(listener);
@@ -126,35 +145,41 @@ function inspectTls(
     if (listener === undefined || (settings !== undefined && clientInfo.member !== undefined))
       refuseHandshake(proxy, accepted, stream, "unknown_server_name", serverName);
     else if (settings === undefined) relayGatewayTcp(proxy, listener, caller, stream, true);
-    else startHandshake(proxy, listener, caller, settings, stream, terminateTls);
+    else
+      new Handshake(
+        proxy,
+        stream,
+        settings,
+        terminateTls,
+        tlsClient(proxy, listener, caller, offer, stream),
+      );
   });
 }
 
 const tlsSettingsOf = ({ gateway, clientInfo }: GatewayListener): TlsSettings | undefined =>
   tlsServerFor(gateway.serves as GatewayTls, clientInfo.tls?.serverName)?.terms;
 
-function startHandshake(
+function tlsClient(
   proxy: ProxyContext,
   listener: GatewayListener,
   caller: Caller,
-  settings: TlsSettings,
+  offer: TlsOffer,
   transport: Stream,
-  terminateTls: TerminateTls,
-): void {
+): Omit<TlsClient, "onMoved"> {
   const { clientInfo } = listener;
   const { listenAddress } = clientInfo;
-  const serverName = clientInfo.tls?.serverName;
-  new Handshake(proxy, transport, settings, terminateTls, {
-    serverName,
-    onEstablished: (stream, certificate) => {
-      countHandshake(proxy, listener, "ok");
+  const { serverName } = offer;
+  return {
+    offer,
+    onEstablished: (stream, certificate, isResumed) => {
+      metricsOf(proxy, listener)?.countHandshake("ok", isResumed);
       const tls = { serverName, certificate, parameters: stream.tlsParameters };
       const now = proxy.view && gatewayListenerFor(proxy.view, { ...clientInfo, tls });
       if (now === undefined) proxy.refuse(stream, "not_declared", at(listenAddress));
       else dispatch(proxy, now, caller, stream);
     },
     refused: (reason) => refuseHandshake(proxy, listener, transport, reason, serverName),
-  });
+  };
 }
 
 const RESULTS: Partial<Record<RefusalReason, HandshakeResult>> = {
@@ -180,16 +205,9 @@ function refuseHandshake(
   reason: RefusalReason,
   serverName?: string,
 ): void {
-  countHandshake(proxy, listener, RESULTS[reason] ?? "tls_error");
+  metricsOf(proxy, listener)?.countHandshake(RESULTS[reason] ?? "tls_error");
   proxy.refuse(stream, reason, { ...at(listener.clientInfo.listenAddress), serverName });
 }
 
-function countHandshake(
-  proxy: ProxyContext,
-  listener: GatewayListener,
-  result: HandshakeResult,
-): void {
-  ingressMetrics(proxy, listener, listener.serves.is === "http" ? "http" : "tcp")?.countHandshake(
-    result,
-  );
-}
+const metricsOf = (proxy: ProxyContext, listener: GatewayListener) =>
+  ingressMetrics(proxy, listener, listener.serves.is === "http" ? "http" : "tcp");

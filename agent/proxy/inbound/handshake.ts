@@ -1,7 +1,7 @@
 // A client connection during TLS termination. It counts against the connection limit while the
 // handshake runs.
 import type { Stream } from "#agent/base/net/net.ts";
-import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
+import type { TlsOffer, TlsSettings } from "#agent/base/net/tls-settings.ts";
 import { ErrorBoundary } from "#agent/proxy/connection/error-boundary.ts";
 import type { OpenConnection } from "#agent/proxy/connection/open-connections.ts";
 import type { ProxyContext, TerminateTls, TlsClient } from "#agent/proxy/context/proxy-context.ts";
@@ -10,8 +10,8 @@ export class Handshake extends ErrorBoundary implements OpenConnection, TlsClien
   openIndex = -1;
   readonly #settings: TlsSettings;
   readonly #terminateTls: TerminateTls;
-  /** Notified exactly once. */
-  readonly #client: TlsClient;
+  /** Notified once, unless the client moves to another thread. */
+  readonly #client: Omit<TlsClient, "onMoved">;
   #isCut = false;
 
   /** `transport` must deliver the complete, buffered ClientHello as its first event. */
@@ -20,7 +20,7 @@ export class Handshake extends ErrorBoundary implements OpenConnection, TlsClien
     transport: Stream,
     settings: TlsSettings,
     terminateTls: TerminateTls,
-    client: TlsClient,
+    client: Omit<TlsClient, "onMoved">,
   ) {
     super(context);
     this.#settings = settings;
@@ -35,17 +35,21 @@ export class Handshake extends ErrorBoundary implements OpenConnection, TlsClien
     this.#terminateTls(stream, bytes.slice(start, end), this.#settings, this);
   }
 
-  get serverName(): string | undefined {
-    return this.#client.serverName;
+  get offer(): TlsOffer {
+    return this.#client.offer;
   }
 
-  onEstablished: TlsClient["onEstablished"] = (stream, certificate) => {
+  onMoved(): void {
+    this.context.unregister(this);
+  }
+
+  onEstablished: TlsClient["onEstablished"] = (stream, certificate, isResumed) => {
     if (this.#isCut) {
       stream.reset();
       return;
     }
     this.context.unregister(this, true);
-    this.#client.onEstablished(stream, certificate);
+    this.#client.onEstablished(stream, certificate, isResumed);
     this.context.dropClaim();
   };
 

@@ -35,7 +35,7 @@ export function terminateInboundTls(
     }
     const { serverName } = sni;
     new Handshake(proxy, stream, settings, terminateTls, {
-      serverName,
+      offer: { destinationKey: options.destinationKey, serverName },
       onEstablished: (within, certificate) => {
         proxy.clientChanges.continueAs(stream, within);
         serve({ ...arrival, tls: { serverName, certificate } }, within);

@@ -7,35 +7,31 @@ import type { UnboundPort } from "#agent/control/supervisor/thread-queries.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
 import type { ListenerStore } from "#agent/os/tcp/listener-store.ts";
-import type { TcpStream } from "#agent/os/tcp/tcp.ts";
 import { TcpListener } from "#agent/os/tcp/tcp-listener.ts";
-import { GatewayTls } from "#agent/os/tls/terminate.ts";
 import type { GatewayPort } from "#agent/policy/gateway-ports.ts";
 import type { GatewayAddress } from "#agent/proxy/context/gateway-listener.ts";
-import type { TerminateTls } from "#agent/proxy/context/proxy-context.ts";
 import type { DataPlane } from "#agent/proxy/data-plane.ts";
 import { serveGateway } from "#agent/proxy/gateway/gateway.ts";
 import { GatewayListeners } from "./gateway-listeners.ts";
+import type { TlsTermination } from "./termination.ts";
 
 export class ThreadGateways {
   readonly #deps: GatewaysDeps;
-  readonly #tls: GatewayTls;
   readonly #listeners: GatewayListeners<TcpListener>;
 
   constructor(deps: GatewaysDeps) {
     this.#deps = deps;
-    this.#tls = new GatewayTls(deps.loop, deps.log, deps.credentialDirs);
-    const { plane, loop, log } = deps;
+    const { plane, loop, log, termination } = deps;
     this.#listeners = new GatewayListeners({
       loop,
       log,
       listen: (listenAddress) => this.#listen(listenAddress),
     });
-    plane.terminateTls = this.#endTls;
+    plane.terminateTls = termination.onThisThread;
     plane.gateways = (stream, port, member) => {
       const { view } = plane;
       const client = { listenAddress: { address: undefined, port }, member };
-      if (view !== undefined) serveGateway(plane, view, client, stream, this.#endTls);
+      if (view !== undefined) serveGateway(plane, view, client, stream, termination.onThisThread);
     };
   }
 
@@ -44,7 +40,7 @@ export class ThreadGateways {
   }
 
   inspect(settings: TlsSettings): CredentialState {
-    return this.#tls.inspect(settings);
+    return this.#deps.termination.tls.inspect(settings);
   }
 
   get sockets(): readonly NamedDescriptor[] {
@@ -56,20 +52,17 @@ export class ThreadGateways {
   }
 
   #listen(listenAddress: GatewayAddress): TcpListener {
-    const { loop, store, plane, listensIpv6 } = this.#deps;
+    const { loop, store, plane, listensIpv6, termination } = this.#deps;
+    const terminateTls = termination.onIssuingThread(listenAddress);
     const address = listenAddress.address ?? (listensIpv6 ? "::" : "0.0.0.0");
     const fd = store.open("gateway", address, listenAddress.port);
     return new TcpListener(loop, fd, {
       onAccept: (stream) =>
         plane.acceptGateway(stream, (view) =>
-          serveGateway(plane, view, { listenAddress }, stream, this.#endTls),
+          serveGateway(plane, view, { listenAddress }, stream, terminateTls),
         ),
     });
   }
-
-  /** The cast is safe, because only TCP clients reach this. */
-  readonly #endTls: TerminateTls = (stream, ...rest) =>
-    this.#tls.accept(stream as TcpStream, ...rest);
 
   end(how: "close" | "handOver"): void {
     for (const listener of this.#listeners.stop()) listener[how]();
@@ -82,6 +75,6 @@ export interface GatewaysDeps {
   readonly plane: DataPlane;
   readonly log: Log;
   readonly listensIpv6: boolean;
-  /** Directories that hold credentials by name. */
-  readonly credentialDirs: readonly string[];
+  /** All listener sets of a thread share it, and with it their ticket keys. */
+  readonly termination: TlsTermination;
 }

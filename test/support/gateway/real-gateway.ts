@@ -9,6 +9,8 @@ import { Loop } from "#agent/os/loop/loop.ts";
 import { ListenerStore } from "#agent/os/tcp/listener-store.ts";
 import { installCompression } from "#agent/proxy/filters/compression/filter.ts";
 import { ThreadGateways } from "#agent/thread/gateway/gateways.ts";
+import { resumptionMemory } from "#agent/thread/gateway/resumption-memory.ts";
+import { TlsTermination } from "#agent/thread/gateway/termination.ts";
 import { type RealPlane, realPlane } from "#test/support/mesh/real-proxy.ts";
 import { type TestCa, testCa } from "#test/support/security/test-pki.ts";
 import { writeCredential } from "./credential-files.ts";
@@ -48,7 +50,14 @@ export class RealGateway {
       plane: this.#real.plane,
       log: SILENT_LOG,
       listensIpv6: true,
-      credentialDirs: [this.directory],
+      termination: new TlsTermination({
+        loop: this.#loop,
+        plane: this.#real.plane,
+        log: SILENT_LOG,
+        index: 0,
+        credentialDirs: [this.directory],
+        resumptionMemory: resumptionMemory(),
+      }),
     });
   }
 
