@@ -43,6 +43,7 @@ async function serve(ports: readonly [host: number, inbound: number, workload: n
     seed: 1,
     slots: new SharedArrayBuffer(4096),
     beat: new SharedArrayBuffer(4),
+    resumptionMemory: { issuers: new SharedArrayBuffer(8), mailboxes: new SharedArrayBuffer(8) },
     allowsTestFaults: false,
     slotUsage: new SharedArrayBuffer(4096),
     buckets: { memory: new SharedArrayBuffer(16), reserved: 0, seed: [1, 2] as const },
