@@ -36,8 +36,8 @@ const resource = (group: string, kind: string, spec: object) => ({
 });
 const port = () => ({ number, name: "https", protocol: "HTTPS" });
 
-function istioGateway(cipherSuites: readonly string[] | undefined, credentialName = "rsa") {
-  const tls = { mode: "SIMPLE", credentialName, cipherSuites };
+function istioGateway(cipherSuites: readonly string[] | undefined) {
+  const tls = { mode: "SIMPLE", credentialNames: ["ecdsa", "rsa"], cipherSuites };
   const servers = [{ port: port(), hosts: [NAME], tls }];
   return resource("networking.istio.io", "Gateway", {
     selector: { istio: "ingressgateway" },
@@ -85,10 +85,9 @@ test("every kind warns about unsupported suites, and rejects a list that it cann
 });
 
 async function usableWith(list?: string): Promise<readonly string[]> {
+  edge.use(JSON.stringify(istioGateway(list === undefined ? undefined : [list])));
   const usable: string[] = [];
   for (const ciphers of SUPPORTED_SUITES) {
-    const credential = ciphers.includes("ECDSA") ? "ecdsa" : "rsa";
-    edge.use(JSON.stringify(istioGateway(list === undefined ? undefined : [list], credential)));
     const options = { ca: edge.ca.pem, maxVersion: "TLSv1.2", ciphers } as const;
     if ((await requestGatewayAt(number, NAME, options)) !== "refused") usable.push(ciphers);
   }

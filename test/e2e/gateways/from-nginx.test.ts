@@ -125,7 +125,7 @@ for (const [proxy, address] of Object.entries({ nginx: ADDRESS.c, gateway: ADDRE
 
     test("admits only the office to the admin pages", async () => {
       expect((await curl("b", address, "/admin/users")).status).toBe(200);
-      for (const path of ["/admin", "//admin/", "/%61dmin", "/a/../admin"])
+      for (const path of ["/admin", "//admin/", "/%61dmin", "/a/../admin", "/a/..%2Fadmin"])
         expect([path, await statusOf(path, `-Hx-forwarded-for: ${ADDRESS.b}`)]).toEqual([
           path,
           403,
