@@ -84,6 +84,10 @@ const WARNED: Readonly<Record<string, readonly [path: string, message: string]>>
     "spec.trafficPolicy.outlierDetection.consecutiveErrors",
     "is ignored, as in Istio",
   ],
+  "Gateway istio-system/xenonum-umbratu-ingress": [
+    "spec.servers[0].tls.cipherSuites",
+    "has no effect",
+  ],
   "ProxyConfig default/willowki-proxy-lemonxe": ["spec.environmentVariables", "is ignored"],
 };
 /** Each document is compiled alone, so its references are unresolved. */

@@ -168,7 +168,8 @@ test("a session does not outlive its original certificate", async () => {
     (await seenByApp(INNER, short, session === undefined ? {} : { session })) === "refused";
   expect(await isOver()).toBe(false);
   const [session] = sessions;
-  expect(session).toBeDefined();
+  expect(session === undefined).toBe(isBun); // only Deno issues tickets to such clients
+  if (session === undefined) return;
   while (!(await isOver())) await new Promise((resolve) => setTimeout(resolve, 100));
   expect(await isOver(session)).toBe(true);
 });
