@@ -16,6 +16,7 @@ import { http1Requests } from "#test/bench/measure.ts";
 import { CLIENT_UID, declare, type Mesh } from "#test/bench/mesh.ts";
 import { PEER_BACKEND_PORT, write } from "#test/bench/peers.ts";
 import type { Row } from "#test/bench/table.ts";
+import { warmUpTurns } from "#test/bench/warm-up.ts";
 import { ordersJson } from "#test/support/http/json-bodies.ts";
 import { declareEdge } from "./gateway-case.ts";
 import { type Contender, httpRows, type LoadCase, type Pace } from "./load-cases.ts";
@@ -23,7 +24,7 @@ import { type Contender, httpRows, type LoadCase, type Pace } from "./load-cases
 /** The defaults of Ironmesh and of nginx. */
 const LEVELS = [6, 1];
 const NGINX_PORT = 8460;
-const CONNECTIONS = 8;
+const CONNECTIONS = 32;
 const REQUESTS_PER_SECOND = 1_000;
 const DOCUMENTS = 256;
 const GZIP = ["-H", "accept-encoding: gzip"];
@@ -78,15 +79,26 @@ const curl = (...args: string[]): string =>
 const compressedBytes = (contender: Contender): number =>
   Number(curl(...GZIP, "-o", "/dev/null", "-w", "%{size_download}", `${urlOf(contender)}1`));
 
+/** Turns are four times as long as usual, so that their TLS handshakes count little. */
 const load: LoadCase["load"] = (contender, seconds) =>
   http1Requests(
     "a",
     CLIENT_UID,
     urlOf(contender),
     CONNECTIONS,
-    Math.ceil(2 * seconds * REQUESTS_PER_SECOND),
+    Math.ceil(4 * seconds * REQUESTS_PER_SECOND),
     [...GZIP, `--rps=${REQUESTS_PER_SECOND / CONNECTIONS}`],
   );
+
+/** At the fixed rate, the agent would need a minute to compile its code. Small bodies are faster. */
+async function warmUp(gateway: Contender, { warmUpSeconds }: Pace): Promise<void> {
+  for (const _ of warmUpTurns(gateway.pids, warmUpSeconds))
+    http1Requests("a", CLIENT_UID, `${urlOf(gateway)}.small`, CONNECTIONS, 20_000, GZIP);
+  await Bun.sleep(300); // refills the CPU budget
+}
+
+const uncompressedCounts = (): string =>
+  `${curl("http://127.0.0.1:15020/metrics").match(/^ironmesh_compression.*_limit".*/gm)}`;
 
 export async function compressionCase(mesh: Mesh, pace: Pace): Promise<Row[]> {
   mkdirSync(`${DIRECTORY}/pages/orders`, { recursive: true });
@@ -95,22 +107,22 @@ export async function compressionCase(mesh: Mesh, pace: Pace): Promise<Row[]> {
       `pages/orders/${seed}`,
       `{"id":"<!--# echo var="request_id" -->","orders":${ordersJson(30_000, seed)}}`,
     );
+  write("pages/orders/.small", ordersJson(1_100)); // random_index skips it
   const gateway = await declareEdge(mesh);
   const rows: Row[] = [];
   for (const level of LEVELS) {
     await declare("compression", resources(level));
     const nginx = startNginx(level);
     await until("HTTPS by nginx", () => answers("a", urlOf(nginx)));
-    const name = `edge, HTTPS, access log, gzip ${level} of 30 KB of JSON`;
+    const name = `edge, HTTPS, access log, gzip ${level} of 30 KB of JSON, c${CONNECTIONS}`;
+    await warmUp(gateway, pace);
+    const before = uncompressedCounts();
     rows.push(...httpRows({ name, load }, [gateway, nginx], pace, { must: 1, goal: 0.6 }, {}));
+    if (uncompressedCounts() !== before) throw new Error("the gateway sent uncompressed responses");
     const ours = compressedBytes(gateway);
     const peer = compressedBytes(nginx);
+    if (Math.max(ours, peer) > 10_000) throw new Error("a proxy did not compress the response");
     rows.push({ name, measure: "bytes", ours, peer, peerName: "nginx", ratio: ours / peer });
   }
-  const counts = curl("http://127.0.0.1:15020/metrics").match(
-    /^ironmesh_compression_responses.*/gm,
-  );
-  if (!counts?.every((line) => line.includes('"compressed"')))
-    throw new Error(`the gateway sent uncompressed responses: ${counts}`);
   return rows;
 }

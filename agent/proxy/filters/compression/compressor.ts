@@ -5,7 +5,6 @@ import type { ContentEncoder, ContentEncoders, Encoding } from "#agent/base/cont
 import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
 import { BodyReader } from "#agent/protocol/http1/body.ts";
 import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
-import { ByteBuffer } from "#agent/proxy/buffers/byte-buffer.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import type { FieldPlan } from "#agent/proxy/http/request/traffic-plan.ts";
 import type {
@@ -16,11 +15,12 @@ import type {
 } from "#agent/proxy/http/stream-filter.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import type { CompressionBudget } from "./budget.ts";
+import { ContentBuffer } from "./content-buffer.ts";
 import type { CompressionCounters } from "./counters.ts";
 import { selectEncoding } from "./negotiation.ts";
 import { type CompressionPolicy, lastChunk, ResponseHeaders } from "./response-headers.ts";
 
-/** A body with a declared length is buffered up to these bounds, because larger pieces cost less. */
+/** Content is buffered up to these bounds, because larger pieces cost less. */
 const BUFFER_BYTES = 65_536;
 const BUFFER_MS = 4;
 /** Shorter waits for CPU time add up first, so that a stream of small events is never paused. */
@@ -39,6 +39,8 @@ interface CompressorConfig {
 interface CompressorDeps extends Pick<ProxyContext["deps"], "clock" | "wheel"> {
   readonly encoders: ContentEncoders;
   readonly budget: CompressionBudget;
+  /** Runs the task before the thread sleeps. */
+  soon(task: () => void): void;
 }
 
 export class Compressor implements StreamFilter, Due {
@@ -53,10 +55,10 @@ export class Compressor implements StreamFilter, Due {
   readonly #ifNoneMatch: string;
   readonly #body = new BodyReader(true);
   /** Content that the encoder has not seen yet. */
-  readonly #buffered = new ByteBuffer();
+  readonly #buffered = new ContentBuffer();
   /** Set from the head to the last chunk. Without it, the body passes unchanged. */
   #encoder: ContentEncoder | undefined;
-  #bufferMs = 0;
+  #hasLength = false;
   #sendAtMs = NEVER;
   #resumeAtMs = 0;
   #deadline: Deadline | undefined;
@@ -66,7 +68,7 @@ export class Compressor implements StreamFilter, Due {
     this.#deps = deps;
     this.#encoding = selectEncoding(request, config.policy.encodings);
     this.#ifNoneMatch = request.joined("if-none-match") ?? "";
-    this.#body.watcher = this;
+    this.#body.watcher = this.#buffered;
   }
 
   onForward(_head: RequestHead, fields: Uint8Array): Uint8Array {
@@ -94,7 +96,7 @@ export class Compressor implements StreamFilter, Due {
       if (!this.#hasStrongTag(headers.get("etag"))) headers.markTransformed();
     } else if (encoding !== undefined) {
       const framing = plan?.isChunked === true ? CHUNKED : head;
-      if (framing.bodyKind === "length") this.#bufferMs = BUFFER_MS;
+      this.#hasLength = framing.bodyKind === "length";
       this.#body.begin(framing);
       end = this.#begin(encoding, head, headers, stop);
     }
@@ -110,7 +112,7 @@ export class Compressor implements StreamFilter, Due {
   #begin(encoding: Encoding, head: ResponseHead, headers: ResponseHeaders, stop: number): number {
     const output = head.bodyKind === "none" ? NO_BYTES : this.#beginBody(encoding, head, stop);
     if (output === undefined) {
-      this.#buffered.clear();
+      this.#buffered.take();
       return stop;
     }
     headers.markTransformed();
@@ -151,11 +153,6 @@ export class Compressor implements StreamFilter, Due {
     else this.#body.scan(bytes, start, end);
   }
 
-  onContent(bytes: Uint8Array, start: number, end: number): void {
-    if (this.#buffered.isEmpty) this.#sendAtMs = this.#deps.clock.nowMs() + this.#bufferMs;
-    this.#buffered.add(bytes, start, end);
-  }
-
   /** A truncated body never gets here, so it gets neither the encoder's end nor the last chunk. */
   onResponseEnd(): void {
     this.#body.end();
@@ -174,11 +171,23 @@ export class Compressor implements StreamFilter, Due {
       this.close();
       return;
     }
+    if (this.#buffered.length > 0 && this.#sendAtMs === NEVER) this.#scheduleSend(nowMs);
     this.blocksResponse = this.#resumeAtMs > nowMs + PAUSE_MS_MIN;
     const dueMs = Math.min(this.#sendAtMs, this.blocksResponse ? this.#resumeAtMs : NEVER);
     if (dueMs === NEVER) return;
     this.#deadline ??= new Deadline(wheel, this);
     this.#deadline.set(dueMs);
+  }
+
+  /** A body without a length may be a stream. It waits only for frames that have already arrived. */
+  #scheduleSend(nowMs: number): void {
+    this.#sendAtMs = nowMs + BUFFER_MS;
+    if (this.#hasLength) return;
+    this.#deps.soon(() => {
+      if (this.#encoder === undefined || this.#buffered.length === 0) return;
+      this.#sendAtMs = nowMs;
+      this.exchange?.wakeFilters();
+    });
   }
 
   onDue(): void {
@@ -200,8 +209,7 @@ export class Compressor implements StreamFilter, Due {
   /** Compresses the buffered content, and charges the CPU time. The result is never empty. */
   #encode(encoder: ContentEncoder): Uint8Array {
     const { budget, clock, encoders } = this.#deps;
-    const content = this.#buffered.peek((bytes, start, end) => bytes.subarray(start, end));
-    this.#buffered.clear();
+    const content = this.#buffered.take();
     this.#sendAtMs = NEVER;
     const nowMs = clock.nowMs();
     const cpuBeforeMs = encoders.cpuMs();

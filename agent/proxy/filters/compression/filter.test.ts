@@ -268,6 +268,20 @@ test("a response after 100 Continue completes while the upload continues", () =>
   expect(hop.exchange(get(GZIP)).content).toBe(BODY);
 });
 
+test("responses that are buffered at the same time keep their own content", () => {
+  const hop = new CompressingHop();
+  const clients = [hop.client, hop.dial()];
+  for (const client of clients) hop.exchange(get(GZIP), ok(TYPE, "content-length: 2000"), client);
+  for (let half = 0; half < 2; half++) {
+    for (const [index, app] of hop.apps.entries()) app.send(`${index}`.repeat(1_000));
+    hop.pass(1);
+  }
+  expect(clients.map(({ text }) => parse(text).content)).toEqual([
+    "0".repeat(2_000),
+    "1".repeat(2_000),
+  ]);
+});
+
 test("a slow reader stops the app", () => {
   const content = randomBytes(1_500_000).toString("hex");
   const hop = new CompressingHop().send(get("accept-encoding: zstd"));
@@ -316,10 +330,10 @@ test("a plug-in that holds both bodies sees plain content, and its headers count
   const plugins = [pluginConfig("edit", { code: { is: "lua", source } })];
   withPlugins(hop, "gateway", await sandboxRuntime(hop.mesh.clock), { plugins });
   hop.send(get(GZIP, "content-length: 2").replace("GET", "PUT")).send("up");
-  hop.respond(ok(CHUNKED) + chunk(BODY)).respond(chunk(BODY) + chunk(""));
+  hop.respond(ok(CHUNKED) + chunk(BODY)).respond(chunk(BODY).repeat(59) + chunk(""));
   expect(hop.received).toMatchObject({
     encoding: "gzip",
-    content: `${BODY}${BODY}!`,
+    content: `${BODY.repeat(60)}!`,
     isWhole: true,
   });
   expect(hop.seen).not.toContain("accept-encoding");

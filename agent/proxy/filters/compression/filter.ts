@@ -14,8 +14,9 @@ import { CompressionCounters } from "./counters.ts";
 /** Call it once for each thread, before the first snapshot that has a Compression. */
 export function installCompression(proxy: ProxyContext, encoders: ContentEncoders): void {
   const { context } = proxy;
-  const { clock, wheel, metrics } = proxy.deps;
-  const deps = { encoders, clock, wheel, budget: new CompressionBudget() };
+  const { clock, wheel, metrics, http2 } = proxy.deps;
+  const soon = (task: () => void) => http2.soon(task);
+  const deps = { encoders, clock, wheel, soon, budget: new CompressionBudget() };
   compression.install(proxy, {
     create: ({ compression: policies, namespace }) => {
       if (policies === undefined) return undefined;
