@@ -31,6 +31,8 @@ test("a usage error exits with 2 and suggests the correct usage", async () => {
     [["proxy-status"], "`meshctl status`"],
     [["create"], "`meshctl apply -f FILE`"],
     [["get", "workloadz"], "did you mean workload?"],
+    [["import", "filters.yaml"], "`meshctl resource import envoyfilter`"],
+    [["import", "envoyfilter"], "Did you mean `meshctl resource import envoyfilter`?"],
     [["aply"], "Did you mean apply?"],
     [["login"], "Did you mean `meshctl auth login`?"],
     [["help", "backup"], "Did you mean `meshctl server backup`?"],

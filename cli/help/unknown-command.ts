@@ -24,6 +24,10 @@ const EQUIVALENTS = Object.entries({
   dashboard: ["viz"],
 });
 
+/** A group of at most two commands is suggested as those commands. */
+const choicesOf = (command: CommandUnknownOpts): readonly CommandUnknownOpts[] =>
+  [1, 2].includes(command.commands.length) ? command.commands : [command];
+
 /** `all` are the commands at every depth. Throws a usage error. */
 export function requireKnownCommand(
   parent: CommandUnknownOpts,
@@ -47,11 +51,14 @@ export function requireKnownCommand(
   const prefix = fullName(parent);
   const nested = all
     .filter((command) => command.name() === word)
-    .map(fullName)
-    .filter((name) => name.startsWith(prefix));
+    .filter((command) => fullName(command).startsWith(prefix));
+  const subcommands = nested
+    .flatMap(({ commands }) => commands)
+    .filter((command) => command.name() === rest[0]);
+  const candidates = subcommands.length > 0 ? subcommands : nested.flatMap(choicesOf);
   const typed = `${prefix} ${word}`.replace("meshctl ", "");
   const ours = EQUIVALENTS.filter(([, theirs]) => theirs.includes(typed));
-  const names = [...ours.map(([name]) => `meshctl ${name}`), ...nested];
+  const names = [...ours.map(([name]) => `meshctl ${name}`), ...candidates.map(fullName)];
   const meant = names.length > 0 ? `\`${names.join("` or `")}\`` : near;
   throw usage(
     `unknown command '${word}'`,

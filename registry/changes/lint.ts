@@ -1,7 +1,6 @@
 // Lints valid resources for probable mistakes. For example, a policy that selects no Workload has
 // no effect, usually because of a typo.
 
-import { readPatches } from "#agent/api/extensions/envoy-patches.ts";
 import { pluginCodesOf } from "#agent/api/extensions/plugin-resources.ts";
 import { timeoutOf } from "#agent/api/ironmesh/rate-limit.ts";
 import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
@@ -15,12 +14,12 @@ import type { TargetRef } from "#agent/api/schema/target-refs.ts";
 import type { AuthorizationPolicySpec } from "#agent/api/security/security.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { compileRate } from "#agent/policy/compile/workloads/rate-limits.ts";
-import { HostResolver } from "#agent/policy/match/hosts.ts";
 import type { Labels } from "#agent/policy/match/labels.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import { hasLeases } from "#agent/quota/lease.ts";
 import { accountOfGroup } from "#registry/model/group-members.ts";
 import type { Candidate } from "./compile-hosts.ts";
+import { missingPatchTargets } from "./envoy-filter-references.ts";
 import { lintGatewayBindings, lintListeners } from "./lint-gateways.ts";
 import { KnownNames } from "./review/known-names.ts";
 
@@ -62,7 +61,7 @@ export function referenceLinter(candidate: Candidate): (document: ResourceDocume
     ...unknownTargets(document, all),
     ...lintGatewayBindings(document, all),
     ...lintListeners(document, workloads),
-    ...unknownClusters(document, candidate.catalog),
+    ...missingPatchTargets(document, candidate, "warning"),
     ...names.lint(document),
   ];
 }
@@ -94,25 +93,6 @@ function outageEffects(document: ResourceDocument): Problem[] {
       : `after ${timeout}, because this limit is too small for leases`;
     const reason = `while no config server is reachable, requests get 503 ${when}: set \`failureMode\` to ALLOW to admit them, or to DENY to accept this`;
     return { document: titleOf(document), path: `spec.limits[${i}]`, reason, severity: "warning" };
-  });
-}
-
-function unknownClusters(
-  document: ResourceDocument,
-  { services }: Candidate["catalog"],
-): Problem[] {
-  if (document.kind !== "EnvoyFilter") return [];
-  const hosts = new HostResolver(services);
-  return readPatches(specOf(document, "EnvoyFilter").configPatches).patches.flatMap((patch, i) => {
-    if (patch.is !== "cluster" || hosts.find(patch.host, document.metadata.namespace) !== undefined)
-      return [];
-    const reason = `names ${patch.host}, which is no service of the mesh, so calls to it fail: name a service, or the host of a ServiceEntry`;
-    return {
-      document: titleOf(document),
-      path: `spec.configPatches[${i}]`,
-      reason,
-      severity: "warning",
-    };
   });
 }
 

@@ -233,16 +233,68 @@ test("apply warns about TCP ports, and about a mesh-wide selector that writers c
   );
 });
 
-test("apply warns about a cluster that names no service", async () => {
-  const configPatches = ["db.default.svc.cluster.local", "10.0.0.9"].map((address) => ({
-    applyTo: "CLUSTER",
-    patch: {
-      operation: "ADD",
-      value: { name: address, hosts: [{ socket_address: { address, port_value: 80 } }] },
+const addition = (applyTo: string, value: object) => ({
+  configPatches: [{ applyTo, patch: { operation: "ADD", value } }],
+});
+
+test("apply rejects a cluster whose host or port no service declares", async () => {
+  const ports = [{ number: 80, name: "http", protocol: "HTTP" }];
+  await apply(
+    resource("ServiceEntry", "traces", {
+      hosts: ["traces.tools.svc.cluster.local"],
+      resolution: "DNS",
+      ports,
+    }),
+  );
+  for (const [address, port, isAccepted] of [
+    ["db.default.svc.cluster.local", 5_432, true],
+    ["traces.tools", 80, true],
+    ["traces.tools", 81, false],
+    ["traces", 80, false],
+    ["login.example.com", 80, false],
+  ] as const) {
+    const spec = addition("CLUSTER", {
+      name: "calls",
+      hosts: [{ socket_address: { address, port_value: port } }],
+    });
+    const { status, body } = await apply(resource("EnvoyFilter", "calls", spec), "?dryRun=1");
+    expect(status === 200, `${address}:${port}`).toBe(isAccepted);
+    expect(JSON.stringify(body).includes("import envoyfilter")).toBe(!isAccepted);
+  }
+});
+
+test("apply rejects a filter without an EXTENSION_CONFIG for its workloads", async () => {
+  const name = "envoy.lua";
+  const filter = addition("HTTP_FILTER", {
+    name,
+    config_discovery: {
+      config_source: { ads: {} },
+      type_urls: ["x/envoy.extensions.filters.http.lua.v3.Lua"],
     },
-  }));
-  const { body } = await apply(resource("EnvoyFilter", "calls", { configPatches }), "?dryRun=1");
-  expect(body.warnings).toMatchObject([{ path: "spec.configPatches[1]" }]);
+  });
+  const code = addition("EXTENSION_CONFIG", {
+    name,
+    config: { inlineCode: "function envoy_on_request() end" },
+  });
+  const selecting = (app: string, spec: object) => ({
+    ...spec,
+    workloadSelector: { labels: { app } },
+  });
+  for (const [namespace, app, isAccepted] of [
+    ["other", "shop", false],
+    ["default", "cart", false],
+    ["default", "shop", true],
+  ] as const) {
+    expect(
+      (await apply(resource("EnvoyFilter", "code", selecting(app, code), { namespace }))).status,
+    ).toBe(200);
+    const { status, body } = await apply(
+      resource("EnvoyFilter", "user", selecting("shop", filter)),
+      "?dryRun=1",
+    );
+    expect(status === 200).toBe(isAccepted);
+    expect(JSON.stringify(body).includes("needs the EXTENSION_CONFIG")).toBe(!isAccepted);
+  }
 });
 
 test("the audit log has a plug-in's digest, but not its configuration", async () => {

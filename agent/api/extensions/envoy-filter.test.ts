@@ -66,7 +66,10 @@ test.each([
   ["match.proxy is not supported", patch(SCRIPT, "proxy: {proxyVersion: x}")],
   ["sni is not supported", patch(SCRIPT, "listener: {filterChain: {sni: a.test}}")],
   ["value.disabled is not supported", patch(`disabled: true, ${SCRIPT}`)],
-  ["inline_code is not supported", patch(`typed_config: {${LUA}, inlineCode: a, inline_code: b}`)],
+  [
+    "inline_code is the same field as `inlineCode`",
+    patch(`typed_config: {${LUA}, inlineCode: a, inline_code: b}`),
+  ],
   [
     "host_env_keys is not supported",
     patch(wasm("vm_config: {environment_variables: {host_env_keys: [A]}}")),
@@ -76,6 +79,13 @@ test.each([
 ])("an EnvoyFilter's other patch is rejected with /%s/", (pattern, other) => {
   expect(errorsOf(filter(patch(SCRIPT), other))).toMatch(
     new RegExp(`configPatches\\[1\\].*${pattern}`),
+  );
+});
+
+test.each(["192.0.2.1", "::1", "localhost"])("a cluster at %s needs the import", (address) => {
+  const cluster = `name: c, hosts: [{socket_address: {address: "${address}", port_value: 80}}]`;
+  expect(errorsOf(filter(patch(cluster, "", "CLUSTER ADD")))).toMatch(
+    /only services.*import envoyfilter/,
   );
 });
 

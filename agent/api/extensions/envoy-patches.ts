@@ -2,12 +2,16 @@
 // The schema and the compiler share this reader, so they cannot disagree. It loads no schema.
 // https://istio.io/latest/docs/reference/config/networking/envoy-filter/
 import type { Finding } from "#agent/api/schema/metadata.ts";
+import { ipFamily } from "#agent/base/net/ip-text.ts";
 import { LUA, readFilterCode, WASM } from "./envoy-plugins.ts";
 import type { PluginCode } from "./plugin-code.ts";
 import { ProtoMessage } from "./proto-json.ts";
 
 /** Follows the reason for which a patch is rejected. */
 export const IMPORT_ADVICE = "translate it with `meshctl resource import envoyfilter FILE`";
+
+export const AFTER_ROUTER =
+  "puts the filter after the router, where it cannot run: write INSERT_BEFORE";
 
 export const CONTEXTS = ["ANY", "SIDECAR_INBOUND", "SIDECAR_OUTBOUND", "GATEWAY"] as const;
 
@@ -89,7 +93,13 @@ function readPatch(root: ProtoMessage): Patch | undefined {
   const context = match.oneOf("context", CONTEXTS) ?? "ANY";
   if (applyTo === "CLUSTER" && patch.text("operation") === "ADD") {
     match.withoutEffect(["cluster"], "Istio ignores it for ADD too");
-    return { is: "cluster", name, ...readClusterAddress(value) };
+    const { host, port } = readClusterAddress(value);
+    if (host === "localhost" || ipFamily(host) !== 0)
+      patch.reject(
+        "value",
+        `has the address ${host}, but plug-ins call only services: ${IMPORT_ADVICE}`,
+      );
+    return { is: "cluster", name, host, port };
   }
   const code = readFilterCode(value);
   if (applyTo === "EXTENSION_CONFIG" && code !== undefined) {
@@ -156,10 +166,7 @@ function readPosition(listener: ProtoMessage, patch: ProtoMessage) {
       "plug-ins run after external authorization, so the authorizer sees none of their changes",
     );
   if (isAfter && (named === undefined || neighbour === ROUTER_FILTER))
-    patch.reject(
-      "operation",
-      "puts the filter after the router, where it cannot run: write INSERT_BEFORE",
-    );
+    patch.reject("operation", AFTER_ROUTER);
   return { port, neighbour, isAfter };
 }
 

@@ -36,8 +36,15 @@ export class ProtoMessage {
   }
 
   value(name: string): unknown {
-    this.#read.add(this.#key(name));
-    return this.#value[this.#key(name)] ?? undefined;
+    const key = this.#key(name);
+    if (key !== name && Object.hasOwn(this.#value, name) && !this.#read.has(name))
+      this.findings.push({
+        path: [...this.path, name],
+        reason: `is the same field as \`${key}\`: merge the two`,
+        severity: "error",
+      });
+    this.#read.add(key).add(name);
+    return this.#value[key] ?? undefined;
   }
 
   text(name: string): string | undefined {

@@ -126,6 +126,18 @@ export class HostResolver {
     return this.#byHost.has(`${host}.mesh`) ? `${host}.mesh` : host;
   }
 
+  /**
+   * Like resolve(), for an address that Envoy looks up in a pod's DNS. The pod's search domains
+   * also complete it to a ServiceEntry's `NAME.NAMESPACE.svc.cluster.local`.
+   */
+  resolveAddress(written: string, namespace: string): string {
+    const resolved = this.resolve(written, namespace);
+    const completed = [`.${namespace}.svc`, ".svc", ""].map(
+      (domain) => `${written.toLowerCase()}${domain}.cluster.local`,
+    );
+    return [resolved, ...completed].find((host) => this.#byHost.has(host)) ?? resolved;
+  }
+
   #consulHost(name: string, namespace: string): string {
     const known = this.#namespacesOf.get(name) ?? [];
     const found = known.includes(namespace) ? namespace : byPrecedence(known)[0];

@@ -178,9 +178,11 @@ async function reportLosses(
   const { lossLines } = await import("#cli/import/write.ts");
   for (const line of losses.flatMap(lossLines)) terminal.err(line);
   const serious = losses.filter(changesTraffic).length;
+  const steps = losses.filter(({ effect }) => effect === "todo").length;
   terminal.err(
-    `${counts}, losses that change traffic: ${serious}, notes: ${losses.length - serious}`,
+    `${counts}, losses that change traffic: ${serious}, steps that remain: ${steps}, notes: ${losses.length - serious - steps}`,
   );
+  if (steps > 0) terminal.err("complete each `todo` step before you apply the result");
   if (serious === 0 || areAccepted) return;
   terminal.err("review the losses before you apply the result; --accept-losses exits with 0");
   cli.setExitCode(EXIT_FAILED);

@@ -52,6 +52,30 @@ export const FIELD_ADVICE: readonly (readonly [RegExp, Advice])[] = [
   [/\.allow_missing_or_failed=/, ["refuses", "an invalid token gets 401", CHECK]],
   [/\.max_request_headers_kb=/, ["differs", "the headers of a request can have 60 KiB", CHECK]],
   [
+    /\.common_http_protocol_options\.idle_timeout=/,
+    [
+      "differs",
+      "agents close a client's idle connection after 1 h",
+      "let clients or the load balancer close it earlier",
+    ],
+  ],
+  [
+    /\.typed_per_filter_config\..*(?:auth|rbac|limit|buffer).*=.*"disabled":true/,
+    [
+      "refuses",
+      "the exemption is lost, because its filter is not among the translated ones",
+      "import it together with the EnvoyFilter that adds the filter, or exempt these requests in your policy",
+    ],
+  ],
+  [
+    /\.typed_per_filter_config\..*=.*"disabled":true/,
+    [
+      "differs",
+      "it disables a filter that is not among the translated ones",
+      "import it together with the EnvoyFilter that adds the filter",
+    ],
+  ],
+  [
     /\.(?:rate_limits|typed_per_filter_config\..*)=/,
     [
       "opens",
@@ -62,6 +86,10 @@ export const FIELD_ADVICE: readonly (readonly [RegExp, Advice])[] = [
   [/\.tracing=/, ["differs", "tracing is not translated", "write `tracing` in a Telemetry"]],
 ];
 
+/** The signatures of added filters, except for those that are known to restrict nothing. */
+export const POSSIBLE_PROTECTION =
+  /_FILTER (?:ADD|REPLACE) (?!(?:telemetry|tap|cors|fault|gzip|(?:de)?compressor|headermutation|grpc(?:web|stats|jsontranscoder)|proxyprotocol|(?:tls|http)inspector)$)/;
+
 /** The remedy for a patch without a translator, by its signature. */
 export const FILTER_HINTS: readonly (readonly [RegExp, string])[] = [
   [/^NETWORK.*(?:wasm|extauthz)/, "restrict TCP with an AuthorizationPolicy"],
@@ -70,4 +98,8 @@ export const FILTER_HINTS: readonly (readonly [RegExp, string])[] = [
   [/extproc/, "write a TrafficExtension that calls your service, or a CUSTOM AuthorizationPolicy"],
   [/adaptiveconcurrency|admissioncontrol/, "write a ConcurrencyLimit"],
   [/^(?:HTTP_ROUTE|VIRTUAL_HOST)/, "write the route in a VirtualService"],
+  [
+    POSSIBLE_PROTECTION,
+    "if the filter restricts access, replace it with an AuthorizationPolicy or a plug-in",
+  ],
 ];

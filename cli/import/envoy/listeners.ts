@@ -23,7 +23,13 @@ function setInWorkloads(patch: Patch, draft: Draft, field: string, value: number
   const { context, filter } = patch;
   if (context === "SIDECAR_OUTBOUND")
     throw new Untranslatable(`${field} applies only to incoming traffic`);
-  reportPort(patch, draft);
+  const serverName = patch.match.at("listener.filter_chain").text("sni");
+  if (readListenerPort(patch) || serverName)
+    draft.report(patch, [
+      "opens",
+      `${field} applies to all ports and server names, so their clients could forge an address`,
+      "serve the clients that do not pass your proxies from another Workload",
+    ]);
   const isEdited = draft.edit("Workload", ({ process: processes }, metadata) => {
     const isGateway = processes.agent === true;
     return (
@@ -34,8 +40,8 @@ function setInWorkloads(patch: Patch, draft: Draft, field: string, value: number
   });
   if (!isEdited)
     draft.report(patch, [
-      "todo",
-      `the selected Workloads need \`${field}: ${value}\``,
+      "differs",
+      `not written: the selected Workloads need \`${field}: ${value}\``,
       "write that field, or add the Workloads to the input",
     ]);
 }
@@ -127,8 +133,8 @@ function reportOptions(patch: Patch, draft: Draft, options: Mapping): void {
   for (const [name, value] of Object.entries(options))
     if (value !== undefined && !(value === "0s" && name.includes("idle")))
       draft.report(patch, [
-        "todo",
-        `\`--${name} ${value}\` is an option of the agent`,
+        "differs",
+        `not written: \`--${name} ${value}\` is an option of the agent`,
         "set it on the hosts of these workloads, where it applies to all traffic",
       ]);
 }

@@ -1,5 +1,6 @@
 // Rewrites the patches that add Lua and Wasm filters into the form that `meshctl apply` accepts.
 import {
+  AFTER_ROUTER,
   JWT_FILTER,
   RBAC_FILTER,
   ROUTER_FILTER,
@@ -36,6 +37,16 @@ export function translatePlugin(patch: Patch, draft: Draft): void {
       });
     }
   const { findings } = readPatches(JSON.parse(JSON.stringify(patch.replacements)));
+  if (findings.some(({ reason }) => reason === AFTER_ROUTER)) {
+    patch.replacements.length = 0;
+    patch.reportsFields = false;
+    draft.report(patch, [
+      "differs",
+      "left out: the filter follows the router, where Envoy passes it no request either",
+      "remove the patch, or write INSERT_BEFORE to run it",
+    ]);
+    return;
+  }
   for (const { path, reason } of findings.filter(
     (finding) => finding.severity === "warning" && finding.path.includes("value"),
   ))
@@ -63,6 +74,11 @@ function readScripts(patch: Patch, draft: Draft): readonly Mapping[] {
 }
 
 function readModule(patch: Patch, draft: Draft): unknown {
+  if (patch.config.at("config.vm_config").text("runtime") === "envoy.wasm.runtime.null")
+    throw new Untranslatable(
+      "the module is compiled into Istio's proxy",
+      "build it for proxy-wasm, and name it in a WasmPlugin",
+    );
   const variants = readVariants(patch, draft, readServerName(patch));
   if (!variants.some(({ requests }) => isAll(requests)))
     throw new Untranslatable(

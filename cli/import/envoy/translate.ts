@@ -7,7 +7,13 @@ import type { Mapping, ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { type Advice, type Effect, inOrder, type Loss, NO_ACTION } from "#cli/import/losses.ts";
 import type { Programs } from "#cli/options/programs.ts";
-import { CHECK, FIELD_ADVICE, FILTER_HINTS, INTERNAL_FIELD } from "./advice.ts";
+import {
+  CHECK,
+  FIELD_ADVICE,
+  FILTER_HINTS,
+  INTERNAL_FIELD,
+  POSSIBLE_PROTECTION,
+} from "./advice.ts";
 import { translateJwt, translateOauth2 } from "./authentication.ts";
 import { translateExtAuthz, translateRbac } from "./authorization.ts";
 import { translateBuffer, translateCompressor, translateLocalReplies } from "./bodies.ts";
@@ -52,8 +58,8 @@ const TRANSLATORS: readonly (readonly [signature: RegExp, ...Translator[]])[] = 
   [
     /^HTTP_FILTER ADD grpcweb$/,
     note(
-      "todo",
-      "a port's protocol enables gRPC-Web",
+      "differs",
+      "not written: a port's protocol enables gRPC-Web",
       "write `protocol: GRPC-WEB` for the service's port",
     ),
   ],
@@ -86,7 +92,8 @@ const TRANSLATORS: readonly (readonly [signature: RegExp, ...Translator[]])[] = 
   [/^/, rejectPatch],
 ];
 
-const ISTIO_TELEMETRY = /"(?:envoy\.wasm|istio)\.(?:stats|metadata_exchange)"/;
+const CHECK_VERSION = "check that the newest variant is the one in use";
+const ISTIO_TELEMETRY = /"(?:envoy\.wasm|istio)\.(?:stats|metadata_exchange|attributegen)"/;
 
 function signatureOf(patch: Patch): string {
   const isTelemetry =
@@ -97,7 +104,10 @@ function signatureOf(patch: Patch): string {
 }
 
 const effectOf = (patch: Patch): Effect =>
-  /plugin|wasm|auth|rbac|limit|buffer|extproc|csrf/.test(signatureOf(patch)) ? "opens" : "differs";
+  POSSIBLE_PROTECTION.test(signatureOf(patch)) ||
+  /plugin|wasm|auth|rbac|limit|buffer|extproc|csrf/.test(signatureOf(patch))
+    ? "opens"
+    : "differs";
 
 /** Every document of the result passes validation. Throws a CommandFailure for a file that is not YAML. */
 export async function translateEnvoyFilters(
@@ -153,6 +163,8 @@ const withPatches = (
 function translatePatch(patch: Patch, translators: readonly Translator[], draft: Draft): void {
   const failure = draft.attempt(() => {
     for (const translate of translators) translate(patch, draft);
+    if (patch.reportsFields && patch.match.message("proxy").has("proxy_version"))
+      draft.report(patch, ["todo", "it applies regardless of proxyVersion", CHECK_VERSION]);
     if (patch.replacements.length > 0) withPatches(patch.filter, patch.replacements);
   });
   if (failure === undefined) return;
@@ -173,7 +185,7 @@ function rejectPatch(patch: Patch): never {
 }
 
 function translateTelemetry(patch: Patch, draft: Draft): void {
-  if (/\b(?:metrics|definitions)\b/.test(JSON.stringify(patch.written)))
+  if (/\b(?:metrics|definitions|attributegen)\b/.test(JSON.stringify(patch.written)))
     throw new Untranslatable(
       "changes to Istio's metrics are not translated",
       "write `tagOverrides` in a Telemetry",
@@ -208,14 +220,12 @@ function selectVersions(draft: Draft): void {
       group.some(({ regex }) => regex.matcher(version).find()),
     );
     for (const { patch, regex } of group) {
-      const isKept = newest === undefined || regex.matcher(newest).find();
-      if (!isKept) draft.patches = draft.patches.filter((other) => other !== patch);
+      if (newest === undefined || regex.matcher(newest).find()) continue;
+      draft.patches = draft.patches.filter((other) => other !== patch);
       draft.report(patch, [
         "todo",
-        isKept
-          ? "it applies regardless of proxyVersion"
-          : "it is left out, because the input has a variant for a newer Istio",
-        "check that the newest variant is the one in use",
+        "it is left out, because the input has a variant for a newer Istio",
+        CHECK_VERSION,
       ]);
     }
   }
@@ -225,7 +235,9 @@ function reportFields(patch: Patch, draft: Draft): void {
   for (const { severity, reason, path } of patch.root.findings)
     draft.report(
       patch,
-      severity === "error" ? [effectOf(patch), reason, CHECK] : ["unused", reason, NO_ACTION],
+      severity === "error"
+        ? [effectOf(patch), reason, `correct it in the input, or ${CHECK}`]
+        : ["unused", reason, NO_ACTION],
       path,
     );
   for (const path of patch.root.unread()) {

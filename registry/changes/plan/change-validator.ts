@@ -1,6 +1,7 @@
 // Validates a computed change before its commit: builds the resulting configuration, compiles it as
 // agents would, and runs the PolicyTests. It writes nothing.
 
+import { titleOf } from "#agent/api/resource.ts";
 import { UNITS_MAX } from "#agent/api/session/deltas.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
 import type { Clock } from "#agent/base/clock.ts";
@@ -8,6 +9,7 @@ import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import type { Candidates } from "#registry/changes/candidates.ts";
 import type { Candidate } from "#registry/changes/compile-hosts.ts";
 import { DryCompiler } from "#registry/changes/dry-compile.ts";
+import { missingPatchTargets } from "#registry/changes/envoy-filter-references.ts";
 import { lint } from "#registry/changes/lint.ts";
 import { brokenReferences } from "#registry/changes/review/broken-references.ts";
 import { withNameAdvice } from "#registry/changes/review/name-advice.ts";
@@ -156,6 +158,9 @@ export class ChangeValidator {
         });
     const broken = [
       ...selectionProblems(stored, titles, change.put),
+      ...change.put
+        .filter((document) => document.kind === "EnvoyFilter" && titles.includes(titleOf(document)))
+        .flatMap((document) => missingPatchTargets(document, candidate, "error")),
       ...withNameAdvice(verdict.problems, candidate),
     ];
     const { unitCount } = candidate.publication;

@@ -179,6 +179,33 @@ export const FILTER_CASES: readonly FilterCase[] = [
     ],
   },
   {
+    name: "header mutations in their order",
+    filters: [
+      httpFilter(
+        "header_mutation.v3.HeaderMutation",
+        `mutations: {
+      request_mutations: [{append: {header: {key: x-test-user, value: guest}, append_action: ADD_IF_ABSENT}}],
+      response_mutations: [{append: {header: {key: x-test-copy, value: "%RESP(x-test-user)%"}}}, {remove: x-test-user}]}`,
+      ),
+    ],
+    calls: [
+      ["GET /", "200; x-test-copy: guest"],
+      ["GET /; x-test-user: ada", "200; x-test-copy: ada"],
+    ],
+  },
+  {
+    name: "a script's call to a cluster with an IP address",
+    filters: [
+      httpFilter(
+        "lua.v3.Lua",
+        `default_source_code: {inline_string: "function envoy_on_request(h)
+      local reply = h:httpCall('app', {[':method'] = 'GET', [':path'] = '/check/', [':authority'] = 'any'}, '', 60000)
+      h:headers():add('x-test-user', reply[':status']) end"}`,
+      ),
+    ],
+    calls: [["GET /", "200; x-test-user: 401"]],
+  },
+  {
     name: "a buffer limit that a virtual host raises",
     filters: [httpFilter("buffer.v3.Buffer", "max_request_bytes: 10")],
     special: perRoute("buffer.v3.BufferPerRoute", "buffer: {max_request_bytes: 20}"),

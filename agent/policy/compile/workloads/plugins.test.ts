@@ -151,6 +151,18 @@ test("a filter finds its code and its cluster in other EnvoyFilters, and fails c
   expect(pluginsOf(discovered)).toMatchObject([{ code: { sha256: "" }, failStrategy: "close" }]);
 });
 
+test.each(["traces", "traces.default", "Traces.default.svc"])(
+  "the cluster address %s finds a ServiceEntry with the full name",
+  (address) => {
+    const host = "traces.default.svc.cluster.local";
+    const entry = `{apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: {name: a}, spec: {hosts: [${host}], resolution: DNS, ports: [{number: 80, name: http, protocol: HTTP}]}}`;
+    const cluster = `{applyTo: CLUSTER, patch: {operation: ADD, value: {name: traces, hosts: [{socket_address: {address: ${address}, port_value: 80}}]}}}`;
+    expect(pluginsOf(entry, filter("a", inserted("ADD"), cluster))).toMatchObject([
+      { clusters: { traces: { host } } },
+    ]);
+  },
+);
+
 test.each([
   ["type: NETWORK", "NETWORK plug-ins are not supported"],
   ["vmConfig: {env: [{name: A, valueFrom: HOST}]}", "HOST is not supported"],

@@ -43,7 +43,7 @@ export function compilePlugins(inputs: FilterInputs): readonly PluginConfig[] | 
   for (const plugin of plugins) warnAboutBypasses(plugin, inputs);
   const clusters = chain.clusters.map(({ name, host, port }) => [
     name,
-    { host: hosts.resolve(host, workload.namespace), port },
+    { host: hosts.resolveAddress(host, workload.namespace), port },
   ]);
   return plugins.length === 0
     ? undefined

@@ -15,6 +15,7 @@ import {
   patchOf,
   requestText,
   summarize,
+  typeUrl,
 } from "#test/support/plugins/envoy-filter-cases.ts";
 import { sandboxRuntime } from "#test/support/plugins/sandbox-runtime.ts";
 
@@ -51,3 +52,33 @@ for (const { name, filters, special = "", calls } of FILTER_CASES)
       expect(summarize(client.text), request).toBe(result.replace(/ or in Envoy .*/, ""));
     }
   });
+
+test.each([
+  ["OVERWRITE", "server: app\r\n", "shop"],
+  ["APPEND_IF_ABSENT", "server: app\r\n", "app"],
+  ["APPEND_IF_ABSENT", "", "shop"],
+  ["PASS_THROUGH", "server: app\r\n", "app"],
+])("server_name with %s turns %j into %s", async (mode, header, expected) => {
+  const type = typeUrl("network.http_connection_manager.v3.HttpConnectionManager");
+  const stdin = envoyFilters(
+    patchOf(
+      "NETWORK_FILTER MERGE",
+      `{typed_config: {${type}, server_name: shop, server_header_transformation: ${mode}}}`,
+    ),
+  );
+  const { out, err, exitCode } = await meshctl(["resource", "import", "envoyfilter", "-"], {
+    stdin,
+  });
+  expect(exitCode, err).toBe(0);
+  const mesh = new DocumentMesh("");
+  installPlugins(mesh.server.plane, await sandboxRuntime(mesh.clock));
+  mesh.apply(out);
+  serve(mesh, 8080, () => `HTTP/1.1 204 No Content\r\n${header}\r\n`, "10.0.0.2");
+  const client = mesh.dial("server.default.mesh", 80);
+  client.send(requestText("GET /"));
+  for (let i = 0; i < 20 && client.text === ""; i++) {
+    mesh.clock.pass(50);
+    await mesh.server.tokensVerified();
+  }
+  expect(client.text.match(/^server: .*/gim)).toEqual([`server: ${expected}`]);
+});

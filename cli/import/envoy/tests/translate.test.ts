@@ -18,11 +18,11 @@ import {
 const GATEWAY = "context: GATEWAY";
 const added = (type: string, config: string, match = GATEWAY) =>
   patchOf("HTTP_FILTER ADD", httpFilter(type, config), match);
-const manager = (config: string) =>
+const manager = (config: string, match = GATEWAY) =>
   patchOf(
     "NETWORK_FILTER MERGE",
     `{typed_config: {${typeUrl("network.http_connection_manager.v3.HttpConnectionManager")}, ${config}}}`,
-    GATEWAY,
+    match,
   );
 const route = (fields: string) =>
   patchOf(
@@ -32,6 +32,12 @@ const route = (fields: string) =>
   );
 const script = (source: string, match?: string) =>
   added("lua.v3.Lua", `inlineCode: "${source}"`, match);
+const builtInModule = (name: string) =>
+  added(
+    "wasm.v3.Wasm",
+    `config: {vm_config: {runtime: envoy.wasm.runtime.null, code: {local: {inline_string: envoy.wasm.${name}}}}}`,
+    "proxy: {proxyVersion: '1.*'}",
+  );
 const GRPC = 'grpc_service: {envoy_grpc: {cluster_name: "outbound|81||a.b.svc.cluster.local"}}';
 const AUTHZ = added("ext_authz.v3.ExtAuthz", GRPC);
 const GLOBAL = added("ratelimit.v3.RateLimit", `domain: shop, rate_limit_service: {${GRPC}}`);
@@ -198,6 +204,33 @@ test.each([
     "opens .*would be rejected.*statusOnError",
     [added("ext_authz.v3.ExtAuthz", `${GRPC}, status_on_error: {code: 200}`)],
   ],
+  [
+    "opens .*gatekeeper.*\\n.*restricts access",
+    [patchOf("NETWORK_FILTER INSERT_FIRST", "{name: gatekeeper}")],
+  ],
+  [
+    "opens .*forge an address",
+    [manager("xff_num_trusted_hops: 1", `${GATEWAY}, listener: {filterChain: {sni: a.test}}`)],
+  ],
+  ["differs .*after 1 h", [manager("common_http_protocol_options: {idle_timeout: 9s}")]],
+  [
+    "refuses .*exemption is lost",
+    [route(perRoute("ext_authz.v3.ExtAuthzPerRoute", "disabled: true"))],
+  ],
+  ["differs .*disables a filter", [route(perRoute("lua.v3.LuaPerRoute", "disabled: true"))]],
+  ["differs .*follows the router", [script("v = 1").replace("ADD", "INSERT_AFTER")]],
+  [
+    "opens .*same field as `maxRequestBytes`",
+    [added("buffer.v3.Buffer", "max_request_bytes: 1, maxRequestBytes: 2")],
+  ],
+  ["differs .*\\n.*tagOverrides.*\\n.*steps that remain: 0", [builtInModule("attributegen")]],
+  ["opens .*compiled into", [builtInModule("other")]],
+  [
+    "differs .*not written.*proxyProtocol",
+    [patchOf("LISTENER_FILTER ADD", "{name: envoy.listener.proxy_protocol}", GATEWAY)],
+  ],
+  ["differs .*not written.*--stream-idle-timeout 9s", [manager("stream_idle_timeout: 9s")]],
+  ["differs .*not written.*gRPC-Web", [added("grpc_web.v3.GrpcWeb", "")]],
   ["differs .*opposite order", [script("function envoy_on_request() end"), AUTHZ]],
   ["differs .*no VirtualService", [route("route: {timeout: 1s}")]],
   ["differs .*tap has no equivalent", [added("tap.v3.Tap", "")]],
@@ -210,6 +243,32 @@ test.each([
   expect(exitCode).toBe(1);
   expect((await run(patches, other, "--accept-losses")).exitCode).toBe(0);
   expect((await meshctl(["resource", "validate", "-f", "-"], { stdin: out })).exitCode).toBe(0);
+});
+
+test("a rate limit selects one Gateway by a label, and the summary counts that step", async () => {
+  const limit = envoyFilters(
+    patchOf("HTTP_FILTER ADD", FILTER_CASES[0]?.filters[0] ?? "", GATEWAY),
+  );
+  const targeting = (...names: string[]) => {
+    const targets = names.map(
+      (name) => `{group: gateway.networking.k8s.io, kind: Gateway, name: ${name}}`,
+    );
+    return run(
+      [],
+      limit.replace("workloadSelector: {labels: {app: server}}", `targetRefs: [${targets}]`),
+      "-o",
+      "json",
+    );
+  };
+  const { out, err } = await targeting("edge");
+  expect(JSON.parse(out).items).toMatchObject([
+    {
+      kind: "RateLimit",
+      spec: { selector: { matchLabels: { "gateway.networking.k8s.io/gateway-name": "edge" } } },
+    },
+  ]);
+  expect(err).toContain("change traffic: 0, steps that remain: 1, notes: 0");
+  expect((await targeting("edge", "inner")).err).toMatch(/opens .*has no targetRefs/);
 });
 
 test("an unknown field in any message of a filter is a loss", async () => {

@@ -1,0 +1,69 @@
+// Checks the services and EXTENSION_CONFIGs that an EnvoyFilter needs. Its plug-ins fail without them.
+import { IMPORT_ADVICE, readPatches } from "#agent/api/extensions/envoy-patches.ts";
+import { specOf, titleOf } from "#agent/api/resource.ts";
+import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { HostResolver, wildcardMatches } from "#agent/policy/match/hosts.ts";
+import type { Candidate } from "./compile-hosts.ts";
+
+const patchesOf = (document: ResourceDocument) =>
+  document.kind === "EnvoyFilter"
+    ? readPatches(specOf(document, "EnvoyFilter").configPatches).patches
+    : [];
+
+/** Returns one problem for each patch whose target is missing. Other kinds have none. */
+export function missingPatchTargets(
+  document: ResourceDocument,
+  candidate: Candidate,
+  severity: Problem["severity"],
+): Problem[] {
+  return patchesOf(document).flatMap((patch, i) => {
+    const place = { document: titleOf(document), path: `spec.configPatches[${i}]`, severity };
+    if (patch.is === "cluster" && !hasService(patch, document.metadata.namespace, candidate))
+      return {
+        ...place,
+        reason: `names ${patch.host}:${patch.port}, which no service declares, so calls to it fail: declare that port in a Workload or a ServiceEntry. For an external host, ${IMPORT_ADVICE}`,
+      };
+    if (patch.is === "filter" && !patch.code && !hasExtension(patch.name, document, candidate))
+      return {
+        ...place,
+        reason: `needs the EXTENSION_CONFIG \`${patch.name}\` for the same workloads, or requests fail: apply its EnvoyFilter too. If that is rejected, ${IMPORT_ADVICE}`,
+      };
+    return [];
+  });
+}
+
+function hasService(
+  { host, port }: { readonly host: string; readonly port: number },
+  namespace: string,
+  { catalog: { services } }: Candidate,
+): boolean {
+  const hosts = new HostResolver(services);
+  return services.some((service) => {
+    if (!service.ports.some((declared) => declared.port === port)) return false;
+    // A short name is in the namespace of the workload that runs the plug-in.
+    const callers = namespace === ROOT_NAMESPACE ? [namespace, service.namespace] : [namespace];
+    return callers
+      .map((caller) => hosts.resolveAddress(host, caller))
+      .some((resolved) => service.host === resolved || wildcardMatches(service.host, resolved));
+  });
+}
+
+const hasExtension = (name: string, filter: ResourceDocument, { state }: Candidate): boolean =>
+  state.resources.some(
+    ({ document }) =>
+      patchesOf(document).some((patch) => patch.is === "extension" && patch.name === name) &&
+      canShareWorkloads(filter, document),
+  );
+
+function canShareWorkloads(...filters: [ResourceDocument, ResourceDocument]): boolean {
+  const namespaces = new Set(filters.map(({ metadata }) => metadata.namespace));
+  const [first = {}, second = {}] = filters.map(
+    (filter) => specOf(filter, "EnvoyFilter").workloadSelector?.labels,
+  );
+  return (
+    (namespaces.size === 1 || namespaces.has(ROOT_NAMESPACE)) &&
+    Object.entries(first).every(([label, value]) => (second[label] ?? value) === value)
+  );
+}
