@@ -182,11 +182,7 @@ export abstract class VmStream implements PluginStream {
   protected abstract isDone(direction: Direction): boolean;
   /** These three return the callback for a part, or undefined if it needs none. */
   protected abstract headerSteps(direction: Direction, isEnd: boolean): Steps | undefined;
-  protected abstract bodySteps(
-    direction: Direction,
-    length: number,
-    isEnd: boolean,
-  ): Steps | undefined;
+  protected abstract bodySteps(direction: Direction, isEnd: boolean): Steps | undefined;
   protected abstract trailerSteps(direction: Direction): Steps | undefined;
   /** Called once after each part and its callback. */
   protected abstract nextAction(direction: Direction): StreamAction;
@@ -211,7 +207,7 @@ export abstract class VmStream implements PluginStream {
     this.#heldBody(direction).length = length;
     return (
       this.#successor?.onBody(direction, length, isEnd) ??
-      this.#deliver(direction, this.bodySteps(direction, length, isEnd))
+      this.#deliver(direction, this.bodySteps(direction, isEnd))
     );
   }
 

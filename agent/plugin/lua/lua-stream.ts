@@ -62,7 +62,7 @@ export class LuaStream extends VmStream {
     return handler.state === "new" ? this.#vm.resume(handler) : undefined;
   }
 
-  protected bodySteps(direction: Direction, _length: number, isEnd: boolean): Steps | undefined {
+  protected bodySteps(direction: Direction, isEnd: boolean): Steps | undefined {
     const handler = this.#handler(direction);
     const { state } = handler;
     handler.isEnd = isEnd;

@@ -53,8 +53,10 @@ const messageCallbacksOf = (exports: Exports, direction: Direction) => ({
 export interface HttpContext extends VmStream {
   /** Continues a paused or running direction, when the current callback ends. */
   continue(direction: Direction): void;
-  /** Whether body bytes of this direction are being delivered, or are held. */
-  hasBody(direction: Direction): boolean;
+  /** The held body, without a chunk whose callback is still queued. Undefined if none is held. */
+  body(direction: Direction): Uint8Array | undefined;
+  /** Replaces the bytes of body() with a copy of `parts`. */
+  replaceBody(direction: Direction, parts: readonly Uint8Array[]): void;
 }
 
 export interface AbiState extends Vm<HttpContext> {

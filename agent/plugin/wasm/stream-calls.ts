@@ -1,5 +1,5 @@
 // Host calls for buffers, and for continuing, ending and replying to a stream.
-import { bytesOf, concat } from "#agent/base/bytes.ts";
+import { bytesOf } from "#agent/base/bytes.ts";
 import { readPairs } from "#agent/plugin/header-pairs.ts";
 import type { HostFunctions } from "#agent/plugin/sandbox/sandbox.ts";
 import { requireStack } from "#agent/plugin/sandbox/trap.ts";
@@ -15,9 +15,7 @@ export function bufferCalls(vm: AbiState): HostFunctions {
     if (type === BUFFER.vmConfiguration) return vmConfiguration;
     if (type === BUFFER.callBody) return vm.callResponse?.body;
     const direction = directionOf(type);
-    return direction && vm.context?.hasBody(direction)
-      ? vm.context.host.body(direction)
-      : undefined;
+    return direction && vm.context?.body(direction);
   };
   return {
     proxy_get_buffer_bytes(type, start, length, pointerOut, lengthOut) {
@@ -39,7 +37,7 @@ export function bufferCalls(vm: AbiState): HostFunctions {
       meter.spend(old.length + 1_000);
       const before = old.subarray(0, start >>> 0);
       const after = old.subarray(before.length + (length >>> 0));
-      vm.context?.setBody(direction, concat([before, memory.view(dataAt, dataLength), after]));
+      vm.context?.replaceBody(direction, [before, memory.view(dataAt, dataLength), after]);
       return STATUS.ok;
     },
   };

@@ -7,7 +7,7 @@
 //
 // An event may be queued before it runs. Only its own callback can pass its data on.
 
-import { NO_BYTES } from "#agent/base/bytes.ts";
+import { concat } from "#agent/base/bytes.ts";
 import type { Direction, StreamAction, StreamHost } from "#agent/plugin/plugin.ts";
 import type { Steps } from "#agent/plugin/sandbox/executor.ts";
 import { ROOT_ID, VmStream } from "#agent/plugin/vm.ts";
@@ -23,12 +23,14 @@ interface Flow {
   state: "open" | "queued" | "running" | "continuing" | "paused" | "done";
   isEnd: boolean;
   hasBody: boolean;
+  /** The held bytes that the module knows of. More can arrive while another callback is preempted. */
+  visibleBytes: number;
 }
 
 export class WasmStream extends VmStream implements HttpContext {
   readonly #vm: AbiState;
-  readonly #request: Flow = { state: "open", isEnd: false, hasBody: false };
-  readonly #response: Flow = { state: "open", isEnd: false, hasBody: false };
+  readonly #request: Flow = { state: "open", isEnd: false, hasBody: false, visibleBytes: 0 };
+  readonly #response: Flow = { state: "open", isEnd: false, hasBody: false, visibleBytes: 0 };
   #isCreated = false;
 
   constructor(id: number, host: StreamHost, vm: AbiState) {
@@ -37,18 +39,16 @@ export class WasmStream extends VmStream implements HttpContext {
   }
 
   protected headerSteps(direction: Direction, isEnd: boolean): Steps {
-    const count = this.host.headers(direction)?.size ?? 0;
-    return this.#enqueue(direction, "headers", count, isEnd);
+    return this.#enqueue(direction, "headers", isEnd);
   }
 
-  protected bodySteps(direction: Direction, length: number, isEnd: boolean): Steps {
+  protected bodySteps(direction: Direction, isEnd: boolean): Steps {
     this.#flow(direction).hasBody = true;
-    return this.#enqueue(direction, "body", length, isEnd);
+    return this.#enqueue(direction, "body", isEnd);
   }
 
   protected trailerSteps(direction: Direction): Steps {
-    const count = this.host.trailers(direction)?.size ?? 0;
-    return this.#enqueue(direction, "trailers", count, true);
+    return this.#enqueue(direction, "trailers", true);
   }
 
   /** As in Envoy, a pause at the headers also stops the delivery of the body. */
@@ -66,8 +66,18 @@ export class WasmStream extends VmStream implements HttpContext {
     return this.#isCreated && !(this.isDone("request") && this.isDone("response"));
   }
 
-  hasBody(direction: Direction): boolean {
-    return this.#flow(direction).hasBody;
+  body(direction: Direction): Uint8Array | undefined {
+    const { hasBody, visibleBytes } = this.#flow(direction);
+    return hasBody ? this.host.body(direction).subarray(0, visibleBytes) : undefined;
+  }
+
+  replaceBody(direction: Direction, parts: readonly Uint8Array[]): void {
+    const flow = this.#flow(direction);
+    const queued = this.host.body(direction).subarray(flow.visibleBytes);
+    this.#vm.sandbox.meter.spend(queued.length);
+    const bytes = concat([...parts, queued]);
+    this.setBody(direction, bytes);
+    flow.visibleBytes = bytes.length - queued.length;
   }
 
   continue(direction: Direction): void {
@@ -103,14 +113,14 @@ export class WasmStream extends VmStream implements HttpContext {
     return direction === "request" ? this.#request : this.#response;
   }
 
-  #enqueue(direction: Direction, part: Part, size: number, isEnd: boolean): Steps {
+  #enqueue(direction: Direction, part: Part, isEnd: boolean): Steps {
     const flow = this.#flow(direction);
     flow.state = "queued";
     flow.isEnd = isEnd;
-    return this.#call(direction, part, size);
+    return this.#call(direction, part);
   }
 
-  *#call(direction: Direction, part: Part, size: number): Steps {
+  *#call(direction: Direction, part: Part): Steps {
     const vm = this.#vm;
     const flow = this.#flow(direction);
     // The module may have had no instance, and so no callbacks, when this task was queued.
@@ -121,13 +131,15 @@ export class WasmStream extends VmStream implements HttpContext {
       this.#isCreated = true;
       yield vm.executor.call(vm.callbacks.create, this.id, ROOT_ID);
     }
+    if (part === "body") flow.visibleBytes = this.host.body(direction).length;
+    const size = part === "body" ? flow.visibleBytes : (this.host[part](direction)?.size ?? 0);
     const result = callback
       ? yield vm.executor.call(callback, this.id, size, flow.isEnd ? 1 : 0)
       : CONTINUE;
     if (result === CONTINUE || flow.state === "continuing") passOn(flow);
     else {
       flow.state = "paused";
-      if (part === "body" && result === STOP_WITHOUT_BUFFER) this.setBody(direction, NO_BYTES);
+      if (part === "body" && result === STOP_WITHOUT_BUFFER) this.replaceBody(direction, []);
     }
   }
 }
@@ -135,4 +147,5 @@ export class WasmStream extends VmStream implements HttpContext {
 function passOn(flow: Flow): void {
   flow.state = flow.isEnd ? "done" : "open";
   flow.hasBody = false;
+  flow.visibleBytes = 0;
 }

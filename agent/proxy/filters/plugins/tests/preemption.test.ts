@@ -121,6 +121,27 @@ test("a request that another callback continues gets all changes of that callbac
   expect(hop.seen).not.toContain("x-user");
 });
 
+test("a preempted tick that replaces a body keeps the chunk that arrives meanwhile", async () => {
+  const { hop, until, logs } = await hopWith(
+    await pluginModule(`${hostCall("set_tick_period_milliseconds", 1)} ${hostCall("set_effective_context", 1)}
+      ${hostCall("set_buffer_bytes", 5)} ${hostCall("log", 3)}
+      (data (i32.const 16) "replaced.")
+      (func (export "proxy_on_request_body") (param i32) (param $size i32) (param $isEnd i32) (result i32)
+        (if (local.get $isEnd)
+          (then (drop ${call("set_buffer_bytes", 0, "(local.get $size)", 0, 24, 1)}))
+          (else (drop ${call("set_tick_period_milliseconds", 1)})))
+        (i32.eqz (local.get $isEnd)))
+      (func (export "proxy_on_tick") (param i32)
+        (drop ${call("set_tick_period_milliseconds", 0)}) (drop ${call("set_effective_context", 2)})
+        (drop ${call("log", 2, 16, 1)}) ${WASM_WORK} (drop ${call("set_buffer_bytes", 0, 0, -1, 16, 8)}))`),
+  );
+  hop.send("POST / HTTP/1.1\r\nhost: server\r\ntransfer-encoding: chunked\r\n\r\n3\r\nold\r\n");
+  await until(() => logs.length > 0);
+  hop.send("5\r\n tail\r\n0\r\n\r\n");
+  await until(() => hop.seen.endsWith("\r\n0\r\n\r\n"));
+  expect(hop.seen).toContain("\r\nreplaced tail.\r\n");
+});
+
 test("a full queue rejects new requests, and a client that leaves frees its place", async () => {
   const { hop, request, statusesOf, logs } = await hopWith(LOOPING, {
     limits: { queuedCallbacks: 2 },
