@@ -79,8 +79,8 @@ export function readMetadata(host: StreamHost, namespace: string): Struct | unde
   return stored.length === 0 ? ofFilter : { ...ofFilter, ...Object.fromEntries(stored) };
 }
 
-/** Envoy's "inline" headers. It joins their lines with commas when it parses a message. */
-const INLINE_HEADERS: Record<Direction, ReadonlySet<string>> = {
+/** Envoy's "inline" headers. It joins their lines with commas when it parses or adds one. */
+export const INLINE_HEADERS: Record<Direction, ReadonlySet<string>> = {
   request: new Set(
     `accept accept-encoding access-control-request-headers access-control-request-method
     access-control-request-private-network authentication authorization cache-control cdn-loop

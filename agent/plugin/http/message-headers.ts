@@ -1,6 +1,7 @@
 // The headers or trailers of one message, as plug-ins see them. Every change is validated here, so a
 // plug-in can neither break the message's framing nor forge an identity.
 import { bytesOf } from "#agent/base/bytes.ts";
+import { INLINE_HEADERS } from "#agent/plugin/attributes.ts";
 import { PairWriter } from "#agent/plugin/header-pairs.ts";
 import type { HeaderMap } from "#agent/plugin/plugin.ts";
 import type { HeaderField } from "#agent/policy/routing.ts";
@@ -152,6 +153,10 @@ export class MessageHeaders implements HeaderMap {
     const name = this.#resolve(given);
     if (this.#formOf(name) !== undefined) return this.set(name, value);
     if (!this.#isWritable(name)) return false;
+    if (this.#section !== "trailers" && INLINE_HEADERS[this.#section].has(name)) {
+      const earlier = this.values(name);
+      if (earlier.length > 0) return this.set(name, [...earlier, value].filter(Boolean).join(","));
+    }
     if (!this.#accepts(name, value)) return this.#invalidate();
     this.#append(name, value);
     return true;

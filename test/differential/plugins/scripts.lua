@@ -20,6 +20,22 @@ function envoy_on_response(handle)
   handle:headers():add("set-cookie", "b=2")
 end
 
+-- script: inline-headers
+-- call: GET /; authorization: Basic a; accept: a; accept: b; user-agent: curl; x-a: 1 => 200; vary: origin; cache-control: private
+-- call: GET /
+local function add_and_list(handle, names)
+  local headers, lines = handle:headers(), {}
+  for name in names:gmatch("%S+") do
+    for _, value in ipairs(name == "x-a" and { "c" } or { "", "c", "d" }) do headers:add(name, value) end
+    for other, value in pairs(headers) do
+      if other == name then lines[#lines + 1] = value end
+    end
+  end
+  headers:add("x-lines", table.concat(lines, "|"))
+end
+function envoy_on_request(handle) add_and_list(handle, "authorization accept user-agent x-a") end
+function envoy_on_response(handle) add_and_list(handle, "vary cache-control") end
+
 -- script: header-iteration
 -- call: GET /a?b=c; x-t-one: 1; x-t-two: 2; x-t-one: 3
 function envoy_on_request(handle)
