@@ -5,6 +5,10 @@ import { Exchange, Harness } from "#test/support/plugins/harness.ts";
 import { Envoy } from "./envoy.ts";
 import { typed } from "./istio/xds.ts";
 
+const BIT_ARGUMENTS =
+  `2^51+3 2^52+6 2^53+10 2^63+2^20 1e300 -2^51-3 -2^53-10 -1e19 0.5 2.5 -1.5 -2.7
+  2^32-0.5 0/0 1/0 -1/0 "12" "0x1f" "2.5" "-3.5" "1e17" "a" nil true`.split(/\s+/);
+
 /** Each line is a list of expressions, or a function's body. `h` is the stream handle. */
 const FRAGMENTS = String.raw`
 10/2, 1e15, 2^53, 1e100, -0.0, 0.1 + 0.2, 1/0, -1/0, 0/0, 1700000000123, 5 % -3, -5.5 % 2, "10" + 1
@@ -27,7 +31,14 @@ match_randomly(20000)
 "\u{e9}\u{20AC}\u{41}\u{1F600}", 0b101
 bit.band(0xff, 0x0f, 7), bit.bor(2^31, 1), bit.bxor(-1, 5), bit.lshift(1, 33), bit.rshift(-1, 1), bit.arshift(-8, 1)
 bit.tohex(255), bit.tohex(-1, -4), bit.tobit(2^40 + 1), bit.rol(1, 31), bit.ror(1, 1), bit.bswap(1), bit.bnot(0), bit.tobit(1.5)
-require("bit") == bit, require("table.new")(1, 1) ~= nil, (pcall(require, "cjson")), _VERSION
+bit.band(2166136261 * 16777619, 0xffffffff), bit.tohex(1, 2.5), bit.tohex(1, "3")
+${BIT_ARGUMENTS.map((x) => `local x = ${x} return bit.tobit(x), bit.bnot(x), bit.bxor(1, x), bit.rshift(x, 1), bit.rol(1, x), bit.tohex(x)`).join("\n")}
+local hash = 2166136261 for i = 1, 5000 do hash = bit.band(bit.bxor(hash, i % 256) * 16777619, 0xffffffff) end return hash
+local f = io.open("/dev/urandom", "rb") return #f:read(70000), f:read(0), f:read(8) == f:read(8), #select(2, f:read(1, 2)), f:close()
+local tail = io.open("/dev/random"):read(3000):sub(-1000) return #tail:gsub("%z", "") > 900
+local f = io.open("/proc/sys/kernel/random/uuid") return f:read():find("^%x+%-%x+%-4%x+%-[89ab]%x+%-%x+$"), f:read(), f:read(1), f:read("*a")
+local function f() return io.open("/proc/sys/kernel/random/uuid") end return #f():read("*all"), #f():read("*L"), #f():lines()(), #select(2, f():read(8, "*l"))
+require("bit") == bit, require("table.new")(1, 1) ~= nil, (pcall(require, "lyaml")), _VERSION
 unpack({ 1, 2 }), table.unpack({ 3 }), table.pack(1, nil).n, table.getn({ 1 }), table.maxn({ [9] = 1 }), select(-1, 1, 2)
 local t = { 1 } table.insert(t, 5, "x") return t[5], table.remove(t, 9), select("#", table.remove({}))
 local t = { 3, 1, 2 } table.sort(t) return table.concat(table.move(t, 1, 3, 2), ",")

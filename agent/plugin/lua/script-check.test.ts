@@ -9,7 +9,7 @@ const check = (code: string) =>
 const lines = (text: string): string[] => text.split(/\n */);
 
 test.each(
-  lines(`local json = require "cjson"
+  lines(`local yaml = require "lyaml"
   if h then local ffi = require("ffi") end
   local function load_it() return require(h) end load_it()
   loadfile("/a.lua")()
@@ -30,12 +30,12 @@ test.each(
 
 test.each(
   lines(`local zone = os.getenv("ZONE") or "none"
-  local ok, json = pcall(require, "cjson") if ok then json.decode("1") end
+  local ok, yaml = pcall(require, "lyaml") if ok then yaml.decode("1") end
   local limit = tonumber(os.getenv("LIMIT")) or 5
   local zone = os.getenv("ZONE") if zone == nil then return end
   local file, failure = io.open("/a") if file then file:close() end
-  pcall(function() if h then require "cjson" end end)
-  local function try() require "cjson" end pcall(try)
+  pcall(function() if h then require "lyaml" end end)
+  local function try() require "lyaml" end pcall(try)
   local function unused() io.popen("date") end
   h:httpCall("other", {}, "", 1)
   h:streamInfo():dynamicMetadata():set("envoy.lb", "version", "v1")
@@ -50,6 +50,8 @@ test.each(
   local module = {} function module.inner:run() self:run() end
   function string.split() end string.split() h:split()
   goto done ::done:: print(0x1F, 1e3, ("a"):upper())
+  assert(io.open("/dev/urandom", "rb")):read(8)
+  require("cjson.safe").decode("1") require("json"):decode("1")
   if ngx then ngx.say() end
   h:httpCall("added", {}, "", 1) h:httpCall("outbound|80||" .. h, {}, "", 1)`),
 )("a script passes with: %s", (code) => {

@@ -35,7 +35,9 @@ const METHODS = new Map(
 /** A script calls these after it has tested the result of io.open(). */
 const FILE_METHODS = ["close", "flush", "lines", "read", "seek", "setvbuf", "write"];
 const LOADERS = ["require", "loadfile", "dofile"];
-const MODULES = [...LIBRARIES.keys(), "table.new", "table.clear"];
+/** As in interpreter/library.lua. */
+const RANDOM_FILES = ['"/dev/urandom"', '"/dev/random"', '"/proc/sys/kernel/random/uuid"'];
+const MODULES = [...LIBRARIES.keys(), "table.new", "table.clear", "cjson", "cjson.safe", "json"];
 /** With these, a script can define names that its text does not show. */
 const DYNAMIC = ["_G", "load", "loadstring", "setfenv", "preload", "loaded"];
 const KNOWN_KEYS: readonly string[] = [
@@ -112,7 +114,15 @@ class Script {
       this.#mentioned.has(this.#text(at)) || this.#mentioned.has(member) || MODULES.includes(name);
     const isDefinition = this.#text(at - 1) === "function" || this.#text(at + 3) === "=";
     if (isDefinition || (entry === undefined && mayBeOwn)) return undefined;
+    if (name === "io.open" && this.#mayOpenRandomFile(at + 2)) return undefined;
     return this.#checkEntry(at, at + 2, name, entry);
+  }
+
+  #mayOpenRandomFile(at: number): boolean {
+    const path = this.#stringArgument(at)?.text;
+    return RANDOM_FILES.some((file) =>
+      path === undefined ? this.#texts.has(file) : path === file,
+    );
   }
 
   #checkMethod(at: number, name: string): Finding | undefined {
@@ -124,6 +134,7 @@ class Script {
     const entry = METHODS.get(name);
     const isOwn = entry === undefined || name === "dump";
     if (isOwn && (this.#mentioned.has(name) || FILE_METHODS.includes(name))) return undefined;
+    if (["decode", "encode"].includes(name) && this.#texts.has('"json"')) return undefined;
     // The method may belong to an optional module.
     if (isOwn && LOADERS.some((loader) => this.#texts.has(loader)))
       return warning(unknownName(name));
@@ -157,7 +168,7 @@ class Script {
   }
 
   #checkRequire(at: number): Finding | undefined {
-    const argument = this.tokens.slice(at + 1, at + 3).find(({ is }) => is === "string");
+    const argument = this.#stringArgument(at);
     const name = argument?.text.slice(1, -1);
     if (name === undefined ? !this.#isUsed(at) : MODULES.includes(name)) return undefined;
     const message = `require of ${argument?.text ?? "a file"} ${UNSUPPORTED}: copy the module's Lua code into the script`;
@@ -215,6 +226,11 @@ class Script {
       this.#text(sign - 4) !== "=" &&
       this.tokens[sign - 3]?.is === "name";
     return this.#text(isSecond ? sign - 3 : sign - 1);
+  }
+
+  /** The first argument of the function that tokens[at] names, if it is a literal. */
+  #stringArgument(at: number): Token | undefined {
+    return this.tokens.slice(at + 1, at + 3).find(({ is }) => is === "string");
   }
 
   /** True if the name is called or indexed. */

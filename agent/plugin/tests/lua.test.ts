@@ -229,9 +229,9 @@ test("checkPlugin() reports a script's problem with its line", async () => {
   const check = (source: string) => checkPlugin({ is: "lua", source }, module, new Harness().deps);
   expect(await check("function envoy_on_response() end")).toBeUndefined();
   expect(await check("\nx = = 1")).toEqual({ line: 2, message: "unexpected symbol near '='" });
-  expect(await check("\n\nlocal j = require 'cjson'")).toEqual({
+  expect(await check("\n\nlocal j = require 'lyaml'")).toEqual({
     line: 3,
-    message: "require of 'cjson' is not available in Ironmesh",
+    message: "require of 'lyaml' is not available in Ironmesh",
   });
   expect((await check("x = 1"))?.message).toContain("must define envoy_on_request");
 });

@@ -126,9 +126,9 @@ test("plugin test fails with the place of a syntax error, a script error or a ba
 
 test.each([
   [
-    'require "cjson"',
+    'require "lyaml"',
     false,
-    'error in line 2 of the script: require of \\"cjson\\" is not available',
+    'error in line 2 of the script: require of \\"lyaml\\" is not available',
   ],
   ["end error('at load') do", false, "error in line 2 of the script"],
   ['print(os.getenv("ZONE") or "none")', true, "os.getenv always returns nil"],

@@ -79,7 +79,7 @@ const EXPRESSIONS = [
     counter:add(-1)
     gauge:set(7), gauge:inc(), gauge:add(4), gauge:sub(2), gauge:dec(), h:stats():gauge("g"):value()
     h:stats():histogram("h", "ms"):recordValue(3)
-    os.getenv("NO_SUCH_NAME") or "none", os.setlocale(), (pcall(require, "cjson"))
+    os.getenv("NO_SUCH_NAME") or "none", os.setlocale(), (pcall(require, "lyaml"))
     io.open("/no/such/file")
     loadfile("/no/such/file")
     io.write("") == io.stdout, jit.version, jit.version_num, jit.os, package.config`.split(/\n */),

@@ -1,10 +1,11 @@
-// LuaJIT's `bit` library. Arguments are rounded and taken modulo 2^32, and results are signed.
-#include <math.h>
-#include <stdint.h>
+// LuaJIT's `bit` library. Results are signed. main.c includes this file.
 
-#include "lauxlib.h"
-
-static uint32_t bits(lua_State *L, int index) { return (int64_t)rint(luaL_checknumber(L, index)); }
+// As in LuaJIT, an argument is the low half of its sum with 2^52 + 2^51. Up to 2^51, that rounds it
+// and takes it modulo 2^32. Hashes such as FNV-1a also depend on the results beyond that.
+static inline uint32_t bits(lua_State *L, int index) {
+  union { double number; uint64_t word; } sum = {luaL_checknumber(L, index) + 0x1.8p52};
+  return sum.word;
+}
 
 #define FUNCTION(name, statements)  \
   static int name(lua_State *L) {   \
@@ -41,7 +42,7 @@ static int tohex(lua_State *L) {
   return 1;
 }
 
-int luaopen_bit(lua_State *L) {
+static int luaopen_bit(lua_State *L) {
   static const luaL_Reg functions[] = {
       {"tobit", tobit},   {"bnot", bnot},       {"bswap", bswap}, {"band", band}, {"bor", bor},     {"bxor", bxor}, {"lshift", lshift},
       {"rshift", rshift}, {"arshift", arshift}, {"rol", rol},     {"ror", ror},   {"tohex", tohex}, {NULL, NULL}};

@@ -1,5 +1,5 @@
 -- Gives the standard library the names that it has in LuaJIT. Run build.sh after a change.
-local bind = ...
+local bind, random_bytes, load_json = ...
 local debug, error, ipairs, next, select, tonumber, tostring, type = debug, error, ipairs, next, select, tonumber, tostring, type
 local concat, gmatch, globals = table.concat, string.gmatch, _G
 local log, uptime_us, raise = bind("log", 2, 1), bind("uptimeUs", 0, 0), bind("unsupported", 0, 1)
@@ -19,10 +19,40 @@ function output:write(...)
 end
 io = { stdout = output, stderr = output, flush = output.flush }
 function io.write(...) return output:write(...) end
-function io.open(path) return nil, path .. ": No such file or directory", 2 end
 function loadfile(path) return nil, "cannot open " .. path .. ": No such file or directory" end
 function os.getenv() return nil end
 function os.setlocale(name) return (name == nil or name == "" or name == "C") and "C" or nil end
+
+-- Version 4 of RFC 9562.
+local function random_uuid()
+  local bytes = { random_bytes(16):byte(1, 16) }
+  bytes[7], bytes[9] = 64 + bytes[7] % 16, 128 + bytes[9] % 64
+  return ("xxxx-xx-xx-xx-xxxxxx\n"):gsub("x", "%%02x"):format(unpack(bytes))
+end
+
+-- The only files are Linux's random sources, which the sandbox serves. `unread` is false for a device.
+local file = { close = output.flush, flush = output.flush, setvbuf = output.flush }
+function file:read(format, ...)
+  local kind = type(format) == "number" and "count" or (format or "l"):match("^%*?([alL])")
+  if not kind or not self.unread and kind ~= "count" then raise(nil, "this format of read") end
+  local text = self.unread or random_bytes(format)
+  if self.unread then
+    if text == "" and kind ~= "a" then return nil end
+    self.unread = kind == "count" and text:sub(format + 1) or ""
+    text = text:sub(1, kind == "count" and format or kind == "l" and -2 or -1)
+  end
+  if ... then return text, self:read(...) end
+  return text
+end
+function file:lines(format) return function() return self:read(format) end end
+function file:seek() raise(nil, "seek") end
+
+function io.open(path, mode)
+  local unread = path == "/proc/sys/kernel/random/uuid" and random_uuid()
+  if not unread and path ~= "/dev/urandom" and path ~= "/dev/random" then return nil, path .. ": No such file or directory", 2 end
+  if mode and mode:find("[wa+]") then return nil, path .. ": Permission denied", 13 end
+  return setmetatable({ unread = unread }, { __index = file })
+end
 
 -- LuaJIT uses all bits of a seed, such as the fraction of os.clock(). Lua 5.2 truncates it to 32 bits.
 -- This is L'Ecuyer's combined generator (CACM 31, 1988), whose products fit into a double.
@@ -107,6 +137,10 @@ preload["table.clear"] = function()
     for key in next, map do map[key] = nil end
   end
   return table.clear
+end
+
+for name in gmatch("cjson cjson.safe json", "%S+") do
+  preload[name] = function() return load_json(name, raise) end
 end
 
 function require(name)

@@ -88,8 +88,7 @@ static inline int upper_byte(int byte) { return byte - 32 * islower(byte); }
 #include "loslib.c"
 #include "lstrlib.c"
 #include "ltablib.c"
-
-int luaopen_bit(lua_State *L);
+#include "bit.c"
 
 Closure *luaU_undump(lua_State *L, ZIO *input, Mbuffer *buffer, const char *name) {
   luaO_pushfstring(L, "attempt to load a binary chunk");
@@ -98,6 +97,9 @@ Closure *luaU_undump(lua_State *L, ZIO *input, Mbuffer *buffer, const char *name
 
 static const char LIBRARY[] = {
 #include "library.inc"
+};
+static const char JSON[] = {
+#include "json.inc"
 };
 static const char STREAM[] = {
 #include "stream.inc"
@@ -134,6 +136,26 @@ static int bind(lua_State *L) {
   lua_pushinteger(L, host_call(0, 0, name, length, NULL, 0));
   lua_replace(L, 1);
   lua_pushcclosure(L, call_host, 3);
+  return 1;
+}
+
+// random_bytes(count). It asks for small parts, because a host call is not preempted.
+static int random_bytes(lua_State *L) {
+  enum { PART_BYTES = 1024 };
+  lua_Integer count = luaL_checkinteger(L, 1);
+  luaL_argcheck(L, count >= 0, 1, "negative count");
+  uint8_t *bytes = lua_newuserdata(L, count);
+  for (size_t at = 0; at < count; at += PART_BYTES) __wasi_random_get(bytes + at, count - at < PART_BYTES ? count - at : PART_BYTES);
+  lua_pushlstring(L, (char *)bytes, count);
+  return 1;
+}
+
+// load_json(name, raise) runs json.lua with these arguments, and with the value of cjson.null.
+static int load_json(lua_State *L) {
+  if (luaL_loadbuffer(L, JSON, sizeof JSON, "=json")) return lua_error(L);
+  lua_insert(L, 1);
+  lua_pushlightuserdata(L, NULL);
+  lua_call(L, lua_gettop(L) - 1, 1);
   return 1;
 }
 
@@ -203,7 +225,9 @@ EXPORT(load) int load_script(char *source, size_t length) {
   lua_pushcfunction(L, each_pair);
   lua_insert(L, -2);
   lua_pushcfunction(L, bind);
-  if (lua_pcall(L, 1, 2, 0) || lua_pcall(L, 3, 1, 0)) return report_error(L);
+  lua_pushcfunction(L, random_bytes);
+  lua_pushcfunction(L, load_json);
+  if (lua_pcall(L, 3, 2, 0) || lua_pcall(L, 3, 1, 0)) return report_error(L);
   lua_pushcfunction(L, add_line);
   if (luaL_loadbuffer(L, source, length, "=script") || lua_pcall(L, 0, 0, -2)) return report_error(L);
   free(source);

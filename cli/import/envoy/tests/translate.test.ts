@@ -235,7 +235,7 @@ test.each([
   ["differs .*no VirtualService", [route("route: {timeout: 1s}")]],
   ["differs .*tap has no equivalent", [added("tap.v3.Tap", "")]],
   ["opens .*proxy.metadata", [script("v = 1", "proxy: {metadata: {A: b}}")]],
-  ["opens .*left out.*require", [script("require('cjson')")]],
+  ["opens .*left out.*require", [script("require('lyaml')")]],
 ])("the import reports /%s/, and its output is valid", async (pattern, patches) => {
   const other = "{apiVersion: v1, kind: Namespace, metadata: {name: shop}}";
   const { out, err, exitCode } = await run(patches, other);
