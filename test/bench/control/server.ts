@@ -3,8 +3,8 @@ import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
 import { closeSync, existsSync, openSync, readFileSync } from "node:fs";
 import { Agent } from "node:https";
-import { connect } from "node:net";
 import { setTimeout } from "node:timers/promises";
+import { connect } from "node:tls";
 import { LOCAL_ACCESS_FILE } from "#agent/api/operator/operator-api.ts";
 import { SERVER_PORT } from "#agent/api/session/session.ts";
 import { cpuMicros } from "#test/bench/cpu.ts";
@@ -117,11 +117,12 @@ export const usedSince = (before: Usage, now: Usage): Usage => ({
   sentBytes: now.sentBytes - before.sentBytes,
 });
 
+/** Needs a handshake, because a starting server first listens for a moment to probe its port. */
 const isOpen = (host: string): Promise<boolean> =>
   new Promise((resolve) => {
-    const socket = connect({ host, port: SERVER_PORT }, () => {
+    const socket = connect({ host, port: SERVER_PORT, rejectUnauthorized: false }, () => {
       socket.destroy();
       resolve(true);
     });
-    socket.on("error", () => resolve(false));
+    for (const event of ["error", "close"]) socket.on(event, () => resolve(false));
   });
