@@ -206,6 +206,31 @@ test("a server reports the other's agent in its status, and checks that agent's 
   agent.socket.close();
 });
 
+// It precedes the tests that stop a server, after which the graph may report missing data.
+test("a server shows the traffic of the other's agent, and hosts and operators cannot use the peer routes", async () => {
+  const credentials = await joined(first, first, "vm-teller");
+  const agent = await connected(first, "vm-teller", credentials);
+  const identity = hostIdentity(TRUST_DOMAIN, "vm-teller");
+  const source = { workload: UNKNOWN, namespace: UNKNOWN, identity };
+  const edges = [sample(UNKNOWN, UNKNOWN, { source, service: UNKNOWN })];
+  agent.send({ type: "edges", format: EDGES_FORMAT, overMs: 60_000, edges, omitted: 0 });
+  const graph = await eventually(
+    "the edge at the other server",
+    async () => {
+      const { body } = await operate<GraphView>(second, "GET", "/v1/graph");
+      return body.edges.length > 0 ? body : undefined;
+    },
+    30_000,
+  );
+  expect([graph.edges[0]?.source, graph.notes.missing]).toEqual(["host/vm-teller", undefined]);
+  const paths = first.routes.flatMap((route) => /^POST (\/servers\/.*)/.exec(route)?.[1] ?? []);
+  expect(paths).toContain("/servers/traffic");
+  for (const path of paths)
+    for (const as of [{ host: credentials }, { operator: operatorToken }])
+      expect((await apiRequest(first, "POST", path, {}, as)).status).toBe(403);
+  agent.socket.close();
+});
+
 async function untilTwoServers(): Promise<void> {
   for (const server of [first, second])
     await eventually("the stopped server leaves the list", async () => {
@@ -305,30 +330,6 @@ test("taps and upgrade orders reach the other server's agent, within the operato
   tapped.lines = lines;
   expect(await tapping).toMatchObject({ exitCode: 0, out: expect.stringContaining("vm-far") });
   await untilTwoServers();
-  agent.socket.close();
-});
-
-test("a server shows the traffic of the other's agent, and hosts and operators cannot use the peer routes", async () => {
-  const credentials = await joined(first, first, "vm-teller");
-  const agent = await connected(first, "vm-teller", credentials);
-  const identity = hostIdentity(TRUST_DOMAIN, "vm-teller");
-  const source = { workload: UNKNOWN, namespace: UNKNOWN, identity };
-  const edges = [sample(UNKNOWN, UNKNOWN, { source, service: UNKNOWN })];
-  agent.send({ type: "edges", format: EDGES_FORMAT, overMs: 60_000, edges, omitted: 0 });
-  const graph = await eventually(
-    "the edge at the other server",
-    async () => {
-      const { body } = await operate<GraphView>(second, "GET", "/v1/graph");
-      return body.edges.length > 0 ? body : undefined;
-    },
-    30_000,
-  );
-  expect([graph.edges[0]?.source, graph.notes.missing]).toEqual(["host/vm-teller", undefined]);
-  const paths = first.routes.flatMap((route) => /^POST (\/servers\/.*)/.exec(route)?.[1] ?? []);
-  expect(paths).toContain("/servers/traffic");
-  for (const path of paths)
-    for (const as of [{ host: credentials }, { operator: operatorToken }])
-      expect((await apiRequest(first, "POST", path, {}, as)).status).toBe(403);
   agent.socket.close();
 });
 
