@@ -10,12 +10,12 @@ const SECRET_LIKE =
   /secret|token|passw|key|credential|header|cookie|bearer|env(?!oy)|body|inline|jwk|metadata|param|args|command/i;
 /** These fields hold names, paths of files or settings. A new field belongs here, or in SECRET_FIELD of redact.ts. */
 const PUBLIC = `
-allowBearerTokens allowCredentials allowHeaders authorizationParams
+allowBearerTokens allowCredentials allowHeaders authorizationParams bufferedBody
 caCertCredentialName caCertCredentialNames cookie credentialName credentialNames
 environment exposeHeaders forwardOriginalToken fromCookies fromHeaders fromParams header headersToDownstreamOnAllow
 headersToDownstreamOnDeny headersToUpstreamOnAllow httpCookie httpHeaderName httpQueryParameterName imagePullSecret
 includeRequestBodyInCheck includeRequestHeadersInCheck jwksUri jwks_uri key metadata outputClaimToHeaders
-outputPayloadToHeader privateKey responseHeader responseHeaders
+outputPayloadToHeader privateKey requestMetadata responseHeader responseHeaders
 `;
 
 /** The names of the fields that are not hidden, and not inside a hidden one. */

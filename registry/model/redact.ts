@@ -8,7 +8,7 @@ import { HIDDEN_VALUE } from "#agent/api/telemetry/provider-headers.ts";
 
 export const HIDDEN = HIDDEN_VALUE;
 const SECRET_FIELD =
-  /^(?:headers|withoutHeaders|httpHeaders|initialMetadata|\w+HeaderModifier|includeAdditionalHeadersInCheck|queryParams|annotations|environmentVariables|directResponse|command|jwks|inlineCode|inline_code|inlineString|inline_string|pluginConfig|configuration|env|environment_variables)$/;
+  /^(?:headers|denialHeaders|withoutHeaders|httpHeaders|initialMetadata|\w+HeaderModifier|includeAdditionalHeadersInCheck|queryParams|annotations|environmentVariables|directResponse|body|command|jwks|inlineCode|inline_code|inlineString|inline_string|pluginConfig|configuration|env|environment_variables)$/;
 const CONDITION_VALUES = /^(?:values|notValues)$/;
 
 /** A condition of an AuthorizationPolicy may compare a header with an API key. */
