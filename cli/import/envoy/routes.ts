@@ -114,13 +114,11 @@ function readRetries(policy: ProtoMessage, before: Retries = DEFAULT_RETRIES): M
 
 function readCors(cors: ProtoMessage): Mapping {
   const names = (field: string) => cors.text(field)?.match(/[^\s,]+/g) ?? undefined;
-  const origins = cors
-    .list("allow_origin_string_match")
-    .map((origin) => ({
-      exact: origin.text("exact"),
-      prefix: origin.text("prefix"),
-      regex: origin.message("safe_regex").text("regex"),
-    }));
+  const origins = cors.list("allow_origin_string_match").map((origin) => ({
+    exact: origin.text("exact"),
+    prefix: origin.text("prefix"),
+    regex: origin.message("safe_regex").text("regex"),
+  }));
   return {
     allowOrigins: unlessEmpty(origins),
     allowMethods: names("allow_methods"),

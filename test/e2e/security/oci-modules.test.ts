@@ -8,6 +8,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { SignJWT } from "jose";
 import { sha256Hex } from "#agent/io/sha256.ts";
+import { MODULE_BYTES_MAX } from "#agent/plugin/sandbox/module.ts";
 import { fetchModule } from "#registry/plugins/fetch-module.ts";
 import { freePort } from "#test/support/base/free-port.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
@@ -173,7 +174,7 @@ test("a private image needs a pull secret that names its registry", async () => 
 });
 
 test("a layer that unpacks beyond the size limit, or was changed in the registry, is rejected", async () => {
-  file("zeros", Buffer.alloc(40 * 1_048_576));
+  file("zeros", Buffer.alloc(MODULE_BYTES_MAX + 8 * 1_048_576));
   await pushImage("public:large", `${OCI}.layer.v1.tar+gzip`, archive("plugin.wasm", "zeros"));
   expect(await pull("public:large")).toContain("larger than");
   const hash = sha256Hex(module);
