@@ -20,6 +20,7 @@ import type { Executor, Steps, Task } from "./sandbox/executor.ts";
 import type { PreparedModule } from "./sandbox/module.ts";
 import { Sandbox, type SandboxDeps } from "./sandbox/sandbox.ts";
 import { requireStack, Trap } from "./sandbox/trap.ts";
+import { StreamTable } from "./stream-table.ts";
 import type { PluginTelemetry } from "./telemetry.ts";
 
 export interface VmDeps extends PluginDeps, SandboxDeps {
@@ -38,7 +39,6 @@ export interface VmDeps extends PluginDeps, SandboxDeps {
 /** The proxy's work for an HTTP call runs outside the callback, so an estimate is charged. */
 const HTTP_CALL_CPU_MS = 0.05;
 const HTTP_CALL_FUEL = 10_000;
-const STREAM_ID_MAX = 0x3fff_ffff;
 export const ROOT_ID = 1;
 
 export abstract class Vm<Stream extends VmStream = VmStream> {
@@ -47,10 +47,9 @@ export abstract class Vm<Stream extends VmStream = VmStream> {
   readonly executor: Executor;
   readonly wallClock: CoarseClock;
   readonly monotonicClock: CoarseClock;
-  readonly streams = new Map<number, Stream>();
+  readonly streams = new StreamTable<Stream>(ROOT_ID + 1);
   hasStarted = false;
   readonly #calls = new Set<() => void>();
-  #lastId = ROOT_ID;
 
   constructor(deps: VmDeps) {
     this.deps = deps;
@@ -67,10 +66,8 @@ export abstract class Vm<Stream extends VmStream = VmStream> {
   protected abstract detach(): void;
 
   open(host: StreamHost): Stream {
-    do this.#lastId = (this.#lastId === STREAM_ID_MAX ? ROOT_ID : this.#lastId) + 1;
-    while (this.streams.has(this.#lastId));
-    const stream = this.createStream(this.#lastId, host);
-    this.streams.set(stream.id, stream);
+    const stream = this.createStream(this.streams.nextId(), host);
+    this.streams.add(stream);
     return stream;
   }
 
@@ -138,9 +135,7 @@ export abstract class Vm<Stream extends VmStream = VmStream> {
   #fail(failure: PluginFailure): void {
     this.deps.failed(failure);
     this.dispose();
-    const lost = [...this.streams.values()];
-    this.streams.clear();
-    for (const stream of lost) stream.onVmFailed(failure);
+    for (const stream of this.streams.takeAll()) stream.onVmFailed(failure);
   }
 }
 
