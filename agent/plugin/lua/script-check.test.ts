@@ -33,6 +33,7 @@ test.each(
   local ok, yaml = pcall(require, "lyaml") if ok then yaml.decode("1") end
   local limit = tonumber(os.getenv("LIMIT")) or 5
   local zone = os.getenv("ZONE") if zone == nil then return end
+  local zone = os.getenv("ZONE") or os.getenv("AREA") if zone then print(zone) end
   local file, failure = io.open("/a") if file then file:close() end
   pcall(function() if h then require "lyaml" end end)
   local function try() require "lyaml" end pcall(try)

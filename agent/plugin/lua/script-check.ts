@@ -218,7 +218,10 @@ class Script {
   }
 
   /** Returns `a` if the token follows `a =`, `a, b =` or `a, b = pcall(`, and otherwise "". */
-  #assignedName(at: number): string {
+  #assignedName(last: number): string {
+    let at = last;
+    // Skips earlier alternatives, as in `a = os.getenv("A") or os.getenv("B")`.
+    while (this.#follows(at, ") or") && this.#follows(at - 3, "os . getenv (")) at -= 7;
     const sign = this.#follows(at, "pcall (") || this.#follows(at, "tonumber (") ? at - 3 : at - 1;
     if (this.#text(sign) !== "=") return "";
     const isSecond =

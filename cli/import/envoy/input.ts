@@ -9,7 +9,7 @@ import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
-import { type Draft, merged, validated } from "./draft.ts";
+import { type Draft, validated } from "./draft.ts";
 import { Patch, Untranslatable } from "./patch.ts";
 import { luaFilter } from "./scripts.ts";
 
@@ -62,21 +62,12 @@ const isFilter = (document: Mapping): boolean => document["kind"] === "EnvoyFilt
 
 function addDocument(document: Mapping, location: string, draft: Draft, seen: Set<string>): void {
   const patches = isFilter(document) ? readFilter(document, location, draft) : [];
-  const valid = patches[0]?.filter.document ?? validated(withRegistry(document));
+  const valid = patches[0]?.filter.document ?? validated(document);
   if (seen.has(refOf(valid)))
     throw new Untranslatable("an earlier document has the same name", "rename or remove one");
   seen.add(refOf(valid));
   if (patches.length === 0) draft.resources.push(valid);
   draft.patches.push(...patches);
-}
-
-/** Istio pulls an image without a registry from Docker Hub. */
-function withRegistry(document: Mapping): Mapping {
-  const url = new ProtoMessage(document).message("spec").text("url") ?? "";
-  const [, image] = /^(?:oci:\/\/)?(?!localhost\/)([a-z0-9]+\/.+)$/.exec(url) ?? [];
-  return image === undefined
-    ? document
-    : merged(document, { spec: { url: `oci://index.docker.io/${image}` } });
 }
 
 function readDocuments({ location, text }: InputFile): Mapping[] {
@@ -135,6 +126,18 @@ function readFilter(written: Mapping, location: string, draft: Draft): Patch[] {
     priority,
     selectsGateways,
   };
+  // Gateways rarely run in `default`, so the file probably got its namespace when it was applied.
+  if (
+    hasLabels &&
+    selectsGateways &&
+    !new ProtoMessage(written).message("metadata").has("namespace") &&
+    !selected.some(({ metadata }) => metadata.namespace === filter.namespace)
+  )
+    draft.report(filter, [
+      "opens",
+      `it has no namespace, so the result selects only gateways in ${filter.namespace}`,
+      "write the gateway's namespace as `metadata.namespace`",
+    ]);
   return [
     ...[configPatches ?? []]
       .flat()

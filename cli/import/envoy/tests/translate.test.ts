@@ -166,12 +166,6 @@ const WHOLE: readonly (readonly [
     'OIDCAuthentication: {issuer: "https://a.test/realms/r", clientId: shop, callbackPath: /back}',
   ],
   [
-    "an image without a registry",
-    [],
-    'WasmPlugin: {url: "oci://index.docker.io/team/auth:1"}',
-    '{apiVersion: extensions.istio.io/v1alpha1, kind: WasmPlugin, metadata: {name: a}, spec: {url: "team/auth:1"}}',
-  ],
-  [
     "only the newest variant of a patch",
     ["10", "9"].map((minor) =>
       script(
@@ -309,4 +303,20 @@ test("the intersection and the complement of request sets agree with their membe
       },
     ),
   );
+});
+
+test.each([
+  ["", ["opens"]],
+  [", namespace: edge", []],
+])("a gateway's filter needs a namespace: {name: check%s}", async (namespace, effects) => {
+  const text = `
+apiVersion: networking.istio.io/v1alpha3
+kind: EnvoyFilter
+metadata: {name: check${namespace}}
+spec:
+  workloadLabels: {istio: ingressgateway}
+  filters:
+    - {filterType: HTTP, filterName: envoy.ext_authz, filterConfig: {${GRPC}}}`;
+  const { losses } = await translateEnvoyFilters([{ location: "a.yaml", text }], async () => []);
+  expect(losses.filter(changesTraffic).map(({ effect }): string => effect)).toEqual(effects);
 });
