@@ -2,6 +2,7 @@
 import { expect } from "bun:test";
 import { applyRedirect } from "#agent/redirect/backends/apply.ts";
 import { skipFileIf } from "#test/support/base/skip-file.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
 import { type Actor, AGENT_UID, canRun, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   BACKENDS_TRIED,
@@ -33,6 +34,14 @@ for (const backend of BACKENDS_TRIED) {
       port,
       ...(from === undefined ? {} : { from }),
     });
+  /** A delayed ACK after the flush would reach the firewall before the agent's search. */
+  const flushConntrack = async (): Promise<void> => {
+    await eventually("empty send queues", async () => {
+      const { stdout } = await lab.runner.run(["ss", "-tnH"]);
+      return !/^ESTAB +\d+ +[1-9]/m.test(stdout);
+    });
+    expect(await agent.send<string>({ act: "flushConntrack" })).toBe("flushed");
+  };
 
   beforeAll(async () => {
     lab = await Lab.up();
@@ -64,7 +73,7 @@ for (const backend of BACKENDS_TRIED) {
     const wanted = all.map(([, , reply]) => reply);
     expect(await replies()).toEqual(wanted);
 
-    expect(await agent.send<string>({ act: "flushConntrack" })).toBe("flushed");
+    await flushConntrack();
     const known = { plan, own: [HOST.ip], knows: true };
     const result = await agent.send<unknown>({ act: "remind", ...known });
     expect(result).toEqual({ ok: true, value: { redirected: 4, cut: 0 } });
@@ -78,7 +87,7 @@ for (const backend of BACKENDS_TRIED) {
       value: { redirected: 0, cut: 0 },
     });
     expect(await replies()).toEqual(wanted);
-    expect(await agent.send<string>({ act: "flushConntrack" })).toBe("flushed");
+    await flushConntrack();
     expect(await agent.send<unknown>({ act: "remind", ...unknown })).toEqual({
       ok: true,
       value: { redirected: 0, cut: 4 },
@@ -91,7 +100,7 @@ for (const backend of BACKENDS_TRIED) {
   test(`a restored entry accepts a window larger than 64 KB, with ${backend.name}`, async () => {
     const port = 7_005;
     expect(await call("reviews", port, PORT + 1)).toBe("connected");
-    expect(await agent.send<string>({ act: "flushConntrack" })).toBe("flushed");
+    await flushConntrack();
     await agent.send({ act: "remind", plan, own: [HOST.ip], knows: true });
     const table = `table inet probe { chain out { type filter hook output priority -199; tcp dport ${port} ct state invalid counter; }; }`;
     expect((await lab.runner.run(["nft", table])).stderr).toBe("");
