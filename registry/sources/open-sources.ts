@@ -2,7 +2,7 @@
 import { REGISTRY_SOURCE } from "#agent/api/operator/discovered.ts";
 import type { ConsulAccess } from "#agent/io/consul/access.ts";
 import { consulSource } from "./consul.ts";
-import { kubernetesSource } from "./kubernetes.ts";
+import { kubernetesSource } from "./kubernetes/kubernetes.ts";
 import { MesosSource } from "./mesos/mesos.ts";
 import { NomadSource } from "./nomad.ts";
 import type { Source, SourceDeps } from "./source.ts";

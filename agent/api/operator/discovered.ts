@@ -54,6 +54,17 @@ export interface DiscoveredEndpoint {
   readonly isUdp?: true;
   /** Id of the task that listens there. */
   readonly task?: string;
+  /** Absent: the endpoint is not in an Istio mesh. */
+  readonly istio?: IstioPeer;
+}
+
+/** A pod of an Istio mesh, which must authenticate as its service account. */
+export interface IstioPeer {
+  /** The pod's namespace in the cluster. A source's `namespace` does not change it. */
+  readonly namespace: string;
+  readonly serviceAccount: string;
+  /** `hbone`: CONNECT on port 15008. `mtls`: a sidecar's mutual TLS on the app's own port. */
+  readonly transport: "hbone" | "mtls";
 }
 
 /** A Mesos task, a Marathon pod's instance or a Nomad allocation that has not ended. */

@@ -3,9 +3,9 @@
 // https://kubernetes.io/docs/concepts/services-networking/endpoint-slices/
 import * as z from "zod";
 import type { DiscoveredEndpoint, DiscoveredService } from "#agent/api/operator/discovered.ts";
-import { listOf } from "./go-json.ts";
-import type { Part } from "./source.ts";
-import { describePort, validLabels } from "./task-services.ts";
+import { listOf } from "#registry/sources/go-json.ts";
+import type { Part } from "#registry/sources/source.ts";
+import { describePort, validLabels } from "#registry/sources/task-services.ts";
 
 const SERVICE_OF_SLICE = "kubernetes.io/service-name";
 const ZONE = "topology.kubernetes.io/zone";

@@ -1,18 +1,14 @@
-// Discovery source for Kubernetes. Lists Services and EndpointSlices with a service account's
-// token, then watches from the list's resourceVersion. Read-only. See
+// Lists the Kubernetes objects at one URL, then watches them from the list's resourceVersion. See
 // https://kubernetes.io/docs/reference/using-api/api-concepts/#efficient-detection-of-changes
 import * as z from "zod";
-import { endpointSlice, kubernetesService, partOfCluster } from "./kubernetes-services.ts";
 import {
-  PlatformClient,
+  type PlatformClient,
   parseResponse,
-  readCredential,
   SILENCE_DEFAULT_MS,
   unexpected,
-} from "./platform-client.ts";
-import { readLines } from "./records.ts";
-import { pause, type Source, type SourceDeps, SourceFailure } from "./source.ts";
-import type { KubernetesConfig } from "./sources-file.ts";
+} from "#registry/sources/platform-client.ts";
+import { readLines } from "#registry/sources/records.ts";
+import { pause, type SourceDeps, SourceFailure } from "#registry/sources/source.ts";
 
 const PAGE_SIZE = 500;
 const OBJECTS_MAX = 100_000;
@@ -32,53 +28,13 @@ const page = z.object({
 });
 const event = z.object({ type: z.string(), object: named.extend({ code: z.number().optional() }) });
 
-type Config = KubernetesConfig & { readonly name: string; readonly namespace: string | undefined };
-
-export function kubernetesSource(config: Config, deps: SourceDeps): Source {
-  const client = new PlatformClient(
-    {
-      ...config,
-      headers: () => ({ authorization: `Bearer ${readCredential(config.tokenFile)}` }),
-      whenRefused:
-        "give the service account list and watch on services and endpointslices, and check that its token is valid",
-    },
-    deps.timers,
-  );
-  return {
-    name: config.name,
-    type: "kubernetes",
-    async run(sink, signal) {
-      const follow = <T>(api: string, plural: string, schema: z.ZodType<T>): Collection<T>[] =>
-        config.namespaces.map((namespace) => {
-          const url = new URL(`${api}/namespaces/${namespace}/${plural}`, config.address);
-          // Filter only Services: generated slices have their Service's labels, but hand-written
-          // ones do not.
-          if (plural === "services" && config.labelSelector !== undefined)
-            url.searchParams.set("labelSelector", config.labelSelector);
-          return new Collection({ url, schema }, { client, signal, timers: deps.timers });
-        });
-      const services = follow("/api/v1", "services", kubernetesService);
-      const slices = follow("/apis/discovery.k8s.io/v1", "endpointslices", endpointSlice);
-      const all = [...services, ...slices];
-      const read = () => {
-        const objects = <T>(of: Collection<T>[]): T[] => of.flatMap((one) => one.objects);
-        const part = partOfCluster(objects(services), objects(slices), config.namespace);
-        return { ...part, notes: [...part.notes, ...all.flatMap((one) => one.notes)] };
-      };
-      await Promise.all(all.map((one) => one.list()));
-      sink.changed(read);
-      await Promise.all(all.map((one) => one.watch(() => sink.changed(read))));
-    },
-  };
-}
-
 interface CollectionDeps extends Pick<SourceDeps, "timers"> {
   readonly client: PlatformClient;
   readonly signal: AbortSignal;
 }
 
 /** The objects of one kind in one namespace. */
-class Collection<T> {
+export class Collection<T> {
   readonly #url: URL;
   readonly #schema: z.ZodType<T>;
   readonly #deps: CollectionDeps;

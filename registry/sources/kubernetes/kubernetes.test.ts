@@ -8,10 +8,10 @@ import { tmpdir } from "node:os";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
+import type { Part } from "#registry/sources/source.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import { kubernetesSource } from "./kubernetes.ts";
-import { endpointSlice, kubernetesService, partOfCluster } from "./kubernetes-services.ts";
-import type { Part } from "./source.ts";
+import { endpointSlice, kubernetesService, partOfCluster } from "./services.ts";
 
 const service = (name: string, spec: object = {}, namespace = "shop") => ({
   metadata: { name, namespace, resourceVersion: "7" },

@@ -1,0 +1,20 @@
+// The client of a Kubernetes API server, which authenticates with a service account's token.
+import type { Timers } from "#agent/base/clock.ts";
+import { PlatformClient, readCredential } from "#registry/sources/platform-client.ts";
+import type { KubernetesConfig } from "#registry/sources/sources-file.ts";
+
+/** `rights` completes the hint after a 401 or 403, for example "list and watch on pods". */
+export function kubernetesClient(
+  { tokenFile, caFile }: Pick<KubernetesConfig, "tokenFile" | "caFile">,
+  rights: string,
+  timers: Timers,
+): PlatformClient {
+  return new PlatformClient(
+    {
+      caFile,
+      headers: () => ({ authorization: `Bearer ${readCredential(tokenFile)}` }),
+      whenRefused: `give the service account ${rights}, and check that its token is valid`,
+    },
+    timers,
+  );
+}
