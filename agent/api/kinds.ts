@@ -386,6 +386,18 @@ const TABLE = {
     ifUnsupported: "deny",
     ifFieldUnsupported: "custom",
   },
+  KubernetesCluster: {
+    ...IRONMESH,
+    plural: "kubernetesclusters",
+    shortNames: ["kc"],
+    appliesTo: "mesh",
+    isReferenced: false,
+    sentTo: "all",
+    role: "admin",
+    recompiles: "all",
+    ifUnsupported: "ignore",
+    ifFieldUnsupported: "drop",
+  },
   Workload: {
     ...IRONMESH,
     plural: "workloads",

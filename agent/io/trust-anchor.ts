@@ -1,9 +1,12 @@
-// Decides which identities a certificate under a trusted root may have (ADR 135). Other CAs can share
-// that root, so the servers also sign each certificate of a system identity with an endorsement key.
+// Decides which identities a certificate under a trusted root may have (ADR 135, 188). Other CAs can
+// share that root, so the servers also sign each certificate with an endorsement key.
 //
 // A trust anchor is PEM text: the root's CERTIFICATE, then the endorsement's PUBLIC KEY (Ed25519).
-// TLS libraries skip the second block. A root without it is valid only for workload identities.
+// TLS libraries skip the second block. Every anchor of a config server has it. Without any key, as in
+// tests of the data path, all workload identities count as the mesh's own, and no system identity does.
 // This file is not in agent/pki/, because agent/os/ needs it too.
+import { BoundedMap } from "#agent/base/bounded-map.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 
 /** Loaded on first use, to keep it out of startup. */
 const crypto = () => process.getBuiltinModule("node:crypto");
@@ -27,32 +30,56 @@ export const ENDORSEMENT_SIGNATURE_BYTES = 64;
 export const ENDORSEMENT_HEAD =
   "30818606202a864886f71401be40937a81f71ee07d819f3e81921c82fa0384c4cc68fe8c3b04620460";
 
-export type IdentityRefusal = "wrong_trust_domain" | "not_endorsed";
+/** Istio's form only, so that no further path segment can name a second namespace. */
+const FOREIGN_ID = /^spiffe:\/\/[^/]+\/ns\/([a-z0-9-]{1,63})\/sa\/[\w.-]{1,253}$/;
+/** Leaves whose endorsement has a valid signature, by the SHA-256 of their DER. */
+const verifiedLeaves = new BoundedMap<string, true>(1_024);
 
-/**
- * Checks the SPIFFE ID of a leaf whose chain is already verified. `roots` are trust anchors. Returns
- * undefined if the mesh accepts the identity. A system identity costs one Ed25519 verification.
- */
-export function identityRefusal(
-  identity: string,
-  leaf: { readonly raw: Uint8Array },
-  { trustDomain, roots }: { readonly trustDomain: string; readonly roots: readonly string[] },
-): IdentityRefusal | undefined {
-  if (!identity.startsWith(`spiffe://${trustDomain}/`)) return "wrong_trust_domain";
-  return isSystemIdentity(identity) && !isEndorsed(leaf.raw, roots) ? "not_endorsed" : undefined;
+export type IdentityRefusal = "wrong_trust_domain" | "not_endorsed" | "untrusted_namespace";
+
+export interface IdentityTrust {
+  readonly trustDomain: string;
+  /** Trust anchors. */
+  readonly roots: readonly string[];
+  /** The namespaces in which other CAs may issue identities. Absent: only the mesh's leaves are valid. */
+  readonly trustedNamespaces?: readonly string[] | undefined;
 }
 
-/** Whether the SPIFFE ID is that of a host or of the config server. */
-export const isSystemIdentity = (identity: string): boolean => identity.includes(SYSTEM_PATH);
+/**
+ * Checks the SPIFFE ID of a leaf whose chain is already verified, and returns its issuer. The first
+ * check of an endorsed leaf costs one Ed25519 verification.
+ */
+export function checkIdentity(
+  identity: string,
+  leaf: { readonly raw: Uint8Array },
+  { trustDomain, roots, trustedNamespaces }: IdentityTrust,
+): Result<"mesh" | "foreign", IdentityRefusal> {
+  if (!identity.startsWith(`spiffe://${trustDomain}/`)) return err("wrong_trust_domain");
+  if (isEndorsed(leaf.raw, roots)) return ok("mesh");
+  if (identity.includes(SYSTEM_PATH)) return err("not_endorsed");
+  if (!roots.some((anchor) => anchor.includes("PUBLIC KEY"))) return ok("mesh");
+  if (trustedNamespaces === undefined) return err("not_endorsed");
+  return isInNamespaces(identity, trustedNamespaces) ? ok("foreign") : err("untrusted_namespace");
+}
+
+/** Whether a SPIFFE ID has Istio's form, and one of these namespaces. */
+export function isInNamespaces(identity: string, namespaces: readonly string[]): boolean {
+  const [, namespace] = FOREIGN_ID.exec(identity) ?? [];
+  return namespace !== undefined && namespaces.includes(namespace);
+}
 
 /** Whether the key of one of these anchors has signed the certificate. */
 export function isEndorsed(leafDer: Uint8Array, anchors: readonly string[]): boolean {
   const found = readEndorsement(leafDer);
   if (found === undefined || !anchors.some((anchor) => parseAnchor(anchor)?.key?.equals(found.key)))
     return false;
+  const digest = crypto().hash("sha256", leafDer, "base64");
+  if (verifiedLeaves.get(digest)) return true;
   const jwk = { kty: "OKP", crv: "Ed25519", x: found.key.toString("base64url") };
   const key = crypto().createPublicKey({ key: jwk, format: "jwk" });
-  return crypto().verify(null, found.signed, key, found.signature);
+  const isValid = crypto().verify(null, found.signed, key, found.signature);
+  if (isValid) verifiedLeaves.set(digest, true);
+  return isValid;
 }
 
 function readEndorsement(leafDer: Uint8Array) {

@@ -38,7 +38,7 @@ export interface Acceptors {
   refused(reason: MeshRefusal): void;
   /** Called for each successful mesh handshake. */
   onHandshake(isResumed: boolean): void;
-  refusedPeer(reason: MeshRefusal, address: string, serverName: string): void;
+  refusedPeer(reason: MeshRefusal, address: string, serverName: string, identity?: string): void;
   identityFor(serverName: string): string | undefined;
   /** See MeshAcceptor. */
   readonly namelessAlpn: string;
@@ -191,8 +191,12 @@ export class ThreadListeners {
       onAccept: (stream: Stream) => this.#to.acceptMesh(stream),
       onRefused: (reason: MeshRefusal) => this.#to.refused(reason),
       onVerified: (isResumed: boolean) => this.#to.onHandshake(isResumed),
-      onRefusedPeer: (reason: MeshRefusal, address: string, serverName: string) =>
-        this.#to.refusedPeer(reason, address, serverName),
+      onRefusedPeer: (
+        reason: MeshRefusal,
+        address: string,
+        serverName: string,
+        identity?: string,
+      ) => this.#to.refusedPeer(reason, address, serverName, identity),
       identityFor: (serverName: string) => this.#to.identityFor(serverName),
       namelessAlpn: this.#to.namelessAlpn,
       soleIdentity: () => this.#to.soleIdentity(),

@@ -75,22 +75,30 @@ export interface LeafParts {
 export const publicEndorsementKey = (keyPem: string): Buffer =>
   Buffer.from(createPublicKey(keyPem).export({ format: "jwk" }).x ?? "", "base64url");
 
-const unsignedEndorsement = (keyPem: string): Buffer[] => [
-  hex(ENDORSEMENT_HEAD),
-  publicEndorsementKey(keyPem),
-  Buffer.alloc(ENDORSEMENT_SIGNATURE_BYTES),
-];
+/** Parsing a key takes longer than signing with it, and a server has one key at a time. */
+let latestEndorser: { keyPem: string; key: KeyObject; unsigned: Buffer[] } | undefined;
+
+/** `unsigned` is the extension, with zeros in place of its signature. */
+function parseEndorser(keyPem: string) {
+  if (latestEndorser?.keyPem !== keyPem) {
+    const signature = Buffer.alloc(ENDORSEMENT_SIGNATURE_BYTES);
+    const unsigned = [hex(ENDORSEMENT_HEAD), publicEndorsementKey(keyPem), signature];
+    latestEndorser = { keyPem, key: createPrivateKey(keyPem), unsigned };
+  }
+  return latestEndorser;
+}
 
 /** Returns the certificate, signed with the issuer's key. */
 export function writeLeaf(parts: LeafParts, issuerKey: KeyObject, keyType: CaKeyType): Buffer {
   const { hash, identifier } = SIGNATURE_ALGORITHMS[keyType];
   const { endorsementKeyPem } = parts;
+  const endorser = endorsementKeyPem === undefined ? undefined : parseEndorser(endorsementKeyPem);
   const keyId = createHash("sha1").update(parts.publicKey.subarray(-POINT_BYTES)).digest();
   const extensions = sequence(
     ...parts.extensions,
     extension(SUBJECT_KEY_IDENTIFIER, element(0x04, keyId)),
     parts.authorityKeyIdentifier,
-    ...(endorsementKeyPem === undefined ? [] : unsignedEndorsement(endorsementKeyPem)),
+    ...(endorser?.unsigned ?? []),
   );
   const body = sequence(
     hex("a003020102"), // version 3
@@ -102,12 +110,9 @@ export function writeLeaf(parts: LeafParts, issuerKey: KeyObject, keyType: CaKey
     parts.publicKey,
     element(0xa3, extensions),
   );
-  if (endorsementKeyPem !== undefined) {
+  if (endorser !== undefined) {
     const signatureAt = body.length - ENDORSEMENT_SIGNATURE_BYTES;
-    body.set(
-      sign(null, body.subarray(0, signatureAt), createPrivateKey(endorsementKeyPem)),
-      signatureAt,
-    );
+    body.set(sign(null, body.subarray(0, signatureAt), endorser.key), signatureAt);
   }
   return signed(body, sign(hash, body, issuerKey), identifier);
 }

@@ -5,7 +5,7 @@
 import type * as X509 from "@peculiar/x509";
 import { BoundedMap } from "#agent/base/bounded-map.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { type IdentityRefusal, identityRefusal, rootOf } from "#agent/io/trust-anchor.ts";
+import { checkIdentity, type IdentityRefusal, rootOf } from "#agent/io/trust-anchor.ts";
 import { findPath, type Path, type PathRefusal } from "./certification-path.ts";
 import { CHAIN_LENGTH_MAX } from "./chain-length.ts";
 import { readPem } from "./pem.ts";
@@ -120,8 +120,8 @@ function checkLeaf(
   if (leaf.getExtension(x509.BasicConstraintsExtension)?.ca === true) return err("leaf_is_ca");
   const identity = onlySpiffeId(leaf.getExtensions(SAN_OID));
   if (identity === undefined) return err("not_spiffe");
-  const refusal = identityRefusal(identity, { raw: new Uint8Array(leaf.rawData) }, trust);
-  if (refusal !== undefined) return err(refusal);
+  const issuer = checkIdentity(identity, { raw: new Uint8Array(leaf.rawData) }, trust);
+  if (!issuer.ok) return issuer;
   const usages = leaf.getExtension(x509.KeyUsagesExtension)?.usages;
   const signing = x509.KeyUsageFlags.keyCertSign | x509.KeyUsageFlags.cRLSign;
   if (

@@ -9,7 +9,6 @@ import type * as X509 from "@peculiar/x509";
 import { parseSpiffeId } from "#agent/api/schema/spiffe.ts";
 import { BACKDATE_MS } from "#agent/base/clock.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { isSystemIdentity } from "#agent/io/trust-anchor.ts";
 import { type CaKeyType, readOwnCsr, uriExtension, writeLeaf } from "./leaf-der.ts";
 import { readPem, writePem } from "./pem.ts";
 import { x509 } from "./x509-package.ts";
@@ -101,7 +100,7 @@ export interface LeafRequest {
   readonly isClient?: boolean;
   /** Hex of a positive number of at most 20 bytes (RFC 5280 4.1.2.2). Default: 16 random bytes. */
   readonly serial?: string | undefined;
-  /** Ed25519, PKCS#8. Peers reject a system identity without its signature. Workloads get none. */
+  /** Ed25519, PKCS#8. Peers treat a leaf without its signature as another CA's. */
   readonly endorsementKeyPem?: string | undefined;
 }
 
@@ -131,7 +130,7 @@ export async function issueCertificate(ca: CaKeyPair, request: LeafRequest): Pro
     publicKey: request.publicKey,
     extensions: [...leafExtensions(isServer, isClient), names],
     authorityKeyIdentifier: derOf(issuer.keyIdentifier),
-    endorsementKeyPem: isSystemIdentity(identity) ? request.endorsementKeyPem : undefined,
+    endorsementKeyPem: request.endorsementKeyPem,
   };
   return writePem(writeLeaf(parts, issuer.leafKey, issuer.keyType), "CERTIFICATE");
 }

@@ -23,6 +23,8 @@ export interface Snapshot {
   readonly epoch: number;
   readonly version: number;
   readonly trustDomain: string;
+  /** The namespaces in which other CAs under the root may issue identities. Absent: none. */
+  readonly trustedNamespaces?: readonly string[] | undefined;
   readonly host: HostView;
   readonly workloads: readonly LocalWorkload[];
   /** The whole host or one of its gateways is drained, so its readiness fails. */

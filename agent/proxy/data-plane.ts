@@ -53,6 +53,7 @@ import type { UpstreamCluster } from "./upstream/upstream-cluster.ts";
 
 /** Matches server names that are safe to log. */
 const LOGGABLE_NAME = /^[a-zA-Z0-9._-]{1,255}$/;
+const LOGGABLE_IDENTITY = /^[\w.:/-]{1,255}$/;
 const NO_DESTINATION = { address: "", port: 0 };
 /** Maximum number of connection pools to local apps. Adding one more evicts the oldest. */
 const APP_POOLS_MAX = 4_096;
@@ -317,7 +318,7 @@ export class DataPlane implements ProxyContext {
   }
 
   /** Port 15008: records a failed TLS handshake. The peer is not authenticated. */
-  handshakeRefused(reason: string, address: string, serverName: string): void {
+  handshakeRefused(reason: string, address: string, serverName: string, claimed = ""): void {
     const arrival: Arrival = { is: "mesh", serverName, alpn: "", at: undefined };
     const inbound = this.view && inboundFor(this.view, arrival);
     // An unknown server name is untrusted text from the peer.
@@ -330,7 +331,7 @@ export class DataPlane implements ProxyContext {
       cause: "connection",
       by: reason,
       ...(inbound === undefined ? unknownTarget : deniedAt(inbound)),
-      caller: { identity: undefined, address },
+      caller: { identity: LOGGABLE_IDENTITY.test(claimed) ? claimed : undefined, address },
       request: undefined,
     });
   }

@@ -63,8 +63,7 @@ function makeAcceptors(path: DataPath, datagrams: ThreadUdp): Acceptors {
       if (stream.mesh?.alpn === MESH_ALPN_DATAGRAMS) datagrams.acceptMesh(stream);
       else loop.waitFor(acceptHbone(plane, stream)).catch(bug);
     },
-    refusedPeer: (reason, address, serverName) =>
-      plane.handshakeRefused(reason, address, serverName),
+    refusedPeer: (...refusal) => plane.handshakeRefused(...refusal),
     refused: (reason) => metrics.counter("ironmesh_mesh_refused_total", { reason }).add(),
     onHandshake: (isResumed) => {
       metrics.counter("ironmesh_mesh_handshakes_total").add();

@@ -64,6 +64,7 @@ export function snapshotReceiver(thread: ListeningThread, onReplaced: () => void
   const serve = (snapshot: Snapshot): void => {
     onReplaced();
     loop.keepalive = snapshot.keepalive;
+    thread.meshTls.setTrustedNamespaces(snapshot.trustedNamespaces);
     modules.update(snapshot);
     plane.swap(snapshot);
     if (plane.isReplaced) return; // its listeners belong to the successor

@@ -2,7 +2,7 @@
 import type { X509Certificate } from "node:crypto";
 import type { TLSSocket } from "node:tls";
 import { parseSpiffeId } from "#agent/api/schema/spiffe.ts";
-import { identityRefusal } from "#agent/io/trust-anchor.ts";
+import { checkIdentity } from "#agent/io/trust-anchor.ts";
 import { readPeerChain } from "#agent/pki/pem.ts";
 import type { TrustRoots } from "#agent/pki/trust-bundle.ts";
 import { type CertificateFacts, readCertificate } from "#agent/pki/verify-chain.ts";
@@ -56,8 +56,8 @@ export function peerOf(socket: TLSSocket, trust: TrustRoots): Peer {
   }
   const facts = plainFactsOf(certificate) ?? readCertificate(certificate.toString());
   if (facts?.identity === undefined) return { is: "refused", reason: "it names no SPIFFE ID" };
-  const reason = identityRefusal(facts.identity, certificate, trust);
-  if (reason !== undefined) return { is: "refused", reason, chain: readPeerChain(socket) };
+  const issuer = checkIdentity(facts.identity, certificate, trust);
+  if (!issuer.ok) return { is: "refused", reason: issuer.error, chain: readPeerChain(socket) };
   // The connection may be older than the certificate's end. Our CA ends no leaf after its issuer.
   if (facts.notAfterMs <= Date.now()) return { is: "expired", chain: readPeerChain(socket) };
   return { is: "verified", ...facts, identity: facts.identity };

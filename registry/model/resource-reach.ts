@@ -125,6 +125,7 @@ export class ResourceReach {
       case "Namespace":
         return { scope: `namespace ${namespace}` };
       case "MeshConfig":
+      case "KubernetesCluster":
       case "GatewayClass":
         return { scope: WHOLE_MESH };
     }

@@ -112,6 +112,7 @@ class Version {
       case "Workload":
         return this.#withServices(`${namespace}/${name}`);
       case "MeshConfig":
+      case "KubernetesCluster":
         return [WHOLE_MESH];
       case "Namespace":
         return [`namespace/${name}`, ...this.#gateways];

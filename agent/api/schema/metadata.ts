@@ -2,6 +2,7 @@
 // in selectors, and unknown fields are rejected.
 
 import { KINDS, type Kind, namespaceFor } from "#agent/api/kinds.ts";
+import { REGISTRY_SOURCE } from "#agent/api/operator/discovered.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { DEFAULT_NAMESPACE, MESH_CONFIG_NAME, ROOT_NAMESPACE } from "./constants.ts";
 import type { ResourceDocument } from "./document.ts";
@@ -115,7 +116,7 @@ function checkFields(metadata: Mapping, refuse: Refuse, findings: Finding[]): vo
 }
 
 function checkNames(kind: Kind, name: unknown, namespace: unknown, refuse: Refuse): void {
-  const isOneLabel = KINDS[kind].appliesTo === "endpoints";
+  const isOneLabel = KINDS[kind].appliesTo === "endpoints" || kind === "KubernetesCluster";
   if (typeof name !== "string") refuse(["name"], missing(name));
   else if (isOneLabel && !LABEL.test(name)) refuse(["name"], AS_LABEL);
   else if (name.length > 253 || !SUBDOMAIN.test(name))
@@ -124,9 +125,16 @@ function checkNames(kind: Kind, name: unknown, namespace: unknown, refuse: Refus
   else if (!LABEL.test(namespace)) refuse(["namespace"], AS_LABEL);
   if (kind === "Namespace" && typeof name === "string" && namespace !== name)
     refuse(["namespace"], "must be the Namespace's own name: leave it out");
-  if (kind !== "MeshConfig") return;
-  const ofMesh = "the mesh has one MeshConfig";
-  if (name !== MESH_CONFIG_NAME) refuse(["name"], `must be ${MESH_CONFIG_NAME}: ${ofMesh}`);
+  if (KINDS[kind].appliesTo === "mesh") checkMeshWideNames(kind, name, namespace, refuse);
+}
+
+function checkMeshWideNames(kind: Kind, name: unknown, namespace: unknown, refuse: Refuse): void {
+  const ofMesh =
+    kind === "MeshConfig" ? "the mesh has one MeshConfig" : "it applies to the whole mesh";
+  if (kind === "KubernetesCluster" && name === REGISTRY_SOURCE)
+    refuse(["name"], "is reserved for the Consul of `--registry consul`: choose another");
+  if (kind === "MeshConfig" && name !== MESH_CONFIG_NAME)
+    refuse(["name"], `must be ${MESH_CONFIG_NAME}: ${ofMesh}`);
   if (namespace !== ROOT_NAMESPACE) refuse(["namespace"], `must be ${ROOT_NAMESPACE}: ${ofMesh}`);
 }
 

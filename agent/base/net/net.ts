@@ -271,8 +271,10 @@ export type MeshRefusal =
   | "no_certificate"
   | "not_spiffe"
   | "wrong_trust_domain"
-  /** Another CA under the mesh's root issued the identity of a host or server. */
+  /** Another CA under the mesh's root issued a certificate that only an agent or server may have. */
   | "not_endorsed"
+  /** Another CA issued an identity outside the `trustedNamespaces` of all KubernetesClusters. */
+  | "untrusted_namespace"
   | "no_server_name"
   | "ambiguous_identity"
   | "unknown_server_name"

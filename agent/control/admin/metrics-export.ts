@@ -68,6 +68,7 @@ export class MetricsExport implements Subsystem {
   readonly #rules = new MetricRules();
   #pusher: MetricsPusher | undefined;
   #keys: ThreadKeys | undefined;
+  #trustedNamespaces: Snapshot["trustedNamespaces"];
   #tls: MetricsTls | undefined;
   #outputCerts: OutputCerts | undefined;
   /** Runs one sum for scrapes at a time. */
@@ -119,6 +120,7 @@ export class MetricsExport implements Subsystem {
   }
 
   apply(snapshot: Snapshot): Promise<void> {
+    this.#trustedNamespaces = snapshot.trustedNamespaces;
     this.#rules.update(snapshot);
     return this.#updateTargets();
   }
@@ -152,7 +154,10 @@ export class MetricsExport implements Subsystem {
   async tls(): Promise<MetricsTls | undefined> {
     if (this.#config.metricsScrapers.length === 0) return undefined;
     const { MetricsTls } = await import("./metrics-tls.ts");
-    this.#tls ??= new MetricsTls(this.#config, this.#deps);
+    this.#tls ??= new MetricsTls(this.#config, {
+      ...this.#deps,
+      trustedNamespaces: () => this.#trustedNamespaces,
+    });
     await this.#tls.load();
     await this.#applyKeys();
     return this.#tls;

@@ -38,6 +38,7 @@ interface Deps extends RuntimeDeps {
     | { readonly client: ServerClient; readonly host: { readonly trustDomain: string } }
     | undefined;
   readonly revocations?: Pick<HostRevocations, "list">;
+  trustedNamespaces?(): readonly string[] | undefined;
   readonly files: StateFiles;
 }
 
@@ -186,8 +187,11 @@ export class MetricsTls {
 
   #isScraper(certificate: X509Certificate): boolean {
     const { identities = [], trustBundle = [] } = this.#keys ?? {};
-    const peer = peerIdentity(certificate, identities[0]?.identity ?? "", trustBundle);
-    return peer.ok && this.#config.metricsScrapers.includes(accountOf(peer.value) ?? "");
+    const peer = peerIdentity(certificate, identities[0]?.identity ?? "", {
+      roots: trustBundle,
+      trustedNamespaces: this.#deps.trustedNamespaces?.(),
+    });
+    return peer.ok && this.#config.metricsScrapers.includes(accountOf(peer.value.identity) ?? "");
   }
 
   get warning(): AgentWarning | undefined {

@@ -156,11 +156,13 @@ export class VersionWriter {
   }
 }
 
-/** A MeshConfig counts too. Bodies are canonical JSON, and these resources are always in the core. */
+/** MeshConfig and KubernetesCluster count too. Bodies are canonical JSON, and these resources are always in the core. */
 const hasSecurityPolicy = ({ cache }: RunningVersion, hashes: readonly string[]): boolean =>
   hashes
     .flatMap((hash) => cache.core.get(hash) ?? [])
-    .some(({ body }) => /"apiVersion":"security\.istio\.io\/|"kind":"MeshConfig"/.test(body));
+    .some(({ body }) =>
+      /"apiVersion":"security\.istio\.io\/|"kind":"(MeshConfig|KubernetesCluster)"/.test(body),
+    );
 
 /** All units of the version, in manifest order. */
 export function unitsIn(

@@ -9,6 +9,7 @@ import { MESH_PORT } from "#agent/api/schema/constants.ts";
 import type { ProbeKind } from "#agent/api/session/adoption.ts";
 import { MESH_ALPN_HBONE } from "#agent/api/session/mesh-wire.ts";
 import { type OwnCertificate, uriIn } from "#agent/control/client/server-tls.ts";
+import { isEndorsed } from "#agent/io/trust-anchor.ts";
 
 const CONNECT_MS = 4_000;
 const RESPONSE_TIMEOUT_MS = 5_000;
@@ -110,8 +111,10 @@ function tunnel(
     ca: [...mesh.roots],
     ALPNProtocols: [MESH_ALPN_HBONE],
     minVersion: "TLSv1.3",
-    checkServerIdentity: (_, { subjectaltname = "" }) =>
-      uriIn(subjectaltname) === mesh.peer ? undefined : new Error("the peer has another identity"),
+    checkServerIdentity: (_, { subjectaltname = "", raw }) =>
+      uriIn(subjectaltname) === mesh.peer && isEndorsed(raw, mesh.roots)
+        ? undefined
+        : new Error("the peer has another identity"),
   });
   probe.closeAtEnd(socket);
   socket.on("error", (error: NodeJS.ErrnoException) =>

@@ -2,7 +2,7 @@
 // certificate.
 import type { MeshRefusal } from "#agent/base/net/net.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { identityRefusal } from "#agent/io/trust-anchor.ts";
+import { checkIdentity, type IdentityTrust } from "#agent/io/trust-anchor.ts";
 
 /** Ignored, because SPIFFE certificates have no host names. */
 const ALTNAME = "ERR_TLS_CERT_ALTNAME_INVALID";
@@ -27,19 +27,24 @@ export function chainRefusal(error: Error | null): MeshRefusal | undefined {
 
 /**
  * Returns the SPIFFE ID of a peer whose chain is verified. It must be the certificate's only URI, and
- * in the trust domain of `ownIdentity`. `roots` are the trust anchors.
+ * in the trust domain of `ownIdentity`. `isForeign`: another CA under the root issued it.
  */
 export function peerIdentity(
   certificate: Parameters<typeof namesIn>[0],
   ownIdentity: string,
-  roots: readonly string[],
-): Result<string, MeshRefusal> {
-  const uris = namesIn(certificate).filter((name) => name.startsWith("URI:"));
-  const identity = uris.length === 1 ? uris[0]?.slice(4) : undefined;
-  if (!identity?.startsWith("spiffe://")) return err("not_spiffe");
+  trust: Omit<IdentityTrust, "trustDomain">,
+): Result<{ readonly identity: string; readonly isForeign: boolean }, MeshRefusal> {
+  const identity = claimedIdentity(certificate);
+  if (identity === undefined) return err("not_spiffe");
   const [, , trustDomain = ""] = ownIdentity.split("/");
-  const refusal = identityRefusal(identity, certificate, { trustDomain, roots });
-  return refusal === undefined ? ok(identity) : err(refusal);
+  const issuer = checkIdentity(identity, certificate, { ...trust, trustDomain });
+  return issuer.ok ? ok({ identity, isForeign: issuer.value === "foreign" }) : issuer;
+}
+
+/** The certificate's only URI, if that is a SPIFFE ID. Nothing is verified. */
+export function claimedIdentity(certificate: Parameters<typeof namesIn>[0]): string | undefined {
+  const [uri, ...others] = namesIn(certificate).filter((name) => name.startsWith("URI:"));
+  return others.length === 0 && uri?.startsWith("URI:spiffe://") ? uri.slice(4) : undefined;
 }
 
 /** The separator of names in a SAN list. Node and Bun escape it within a name, Deno does not. */

@@ -6,7 +6,11 @@ import { once } from "node:events";
 import { type AddressInfo, createServer } from "node:net";
 import tls from "node:tls";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
-import { MESH_ALPN_STREAMS, MESH_ALPNS } from "#agent/api/session/mesh-wire.ts";
+import {
+  MESH_ALPN_DATAGRAMS,
+  MESH_ALPN_STREAMS,
+  MESH_ALPNS,
+} from "#agent/api/session/mesh-wire.ts";
 import type {
   CloseReason,
   MeshRefusal,
@@ -59,7 +63,12 @@ afterAll(() => loop.stop());
 interface Server {
   readonly port: number;
   readonly refused: MeshRefusal[];
-  readonly peers: readonly (readonly [MeshRefusal, address: string, serverName: string])[];
+  readonly peers: readonly (readonly [
+    MeshRefusal,
+    address: string,
+    serverName: string,
+    identity?: string | undefined,
+  ])[];
   readonly accepted: Stream[];
   /** Number of handshakes, and of those that were resumed. */
   proven: number;
@@ -68,6 +77,7 @@ interface Server {
   sole: string | undefined;
   setKeys(keys: MeshKeys): void;
   setRevoked(ids: readonly string[]): void;
+  setTrustedNamespaces(namespaces: readonly string[]): void;
   stop(): void;
 }
 
@@ -105,6 +115,7 @@ function serve(
     sole: undefined,
     setKeys: (keys) => void mesh.setKeys(keys),
     setRevoked: (ids) => mesh.setRevoked(ids),
+    setTrustedNamespaces: (namespaces) => mesh.setTrustedNamespaces(namespaces),
     stop: () => listener.stop(true),
   };
   const listener = mesh.listen(
@@ -314,7 +325,7 @@ describe("under a root that other CAs share", () => {
   const endorsementKeyPem = createStatementKey();
 
   /** The server presents `own`. */
-  async function serveShared(own = B) {
+  async function serveShared(own = B, isEndorsed = own === B) {
     const request = { trustDomain: "test.mesh", nowMs: Date.now(), lifetimeMs: 3_600_000 };
     const shared = await createRoot(request);
     const [ca, other] = [
@@ -322,14 +333,20 @@ describe("under a root that other CAs share", () => {
       await createIntermediate(shared, request),
     ];
     const anchor = writeAnchor(shared.certificatePem, publicEndorsementKey(endorsementKeyPem));
-    const key = { ...(await issueBy(ca, own)), identity: B };
+    const key = {
+      ...(await issueBy(ca, own, isEndorsed ? { endorsementKeyPem } : {})),
+      identity: B,
+    };
     const roots = [anchor];
     return { server: serve(echo, key, roots), ca, other, anchor, key, roots };
   }
 
-  test("another CA's workloads and the mesh's own hosts are accepted", async () => {
-    const { server, ca, other, anchor } = await serveShared();
-    for (const key of [await issueBy(other, A), await issueBy(ca, HOST, { endorsementKeyPem })])
+  test("the mesh's own workloads and hosts are accepted", async () => {
+    const { server, ca, anchor } = await serveShared();
+    for (const key of [
+      await issueBy(ca, A, { endorsementKeyPem }),
+      await issueBy(ca, HOST, { endorsementKeyPem }),
+    ])
       expect((await dial(server.port, key, {}, anchor)).text).toBe("hello");
     server.stop();
   });
@@ -353,10 +370,81 @@ describe("under a root that other CAs share", () => {
       server.stop();
     });
 
+  const HBONE = { alpn: "h2" };
+
+  test("another CA's client is valid only while its namespace is trusted, also when it resumes", async () => {
+    const { server, other, anchor } = await serveShared();
+    const pod = new MeshTls(loop, MESH_ALPNS);
+    pod.setKeys({ identities: [await issueBy(other, A)], trustBundle: [anchor] });
+    const call = async () => (await dialBy(pod, server.port, { as: A, ...HBONE })).text;
+    expect(await call()).toBe("");
+    server.setTrustedNamespaces(["default"]);
+    expect([await call(), await call()]).toEqual(["hello", "hello"]);
+    expect(server.resumed).toBe(isBun ? 1 : 0);
+    server.setTrustedNamespaces(["defaul", "default2"]);
+    expect(await call()).toBe("");
+    const refusal = ["untrusted_namespace", "127.0.0.1", NAME, A] as const;
+    expect(server.peers).toEqual([refusal, refusal]);
+    server.stop();
+  });
+
+  test("a trusted namespace gives no agent protocol, and no second namespace", async () => {
+    const { server, other, anchor } = await serveShared();
+    server.setTrustedNamespaces(["default"]);
+    const pod = await issueBy(other, A, { endorsementKeyPem: createStatementKey() });
+    for (const alpn of [MESH_ALPN_STREAMS, MESH_ALPN_DATAGRAMS])
+      await dial(server.port, pod, { alpn }, anchor);
+    await dial(server.port, await issueBy(other, `${A}/ns/bank/sa/b`), HBONE, anchor);
+    expect(server.refused).toEqual(["not_endorsed", "not_endorsed", "untrusted_namespace"]);
+    server.stop();
+  });
+
+  test("another CA's server is valid only in a trusted namespace, and never as an agent", async () => {
+    const { server, ca, anchor } = await serveShared(B, false);
+    const mesh = new MeshTls(loop, MESH_ALPNS);
+    mesh.setKeys({
+      identities: [await issueBy(ca, A, { endorsementKeyPem })],
+      trustBundle: [anchor],
+    });
+    const call = (target = {}) => dialBy(mesh, server.port, { as: A, ...target });
+    expect((await call(HBONE)).reason).toMatchObject({ code: "untrusted_namespace" });
+    mesh.setTrustedNamespaces(["default"]);
+    expect((await call(HBONE)).text).toBe("hello");
+    expect((await call()).reason).toMatchObject({ code: "not_endorsed" });
+    server.stop();
+  });
+
+  test("removing a namespace resets only the connections of its foreign identities", async () => {
+    const { server, ca, other } = await serveShared();
+    server.setTrustedNamespaces(["default", "shop"]);
+    for (const { certificates, keyPem } of [
+      await issueBy(other, A),
+      await issueBy(other, "spiffe://test.mesh/ns/shop/sa/a"),
+      await issueBy(ca, A, { endorsementKeyPem }),
+    ]) {
+      const before = server.accepted.length;
+      const proof = { cert: certificates.join(""), key: keyPem, servername: NAME };
+      tls
+        .connect(server.port, "127.0.0.1", {
+          ...proof,
+          ALPNProtocols: ["h2"],
+          rejectUnauthorized: false,
+        })
+        .on("error", () => undefined);
+      await until(() => server.accepted.length > before);
+    }
+    server.setTrustedNamespaces(["shop"]);
+    expect(server.accepted.map(({ isOpen }) => isOpen)).toEqual([false, true, true]);
+    server.stop();
+  });
+
   test("a resumed session gets the same checks", async () => {
     const { server, ca, anchor, key, roots } = await serveShared();
     const mesh = new MeshTls(loop, MESH_ALPNS);
-    const identities = [await issueBy(ca, HOST, { endorsementKeyPem }), await issueBy(ca, A)];
+    const identities = [
+      await issueBy(ca, HOST, { endorsementKeyPem }),
+      await issueBy(ca, A, { endorsementKeyPem }),
+    ];
     mesh.setKeys({ identities, trustBundle: [anchor] });
     for (const as of [HOST, HOST, A, A]) await dialBy(mesh, server.port, { as });
     expect(server.resumed).toBe(isBun ? 2 : 0); // Deno's client resumes no session

@@ -17,6 +17,8 @@ import {
   type StreamHandler,
 } from "#agent/base/net/net.ts";
 import { isRevoked } from "#agent/base/net/revoked-serials.ts";
+import { ok } from "#agent/base/result.ts";
+import { isInNamespaces } from "#agent/io/trust-anchor.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { isReservedFd } from "#agent/os/sys/reserved-fds.ts";
 import { BlackHoles } from "#agent/os/tcp/path-mtu.ts";
@@ -25,7 +27,7 @@ import { OwnSources } from "#agent/os/tcp/source-address.ts";
 import { type HandshakeQueue, type HandshakeWaiter, handshakeQueueOf } from "./accept-queue.ts";
 import { ChainExpiries } from "./chain-expiry.ts";
 import { DialQueue } from "./dial-queue.ts";
-import { chainRefusal, peerIdentity } from "./mesh-certificate.ts";
+import { chainRefusal, claimedIdentity, peerIdentity } from "./mesh-certificate.ts";
 import { allowsResumption, SESSIONS_MAX } from "./session-cache.ts";
 import { tlsRuntime } from "./tls-runtime.ts";
 import {
@@ -57,9 +59,9 @@ export interface MeshAcceptor {
   onRefused(reason: MeshRefusal): void;
   /**
    * Reports a rejected handshake once it has ended, with the peer's address and its unvalidated
-   * SNI.
+   * SNI. `identity` is set if another CA under the root issued it, and the mesh rejects it.
    */
-  onRefusedPeer(reason: MeshRefusal, address: string, serverName: string): void;
+  onRefusedPeer(reason: MeshRefusal, address: string, serverName: string, identity?: string): void;
   /**
    * Counts a handshake with a verified peer. `isResumed`: it resumed an earlier session, without
    * certificates.
@@ -89,6 +91,8 @@ const HANDSHAKE_TIMEOUT_MS = 5_000;
 const HANDSHAKES_MAX = 1_024;
 /** The protocol version as a number, which the runtime's listeners require (RFC 8446 4.1.2). */
 const TLS_1_3 = 0x0304;
+/** The peer of these protocols is trusted as an agent, for example with identity headers. */
+const AGENT_ALPN_PREFIX = "ironmesh/";
 
 export class MeshTls {
   readonly blackHoles: BlackHoles;
@@ -104,6 +108,7 @@ export class MeshTls {
   #revoked: ReadonlySet<string> = new Set();
   #contexts = new Map<string, Context>();
   #trust: readonly string[] = [];
+  #trustedNamespaces: readonly string[] = [];
   /** The leaf certificate of each context. */
   #leaves = new Map<string, string>();
   readonly #sessions: BoundedMap<string, Uint8Array>;
@@ -183,6 +188,16 @@ export class MeshTls {
   setRevoked(ids: readonly string[]): void {
     this.#revoked = new Set(ids);
     this.#resetWhere(({ peerSerial }) => isRevoked(peerSerial, this.#revoked));
+  }
+
+  /** Accepts other CAs' identities only in these namespaces, and resets the connections of all others. */
+  setTrustedNamespaces(namespaces: readonly string[] = []): void {
+    if (namespaces.join() === this.#trustedNamespaces.join()) return;
+    this.#trustedNamespaces = namespaces;
+    this.#resetWhere(
+      ({ foreignIdentity }) =>
+        foreignIdentity !== undefined && !isInNamespaces(foreignIdentity, namespaces),
+    );
   }
 
   /** The error is not ECONNRESET, because mux streams would then wait for a resumption. */
@@ -279,7 +294,7 @@ export class MeshTls {
       if (!isCounted) acceptor.onRefused(peer);
       const isUnknown = isCounted && serverName !== "";
       const reason = isUnknown ? "unknown_server_name" : peer;
-      acceptor.onRefusedPeer(reason, stream.peerAddress, serverName);
+      acceptor.onRefusedPeer(reason, stream.peerAddress, serverName, stream.foreignIdentity);
       stream.reset();
       return;
     }
@@ -307,7 +322,7 @@ export class MeshTls {
     if (certificate === undefined) return "no_certificate";
     if (this.#isExpired(socket, certificate)) return "expired";
     if (this.#isRevoked(socket, certificate)) return "revoked";
-    const identity = peerIdentity(certificate, fallback, this.#trust);
+    const identity = this.#identify(socket, certificate, fallback);
     if (!identity.ok) return identity.error;
     const as = serverName === "" ? fallback : acceptor.identityFor(serverName);
     return {
@@ -318,6 +333,18 @@ export class MeshTls {
       at: socket.data.localAddress,
       tls: tlsParametersOf(socket),
     };
+  }
+
+  /** Every handshake ends here, also a resumed one. Also sets the stream's `foreignIdentity`. */
+  #identify(socket: RawSocket, certificate: PeerCertificate, ownIdentity: string) {
+    const isAgentOnly = String(socket.alpnProtocol).startsWith(AGENT_ALPN_PREFIX);
+    const peer = peerIdentity(certificate, ownIdentity, {
+      roots: this.#trust,
+      trustedNamespaces: isAgentOnly ? undefined : this.#trustedNamespaces,
+    });
+    if (!peer.ok || peer.value.isForeign)
+      socket.data.foreignIdentity = claimedIdentity(certificate);
+    return peer.ok ? ok(peer.value.identity) : peer;
   }
 
   /** Also sets the stream's `peerExpiry`. */
@@ -502,7 +529,7 @@ export class MeshTls {
     if (certificate === undefined) return "no_certificate";
     if (this.#isExpired(socket, certificate)) return "expired";
     if (this.#isRevoked(socket, certificate)) return "revoked";
-    const identity = peerIdentity(certificate, target.as, this.#trust);
+    const identity = this.#identify(socket, certificate, target.as);
     if (!identity.ok) return identity.error;
     if (!target.peers.includes(identity.value)) return "wrong_identity";
     return { identity: identity.value, serverName: target.serverName, alpn };

@@ -102,6 +102,8 @@ export class TlsStream implements Stream {
   peerExpiry: PeerExpiry | undefined;
   /** The serial number of a mesh peer's certificate, in hex. */
   peerSerial = "";
+  /** The peer's SPIFFE ID, if another CA under the mesh's root issued it. */
+  foreignIdentity: string | undefined;
   peerAddress = "";
   peerPort = 0;
   /** Undefined for an accepted stream, and after the peer's first byte. */

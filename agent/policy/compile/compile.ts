@@ -6,6 +6,7 @@
 import { NETWORK, networksOfHosts } from "#agent/api/networks.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { hostIdentity, SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
+import { trustedNamespacesIn } from "#agent/api/security/trusted-namespaces.ts";
 import { isDrainedBy, WHOLE_HOST } from "#agent/api/session/drain.ts";
 import type { CatalogEndpoint, CatalogService, MeshSettings } from "#agent/api/session/session.ts";
 import type { Problem } from "#agent/base/result.ts";
@@ -120,6 +121,7 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
   const compiledServices = compileOutbound(model, routing);
   const { workloads, gateways, udpGateways } = compileInbound(input, model, routing);
   const { hostScope, scopedWorkloads, telemetries } = applyScopes(input, model, workloads);
+  const trustedNamespaces = trustedNamespacesIn(sources.KubernetesCluster);
   const audit = sources.MeshConfig[0]?.spec.audit;
   const keepalive = sources.MeshConfig[0]?.spec.tcpKeepalive;
   const pathNormalization = pathNormalizationOf(sources.MeshConfig);
@@ -139,6 +141,7 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
       epoch: input.epoch,
       version: input.version,
       trustDomain,
+      ...(trustedNamespaces.length === 0 ? {} : { trustedNamespaces }),
       host: {
         ...host,
         identity: hostIdentity(trustDomain, host.name),

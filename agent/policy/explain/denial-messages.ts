@@ -354,8 +354,17 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
   [
     "not_endorsed",
     {
-      reason: "the client claims an identity in ironmesh-system that no config server issued",
+      reason:
+        "the client claims to be an agent or a server, but no config server issued its certificate",
       hint: "another CA under the mesh's root issued it: find out who requested that certificate",
+    },
+  ],
+  [
+    "untrusted_namespace",
+    {
+      reason:
+        "another CA under the mesh's root issued the client's identity, and no KubernetesCluster trusts its namespace",
+      hint: "if it is a pod of your cluster, add its namespace with `meshctl cluster connect`, or to `trustedNamespaces`",
     },
   ],
   [

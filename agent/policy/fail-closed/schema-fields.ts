@@ -695,6 +695,15 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     tracing: "list",
     accessLogging: "list",
   },
+  "KubernetesCluster": {
+    trustedNamespaces: "list",
+    istioNamespace: "text",
+  },
+  "KubernetesCluster.discovery": {
+    namespaces: "texts",
+    labelSelector: "text",
+    meshNamespace: "text",
+  },
   "Workload": {
     hosts: "list",
     serviceAccount: "text",
