@@ -44,8 +44,8 @@ export class Mesh {
   readonly hosts: Hosts;
   readonly #meshctl: readonly string[];
   readonly #agents = new Map<Member, ChildProcess>();
-  /** Replaces #meshctl for the agents of these hosts. */
-  readonly #agentCommands = new Map<Member, readonly string[]>();
+  /** Replaces #meshctl for these agents or the server. */
+  readonly #commands = new Map<Member | "server", readonly string[]>();
   readonly #agentArgs: AgentArgs;
   readonly #serverArgs: readonly string[];
   readonly #addresses: Addresses | undefined;
@@ -138,18 +138,19 @@ export class Mesh {
     const state = this.#directoryFor("server", UID.server);
     const args = ["server", "--state-dir", state, "--advertise", ADDRESS.c, ...this.#serverArgs];
     const as = { uid: UID.server, env, log: "server" };
-    this.#server = this.hosts.spawn("c", [...this.#meshctl, ...args], as);
+    const meshctl = this.#commands.get("server") ?? this.#meshctl;
+    this.#server = this.hosts.spawn("c", [...meshctl, ...args], as);
     return this.#server;
   }
 
-  /** Runs this host's agent under Deno from its next start on. */
-  useDeno(host: Member): void {
-    this.#agentCommands.set(host, [copyDenoScript(this.hosts.publicDir.directory)]);
+  /** Runs this host's agent, or the server, under Deno from its next start on. */
+  useDeno(name: Member | "server"): void {
+    this.#commands.set(name, [copyDenoScript(this.hosts.publicDir.directory)]);
   }
 
   startAgent(host: Member, env: As["env"] = {}): ChildProcess {
     const args = ["--workers", "4", "--access-log", "on", ...this.#agentArgs[host]];
-    const meshctl = this.#agentCommands.get(host) ?? this.#meshctl;
+    const meshctl = this.#commands.get(host) ?? this.#meshctl;
     const command = [...meshctl, "agent", ...this.#filesOf(host), ...args];
     const all = { IRONMESH_POISON: "1", ...env };
     const as = { uid: UID.agent, capabilities: CAPABILITIES, env: all };

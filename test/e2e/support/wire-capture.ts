@@ -26,12 +26,17 @@ export class WireCapture {
     return readFileSync(`${this.#file}.log`, "utf8");
   }
 
-  /** Resolves to the packets, with one character per byte. Rejects if the kernel dropped any. */
+  /** The packets that tcpdump has written, with one character per byte. */
+  get packets(): string {
+    return readFileSync(`${this.#file}.pcap`, "latin1");
+  }
+
+  /** Resolves to all packets. Rejects if the kernel dropped any. */
   async stop(): Promise<string> {
     const ended = new Promise<void>((resolve) => this.#child.once("exit", () => resolve()));
     this.#child.kill("SIGINT");
     await ended;
     if (!/^0 packets dropped by kernel/m.test(this.#log)) throw new Error(`tcpdump: ${this.#log}`);
-    return readFileSync(`${this.#file}.pcap`, "latin1");
+    return this.packets;
   }
 }

@@ -213,7 +213,7 @@ export function removeNamespace(name: string): void {
 
 export function removeLeftovers(): void {
   const listed = spawnSync("ls", ["/run/netns"], { encoding: "utf8" }).stdout ?? "";
-  for (const [name, pid] of listed.matchAll(/^im-e2e-(\d+)-\d+-[a-z]\d?(?:-box\d?)?$/gm))
+  for (const [name, pid] of listed.matchAll(/^im-e2e-(\d+)-\d+-[a-z]\d?(?:-box\d*)?$/gm))
     if (!existsSync(`/proc/${pid}`)) removeNamespace(name);
 }
 

@@ -1,7 +1,7 @@
 // A cluster with Istio on host c. This class does the kubelet's work: it runs the pods' programs, and
 // reports their states in the kubelet's order. See docs/development/istio-lab.md.
 import type { ChildProcess } from "node:child_process";
-import { readFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { runOrThrow } from "#cli/demo/lab/shell.ts";
 import { ADDRESS, type Hosts } from "#test/support/hosts/hosts.ts";
 import { ApiServer } from "./api-server.ts";
@@ -9,9 +9,18 @@ import { ECHO_PORTS } from "./echo-protocols.ts";
 import { EndpointSlices } from "./endpoint-slices.ts";
 import { ISTIO, type Istiod, startIstiod } from "./istiod.ts";
 import { onHost, stopProcess, untilStarted } from "./machine.ts";
-import { hasApp, hasSidecar, type Labels, type Pod, type PodTemplate, podLabels, podObject, podStatus } from "./pod.ts";
+import {
+  hasApp,
+  hasSidecar,
+  type Labels,
+  type Pod,
+  type PodTemplate,
+  podLabels,
+  podObject,
+  podStatus,
+} from "./pod.ts";
 import { createPodNetwork, NODE, PROXY_UID, Sandbox } from "./sandbox.ts";
-import { STOCK_ENVOY_FILTERS } from "./stock-envoy.ts";
+import { readBootstrapTemplate, STOCK_ENVOY_FILTERS } from "./stock-envoy.ts";
 import { startCni, ZTUNNEL } from "./ztunnel.ts";
 
 export const POD_UID = 62_450;
@@ -46,8 +55,8 @@ export class Cluster {
     await createPodNetwork(hosts);
     await hosts.nodeProgram(`${import.meta.dir}/echo-server.ts`);
     hosts.publicDir.copy((await runOrThrow(["bash", ".ci/envoy"])).trim(), "envoy");
-    for (const file of ["pilot-agent", "envoy_bootstrap.json"])
-      hosts.publicDir.copy(`${ISTIO}/${file}`, file);
+    hosts.publicDir.copy(`${ISTIO}/pilot-agent`, "pilot-agent");
+    writeFileSync(`${hosts.directory}/envoy_bootstrap.json`, readBootstrapTemplate());
     const api = await ApiServer.up(onHost(hosts, "c"), 6443);
     await api.apply({ apiVersion: "v1", kind: "Node", metadata: { name: NODE } });
     const istiod = await startIstiod(api, {
@@ -57,6 +66,8 @@ export class Cluster {
       env: {
         PILOT_ENABLE_AMBIENT: `${hasAmbient}`,
         CA_TRUSTED_NODE_ACCOUNTS: "istio-system/ztunnel",
+        // The listeners for other networks need Istio's build of Envoy.
+        AMBIENT_ENABLE_MULTI_NETWORK_WAYPOINT: "false",
       },
     });
     await istiod.enableValidation();
@@ -68,7 +79,12 @@ export class Cluster {
   async addService(namespace: string, name: string, labels: Labels = {}): Promise<void> {
     const ports = ECHO_PORTS.map(({ name, port }) => ({ name, port, targetPort: name }));
     const spec = { selector: { app: name }, ports };
-    await this.api.apply({ apiVersion: "v1", kind: "Service", metadata: { name, namespace, labels }, spec });
+    await this.api.apply({
+      apiVersion: "v1",
+      kind: "Service",
+      metadata: { name, namespace, labels },
+      spec,
+    });
     await this.slices.reconcile();
   }
 
@@ -162,7 +178,10 @@ spec:
 
   async #startApp({ name, sandbox, containers }: Pod): Promise<void> {
     const { directory } = this.#hosts;
-    const app = sandbox.spawn(["node", `${directory}/echo-server.mjs`, name], { uid: POD_UID, log: name });
+    const app = sandbox.spawn(["node", `${directory}/echo-server.mjs`, name], {
+      uid: POD_UID,
+      log: name,
+    });
     containers.push(app);
     await untilListening(app, `${directory}/${name}.log`);
   }
@@ -178,7 +197,10 @@ spec:
       CA_ADDRESS: istiod,
       ISTIO_META_ENABLE_HBONE: "true",
     };
-    await Promise.all([this.#startProxy(pod, [`${ZTUNNEL}`, "proxy"], 0, env), this.#cni.untilConnected()]);
+    await Promise.all([
+      this.#startProxy(pod, [`${ZTUNNEL}`, "proxy"], 0, env),
+      this.#cni.untilConnected(),
+    ]);
   }
 
   async #startEnvoy(pod: Pod): Promise<void> {
@@ -200,8 +222,6 @@ spec:
       ISTIO_META_NODE_NAME: NODE,
       ISTIO_META_DNS_CAPTURE: `${hasSidecar(pod)}`,
       ISTIO_META_ENABLE_HBONE: `${pod.mode !== "sidecar"}`,
-      // Only Istio's build of Envoy has this telemetry extension.
-      PEER_METADATA_DISCOVERY: "false",
     });
   }
 
@@ -219,9 +239,15 @@ spec:
     });
     const identity = { POD_NAME: name, POD_NAMESPACE: namespace, SERVICE_ACCOUNT: account };
     const log = `${name}-proxy`;
-    const proxy = sandbox.spawn(command, { uid, log, env: { ...identity, INSTANCE_IP: sandbox.address, ...env } });
+    const proxy = sandbox.spawn(command, {
+      uid,
+      log,
+      env: { ...identity, INSTANCE_IP: sandbox.address, ...env },
+    });
     pod.containers.push(proxy);
     const probe = ["curl", "-fsm5", "http://127.0.0.1:15021/healthz/ready"];
-    await untilStarted(proxy, `${this.#hosts.directory}/${log}.log`, () => sandbox.run(probe).then(() => true));
+    await untilStarted(proxy, `${this.#hosts.directory}/${log}.log`, () =>
+      sandbox.run(probe).then(() => true),
+    );
   }
 }

@@ -8,7 +8,13 @@ import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
 import { parseArgs } from "node:util";
 import * as grpc from "@grpc/grpc-js";
-import { ECHO_METHOD, ECHO_PORTS, type EchoProtocol, type Outcomes, PAYLOAD } from "./echo-protocols.ts";
+import {
+  ECHO_METHOD,
+  ECHO_PORTS,
+  type EchoProtocol,
+  type Outcomes,
+  PAYLOAD,
+} from "./echo-protocols.ts";
 
 const TIMEOUT_MS = 15_000;
 type Send = (payload: string) => Promise<string>;

@@ -24,7 +24,7 @@ function echo(input: NodeJS.ReadableStream, output: NodeJS.WritableStream, clien
 const httpServer = http.createServer({ keepAliveTimeout: 0 }, (request, response) =>
   echo(request, response, request.headers[XFCC]),
 );
-const http2Server = http2.createServer().on("stream", (stream, headers) => {
+const http2Server = http2.createServer().on("stream", (stream: http2.ServerHttp2Stream, headers) => {
   stream.respond();
   echo(stream, stream, headers[XFCC]);
 });
@@ -51,10 +51,14 @@ httpServer.listen(firstPort);
 http2Server.listen(firstPort + 1);
 clientFirst.listen(firstPort + 3);
 serverFirst.listen(firstPort + 4);
-grpcServer.bindAsync(`0.0.0.0:${firstPort + 2}`, grpc.ServerCredentials.createInsecure(), (error) => {
-  if (error) throw error;
-  console.log(`process ${process.pid} listens`);
-});
+grpcServer.bindAsync(
+  `0.0.0.0:${firstPort + 2}`,
+  grpc.ServerCredentials.createInsecure(),
+  (error) => {
+    if (error) throw error;
+    console.log(`process ${process.pid} listens`);
+  },
+);
 
 process.once("SIGTERM", () => {
   for (const server of [httpServer, http2Server, clientFirst, serverFirst]) server.close();

@@ -15,7 +15,12 @@ interface Service {
     readonly selector?: Labels;
     readonly clusterIP?: string;
     readonly publishNotReadyAddresses?: boolean;
-    readonly ports?: { name?: string; protocol: string; appProtocol?: string; targetPort: number | string }[];
+    readonly ports?: {
+      name?: string;
+      protocol: string;
+      appProtocol?: string;
+      targetPort: number | string;
+    }[];
   };
 }
 interface ListedPod {
@@ -24,7 +29,11 @@ interface ListedPod {
     readonly nodeName?: string;
     readonly containers: { ports?: { name?: string; containerPort: number }[] }[];
   };
-  readonly status: { phase: string; podIP?: string; conditions?: { type: string; status: string }[] };
+  readonly status: {
+    phase: string;
+    podIP?: string;
+    conditions?: { type: string; status: string }[];
+  };
 }
 
 export class EndpointSlices {
@@ -50,7 +59,10 @@ export class EndpointSlices {
     const obsolete = new Map(this.#written);
     for (const service of services.items.filter(({ spec }) => spec.selector)) {
       const key = `${service.metadata.namespace}/${service.metadata.name}`;
-      const slice = buildSlice(service, pods.items.filter((pod) => selects(service, pod)));
+      const slice = buildSlice(
+        service,
+        pods.items.filter((pod) => selects(service, pod)),
+      );
       if (!Bun.deepEquals(slice, this.#written.get(key))) await this.#api.apply(slice);
       this.#written.set(key, slice);
       obsolete.delete(key);
@@ -63,7 +75,9 @@ export class EndpointSlices {
 const selects = (service: Service, { metadata, status }: ListedPod): boolean =>
   metadata.namespace === service.metadata.namespace &&
   status.phase === "Running" &&
-  Object.entries(service.spec.selector ?? {}).every(([key, value]) => metadata.labels?.[key] === value);
+  Object.entries(service.spec.selector ?? {}).every(
+    ([key, value]) => metadata.labels?.[key] === value,
+  );
 
 function buildSlice({ metadata, spec }: Service, pods: readonly ListedPod[]): KubeObject {
   const labels = {

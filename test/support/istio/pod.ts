@@ -56,7 +56,9 @@ export function podObject(pod: Pod): KubeObject {
     containerPort: FIRST_APP_PORT + index,
   }));
   const proxy = { name: "istio-proxy", image: "proxy" };
-  const annotations = { "sidecar.istio.io/status": JSON.stringify({ initContainers: [proxy.name] }) };
+  const annotations = {
+    "sidecar.istio.io/status": JSON.stringify({ initContainers: [proxy.name] }),
+  };
   return {
     apiVersion: "v1",
     kind: "Pod",

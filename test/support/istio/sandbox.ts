@@ -11,12 +11,6 @@ export const PROXY_UID = 1337;
 const SUBNET = "10.244.0";
 const ROUTER = `${SUBNET}.1`;
 
-/** Replaces CoreDNS with NXDOMAIN for every name, so only Istio's DNS capture resolves services. */
-const EMPTY_DNS = `const socket = require("dgram").createSocket("udp4", (query, { port, address }) => {
-  query.writeUInt16BE(0x8183, 2);
-  socket.send(query, port, address);
-}).bind(53, "${ROUTER}");`;
-
 /** The VMs get a route to the pods, but none to the services' cluster addresses. */
 export async function createPodNetwork(hosts: Hosts): Promise<void> {
   const node = hosts.namespaceOf("c");
@@ -27,7 +21,6 @@ export async function createPodNetwork(hosts: Hosts): Promise<void> {
     ip -n ${hosts.namespaceOf("a")} route add ${SUBNET}.0/24 via ${ADDRESS.c}
     ip -n ${hosts.namespaceOf("b")} route add ${SUBNET}.0/24 via ${ADDRESS.c}`;
   await runOrThrow(["sh", "-e"], { input });
-  hosts.spawn("c", ["node", "-e", EMPTY_DNS], { uid: 0, log: "cluster-dns" });
 }
 
 /** A pod's network namespace, and the working directory of its programs. */
@@ -51,7 +44,7 @@ export class Sandbox {
   async create(namespace: string): Promise<void> {
     const node = this.#hosts.namespaceOf("c");
     const search = `${namespace}.svc.cluster.local svc.cluster.local cluster.local`;
-    const resolver = `nameserver ${ROUTER}\nsearch ${search}\noptions ndots:5\n`;
+    const resolver = `nameserver ${ADDRESS.c}\nsearch ${search}\noptions ndots:5\n`;
     mkdirSync(`/etc/netns/${this.netns}`, { recursive: true });
     writeFileSync(`/etc/netns/${this.netns}/resolv.conf`, resolver);
     mkdirSync(this.directory);

@@ -1,7 +1,13 @@
 // EnvoyFilters that let the stock Envoy accept istiod's HBONE listeners, in waypoints and sidecars. They remove
 // two telemetry filters, and store the tunnel's identities with Envoy's string type instead of Istio's.
 // Routes, TLS and RBAC stay as istiod generates them.
+import { readFileSync } from "node:fs";
 import type { KubeObject } from "./api-server.ts";
+import { ISTIO } from "./istiod.ts";
+
+/** pilot-agent's template, without the extension that supplies those telemetry filters. */
+export const readBootstrapTemplate = (): string =>
+  readFileSync(`${ISTIO}/envoy_bootstrap.json`, "utf8").replaceAll(".metadata_discovery", "false");
 
 const patchHttpFilter = (name: string, patch: object) => ({
   applyTo: "HTTP_FILTER",
@@ -33,7 +39,10 @@ const configPatches = [
         "@type": "type.googleapis.com/envoy.extensions.filters.http.set_filter_state.v3.Config",
         on_request_headers: [
           filterState("envoy.filters.listener.original_dst.local_ip", "%REQ(:AUTHORITY)%"),
-          filterState("envoy.filters.listener.original_dst.remote_ip", "%DOWNSTREAM_REMOTE_ADDRESS%"),
+          filterState(
+            "envoy.filters.listener.original_dst.remote_ip",
+            "%DOWNSTREAM_REMOTE_ADDRESS%",
+          ),
           filterState("io.istio.connect_authority", "%REQ(:AUTHORITY)%"),
           filterState("io.istio.peer_principal", "%DOWNSTREAM_PEER_URI_SAN%"),
           filterState("io.istio.local_principal", "%DOWNSTREAM_LOCAL_URI_SAN%"),
@@ -53,6 +62,8 @@ const envoyFilter = (name: string, target: object): KubeObject => ({
 export const STOCK_ENVOY_FILTERS = [
   envoyFilter("stock-envoy-sidecars", {}),
   envoyFilter("stock-envoy-waypoints", {
-    targetRefs: [{ group: "gateway.networking.k8s.io", kind: "GatewayClass", name: "istio-waypoint" }],
+    targetRefs: [
+      { group: "gateway.networking.k8s.io", kind: "GatewayClass", name: "istio-waypoint" },
+    ],
   }),
 ];

@@ -54,7 +54,9 @@ function field(number: number, ...parts: readonly (string | Uint8Array)[]): Uint
 }
 
 export function startCni(socketPath: string) {
-  const server = spawn("python3", ["-c", ZDS_SERVER, socketPath], { stdio: ["pipe", "pipe", "inherit"] });
+  const server = spawn("python3", ["-c", ZDS_SERVER, socketPath], {
+    stdio: ["pipe", "pipe", "inherit"],
+  });
   const replies = createInterface({ input: server.stdout })[Symbol.asyncIterator]();
   async function send(request: Uint8Array, file = ""): Promise<void> {
     server.stdin.write(`${Buffer.from(request).toString("hex")} ${file}\n`);
