@@ -80,7 +80,7 @@ function findBundled(target: "bun" | "node"): readonly Bundled[] {
   }
 }
 
-/** The bundler's option for `meshctl licenses`. Compressed, because an argument may have 128 KiB. */
+/** The bundler's option for `meshctl version --licenses`. Compressed, because an argument may have 128 KiB. */
 function defineNotices(text: string): string {
   const packed = brotliCompressSync(text, { params: { [constants.BROTLI_PARAM_QUALITY]: 9 } });
   return `--define=process.env.IRONMESH_NOTICES="${packed.toString("base64")}"`;

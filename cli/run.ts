@@ -18,6 +18,8 @@ import { addServer } from "./commands/admin/server.ts";
 import { addToken } from "./commands/admin/token.ts";
 import { addLogout, addWhoami } from "./commands/admin/whoami.ts";
 import { addAudit } from "./commands/audit/audit.ts";
+import { addClusterCheck, addClusterList, addDisconnect } from "./commands/cluster/cluster.ts";
+import { addConnect } from "./commands/cluster/connect.ts";
 import { addCompletion } from "./commands/completion.ts";
 import { addDemo } from "./commands/demo.ts";
 import { addAgent } from "./commands/host/agent.ts";
@@ -31,7 +33,6 @@ import { addReconnect } from "./commands/host/reconnect.ts";
 import { addRedirect } from "./commands/host/redirect.ts";
 import { addRenew } from "./commands/host/renew.ts";
 import { addUpgrade } from "./commands/host/upgrade.ts";
-import { addLicenses } from "./commands/licenses.ts";
 import { addDashboard } from "./commands/observe/dashboard.ts";
 import { addEdges } from "./commands/observe/edges.ts";
 import { addExplain } from "./commands/observe/explain.ts";
@@ -85,6 +86,9 @@ const addHost = noun("host", "manage hosts, their join tokens and their grants",
   "With your login": [addHostCommands, addToken, addGrant, addMembers],
   "On the host, as root": [addRedirect, addRenew, addReconnect, addLeave],
 });
+const addCluster = noun("cluster", "connect Kubernetes clusters, with or without Istio", {
+  Commands: [addConnect, addClusterList, addClusterCheck, addDisconnect],
+});
 const addResource = noun("resource", "validate, import or undo resources, and manage secrets", {
   Files: [addValidate, addSchema, addImport, addPlugin],
   "Stored resources": [addUndo, addSecret],
@@ -108,8 +112,8 @@ const GROUPS: CommandGroups = {
   ],
   "Observe traffic": [addDashboard, addStat, addEdges, addTop, addTap, addLogs],
   Troubleshoot: [addStatus, addCheck, addExplain, addConfig],
-  "Operate the mesh": [addAuth, addHost, addCa, addUpgrade, addAgent, addContainers],
-  Other: [addVersion, addLicenses, addCompletion],
+  "Operate the mesh": [addAuth, addHost, addCluster, addCa, addUpgrade, addAgent, addContainers],
+  Other: [addVersion, addCompletion],
 };
 
 /** `args` are the arguments after `meshctl`. Resolves to the exit code. */

@@ -9,6 +9,7 @@ import { auditFeature } from "./audit/feature.ts";
 import { authFeature } from "./auth/feature.ts";
 import { backupRoutes } from "./backup/routes.ts";
 import { resourceRoutes } from "./changes/routes.ts";
+import { clustersFeature } from "./clusters/feature.ts";
 import type { ServerCore } from "./core/core.ts";
 import { credentialsFeature } from "./credentials/feature.ts";
 import { dashboardFeature } from "./dashboard/feature.ts";
@@ -73,10 +74,12 @@ export async function createFeatures(core: ServerCore) {
   };
   const { traffic, quota, credentials, rotation, auth, rollout, adoption } = first;
   const hosts = hostsFeature(core, { ...traffic, ...quota, ...rotation });
+  const clusters = clustersFeature(core, first.sources.runningSources);
   const status = statusFeature({
     ...core,
     ...first.audit,
     ...first.sources,
+    ...clusters,
     ...credentials,
     ...hosts,
     ...rotation,
@@ -85,6 +88,7 @@ export async function createFeatures(core: ServerCore) {
   return {
     ...first,
     hosts,
+    clusters,
     status,
     dashboard: dashboardFeature(core, {
       ...traffic,
@@ -142,6 +146,7 @@ function operatorRoutes(core: ServerCore, features: Features) {
     .route("/", features.adoption.routes)
     .route("/", features.audit.routes)
     .route("/", features.auth.routes)
+    .route("/", features.clusters.routes)
     .route("/", features.credentials.routes)
     .route("/", features.hosts.routes)
     .route("/", features.peers.routes)

@@ -1,4 +1,7 @@
 // `meshctl version`: prints the version of this executable.
+
+import { Option } from "commander";
+import { CommandFailure } from "#cli/base/failure.ts";
 import { COMMIT, VERSION } from "#cli/base/version.ts";
 import { type AddCommand, outputOption } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
@@ -7,15 +10,34 @@ import { print } from "#cli/output/output.ts";
 export const addVersion: AddCommand = (program, { terminal }) => {
   const command = program
     .command("version")
-    .summary("print the version and the commit")
+    .summary("print the version and the commit, or the licences")
     .addOption(outputOption())
-    .action(({ output }) =>
-      print(
-        terminal,
-        output,
-        { version: VERSION, commit: COMMIT },
-        `meshctl ${VERSION} (${COMMIT})`,
+    .addOption(
+      new Option("--licenses", "print the licences of Ironmesh and of bundled software").conflicts(
+        "output",
       ),
+    )
+    .action(async ({ output, licenses }) =>
+      licenses
+        ? terminal.out(await readLicenses())
+        : print(
+            terminal,
+            output,
+            { version: VERSION, commit: COMMIT },
+            `meshctl ${VERSION} (${COMMIT})`,
+          ),
     );
-  examples(command, "meshctl version", "meshctl version -o json");
+  examples(command, "meshctl version", "meshctl version -o json", "meshctl version --licenses");
 };
+
+/** The texts that build.ts has embedded. */
+async function readLicenses(): Promise<string> {
+  const packed = process.env["IRONMESH_NOTICES"];
+  if (packed === undefined)
+    throw new CommandFailure(
+      "a checkout bundles no other software",
+      "run `npm run build`, then `dist/meshctl version --licenses`",
+    );
+  const { brotliDecompressSync } = await import("node:zlib");
+  return brotliDecompressSync(Buffer.from(packed, "base64")).toString();
+}

@@ -15,6 +15,7 @@ export const GROUPS = [
   "redirect",
   "leftovers",
   "workloads",
+  "cluster",
 ] as const;
 export type Group = (typeof GROUPS)[number];
 

@@ -20,6 +20,7 @@ type Facts = Omit<MeshStatus, "problems">;
 
 export interface ProblemInputs {
   readonly nowMs: number;
+  readonly clusters?: readonly MeshProblem[];
   readonly traffic: readonly MeshProblem[];
   readonly monitor: Pick<
     TrafficMonitor,
@@ -33,7 +34,11 @@ export interface ProblemInputs {
 export function listProblems(status: Facts, inputs: ProblemInputs): MeshProblem[] {
   const connected = status.hosts.filter(({ isConnected }) => isConnected);
   const groups = [
-    [...(inputs.monitor.isIncomplete ? [INCOMPLETE] : []), ...serverProblems(status, inputs.nowMs)],
+    [
+      ...(inputs.monitor.isIncomplete ? [INCOMPLETE] : []),
+      ...serverProblems(status, inputs.nowMs),
+      ...(inputs.clusters ?? []),
+    ],
     absentHosts(status, inputs),
     connected.flatMap(sessionProblems),
     interleave(connected.map(agentWarnings)),

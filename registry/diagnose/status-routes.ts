@@ -21,6 +21,7 @@ import { listProblems } from "./mesh-problems.ts";
 export interface StatusDeps extends ServerCore {
   /** One text for each sink that fails now. */
   auditFailures(): readonly string[];
+  clusterProblems(): readonly MeshProblem[];
   readonly rotation: RootRotation;
   readonly secrets: SecretCodec;
   readonly monitor: TrafficMonitor;
@@ -82,6 +83,7 @@ async function statusOf(deps: StatusDeps): Promise<MeshStatus> {
   };
   const problems = listProblems(facts, {
     nowMs: deps.clock.wallMs(),
+    clusters: deps.clusterProblems(),
     traffic: deps.monitor.outages.problems,
     monitor: deps.monitor,
     members: deps.members(),

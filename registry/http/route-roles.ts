@@ -28,6 +28,7 @@ const NEEDS: { readonly [route: string]: Need } = {
   "GET /v1/graph": "read",
   "GET /v1/policy/suggestion": "read",
   "GET /v1/breakdown": "read",
+  "GET /v1/clusters": "read",
   "GET /v1/quotas": "read",
   "GET /v1/rollouts": "read",
   "GET /v1/stages": "read",

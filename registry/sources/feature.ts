@@ -12,6 +12,7 @@ export function sourcesFeature(core: ServerCore) {
   });
   core.stack.defer(() => sources.stop());
   return {
+    runningSources: sources,
     sources: (state: MeshState) => sources.statuses(state, core.catalogRejections()),
     start: () => sources.start(config.sources ?? { sources: [] }, config.consul),
   };

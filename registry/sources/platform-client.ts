@@ -23,6 +23,8 @@ export const RESPONSE_BYTES_MAX = 268_435_456;
 export const SILENCE_DEFAULT_MS = 30_000;
 
 export interface ClientConfig {
+  /** PEM, instead of `caFile`. */
+  readonly ca?: string | undefined;
   readonly caFile?: string | undefined;
   readonly certFile?: string | undefined;
   readonly keyFile?: string | undefined;
@@ -57,11 +59,11 @@ export class PlatformClient {
     this.#timers = timers;
   }
 
-  /** Resolves with a response of status 200 or 307. Rejects with a SourceFailure otherwise. */
+  /** Resolves with a response of status 200, 201 or 307. Rejects with a SourceFailure otherwise. */
   async open(url: URL, call: Call): Promise<PlatformResponse> {
     const response = await this.#send(url, call);
     const { status } = response;
-    if (status === 200 || status === 307) return response;
+    if (status === 200 || status === 201 || status === 307) return response;
     response.close();
     const isRefused = status === 401 || status === 403;
     const next = isRefused ? this.#config.whenRefused : "check the platform's own log";
@@ -124,10 +126,11 @@ export class PlatformClient {
   }
 
   #requestFor(url: URL, body: unknown): HttpRequest {
-    const { caFile, certFile, keyFile, headers } = this.#config;
+    const { ca, caFile, certFile, keyFile, headers } = this.#config;
     const type = body === undefined ? {} : { "content-type": "application/json" };
     return {
       ...targetOf(url, {
+        ...(ca === undefined ? {} : { ca }),
         ...(caFile === undefined ? {} : { ca: readBounded(caFile) }),
         ...(certFile === undefined ? {} : { cert: readBounded(certFile) }),
         ...(keyFile === undefined ? {} : { key: readPrivate(keyFile) }),

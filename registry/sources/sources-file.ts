@@ -19,7 +19,7 @@ import { parseYamlFile, readBounded } from "./yaml-file.ts";
 const SOURCES_MAX = 32;
 const KINDS = ["mesos", "nomad", "kubernetes", "consul", "file"] as const;
 
-function isServerUrl(text: string): boolean {
+export function isServerUrl(text: string): boolean {
   if (!URL.canParse(text)) return false;
   const { protocol, username, password, pathname, search, hash } = new URL(text);
   const isBare = `${username}${password}${search}${hash}` === "" && pathname === "/";

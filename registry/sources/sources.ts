@@ -2,15 +2,17 @@
 // status`.
 import { REGISTRY_SOURCE, sourceOf } from "#agent/api/operator/discovered.ts";
 import type { SourceStatus } from "#agent/api/operator/operator-api.ts";
+import { messageOf } from "#agent/base/errors.ts";
 import type { ConsulAccess } from "#agent/io/consul/access.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import { changeOfPart, storedPart } from "./part-change.ts";
 import { SourceRunner, type SourceRunnerDeps } from "./runner.ts";
+import type { Source } from "./source.ts";
 import type { SourcesFile } from "./sources-file.ts";
 
 export class Sources {
   readonly #deps: SourceRunnerDeps;
-  readonly #runners: SourceRunner[] = [];
+  readonly #runners = new Map<string, SourceRunner>();
 
   constructor(deps: SourceRunnerDeps) {
     this.#deps = deps;
@@ -21,32 +23,48 @@ export class Sources {
    * that stores the mesh's state.
    */
   async start({ sources, forget = [] }: SourcesFile, registry?: ConsulAccess): Promise<void> {
-    const { clock, discover, log } = this.#deps;
-    const nothing = { services: [], tasks: [], notes: [] };
     for (const name of forget) {
       if (name === REGISTRY_SOURCE && registry !== undefined) continue;
-      const done = await discover(
-        name,
-        (state) => changeOfPart(name, nothing, state, clock.wallMs()).change,
-      );
-      if (!done.ok)
-        log.error("failed to delete the services of a forgotten source", {
+      await this.forget(name).catch((cause: unknown) =>
+        this.#deps.log.error("failed to delete the services of a forgotten source", {
           source: name,
-          cause: done.error.code,
-        });
+          cause: messageOf(cause),
+        }),
+      );
     }
     if (sources.length === 0 && registry === undefined) return;
     // Loaded lazily, because most servers have no sources.
     const { openSources } = await import("./open-sources.ts");
-    for (const source of openSources(sources, registry, this.#deps)) {
-      const runner = new SourceRunner(source, this.#deps);
-      this.#runners.push(runner);
-      runner.start();
-    }
+    for (const source of openSources(sources, registry, this.#deps)) this.add(source);
+  }
+
+  /** Starts a source. No running one may have its name. */
+  add(source: Source): void {
+    const runner = new SourceRunner(source, this.#deps);
+    this.#runners.set(source.name, runner);
+    runner.start();
+  }
+
+  /** Stops a source, if it runs. Its stored part remains. */
+  async remove(name: string): Promise<void> {
+    const runner = this.#runners.get(name);
+    this.#runners.delete(name);
+    await runner?.stop();
+  }
+
+  /** Deletes a source's stored part. Rejects if the store is unavailable, or the mesh rejects that. */
+  async forget(name: string): Promise<void> {
+    const { clock, discover } = this.#deps;
+    const nothing = { services: [], tasks: [], notes: [] };
+    const done = await discover(
+      name,
+      (state) => changeOfPart(name, nothing, state, clock.wallMs()).change,
+    );
+    if (!done.ok) throw new Error(done.error.problems[0]?.reason ?? done.error.code);
   }
 
   async stop(): Promise<void> {
-    await Promise.all(this.#runners.map((runner) => runner.stop()));
+    await Promise.all(this.#runners.values().map((runner) => runner.stop()));
   }
 
   /**
@@ -54,7 +72,7 @@ export class Sources {
    * server may run them. `registryNotes` are added to the notes of the registry's Consul.
    */
   statuses(state: MeshState, registryNotes: readonly string[] = []): SourceStatus[] {
-    const runners = new Map(this.#runners.map((runner) => [runner.source.name, runner]));
+    const runners = this.#runners;
     const stored = [...state.discovered.map(sourceOf), ...(state.tasks ?? []).map((t) => t.source)];
     return [...new Set([...runners.keys(), ...stored])].sort().map((name) => {
       const { services, tasks } = storedPart(name, state);

@@ -37,6 +37,17 @@ export const kubernetesClusterSpec = fields({
     .describe(
       "Makes the cluster's Services mesh services. It needs the token that `meshctl cluster connect` stores. Default: none.",
     ),
+  export: fields({
+    namespaces: nonEmptyList(namespace)
+      .max(64)
+      .describe(
+        "The mesh namespaces to export from. The cluster needs namespaces of the same names.",
+      ),
+  })
+    .optional()
+    .describe(
+      "Writes a ServiceEntry into the cluster for each service with `export: true`. It needs the same token. Default: none.",
+    ),
 });
 export type KubernetesClusterSpec = z.infer<typeof kubernetesClusterSpec>;
 

@@ -28,6 +28,8 @@ export interface QueryBodies {
   readonly gateways: undefined;
   readonly drain: undefined;
   readonly apps: undefined;
+  /** At most 8 IP addresses, to which the agent opens a TCP connection without data. */
+  readonly route: readonly { readonly address: string; readonly port: number }[];
 }
 
 export interface QuerySpec extends QueryLimits {
@@ -52,6 +54,8 @@ export const AGENT_QUERIES = {
   gateways: { ...DEFAULTS, result: z.array(gatewayReport).max(256), isRefunded: true },
   drain: { ...DEFAULTS, result: drainReport, isRefunded: true },
   apps: { ...DEFAULTS, result: appsReport, errorCharsMax: REPORT_TEXT_CHARS_MAX, isRefunded: true },
+  /** `connected` if any address accepted, or else the first error's code. */
+  route: { ...DEFAULTS, result: z.string().regex(/^\w{1,32}$/), timeoutMs: 5_000 },
   /** A CallRecord. The replay validates it, within its own time limit. */
   calls: { ...DEFAULTS, result: z.unknown(), isRefunded: true, beforeForward: parseCallRecord },
 } satisfies Record<QueryName, QuerySpec>;

@@ -43,6 +43,7 @@ export function serverQueries(deps: ServerQueriesDeps): QueryHandlers {
     calls: () => threads.records.read(),
     drain: async () => (await import("./drain-reports.ts")).reportDrain(deps),
     apps: async () => (await import("./drain-reports.ts")).reportApps(deps),
+    route: async (body) => (await import("./route-probe.ts")).probeRoute(body),
   };
 }
 

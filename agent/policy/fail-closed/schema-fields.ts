@@ -704,6 +704,9 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     labelSelector: "text",
     meshNamespace: "text",
   },
+  "KubernetesCluster.export": {
+    namespaces: "texts",
+  },
   "Workload": {
     hosts: "list",
     serviceAccount: "text",

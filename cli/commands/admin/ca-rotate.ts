@@ -9,9 +9,11 @@ import {
 import { SERVER_OPTIONS } from "#agent/api/options/server-options.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
+import { yesOption } from "#cli/change/change-options.ts";
 import type { AddCommand, CommandContext, OptionsOf } from "#cli/client/command-context.ts";
 import { localAccess } from "#cli/client/contexts.ts";
 import { ServerClient } from "#cli/client/server-client.ts";
+import { confirmForClusters } from "#cli/commands/cluster/rotation-risk.ts";
 import { examples } from "#cli/help/help.ts";
 import { backupAdvice } from "#cli/output/backup-advice.ts";
 import { clean } from "#cli/output/output.ts";
@@ -63,6 +65,7 @@ const defineRotate = (ca: Command) =>
         "compromised",
       ]),
     )
+    .addOption(yesOption())
     .addOption(new Option("--resume", "continue and watch the running rotation").conflicts(START))
     .addOption(
       new Option("--skip <host...>", "continue the running rotation without these hosts").conflicts(
@@ -110,6 +113,14 @@ async function rotate(
   };
   let status = await call();
   if (options.status) return terminal.out(`${progressText(status, Infinity)}\n${rootText(status)}`);
+  const step = riskyStep(options, status);
+  if (step)
+    await confirmForClusters(
+      terminal,
+      new ServerClient(localAccess(server.stateDir)),
+      step,
+      options.yes,
+    );
   if (options.abort) status = await call({ action: "abort" });
   if (options.skip) status = await call({ action: "skip", hosts: options.skip });
   if (options.resume && status.isPaused) status = await call({ action: "resume" });
@@ -122,6 +133,14 @@ async function rotate(
     );
   }
   reportEnd(terminal, status, await watch(terminal, call, status), options);
+}
+
+/** The step, if it leads to the removal of a root. */
+function riskyStep(options: RotateOptions, { phase, isPaused }: RotationStatus) {
+  if (options.compromised) return "compromised";
+  if (options.abort) return phase && "abort";
+  if (options.resume) return isPaused ? "resume" : undefined;
+  return phase || options.skip || options.pause ? undefined : "start";
 }
 
 function reportEnd(

@@ -59,7 +59,7 @@ test.skipIf(!isBuilt)("without executable memory, agent and server name the reme
 test.skipIf(!isBuilt)(
   "`licenses` has a text for each bundled package, and the LGPL for Bun",
   () => {
-    const { stdout } = spawnSync(EXECUTABLE, ["licenses"], { encoding: "utf8" });
+    const { stdout } = spawnSync(EXECUTABLE, ["version", "--licenses"], { encoding: "utf8" });
     const sections = stdout.split(/^==== /m).slice(1);
     const names = sections.map((text) => text.split(" ")[0]);
     expect(names).toEqual(expect.arrayContaining(["Ironmesh", "Bun", "hono", "uplot", "lua"]));

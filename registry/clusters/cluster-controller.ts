@@ -1,0 +1,74 @@
+// Makes this server's discovery sources follow the stored clusters. Every server runs one. It reads
+// the committed state, so a staged change starts and deletes nothing before its end.
+
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
+import { isSameJson } from "#agent/base/same-json.ts";
+import type { ServerCore } from "#registry/core/core.ts";
+import type { Sources } from "#registry/sources/sources.ts";
+import type { MeshState } from "#registry/store/store.ts";
+import type { ClusterMonitor } from "./cluster-monitor.ts";
+import { isConnected, readClusters, type StoredCluster } from "./stored-clusters.ts";
+
+interface ControllerDeps extends ServerCore {
+  readonly runningSources: Sources;
+  readonly monitor: ClusterMonitor;
+}
+
+export class ClusterController {
+  readonly #deps: ControllerDeps;
+  readonly #task: PeriodicTask;
+  readonly #applied = new Map<string, StoredCluster>();
+  #seen: Pick<MeshState, "resources" | "secrets"> | undefined;
+
+  constructor(deps: ControllerDeps) {
+    this.#deps = deps;
+    const warning = { message: "cannot apply the change of a cluster; retrying" };
+    this.#task = new PeriodicTask({ warning }, deps, () => this.#reconcile());
+  }
+
+  /** Resolves after the next attempt. Never rejects. */
+  reconcile(): Promise<void> {
+    return this.#task.request();
+  }
+
+  async #reconcile(): Promise<void> {
+    const state = await this.#deps.state();
+    const { resources, secrets } = state;
+    if (resources === this.#seen?.resources && secrets === this.#seen.secrets) return;
+    const clusters = readClusters(state, this.#deps.cipher);
+    const wanted = new Map(clusters.map((cluster) => [cluster.name, cluster]));
+    for (const name of new Set([...this.#applied.keys(), ...wanted.keys()])) {
+      const cluster = wanted.get(name);
+      if (isSameJson(cluster, this.#applied.get(name))) continue;
+      this.#deps.monitor.refresh(clusters);
+      await this.#replaceSource(name, cluster);
+      if (cluster === undefined) this.#applied.delete(name);
+      else this.#applied.set(name, cluster);
+    }
+    this.#seen = { resources, secrets };
+  }
+
+  /** The stored services remain until the new source has a complete view. */
+  async #replaceSource(name: string, cluster: StoredCluster | undefined): Promise<void> {
+    const { runningSources, config } = this.#deps;
+    if (config.sources?.sources.some((source) => source.name === name)) return;
+    await runningSources.remove(name);
+    const discovery = cluster?.spec?.discovery;
+    if (cluster === undefined || discovery === undefined) return runningSources.forget(name);
+    if (!isConnected(cluster)) return;
+    const { kubernetesSource } = await import("#registry/sources/kubernetes/kubernetes.ts");
+    const source = {
+      ...discovery,
+      ...cluster.credentials,
+      tokenFile: "",
+      istioNamespace: cluster.spec.istioNamespace,
+      name,
+      namespace: discovery.meshNamespace,
+    };
+    runningSources.add(kubernetesSource(source, this.#deps));
+  }
+
+  stop(): Promise<void> {
+    return this.#task.close();
+  }
+}

@@ -1,0 +1,22 @@
+// Wires the connected Kubernetes clusters into the server.
+
+import type { ServerCore } from "#registry/core/core.ts";
+import type { Sources } from "#registry/sources/sources.ts";
+import { ClusterController } from "./cluster-controller.ts";
+import { ClusterMonitor } from "./cluster-monitor.ts";
+import { clusterRoutes } from "./routes.ts";
+
+export function clustersFeature(core: ServerCore, runningSources: Sources) {
+  const monitor = new ClusterMonitor(core);
+  core.stack.defer(() => monitor.stop());
+  const controller = new ClusterController({ ...core, runningSources, monitor });
+  core.stack.defer(() => controller.stop());
+  return {
+    clusterProblems: () => monitor.problems,
+    routes: clusterRoutes({ ...core, monitor, controller }),
+    start() {
+      core.events.on("published", () => void controller.reconcile());
+      void controller.reconcile();
+    },
+  };
+}
