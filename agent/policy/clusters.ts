@@ -244,7 +244,7 @@ export const addressesOf = (
   host: { readonly name: string; readonly addresses: readonly string[] },
 ): readonly string[] => {
   // In this host's network, the same address may belong to another machine.
-  if (mesh?.gateways !== undefined) return [];
+  if (mesh?.gateways !== undefined || mesh?.isShared) return [];
   return owner === host.name
     ? [
         address,
@@ -274,8 +274,16 @@ export interface MeshRoute {
   readonly port: number;
   /** See agent/api/session/mesh-wire.ts. */
   readonly serverName: string;
-  /** The only SPIFFE ID that is accepted there. */
+  /** The SPIFFE ID that is accepted there. */
   readonly identity: string;
+  /** Further accepted IDs, from `subjectAltNames`. */
+  readonly otherIdentities?: readonly string[] | undefined;
+  /** The peer is Istio's sidecar. Each connection has its own TLS, on the app's port. */
+  readonly isSidecar?: true | undefined;
+  /** The address may serve other services too, as a waypoint's does. It identifies no endpoint. */
+  readonly isShared?: true | undefined;
+  /** Traffic to the endpoint's own address goes through one of these. Empty: none is ready. */
+  readonly waypoints?: readonly (GatewayAddress & { readonly identity: string })[] | undefined;
   /**
    * Set for an HBONE peer that is not an agent: the target of the CONNECT request. No SNI is sent
    * to it.
@@ -287,6 +295,10 @@ export interface MeshRoute {
    */
   readonly gateways?: readonly GatewayAddress[] | undefined;
 }
+
+/** True if ztunnel, a waypoint or a sidecar terminates the mTLS, instead of an agent. */
+export const isIstioPeer = ({ mesh }: Endpoint): boolean =>
+  mesh !== undefined && (mesh.tunnelTo !== undefined || mesh.isSidecar === true);
 
 /** One shared slot each. Times are milliseconds on the agent's monotonic clock, as 32-bit integers. */
 export interface EndpointSlots {

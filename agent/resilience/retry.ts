@@ -2,7 +2,7 @@
 // semantics (router_filter.html#x-envoy-retry-on, #x-envoy-retry-grpc-on). A gRPC status counts
 // only in a trailers-only response, before any message.
 import type { DialTarget } from "#agent/base/net/net.ts";
-import type { ClusterLimits } from "#agent/policy/clusters.ts";
+import { type ClusterLimits, type Endpoint, isIstioPeer } from "#agent/policy/clusters.ts";
 import type { RetryPolicy } from "#agent/policy/routing.ts";
 
 /**
@@ -18,6 +18,19 @@ export const FAILOVERS_MAX = 7;
  */
 export const isRejectedByAgent = (target: DialTarget | undefined, code: string): boolean =>
   target?.is === "mesh" && (code === "ECONNRESET" || code === "tls_error");
+
+/**
+ * True if another endpoint should get a dial that failed with `code`. A pod may be gone before its
+ * endpoint is, and its address may have another identity by then. A denial would only repeat.
+ */
+export const isPodUnavailable = (endpoint: Endpoint | undefined, code: string): boolean =>
+  endpoint !== undefined && isIstioPeer(endpoint) && code !== "tunnel_denied";
+
+/**
+ * How long a dial to a pod may take while another endpoint is untried. No gossip reports a pod that
+ * has vanished. The time doubles, because all handshakes are slow on an overloaded host.
+ */
+export const podDialTimeoutMs = (failovers: number): number => 1_000 << failovers;
 
 /** Maximum concurrent retries for `active` requests, which include those being retried. */
 export function retriesMax(

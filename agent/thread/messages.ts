@@ -38,6 +38,7 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
       const renewed = meshTls.setKeys(message.keys);
       streams.renewed(renewed);
       tunnels.renewed(renewed);
+      deps.network.renewed(renewed);
       plane.onCertificatesRenewed(renewed);
       datagrams.proxy.value?.onCertificatesRenewed(renewed);
       const revoked = message.keys.identities.filter(({ isRevoked }) => isRevoked);

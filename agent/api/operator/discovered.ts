@@ -26,7 +26,15 @@ export interface DiscoveredService {
   readonly ports?: readonly DiscoveredPort[];
   /** As in CatalogService. */
   readonly isHeadless?: true;
-  /** Ready endpoints only. */
+  /** A cluster's tenant chooses its endpoints, so they never lead to another namespace's Workload. */
+  readonly isKubernetes?: true;
+  /** As in CatalogService. */
+  readonly clusterIps?: readonly string[];
+  /**
+   * This row only adds endpoints to the service of the same name. A large service has many such
+   * rows, so that a change stores and sends only one of them.
+   */
+  readonly shard?: number;
   readonly endpoints: readonly DiscoveredEndpoint[];
   /** The Mesos framework or Nomad namespace that owns the name. */
   readonly owner?: string;
@@ -56,6 +64,10 @@ export interface DiscoveredEndpoint {
   readonly task?: string;
   /** Absent: the endpoint is not in an Istio mesh. */
   readonly istio?: IstioPeer;
+  /** As in CatalogEndpoint. Only endpoints with `istio` are listed while they are unready. */
+  readonly isUnready?: true;
+  /** As in CatalogEndpoint. */
+  readonly hostname?: string;
 }
 
 /** A pod of an Istio mesh, which must authenticate as its service account. */
@@ -65,6 +77,16 @@ export interface IstioPeer {
   readonly serviceAccount: string;
   /** `hbone`: CONNECT on port 15008. `mtls`: a sidecar's mutual TLS on the app's own port. */
   readonly transport: "hbone" | "mtls";
+  /** The pod is the service's waypoint, and expects this cluster IP in CONNECT. */
+  readonly tunnelTo?: string;
+  /** Traffic to the pod's own address goes through one of these. Empty: its waypoint is down. */
+  readonly waypoints?: readonly WaypointPod[];
+}
+
+export interface WaypointPod {
+  readonly address: string;
+  readonly namespace: string;
+  readonly serviceAccount: string;
 }
 
 /** A Mesos task, a Marathon pod's instance or a Nomad allocation that has not ended. */
@@ -104,8 +126,15 @@ export type TaskProcesses = Pick<DiscoveredTask, "cgroups" | "container" | "more
 
 export const sourceOf = ({ source = REGISTRY_SOURCE }: DiscoveredService): string => source;
 
-/** The service's key in the store. It contains a slash only if the service has a `source`. */
-export const serviceKey = ({ source, namespace = "default", name }: DiscoveredService): string =>
-  source === undefined ? name : `${source}/${namespace}/${name}`;
+/**
+ * The row's key in the store. It contains a slash only if the service has a `source`. Shards sort
+ * directly after their service.
+ */
+export function serviceKey({ source, namespace = "default", name, shard }: DiscoveredService): string {
+  const key = source === undefined ? name : `${source}/${namespace}/${name}`;
+  return shard === undefined ? key : `${key}#${shard}`;
+}
+
+export const isShard = ({ shard }: DiscoveredService): boolean => shard !== undefined;
 
 export const taskKey = ({ source, id }: DiscoveredTask): string => `${source}/${id}`;

@@ -3,6 +3,7 @@
 // so their builds can differ. This file sets all size limits.
 
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { IstioPeer } from "#agent/api/operator/discovered.ts";
 import type { PendingUnit } from "#agent/api/staging/stage-report.ts";
 import type { Query } from "#agent/base/pending-queries.ts";
 import type { AcmeChallenge, HostCredential } from "./credentials.ts";
@@ -77,7 +78,7 @@ export type UnitBody =
    * ServiceEntries.
    */
   | { readonly is: "service"; readonly service: CatalogService }
-  /** All endpoints of one service. */
+  /** Endpoints of one service. A large service of Kubernetes has several such units. */
   | {
       readonly is: "endpoints";
       readonly service: string;
@@ -143,6 +144,8 @@ export interface CatalogService {
   readonly isForeign?: true;
   /** It has no virtual IP. Its names resolve to the addresses of its endpoints. */
   readonly isHeadless?: true;
+  /** The addresses of a Kubernetes Service in an Istio mesh, which agents capture too. */
+  readonly clusterIps?: readonly string[];
   /** Addresses of drained hosts, as its ServiceEntry or WorkloadEntries write them. */
   readonly drainedAddresses?: readonly string[];
   readonly ports: readonly {
@@ -169,8 +172,11 @@ export interface CatalogEndpoint {
   readonly labels: { readonly [name: string]: string };
   readonly weight: number;
   readonly ports: readonly EndpointPort[];
-  /** False for endpoints without an agent (WorkloadEntry): dialled in plaintext. */
+  /** False for endpoints without an agent (WorkloadEntry). */
   readonly hasAgent: boolean;
+  readonly istio?: IstioPeer;
+  /** A pod's own label below the name of its headless service. */
+  readonly hostname?: string;
   /** Load balancing skips it. Calls to its addresses still reach it, with mTLS. */
   readonly isUnready?: true;
   /** It is unready only because of a drain. */

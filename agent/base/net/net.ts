@@ -390,6 +390,12 @@ export interface GatewayAddress {
   readonly port: number;
 }
 
+/**
+ * Istio's sidecars terminate mTLS for clients that offer this protocol, and do not select it.
+ * `istio-peer-exchange` would announce a preamble that agents do not send.
+ */
+export const ALPN_SIDECAR = "istio";
+
 export interface MeshTarget {
   readonly is: "mesh";
   readonly address: string;

@@ -3,6 +3,7 @@
 // follows, so rejection reasons are the same in both modes.
 
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { addTo } from "#agent/base/add-to.ts";
 import type {
   CatalogEndpoint,
   CatalogService,
@@ -222,7 +223,7 @@ function sortUnits(bodies: readonly UnitBody[]): CompileParts | undefined {
   let drained: readonly string[] | undefined;
   const resources: ResourceDocument[] = [];
   const services: CatalogService[] = [];
-  const endpoints = new Map<string, readonly CatalogEndpoint[]>();
+  const endpoints = new Map<string, CatalogEndpoint[]>();
   const unknownKinds = new Set<string>();
   for (const body of bodies) {
     switch (body.is) {
@@ -236,7 +237,7 @@ function sortUnits(bodies: readonly UnitBody[]): CompileParts | undefined {
         services.push(body.service);
         break;
       case "endpoints":
-        endpoints.set(body.service, body.endpoints);
+        for (const endpoint of body.endpoints) addTo(endpoints, body.service, endpoint);
         break;
       case "drain":
         drained = body.drained;

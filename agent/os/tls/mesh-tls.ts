@@ -9,7 +9,7 @@ import { BoundedMap } from "#agent/base/bounded-map.ts";
 import { FairSet } from "#agent/base/fair-set.ts";
 import { networkOf } from "#agent/base/net/ip-text.ts";
 import {
-  IGNORE,
+  ALPN_SIDECAR, IGNORE,
   type MeshPeer,
   type MeshRefusal,
   type MeshTarget,
@@ -372,7 +372,7 @@ export class MeshTls {
     stream.peerPort = target.port;
     const context = this.#contexts.get(target.as);
     if (context === undefined) return this.#failSoon(stream, "no_certificate");
-    if (!this.#alpns.includes(target.alpn)) return this.#failSoon(stream, "no_alpn");
+    if (target.alpn !== ALPN_SIDECAR && !this.#alpns.includes(target.alpn)) return this.#failSoon(stream, "no_alpn");
     const key = this.#sessionKey(target);
     stream.dialling = { target, key, session: this.#sessions.get(key), issued: undefined };
     stream.sessionKey = key;
@@ -523,8 +523,8 @@ export class MeshTls {
   }
 
   #dialRefusal(socket: RawSocket, target: MeshTarget): MeshPeer | MeshRefusal {
-    const alpn = socket.alpnProtocol;
-    if (alpn !== target.alpn) return "no_alpn";
+    const { alpn } = target;
+    if (alpn !== ALPN_SIDECAR && alpn !== socket.alpnProtocol) return "no_alpn";
     const certificate = socket.getPeerX509Certificate();
     if (certificate === undefined) return "no_certificate";
     if (this.#isExpired(socket, certificate)) return "expired";

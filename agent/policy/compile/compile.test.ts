@@ -159,13 +159,12 @@ test("an HBONE endpoint is tunnelled with its declared account, and unsupported 
   ]);
   expect(dialled).toContainEqual(["10.0.0.9:8080", undefined]);
   expect(dialled).toContainEqual(["10.0.0.7:8080", undefined]); // The endpoint of y.example.
-  expect(dialled).toHaveLength(4);
+  expect(dialled).toHaveLength(5);
   expect(problems.map(({ reason }) => reason.split(": ")[1])).toEqual([
-    "its identity cannot be verified without a serviceAccount",
-    "a host name is not supported yet",
-    "a port of HTTP2 or GRPC is not supported yet",
-    "its identity cannot be verified without a serviceAccount",
-    "a host name is not supported yet",
+    "mTLS cannot verify its identity without a serviceAccount or subjectAltNames",
+    "HBONE needs an IP address, not a host name",
+    "mTLS cannot verify its identity without a serviceAccount or subjectAltNames",
+    "HBONE needs an IP address, not a host name",
   ]);
 });
 

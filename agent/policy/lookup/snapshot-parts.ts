@@ -54,7 +54,8 @@ function addressKeysOf({ services, endpoints }: Omit<Part, "hides">): string[] {
         PART_KEYS.address(address),
         ...ports.map(({ port }) => PART_KEYS.endpoint(address, port)),
       );
-  for (const { address, otherAddresses = [], port } of endpoints)
+  for (const { address, otherAddresses = [], port, mesh } of endpoints)
+    if (!mesh?.isShared)
     for (const one of [address, ...otherAddresses]) keys.push(PART_KEYS.endpoint(one, port));
   return keys;
 }

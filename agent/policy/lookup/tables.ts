@@ -334,6 +334,9 @@ export class Tables {
       endpoints[index]?.port === port && (endpoints[index]?.isUdp === true) === isUdp;
     if (typeof there === "number") return isThere(there) ? there : undefined;
     let found = there.filter(isThere);
+    // Any service may list the address of a workload or pod, but cannot remove its mTLS that way.
+    if (found.length > 1 && found.some((at) => endpoints[at]?.mesh))
+      found = found.filter((at) => endpoints[at]?.mesh ?? endpoints[at]?.host);
     // A ready workload may have taken over the address and port of an unready one.
     if (found.length > 1 && found.some((at) => endpoints[at]?.mesh && !endpoints[at]?.isUnready))
       found = found.filter((at) => !endpoints[at]?.isUnready);

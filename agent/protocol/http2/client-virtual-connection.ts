@@ -47,6 +47,11 @@ export class ClientVirtualConnection extends VirtualConnection {
     this.#connection = connection;
   }
 
+  /** Also true if the tunnel that carries the connection has received GOAWAY. */
+  override get isRetiring(): boolean {
+    return this.wire.isRetiring || this.parent?.isRetiring === true;
+  }
+
   protected override get isOpening(): boolean {
     return this.#isOpening;
   }

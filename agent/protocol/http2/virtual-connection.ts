@@ -100,6 +100,9 @@ export abstract class VirtualConnection implements Stream {
   get isRetiring(): boolean {
     return this.wire.isRetiring;
   }
+  get isSilent(): boolean {
+    return this.parent?.isSilent === true;
+  }
   get tls(): TlsFacts | undefined {
     return this.wire.tls;
   }

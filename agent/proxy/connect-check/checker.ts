@@ -2,6 +2,7 @@
 // have without a mesh.
 
 import { isVirtual } from "#agent/base/net/ip-text.ts";
+import { isIstioPeer } from "#agent/policy/clusters.ts";
 import type { DialTarget } from "#agent/base/net/net.ts";
 import type {
   ConnectResult,
@@ -18,7 +19,7 @@ import { endpointPlan, resolveDestination } from "#agent/proxy/context/destinati
 import type { ClientView, MeshView } from "#agent/proxy/context/mesh-view.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
-import { ALPN_CONNECT_CHECK, ALPN_HBONE } from "#agent/proxy/upstream/mesh-alpn.ts";
+import { ALPN_CONNECT_CHECK } from "#agent/proxy/upstream/mesh-alpn.ts";
 import { isDown } from "#agent/resilience/host-health.ts";
 import { queryAgent } from "./client.ts";
 import { PROBE_TIMEOUT_MS, probe } from "./probe.ts";
@@ -240,7 +241,7 @@ export class ConnectChecker {
     if (dialOpaque.is === "plain") return dialOpaque;
     // With a gateway in between, a timeout could be the fault of the gateway or of the endpoint.
     if (dialOpaque.crossNetwork !== undefined) return undefined;
-    return dialOpaque.alpn === ALPN_HBONE ? undefined : { ...dialOpaque, alpn: ALPN_CONNECT_CHECK };
+    return isIstioPeer(endpoint) ? undefined : { ...dialOpaque, alpn: ALPN_CONNECT_CHECK };
   }
 }
 

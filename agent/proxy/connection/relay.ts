@@ -388,10 +388,8 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
 
   #runDeadline(): void {
     const nowMs = this.#context.nowMs();
-    if (this.#connectDueMs <= nowMs) {
-      this.#up.stream?.close();
-      this.#connectFailed("ETIMEDOUT");
-    } else if (this.#idleDueMs <= nowMs || this.#maxDurationDueMs <= nowMs) {
+    if (this.#connectDueMs <= nowMs) this.failDial("ETIMEDOUT");
+ else if (this.#idleDueMs <= nowMs || this.#maxDurationDueMs <= nowMs) {
       this.flags = this.#maxDurationDueMs <= nowMs ? "DT" : "SI";
       this.cut();
     }
@@ -415,8 +413,13 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
       this.cut();
     }
     if (this.#isDone || !isDialling || this.#hooks.isTargetDown?.() !== true) return;
+    this.failDial("host_down");
+  }
+
+  /** Abandons the pending dial, and continues with the next endpoint. */
+  failDial(code: string): void {
     this.#up.stream?.close();
-    this.#connectFailed("host_down");
+    this.#connectFailed(code);
   }
 
   drain(): void {} // an opaque connection has no safe point to close at; the drain timeout resets it

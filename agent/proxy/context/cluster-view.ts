@@ -2,11 +2,12 @@
 // each endpoint.
 
 import { isVirtual } from "#agent/base/net/ip-text.ts";
-import type { MeshTarget, OriginalDestination, PlainTarget } from "#agent/base/net/net.ts";
+import { ALPN_SIDECAR, type MeshTarget, type OriginalDestination, type PlainTarget } from "#agent/base/net/net.ts";
 import {
   allEndpointsOf,
   type Cluster,
   type Endpoint,
+  isIstioPeer,
   type MeshRoute,
 } from "#agent/policy/clusters.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
@@ -153,10 +154,13 @@ function targetsOf(
 ): { readonly targets: readonly Target[]; readonly names: readonly string[] } {
   const targets: Target[] = [];
   const names = new Set<string>();
+  const isByAddress = only !== undefined || mesh.snapshot.services[cluster.service]?.instances !== undefined;
   for (const index of only === undefined ? cluster.endpoints : allEndpointsOf(cluster)) {
     const endpoint = withLocalPolicy(mesh, namedAs(mesh.snapshot.endpoints[index], variant?.host));
     if (endpoint === undefined || (only !== undefined && endpoint.id !== only.id)) continue;
-    if (only !== undefined) targets.push(targetOf(atOtherAddress(endpoint, only.address), by));
+    if (isByAddress && endpoint.mesh?.waypoints !== undefined)
+      targets.push(...throughWaypoints(endpoint).map((waypoint) => targetOf(waypoint, by)));
+    else if (only !== undefined) targets.push(targetOf(atOtherAddress(endpoint, only.address), by));
     else if (endpoint.lookup === undefined) targets.push(targetOf(endpoint, by));
     else {
       names.add(endpoint.address);
@@ -165,6 +169,15 @@ function targetsOf(
   }
   return { targets, names: [...names] };
 }
+
+/** Returns the ways to a pod's own address: one for each pod of its waypoint, or else the pod itself. */
+const throughWaypoints = (endpoint: Endpoint): Endpoint[] =>
+  endpoint.mesh?.waypoints?.map(({ address, port, identity }) => ({
+    ...endpoint,
+    id: `${endpoint.id}@${address}`,
+    address,
+    mesh: { port, serverName: "", identity, tunnelTo: endpoint.id },
+  })) ?? [endpoint];
 
 /** The address may have moved to another host, so its calls show nothing about this host's health. */
 const atOtherAddress = (endpoint: Endpoint, address: string): Endpoint => ({
@@ -264,9 +277,9 @@ export function undeclaredPortView(
 }
 
 /** Returns the endpoint of the workload at the same address and port, or else `plain` itself. */
-function withRemotePolicy(mesh: Mesh, plain: Endpoint): Endpoint {
+function withRemotePolicy(mesh: Mesh, plain: Endpoint): Endpoint[] {
   const declared = mesh.snapshot.endpoints[meshEndpointAt(mesh, plain) ?? -1];
-  return declared === undefined ? plain : { ...declared, address: plain.address };
+  return declared === undefined ? [plain] : throughWaypoints({ ...declared, address: plain.address });
 }
 
 /** Returns the index of a workload's endpoint with the same address, port and transport. */
@@ -377,8 +390,8 @@ function targetOf(endpoint: Endpoint, by: DialSettings, key = endpoint.id): Targ
   if (mesh === undefined) return new Target(endpoint, http, opaque, key);
   const via = meshTargetOf(endpoint, mesh, ALPN_OPAQUE, by);
   if (tls !== undefined) return new Target(endpoint, { ...http, via }, { ...opaque, via }, key);
-  // An HBONE peer relays bytes too.
-  if (by.http2By === "client" || (by.http2By !== undefined && mesh.tunnelTo !== undefined))
+  // Istio's proxies expect the app's own protocol.
+  if (by.http2By === "client" || (wireProtocol === "http2" && isIstioPeer(endpoint)))
     return new Target(endpoint, { ...http, via }, via, key);
   // Requests between agents use HTTP/1.1. The destination's agent translates to the app's protocol.
   const requests = by.http2By === undefined ? ALPN_HTTP : ALPN_HTTP2_APP;
@@ -391,15 +404,15 @@ function meshTargetOf(
   alpn: string,
   { identity, connectTimeoutMs, plain: { keepalive } }: DialSettings,
 ): MeshTarget {
-  const { serverName, tunnelTo, gateways } = mesh;
+  const { serverName, tunnelTo, gateways, isSidecar, otherIdentities = [] } = mesh;
   return {
     is: "mesh",
     address,
     port: mesh.port,
     as: identity,
     serverName,
-    alpn: tunnelTo === undefined ? alpn : ALPN_HBONE,
-    peers: [mesh.identity],
+    alpn: isSidecar ? ALPN_SIDECAR : tunnelTo === undefined ? alpn : ALPN_HBONE,
+    peers: [mesh.identity, ...otherIdentities],
     ...(keepalive && { keepalive }),
     ...(tunnelTo === undefined ? {} : { tunnelTo }),
     ...(gateways === undefined || host === undefined

@@ -186,6 +186,8 @@ export function endpointPlan(
   const index = tables.clusterOfEndpoint(endpoint);
   const wanted = snapshot.endpoints[endpoint];
   if (index === undefined || wanted === undefined) return undefined;
+  if (wanted.mesh?.waypoints !== undefined)
+    return plainPlan("direct", client.clusterAt(index, { id: wanted.id, address: wanted.address }));
   const isElsewhere = address !== undefined && address !== wanted.address;
   const cluster =
     isElsewhere || wanted.isUnready

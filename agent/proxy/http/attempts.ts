@@ -10,6 +10,7 @@
 //             ^---- backing off <---------|
 
 import type { LogFields } from "#agent/base/log.ts";
+import { isIstioPeer } from "#agent/policy/clusters.ts";
 import { type Stream, UNREACHABLE } from "#agent/base/net/net.ts";
 import type { RequestView } from "#agent/policy/request-view.ts";
 import { statusInHead } from "#agent/protocol/grpc.ts";
@@ -27,6 +28,8 @@ import type { UpstreamCluster, Waiter } from "#agent/proxy/upstream/upstream-clu
 import {
   type AttemptFailure,
   isRejectedByAgent,
+  isPodUnavailable,
+  podDialTimeoutMs,
   retriesFailure,
   retriesGrpcStatus,
   retriesStatus,
@@ -127,6 +130,8 @@ export class Attempts implements Waiter {
   #tryDueMs = NEVER;
   /** When the backoff, the dial or the wait for DNS ends. */
   #stepDueMs = NEVER;
+  /** The connect timeout. A dial to a pod may fail over earlier. */
+  #connectDueMs = NEVER;
   /** Deadline for DNS resolution. */
   #namesDueMs = NEVER;
 
@@ -275,10 +280,17 @@ export class Attempts implements Waiter {
     else if (cluster.claimConnection()) {
       this.#state = "connecting";
       this.#exchange.timing?.enter("connect");
-      this.#stepDueMs = this.#context.nowMs() + cluster.view.limits.connectTimeoutMs;
+      this.#limitDial(cluster, target);
       this.#use(cluster.dial(target, connection.preambleFor(cluster.view.greetings), source));
     } else if (cluster.wait(this)) this.#state = "waiting";
     else this.#exchange.fail(FAILURES.overflow);
+  }
+
+  #limitDial(cluster: UpstreamCluster, { endpoint }: Target): void {
+    const nowMs = this.#context.nowMs();
+    const failOverMs = isIstioPeer(endpoint) ? podDialTimeoutMs(this.#retries.failovers) : NEVER;
+    this.#connectDueMs = nowMs + cluster.view.limits.connectTimeoutMs;
+    this.#stepDueMs = Math.min(this.#connectDueMs, nowMs + failOverMs);
   }
 
   /**
@@ -341,7 +353,9 @@ export class Attempts implements Waiter {
 
   connectFailed(code: string): void {
     this.transportFailure = code;
-    if (isRejectedByAgent(this.target?.dialHttp, code) && this.#failOver("app_unreachable")) return;
+    const { dialHttp, endpoint } = this.target ?? {};
+    const isUnavailable = isRejectedByAgent(dialHttp, code) || isPodUnavailable(endpoint, code);
+    if (isUnavailable && this.#failOver("app_unreachable")) return;
     this.#failed("connect_failure", FAILURES.connect_failure);
   }
 
@@ -467,6 +481,7 @@ export class Attempts implements Waiter {
     this.#sendBuffer.rewind();
     this.#exchange.onRetry(0);
     this.#exchange.timing?.onAttempt();
+    this.#stepDueMs = NEVER;
     this.#attemptAt(plan, plan.cluster, next);
     this.#exchange.armNext();
     return true;
@@ -586,7 +601,8 @@ export class Attempts implements Waiter {
     this.#stepDueMs = NEVER;
     if (this.#state === "backing_off") this.attempt();
     else if (this.#state === "connecting") {
-      this.#failed("connect_failure", FAILURES.connect_timeout);
+      if (nowMs >= this.#connectDueMs) this.#failed("connect_failure", FAILURES.connect_timeout);
+      else if (!this.#failOver("app_unreachable")) this.#stepDueMs = this.#connectDueMs;
     } else if (this.#state === "waiting") {
       this.#exchange.plan?.cluster?.leave(this);
       this.attempt(); // fails, because the deadline has passed

@@ -5,6 +5,8 @@
 // byte or its FIN proves that (ADR 99).
 
 import { type LoggedCall, recordedCall } from "#agent/base/format/logged-call.ts";
+import { isIstioPeer } from "#agent/policy/clusters.ts";
+import type { Timer } from "#agent/base/clock.ts";
 import { isVirtual } from "#agent/base/net/ip-text.ts";
 import {
   type DialTarget,
@@ -54,7 +56,7 @@ import { outboundConnection } from "#agent/proxy/context/recorded-connection.ts"
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { UpstreamCluster, Waiter } from "#agent/proxy/upstream/upstream-cluster.ts";
 import { vouchFor } from "#agent/resilience/host-health.ts";
-import { FAILOVERS_MAX, isRejectedByAgent } from "#agent/resilience/retry.ts";
+import { FAILOVERS_MAX, isPodUnavailable, isRejectedByAgent, podDialTimeoutMs } from "#agent/resilience/retry.ts";
 
 /** Maximum failed dials for one connection. Nothing has been sent yet, so a retry is always safe. */
 const ATTEMPTS_MAX = 3;
@@ -312,6 +314,8 @@ class OutboundTcp implements RelayHooks {
   #family: ConnectionCounters | undefined;
   #relay: Relay | undefined;
   readonly onFirstByte: OnFirstByte | undefined;
+  /** Ends a slow dial to a pod. */
+  #dialTimer: Timer | undefined;
   /** Cancels the wait for DNS resolution. */
   #stopWaiting: (() => void) | undefined;
 
@@ -443,6 +447,7 @@ class OutboundTcp implements RelayHooks {
     return settings === undefined ? limits : { ...settings, ...limits };
   }
   connected(): void {
+    this.#dialTimer?.cancel();
     const target = this.#target;
     if (target === undefined) return;
     this.#awaitsApp = target.dialOpaque.is === "mesh";
@@ -469,7 +474,9 @@ class OutboundTcp implements RelayHooks {
         attempt: this.#tried.length,
       });
     this.#report("no_response");
-    if (code === UNPROCESSED || isRejectedByAgent(this.#target?.dialOpaque, code))
+    this.#dialTimer?.cancel();
+    const { dialOpaque, endpoint } = this.#target ?? {};
+    if (code === UNPROCESSED || isRejectedByAgent(dialOpaque, code) || isPodUnavailable(endpoint, code))
       this.#failovers++;
     const isSpent =
       this.#failovers > FAILOVERS_MAX || this.#tried.length - this.#failovers >= ATTEMPTS_MAX;
@@ -553,7 +560,16 @@ class OutboundTcp implements RelayHooks {
       isPrivileged: this.#gateway === undefined && isPrivilegedPort(this.#stream.peerPort),
       isOnlyEndpoint: pinned !== undefined || cluster.view.targets.length <= 1,
     };
+    if (!facts.isOnlyEndpoint && this.#target !== undefined && isIstioPeer(this.#target.endpoint))
+      this.#limitDial(hash);
     return this.#target && { ...this.#target.dialOpaque, ...facts };
+  }
+
+  #limitDial(hash: number | undefined): void {
+    this.#dialTimer = this.#proxy.deps.wheel.after(podDialTimeoutMs(this.#failovers), () => {
+      const other = this.#tcpPlan.cluster.pick(this.#tried, hash);
+      if (other >= 0 && !this.#tried.includes(other)) this.#relay?.failDial("ETIMEDOUT");
+    });
   }
 
   #report(verdict: "success" | "no_response"): void {
@@ -594,6 +610,7 @@ class OutboundTcp implements RelayHooks {
 
   ended(relay: Relay): void {
     this.#stopWaiting?.();
+    this.#dialTimer?.cancel();
     if (this.#awaitsApp && relay.flags === "UF") this.#report("no_response");
     else if (this.#awaitsApp && relay.hasUpstreamEnded) this.#report("success");
     this.#tcpPlan.cluster.releaseConnection();

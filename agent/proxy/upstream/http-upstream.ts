@@ -16,7 +16,7 @@ import type { Deadline } from "#agent/base/timer-wheel.ts";
 import type { CallerFamilies } from "#agent/observe/metrics/caller-families.ts";
 import type { FlowFamily } from "#agent/observe/metrics/flow-metrics.ts";
 import type { ConnectionFamily, RequestFamily } from "#agent/observe/metrics/request-metrics.ts";
-import type { ClusterLimits, Endpoint } from "#agent/policy/clusters.ts";
+import { type ClusterLimits, type Endpoint, isIstioPeer } from "#agent/policy/clusters.ts";
 import { BodyReader } from "#agent/protocol/http1/body.ts";
 import type { ResponseHead } from "#agent/protocol/http1/head.ts";
 import { InterimAllowance } from "#agent/protocol/http1/interim.ts";
@@ -65,7 +65,8 @@ export class Target {
     this.dialOpaque = dialOpaque;
     const { mesh } = endpoint;
     const { wireProtocol, tls } = dialHttp.is === "plain" ? dialHttp : ({} as Partial<PlainTarget>);
-    this.key = `${id} ${mesh?.port} ${mesh?.serverName} ${mesh?.identity} ${wireProtocol}`;
+    this.key = `${id} ${mesh?.port} ${mesh?.tunnelTo ?? mesh?.serverName} ${mesh?.identity} ${wireProtocol}`;
+    if (mesh?.otherIdentities !== undefined) this.key += mesh.otherIdentities.join();
     if (tls !== undefined) this.key += JSON.stringify(tls);
   }
 }
@@ -266,12 +267,20 @@ export class HttpUpstream extends ErrorBoundary {
         this.cluster.forget(this);
         this.close();
       }
+      this.#failIfPodVanished();
     });
+  }
+
+  /** A pod that is both silent and removed never responds, and its node sends no reset. */
+  #failIfPodVanished(): void {
+    if (isIstioPeer(this.target.endpoint) && this.stream.isSilent === true && this.isEndpointGone)
+      this.exchange?.attempts.lost();
   }
 
   /** Redials if the endpoint moved or was removed, because a pending dial would only time out. */
   endpointGone(): void {
     if (!this.isConnected) this.exchange?.attempts.redial();
+    else this.#failIfPodVanished();
   }
 
   close(): void {

@@ -149,7 +149,8 @@ export class UpstreamCluster {
   takeIdle({ idle }: Target, source: string | undefined): HttpUpstream | undefined {
     for (;;) {
       const upstream = takeSettled(idle, source);
-      if (upstream?.closeIfExpiring() !== true) return upstream;
+      if (upstream?.stream.isRetiring === true) upstream.close();
+      else if (upstream?.closeIfExpiring() !== true) return upstream;
     }
   }
 

@@ -22,7 +22,7 @@ import type { Labels } from "#agent/policy/match/labels.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { BackendTls, BackendTlsPolicies, GatewayClient } from "./backend-tls.ts";
 import type { DestinationRules, MergedRule } from "./destination-rules.ts";
-import { acceptsHbone, hboneProblem, TUNNEL_LABEL } from "./hbone-endpoints.ts";
+import { hostPort, istioRoute } from "./istio-endpoints.ts";
 import { type CrossNetworkRoute, type Networks, nameAtGateway, targetOf } from "./networks.ts";
 import type { PeerAuthentications } from "./peer-authentication.ts";
 import {
@@ -391,7 +391,7 @@ export class Clusters {
       const target = source.ports.find(
         (one) => one.port === port.port && (!hasTwin || (one.isUdp === true) === isUdp),
       )?.targetPort;
-      if (target === undefined || !labelsMatch(labels, source.labels)) continue;
+      if (target === undefined || !this.#isInSubset(source, labels, service, by.rule)) continue;
       const remote = this.#deps.networks.routeTo(source);
       const { address, id } = endpointAddress(source.address, target, remote?.network);
       if (seen.has(id)) continue;
@@ -408,6 +408,14 @@ export class Clusters {
       );
     }
     return found;
+  }
+
+  /** A waypoint belongs to every subset, because it selects the pod itself. */
+  #isInSubset(source: EndpointSource, labels: Labels, { host }: ServiceSource, rule: MergedRule | undefined): boolean {
+    if (source.istio?.tunnelTo === undefined) return labelsMatch(labels, source.labels);
+    const reason = `select no pods of ${host}, because its waypoint does that: apply the routes in the cluster`;
+    if (Object.keys(labels).length > 0) this.#deps.problems.warn(rule?.titles[0] ?? host, "spec.subsets", reason);
+    return true;
   }
 
   /** Gateways forward only mTLS, and read only its SNI. */
@@ -452,11 +460,10 @@ export class Clusters {
     { policy, rule }: { readonly policy: ClusterPolicy; readonly rule: MergedRule | undefined },
   ): { readonly mesh: MeshRoute | undefined } | "none" {
     const { problems } = this.#deps;
-    if (policy.tls !== "disable" && policy.tls !== "external" && acceptsHbone(source)) {
-      const useless = hboneProblem(source, port);
-      if (useless === undefined) return { mesh: this.#tunnelRoute(source, id) };
-      const reason = `leaves out ${id}, whose label ${TUNNEL_LABEL} says http: ${useless}`;
-      problems.warn(service.host, "spec.endpoints", reason);
+    const toIstio = istioRoute({ service, source, port, target, policy }, this.#deps);
+    if (toIstio?.ok) return { mesh: toIstio.value };
+    if (toIstio !== undefined) {
+      problems.warn(service.host, "spec.endpoints", `leaves out ${id}: ${toIstio.error}`);
       return "none";
     }
     const ruleTitle = rule?.titles[0] ?? service.host;
@@ -476,18 +483,11 @@ export class Clusters {
     const mesh = this.#meshRoute(service, source, target, policy);
     if (policy.tls !== "mutual") return { mesh };
     if (mesh === undefined)
-      warn("mode", `ISTIO_MUTUAL leaves out ${id}: it has no agent to accept mTLS`);
+      warn("mode", `ISTIO_MUTUAL leaves out ${id}: it has no agent to accept mTLS, and no serviceAccount of a sidecar`);
     else if (policy.peers?.includes(mesh.identity) === false)
       warn("subjectAltNames", `leaves out ${id}, whose identity is ${mesh.identity}`);
     else return { mesh };
     return "none";
-  }
-
-  /** HBONE uses the mesh port, regardless of the service's port. */
-  #tunnelRoute({ namespace, serviceAccount }: EndpointSource, tunnelTo: string): MeshRoute {
-    const { trustDomain } = this.#deps;
-    const identity = spiffeIdOf({ trustDomain, namespace, serviceAccount });
-    return { port: MESH_PORT, serverName: "", identity, tunnelTo };
   }
 
   /**
@@ -535,10 +535,10 @@ export class Clusters {
       : "";
     const { lookup } = source;
     const kind = `${isUdp ? "|udp" : ""}${lookup === undefined ? "" : `|${lookup}`}`;
-    const key = `${service.host}|${id}|${mesh?.serverName ?? "plain"}|${outlier}${kind}`;
+    const key = `${service.host}|${id}|${mesh?.tunnelTo ?? mesh?.serverName ?? "plain"}|${outlier}${kind}`;
     // The counters keep their key, because requests outlast a change of readiness.
     const { isUnready, isDrained } = source;
-    const indexKey = isUnready ? `${key}|unready` : key;
+    const indexKey = `${key}|${isUnready}|${mesh?.identity}|${mesh?.otherIdentities}`;
     const known = this.#endpointByKey.get(indexKey);
     if (known !== undefined) return known;
     this.#endpointByKey.set(indexKey, this.endpoints.length);
@@ -615,11 +615,6 @@ function proxyHeaderProblem(
     ? undefined
     : "whose agent parses HTTP and identifies the client to the app itself";
 }
-
-const hostPort = (address: string, port: number): string => {
-  if (address.startsWith("unix:")) return address;
-  return address.includes(":") ? `[${address}]:${port}` : `${address}:${port}`;
-};
 
 /** False for a port that is declared as HTTP/2, whose ordinary cluster is sufficient. */
 const needsHttp2 = ({ isGrpc }: ClusterQuery, { wireProtocol }: PortSource): boolean =>

@@ -152,7 +152,7 @@ function sourceOf(
     undeclaredPorts: undeclaredPortsOf(service, host, isReachable),
     vip4: service.vip4 || undefined,
     vip6: service.vip6 ? canonicalAddress(service.vip6) : undefined,
-    addresses: entry === undefined ? [] : entryAddresses(entry),
+    addresses: entry === undefined ? (service.clusterIps ?? []) : entryAddresses(entry),
     blocks: entry?.spec.addresses?.filter((text) => !isOneAddress(text)) ?? [],
     isExternal: entry !== undefined && entry.spec.location !== "MESH_INTERNAL",
     certificateNames: entry?.spec.subjectAltNames,
@@ -175,11 +175,12 @@ const withDiscoveredLookup = (endpoint: CatalogEndpoint): EndpointSource =>
 
 /** A ServiceEntry's host may be a real DNS name, and a discovered service has one in its source. */
 function undeclaredPortsOf(
-  { vip4, isDiscovered }: CatalogService,
+  { vip4, isDiscovered, clusterIps }: CatalogService,
   host: string,
   hasEntry: boolean,
 ): Service["undeclaredPorts"] {
-  if (vip4 === "") return undefined;
+  // A pod of an Istio mesh would get them in plaintext, and without its waypoint.
+  if (vip4 === "" || clusterIps !== undefined) return undefined;
   if (isDiscovered === true) return "endpoints";
   return hasEntry && !host.endsWith(".mesh") ? "host" : undefined;
 }

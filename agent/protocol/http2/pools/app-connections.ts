@@ -37,7 +37,7 @@ export class AppConnections implements Network {
     const terms = (tls ?? http2 ?? via) === undefined ? "" : JSON.stringify([tls, http2, via]);
     return this.#pool
       .connectionFor(
-        `${address} ${port} ${from ?? source} ${terms}${preamble === undefined ? "" : ` ${preamble}`}`,
+        `${via?.as} ${address} ${port} ${from ?? source} ${terms}${preamble === undefined ? "" : ` ${preamble}`}`,
         (connection) =>
           this.#network.dial(
             tls === undefined ? (via ?? target) : target,
@@ -48,6 +48,11 @@ export class AppConnections implements Network {
         http2,
       )
       .dial(handler);
+  }
+
+  /** Later requests of these identities use new connections, made with their new certificates. */
+  renewed(identities: ReadonlySet<string>): void {
+    this.#pool.renew((key) => identities.has(key.slice(0, key.indexOf(" "))));
   }
 }
 

@@ -37,7 +37,7 @@ export class ClientPool {
     dial: (connection: ClientConnection) => Stream,
     settings: Http2Options = {},
   ): ClientConnection {
-    for (const old of this.#dialled.get(key)?.filter(isExpiring) ?? []) {
+    for (const old of this.#dialled.get(key)?.filter(endsSoon) ?? []) {
       old.retire();
       this.#deps.soon(() => endIfEmpty(old));
     }
@@ -106,7 +106,8 @@ export class ClientPool {
   }
 }
 
-const isExpiring = ({ peerExpiry }: ClientConnection): boolean => peerExpiry?.isExpiring === true;
+const endsSoon = ({ peerExpiry, parent }: ClientConnection): boolean =>
+  peerExpiry?.isExpiring === true || parent?.isRetiring === true;
 
 function endIfEmpty(connection: ClientConnection): void {
   if (connection.vconnCount > 0) return;

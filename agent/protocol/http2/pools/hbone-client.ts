@@ -97,7 +97,12 @@ export class DialledTunnel extends VirtualConnection {
     super.close();
   }
 
+  /**
+   * Envoy resets a tunnel as soon as its app has closed, and a pod may exit right after its last
+   * byte. A slow reader must still get all bytes before END_STREAM (RFC 9113 8.1).
+   */
   override died(reason: CloseReason): void {
+    if (this.receiving === "done") this.streamId = 0;
     super.died(reason);
     this.#isOpening = false;
   }
