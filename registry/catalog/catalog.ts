@@ -40,6 +40,8 @@ export interface CatalogView {
   readonly services: readonly CatalogService[];
   /** By the service's host; a service without endpoints has an empty list. */
   readonly endpoints: ReadonlyMap<string, readonly CatalogEndpoint[]>;
+  /** The same endpoints in the lists that become config units. Absent: a service has one list. */
+  readonly shards?: ReadonlyMap<string, readonly (readonly CatalogEndpoint[])[]>;
   /** Changed virtual IP reservations. Store them with the change that caused them. */
   readonly reservationsChanged: readonly Reservation[];
   /** Declarations that have no effect yet, each with the reason. */

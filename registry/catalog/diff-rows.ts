@@ -5,7 +5,7 @@ export function diffRows<T>(before: readonly T[], after: readonly T[]): { gone: 
   const gone = new Set<T>();
   const added = new Set<T>();
   let oldEnd = before.length;
-let newEnd = after.length;
+  let newEnd = after.length;
   while (oldEnd > 0 && newEnd > 0 && before[oldEnd - 1] === after[newEnd - 1]) {
     oldEnd--;
     newEnd--;
@@ -16,4 +16,3 @@ let newEnd = after.length;
     if (!isPaired(at) && !gone.delete(after[at] as T)) added.add(after[at] as T);
   return { gone: [...gone], added: [...added] };
 }
-

@@ -2,19 +2,24 @@
 // namespace. Only operators decide which identity is behind a name:
 // - An instance at a port that a Workload declares is that workload. It is dialled over mTLS with
 //   the Workload's identity.
-// - Any other instance is dialled in plaintext, and only under an undeclared name. A source cannot
-//   add endpoints to a declared service.
+// - Any other instance is dialled in plaintext or as a pod of Istio, and only under an undeclared
+//   name. A source cannot add endpoints to a declared service.
 
+import ipaddr from "ipaddr.js";
 import {
   type DiscoveredEndpoint,
   type DiscoveredPort,
   type DiscoveredService,
+  isShard,
   sourceOf,
 } from "#agent/api/operator/discovered.ts";
+import { readServiceEntry } from "#agent/api/resource.ts";
 import { isUdpPort } from "#agent/api/schema/port-protocol.ts";
 import type { CatalogEndpoint } from "#agent/api/session/session.ts";
 import { formatListenAddress } from "#agent/base/net/listen-address.ts";
-import type { CatalogHost } from "./catalog.ts";
+import type { Problem } from "#agent/base/result.ts";
+import { advertisableAddress } from "./addresses.ts";
+import type { CatalogHost, CatalogInput } from "./catalog.ts";
 import { type Draft, type Gathered, serviceHostOf } from "./draft.ts";
 
 const NAMESPACE = "default";
@@ -31,31 +36,91 @@ interface Declared {
   readonly service: string;
 }
 
-export function addDiscovered(
-  { drafts, warnings }: Gathered,
-  discovered: readonly DiscoveredService[],
-  hosts: readonly CatalogHost[],
-): void {
-  if (discovered.length === 0) return;
+/** Returns the endpoints of one row, and adds a warning for those that it leaves out. */
+export type RowResolver = (
+  row: DiscoveredService,
+  warnings: Problem[],
+) => readonly CatalogEndpoint[];
+
+export const hostOfDiscovered = ({ name, namespace = NAMESPACE }: DiscoveredService): string =>
+  serviceHostOf(name, namespace);
+
+/** Adds a draft with `rows` for each discovered service. */
+export function addDiscovered({ drafts, warnings }: Gathered, input: CatalogInput): RowResolver {
+  const { discovered, hosts } = input;
+  if (discovered.length === 0) return () => [];
   const declared = declaredAddresses(drafts.values(), hosts);
+  const contested = contestedClusterIps(input);
+  const shards = Map.groupBy(discovered.filter(isShard), hostOfDiscovered);
   for (const service of discovered) {
+    if (isShard(service)) continue;
     const { name, namespace = NAMESPACE } = service;
     const host = serviceHostOf(name, namespace);
+    const rows = [service, ...(shards.get(host) ?? [])];
     const alias = namespace === NAMESPACE ? drafts.get(`${name}.service.consul`) : undefined;
     const known = drafts.get(host) ?? alias;
-    if (known === undefined) drafts.set(host, draftOf(host, service, declared));
+    if (known === undefined) drafts.set(host, { ...draftOf(host, service, contested), rows });
     else {
-      const undeclared = service.endpoints.filter((one) => !declared.has(keyOf(one)));
+      const undeclared = rows
+        .flatMap(({ endpoints }) => endpoints)
+        .filter((endpoint) => !declared.has(keyOf(endpoint)));
       if (undeclared.length === 0) continue;
       const some = undeclared.slice(0, 3).map(({ address, port }) => `${address}:${port}`);
       warnings.push({
-        document: titleOf(service),
+        document: titleOfDiscovered(service),
         path: "",
         reason: `has ${undeclared.length} instances (${some.join(", ")}) that belong to no Workload, and ${known.host} is declared: they get no traffic; declare them in a Workload, or in a ServiceEntry with another host`,
         severity: "warning",
       });
     }
   }
+  return (row, found) => resolveEndpoints(row, declared, found);
+}
+
+function resolveEndpoints(
+  row: DiscoveredService,
+  declared: ReadonlyMap<string, Declared>,
+  warnings: Problem[],
+): CatalogEndpoint[] {
+  const { namespace = NAMESPACE } = row;
+  return row.endpoints.flatMap((endpoint) => {
+    const workload = declared.get(keyOf(endpoint));
+    const owner = workload?.endpoint.namespace ?? namespace;
+    if (!row.isKubernetes || owner === namespace) return endpointOf(endpoint, namespace, workload);
+    const reason = `leaves out ${keyOf(endpoint)}, which is a Workload of namespace ${owner}: call that Workload's own service`;
+    warnings.push({ document: titleOfDiscovered(row), path: "", reason, severity: "warning" });
+    return [];
+  });
+}
+
+/**
+ * The cluster IPs that also mean a host, an entry or a service of another cluster. A tenant can
+ * choose its cluster IP, and must not take their traffic.
+ */
+function contestedClusterIps({ discovered, hosts, resources }: CatalogInput): ReadonlySet<string> {
+  const clusterIps = discovered.flatMap((service) => service.clusterIps ?? []);
+  if (clusterIps.length === 0) return new Set();
+  const ofEntries = resources.flatMap((document) => {
+    if (document.kind === "WorkloadEntry") return (document.spec as { address: string }).address;
+    if (document.kind !== "ServiceEntry") return [];
+    const { addresses = [], endpoints = [] } = readServiceEntry(document);
+    return [...addresses, ...endpoints.map(({ address }) => address)];
+  });
+  const ranges = ofEntries
+    .filter((text) => ipaddr.isValidCIDR(text))
+    .map((text) => ipaddr.parseCIDR(text));
+  const taken = new Set([
+    ...hosts.flatMap(({ addresses }) => addresses),
+    ...ofEntries.map(advertisableAddress),
+  ]);
+  const contested = new Set<string>();
+  for (const address of clusterIps) {
+    const isInRange =
+      ranges.length > 0 && ipaddr.subnetMatch(ipaddr.parse(address), { ranges }) === "ranges";
+    if (isInRange || taken.has(address)) contested.add(address);
+    taken.add(address);
+  }
+  return contested;
 }
 
 /** Indexes every declared workload port by address and port, over all addresses of its host. */
@@ -87,16 +152,12 @@ function declaredAddresses(
   return found;
 }
 
-function draftOf(
-  host: string,
-  service: DiscoveredService,
-  declared: ReadonlyMap<string, Declared>,
-): Draft {
+function draftOf(host: string, service: DiscoveredService, contested: ReadonlySet<string>): Draft {
   const { name, namespace = NAMESPACE } = service;
   const ports = new Map(
     portsOf(service).map((one) => [
       isUdpPort(one) ? `${one.port}/udp` : one.port,
-      { ...one, from: titleOf(service) },
+      { ...one, from: titleOfDiscovered(service) },
     ]),
   );
   return {
@@ -108,7 +169,10 @@ function draftOf(
     ...(service.source === undefined ? {} : { isForeign: true }),
     ...(service.isHeadless === undefined ? {} : { isHeadless: true }),
     ports,
-    endpoints: service.endpoints.map((one) => endpointOf(one, namespace, declared.get(keyOf(one)))),
+    ...(service.clusterIps && {
+      clusterIps: service.clusterIps.filter((address) => !contested.has(address)),
+    }),
+    endpoints: [],
   };
 }
 
@@ -135,7 +199,7 @@ function endpointOf(
   namespace: string,
   declared: Declared | undefined,
 ): CatalogEndpoint {
-  const { address, port, weight, labels, servicePort, isUdp } = found;
+  const { address, port, weight, labels, servicePort, isUdp, istio, isUnready, hostname } = found;
   const servicePorts = servicePort === undefined ? [...new Set([ANY_PORT, port])] : [servicePort];
   const targets = servicePorts.map((number) => ({
     port: number,
@@ -143,7 +207,12 @@ function endpointOf(
     ...(isUdp === undefined ? {} : { isUdp }),
   }));
   if (declared !== undefined)
-    return { ...declared.endpoint, ports: targets, calledAs: declared.service };
+    return {
+      ...declared.endpoint,
+      ports: targets,
+      calledAs: declared.service,
+      ...(isUnready && { isUnready }),
+    };
   return {
     address,
     host: "",
@@ -154,6 +223,9 @@ function endpointOf(
     weight,
     ports: targets,
     hasAgent: false,
+    ...(istio && { istio }),
+    ...(isUnready && { isUnready }),
+    ...(hostname === undefined ? {} : { hostname }),
   };
 }
 
@@ -164,5 +236,5 @@ const keyOf = ({
 }: Pick<DiscoveredEndpoint, "address" | "port" | "isUdp">): string =>
   formatListenAddress(address, port, isUdp);
 
-const titleOf = (service: DiscoveredService): string =>
+export const titleOfDiscovered = (service: DiscoveredService): string =>
   `service ${service.name} of source ${sourceOf(service)}`;

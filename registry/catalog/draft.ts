@@ -1,5 +1,7 @@
 // Intermediate form of services, collected from resources and sources before virtual IPs are
 // allocated.
+
+import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
 import type { CatalogEndpoint } from "#agent/api/session/session.ts";
 import type { Problem } from "#agent/base/result.ts";
 
@@ -19,6 +21,9 @@ export interface Draft {
   isHeadless?: true;
   readonly isDiscovered?: true;
   readonly isForeign?: true;
+  readonly clusterIps?: readonly string[];
+  /** A discovered service's rows, which hold its endpoints. */
+  readonly rows?: readonly DiscoveredService[];
   /** The discovery source, for a service that no resource declares. */
   readonly source?: string;
 }

@@ -17,7 +17,7 @@ import { parseListenAddress } from "#agent/base/net/listen-address.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { type WorkloadPort, withAddressOwners } from "./address-owners.ts";
 import type { CatalogHost, CatalogInput, CatalogView } from "./catalog.ts";
-import { addDiscovered } from "./discovered.ts";
+import { addDiscovered, hostOfDiscovered, type RowResolver } from "./discovered.ts";
 import type { Draft, Gathered } from "./draft.ts";
 import { canonicalHost, serviceHostOf } from "./draft.ts";
 import { Drains } from "./drained.ts";
@@ -28,8 +28,18 @@ import { allocateVirtualIps, VIRTUAL_ADDRESSES_MAX, vip4Of, vip6Of } from "./vir
  * produced this input.
  */
 export function buildCatalog(input: CatalogInput): Result<CatalogView, readonly Problem[]> {
+  const built = buildWithResolver(input);
+  return built.ok ? ok(built.value.catalog) : built;
+}
+
+/** `resolve` stays valid while only the endpoints of discovered services change. */
+export function buildWithResolver(
+  input: CatalogInput,
+): Result<{ readonly catalog: CatalogView; readonly resolve: RowResolver }, readonly Problem[]> {
   const gathered = gather(input);
   if (gathered.errors.length > 0) return err(gathered.errors);
+  // Discovered services come last: they only add to the declared ones.
+  const endpointsOfRow = addDiscovered(gathered, input);
   const { drafts, warnings } = gathered;
   const addressed = [...drafts.values()].filter((one) => !one.isNameOnly && !one.isHeadless);
   const hosts = addressed.map(({ host }) => host);
@@ -48,21 +58,30 @@ export function buildCatalog(input: CatalogInput): Result<CatalogView, readonly 
   const former = formerOwners(input.hosts);
   const drains = new Drains(input.hosts);
   const services = sorted.map((draft) => serviceOf(draft, indexOf.get(draft.host)));
-  return ok({
+  const asUnit = (host: string, all: readonly CatalogEndpoint[], found: Problem[]) =>
+    truncateToUnit(host, inNetworks(moveToEnd(former, drains.mark(all)), gathered.networks), found);
+  const resolved = new WeakMap<object, readonly CatalogEndpoint[]>();
+  const resolve: RowResolver = (row, found) => {
+    const list =
+      resolved.get(row) ?? asUnit(hostOfDiscovered(row), endpointsOfRow(row, found), found);
+    resolved.set(row, list);
+    return list;
+  };
+  const endpoints = new Map<string, readonly CatalogEndpoint[]>();
+  const shards = new Map<string, (readonly CatalogEndpoint[])[]>();
+  for (const { host, rows, endpoints: declared } of sorted) {
+    const lists = rows?.map((row) => resolve(row, warnings));
+    endpoints.set(host, lists?.flat() ?? asUnit(host, declared, warnings));
+    if (lists !== undefined && lists.length > 1) shards.set(host, lists);
+  }
+  const catalog = {
     services: drains.markEntries(services, input.resources),
-    endpoints: new Map(
-      sorted.map((draft) => [
-        draft.host,
-        truncateToUnit(
-          draft.host,
-          inNetworks(moveToEnd(former, drains.mark(draft.endpoints)), gathered.networks),
-          warnings,
-        ),
-      ]),
-    ),
+    endpoints,
+    shards,
     reservationsChanged: changed,
     warnings,
-  });
+  };
+  return ok({ catalog, resolve });
 }
 
 /** Hosts whose first address is also that of a host that joined later. Scaling groups reuse the addresses of dead hosts. */
@@ -153,6 +172,7 @@ const serviceOf = (draft: Draft, index: number | undefined): CatalogService => (
   ...(draft.isDiscovered === undefined ? {} : { isDiscovered: draft.isDiscovered }),
   ...(draft.isForeign === undefined ? {} : { isForeign: draft.isForeign }),
   ...(draft.isHeadless === undefined ? {} : { isHeadless: draft.isHeadless }),
+  ...(draft.clusterIps === undefined ? {} : { clusterIps: draft.clusterIps }),
   ports: [...draft.ports.values()]
     .sort((a, b) => a.port - b.port || Number(isUdpPort(a)) - Number(isUdpPort(b)))
     .map(({ port, name, protocol }) => ({ port, name, protocol })),
@@ -173,8 +193,6 @@ function gather(input: CatalogInput): Gathered {
     addServiceEntry(gathered, document);
     addSelected(gathered, document, workloads, hosts);
   }
-  // Discovered services come last: they only add to the declared ones.
-  addDiscovered(gathered, input.discovered, input.hosts);
   return gathered;
 }
 

@@ -7,7 +7,7 @@ import type { MeshSettings } from "#agent/api/session/session.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
-import { buildCatalog } from "#registry/catalog/embedded.ts";
+import { CatalogCache } from "#registry/catalog/catalog-cache.ts";
 import { withGroupMembers } from "#registry/model/group-members.ts";
 import type { HostCapabilities } from "#registry/model/host-capabilities.ts";
 import { networkGateways } from "#registry/model/network-gateways.ts";
@@ -36,6 +36,7 @@ export class Candidates {
   readonly #settings: MeshSettings;
   readonly #deps: CandidatesDeps;
   readonly #units: UnitBuilder;
+  readonly #catalogs = { stored: new CatalogCache(), pending: new CatalogCache() };
   /**
    * The last candidate's derived documents (those that differ from the stored ones), by refOf().
    */
@@ -94,7 +95,7 @@ export class Candidates {
   #build(stored: MeshState, overlay?: Overlay<Publication>): Result<Candidate, readonly Problem[]> {
     const { state: fresh, unready, report } = withAllWorkloads(stored);
     const state = this.#withKnownDocuments(fresh, stored);
-    const catalog = buildCatalog({
+    const catalog = this.#catalogs[overlay ? "pending" : "stored"].build({
       resources: state.resources.map(({ document }) => document),
       hosts: state.hosts,
       reservations: state.allocations,

@@ -131,7 +131,7 @@ function findAffected(
     some.flatMap((one) => [...referencedNames(one)]);
   const hosts = new Set(changed.flatMap(({ service }) => service ?? []));
   // A service's name and ports can affect same-named services. Its endpoints cannot.
-  const renamed = changed.flatMap((one) => (one.isEndpoints ? [] : (one.service ?? [])));
+  const renamed = changed.flatMap((one) => (one.endpoints ? [] : (one.service ?? [])));
   const seedRules = seeds.filter(({ kind }) => ROUTING_KINDS.has(kind) || POLICY_KINDS.has(kind));
   const sought = [
     ...seedRules.map(nameOf),

@@ -6,7 +6,10 @@
 import { meshLimitCount, titleOf } from "#agent/api/resource.ts";
 import { MESH_LIMITS_MAX } from "#agent/api/schema/constants.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { CatalogEndpoint } from "#agent/api/session/session.ts";
+import { addTo } from "#agent/base/add-to.ts";
 import type { Problem } from "#agent/base/result.ts";
+import type { ScopedUnit } from "#registry/model/units.ts";
 import {
   type Candidate,
   COMPILED_HOSTS_MAX,
@@ -94,9 +97,20 @@ export class DryCompiler {
       hostsMax: COMPILED_HOSTS_MAX,
     });
     if (slice === undefined) return undefined;
-    const now = await dryCompileWithinLimit(change, slice.hosts, slice);
+    // The other shards of a large service would add the same counters and problems to both sides.
+    const isShardsOnly =
+      bases.size === 1 &&
+      put.length + removed.length === 0 &&
+      changed.every((unit) => unit.endpoints);
+    const narrow = (version: Candidate) =>
+      isShardsOnly ? withOnlyEndpoints(version, changed) : version;
+    const now = await dryCompileWithinLimit(
+      { ...change, candidate: narrow(candidate) },
+      slice.hosts,
+      slice,
+    );
     if (now === undefined) return this.#tooMuchWork();
-    const then = await dryCompile(last.candidate, slice.hosts, { slice });
+    const then = await dryCompile(narrow(last.candidate), slice.hosts, { slice });
     const { weights, growth } = weightsAfter(last.weights, now, then);
     const slotCount = last.slotCount + growth;
     // The estimate is inexact, so it is trusted only far from the limit.
@@ -140,6 +154,14 @@ export class DryCompiler {
   #tooMuchWork() {
     return { problems: [TOO_MUCH_WORK], baseline: this.#baseline };
   }
+}
+
+/** The candidate with only those of its endpoints that `units` list. */
+function withOnlyEndpoints(candidate: Candidate, units: readonly ScopedUnit[]): Candidate {
+  const endpoints = new Map<string, CatalogEndpoint[]>();
+  for (const unit of units.filter((changed) => candidate.publication.has(changed)))
+    for (const endpoint of unit.endpoints ?? []) addTo(endpoints, unit.service ?? "", endpoint);
+  return { ...candidate, catalog: { ...candidate.catalog, endpoints } };
 }
 
 function tooManyMeshLimits({ put, candidate }: ProposedChange): Problem[] {

@@ -180,10 +180,17 @@ function editOf(base: readonly ConfigUnit[], units: readonly ConfigUnit[]): Edit
   const added: ConfigUnit[] = [];
   let indexByHash: ReadonlyMap<string, number> | undefined;
   let next = 0;
+  // The index covers only the units between the common prefix and suffix.
+  let suffix = 0;
+  const suffixMax = Math.min(base.length, units.length);
+  while (suffix < suffixMax && base[base.length - 1 - suffix] === units[units.length - 1 - suffix])
+    suffix++;
   for (let at = 0; at < units.length; ) {
     const unit = units[at] as ConfigUnit;
     if (base[next]?.hash !== unit.hash) {
-      indexByHash ??= new Map(base.map(({ hash }, index) => [hash, index]));
+      indexByHash ??= new Map(
+        base.slice(at, base.length - suffix + 1).map(({ hash }, index) => [hash, at + index]),
+      );
       next = indexByHash.get(unit.hash) ?? next;
     }
     let count = 0;

@@ -19,7 +19,9 @@ export function undeclaredServices({
   // A bare name resolves to the service in `default` first, so a declaration there shadows those of
   // all namespaces.
   return discovered.filter(
-    ({ name, namespace = DEFAULT_NAMESPACE }) =>
-      !declared.has(`${namespace}/${name}`) && !declared.has(`${DEFAULT_NAMESPACE}/${name}`),
+    ({ name, namespace = DEFAULT_NAMESPACE, shard }) =>
+      shard === undefined &&
+      !declared.has(`${namespace}/${name}`) &&
+      !declared.has(`${DEFAULT_NAMESPACE}/${name}`),
   );
 }

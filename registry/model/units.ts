@@ -18,6 +18,7 @@ import { isSameJson } from "#agent/base/same-json.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 import type { Capabilities } from "#agent/policy/fail-closed/document-reader.ts";
 import type { CatalogView } from "#registry/catalog/catalog.ts";
+import { diffRows } from "#registry/catalog/diff-rows.ts";
 import type { Overlay } from "#registry/pending/overlay.ts";
 import type { HostRecord, MeshState, Position } from "#registry/store/store.ts";
 import {
@@ -50,8 +51,8 @@ export interface ScopedUnit {
   readonly resource?: ResourceDocument;
   /** The host of the service that the unit describes, or whose endpoints it lists. */
   readonly service?: string;
-  /** The unit lists endpoints. */
-  readonly isEndpoints?: true;
+  /** The endpoints that the unit lists. */
+  readonly endpoints?: readonly CatalogEndpoint[];
   /** The unit holds the mesh's settings. */
   readonly isSettings?: true;
 }
@@ -177,10 +178,13 @@ export class Publication {
     return this.#namespacesOf.values().some((namespaces) => namespaces.has(namespace));
   }
 
+  has(unit: ScopedUnit): boolean {
+    return this.#units.includes(unit);
+  }
+
   /** The units that only one of the two versions has. */
   differenceTo(other: Publication): ScopedUnit[] {
-    // Most units have the same distance from one end of the list, and need no lookup.
-    const [mine, theirs] = unpaired(...unpaired(this.#units, other.#units));
+    const { gone: theirs, added: mine } = diffRows(other.#units, this.#units);
     const left = new Map(theirs.map((scoped) => [scoped.unit.hash, scoped]));
     return [...mine.filter(({ unit }) => !left.delete(unit.hash)), ...left.values()];
   }
@@ -270,12 +274,6 @@ export class Publication {
   }
 }
 
-/** Both lists reversed, without the items that they have at the same index. */
-const unpaired = <T>(a: readonly T[], b: readonly T[]): [T[], T[]] => [
-  a.filter((one, i) => one !== b[i]).reverse(),
-  b.filter((one, i) => one !== a[i]).reverse(),
-];
-
 type SentUnit = Pick<ScopedUnit, "unit" | "resource">;
 
 const documentsIn = (units: readonly SentUnit[]): ResourceDocument[] =>
@@ -328,7 +326,7 @@ interface ServiceUnits {
   readonly service: CatalogService;
   readonly endpoints: readonly CatalogEndpoint[];
   readonly ofService: ScopedUnit;
-  readonly ofEndpoints: ScopedUnit;
+  readonly ofEndpoints: readonly ScopedUnit[];
 }
 
 /**
@@ -339,6 +337,7 @@ export class UnitBuilder {
   /** Documents are immutable, and the stores return the same object until a document changes. */
   readonly #ofDocuments = new WeakMap<ResourceDocument, ScopedUnit>();
   #ofServices = new Map<string, ServiceUnits>();
+  readonly #ofLists = new WeakMap<readonly CatalogEndpoint[], ScopedUnit>();
   readonly #forms: HostCapabilities;
 
   constructor(forms: HostCapabilities) {
@@ -368,8 +367,9 @@ export class UnitBuilder {
       units.push({ unit: unitOf({ is: "drain", drained }), scope });
     }
     for (const service of catalog.services) {
-      const made = this.#ofService(service, catalog.endpoints.get(service.host) ?? []);
-      units.push(made.ofService, made.ofEndpoints);
+      const made = this.#ofService(service, catalog);
+      units.push(made.ofService);
+      for (const unit of made.ofEndpoints) units.push(unit);
     }
     if (this.#ofServices.size > catalog.services.length)
       this.#ofServices = new Map(
@@ -398,23 +398,39 @@ export class UnitBuilder {
     return scoped;
   }
 
-  #ofService(service: CatalogService, endpoints: readonly CatalogEndpoint[]): ServiceUnits {
+  #ofService(service: CatalogService, catalog: CatalogView): ServiceUnits {
     const { host } = service;
+    const endpoints = catalog.endpoints.get(host) ?? [];
     const known = this.#ofServices.get(host);
+    if (known?.service === service && known.endpoints === endpoints) return known;
     const isSame = known !== undefined && isSameJson(known.service, service);
-    const hasSame = known !== undefined && isSameJson(known.endpoints, endpoints);
-    if (isSame && hasSame) return known;
-    const scoped = (body: UnitBody) => ({ unit: unitOf(body), scope: ALL, service: host });
+    // Empty shards would have equal hashes.
+    const lists = catalog.shards?.get(host)?.filter((list) => list.length > 0) ?? [endpoints];
     const made = {
       service,
       endpoints,
-      ofService: isSame ? known.ofService : scoped({ is: "service", service }),
-      ofEndpoints: hasSame
-        ? known.ofEndpoints
-        : { ...scoped({ is: "endpoints", service: host, endpoints }), isEndpoints: true as const },
+      ofService: isSame
+        ? known.ofService
+        : { unit: unitOf({ is: "service", service }), scope: ALL, service: host },
+      ofEndpoints: lists.map((list, at) => this.#ofEndpoints(host, list, known?.ofEndpoints[at])),
     };
     this.#ofServices.set(host, made);
     return made;
+  }
+
+  #ofEndpoints(
+    service: string,
+    endpoints: readonly CatalogEndpoint[],
+    last: ScopedUnit | undefined,
+  ): ScopedUnit {
+    const known = this.#ofLists.get(endpoints);
+    if (known?.service === service) return known;
+    const scoped =
+      last !== undefined && isSameJson(last.endpoints, endpoints)
+        ? last
+        : { unit: unitOf({ is: "endpoints", service, endpoints }), scope: ALL, service, endpoints };
+    this.#ofLists.set(endpoints, scoped);
+    return scoped;
   }
 }
 

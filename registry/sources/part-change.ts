@@ -4,19 +4,23 @@ import {
   type DiscoveredEndpoint,
   type DiscoveredService,
   type DiscoveredTask,
+  isShard,
   REGISTRY_SOURCE,
   serviceKey,
   sourceOf,
   taskKey,
 } from "#agent/api/operator/discovered.ts";
-import { canonicalJson, readTaskWorkload } from "#agent/api/resource.ts";
+import { readTaskWorkload } from "#agent/api/resource.ts";
 import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
+import { isSameJson } from "#agent/base/same-json.ts";
 import { advertisableAddress, advertisableHostName } from "#registry/catalog/addresses.ts";
+import { diffRows } from "#registry/catalog/diff-rows.ts";
 import { DISCOVERED_PORTS_MAX } from "#registry/catalog/discovered.ts";
 import { serviceHostOf } from "#registry/catalog/draft.ts";
 import { fairShares } from "#registry/catalog/fair-shares.ts";
 import { selectsTask } from "#registry/catalog/task-selection.ts";
 import { REUSE_AFTER_MS, VIRTUAL_ADDRESSES_MAX } from "#registry/catalog/virtual-addresses.ts";
+import { findRow } from "#registry/store/sorted-rows.ts";
 import type { DiscoveredChange, MeshState } from "#registry/store/store.ts";
 import type { Part } from "./source.ts";
 
@@ -36,7 +40,7 @@ const ALL_ENDPOINTS_MAX = 60_000;
 /** Limits on endpoints with a host name, for every source. Each uses 17 counter blocks. */
 export const SOURCE_HOST_NAMES_MAX = 2_000;
 const ALL_HOST_NAMES_MAX = 4_000;
-/** Limit per service, whose endpoints must fit into one config unit of 1 MiB. */
+/** Limit per service or shard, whose endpoints must fit into one config unit of 1 MiB. */
 export const ENDPOINTS_MAX = 2_000;
 const ENDPOINT_BYTES_MAX = 600_000;
 const LABEL = /^[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?$/;
@@ -63,7 +67,16 @@ export const storedPart = (
 export function changeOfPart(source: string, part: Part, state: Stored, nowMs: number): PartChange {
   const notes = [...part.notes];
   const before = storedPart(source, state);
-  const found = admitted(source, part.services, state, nowMs, notes);
+  const shards = Map.groupBy(part.services.filter(isShard), fullName);
+  const found = admitted(
+    source,
+    withoutShards(part.services),
+    { ...state, discovered: withoutShards(state.discovered) },
+    nowMs,
+    notes,
+  )
+    .flatMap((service) => [service, ...(shards.get(fullName(service)) ?? [])])
+    .map((row) => ({ ...bounded(row, notes), ...(source === REGISTRY_SOURCE ? {} : { source }) }));
   const named = withinHostNameShare(source, found, state, notes);
   const services = source === REGISTRY_SOURCE ? named : withinShare(source, named, state, notes);
   if (part.tasks.length > TASKS_MAX)
@@ -81,6 +94,41 @@ export function changeOfPart(source: string, part: Part, state: Stored, nowMs: n
     removeTasks: ofTasks.gone.map(taskKey),
   };
   return { change, notes, changedTasks: [...ofTasks.put, ...ofTasks.gone] };
+}
+
+/**
+ * Like changeOfPart(), for a cluster whose report `written` is stored. It reads only the rows that
+ * are other objects in `part`. Undefined: a service comes or goes, or a limit may apply.
+ */
+export function changeSince(
+  source: string,
+  written: Part,
+  part: Part,
+  state: Stored,
+): PartChange | undefined {
+  if (part.services[0]?.isKubernetes !== true) return undefined;
+  const { gone, added } = diffRows(written.services, part.services);
+  const namesIn = (rows: readonly DiscoveredService[]) => withoutShards(rows).map(fullName).join();
+  if (namesIn(gone) !== namesIn(added)) return undefined;
+  if (
+    Math.max(countEndpoints(written.services), countEndpoints(part.services)) >
+    endpointShare(source, state)
+  )
+    return undefined;
+  const storedAs = (row: DiscoveredService) =>
+    findRow(state.discovered, serviceKey, serviceKey({ ...row, source }));
+  const isAdmitted = ({ shard: _, ...service }: DiscoveredService) =>
+    storedAs(service) !== undefined;
+  if (!added.every(isAdmitted)) return undefined;
+  const notes = [...part.notes];
+  const rows = added.map((row) => ({ ...bounded(row, notes), source }));
+  const changed = difference(
+    [...gone, ...added].flatMap((row) => storedAs(row) ?? []),
+    rows,
+    serviceKey,
+  );
+  const change = { putDiscovered: changed.put, removeDiscovered: changed.gone.map(serviceKey) };
+  return { change, notes, changedTasks: [] };
 }
 
 /**
@@ -104,25 +152,35 @@ function selectedFirst(
 const ofOtherSources = (source: string, { discovered }: Pick<Stored, "discovered">) =>
   discovered.filter((one) => one.source !== undefined && one.source !== source);
 
+const withoutShards = (rows: readonly DiscoveredService[]) => rows.filter((row) => !isShard(row));
+
+const countEndpoints = (rows: readonly DiscoveredService[]): number =>
+  rows.reduce((sum, { endpoints }) => sum + endpoints.length, 0);
+
+const endpointShare = (source: string, state: Stored): number =>
+  Math.min(SOURCE_ENDPOINTS_MAX, ALL_ENDPOINTS_MAX - countEndpoints(ofOtherSources(source, state)));
+
 /** Truncates the largest services of a source that has too many endpoints. */
 function withinShare(
   source: string,
-  services: readonly DiscoveredService[],
+  rows: readonly DiscoveredService[],
   state: Stored,
   notes: string[],
 ): readonly DiscoveredService[] {
-  const used = ofOtherSources(source, state).reduce((sum, one) => sum + one.endpoints.length, 0);
+  const services = [...Map.groupBy(rows, fullName)];
   const shares = fairShares(
-    services.map(({ endpoints }) => endpoints.length),
-    Math.min(SOURCE_ENDPOINTS_MAX, ALL_ENDPOINTS_MAX - used),
+    services.map(([, own]) => countEndpoints(own)),
+    endpointShare(source, state),
   );
-  return services.map((service, i) => {
-    const endpoints = service.endpoints.slice(0, shares[i]);
-    if (endpoints.length < service.endpoints.length)
-      notes.push(
-        `service ${fullName(service)}: sources have too many endpoints, so only ${endpoints.length} are used`,
-      );
-    return { ...service, endpoints };
+  return services.flatMap(([name, own], i) => {
+    let left = shares[i] ?? 0;
+    if (left < countEndpoints(own))
+      notes.push(`service ${name}: sources have too many endpoints, so only ${left} are used`);
+    return own.flatMap((row) => {
+      const endpoints = row.endpoints.slice(0, left);
+      left -= endpoints.length;
+      return isShard(row) && endpoints.length === 0 ? [] : { ...row, endpoints };
+    });
   });
 }
 
@@ -154,11 +212,15 @@ function withinHostNameShare(
   });
 }
 
+/** The store drops undefined fields, which only the slower comparison ignores. */
+const isSame = (stored: unknown, row: unknown): boolean =>
+  isSameJson(stored, row) || isSameJson(stored, JSON.parse(JSON.stringify(row)));
+
 function difference<T>(before: readonly T[], now: readonly T[], keyOf: (row: T) => string) {
-  const known = new Map(before.map((row) => [keyOf(row), canonicalJson(row)]));
+  const known = new Map(before.map((row) => [keyOf(row), row]));
   const keys = new Set(now.map(keyOf));
   return {
-    put: now.filter((row) => known.get(keyOf(row)) !== canonicalJson(row)),
+    put: now.filter((row) => !isSame(known.get(keyOf(row)), row)),
     gone: before.filter((row) => !keys.has(keyOf(row))),
   };
 }
@@ -208,7 +270,7 @@ function admitted(
       notes.push(`service ${fullName(service)} is left out: ${reason}`);
       return [];
     }
-    return { ...bounded(service, notes), ...(source === REGISTRY_SOURCE ? {} : { source }) };
+    return service;
   });
 }
 

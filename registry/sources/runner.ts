@@ -16,7 +16,7 @@ import { messageOf } from "#agent/base/errors.ts";
 import type { Problem, Result } from "#agent/base/result.ts";
 import { selectsTask } from "#registry/catalog/task-selection.ts";
 import type { DiscoveredChange, MeshState } from "#registry/store/store.ts";
-import { changeOfPart, type PartChange, storedPart } from "./part-change.ts";
+import { changeOfPart, changeSince, type PartChange, storedPart } from "./part-change.ts";
 import { type Part, pause, type Source, type SourceDeps } from "./source.ts";
 
 /**
@@ -75,6 +75,11 @@ export class SourceRunner {
    * started.
    */
   #distrustUntilMs: number | undefined;
+  /** The report of the running write, and that of the last one if it was stored completely. */
+  #planned: Part | undefined;
+  #written: Part | undefined;
+  /** The last comparison of a whole report, with the notes that it added. */
+  #compared = { atMs: Number.NEGATIVE_INFINITY, notes: [] as readonly string[] };
   #isDirty = false;
   #isWriting = false;
   #timer: Timer | undefined;
@@ -158,13 +163,16 @@ export class SourceRunner {
     this.#isDirty = false;
     this.#isWriting = true;
     let afterMs = COMPARE_EVERY_MS;
+    let written: Part | undefined;
     try {
       if ((await this.#store()) === "deferred") afterMs = WRITE_RETRY_MS;
+      else if (this.#rejected.size === 0) written = this.#planned;
       if (this.#read !== undefined) this.#markHealthy();
     } catch (cause) {
       afterMs = WRITE_RETRY_MS;
       this.#fail(cause);
     }
+    this.#written = written;
     this.#isWriting = false;
     this.#triedMs = this.#deps.clock.nowMs();
     this.#writeAfter(this.#isDirty ? WRITE_GAP_MS : afterMs);
@@ -179,6 +187,7 @@ export class SourceRunner {
     let batchMax = Number.POSITIVE_INFINITY;
     for (let attempt = 0; attempt < ATTEMPTS_MAX; attempt++) {
       const { refusal, batch, left, isDeferred } = await this.#commit(batchMax);
+      this.#written = undefined;
       if (isDeferred) return "deferred";
       if (refusal !== undefined) batchMax = this.#afterRefusal(refusal, batch, attempt === 0);
       else if (left === 0) return "stored";
@@ -236,6 +245,7 @@ export class SourceRunner {
     const { clock } = this.#deps;
     const stored = storedPart(this.source.name, state);
     const part = this.#read?.(stored);
+    this.#planned = undefined;
     if (part === undefined) return undefined;
     if (!isEmpty(part)) this.#distrustUntilMs = undefined;
     else if (
@@ -247,13 +257,23 @@ export class SourceRunner {
       ];
       return undefined;
     }
-    const planned = this.#withoutRejected(
-      changeOfPart(this.source.name, part, state, clock.wallMs()),
-    );
+    const planned = this.#withoutRejected(this.#compare(part, state));
     const notes = [...new Set(planned.notes)].map((note) => note.slice(0, TEXT_MAX));
     const more = notes.splice(NOTES_MAX).length;
     this.#notes = more === 0 ? notes : [...notes, `${more} more notes are not shown`];
     return planned;
+  }
+
+  #compare(part: Part, state: MeshState): PartChange {
+    const { clock } = this.#deps;
+    const { name } = this.source;
+    this.#planned = part;
+    const isRecent = clock.nowMs() - this.#compared.atMs < COMPARE_EVERY_MS;
+    const partial = isRecent && this.#written && changeSince(name, this.#written, part, state);
+    if (partial) return { ...partial, notes: [...partial.notes, ...this.#compared.notes] };
+    const whole = changeOfPart(name, part, state, clock.wallMs());
+    this.#compared = { atMs: clock.nowMs(), notes: whole.notes.slice(part.notes.length) };
+    return whole;
   }
 
   /** True if the change does not affect traffic and the last write was recent. */

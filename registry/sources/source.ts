@@ -9,6 +9,7 @@ export type Task = Omit<DiscoveredTask, "source">;
 
 /** All services and tasks of one source. */
 export interface Part {
+  /** A service precedes its shards. A write is cheaper if unchanged rows stay the same objects. */
   readonly services: readonly DiscoveredService[];
   readonly tasks: readonly Task[];
   /** One sentence for each item that the source skipped, with the reason. */

@@ -72,6 +72,7 @@ const kubernetes = fields(
     caFile: path.optional(),
     namespaces: nonEmptyList(dnsLabel).max(64),
     labelSelector: nonEmpty.optional(),
+    istioNamespace: dnsLabel.optional(),
   },
   { notYet: { kubeconfig: "write address, tokenFile and caFile" } },
 );

@@ -82,8 +82,11 @@ export class Sources {
         name,
         ...status,
         notes: name === REGISTRY_SOURCE ? [...status.notes, ...registryNotes] : status.notes,
-        services: services.length,
-        endpoints: services.reduce((sum, { endpoints }) => sum + endpoints.length, 0),
+        services: services.filter(({ shard }) => shard === undefined).length,
+        endpoints: services.reduce(
+          (sum, { endpoints }) => sum + endpoints.filter(({ isUnready }) => !isUnready).length,
+          0,
+        ),
         tasks: tasks.length,
       };
     });

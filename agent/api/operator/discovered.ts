@@ -130,7 +130,12 @@ export const sourceOf = ({ source = REGISTRY_SOURCE }: DiscoveredService): strin
  * The row's key in the store. It contains a slash only if the service has a `source`. Shards sort
  * directly after their service.
  */
-export function serviceKey({ source, namespace = "default", name, shard }: DiscoveredService): string {
+export function serviceKey({
+  source,
+  namespace = "default",
+  name,
+  shard,
+}: DiscoveredService): string {
   const key = source === undefined ? name : `${source}/${namespace}/${name}`;
   return shard === undefined ? key : `${key}#${shard}`;
 }

@@ -2,8 +2,8 @@
 // joining and certificate renewal. The server sends source resources and each agent compiles them,
 // so their builds can differ. This file sets all size limits.
 
-import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { IstioPeer } from "#agent/api/operator/discovered.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { PendingUnit } from "#agent/api/staging/stage-report.ts";
 import type { Query } from "#agent/base/pending-queries.ts";
 import type { AcmeChallenge, HostCredential } from "./credentials.ts";

@@ -3,7 +3,6 @@
 // follows, so rejection reasons are the same in both modes.
 
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import { addTo } from "#agent/base/add-to.ts";
 import type {
   CatalogEndpoint,
   CatalogService,
@@ -12,6 +11,7 @@ import type {
   MeshSettings,
   UnitBody,
 } from "#agent/api/session/session.ts";
+import { addTo } from "#agent/base/add-to.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import type { Compiled, CompileInput } from "#agent/policy/compile/compile.ts";
 import type {

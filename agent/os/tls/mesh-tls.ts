@@ -9,7 +9,8 @@ import { BoundedMap } from "#agent/base/bounded-map.ts";
 import { FairSet } from "#agent/base/fair-set.ts";
 import { networkOf } from "#agent/base/net/ip-text.ts";
 import {
-  ALPN_SIDECAR, IGNORE,
+  ALPN_SIDECAR,
+  IGNORE,
   type MeshPeer,
   type MeshRefusal,
   type MeshTarget,
@@ -372,7 +373,8 @@ export class MeshTls {
     stream.peerPort = target.port;
     const context = this.#contexts.get(target.as);
     if (context === undefined) return this.#failSoon(stream, "no_certificate");
-    if (target.alpn !== ALPN_SIDECAR && !this.#alpns.includes(target.alpn)) return this.#failSoon(stream, "no_alpn");
+    if (target.alpn !== ALPN_SIDECAR && !this.#alpns.includes(target.alpn))
+      return this.#failSoon(stream, "no_alpn");
     const key = this.#sessionKey(target);
     stream.dialling = { target, key, session: this.#sessions.get(key), issued: undefined };
     stream.sessionKey = key;

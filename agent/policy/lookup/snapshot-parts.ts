@@ -56,7 +56,7 @@ function addressKeysOf({ services, endpoints }: Omit<Part, "hides">): string[] {
       );
   for (const { address, otherAddresses = [], port, mesh } of endpoints)
     if (!mesh?.isShared)
-    for (const one of [address, ...otherAddresses]) keys.push(PART_KEYS.endpoint(one, port));
+      for (const one of [address, ...otherAddresses]) keys.push(PART_KEYS.endpoint(one, port));
   return keys;
 }
 

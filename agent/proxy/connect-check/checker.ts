@@ -2,13 +2,13 @@
 // have without a mesh.
 
 import { isVirtual } from "#agent/base/net/ip-text.ts";
-import { isIstioPeer } from "#agent/policy/clusters.ts";
 import type { DialTarget } from "#agent/base/net/net.ts";
 import type {
   ConnectResult,
   OnConnectResult,
   PendingConnect,
 } from "#agent/base/net/pending-connect.ts";
+import { isIstioPeer } from "#agent/policy/clusters.ts";
 import type { InboundAt } from "#agent/policy/lookup/tables.ts";
 import type { Destination } from "#agent/policy/routing.ts";
 import type { ServicePort } from "#agent/policy/snapshot.ts";

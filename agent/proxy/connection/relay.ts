@@ -389,7 +389,7 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
   #runDeadline(): void {
     const nowMs = this.#context.nowMs();
     if (this.#connectDueMs <= nowMs) this.failDial("ETIMEDOUT");
- else if (this.#idleDueMs <= nowMs || this.#maxDurationDueMs <= nowMs) {
+    else if (this.#idleDueMs <= nowMs || this.#maxDurationDueMs <= nowMs) {
       this.flags = this.#maxDurationDueMs <= nowMs ? "DT" : "SI";
       this.cut();
     }

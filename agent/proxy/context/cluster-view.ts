@@ -2,7 +2,12 @@
 // each endpoint.
 
 import { isVirtual } from "#agent/base/net/ip-text.ts";
-import { ALPN_SIDECAR, type MeshTarget, type OriginalDestination, type PlainTarget } from "#agent/base/net/net.ts";
+import {
+  ALPN_SIDECAR,
+  type MeshTarget,
+  type OriginalDestination,
+  type PlainTarget,
+} from "#agent/base/net/net.ts";
 import {
   allEndpointsOf,
   type Cluster,
@@ -154,7 +159,8 @@ function targetsOf(
 ): { readonly targets: readonly Target[]; readonly names: readonly string[] } {
   const targets: Target[] = [];
   const names = new Set<string>();
-  const isByAddress = only !== undefined || mesh.snapshot.services[cluster.service]?.instances !== undefined;
+  const isByAddress =
+    only !== undefined || mesh.snapshot.services[cluster.service]?.instances !== undefined;
   for (const index of only === undefined ? cluster.endpoints : allEndpointsOf(cluster)) {
     const endpoint = withLocalPolicy(mesh, namedAs(mesh.snapshot.endpoints[index], variant?.host));
     if (endpoint === undefined || (only !== undefined && endpoint.id !== only.id)) continue;
@@ -279,7 +285,9 @@ export function undeclaredPortView(
 /** Returns the endpoint of the workload at the same address and port, or else `plain` itself. */
 function withRemotePolicy(mesh: Mesh, plain: Endpoint): Endpoint[] {
   const declared = mesh.snapshot.endpoints[meshEndpointAt(mesh, plain) ?? -1];
-  return declared === undefined ? [plain] : throughWaypoints({ ...declared, address: plain.address });
+  return declared === undefined
+    ? [plain]
+    : throughWaypoints({ ...declared, address: plain.address });
 }
 
 /** Returns the index of a workload's endpoint with the same address, port and transport. */

@@ -10,8 +10,8 @@
 //             ^---- backing off <---------|
 
 import type { LogFields } from "#agent/base/log.ts";
-import { isIstioPeer } from "#agent/policy/clusters.ts";
 import { type Stream, UNREACHABLE } from "#agent/base/net/net.ts";
+import { isIstioPeer } from "#agent/policy/clusters.ts";
 import type { RequestView } from "#agent/policy/request-view.ts";
 import { statusInHead } from "#agent/protocol/grpc.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
@@ -27,8 +27,8 @@ import type {
 import type { UpstreamCluster, Waiter } from "#agent/proxy/upstream/upstream-cluster.ts";
 import {
   type AttemptFailure,
-  isRejectedByAgent,
   isPodUnavailable,
+  isRejectedByAgent,
   podDialTimeoutMs,
   retriesFailure,
   retriesGrpcStatus,

@@ -4,9 +4,8 @@
 // Outlier detection counts whether the app was reached. Behind another agent, only the app's first
 // byte or its FIN proves that (ADR 99).
 
-import { type LoggedCall, recordedCall } from "#agent/base/format/logged-call.ts";
-import { isIstioPeer } from "#agent/policy/clusters.ts";
 import type { Timer } from "#agent/base/clock.ts";
+import { type LoggedCall, recordedCall } from "#agent/base/format/logged-call.ts";
 import { isVirtual } from "#agent/base/net/ip-text.ts";
 import {
   type DialTarget,
@@ -25,6 +24,7 @@ import {
   type Traffic,
   UNKNOWN_PARTY,
 } from "#agent/observe/metrics/request-metrics.ts";
+import { isIstioPeer } from "#agent/policy/clusters.ts";
 import { findListenerSettings } from "#agent/policy/listener-settings.ts";
 import { pickDestination, routeTcp, routeTls } from "#agent/policy/lookup/match-route.ts";
 import type { Destination, TcpRoute } from "#agent/policy/routing.ts";
@@ -56,7 +56,12 @@ import { outboundConnection } from "#agent/proxy/context/recorded-connection.ts"
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { UpstreamCluster, Waiter } from "#agent/proxy/upstream/upstream-cluster.ts";
 import { vouchFor } from "#agent/resilience/host-health.ts";
-import { FAILOVERS_MAX, isPodUnavailable, isRejectedByAgent, podDialTimeoutMs } from "#agent/resilience/retry.ts";
+import {
+  FAILOVERS_MAX,
+  isPodUnavailable,
+  isRejectedByAgent,
+  podDialTimeoutMs,
+} from "#agent/resilience/retry.ts";
 
 /** Maximum failed dials for one connection. Nothing has been sent yet, so a retry is always safe. */
 const ATTEMPTS_MAX = 3;
@@ -476,7 +481,11 @@ class OutboundTcp implements RelayHooks {
     this.#report("no_response");
     this.#dialTimer?.cancel();
     const { dialOpaque, endpoint } = this.#target ?? {};
-    if (code === UNPROCESSED || isRejectedByAgent(dialOpaque, code) || isPodUnavailable(endpoint, code))
+    if (
+      code === UNPROCESSED ||
+      isRejectedByAgent(dialOpaque, code) ||
+      isPodUnavailable(endpoint, code)
+    )
       this.#failovers++;
     const isSpent =
       this.#failovers > FAILOVERS_MAX || this.#tried.length - this.#failovers >= ATTEMPTS_MAX;

@@ -1,6 +1,7 @@
 // Lists the Kubernetes objects at one URL, then watches them from the list's resourceVersion. See
 // https://kubernetes.io/docs/reference/using-api/api-concepts/#efficient-detection-of-changes
 import * as z from "zod";
+import { isSameJson } from "#agent/base/same-json.ts";
 import {
   type PlatformClient,
   parseResponse,
@@ -17,7 +18,10 @@ const EVENT_BYTES_MAX = 8_388_608;
 /** The API server ends a watch after this long, so a longer silence means a dead connection. */
 const WATCH_SECONDS = 60;
 const WATCH_GAP_MS = 250;
+const NOT_FOUND = 404;
 const GONE = 410;
+/** How soon a CRD that is installed later is noticed. */
+const CRD_POLL_MS = 10_000;
 
 const named = z.looseObject({
   metadata: z.looseObject({ name: z.string().default(""), resourceVersion: z.string().optional() }),
@@ -33,45 +37,84 @@ interface CollectionDeps extends Pick<SourceDeps, "timers"> {
   readonly signal: AbortSignal;
 }
 
+interface CollectionConfig<T> {
+  readonly url: URL;
+  readonly schema: z.ZodType<T>;
+  /** For a CRD: the path of its API group. While the cluster lacks it, the collection is empty. */
+  readonly optionalApi?: string | undefined;
+  /** Called for each object whose parsed form changes. Undefined: it is deleted or invalid. */
+  onObject?(name: string, object: T | undefined): void;
+}
+
 /** The objects of one kind in one namespace. */
 export class Collection<T> {
   readonly #url: URL;
-  readonly #schema: z.ZodType<T>;
+  readonly #config: CollectionConfig<T>;
   readonly #deps: CollectionDeps;
-  /** By name. Undefined: the object could not be parsed. */
-  #objects = new Map<string, T | undefined>();
-  #version = "";
+  /** By name. */
+  readonly #objects = new Map<string, T>();
+  readonly #invalid = new Set<string>();
+  /** Undefined: the CRD is not installed. */
+  #version: string | undefined;
 
-  constructor(config: { readonly url: URL; readonly schema: z.ZodType<T> }, deps: CollectionDeps) {
+  constructor(config: CollectionConfig<T>, deps: CollectionDeps) {
     this.#url = config.url;
-    this.#schema = config.schema;
+    this.#config = config;
     this.#deps = deps;
   }
 
   get objects(): T[] {
-    return [...this.#objects.values()].filter((one) => one !== undefined);
+    return [...this.#objects.values()];
   }
 
   get notes(): string[] {
-    return [...this.#objects].flatMap(([name, one]) =>
-      one === undefined ? `${this.#url.pathname}/${name} could not be parsed` : [],
-    );
+    return [...this.#invalid].map((name) => `${this.#url.pathname}/${name} could not be parsed`);
   }
 
   /** Replaces all objects once the last page has arrived. */
   async list(): Promise<void> {
+    const listed = await this.#readPages().catch((cause: unknown) => {
+      if (!this.#isNotInstalled(cause)) throw cause;
+    });
+    this.#version = listed?.version;
+    for (const name of [...this.#objects.keys(), ...this.#invalid])
+      if (!listed?.objects.has(name)) this.#set(name, undefined);
+    for (const [name, object] of listed?.objects ?? []) this.#set(name, object);
+  }
+
+  #isNotInstalled(cause: unknown): boolean {
+    return this.#config.optionalApi !== undefined && hasStatus(cause, NOT_FOUND);
+  }
+
+  /** Null: the object could not be parsed. Returns false if nothing has changed. */
+  #set(name: string, parsed: T | null | undefined): boolean {
+    const wasInvalid = this.#invalid.delete(name);
+    if (parsed === null) this.#invalid.add(name);
+    const object = parsed ?? undefined;
+    if (isSameJson(this.#objects.get(name), object)) return wasInvalid !== (parsed === null);
+    if (object === undefined) this.#objects.delete(name);
+    else this.#objects.set(name, object);
+    this.#config.onObject?.(name, object);
+    return true;
+  }
+
+  #parse(object: unknown): T | null {
+    return this.#config.schema.safeParse(object).data ?? null;
+  }
+
+  async #readPages() {
     const { client, signal } = this.#deps;
-    const objects = new Map<string, T | undefined>();
+    const { optionalApi } = this.#config;
+    // Every account may read this path. The list would get a 403 without a role for the absent kind.
+    if (optionalApi !== undefined)
+      await client.json(new URL(optionalApi, this.#url), { signal }, z.unknown());
+    const objects = new Map<string, T | null>();
     for (let next = "", pages = 0; pages++ < OBJECTS_MAX / PAGE_SIZE; ) {
       const url = this.#urlWith({ limit: `${PAGE_SIZE}`, continue: next });
       const { metadata, items } = (await client.json(url, { signal }, page)).value;
-      for (const item of items ?? [])
-        objects.set(item.metadata.name, this.#schema.safeParse(item).data);
+      for (const item of items ?? []) objects.set(item.metadata.name, this.#parse(item));
       next = metadata.continue ?? "";
-      if (next !== "") continue;
-      this.#objects = objects;
-      this.#version = metadata.resourceVersion;
-      return;
+      if (next === "") return { objects, version: metadata.resourceVersion };
     }
     throw unexpected(this.#url, `more than ${OBJECTS_MAX} objects`);
   }
@@ -80,22 +123,27 @@ export class Collection<T> {
   async watch(onChange: () => void): Promise<void> {
     const { timers, signal } = this.#deps;
     for (; !signal.aborted; await pause(timers, WATCH_GAP_MS, signal)) {
+      const version = this.#version;
       try {
-        await this.#watchOnce(onChange);
+        if (version === undefined) await pause(timers, CRD_POLL_MS, signal);
+        else {
+          await this.#watchOnce(version, onChange);
+          continue;
+        }
       } catch (cause) {
-        if (!(cause instanceof SourceFailure) || cause.status !== GONE) throw cause;
-        await this.list();
-        onChange();
+        if (!hasStatus(cause, GONE) && !this.#isNotInstalled(cause)) throw cause;
       }
+      await this.list();
+      if ((version ?? this.#version) !== undefined) onChange();
     }
   }
 
-  async #watchOnce(onChange: () => void): Promise<void> {
+  async #watchOnce(version: string, onChange: () => void): Promise<void> {
     const { client, signal } = this.#deps;
     const url = this.#urlWith({
       watch: "true",
       allowWatchBookmarks: "true",
-      resourceVersion: this.#version,
+      resourceVersion: version,
       timeoutSeconds: `${WATCH_SECONDS}`,
     });
     const silenceMs = () => WATCH_SECONDS * 1_000 + SILENCE_DEFAULT_MS;
@@ -111,11 +159,10 @@ export class Collection<T> {
       const { name, resourceVersion = this.#version } = object.metadata;
       this.#version = resourceVersion;
       if (type === "BOOKMARK") continue;
-      if (type === "DELETED") this.#objects.delete(name);
-      else this.#objects.set(name, this.#schema.safeParse(object).data);
-      if (this.#objects.size > OBJECTS_MAX)
+      const hasChanged = this.#set(name, type === "DELETED" ? undefined : this.#parse(object));
+      if (this.#objects.size + this.#invalid.size > OBJECTS_MAX)
         throw unexpected(url, `more than ${OBJECTS_MAX} objects`);
-      onChange();
+      if (hasChanged) onChange();
     }
   }
 
@@ -125,3 +172,6 @@ export class Collection<T> {
     return url;
   }
 }
+
+const hasStatus = (cause: unknown, status: number): boolean =>
+  cause instanceof SourceFailure && cause.status === status;

@@ -411,10 +411,16 @@ export class Clusters {
   }
 
   /** A waypoint belongs to every subset, because it selects the pod itself. */
-  #isInSubset(source: EndpointSource, labels: Labels, { host }: ServiceSource, rule: MergedRule | undefined): boolean {
+  #isInSubset(
+    source: EndpointSource,
+    labels: Labels,
+    { host }: ServiceSource,
+    rule: MergedRule | undefined,
+  ): boolean {
     if (source.istio?.tunnelTo === undefined) return labelsMatch(labels, source.labels);
     const reason = `select no pods of ${host}, because its waypoint does that: apply the routes in the cluster`;
-    if (Object.keys(labels).length > 0) this.#deps.problems.warn(rule?.titles[0] ?? host, "spec.subsets", reason);
+    if (Object.keys(labels).length > 0)
+      this.#deps.problems.warn(rule?.titles[0] ?? host, "spec.subsets", reason);
     return true;
   }
 
@@ -483,7 +489,10 @@ export class Clusters {
     const mesh = this.#meshRoute(service, source, target, policy);
     if (policy.tls !== "mutual") return { mesh };
     if (mesh === undefined)
-      warn("mode", `ISTIO_MUTUAL leaves out ${id}: it has no agent to accept mTLS, and no serviceAccount of a sidecar`);
+      warn(
+        "mode",
+        `ISTIO_MUTUAL leaves out ${id}: it has no agent to accept mTLS, and no serviceAccount of a sidecar`,
+      );
     else if (policy.peers?.includes(mesh.identity) === false)
       warn("subjectAltNames", `leaves out ${id}, whose identity is ${mesh.identity}`);
     else return { mesh };

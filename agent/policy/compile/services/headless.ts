@@ -9,7 +9,7 @@ import type { ServiceSource } from "./services.ts";
 /** One instance for each host and IP address among the endpoints. A drained one retains its own name, which its peers need. */
 export function instancesOf({ endpoints }: ServiceSource): Service["instances"] {
   const found = endpoints.flatMap((endpoint) => {
- const { hostname: host = endpoint.host, address: written, isUnready, isDrained } = endpoint;
+    const { hostname: host = endpoint.host, address: written, isUnready, isDrained } = endpoint;
     if (isUnready && !isDrained) return [];
     const address = canonicalAddress(written);
     return address === undefined

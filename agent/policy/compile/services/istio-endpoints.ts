@@ -50,7 +50,9 @@ export function istioRoute(dial: Dial, mesh: Mesh): Result<MeshRoute, string> | 
     }),
   };
   if (transport === "mtls") {
-    const host = source.istio ? `${service.name}.${source.istio.namespace}.svc.cluster.local` : service.host;
+    const host = source.istio
+      ? `${service.name}.${source.istio.namespace}.svc.cluster.local`
+      : service.host;
     const serverName = `outbound_.${port.port}_._.${host}`;
     // A ServiceEntry's address may be a gateway that selects the service by this name.
     const shared = source.istio === undefined && ({ isShared: true } as const);
@@ -73,7 +75,8 @@ function transportOf(
   if (istio !== undefined) return istio.transport;
   if (labels[TUNNEL_LABEL] === "http") return "hbone";
   if (service.isDiscovered) return undefined;
-  const hasIdentity = source.serviceAccount !== "" || (peers ?? service.certificateNames) !== undefined;
+  const hasIdentity =
+    source.serviceAccount !== "" || (peers ?? service.certificateNames) !== undefined;
   if (tls === "mutual") return hasIdentity ? "mtls" : undefined;
   // Istio's auto mTLS: https://istio.io/latest/docs/ops/configuration/traffic-management/tls-configuration/#auto-mtls
   if (service.isExternal || labels[TLS_MODE_LABEL] !== "istio") return undefined;
