@@ -159,15 +159,16 @@ function targetsOf(
 ): { readonly targets: readonly Target[]; readonly names: readonly string[] } {
   const targets: Target[] = [];
   const names = new Set<string>();
-  const isByAddress =
-    only !== undefined || mesh.snapshot.services[cluster.service]?.instances !== undefined;
+  const isHeadless = mesh.snapshot.services[cluster.service]?.instances !== undefined;
+  const waysTo = (endpoint: Endpoint): Endpoint[] => {
+    if (only !== undefined) return throughWaypoints(atOtherAddress(endpoint, only.address));
+    return isHeadless ? throughWaypoints(endpoint) : [endpoint];
+  };
   for (const index of only === undefined ? cluster.endpoints : allEndpointsOf(cluster)) {
     const endpoint = withLocalPolicy(mesh, namedAs(mesh.snapshot.endpoints[index], variant?.host));
     if (endpoint === undefined || (only !== undefined && endpoint.id !== only.id)) continue;
-    if (isByAddress && endpoint.mesh?.waypoints !== undefined)
-      targets.push(...throughWaypoints(endpoint).map((waypoint) => targetOf(waypoint, by)));
-    else if (only !== undefined) targets.push(targetOf(atOtherAddress(endpoint, only.address), by));
-    else if (endpoint.lookup === undefined) targets.push(targetOf(endpoint, by));
+    if (only !== undefined || endpoint.lookup === undefined)
+      targets.push(...waysTo(endpoint).map((way) => targetOf(way, by)));
     else {
       names.add(endpoint.address);
       addLookedUp(targets, endpoint, lookedUp(mesh, cluster, endpoint, hostNames), by);

@@ -278,9 +278,9 @@ export class HttpUpstream extends ErrorBoundary {
   }
 
   /** Redials if the endpoint moved or was removed, because a pending dial would only time out. */
-  endpointGone(): void {
-    if (!this.isConnected) this.exchange?.attempts.redial();
-    else this.#failIfPodVanished();
+  endpointGone(hasOthers: boolean): void {
+    if (this.isConnected) this.#failIfPodVanished();
+    else if (hasOthers) this.exchange?.attempts.redial();
   }
 
   close(): void {

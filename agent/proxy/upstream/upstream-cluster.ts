@@ -77,8 +77,8 @@ export class UpstreamCluster {
     this.view = view;
     this.#balancer = this.#newBalancer(view);
     this.#detector = this.#newDetector(view);
-    if (view.targets.length > 0)
-      for (const { open } of gone) for (const upstream of [...open]) upstream.endpointGone();
+    for (const upstream of gone.flatMap(({ open }) => [...open]))
+      upstream.endpointGone(view.targets.length > 0);
     if (view.lookups !== undefined && this.#waiters.length > 0) this.#wakeWaiters();
   }
 

@@ -11,66 +11,10 @@ import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import type { Part } from "#registry/sources/source.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import { kubernetesSource } from "./kubernetes.ts";
-import { endpointSlice, kubernetesService, partOfCluster } from "./services.ts";
 
 const service = (name: string, spec: object = {}, namespace = "shop") => ({
   metadata: { name, namespace, resourceVersion: "7" },
   spec: { ipFamilies: ["IPv4"], ports: [{ name: "web", port: 80 }], ...spec },
-});
-const slice = (port: number, endpoints: object[] | null, addressType = "IPv4") => ({
-  metadata: {
-    name: `s${port}`,
-    namespace: "shop",
-    labels: { "kubernetes.io/service-name": "api" },
-  },
-  addressType,
-  endpoints,
-  ports: [{ name: "web", port }],
-});
-const pod = (address: string, conditions: object = {}) => ({ addresses: [address], conditions });
-const partOf = (services: object[], slices: object[]) =>
-  partOfCluster(
-    services.map((one) => kubernetesService.parse(one)),
-    slices.map((one) => endpointSlice.parse(one)),
-    undefined,
-  );
-const endpointsOf = (...slices: object[]) =>
-  partOf([service("api")], slices).services[0]?.endpoints.map(
-    ({ address, port }) => `${address}:${port}`,
-  );
-
-test("each slice has its own target port, and a dual-stack pod counts once", () => {
-  const slices = [slice(8080, [pod("10.1.0.1")]), slice(9090, [pod("10.1.0.2")]), slice(1, null)];
-  expect(endpointsOf(...slices, slice(8080, [pod("fd00::1")], "IPv6"))).toEqual([
-    "10.1.0.1:8080",
-    "10.1.0.2:9090",
-  ]);
-});
-
-test("a Service without a cluster IP is headless", () => {
-  const { services } = partOf(
-    [service("a", { clusterIP: "None" }), service("b", { clusterIP: "10.96.0.5" })],
-    [],
-  );
-  expect(services.map(({ isHeadless }) => isHeadless)).toEqual([true, undefined]);
-});
-
-test("terminating pods get traffic only while no pod is ready", () => {
-  const others = [
-    pod("10.1.0.2", { ready: false, serving: true }),
-    pod("10.1.0.3", { ready: false }),
-  ];
-  expect(endpointsOf(slice(80, [pod("10.1.0.1"), ...others]))).toEqual(["10.1.0.1:80"]);
-  expect(endpointsOf(slice(80, others))).toEqual(["10.1.0.2:80"]);
-});
-
-test("the API server's own Service, ExternalNames and SCTP are left out", () => {
-  const sctp = service("sctp", { ports: [{ port: 1, protocol: "SCTP" }] });
-  const part = partOf(
-    [service("kubernetes", {}, "default"), service("out", { type: "ExternalName" }), sctp],
-    [],
-  );
-  expect([part.services, part.notes.length]).toEqual([[], 2]);
 });
 
 test("a watch resumes from its bookmark, and an expired watch lists all pages again", async () => {
@@ -87,9 +31,12 @@ test("a watch resumes from its bookmark, and an expired watch lists all pages ag
   ];
   const server = createServer((request, response) => {
     const { pathname, searchParams: query } = new URL(request.url ?? "", "http://api");
-    const isSlices = pathname.endsWith("endpointslices");
-    if (!isSlices) requests.push(query.get("resourceVersion") ?? `list ${query.get("continue")}`);
-    const body = isSlices ? (query.has("watch") ? undefined : page([], "1")) : responses.shift();
+    // The cluster lacks the CRDs, and the account has no role for them.
+    if (/istio|gateway/.test(pathname))
+      return void response.writeHead(pathname.includes("/namespaces/") ? 403 : 404).end();
+    const isOther = !pathname.endsWith("services");
+    if (!isOther) requests.push(query.get("resourceVersion") ?? `list ${query.get("continue")}`);
+    const body = isOther ? (query.has("watch") ? undefined : page([], "1")) : responses.shift();
     if (body !== undefined) response.end(body);
   });
   await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));

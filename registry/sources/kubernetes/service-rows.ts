@@ -74,26 +74,30 @@ export class ServiceRows {
     const readyPorts = new Set<number>();
     let hasIstio = this.#waypoint !== undefined;
     if (hasIstio && members.length === 0) problems.add(this.#whyDown(this.#waypoint ?? ""));
-    for (const slice of this.#deps.index.slicesOf(keyOf(this.service)))
-      for (const listed of slice.endpoints) {
-        let member = changed.has(addressOf(listed)) ? undefined : this.#members.get(listed);
-        if (member === undefined) {
-          member = this.#memberOf(listed, slice);
-          this.#members.set(listed, member);
-        }
-        if (member.problem !== undefined) problems.add(member.problem);
-        if (member.endpoints.length > 0) members.push(member);
-        for (const endpoint of member.endpoints) {
-          hasIstio ||= endpoint.istio !== undefined;
-          if (member.conditions.ready !== false) readyPorts.add(portKey(endpoint));
-        }
+    this.#addListed(members, changed);
+    for (const { problem, endpoints, conditions } of members) {
+      if (problem !== undefined) problems.add(problem);
+      for (const endpoint of endpoints) {
+        hasIstio ||= endpoint.istio !== undefined;
+        if (conditions.ready !== false) readyPorts.add(portKey(endpoint));
       }
+    }
     const before = new Map(this.rows.map((row) => [row.shard, row]));
     this.rows = this.#rowsOf(members, readyPorts, hasIstio).map((row) => {
       const known = before.get(row.shard);
       return known !== undefined && isSameJson(known, row) ? known : row;
     });
     this.notes = [...problems].map((problem) => `service ${keyOf(this.service)}: ${problem}`);
+  }
+
+  #addListed(members: Member[], changed: ReadonlySet<string>): void {
+    for (const slice of this.#deps.index.slicesOf(keyOf(this.service)))
+      for (const listed of slice.endpoints) {
+        const known = changed.has(addressOf(listed)) ? undefined : this.#members.get(listed);
+        const member = known ?? this.#memberOf(listed, slice);
+        if (known === undefined) this.#members.set(listed, member);
+        members.push(member);
+      }
   }
 
   #rowsOf(
@@ -108,7 +112,7 @@ export class ServiceRows {
       protocol: "",
       isKubernetes: true,
     } as const;
-    const shards = splitByHash(members);
+    const shards = splitByHash(members.filter(({ endpoints }) => endpoints.length > 0));
     const isInIstio =
       hasIstio || isEnrolled(this.#deps.index.namespaceLabels(metadata.namespace) ?? {});
     const service: DiscoveredService = {

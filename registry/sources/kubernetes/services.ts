@@ -24,19 +24,8 @@ export class ClusterServices {
   read(): Part {
     const { services: changed, addresses, isWide } = this.#index.changes;
     this.#index.changes = { services: new Set(), addresses: new Set(), isWide: false };
-    if (isWide) this.#waypoints.clear();
-    const gateways = [...this.#index.objects.gateways].filter(
-      ([, gateway]) => isWide || changed.has(serviceOfWaypoint(gateway)),
-    );
-    for (const [key, gateway] of gateways)
-      this.#waypoints.set(key, readyWaypoints(gateway, this.#index));
     if (isWide) this.#convertAll();
-    else {
-      for (const [key] of gateways)
-        for (const { service, waypoints } of this.#services.values())
-          if (waypoints.has(key)) this.#convert(service);
-      for (const key of changed) this.#services.get(key)?.update(addresses);
-    }
+    else this.#update(changed, addresses);
     const services: DiscoveredService[] = [];
     const notes = [...this.#leftOut];
     for (const converted of this.#services.values()) {
@@ -46,8 +35,21 @@ export class ClusterServices {
     return { services, tasks: [], notes };
   }
 
+  #update(changed: ReadonlySet<string>, addresses: ReadonlySet<string>): void {
+    for (const [key, gateway] of this.#index.objects.gateways) {
+      if (!changed.has(serviceOfWaypoint(gateway))) continue;
+      this.#waypoints.set(key, readyWaypoints(gateway, this.#index));
+      for (const { service, waypoints } of this.#services.values())
+        if (waypoints.has(key)) this.#convert(service);
+    }
+    for (const key of changed) this.#services.get(key)?.update(addresses);
+  }
+
   /** Of two Services that get the same name, the older one wins. So no tenant can take a name. */
   #convertAll(): void {
+    this.#waypoints.clear();
+    for (const [key, gateway] of this.#index.objects.gateways)
+      this.#waypoints.set(key, readyWaypoints(gateway, this.#index));
     this.#services.clear();
     this.#leftOut = [];
     const names = new Set<string>();

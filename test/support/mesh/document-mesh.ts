@@ -3,6 +3,7 @@
 // services.
 
 import type { RolloutStatus } from "#agent/api/ironmesh/rollout-status.ts";
+import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
 import { readResources } from "#agent/api/read-yaml.ts";
 import type { Stream, StreamHandler } from "#agent/base/net/net.ts";
 import type { Problem } from "#agent/base/result.ts";
@@ -45,6 +46,7 @@ export function compileDocuments(
   slots = new SlotAllocator(16, 500),
   callerLabels = "app: client",
   status?: RolloutStatus,
+  discovered: readonly DiscoveredService[] = [],
 ): {
   readonly client: Snapshot;
   readonly server: Snapshot;
@@ -55,7 +57,7 @@ export function compileDocuments(
     resources: read.resources,
     hosts: HOSTS,
     reservations: [],
-    discovered: [],
+    discovered,
     nowMs: 0,
   });
   const refused = read.problems.filter(({ severity }) => severity === "error");
@@ -102,12 +104,13 @@ export class DocumentMesh extends MeshFixture {
   }
 
   /** Replaces the previous documents. */
-  apply(text: string): void {
+  apply(text: string, discovered?: readonly DiscoveredService[]): void {
     const { client, server, problems } = compileDocuments(
       text,
       this.#slots,
       this.#callerLabels,
       this.#status,
+      discovered,
     );
     this.problems = problems;
     this.swapClient(client);

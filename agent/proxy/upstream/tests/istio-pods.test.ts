@@ -1,0 +1,272 @@
+// Tests calls to Istio's pods, from a cluster's objects through the compiler and the data path.
+// test/e2e/istio/ has the real ztunnel, sidecar and waypoint.
+import { describe, expect, test } from "bun:test";
+import type { Stream } from "#agent/base/net/net.ts";
+import { CODE, FRAME } from "#agent/protocol/http2/frames/frame.ts";
+import { endpointPairsOf } from "#agent/redirect/redirect-input.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { ok, responding, settle } from "#test/support/http/http-conversation.ts";
+import { Http2End } from "#test/support/http/http2-end.ts";
+import {
+  AMBIENT,
+  CLUSTER_IP,
+  type ClusterObjects,
+  listed,
+  SIDECAR,
+  shopWith,
+  USES_WAYPOINT,
+} from "#test/support/istio/cluster-objects.ts";
+import { compileDocuments, DocumentMesh } from "#test/support/mesh/document-mesh.ts";
+
+const POST = "POST / HTTP/1.1\r\nhost: api\r\ncontent-length: 0\r\n\r\n";
+const POD = "10.1.0.1";
+const OTHER_POD = "10.1.0.2";
+const WAYPOINT = "10.2.0.1";
+const identityOf = (account: string) => `spiffe://mesh/ns/shop/sa/${account}`;
+const resource = (kind: string, spec: string) =>
+  `---\n{ apiVersion: networking.istio.io/v1, kind: ${kind}, metadata: { name: api, namespace: shop }, spec: { ${spec} } }\n`;
+const speaking = (cluster: ClusterObjects, appProtocol: string) =>
+  cluster.service("shop/api", {}, { ports: [{ name: "http", port: 80, appProtocol }] });
+
+class PodMesh extends DocumentMesh {
+  readonly dialled: Stream[] = [];
+
+  constructor(cluster: ClusterObjects | undefined, documents = "") {
+    super("");
+    this.apply(documents, cluster?.discovered);
+    this.fabric.faultAt = (stream) => {
+      if (stream.mesh !== undefined && !this.dialled.includes(stream)) this.dialled.push(stream);
+      return undefined;
+    };
+  }
+
+  #listen(address: string, port: number, account: string, accept: (stream: Stream) => void): void {
+    const alpns = [port === 15008 ? "h2" : "istio"];
+    this.fabric
+      .host(address)
+      .listenMesh(port, { alpns, accept, identityOf: () => identityOf(account) });
+  }
+
+  /** Responds to each request with its own address. */
+  sidecar(address: string, account = "api"): void {
+    this.#listen(address, 8080, account, (stream) => {
+      const end = new TextEnd().attach(stream);
+      end.onText = () => end.send(responding(() => ok(address))(end) ?? "");
+    });
+  }
+
+  http2Peer(address: string, account = "api", port = 15008): Http2End[] {
+    const ends: Http2End[] = [];
+    this.#listen(address, port, account, (stream) =>
+      ends.push(new Http2End("server").attach(stream)),
+    );
+    return ends;
+  }
+
+  send(host = "api.shop", port = 80, waitMs = 200): TextEnd {
+    const client = this.dial(host, port);
+    client.send(POST);
+    settle(this, waitMs);
+    return client;
+  }
+
+  acceptTunnel(peer: Http2End | undefined): void {
+    peer?.headers(1, [[":status", "200"]], false);
+    settle(this);
+  }
+}
+
+const authorities = (peers: readonly Http2End[]) =>
+  peers.flatMap((peer) => peer.take()).flatMap((line) => /:authority=(\S+)/.exec(line)?.[1] ?? []);
+
+test("a sidecar gets mTLS by the service's name, its cluster IP and its own address", () => {
+  const mesh = new PodMesh(shopWith(SIDECAR));
+  mesh.sidecar(POD);
+  const clients = [mesh.send(), mesh.send(CLUSTER_IP), mesh.send(POD, 8080)];
+  expect(clients.map(({ text }) => text)).toEqual([ok(POD), ok(POD), ok(POD)]);
+});
+
+test("another service that lists a pod's address does not remove its mTLS", () => {
+  const entry = `hosts: [a.example], resolution: STATIC, ports: [{ number: 8080, name: http, protocol: HTTP }], endpoints: [{ address: ${POD} }]`;
+  const mesh = new PodMesh(shopWith(SIDECAR), resource("ServiceEntry", entry));
+  mesh.sidecar(POD);
+  expect(mesh.send(POD, 8080).text).toBe(ok(POD));
+});
+
+test("a port that the Service lacks reaches no pod in plaintext", () => {
+  const mesh = new PodMesh(shopWith(AMBIENT));
+  const accepted: Stream[] = [];
+  mesh.fabric.host(POD).listen(9090, (stream) => accepted.push(stream));
+  mesh.send("api.shop", 9090);
+  expect(accepted).toHaveLength(0);
+});
+
+test("the pods of a headless service have their own names, and their addresses are captured", () => {
+  const { discovered } = shopWith(AMBIENT)
+    .service("shop/api", {}, { clusterIP: "None" })
+    .slice("shop/api", [listed(POD, { hostname: "api-0" })]);
+  const { client } = compileDocuments("", undefined, undefined, undefined, discovered);
+  expect(client.services[0]?.instances).toEqual([{ host: "api-0", address: POD }]);
+  expect(endpointPairsOf(client)).toContainEqual([POD, 8080]);
+});
+
+test.each([
+  ["its label", "serviceAccount: api, labels: { security.istio.io/tlsMode: istio }", "", true],
+  ["its label, without an identity", "labels: { security.istio.io/tlsMode: istio }", "", false],
+  ["ISTIO_MUTUAL", "serviceAccount: api", "mode: ISTIO_MUTUAL", true],
+  [
+    "subjectAltNames",
+    "",
+    `mode: ISTIO_MUTUAL, subjectAltNames: ["${identityOf("x")}", "${identityOf("api")}"]`,
+    true,
+  ],
+  [
+    "other subjectAltNames",
+    "serviceAccount: api",
+    `mode: ISTIO_MUTUAL, subjectAltNames: ["${identityOf("x")}"]`,
+    false,
+  ],
+])("a hand-written endpoint is verified as a sidecar by %s", (_, fields, tls, isReached) => {
+  const entry = `hosts: [a.example], location: MESH_INTERNAL, resolution: STATIC, ports: [{ number: 8080, name: http, protocol: HTTP }], endpoints: [{ address: ${POD}, ${fields} }]`;
+  const rule =
+    tls && resource("DestinationRule", `host: a.example, trafficPolicy: { tls: { ${tls} } }`);
+  const mesh = new PodMesh(undefined, resource("ServiceEntry", entry) + rule);
+  mesh.sidecar(POD);
+  expect(mesh.send("a.example", 8080).text).toContain(isReached ? POD : "no healthy upstream");
+});
+
+describe("an HTTP/2 port", () => {
+  test("gets HTTP/2 inside a sidecar's mTLS", () => {
+    const mesh = new PodMesh(speaking(shopWith(SIDECAR), "kubernetes.io/h2c"));
+    const peers = mesh.http2Peer(POD, "api", 8080);
+    mesh.send();
+    expect(authorities(peers)).toEqual(["api"]);
+  });
+
+  test("gets HTTP/2 inside a tunnel, and a new tunnel after GOAWAY", () => {
+    const mesh = new PodMesh(speaking(shopWith(AMBIENT), "grpc"));
+    const peers = mesh.http2Peer(POD);
+    const first = mesh.send();
+    mesh.acceptTunnel(peers[0]);
+    expect(peers[0]?.take().join()).toContain("DATA 1 PRI * HTTP/2.0");
+    peers[0]?.frame(FRAME.goaway, 0, 0, Uint8Array.of(0, 0, 0, 1, 0, 0, 0, 0));
+    settle(mesh);
+    mesh.send();
+    expect([peers.length, first.text]).toEqual([2, ""]);
+  });
+});
+
+test("a pooled tunnel gets no request after GOAWAY", () => {
+  const mesh = new PodMesh(shopWith(AMBIENT));
+  const peers = mesh.http2Peer(POD);
+  mesh.send();
+  mesh.acceptTunnel(peers[0]);
+  peers[0]?.data(1, ok());
+  settle(mesh);
+  peers[0]?.frame(FRAME.goaway, 0, 0, Uint8Array.of(0, 0, 0, 1, 0, 0, 0, 0));
+  settle(mesh);
+  mesh.send();
+  expect(peers).toHaveLength(2);
+});
+
+test("a slow reader gets all bytes of a tunnel that is reset after its end", () => {
+  const mesh = new PodMesh(speaking(shopWith(AMBIENT), "tcp"));
+  const peers = mesh.http2Peer(POD);
+  const client = mesh.send();
+  mesh.acceptTunnel(peers[0]);
+  client.stream?.pause();
+  for (let frame = 1; frame <= 15; frame++) peers[0]?.data(1, "x".repeat(16_000), frame === 15);
+  peers[0]?.word(FRAME.rstStream, 1, CODE.noError);
+  settle(mesh, 2_000);
+  client.stream?.resume();
+  settle(mesh, 2_000);
+  expect(client.bytesReceived).toBe(240_000);
+});
+
+describe.each(["http", "tcp"])("without retries, %s leaves a pod that", (protocol) => {
+  const noRetries = resource(
+    "VirtualService",
+    "hosts: [api], http: [{ route: [{ destination: { host: api } }], retries: { attempts: 0 } }]",
+  );
+
+  test.each<[string, (mesh: PodMesh) => unknown]>([
+    ["refuses connections", () => undefined],
+    ["has another identity", (mesh) => mesh.http2Peer(POD, "other")],
+    ["has vanished", (mesh) => mesh.fabric.silent.add(`${POD}:15008`)],
+    ["does not respond to CONNECT", (mesh) => mesh.http2Peer(POD)],
+  ])("%s", (_, breakPod) => {
+    const cluster = speaking(shopWith(SIDECAR, [POD, OTHER_POD]), protocol).pod(
+      `shop/${POD}`,
+      AMBIENT,
+    );
+    const mesh = new PodMesh(cluster, noRetries);
+    mesh.sidecar(OTHER_POD);
+    breakPod(mesh);
+    for (let i = 0; i < 6; i++) expect(mesh.send("api.shop", 80, 1_300).text).toBe(ok(OTHER_POD));
+  });
+
+  test("is slow, but not if it is the only one", () => {
+    const mesh = new PodMesh(speaking(shopWith(AMBIENT), protocol), noRetries);
+    const peers = mesh.http2Peer(POD);
+    mesh.send("api.shop", 80, 4_000);
+    mesh.acceptTunnel(peers[0]);
+    expect(peers[0]?.take().join()).toContain("DATA 1 POST");
+  });
+});
+
+test("a POST to a silent pod fails once the pod is removed, and not before", () => {
+  const mesh = new PodMesh(shopWith(AMBIENT));
+  const peers = mesh.http2Peer(POD);
+  const client = mesh.send();
+  mesh.acceptTunnel(peers[0]);
+  for (const stream of mesh.dialled)
+    Object.assign(stream, { isSilent: true }).handler.onSilence?.(stream);
+  settle(mesh, 5_000);
+  expect(client.text).toBe("");
+  mesh.apply("", shopWith(AMBIENT, []).discovered);
+  settle(mesh);
+  expect(client.text).toStartWith("HTTP/1.1 503");
+});
+
+describe("a waypoint", () => {
+  test("gets the cluster IP and each port in CONNECT, whatever the client's rules say", () => {
+    const ports = [80, 81].map((port) => ({ name: `http-${port}`, port }));
+    const cluster = shopWith(AMBIENT)
+      .waypoint("shop", [WAYPOINT])
+      .service("shop/api", USES_WAYPOINT, { ports });
+    const rules =
+      resource(
+        "DestinationRule",
+        "host: api, trafficPolicy: { tls: { mode: DISABLE } }, subsets: [{ name: v1, labels: { version: v1 } }]",
+      ) +
+      resource(
+        "VirtualService",
+        "hosts: [api], http: [{ route: [{ destination: { host: api, subset: v1 } }] }]",
+      );
+    const mesh = new PodMesh(cluster, rules);
+    const peers = mesh.http2Peer(WAYPOINT, "waypoint");
+    mesh.send("api.shop", 80);
+    mesh.send(CLUSTER_IP, 81);
+    expect(authorities(peers)).toEqual([`${CLUSTER_IP}:80`, `${CLUSTER_IP}:81`]);
+    expect(mesh.problems.map(({ path }) => path)).toContain("spec.subsets");
+  });
+
+  test("for workloads gets the traffic to a pod's address, and is not bypassed when it is down", () => {
+    const cluster = shopWith({ ...AMBIENT, ...USES_WAYPOINT }).waypoint(
+      "shop",
+      [WAYPOINT, "10.2.0.2"],
+      "workload",
+    );
+    const mesh = new PodMesh(cluster);
+    const waypoint = mesh.http2Peer(WAYPOINT, "waypoint");
+    const pod = mesh.http2Peer(POD);
+    mesh.send(POD, 8080);
+    mesh.send(POD, 8080);
+    expect(authorities(waypoint)).toEqual([`${POD}:8080`, `${POD}:8080`]);
+    mesh.apply("", cluster.slice("shop/waypoint", []).discovered);
+    expect(mesh.send(POD, 8080).text).toStartWith("HTTP/1.1 503");
+    expect(pod).toHaveLength(0);
+    mesh.send();
+    expect(authorities(pod)).toEqual([`${POD}:8080`]);
+  });
+});
