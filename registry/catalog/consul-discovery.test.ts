@@ -118,13 +118,12 @@ test("each of an instance's Ports is a service port, and port 80 leads to the de
     });
     const found = serviceOf("api", await new ConsulCatalogApi(client).instances("api"));
     const drafts = new Map<string, Draft>();
-    addDiscovered(
+    const resolve = addDiscovered(
       { drafts, errors: [], warnings: [], unready: new Set(), networks: new Map() },
-      [found],
-      [],
+      { discovered: [found], hosts: [], resources: [], reservations: [], nowMs: 0 },
     );
-    return [...drafts.values()].flatMap(({ endpoints, ports }) =>
-      endpoints
+    return [...drafts.values()].flatMap(({ ports }) =>
+      resolve(found, [])
         .flatMap((endpoint) => endpoint.ports)
         .map(({ port, targetPort }) => `${port}>${targetPort} ${ports.get(port)?.protocol}`.trim()),
     );

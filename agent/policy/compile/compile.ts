@@ -334,8 +334,8 @@ const clientNamespaces = (host: string, sources: Sources): readonly string[] =>
   [...new Set(localWorkloads(host, sources).map(({ namespace }) => namespace))].sort();
 
 function warnAboutPublicNames(services: readonly ServiceSource[], problems: ProblemList): void {
-  for (const { host, name, namespace } of services)
-    if (host === meshHost(name, namespace) && isPublicTopLevel(namespace))
+  for (const { host, name, namespace, isForeign } of services)
+    if (!isForeign && host === meshHost(name, namespace) && isPublicTopLevel(namespace))
       problems.warn(
         `Namespace ${namespace}`,
         "",

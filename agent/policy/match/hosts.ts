@@ -68,8 +68,10 @@ export function dnsNames(
   const hosts = new Set(services.map((s) => s.host));
   return services.map((service) => {
     const { host, name, namespace } = service;
-    if (!isMeshHost(service) || isPublicTopLevel(namespace)) return [host];
-    const names = [host, `${name}.${namespace}`, `${host.slice(0, -4)}svc.cluster.local`];
+    if (!isMeshHost(service)) return [host];
+    const isPublic = isPublicTopLevel(namespace);
+    const names = isPublic ? [host] : [host, `${name}.${namespace}`];
+    if (!isPublic || service.isForeign) names.push(`${name}.${namespace}.svc.cluster.local`);
     if (inConsul.get(name) === service) names.push(`${name}.service.consul`);
     if (first.get(name) === service && rankOf(service) < local.length) names.push(name);
     // A ServiceEntry's explicit host takes precedence over an identical alias.

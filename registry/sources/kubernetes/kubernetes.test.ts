@@ -34,9 +34,10 @@ test("a watch resumes from its bookmark, and an expired watch lists all pages ag
     // The cluster lacks the CRDs, and the account has no role for them.
     if (/istio|gateway/.test(pathname))
       return void response.writeHead(pathname.includes("/namespaces/") ? 403 : 404).end();
-    const isOther = !pathname.endsWith("services");
-    if (!isOther) requests.push(query.get("resourceVersion") ?? `list ${query.get("continue")}`);
-    const body = isOther ? (query.has("watch") ? undefined : page([], "1")) : responses.shift();
+    if (!pathname.endsWith("services"))
+      return void (query.has("watch") || response.end(page([], "1")));
+    requests.push(query.get("resourceVersion") ?? `list ${query.get("continue")}`);
+    const body = responses.shift();
     if (body !== undefined) response.end(body);
   });
   await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));

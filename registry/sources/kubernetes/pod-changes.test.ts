@@ -65,7 +65,11 @@ async function workFor(services: number, pods: number) {
     convertedPods: spies.pods.mock.calls.length,
     catalogRows: spies.rows.mock.calls.length,
     compiledEndpoints: compiles.flatMap(({ endpoints }) => endpoints).length,
-    serializedChars: spies.json.mock.results.map(({ value }) => value).join("").length,
+    // The list of all units is the agent's work.
+    serializedChars: spies.json.mock.results
+      .map(({ value }) => String(value))
+      .filter((text) => !text.includes('"units":'))
+      .join("").length,
     pushedChars: agent.take().join("").length,
   };
   for (const spy of Object.values(spies)) spy.mockRestore();

@@ -19,6 +19,7 @@ import {
 import { compileDocuments, DocumentMesh } from "#test/support/mesh/document-mesh.ts";
 
 const POST = "POST / HTTP/1.1\r\nhost: api\r\ncontent-length: 0\r\n\r\n";
+const API = "api.shop.svc.cluster.local";
 const POD = "10.1.0.1";
 const OTHER_POD = "10.1.0.2";
 const WAYPOINT = "10.2.0.1";
@@ -63,7 +64,7 @@ class PodMesh extends DocumentMesh {
     return ends;
   }
 
-  send(host = "api.shop", port = 80, waitMs = 200): TextEnd {
+  send(host = API, port = 80, waitMs = 200): TextEnd {
     const client = this.dial(host, port);
     client.send(POST);
     settle(this, waitMs);
@@ -97,7 +98,7 @@ test("a port that the Service lacks reaches no pod in plaintext", () => {
   const mesh = new PodMesh(shopWith(AMBIENT));
   const accepted: Stream[] = [];
   mesh.fabric.host(POD).listen(9090, (stream) => accepted.push(stream));
-  mesh.send("api.shop", 9090);
+  mesh.send(API, 9090);
   expect(accepted).toHaveLength(0);
 });
 
@@ -202,13 +203,13 @@ describe.each(["http", "tcp"])("without retries, %s leaves a pod that", (protoco
     const mesh = new PodMesh(cluster, noRetries);
     mesh.sidecar(OTHER_POD);
     breakPod(mesh);
-    for (let i = 0; i < 6; i++) expect(mesh.send("api.shop", 80, 1_300).text).toBe(ok(OTHER_POD));
+    for (let i = 0; i < 6; i++) expect(mesh.send(API, 80, 1_300).text).toBe(ok(OTHER_POD));
   });
 
   test("is slow, but not if it is the only one", () => {
     const mesh = new PodMesh(speaking(shopWith(AMBIENT), protocol), noRetries);
     const peers = mesh.http2Peer(POD);
-    mesh.send("api.shop", 80, 4_000);
+    mesh.send(API, 80, 4_000);
     mesh.acceptTunnel(peers[0]);
     expect(peers[0]?.take().join()).toContain("DATA 1 POST");
   });
@@ -245,7 +246,7 @@ describe("a waypoint", () => {
       );
     const mesh = new PodMesh(cluster, rules);
     const peers = mesh.http2Peer(WAYPOINT, "waypoint");
-    mesh.send("api.shop", 80);
+    mesh.send(API, 80);
     mesh.send(CLUSTER_IP, 81);
     expect(authorities(peers)).toEqual([`${CLUSTER_IP}:80`, `${CLUSTER_IP}:81`]);
     expect(mesh.problems.map(({ path }) => path)).toContain("spec.subsets");
