@@ -35,6 +35,8 @@ export const HOSTS_DOWN_SLOT = 2;
 export const FIRST_RULES_SLOT = 3;
 /** Always 0. The ejection time of endpoints that have no slots of their own. */
 export const NEVER_EJECTED_SLOT = 4;
+/** 1 from the start of the shutdown delay. Exported ports then close after each response. */
+export const STOPPING_SLOT = 5;
 
 /** Marks for ports with a server-first protocol (agent/proxy/connection/server-first.ts). */
 export const SERVER_FIRST_SLOT = 32;

@@ -42,7 +42,8 @@ export interface Acceptors {
   identityFor(serverName: string): string | undefined;
   /** See MeshAcceptor. */
   readonly namelessAlpn: string;
-  soleIdentity(): string | undefined;
+  /** The identity for clients without SNI. Undefined before the first snapshot. */
+  defaultIdentity(): string | undefined;
 }
 
 /** A workload's outbound listener. */
@@ -160,15 +161,14 @@ export class ThreadListeners {
 
   /**
    * The runtime selects certificates by SNI only. A client without SNI gets the listener's default
-   * certificate: that of the local workloads' only identity, if there is just one. The default
-   * cannot be changed, so a new listener takes over the same socket.
+   * certificate. That cannot be changed, so a new listener takes over the same socket.
    */
   #updateFallback(isTrustNew: boolean): void {
-    const sole = this.#to.soleIdentity();
+    const wanted = this.#to.defaultIdentity();
     const { identities = [] } = this.#keys ?? {};
     // New roots always need a new listener, because its session tickets skip verification.
     const key =
-      identities.find(({ identity }) => identity === sole) ??
+      identities.find(({ identity }) => identity === wanted) ??
       (isTrustNew ? identities[0] : undefined);
     const isCurrent = key?.certificates[0] === this.#fallback?.certificates[0] && !isTrustNew;
     if (key === undefined || isCurrent || this.#mesh === undefined) return;
@@ -199,7 +199,6 @@ export class ThreadListeners {
       ) => this.#to.refusedPeer(reason, address, serverName, identity),
       identityFor: (serverName: string) => this.#to.identityFor(serverName),
       namelessAlpn: this.#to.namelessAlpn,
-      soleIdentity: () => this.#to.soleIdentity(),
     };
     const listener = this.#meshTls.listen(fd, acceptor, fallback);
     return { fd, stop: (closeConnections: boolean) => listener.stop(closeConnections) };

@@ -212,6 +212,8 @@ export interface InboundPort {
   readonly trustedProxies?: number | undefined;
   /** While no agent runs, connections reach the app in plaintext. Absent: they are rejected. */
   readonly isOpenWhileDown?: true | undefined;
+  /** A service of the port has `export`, so Istio's sidecars and ztunnel connect to it. */
+  readonly isExported?: true | undefined;
   /** Always strict for UDP. */
   readonly mtls: "strict" | "permissive" | "disable";
   /**
@@ -221,3 +223,6 @@ export interface InboundPort {
   /** Indices into Snapshot.services that this port backs, with the service's own port. */
   readonly services: readonly { readonly service: number; readonly port: number }[];
 }
+
+export const hasExportedPort = ({ ports }: LocalWorkload): boolean =>
+  ports.some(({ isExported }) => isExported);

@@ -19,6 +19,8 @@ export type ClientHello =
       readonly serverName: string | undefined;
       /** The first 16 bytes of an offered session ticket, which name its key (RFC 5077 4). */
       readonly ticketKeyName?: string | undefined;
+      /** The client offers the ALPN protocol `istio`, as sidecars do. */
+      readonly offersIstio?: true;
     };
 
 /**
@@ -38,6 +40,7 @@ const SESSION_ID_BYTES_MAX = 32;
 /** RFC 1035 2.3.4. */
 const NAME_BYTES_MAX = 255;
 const SERVER_NAME = 0;
+const ALPN = 16;
 const SESSION_TICKET = 35;
 const PRE_SHARED_KEY = 41;
 const KEY_NAME_BYTES = 16;
@@ -152,11 +155,13 @@ function readExtensions(extensions: Fields): ClientHello {
   const seen = new Set<number>();
   let serverName: string | undefined;
   let ticket: Fields | undefined;
+  let protocols: Fields | undefined;
   while (extensions.length > 0) {
     const kind = extensions.number(2);
     const content = extensions.vector(2);
     if (kind === undefined || content === undefined || seen.has(kind)) return MALFORMED;
     seen.add(kind);
+    if (kind === ALPN) protocols = content.vector(2);
     if (kind === SESSION_TICKET) ticket = content;
     // RFC 8446 4.2.11: this extension is the last one. Servers try its first identity.
     if (kind === PRE_SHARED_KEY) ticket = content.vector(2)?.vector(2);
@@ -165,7 +170,14 @@ function readExtensions(extensions: Fields): ClientHello {
     if (name === undefined) return MALFORMED;
     if (!ADDRESS.test(name)) serverName = name;
   }
-  return { is: "hello", serverName, ticketKeyName: ticket?.take(KEY_NAME_BYTES)?.text() };
+  return { is: "hello", serverName, ticketKeyName: ticket?.take(KEY_NAME_BYTES)?.text(), ...(hasIstio(protocols) && { offersIstio: true }) };
+}
+
+/** RFC 7301 3.1. The server that terminates TLS rejects a malformed list. */
+function hasIstio(protocols: Fields | undefined): boolean {
+  for (let name = protocols?.vector(1); name?.length; name = protocols?.vector(1))
+    if (name.text() === "istio") return true;
+  return false;
 }
 
 /**

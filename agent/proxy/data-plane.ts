@@ -50,6 +50,7 @@ import { serveOutbound } from "./outbound/outbound.ts";
 import { ALPN_CONNECT_CHECK } from "./upstream/mesh-alpn.ts";
 import { passThroughView } from "./upstream/pass-through.ts";
 import type { UpstreamCluster } from "./upstream/upstream-cluster.ts";
+import { detectSidecar, mayBeSidecar } from "./inbound/sidecar.ts";
 
 /** Matches server names that are safe to log. */
 const LOGGABLE_NAME = /^[a-zA-Z0-9._-]{1,255}$/;
@@ -336,7 +337,8 @@ export class DataPlane implements ProxyContext {
     });
   }
 
-  #acceptInbound(stream: Stream, arrival: Arrival): void {
+  /** `isInspected`: detectSidecar() has run. The connection is admitted again, under its identity. */
+  #acceptInbound(stream: Stream, arrival: Arrival, isInspected = false): void {
     const destination = destinationOf(arrival);
     const view = this.#admit(stream, destination);
     if (view === undefined) return;
@@ -357,6 +359,10 @@ export class DataPlane implements ProxyContext {
       new ConnectCheckServer(this.context, app, stream);
     } else if (inbound.workload.selector.is === "agent")
       this.#enterGateway(stream, inbound.at.port.appPort, callerOf(arrival, stream).identity);
+    else if (arrival.is === "plain" && !isInspected && mayBeSidecar(this, inbound, arrival, stream))
+      detectSidecar(this, inbound, arrival, stream, (inspected, found) =>
+        this.#acceptInbound(inspected, found, true),
+      );
     else if (violatesStrictMtls(callerOf(arrival, stream), inbound.at.port)) {
       this.refuse(stream, "plaintext_to_strict", {
         ...deniedAt(inbound),

@@ -83,6 +83,7 @@ export function makeDataPath(context: ThreadContext) {
         onVerifying: () => loop.yieldSoon(),
         requestKeys: (url) => send({ type: "request_keys", url }),
       },
+      terminateMeshTls: core.meshTls.terminate,
       isLocalAddress: (address) => isLocalAddress(loop, address),
       hasUnaccepted: (listener) => hasUnaccepted(loop, listener),
       ownerOf: (from, to, isUdp) => ownerOf(loop, from, to, isUdp),

@@ -76,7 +76,7 @@ function makeAcceptors(path: DataPath, datagrams: ThreadUdp): Acceptors {
       return target && plane.view?.snapshot.workloads[target.workload]?.identity;
     },
     namelessAlpn: MESH_ALPN_HBONE,
-    soleIdentity: () => plane.view?.soleIdentity,
+    defaultIdentity: () => plane.view?.defaultIdentity,
   };
 }
 

@@ -328,8 +328,8 @@ function declarationOf(rule: ResourceDocument): WorkloadSpec {
     hosts: [],
     serviceAccount,
     process: { cgroups: [] },
-    services: services.map(({ name, ports }) => ({
-      name,
+    services: services.map(({ ports, ...service }) => ({
+      ...service,
       ports: ports.map(({ taskPort: _, ...port }) => port),
     })),
   };
@@ -350,7 +350,7 @@ function servicesOf(
       );
       return [];
     });
-    return ports.length === 0 ? [] : { name: service.name, ports };
+    return ports.length === 0 ? [] : { ...service, ports };
   });
 }
 

@@ -117,7 +117,6 @@ function meshAccepts(clientKeys: Keys, keys: Keys, trustBundle: string[]): Promi
       onVerified() {},
       identityFor: () => identity,
       namelessAlpn: "h2",
-      soleIdentity: () => identity,
     },
     keys,
   );

@@ -1,6 +1,6 @@
 // Schema of the `services` field of Workload and TaskWorkload. The two differ only in how they name
 // the app's port.
-import type * as z from "zod";
+import * as z from "zod";
 import { isUdpPort } from "#agent/api/schema/port-protocol.ts";
 import { across, dnsLabel, fields, list, port } from "#agent/api/schema/schema-parts.ts";
 
@@ -8,6 +8,12 @@ interface ServicePort {
   readonly port: number;
   readonly name?: string | undefined;
   readonly protocol?: string | undefined;
+}
+
+interface Service {
+  readonly name: string;
+  readonly ports: readonly ServicePort[];
+  readonly export?: boolean | undefined;
 }
 
 export const servicePortNumber = port.describe("Port that clients connect to.");
@@ -36,14 +42,22 @@ export function servicesWith<Port extends ServicePort, More extends z.ZodRawShap
     ports: ports.describe(
       "Ports of the service that this workload backs. The same number may be used for both TCP and UDP, as for DNS.",
     ),
+    export: z
+      .boolean()
+      .optional()
+      .describe(
+        "Lets the pods of an Istio mesh call this workload as NAME.NAMESPACE.mesh. Its TCP ports accept the mTLS of ztunnel and of sidecars, and each cluster that exports the namespace gets a ServiceEntry. See docs/tasks/istio-export.md. Default false.",
+      ),
     ...more,
   });
   return list(service).check(
     across((all, report) => {
-      const services = all as readonly { readonly name: string }[];
+      const services = all as readonly Service[];
       services.forEach((s, i) => {
         if (services.findIndex((t) => t.name === s.name) !== i)
           report(`is declared twice: \`${s.name}\``, i, "name");
+        if (s.export === true && s.ports.every(isUdpPort))
+          report("needs a TCP port, because Istio carries no UDP", i, "export");
       });
     }),
   );

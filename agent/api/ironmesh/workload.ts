@@ -222,6 +222,16 @@ export const workloadSpec = fields({
     .optional()
     .describe("Load-balancing weight among the endpoints of its services. Default 1."),
 }).check(
+  across(({ services = [], process: served }, report) => {
+    for (const [i, service] of services.entries()) {
+      if (service.export !== true) continue;
+      const path = ["services", i, "export"];
+      if (served.agent === true)
+        report("is not allowed for a gateway: export the services behind it", ...path);
+      else if (service.headless === true)
+        report("needs a virtual IP: export a second service that is not headless", ...path);
+    }
+  }),
   across(({ publicAddress, hosts, hostSelector, process: served, workloadApi: api }, report) => {
     if (hosts === undefined && hostSelector === undefined)
       report("is missing: name the hosts it runs on, or write a `hostSelector`", "hosts");

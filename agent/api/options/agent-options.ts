@@ -199,7 +199,7 @@ export const AGENT_OPTIONS = {
   },
   shutdownDelayMs: {
     flags: "--shutdown-delay <duration>",
-    help: "time that the agent keeps accepting after SIGTERM, while /healthz/ready fails (default: 7s on a gateway, otherwise 0s)",
+    help: "time that the agent keeps accepting after SIGTERM, while /healthz/ready fails (default: 7s on a gateway or with exported services, otherwise 0s)",
     type: duration("0s", "1h"),
   },
   /** A limit cuts long streams, and frees that process's memory. */

@@ -253,6 +253,20 @@ export interface MeshPeer {
   readonly tls?: TlsParameters | undefined;
 }
 
+/**
+ * Terminates mTLS on an accepted connection, as the identity `as`. `hello` holds all bytes that
+ * `transport` has delivered. The client gets exactly one call, and an established stream has `mesh`.
+ */
+export type TerminateMeshTls = (
+  transport: Stream,
+  hello: Uint8Array,
+  settings: { readonly as: string; readonly alpn: string },
+  client: {
+    onEstablished(stream: Stream, certificate: undefined, isResumed: boolean): void;
+    refused(reason: MeshRefusal | "certificate_unavailable"): void;
+  },
+) => void;
+
 /** The creator of a local socket (sock_diag(7)). */
 export interface SocketOwner {
   readonly uid: number;
@@ -276,7 +290,6 @@ export type MeshRefusal =
   /** Another CA issued an identity outside the `trustedNamespaces` of all KubernetesClusters. */
   | "untrusted_namespace"
   | "no_server_name"
-  | "ambiguous_identity"
   | "unknown_server_name"
   | "no_alpn"
   /** The handshake waited too long in the queue. */

@@ -151,11 +151,15 @@ export class GossipPool implements Subsystem {
   }
 
   /** Announces to the other members that they should stop sending traffic. */
+  leave(): void {
+    this.#session?.leave();
+  }
+
   stop(): void {
     this.#hasLeft = true;
     this.#hosts.stop();
     this.#crossNetworkHosts.stop();
-    this.#session?.leave();
+    this.leave();
   }
 
   /** Call it after the drain. */

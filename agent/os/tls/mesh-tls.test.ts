@@ -73,8 +73,6 @@ interface Server {
   /** Number of handshakes, and of those that were resumed. */
   proven: number;
   resumed: number;
-  /** The host's only workload identity, used for clients without SNI. */
-  sole: string | undefined;
   setKeys(keys: MeshKeys): void;
   setRevoked(ids: readonly string[]): void;
   setTrustedNamespaces(namespaces: readonly string[]): void;
@@ -112,7 +110,6 @@ function serve(
     accepted,
     proven: 0,
     resumed: 0,
-    sole: undefined,
     setKeys: (keys) => void mesh.setKeys(keys),
     setRevoked: (ids) => mesh.setRevoked(ids),
     setTrustedNamespaces: (namespaces) => mesh.setTrustedNamespaces(namespaces),
@@ -133,7 +130,6 @@ function serve(
       },
       identityFor: (name) => (name === NAME ? B : undefined),
       namelessAlpn: "h2",
-      soleIdentity: () => server.sole,
     },
     key,
   );
@@ -481,9 +477,8 @@ test("a client without a certificate is refused", async () => {
   expect(refused).toEqual(["no_certificate"]);
 });
 
-test("an HBONE client without SNI is served by the host's only identity", async () => {
+test("an HBONE client without SNI is served by the listener's default identity", async () => {
   const server = serve();
-  server.sole = B;
   await new Promise<void>((resolve, reject) => {
     const options = { ...ours(), servername: "", ALPNProtocols: ["h2"] };
     const socket = tls.connect({
@@ -505,16 +500,6 @@ test("an HBONE client without SNI is served by the host's only identity", async 
     tls: { version: "TLSv1.3", cipher: expect.stringMatching(/^TLS_/) },
   });
   server.stop();
-});
-
-test("an HBONE client without SNI is rejected if there are several identities or the certificate is another's", async () => {
-  for (const sole of [undefined, A]) {
-    const refused = await refusedBy((server) => {
-      server.sole = sole;
-      return plainTls(server.port, { ...ours(), servername: "", ALPNProtocols: ["h2"] });
-    });
-    expect(refused).toEqual(["ambiguous_identity"]);
-  }
 });
 
 test("a mesh client without SNI is rejected", async () => {

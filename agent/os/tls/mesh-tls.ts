@@ -16,6 +16,7 @@ import {
   type MeshTarget,
   type Stream,
   type StreamHandler,
+  type TerminateMeshTls,
 } from "#agent/base/net/net.ts";
 import { isRevoked } from "#agent/base/net/revoked-serials.ts";
 import { ok } from "#agent/base/result.ts";
@@ -25,12 +26,12 @@ import { isReservedFd } from "#agent/os/sys/reserved-fds.ts";
 import { BlackHoles } from "#agent/os/tcp/path-mtu.ts";
 import { connectFrom } from "#agent/os/tcp/privileged-port.ts";
 import { OwnSources } from "#agent/os/tcp/source-address.ts";
-import { type HandshakeQueue, type HandshakeWaiter, handshakeQueueOf } from "./accept-queue.ts";
+import { type HandshakeQueue, handshakeQueueOf } from "./accept-queue.ts";
 import { ChainExpiries } from "./chain-expiry.ts";
 import { DialQueue } from "./dial-queue.ts";
 import { chainRefusal, claimedIdentity, peerIdentity } from "./mesh-certificate.ts";
 import { allowsResumption, SESSIONS_MAX } from "./session-cache.ts";
-import { tlsRuntime } from "./tls-runtime.ts";
+import { acceptTls, tlsRuntime } from "./tls-runtime.ts";
 import {
   type Dialling,
   HANDLERS,
@@ -40,6 +41,7 @@ import {
   tlsParametersOf,
 } from "./tls-stream.ts";
 import type { ConnectOptions, RawListener, TlsRuntime } from "./types.ts";
+import type { TcpStream } from "#agent/os/tcp/tcp-stream.ts";
 
 /** A certificate chain and its key, PEM; replaced as a whole. */
 export interface MeshIdentityKey {
@@ -72,13 +74,17 @@ export interface MeshAcceptor {
    * SPIFFE ID of the local workload that a server name targets. Undefined rejects the handshake.
    */
   identityFor(serverName: string): string | undefined;
-  /**
-   * Clients with this ALPN may omit SNI (ztunnel sends none), provided that all possible targets
-   * have the same identity.
-   */
+  /** Clients with this ALPN may omit SNI, as ztunnel does. */
   readonly namelessAlpn: string;
-  /** That identity, or undefined if there are none or several. */
-  soleIdentity(): string | undefined;
+}
+
+/** An accepted connection during its handshake. */
+interface Unverified {
+  readonly stream: TlsStream;
+  /** Must reset the stream. */
+  readonly onOverload: () => void;
+  /** Called when the handshake is done, or the connection is gone. */
+  readonly onOver?: () => void;
 }
 
 type Context = { readonly context: unknown };
@@ -103,7 +109,7 @@ export class MeshTls {
   readonly #alpn: Buffer;
   readonly #alpns: readonly string[];
   /** Accepted connections that are not verified yet, by address. */
-  readonly #unverified: FairSet<TlsStream>;
+  readonly #unverified: FairSet<Unverified>;
   /** Open connections in both directions. */
   readonly #verified = new Set<TlsStream>();
   #revoked: ReadonlySet<string> = new Set();
@@ -179,7 +185,7 @@ export class MeshTls {
     );
     if (isCompromised) {
       this.#trustedGeneration = this.#generation;
-      for (const stream of [...this.#unverified.all()]) stream.reset();
+      for (const { stream } of [...this.#unverified.all()]) stream.reset();
       this.#resetWhere(() => true);
     }
     return new Set(renewed.map(([identity]) => identity));
@@ -219,10 +225,7 @@ export class MeshTls {
     return tls.createSecureContext(options) as unknown as Context;
   }
 
-  /**
-   * Takes ownership of the listening socket `fd`. `fallback` is presented to clients without SNI,
-   * which are then rejected unless it is the acceptor's only identity.
-   */
+  /** Takes ownership of the listening socket `fd`. `fallback` is presented to clients without SNI. */
   listen(fd: number, acceptor: MeshAcceptor, fallback: MeshIdentityKey): RawListener {
     return this.#runtime.listen({
       fd,
@@ -243,16 +246,9 @@ export class MeshTls {
           const stream = new TlsStream(this.#loop, this.#view, IGNORE);
           socket.data = stream;
           stream.opened(socket);
-          if (isReservedFd(socket.fd)) return refuseHandshake(stream, acceptor);
-          const waiter = this.#accepting(stream, acceptor);
-          const { caller } = waiter;
-          const admission = this.#unverified.admit(caller, () => true);
-          if (typeof admission === "object") refuseHandshake(admission.evict, acceptor);
-          this.#unverified.add(caller, stream);
-          stream.limitHandshake(HANDSHAKE_TIMEOUT_MS, () =>
-            this.#unverified.delete(caller, stream),
-          );
-          if (!this.#handshakeQueue.request(waiter)) socket.pause();
+          const onOverload = () => refuseHandshake(stream, acceptor);
+          if (isReservedFd(socket.fd)) onOverload();
+          else if (!this.#admit({ stream, onOverload }, () => stream.beginHandshake())) socket.pause();
         },
         handshake: (socket: RawSocket, _done: boolean, error: Error | null) =>
           this.#accepted(socket, error, acceptor, fallback.identity),
@@ -260,14 +256,74 @@ export class MeshTls {
     });
   }
 
-  #accepting(stream: TlsStream, acceptor: MeshAcceptor): HandshakeWaiter {
-    return {
-      caller: networkOf(stream.peerAddress),
+  /** Applies the limits of handshakes. Returns false if the queue calls `beginHandshake` later. */
+  #admit(unverified: Unverified, beginHandshake: () => boolean): boolean {
+    const caller = networkOf(unverified.stream.peerAddress);
+    const admission = this.#unverified.admit(caller, () => true);
+    if (typeof admission === "object") admission.evict.onOverload();
+    this.#unverified.add(caller, unverified);
+    unverified.stream.limitHandshake(HANDSHAKE_TIMEOUT_MS, () => {
+      this.#unverified.delete(caller, unverified);
+      unverified.onOver?.();
+    });
+    return this.#handshakeQueue.request({
+      caller,
       handshakeSteps: 2, // the ClientHello, then the client's certificate
-      beginHandshake: () => stream.beginHandshake(),
-      refuseHandshake: () => refuseHandshake(stream, acceptor),
-    };
+      beginHandshake,
+      refuseHandshake: unverified.onOverload,
+    });
   }
+
+  /** Verifies and limits the client like one of the mesh port. `transport` must be a TcpStream. */
+  readonly terminate: TerminateMeshTls = (transport, hello, { as, alpn }, client) => {
+    const secureContext = this.#contexts.get(as)?.context;
+    if (secureContext === undefined) {
+      client.refused("certificate_unavailable");
+      return;
+    }
+    const stream = new TlsStream(this.#loop, this.#view, IGNORE, "external");
+    stream.peerAddress = transport.peerAddress;
+    stream.peerPort = transport.peerPort;
+    const fd = (transport as TcpStream).handOff();
+    let hasBegun = false;
+    let refusal: MeshRefusal = "tls_error";
+    const refuse = (reason: MeshRefusal): void => {
+      refusal = reason;
+      stream.reset();
+    };
+    const onOver = (): void => {
+      if (!hasBegun) this.#loop.closeLater(fd);
+      if (!stream.isOpen) client.refused(refusal);
+    };
+    const handshake = (socket: RawSocket, isDone: boolean, error: Error | null): void => {
+      if (stream.isOpen || stream.isGone) return; // a repeated handshake event
+      const acceptor = { identityFor: () => as, namelessAlpn: alpn };
+      const peer = isDone ? this.#verify(socket, error, acceptor, as, [alpn]) : "tls_error";
+      if (typeof peer === "string") {
+        refuse(peer);
+        return;
+      }
+      this.#open(socket, peer);
+      stream.handshakeDone();
+      client.onEstablished(stream, undefined, socket.isSessionReused());
+    };
+    const begin = (): boolean => {
+      if (stream.isGone) return false;
+      hasBegun = true;
+      const ALPNProtocols = wireAlpn([alpn]);
+      acceptTls(this.#loop, {
+        fd,
+        data: stream,
+        received: hello,
+        timeoutMs: HANDSHAKE_TIMEOUT_MS,
+        tls: { secureContext, requestCert: true, rejectUnauthorized: false, ALPNProtocols },
+        socket: { ...HANDLERS, open: (socket) => stream.opened(socket), handshake },
+      });
+      this.#loop.yieldSoon();
+      return true;
+    };
+    if (this.#admit({ stream, onOver, onOverload: () => refuse("overloaded") }, begin)) begin();
+  };
 
   #serve(name: string, acceptor: MeshAcceptor): unknown {
     const identity = acceptor.identityFor(name);
@@ -308,8 +364,9 @@ export class MeshTls {
   #verify(
     socket: RawSocket,
     error: Error | null,
-    acceptor: MeshAcceptor,
+    acceptor: Pick<MeshAcceptor, "identityFor" | "namelessAlpn">,
     fallback: string,
+    alpns = this.#alpns,
   ): MeshPeer | MeshRefusal {
     const certificate = socket.getPeerX509Certificate();
     const refusal = chainRefusal(error);
@@ -317,9 +374,8 @@ export class MeshTls {
     if (refusal !== undefined) return refusal;
     const serverName = socket.getServername?.() ?? "";
     const alpn = socket.alpnProtocol;
-    const nameless = serverName === "" ? namelessRefusal(alpn, acceptor, fallback) : undefined;
-    if (nameless !== undefined) return nameless;
-    if (typeof alpn !== "string" || !this.#alpns.includes(alpn)) return "no_alpn";
+    if (serverName === "" && alpn !== acceptor.namelessAlpn) return "no_server_name";
+    if (typeof alpn !== "string" || !alpns.includes(alpn)) return "no_alpn";
     if (certificate === undefined) return "no_certificate";
     if (this.#isExpired(socket, certificate)) return "expired";
     if (this.#isRevoked(socket, certificate)) return "revoked";
@@ -544,16 +600,6 @@ function refuseHandshake(stream: TlsStream, acceptor: MeshAcceptor): void {
   acceptor.onRefused("overloaded");
   acceptor.onRefusedPeer("overloaded", stream.peerAddress, "");
   stream.reset();
-}
-
-/** Checks a client without SNI, which was presented `fallback`. */
-function namelessRefusal(
-  alpn: string | false | null,
-  { namelessAlpn, soleIdentity }: MeshAcceptor,
-  fallback: string,
-): MeshRefusal | undefined {
-  if (alpn !== namelessAlpn) return "no_server_name";
-  return soleIdentity() === fallback ? undefined : "ambiguous_identity";
 }
 
 /**

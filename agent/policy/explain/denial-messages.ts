@@ -383,14 +383,6 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     },
   ],
   [
-    "ambiguous_identity",
-    {
-      reason:
-        "an HBONE peer sent no server name, and this host's workloads have several identities, so no certificate could be chosen",
-      hint: "have the peer send the server name of the workload's port as SNI (/usr/share/doc/ironmesh/docs/tasks/traffic.md, HBONE), or give the workload its own host or account",
-    },
-  ],
-  [
     "authority_invalid",
     {
       reason: "an HBONE peer requested a destination that is not an IP address and port",
@@ -400,8 +392,8 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
   [
     "identity_mismatch",
     {
-      reason: "an HBONE peer connected to one workload and requested a port of another",
-      hint: "open a separate connection to that workload, with its server name as SNI (/usr/share/doc/ironmesh/docs/tasks/traffic.md, HBONE)",
+      reason: "an HBONE peer requested a port of another identity than the one that it verified",
+      hint: "set `export: true` on the port's service (/usr/share/doc/ironmesh/docs/tasks/istio-export.md), or have the peer send the port's server name as SNI",
     },
   ],
   [

@@ -11,6 +11,7 @@ import type { SeriesTable } from "#agent/observe/metrics/series.ts";
 import type { JwtVerifierDeps } from "#agent/policy/jwt/verifier.ts";
 import type { Http2Deps } from "#agent/protocol/http2/thread-state.ts";
 import type { KeyedBuckets } from "#agent/resilience/keyed-buckets.ts";
+import type { TerminateMeshTls } from "#agent/base/net/net.ts";
 
 /** Dependencies for verifying end users' JWTs. */
 export interface TokenDeps extends Pick<JwtVerifierDeps, "digest" | "verify" | "onVerifying"> {
@@ -23,6 +24,7 @@ export interface TokenDeps extends Pick<JwtVerifierDeps, "digest" | "verify" | "
 
 export interface DataPlaneDeps {
   readonly network: Network;
+  readonly terminateMeshTls: TerminateMeshTls;
   /** State shared by the thread's HTTP/2 connections. */
   readonly http2: Http2Deps;
   readonly clock: Clock;

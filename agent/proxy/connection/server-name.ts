@@ -26,6 +26,8 @@ export interface SniOptions {
   readonly isNeeded: boolean;
   /** Replaces helloTimeoutMs. */
   readonly timeoutMs?: number;
+  /** A client that half-closes without a byte gets `not_tls`. Default: it is closed. */
+  readonly mayServerSpeakFirst?: boolean;
 }
 
 /**
@@ -52,6 +54,7 @@ export function readServerName(
 
 class SniReader extends FirstBytes {
   readonly #onSni: OnSni;
+  readonly #mayServerSpeakFirst: boolean;
   #bufferedBytes = 0;
   /** Number of bytes needed before it is worth parsing again. */
   #wantedBytes = 0;
@@ -59,7 +62,7 @@ class SniReader extends FirstBytes {
   constructor(
     stream: Stream,
     context: ThreadContext,
-    { destinationKey, isNeeded, timeoutMs }: SniOptions,
+    { destinationKey, isNeeded, timeoutMs, mayServerSpeakFirst = false }: SniOptions,
     onSni: OnSni,
   ) {
     const { helloTimeoutMs, detectTimeoutMs } = context.config;
@@ -70,6 +73,11 @@ class SniReader extends FirstBytes {
       isNeeded ? (timeoutMs ?? helloTimeoutMs) : detectTimeoutMs,
     );
     this.#onSni = onSni;
+    this.#mayServerSpeakFirst = mayServerSpeakFirst;
+  }
+
+  protected override get mayServerSpeakFirst(): boolean {
+    return this.#mayServerSpeakFirst;
   }
 
   protected override inspect(bytes: Uint8Array, start: number, end: number): void {

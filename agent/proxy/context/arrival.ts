@@ -25,11 +25,11 @@ export type Arrival =
       readonly at: string | undefined;
     }
   /**
-   * An authenticated HBONE tunnel to an address. `as` is the identity presented to the peer; the
-   * tunnel may reach only that identity's ports.
+   * An authenticated HBONE tunnel to an address, or a sidecar's mTLS to an app's port. It may reach
+   * only ports of the identity `as`.
    */
   | {
-      readonly is: "tunnel";
+      readonly is: "tunnel" | "sidecar";
       readonly address: string;
       readonly port: number;
       readonly as: string | undefined;
@@ -88,10 +88,9 @@ export function inboundFor(view: MeshView, arrival: Arrival): Inbound | undefine
       : view.tables.inboundAt(arrival.address, arrival.port);
   const workload = at === undefined ? undefined : view.snapshot.workloads[at.workload];
   if (at === undefined || workload === undefined) return undefined;
-  if (arrival.is === "tunnel") {
-    if (!isAt(view, at, arrival.address)) return undefined;
-    if (arrival.as !== undefined && arrival.as !== workload.identity) return undefined;
-  }
+  if (arrival.is === "tunnel" && !isAt(view, at, arrival.address)) return undefined;
+  if ("as" in arrival && arrival.as !== undefined && arrival.as !== workload.identity)
+    return undefined;
   const reached = reachedPort(at.port, dialledAddress(arrival), at.namedService);
   const isSanitizedByPeer =
     arrival.is === "mesh" && (arrival.alpn === ALPN_HTTP || arrival.alpn === ALPN_HTTP2_APP);

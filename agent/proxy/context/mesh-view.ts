@@ -29,6 +29,7 @@ import { UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts";
 import type { ClusterView } from "#agent/proxy/upstream/view.ts";
 import { RolloutGuard, type VersionCount } from "#agent/resilience/rollout-guard.ts";
 import { clusterView } from "./cluster-view.ts";
+import { hasExportedPort } from "#agent/policy/local-workload.ts";
 
 /**
  * A cluster key that is stable across snapshots. The name alone is not unique: a namespace whose
@@ -143,11 +144,8 @@ export class ClusterCache {
 export class MeshView {
   readonly snapshot: Snapshot;
   readonly tables: Tables;
-  /**
-   * The identity of the local workloads with inbound ports, if they all have the same one.
-   * Otherwise undefined.
-   */
-  readonly soleIdentity: string | undefined;
+  /** The identity that the mesh port presents to a client without SNI, such as ztunnel. */
+  readonly defaultIdentity: string;
   readonly #clusterCache: ClusterCache;
   /** Index of the catch-all workload for processes that no other workload selects. */
   readonly #others: number | undefined;
@@ -166,7 +164,7 @@ export class MeshView {
     this.#clusterCache = clusterCache;
     const others = snapshot.workloads.findIndex(({ selector }) => selector.is === "others");
     this.#others = others < 0 ? undefined : others;
-    this.soleIdentity = onlyOne(snapshot.workloads.filter(({ ports }) => ports.length > 0));
+    this.defaultIdentity = chooseDefaultIdentity(snapshot);
   }
 
   /**
@@ -454,9 +452,12 @@ export function partyOf(
   };
 }
 
-function onlyOne(workloads: readonly { readonly identity: string }[]): string | undefined {
-  const [first] = workloads;
-  return workloads.every(({ identity }) => identity === first?.identity)
-    ? first?.identity
-    : undefined;
+/**
+ * The host stands in for several exported identities, whose ServiceEntries accept it (ADR 187).
+ * Without exports the oldest workload wins, so that a new one does not break its clients.
+ */
+function chooseDefaultIdentity({ workloads, host }: Snapshot): string {
+  const exported = workloads.filter(hasExportedPort);
+  const { identity } = exported[0] ?? workloads.find(({ ports }) => ports.length > 0) ?? host;
+  return exported.every((workload) => workload.identity === identity) ? identity : host.identity;
 }

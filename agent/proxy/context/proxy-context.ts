@@ -76,10 +76,10 @@ export interface TlsClient {
  * Terminates TLS. `hello` holds all bytes that `stream` has delivered so far; `stream` must not be
  * used afterwards.
  */
-export type TerminateTls = (
+export type TerminateTls<Settings = TlsSettings> = (
   stream: Stream,
   hello: Uint8Array,
-  terms: TlsSettings,
+  terms: Settings,
   client: TlsClient,
 ) => void;
 

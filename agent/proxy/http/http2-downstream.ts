@@ -77,11 +77,12 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
   onActive(): void {
     this.#activeMs = this.#context.nowMs();
     this.#await();
-    // A connection to a drained workload is obsolete from its start, and must serve a request first.
+    // A connection may be obsolete from its start. It must serve a request first, because clients
+    // such as ztunnel fail the request for which they connected.
     const isObsolete =
-      (this.#handler.isObsolete === true || this.#hasReachedLimit) && this.#connection.hasRequests;
-    if (isObsolete || this.#context.isDraining || this.#connection.peerExpiry?.isExpiring === true)
-      this.#connection.retire();
+      this.#handler.isObsolete === true || this.#hasReachedLimit || this.#context.isDraining;
+    const { hasRequests, peerExpiry } = this.#connection;
+    if ((isObsolete && hasRequests) || peerExpiry?.isExpiring === true) this.#connection.retire();
   }
 
   get #hasReachedLimit(): boolean {

@@ -1,15 +1,15 @@
 // A client connection during TLS termination. It counts against the connection limit while the
 // handshake runs.
 import type { Stream } from "#agent/base/net/net.ts";
-import type { TlsOffer, TlsSettings } from "#agent/base/net/tls-settings.ts";
+import type { TlsOffer } from "#agent/base/net/tls-settings.ts";
 import { ErrorBoundary } from "#agent/proxy/connection/error-boundary.ts";
 import type { OpenConnection } from "#agent/proxy/connection/open-connections.ts";
 import type { ProxyContext, TerminateTls, TlsClient } from "#agent/proxy/context/proxy-context.ts";
 
-export class Handshake extends ErrorBoundary implements OpenConnection, TlsClient {
+export class Handshake<Settings> extends ErrorBoundary implements OpenConnection, TlsClient {
   openIndex = -1;
-  readonly #settings: TlsSettings;
-  readonly #terminateTls: TerminateTls;
+  readonly #settings: Settings;
+  readonly #terminateTls: TerminateTls<Settings>;
   /** Notified once, unless the client moves to another thread. */
   readonly #client: Omit<TlsClient, "onMoved">;
   #isCut = false;
@@ -18,8 +18,8 @@ export class Handshake extends ErrorBoundary implements OpenConnection, TlsClien
   constructor(
     { context }: ProxyContext,
     transport: Stream,
-    settings: TlsSettings,
-    terminateTls: TerminateTls,
+    settings: Settings,
+    terminateTls: TerminateTls<Settings>,
     client: Omit<TlsClient, "onMoved">,
   ) {
     super(context);

@@ -2,7 +2,7 @@
 // that reach the app.
 import { describe, expect, test } from "bun:test";
 import { CODE, FRAME } from "#agent/protocol/http2/frames/frame.ts";
-import { app, settle } from "#test/support/http/http-conversation.ts";
+import { app, responding, settle } from "#test/support/http/http-conversation.ts";
 import { type Fields, Http2End } from "#test/support/http/http2-end.ts";
 import {
   type FixtureOptions,
@@ -12,6 +12,9 @@ import {
   workload,
 } from "#test/support/mesh/mesh-fixture.ts";
 import { serveHbone } from "./hbone.ts";
+import { STOPPING_SLOT } from "#agent/base/slots.ts";
+import type { InboundPort } from "#agent/policy/local-workload.ts";
+import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
 
 const PEER = "spiffe://cluster.local/ns/shop/sa/cart";
 const APP = "10.0.0.2:8080";
@@ -331,4 +334,83 @@ describe("on an HBONE connection", () => {
     expect(apps[0]?.text).toBe("still");
     expect(apps[0]?.closed).toBeUndefined();
   });
+});
+
+describe("HBONE without SNI to a host with several identities", () => {
+  const HOST = "spiffe://mesh/ns/ironmesh-system/sa/host.10.0.0.2";
+  const OTHER = "spiffe://mesh/ns/default/sa/other";
+  const EXPORTED = { isExported: true } as const;
+  const OPENED = "HEADERS 1 :status=200";
+
+  /** The other workload is the older one. */
+  function swap(mesh: MeshFixture, server: Partial<InboundPort>, other: Partial<InboundPort>) {
+    const older = serverWith({ appPort: 9090, ...other }, { name: "other", identity: OTHER });
+    mesh.swapServer({ workloads: [...older.workloads, ...serverWith(server).workloads] });
+    return mesh;
+  }
+
+  test.each([
+    ["the oldest identity without exports", {}, {}, OTHER],
+    ["the only exported identity", EXPORTED, {}, SERVER_ID],
+    ["the host for several exported identities", EXPORTED, EXPORTED, HOST],
+  ])("presents %s", (_, server, other, identity) => {
+    expect(swap(opaqueMesh(), server, other).server.plane.view?.defaultIdentity).toBe(identity);
+  });
+
+  test("reaches only exported ports under the host's identity", () => {
+    const connect = (server: Partial<InboundPort>) =>
+      connectFrames(swap(opaqueMesh(), server, EXPORTED), connecting(APP), HOST);
+    expect(connect(EXPORTED)).toEqual([OPENED]);
+    expect(connect({})).toEqual(declined(400));
+  });
+
+  test("reaches a second exported identity on an older connection, unless SNI named the first", () => {
+    const mesh = swap(opaqueMesh(), {}, EXPORTED);
+    const peers = ["", "9090.server.other.default.ironmesh"].map((sni) => peerOf(mesh, OTHER, sni));
+    swap(mesh, EXPORTED, EXPORTED);
+    for (const peer of peers) peer.headers(1, connecting(APP), false);
+    settle(mesh);
+    expect(peers.map((peer) => peer.take())).toEqual([[OPENED], declined(400)]);
+  });
+
+  test("reconnects when another identity replaces the one that it verified", () => {
+    const mesh = swap(opaqueMesh(), {}, EXPORTED);
+    const peer = peerOf(mesh, OTHER);
+    peer.headers(1, connecting(APP), false);
+    swap(mesh, EXPORTED, {});
+    settle(mesh);
+    const frames = peer.take();
+    expect(frames).toContain("HEADERS 1 :status=400 END");
+    expect(frames.join()).toContain("GOAWAY");
+  });
+});
+
+test("a tunnel does not bypass the TLS that the agent terminates for a port", () => {
+  const mesh = new MeshFixture();
+  mesh.swapServer(serverWith({ endsTls: {} as TlsSettings }));
+  expect(connectFrames(mesh)).toEqual(declined(401));
+});
+
+test("an exported port detects HTTP, and announces the close during the shutdown delay", () => {
+  const mesh = new MeshFixture();
+  mesh.swapServer(serverWith({ protocol: "auto", isExported: true }));
+  app(mesh, responding(() => "HTTP/1.1 204 No Content\r\n\r\n"));
+  const peer = peerOf(mesh);
+  peer.headers(1, connecting(APP), false);
+  const request = (): string => {
+    peer.data(1, "GET / HTTP/1.1\r\nhost: server\r\n\r\n");
+    settle(mesh);
+    return peer.take().join();
+  };
+  expect(request()).not.toContain("connection: close");
+  mesh.server.slots.write(STOPPING_SLOT, 1);
+  expect(request()).toContain("connection: close");
+});
+
+test("a connection that arrives during an upgrade gets its first tunnel before the GOAWAY", () => {
+  const mesh = new MeshFixture();
+  mesh.server.plane.handOver(60_000);
+  const frames = connectFrames(mesh);
+  expect(frames).toContain("HEADERS 1 :status=200");
+  expect(frames.join()).toContain("GOAWAY");
 });

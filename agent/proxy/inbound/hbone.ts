@@ -1,17 +1,20 @@
 // HBONE server, compatible with Istio's ztunnel: mTLS with ALPN `h2`, and one CONNECT per TCP
 // connection, whose authority is an address and port of this host. Each tunnel counts as a
 // connection of the peer that TLS authenticated. On a port declared as HTTP the bytes are parsed as
-// HTTP, so policies, limits, metrics and logs apply per request. On other ports they are opaque.
+// HTTP, so policies, limits, metrics and logs apply per request. An exported port without a protocol
+// detects it. On other ports the bytes are opaque.
 // The CONNECT headers that describe the client (baggage, forwarded) are ignored (ADR 30).
 import { isIpv6Text, parseIpv4 } from "#agent/base/net/ip-text.ts";
 import type { MeshPeer, OriginalDestination, Stream } from "#agent/base/net/net.ts";
 import { TunnelServer } from "#agent/protocol/http2/pools/hbone-server.ts";
 import type { AcceptedTunnel } from "#agent/protocol/http2/pools/hbone-stream.ts";
-import { type Arrival, inboundFor } from "#agent/proxy/context/arrival.ts";
+import { type Arrival, type Inbound, inboundFor } from "#agent/proxy/context/arrival.ts";
 import type { ProxyContext, RefusalReason } from "#agent/proxy/context/proxy-context.ts";
 import { Http2Downstream } from "#agent/proxy/http/http2-downstream.ts";
-import { serveInboundHttp } from "./inbound.ts";
-import { relayInboundTcp, relayInboundTls } from "./tcp.ts";
+import { serveInbound } from "./inbound.ts";
+import { relayInboundTcp } from "./tcp.ts";
+import type { InboundPort } from "#agent/policy/local-workload.ts";
+import type { MeshView } from "#agent/proxy/context/mesh-view.ts";
 
 const BAD_REQUEST = 400;
 /** The status that ztunnel uses for a policy denial. */
@@ -19,17 +22,24 @@ const UNAUTHORIZED = 401;
 const NOT_FOUND = 404;
 const UNAVAILABLE = 503;
 const NO_DESTINATION = { address: "", port: 0 };
-/** Each tunnel is authorized separately, so there is nothing to refresh. */
-const NO_HANDLER = { refresh() {} };
 
 /**
  * Serves an admitted and authenticated connection. `peer.as` is the identity that was presented to
  * the peer.
  */
 export function serveHbone(proxy: ProxyContext, stream: Stream, peer: MeshPeer): void {
+  const handler = {
+    refresh() {}, // each tunnel is authorized separately
+    /** Envoy pools by address, so it must reconnect to see another identity. */
+    get isObsolete(): boolean {
+      const { view } = proxy;
+      if (view === undefined || peer.serverName !== "") return false;
+      return peer.as !== view.defaultIdentity && !reachesAllExports(view, peer);
+    },
+  };
   new Http2Downstream(
     stream,
-    NO_HANDLER,
+    handler,
     proxy.context,
     () => {},
     (events) =>
@@ -52,15 +62,13 @@ function serveTunnel(proxy: ProxyContext, tunnel: AcceptedTunnel, peer: MeshPeer
     return;
   }
   const inbound = proxy.view && inboundFor(proxy.view, { is: "tunnel", ...to, as: undefined });
-  const arrival: Arrival = { is: "tunnel", ...to, as: peer.as };
+  const arrival: Arrival = { is: "tunnel", ...to, as: inbound?.workload.identity };
   if (inbound === undefined) refuse(NOT_FOUND, "not_declared", to);
-  else if (inbound.workload.identity !== peer.as) refuse(BAD_REQUEST, "identity_mismatch", to);
-  else if (inbound.at.port.isTls === true) {
-    tunnel.open(); // policy may need the SNI, which the client sends only once the tunnel is open
-    relayInboundTls(proxy, inbound, arrival, caller, tunnel);
-  } else if (inbound.at.port.protocol === "http") {
-    tunnel.open(); // each request gets its own response
-    serveInboundHttp(proxy, inbound, arrival, caller, tunnel);
+  else if (!mayReach(inbound, peer)) refuse(BAD_REQUEST, "identity_mismatch", to);
+  else if (inbound.at.port.endsTls !== undefined) refuse(UNAUTHORIZED, "tls_by_mesh", to);
+  else if (isInspected(inbound.at.port)) {
+    tunnel.open(); // policy needs the SNI or a request, which the client sends only afterwards
+    serveInbound(proxy, inbound, arrival, tunnel);
   } else {
     tunnel.refusal = UNAUTHORIZED;
     relayInboundTcp(proxy, inbound, arrival, caller, tunnel, {
@@ -68,6 +76,18 @@ function serveTunnel(proxy: ProxyContext, tunnel: AcceptedTunnel, peer: MeshPeer
     });
     tunnel.refusal = UNAVAILABLE; // in case the app is not listening
   }
+}
+
+const isInspected = ({ isTls, protocol, isExported }: InboundPort): boolean =>
+  isTls === true || protocol === "http" || (protocol === "auto" && isExported === true);
+
+const mayReach = ({ view, workload, at }: Inbound, peer: MeshPeer): boolean =>
+  workload.identity === peer.as || (at.port.isExported === true && reachesAllExports(view, peer));
+
+/** True if the peer has verified the host's identity, or would on a new connection (ADR 187). */
+function reachesAllExports({ snapshot, defaultIdentity }: MeshView, peer: MeshPeer): boolean {
+  const { identity } = snapshot.host;
+  return peer.serverName === "" && (peer.as === identity || defaultIdentity === identity);
 }
 
 /** Parses an IP address and port in URI syntax. */

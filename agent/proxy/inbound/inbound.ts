@@ -41,6 +41,7 @@ import {
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import { relayInboundTcp, relayInboundTls } from "./tcp.ts";
 import { terminateInboundTls } from "./tls.ts";
+import { STOPPING_SLOT } from "#agent/base/slots.ts";
 
 export function serveInbound(
   proxy: ProxyContext,
@@ -90,7 +91,7 @@ function protocolAt(
   return isSanitizedByPeer === true ? "http" : "opaque"; // the client's agent has already detected the protocol
 }
 
-export function serveInboundHttp(
+function serveInboundHttp(
   proxy: ProxyContext,
   inbound: Inbound,
   arrival: Arrival,
@@ -206,9 +207,15 @@ class InboundHandler implements RequestHandler {
   /** True if the port is gone, or its new connections are not parsed as HTTP. */
   get isObsolete(): boolean {
     // A client without an agent must reconnect to reach another host.
-    if (this.#inbound.workload.isDrained && this.#inbound.isSanitizedByPeer !== true) return true;
+    if (this.#inbound.isSanitizedByPeer !== true && this.#isLeaving) return true;
     const { protocol } = this.#inbound.at.port;
     return this.#filters === undefined || (protocol !== "http" && protocol !== "auto");
+  }
+
+  get #isLeaving(): boolean {
+    const { workload, at } = this.#inbound;
+    if (workload.isDrained) return true;
+    return at.port.isExported === true && this.#proxy.deps.slots.read(STOPPING_SLOT) === 1;
   }
 
   /** A client's agent is left to close its streams, because it resends their requests elsewhere. */

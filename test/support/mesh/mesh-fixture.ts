@@ -341,6 +341,7 @@ export class Host {
           requestKeys: (url) => void this.wantedKeys.push(url),
         },
         hasUnaccepted: () => false,
+        terminateMeshTls: (_stream, _hello, _settings, client) => client.refused("tls_error"),
         isLocalAddress: (one) => options.localAddresses?.includes(one) ?? false,
         ownerOf: (from) => {
           const uid = options.userOf?.(from);
@@ -388,7 +389,7 @@ export class Host {
       accept: (stream) => this.acceptMesh(stream),
       identityOf: (serverName) => {
         const view = this.plane.view;
-        if (serverName === "") return view?.soleIdentity;
+        if (serverName === "") return view?.defaultIdentity;
         const at = view?.tables.inboundByServerName(serverName);
         return at === undefined ? undefined : view?.snapshot.workloads[at.workload]?.identity;
       },

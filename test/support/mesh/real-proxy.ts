@@ -29,6 +29,7 @@ import { snapshot } from "./mesh-fixture.ts";
 
 export interface RealPlane {
   readonly plane: DataPlane;
+  readonly meshTls: MeshTls;
   /**
    * Opens a loopback port whose connections have `original` as their original destination, outbound
    * or inbound. Returns the port.
@@ -96,6 +97,7 @@ export function realPlane(
       requestKeys: () => {},
     },
     hasUnaccepted: () => false,
+    terminateMeshTls: meshTls.terminate,
     isLocalAddress: () => false,
     ownerOf: () => undefined,
     useName: () => {},
@@ -105,6 +107,7 @@ export function realPlane(
   plane.swap(snapshot(host, changes));
   return {
     plane,
+    meshTls,
     listenMesh: (keys) => listenMesh(loop, meshTls, plane, keys),
     listen: (side, original, workload) => {
       const fd = listenTcp(loop, "127.0.0.1", 0);
@@ -135,7 +138,6 @@ function listenMesh(loop: Loop, meshTls: MeshTls, plane: DataPlane, keys: MeshKe
       return target && plane.view?.snapshot.workloads[target.workload]?.identity;
     },
     namelessAlpn: MESH_ALPN_HBONE,
-    soleIdentity: () => undefined,
   };
   const { port } = localEnd(loop, fd.value);
   meshTls.listen(fd.value, acceptor, fallback);

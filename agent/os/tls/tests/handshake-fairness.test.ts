@@ -48,7 +48,6 @@ async function withListener(
     onVerified() {},
     identityFor: () => ACCOUNT,
     namelessAlpn: "h2",
-    soleIdentity: () => undefined,
   };
   await beforeItAccepts?.(port);
   await loop.start();

@@ -47,6 +47,12 @@ export function withIngress(
         `spec.ingress[${i}].tls`,
         `is not used: a PeerAuthentication must set DISABLE for port ${number}, as in Istio`,
       );
+    if (port.endsTls !== undefined && port.isExported === true)
+      deps.problems.warn(
+        sidecar.title,
+        `spec.ingress[${i}].tls`,
+        `rejects the mTLS of pods on the exported port ${number}: export another port`,
+      );
   });
   return [...found.values()].map((port) => {
     const pool = pools.get(port.appPort) ?? inboundConnectionPool;

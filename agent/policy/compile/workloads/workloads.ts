@@ -338,6 +338,7 @@ function inboundPorts(workload: Workload, deps: WorkloadsDeps): InboundPort[] {
     ...(spec.numTrustedProxies === undefined ? {} : { trustedProxies: spec.numTrustedProxies }),
     ...(mayBePublished(spec) ? { isPublished: true } : {}),
     ...(isOpenWhileDown(spec, appPort, spoken.protocol) ? { isOpenWhileDown: true } : {}),
+    ...(spoken.protocol !== "udp" && isExported(spec, appPort) ? { isExported: true } : {}),
     ...mtlsOf(deps.peerAuthentications.resolve(namespace, labels, appPort)),
     services,
   }));
@@ -353,6 +354,11 @@ function mayBePublished(spec: WorkloadSpec): boolean {
   const mayBe = areContainers(selectorOf(spec)) || isRoot || processes.cgroups !== undefined;
   return address !== "loopback" && mayBe;
 }
+
+const isExported = ({ services = [] }: WorkloadSpec, appPort: number): boolean =>
+  services
+    .flatMap((service) => (service.export === true ? service.ports : []))
+    .some((port) => (port.targetPort ?? port.port) === appPort && !isUdpPort(port));
 
 /** All services that share the app's port must set OPEN. */
 function isOpenWhileDown({ services = [] }: WorkloadSpec, appPort: number, protocol: Protocol) {

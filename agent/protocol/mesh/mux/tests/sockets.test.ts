@@ -107,7 +107,6 @@ async function connected() {
       onVerified: () => {},
       identityFor: (name) => (name === NAME ? B : undefined),
       namelessAlpn: "h2",
-      soleIdentity: () => undefined,
     },
     keys.b,
   );
