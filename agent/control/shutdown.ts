@@ -6,13 +6,13 @@ import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { GATEWAY_SHUTDOWN_DELAY_MS } from "#agent/api/session/admin.ts";
 import { sleep, type Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
-import { OPEN_CONNECTIONS_SLOT, STOPPING_SLOT, type Slots } from "#agent/base/slots.ts";
+import { OPEN_CONNECTIONS_SLOT, type Slots, STOPPING_SLOT } from "#agent/base/slots.ts";
 import type { Notifier } from "#agent/os/process/sd-notify.ts";
 import { isUnitStopping } from "#agent/os/process/unit-job.ts";
+import { hasExportedPort } from "#agent/policy/local-workload.ts";
 import type { Subsystems } from "./state/subsystem.ts";
 import type { Components } from "./subsystems.ts";
 import { MOVE_LIMIT_MS } from "./upgrade/relay-moves.ts";
-import { hasExportedPort } from "#agent/policy/local-workload.ts";
 
 export interface ShutdownDeps extends Components {
   readonly subsystems: Subsystems;
@@ -56,7 +56,8 @@ async function delayShutdown(
 ): Promise<void> {
   const { gateways = [], workloads = [] } = control()?.applier.snapshot ?? {};
   const hasExports = workloads.some(hasExportedPort);
-  const delayMs = shutdownDelayMs ?? (gateways.length > 0 || hasExports ? GATEWAY_SHUTDOWN_DELAY_MS : 0);
+  const delayMs =
+    shutdownDelayMs ?? (gateways.length > 0 || hasExports ? GATEWAY_SHUTDOWN_DELAY_MS : 0);
   if (delayMs === 0 || upgrade.isReplaced) return; // an old process has no listeners
   log.info("shutting down after a delay; readiness now fails", { seconds: delayMs / 1_000 });
   systemd.stopping(delayMs + STOP_GRACE_MS);

@@ -152,16 +152,14 @@ function readMessage(fields: Fields): ClientHello {
 }
 
 function readExtensions(extensions: Fields): ClientHello {
-  const seen = new Set<number>();
+  const seen = new Map<number, Fields>();
   let serverName: string | undefined;
   let ticket: Fields | undefined;
-  let protocols: Fields | undefined;
   while (extensions.length > 0) {
     const kind = extensions.number(2);
     const content = extensions.vector(2);
     if (kind === undefined || content === undefined || seen.has(kind)) return MALFORMED;
-    seen.add(kind);
-    if (kind === ALPN) protocols = content.vector(2);
+    seen.set(kind, content);
     if (kind === SESSION_TICKET) ticket = content;
     // RFC 8446 4.2.11: this extension is the last one. Servers try its first identity.
     if (kind === PRE_SHARED_KEY) ticket = content.vector(2)?.vector(2);
@@ -170,7 +168,12 @@ function readExtensions(extensions: Fields): ClientHello {
     if (name === undefined) return MALFORMED;
     if (!ADDRESS.test(name)) serverName = name;
   }
-  return { is: "hello", serverName, ticketKeyName: ticket?.take(KEY_NAME_BYTES)?.text(), ...(hasIstio(protocols) && { offersIstio: true }) };
+  return {
+    is: "hello",
+    serverName,
+    ticketKeyName: ticket?.take(KEY_NAME_BYTES)?.text(),
+    ...(hasIstio(seen.get(ALPN)?.vector(2)) && { offersIstio: true }),
+  };
 }
 
 /** RFC 7301 3.1. The server that terminates TLS rejects a malformed list. */

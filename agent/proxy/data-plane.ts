@@ -28,6 +28,7 @@ import {
   destinationOf,
   type Inbound,
   inboundFor,
+  loggableIdentity,
 } from "./context/arrival.ts";
 import { ClientChanges } from "./context/client-changes.ts";
 import { clusterView, originalView, undeclaredPortView } from "./context/cluster-view.ts";
@@ -46,15 +47,14 @@ import { FilterChains, HTTP_FILTERS } from "./filters/chain.ts";
 import { HttpContext } from "./http/http-context.ts";
 import type { HeadView } from "./http/request/head-view.ts";
 import { serveInbound } from "./inbound/inbound.ts";
+import { detectSidecar, mayBeSidecar } from "./inbound/sidecar.ts";
 import { serveOutbound } from "./outbound/outbound.ts";
 import { ALPN_CONNECT_CHECK } from "./upstream/mesh-alpn.ts";
 import { passThroughView } from "./upstream/pass-through.ts";
 import type { UpstreamCluster } from "./upstream/upstream-cluster.ts";
-import { detectSidecar, mayBeSidecar } from "./inbound/sidecar.ts";
 
 /** Matches server names that are safe to log. */
 const LOGGABLE_NAME = /^[a-zA-Z0-9._-]{1,255}$/;
-const LOGGABLE_IDENTITY = /^[\w.:/-]{1,255}$/;
 const NO_DESTINATION = { address: "", port: 0 };
 /** Maximum number of connection pools to local apps. Adding one more evicts the oldest. */
 const APP_POOLS_MAX = 4_096;
@@ -332,7 +332,7 @@ export class DataPlane implements ProxyContext {
       cause: "connection",
       by: reason,
       ...(inbound === undefined ? unknownTarget : deniedAt(inbound)),
-      caller: { identity: LOGGABLE_IDENTITY.test(claimed) ? claimed : undefined, address },
+      caller: { identity: loggableIdentity(claimed), address },
       request: undefined,
     });
   }

@@ -55,6 +55,8 @@ export function* workloadViolations(
     yield ["spec.services", "add or remove a service name, which resolves on every host"];
   else if (!isSame(headlessOf(old), headlessOf(now)))
     yield ["spec.services", "change `headless`, which adds or removes a name for each host"];
+  if (!isSame(exportedOf(old), exportedOf(now)))
+    yield ["spec.services", "change `export`, which affects all traffic from pods to the hosts"];
   if (!isSame(appPortsOf(old), appPortsOf(now)))
     yield ["spec.services", "add or remove a port of the host (targetPort)"];
   if (!isSame(old.probe, now.probe)) yield* probeViolations(now);
@@ -91,6 +93,9 @@ const namesOf = ({ services = [] }: WorkloadSpec): string[] =>
 
 const headlessOf = ({ services = [] }: WorkloadSpec): string[] =>
   services.flatMap(({ name, headless }) => (headless === true ? name : [])).sort();
+
+const exportedOf = ({ services = [] }: WorkloadSpec): string[] =>
+  services.flatMap((service) => (service.export === true ? service.name : [])).sort();
 
 function appPortsOf({ services = [] }: WorkloadSpec): string[] {
   const ports = services

@@ -1,4 +1,4 @@
-// Makes this server's discovery sources follow the stored clusters. Every server runs one. It reads
+// Makes this server's sources and exports follow the stored clusters. Every server runs one. It reads
 // the committed state, so a staged change starts and deletes nothing before its end.
 
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
@@ -7,11 +7,13 @@ import type { ServerCore } from "#registry/core/core.ts";
 import type { Sources } from "#registry/sources/sources.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import type { ClusterMonitor } from "./cluster-monitor.ts";
+import type { Exports } from "./export/exports.ts";
 import { isConnected, readClusters, type StoredCluster } from "./stored-clusters.ts";
 
 interface ControllerDeps extends ServerCore {
   readonly runningSources: Sources;
   readonly monitor: ClusterMonitor;
+  readonly exports: Exports;
 }
 
 export class ClusterController {
@@ -41,6 +43,7 @@ export class ClusterController {
       const cluster = wanted.get(name);
       if (isSameJson(cluster, this.#applied.get(name))) continue;
       this.#deps.monitor.refresh(clusters);
+      await this.#deps.exports.update(name, cluster);
       await this.#replaceSource(name, cluster);
       if (cluster === undefined) this.#applied.delete(name);
       else this.#applied.set(name, cluster);

@@ -4,15 +4,18 @@ import type { ServerCore } from "#registry/core/core.ts";
 import type { Sources } from "#registry/sources/sources.ts";
 import { ClusterController } from "./cluster-controller.ts";
 import { ClusterMonitor } from "./cluster-monitor.ts";
+import { Exports } from "./export/exports.ts";
 import { clusterRoutes } from "./routes.ts";
 
 export function clustersFeature(core: ServerCore, runningSources: Sources) {
   const monitor = new ClusterMonitor(core);
   core.stack.defer(() => monitor.stop());
-  const controller = new ClusterController({ ...core, runningSources, monitor });
+  const exports = new Exports(core);
+  core.stack.defer(() => exports.stop());
+  const controller = new ClusterController({ ...core, runningSources, monitor, exports });
   core.stack.defer(() => controller.stop());
   return {
-    clusterProblems: () => monitor.problems,
+    clusterProblems: () => [...monitor.problems, ...exports.problems],
     routes: clusterRoutes({ ...core, monitor, controller }),
     start() {
       core.events.on("published", () => void controller.reconcile());

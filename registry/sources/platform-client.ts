@@ -36,8 +36,11 @@ export interface ClientConfig {
 
 export interface Call {
   readonly signal: AbortSignal;
-  /** Sent as JSON by POST; absent: GET. */
+  /** Sent as JSON. */
   readonly body?: unknown;
+  /** Default: POST with a body, otherwise GET. */
+  readonly method?: "PUT" | "PATCH" | "DELETE";
+  readonly contentType?: string;
   /** Idle timeout. Evaluated again after each chunk. */
   silenceMs?(): number;
 }
@@ -81,9 +84,9 @@ export class PlatformClient {
 
   async #send(
     url: URL,
-    { signal, body, silenceMs = () => SILENCE_DEFAULT_MS }: Call,
+    { signal, silenceMs = () => SILENCE_DEFAULT_MS, ...content }: Call,
   ): Promise<PlatformResponse> {
-    const request = this.#requestFor(url, body);
+    const request = this.#requestFor(url, content);
     const end = new AbortController();
     let timer: Timer | undefined;
     const stop = (reason: string): void => {
@@ -125,9 +128,12 @@ export class PlatformClient {
     return { status, headers, chunks: read(response), close };
   }
 
-  #requestFor(url: URL, body: unknown): HttpRequest {
+  #requestFor(
+    url: URL,
+    { body, method, contentType = "application/json" }: Omit<Call, "signal">,
+  ): HttpRequest {
     const { ca, caFile, certFile, keyFile, headers } = this.#config;
-    const type = body === undefined ? {} : { "content-type": "application/json" };
+    const type = body === undefined ? {} : { "content-type": contentType };
     return {
       ...targetOf(url, {
         ...(ca === undefined ? {} : { ca }),
@@ -135,7 +141,7 @@ export class PlatformClient {
         ...(certFile === undefined ? {} : { cert: readBounded(certFile) }),
         ...(keyFile === undefined ? {} : { key: readPrivate(keyFile) }),
       }),
-      method: body === undefined ? "GET" : "POST",
+      method: method ?? (body === undefined ? "GET" : "POST"),
       headers: { accept: "application/json", ...type, ...headers() },
       body: body === undefined ? undefined : JSON.stringify(body),
       keepAlive: true,

@@ -1,7 +1,7 @@
 // Schema of ironmesh.dev/v1 KubernetesCluster. The API server's address and token are not part of
 // it, because every host and every reader receives the resource (ADR 189).
 
-import type * as z from "zod";
+import * as z from "zod";
 import { dnsLabel, fields, list, nonEmpty, nonEmptyList } from "#agent/api/schema/schema-parts.ts";
 import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
 
@@ -42,6 +42,13 @@ export const kubernetesClusterSpec = fields({
       .max(64)
       .describe(
         "The mesh namespaces to export from. The cluster needs namespaces of the same names.",
+      ),
+    addressRange: z
+      .cidrv4("must be an IPv4 range such as `241.1.0.0/16`")
+      .endsWith(".0.0/16", "must be a /16 such as `241.1.0.0/16`")
+      .optional()
+      .describe(
+        "An unused /16 for the services' virtual IPs in the cluster. A change breaks pods that have cached an address. Default: a range between 241.0.0.0 and 254.255.0.0 that is fixed for this mesh.",
       ),
   })
     .optional()

@@ -263,7 +263,7 @@ export type TerminateMeshTls = (
   settings: { readonly as: string; readonly alpn: string },
   client: {
     onEstablished(stream: Stream, certificate: undefined, isResumed: boolean): void;
-    refused(reason: MeshRefusal | "certificate_unavailable"): void;
+    refused(reason: MeshRefusal | "certificate_unavailable", claimedIdentity?: string): void;
   },
 ) => void;
 

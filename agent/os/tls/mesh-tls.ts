@@ -26,6 +26,7 @@ import { isReservedFd } from "#agent/os/sys/reserved-fds.ts";
 import { BlackHoles } from "#agent/os/tcp/path-mtu.ts";
 import { connectFrom } from "#agent/os/tcp/privileged-port.ts";
 import { OwnSources } from "#agent/os/tcp/source-address.ts";
+import type { TcpStream } from "#agent/os/tcp/tcp.ts";
 import { type HandshakeQueue, handshakeQueueOf } from "./accept-queue.ts";
 import { ChainExpiries } from "./chain-expiry.ts";
 import { DialQueue } from "./dial-queue.ts";
@@ -41,7 +42,6 @@ import {
   tlsParametersOf,
 } from "./tls-stream.ts";
 import type { ConnectOptions, RawListener, TlsRuntime } from "./types.ts";
-import type { TcpStream } from "#agent/os/tcp/tcp-stream.ts";
 
 /** A certificate chain and its key, PEM; replaced as a whole. */
 export interface MeshIdentityKey {
@@ -248,7 +248,8 @@ export class MeshTls {
           stream.opened(socket);
           const onOverload = () => refuseHandshake(stream, acceptor);
           if (isReservedFd(socket.fd)) onOverload();
-          else if (!this.#admit({ stream, onOverload }, () => stream.beginHandshake())) socket.pause();
+          else if (!this.#admit({ stream, onOverload }, () => stream.beginHandshake()))
+            socket.pause();
         },
         handshake: (socket: RawSocket, _done: boolean, error: Error | null) =>
           this.#accepted(socket, error, acceptor, fallback.identity),
@@ -293,7 +294,7 @@ export class MeshTls {
     };
     const onOver = (): void => {
       if (!hasBegun) this.#loop.closeLater(fd);
-      if (!stream.isOpen) client.refused(refusal);
+      if (!stream.isOpen) client.refused(refusal, stream.foreignIdentity);
     };
     const handshake = (socket: RawSocket, isDone: boolean, error: Error | null): void => {
       if (stream.isOpen || stream.isGone) return; // a repeated handshake event

@@ -706,6 +706,7 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
   },
   "KubernetesCluster.export": {
     namespaces: "texts",
+    addressRange: "text",
   },
   "Workload": {
     hosts: "list",

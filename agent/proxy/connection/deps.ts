@@ -2,7 +2,12 @@
 // logs and metrics.
 import type { Clock, Random } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
-import type { Network, OriginalDestination, SocketOwner } from "#agent/base/net/net.ts";
+import type {
+  Network,
+  OriginalDestination,
+  SocketOwner,
+  TerminateMeshTls,
+} from "#agent/base/net/net.ts";
 import type { Slots } from "#agent/base/slots.ts";
 import type { TimerWheel } from "#agent/base/timer-wheel.ts";
 import type { AccessLog } from "#agent/observe/logs/access-log.ts";
@@ -11,7 +16,6 @@ import type { SeriesTable } from "#agent/observe/metrics/series.ts";
 import type { JwtVerifierDeps } from "#agent/policy/jwt/verifier.ts";
 import type { Http2Deps } from "#agent/protocol/http2/thread-state.ts";
 import type { KeyedBuckets } from "#agent/resilience/keyed-buckets.ts";
-import type { TerminateMeshTls } from "#agent/base/net/net.ts";
 
 /** Dependencies for verifying end users' JWTs. */
 export interface TokenDeps extends Pick<JwtVerifierDeps, "digest" | "verify" | "onVerifying"> {

@@ -271,6 +271,10 @@ export const deniedAt = ({
   destination: { address: reached.address, port: reached.port },
 });
 
+/** The identity of a rejected certificate, if it is safe to log. */
+export const loggableIdentity = (claimed = ""): string | undefined =>
+  /^[\w.:/-]{1,255}$/.test(claimed) ? claimed : undefined;
+
 export const byPeerAuthentication = ({ at }: Inbound): Pick<Denial, "cause" | "by"> => ({
   cause: "peer_authentication",
   by: at.port.mtlsBy?.policy ?? "the mesh's default",

@@ -14,6 +14,7 @@ import {
   UNKNOWN_PARTY,
 } from "#agent/observe/metrics/request-metrics.ts";
 import type { EgressListener, SidecarScope } from "#agent/policy/local-workload.ts";
+import { hasExportedPort } from "#agent/policy/local-workload.ts";
 import { hostOf, type ServiceAt } from "#agent/policy/lookup/service-names.ts";
 import { type InboundAt, Tables } from "#agent/policy/lookup/tables.ts";
 import type { Labels } from "#agent/policy/match/labels.ts";
@@ -29,7 +30,6 @@ import { UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts";
 import type { ClusterView } from "#agent/proxy/upstream/view.ts";
 import { RolloutGuard, type VersionCount } from "#agent/resilience/rollout-guard.ts";
 import { clusterView } from "./cluster-view.ts";
-import { hasExportedPort } from "#agent/policy/local-workload.ts";
 
 /**
  * A cluster key that is stable across snapshots. The name alone is not unique: a namespace whose

@@ -70,7 +70,7 @@ export interface TlsClient {
   /** Called if another thread serves the client. No further calls follow. */
   onMoved(): void;
   /** Called if the handshake is rejected. No further calls follow. */
-  refused(reason: RefusalReason): void;
+  refused(reason: RefusalReason, claimedIdentity?: string): void;
 }
 /**
  * Terminates TLS. `hello` holds all bytes that `stream` has delivered so far; `stream` must not be

@@ -53,9 +53,9 @@ export class Handshake<Settings> extends ErrorBoundary implements OpenConnection
     this.context.dropClaim();
   };
 
-  refused: TlsClient["refused"] = (reason) => {
+  refused: TlsClient["refused"] = (reason, claimedIdentity) => {
     this.context.unregister(this);
-    this.#client.refused(reason);
+    this.#client.refused(reason, claimedIdentity);
   };
 
   protected override writable(): void {}

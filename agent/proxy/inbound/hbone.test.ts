@@ -1,6 +1,9 @@
 // Tests HBONE from a peer that is not an agent: the allowed targets, the responses, and the bytes
 // that reach the app.
 import { describe, expect, test } from "bun:test";
+import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
+import { STOPPING_SLOT } from "#agent/base/slots.ts";
+import type { InboundPort } from "#agent/policy/local-workload.ts";
 import { CODE, FRAME } from "#agent/protocol/http2/frames/frame.ts";
 import { app, responding, settle } from "#test/support/http/http-conversation.ts";
 import { type Fields, Http2End } from "#test/support/http/http2-end.ts";
@@ -12,9 +15,6 @@ import {
   workload,
 } from "#test/support/mesh/mesh-fixture.ts";
 import { serveHbone } from "./hbone.ts";
-import { STOPPING_SLOT } from "#agent/base/slots.ts";
-import type { InboundPort } from "#agent/policy/local-workload.ts";
-import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
 
 const PEER = "spiffe://cluster.local/ns/shop/sa/cart";
 const APP = "10.0.0.2:8080";
@@ -394,7 +394,10 @@ test("a tunnel does not bypass the TLS that the agent terminates for a port", ()
 test("an exported port detects HTTP, and announces the close during the shutdown delay", () => {
   const mesh = new MeshFixture();
   mesh.swapServer(serverWith({ protocol: "auto", isExported: true }));
-  app(mesh, responding(() => "HTTP/1.1 204 No Content\r\n\r\n"));
+  app(
+    mesh,
+    responding(() => "HTTP/1.1 204 No Content\r\n\r\n"),
+  );
   const peer = peerOf(mesh);
   peer.headers(1, connecting(APP), false);
   const request = (): string => {

@@ -6,15 +6,15 @@
 // The CONNECT headers that describe the client (baggage, forwarded) are ignored (ADR 30).
 import { isIpv6Text, parseIpv4 } from "#agent/base/net/ip-text.ts";
 import type { MeshPeer, OriginalDestination, Stream } from "#agent/base/net/net.ts";
+import { hasExportedPort, type InboundPort } from "#agent/policy/local-workload.ts";
 import { TunnelServer } from "#agent/protocol/http2/pools/hbone-server.ts";
 import type { AcceptedTunnel } from "#agent/protocol/http2/pools/hbone-stream.ts";
 import { type Arrival, type Inbound, inboundFor } from "#agent/proxy/context/arrival.ts";
+import type { MeshView } from "#agent/proxy/context/mesh-view.ts";
 import type { ProxyContext, RefusalReason } from "#agent/proxy/context/proxy-context.ts";
 import { Http2Downstream } from "#agent/proxy/http/http2-downstream.ts";
 import { serveInbound } from "./inbound.ts";
 import { relayInboundTcp } from "./tcp.ts";
-import type { InboundPort } from "#agent/policy/local-workload.ts";
-import type { MeshView } from "#agent/proxy/context/mesh-view.ts";
 
 const BAD_REQUEST = 400;
 /** The status that ztunnel uses for a policy denial. */
@@ -34,7 +34,8 @@ export function serveHbone(proxy: ProxyContext, stream: Stream, peer: MeshPeer):
     get isObsolete(): boolean {
       const { view } = proxy;
       if (view === undefined || peer.serverName !== "") return false;
-      return peer.as !== view.defaultIdentity && !reachesAllExports(view, peer);
+      if (peer.as === view.defaultIdentity || reachesAllExports(view, peer)) return false;
+      return view.snapshot.workloads.some(hasExportedPort);
     },
   };
   new Http2Downstream(

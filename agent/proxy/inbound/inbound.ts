@@ -1,6 +1,7 @@
 // The inbound path: terminates TLS if configured, detects the protocol, and serves HTTP requests to
 // a local workload's app.
 import type { Stream } from "#agent/base/net/net.ts";
+import { STOPPING_SLOT } from "#agent/base/slots.ts";
 import { RequestFamily } from "#agent/observe/metrics/request-metrics.ts";
 import { fieldBytes } from "#agent/policy/jwt/token-output.ts";
 import { findListenerSettings, type ListenerSettings } from "#agent/policy/listener-settings.ts";
@@ -41,7 +42,6 @@ import {
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import { relayInboundTcp, relayInboundTls } from "./tcp.ts";
 import { terminateInboundTls } from "./tls.ts";
-import { STOPPING_SLOT } from "#agent/base/slots.ts";
 
 export function serveInbound(
   proxy: ProxyContext,

@@ -3,7 +3,12 @@
 // the certificate. Every other connection continues unchanged, including the app's own TLS.
 import type { Stream } from "#agent/base/net/net.ts";
 import { readServerName } from "#agent/proxy/connection/server-name.ts";
-import { type Arrival, deniedAt, type Inbound } from "#agent/proxy/context/arrival.ts";
+import {
+  type Arrival,
+  deniedAt,
+  type Inbound,
+  loggableIdentity,
+} from "#agent/proxy/context/arrival.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { Handshake } from "./handshake.ts";
 
@@ -15,8 +20,7 @@ export const mayBeSidecar = (
   { at }: Inbound,
   { caller }: Plain,
   stream: Stream,
-): boolean =>
-  at.port.isExported === true && caller === undefined && !context.resumed.has(stream);
+): boolean => at.port.isExported === true && caller === undefined && !context.resumed.has(stream);
 
 /** `serve` takes over a sidecar's decrypted stream, or else the original one. */
 export function detectSidecar(
@@ -46,9 +50,9 @@ export function detectSidecar(
         if (isResumed) deps.metrics.counter("ironmesh_mesh_resumed_total").add();
         serve(decrypted, { is: "sidecar", address: arrival.address, port: arrival.port, as });
       },
-      refused: (reason) => {
+      refused: (reason, claimed) => {
         deps.metrics.counter("ironmesh_mesh_refused_total", { reason }).add();
-        proxy.refuse(stream, reason, deniedAt(inbound));
+        proxy.refuse(stream, reason, { ...deniedAt(inbound), identity: loggableIdentity(claimed) });
       },
     });
   });

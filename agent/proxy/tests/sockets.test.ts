@@ -107,7 +107,7 @@ describe.each([
         tokens: { digest: tokenDigest, verify: () => false, requestKeys: () => {} },
         hasUnaccepted: () => false,
         terminateMeshTls: () => {},
-isLocalAddress: () => false,
+        isLocalAddress: () => false,
         ownerOf: () => undefined,
         useName: () => {},
         shedElsewhere: () => {},

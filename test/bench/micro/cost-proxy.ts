@@ -133,7 +133,7 @@ export function planeOf(
     tokens: { digest: tokenDigest, verify: () => true, requestKeys: () => {} },
     hasUnaccepted: () => false,
     terminateMeshTls: () => {},
-isLocalAddress: () => false,
+    isLocalAddress: () => false,
     ownerOf: () => undefined,
     useName: () => {},
     shedElsewhere: () => {},

@@ -124,7 +124,7 @@ test("a sidecar passes the certificate checks of the mesh port", async () => {
     no_certificate: {},
     untrusted_issuer: credentials(await testLeaf(await testCa(), [POD])),
     expired: credentials(await testLeaf(root, [POD], -60_000)),
-    foreign_trust_domain: credentials(await testLeaf(root, ["spiffe://other/ns/shop/sa/cart"])),
+    wrong_trust_domain: credentials(await testLeaf(root, ["spiffe://other/ns/shop/sa/cart"])),
     tls_error: { ...credentials(pod), maxVersion: "TLSv1.2" as const },
   };
   for (const options of Object.values(clients))

@@ -1,0 +1,281 @@
+// Tests the export from Workloads to ServiceEntries, with several servers on a virtual clock.
+// test/e2e/istio/ covers the real API server and Istio.
+import { expect, test } from "bun:test";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import type { CatalogHost } from "#registry/catalog/catalog.ts";
+import { buildCatalog } from "#registry/catalog/embedded.ts";
+import { SourceFailure } from "#registry/sources/source.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import type { ClusterApi, Lease } from "./cluster-api.ts";
+import { ClusterExport, type ExportSource, REPAIR_MS } from "./cluster-export.ts";
+import { findExportedServices } from "./exported-services.ts";
+import { OWNER_LABEL, type StoredEntry, storedEntry } from "./service-entry.ts";
+import { LEASE_MS } from "./writer-lease.ts";
+
+const A = "10.0.0.1";
+const B = "10.0.0.2";
+const PORT = { port: 80, targetPort: 8080, protocol: "GRPC" };
+
+const workload = (hosts = ["a", "b"], service: object = {}, namespace = "shop") => ({
+  apiVersion: "ironmesh.dev/v1",
+  kind: "Workload",
+  metadata: {
+    name: `web-${hosts.join("")}`,
+    namespace,
+    labels: {
+      version: "v1",
+      "security.istio.io/tlsMode": "disabled",
+      "istio.io/use-waypoint": "w",
+    },
+  },
+  spec: {
+    hosts,
+    serviceAccount: "web",
+    process: { uid: 1000 },
+    services: [{ name: "web", export: true, ports: [PORT], ...service }],
+  },
+});
+
+function configuration(resources = [workload()], version = 1, hostB: Partial<CatalogHost> = {}) {
+  const hosts = [
+    { name: "a", addresses: [A], serviceAccounts: ["shop/web"] },
+    { name: "b", addresses: [B], serviceAccounts: ["shop/web"], ...hostB },
+  ];
+  const catalog = buildCatalog({ resources, hosts, discovered: [], reservations: [], nowMs: 0 });
+  if (!catalog.ok) throw new Error(JSON.stringify(catalog.error));
+  const services = new Map(catalog.value.services.map((service) => [service.host, service]));
+  return {
+    position: { epoch: 1, version },
+    services: findExportedServices({ ...catalog.value, resources, services }),
+  };
+}
+
+class Cluster {
+  readonly clock = new VirtualClock();
+  readonly entries = new Map<string, StoredEntry>();
+  /** The server of each write of an entry. */
+  readonly writers: string[] = [];
+  isAway = false;
+  #lease: Lease | undefined;
+
+  get addresses() {
+    return this.entries.get("ironmesh-web")?.spec.endpoints.map(({ address }) => address);
+  }
+
+  put({ metadata, spec }: { metadata: { name: string; labels?: object }; spec: object }): void {
+    const entry = storedEntry.parse({ metadata: { ...metadata, resourceVersion: "1" }, spec });
+    this.entries.set(metadata.name, entry);
+  }
+
+  #api(server: string): ClusterApi {
+    const serve = async <T>(run: () => T): Promise<T> => {
+      if (this.isAway) throw new SourceFailure("connection refused", "start it");
+      return run();
+    };
+    const write = (run: () => unknown) => serve(run).then(() => this.writers.push(server));
+    return {
+      listEntries: () => serve(() => [...this.entries.values()]),
+      createEntry: (_, entry) => write(() => this.put(entry)),
+      applyEntry: (_, entry) => write(() => this.put(entry)),
+      deleteEntry: (_, { metadata }) => write(() => this.entries.delete(metadata.name)),
+      readLease: () => serve(() => this.#lease),
+      writeLease: ({ metadata, spec }) =>
+        serve(() => {
+          const version = this.#lease?.metadata.resourceVersion;
+          if (metadata.resourceVersion !== version) throw new SourceFailure("conflict", "", 409);
+          this.#lease = { metadata: { ...metadata, resourceVersion: `${version}+` }, spec };
+        }),
+    };
+  }
+
+  startServer(ownId: string, source = configuration()) {
+    const state = {
+      source: source as ExportSource | undefined,
+      downHosts: [] as string[],
+      ackedVersion: 1,
+      isDegraded: false,
+      isFinished: false,
+    };
+    const running = new ClusterExport("prod", {
+      api: this.#api(ownId),
+      clock: this.clock,
+      timers: this.clock,
+      log: SILENT_LOG,
+      ownId,
+      meshId: "0102",
+      trustDomain: "td",
+      source: () => state.source,
+      downHosts: () => state.downHosts,
+      isDegraded: () => state.isDegraded,
+      onFinished: () => (state.isFinished = true),
+      hostAcks: async () => ["a", "b"].map((name) => ({ ...state, name, isConnected: true })),
+    });
+    running.configure({ namespaces: ["shop"] });
+    return Object.assign(state, { running });
+  }
+
+  /** Passes `ms` and two more seconds. */
+  async settle(ms = 0): Promise<void> {
+    for (let passed = 0; passed < ms + 2_000; passed += 250) {
+      this.clock.pass(250);
+      await new Promise(setImmediate);
+    }
+  }
+}
+
+async function exported(source = configuration()) {
+  const cluster = new Cluster();
+  const server = cluster.startServer("first", source);
+  await cluster.settle();
+  cluster.writers.length = 0;
+  return { cluster, server };
+}
+
+test("an entry has only the Workloads that opt in, their TCP ports, and labels that force mTLS", async () => {
+  const { cluster } = await exported(
+    configuration([
+      workload(["a"], { ports: [PORT, { port: 53, protocol: "UDP" }] }),
+      workload(["b"], { export: false }),
+      workload(["a"], { name: "forbidden" }, "other"),
+    ]),
+  );
+  expect([...cluster.entries.values()].map(({ spec }) => spec)).toEqual([
+    {
+      hosts: ["web.shop.mesh"],
+      addresses: [expect.stringMatching(/^242\.2\.\d+\.\d+$/)],
+      location: "MESH_INTERNAL",
+      resolution: "STATIC",
+      ports: [{ number: 80, name: "port-80", protocol: "HTTP2" }],
+      subjectAltNames: ["spiffe://td/ns/ironmesh-system/sa/host.a", "spiffe://td/ns/shop/sa/web"],
+      endpoints: [
+        {
+          address: A,
+          ports: { "port-80": 8080 },
+          serviceAccount: "web",
+          labels: {
+            version: "v1",
+            "networking.istio.io/tunnel": "http",
+            "security.istio.io/tlsMode": "istio",
+          },
+          weight: 1,
+        },
+      ],
+    },
+  ]);
+});
+
+test.each([
+  ["drained", { drained: ["shop/web-ab"] }, true],
+  ["revoked", { serviceAccounts: [] }, false],
+  ["conflicting", { portConflicts: [`${B} 8080`] }, false],
+])(
+  "a %s endpoint leaves, and returns after its agent's acknowledgement",
+  async (_, host, isTrusted) => {
+    const { cluster, server } = await exported();
+    server.source = configuration(undefined, 2, host);
+    await cluster.settle();
+    expect(cluster.addresses).toEqual([A]);
+    expect(JSON.stringify([...cluster.entries]).includes("host.b")).toBe(isTrusted);
+    server.source = configuration(undefined, 3);
+    await cluster.settle();
+    expect(cluster.addresses).toEqual([A]);
+    server.ackedVersion = 3;
+    await cluster.settle();
+    expect(cluster.addresses).toEqual([A, B]);
+  },
+);
+
+test("a dead host leaves, but a server that reaches no host lists all", async () => {
+  const { cluster, server } = await exported();
+  server.downHosts = ["a"];
+  await cluster.settle();
+  expect(cluster.addresses).toEqual([B]);
+  server.downHosts = ["a", "b"];
+  await cluster.settle();
+  expect(cluster.addresses).toEqual([A, B]);
+});
+
+test("a service without endpoints retains its entry, until it is withdrawn", async () => {
+  const { cluster, server } = await exported();
+  server.source = configuration([workload(["b"])], 2, { serviceAccounts: [] });
+  await cluster.settle();
+  expect(cluster.addresses).toEqual([]);
+  server.source = configuration([], 3);
+  await cluster.settle();
+  expect(cluster.entries.size).toBe(0);
+});
+
+test("a port that only some endpoints have is omitted and reported at every server", async () => {
+  const source = configuration([workload(["a"]), workload(["b"], { ports: [PORT, { port: 90 }] })]);
+  const { cluster } = await exported(source);
+  const second = cluster.startServer("second", source);
+  await cluster.settle();
+  expect(cluster.entries.get("ironmesh-web")?.spec["ports"]).toMatchObject([{ number: 80 }]);
+  expect(second.running.problems[0]?.message).toEndWith(": 90");
+});
+
+test.each([
+  { metadata: { name: "ironmesh-web", labels: { [OWNER_LABEL]: "ffff" } }, spec: {} },
+  { metadata: { name: "by-hand" }, spec: { hosts: ["web.shop.mesh"] } },
+])("another owner's entry $metadata.name is reported and never changed", async (entry) => {
+  const cluster = new Cluster();
+  cluster.put(entry);
+  const { running } = cluster.startServer("first");
+  await cluster.settle();
+  expect(running.problems[0]?.message).toContain(entry.metadata.name);
+  running.configure(undefined);
+  await cluster.settle();
+  expect(cluster.writers).toEqual([]);
+});
+
+test("edits and deletions are repaired", async () => {
+  const { cluster } = await exported();
+  const entry = cluster.entries.get("ironmesh-web") as StoredEntry;
+  for (const edit of [{ resolution: "NONE" }, { workloadSelector: {} }, undefined]) {
+    cluster.entries.clear();
+    if (edit) cluster.put({ ...entry, spec: { ...entry.spec, ...edit } });
+    await cluster.settle(REPAIR_MS);
+    expect([...cluster.entries.values()]).toEqual([entry]);
+  }
+});
+
+test("an outage of the API server is reported, and a withdrawn namespace is emptied after it", async () => {
+  const { cluster, server } = await exported();
+  cluster.isAway = true;
+  await cluster.settle();
+  expect(server.running.problems[0]?.message).toContain("connection refused");
+  server.running.configure(undefined);
+  await cluster.settle(60_000);
+  cluster.isAway = false;
+  await cluster.settle(REPAIR_MS);
+  expect(cluster.entries.size).toBe(0);
+  expect(server.isFinished).toBe(true);
+});
+
+test("one server writes, until it is degraded or stops", async () => {
+  const { cluster, server: first } = await exported();
+  const second = cluster.startServer("second");
+  second.downHosts = ["b"];
+  await cluster.settle(3 * LEASE_MS);
+  expect(cluster.writers).toEqual([]);
+  first.isDegraded = true;
+  await cluster.settle(3 * LEASE_MS);
+  expect(cluster.writers).toEqual(["second"]);
+  second.running.stop();
+  await cluster.settle(LEASE_MS);
+  expect(cluster.writers).toEqual(["second", "first"]);
+});
+
+test.each([
+  ["has no sessions yet", { ackedVersion: 0 }],
+  ["awaits the review of a restore", { source: undefined }],
+  ["has an older configuration", { source: configuration([], 0) }],
+])("a new server that %s changes nothing", async (_, state) => {
+  const { cluster, server } = await exported();
+  server.downHosts = ["b"];
+  await cluster.settle();
+  server.running.stop();
+  Object.assign(cluster.startServer("second"), state);
+  await cluster.settle(3 * LEASE_MS);
+  expect(cluster.writers).toEqual(["first"]);
+});
