@@ -1,5 +1,5 @@
-// Sends the same calls through the agent and through the real Envoy, configured as Istio would
-// configure it. Each difference must be on docs/reference/differences-from-istio.md.
+// Sends the same calls through the agent and through the real Envoy, which the real istiod
+// configures. Each difference must be on docs/reference/differences-from-istio.md.
 // DIFFERENTIAL_CASES sets the number of generated calls, and DIFFERENTIAL_FIRST their first scenario.
 import { expect, test } from "bun:test";
 import { cellOf } from "./call.ts";
@@ -7,13 +7,16 @@ import { type Comparison, differencesOf } from "./compare.ts";
 import { generatePolicies } from "./generated-policies.ts";
 import { CALLS_PER_SCENARIO, generateRoutes } from "./generated-routes.ts";
 import { compareInbound } from "./inbound.ts";
+import { useIstio } from "./istio.ts";
 import { EXPLAINED, explanationOf } from "./known-differences.ts";
 import { compareOutbound } from "./outbound.ts";
 import { decisionTables, routeTables } from "./tables.ts";
 
+const istio = useIstio();
+
 const CASES = Number(process.env["DIFFERENTIAL_CASES"] ?? 3_000);
 const FIRST = Number(process.env["DIFFERENTIAL_FIRST"] ?? 0);
-/** One Envoy serves this many scenarios. */
+/** One test has this many scenarios. */
 const BATCH = 50;
 const ROUTES_SHARE = 0.6;
 const SHOWN_MAX = 10;
@@ -45,24 +48,24 @@ const batchesOf = (share: number): [string, number[]][] =>
   });
 
 test("the tables of test/routes differ from Envoy only as documented", async () => {
-  expectListed(await compareOutbound(routeTables()));
+  expectListed(await compareOutbound(istio, routeTables()));
 });
 
 test("the tables of test/decisions differ from Envoy only as documented", async () => {
-  expectListed(await compareInbound(await decisionTables()));
+  expectListed(await compareInbound(istio, await decisionTables()));
 });
 
 test.each(batchesOf(ROUTES_SHARE))(
   "generated routes %s differ from Envoy only as documented",
   async (_, indices) => {
-    expectListed(await compareOutbound(indices.map(generateRoutes)));
+    expectListed(await compareOutbound(istio, indices.map(generateRoutes)));
   },
 );
 
 test.each(batchesOf(1 - ROUTES_SHARE))(
   "generated policies %s differ from Envoy only as documented",
   async (_, indices) => {
-    expectListed(await compareInbound(await Promise.all(indices.map(generatePolicies))));
+    expectListed(await compareInbound(istio, await Promise.all(indices.map(generatePolicies))));
   },
 );
 

@@ -1,19 +1,18 @@
-// Runs the real Envoy with a static configuration, on loopback.
+// Runs the real Envoy on loopback.
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import type { Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { dial } from "./client.ts";
-import { type Json, loopback, onLoopback, typed } from "./istio/xds.ts";
+import { type Json, loopback, onLoopback, PROXY_PROTOCOL } from "./envoy-config.ts";
 
-const START_MS = 120_000;
+const WAIT_MS = 60_000;
 /** The runtime flags of Istio's bootstrap that concern requests. */
 const RUNTIME = {
   "re2.max_program_size.error_level": 32_768,
   "envoy.reloadable_features.http_reject_path_with_fragment": false,
+  "envoy.reloadable_features.coalesce_lb_rebuilds_on_batch_update": false,
 };
-/** Takes the place of the kernel's redirect: it gives Envoy the client's address and the original destination. */
-const PROXY_PROTOCOL = typed("filters.listener.proxy_protocol.v3.ProxyProtocol");
 
 let program: string | undefined;
 function envoyProgram(): string {
@@ -25,12 +24,24 @@ function envoyProgram(): string {
   return program;
 }
 
+/** Polls more often than `eventually`, because each scenario waits several times. */
+export async function until(what: string, holds: () => boolean | Promise<boolean>): Promise<void> {
+  const startedMs = performance.now();
+  while (!(await holds())) {
+    const waitedMs = performance.now() - startedMs;
+    if (waitedMs > WAIT_MS) throw new Error(`not within ${WAIT_MS} ms: ${what}`);
+    await Bun.sleep(2 + waitedMs / 4);
+  }
+}
+
 export class Envoy implements Disposable {
-  readonly #directory = mkdtempSync(join(tmpdir(), "ironmesh-envoy-"));
+  readonly #directory: string;
   readonly #process: Bun.Subprocess;
   readonly #ports = new Map<string, number>();
 
-  private constructor(listeners: readonly Json[], clusters: readonly Json[]) {
+  /** `bootstrap` has the resources, or their sources. */
+  constructor(bootstrap: Json, parentDirectory = tmpdir()) {
+    this.#directory = mkdtempSync(join(parentDirectory, "ironmesh-envoy-"));
     const config = {
       admin: { address: loopback(0) },
       layered_runtime: { layers: [{ name: "istio", static_layer: RUNTIME }] },
@@ -41,10 +52,25 @@ export class Envoy implements Disposable {
               { prefix: "wasmcustom." },
               { contains: ".lua." },
               { suffix: ".membership_total" },
+              { contains: "warming" },
             ],
           },
         },
       },
+      ...bootstrap,
+    };
+    writeFileSync(this.#file("envoy.json"), JSON.stringify(config));
+    const files = ["-c", this.#file("envoy.json"), "--admin-address-path", this.#file("admin")];
+    const options = ["--disable-hot-restart", "--concurrency", "1", "--drain-time-s", "1"];
+    this.#process = Bun.spawn(
+      ["setpriv", "--pdeathsig", "KILL", envoyProgram(), ...files, ...options, "-l", "error"],
+      { stdout: "ignore", stderr: Bun.file(this.#file("log")) },
+    );
+  }
+
+  /** Each listener needs a name, and gets a free port. Throws with Envoy's log if it rejects the configuration. */
+  static async start(listeners: readonly Json[], clusters: readonly Json[]): Promise<Envoy> {
+    const envoy = new Envoy({
       static_resources: {
         clusters,
         listeners: listeners.map((listener) => ({
@@ -54,27 +80,11 @@ export class Envoy implements Disposable {
           listener_filters: [PROXY_PROTOCOL, ...(listener["listener_filters"] ?? [])],
         })),
       },
-    };
-    writeFileSync(this.#file("envoy.json"), JSON.stringify(config));
-    const files = ["-c", this.#file("envoy.json"), "--admin-address-path", this.#file("admin")];
-    this.#process = Bun.spawn(
-      [envoyProgram(), ...files, "--disable-hot-restart", "--concurrency", "1", "-l", "error"],
-      { stdout: "ignore", stderr: Bun.file(this.#file("log")) },
-    );
-  }
-
-  /** Each listener needs a name, and gets a free port. Throws with Envoy's log if it rejects the configuration. */
-  static async start(listeners: readonly Json[], clusters: readonly Json[]): Promise<Envoy> {
-    const envoy = new Envoy(listeners, clusters);
-    const deadline = performance.now() + START_MS;
-    while (!(await envoy.#readPorts())) {
-      if (envoy.#process.exitCode !== null || performance.now() > deadline) {
-        const log = readFileSync(envoy.#file("log"), "utf8");
-        envoy[Symbol.dispose]();
-        throw new Error(`Envoy did not start: ${log.slice(-2_000)}`);
-      }
-      await Bun.sleep(20);
-    }
+    });
+    await until("Envoy starts", () => envoy.isReady()).catch((error: unknown) => {
+      envoy[Symbol.dispose]();
+      throw error;
+    });
     return envoy;
   }
 
@@ -86,10 +96,16 @@ export class Envoy implements Disposable {
     return address ? fetch(`http://${address}${path}`).catch(() => undefined) : undefined;
   }
 
-  async #readPorts(): Promise<boolean> {
+  /** True if no listener or cluster is warming. It then reads the listeners' ports. Throws if Envoy has exited. */
+  async isReady(): Promise<boolean> {
+    if (this.#process.exitCode !== null)
+      throw new Error(`Envoy has exited: ${readFileSync(this.#file("log"), "utf8").slice(-2_000)}`);
     if ((await this.admin("/ready"))?.ok !== true) return false;
+    const warming = await (await this.admin("/stats?filter=_manager.*warming"))?.text();
+    if (warming === undefined || /: [1-9]/.test(warming)) return false;
+    this.#ports.clear();
     const list = (await (await this.admin("/listeners?format=json"))?.json()) as Json;
-    for (const { name, local_address } of list["listener_statuses"])
+    for (const { name, local_address } of list["listener_statuses"] ?? [])
       this.#ports.set(name, local_address.socket_address.port_value);
     return true;
   }

@@ -3,8 +3,8 @@
 import { tokenOf } from "#test/support/policy/decision-host.ts";
 import { bare, type Call, type Field, OK, type Scenario } from "./call.ts";
 import { Choices, pairOf } from "./choices.ts";
+import type { Json } from "./envoy-config.ts";
 import { CALLS_PER_SCENARIO } from "./generated-routes.ts";
-import type { Json } from "./istio/xds.ts";
 
 /** Where an attribute stands in a rule, and its values. `field` is a key if `place` is `when`. */
 type Attribute = readonly [

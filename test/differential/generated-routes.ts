@@ -1,7 +1,7 @@
 // Generates VirtualServices that combine two features and a random third, and calls for them.
 import { type Call, type Field, type Message, OK, type Scenario } from "./call.ts";
 import { Choices, pairOf } from "./choices.ts";
-import type { Json } from "./istio/xds.ts";
+import type { Json } from "./envoy-config.ts";
 import { FEATURES, type Feature, failure, type Hint, PATHS, QUERIES } from "./route-features.ts";
 
 export const CALLS_PER_SCENARIO = 10;
@@ -70,7 +70,8 @@ function callOf(c: Choices, features: readonly Feature[], name: string): Call {
   const method =
     grpc.length > 0 ? "POST" : (hint.method ?? c.of("GET", "GET", "GET", "POST", "HEAD", "DELETE"));
   const host =
-    hint.host ?? c.of("reviews.default", "reviews.default.mesh", `reviews.default:${port}`);
+    hint.host ??
+    c.of("reviews.default", "reviews.default.svc.cluster.local", `reviews.default:${port}`);
   return {
     name,
     caller: c.of("page", "page", "page", "batch"),

@@ -10,86 +10,111 @@ import {
   DecisionHost,
   resourcesOf,
 } from "#test/support/policy/decision-host.ts";
-import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
 import { Apps } from "./apps.ts";
 import { bare, type Call, type Outcome, type Scenario } from "./call.ts";
-import { bytesOf, resultOf, send } from "./client.ts";
+import { bytesOf, resultOf } from "./client.ts";
 import type { Comparison } from "./compare.ts";
-import { Envoy } from "./envoy.ts";
+import { documentOf, envoyFilter, mergePatch, readDocuments } from "./documents.ts";
+import { type Json, onLoopback, staticCluster, typed } from "./envoy-config.ts";
 import { readMessage, withoutResponse } from "./http1-text.ts";
-import { inboundFilters } from "./istio/inbound.ts";
-import { any, type Json, readResources, staticCluster, typed } from "./istio/xds.ts";
+import type { Istio } from "./istio.ts";
+import type { Node } from "./istiod/bootstrap.ts";
+import { ca, issue } from "./istiod/certificates.ts";
+import { applyTo, callThrough, type RunningProxy } from "./running-proxy.ts";
 
-const SERVER = "spiffe://mesh/ns/default/sa/server";
-const APP = { service: "server", version: "v1", port: 0 };
-
-const ca = testCa();
-const leafOf = async (identity: string) => testLeaf(await ca, [identity], 86_400_000);
+export const APP = { service: "server", version: "v1", port: 0 };
 
 const contexts = new Map<string, SecureContext>();
 async function clientContextOf(identity: string): Promise<SecureContext> {
   const known = contexts.get(identity);
   if (known !== undefined) return known;
-  const { certificates, keyPem } = await leafOf(identity);
-  const context = createSecureContext({ cert: certificates[0], key: keyPem, ca: (await ca).pem });
+  const { certificates, keyPem } = await issue(identity);
+  const context = createSecureContext({ cert: certificates[0], key: keyPem, ca: ca.pem });
   contexts.set(identity, context);
   return context;
 }
 
-async function mutualTls(): Promise<Json> {
-  const { certificates, keyPem } = await leafOf(SERVER);
-  const typed_config = any("transport_sockets.tls.v3.DownstreamTlsContext", {
-    require_client_certificate: true,
-    common_tls_context: {
-      tls_certificates: [
-        {
-          certificate_chain: { inline_string: certificates[0] },
-          private_key: { inline_string: keyPem },
-        },
-      ],
-      validation_context: { trusted_ca: { inline_string: (await ca).pem } },
-    },
-  });
-  return { name: "envoy.transport_sockets.tls", typed_config };
-}
-
-const isMutual = ({ caller }: Call): boolean => callerOf(caller).identity !== undefined;
-const listenerOf = (call: Call): string => `${call.protocol} ${isMutual(call)}`;
-
-async function startEnvoy(scenarios: readonly Scenario[], apps: Apps): Promise<Envoy> {
-  const clusters = await Promise.all(
-    ["HTTP/1.1", "TCP", "TLS"].map(async (name) =>
-      staticCluster(name, [await apps.listen({ ...APP, protocol: name.replace("/1.1", "") })]),
-    ),
-  );
-  const tls = await mutualTls();
-  const listeners: Json[] = [];
-  for (const [i, { yaml, calls }] of scenarios.entries()) {
-    const resources = readResources(await completed(yaml));
-    for (const [name, call] of new Map(calls.map((one) => [listenerOf(one), one]))) {
-      const filters = inboundFilters(resources, call.protocol === "HTTP/1.1", call.protocol);
-      listeners.push({
-        name: `${i} ${name}`,
-        listener_filters: [typed("filters.listener.tls_inspector.v3.TlsInspector")],
-        filter_chains: [{ filters, transport_socket: isMutual(call) ? tls : undefined }],
-      });
-    }
-  }
-  return Envoy.start(listeners, clusters);
-}
-
-async function connectToEnvoy(envoy: Envoy, scenario: number, call: Call): Promise<Socket> {
-  const { identity, address } = callerOf(call.caller);
-  const socket = await envoy.connect(
-    `${scenario} ${listenerOf(call)}`,
-    address,
-    ADDRESS,
-    call.port,
-  );
+/** Starts mTLS on the socket, unless the call's client has no identity. */
+export async function authenticate(
+  socket: Socket,
+  { caller }: Call,
+  servername: string,
+  alpn: string,
+): Promise<Socket> {
+  const { identity } = callerOf(caller);
   if (identity === undefined) return socket;
   const secureContext = await clientContextOf(identity);
-  const servername = `outbound_.${call.port}_._.server.default.mesh`;
-  return connectTls({ socket, servername, secureContext, rejectUnauthorized: false });
+  return connectTls({
+    socket,
+    servername,
+    secureContext,
+    ALPNProtocols: [alpn],
+    rejectUnauthorized: false,
+  });
+}
+
+/** Declares a Workload's ports to Istio, and leads each to the app of its protocol. */
+function workloadDocuments(node: Node, spec: Json, appPorts: ReadonlyMap<string, number>): Json[] {
+  const ports: Json[] = spec["services"].flatMap((service: Json) => service["ports"]);
+  const patches = ports.map(({ port, targetPort = port, protocol }) => {
+    const name = `inbound|${targetPort}||`;
+    const { load_assignment } = staticCluster(name, [appPorts.get(protocol) ?? 0]);
+    return mergePatch(
+      "CLUSTER",
+      { cluster: { name } },
+      { type: "STATIC", lb_policy: "RANDOM", load_assignment },
+    );
+  });
+  // Without a patch, only Istio's gateways count trusted proxies.
+  if (spec["numTrustedProxies"] !== undefined) {
+    const manager = typed("filters.network.http_connection_manager.v3.HttpConnectionManager", {
+      use_remote_address: true,
+      xff_num_trusted_hops: spec["numTrustedProxies"],
+    });
+    const listener = { filterChain: { filter: { name: manager["name"] } } };
+    patches.push(mergePatch("NETWORK_FILTER", { listener }, manager));
+  }
+  const service = documentOf("ServiceEntry", `${node.namespace}/workload`, {
+    hosts: ["workload.test"],
+    location: "MESH_INTERNAL",
+    resolution: "STATIC",
+    ports: ports.map(({ port, ...rest }) => ({ number: port, name: `port-${port}`, ...rest })),
+    endpoints: [{ address: ADDRESS, labels: node.labels }],
+  });
+  return [service, envoyFilter("inbound-apps", patches)];
+}
+
+/** Moves the direct source addresses in policies to loopback, where the clients are. */
+const withLoopbackSources = (documents: readonly Json[]): Json[] =>
+  JSON.parse(JSON.stringify(documents), function (this: Json, field, value) {
+    const isSource = /^(ip|notIp)Blocks$/.test(field) || this["key"] === "source.ip";
+    return isSource && Array.isArray(value) ? value.map(onLoopback) : value;
+  });
+
+export async function startSidecar(istio: Istio): Promise<RunningProxy> {
+  const apps = new Apps();
+  const appPorts = new Map<string, number>();
+  for (const protocol of ["HTTP", "TCP", "TLS"])
+    appPorts.set(protocol, await apps.listen({ ...APP, protocol }));
+  let node: Node;
+  return {
+    apps,
+    async apply({ yaml }) {
+      const documents = withLoopbackSources(readDocuments(await completed(yaml)));
+      const { metadata, spec } = documents.find(({ kind }) => kind === "Workload") ?? {};
+      node = { namespace: metadata.namespace, labels: metadata.labels ?? {}, address: ADDRESS };
+      await istio.apply([...workloadDocuments(node, spec, appPorts), ...documents], [node]);
+    },
+    async connect(call) {
+      const { address } = callerOf(call.caller);
+      const socket = await istio
+        .envoyOf(node)
+        .connect("virtualInbound", address, ADDRESS, call.port);
+      const alpn = call.protocol === "HTTP/1.1" ? "istio-http/1.1" : "istio";
+      return authenticate(socket, call, `outbound_.${call.port}_._.workload.test`, alpn);
+    },
+    [Symbol.dispose]: () => apps.close(),
+  };
 }
 
 async function callAgent(host: DecisionHost, call: Call): Promise<Outcome> {
@@ -104,22 +129,24 @@ async function callAgent(host: DecisionHost, call: Call): Promise<Outcome> {
   };
 }
 
-export async function compareInbound(scenarios: readonly Scenario[]): Promise<Comparison[]> {
-  const apps = new Apps();
-  using _ = { [Symbol.dispose]: () => apps.close() };
-  using envoy = await startEnvoy(scenarios, apps);
+export async function compareInbound(
+  istio: Istio,
+  scenarios: readonly Scenario[],
+): Promise<Comparison[]> {
+  using sidecar = await startSidecar(istio);
   const comparisons: Comparison[] = [];
-  for (const [i, { yaml, calls }] of scenarios.entries()) {
+  for (const scenario of scenarios) {
+    const { yaml, calls } = scenario;
+    await applyTo(sidecar, scenario);
     const host = new DecisionHost(await resourcesOf(yaml));
-    for (const given of calls) {
-      const { call, requests } = apps.expect(given);
-      const theirs = { ...(await send(await connectToEnvoy(envoy, i, call), call)), requests };
+    for (const call of calls) {
+      const envoy = await callThrough(sidecar, call);
       comparisons.push({
         direction: "inbound",
         yaml,
-        call: given,
-        ours: await callAgent(host, given),
-        envoy: theirs,
+        call,
+        ours: await callAgent(host, call),
+        envoy,
       });
     }
   }

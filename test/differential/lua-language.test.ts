@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import { text } from "node:stream/consumers";
 import { Exchange, Harness } from "#test/support/plugins/harness.ts";
 import { Envoy } from "./envoy.ts";
-import { typed } from "./istio/xds.ts";
+import { typed } from "./envoy-config.ts";
 
 const BIT_ARGUMENTS =
   `2^51+3 2^52+6 2^53+10 2^63+2^20 1e300 -2^51-3 -2^53-10 -1e19 0.5 2.5 -1.5 -2.7

@@ -1,7 +1,6 @@
 // Sends calls through a client's agent and through a client's Envoy sidecar. The services are
 // those of test/routes. Both proxies have real sockets, and apps of their own.
 import { readFileSync } from "node:fs";
-import type { Socket } from "node:net";
 import { Loop } from "#agent/os/loop/loop.ts";
 import { installPlugins } from "#agent/proxy/filters/plugins/filter.ts";
 import { type RealPlane, realPlane } from "#test/support/mesh/real-proxy.ts";
@@ -14,31 +13,25 @@ import {
   vipOf,
   withCallers,
 } from "#test/support/policy/route-host.ts";
-import { ANY_VERSION_SOURCE, Apps } from "./apps.ts";
-import type { Call, Outcome, Scenario } from "./call.ts";
-import { dial, send } from "./client.ts";
+import { ANY_VERSION_SOURCE, type App, Apps } from "./apps.ts";
+import type { Call, Scenario } from "./call.ts";
+import { dial } from "./client.ts";
 import type { Comparison } from "./compare.ts";
-import { Envoy } from "./envoy.ts";
-import type { Sidecar } from "./istio/http-routes.ts";
-import { type Endpoint, Outbound } from "./istio/outbound.ts";
-import { type Json, readResources, staticCluster } from "./istio/xds.ts";
+import { documentOf, envoyFilter, mergePatch, readDocuments } from "./documents.ts";
+import type { Json } from "./envoy-config.ts";
+import type { Istio } from "./istio.ts";
+import type { Node } from "./istiod/bootstrap.ts";
+import { compareProxies, type RunningProxy } from "./running-proxy.ts";
 
-export const SIDECARS: { readonly [caller: string]: Sidecar } = {
+const SIDECARS: { readonly [caller: string]: Node } = {
   page: { namespace: "default", labels: { app: "page" } },
   batch: { namespace: "jobs", labels: { app: "batch" } },
-  nobody: { namespace: "", labels: {} },
+  nobody: { namespace: "none", labels: {} },
 };
 /** Time for mirrored requests that are still under way after the last response. */
 const MIRRORS_MS = 500;
 
-/** A proxy with its apps. */
-export interface RunningProxy extends Disposable {
-  readonly apps: Apps;
-  /** Opens a connection under the scenario with this index. */
-  connect(scenario: number, call: Call): Promise<Socket>;
-  /** Waits until the earlier calls have had their effect on later ones. */
-  settle?(): Promise<unknown>;
-}
+type Endpoint = App & { readonly loopbackPort: number };
 
 async function listenAll(apps: Apps): Promise<Endpoint[]> {
   const all = APPS.flatMap(({ service, version }) =>
@@ -49,52 +42,64 @@ async function listenAll(apps: Apps): Promise<Endpoint[]> {
 
 const listenerOf = ({ caller, service, port }: Call): string => `${caller} ${service} ${port}`;
 
-export async function startEnvoy(scenarios: readonly Scenario[]): Promise<RunningProxy> {
-  const apps = new Apps();
-  const endpoints = await listenAll(apps);
-  const listeners: Json[] = [];
-  const clusters = scenarios.flatMap(({ yaml, calls }, i) => {
-    const outbound = new Outbound(
-      readResources(withCallers(yaml)),
-      endpoints,
-      `${i} `,
-      ANY_VERSION_SOURCE,
-    );
-    for (const [name, { caller, service, port }] of new Map(
-      calls.map((call) => [listenerOf(call), call]),
-    ))
-      listeners.push({
-        name: `${i} ${name}`,
-        ...outbound.listener(SIDECARS[caller] as Sidecar, service, port),
-      });
-    return outbound.clusters;
-  });
-  const called = endpoints.filter(({ service, port }) => service === "ratings" && port === 9080);
-  const forPlugins = staticCluster(
-    "outbound|9080||ratings.default.mesh",
-    called.map((one) => one.loopbackPort),
+const sidecarOf = ({ caller }: Call): Node => SIDECARS[caller] as Node;
+
+/** The services under their names in Kubernetes. */
+const serviceEntries = (endpoints: readonly Endpoint[]): Json[] =>
+  [...Map.groupBy(endpoints, ({ service }) => service)].map(([service, own]) =>
+    documentOf("ServiceEntry", service, {
+      hosts: [`${service}.default.svc.cluster.local`],
+      addresses: [vipOf(service)],
+      location: "MESH_INTERNAL",
+      resolution: "STATIC",
+      ports: PORTS.map(({ port, protocol }) => ({ number: port, name: `port-${port}`, protocol })),
+      endpoints: [...Map.groupBy(own, ({ version }) => version)].map(([version, ports]) => ({
+        address: "127.0.0.1",
+        labels: { version },
+        ports: Object.fromEntries(
+          ports.map(({ port, loopbackPort }) => [`port-${port}`, loopbackPort]),
+        ),
+      })),
+    }),
   );
-  const envoy = await Envoy.start(listeners, [...clusters, forPlugins]);
+
+const connectingFrom = (address: string): Json => ({
+  upstream_bind_config: { source_address: { address, port_value: 0 } },
+});
+const CLUSTER_PATCHES = envoyFilter("outbound-clusters", [
+  mergePatch("CLUSTER", {}, connectingFrom(ANY_VERSION_SOURCE)),
+  ...["v1", "v2"].map((subset) =>
+    mergePatch("CLUSTER", { cluster: { subset } }, connectingFrom("127.0.0.1")),
+  ),
+  // The default of 1 s delays a second ejection.
+  mergePatch("CLUSTER", {}, { common_lb_config: { update_merge_window: "0s" } }),
+]);
+
+export async function startEnvoy(istio: Istio): Promise<RunningProxy> {
+  const apps = new Apps();
+  const services = serviceEntries(await listenAll(apps));
+  let sidecars: Node[] = [];
   return {
     apps,
-    connect: (i, call) =>
-      envoy.connect(`${i} ${listenerOf(call)}`, "127.0.0.1", vipOf(call.service), call.port),
-    settle: () => envoy.admin("/ready"),
-    [Symbol.dispose]() {
-      envoy[Symbol.dispose]();
-      apps.close();
+    apply({ yaml, calls }) {
+      const documents = readDocuments(
+        withCallers(yaml).replaceAll(".default.mesh", ".default.svc.cluster.local"),
+      );
+      sidecars = [...new Set(calls.map(sidecarOf))];
+      return istio.apply([CLUSTER_PATCHES, ...services, ...documents], sidecars);
     },
+    connect: (call) => istio.connect(sidecarOf(call), vipOf(call.service), call.port),
+    settle: () => Promise.all(sidecars.map((node) => istio.envoyOf(node).admin("/ready"))),
+    [Symbol.dispose]: () => apps.close(),
   };
 }
 
+/** Loads the Wasm modules of `scenarios`. */
 export async function startAgent(scenarios: readonly Scenario[]): Promise<RunningProxy> {
   const apps = new Apps();
   const endpoints = await listenAll(apps);
   const portOf = (app: number, port: number): number =>
     endpoints[app * PORTS.length + PORTS.findIndex((one) => one.port === port)]?.loopbackPort ?? 0;
-  const snapshots = scenarios.map(({ yaml }) =>
-    compileRules(rulesOf(yaml), { address: "127.0.0.1", portOf }),
-  );
   const bugs: unknown[] = [];
   const loop = new Loop();
   const urls = scenarios.flatMap(({ yaml }) => yaml.match(/file:[^"]+\.wasm/g) ?? []);
@@ -108,11 +113,11 @@ export async function startAgent(scenarios: readonly Scenario[]): Promise<Runnin
   const ports = new Map<string, number>();
   return {
     apps,
-    connect(i, call) {
-      const snapshot = snapshots[i];
-      if (snapshot === undefined) throw new Error(`there is no scenario ${i}`);
-      if (real.plane.view?.snapshot !== snapshot) real.plane.swap(snapshot);
-      const workload = snapshot.workloads.findIndex(({ name }) => name === call.caller);
+    apply: ({ yaml }) =>
+      real.plane.swap(compileRules(rulesOf(yaml), { address: "127.0.0.1", portOf })),
+    connect(call) {
+      const { workloads = [] } = real.plane.view?.snapshot ?? {};
+      const workload = workloads.findIndex(({ name }) => name === call.caller);
       const to = { address: vipOf(call.service), port: call.port };
       const port =
         ports.get(listenerOf(call)) ??
@@ -128,27 +133,13 @@ export async function startAgent(scenarios: readonly Scenario[]): Promise<Runnin
   };
 }
 
-export async function callThrough(
-  proxy: RunningProxy,
-  scenario: number,
-  given: Call,
-): Promise<Outcome> {
-  const { call, requests } = proxy.apps.expect(given);
-  return { ...(await send(await proxy.connect(scenario, call), call)), requests };
-}
-
-export async function compareOutbound(scenarios: readonly Scenario[]): Promise<Comparison[]> {
+export async function compareOutbound(
+  istio: Istio,
+  scenarios: readonly Scenario[],
+): Promise<Comparison[]> {
   using agent = await startAgent(scenarios);
-  using envoy = await startEnvoy(scenarios);
-  const comparisons: Comparison[] = [];
-  for (const [i, { yaml, calls }] of scenarios.entries())
-    for (const call of calls) {
-      const [ours, theirs] = await Promise.all([
-        callThrough(agent, i, call),
-        callThrough(envoy, i, call),
-      ]);
-      comparisons.push({ direction: "outbound", yaml, call, ours, envoy: theirs });
-    }
+  using envoy = await startEnvoy(istio);
+  const comparisons = await compareProxies("outbound", scenarios, agent, envoy);
   await Bun.sleep(MIRRORS_MS);
   return comparisons;
 }

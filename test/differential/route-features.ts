@@ -1,8 +1,7 @@
 // The features of a route that the generator combines, each with the calls that exercise it.
 import { type AppResponse, type Field, type Message, OK } from "./call.ts";
 import type { Choices } from "./choices.ts";
-import { GRPC_STATUSES } from "./istio/http-routes.ts";
-import type { Json } from "./istio/xds.ts";
+import type { Json } from "./envoy-config.ts";
 
 /** Parts of a call that make a feature take effect. Most calls use them. */
 export interface Hint {
@@ -65,6 +64,9 @@ export const QUERIES = [
 ];
 const VALUES = ["ann", "Ann", "anna", "bob", "", "ann,bob", "ann, bob"];
 const ORIGINS = ["https://a.example", "https://A.example", "https://b.example", "null"];
+const GRPC_ERRORS = `CANCELLED UNKNOWN INVALID_ARGUMENT DEADLINE_EXCEEDED NOT_FOUND ALREADY_EXISTS
+  PERMISSION_DENIED RESOURCE_EXHAUSTED FAILED_PRECONDITION ABORTED OUT_OF_RANGE UNIMPLEMENTED INTERNAL
+  UNAVAILABLE DATA_LOSS UNAUTHENTICATED`.split(/\s+/);
 const RETRY_ON = [
   "5xx",
   "gateway-error",
@@ -285,7 +287,7 @@ export const FEATURES: readonly ((c: Choices) => Feature)[] = [
         abort: {
           ...c.of<Json>(
             { httpStatus: c.of(200, 400, 401, 404, 429, 500, 503) },
-            { grpcStatus: c.of(...GRPC_STATUSES.slice(1)) },
+            { grpcStatus: c.of(...GRPC_ERRORS) },
           ),
           percentage: { value: c.of(0, 100, 100) },
         },

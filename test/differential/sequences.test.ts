@@ -11,8 +11,12 @@ import {
   valuesOf,
 } from "./call.ts";
 import { readMessage, requestText } from "./http1-text.ts";
+import { useIstio } from "./istio.ts";
 import { LISTED, PREDICATES } from "./known-differences.ts";
-import { callThrough, type RunningProxy, startAgent, startEnvoy } from "./outbound.ts";
+import { startAgent, startEnvoy } from "./outbound.ts";
+import { callThrough, type RunningProxy } from "./running-proxy.ts";
+
+const istio = useIstio();
 
 const CALLS = 20;
 const CLIENT_FAILURES = "Failures that a client can cause";
@@ -63,21 +67,22 @@ const grpcCall = (...fields: Field[]): Call => ({
   responses: [grpcStatus(0)],
 });
 
-/** Runs `use` with a new agent, and then with a new Envoy. */
+/** Runs `use` with a new agent, and then with new clusters in Envoy. */
 async function inBoth<T>(
   yaml: string,
   call: Call,
   use: (proxy: RunningProxy) => Promise<T>,
 ): Promise<{ ours: T; envoy: T }> {
-  using agent = await startAgent([{ yaml, calls: [call] }]);
-  using envoy = await startEnvoy([{ yaml, calls: [call] }]);
+  using agent = await startAgent([]);
+  using envoy = await startEnvoy(istio);
+  for (const proxy of [agent, envoy]) await proxy.apply({ yaml, calls: [call] });
   return { ours: await use(agent), envoy: await use(envoy) };
 }
 
 async function repeat(proxy: RunningProxy, call: Call, count = CALLS): Promise<Outcome[]> {
   const outcomes: Outcome[] = [];
   for (let i = 0; i < count; i++) {
-    outcomes.push(await callThrough(proxy, 0, call));
+    outcomes.push(await callThrough(proxy, call));
     await proxy.settle?.();
   }
   return outcomes;
@@ -170,7 +175,7 @@ test("a generated affinity cookie has one value for each connection", async () =
   );
   const counts = await inBoth(yaml, HTTP_CALL, async (proxy) => {
     const cookies = new Set<string>();
-    const socket = await proxy.connect(0, HTTP_CALL);
+    const socket = await proxy.connect(HTTP_CALL);
     for (let i = 0; i < 3; i++) {
       socket.write(requestText(proxy.apps.expect(HTTP_CALL).call.request));
       let text = "";

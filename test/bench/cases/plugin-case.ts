@@ -10,7 +10,7 @@ import { CLIENT_UID, declare, type Mesh, PLUGIN_DIRECTORY } from "#test/bench/me
 import { BACKEND_PORT } from "#test/bench/peers.ts";
 import type { Row } from "#test/bench/table.ts";
 import { warmUpTurns } from "#test/bench/warm-up.ts";
-import { luaFilter, wasmFilter } from "#test/differential/istio/extensions.ts";
+import { luaFilter, wasmFilter } from "#test/differential/envoy-config.ts";
 import type { Pace } from "./load-cases.ts";
 
 const SCRIPT = `

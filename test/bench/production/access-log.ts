@@ -3,7 +3,7 @@ import { execFileSync } from "node:child_process";
 import { truncateSync } from "node:fs";
 import { ISTIO_TEXT_FORMAT } from "#agent/api/telemetry/access-format.ts";
 import { until } from "#test/bench/hosts.ts";
-import { typed } from "#test/differential/istio/xds.ts";
+import { typed } from "#test/differential/envoy-config.ts";
 import { type Features, resource } from "./scenario.ts";
 
 interface LogOptions {

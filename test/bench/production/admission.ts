@@ -4,7 +4,7 @@ import { HTTP2_UPSTREAM, plainCluster } from "#test/bench/envoy.ts";
 import { LOAD_CORE, listening, start } from "#test/bench/hosts.ts";
 import { PEER_BACKEND_PORT } from "#test/bench/peers.ts";
 import { program } from "#test/bench/programs.ts";
-import { typed } from "#test/differential/istio/xds.ts";
+import { typed } from "#test/differential/envoy-config.ts";
 import { browser } from "./browser.ts";
 import { serviceEntry } from "./endpoints.ts";
 import { expectResponse } from "./requests.ts";

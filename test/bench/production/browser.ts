@@ -1,5 +1,5 @@
 // The requests of a browser to an API, and a Lua script that reads all their headers.
-import { luaFilter } from "#test/differential/istio/extensions.ts";
+import { luaFilter } from "#test/differential/envoy-config.ts";
 import { expectResponse } from "./requests.ts";
 import { BACKEND, combine, type Features, resource, times } from "./scenario.ts";
 

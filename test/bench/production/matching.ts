@@ -1,22 +1,32 @@
 // Long lists of routes, authorization rules and services, which the requests hit evenly.
 import { metricsOf } from "#test/bench/mesh.ts";
 import { BACKEND_PORT } from "#test/bench/peers.ts";
-import { translateRoutes } from "#test/differential/istio/http-routes.ts";
-import { translatePolicies } from "#test/differential/istio/inbound.ts";
-import { type Json, typed } from "#test/differential/istio/xds.ts";
+import { type Json, typed } from "#test/differential/envoy-config.ts";
 import { apiPaths } from "./browser.ts";
 import { expectResponse } from "./requests.ts";
 import { BACKEND, type Features, resource, SERVICE, times } from "./scenario.ts";
 
-/** A VirtualService of the backend. Each rule gets the backend as its destination. */
-export function virtualService(rules: readonly Json[]): Features {
+/** The defaults that istiod gives each route. */
+const ROUTE_ACTION = {
+  cluster: "to",
+  timeout: "0s",
+  max_grpc_timeout: "0s",
+  retry_policy: {
+    num_retries: 2,
+    retry_on: "connect-failure,refused-stream,unavailable,cancelled,retriable-status-codes",
+    host_selection_retry_max_attempts: 5,
+    retry_host_predicate: [typed("retry.host.previous_hosts.v3.PreviousHostsPredicate")],
+  },
+};
+
+/** A VirtualService of the backend, and the same routes for Envoy. Each gets the backend as its destination. */
+export function virtualService(rules: readonly Json[], envoyRoutes: readonly Json[]): Features {
   const http = rules.map((rule) => ({ ...rule, route: [{ destination: { host: SERVICE } }] }));
-  const routes = translateRoutes(http, {
-    sidecar: { namespace: "default", labels: {} },
-    port: BACKEND_PORT,
-    clusterOf: ({ host }) => (host === SERVICE ? "to" : host),
-    hashOf: () => undefined,
-  });
+  const routes = envoyRoutes.map(({ route, ...rest }) => ({
+    match: { prefix: "/" },
+    ...rest,
+    route: { ...ROUTE_ACTION, ...route },
+  }));
   return {
     resources: () => virtualServices(http),
     outbound: { virtualHosts: [{ name: "all", domains: ["*"], routes }] },
@@ -39,9 +49,12 @@ function virtualServices(http: readonly Json[]): object[] {
   ];
 }
 
+const kindRegex = (kind: number): string => `/api/v[0-9]+/kind${kind}/[^/]+/items`;
+
 export const regexRoutes = (count: number): Features => ({
   ...virtualService(
-    times(count, (i) => ({ match: [{ uri: { regex: `/api/v[0-9]+/kind${i}/[^/]+/items` } }] })),
+    times(count, (i) => ({ match: [{ uri: { regex: kindRegex(i) } }] })),
+    times(count, (i) => ({ match: { safe_regex: { regex: kindRegex(i) } } })),
   ),
   requests: { paths: apiPaths(count) },
   verify: (contender, requests) =>
@@ -53,6 +66,12 @@ export const tenantRoutes = (count: number): Features => ({
   ...virtualService(
     times(count, (i) => ({
       match: [{ uri: { prefix: "/api/" }, headers: { "x-tenant": { exact: `tenant-${i}` } } }],
+    })),
+    times(count, (i) => ({
+      match: {
+        prefix: "/api/",
+        headers: [{ name: "x-tenant", string_match: { exact: `tenant-${i}` } }],
+      },
     })),
   ),
   requests: { paths: apiPaths(count), headers: { "X-Tenant": times(count, (i) => `tenant-${i}`) } },
@@ -71,8 +90,15 @@ export function allowRules(count: number): Features {
     selector: BACKEND,
     rules: rules.slice(i * RULES_PER_POLICY, (i + 1) * RULES_PER_POLICY),
   }));
-  const policies = specs.map((spec) => ({ namespace: "default", spec }));
-  const rbac = { rules: translatePolicies(policies, "ALLOW", true) };
+  const policies = times(count, (i) => {
+    const template = { path_template: `/api/*/kind${i}/*/items` };
+    const conditions = [
+      { header: { name: ":method", string_match: { exact: "GET" } } },
+      { uri_template: typed("path.match.uri_template.v3.UriTemplateMatchConfig", template) },
+    ];
+    return { permissions: [{ and_rules: { rules: conditions } }], principals: [{ any: true }] };
+  });
+  const rbac = { rules: { policies: Object.fromEntries(policies.entries()) } };
   return {
     resources: () =>
       specs.map((spec, i) =>

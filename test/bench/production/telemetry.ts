@@ -3,7 +3,7 @@ import { ISTIO_TEXT_FORMAT } from "#agent/api/telemetry/access-format.ts";
 import { plainCluster } from "#test/bench/envoy.ts";
 import { addressOf, LOAD_CORE, listening, runToEnd, start, until } from "#test/bench/hosts.ts";
 import { metricsOf } from "#test/bench/mesh.ts";
-import { typed } from "#test/differential/istio/xds.ts";
+import { typed } from "#test/differential/envoy-config.ts";
 import { accessLog } from "./access-log.ts";
 import { browser } from "./browser.ts";
 import { serviceEntry } from "./endpoints.ts";

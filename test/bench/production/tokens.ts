@@ -1,8 +1,7 @@
 // RS256 tokens of many users, which the server's proxy validates.
 import { generateKeyPairSync, sign } from "node:crypto";
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
-import { translateJwtRules, translatePolicies } from "#test/differential/istio/inbound.ts";
-import { typed } from "#test/differential/istio/xds.ts";
+import { jwtFilter, typed } from "#test/differential/envoy-config.ts";
 import { expectResponse, sendRequests, writeRequests } from "./requests.ts";
 import { BACKEND, combine, type Features, resource, type Scenarios, times } from "./scenario.ts";
 
@@ -42,9 +41,11 @@ function issueOnce(users: number): Issued {
   return JSON.parse(readFileSync(path, "utf8"));
 }
 
-export function userTokens(users: number, rule: object = {}): Features {
+export function userTokens(users: number, fromHeaders?: readonly { name: string }[]): Features {
   const { jwks, tokens } = issueOnce(users);
-  const jwtRules = [{ issuer: ISSUER, audiences: ["api"], jwks, ...rule }];
+  const jwtRules = [
+    { issuer: ISSUER, audiences: ["api"], jwks, ...(fromHeaders && { fromHeaders }) },
+  ];
   const [first = "", second = ""] = tokens;
   const forged = first.replace(/[^.]*$/, second.replace(/.*\./, ""));
   return {
@@ -54,7 +55,9 @@ export function userTokens(users: number, rule: object = {}): Features {
         jwtRules,
       }),
     ],
-    inbound: { filters: [translateJwtRules(jwtRules)] },
+    inbound: {
+      filters: [jwtFilter(ISSUER, jwks, { audiences: ["api"], from_headers: fromHeaders })],
+    },
     requests: { headers: { Authorization: tokens.map((token) => `Bearer ${token}`) } },
     verify(contender, requests) {
       const headers = { Authorization: [`Bearer ${forged}`] };
@@ -71,7 +74,33 @@ function claimsPolicy(): Features {
     when: [{ key: "request.auth.claims[groups]", values }],
   };
   const spec = { selector: BACKEND, rules: [rule] };
-  const rules = translatePolicies([{ namespace: "default", spec }], "ALLOW", true);
+  const claim = (key: string, value: object) => ({
+    metadata: {
+      filter: "envoy.filters.http.jwt_authn",
+      path: [{ key: "payload" }, { key }],
+      value,
+    },
+  });
+  const groups = [
+    { exact: "admins" },
+    { prefix: "team-1" },
+    { prefix: "team-2" },
+    { suffix: "0-members" },
+  ].map((string_match) =>
+    claim("groups", {
+      or_match: {
+        value_matchers: [{ list_match: { one_of: { string_match } } }, { string_match }],
+      },
+    }),
+  );
+  const ids = [
+    claim("iss", { string_match: { exact: ISSUER } }),
+    claim("sub", { string_match: { safe_regex: { regex: ".+" } } }),
+    { or_ids: { ids: groups } },
+  ];
+  const rules = {
+    policies: { groups: { permissions: [{ any: true }], principals: [{ and_ids: { ids } }] } },
+  };
   return {
     resources: () => [resource("security.istio.io/v1", "AuthorizationPolicy", "groups", spec)],
     inbound: { filters: [typed("filters.http.rbac.v3.RBAC", { rules })] },
@@ -90,7 +119,7 @@ function newTokens(users: number): Features {
   const names = times(TURNS_MAX, (turn) => ({ name: `token${turn}` }));
   const turns = new Map<string, number>();
   return {
-    ...userTokens(users, { fromHeaders: names }),
+    ...userTokens(users, names),
     send(contender, seconds) {
       const turn = turns.get(contender.name) ?? 0;
       if (turn === TURNS_MAX)

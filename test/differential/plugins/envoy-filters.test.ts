@@ -4,7 +4,7 @@ import { once } from "node:events";
 import { type AddressInfo, createServer } from "node:net";
 import { parse } from "yaml";
 import { Envoy } from "#test/differential/envoy.ts";
-import { connectionManager, staticCluster } from "#test/differential/istio/xds.ts";
+import { connectionManager, staticCluster } from "#test/differential/envoy-config.ts";
 import {
   appResponse,
   FILTER_CASES,
@@ -27,7 +27,7 @@ test("Envoy's filters give the same results as their translations", async () => 
         { name: "all", domains: ["*"], routes },
         { name: "special", domains: ["special.test"], routes, ...parse(`{${special}}`) },
       ];
-      const filter = connectionManager([], hosts, parse(`[${filters}]`), parse(`{${manager}}`));
+      const filter = connectionManager(hosts, parse(`[${filters}]`), parse(`{${manager}}`));
       return { name, filter_chains: [{ filters: [filter] }] };
     },
   );

@@ -15,7 +15,7 @@ import { PROCESS_PATH } from "#agent/protocol/ext-proc/processing-request.ts";
 import { installPlugins } from "#agent/proxy/filters/plugins/filter.ts";
 import { dial } from "#test/differential/client.ts";
 import { Envoy } from "#test/differential/envoy.ts";
-import { any, connectionManager, staticCluster } from "#test/differential/istio/xds.ts";
+import { any, connectionManager, staticCluster } from "#test/differential/envoy-config.ts";
 import { appAt, RealGateway } from "#test/support/gateway/real-gateway.ts";
 import {
   decodeRequest,
@@ -123,11 +123,7 @@ function envoyListener([name, given]: [string, Case]) {
     },
     { name: "main", match: { prefix: "/" }, route },
   ];
-  const manager = connectionManager(
-    [],
-    [{ name: "all", domains: ["*"], routes }],
-    [filterOf(given)],
-  );
+  const manager = connectionManager([{ name: "all", domains: ["*"], routes }], [filterOf(given)]);
   return { name, filter_chains: [{ filters: [manager] }] };
 }
 

@@ -16,15 +16,16 @@ import { StructSchema } from "@bufbuild/protobuf/wkt";
 import { installPlugins } from "#agent/proxy/filters/plugins/filter.ts";
 import { dial } from "#test/differential/client.ts";
 import { Envoy } from "#test/differential/envoy.ts";
-import { luaFilter, wasmFilter } from "#test/differential/istio/extensions.ts";
-import { translateJwtRules } from "#test/differential/istio/inbound.ts";
 import {
   any,
   connectionManager,
   type Json,
+  jwtFilter,
+  luaFilter,
   staticCluster,
   typed,
-} from "#test/differential/istio/xds.ts";
+  wasmFilter,
+} from "#test/differential/envoy-config.ts";
 import { appAt, RealGateway } from "#test/support/gateway/real-gateway.ts";
 import { sandboxRuntime } from "#test/support/plugins/sandbox-runtime.ts";
 import { keySetOf, Signer } from "#test/support/security/tokens.ts";
@@ -222,13 +223,13 @@ function startEnvoy({ directory, ports, jwtRules, plugin }: Setup): Promise<Envo
     typed("filters.http.ext_authz.v3.ExtAuthz", {
       grpc_service: { envoy_grpc: { cluster_name: "gate" }, timeout: "60s" },
     }),
-    translateJwtRules(jwtRules),
+    ...jwtRules.map(({ issuer, jwks }) => jwtFilter(issuer, jwks)),
     plugin["lua"]
       ? luaFilter(plugin["lua"].inlineCode)
       : wasmFilter("istio-system/mesh", plugin["wasm"]),
   ];
   const routes = [{ name: "shop", match: { prefix: "/" }, route: { cluster: CLUSTER } }];
-  const manager = connectionManager([], [{ name: "edge", domains: ["*"], routes }], filters, {
+  const manager = connectionManager([{ name: "edge", domains: ["*"], routes }], filters, {
     use_remote_address: true,
   });
   const listener = {

@@ -5,7 +5,10 @@ import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { type Call, cellOf, messageOfCell, OK, type Scenario } from "#test/differential/call.ts";
 import { type Comparison, type Difference, differencesOf } from "#test/differential/compare.ts";
+import { useIstio } from "#test/differential/istio.ts";
 import { compareOutbound } from "#test/differential/outbound.ts";
+
+const istio = useIstio();
 
 const ROUTES = `
 apiVersion: networking.istio.io/v1
@@ -79,7 +82,7 @@ const isProxyHeader = (comparison: Comparison, difference: Difference): boolean 
     comparison.ours.requests.some(({ destination }) => destination === "ratings:9080"));
 
 async function expectSame(scenarios: readonly Scenario[]): Promise<void> {
-  const comparisons = await compareOutbound(scenarios);
+  const comparisons = await compareOutbound(istio, scenarios);
   const differences = comparisons.flatMap((one) =>
     differencesOf(one)
       .filter((difference) => !isProxyHeader(one, difference))
@@ -91,6 +94,7 @@ async function expectSame(scenarios: readonly Scenario[]): Promise<void> {
   expect(differences).toEqual([]);
   // Both proxies would also agree if a plug-in did nothing.
   const plain = await compareOutbound(
+    istio,
     scenarios.map(({ calls }) => ({
       yaml: ROUTES,
       calls: calls.map((call) => ({
@@ -124,7 +128,7 @@ test("Lua scripts give the same results as in Envoy", async () => {
 
 test("modules of the Rust SDK give the same results as in Envoy", async () => {
   const key = 'x-api-key: {"key":"k"}';
-  const cluster = "x-cluster: outbound|9080||ratings.default.mesh";
+  const cluster = "x-cluster: outbound|9080||ratings.default.svc.cluster.local";
   const grpc = "content-type: application/grpc";
   const ofRequest = [
     "path",

@@ -86,7 +86,7 @@ function envoy_on_request(handle)
   local headers = handle:headers()
   headers:replace(":path", (headers:get(":path"):gsub("^/api/v1", "")))
   headers:replace(":method", headers:get("x-http-method-override") or headers:get(":method"))
-  headers:replace(":authority", "reviews.default.mesh")
+  headers:replace(":authority", "reviews.default.svc.cluster.local")
 end
 
 -- script: route-by-cookie
@@ -162,7 +162,7 @@ end
 -- call: POST /; authorization: Basic abc; body: kept => 200; x-user: ada; body: yes
 -- call: GET /; authorization: none => 403; body: no
 function envoy_on_request(handle)
-  local headers, body = handle:httpCall("outbound|9080||ratings.default.mesh", {
+  local headers, body = handle:httpCall("outbound|9080||ratings.default.svc.cluster.local", {
     [":method"] = "POST", [":path"] = "/check", [":authority"] = "ratings",
     authorization = handle:headers():get("authorization"),
   }, "who", 5000)
@@ -175,7 +175,7 @@ end
 local function append(handle)
   -- Envoy needs this before the call: findings/envoy-lua-body-after-call.sh.
   handle:body()
-  local _, text = handle:httpCall("outbound|9080||ratings.default.mesh",
+  local _, text = handle:httpCall("outbound|9080||ratings.default.svc.cluster.local",
     { [":method"] = "GET", [":path"] = "/", [":authority"] = "ratings" }, "", { timeout_ms = 5000 })
   local body = handle:body()
   body:setBytes(body:getBytes(0, body:length()) .. "+" .. text)
@@ -190,14 +190,14 @@ function envoy_on_request(handle)
   local request = { [":method"] = "POST", [":path"] = "/", [":authority"] = "ratings" }
   local known = pcall(handle.httpCall, handle, "unknown", request, "", 100)
   local wait = tonumber(handle:headers():get("x-wait"))
-  local headers = handle:httpCall("outbound|9080||ratings.default.mesh", request, "", wait)
+  local headers = handle:httpCall("outbound|9080||ratings.default.svc.cluster.local", request, "", wait)
   handle:respond({ [":status"] = "200" }, tostring(known) .. " " .. headers[":status"])
 end
 
 -- script: asynchronous-call
 -- call: GET /seen
 function envoy_on_request(handle)
-  handle:httpCall("outbound|9080||ratings.default.mesh",
+  handle:httpCall("outbound|9080||ratings.default.svc.cluster.local",
     { [":method"] = "POST", [":path"] = "/log", [":authority"] = "ratings" },
     handle:headers():get(":path"), 5000, true)
   handle:headers():add("x-logged", "1")
@@ -306,7 +306,7 @@ end
 
 -- script: other-service
 -- call: GET /; x-to: ratings
--- call: POST /; x-to: ratings.default.mesh:80; body: text
+-- call: POST /; x-to: ratings.default.svc.cluster.local:80; body: text
 -- call: GET /; x-to: unknown.example
 function envoy_on_request(handle)
   handle:headers():replace(":authority", handle:headers():get("x-to"))

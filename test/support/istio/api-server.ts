@@ -40,7 +40,7 @@ export class ApiServer {
   readonly kubeconfig: string;
   readonly caFile: string;
   readonly #directory: string;
-  readonly #etcdUrl: string;
+  readonly etcdUrl: string;
   /** By `apiVersion` and kind. */
   readonly #resources = new Map<string, ApiResource>();
   #process: ChildProcess | undefined;
@@ -48,7 +48,7 @@ export class ApiServer {
   private constructor(machine: Machine, port: number, etcdUrl: string) {
     this.machine = machine;
     this.url = `https://${machine.address}:${port}`;
-    this.#etcdUrl = etcdUrl;
+    this.etcdUrl = etcdUrl;
     this.#directory = mkdtempSync(`${machine.directory}/kubernetes-`);
     this.kubeconfig = `${this.#directory}/kubeconfig`;
     this.caFile = `${this.#directory}/apiserver.crt`;
@@ -93,7 +93,7 @@ export class ApiServer {
   async start(): Promise<void> {
     const command = [
       `${PROGRAMS}/kube-apiserver`,
-      `--etcd-servers=${this.#etcdUrl}`,
+      `--etcd-servers=${this.etcdUrl}`,
       `--cert-dir=${this.#directory}`,
       `--bind-address=${this.machine.address}`,
       `--advertise-address=${this.machine.address}`,

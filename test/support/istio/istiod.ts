@@ -15,6 +15,7 @@ export interface IstiodOptions {
   /** Fields of Istio's MeshConfig. */
   readonly meshConfig?: object;
   readonly env?: Environment;
+  readonly flags?: readonly string[];
   /** The kinds of the Gateway API to install, such as `HTTPRoute`. Default: none. */
   readonly gatewayApiKinds?: readonly string[];
 }
@@ -58,6 +59,7 @@ export async function startIstiod(api: ApiServer, options: IstiodOptions = {}): 
     `--grpcAddr=${machine.address}:${xdsPort}`,
     `--secureGRPCAddr=${machine.address}:${secureXdsPort}`,
     ...["--monitoringAddr=", "--ctrlz_port=0"],
+    ...(options.flags ?? []),
   ];
   const child = machine.spawn(command, "istiod", {
     GOGC: "400",
