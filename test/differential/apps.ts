@@ -44,7 +44,7 @@ export class Apps {
   }
 
   /** Returns the loopback port. */
-  async listen(app: App): Promise<number> {
+  async listen(app: App, port = 0): Promise<number> {
     const server = usesHttp2(app.protocol)
       ? this.#http2Server(app)
       : createServer({ noDelay: true }, (socket) => this.#serve(app, socket));
@@ -53,7 +53,7 @@ export class Apps {
       socket.on("close", () => this.#sockets.delete(socket)).on("error", () => socket.destroy());
     });
     this.#servers.push(server);
-    await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
+    await new Promise<void>((resolve) => server.listen(port, "127.0.0.1", resolve));
     return (server.address() as AddressInfo).port;
   }
 

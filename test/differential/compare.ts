@@ -2,7 +2,7 @@
 import { type AppRequest, type Call, type Message, type Outcome, valuesOf } from "./call.ts";
 
 export interface Comparison {
-  readonly direction: "outbound" | "inbound";
+  readonly direction: "outbound" | "inbound" | "gateway";
   readonly yaml: string;
   readonly call: Call;
   readonly ours: Outcome;

@@ -6,6 +6,7 @@ import { join } from "node:path";
 import { dial } from "./client.ts";
 import { type Json, loopback, onLoopback, PROXY_PROTOCOL } from "./envoy-config.ts";
 
+const CLOSED_PORT = 1;
 const WAIT_MS = 60_000;
 /** The runtime flags of Istio's bootstrap that concern requests. */
 const RUNTIME = {
@@ -113,7 +114,7 @@ export class Envoy implements Disposable {
   /** Opens a connection that the listener takes for one from `source` to `address:port`. */
   connect(listener: string, source: string, address: string, port: number): Promise<Socket> {
     const preamble = `PROXY TCP4 ${source} ${address} 40000 ${port}\r\n`;
-    return dial(this.#ports.get(listener) ?? 0, preamble, onLoopback(source));
+    return dial(this.#ports.get(listener) ?? CLOSED_PORT, preamble, onLoopback(source));
   }
 
   #file(name: string): string {

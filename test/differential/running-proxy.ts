@@ -4,6 +4,7 @@ import type { Apps } from "./apps.ts";
 import type { Call, Outcome, Scenario } from "./call.ts";
 import { send } from "./client.ts";
 import type { Comparison } from "./compare.ts";
+import { withoutResponse } from "./http1-text.ts";
 
 /** A proxy with its own apps. */
 export interface RunningProxy extends Disposable {
@@ -17,7 +18,10 @@ export interface RunningProxy extends Disposable {
 
 export async function callThrough(proxy: RunningProxy, given: Call): Promise<Outcome> {
   const { call, requests } = proxy.apps.expect(given);
-  return { ...(await send(await proxy.connect(call), call)), requests };
+  const socket = await proxy.connect(call).catch((error: NodeJS.ErrnoException) => {
+    if (error.code !== "ECONNREFUSED" && error.code !== "ECONNRESET") throw error;
+  });
+  return { ...(socket ? await send(socket, call) : withoutResponse("closed")), requests };
 }
 
 export async function applyTo(proxy: RunningProxy, scenario: Scenario): Promise<void> {

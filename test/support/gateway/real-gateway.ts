@@ -92,11 +92,12 @@ export class RealGateway {
 
   /** Serves these resources, besides the Workload of the gateway. */
   use(yaml: string, changeOf = (text: string): string => text): void {
-    const { snapshot } = compileFor(
-      HOST,
-      { [HOST]: "127.0.0.1" },
-      readAll(changeOf(GATEWAY_WORKLOAD) + yaml),
-    );
+    this.useResources(readAll(changeOf(GATEWAY_WORKLOAD) + yaml));
+  }
+
+  /** The resources must include the Workload of the gateway. */
+  useResources(resources: ReturnType<typeof readAll>): void {
+    const { snapshot } = compileFor(HOST, { [HOST]: "127.0.0.1" }, resources);
     this.#real.plane.swap(snapshot);
     this.#gateways.update(snapshot.gateways ?? []);
   }
