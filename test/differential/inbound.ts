@@ -91,7 +91,7 @@ const withLoopbackSources = (documents: readonly Json[]): Json[] =>
     return isSource && Array.isArray(value) ? value.map(onLoopback) : value;
   });
 
-export async function startSidecar(istio: Istio): Promise<RunningProxy> {
+export async function startSidecar(istio: Istio, { validates = true } = {}): Promise<RunningProxy> {
   const apps = new Apps();
   const appPorts = new Map<string, number>();
   for (const protocol of ["HTTP", "TCP", "TLS"])
@@ -100,10 +100,14 @@ export async function startSidecar(istio: Istio): Promise<RunningProxy> {
   return {
     apps,
     async apply({ yaml }) {
-      const documents = withLoopbackSources(readDocuments(await completed(yaml)));
+      // Istio has no such mode.
+      const text = (await completed(yaml)).replace("normalization: STRICT", "normalization: BASE");
+      const documents = withLoopbackSources(readDocuments(text));
       const { metadata, spec } = documents.find(({ kind }) => kind === "Workload") ?? {};
       node = { namespace: metadata.namespace, labels: metadata.labels ?? {}, address: ADDRESS };
-      await istio.apply([...workloadDocuments(node, spec, appPorts), ...documents], [node]);
+      await istio.apply([...workloadDocuments(node, spec, appPorts), ...documents], [node], {
+        validates,
+      });
     },
     async connect(call) {
       const { address } = callerOf(call.caller);
@@ -133,7 +137,7 @@ export async function compareInbound(
   istio: Istio,
   scenarios: readonly Scenario[],
 ): Promise<Comparison[]> {
-  using sidecar = await startSidecar(istio);
+  using sidecar = await startSidecar(istio, { validates: false });
   const comparisons: Comparison[] = [];
   for (const scenario of scenarios) {
     const { yaml, calls } = scenario;

@@ -61,15 +61,23 @@ export class Istio {
   /**
    * Replaces all resources, and resolves when the Envoy of each node serves them. Of Ironmesh's own
    * kinds, only the MeshConfig applies. Throws if Istio rejects a document, or an Envoy its configuration.
+   * Without `validates`, istiod also gets documents that only Ironmesh accepts.
    */
-  async apply(documents: readonly Json[], nodes: readonly Node[]): Promise<void> {
+  async apply(
+    documents: readonly Json[],
+    nodes: readonly Node[],
+    { validates = true } = {},
+  ): Promise<void> {
     const cluster = await sharedCluster();
     const { api, store, log } = cluster;
     this.#applies++;
-    await store.replace([
-      LOOPBACK_LISTENERS,
-      ...documents.filter(({ apiVersion }) => !apiVersion.startsWith("ironmesh.dev/")),
-    ]);
+    await store.replace(
+      [
+        LOOPBACK_LISTENERS,
+        ...documents.filter(({ apiVersion }) => !apiVersion.startsWith("ironmesh.dev/")),
+      ],
+      validates,
+    );
     log.clear();
     await setMeshConfig(api, {
       ...MESH_CONFIG,

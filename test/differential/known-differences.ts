@@ -89,7 +89,7 @@ export const PREDICATES: { readonly [title: string]: Predicate } = {
   "Unmatched server name": (difference, { direction, call }) =>
     direction === "outbound" && call.protocol === "TLS" && difference.ours === "closed after []",
   "Bytes outside ASCII in a query": (difference, { call }) =>
-    difference.envoy === "400 after []" && /\?.*[\x80-\xff]/.test(call.request.start),
+    difference.envoy === "closed after []" && /\?.*[\x80-\xff]/.test(call.request.start),
   "Invalid request target": (difference, { call, envoy }) =>
     isOutcome(difference) &&
     [call.request, ...envoy.requests].some(({ start }) =>

@@ -83,10 +83,15 @@ export async function startEnvoy(istio: Istio): Promise<RunningProxy> {
     apps,
     apply({ yaml, calls }) {
       const documents = readDocuments(
-        withCallers(yaml).replaceAll(".default.mesh", ".default.svc.cluster.local"),
+        withCallers(yaml).replaceAll(
+          /\.default(\.mesh)?(?![.\w:"])/g,
+          ".default.svc.cluster.local",
+        ),
       );
       sidecars = [...new Set(calls.map(sidecarOf))];
-      return istio.apply([CLUSTER_PATCHES, ...services, ...documents], sidecars);
+      return istio.apply([CLUSTER_PATCHES, ...services, ...documents], sidecars, {
+        validates: false,
+      });
     },
     connect: (call) => istio.connect(sidecarOf(call), vipOf(call.service), call.port),
     settle: () => Promise.all(sidecars.map((node) => istio.envoyOf(node).admin("/ready"))),

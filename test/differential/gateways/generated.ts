@@ -10,9 +10,20 @@ import { callTo, type Protocol, routeTo, serverOf } from "./resources.ts";
 const NAMESPACES = ["shop", "blog", ROOT_NAMESPACE];
 const GATEWAYS = ["shop/first", `${ROOT_NAMESPACE}/second`];
 /** Istio needs distinct hosts on the TLS servers of a port, so each server has a share. */
-const TLS_HOSTS = [[["a.shop.example"], ["*.example"]], [["*.shop.example", "blog.example"], ["*"]]];
+const TLS_HOSTS = [
+  [["a.shop.example"], ["*.example"]],
+  [["*.shop.example", "blog.example"], ["*"]],
+];
 const HOSTS = TLS_HOSTS.flat(2);
-const NAMES = ["a.shop.example", "a.shop.example", "b.shop.example", "x.a.shop.example", "blog.example", "shop.example", "other.test"];
+const NAMES = [
+  "a.shop.example",
+  "a.shop.example",
+  "b.shop.example",
+  "x.a.shop.example",
+  "blog.example",
+  "shop.example",
+  "other.test",
+];
 const PROTOCOLS = ["HTTP", "HTTPS", "HTTP", "TLS", "HTTP", "HTTPS", "TCP"] as const;
 
 function gatewayOf(c: Choices, protocol: Protocol, path: string, position: number): Json {
@@ -22,7 +33,11 @@ function gatewayOf(c: Choices, protocol: Protocol, path: string, position: numbe
     const hosts = c.some(...(hasTls ? (TLS_HOSTS[position]?.[index] ?? []) : HOSTS));
     hosts.sort((a, b) => b.length - a.length);
     if (redirects) return { ...serverOf(protocol, hosts, index), tls: { httpsRedirect: true } };
-    return serverOf(protocol, hosts.map((host) => c.of("", "", "", "*/", "./", "shop/", "blog/") + host), index);
+    return serverOf(
+      protocol,
+      hosts.map((host) => c.of("", "", "", "*/", "./", "shop/", "blog/") + host),
+      index,
+    );
   });
   const selector = c.chance(0.1) ? c.maybe({ istio: "other" }) : NODE.labels;
   return documentOf("Gateway", path, { selector, servers }, c.of(0, 1));
@@ -30,8 +45,17 @@ function gatewayOf(c: Choices, protocol: Protocol, path: string, position: numbe
 
 function virtualServiceOf(c: Choices, protocol: Protocol, app: number): Json {
   const namespace = c.of(...NAMESPACES);
-  const hosts = c.chance(0.15) ? ["*"] : c.of(["*.example"], ["*.shop.example"], ["*.shop.example", "blog.example"], c.some(...NAMES), ["a.shop.example"]);
-  const spelled = (gateway: string) => (c.chance(0.5) ? gateway.replace(`${namespace}/`, "") : gateway);
+  const hosts = c.chance(0.15)
+    ? ["*"]
+    : c.of(
+        ["*.example"],
+        ["*.shop.example"],
+        ["*.shop.example", "blog.example"],
+        c.some(...NAMES),
+        ["a.shop.example"],
+      );
+  const spelled = (gateway: string) =>
+    c.chance(0.5) ? gateway.replace(`${namespace}/`, "") : gateway;
   const gateways = (c.chance(0.6) ? GATEWAYS : [c.of(...GATEWAYS)]).map(spelled);
   const conditions = (): Json => ({
     gateways: c.maybe([c.of(...gateways)], 0.25),
@@ -40,9 +64,18 @@ function virtualServiceOf(c: Choices, protocol: Protocol, app: number): Json {
     sourceNamespace: c.maybe(c.of(...NAMESPACES), 0.1),
   });
   const route = routeTo(app, protocol);
-  const uris = [{ prefix: "/a" }, { prefix: "/a/b" }, { exact: "/b" }, { prefix: "/" }, { regex: ".*" }];
+  const uris = [
+    { prefix: "/a" },
+    { prefix: "/a/b" },
+    { exact: "/b" },
+    { prefix: "/" },
+    { regex: ".*" },
+  ];
   const http = c.some("x", "y", "z").map((name) => ({
-    match: c.maybe(c.some<Json>(...uris).map((uri) => ({ uri, ...conditions() })), 0.8),
+    match: c.maybe(
+      c.some<Json>(...uris).map((uri) => ({ uri, ...conditions() })),
+      0.8,
+    ),
     headers: { request: { set: { "x-rule": name } } },
     route,
   }));
@@ -71,6 +104,8 @@ export function generateGateways(index: number): Scenario {
       ...GATEWAYS.map((path, position) => gatewayOf(c, protocol, path, position)),
       ...Array.from({ length: APP_COUNT }, (_, app) => virtualServiceOf(c, protocol, app)),
     ]),
-    calls: Array.from({ length: protocol === "TCP" ? 1 : CALLS_PER_SCENARIO }, (_, i) => callOf(c, protocol, `generated gateways ${index}, call ${i}`)),
+    calls: Array.from({ length: protocol === "TCP" ? 1 : CALLS_PER_SCENARIO }, (_, i) =>
+      callOf(c, protocol, `generated gateways ${index}, call ${i}`),
+    ),
   };
 }

@@ -5,7 +5,12 @@ import { Apps } from "#test/differential/apps.ts";
 import type { Call, Scenario } from "#test/differential/call.ts";
 import { dial } from "#test/differential/client.ts";
 import type { Comparison } from "#test/differential/compare.ts";
-import { loopbackService, parseWithAges, readDocuments, ROOT_NAMESPACE } from "#test/differential/documents.ts";
+import {
+  loopbackService,
+  parseWithAges,
+  ROOT_NAMESPACE,
+  readDocuments,
+} from "#test/differential/documents.ts";
 import type { Json } from "#test/differential/envoy-config.ts";
 import type { Istio } from "#test/differential/istio.ts";
 import { compareProxies, type RunningProxy } from "#test/differential/running-proxy.ts";
@@ -14,8 +19,17 @@ import { GATEWAY_WORKLOAD } from "#test/support/gateway/gateway-mesh.ts";
 import { RealGateway } from "#test/support/gateway/real-gateway.ts";
 
 export const APP_COUNT = 4;
-export const NODE = { namespace: ROOT_NAMESPACE, labels: { istio: "ingressgateway" }, isGateway: true } as const;
-export const PORTS = { HTTP: await freePort(), HTTPS: await freePort(), TLS: await freePort(), TCP: await freePort() };
+export const NODE = {
+  namespace: ROOT_NAMESPACE,
+  labels: { istio: "ingressgateway" },
+  isGateway: true,
+} as const;
+export const PORTS = {
+  HTTP: await freePort(),
+  HTTPS: await freePort(),
+  TLS: await freePort(),
+  TCP: await freePort(),
+};
 
 async function startApps(): Promise<{ apps: Apps; services: Json[] }> {
   const apps = new Apps();
@@ -36,10 +50,14 @@ const secured = (socket: Socket, { port, protocol, service }: Call): Socket =>
     : socket;
 
 /** In the resources, `CREDENTIAL` stands for a directory with `tls.crt` and `tls.key`. */
-export async function compareGateways(istio: Istio, scenarios: readonly Scenario[]): Promise<Comparison[]> {
+export async function compareGateways(
+  istio: Istio,
+  scenarios: readonly Scenario[],
+): Promise<Comparison[]> {
   const gateway = await RealGateway.start();
   await gateway.addCredential("edge", "edge.test");
-  const read = (yaml: string) => readDocuments(GATEWAY_WORKLOAD + yaml.replaceAll("CREDENTIAL", `${gateway.directory}/edge`));
+  const read = (yaml: string) =>
+    readDocuments(GATEWAY_WORKLOAD + yaml.replaceAll("CREDENTIAL", `${gateway.directory}/edge`));
   const ours = await startApps();
   using agent: RunningProxy = {
     apps: ours.apps,
@@ -57,7 +75,10 @@ export async function compareGateways(istio: Istio, scenarios: readonly Scenario
     apply: ({ yaml }) => istio.apply([...theirs.services, ...read(yaml)], [NODE]),
     async connect(call) {
       const listener = `127.0.0.1_${call.port}`;
-      return secured(await istio.envoyOf(NODE).connect(listener, "127.0.0.1", "127.0.0.1", call.port), call);
+      return secured(
+        await istio.envoyOf(NODE).connect(listener, "127.0.0.1", "127.0.0.1", call.port),
+        call,
+      );
     },
     [Symbol.dispose]: () => theirs.apps.close(),
   };

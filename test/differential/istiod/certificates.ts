@@ -1,5 +1,6 @@
 // One pilot-agent serves certificates from files to all Envoys, over SDS.
 import { existsSync, mkdirSync, writeFileSync } from "node:fs";
+import { freePort } from "#test/support/base/free-port.ts";
 import { ISTIO } from "#test/support/istio/istiod.ts";
 import { type Machine, untilStarted } from "#test/support/istio/machine.ts";
 import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
@@ -28,7 +29,7 @@ export async function startSds(machine: Machine): Promise<string> {
     PROXY_CONFIG: JSON.stringify({
       binaryPath,
       customConfigFile: "/dev/null",
-      statusPort: -1,
+      statusPort: await freePort(),
       controlPlaneAuthPolicy: "NONE",
       discoveryAddress: "127.0.0.1:1",
     }),

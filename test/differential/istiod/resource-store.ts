@@ -21,7 +21,7 @@ export class ResourceStore {
   }
 
   /** Resolves when istiod has read every change. Throws, and changes nothing, if a document is invalid. */
-  async replace(documents: readonly Json[]): Promise<void> {
+  async replace(documents: readonly Json[], validates: boolean): Promise<void> {
     const wanted = new Map<string, KubeObject>();
     for (const document of documents) {
       const metadata = {
@@ -38,7 +38,7 @@ export class ResourceStore {
     const changed = [...wanted].filter(
       ([key, object]) => !Bun.deepEquals(object, this.#stored.get(key)),
     );
-    await Promise.all(changed.map(([, object]) => this.#validate(object)));
+    if (validates) await Promise.all(changed.map(([, object]) => this.#validate(object)));
     // istiod assumes that a resource's age is constant, so another age needs a deletion first.
     const removed = [...this.#stored].filter(
       ([key, { metadata }]) =>

@@ -11,28 +11,48 @@ import { GATE, HTTP_PORT, PORTS, TCP_PORT } from "./proxies.ts";
 /** `cell` is `TCP`, or a request as in the tables. */
 export function callOf(name: string, source: string, cell: string): Call {
   const common = { name, caller: `${source} from 127.0.0.9`, service: "server", responses: [OK] };
-  if (cell === "TCP") return { ...common, port: TCP_PORT.targetPort, protocol: "TCP", request: bare("") };
-  return { ...common, port: HTTP_PORT.targetPort, protocol: "HTTP/1.1", request: messageOfCell(`${cell}; host: server`) };
+  if (cell === "TCP")
+    return { ...common, port: TCP_PORT.targetPort, protocol: "TCP", request: bare("") };
+  return {
+    ...common,
+    port: HTTP_PORT.targetPort,
+    protocol: "HTTP/1.1",
+    request: messageOfCell(`${cell}; host: server`),
+  };
 }
 
-const namespaceOf = (c: Choices): string => c.of("default", "default", "default", ROOT_NAMESPACE, ROOT_NAMESPACE, "other");
+const namespaceOf = (c: Choices): string =>
+  c.of("default", "default", "default", ROOT_NAMESPACE, ROOT_NAMESPACE, "other");
 const selectorOf = (c: Choices): Json | undefined =>
-  c.maybe({ matchLabels: c.of<Json>({ app: "server" }, { version: "v1" }, { app: "server", version: "v1" }, { app: "server", version: "v2" }) });
+  c.maybe({
+    matchLabels: c.of<Json>(
+      { app: "server" },
+      { version: "v1" },
+      { app: "server", version: "v1" },
+      { app: "server", version: "v2" },
+    ),
+  });
 
 export function generatePeerAuthentications(index: number): Scenario {
   const c = new Choices(index + 1);
-  const mtls = (): Json => ({ mode: c.of("STRICT", "STRICT", "PERMISSIVE", "DISABLE", "UNSET", undefined) });
+  const mtls = (): Json => ({
+    mode: c.of("STRICT", "STRICT", "PERMISSIVE", "DISABLE", "UNSET", undefined),
+  });
   const documents = ["a", "b", "c", "d", "e"].slice(c.of(0, 0, 2)).map((name) => {
     const selector = selectorOf(c);
     const ports = c.some(HTTP_PORT.port, ...PORTS.map(({ targetPort }) => targetPort));
-    const portLevelMtls = selector && c.maybe(Object.fromEntries(ports.map((port) => [port, mtls()])), 0.7);
+    const portLevelMtls =
+      selector && c.maybe(Object.fromEntries(ports.map((port) => [port, mtls()])), 0.7);
     const spec = { selector, mtls: c.maybe(mtls(), 0.8), portLevelMtls };
     return documentOf("PeerAuthentication", `${namespaceOf(c)}/${name}`, spec, c.of(0, 1, 2));
   });
   return {
     yaml: writeDocuments(documents),
     calls: ["plaintext", "ns1/a"].flatMap((source) =>
-      ["GET /", "TCP"].map((cell) => callOf(`generated PeerAuthentications ${index}`, source, cell))),
+      ["GET /", "TCP"].map((cell) =>
+        callOf(`generated PeerAuthentications ${index}`, source, cell),
+      ),
+    ),
   };
 }
 
@@ -41,9 +61,16 @@ const OVERRIDE = "x-ext-authz-additional-header-override";
 
 export const meshConfigOf = (...extensionProviders: Json[]): Json =>
   documentOf("MeshConfig", `${ROOT_NAMESPACE}/mesh`, { extensionProviders });
-export const GRPC_PROVIDER = { name: "gate", envoyExtAuthzGrpc: { service: "gate.test", port: GATE.grpc } };
+export const GRPC_PROVIDER = {
+  name: "gate",
+  envoyExtAuthzGrpc: { service: "gate.test", port: GATE.grpc },
+};
 export const customPolicy = (provider: string, rule: Json = {}): Json =>
-  documentOf("AuthorizationPolicy", provider, { action: "CUSTOM", provider: { name: provider }, rules: [rule] });
+  documentOf("AuthorizationPolicy", provider, {
+    action: "CUSTOM",
+    provider: { name: provider },
+    rules: [rule],
+  });
 
 function providerOf(c: Choices): Json {
   const common = (port: number): Json => ({
@@ -51,7 +78,10 @@ function providerOf(c: Choices): Json {
     port: c.chance(0.15) ? GATE.closed : port,
     failOpen: c.maybe(true, 0.3),
     statusOnError: c.maybe("503"),
-    includeRequestBodyInCheck: c.maybe({ maxRequestBytes: 8, allowPartialMessage: c.chance(0.5) }, 0.3),
+    includeRequestBodyInCheck: c.maybe(
+      { maxRequestBytes: 8, allowPartialMessage: c.chance(0.5) },
+      0.3,
+    ),
   });
   if (c.chance(0.4)) return { name: "gate", envoyExtAuthzGrpc: common(GATE.grpc) };
   const headers = () => c.maybe(c.some(RESULT, OVERRIDE, "x-ext-authz-check-*", "*-result"), 0.7);
@@ -79,19 +109,34 @@ const RULES: readonly Json[] = [
 
 export function generateCustomPolicies(index: number): Scenario {
   const c = new Choices(index + 1);
-  const policies = ["CUSTOM", "CUSTOM", c.of("CUSTOM", "ALLOW", "DENY", "AUDIT")].map((action, i) => {
-    const provider = action === "CUSTOM" ? { name: "gate" } : undefined;
-    const spec = { action, provider, selector: selectorOf(c), rules: c.some(...RULES) };
-    return documentOf("AuthorizationPolicy", `${namespaceOf(c)}/policy-${i}`, spec);
-  });
+  const policies = ["CUSTOM", "CUSTOM", c.of("CUSTOM", "ALLOW", "DENY", "AUDIT")].map(
+    (action, i) => {
+      const provider = action === "CUSTOM" ? { name: "gate" } : undefined;
+      const spec = { action, provider, selector: selectorOf(c), rules: c.some(...RULES) };
+      return documentOf("AuthorizationPolicy", `${namespaceOf(c)}/policy-${i}`, spec);
+    },
+  );
   const calls = Array.from({ length: CALLS_PER_SCENARIO }, (_, i) => {
     const parts = [
-      c.of("GET /a", "GET /a/b?c=d", "GET /b", "GET /x/../a", "POST /a; body: text", "POST /b; body: a longer text"),
+      c.of(
+        "GET /a",
+        "GET /a/b?c=d",
+        "GET /b",
+        "GET /x/../a",
+        "POST /a; body: text",
+        "POST /b; body: a longer text",
+      ),
       c.maybe(`x-ext-authz: ${c.of("allow", "allow", "deny")}`, 0.7),
-      ...["x-user: ann", `${RESULT}: own`, `${OVERRIDE}: own`, "authorization: own"].map((field) => c.maybe(field, 0.25)),
+      ...["x-user: ann", `${RESULT}: own`, `${OVERRIDE}: own`, "authorization: own"].map((field) =>
+        c.maybe(field, 0.25),
+      ),
     ];
     const cell = i === 0 ? "TCP" : parts.filter(Boolean).join("; ");
-    return callOf(`generated CUSTOM policies ${index}, call ${i}`, c.of("ns1/a", "ns1/b", "plaintext"), cell);
+    return callOf(
+      `generated CUSTOM policies ${index}, call ${i}`,
+      c.of("ns1/a", "ns1/b", "plaintext"),
+      cell,
+    );
   });
   return { yaml: writeDocuments([meshConfigOf(providerOf(c)), ...policies]), calls };
 }
@@ -112,7 +157,11 @@ function pluginOf(c: Choices, name: string, neighbours: readonly string[]): Json
   const path = `${c.of("default", ROOT_NAMESPACE)}/${name}`;
   const priority = c.maybe(c.of(-1, 1, 2), 0.4);
   if (c.chance(0.5)) {
-    const spec = { priority, phase: c.of("AUTHN", "AUTHZ", "STATS", undefined), lua: { inlineCode: markingScript(name) } };
+    const spec = {
+      priority,
+      phase: c.of("AUTHN", "AUTHZ", "STATS", undefined),
+      lua: { inlineCode: markingScript(name) },
+    };
     return documentOf("TrafficExtension", path, spec, c.of(0, 1));
   }
   const subFilter = c.maybe({ name: `envoy.filters.http.${c.of(...neighbours)}` }, 0.8);
@@ -133,15 +182,37 @@ function pluginOf(c: Choices, name: string, neighbours: readonly string[]): Json
 export async function generateFilterOrders(index: number): Promise<Scenario> {
   const c = new Choices(index + 1);
   const hasAuthorizer = c.chance(0.5);
-  const neighbours = ["jwt_authn", "rbac", "fault", "cors", "router", ...(hasAuthorizer ? ["ext_authz"] : [])];
+  const neighbours = [
+    "jwt_authn",
+    "rbac",
+    "fault",
+    "cors",
+    "router",
+    ...(hasAuthorizer ? ["ext_authz"] : []),
+  ];
   const outputClaimToHeaders = [{ header: "x-claim", claim: "sub" }];
   const yaml = writeDocuments([
     ...(hasAuthorizer ? [meshConfigOf(GRPC_PROVIDER), customPolicy("gate")] : []),
-    documentOf("RequestAuthentication", "users", { jwtRules: [{ issuer: "login", jwks: "KEYS", outputClaimToHeaders }] }),
-    documentOf("AuthorizationPolicy", "paths", { rules: [{ to: [{ operation: { paths: ["/a"] } }] }] }),
+    documentOf("RequestAuthentication", "users", {
+      jwtRules: [{ issuer: "login", jwks: "KEYS", outputClaimToHeaders }],
+    }),
+    documentOf("AuthorizationPolicy", "paths", {
+      rules: [{ to: [{ operation: { paths: ["/a"] } }] }],
+    }),
     ...["a", "b", "c", "d", "e", "f"].map((name) => pluginOf(c, name, neighbours)),
   ]).replace('"KEYS"', "KEYS OF issuer");
-  const token = await tokenOf({ signer: "issuer", claims: { iss: "login", sub: "ann", exp: 3_600 } });
-  const cells = [`GET /a; authorization: Bearer ${token}`, "GET /a; x-ext-authz: deny", "GET /a; authorization: Bearer invalid", "GET /b"];
-  return { yaml, calls: cells.map((cell) => callOf(`generated filter orders ${index}`, "ns1/a", cell)) };
+  const token = await tokenOf({
+    signer: "issuer",
+    claims: { iss: "login", sub: "ann", exp: 3_600 },
+  });
+  const cells = [
+    `GET /a; authorization: Bearer ${token}`,
+    "GET /a; x-ext-authz: deny",
+    "GET /a; authorization: Bearer invalid",
+    "GET /b",
+  ];
+  return {
+    yaml,
+    calls: cells.map((cell) => callOf(`generated filter orders ${index}`, "ns1/a", cell)),
+  };
 }

@@ -63,8 +63,18 @@ async function startAgent(): Promise<RunningProxy> {
       if (identity === undefined) return dial(redirected.get(call.port) ?? 0, "", address);
       const isHttp = call.port === HTTP_PORT.targetPort;
       const { port } = isHttp ? HTTP_PORT : TCP_PORT;
-      const name = writeServerName({ port, service: "server", workload: "server", namespace: "default" });
-      return authenticate(await dial(meshPort, "", address), call, name, isHttp ? ALPN_HTTP : ALPN_OPAQUE);
+      const name = writeServerName({
+        port,
+        service: "server",
+        workload: "server",
+        namespace: "default",
+      });
+      return authenticate(
+        await dial(meshPort, "", address),
+        call,
+        name,
+        isHttp ? ALPN_HTTP : ALPN_OPAQUE,
+      );
     },
     [Symbol.dispose]() {
       loop.stop();
@@ -74,17 +84,33 @@ async function startAgent(): Promise<RunningProxy> {
   };
 }
 
-export async function compareWorkloads(istio: Istio, scenarios: readonly Scenario[]): Promise<Comparison[]> {
+export async function compareWorkloads(
+  istio: Istio,
+  scenarios: readonly Scenario[],
+): Promise<Comparison[]> {
   const machine = onLoopback();
   await using _ = { [Symbol.asyncDispose]: machine.down };
   const httpPort = await freePort();
   const grpcPort = await freePort();
-  const command = [process.env["IRONMESH_AUTHORITY"] ?? "", `-http=${httpPort}`, `-grpc=${grpcPort}`];
+  const command = [
+    process.env["IRONMESH_AUTHORITY"] ?? "",
+    `-http=${httpPort}`,
+    `-grpc=${grpcPort}`,
+  ];
   const log = `${machine.directory}/authorizer.log`;
-  await untilStarted(machine.spawn(command, "authorizer"), log, async () => /server at.*server at/s.test(readFileSync(log, "utf8")));
-  const gate = loopbackService("gate", [[GATE.http, "HTTP", httpPort], [GATE.grpc, "GRPC", grpcPort], [GATE.closed, "GRPC", await freePort()]]);
+  await untilStarted(machine.spawn(command, "authorizer"), log, async () =>
+    /server at.*server at/s.test(readFileSync(log, "utf8")),
+  );
+  const gate = loopbackService("gate", [
+    [GATE.http, "HTTP", httpPort],
+    [GATE.grpc, "GRPC", grpcPort],
+    [GATE.closed, "GRPC", await freePort()],
+  ]);
   using agent = await startAgent();
   using sidecar = await startSidecar(istio);
-  const complete = scenarios.map(({ yaml, calls }) => ({ yaml: [WORKLOAD, JSON.stringify(gate), yaml].join("\n---\n"), calls }));
+  const complete = scenarios.map(({ yaml, calls }) => ({
+    yaml: [WORKLOAD, JSON.stringify(gate), yaml].join("\n---\n"),
+    calls,
+  }));
   return await compareProxies("inbound", complete, agent, sidecar);
 }
