@@ -86,7 +86,7 @@ export class Apps {
       socket.off("data", onData);
       const response = this.#record(app, request, socket.remoteAddress);
       if (response === "reset") socket.destroy();
-      else if (app.protocol !== "HTTP") socket.write("ok");
+      else if (app.protocol !== "HTTP") socket.end("ok");
       else if (response !== "nothing")
         socket.end(responseText(response, request.start.startsWith("HEAD ")), "latin1");
     };

@@ -28,8 +28,6 @@ const SIDECARS: { readonly [caller: string]: Node } = {
   batch: { namespace: "jobs", labels: { app: "batch" } },
   nobody: { namespace: "none", labels: {} },
 };
-/** Time for mirrored requests that are still under way after the last response. */
-const MIRRORS_MS = 500;
 
 type Endpoint = App & { readonly loopbackPort: number };
 
@@ -138,13 +136,5 @@ export async function startAgent(scenarios: readonly Scenario[]): Promise<Runnin
   };
 }
 
-export async function compareOutbound(
-  istio: Istio,
-  scenarios: readonly Scenario[],
-): Promise<Comparison[]> {
-  using agent = await startAgent(scenarios);
-  using envoy = await startEnvoy(istio);
-  const comparisons = await compareProxies("outbound", scenarios, agent, envoy);
-  await Bun.sleep(MIRRORS_MS);
-  return comparisons;
-}
+export const compareOutbound = (istio: Istio, scenarios: readonly Scenario[]): Promise<Comparison[]> =>
+  compareProxies("outbound", scenarios, () => startAgent(scenarios), () => startEnvoy(istio));

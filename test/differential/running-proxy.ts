@@ -6,6 +6,9 @@ import { send } from "./client.ts";
 import type { Comparison } from "./compare.ts";
 import { withoutResponse } from "./http1-text.ts";
 
+/** Time for mirrored and asynchronous requests that are still under way after the last response. */
+const MIRRORS_MS = 500;
+
 /** A proxy with its own apps. */
 export interface RunningProxy extends Disposable {
   readonly apps: Apps;
@@ -32,22 +35,32 @@ export async function applyTo(proxy: RunningProxy, scenario: Scenario): Promise<
   }
 }
 
+/**
+ * Envoy has its turn first. The agent's event loop would delay each step of its configuration,
+ * because they share this thread.
+ */
 export async function compareProxies(
   direction: Comparison["direction"],
   scenarios: readonly Scenario[],
-  agent: RunningProxy,
-  envoy: RunningProxy,
+  startAgent: () => Promise<RunningProxy>,
+  startEnvoy: () => Promise<RunningProxy>,
 ): Promise<Comparison[]> {
-  const comparisons: Comparison[] = [];
-  for (const scenario of scenarios) {
-    for (const proxy of [envoy, agent]) await applyTo(proxy, scenario);
-    for (const call of scenario.calls) {
-      const [ours, theirs] = await Promise.all([
-        callThrough(agent, call),
-        callThrough(envoy, call),
-      ]);
-      comparisons.push({ direction, yaml: scenario.yaml, call, ours, envoy: theirs });
-    }
-  }
+  using envoy = await startEnvoy();
+  const theirs = await outcomesOf(envoy, scenarios);
+  using agent = await startAgent();
+  const ours = await outcomesOf(agent, scenarios);
+  const comparisons = scenarios
+    .flatMap(({ yaml, calls }) => calls.map((call) => ({ direction, yaml, call })))
+    .map((common, i) => ({ ...common, ours: ours[i] as Outcome, envoy: theirs[i] as Outcome }));
+  if (/mirror|httpCall/.test(scenarios.map(({ yaml }) => yaml).join())) await Bun.sleep(MIRRORS_MS);
   return comparisons;
+}
+
+async function outcomesOf(proxy: RunningProxy, scenarios: readonly Scenario[]): Promise<Outcome[]> {
+  const outcomes: Outcome[] = [];
+  for (const scenario of scenarios) {
+    await applyTo(proxy, scenario);
+    for (const call of scenario.calls) outcomes.push(await callThrough(proxy, call));
+  }
+  return outcomes;
 }

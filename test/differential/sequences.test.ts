@@ -73,10 +73,12 @@ async function inBoth<T>(
   call: Call,
   use: (proxy: RunningProxy) => Promise<T>,
 ): Promise<{ ours: T; envoy: T }> {
-  using agent = await startAgent([]);
-  using envoy = await startEnvoy(istio);
-  for (const proxy of [agent, envoy]) await proxy.apply({ yaml, calls: [call] });
-  return { ours: await use(agent), envoy: await use(envoy) };
+  const run = async (starting: Promise<RunningProxy>): Promise<T> => {
+    using proxy = await starting;
+    await proxy.apply({ yaml, calls: [call] });
+    return await use(proxy);
+  };
+  return { ours: await run(startAgent([])), envoy: await run(startEnvoy(istio)) };
 }
 
 async function repeat(proxy: RunningProxy, call: Call, count = CALLS): Promise<Outcome[]> {

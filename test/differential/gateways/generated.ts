@@ -29,7 +29,7 @@ const PROTOCOLS = ["HTTP", "HTTPS", "HTTP", "TLS", "HTTP", "HTTPS", "TCP"] as co
 function gatewayOf(c: Choices, protocol: Protocol, path: string, position: number): Json {
   const servers = c.some(0, 1).map((index) => {
     const redirects = protocol === "HTTP" && c.chance(0.1);
-    const hasTls = redirects || protocol === "HTTPS" || protocol === "TLS";
+    const hasTls = redirects || protocol === "HTTPS";
     const hosts = c.some(...(hasTls ? (TLS_HOSTS[position]?.[index] ?? []) : HOSTS));
     hosts.sort((a, b) => b.length - a.length);
     if (redirects) return { ...serverOf(protocol, hosts, index), tls: { httpsRedirect: true } };
@@ -41,6 +41,12 @@ function gatewayOf(c: Choices, protocol: Protocol, path: string, position: numbe
   });
   const selector = c.chance(0.1) ? c.maybe({ istio: "other" }) : NODE.labels;
   return documentOf("Gateway", path, { selector, servers }, c.of(0, 1));
+}
+
+/** TCP and passthrough get one server, which covers all server names. examples.ts has the other cases. */
+function opaqueGatewayOf(c: Choices, protocol: Protocol): Json {
+  const hosts = protocol === "TCP" ? c.some(...HOSTS, "shop/*") : c.of(["*"], ["./*", "blog/*"]);
+  return documentOf("Gateway", c.of(...GATEWAYS), { selector: NODE.labels, servers: [serverOf(protocol, hosts)] });
 }
 
 function virtualServiceOf(c: Choices, protocol: Protocol, app: number): Json {
@@ -60,6 +66,8 @@ function virtualServiceOf(c: Choices, protocol: Protocol, app: number): Json {
   const conditions = (): Json => ({
     gateways: c.maybe([c.of(...gateways)], 0.25),
     port: c.maybe(c.of(PORTS[protocol], 1), 0.2),
+});
+const source = (): Json => ({
     sourceLabels: c.maybe(c.of<Json>(NODE.labels, { istio: "other" }), 0.1),
     sourceNamespace: c.maybe(c.of(...NAMESPACES), 0.1),
   });
@@ -73,7 +81,7 @@ function virtualServiceOf(c: Choices, protocol: Protocol, app: number): Json {
   ];
   const http = c.some("x", "y", "z").map((name) => ({
     match: c.maybe(
-      c.some<Json>(...uris).map((uri) => ({ uri, ...conditions() })),
+      c.some<Json>(...uris).map((uri) => ({ uri, ...conditions(), ...source() })),
       0.8,
     ),
     headers: { request: { set: { "x-rule": name } } },
@@ -101,7 +109,7 @@ export function generateGateways(index: number): Scenario {
   const protocol = PROTOCOLS[index % PROTOCOLS.length] as Protocol;
   return {
     yaml: writeDocuments([
-      ...GATEWAYS.map((path, position) => gatewayOf(c, protocol, path, position)),
+      ...(protocol.startsWith("HTTP") ? GATEWAYS.map((path, position) => gatewayOf(c, protocol, path, position)) : [opaqueGatewayOf(c, protocol)]),
       ...Array.from({ length: APP_COUNT }, (_, app) => virtualServiceOf(c, protocol, app)),
     ]),
     calls: Array.from({ length: protocol === "TCP" ? 1 : CALLS_PER_SCENARIO }, (_, i) =>

@@ -12,7 +12,9 @@ import {
   readDocuments,
 } from "#test/differential/documents.ts";
 import type { Json } from "#test/differential/envoy-config.ts";
-import type { Istio } from "#test/differential/istio.ts";
+import { writeCredential } from "#test/support/gateway/credential-files.ts";
+import { ca } from "#test/differential/istiod/certificates.ts";
+import { type Istio, sharedCluster } from "#test/differential/istio.ts";
 import { compareProxies, type RunningProxy } from "#test/differential/running-proxy.ts";
 import { freePort } from "#test/support/base/free-port.ts";
 import { GATEWAY_WORKLOAD } from "#test/support/gateway/gateway-mesh.ts";
@@ -50,37 +52,39 @@ const secured = (socket: Socket, { port, protocol, service }: Call): Socket =>
     : socket;
 
 /** In the resources, `CREDENTIAL` stands for a directory with `tls.crt` and `tls.key`. */
-export async function compareGateways(
-  istio: Istio,
-  scenarios: readonly Scenario[],
-): Promise<Comparison[]> {
+const documentsOf = ({ yaml }: Scenario, directory: string): Json[] =>
+  readDocuments(GATEWAY_WORKLOAD + yaml.replaceAll("CREDENTIAL", `${directory}/edge`));
+
+async function startAgent(): Promise<RunningProxy> {
+  const { apps, services } = await startApps();
   const gateway = await RealGateway.start();
   await gateway.addCredential("edge", "edge.test");
-  const read = (yaml: string) =>
-    readDocuments(GATEWAY_WORKLOAD + yaml.replaceAll("CREDENTIAL", `${gateway.directory}/edge`));
-  const ours = await startApps();
-  using agent: RunningProxy = {
-    apps: ours.apps,
-    apply: ({ yaml }) => gateway.useResources(parseWithAges([...ours.services, ...read(yaml)])),
+  return {
+    apps,
+    apply: (scenario) => gateway.useResources(parseWithAges([...services, ...documentsOf(scenario, gateway.directory)])),
     connect: async (call) => secured(await dial(call.port), call),
     [Symbol.dispose]() {
       gateway.stop();
-      ours.apps.close();
+      apps.close();
       if (gateway.bugs.length > 0) throw gateway.bugs[0];
     },
   };
-  const theirs = await startApps();
-  using envoy: RunningProxy = {
-    apps: theirs.apps,
-    apply: ({ yaml }) => istio.apply([...theirs.services, ...read(yaml)], [NODE]),
+}
+
+async function startEnvoy(istio: Istio): Promise<RunningProxy> {
+  const { apps, services } = await startApps();
+  const directory = `${(await sharedCluster()).api.machine.directory}/${crypto.randomUUID()}`;
+  await writeCredential(directory, "edge", ca, ["edge.test"]);
+  return {
+    apps,
+    apply: (scenario) => istio.apply([...services, ...documentsOf(scenario, directory)], [NODE]),
     async connect(call) {
       const listener = `127.0.0.1_${call.port}`;
-      return secured(
-        await istio.envoyOf(NODE).connect(listener, "127.0.0.1", "127.0.0.1", call.port),
-        call,
-      );
+      return secured(await istio.envoyOf(NODE).connect(listener, "127.0.0.1", "127.0.0.1", call.port), call);
     },
-    [Symbol.dispose]: () => theirs.apps.close(),
+    [Symbol.dispose]: () => apps.close(),
   };
-  return await compareProxies("gateway", scenarios, agent, envoy);
 }
+
+export const compareGateways = (istio: Istio, scenarios: readonly Scenario[]): Promise<Comparison[]> =>
+  compareProxies("gateway", scenarios, startAgent, () => startEnvoy(istio));

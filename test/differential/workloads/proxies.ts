@@ -62,9 +62,8 @@ async function startAgent(): Promise<RunningProxy> {
       const { identity, address } = callerOf(call.caller);
       if (identity === undefined) return dial(redirected.get(call.port) ?? 0, "", address);
       const isHttp = call.port === HTTP_PORT.targetPort;
-      const { port } = isHttp ? HTTP_PORT : TCP_PORT;
       const name = writeServerName({
-        port,
+port: call.port,
         service: "server",
         workload: "server",
         namespace: "default",
@@ -106,11 +105,9 @@ export async function compareWorkloads(
     [GATE.grpc, "GRPC", grpcPort],
     [GATE.closed, "GRPC", await freePort()],
   ]);
-  using agent = await startAgent();
-  using sidecar = await startSidecar(istio);
   const complete = scenarios.map(({ yaml, calls }) => ({
     yaml: [WORKLOAD, JSON.stringify(gate), yaml].join("\n---\n"),
     calls,
   }));
-  return await compareProxies("inbound", complete, agent, sidecar);
+  return await compareProxies("inbound", complete, startAgent, () => startSidecar(istio));
 }

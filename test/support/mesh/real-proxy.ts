@@ -22,7 +22,7 @@ import { AppConnections } from "#agent/protocol/http2/pools/app-connections.ts";
 import { sharedByThread } from "#agent/protocol/http2/thread-state.ts";
 import { DATA_PLANE_DEFAULTS } from "#agent/proxy/connection/config.ts";
 import { DataPlane } from "#agent/proxy/data-plane.ts";
-import { ALPN_HTTP } from "#agent/proxy/upstream/mesh-alpn.ts";
+import { ALPN_HTTP, ALPN_OPAQUE } from "#agent/proxy/upstream/mesh-alpn.ts";
 import { bucketMemory, KeyedBuckets } from "#agent/resilience/keyed-buckets.ts";
 import { TestWindowBudget } from "#test/support/base/window-budget.ts";
 import { snapshot } from "./mesh-fixture.ts";
@@ -53,7 +53,7 @@ export function realPlane(
   writeAccess?: (lines: string) => void,
   credentialDirs?: readonly string[],
 ): RealPlane {
-  const meshTls = new MeshTls(loop, [...MESH_ALPNS, ALPN_HTTP]);
+  const meshTls = new MeshTls(loop, [...MESH_ALPNS, ALPN_HTTP, ALPN_OPAQUE]);
   const sockets = new OsNetwork(
     loop,
     meshTls,
