@@ -32,14 +32,21 @@ export async function checkRoute(
   const { ok, warning, error } = findingsOf("route");
   const later = "run `meshctl cluster check` once there is one";
   const body = await findTargets(request, namespaces);
-  if (body.length === 0) return warning("the route is not checked: no ready pod declares a TCP port", later);
+  if (body.length === 0)
+    return warning("the route is not checked: no ready pod declares a TCP port", later);
   const stride = Math.ceil(hosts.length / HOSTS_MAX);
   const requests = hosts.filter((_, i) => i % stride === 0).map((host) => ({ host, body }));
   const { replies } = await queryHosts(deps, "route", requests);
-  const results = [...replies].flatMap(([host, reply]) => (reply.ok ? { host, code: reply.value } : []));
-  if (results.length === 0) return warning("the route is not checked: no connected host has replied", later);
-  const failed = results.filter(({ code }) => code !== "connected").map(({ host, code }) => `${host} (${code})`);
-  if (failed.length === 0) return ok(`a pod is reachable from all checked hosts (${results.length} of ${hosts.length})`);
+  const results = [...replies].flatMap(([host, reply]) =>
+    reply.ok ? { host, code: reply.value } : [],
+  );
+  if (results.length === 0)
+    return warning("the route is not checked: no connected host has replied", later);
+  const failed = results
+    .filter(({ code }) => code !== "connected")
+    .map(({ host, code }) => `${host} (${code})`);
+  if (failed.length === 0)
+    return ok(`a pod is reachable from all checked hosts (${results.length} of ${hosts.length})`);
   const pods = body.map(({ address, port }) => `${address} port ${port}`).join(", ");
   return (failed.length === results.length ? error : warning)(
     `no pod is reachable from ${formatList(failed, 8)}; tried ${pods}`,
@@ -59,11 +66,15 @@ async function findTargets(request: ClusterRequest, namespaces: readonly string[
 
 /** A pod in its node's network shows no route to the other pods. */
 function targetOf({ metadata, spec, status }: z.infer<typeof pod>) {
-  const isReady = status.conditions.some(({ type, status }) => type === "Ready" && status === "True");
+  const isReady = status.conditions.some(
+    ({ type, status }) => type === "Ready" && status === "True",
+  );
   const declared = [...spec.containers, ...spec.initContainers].flatMap(({ ports }) => ports);
   const port =
     metadata.annotations["ambient.istio.io/redirection"] === "enabled"
       ? HBONE_PORT
       : declared.find(({ protocol }) => protocol === "TCP")?.containerPort;
-  return isReady && port && !spec.hostNetwork && isIP(status.podIP) ? [{ address: status.podIP, port }] : [];
+  return isReady && port && !spec.hostNetwork && isIP(status.podIP)
+    ? [{ address: status.podIP, port }]
+    : [];
 }

@@ -20,7 +20,9 @@ export async function checkPermissions(
   const isAllowed = async (resourceAttributes: object) =>
     (await request(REVIEWS, review, { spec: { resourceAttributes } })).status.allowed;
   const isExcessive = await isAllowed({ verb: "get", resource: "secrets" });
-  const pending = required.flatMap(({ verbs, ...target }) => verbs.map((verb) => ({ ...target, verb })));
+  const pending = required.flatMap(({ verbs, ...target }) =>
+    verbs.map((verb) => ({ ...target, verb })),
+  );
   const missing: string[] = [];
   while (pending.length > 0) {
     const batch = pending.splice(0, PARALLEL_REVIEWS_MAX);
@@ -28,7 +30,8 @@ export async function checkPermissions(
     for (const { verb, resource, namespace } of batch.filter((_, i) => !verdicts[i]))
       missing.push(`${verb} ${resource}${namespace === undefined ? "" : ` in ${namespace}`}`);
   }
-  const hint = "add --print-rbac to `meshctl cluster connect`, pipe it to `kubectl apply -f -`, and connect with that account";
+  const hint =
+    "add --print-rbac to `meshctl cluster connect`, pipe it to `kubectl apply -f -`, and connect with that account";
   if (missing.length > 0) return error(`the token may not ${formatList(missing, 8)}`, hint);
   return isExcessive
     ? warning("the token may read all Secrets of the cluster, which the mesh does not need", hint)

@@ -25,6 +25,8 @@ export function meshDirectory(publication: Publication, mesh: MeshSettings): Dir
       identity: hostIdentity(trustDomain, name),
       address: addresses[0],
     })),
+    trustedNamespaces: facts.pods.trustedNamespaces,
+    podsBehind: (service) => facts.pods.behind(service),
     backing: (service) => backing(facts, service),
     gatewaysBetween: (from, to) => publication.networks.gatewaysBetween(from, to),
     compiled: (host, { namespace, name }) => {

@@ -11,6 +11,7 @@ import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { CatalogView } from "#registry/catalog/catalog.ts";
 import { canonicalHost } from "#registry/catalog/draft.ts";
 import type { MeshState } from "#registry/store/store.ts";
+import { PodIndex } from "./pod-index.ts";
 
 export interface WorkloadFacts {
   readonly name: string;
@@ -31,6 +32,7 @@ export class MeshIndex {
   readonly services: ReadonlyMap<string, CatalogService>;
   /** By the service's host. Includes the unready ones. */
   readonly endpoints: ReadonlyMap<string, readonly CatalogEndpoint[]>;
+  readonly pods: PodIndex;
   readonly #readyEndpoints = new Map<string, readonly CatalogEndpoint[]>();
   readonly #workloads = new Map<string, WorkloadFacts>();
   readonly #byIdentity = new Map<string, WorkloadFacts[]>();
@@ -44,6 +46,7 @@ export class MeshIndex {
     this.resources = resources.map(({ document }) => document);
     this.services = new Map(catalog.services.map((service) => [service.host, service]));
     this.endpoints = catalog.endpoints;
+    this.pods = new PodIndex(this.resources, this.endpoints, trustDomain);
     const grants = new Map(hosts.map(({ name, serviceAccounts }) => [name, serviceAccounts]));
     for (const name of grants.keys())
       this.#hostByIdentity.set(hostIdentity(trustDomain, name), name);

@@ -11,6 +11,7 @@ import { ChangedClients } from "./changed-clients.ts";
 import { EffectSums } from "./effect-sums.ts";
 import type { HostReplay } from "./host-replay.ts";
 import { listenerFailure } from "./listener-changes.ts";
+import { lostPodOutcome } from "./lost-pods.ts";
 import { alwaysFails, certain, effectsOf } from "./outcome.ts";
 import { type ReplayDeps, ReplayRun, type Requester } from "./replay-run.ts";
 import { uncheckedFields } from "./unchecked-fields.ts";
@@ -56,11 +57,16 @@ export async function predict(
         listenerFailure(connection, oldListener, newListener, secrets);
     // The record holds paths in their current normal form.
     const keepsPaths = before.snapshot.pathNormalization === after.snapshot.pathNormalization;
+    const lostPod = lostPodOutcome(
+      connection,
+      change.before.publication.facts,
+      change.after.publication.facts,
+    );
     const edge = sums.of(connection);
     return run.eachCall(group, (call) => {
       const { request = {} } = call;
       const next = keepsPaths ? request : { ...request, path: undefined };
-      const access = after.access(later, next);
+      const access = lostPod ?? after.access(later, next);
       edge.add(
         call,
         effectsOf(before.access(connection, request), access),

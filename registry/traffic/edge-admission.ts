@@ -3,6 +3,7 @@
 // known to the mesh.
 
 import type { EdgeEnd, EdgeSample } from "#agent/api/messages/edge-report.ts";
+import { namespaceOfIdentity } from "#agent/api/security/trusted-namespaces.ts";
 import { isIngress, UNKNOWN } from "#agent/api/session/edges.ts";
 import { taskWorkloadOf } from "#agent/base/task-mark.ts";
 import type { MeshIndex, WorkloadFacts } from "#registry/model/mesh-index.ts";
@@ -79,7 +80,7 @@ function isDestination(
   service: string,
   facts: MeshIndex,
 ): boolean {
-  if (identity === UNKNOWN) return true;
+  if (identity === UNKNOWN || isPod(identity, service, facts)) return true;
   const known = facts.workload(namespace, workload);
   // The endpoints of a ServiceEntry, such as WorkloadEntries, can have identities without a Workload.
   if (known === undefined) return service !== UNKNOWN && !service.endsWith(".mesh");
@@ -88,20 +89,40 @@ function isDestination(
 
 /**
  * A client without an identity must be anonymous. One with an identity must be a workload or host
- * of the mesh.
+ * of the mesh, or be in a namespace that a cluster may use.
  */
 function isCaller({ workload, namespace, identity }: EdgeEnd, facts: MeshIndex): boolean {
   if (identity === UNKNOWN) return workload === UNKNOWN;
+  if (facts.pods.isTrusted(identity)) return true;
   if (workload !== UNKNOWN) return facts.workload(namespace, workload)?.identity === identity;
   return facts.hostOf(identity) !== undefined || facts.workloadsOf(identity).length > 0;
 }
 
-/** The sample as it is stored, with unverifiable destination names removed. */
+/** The sample as it is stored, with unverifiable names removed. */
 export function normalized(sample: EdgeSample, facts: MeshIndex): EdgeSample {
   if (isIngress(sample)) return sample;
-  const { destination, service } = sample;
-  if (sample.reporter === "destination") return sample;
+  const { source, destination, service } = sample;
+  if (sample.reporter === "destination") {
+    const isWorkload =
+      facts.workload(source.namespace, source.workload)?.identity === source.identity;
+    return isWorkload || !facts.pods.isTrusted(source.identity)
+      ? sample
+      : { ...sample, source: podEnd(source) };
+  }
   const known = facts.workload(destination.namespace, destination.workload);
   if (facts.servicesOf(known).includes(service)) return sample;
+  if (isPod(destination.identity, service, facts))
+    return { ...sample, destination: podEnd(destination) };
   return { ...sample, destination: { workload: UNKNOWN, namespace: UNKNOWN, identity: UNKNOWN } };
 }
+
+function isPod(identity: string, service: string, { pods }: MeshIndex): boolean {
+  const { backends, dialled } = pods.behind(service);
+  return backends.includes(identity) || dialled.includes(identity);
+}
+
+const podEnd = ({ identity }: EdgeEnd): EdgeEnd => ({
+  workload: UNKNOWN,
+  namespace: namespaceOfIdentity(identity),
+  identity,
+});

@@ -340,19 +340,24 @@ class Naming {
     if (host !== undefined) return { id: `host/${host}`, name: host, namespace: "", kind: "host" };
     const [known] = this.#facts.workloadsOf(identity);
     if (known !== undefined) return this.#workload(known.namespace, known.name);
-    return {
-      id: `identity/${identity}`,
-      name: identity.slice(identity.lastIndexOf("/") + 1),
-      namespace,
-      kind: "workload",
-    };
+    const service = this.#by === "service" ? this.#facts.pods.serviceOf(identity) : undefined;
+    return service === undefined ? identityNode(identity, namespace) : this.service(service);
   }
 
-  called(service: string, { workload, namespace }: EdgeEnd): Node {
+  called(service: string, { workload, namespace, identity }: EdgeEnd): Node {
     if (this.#by === "workload" && workload !== UNKNOWN) return this.#workload(namespace, workload);
+    if (this.#by === "workload" && this.#facts.pods.isTrusted(identity))
+      return identityNode(identity, namespace);
     return service === UNKNOWN ? ELSEWHERE : this.service(service);
   }
 }
+
+const identityNode = (identity: string, namespace: string): Node => ({
+  id: `identity/${identity}`,
+  name: identity.slice(identity.lastIndexOf("/") + 1),
+  namespace,
+  kind: "workload",
+});
 
 const CLIENTS: Node = {
   id: "external/clients",

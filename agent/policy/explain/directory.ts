@@ -3,6 +3,7 @@
 
 import { parseSpiffeId, spiffeIdOf } from "#agent/api/schema/spiffe.ts";
 import { suggest } from "#agent/api/schema/suggest.ts";
+import { namespaceOfIdentity } from "#agent/api/security/trusted-namespaces.ts";
 import type { ExplainError } from "#agent/api/session/explain.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import type { GatewayAddress } from "#agent/base/net/net.ts";
@@ -37,6 +38,13 @@ export interface CompiledWorkload {
   readonly services: readonly { readonly host: string }[];
 }
 
+/** The SPIFFE IDs of the Istio pods behind a service. */
+export interface PodIdentities {
+  readonly backends: readonly string[];
+  /** Those of the service's waypoint, or else of its backends. */
+  readonly dialled: readonly string[];
+}
+
 /** A view of the mesh. The config server has all of it, and an agent has its own part. */
 export interface Directory {
   readonly epoch: number;
@@ -45,6 +53,10 @@ export interface Directory {
   readonly workloads: readonly KnownWorkload[];
   readonly services: readonly KnownService[];
   readonly hosts: readonly KnownHost[];
+  /** As in the snapshot. */
+  readonly trustedNamespaces?: readonly string[] | undefined;
+  /** Only a view of the whole mesh has it. `service` is the canonical host. */
+  podsBehind?(service: string): PodIdentities;
   /** The workloads behind a service, as `NAMESPACE/NAME`. `service` is the canonical host. */
   backing(service: string): ReadonlySet<string>;
   /** The gateways through which one host reaches another. Empty: it is reached directly. */
@@ -61,6 +73,8 @@ export interface KnownCaller {
   readonly host?: string | undefined;
   /** Undefined if the query names no workload. Of several with one identity, the first. */
   readonly workload?: KnownWorkload;
+  /** A cluster issues the identity, and the client has no agent. */
+  readonly isPod?: boolean;
   readonly note?: string;
 }
 
@@ -68,6 +82,7 @@ export type KnownTarget = {
   /** The service that the query named. Undefined: it named the workloads directly. */
   readonly service: KnownService | undefined;
   readonly workloads: readonly KnownWorkload[];
+  readonly pods?: PodIdentities | undefined;
 };
 
 const fullName = ({ namespace, name }: { namespace: string; name: string }): string =>
@@ -92,11 +107,14 @@ export function findCaller(directory: Directory, text: string): Result<KnownCall
   if (ofAccount.length > 0) return oneIdentity(directory, text, ofAccount);
   const host = directory.hosts.find(({ name }) => name === text);
   if (host !== undefined) return ok({ identity: host.identity, address: host.address, host: text });
+  const pods = podsNamed(directory, text, services);
+  if (pods.length > 1) return err(ambiguous(text, pods));
+  if (pods[0] !== undefined) return ok(podCaller(pods[0]));
   return err(
     unknown(
       directory,
       text,
-      "--from takes a workload, a service, a SPIFFE ID, a host, or `plaintext`",
+      "--from takes a workload, a service, a SPIFFE ID, a trusted pod's NAMESPACE/ACCOUNT, a host, or `plaintext`",
       [...directory.hosts.map(({ name }) => name), PLAINTEXT],
     ),
   );
@@ -108,7 +126,11 @@ export function findTarget(directory: Directory, text: string): Result<KnownTarg
   if (service !== undefined && others.length > 0)
     return err(ambiguous(text, services.map(fullName)));
   if (service !== undefined)
-    return ok({ service, workloads: workloadsBehind(directory, service.host) });
+    return ok({
+      service,
+      workloads: workloadsBehind(directory, service.host),
+      pods: directory.podsBehind?.(service.host),
+    });
   const spelled = identityIn(text);
   const workloads = directory.workloads.filter((one) =>
     spelled === undefined ? isNamed(one, text) : one.identity === spelled,
@@ -116,6 +138,9 @@ export function findTarget(directory: Directory, text: string): Result<KnownTarg
   const names = [...new Set(workloads.map(fullName))];
   if (names.length > 1 && spelled === undefined) return err(ambiguous(text, names));
   if (workloads.length > 0) return ok({ service: undefined, workloads });
+  const backends = podsNamed(directory, text, []);
+  if (backends.length > 0)
+    return ok({ service: undefined, workloads, pods: { backends, dialled: backends } });
   return err(unknown(directory, text, "--to takes a service, a workload or a SPIFFE ID"));
 }
 
@@ -131,8 +156,40 @@ function ofIdentity(directory: Directory, identity: string): Result<KnownCaller,
   const holder = directory.workloads.find((one) => one.identity === identity);
   if (holder !== undefined)
     return ok({ identity, address: addressOf(directory, holder), host: holder.hosts[0] });
+  // An agent's view lacks workloads, so there an identity of another namespace may be a workload's.
+  const mayBeUntrustedPod = directory.podsBehind && directory.trustedNamespaces?.length;
+  if (mayBeUntrustedPod || isTrustedPod(directory, identity)) return ok(podCaller(identity));
   const note = `no known workload or host has the identity ${identity}`;
   return ok({ identity, address: undefined, note });
+}
+
+const podCaller = (identity: string): KnownCaller => ({
+  identity,
+  address: undefined,
+  isPod: true,
+  note: `the client is taken to be a pod with the identity ${identity}`,
+});
+
+export const isTrustedPod = (
+  { trustDomain, trustedNamespaces = [] }: Directory,
+  identity: string,
+) =>
+  identity.startsWith(`spiffe://${trustDomain}/`) &&
+  trustedNamespaces.includes(namespaceOfIdentity(identity));
+
+/** The identities of the services' pods, or else that of a trusted `NAMESPACE/ACCOUNT`. */
+function podsNamed(
+  directory: Directory,
+  text: string,
+  services: readonly KnownService[],
+): string[] {
+  if (services.length > 0)
+    return [
+      ...new Set(services.flatMap(({ host }) => directory.podsBehind?.(host).backends ?? [])),
+    ];
+  const identity =
+    identityIn(text) ?? `spiffe://${directory.trustDomain}/ns/${text.replace("/", "/sa/")}`;
+  return isTrustedPod(directory, identity) ? [identity] : [];
 }
 
 function oneIdentity(

@@ -28,6 +28,7 @@ import {
   type KnownWorkload,
 } from "./directory.ts";
 import { explain } from "./explain.ts";
+import { explainCallToPods, unlessUntrusted } from "./explain-pods.ts";
 import { pluginNotes } from "./plugin-notes.ts";
 
 /** Maximum workloads explained per service, because each may need a compile of its host. */
@@ -37,8 +38,10 @@ export const RESULTS_MAX = 16;
  * Only a client's agent names the service. Without one, the call could be for any service on that
  * port.
  */
-const serviceNamedBy = ({ identity }: Caller, service: string | undefined): string | undefined =>
-  identity === undefined ? undefined : service;
+const serviceNamedBy = (
+  { identity, isPod }: KnownCaller,
+  service: string | undefined,
+): string | undefined => (identity === undefined || isPod ? undefined : service);
 
 export function explainQuery(
   directory: Directory,
@@ -50,22 +53,36 @@ export function explainQuery(
   if (!caller.ok) return caller;
   const target = findTarget(directory, query.to);
   if (!target.ok) return target;
-  const candidates = candidatesOf(directory, target.value);
-  if (candidates.length === 0) return err(notHere(query.to, target.value));
-  const port = calledPort(candidates, target.value.service, query);
+  if (target.value.workloads.length > 0 || !target.value.pods?.dialled.length)
+    return explainCallToWorkloads(directory, query, caller.value, target.value);
+  const { epoch, version } = directory;
+  const results = explainCallToPods(directory, caller.value, target.value, query.port ?? 0);
+  return ok({ epoch, version, results: results.slice(0, RESULTS_MAX), notes: [] });
+}
+
+function explainCallToWorkloads(
+  directory: Directory,
+  query: ExplainQuery,
+  caller: KnownCaller,
+  target: KnownTarget,
+): Result<ExplainResponse, ExplainError> {
+  const pod = caller.isPod ? caller.identity : undefined;
+  const candidates = candidatesOf(directory, target);
+  if (candidates.length === 0) return err(notHere(query.to, target));
+  const port = calledPort(candidates, target.service, query);
   if (!port.ok) return port;
-  const { identity, address, note } = caller.value;
+  const { identity, address, note } = caller;
   const client: Caller = { identity, address: query.address ?? address ?? "" };
-  const namedService = serviceNamedBy(client, target.value.service?.host);
-  const sender = compiledCaller(directory, caller.value);
+  const namedService = serviceNamedBy(caller, target.service?.host);
+  const sender = compiledCaller(directory, caller);
   const results: ExplainResult[] = [];
   for (const candidate of candidates) {
-    const found = inboundPort(candidate, target.value.service, port.value);
+    const found = inboundPort(candidate, target.service, port.value);
     if (found === undefined) continue;
     const { workload, pathNormalization } = candidate.compiled;
     const request = requestAt(found, query, pathNormalization);
     if (!request.ok) return request;
-    const service = serviceOf(candidate, found, target.value.service);
+    const service = serviceOf(candidate, found, target.service);
     const authority = query.host ?? authorityOf(directory, service, port.value);
     const input = {
       caller: client,
@@ -74,7 +91,7 @@ export function explainQuery(
       service,
       serverName: nameIn(query),
     };
-    const explanation = explain(workload, found, input);
+    const explanation = unlessUntrusted(directory, pod, explain(workload, found, input));
     const call = { service: namedService, authority: input.request?.authority };
     const notes = [
       ...pathNotes(query, input.request),
@@ -85,12 +102,12 @@ export function explainQuery(
     results.push({ hosts: candidate.known.hosts, explanation: { ...explanation, notes } });
   }
   const { epoch, version } = directory;
-  const more = target.value.workloads.length - RESULTS_MAX;
+  const more = target.workloads.length - RESULTS_MAX;
   const notes = [
     ...(note === undefined ? [] : [note]),
     ...(more > 0 ? [`${more} further workloads behind it are not shown`] : []),
-    ...unavailableNotes(target.value, candidates),
-    ...gatewayNotes(directory, caller.value.host, candidates),
+    ...unavailableNotes(target, candidates),
+    ...gatewayNotes(directory, caller.host, candidates),
   ];
   return ok({ epoch, version, results, notes });
 }

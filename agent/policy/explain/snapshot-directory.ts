@@ -10,6 +10,7 @@ export function snapshotDirectory(snapshot: Snapshot): Directory {
     epoch,
     version,
     trustDomain,
+    trustedNamespaces: snapshot.trustedNamespaces,
     workloads: workloadsIn(snapshot),
     services,
     hosts: hostsIn(snapshot),

@@ -12,7 +12,7 @@ import { configuresGateways, WORKLOAD_KINDS } from "./declared-mesh.ts";
 
 /** Each check may read all workloads. */
 const CHECKED_MAX = 200;
-const TARGET_KINDS = [...WORKLOAD_KINDS, "WorkloadEntry", "ServiceEntry"];
+const TARGET_KINDS = [...WORKLOAD_KINDS, "WorkloadEntry", "ServiceEntry", "KubernetesCluster"];
 
 /** `applied` names the resources that lint() has checked. */
 export async function brokenReferences(

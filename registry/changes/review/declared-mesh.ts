@@ -20,6 +20,7 @@ const ACCESS_KINDS = [
   "OIDCAuthentication",
   "ServiceEntry",
   "MeshConfig",
+  "KubernetesCluster",
 ];
 
 /** True for the kinds that declare listeners, whose workloads may be in other namespaces. */

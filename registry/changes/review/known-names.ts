@@ -148,7 +148,10 @@ export class KnownNames {
     }
   }
 
-  #account(name: string): Lookup {
+  /** The accounts of a cluster's client pods are unknown. */
+  #account(name: string): Lookup | undefined {
+    const { trustedNamespaces } = this.#candidate.publication.facts.pods;
+    if (trustedNamespaces.includes(name.split("/")[0] ?? "")) return undefined;
     return {
       noun: "service account",
       name,
@@ -174,6 +177,7 @@ export class KnownNames {
     return [
       ...[".", "~", SYSTEM_NAMESPACE, mesh.rootNamespace],
       ...[...knownAccounts(this.#candidate)].map((account) => account.split("/")[0] ?? ""),
+      ...this.#candidate.publication.facts.pods.trustedNamespaces,
       ...catalog.services.map(({ namespace }) => namespace),
       ...this.#documents.map(({ metadata }) => metadata.namespace),
     ];

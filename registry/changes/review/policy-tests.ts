@@ -6,6 +6,7 @@ import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { spiffeIdOf } from "#agent/api/schema/spiffe.ts";
 import { suggest } from "#agent/api/schema/suggest.ts";
+import { trustedNamespacesIn } from "#agent/api/security/trusted-namespaces.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { PLAINTEXT } from "#agent/policy/explain/directory.ts";
@@ -17,6 +18,13 @@ import { type TestTarget, TestTargets } from "./test-targets.ts";
 
 /** From TEST-NET-1 (RFC 5737), so that no real address block contains it. */
 const DEFAULT_ADDRESS = "192.0.2.1";
+
+interface Client {
+  /** A SPIFFE ID, or PLAINTEXT. */
+  readonly from: string;
+  /** Only for a pod: its namespace. */
+  readonly trustedNamespaces?: readonly string[];
+}
 
 export interface TestFailure {
   readonly problem: Problem;
@@ -56,11 +64,13 @@ export class PolicyTestRunner {
   readonly #mesh: MeshSettings;
   readonly #targets: TestTargets;
   readonly #yieldIfDue = timeSlices();
+  readonly #trustedNamespaces: readonly string[];
   #spentMax = 0;
 
   constructor(declared: DeclaredMesh, mesh: MeshSettings) {
     this.#declared = declared;
     this.#mesh = mesh;
+    this.#trustedNamespaces = trustedNamespacesIn(declared.sources.KubernetesCluster);
     this.#targets = new TestTargets(declared, mesh);
   }
 
@@ -139,12 +149,14 @@ export class PolicyTestRunner {
     one: PolicyTestCase,
     own: string,
     all: readonly DeclaredWorkload[],
-  ): Result<string, string> {
-    if (one.from === PLAINTEXT) return ok(PLAINTEXT);
+  ): Result<Client, string> {
+    if (one.from === PLAINTEXT) return ok({ from: PLAINTEXT });
     const [namespace, name] = clientOf(one, own);
     const found =
       all.find((it) => it.name === name) ?? all.find(({ spec }) => spec.serviceAccount === name);
-    if (found === undefined)
+    const isPod =
+      found === undefined && one.from.includes("/") && this.#trustedNamespaces.includes(namespace);
+    if (found === undefined && !isPod)
       return err(
         undeclared(
           namespace,
@@ -153,8 +165,9 @@ export class PolicyTestRunner {
           all.map((it) => it.name),
         ),
       );
-    const { serviceAccount } = found.spec;
-    return ok(spiffeIdOf({ trustDomain: this.#mesh.trustDomain, namespace, serviceAccount }));
+    const serviceAccount = found?.spec.serviceAccount ?? name;
+    const from = spiffeIdOf({ trustDomain: this.#mesh.trustDomain, namespace, serviceAccount });
+    return ok(isPod ? { from, trustedNamespaces: [namespace] } : { from });
   }
 }
 
@@ -172,7 +185,7 @@ function undeclared(namespace: string, noun: string, name: string, known: string
 /** The reason why the case fails for this workload. Undefined: it passes. */
 function mismatchOf(
   { expect, to, headers, sni, address, ...request }: PolicyTestCase,
-  from: string,
+  { from, trustedNamespaces }: Client,
   workload: DeclaredWorkload,
   target: TestTarget,
 ): string | undefined {
@@ -182,7 +195,8 @@ function mismatchOf(
   if (expect === "DENY" && address === undefined && target.allowsAddresses)
     return `an ALLOW policy of ${name} matches on client addresses: give the case an \`address\``;
   const service = serviceOf(workload, to);
-  const explained = explainQuery(target.directory, {
+  const directory = { ...target.directory, trustedNamespaces };
+  const explained = explainQuery(directory, {
     ...request,
     from,
     to: service ?? name,

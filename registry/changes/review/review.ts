@@ -20,6 +20,7 @@ import {
 import { weakenedSettings, weakenedWorkloads } from "./lost-protections.ts";
 import { openedWorkloads } from "./opened-workloads.ts";
 import { clientOf, isPolicyTest, PolicyTestRunner } from "./policy-tests.ts";
+import { newlySharedNamespaces } from "./shared-namespaces.ts";
 
 const LISTED_FAILURES_MAX = 100;
 
@@ -86,7 +87,10 @@ async function findLosses(
 ) {
   const before = documentsOf(state);
   const after = documentsOf(state, edits);
-  const settings = weakenedSettings(before, after, edits);
+  const settings = [
+    ...weakenedSettings(before, after, edits),
+    ...newlySharedNamespaces(before, after, state.hosts),
+  ];
   const hasPolicy = [...before, ...after].some(({ kind }) =>
     ["AuthorizationPolicy", "PeerAuthentication", "OIDCAuthentication"].includes(kind),
   );

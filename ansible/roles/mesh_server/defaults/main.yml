@@ -10,6 +10,8 @@ mesh_server_consul_ca: ""
 mesh_server_consul_cert: ""
 mesh_server_consul_key: ""
 mesh_server_vault_credential: ""
+mesh_server_kubernetes_clusters: []
+mesh_server_kubernetes_tokens: {}
 mesh_server_sources: []
 mesh_server_forgotten_sources: []
 mesh_server_source_files: {}

@@ -96,6 +96,33 @@ argument_specs:
         default: {}
         no_log: true
         description: The client secrets of OIDCAuthentications, by their credentialName. The role deletes none.
+      mesh_server_kubernetes_clusters:
+        type: list
+        elements: dict
+        default: []
+        description: The Kubernetes clusters to connect. The role disconnects none.
+        options:
+          name:
+            type: str
+            required: true
+            description: The cluster's name in the mesh.
+          api_server:
+            type: str
+            required: true
+            description: The URL at which the config servers reach the API server.
+          ca:
+            type: str
+            description: The API server's CA, as PEM text. Defaults to the system's roots.
+          options:
+            type: list
+            elements: str
+            required: true
+            description: Further arguments of `meshctl cluster connect`, such as --namespace=shop.
+      mesh_server_kubernetes_tokens:
+        type: dict
+        default: {}
+        no_log: true
+        description: The service account's token for each cluster, by the cluster's name.
       mesh_server_resource_set:
         type: str
         default: default

@@ -11,6 +11,11 @@
   when: not ansible_check_mode
   no_log: true
 
+# Before the resources, because their policies and tests may name pods.
+- name: Connect the Kubernetes clusters
+  ansible.builtin.include_tasks: kubernetes.yml
+  when: mesh_server_kubernetes_clusters | length > 0 and not ansible_check_mode
+
 # An undefined list leaves the mesh unchanged.
 - name: Apply the listed resources and delete the dropped ones
   ironmesh.mesh.resources:

@@ -1,0 +1,119 @@
+// Tests that the operators' tools know pods, through the CLI and a real config server.
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
+import { UNKNOWN } from "#agent/api/session/edges.ts";
+import { from, getting, istio, recordOf } from "#test/support/replay/records.ts";
+import { sample, TRUST_DOMAIN } from "#test/support/server/reporting-mesh.ts";
+import { app, input, openRepository } from "#test/support/server/resource-repository.ts";
+
+let repo: Awaited<ReturnType<typeof openRepository>>;
+const pod = (account: string, namespace = "store") =>
+  `spiffe://${TRUST_DOMAIN}/ns/${namespace}/sa/${account}`;
+const trusting = (...trustedNamespaces: string[]) => ({
+  apiVersion: "ironmesh.dev/v1",
+  kind: "KubernetesCluster",
+  metadata: { name: "prod", namespace: "istio-system" },
+  spec: { trustedNamespaces },
+});
+const allowing = (...serviceAccounts: string[]) =>
+  istio("security", "AuthorizationPolicy", {
+    rules: [{ from: [{ source: { serviceAccounts } }] }],
+  });
+const apply = (document: object, options = "--dry-run") =>
+  repo.admin(`apply ${options} -f -`, input(document));
+const explain = async (client: string, to: string) =>
+  (await repo.admin(`explain --from ${client} --to ${to}`)).out;
+
+beforeAll(async () => {
+  repo = await openRepository();
+  const peer = { namespace: "store", serviceAccount: "cart", transport: "hbone" } as const;
+  const endpoints = [{ address: "10.9.0.1", port: 80, labels: {}, istio: peer }];
+  const cart = { source: "pods", namespace: "store", name: "cart", protocol: "HTTP" as const, endpoints };
+  await repo.mesh.registry.close();
+  await repo.mesh.changeStore(1, () => [], "test", [cart]);
+  await repo.mesh.restart();
+  await repo.mesh.join("hello", "10.0.0.2", "hello", "granted/db");
+});
+afterAll(() => repo.close());
+beforeEach(async () => {
+  repo.mesh.callRecords.clear();
+  await repo.reset();
+  await repo.mesh.apply([app("hello"), trusting("store"), allowing("store/job")]);
+});
+
+test("a namespace of both VMs and pods needs a confirmation, in either order", async () => {
+  const workload = { ...app("shop"), metadata: { name: "shop", namespace: "store" } };
+  for (const document of [trusting("default"), trusting("granted"), workload])
+    expect((await apply(document, "--now")).err).toMatch(
+      /impersonation by pods.*nothing was changed/s,
+    );
+  expect((await apply(trusting("store", "other"), "--now")).exitCode).toBe(0);
+  expect((await apply(trusting("ironmesh-system"), "--yes")).exitCode).toBe(1);
+});
+
+test("lint accepts the accounts of a trusted namespace, and of no other", async () => {
+  expect((await apply(allowing("store/batch"))).err).not.toContain("store/batch");
+  expect((await apply(allowing("other/batch"))).err).toContain("other/batch");
+  expect((await apply(trusting())).err).toContain("names the service account store/job");
+});
+
+test("explain evaluates a call from a pod, and names an untrusted namespace", async () => {
+  expect(await explain("store/job", "hello")).toStartWith("ALLOWED");
+  expect(await explain("cart", "hello")).toMatch(/^DENIED.*sa\/cart/s);
+  await repo.mesh.apply([trusting("other")]);
+  expect(await explain(pod("job"), "hello")).toMatch(/^DENIED.*trusts the namespace store/s);
+});
+
+test("explain leaves a call to a pod to the cluster, unless the handshake fails", async () => {
+  expect(await explain("hello", "cart")).toMatch(/^UNKNOWN.*ns\/default\/sa\/hello/s);
+  await repo.mesh.apply([trusting()]);
+  expect(await explain("hello", "cart")).toMatch(/^DENIED.*trusts the namespace store/s);
+});
+
+test.each([
+  ["store/job", "ALLOW", 0],
+  ["store/cart", "ALLOW", 1],
+  ["other/job", "DENY", 1],
+])("a PolicyTest from %s that expects %s exits with %d", async (client, verdict, exitCode) => {
+  const spec = { cases: [{ from: client, to: "hello", expect: verdict }] };
+  const document = { ...app("hello"), kind: "PolicyTest", spec };
+  expect(await apply(document)).toMatchObject({ exitCode });
+});
+
+test("the recorded calls of pods appear in suggestions and predictions", async () => {
+  const toCart = from("hello", { side: "outbound", service: "cart.store.mesh", port: 80 });
+  const record = recordOf(
+    getting(from("", { caller: pod("job") }), "/in"),
+    getting(toCart, "/out"),
+  );
+  repo.mesh.callRecords.set("hello", record);
+  expect((await repo.admin("policy suggest")).out).toMatch(/store\/(sa\/)?job/);
+  const { err } = await apply(trusting());
+  expect(err).toMatch(/refuses .*job.* -> hello, GET \/in.*trusts the namespace store/);
+  expect(err).toMatch(/refuses hello -> .*cart.*GET \/out/);
+  expect((await apply(trusting("store", "other"))).err).not.toContain("refuses");
+});
+
+test("the graph has the pods of trusted namespaces, under verified names", async () => {
+  const end = (identity: string) => ({ workload: "forged", namespace: "forged", identity });
+  const inbound = [pod("job"), pod("cart"), pod("job", "other")].map((identity) =>
+    sample(UNKNOWN, "hello", { reporter: "destination", source: end(identity) }),
+  );
+  const outbound = sample("hello", UNKNOWN, {
+    service: "cart.store.mesh",
+    destination: end(pod("cart")),
+  });
+  await repo.mesh.steady({ hello: [...inbound, outbound] });
+  const edges = async (by: string) => {
+    const { body } = await repo.mesh.request<{ edges: { id: string }[] }>(
+      "GET",
+      `/v1/graph?by=${by}`,
+    );
+    return body.edges.map(({ id }) => id).sort();
+  };
+  expect(await edges("service")).toEqual([
+    `identity/${pod("job")}>service/hello.default.mesh>http`,
+    "service/cart.store.mesh>service/hello.default.mesh>http",
+    "service/hello.default.mesh>service/cart.store.mesh>http",
+  ]);
+  expect(await edges("workload")).toContain(`workload/default/hello>identity/${pod("cart")}>http`);
+});
