@@ -43,7 +43,8 @@ export function callText(
   arrow: string,
 ): string {
   const caller = from.identity ?? `plaintext from ${from.address ?? "any address"}`;
-  return `${caller} ${arrow} ${workloads.join(", ")} port ${to.port}: ${requestText(request, to.serverName)}`;
+  const port = to.port === 0 ? "" : ` port ${to.port}`;
+  return `${caller} ${arrow} ${workloads.join(", ")}${port}: ${requestText(request, to.serverName)}`;
 }
 
 export const VERDICT_HEALTH = { allowed: "ok", denied: "failing", unknown: "degraded" } as const;

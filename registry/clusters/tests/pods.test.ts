@@ -117,3 +117,20 @@ test("the graph has the pods of trusted namespaces, under verified names", async
   ]);
   expect(await edges("workload")).toContain(`workload/default/hello>identity/${pod("cart")}>http`);
 });
+
+test("a root rotation stops before it cuts off a cluster", async () => {
+  const { err } = await repo.admin(`ca rotate --state-dir ${repo.mesh.stateDir}`);
+  expect(err).toMatch(/cluster prod lacks the new root.*nothing was changed/s);
+  expect(repo.mesh.registry.trustBundle).toHaveLength(1);
+});
+
+test("no response has a cluster's token", async () => {
+  const credentials = { address: "https://127.0.0.1:1", token: "secret-token" };
+  await repo.mesh.request("PUT", "/v1/clusters/prod/credentials", credentials);
+  for (const command of ["cluster list", "cluster check prod", "auth audit"]) {
+    const { out } = await repo.admin(`${command} -o json`);
+    expect(out).toContain(credentials.address);
+    expect(out).not.toContain(credentials.token);
+  }
+  expect((await repo.admin("cluster disconnect prod --yes")).err).toContain("revoke the token");
+});

@@ -1,12 +1,12 @@
 // Tests real agents and a real server against certificates of another CA under the mesh's root.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { execFileSync } from "node:child_process";
-import { writeFileSync } from "node:fs";
+import { writeFileSync, readFileSync } from "node:fs";
 import { hostIdentity, serverIdentity } from "#agent/api/schema/spiffe.ts";
 import { counted } from "#test/e2e/support/counted.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { BACKEND, UID } from "#test/e2e/support/ports.ts";
-import { ADDRESS, canRun } from "#test/support/hosts/hosts.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import { opensslCa } from "#test/support/security/openssl-ca.ts";
 import { issueBy, readCa } from "#test/support/security/other-issuer.ts";
 
@@ -31,8 +31,19 @@ async function tunnelAs(identity: string): Promise<string> {
 }
 
 describe.skipIf(!can)("under a shared root", () => {
-  test("another CA's workload of the same trust domain is served", async () => {
-    expect(await tunnelAs("spiffe://mesh.local/ns/default/sa/pod")).toBe("hello");
+  test("another CA's workload is served only in a trusted namespace, also after a restart without a server", async () => {
+    const pod = "spiffe://mesh.local/ns/storefront/sa/pod";
+    expect(await tunnelAs(pod)).toBe("");
+    await eventually("the agent logs the identity", () => mesh.log("agent-b").includes(pod));
+    await mesh.apply(readFileSync("docs/examples/kubernetes-cluster.yaml", "utf8"));
+    expect(await tunnelAs(pod)).toBe("hello");
+    await mesh.kill("server");
+    await mesh.kill("b", "SIGTERM");
+    mesh.startAgent("b");
+    await eventually("the agent serves the pod", async () => (await tunnelAs(pod)) === "hello");
+    mesh.startServer();
+    await mesh.untilServing("b");
+    await eventually("the server runs", async () => (await mesh.operate("cluster", "list")).code === 0);
   });
 
   test("a process of no workload is served with its host's identity", async () => {
@@ -42,6 +53,7 @@ describe.skipIf(!can)("under a shared root", () => {
 
   test.each([
     ["spiffe://other.example/ns/default/sa/client", "wrong_trust_domain"],
+    ["spiffe://mesh.local/ns/default/sa/client", "untrusted_namespace"],
     [hostIdentity("mesh.local", "a"), "not_endorsed"],
   ])("an agent rejects %s of another CA", async (identity, reason) => {
     expect(await tunnelAs(identity)).toBe("");

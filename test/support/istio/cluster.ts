@@ -50,7 +50,7 @@ export class Cluster {
     this.slices = new EndpointSlices(api);
   }
 
-  /** `cacerts` is istiod's CA, from `opensslCa`. Without `hasAmbient`, istiod supports only sidecars. */
+  /** `cacerts` is istiod's CA, from `opensslCa`, or "" for a self-signed one. Without `hasAmbient`, istiod supports only sidecars. */
   static async up(hosts: Hosts, cacerts: string, hasAmbient: boolean): Promise<Cluster> {
     await createPodNetwork(hosts);
     await hosts.nodeProgram(`${import.meta.dir}/echo-server.ts`);
@@ -72,7 +72,9 @@ export class Cluster {
     });
     await istiod.enableValidation();
     if (hasAmbient) await api.apply(STOCK_ENVOY_FILTERS);
-    return new Cluster(hosts, api, istiod, readFileSync(`${cacerts}/root-cert.pem`, "utf8"));
+    const roots = "/api/v1/namespaces/istio-system/configmaps/istio-ca-root-cert";
+    const { data } = await api.request<{ data: { "root-cert.pem": string } }>("GET", roots);
+    return new Cluster(hosts, api, istiod, data["root-cert.pem"]);
   }
 
   /** Adds a Service with the app's ports, for the pods whose label `app` is its name. */

@@ -1,8 +1,16 @@
 ---
+- name: Create the directory of the clusters' CAs
+  ansible.builtin.file:
+    path: "{{ mesh_server_kubernetes_dir }}"
+    state: directory
+    owner: root
+    group: root
+    mode: "0755"
+
 - name: Install the CAs of the API servers
   ansible.builtin.copy:
     content: "{{ item.ca }}"
-    dest: /etc/ironmesh/cluster-{{ item.name }}.pem
+    dest: "{{ mesh_server_kubernetes_dir }}/{{ item.name }}.pem"
     owner: root
     group: root
     mode: "0644"
@@ -14,7 +22,7 @@
   ansible.builtin.command:
     argv: >-
       {{ [mesh_server_executable, 'cluster', 'connect', item.name, '--api-server', item.api_server, '--token-file', '-']
-      + (['--ca-file', '/etc/ironmesh/cluster-' ~ item.name ~ '.pem'] if item.ca is defined else [])
+      + (['--ca-file', mesh_server_kubernetes_dir ~ '/' ~ item.name ~ '.pem'] if item.ca is defined else [])
       + (['--confirm', mesh_server_resources_confirm | join(',')] if mesh_server_resources_confirm else [])
       + ['--output', 'json'] + item.options }}
     stdin: "{{ mesh_server_kubernetes_tokens[item.name] | default('') }}"

@@ -36,7 +36,7 @@
        mesh_server_vault_credential_file, mesh_server_contexts]
       + (mesh_server_consul_credentials | map('regex_replace', '^', '/etc/ironmesh/consul-') | list)
       + ([] if mesh_server_agent.stat.exists else ['/usr/local/bin/meshctl', '/etc/ironmesh'])
-      + [mesh_server_plugin_dir, mesh_server_source_dir]
+      + [mesh_server_plugin_dir, mesh_server_source_dir, mesh_server_kubernetes_dir]
       + ([mesh_server_state] if mesh_server_purge | bool else [])
       + (['/var/lib/ironmesh'] if mesh_server_purge | bool and not mesh_server_agent.stat.exists else [])
     }}

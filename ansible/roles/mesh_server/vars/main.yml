@@ -10,6 +10,7 @@ mesh_server_consul_credentials: [token, ca, cert, key]
 mesh_server_vault_credential_file: /etc/ironmesh/vault-credential
 mesh_server_others: "{{ mesh_server_cluster | reject('eq', inventory_hostname) | list }}"
 mesh_server_plugin_dir: /etc/ironmesh/plugins
+mesh_server_kubernetes_dir: /etc/ironmesh/clusters
 mesh_server_source_dir: /etc/ironmesh/sources
 mesh_server_has_sources: "{{ (mesh_server_sources + mesh_server_forgotten_sources) | length > 0 }}"
 mesh_server_is_packaged: "{{ mesh_package | default('') | length > 0 }}"
