@@ -86,7 +86,7 @@ const addHost = noun("host", "manage hosts, their join tokens and their grants",
   "With your login": [addHostCommands, addToken, addGrant, addMembers],
   "On the host, as root": [addRedirect, addRenew, addReconnect, addLeave],
 });
-const addCluster = noun("cluster", "connect Kubernetes clusters, with or without Istio", {
+const addCluster = noun("cluster", "manage the connections to Kubernetes and Istio clusters", {
   Commands: [addConnect, addClusterList, addClusterCheck, addDisconnect],
 });
 const addResource = noun("resource", "validate, import or undo resources, and manage secrets", {

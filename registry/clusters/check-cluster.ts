@@ -5,12 +5,12 @@ import {
   requiredPermissions,
   sharesRoot,
 } from "#agent/api/operator/clusters.ts";
-import type { ServerCore } from "#registry/core/core.ts";
 import { kubernetesClient } from "#registry/sources/kubernetes/client.ts";
 import { SourceFailure } from "#registry/sources/source.ts";
 import { checkIstio } from "./check-istio.ts";
 import { checkRoute } from "./check-route.ts";
 import { checkExpiry, checkPermissions } from "./check-token.ts";
+import type { ClusterDeps } from "./deps.ts";
 import { type ClusterRequest, findingsOf } from "./findings.ts";
 import type { ConnectedCluster } from "./stored-clusters.ts";
 
@@ -22,28 +22,28 @@ const DEADLINE_MS = 45_000;
 export async function checkCluster(
   { spec, credentials }: ConnectedCluster,
   depth: "full" | "periodic",
-  core: ServerCore,
+  deps: ClusterDeps,
   cancel: AbortSignal,
 ): Promise<ClusterFinding[]> {
   const client = kubernetesClient(
     credentials,
     "the permissions of `meshctl cluster connect --print-rbac`",
-    core.timers,
+    deps.timers,
   );
   const signal = AbortSignal.any([AbortSignal.timeout(DEADLINE_MS), cancel]);
   const request: ClusterRequest = async (path, schema, body) => {
     const call = { signal, body, silenceMs: () => SILENCE_MS };
     return (await client.json(new URL(path, credentials.address), call, schema)).value;
   };
-  const findings = checkExpiry(credentials.token, core.clock.wallMs());
+  const findings = checkExpiry(credentials.token, deps.clock.wallMs());
   try {
     if (depth === "full") findings.push(await checkPermissions(request, requiredPermissions(spec)));
     if (findings.some(({ level }) => level === "error")) return findings;
     if (sharesRoot(spec))
-      findings.push(...(await checkIstio(request, istioNamespaceOf(spec), core.issuer)));
+      findings.push(...(await checkIstio(request, istioNamespaceOf(spec), deps.issuer)));
     if (depth === "full" && spec.discovery !== undefined) {
-      const hosts = (await core.state()).hosts.map(({ name }) => name);
-      findings.push(await checkRoute(request, spec.discovery.namespaces, hosts, core));
+      const hosts = (await deps.state()).hosts.map(({ name }) => name);
+      findings.push(await checkRoute(request, spec.discovery.namespaces, hosts, deps));
     }
   } catch (cause) {
     if (!(cause instanceof SourceFailure)) throw cause;

@@ -3,14 +3,14 @@
 
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
-import type { ServerCore } from "#registry/core/core.ts";
 import type { Sources } from "#registry/sources/sources.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import type { ClusterMonitor } from "./cluster-monitor.ts";
 import type { Exports } from "./export/exports.ts";
+import type { ClusterDeps } from "./deps.ts";
 import { isConnected, readClusters, type StoredCluster } from "./stored-clusters.ts";
 
-interface ControllerDeps extends ServerCore {
+interface ControllerDeps extends ClusterDeps {
   readonly runningSources: Sources;
   readonly monitor: ClusterMonitor;
   readonly exports: Exports;
@@ -53,8 +53,8 @@ export class ClusterController {
 
   /** The stored services remain until the new source has a complete view. */
   async #replaceSource(name: string, cluster: StoredCluster | undefined): Promise<void> {
-    const { runningSources, config } = this.#deps;
-    if (config.sources?.sources.some((source) => source.name === name)) return;
+    const { runningSources, fileSources } = this.#deps;
+    if (fileSources.includes(name)) return;
     await runningSources.remove(name);
     const discovery = cluster?.spec?.discovery;
     if (cluster === undefined || discovery === undefined) return runningSources.forget(name);
@@ -63,10 +63,8 @@ export class ClusterController {
     const source = {
       ...discovery,
       ...cluster.credentials,
-      tokenFile: "",
       istioNamespace: cluster.spec.istioNamespace,
       name,
-      namespace: discovery.meshNamespace,
     };
     runningSources.add(kubernetesSource(source, this.#deps));
   }

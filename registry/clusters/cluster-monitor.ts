@@ -2,7 +2,7 @@
 import type { ClusterFinding } from "#agent/api/operator/clusters.ts";
 import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
-import type { ServerCore } from "#registry/core/core.ts";
+import type { ClusterDeps } from "./deps.ts";
 import { findingsOf } from "./findings.ts";
 import { isConnected, type StoredCluster } from "./stored-clusters.ts";
 
@@ -10,15 +10,15 @@ const CHECK_EVERY_MS = 60_000;
 
 export class ClusterMonitor {
   problems: readonly MeshProblem[] = [];
-  readonly #core: ServerCore;
+  readonly #deps: ClusterDeps;
   readonly #task: PeriodicTask;
   readonly #stop = new AbortController();
   #clusters: readonly StoredCluster[] = [];
 
-  constructor(core: ServerCore) {
-    this.#core = core;
+  constructor(deps: ClusterDeps) {
+    this.#deps = deps;
     const everyMs = () => (this.#clusters.length === 0 ? undefined : CHECK_EVERY_MS);
-    this.#task = new PeriodicTask({ everyMs }, core, async () => {
+    this.#task = new PeriodicTask({ everyMs }, deps, async () => {
       const problems = await Promise.all(
         this.#clusters.map((cluster) => this.#findProblems(cluster)),
       );
@@ -35,7 +35,7 @@ export class ClusterMonitor {
   /** Returns no finding for a cluster that needs no token and has none. */
   async check(cluster: StoredCluster, depth: "full" | "periodic"): Promise<ClusterFinding[]> {
     const { name, spec } = cluster;
-    if (this.#core.config.sources?.sources.some((source) => source.name === name))
+    if (this.#deps.fileSources.includes(name))
       return [
         findingsOf("name").error(
           `the --sources file also has a source named ${name}`,
@@ -44,7 +44,7 @@ export class ClusterMonitor {
       ];
     if (isConnected(cluster)) {
       const { checkCluster } = await import("./check-cluster.ts");
-      return checkCluster(cluster, depth, this.#core, this.#stop.signal);
+      return checkCluster(cluster, depth, this.#deps, this.#stop.signal);
     }
     if ((spec?.discovery ?? spec?.export) === undefined) return [];
     return [

@@ -8,11 +8,12 @@ import { Exports } from "./export/exports.ts";
 import { clusterRoutes } from "./routes.ts";
 
 export function clustersFeature(core: ServerCore, runningSources: Sources) {
-  const monitor = new ClusterMonitor(core);
+  const deps = { ...core, fileSources: core.config.sources?.sources.map(({ name }) => name) ?? [] };
+  const monitor = new ClusterMonitor(deps);
   core.stack.defer(() => monitor.stop());
   const exports = new Exports(core);
   core.stack.defer(() => exports.stop());
-  const controller = new ClusterController({ ...core, runningSources, monitor, exports });
+  const controller = new ClusterController({ ...deps, runningSources, monitor, exports });
   core.stack.defer(() => controller.stop());
   return {
     clusterProblems: () => [...monitor.problems, ...exports.problems],

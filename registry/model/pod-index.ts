@@ -43,8 +43,7 @@ export class PodIndex {
     const waypoints = new Set<string>();
     const trustDomain = this.#trustDomain;
     for (const { istio } of endpoints)
-      if (istio)
-        ("tunnelTo" in istio ? waypoints : backends).add(spiffeIdOf({ ...istio, trustDomain }));
+      if (istio) (istio.tunnelTo ? waypoints : backends).add(spiffeIdOf({ ...istio, trustDomain }));
     const found = {
       backends: [...backends],
       dialled: [...(waypoints.size > 0 ? waypoints : backends)],

@@ -2,7 +2,6 @@
 import { REGISTRY_SOURCE } from "#agent/api/operator/discovered.ts";
 import type { ConsulAccess } from "#agent/io/consul/access.ts";
 import { consulSource } from "./consul.ts";
-import { kubernetesSource } from "./kubernetes/kubernetes.ts";
 import { MesosSource } from "./mesos/mesos.ts";
 import { NomadSource } from "./nomad.ts";
 import type { Source, SourceDeps } from "./source.ts";
@@ -20,11 +19,10 @@ export const openSources = (
 ];
 
 function openSource(config: SourceConfig, deps: SourceDeps): Source {
-  const { name, namespace, mesos, nomad, kubernetes, consul, file } = config;
+  const { name, namespace, mesos, nomad, consul, file } = config;
   const flat = { name, namespace: namespace ?? "default" };
   if (mesos !== undefined) return new MesosSource({ ...mesos, ...flat }, deps);
   if (nomad !== undefined) return new NomadSource({ ...nomad, name, namespace }, deps);
-  if (kubernetes !== undefined) return kubernetesSource({ ...kubernetes, name, namespace }, deps);
   if (consul !== undefined) return consulSource({ ...consul, url: consul.address, ...flat }, deps);
   return fileSource({ path: file?.path ?? "", ...flat }, deps);
 }

@@ -17,7 +17,7 @@ import { isConsulUrl } from "#agent/io/consul/access.ts";
 import { parseYamlFile, readBounded } from "./yaml-file.ts";
 
 const SOURCES_MAX = 32;
-const KINDS = ["mesos", "nomad", "kubernetes", "consul", "file"] as const;
+const KINDS = ["mesos", "nomad", "consul", "file"] as const;
 
 export function isServerUrl(text: string): boolean {
   if (!URL.canParse(text)) return false;
@@ -65,18 +65,6 @@ const nomad = fields({
   ...tls,
 }).check(tlsFits);
 
-const kubernetes = fields(
-  {
-    address: url.refine((text) => text.startsWith("https:"), "must begin with https://"),
-    tokenFile: path,
-    caFile: path.optional(),
-    namespaces: nonEmptyList(dnsLabel).max(64),
-    labelSelector: nonEmpty.optional(),
-    istioNamespace: dnsLabel.optional(),
-  },
-  { notYet: { kubeconfig: "write address, tokenFile and caFile" } },
-);
-
 const consul = fields({
   address: z
     .string()
@@ -92,15 +80,17 @@ const consul = fields({
   }),
 );
 
-const source = fields({
-  name: dnsLabel,
-  namespace: dnsLabel.optional(),
-  mesos: mesos.optional(),
-  nomad: nomad.optional(),
-  kubernetes: kubernetes.optional(),
-  consul: consul.optional(),
-  file: fields({ path }).optional(),
-}).check(
+const source = fields(
+  {
+    name: dnsLabel,
+    namespace: dnsLabel.optional(),
+    mesos: mesos.optional(),
+    nomad: nomad.optional(),
+    consul: consul.optional(),
+    file: fields({ path }).optional(),
+  },
+  { notYet: { kubernetes: "run `meshctl cluster connect`" } },
+).check(
   across((given, report) => {
     if (KINDS.filter((kind) => given[kind] !== undefined).length !== 1)
       report(`must have exactly one of ${KINDS.join(", ")}`);
@@ -126,7 +116,6 @@ export type SourcesFile = z.infer<typeof sourcesFile>;
 export type SourceConfig = z.infer<typeof source>;
 export type MesosConfig = z.infer<typeof mesos>;
 export type NomadConfig = z.infer<typeof nomad>;
-export type KubernetesConfig = z.infer<typeof kubernetes>;
 
 /** Throws a SourceFailure that names the line of each mistake. */
 export const readSourcesFile = (file: string): SourcesFile =>

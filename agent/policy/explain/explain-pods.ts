@@ -1,8 +1,8 @@
 // Explains the calls from and to a cluster's pods that no policy of the mesh decides.
 
+import type { ExplainResult, Explanation } from "#agent/api/messages/decision.ts";
 import { accountOf } from "#agent/api/schema/spiffe.ts";
 import { namespaceOfIdentity } from "#agent/api/security/trusted-namespaces.ts";
-import type { ExplainResult, Explanation } from "#agent/api/messages/decision.ts";
 import { type Directory, isTrustedPod, type KnownCaller, type KnownTarget } from "./directory.ts";
 
 /** Replaces the policies' verdict if the handshake with this pod fails. */

@@ -41,7 +41,7 @@ export const addClusterList: AddCommand = (cluster, cli) => {
 export const addClusterCheck: AddCommand = (cluster, cli) => {
   const command = cluster
     .command("check")
-    .summary("repeat the checks of a connected cluster")
+    .summary("diagnose a connected cluster")
     .description(
       "Checks the token, the trust domain, the root and the hosts' route to a pod. It changes nothing. Exits with 1 if it finds an error.",
     )

@@ -29,7 +29,7 @@ const collectNames = (text: string, earlier: string[] = []) => [
 
 const defineConnect = (cluster: Command) =>
   withChangeOptions(cluster.command("connect"))
-    .summary("check a cluster, and connect it to the mesh")
+    .summary("add a cluster to the mesh, after checking it")
     .description(
       "Checks the token's permissions, the trust domain, the root and the hosts' route to a pod. After an error it changes nothing. Otherwise it stores the token and a KubernetesCluster, which all config servers follow at once. A second run replaces the settings if it names namespaces, and the token if it names one.",
     )
@@ -68,7 +68,7 @@ const defineConnect = (cluster: Command) =>
     .option("--token-file <file>", "file with a service account's token, or - for standard input")
     .option(
       "--print-rbac",
-      "only print the least RBAC for these settings, for `kubectl apply -f -`",
+      "print the least RBAC for these settings, and exit",
     )
     .addOption(
       new Option("--skip-check <checks...>", "connect although these checks fail").choices([

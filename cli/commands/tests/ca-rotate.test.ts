@@ -306,3 +306,13 @@ test("with the Workload API, clients of the bundle get time to fetch the new roo
   mesh.aheadMs = 180_000;
   expect(await watched).toMatchObject(OK);
 });
+
+test("each step that can cut off a cluster needs a confirmation", async () => {
+  await mesh.run("apply", "-f", "docs/examples/kubernetes-cluster.yaml");
+  expect((await rotate()).err).toMatch(/cluster prod lacks the new root.*nothing was changed/s);
+  expect(mesh.registry.trustBundle).toHaveLength(1);
+  expect(await rotate("--pause")).toMatchObject(OK);
+  for (const step of ["--resume", "--abort"])
+    expect((await rotate(step)).err).toMatch(/cluster prod is cut off.*nothing was changed/s);
+  expect(await rotate("--resume", "--yes")).toMatchObject(OK);
+});

@@ -13,7 +13,11 @@ async function levels(mesh: string, roots: string, trustBundle = [ours]): Promis
     { metadata: { name: "istio-leader" } },
     { metadata: { name: "istio-ca-root-cert" }, data: { "root-cert.pem": roots } },
   ];
-  const findings = await checkIstio(async (_path, schema) => schema.parse({ items }), "istio-system", { trustDomain: "cluster.local", trustBundle });
+  const findings = await checkIstio(
+    async (_path, schema) => schema.parse({ items }),
+    "istio-system",
+    { trustDomain: "cluster.local", trustBundle },
+  );
   return findings.map(({ level }) => level).join(" ");
 }
 

@@ -26,8 +26,14 @@ const explain = async (client: string, to: string) =>
 beforeAll(async () => {
   repo = await openRepository();
   const peer = { namespace: "store", serviceAccount: "cart", transport: "hbone" } as const;
-  const endpoints = [{ address: "10.9.0.1", port: 80, labels: {}, istio: peer }];
-  const cart = { source: "pods", namespace: "store", name: "cart", protocol: "HTTP" as const, endpoints };
+  const endpoints = [{ address: "10.9.0.1", port: 80, labels: {}, weight: 1, istio: peer }];
+  const cart = {
+    source: "pods",
+    namespace: "store",
+    name: "cart",
+    protocol: "HTTP" as const,
+    endpoints,
+  };
   await repo.mesh.registry.close();
   await repo.mesh.changeStore(1, () => [], "test", [cart]);
   await repo.mesh.restart();
@@ -116,12 +122,6 @@ test("the graph has the pods of trusted namespaces, under verified names", async
     "service/hello.default.mesh>service/cart.store.mesh>http",
   ]);
   expect(await edges("workload")).toContain(`workload/default/hello>identity/${pod("cart")}>http`);
-});
-
-test("a root rotation stops before it cuts off a cluster", async () => {
-  const { err } = await repo.admin(`ca rotate --state-dir ${repo.mesh.stateDir}`);
-  expect(err).toMatch(/cluster prod lacks the new root.*nothing was changed/s);
-  expect(repo.mesh.registry.trustBundle).toHaveLength(1);
 });
 
 test("no response has a cluster's token", async () => {

@@ -2,25 +2,18 @@
 
 import type { ClusterCredentials } from "#agent/api/operator/clusters.ts";
 import type { Timers } from "#agent/base/clock.ts";
-import { PlatformClient, readCredential } from "#registry/sources/platform-client.ts";
-import type { KubernetesConfig } from "#registry/sources/sources-file.ts";
+import { PlatformClient } from "#registry/sources/platform-client.ts";
 
 /** `rights` completes the hint after a 401 or 403, for example "list and watch on pods". */
 export function kubernetesClient(
-  {
-    tokenFile = "",
-    caFile,
-    token,
-    ca,
-  }: Partial<Pick<KubernetesConfig, "tokenFile" | "caFile"> & ClusterCredentials>,
+  { token, ca }: ClusterCredentials,
   rights: string,
   timers: Timers,
 ): PlatformClient {
   return new PlatformClient(
     {
       ca,
-      caFile,
-      headers: () => ({ authorization: `Bearer ${token ?? readCredential(tokenFile)}` }),
+      headers: () => ({ authorization: `Bearer ${token}` }),
       whenRefused: `give the service account ${rights}, and check that its token is valid`,
     },
     timers,

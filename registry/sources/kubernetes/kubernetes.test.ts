@@ -1,10 +1,8 @@
 // Tests the Kubernetes source in cases that a real API server produces only by chance.
 // test/e2e/platforms/kubernetes.test.ts uses a real one.
 import { expect, test } from "bun:test";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
-import { tmpdir } from "node:os";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
@@ -41,12 +39,9 @@ test("a watch resumes from its bookmark, and an expired watch lists all pages ag
     if (body !== undefined) response.end(body);
   });
   await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
-  const directory = mkdtempSync(`${tmpdir()}/ironmesh-kubernetes-`);
-  const tokenFile = `${directory}/token`;
-  writeFileSync(tokenFile, "token", { mode: 0o600 });
   const address = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
   const source = kubernetesSource(
-    { name: "k8s", namespace: undefined, address, tokenFile, namespaces: ["shop"] },
+    { name: "k8s", address, token: "token", namespaces: ["shop"] },
     { clock: systemClock(), timers: systemTimers(), random: new SeededRandom(1), log: SILENT_LOG },
   );
   const nothing: Part = { services: [], tasks: [], notes: [] };
@@ -66,7 +61,6 @@ test("a watch resumes from its bookmark, and an expired watch lists all pages ag
   await ended;
   server.closeAllConnections();
   server.close();
-  rmSync(directory, { recursive: true });
   expect(requests).toEqual(["list ", "5", "9", "list ", "list more", "20"]);
   expect(views).toEqual(["old", "added,old", "first,second"]);
 });

@@ -1,8 +1,9 @@
 // Discovery source for Kubernetes. It only reads the cluster.
 import type * as z from "zod";
+import type { KubernetesClusterSpec } from "#agent/api/ironmesh/kubernetes-cluster.ts";
+import type { ClusterCredentials } from "#agent/api/operator/clusters.ts";
 import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import type { Source, SourceDeps } from "#registry/sources/source.ts";
-import type { KubernetesConfig } from "#registry/sources/sources-file.ts";
 import { kubernetesClient } from "./client.ts";
 import { ClusterIndex } from "./cluster-index.ts";
 import { Collection } from "./collection.ts";
@@ -17,7 +18,9 @@ const NAMESPACED = [
   "peerauthentications",
 ] as const;
 
-type Config = KubernetesConfig & { readonly name: string; readonly namespace: string | undefined };
+type Config = ClusterCredentials &
+  NonNullable<KubernetesClusterSpec["discovery"]> &
+  Pick<KubernetesClusterSpec, "istioNamespace"> & { readonly name: string };
 
 export function kubernetesSource(config: Config, deps: SourceDeps): Source {
   const client = kubernetesClient(
@@ -61,7 +64,7 @@ export function kubernetesSource(config: Config, deps: SourceDeps): Source {
           ? []
           : [follow("peerauthentications", istioNamespace)]),
       ];
-      const services = new ClusterServices(config.namespace, index);
+      const services = new ClusterServices(config.meshNamespace, index);
       const read = () => {
         const part = services.read();
         return { ...part, notes: [...part.notes, ...all.flatMap(({ notes }) => notes)] };

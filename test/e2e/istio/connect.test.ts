@@ -34,26 +34,40 @@ suite("meshctl cluster", () => {
     return mesh?.down();
   });
 
-  const connect = (...more: string[]) => mesh.operate(...CONNECT, "--kubeconfig", cluster.api.kubeconfig, ...more);
+  const connect = (...more: string[]) =>
+    mesh.operate(...CONNECT, "--kubeconfig", cluster.api.kubeconfig, ...more);
   const createToken = () => cluster.api.createToken(ACCOUNT.namespace, ACCOUNT.name);
   const untilCart = (isServed: boolean) =>
-    eventually(`the pod is served: ${isServed}`, async () => {
-      const { body } = await mesh.curl("--max-time", "2", CART);
-      return body.includes("default/sa/client") === isServed;
-    }, 30_000);
+    eventually(
+      `the pod is served: ${isServed}`,
+      async () => {
+        const { body } = await mesh.curl("--max-time", "2", CART);
+        return body.includes("default/sa/client") === isServed;
+      },
+      30_000,
+    );
 
   async function expectUnchanged(reason: string, ...more: string[]): Promise<string> {
     const { code, stdout, stderr } = await connect(...more);
     expect(stderr).toContain(reason);
-    expect([code, JSON.parse(await mesh.meshctl("cluster", "list", "-o", "json"))]).toEqual([1, []]);
+    expect([code, JSON.parse(await mesh.meshctl("cluster", "list", "-o", "json"))]).toEqual([
+      1,
+      [],
+    ]);
     return stdout;
   }
 
   async function runFromGuide(title: string): Promise<void> {
     const guide = readFileSync("docs/tasks/istio.md", "utf8");
-    const script = guide.split("```sh\n").find((block) => block.startsWith(`# ${title}`))?.split("```")[0];
+    const script = guide
+      .split("```sh\n")
+      .find((block) => block.startsWith(`# ${title}`))
+      ?.split("```")[0];
     const command = ["sh", "-ec", `cd ${mesh.hosts.directory}\n${script}`];
-    const ran = await mesh.hosts.run("c", command, { uid: 0, env: { KUBECONFIG: cluster.api.kubeconfig } });
+    const ran = await mesh.hosts.run("c", command, {
+      uid: 0,
+      env: { KUBECONFIG: cluster.api.kubeconfig },
+    });
     expect(ran).toMatchObject({ code: 0 });
   }
 
@@ -61,8 +75,17 @@ suite("meshctl cluster", () => {
     await cluster.api.apply(await expectUnchanged("has no token for the mesh's service account"));
     // In a real cluster, the token controller does this.
     const path = await cluster.api.pathOf({ apiVersion: "v1", kind: "Secret", metadata: ACCOUNT });
-    await cluster.api.request("PATCH", path, { stringData: { token: await createToken() } }, "application/merge-patch+json");
-    const rbac = await expectUnchanged("may not list services in default", "--namespace", "default");
+    await cluster.api.request(
+      "PATCH",
+      path,
+      { stringData: { token: await createToken() } },
+      "application/merge-patch+json",
+    );
+    const rbac = await expectUnchanged(
+      "may not list services in default",
+      "--namespace",
+      "default",
+    );
     expect(rbac).toContain("namespace: default");
   });
 
@@ -70,7 +93,12 @@ suite("meshctl cluster", () => {
     await expectUnchanged("lacks the mesh's root");
     await runFromGuide("the root of istiod");
     await runFromGuide("a new intermediate");
-    const rotation = ["--cacerts", `${mesh.hosts.directory}/cacerts`, "--state-dir", mesh.stateOf("server")];
+    const rotation = [
+      "--cacerts",
+      `${mesh.hosts.directory}/cacerts`,
+      "--state-dir",
+      mesh.stateOf("server"),
+    ];
     expect(await mesh.operate("ca", "rotate", ...rotation)).toMatchObject({ code: 0 });
     expect(await connect("--dry-run")).toMatchObject({ code: 0 });
   });
@@ -78,7 +106,9 @@ suite("meshctl cluster", () => {
   test("a missing route from the hosts fails the check", async () => {
     const route = async (verb: string) => {
       for (const host of ["a", "b"] as const)
-        await mesh.hosts.run(host, ["ip", "route", verb, "unreachable", "10.244.0.0/25"], { uid: 0 });
+        await mesh.hosts.run(host, ["ip", "route", verb, "unreachable", "10.244.0.0/25"], {
+          uid: 0,
+        });
     };
     await route("add");
     await expectUnchanged("no pod is reachable from a (").finally(() => route("del"));
@@ -101,13 +131,17 @@ suite("meshctl cluster", () => {
     expect(await replace(await createToken())).toContain("the token is stored");
     await mesh.kill("server");
     mesh.startServer();
-    await eventually("the source is in sync", async () => (await mesh.operate("status", "-o", "json")).stdout.includes('"synced"'));
+    await eventually("the source is in sync", async () =>
+      (await mesh.operate("status", "-o", "json")).stdout.includes('"synced"'),
+    );
   });
 
   test("check and status report a later revision with another trust domain", async () => {
     await cluster.api.apply(revision("other.example"));
     expect(await mesh.operate("cluster", "check", "prod")).toMatchObject({ code: 1 });
-    await eventually("status has the problem", async () => (await mesh.meshctl("status")).includes("other.example"));
+    await eventually("status has the problem", async () =>
+      (await mesh.meshctl("status")).includes("other.example"),
+    );
     await cluster.api.apply(revision("cluster.local"));
     expect(await mesh.operate("cluster", "check", "prod")).toMatchObject({ code: 0 });
   });

@@ -1,7 +1,7 @@
 // Tests the Kubernetes source against a real API server with RBAC and etcd on host c. No kubelet or
 // controller runs: the test writes the EndpointSlices, and programs on c stand in for the pods.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import { readFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import {
   asClient,
@@ -19,6 +19,7 @@ import { onHost } from "#test/support/istio/machine.ts";
 setDefaultTimeout(240_000);
 const suite = await describeInFull("Kubernetes");
 const URL = `https://${ADDRESS.c}:6443`;
+const CONNECT = ["cluster", "connect", "k8s", "--namespace", "orders", "--no-istio"];
 const SLICES = "/apis/discovery.k8s.io/v1/namespaces/orders/endpointslices";
 const SERVICES = "/api/v1/namespaces/orders/services";
 const API = "http://api.orders.svc.cluster.local:8000/";
@@ -37,15 +38,7 @@ suite("Kubernetes services", () => {
 
   beforeAll(async () => {
     files = new ServerFiles();
-    const { directory } = files;
-    const kubernetes = {
-      address: URL,
-      namespaces: ["orders"],
-      tokenFile: files.write("token", "none"),
-      caFile: `${directory}/ca.pem`,
-    };
-    const sources = files.write("sources.yaml", { sources: [{ name: "k8s", kubernetes }] });
-    mesh = await Mesh.up([], [], ["--sources", sources], undefined, async (hosts) => {
+    mesh = await Mesh.up([], [], [], undefined, async (hosts) => {
       apiServer = await ApiServer.up(onHost(hosts, "c"), 6443);
       for (const PORT of ["8081", "8082"])
         hosts.spawn("c", ["node", "-e", TASK_APP], {
@@ -62,19 +55,32 @@ suite("Kubernetes services", () => {
     files.remove();
   });
 
-  test("are not read from an API server with an untrusted certificate, or with a wrong token", async () => {
-    files.write(
-      "ca.pem",
-      JSON.parse(readFileSync(`${mesh.stateOf("server")}/local-access.json`, "utf8")).caPem,
+  function connect(token: string, caFile = apiServer.caFile) {
+    const tokenFile = `${files.directory}/token`;
+    writeFileSync(tokenFile, token, { mode: 0o600 });
+    return mesh.operate(
+      ...CONNECT,
+      "--api-server",
+      URL,
+      "--ca-file",
+      caFile,
+      "--token-file",
+      tokenFile,
     );
-    await untilText("certificate", async () => (await sourceOf(mesh))?.problem ?? "");
-    files.write("ca.pem", readFileSync(apiServer.caFile, "utf8"));
-    await untilText("answered 401", () => mesh.meshctl("status"));
+  }
+
+  test("are not read from an API server with an untrusted certificate, or with a wrong token", async () => {
+    const { caPem } = JSON.parse(
+      readFileSync(`${mesh.stateOf("server")}/local-access.json`, "utf8"),
+    );
+    expect((await connect("none", files.write("ca.pem", caPem))).stderr).toContain("certificate");
+    expect((await connect("none")).stderr).toContain("answered 401");
   });
 
-  test("are reachable from a VM by their cluster name, with the documented RBAC rules", async () => {
-    await apiServer.apply(readFileSync("docs/tasks/kubernetes-source.yaml", "utf8"));
-    files.write("token", await apiServer.createToken("default", "ironmesh"));
+  test("are reachable from a VM by their cluster name, with the printed RBAC rules", async () => {
+    await apiServer.apply(await mesh.meshctl(...CONNECT, "--print-rbac"));
+    const token = await apiServer.createToken("ironmesh-system", "ironmesh-k8s");
+    expect(await connect(token)).toMatchObject({ code: 0 });
     await apiServer.request("POST", SLICES, sliceOf(8081));
     const ports = [{ name: "web", port: 8000, targetPort: "web", appProtocol: "http" }];
     await apiServer.request("POST", SERVICES, { metadata: { name: "api" }, spec: { ports } });

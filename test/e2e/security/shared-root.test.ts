@@ -1,7 +1,7 @@
 // Tests real agents and a real server against certificates of another CA under the mesh's root.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { execFileSync } from "node:child_process";
-import { writeFileSync, readFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { hostIdentity, serverIdentity } from "#agent/api/schema/spiffe.ts";
 import { counted } from "#test/e2e/support/counted.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
@@ -43,7 +43,10 @@ describe.skipIf(!can)("under a shared root", () => {
     await eventually("the agent serves the pod", async () => (await tunnelAs(pod)) === "hello");
     mesh.startServer();
     await mesh.untilServing("b");
-    await eventually("the server runs", async () => (await mesh.operate("cluster", "list")).code === 0);
+    await eventually(
+      "the server runs",
+      async () => (await mesh.operate("cluster", "list")).code === 0,
+    );
   });
 
   test("a process of no workload is served with its host's identity", async () => {
