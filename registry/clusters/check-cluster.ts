@@ -1,13 +1,14 @@
 // Runs the checks of a cluster from this server. They change nothing, in the cluster or in the mesh.
 import {
   type ClusterFinding,
+  expectsIstio,
   istioNamespaceOf,
   requiredPermissions,
   sharesRoot,
 } from "#agent/api/operator/clusters.ts";
 import { kubernetesClient } from "#registry/sources/kubernetes/client.ts";
 import { SourceFailure } from "#registry/sources/source.ts";
-import { checkIstio } from "./check-istio.ts";
+import { checkIstio, checkNoIstio } from "./check-istio.ts";
 import { checkRoute } from "./check-route.ts";
 import { checkExpiry, checkPermissions } from "./check-token.ts";
 import type { ClusterDeps } from "./deps.ts";
@@ -39,6 +40,7 @@ export async function checkCluster(
   try {
     if (depth === "full") findings.push(await checkPermissions(request, requiredPermissions(spec)));
     if (findings.some(({ level }) => level === "error")) return findings;
+    if (!expectsIstio(spec)) findings.push(...(await checkNoIstio(request)));
     if (sharesRoot(spec))
       findings.push(...(await checkIstio(request, istioNamespaceOf(spec), deps.issuer)));
     if (depth === "full" && spec.discovery !== undefined) {

@@ -62,6 +62,21 @@ export async function checkIstio(
   ];
 }
 
+/** The source reads Istio's kinds wherever they exist, so it would lack their permissions. */
+export async function checkNoIstio(request: ClusterRequest): Promise<ClusterFinding[]> {
+  const { groups } = await request(
+    "/apis",
+    z.object({ groups: z.array(z.object({ name: z.string() })) }),
+  );
+  if (!groups.some(({ name }) => name === "security.istio.io")) return [];
+  return [
+    findingsOf("access").error(
+      "the cluster has Istio, but the mesh trusts none of its pods",
+      "connect without --no-istio; to reach only pods without a proxy, add --istio-namespace instead",
+    ),
+  ];
+}
+
 function compareTrustDomain(place: string, yaml: string, ours: string): ClusterFinding {
   const { ok, error } = findingsOf("trust-domain");
   const theirs = readTrustDomain(yaml);

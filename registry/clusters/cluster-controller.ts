@@ -6,8 +6,8 @@ import { isSameJson } from "#agent/base/same-json.ts";
 import type { Sources } from "#registry/sources/sources.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import type { ClusterMonitor } from "./cluster-monitor.ts";
-import type { Exports } from "./export/exports.ts";
 import type { ClusterDeps } from "./deps.ts";
+import type { Exports } from "./export/exports.ts";
 import { isConnected, readClusters, type StoredCluster } from "./stored-clusters.ts";
 
 interface ControllerDeps extends ClusterDeps {

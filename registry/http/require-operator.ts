@@ -32,8 +32,8 @@ import { meets, type Need, needOf } from "./route-roles.ts";
 const WARNED_BEFORE_MS = 14 * 86_400_000;
 /** The audit name of root on the server's machine. No operator can have this name. */
 export const LOCAL_OPERATOR = "server/root";
-/** The only paths that local access may use. */
-const LOCAL_PATHS = /^\/v1\/(?:operators|ca\/rotation)(?:\/|$)/;
+/** The only paths that local access may use. A rotation lists and checks the clusters. */
+const LOCAL_PATHS = /^\/v1\/(?:operators|ca\/rotation|clusters$|clusters\/[^/]+\/check$)(?:\/|$)/;
 
 const SESSION_REFUSALS: Readonly<Record<SessionRefusal, string>> = {
   unknown: OPERATOR_REFUSALS.unknown,

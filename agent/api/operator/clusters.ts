@@ -42,6 +42,10 @@ export const istioNamespaceOf = (spec: KubernetesClusterSpec): string =>
 export const sharesRoot = (spec: KubernetesClusterSpec): boolean =>
   (spec.trustedNamespaces ?? []).length > 0 || spec.export !== undefined;
 
+/** Otherwise the cluster may lack istiod's namespace, and the RBAC omits Istio's kinds. */
+export const expectsIstio = (spec: KubernetesClusterSpec): boolean =>
+  sharesRoot(spec) || spec.istioNamespace !== undefined;
+
 /** Both the printed RBAC and the check of a token derive from this list. */
 export function requiredPermissions(spec: KubernetesClusterSpec): ClusterPermission[] {
   const read = spec.discovery?.namespaces ?? [];
@@ -61,7 +65,11 @@ export function requiredPermissions(spec: KubernetesClusterSpec): ClusterPermiss
     ...allow(read, "", "pods"),
     ...allow(read, "discovery.k8s.io", "endpointslices"),
     ...allow(read, "gateway.networking.k8s.io", "gateways"),
-    ...allow(spec.discovery ? [...read, istio] : [], "security.istio.io", "peerauthentications"),
+    ...allow(
+      spec.discovery && expectsIstio(spec) ? [...read, istio] : [],
+      "security.istio.io",
+      "peerauthentications",
+    ),
     ...allow(sharesRoot(spec) ? [istio] : [], "", "configmaps", ["list"]),
     ...allow(exported, "networking.istio.io", "serviceentries", [
       "list",

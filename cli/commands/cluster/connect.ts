@@ -29,7 +29,7 @@ const collectNames = (text: string, earlier: string[] = []) => [
 
 const defineConnect = (cluster: Command) =>
   withChangeOptions(cluster.command("connect"))
-    .summary("add a cluster to the mesh, after checking it")
+    .summary("configure the connection to a cluster, after checking it")
     .description(
       "Checks the token's permissions, the trust domain, the root and the hosts' route to a pod. After an error it changes nothing. Otherwise it stores the token and a KubernetesCluster, which all config servers follow at once. A second run replaces the settings if it names namespaces, and the token if it names one.",
     )
@@ -66,10 +66,7 @@ const defineConnect = (cluster: Command) =>
     .option("--api-server <url>", "address at which the config servers reach the API server")
     .option("--ca-file <file>", "file with the API server's PEM CA (default: the system's roots)")
     .option("--token-file <file>", "file with a service account's token, or - for standard input")
-    .option(
-      "--print-rbac",
-      "print the least RBAC for these settings, and exit",
-    )
+    .option("--print-rbac", "print the least RBAC for these settings, and exit")
     .addOption(
       new Option("--skip-check <checks...>", "connect although these checks fail").choices([
         "route",
@@ -92,7 +89,9 @@ export const addConnect: AddCommand = (cluster, cli) => {
 async function connect(cli: CommandContext, name: string, options: ConnectOptions): Promise<void> {
   const { terminal } = cli;
   const chosen = chosenSpec(options);
-  const spec = chosen ?? (await storedSpec(clientOf(cli, options), name));
+  // The RBAC of a new cluster needs no login.
+  const spec =
+    (options.printRbac && chosen) || (await withStored(clientOf(cli, options), name, chosen));
   const document = {
     ...typeOf("KubernetesCluster"),
     metadata: { name, namespace: ROOT_NAMESPACE },
@@ -167,9 +166,16 @@ function chosenSpec(options: ConnectOptions): KubernetesClusterSpec | undefined 
   };
 }
 
-async function storedSpec(client: ServerClient, name: string): Promise<KubernetesClusterSpec> {
+/** Retains the export's fields that have no option, because pods use its addresses. */
+async function withStored(
+  client: ServerClient,
+  name: string,
+  chosen: KubernetesClusterSpec | undefined,
+): Promise<KubernetesClusterSpec> {
   const { clusters } = await client.v1.clusters.$get();
-  const spec = clusters.find((cluster) => cluster.name === name)?.spec;
+  const stored = clusters.find((cluster) => cluster.name === name)?.spec;
+  if (chosen?.export) return { ...chosen, export: { ...stored?.export, ...chosen.export } };
+  const spec = chosen ?? stored;
   if (spec !== undefined) return spec;
   throw new CommandFailure(
     `cluster ${name} is not connected yet`,

@@ -90,6 +90,7 @@ suite("meshctl cluster", () => {
   });
 
   test("another root fails the check, until the mesh has rotated to istiod's", async () => {
+    await expectUnchanged("the cluster has Istio", "--no-istio");
     await expectUnchanged("lacks the mesh's root");
     await runFromGuide("the root of istiod");
     await runFromGuide("a new intermediate");
