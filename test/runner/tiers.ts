@@ -168,6 +168,7 @@ function large(): Stage[] {
     "test/differential/calls",
     "test/e2e/demo/demo",
     "test/e2e/security/port-access-fuzz",
+    "test/e2e/istio/disruptions",
   );
   return [
     [queue(1, eachFile([...LOST_SERVERS, ...FRESH_MACHINES]))],

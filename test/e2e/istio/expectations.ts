@@ -1,0 +1,53 @@
+// Checks that the tests with Istio share.
+import { expect } from "bun:test";
+import { untilText } from "#test/e2e/support/platforms.ts";
+import { WireCapture } from "#test/e2e/support/wire-capture.ts";
+import { eventually } from "#test/support/hosts/hosts.ts";
+import { ECHO_PORTS, FIRST_APP_PORT, PAYLOAD } from "#test/support/istio/echo-protocols.ts";
+import { POD_BRIDGE } from "#test/support/istio/sandbox.ts";
+import type { IstioLab } from "./lab.ts";
+
+/** Waits until the replies match: `http` for HTTP/1.1, HTTP/2 and gRPC, and `tcp` for both TCP ports. */
+export async function untilReplies(
+  lab: IstioLab,
+  client: string,
+  host: string,
+  http: RegExp,
+  tcp = http,
+) {
+  await untilText("all match", async () => {
+    const replies = await lab.call(client, host);
+    const matches = ECHO_PORTS.every(({ name, protocol }) =>
+      (protocol === "TCP" ? tcp : http).test(replies[name] ?? ""),
+    );
+    return matches ? "all match" : `${client} to ${host}: ${JSON.stringify(replies)}`;
+  });
+}
+
+/**
+ * Captures the packets between VMs and pods. The returned function checks that only a request to the pod without a
+ * proxy was readable. It sends that request last, which shows that the capture works and is complete.
+ */
+export async function capturePods(lab: IstioLab): Promise<() => Promise<void>> {
+  const capture = await WireCapture.start(lab.mesh.hosts, ["-i", POD_BRIDGE, "-U", "tcp"]);
+  return async () => {
+    const { address } = lab.cluster.pod("plain").sandbox;
+    const curl = ["curl", "-d", `${PAYLOAD}${address}\n`, `${address}:${FIRST_APP_PORT}`];
+    await lab.mesh.hosts.run("a", curl, { uid: 0 });
+    await eventually("the last request is captured", () =>
+      capture.packets.includes(PAYLOAD + address),
+    );
+    const readable = new Set((await capture.stop()).match(new RegExp(`(?<=${PAYLOAD}).*`, "g")));
+    expect([...readable]).toEqual([address]);
+  };
+}
+
+/** The addresses in the ServiceEntry of a VM's service. */
+export async function exportedAddresses(lab: IstioLab, service: string): Promise<string[]> {
+  const { items } = await lab.cluster.api.request<{
+    items: { spec: { hosts: string[]; endpoints?: { address: string }[] } }[];
+  }>("GET", "/apis/networking.istio.io/v1/serviceentries");
+  const entries = items.filter(({ spec }) => spec.hosts.includes(service));
+  const endpoints = entries.flatMap(({ spec }) => spec.endpoints ?? []);
+  return [...new Set(endpoints.map(({ address }) => address))].sort();
+}
