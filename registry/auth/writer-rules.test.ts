@@ -386,6 +386,11 @@ test("a writer cannot make a service headless, which adds a name for each host",
   expect(refusedPaths(resource("Workload", spec, "shop/web"))).toEqual(["spec.services"]);
 });
 
+test("a writer cannot export a service, which affects the whole host", () => {
+  const spec = `{${WEB}, services: [{name: web, export: true, ports: [{port: 8080}]}]}`;
+  expect(refusedPaths(resource("Workload", spec, "shop/web"))).toEqual(["spec.services"]);
+});
+
 test("the regexes of a namespace are bounded by their compiled size", () => {
   const matches = Array(20).fill("{uri: {regex: 'a{1000}'}}").join(", ");
   const one = resource(

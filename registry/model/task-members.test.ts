@@ -10,6 +10,7 @@ import { compile } from "#agent/policy/compile/compile.ts";
 import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
 import { buildCatalog } from "#registry/catalog/embedded.ts";
 import { dryCompileHost } from "#registry/changes/compile-hosts.ts";
+import { findExportedServices } from "#registry/clusters/export/exported-services.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import { refusalOf } from "#registry/traffic/edge-admission.ts";
 import { sample } from "#test/support/server/reporting-mesh.ts";
@@ -86,6 +87,7 @@ function meshOf(documents: readonly ResourceDocument[], tasks: readonly Discover
   const { problems } = dryCompileHost({ state, catalog: view.value, publication, mesh }, "vm1");
   expect(problems.filter(({ severity }) => severity === "error")).toEqual([]);
   return {
+    exported: findExportedServices(publication.facts),
     sent: publication.documentsFor("vm1"),
     endpoints: view.value.endpoints.get("api.default.mesh"),
     reasons: report.problems.map(({ reason }) => reason),
@@ -317,5 +319,17 @@ test("only a host that runs one of its tasks may report traffic under a TaskWork
   expect(hosts.map(({ name }) => refusalOf(reported, name, facts))).toEqual([
     undefined,
     "not_its_workload",
+  ]);
+});
+
+test("an exported service has its tasks' ports, and stays exported without tasks", () => {
+  const exporting = rule("api", {
+    services: [{ name: "api", export: true, ports: [{ port: 80 }] }],
+  });
+  expect(meshOf([exporting], [task(1)]).exported).toMatchObject([
+    { endpoints: [{ ports: [{ port: 80, targetPort: 31_001 }] }] },
+  ]);
+  expect(meshOf([exporting], []).exported).toMatchObject([
+    { ports: [{ port: 80 }], endpoints: [] },
   ]);
 });

@@ -54,6 +54,10 @@ function underDeno(deno: string): void {
     return Number(count);
   }
 
+  test("an exported port accepts the mTLS of sidecars", () => {
+    suites(["agent/os/tls/tests/sidecar-mtls.test.ts"]);
+  });
+
   test("a thread's exit is reported, and the admin socket survives a stall", () => {
     suites(["agent/os/loop/leaked-fds.test.ts", "test/deno/stalled-admin.test.ts"]);
   });

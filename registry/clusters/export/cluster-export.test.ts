@@ -1,6 +1,7 @@
 // Tests the export from Workloads to ServiceEntries, with several servers on a virtual clock.
 // test/e2e/istio/ covers the real API server and Istio.
 import { expect, test } from "bun:test";
+import { workloadSpec } from "#agent/api/ironmesh/workload.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import type { CatalogHost } from "#registry/catalog/catalog.ts";
 import { buildCatalog } from "#registry/catalog/embedded.ts";
@@ -278,4 +279,14 @@ test.each([
   Object.assign(cluster.startServer("second"), state);
   await cluster.settle(3 * LEASE_MS);
   expect(cluster.writers).toEqual(["first"]);
+});
+
+test.each([
+  ["a headless service", workload(["a"], { headless: true, ports: [{ port: 80 }] }).spec],
+  ["only UDP", workload(["a"], { ports: [{ port: 53, protocol: "UDP" }] }).spec],
+  ["a gateway", { ...workload().spec, process: { agent: true } }],
+])("the export of %s is rejected", (_, spec) => {
+  expect(workloadSpec.safeParse(spec).error?.issues).toMatchObject([
+    { path: ["services", 0, "export"] },
+  ]);
 });

@@ -13,6 +13,7 @@ import { describeFailure, type SyncResult, syncNamespace } from "./namespace-syn
 import { type ExportProblem, PROBLEMS_MAX, WriterLease } from "./writer-lease.ts";
 
 const POLL_MS = 250;
+const CONFIRM_MS = 1_000;
 const RENEW_MS = 1_000;
 /** Finds the edits and deletions of other clients. */
 export const REPAIR_MS = 5_000;
@@ -68,6 +69,7 @@ export class ClusterExport {
     this.#tasks = [
       new PeriodicTask({ everyMs: RENEW_MS, warning }, deps, () => this.#renew()).start(0),
       new PeriodicTask({ everyMs: POLL_MS }, deps, () => this.#poll()).start(0),
+      new PeriodicTask({ everyMs: CONFIRM_MS }, deps, () => this.#confirm()).start(),
     ];
   }
 
@@ -117,19 +119,22 @@ export class ClusterExport {
     }
   }
 
-  async #poll(): Promise<void> {
+  #poll(): void {
     const source = this.#deps.source();
     if (source === undefined) return;
     const down = this.#deps.downHosts();
-    if (this.#polled?.source !== source || this.#polled.downHosts !== down.join()) {
-      this.#polled = { source, downHosts: down.join() };
-      const services = source.services.filter(({ namespace }) => this.#isAllowed(namespace));
-      const endpoints = services.flatMap((service) => service.endpoints);
-      this.#health.update(endpoints, new Set(down), source.position);
-      for (const [name, namespace] of this.#namespaces)
-        namespace.services = services.filter((service) => service.namespace === name);
-      this.#syncChanged();
-    }
+    if (this.#polled?.source === source && this.#polled.downHosts === down.join()) return;
+    this.#polled = { source, downHosts: down.join() };
+    const services = source.services.filter(({ namespace }) => this.#isAllowed(namespace));
+    const endpoints = services.flatMap((service) => service.endpoints);
+    this.#health.update(endpoints, new Set(down), source.position);
+    for (const [name, namespace] of this.#namespaces)
+      namespace.services = services.filter((service) => service.namespace === name);
+    this.#syncChanged();
+  }
+
+  /** It queries other servers, so it is separate from the poll, which removes endpoints. */
+  async #confirm(): Promise<void> {
     if (!this.#lease.isHeld || !this.#health.hasUnconfirmed) return;
     if (this.#health.confirm(await this.#deps.hostAcks())) this.#syncChanged();
   }
