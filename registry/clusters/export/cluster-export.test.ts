@@ -1,5 +1,5 @@
 // Tests the export from Workloads to ServiceEntries, with several servers on a virtual clock.
-// test/e2e/istio/ covers the real API server and Istio.
+// The full tier covers the real API server and Istio.
 import { expect, test } from "bun:test";
 import { workloadSpec } from "#agent/api/ironmesh/workload.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";

@@ -14,7 +14,7 @@ const writerState = z.object({
   /** The writer's configuration. A server with an older one does not take over. */
   epoch: z.number(),
   version: z.number(),
-  /** The writer has lost its store or all hosts. A server that has both takes over at once. */
+  /** The writer has lost its store or all hosts. A server that has both replaces it. */
   isDegraded: z.boolean(),
   /** Lets every server report them. */
   problems: z.array(z.object({ place: text, message: text, hint: text })).max(PROBLEMS_MAX),
@@ -33,6 +33,7 @@ export class WriterLease {
   problems: readonly ExportProblem[] = [];
   readonly #name: string;
   readonly #deps: LeaseDeps;
+  /** The last renewal by another server. */
   #seen: { readonly resourceVersion: string | undefined; readonly atMs: number } | undefined;
   #heldUntilMs = Number.NEGATIVE_INFINITY;
 
@@ -42,7 +43,10 @@ export class WriterLease {
   }
 
   get isHeld(): boolean {
-    return this.#deps.clock.nowMs() < this.#heldUntilMs;
+    const nowMs = this.#deps.clock.nowMs();
+    // A replaced holder may write until its term ends.
+    const isAlone = this.#seen === undefined || nowMs - this.#seen.atMs >= LEASE_MS;
+    return isAlone && nowMs < this.#heldUntilMs;
   }
 
   /** Acquires or renews the lease if it may. Rejects if the API server fails, or no server can write. */

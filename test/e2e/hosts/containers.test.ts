@@ -32,7 +32,7 @@ spec:
   selector: { matchLabels: { app: shop } }
   mtls: { mode: STRICT }`;
 
-const published = (protocol: string): string => `
+const published = (protocol: string, isExported = false): string => `
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata: { name: published }
@@ -40,7 +40,7 @@ spec:
   hosts: [b]
   serviceAccount: backend
   process: { network: 172.17.0.0/16 }
-  services: [{ name: published, ports: [{ port: ${PUBLISHED}, protocol: ${protocol} }] }]`;
+  services: [{ name: published, export: ${isExported}, ports: [{ port: ${PUBLISHED}, protocol: ${protocol} }] }]`;
 
 const datagrams = `
 apiVersion: ironmesh.dev/v1
@@ -70,6 +70,24 @@ spec:
   hosts: [a]
   serviceAccount: client
   process: { network: ${address} }`;
+
+/** Sends a request from c to the published port, inside the mTLS of an Istio sidecar. */
+async function requestAsSidecar(mesh: Mesh): Promise<string> {
+  const { certificates, keyPem: key } = mesh.clientKey();
+  const options = {
+    host: ADDRESS.b,
+    port: PUBLISHED,
+    key,
+    cert: certificates.join("\n"),
+    ALPNProtocols: ["istio"],
+    rejectUnauthorized: false,
+  };
+  const input = `
+    const socket = require("node:tls").connect(${JSON.stringify(options)});
+    socket.once("data", () => socket.end()).pipe(process.stdout);
+    socket.write("GET / HTTP/1.1\\r\\nhost: published\\r\\n\\r\\n");`;
+  return (await mesh.hosts.run("c", ["node"], { uid: UID.outside, input })).stdout;
+}
 
 for (const backend of can ? ["iptables", "nft"] : [])
   describe(`containers with the ${backend} redirect`, () => {
@@ -272,6 +290,9 @@ print(list(ThreadPoolExecutor(32).map(connect, range(5000))).count(errno.ECONNRE
         expect(await container.curl(`http://published:${PUBLISHED}/`)).toBe(`${ADDRESS.a}\n`);
         // This request goes through the bridge that client and server share.
         expect(await server.curl(`http://${GATEWAY}:${PUBLISHED}/`)).toBe(`${GATEWAY}\n`);
+        await mesh.apply(published(protocol, true));
+        expect([protocol, await request()]).toEqual([protocol, before]);
+        expect(await requestAsSidecar(mesh)).toEndWith(`${ADDRESS.c}\n`);
       }
       await server.remove();
     });

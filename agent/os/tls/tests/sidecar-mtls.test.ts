@@ -99,8 +99,13 @@ for (const mtls of ["strict", "permissive"] as const)
 
 test("a server-first app greets sidecars, and silent plaintext clients under PERMISSIVE", async () => {
   const { port } = await start({ mtls: "permissive" });
-  const clients = [sidecar(port), connect(port, "127.0.0.1"), connect(port, "127.0.0.1").end()];
+  const clients = [sidecar(port), connect(port, "127.0.0.1")];
   expect(await Promise.all(clients.map(read))).toEqual(clients.map(() => "220 ready"));
+});
+
+test("a plaintext client that half-closes at once gets the greeting", async () => {
+  const { port } = await start({ mtls: "permissive" });
+  expect(await read(connect(port, "127.0.0.1").end())).toBe("220 ready");
 });
 
 test("the app's own TLS passes under PERMISSIVE, and counts as plaintext under STRICT", async () => {
