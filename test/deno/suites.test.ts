@@ -56,7 +56,10 @@ function underDeno(deno: string): void {
 
   test("an exported port accepts the mTLS of sidecars", () => {
     // Deno's client reads nothing after such an end(), also without an agent.
-    suites(["agent/os/tls/tests/sidecar-mtls.test.ts"], ["a plaintext client that half-closes at once gets the greeting"]);
+    suites(
+      ["agent/os/tls/tests/sidecar-mtls.test.ts"],
+      ["a plaintext client that half-closes at once gets the greeting"],
+    );
   });
 
   test("a thread's exit is reported, and the admin socket survives a stall", () => {
