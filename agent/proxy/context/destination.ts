@@ -165,12 +165,7 @@ export function entersDirectly(client: ClientView, original: OriginalDestination
 }
 
 export function endpointParty({ endpoint }: Target): Party {
-  return partyOf(
-    endpoint.workload || "unknown",
-    endpoint.namespace || "unknown",
-    endpoint.mesh?.identity,
-    endpoint.labels,
-  );
+  return partyOf(endpoint.workload, endpoint.namespace, endpoint.mesh?.identity, endpoint.labels);
 }
 
 /**

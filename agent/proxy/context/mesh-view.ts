@@ -442,10 +442,11 @@ export function partyOf(
   identity: string | undefined,
   labels: Labels,
 ): Party {
-  const workload = taskWorkloadOf(name, labels) ?? name;
+  // Pods and a ServiceEntry's endpoints have no workload name.
+  const workload = taskWorkloadOf(name, labels) || name || "unknown";
   return {
     workload,
-    namespace,
+    namespace: namespace || "unknown",
     principal: identity ?? "unknown",
     app: labels["app"] ?? labels["service.istio.io/canonical-name"] ?? workload,
     version: labels["version"] ?? labels["service.istio.io/canonical-revision"] ?? "unknown",

@@ -3,6 +3,7 @@
 import { describe, expect, test } from "bun:test";
 import type { Stream } from "#agent/base/net/net.ts";
 import { CODE, FRAME } from "#agent/protocol/http2/frames/frame.ts";
+import { partyOf } from "#agent/proxy/context/mesh-view.ts";
 import { endpointPairsOf } from "#agent/redirect/redirect-input.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import { ok, responding, settle } from "#test/support/http/http-conversation.ts";
@@ -79,6 +80,13 @@ class PodMesh extends DocumentMesh {
 
 const authorities = (peers: readonly Http2End[]) =>
   peers.flatMap((peer) => peer.take()).flatMap((line) => /:authority=(\S+)/.exec(line)?.[1] ?? []);
+
+test("a known pod's request has no empty workload label, which the config server would reject", () => {
+  const mesh = new PodMesh(shopWith(SIDECAR));
+  const pod = mesh.server.plane.view?.tables.callerAt(identityOf("api"), POD);
+  const party = pod && partyOf(pod.workload, pod.namespace, identityOf("api"), pod.labels);
+  expect(party).toMatchObject({ workload: "unknown", namespace: "shop" });
+});
 
 test("a sidecar gets mTLS by the service's name, its cluster IP and its own address", () => {
   const mesh = new PodMesh(shopWith(SIDECAR));
