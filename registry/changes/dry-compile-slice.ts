@@ -83,7 +83,7 @@ export function sliceOf(input: SliceInput): Slice | undefined {
     byName.get(one.metadata.name)?.some((it) => titleOf(it) === titleOf(one)) === true;
   return {
     hosts: hostsOf(input, documents, rules),
-    hasService: ({ host }) => hosts.has(host) || labels.has(labelOf(host)),
+    hasService: ({ host }) => hosts.has(host) || (labels.size > 0 && labels.has(labelOf(host))),
     sharedOf: (all) =>
       withDelegates(
         all.filter(
@@ -120,12 +120,17 @@ interface Affected {
   readonly rules: ReadonlySet<ResourceDocument>;
 }
 
+/** A catalog keeps its list of services while only endpoints change. */
+const labelsOfServices = new WeakMap<readonly CatalogService[], ReadonlySet<string>>();
+
 function findAffected(
   { changed, after, services }: SliceInput,
   seeds: readonly ResourceDocument[],
   routing: readonly ResourceDocument[],
 ): Affected {
-  const known = new Set(services.map(({ host }) => labelOf(host)));
+  const known =
+    labelsOfServices.get(services) ?? new Set(services.map(({ host }) => labelOf(host)));
+  labelsOfServices.set(services, known);
   const named = new Set(after.resources.filter(({ kind }) => NAMED.has(kind)).map(nameOf));
   const allNames = (some: readonly ResourceDocument[]) =>
     some.flatMap((one) => [...referencedNames(one)]);

@@ -20,7 +20,7 @@ export class ClusterIndex {
     peerauthentications: new Map(),
   };
   /** The changes since its reader last reset them. `isWide`: any Service may be affected. */
-  changes = { services: new Set<string>(), addresses: new Set<string>(), isWide: true };
+  changes = { services: new Set<string>(), isWide: true };
   readonly #rootNamespace: string;
   readonly #slicesByService = new SetMap();
   readonly #slicesByAddress = new SetMap();
@@ -50,11 +50,15 @@ export class ClusterIndex {
     for (const address of old) this.#podsByAddress.delete(address, key);
     if (after?.spec.hostNetwork === false)
       for (const address of now) this.#podsByAddress.add(address, key);
-    for (const address of [...old, ...now]) {
-      this.changes.addresses.add(address);
-      for (const slice of this.#slices(this.#slicesByAddress.get(address)))
+    for (const address of new Set([...old, ...now]))
+      for (const slice of this.#slices(this.#slicesByAddress.get(address))) {
+        // New objects invalidate the reader's caches.
+        const endpoints = slice.endpoints.map((listed) =>
+          addressOf(listed) === address ? { ...listed } : listed,
+        );
+        this.objects.endpointslices.set(keyOf(slice), { ...slice, endpoints });
         this.changes.services.add(serviceOf(slice));
-    }
+      }
   }
 
   /** Unchanged parts of the slice keep their objects, so that the reader can cache by them. */

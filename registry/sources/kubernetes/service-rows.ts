@@ -11,6 +11,7 @@ import { describePort } from "#registry/sources/task-services.ts";
 import { addressOf, type ClusterIndex } from "./cluster-index.ts";
 import { keyOf, type Pod, type Service, type Slice } from "./objects.ts";
 import { awaitsCni, isEnrolled, localityLabels, selectableLabels, transportOf } from "./pods.ts";
+import { Shards } from "./shards.ts";
 import { type ReadyWaypoint, waypointOf } from "./waypoints.ts";
 
 /** Standard values of `appProtocol`. Other values are read as the mesh's protocol names. */
@@ -19,8 +20,6 @@ const APP_PROTOCOLS = new Map([
   ["kubernetes.io/ws", "HTTP"],
   ["kubernetes.io/wss", "TLS"],
 ]);
-/** A row with more addresses is split in two. */
-const SHARD_ADDRESSES_MAX = 16;
 /** The pods of a waypoint that carry the traffic to one pod's address. */
 const WAYPOINTS_PER_POD = 3;
 
@@ -32,6 +31,15 @@ interface Member {
   readonly conditions: Listed["conditions"];
   readonly endpoints: readonly DiscoveredEndpoint[];
   readonly problem?: string | undefined;
+}
+
+/** The members of one slice, or the pods of the waypoint. */
+interface Group {
+  readonly members: readonly Member[];
+  /** By portKey(). */
+  readonly readyPorts: readonly number[];
+  readonly problems: readonly string[];
+  readonly hasIstio: boolean;
 }
 
 interface ServiceRowsDeps {
@@ -51,7 +59,12 @@ export class ServiceRows {
   readonly #deps: ServiceRowsDeps;
   readonly #ports: Service["spec"]["ports"];
   readonly #waypoint: string | undefined;
+  readonly #waypointPods: Group;
+  /** The index replaces a slice and its endpoint when their pod changes. */
+  readonly #groups = new WeakMap<Slice, Group>();
   readonly #members = new WeakMap<Listed, Member>();
+  #readyPorts: readonly number[] = [];
+  #shards: Shards<Member, DiscoveredService> | undefined;
 
   /** `namespace` is the service's in the mesh. */
   constructor(
@@ -65,58 +78,66 @@ export class ServiceRows {
     this.#ports = supportedPorts(service).slice(0, DISCOVERED_PORTS_MAX);
     this.#waypoint =
       service.spec.clusterIP === "None" ? undefined : waypointOf(service, "service", deps.index);
+    this.#waypointPods = groupOf(this.#waypointMembers());
   }
 
-  /** `changed` holds the addresses whose pods have changed since the last call. */
-  update(changed: ReadonlySet<string>): void {
-    const members = this.#waypointMembers();
-    const problems = new Set<string>();
-    const readyPorts = new Set<number>();
-    let hasIstio = this.#waypoint !== undefined;
-    if (hasIstio && members.length === 0) problems.add(this.#whyDown(this.#waypoint ?? ""));
-    this.#addListed(members, changed);
-    for (const { problem, endpoints, conditions } of members) {
-      if (problem !== undefined) problems.add(problem);
-      for (const endpoint of endpoints) {
-        hasIstio ||= endpoint.istio !== undefined;
-        if (conditions.ready !== false) readyPorts.add(portKey(endpoint));
-      }
-    }
-    const before = new Map(this.rows.map((row) => [row.shard, row]));
-    this.rows = this.#rowsOf(members, readyPorts, hasIstio).map((row) => {
-      const known = before.get(row.shard);
-      return known !== undefined && isSameJson(known, row) ? known : row;
-    });
+  update(): void {
+    const slices = this.#deps.index.slicesOf(keyOf(this.service));
+    const groups = [this.#waypointPods, ...slices.map((slice) => this.#groupOf(slice))];
+    const readyPorts = [...new Set(groups.flatMap((group) => group.readyPorts))].sort();
+    if (!isSameJson(readyPorts, this.#readyPorts)) this.#shards = undefined;
+    this.#readyPorts = readyPorts;
+    this.#shards ??= new Shards((members, shard) => ({
+      ...this.#identity,
+      shard,
+      endpoints: usableEndpoints(members, readyPorts),
+    }));
+    const shards = this.#shards.update(
+      ([] as Member[]).concat(...groups.map(({ members }) => members)),
+    );
+    const isSplit = shards.length > 1;
+    const service = this.#serviceRow(groups, isSplit ? [] : (shards[0]?.endpoints ?? []));
+    const [before = service] = this.rows;
+    this.rows = [
+      isSameJson(before, service) ? before : service,
+      ...shards.filter(({ endpoints }) => isSplit && endpoints.length > 0),
+    ];
+    const problems = new Set(groups.flatMap((group) => group.problems));
+    if (this.#waypoint !== undefined && this.#readyWaypoints(this.#waypoint).length === 0)
+      problems.add(this.#whyDown(this.#waypoint));
     this.notes = [...problems].map((problem) => `service ${keyOf(this.service)}: ${problem}`);
   }
 
-  #addListed(members: Member[], changed: ReadonlySet<string>): void {
-    for (const slice of this.#deps.index.slicesOf(keyOf(this.service)))
-      for (const listed of slice.endpoints) {
-        const known = changed.has(addressOf(listed)) ? undefined : this.#members.get(listed);
-        const member = known ?? this.#memberOf(listed, slice);
-        if (known === undefined) this.#members.set(listed, member);
-        members.push(member);
-      }
+  #groupOf(slice: Slice): Group {
+    return cached(this.#groups, slice, () =>
+      groupOf(
+        slice.endpoints.map((listed) =>
+          cached(this.#members, listed, () => this.#memberOf(listed, slice)),
+        ),
+      ),
+    );
   }
 
-  #rowsOf(
-    members: Member[],
-    readyPorts: ReadonlySet<number>,
-    hasIstio: boolean,
-  ): DiscoveredService[] {
-    const { metadata, spec } = this.service;
-    const row = {
-      name: metadata.name,
+  /** The fields that all its rows have. */
+  get #identity() {
+    return {
+      name: this.service.metadata.name,
       namespace: this.#namespace,
       protocol: "",
       isKubernetes: true,
     } as const;
-    const shards = splitByHash(members.filter(({ endpoints }) => endpoints.length > 0));
+  }
+
+  #serviceRow(
+    groups: readonly Group[],
+    endpoints: readonly DiscoveredEndpoint[],
+  ): DiscoveredService {
+    const { metadata, spec } = this.service;
+    const hasIstio = this.#waypoint !== undefined || groups.some((group) => group.hasIstio);
     const isInIstio =
       hasIstio || isEnrolled(this.#deps.index.namespaceLabels(metadata.namespace) ?? {});
-    const service: DiscoveredService = {
-      ...row,
+    return {
+      ...this.#identity,
       ...(spec.clusterIP === "None" && { isHeadless: true }),
       ...(isInIstio && {
         clusterIps: spec.clusterIPs.flatMap((address) => advertisableAddress(address) ?? []),
@@ -128,15 +149,8 @@ export class ServiceRows {
           isUdp: protocol === "UDP",
         }),
       ),
-      endpoints: usableEndpoints(shards.get(1) ?? [], readyPorts),
+      endpoints,
     };
-    shards.delete(1);
-    const others = Array.from(shards, ([shard, own]) => ({
-      ...row,
-      shard,
-      endpoints: usableEndpoints(own, readyPorts),
-    }));
-    return [service, ...others.filter(({ endpoints }) => endpoints.length > 0)];
   }
 
   #readyWaypoints(gateway: string): readonly ReadyWaypoint[] {
@@ -271,41 +285,41 @@ const byAddressOnly = (endpoint: DiscoveredEndpoint): DiscoveredEndpoint[] =>
  */
 function usableEndpoints(
   members: readonly Member[],
-  readyPorts: ReadonlySet<number>,
+  readyPorts: readonly number[],
 ): DiscoveredEndpoint[] {
   const usable: DiscoveredEndpoint[] = [];
   for (const { conditions, endpoints } of members)
     for (const endpoint of endpoints)
-      if (conditions.ready !== false || (conditions.serving && !readyPorts.has(portKey(endpoint))))
+      if (
+        conditions.ready !== false ||
+        (conditions.serving && !readyPorts.includes(portKey(endpoint)))
+      )
         usable.push(endpoint);
       // Two slices may list a pod during a move, and the last one counts.
       else usable.unshift(...byAddressOnly(endpoint));
   return usable;
 }
 
-/**
- * Splits by successive bits of the hash: shard N becomes 2N and 2N + 1, beginning with 1. So a new
- * address changes only its own shard, and all servers make the same shards.
- */
-function splitByHash(all: Member[]): Map<number, Member[]> {
-  const shards = new Map<number, Member[]>();
-  const split = (members: Member[], shard: number, bit: number): void => {
-    // The second bound holds for addresses that a tenant chose to collide.
-    if (members.length <= SHARD_ADDRESSES_MAX || shard > all.length / 4) {
-      shards.set(shard, members);
-      return;
-    }
-    split(
-      members.filter(({ hash }) => (hash & bit) === 0),
-      2 * shard,
-      2 * bit,
-    );
-    split(
-      members.filter(({ hash }) => (hash & bit) !== 0),
-      2 * shard + 1,
-      2 * bit,
-    );
+function groupOf(members: readonly Member[]): Group {
+  const readyPorts = new Set<number>();
+  const problems = new Set<string>();
+  for (const { problem, endpoints, conditions } of members) {
+    if (problem !== undefined) problems.add(problem);
+    if (conditions.ready !== false)
+      for (const endpoint of endpoints) readyPorts.add(portKey(endpoint));
+  }
+  return {
+    members: members.filter(({ endpoints }) => endpoints.length > 0),
+    readyPorts: [...readyPorts],
+    problems: [...problems],
+    hasIstio: members.some(({ endpoints }) => endpoints.some(({ istio }) => istio)),
   };
-  split(all, 1, 1);
-  return shards;
+}
+
+function cached<K extends object, V>(cache: WeakMap<K, V>, key: K, make: () => V): V {
+  const known = cache.get(key);
+  if (known !== undefined) return known;
+  const made = make();
+  cache.set(key, made);
+  return made;
 }

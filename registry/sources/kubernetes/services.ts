@@ -22,10 +22,10 @@ export class ClusterServices {
   }
 
   read(): Part {
-    const { services: changed, addresses, isWide } = this.#index.changes;
-    this.#index.changes = { services: new Set(), addresses: new Set(), isWide: false };
+    const { services: changed, isWide } = this.#index.changes;
+    this.#index.changes = { services: new Set(), isWide: false };
     if (isWide) this.#convertAll();
-    else this.#update(changed, addresses);
+    else this.#update(changed);
     const services: DiscoveredService[] = [];
     const notes = [...this.#leftOut];
     for (const converted of this.#services.values()) {
@@ -35,14 +35,14 @@ export class ClusterServices {
     return { services, tasks: [], notes };
   }
 
-  #update(changed: ReadonlySet<string>, addresses: ReadonlySet<string>): void {
+  #update(changed: ReadonlySet<string>): void {
     for (const [key, gateway] of this.#index.objects.gateways) {
       if (!changed.has(serviceOfWaypoint(gateway))) continue;
       this.#waypoints.set(key, readyWaypoints(gateway, this.#index));
       for (const { service, waypoints } of this.#services.values())
         if (waypoints.has(key)) this.#convert(service);
     }
-    for (const key of changed) this.#services.get(key)?.update(addresses);
+    for (const key of changed) this.#services.get(key)?.update();
   }
 
   /** Of two Services that get the same name, the older one wins. So no tenant can take a name. */
@@ -75,7 +75,7 @@ export class ClusterServices {
       { service, namespace: this.#into ?? service.metadata.namespace },
       { index: this.#index, readyWaypoints: (gateway) => this.#waypoints.get(gateway) ?? [] },
     );
-    converted.update(new Set());
+    converted.update();
     this.#services.set(keyOf(service), converted);
   }
 }
