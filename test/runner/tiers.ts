@@ -84,8 +84,9 @@ const LOST_SERVERS = files("test/e2e/lifecycle/lost-servers");
 const DEMOS = files("test/e2e/demo/*");
 /** It runs the whole fast tier four times, with its demo. */
 const FRESH_MACHINES = files("test/vm/fresh-machine");
-/** They repeat the booted tests on more kinds of hosts, and each takes minutes. */
+/** They repeat other tests on more kinds of hosts and pods, and each takes minutes. */
 const MORE_HOSTS = files(
+  "test/e2e/istio/pod-calls",
   "test/vm/{selinux,operations,drain,ansible-consul,ansible-dnf,ansible-mesos,ansible-vault}",
   "test/vm/probes/profiles/{adopted,debian-11,debian-13,docker-adopted,ipv6-only,nftables,own-resolver}",
 );

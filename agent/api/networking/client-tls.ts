@@ -46,7 +46,7 @@ const tlsFields = fields(
     mode: z
       .enum(["DISABLE", "SIMPLE", "MUTUAL", "ISTIO_MUTUAL"])
       .describe(
-        "ISTIO_MUTUAL (default for endpoints with an agent): mTLS with mesh identities. DISABLE: plaintext. SIMPLE: TLS to an external server, whose certificate is verified. MUTUAL: the same, with a client certificate.",
+        "ISTIO_MUTUAL (default for endpoints with an agent): mTLS with mesh identities, also to Istio's sidecars. DISABLE: plaintext. SIMPLE: TLS to an external server, whose certificate is verified. MUTUAL: the same, with a client certificate.",
       ),
     caCertificates: path
       .optional()

@@ -46,7 +46,7 @@ export const workloadEntryFields = {
   labels: labels
     .optional()
     .describe(
-      "Labels for subsets and selectors. With `networking.istio.io/tunnel: http`, the endpoint accepts HBONE on port 15008 and must authenticate as `serviceAccount`.",
+      "Labels for subsets and selectors. With `networking.istio.io/tunnel: http`, the endpoint accepts HBONE on port 15008. With `security.istio.io/tlsMode: istio` in a MESH_INTERNAL service, it accepts a sidecar's mTLS. Either must authenticate as `serviceAccount`.",
     ),
   weight: atLeast(0).optional().describe("Load-balancing weight. Default 1. 0 also means 1."),
   locality: locality
@@ -62,7 +62,7 @@ export const workloadEntryFields = {
   serviceAccount: dnsLabel
     .optional()
     .describe(
-      "Service account of the endpoint. Only HBONE verifies it. Otherwise it is used only for telemetry.",
+      "Service account of the endpoint. HBONE and a sidecar's mTLS verify it. Otherwise it is used only for telemetry.",
     ),
 };
 /**
@@ -151,7 +151,7 @@ export const serviceEntrySpec = fields({
   subjectAltNames: nonEmptyList(nonEmpty)
     .optional()
     .describe(
-      "The server's certificate must match one of these names, addresses or URIs. Applies if a DestinationRule enables TLS (SIMPLE, MUTUAL) and sets no subjectAltNames itself.",
+      "The server's certificate must match one of these names, addresses or URIs. Applies if a DestinationRule enables TLS (SIMPLE, MUTUAL) and sets no subjectAltNames itself. With HBONE or a sidecar's mTLS, further accepted identities.",
     ),
   exportTo: exportedTo
     .optional()

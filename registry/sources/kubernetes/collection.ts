@@ -18,6 +18,7 @@ const EVENT_BYTES_MAX = 8_388_608;
 /** The API server ends a watch after this long, so a longer silence means a dead connection. */
 const WATCH_SECONDS = 60;
 const WATCH_GAP_MS = 250;
+const FORBIDDEN = 403;
 const NOT_FOUND = 404;
 const GONE = 410;
 /** How soon a CRD that is installed later is noticed. */
@@ -73,8 +74,8 @@ export class Collection<T> {
 
   /** Replaces all objects once the last page has arrived. */
   async list(): Promise<void> {
-    const listed = await this.#readPages().catch((cause: unknown) => {
-      if (!this.#isNotInstalled(cause)) throw cause;
+    const listed = await this.#readPages().catch(async (cause: unknown) => {
+      if (!(await this.#isNotInstalled(cause))) throw cause;
     });
     this.#version = listed?.version;
     for (const name of [...this.#objects.keys(), ...this.#invalid])
@@ -82,8 +83,16 @@ export class Collection<T> {
     for (const [name, object] of listed?.objects ?? []) this.#set(name, object);
   }
 
-  #isNotInstalled(cause: unknown): boolean {
-    return this.#config.optionalApi !== undefined && hasStatus(cause, NOT_FOUND);
+  async #isNotInstalled(cause: unknown): Promise<boolean> {
+    const { client, signal } = this.#deps;
+    const { optionalApi } = this.#config;
+    if (optionalApi === undefined) return false;
+    if (!hasStatus(cause, FORBIDDEN)) return hasStatus(cause, NOT_FOUND);
+    // An account needs no role for an absent kind. Every account may read this path.
+    return client.json(new URL(optionalApi, this.#url), { signal }, z.unknown()).then(
+      () => false,
+      (failure: unknown) => hasStatus(failure, NOT_FOUND),
+    );
   }
 
   /** Null: the object could not be parsed. Returns false if nothing has changed. */
@@ -104,10 +113,6 @@ export class Collection<T> {
 
   async #readPages() {
     const { client, signal } = this.#deps;
-    const { optionalApi } = this.#config;
-    // Every account may read this path. The list would get a 403 without a role for the absent kind.
-    if (optionalApi !== undefined)
-      await client.json(new URL(optionalApi, this.#url), { signal }, z.unknown());
     const objects = new Map<string, T | null>();
     for (let next = "", pages = 0; pages++ < OBJECTS_MAX / PAGE_SIZE; ) {
       const url = this.#urlWith({ limit: `${PAGE_SIZE}`, continue: next });
@@ -131,7 +136,7 @@ export class Collection<T> {
           continue;
         }
       } catch (cause) {
-        if (!hasStatus(cause, GONE) && !this.#isNotInstalled(cause)) throw cause;
+        if (!hasStatus(cause, GONE) && !(await this.#isNotInstalled(cause))) throw cause;
       }
       await this.list();
       if ((version ?? this.#version) !== undefined) onChange();

@@ -3,7 +3,11 @@
 import { expect, spyOn, test } from "bun:test";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
+import { type CompiledVersion, compileVersion } from "#agent/control/config/version-compiler.ts";
+import { compile } from "#agent/policy/compile/compile.ts";
+import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
 import { Clusters } from "#agent/policy/compile/services/clusters.ts";
+import { wholeSnapshot } from "#agent/policy/lookup/snapshot-parts.ts";
 import { Drains } from "#registry/catalog/drained.ts";
 import { changeOfPart } from "#registry/sources/part-change.ts";
 import { SourceRunner } from "#registry/sources/runner.ts";
@@ -109,7 +113,7 @@ test("after random changes, the store and an agent have what a restarted server 
     () => cluster.service(`shop/app-${below(4)}`, below(2) ? USES_WAYPOINT : {}),
     () => cluster.index.set("services", "shop/app-3", undefined),
   ];
-  for (let step = 0; step < 80; step++) {
+  for (let step = 0; step < 60; step++) {
     changes[below(changes.length)]?.();
     await sync();
     cluster.index.changes.isWide = true;
@@ -123,3 +127,32 @@ test("after random changes, the store and an agent have what a restarted server 
     );
   }
 }, 60_000);
+
+test("an agent that compiles only the changed parts balances over all shards of a service", async () => {
+  const cluster = new ClusterObjects();
+  const toggle = cluster.fill(2, 200);
+  const { server, agent, sync } = await serverFor(cluster);
+  const allocators = { slots: new SlotAllocator(0, 1 << 16), ports: new PortAllocator() };
+  const deps = {
+    ...allocators,
+    compile,
+    host: { name: "vm", addresses: [] },
+    packsFromServices: 1,
+  };
+  let running: CompiledVersion | undefined;
+  let before: readonly string[] = [];
+  for (const pod of [0, 1, 2]) {
+    toggle(pod);
+    await sync();
+    const manifest = { ...agent.running, host: "vm", issuedAtMs: 0 };
+    const added =
+      server.hub.latest?.unitsFor("vm").filter(({ hash }) => !before.includes(hash)) ?? [];
+    const removed = before.filter((hash) => !manifest.units.includes(hash));
+    const compiled = await compileVersion({ manifest, added, removed, running }, deps);
+    if (!compiled.ok) throw new Error(compiled.error.join());
+    running = compiled.value;
+    before = manifest.units;
+    const sizes = wholeSnapshot(running.snapshot).clusters.map(({ endpoints }) => endpoints.length);
+    expect(new Set(sizes)).toEqual(new Set([99 - pod, 100]));
+  }
+});

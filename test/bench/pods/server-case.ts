@@ -33,12 +33,10 @@ const toggle = new RecordedObjects().fill(services, pods);
 const lists = Map.groupBy(written.splice(0), ({ kind }) => kind);
 const changes = Array.from({ length: WARM_UP_CHANGES + CHANGES }, (_, i) => {
   toggle((i * 7_919) % pods);
-  return written
-    .splice(0)
-    .map(({ kind, json }) => ({
-      kind,
-      line: Buffer.from(`{"type":"MODIFIED","object":${json}}\n`),
-    }));
+  return written.splice(0).map(({ kind, json }) => ({
+    kind,
+    line: Buffer.from(`{"type":"MODIFIED","object":${json}}\n`),
+  }));
 });
 
 const watches = new Map<string, ServerResponse>();

@@ -25,13 +25,17 @@ const httpServer = http.createServer({ keepAliveTimeout: 0 }, (request, response
   echo(request, response, request.headers[XFCC]),
 );
 httpServer.on("upgrade", (request, socket) => {
-  socket.write("HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n");
+  socket.write(
+    "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n",
+  );
   echo(socket, socket, request.headers[XFCC]);
 });
-const http2Server = http2.createServer().on("stream", (stream: http2.ServerHttp2Stream, headers) => {
-  stream.respond();
-  echo(stream, stream, headers[XFCC]);
-});
+const http2Server = http2
+  .createServer()
+  .on("stream", (stream: http2.ServerHttp2Stream, headers) => {
+    stream.respond();
+    echo(stream, stream, headers[XFCC]);
+  });
 const sessions = new Set<http2.Http2Session>();
 http2Server.on("session", (session) => {
   sessions.add(session.on("close", () => sessions.delete(session)));
