@@ -59,7 +59,8 @@ function runLookups(snapshot: Snapshot): void {
     for (const port of ports) lookUpRoutes(tables, port);
   }
   for (const [i, { address, port, mesh }] of snapshot.endpoints.entries()) {
-    expect(tables.endpointAt(address, port)).toBeDefined();
+    // Only the name of its service leads to an endpoint at a shared address.
+    if (!mesh?.isShared) expect(tables.endpointAt(address, port)).toBeDefined();
     expect(tables.clusterOfEndpoint(i)).toBeDefined();
     if (mesh !== undefined) tables.inboundByServerName(mesh.serverName);
   }

@@ -80,7 +80,6 @@ const config = {
   namespace: undefined,
   address,
   token: "token",
-  tokenFile: "",
   namespaces: ["shop"],
 };
 const source = kubernetesSource(config, { ...deps, clock: systemClock(), timers: systemTimers() });
