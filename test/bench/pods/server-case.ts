@@ -77,7 +77,7 @@ const deps = { log: SILENT_LOG, random: new SeededRandom(1) };
 const address = `http://127.0.0.1:${(api.address() as AddressInfo).port}`;
 const config = {
   name: "k8s",
-  namespace: undefined,
+
   address,
   token: "token",
   namespaces: ["shop"],
