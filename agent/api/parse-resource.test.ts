@@ -64,7 +64,7 @@ test("unsupported Istio fields are rejected with their path", () => {
   expect(route({ fault: { delay: { fixedDelay: "1s", exponentialDelay: "1s" } } })).toEqual([
     "spec.http[0].fault.delay.exponentialDelay is not supported yet: write `fixedDelay`; Istio rejects it too",
   ]);
-  const tls = { match: [{ sniHosts: ["a.b"], sourceSubnet: "10.0.0.0/8" }], route: [] };
+  const tls = { match: [{ sniHosts: ["reviews"], sourceSubnet: "10.0.0.0/8" }], route: [] };
   expect(virtualService({ tls: [tls] })).toEqual([
     "spec.tls[0].match[0].sourceSubnet is not supported yet",
     "spec.tls[0].route must name at least one destination",
@@ -177,7 +177,13 @@ test("a `tls` route needs valid sniHosts", () => {
     "spec.tls[0].match[0].sniHosts must not be empty",
     "spec.tls[0].match[1].sniHosts is missing",
   ]);
-  expect(virtualService({ tls: [{ match: [{ sniHosts: ["10.0.0.1", "*"] }], route }] })).toEqual([
+  expect(
+    virtualService({
+      hosts: ["*"],
+      gateways: ["public"],
+      tls: [{ match: [{ sniHosts: ["10.0.0.1", "*"] }], route }],
+    }),
+  ).toEqual([
     expect.stringContaining("sniHosts[0] is an IP address, which few clients send as SNI"),
   ]);
   expect(
@@ -189,7 +195,7 @@ test("an unknown field is an error that suggests a similar field", () => {
   expect(route({ retry: { attempts: 1 } })).toEqual([
     "spec.http[0].retry is not a field here; did you mean `retries`?",
   ]);
-  expect(virtualService({ https: [], http: [] })).toEqual([
+  expect(virtualService({ https: [], http: [{ redirect: { uri: "/" } }] })).toEqual([
     "spec.https is not a field here; did you mean `http`?",
   ]);
   expect(
@@ -256,7 +262,7 @@ test("all errors of a document are reported at once", () => {
           route: [{ destination: { host: "*" } }, { destination: {}, weight: -1 }],
           timeout: "5",
         },
-        { redirect: { redirectCode: 200 }, timeout: "5s" },
+        { redirect: { uri: "/", redirectCode: 200 }, timeout: "5s" },
         {},
       ],
     }),
@@ -514,7 +520,7 @@ test("AuthorizationPolicy: no rules or an empty rule is valid, but empty lists i
   );
   expect(policy({ rules: null })).toEqual(["spec.rules is empty: write a list or remove it"]);
   expect(policy({ action: "DENY" })).toEqual([
-    "spec.rules is empty, so this DENY policy denies nothing",
+    "spec.rules is empty, so this DENY policy matches nothing: write `[{}]` to match everything",
   ]);
 });
 
@@ -702,7 +708,7 @@ test("DYNAMIC_DNS needs wildcard hosts and a protocol that carries a host name",
     "spec.ports[0].protocol must be HTTP, HTTP2, GRPC, TLS or HTTPS with DYNAMIC_DNS",
   ]);
   expect(dynamic(["*.example.com"], "HTTP", { endpoints: [{ address: "10.0.0.1" }] })).toEqual([
-    "spec.endpoints are not used with resolution DYNAMIC_DNS, as in Istio",
+    "spec.endpoints must not be set with resolution DYNAMIC_DNS",
   ]);
 });
 

@@ -11,6 +11,7 @@ import { KIND_SCHEMAS, type KindSchema } from "./kind-schemas.ts";
 import { typeOf } from "./kinds.ts";
 import { suitesWarnings } from "./networking/cipher-suites.ts";
 import { destinationRuleSpec } from "./networking/destination-rule.ts";
+import { exportErrors } from "./networking/export-errors.ts";
 import { trafficPolicyWarnings, type Warning, warningIf } from "./networking/policy-warnings.ts";
 import { proxyConfigSpec } from "./networking/proxy-config.ts";
 import { routeWarnings } from "./networking/route-warnings.ts";
@@ -100,6 +101,7 @@ function checkBoundedResource(document: unknown, location: SourceLocation): Chec
     report("error", ["spec", ...issue.path], issue.message);
   if (parsed.success) for (const w of warningsOf(found, parsed.data)) report("warning", ...w);
   const resource = parsed.success ? documentOf(found, parsed.data) : undefined;
+  for (const reason of exportErrors(resource)) report("error", ["spec", "exportTo"], reason);
   if (found.metadata?.namespace === SYSTEM_NAMESPACE)
     report(
       "error",
@@ -239,16 +241,10 @@ function warningsOf({ kind, metadata }: Envelope, spec: unknown): Warning[] {
   if (kind === "AuthorizationPolicy") {
     const { action, rules = [] } = authorizationPolicySpec.parse(spec);
     const isAudit = action === "AUDIT";
-    const does = {
-      AUDIT: "logs nothing",
-      DENY: "denies nothing",
-      CUSTOM: "checks nothing",
-      ALLOW: "",
-    };
     return [
-      ...warningIf(rules.length === 0 && does[action ?? "ALLOW"] !== "", [
+      ...warningIf(rules.length === 0 && isAudit, [
         ["spec", "rules"],
-        `is empty, so this ${action} policy ${does[action ?? "ALLOW"]}`,
+        "is empty, so this AUDIT policy logs nothing",
       ]),
       ...warningIf(action === "CUSTOM" && isDryRun(metadata?.annotations), [
         ["metadata", "annotations", DRY_RUN],

@@ -117,7 +117,7 @@ function namesAt(value: unknown, path: string, type: Reference["type"]): Referen
   if (type !== "service") return [{ type, path, name: String(value) }];
   const [namespace = "", host = ""] = String(value).split("/");
   return [
-    { type: "namespace", path, name: namespace },
+    { type: "namespace", path, name: namespace.replace(/^~(?=.)/, "") },
     { type, path, name: host },
   ];
 }

@@ -118,7 +118,7 @@ test.each<Case>([
   ["gateway", ALL, "", "there is no such Gateway"],
   ["site", "uri: /new", "uri: /old", "the redirects form a loop"],
   ["site", "{exact: /old}", "{prefix: /}", "the redirects form a loop"],
-  ["site", "uri: /new", "redirectCode: 302", "the redirects form a loop"],
+  ["site", "uri: /new", "scheme: http", "the redirects form a loop"],
   ["edge", ALL, "", "is served by no host"],
   ["edge", "true}", "true}, proxyProtocol: true", "requires a PROXY header"],
   ["hello", "port: 80", "port: 81", "its port does not exist"],

@@ -1,7 +1,9 @@
 // Translates Consul's ingress gateways, and has the parts that API gateways share with them. Each
 // listener becomes a Gateway `consul-NAME.PORT`.
 // https://developer.hashicorp.com/consul/docs/reference/config-entry/ingress-gateway
+
 import { suiteNames, suitesError } from "#agent/api/networking/cipher-suites.ts";
+import { wildcardMatches } from "#agent/policy/match/hosts.ts";
 import { type Route, servicesIn, type Target } from "./chains.ts";
 import type { Fields } from "./consul/fields.ts";
 import { PROTOCOLS } from "./defaults.ts";
@@ -45,7 +47,15 @@ export function writeListener(traffic: Traffic, listener: Listener): void {
   const tcpOf = (targets: readonly Target[]) => ({
     route: destinationsOf(traffic, targets, gateway),
   });
-  for (const [i, { hosts, routes }] of sites.entries())
+  // The hosts of one VirtualService must not overlap.
+  const separate = sites.flatMap((site) => {
+    const isCovered = (host: string) =>
+      site.hosts.some((other) => other !== host && wildcardMatches(other, host));
+    return site.hosts.some(isCovered)
+      ? site.hosts.map((host) => ({ ...site, hosts: [host] }))
+      : site;
+  });
+  for (const [i, { hosts, routes }] of separate.entries())
     draft.add("VirtualService", `${name}.site-${i}`, {
       hosts,
       gateways: [`${draft.options.namespace}/${name}`],

@@ -125,7 +125,11 @@ function rulesOf(
     .filter((one) => JSON.stringify(one.sets) !== JSON.stringify(others));
   const accountsOf = (some: typeof named): string[] => some.map(({ account }) => account);
   const groups = [...Map.groupBy(named, (one) => JSON.stringify(one.sets)).values()];
-  const rest = { namespaces: [namespace], notServiceAccounts: filled(accountsOf(named)) };
+  // A source cannot have both `namespaces` and `notServiceAccounts`.
+  const excluded = accountsOf(named).map(
+    (account) => `cluster.local/ns/${account.replace("/", "/sa/")}`,
+  );
+  const rest = { namespaces: [namespace], notPrincipals: filled(excluded) };
   return [
     ...groups.map((some) => [{ serviceAccounts: accountsOf(some) }, some[0]?.sets ?? []] as const),
     [rest, others] as const,

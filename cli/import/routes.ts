@@ -144,7 +144,7 @@ function destinationRuleOf(traffic: Traffic, service: string, limits: UpstreamLi
 }
 
 /**
- * A rule with a workloadSelector replaces all other rules for its clients, so it repeats the
+ * A rule with a workloadSelector replaces the public rules for its clients, so it repeats the
  * service's own settings.
  */
 export function writeLimits(

@@ -22,7 +22,7 @@ const ELSEWHERE = [
   /^loadBalancer\.(localityLbSetting|zoneAwareLbSetting)/, // agent/proxy/upstream/tests/localities.test.ts
   /^loadBalancer\.(warmup|consistentHash\.(ringHash|maglev|minimumRingSize))/, // agent/proxy/upstream/tests/destination-rule.test.ts
   /^connectionPool\.tcp\.tcpKeepalive/, // the same file
-  /^connectionPool\.http\.http2KeepAlive/, // the same file
+  /^connectionPool\.http\.(http2KeepAlive|useClientProtocol)/, // the same file
   /^outlierDetection\.consecutiveErrors/, // Istio ignores it, too
   // agent/proxy/upstream/tests/traffic-policy-fields.test.ts
   /^retryBudget|^connectionPool\.(tcp\.connectTimeout|http\.(http1Max|http2MaxRequests|maxRetries|idleTimeout))/,
@@ -128,10 +128,10 @@ const CASES: readonly (readonly [
   [tcp({ maxConnectionDuration: "1s" }), (mesh) => lifeOf(mesh, 300), 1],
   [http({ maxRequestsPerConnection: 2 }), connectionsFor, 1],
   [http({ h2UpgradePolicy: "UPGRADE", maxConcurrentStreams: 2 }), concurrentClients, 1],
-  [http({ h2UpgradePolicy: "UPGRADE", useClientProtocol: true }), concurrentClients, 1],
   [outlier({ consecutive5xxErrors: 2 }), failing(500)],
   [outlier({ consecutive5xxErrors: 0, consecutiveGatewayErrors: 2 }), failing(503)],
   [outlier({ outlierDetectionHttpErrorCodes: [404] }), failing(404)],
+  [outlier({ splitExternalLocalOriginErrors: true, consecutive5xxErrors: 2 }), failing(0)],
   [
     outlier({ splitExternalLocalOriginErrors: true, consecutiveLocalOriginFailures: 7 }),
     failing(0),
@@ -169,7 +169,7 @@ test("each field of a traffic policy changes a request or a response", () => {
       return Bun.deepEquals(outcomeOf(less, one), outcomeOf(policy, one));
     }),
   );
-  expect(fields).toHaveLength(20);
+  expect(fields).toHaveLength(19);
   expect(idle).toEqual([]);
 });
 

@@ -150,18 +150,20 @@ const POSITION_OF_CLASS = {
   UNSPECIFIED: { neighbour: ROUTER_FILTER, isAfter: false },
 };
 
+export const CONNECTION_MANAGER = "envoy.filters.network.http_connection_manager";
+
 function readPosition(listener: ProtoMessage, patch: ProtoMessage) {
   const chain = listener.message("filter_chain");
   const filter = chain.message("filter");
   listener.unsupported(["name", "port_name"], "write `portNumber`");
-  filter.oneOf("name", [
-    "envoy.filters.network.http_connection_manager",
-    "envoy.http_connection_manager",
-  ]);
+  filter.oneOf("name", [CONNECTION_MANAGER, "envoy.http_connection_manager"]);
+  if (chain.has("filter") && !filter.has("name"))
+    filter.reject("name", `is missing: write ${CONNECTION_MANAGER}`);
   const ports = [listener.count("port_number", 65_535), chain.count("destination_port", 65_535)];
   const [port, other = port] = ports.filter(Boolean);
   if (other !== port) chain.reject("destination_port", "must equal portNumber: remove one of them");
   const named = filter.message("sub_filter").text("name");
+  if (filter.has("sub_filter") && !named) filter.reject("sub_filter", "must have a name");
   if (!patch.has("operation")) patch.reject("operation", "is missing");
   const operation = patch.oneOf("operation", [
     "INSERT_BEFORE",

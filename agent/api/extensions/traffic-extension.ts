@@ -30,6 +30,9 @@ const trafficSelector = fields(
         "SERVER: requests that the workload receives. CLIENT: requests that it sends, and those that pass a gateway. Default: both.",
       ),
     ports: list(fields({ number: port.describe("The port number.") }))
+      .refine((ports) => new Set(ports.map(({ number }) => number)).size === ports.length, {
+        error: "must not repeat a port",
+      })
       .optional()
       .describe(
         "The app's port for incoming requests, the service's port for outgoing ones, or a gateway's port. Default: all.",

@@ -97,7 +97,7 @@ type ClientTlsFields = z.infer<typeof tlsFields>;
 
 function checkFiles(given: ClientTlsFields, report: Report): void {
   if (given.credentialName !== undefined) {
-    for (const name of ["caCertificates", "clientCertificate", "privateKey"] as const)
+    for (const name of ["caCertificates", "caCrl", "clientCertificate", "privateKey"] as const)
       if (given[name] !== undefined) report("must not be set together with credentialName", name);
   } else if (given.mode === "MUTUAL")
     for (const name of ["clientCertificate", "privateKey"] as const)

@@ -18,7 +18,9 @@ const METHODS = [
 const EXPOSED_CHARS_MAX = 640;
 
 export const corsPolicy = fields({
-  allowOrigins: list(singleStringMatch)
+  allowOrigins: list(
+    singleStringMatch.refine(({ exact }) => exact !== "", { error: "must not be empty" }),
+  )
     .optional()
     .describe('Allowed origins, such as `exact: "https://a.example"`. Any entry may match.'),
   allowOrigin: list(z.string())

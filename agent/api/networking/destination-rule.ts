@@ -8,12 +8,14 @@ import {
   destinationHost,
   duration,
   durationOrZero,
-  exportedTo,
   fields,
+  hasSetting,
+  isAddress,
   labels,
   list,
   percentValue,
   port,
+  ruleExportedTo,
   subsetName,
   uniqueNames,
   wholePercent,
@@ -106,12 +108,10 @@ export const connectionPool = fields(
           "Maximum concurrent streams on one HTTP/2 connection to an endpoint without an agent. Further requests open another connection. Default 0: about 100.",
         ),
       http2KeepAlive: fields({
-        interval: duration.optional().describe("How often a PING is sent. Default: never."),
-        timeout: duration
-          .optional()
-          .describe(
-            "The connection is closed if a PING is not acknowledged within this time. Default 20s.",
-          ),
+        interval: duration.describe("How often a PING is sent."),
+        timeout: duration.describe(
+          "The connection is closed if a PING is not acknowledged within this time.",
+        ),
       })
         .optional()
         .describe("PING keepalive for HTTP/2 connections to endpoints without an agent."),
@@ -120,6 +120,12 @@ export const connectionPool = fields(
       .describe("Settings for HTTP requests."),
   },
   { named: "ConnectionPool" },
+).check(
+  across(({ tcp, http }, report) => {
+    if (tcp === undefined && http === undefined) report("must have one of tcp, http");
+    if (http?.useClientProtocol === true && http.h2UpgradePolicy === "UPGRADE")
+      report("must not be set together with h2UpgradePolicy UPGRADE", "http", "useClientProtocol");
+  }),
 );
 
 const httpStatus = atLeast(100).check(
@@ -177,6 +183,11 @@ const outlierDetection = fields(
   {
     named: "OutlierDetection",
   },
+).check(
+  across((given, report) => {
+    if (given.consecutiveLocalOriginFailures && given.splitExternalLocalOriginErrors !== true)
+      report("needs `splitExternalLocalOriginErrors: true`", "consecutiveLocalOriginFailures");
+  }),
 );
 
 const policySections = {
@@ -195,7 +206,7 @@ const portPolicy = fields({
     "The port that these settings apply to.",
   ),
   ...policySections,
-});
+}).check(hasSetting("port"));
 
 const retryBudget = fields(
   {
@@ -273,6 +284,7 @@ const trafficPolicy = fields(
   },
   { named: "TrafficPolicy" },
 ).check(
+  hasSetting(),
   across((policy, report) => {
     if (policy.proxyProtocol !== undefined && policy.tunnel !== undefined)
       report("must have only one of tunnel, proxyProtocol");
@@ -280,9 +292,13 @@ const trafficPolicy = fields(
 );
 
 export const destinationRuleSpec = fields({
-  host: wildcardHost.describe(
-    "Service that the rule is for. A short name is looked up in this resource's namespace.",
-  ),
+  host: wildcardHost
+    .refine((host) => !isAddress(host), {
+      error: "must be the host name of a service, not an address",
+    })
+    .describe(
+      "Service that the rule is for. A short name is looked up in this resource's namespace.",
+    ),
   trafficPolicy: trafficPolicy
     .optional()
     .describe("Applies to all endpoints. A subset's policy overrides it section by section."),
@@ -303,12 +319,12 @@ export const destinationRuleSpec = fields({
   })
     .optional()
     .describe(
-      "Restricts the rule to these client workloads in its own namespace. For them it replaces every other rule. Default: all clients.",
+      "Restricts the rule to these client workloads in its own namespace. For them it precedes the other rules for the same host. Default: all clients.",
     ),
-  exportTo: exportedTo
+  exportTo: ruleExportedTo
     .optional()
     .describe(
-      'Namespaces whose workloads the rule applies to: names, `"."` for its own, or `"*"` for all (default). It always applies in its own namespace.',
+      'Namespaces whose workloads the rule applies to: names, `"."` for its own, or `"*"` for all (default).',
     ),
 });
 
@@ -318,6 +334,6 @@ export type TrafficPolicySpec = z.infer<typeof trafficPolicy>;
 export const destinationRuleSchema = {
   spec: destinationRuleSpec,
   description:
-    "Defines the subsets of a service, and load balancing, limits and outlier detection for its endpoints. The client's agent applies it. Rules for the same host and namespace are merged: subsets are combined, and the first traffic policy wins.",
+    "Defines the subsets of a service, and load balancing, limits and outlier detection for its endpoints. The client's agent applies it. Rules for the same host, namespace and `exportTo` are merged: subsets are combined, and the first traffic policy wins (docs/reference/precedence.md).",
   example: "canary.yaml",
 };

@@ -118,7 +118,15 @@ const tlsFields = fields(tlsShape, {
   },
 });
 
-export const gatewayTls = tlsFields.check(across(checkTls));
+export const gatewayTls = tlsFields.check(across(checkTls), across(checkUnusedCa));
+
+function checkUnusedCa(given: GatewayTlsSpec, report: Report): void {
+  const { mode, caCertificates, caCrl, credentialName, credentialNames } = given;
+  if (mode === "ISTIO_MUTUAL" && caCertificates !== undefined)
+    report("must not be set for ISTIO_MUTUAL: the mesh has its own CA", "caCertificates");
+  if (mode === "SIMPLE" && caCrl !== undefined && (credentialName ?? credentialNames) === undefined)
+    report("must not be set for SIMPLE, which verifies no clients: write MUTUAL", "caCrl");
+}
 
 function checkTls(given: GatewayTlsSpec, report: Report): void {
   const { mode = "PASSTHROUGH", privateKey, serverCertificate } = given;

@@ -9,12 +9,10 @@ import {
   dnsLabel,
   fields,
   isAddress,
-  isDomain,
   isWildcardDomain,
   labels,
   nonEmpty,
   nonEmptyList,
-  port,
   type Report,
 } from "#agent/api/schema/schema-parts.ts";
 import { gatewayTls } from "./gateway-tls.ts";
@@ -45,7 +43,8 @@ const protocol = z.string().check(
 const serverHost = z.string().check(
   across((text, report) => {
     const [host = "", namespace = "*", more] = text.split("/").reverse();
-    const isNamespace = namespace === "*" || namespace === "." || isDomain(namespace);
+    const isNamespace =
+      namespace === "*" || namespace === "." || dnsLabel.safeParse(namespace).success;
     if (
       more !== undefined ||
       !isNamespace ||
@@ -56,16 +55,20 @@ const serverHost = z.string().check(
 );
 
 const server = fields({
-  port: fields({
-    number: gatewayPort.describe(
-      "Port on which the agent listens. Ports below 1024 do not need root.",
-    ),
-    name: nonEmpty.describe("Shown in logs."),
-    protocol: protocol.describe(
-      "Client protocol. HTTP, HTTP2, GRPC: requests over HTTP/1.1 or HTTP/2. GRPC-WEB: the same, and gRPC-Web calls are translated to gRPC. HTTPS: requests over TLS. TLS: connections over TLS. TCP (also MONGO, MYSQL, REDIS): opaque connections.",
-    ),
-    targetPort: port.optional().describe("Not used, as in Istio: the agent listens on `number`."),
-  }).describe("The listening port."),
+  port: fields(
+    {
+      number: gatewayPort.describe(
+        "Port on which the agent listens. Ports below 1024 do not need root.",
+      ),
+      name: nonEmpty.describe("Shown in logs."),
+      protocol: protocol.describe(
+        "Client protocol. HTTP, HTTP2, GRPC: requests over HTTP/1.1 or HTTP/2. GRPC-WEB: the same, and gRPC-Web calls are translated to gRPC. HTTPS: requests over TLS. TLS: connections over TLS. TCP (also MONGO, MYSQL, REDIS): opaque connections.",
+      ),
+    },
+    {
+      notYet: { targetPort: "remove it; the agent listens on `number`, and Istio rejects it too" },
+    },
+  ).describe("The listening port."),
   hosts: nonEmptyList(serverHost).describe(
     "Hosts that clients may request: a name, `*.x` for all subdomains of x, `*-x` for that suffix, or `*` for all. The longest match wins. With `NAMESPACE/HOST`, only VirtualServices in that namespace serve the host. `.` is the Gateway's namespace.",
   ),
@@ -83,6 +86,9 @@ const server = fields({
 });
 
 function checkServers(servers: ServerSpec[], report: Report): void {
+  const names = servers.map((server) => server.port.name);
+  for (const [i, name] of names.entries())
+    if (names.indexOf(name) !== i) report(`is named twice: \`${name}\``, i, "port", "name");
   servers.forEach(({ port: { protocol: portProtocol }, tls: settings }, i) => {
     const reportTls = (reason: string, ...path: string[]): void =>
       report(reason, i, "tls", ...path);

@@ -7,7 +7,9 @@ import { regexReason } from "#agent/api/schema/regex.ts";
 import {
   across,
   asciiReason,
+  dnsLabel,
   fields,
+  isHostName,
   labels,
   list,
   nonEmpty,
@@ -61,9 +63,17 @@ const oneOrPresent = stringMatch.check(
 );
 
 const headerMatches = z.record(headerOrClaimName, oneOrPresent);
+
+function isGatewayName(text: string): boolean {
+  const [name = "", namespace, more] = text.split("/").reverse();
+  if (more !== undefined || name !== name.toLowerCase()) return false;
+  if (namespace === undefined) return isHostName(name);
+  return dnsLabel.safeParse(namespace).success && /^[a-z0-9][a-z0-9.-]{0,252}$/.test(name);
+}
+
 /** `mesh`, or Gateways by `NAME` or `NAMESPACE/NAME`. */
 export const gateways = list(
-  z.string().regex(/^(?:[a-z0-9][a-z0-9.-]{0,252}\/)?[a-z0-9][a-z0-9.-]{0,252}$/, {
+  z.string().refine(isGatewayName, {
     error: "must be `mesh`, or a Gateway's NAME or NAMESPACE/NAME",
   }),
 );
@@ -100,7 +110,7 @@ export const httpMatch = fields({
     .describe(
       "Labels that the calling workload must have. Only the client's agent can evaluate them.",
     ),
-  sourceNamespace: z.string().optional().describe("Namespace of the calling workload."),
+  sourceNamespace: dnsLabel.optional().describe("Namespace of the calling workload."),
   gateways: gateways
     .optional()
     .describe("Restricts this match to some of the resource's `gateways`. Default: all of them."),

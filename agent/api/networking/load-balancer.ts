@@ -13,6 +13,7 @@ import {
   nonEmpty,
   nonEmptyList,
   percentValue,
+  uniqueNames,
 } from "#agent/api/schema/schema-parts.ts";
 
 const FIELD_NAME = /^[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,128}$/;
@@ -43,6 +44,7 @@ const httpCookie = fields(
           .describe("Value of the attribute. Default: none, as for `Secure`."),
       }),
     )
+      .check(uniqueNames)
       .optional()
       .describe("Further attributes of a cookie that the agent sets. `HttpOnly` is always set."),
   },
@@ -54,6 +56,14 @@ const hashTableSize = atLeast(0)
   .describe(
     "Minimum number of hash table entries. The table has between 16384 and 1048576. A larger table takes no memory, but its picks are cached less often.",
   );
+
+const MAGLEV_SIZE_LIMIT = 5_000_011;
+
+function isMaglevSize(size: number): boolean {
+  if (size < 2 || size >= MAGLEV_SIZE_LIMIT) return false;
+  for (let factor = 2; factor * factor <= size; factor++) if (size % factor === 0) return false;
+  return true;
+}
 
 const consistentHash = fields(
   {
@@ -95,6 +105,10 @@ const consistentHash = fields(
       );
     if (given.ringHash !== undefined && given.maglev !== undefined)
       report("must not be set together with ringHash", "maglev");
+    else if (given.maglev !== undefined && !isMaglevSize(given.maglev.tableSize ?? 0))
+      report(`must be a prime below ${MAGLEV_SIZE_LIMIT}, such as 65537`, "maglev", "tableSize");
+    if (given.minimumRingSize && (given.ringHash ?? given.maglev) !== undefined)
+      report("must not be set together with ringHash or maglev", "minimumRingSize");
   }),
 );
 
@@ -105,7 +119,7 @@ const warmup = fields({
     .describe("Initial percentage of the endpoint's weight. Default 10."),
   aggression: z
     .number()
-    .min(0, { error: "must not be negative" })
+    .positive({ error: "must be above 0" })
     .optional()
     .describe(
       "Shape of the ramp. Above 1 the share grows early, and below 1 late. Default 1: linear.",
@@ -118,7 +132,13 @@ const failover = nonEmptyList(
     to: locality.describe(
       "Region that receives their traffic when their own region is unavailable.",
     ),
-  }),
+  }).check(
+    across((regions, report) => {
+      for (const name of ["from", "to"] as const)
+        if (regions[name].includes("/")) report("must be a region, without a zone", name);
+      if (regions.from === regions.to) report("must differ from `from`", "to");
+    }),
+  ),
 )
   .optional()
   .describe("Failover order between regions. Default: any region.");
@@ -140,6 +160,14 @@ const zoneAwareLbSetting = fields({
   across((given, report) => {
     if (given.failover !== undefined && given.failoverPriority !== undefined)
       report("must have only one of failover, failoverPriority");
+    given.failoverPriority?.forEach((label, i) => {
+      if (/^topology\.(?:kubernetes\.io\/(?:region|zone)|istio\.io\/subzone)$/.test(label))
+        report(
+          "must not be a region or zone, which this setting already prefers",
+          "failoverPriority",
+          i,
+        );
+    });
   }),
 );
 
@@ -149,7 +177,7 @@ const localityLbSetting = fields({
     fields({
       from: localityPattern.describe("Locality of the clients. The first matching entry applies."),
       to: z
-        .record(localityPattern, atLeast(0))
+        .record(localityPattern, atLeast(1))
         .check(
           across((shares, report) => {
             const total = Object.values(shares).reduce((sum, one) => sum + one, 0);
@@ -174,6 +202,12 @@ const localityLbSetting = fields({
     const ways = [given.distribute, given.failover, given.failoverPriority];
     if (ways.filter((way) => way !== undefined).length > 1)
       report("must have only one of distribute, failover, failoverPriority");
+    // After sorting, a locality is next to one that it contains.
+    const prefixes = (given.distribute ?? [])
+      .map(({ from }) => `${from}/`.replace("*/", ""))
+      .sort();
+    if (prefixes.some((prefix, i) => prefixes[i + 1]?.startsWith(prefix)))
+      report("has `from` localities that overlap: give each client one entry", "distribute");
   }),
 );
 

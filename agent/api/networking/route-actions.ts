@@ -62,6 +62,11 @@ export const fault = fields({
   across((value, report) => {
     if (value.delay === undefined && value.abort === undefined)
       report("must have delay or abort or both");
+    for (const kind of ["delay", "abort"] as const) {
+      const percent = value[kind]?.percentage?.value ?? 0;
+      if (percent > 0 && percent < 0.0001)
+        report("must be 0, or at least 0.0001", kind, "percentage", "value");
+    }
   }),
 );
 
@@ -99,8 +104,9 @@ export const redirect = fields({
       report("must have only one of port, derivePort");
     if (value.uri !== undefined && value.prefixRewrite !== undefined)
       report("must have only one of uri, prefixRewrite");
-    if (Object.keys(value).length === 0)
-      report("must have at least one of uri, authority, scheme, port, redirectCode");
+    const { redirectCode: _, ...target } = value;
+    if (!Object.values(target).some(Boolean))
+      report("must have at least one of uri, prefixRewrite, authority, scheme, port");
   }),
 );
 
@@ -148,7 +154,7 @@ export const rewrite = fields({
     .describe("Replaces parts of the path. Not together with `uri`."),
 }).check(
   across((value, report) => {
-    if (Object.keys(value).length === 0)
+    if (!Object.values(value).some(Boolean))
       report("must have at least one of uri, authority, uriRegexRewrite");
     if (value.uri !== undefined && value.uriRegexRewrite !== undefined)
       report("must have only one of uri, uriRegexRewrite");

@@ -4,7 +4,7 @@ import type { Warning } from "./policy-warnings.ts";
 import type { ServiceEntrySpec } from "./service-entry.ts";
 
 export function serviceEntryWarnings(spec: ServiceEntrySpec): Warning[] {
-  const { hosts, ports, resolution = "NONE", endpoints = [], workloadSelector } = spec;
+  const { hosts, ports, resolution = "NONE", workloadSelector } = spec;
   const isOriginal = resolution === "NONE";
   const isWild = hosts.some((host) => host.startsWith("*"));
   const found: Warning[] = ports.flatMap((port, i): Warning[] => {
@@ -19,8 +19,6 @@ export function serviceEntryWarnings(spec: ServiceEntrySpec): Warning[] {
       ],
     ];
   });
-  if (resolution === "DYNAMIC_DNS" && endpoints.length > 0)
-    found.push([["spec", "endpoints"], "are not used with resolution DYNAMIC_DNS, as in Istio"]);
   if (workloadSelector === undefined) return found;
   const selector = ["spec", "workloadSelector"];
   if (isOriginal || resolution === "DYNAMIC_DNS")

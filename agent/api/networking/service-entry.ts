@@ -2,7 +2,7 @@
 // machines that are not Workloads of the mesh.
 // https://istio.io/latest/docs/reference/config/networking/service-entry/
 import * as z from "zod";
-import { isOneAddress, isUnixSocket } from "#agent/api/schema/policy-values.ts";
+import { isUnixSocket } from "#agent/api/schema/policy-values.ts";
 import {
   isHttpPort,
   isTlsPort,
@@ -18,6 +18,7 @@ import {
   fields,
   isAddress,
   isDomain,
+  isHostName,
   labels,
   list,
   locality,
@@ -29,7 +30,7 @@ import {
   wildcardHost,
 } from "#agent/api/schema/schema-parts.ts";
 
-const endpointAddress = z.string().refine((v) => isAddress(v) || isDomain(v) || isUnixSocket(v), {
+const endpointAddress = z.string().refine((v) => isAddress(v) || isHostName(v) || isUnixSocket(v), {
   error: "must be an IP address, a host name or unix:///PATH",
 });
 
@@ -38,7 +39,7 @@ export const workloadEntryFields = {
     "IP address. With resolution DNS, also a host name that agents resolve. With resolution STATIC, also a unix socket on each client's host: `unix:///PATH` or `unix://@NAME`.",
   ),
   ports: z
-    .record(nonEmpty, port)
+    .record(portName, port)
     .optional()
     .describe(
       "Maps the service's port names to this endpoint's ports. Default: the service's targetPort.",
@@ -69,7 +70,15 @@ export const workloadEntryFields = {
  * A machine that backs a service. Unless a Workload declares it, it has no agent and is dialled in
  * plaintext.
  */
-export const workloadEntrySpec = fields(workloadEntryFields);
+export const workloadEntrySpec = fields(workloadEntryFields).check(across(checkUnixPorts));
+
+export function checkUnixPorts(
+  { address = "", ports }: { readonly address?: string | undefined; readonly ports?: unknown },
+  report: Report,
+): void {
+  if (isUnixSocket(address) && ports !== undefined)
+    report("must not be set for a unix socket", "ports");
+}
 
 const servicePort = fields({
   number: port.describe("Port that clients connect to."),
@@ -156,7 +165,7 @@ export const serviceEntrySpec = fields({
   exportTo: exportedTo
     .optional()
     .describe(
-      'Namespaces in which the service is visible: names, `"."` for its own, or `"*"` for all (default). If several entries declare one host, an entry private to the client\'s namespace wins, then the oldest. On a host with workloads of several namespaces, the oldest wins.',
+      'Namespaces in which the service is visible: names, `"."` for its own, or `"*"` for all (default). A client uses one namespace\'s entries for a host, and those merge (docs/reference/precedence.md).',
     ),
 }).check(
   across((spec, report) => {
@@ -170,6 +179,16 @@ export const serviceEntrySpec = fields({
         !isAddress(endpoint.address)
       )
         report("must be an IP address with resolution STATIC", "endpoints", i, "address");
+      if (
+        isUnixSocket(endpoint.address) &&
+        (spec.resolution !== "STATIC" || spec.ports.length !== 1)
+      )
+        report(
+          "is a unix socket, which needs resolution STATIC and exactly one port",
+          "endpoints",
+          i,
+          "address",
+        );
       for (const name of Object.keys(endpoint.ports ?? {})) {
         if (!spec.ports.some((p) => p.name === name))
           report("is not a port name of this service", "endpoints", i, "ports", name);
@@ -177,7 +196,7 @@ export const serviceEntrySpec = fields({
     });
     const mayHaveBlocks = ["NONE", "STATIC"].includes(spec.resolution ?? "NONE");
     spec.addresses?.forEach((address, i) => {
-      if (!mayHaveBlocks && !isOneAddress(address))
+      if (!mayHaveBlocks && address.includes("/"))
         report(`must be a single address with resolution ${spec.resolution}`, "addresses", i);
     });
     checkDnsResolution(spec, report);
@@ -192,10 +211,11 @@ interface ResolutionFields {
   readonly workloadSelector?: unknown;
 }
 
-/** Resolution NONE forwards to the original destination, so it has no endpoints. */
+/** With these resolutions, the client chooses the destination. */
 function checkNoEndpoints(spec: ResolutionFields, report: Report): void {
-  if ((spec.resolution ?? "NONE") === "NONE" && (spec.endpoints ?? []).length > 0)
-    report("must not be set with resolution NONE", "endpoints");
+  const { resolution = "NONE" } = spec;
+  if (["NONE", "DYNAMIC_DNS"].includes(resolution) && spec.endpoints !== undefined)
+    report(`must not be set with resolution ${resolution}`, "endpoints");
 }
 
 /** Rejects the same DNS configurations as Istio. */

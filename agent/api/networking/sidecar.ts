@@ -7,18 +7,20 @@ import { portProtocolName } from "#agent/api/schema/port-protocol.ts";
 import {
   across,
   fields,
+  hasSetting,
   isAddress,
   isWildcardDomain,
   labels,
   list,
-  nonEmpty,
+  nonEmptyList,
   port,
+  portName,
   type Report,
 } from "#agent/api/schema/schema-parts.ts";
 import { connectionPool } from "./destination-rule.ts";
 import { gatewayTls } from "./gateway-tls.ts";
 
-const NAMESPACE = /^(?:[.*~]|[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?)$/;
+const NAMESPACE = /^(?:~|~?(?:[.*]|[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?))$/;
 
 /** `NAMESPACE/HOST`. */
 const importedHost = z.string().check(
@@ -30,13 +32,18 @@ const importedHost = z.string().check(
   }),
 );
 
-const listenerPort = fields({
-  number: port.describe("Port that clients connect to."),
-  name: nonEmpty.optional().describe("Informational only."),
-  protocol: nonEmpty
-    .optional()
-    .describe("Informational only. The protocol of the service's port applies."),
-});
+const NO_TARGET_PORT = { notYet: { targetPort: "remove it; Istio rejects it too" } };
+
+const listenerPort = fields(
+  {
+    number: port.describe("Port that clients connect to."),
+    name: portName.optional().describe("Informational only."),
+    protocol: portProtocolName
+      .optional()
+      .describe("Informational only. The protocol of the service's port applies."),
+  },
+  NO_TARGET_PORT,
+);
 
 const boundAddress = z.string().check(
   across((text, report) => {
@@ -63,8 +70,8 @@ const egress = fields({
     .describe(
       "Local address at which these workloads reach `hosts`, on the entry's port. Requests go to the service in their Host header, and other connections go to the first service. Other workloads are not affected. Default with captureMode NONE: 127.0.0.1.",
     ),
-  hosts: list(importedHost).describe(
-    "Visible services, as NAMESPACE/HOST. The namespace may be `.` (its own), `*` (all) or `~` (none). The host may be `*` or `*.x`.",
+  hosts: nonEmptyList(importedHost).describe(
+    "Visible services and VirtualServices, as NAMESPACE/HOST. The namespace is the one that declares them, `.` (its own) or `*` (all). The host may be `*` or `*.x`. A leading `~` excludes the hosts, and `~/HOST` excludes them in all namespaces.",
   ),
 }).check(
   across(({ port, bind }, report) => {
@@ -93,8 +100,7 @@ const NOT_IN_SIDECARS = [
 ] as const;
 
 const inboundPool = connectionPool.check(
-  across(({ tcp, http }, report) => {
-    if (tcp === undefined && http === undefined) report("must have one of tcp, http");
+  across(({ http }, report) => {
     if (http?.useClientProtocol === true)
       report(
         "is not supported here: agents carry HTTP/2 between them as HTTP/1.1, so declare the port's protocol",
@@ -119,13 +125,16 @@ const ingressTls = gatewayTls.check(
 );
 
 const ingress = fields({
-  port: fields({
-    number: port.describe("Port that clients connect to. No app needs to listen on it."),
-    name: nonEmpty
-      .optional()
-      .describe("Port name. Its prefix may set the protocol, as for a service's port."),
-    protocol: portProtocolName.optional().describe("Protocol of the app."),
-  }).describe("A port of these workloads. It is protected even if no service declares it."),
+  port: fields(
+    {
+      number: port.describe("Port that clients connect to. No app needs to listen on it."),
+      name: portName
+        .optional()
+        .describe("Port name. Its prefix may set the protocol, as for a service's port."),
+      protocol: portProtocolName.optional().describe("Protocol of the app."),
+    },
+    NO_TARGET_PORT,
+  ).describe("A port of these workloads. It is protected even if no service declares it."),
   captureMode: z
     .enum(["DEFAULT", "IPTABLES", "NONE"])
     .optional()
@@ -214,7 +223,7 @@ export const sidecarSpec = fields({
     .describe(
       "Limits on connections and requests to the app on each port, from all clients together, per host. Excess requests wait or get 503, and excess connections are rejected. Inbound requests are never retried, so `maxRetries` has no effect. Default: unlimited.",
     ),
-});
+}).check(hasSetting("workloadSelector"));
 
 export type SidecarSpec = z.infer<typeof sidecarSpec>;
 

@@ -2,19 +2,20 @@
 // https://istio.io/latest/docs/reference/config/networking/virtual-service/
 import * as z from "zod";
 import { headerOperations } from "#agent/api/schema/http-fields.ts";
+import { isHostHeader } from "#agent/api/schema/policy-values.ts";
 import {
   across,
   atLeast,
   cidr,
   dnsLabel,
   duration,
-  exportedTo,
   fields,
   labels,
   list,
   nonEmpty,
   port,
   type Report,
+  ruleExportedTo,
   servedHost,
   subsetName,
   wholePercent,
@@ -133,6 +134,10 @@ const httpRoute = fields(
     const actions = [value.route, value.redirect, value.directResponse, value.delegate];
     if (actions.filter((a) => a !== undefined).length !== 1)
       report("must have exactly one of route, redirect, directResponse, delegate");
+    const { set, add } = value.headers?.request ?? {};
+    const hostEdits = [set, add].flatMap((edits) => Object.keys(edits ?? {})).filter(isHostHeader);
+    if (hostEdits.length + Number(value.rewrite?.authority !== undefined) > 1)
+      report("sets the host twice: keep `rewrite.authority` or one header edit", "headers");
     if ((value.route ?? value.delegate) !== undefined) return;
     for (const name of ["rewrite", "fault"] as const)
       if (value[name] !== undefined)
@@ -203,9 +208,51 @@ const tlsRoute = fields({
 function checkHosts(hosts: string[], report: Report): void {
   if (hosts.length === 0)
     report("must not be empty: leave it out if other VirtualServices delegate here");
+  const all = new Set(hosts);
   hosts.forEach((host, i) => {
+    const wider = wildcardsOver(host).find((wildcard) => wildcard !== host && all.has(wildcard));
     if (hosts.indexOf(host) !== i) report("is named twice", i);
+    else if (wider !== undefined) report(`is part of ${wider}: remove one of them`, i);
   });
+}
+
+/** Every wildcard that matches the host. Lookups of these take linear time for any number of hosts. */
+const wildcardsOver = (host: string): string[] =>
+  Array.from(
+    { length: Math.min(host.length, 253) },
+    (_, length) => `*${host.slice(host.length - length)}`,
+  );
+
+/**
+ * Rejects a server name that cannot be one of the hosts. The names of one service share their first
+ * label, and only the compiler can resolve them.
+ */
+function checkSniHosts(
+  hosts: readonly string[],
+  routes: readonly TlsRouteSpec[],
+  report: Report,
+): void {
+  const lower = hosts.map((host) => host.toLowerCase().replace(/\.$/, ""));
+  const hasMeshWildcard = lower.some((host) =>
+    /^\*.*\.(?:mesh|svc|svc\.cluster\.local)$/.test(host),
+  );
+  if (hasMeshWildcard) return;
+  const known = new Set(lower.map((host) => (host.startsWith("*") ? host : host.split(".")[0])));
+  const isCovered = (name: string): boolean =>
+    [name.split(".")[0], ...wildcardsOver(name)].some((key) => known.has(key));
+  for (const [i, { match }] of routes.entries())
+    for (const [j, { sniHosts }] of match.entries())
+      for (const [k, name] of sniHosts.entries())
+        if (!isCovered(name.toLowerCase().replace(/\.$/, "")))
+          report(
+            `is ${name}, which none of this resource's hosts covers`,
+            "tls",
+            i,
+            "match",
+            j,
+            "sniHosts",
+            k,
+          );
 }
 
 export const virtualServiceSpec = fields(
@@ -234,9 +281,9 @@ export const virtualServiceSpec = fields(
     tls: list(tlsRoute)
       .optional()
       .describe(
-        "Rules for TLS and HTTPS ports, matched by the SNI of the ClientHello, which is forwarded unchanged. The first match wins, and a connection that matches no rule is rejected. Without `tls` rules, these ports follow `tcp`.",
+        "Rules for TLS and HTTPS ports, matched by the SNI of the ClientHello, which is forwarded unchanged. The first match wins, and a connection that matches no rule is rejected. `tcp` rules do not apply to these ports.",
       ),
-    exportTo: exportedTo
+    exportTo: ruleExportedTo
       .optional()
       .describe(
         "Namespaces whose clients these rules apply to: `*` for all (default), `.` for its own, or names.",
@@ -245,7 +292,12 @@ export const virtualServiceSpec = fields(
   { notYet: {} },
 ).check(
   across((spec, report) => {
-    if ((spec.http ?? spec.tcp ?? spec.tls) === undefined) report("must have http, tcp or tls");
+    if (![spec.http, spec.tcp, spec.tls].some((routes) => routes?.length))
+      report("must have http, tcp or tls");
+    for (const name of ["gateways", "tcp", "tls"] as const)
+      if (spec.hosts === undefined && spec[name]?.length)
+        report("needs `hosts`: a delegate VirtualService has only http routes", name);
+    if (spec.hosts !== undefined) checkSniHosts(spec.hosts, spec.tls ?? [], report);
     if (spec.hosts === undefined)
       spec.http?.forEach(({ delegate }, i) => {
         if (delegate === undefined) return;
@@ -271,6 +323,6 @@ export type DestinationSpec = z.infer<typeof destination>;
 export const virtualServiceSchema = {
   spec: virtualServiceSpec,
   description:
-    "Routes the requests for a host: matches, weighted splits, rewrites, retries and timeouts. The client's agent applies it. If several VirtualServices name one host, the oldest applies (then the first by name), and the others get a warning.",
+    "Routes the requests for a host: matches, weighted splits, rewrites, retries and timeouts. The client's agent applies it. If several VirtualServices name one host, one whose `exportTo` names the client's namespace precedes a public one, and then the oldest applies (docs/reference/precedence.md).",
   example: "canary.yaml",
 };

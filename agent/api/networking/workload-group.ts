@@ -3,8 +3,8 @@
 // https://istio.io/latest/docs/reference/config/networking/workload-group/
 import * as z from "zod";
 import { readinessProbe } from "#agent/api/schema/probe.ts";
-import { dnsLabel, fields, labels } from "#agent/api/schema/schema-parts.ts";
-import { workloadEntryFields } from "./service-entry.ts";
+import { across, dnsLabel, fields, labels } from "#agent/api/schema/schema-parts.ts";
+import { checkUnixPorts, workloadEntryFields } from "./service-entry.ts";
 
 export const workloadGroupSpec = fields({
   metadata: fields({
@@ -29,7 +29,9 @@ export const workloadGroupSpec = fields({
     ports: workloadEntryFields.ports.describe(
       "Maps a ServiceEntry's port names to the app's ports. Default: the entry's `targetPort`.",
     ),
-  }).describe("Template for the members."),
+  })
+    .check(across(checkUnixPorts))
+    .describe("Template for the members."),
   probe: readinessProbe
     .optional()
     .describe(

@@ -26,13 +26,21 @@ export function parseDuration(text: string, maxMs = DURATION_MAX_MS): Result<num
   if (text === "0") return ok(0);
   if (text.length > 64 || !WHOLE.test(text))
     return err('must be a duration such as "1.5s", "250ms" or "1h30m"');
-  let ms = 0;
-  for (const [, count = "", unit = ""] of text.matchAll(PART))
-    ms += Number(count) * (UNIT_MS[unit] ?? Number.NaN);
+  const ms = sumMs(text);
   if (!(ms <= maxMs))
     return err(`must be a duration of at most ${Math.floor(maxMs / DAY_MS)} days`);
   return ok(Math.round(ms));
 }
+
+function sumMs(text: string): number {
+  let ms = 0;
+  for (const [, count = "", unit = ""] of text.matchAll(PART))
+    ms += Number(count) * (UNIT_MS[unit] ?? Number.NaN);
+  return ms;
+}
+
+/** True if parseDuration() rounds this valid duration by a microsecond or more. */
+export const isRounded = (text: string): boolean => Math.round(sumMs(text) * 1_000) % 1_000 !== 0;
 
 /** For a field that parseResource has validated. Throws on invalid text, which would be a bug. */
 export function durationMs(text: string): number {

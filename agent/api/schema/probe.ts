@@ -11,7 +11,7 @@ const host = nonEmpty
 const header = fields({
   name: z
     .string()
-    .regex(/^[-_A-Za-z0-9]{1,256}$/, { error: "must be the name of a header" })
+    .regex(/^[-A-Za-z0-9]{1,256}$/, { error: "must be a header name of letters, digits and -" })
     .describe("Header name."),
   value: z
     .string()
@@ -25,7 +25,7 @@ export const readinessProbe = fields(
   {
     httpGet: fields({
       port: port.describe("Port to probe."),
-      path: z.string().startsWith("/").optional().describe("Default `/`."),
+      path: z.string().startsWith("/", "must begin with /").optional().describe("Default `/`."),
       host,
       scheme: z
         .enum(["HTTP", "HTTPS"])

@@ -4,7 +4,7 @@
 
 import * as z from "zod";
 import { isAscii } from "#agent/base/bytes.ts";
-import { parseDuration, parsePeriod } from "./duration.ts";
+import { isRounded, parseDuration, parsePeriod } from "./duration.ts";
 import { regexReason } from "./regex.ts";
 import { suggest } from "./suggest.ts";
 
@@ -90,6 +90,14 @@ export const uniqueNames = across((items: readonly { name: string }[], report) =
   });
 });
 
+/** Checks that an object has a field besides `ignored`. */
+export const hasSetting = (ignored?: string) =>
+  across((given: object, report) => {
+    const isSet = ([name, value]: [string, unknown]): boolean =>
+      name !== ignored && value !== undefined && !(Array.isArray(value) && value.length === 0);
+    if (!Object.entries(given).some(isSet)) report("has no setting: add one, or remove it");
+  });
+
 const LABEL = /^[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?$/i;
 export const isDomain = (name: string): boolean =>
   name.length <= 253 &&
@@ -122,8 +130,12 @@ export const destinationHost = text((v) =>
   isDomain(v) ? undefined : "must be a host name such as `reviews` or `reviews.default.mesh`",
 );
 
+/** A domain whose last label is not a number, which excludes IPv4 addresses (RFC 1123 2.1). */
+export const isHostName = (name: string): boolean =>
+  isDomain(name) && !/(?:^|\.)\d+\.?$/.test(name);
+
 /** A domain whose first label may be `*`, or begin with it: `*-dev.example.com`. */
-export const isWildcardDomain = (name: string): boolean => isDomain(name.replace(/^\*[.-]?/, ""));
+export const isWildcardDomain = (name: string): boolean => isHostName(name.replace(/^\*[.-]?/, ""));
 
 /** A destination host, or the wildcard host of a ServiceEntry. */
 export const servedHost = text((v) =>
@@ -176,8 +188,11 @@ export const wholePercent = z
 export const duration = text((v) => {
   const parsed = parseDuration(v);
   if (!parsed.ok) return parsed.error;
-  return parsed.value >= 1 ? undefined : "must be at least 1ms";
+  return parsed.value >= 1 ? precisionReason(v) : "must be at least 1ms";
 });
+
+const precisionReason = (value: string): string | undefined =>
+  isRounded(value) ? "must be whole milliseconds" : undefined;
 
 /** A duration or whole days, up to 31 days. */
 export const period = text((v) => {
@@ -188,7 +203,7 @@ export const period = text((v) => {
 /** A duration, or `0s`, which disables the limit. */
 export const durationOrZero = text((v) => {
   const parsed = parseDuration(v);
-  return parsed.ok ? undefined : parsed.error;
+  return parsed.ok ? precisionReason(v) : parsed.error;
 });
 
 /**
@@ -232,6 +247,20 @@ export const exportedTo = list(
       ? undefined
       : "must be a namespace, `.` for its own, `*` for all, or `~` for none",
   ),
+).check(
+  across((names, report) => {
+    names.forEach((name, i) => {
+      if (names.indexOf(name) !== i) report("is named twice", i);
+      else if (names.length > 1 && ["*", "~"].includes(name)) report("must be the only entry", i);
+    });
+  }),
+);
+
+/** Only a service can be exported to no namespace. */
+export const ruleExportedTo = exportedTo.check(
+  across((names, report) => {
+    if (names.includes("~")) report("must not be `~`: delete a rule that applies to no client");
+  }),
 );
 
 const LOCALITY_PART = /^[^/*\s]+$/;

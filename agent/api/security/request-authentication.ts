@@ -33,9 +33,9 @@ const tokenHeader = fields({
 });
 
 const claimToHeader = fields({
-  header: claimHeader.describe(
-    "Header to set for the app. Any value that the client sent is removed.",
-  ),
+  header: claimHeader
+    .regex(/^[-\w]*$/, { error: "must have only letters, digits, - and _" })
+    .describe("Header to set for the app. Any value that the client sent is removed."),
   claim: nonEmpty
     .max(512)
     .describe(

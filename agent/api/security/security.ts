@@ -71,6 +71,10 @@ const accounts = nonEmptyList(
     error: "must be ACCOUNT or NAMESPACE/ACCOUNT, without `*`",
   }),
 );
+const isTrustDomain = (pattern: string): boolean => /^(?:\*?[^*/]*|[^*/]*\*)$/.test(pattern);
+const TRUST_DOMAIN =
+  "must be a trust domain without `/`, and with at most one `*` at its start or end";
+const trustDomains = nonEmptyList(nonEmpty.refine(isTrustDomain, { error: TRUST_DOMAIN }));
 const ascii = nonEmpty.check(
   across((value, report) => {
     const reason = asciiReason(value);
@@ -113,8 +117,8 @@ const source = fields({
       "Service accounts in any trust domain: `NAMESPACE/ACCOUNT`, or `ACCOUNT` in the policy's namespace. Patterns are not allowed.",
     ),
   notServiceAccounts: accounts.optional().describe("None of these service accounts."),
-  trustDomains: patterns.optional().describe("Trust domains of the caller's identity."),
-  notTrustDomains: patterns.optional().describe("None of these trust domains."),
+  trustDomains: trustDomains.optional().describe("Trust domains of the caller's identity."),
+  notTrustDomains: trustDomains.optional().describe("None of these trust domains."),
   ipBlocks: nonEmptyList(cidr).optional().describe("Addresses the connection comes from."),
   notIpBlocks: nonEmptyList(cidr).optional().describe("None of these addresses."),
   remoteIpBlocks: nonEmptyList(cidr)
@@ -123,7 +127,17 @@ const source = fields({
       "Original client addresses, as reported by the proxies that the Workload trusts (`numTrustedProxies`). By default it trusts none, and this equals `ipBlocks`.",
     ),
   notRemoteIpBlocks: nonEmptyList(cidr).optional().describe("None of these addresses."),
-}).check(across(notEmptyObject));
+}).check(
+  across((given, report) => {
+    notEmptyObject(given, report);
+    const other = (["principals", "notPrincipals", "namespaces", "notNamespaces"] as const).find(
+      (name) => given[name] !== undefined,
+    );
+    for (const name of ["serviceAccounts", "notServiceAccounts"] as const)
+      if (other !== undefined && given[name] !== undefined)
+        report(`must not be set together with ${other}: write the accounts as principals`, name);
+  }),
+);
 
 export const operation = fields({
   hosts: hosts
@@ -175,6 +189,7 @@ export const condition = fields({
     if (given.key.endsWith(".ip"))
       checkAll(given, report, isBlock, "must be an IP address or block");
     if (given.key === "destination.port") checkAll(given, report, isPortText, "must be a port");
+    if (given.key === "source.trustDomain") checkAll(given, report, isTrustDomain, TRUST_DOMAIN);
     if (given.key === "source.serviceAccount")
       checkAll(given, report, isAccountText, "must be ACCOUNT or NAMESPACE/ACCOUNT, without `*`");
   }),
@@ -250,6 +265,11 @@ export const authorizationPolicySpec = fields({
       report("is missing: a CUSTOM policy must name its ext_authz provider", "provider");
     if (action !== "CUSTOM" && provider !== undefined)
       report("is for policies of action CUSTOM only", "provider");
+    if ((action === "DENY" || action === "CUSTOM") && !spec.rules?.length)
+      report(
+        `is empty, so this ${action} policy matches nothing: write \`[{}]\` to match everything`,
+        "rules",
+      );
     if (action === "CUSTOM") rejectTokenClauses(spec.rules ?? [], report);
   }),
 );

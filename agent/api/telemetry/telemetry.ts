@@ -38,7 +38,7 @@ const defaultValue = tagValue
 
 const customTag = fields(
   {
-    literal: fields({ value: tagValue.describe("The tag's value.") })
+    literal: fields({ value: tagValue.min(1, "must not be empty").describe("The tag's value.") })
       .optional()
       .describe("A fixed text."),
     header: fields({

@@ -12,7 +12,7 @@ import type {
 } from "#agent/policy/authorization-rules.ts";
 import { violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
 import { isDropped } from "#agent/policy/authz/clauses.ts";
-import { namespaceOf, principalOf } from "#agent/policy/authz/identity-parts.ts";
+import { accountOf, namespaceOf, principalOf } from "#agent/policy/authz/identity-parts.ts";
 import {
   type Attribute,
   alternativesTruth,
@@ -143,11 +143,17 @@ function exclusions({ policy, rules }: AuthorizationRules, input: ExplainInput):
       const source = { source: { [clause]: [value] } };
       return [{ changes: [{ ...base, edit: "add", path, value: source, widens } as const] }];
     }
-    const changes = rule.from.flatMap((source, j) =>
-      alternativesTruth([source], input) !== false
-        ? [{ ...base, edit: "add", path: `${path}[${j}].source.${clause}`, value, widens } as const]
-        : [],
-    );
+    const account = listed === "principals" ? accountOf(input.caller.identity) : undefined;
+    const changes = rule.from.flatMap((source, j) => {
+      if (alternativesTruth([source], input) === false) return [];
+      // A source with service accounts cannot also have principals.
+      const isByAccount =
+        account !== undefined && (source.serviceAccounts ?? source.notServiceAccounts);
+      const at = `${path}[${j}].source.${isByAccount ? "notServiceAccounts" : clause}`;
+      return [
+        { ...base, edit: "add", path: at, value: isByAccount ? account : value, widens } as const,
+      ];
+    });
     return [{ changes }];
   });
 }

@@ -38,7 +38,7 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     queryParams: "matches",
     port: "port",
     sourceLabels: "labels",
-    sourceNamespace: "string",
+    sourceNamespace: "text",
     gateways: "list",
     statPrefix: "text",
   },

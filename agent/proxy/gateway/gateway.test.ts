@@ -90,10 +90,10 @@ describe("a gateway routes by host", () => {
   });
 
   test("for servers that share a port by binding all addresses, in any notation", () => {
-    const port = "port: { number: 80, name: http, protocol: HTTP }";
+    const port = (name: string) => `port: { number: 80, name: ${name}, protocol: HTTP }`;
     const rules = rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`);
     const responsesFor = (bind: string): readonly (string | undefined)[] => {
-      const servers = `[{ ${port}, hosts: [a.com], bind: "${bind}" }, { ${port}, hosts: [b.com] }]`;
+      const servers = `[{ ${port("a")}, hosts: [a.com], bind: "${bind}" }, { ${port("b")}, hosts: [b.com] }]`;
       const world = new GatewayMesh(gateway(servers) + rules);
       const addresses = world.mesh.client.plane.view?.snapshot.gateways?.map(
         ({ address }) => address,

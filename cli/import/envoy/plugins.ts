@@ -2,6 +2,7 @@
 
 import {
   AFTER_ROUTER,
+  CONNECTION_MANAGER,
   EXT_AUTHZ_FILTER,
   JWT_FILTER,
   RBAC_FILTER,
@@ -32,11 +33,12 @@ export function translatePlugin(patch: Patch, draft: Draft): void {
   // The listener's name, which the result omits, can imply the context.
   const context = patch.context === "SIDECAR_INBOUND" ? patch.context : patch.match.text("context");
   const { operation, name } = readPosition(patch, draft);
+  const filter = name ? { name: CONNECTION_MANAGER, subFilter: { name } } : undefined;
   const port = readListenerPort(patch);
   const isScript = patch.type === "lua" && !patch.value.has("config_discovery");
   for (const value of isScript ? readScripts(patch, draft) : [readModule(patch, draft)])
     for (const portNumber of port ? equivalentPorts(patch, port) : [undefined]) {
-      const listener = { portNumber, filterChain: { filter: { subFilter: { name } } } };
+      const listener = { portNumber, filterChain: { filter } };
       patch.replacements.push({
         applyTo,
         match: merged({}, { context, listener }),

@@ -1,6 +1,6 @@
 // Writes Lua: a condition around a script for some routes, and scripts that edit headers. A script
 // applies to the patch's workloads whatever their routes are, which a VirtualService cannot.
-import { ROUTER_FILTER } from "#agent/api/extensions/envoy-patches.ts";
+import { CONNECTION_MANAGER, ROUTER_FILTER } from "#agent/api/extensions/envoy-patches.ts";
 import type { ProtoMessage } from "#agent/api/extensions/proto-json.ts";
 import type { Mapping } from "#agent/api/schema/document.ts";
 import type { Draft } from "./draft.ts";
@@ -178,7 +178,10 @@ export function addScript(
     applyTo: "HTTP_FILTER",
     match: {
       context: patch.context,
-      listener: name && !isFirst ? { filterChain: { filter: { subFilter: { name } } } } : undefined,
+      listener:
+        name && !isFirst
+          ? { filterChain: { filter: { name: CONNECTION_MANAGER, subFilter: { name } } } }
+          : undefined,
     },
     patch: {
       operation: isFilter ? patch.operation : "INSERT_BEFORE",

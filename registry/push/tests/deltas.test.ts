@@ -141,7 +141,9 @@ test("two Workloads with the same processes are rejected, even on the last of ma
 });
 
 test("a change is rejected if it activates an invalid stored rule", async () => {
-  const tls = [{ match: [{ sniHosts: ["web"] }], route: [{ destination: { host: "vault" } }] }];
+  const tls = [
+    { match: [{ sniHosts: ["vault.example"] }], route: [{ destination: { host: "vault" } }] },
+  ];
   await apply(
     documentOf("networking.istio.io/v1/VirtualService", "shop/x", { hosts: ["vault"], tls }),
   );

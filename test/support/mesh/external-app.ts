@@ -29,7 +29,7 @@ spec:
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
 metadata: { name: out }
-spec: { host: out.example, trafficPolicy: ${policy} }
+spec: { host: out.example, ${policy === "{}" ? "" : `trafficPolicy: ${policy}`} }
 ${more}`);
   }
 

@@ -28,7 +28,7 @@ export const documents = (
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
 metadata: { name: out }
-spec: { host: out.example, trafficPolicy: ${policy} }
+spec: { host: out.example, ${policy === "{}" ? "" : `trafficPolicy: ${policy}`} }
 `;
 
 /** Starts the external server. Returns its end of each accepted connection. */

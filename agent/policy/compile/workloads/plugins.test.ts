@@ -14,7 +14,7 @@ const wasm = (name: string, spec = "") =>
   resource("WasmPlugin", name, `url: "https://a.test/m", ${spec}`);
 const SCRIPT = "name: envoy.lua, config: {inlineCode: s}";
 const inserted = (operation: string, neighbour = "", value = SCRIPT) =>
-  `{applyTo: HTTP_FILTER, match: {listener: {filterChain: {filter: {subFilter: {${neighbour && `name: ${neighbour}`}}}}}}, patch: {operation: ${operation}, value: {${value}}}}`;
+  `{applyTo: HTTP_FILTER, match: {listener: {filterChain: {filter: {name: envoy.http_connection_manager, ${neighbour && `subFilter: {name: ${neighbour}}`}}}}}, patch: {operation: ${operation}, value: {${value}}}}`;
 const filter = (name: string, ...patches: string[]) =>
   resource(
     "EnvoyFilter",

@@ -108,8 +108,10 @@ describe("for any policies and call", () => {
       if (admit.length === 0) return;
       seen.edited++;
       const after = afterChanges(specs, admit);
-      for (const [name, spec] of Object.entries(after))
-        expect(problemsOf(spec)).toEqual(problemsOf(specs[name] ?? {}));
+      const valid = Object.entries(after).filter(
+        ([name]) => problemsOf(specs[name] ?? {}).length === 0,
+      );
+      expect(valid.flatMap(([, spec]) => problemsOf(spec))).toEqual([]);
       expect(engineDecision(compiled(after), call).allowed).toBe(true);
       if (admit.some(({ widens }) => widens !== undefined)) return;
       seen.narrow++;

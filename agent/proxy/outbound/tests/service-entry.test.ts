@@ -142,7 +142,7 @@ test("PASSTHROUGH uses the original destination, or an endpoint if that was a vi
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
 metadata: { name: out }
-spec: { host: a.example, trafficPolicy: ${policy} }
+spec: { host: a.example, ${policy === "{}" ? "" : `trafficPolicy: ${policy}`} }
 `;
     const mesh = meshOf(spec, rule);
     const seen: string[] = [];

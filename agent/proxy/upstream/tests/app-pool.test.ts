@@ -214,7 +214,7 @@ test("tcp.tcpKeepalive and the HTTP/2 settings apply to the connection to the ap
     return seen;
   };
   const http =
-    "h2UpgradePolicy: UPGRADE, maxConcurrentStreams: 7, http2KeepAlive: { interval: 5s }";
+    "h2UpgradePolicy: UPGRADE, maxConcurrentStreams: 7, http2KeepAlive: { interval: 5s, timeout: 20s }";
   expect(dialled(inbound(`tcp: { tcpKeepalive: { time: 60s } }, http: { ${http} }`))).toEqual([
     { idleSeconds: 60 },
     { streamsMax: 7, pingEveryMs: 5_000, pongWithinMs: 20_000 },

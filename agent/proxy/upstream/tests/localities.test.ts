@@ -110,9 +110,7 @@ test("distribute gives shares to the listed localities only, also without outlie
     sharesOf(
       `{ loadBalancer: { simple: ROUND_ROBIN, localityLbSetting: { distribute: [${text}] } } }`,
     );
-  expect(by('{ from: "us/*", to: { "us/a/*": 60, "eu": 0, "asia/a/1": 40 } }')).toBe(
-    "1:30 2:30 5:40",
-  );
+  expect(by('{ from: "us/*", to: { "us/a/*": 60, "asia/a/1": 40 } }')).toBe("1:30 2:30 5:40");
   expect(by('{ from: "us/a/1", to: { "eu/*": 100 } }')).toBe("4:100");
   expect(by('{ from: "eu/*", to: { "eu/*": 100 } }')).toBe(ALL);
 });

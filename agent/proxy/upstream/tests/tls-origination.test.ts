@@ -93,7 +93,7 @@ spec:
   resolution: STATIC
   ports:
     - { number: 80, name: http, protocol: HTTP, targetPort: ${port} }
-    - { number: 5000, name: tcp, protocol: TCP, targetPort: ${port} }
+    ${address.startsWith("unix:") ? "" : `- { number: 5000, name: tcp, protocol: TCP, targetPort: ${port} }`}
   endpoints: [{ address: "${address}" }]
   ${entry}
 ---

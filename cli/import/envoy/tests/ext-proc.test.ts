@@ -1,5 +1,7 @@
 // Tests the validation, the import and the compilation of external processors.
+
 import { expect, test } from "bun:test";
+import { CONNECTION_MANAGER } from "#agent/api/extensions/envoy-patches.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
 import { compileDocuments } from "#test/support/mesh/document-mesh.ts";
 import {
@@ -60,7 +62,14 @@ test("a filter that is inserted next to several alternative neighbours runs once
     pluginsOf(
       envoyFilter(
         ...names.map((name) =>
-          added({}, { listener: { filterChain: { filter: { subFilter: { name } } } } }),
+          added(
+            {},
+            {
+              listener: {
+                filterChain: { filter: { name: CONNECTION_MANAGER, subFilter: { name } } },
+              },
+            },
+          ),
         ),
       ),
     ).map(({ phase }) => phase);

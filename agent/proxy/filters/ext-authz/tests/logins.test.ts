@@ -203,7 +203,11 @@ describe("at a gateway", () => {
   test("consistent hashing reads a cookie that follows a removed token or hop-by-hop header", async () => {
     const trafficPolicy = { loadBalancer: { consistentHash: { httpCookie: { name: "id" } } } };
     const rule = resource("DestinationRule", { host: "web", trafficPolicy }, "web", "default");
-    const settings = { allow: [{}], custom: [], more: [rule] };
+    const settings = {
+      allow: [{}],
+      custom: [{ to: [{ operation: { paths: ["/other"] } }] }],
+      more: [rule],
+    };
     const mesh = new LoginMesh(signer, settings, ["web-v1", "web-v2"]);
     const apps = new Set<string | undefined>();
     for (const before of ["", "connection: keep-alive\r\n", bearer(await tokenOf("alice"))])

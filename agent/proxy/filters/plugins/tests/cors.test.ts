@@ -50,7 +50,7 @@ describe.each(["GATEWAY", "SIDECAR_OUTBOUND"])("in the context %s", (context) =>
       "networking.istio.io/v1alpha3",
       "EnvoyFilter",
       `{ configPatches: [{ applyTo: HTTP_FILTER,
-      match: { context: ${context}, listener: { filterChain: { filter: { subFilter: { name: ${name} } } } } },
+      match: { context: ${context}, listener: { filterChain: { filter: { name: envoy.filters.network.http_connection_manager, subFilter: { name: ${name} } } } } },
       patch: { operation: INSERT_${side}, value: { name: check, typed_config: {
         "@type": type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua, ${inlineCode(code)} } } } }] }`,
       "istio-system",
