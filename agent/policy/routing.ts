@@ -53,6 +53,11 @@ export interface HttpRoute {
   readonly statPrefix?: string | undefined;
   /** From a GRPCRoute: HTTP/2 clients are routed even on a port without a declared protocol. */
   readonly isGrpc?: true | undefined;
+  /**
+   * Routes with the same number come from one resource. They apply only to clients that match the
+   * source conditions of no earlier resource. Absent for the first resource.
+   */
+  readonly fallback?: number | undefined;
 }
 
 export interface HeaderOps {

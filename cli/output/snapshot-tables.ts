@@ -15,7 +15,7 @@ import type {
   HttpRoute,
   StringMatch,
 } from "#agent/policy/routing.ts";
-import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { PortView, ServicePort, Snapshot } from "#agent/policy/snapshot.ts";
 import { shortDuration, type Table } from "./output.ts";
 
 export function servicesTable({ services }: Snapshot): Table {
@@ -33,31 +33,39 @@ export function servicesTable({ services }: Snapshot): Table {
 }
 
 export function routesTable(snapshot: Snapshot): Table {
-  const within = snapshot.services.flatMap((service) =>
-    service.ports.flatMap((port) => [
-      ...(port.protocol === "tcp" ? [] : port.httpRoutes).map((route) => [
-        `${service.host}:${port.port}`,
-        route.name,
-        route.matches.map(matchText).join(" or ") || "everything",
-        actionText(route, snapshot),
-      ]),
-      ...(port.protocol === "http" ? [] : port.tcpRoutes).map((route) => [
-        `${service.host}:${port.port}`,
-        route.name,
-        "connections",
-        destinationsText(route.destinations, snapshot),
-      ]),
-      ...(port.tlsRoutes ?? []).map((route) => [
-        `${service.host}:${port.port}`,
-        route.name,
-        `sni ${route.matches.flatMap(({ serverNames }) => serverNames ?? []).join(" or ")}`,
-        destinationsText(route.destinations, snapshot),
-      ]),
-    ]),
+  const within = snapshot.services.flatMap(({ host, ports }) =>
+    ports.flatMap((port) => {
+      const common = viewRows(port, port, snapshot);
+      const own = Object.entries(port.inNamespace ?? {}).flatMap(([client, view]) => {
+        const rows = viewRows(port, view, snapshot);
+        return `${rows}` === `${common}`
+          ? []
+          : rows.map((row) => [`${host}:${port.port} from ${client}`, ...row]);
+      });
+      return [...common.map((row) => [`${host}:${port.port}`, ...row]), ...own];
+    }),
   );
   const rows = [...within, ...gatewayRows(snapshot)];
   return { columns: ["service", "route", "match", "action"], rows, empty: "no routes" };
 }
+
+const viewRows = ({ protocol }: ServicePort, view: PortView, snapshot: Snapshot): string[][] => [
+  ...(protocol === "tcp" ? [] : view.httpRoutes).map((route) => [
+    route.name,
+    route.matches.map(matchText).join(" or ") || "everything",
+    actionText(route, snapshot),
+  ]),
+  ...(protocol === "http" ? [] : view.tcpRoutes).map((route) => [
+    route.name,
+    "connections",
+    destinationsText(route.destinations, snapshot),
+  ]),
+  ...(view.tlsRoutes ?? []).map((route) => [
+    route.name,
+    `sni ${route.matches.flatMap(({ serverNames }) => serverNames ?? []).join(" or ")}`,
+    destinationsText(route.destinations, snapshot),
+  ]),
+];
 
 /** Rows for the gateway ports that this host's agent serves, by virtual host. */
 const gatewayRows = (snapshot: Snapshot): string[][] => [

@@ -109,6 +109,21 @@ export class NamespaceView {
     return this.#index.providers.find(({ hosts }) => hosts.some(matches))?.service;
   }
 
+  /** A guarded provider whose host several namespaces declare for this one, if any. */
+  get ambiguousProvider(): string | undefined {
+    const isAmbiguous = (host: string): boolean => {
+      const namespaces = this.#all("ServiceEntry")
+        .filter((entry) => hostsOf(entry).includes(host) && this.#isVisible(entry))
+        .map(({ metadata }) => metadata.namespace);
+      return new Set(namespaces).size > 1;
+    };
+    return this.#index.providers.find(({ hosts }) => hosts.some(isAmbiguous))?.service;
+  }
+
+  #isVisible(entry: ResourceDocument): boolean {
+    return isExportedTo(this.name, entry.metadata.namespace, readServiceEntry(entry).exportTo);
+  }
+
   readonly #mayServe = (host: string): boolean =>
     host.endsWith(ANY_NAMESPACE) ||
     /^[^.]+\.([^.]+)\.mesh$/.exec(host)?.[1] === this.name ||
@@ -144,7 +159,7 @@ export class NamespaceView {
       (entry) =>
         hostsOf(entry).some(
           (one) => one === meant || (!isDeclared && wildcardMatches(one, meant)),
-        ) && isExportedTo(this.name, entry.metadata.namespace, readServiceEntry(entry).exportTo),
+        ) && this.#isVisible(entry),
     );
   }
 

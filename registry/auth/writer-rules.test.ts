@@ -160,8 +160,8 @@ const CASES: readonly (readonly [Kind, string, string?])[] = [
   ["VirtualService", passed("web", "web.shop.mesh", "")],
   ["VirtualService", passed("*.example.com", "a.example.com", PRIVATE)],
   ...[
-    passed("shop.example.com", "bank.example.com", AT_GATEWAY),
-    passed("future.example.com", "other.example.com", PRIVATE),
+    passed("shop.example.com", "shop.bank.example.com", AT_GATEWAY),
+    passed("future.example.com", "future.other.example.com", PRIVATE),
   ].map((spec) => ["VirtualService", spec, "spec.tls[0].match[0].sniHosts[0]"] as const),
   ["DestinationRule", tls("web", "{mode: DISABLE}")],
   ["DestinationRule", `{host: pay.bank.mesh ${PRIVATE}}`],
@@ -570,6 +570,15 @@ describe("a writer cannot steer a provider's requests", () => {
   test("but may write beside an entry that selects none of its workloads", () => {
     for (const one of [entry("otel.example", LISTS), entry("otel.example", SELECTS, "bank/otel")])
       expect(refused(relabelled, [provider("otel.example"), one], web)).toEqual([]);
+  });
+
+  test("by a Sidecar that chooses another namespace's entry", () => {
+    const sidecar = resource("Sidecar", "{egress: [{hosts: [bank/*]}]}");
+    const given = [provider("otel.example"), entry("otel.example", LISTS, "istio-system/otel")];
+    expect(refused(sidecar, given)).toEqual([]);
+    expect(refused(sidecar, [...given, entry("otel.example", LISTS, "bank/otel")])).toEqual([
+      "spec.egress",
+    ]);
   });
 
   test("by a private DestinationRule, which would replace the admin's TLS", () => {

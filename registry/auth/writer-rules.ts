@@ -261,10 +261,13 @@ function* tlsViolations(
     yield [`${path}.mode`, "turns off mTLS to a service of another namespace"];
 }
 
-function* sidecarViolations({
-  ingress = [],
-  egress = [],
-}: SpecOfKind["Sidecar"]): Iterable<Violation> {
+function* sidecarViolations(
+  { ingress = [], egress = [] }: SpecOfKind["Sidecar"],
+  own: NamespaceView,
+): Iterable<Violation> {
+  const provider = egress.length > 0 ? own.ambiguousProvider : undefined;
+  if (provider !== undefined)
+    yield ["spec.egress", `chooses among the ServiceEntries of the provider ${provider}`];
   if (ingress.length > 0) yield ["spec.ingress", "uses ports, sockets and files of hosts"];
   for (const [i, { bind, captureMode }] of egress.entries())
     if (bind !== undefined || captureMode === "NONE")

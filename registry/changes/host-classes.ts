@@ -53,7 +53,8 @@ function viewersOf(rule: ResourceDocument): readonly string[] {
     ...hostsIn(rule).map((name) => name.split(".")[1]),
     ...parentRefs.map((parent) => parent.namespace),
   ].filter((owner): owner is string => owner !== undefined && owner !== namespace);
-  const isPlain = exportTo === undefined && owners.length === 0;
+  // A namespace prefers its own ServiceEntry to those of others.
+  const isPlain = kind !== "ServiceEntry" && exportTo === undefined && owners.length === 0;
   return isPlain ? [] : [namespace, ...owners, ...(exportTo ?? [])];
 }
 

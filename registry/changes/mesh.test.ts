@@ -255,9 +255,10 @@ test("rules for a host that their Gateway does not have are accepted with a warn
   };
   const warning = (i: number, host: string, why: string) =>
     `spec.hosts[${i}] is ${host}, which is not served by default/public: ${why}`;
-  expect(await reasons(["*.example.com"], ["a.example.com", "*", "b.example.org"])).toEqual([
-    warning(2, "b.example.org", "the hosts there are *.example.com"),
-  ]);
+  expect(
+    await reasons(["*.example.com"], ["a.example.com", "*.b.example.com", "b.example.org"]),
+  ).toEqual([warning(2, "b.example.org", "the hosts there are *.example.com")]);
+  expect(await reasons(["*.example.com"], ["*"])).toEqual([]);
   expect(await reasons(["other/*"], ["a.example.com"])).toEqual([
     warning(0, "a.example.com", "no server there is for namespace default"),
   ]);
@@ -638,8 +639,13 @@ describe("a request with a work limit", () => {
         { hosts: many(1_000, (j) => `*.x${j}.y${i}`), http: [direct] },
         `v${i}`,
       );
+    expect(await reasons(entry(30, 10))).toEqual([]);
     const rule = (i: number) => istio("DestinationRule", { host: `a${i}.example` }, `d${i}`);
-    for (const documents of [[entry(10, 10), large], many(5, wildcards), many(4_000, rule)])
+    for (const documents of [
+      [entry(10, 10), large],
+      [entry(30, 10), ...many(5, wildcards)],
+      many(4_000, rule),
+    ])
       expect(await reasons(...documents)).toEqual([TOO_MUCH_WORK.reason]);
   });
 

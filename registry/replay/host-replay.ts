@@ -3,7 +3,7 @@
 import type { RequestAttributes } from "#agent/api/messages/call-record.ts";
 import { type GatewayHttp, type GatewayPort, tlsServerFor } from "#agent/policy/gateway-ports.ts";
 import { virtualHostsOf } from "#agent/policy/lookup/gateway-hosts.ts";
-import { portOf, type ServiceAt } from "#agent/policy/lookup/service-names.ts";
+import { portOf, type ServiceAt, type ServiceScope } from "#agent/policy/lookup/service-names.ts";
 import { Tables } from "#agent/policy/lookup/tables.ts";
 import { bareHost } from "#agent/policy/match/hosts.ts";
 import { hiddenKey, type ServicePort } from "#agent/policy/snapshot.ts";
@@ -178,32 +178,39 @@ export class HostReplay {
     const client = this.#client(connection);
     if (client === undefined) return UNDECLARED;
     const isOpen = (client.outboundPolicy ?? snapshot.outboundPolicy) === "allow_any";
-    const at = this.#serviceAt(connection, request);
+    const isHidden = ({ service, port }: ServiceAt): boolean =>
+      client.hides?.includes(hiddenKey(service, port)) === true;
+    const at = this.#serviceAt(connection, request, { isHidden });
     const port = at && snapshot.services[at.service]?.ports[at.portIndex];
     if (at === undefined || port === undefined)
       return this.#withoutService(connection, request, isOpen);
-    if (!client.hides?.includes(hiddenKey(at.service, at.port)))
-      return this.#toService(port, connection, request);
+    if (!isHidden(at)) return this.#toService(port, connection, request);
     if (isOpen && snapshot.services[at.service]?.isUnseen)
       return dependsOn("the name's address outside the mesh");
     return isOpen ? clusterOutcome(snapshot, port.bare ?? port.cluster) : BLOCKED;
   }
 
-  #serviceAt(connection: KnownConnection, { authority }: KnownRequest): ServiceAt | undefined {
+  #serviceAt(
+    connection: KnownConnection,
+    { authority }: KnownRequest,
+    scope: ServiceScope,
+  ): ServiceAt | undefined {
     const { service = "", port, protocol, destination, serverName } = connection;
     const tables = this.#tables;
     const index = this.#services.get(service);
     const own =
       index === undefined ? undefined : portOf(this.snapshot, index, port, protocol === "udp");
-    if (protocol === "udp" || service.endsWith(".mesh") || (own && !service.startsWith("*")))
-      return own;
+    if (protocol === "udp" || service.endsWith(".mesh")) return own;
+    if (own !== undefined && !service.startsWith("*") && !scope.isHidden(own)) return own;
     const named =
       protocol === "http"
-        ? tables.serviceByHost(authority || service, port)
-        : tables.serviceByServerName(serverName || service, port);
+        ? tables.serviceByHost(authority || service, port, scope)
+        : tables.serviceByServerName(serverName || service, port, scope);
     if (own !== undefined || destination === undefined) return named ?? own;
     return (
-      tables.serviceAt(destination, port) ?? named ?? tables.fallbackService(destination, port)
+      tables.serviceAt(destination, port) ??
+      named ??
+      tables.fallbackService(destination, port, scope)
     );
   }
 

@@ -49,7 +49,7 @@ async function startCluster(): Promise<Cluster> {
   });
   await istiod.enableValidation();
   const log = new PushLog(`${machine.directory}/istiod.log`);
-  return { api, istiod, log, sdsPath, store: new ResourceStore(api, log) };
+  return { api, istiod, log, sdsPath, store: new ResourceStore(api, istiod, log) };
 }
 
 const idOf = (node: Node): string => `${Bun.hash(JSON.stringify(node))}.${node.namespace}`;

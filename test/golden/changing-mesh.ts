@@ -147,7 +147,7 @@ export class ChangingMesh {
       ...this.#rarely({ resolution: "DNS", endpoints: [{ address: "db.example.org" }] }),
       ...this.#rarely({ resolution: "DNS", endpoints: [{ address: this.#host() }] }),
       addresses: this.#rarely([this.#pick("10.0.0.6", "10.0.0.6", "10.0.0.4/30")], 3),
-      exportTo: this.#rarely(["."]),
+      exportTo: this.#exportTo(),
     });
   }
 
@@ -162,8 +162,12 @@ export class ChangingMesh {
       hosts: [this.#rarely("*.default.mesh", 30) ?? host],
       http: [this.#rarely(delegate) ?? { route, mirror: this.#rarely(to(this.#host())) }],
       gateways: this.#rarely(["default/edge"]),
-      exportTo: this.#rarely(["."]),
+      exportTo: this.#exportTo(),
     });
+  }
+
+  #exportTo(): string[] | undefined {
+    return this.#rarely([this.#pick(".", ".", "default", "*")], 3);
   }
 
   #rule(name: string, namespace: string): void {
@@ -175,7 +179,7 @@ export class ChangingMesh {
         { tls: { mode: this.#pick("DISABLE", "ISTIO_MUTUAL") } },
       ),
       workloadSelector: this.#rarely({ matchLabels: { app: "w1" } }, 10),
-      exportTo: this.#rarely(["."]),
+      exportTo: this.#exportTo(),
     });
   }
 

@@ -54,8 +54,8 @@ const REACHED = { port: 80, address: "10.0.0.1" };
 /** Runs the data path's lookups against the snapshot. */
 function runLookups(snapshot: Snapshot): void {
   const tables = new Tables(snapshot);
-  for (const { ports, names } of snapshot.services) {
-    for (const name of names) expect(tables.resolveName(name)).not.toBe("not_ours");
+  for (const { ports, names, isUnseen = false } of snapshot.services) {
+    for (const name of names) expect(tables.resolveName(name) === "not_ours").toBe(isUnseen);
     for (const port of ports) lookUpRoutes(tables, port);
   }
   for (const [i, { address, port, mesh }] of snapshot.endpoints.entries()) {

@@ -167,6 +167,7 @@ function large(): Stage[] {
     "test/simulation/{gossip,convergence}",
     "registry/push/tests/incremental",
     "test/differential/calls",
+    "test/differential/{precedence,validation}/*",
     "test/e2e/demo/demo",
     "test/e2e/security/port-access-fuzz",
     "test/e2e/istio/disruptions",

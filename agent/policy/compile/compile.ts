@@ -12,7 +12,7 @@ import type { CatalogEndpoint, CatalogService, MeshSettings } from "#agent/api/s
 import type { Problem } from "#agent/base/result.ts";
 import { hasNoProcess, type LocalWorkload } from "#agent/policy/local-workload.ts";
 import { canonicalAddress } from "#agent/policy/match/address-block.ts";
-import { namespaceOf } from "#agent/policy/match/exported.ts";
+import { isPublic, namespaceOf } from "#agent/policy/match/exported.ts";
 import { dnsNames, HostResolver, meshHost } from "#agent/policy/match/hosts.ts";
 import { isPublicTopLevel } from "#agent/policy/match/public-top-level.ts";
 import type { PortView, Service, ServicePort, Snapshot } from "#agent/policy/snapshot.ts";
@@ -32,13 +32,20 @@ import { Rollouts } from "./routes/rollouts.ts";
 import { Routes } from "./routes/routes.ts";
 import { AutoPassthrough } from "./services/auto-passthrough.ts";
 import { BackendTlsPolicies } from "./services/backend-tls.ts";
+import { Clients } from "./services/clients.ts";
 import { Clusters } from "./services/clusters.ts";
 import { DestinationRules } from "./services/destination-rules.ts";
 import { instancesOf, warnAboutHeadlessRoutes } from "./services/headless.ts";
 import { withMeshNamesResolved } from "./services/mesh-name-endpoints.ts";
 import { Networks } from "./services/networks.ts";
 import { PeerAuthentications } from "./services/peer-authentication.ts";
-import { collectServices, type PortSource, type ServiceSource } from "./services/services.ts";
+import {
+  collectServices,
+  type PortSource,
+  type ServiceSource,
+  visibleSource,
+  withUndeclared,
+} from "./services/services.ts";
 import { markHidden, SidecarScopes } from "./services/sidecar-scope.ts";
 import { keepaliveOf } from "./services/traffic-policy.ts";
 import { withNamesBelow } from "./services/wildcard-hosts.ts";
@@ -80,8 +87,12 @@ export interface Compiled {
 export function compileWorkloadsOf(input: CompileInput) {
   const problems = new ProblemList();
   const sources = sortSources(input.resources, problems);
-  const namespaces = clientNamespaces(input.host.name, sources);
-  const services = collectServices(input, sources, problems, namespaces);
+  const services = collectServices(
+    input,
+    sources,
+    problems,
+    groupClients(input, sources, problems),
+  );
   const { rootNamespace } = input.mesh;
   const hosts = new HostResolver(services);
   const workloads = compileWorkloads({
@@ -175,8 +186,8 @@ type Routing = ReturnType<typeof compileRouting>;
 function resolveModel(input: CompileInput, work: WorkMeter | undefined) {
   const problems = new ProblemList(work);
   const sources = sortSources(input.resources, problems);
-  const namespaces = clientNamespaces(input.host.name, sources);
-  const declared = collectServices(input, sources, problems, namespaces);
+  const clients = groupClients(input, sources, problems);
+  const declared = collectServices(input, sources, problems, clients);
   const services = withNamesBelow(withMeshNamesResolved(declared, problems), sources);
   const hosts = new HostResolver(services);
   const { rootNamespace } = input.mesh;
@@ -186,20 +197,14 @@ function resolveModel(input: CompileInput, work: WorkMeter | undefined) {
     problems,
   );
   const host = canonicalHost(input.host);
-  return { host, problems, sources, namespaces, services, hosts, peerAuthentications };
+  return { host, problems, sources, clients, services, hosts, peerAuthentications };
 }
 
 /** The clusters and routes, which clients and gateways share. Both add clusters on demand. */
 function compileRouting(input: CompileInput, model: Model) {
-  const { sources, services, hosts, peerAuthentications, problems } = model;
+  const { sources, services, hosts, clients, peerAuthentications, problems } = model;
   const { rootNamespace, trustDomain } = input.mesh;
-  const rules = new DestinationRules(
-    sources.DestinationRule,
-    hosts,
-    rootNamespace,
-    localWorkloads(input.host.name, sources),
-    problems,
-  );
+  const rules = new DestinationRules(sources.DestinationRule, { ...model, rootNamespace });
   const ownNetwork = networksOfHosts(input.resources, (title, reason) =>
     problems.warn(title, `metadata.labels["${NETWORK}"]`, reason),
   ).get(input.host.name);
@@ -234,6 +239,7 @@ function compileRouting(input: CompileInput, model: Model) {
   const connectionRoutes = new ConnectionRoutes(sources, { ...known, sources, grants });
   const routes = new Routes(sources.VirtualService, {
     ...known,
+    clients,
     httpRoutes,
     connectionRoutes,
     rollouts,
@@ -243,21 +249,20 @@ function compileRouting(input: CompileInput, model: Model) {
 
 /** The services as this host's clients see them. */
 function compileOutbound(model: Model, { rules, routes, clusters }: Routing): Service[] {
-  const { host, sources, services, namespaces, problems } = model;
-  const selected = localWorkloads(host.name, sources)
-    .map((workload) => rules.clientOf(workload))
-    .filter((client) => client !== namespaceOf(client));
-  const overriding = [
-    ...namespaces.filter(
-      (namespace) =>
-        rules.overridesFor(namespace, services) ||
-        routes.differFor(namespace, COMMON_NAMESPACE) ||
-        services.some(({ others }) => others?.has(namespace)),
+  const { services, clients, problems } = model;
+  const limited = services.filter(({ exportTo, others }) => others || !isPublic(exportTo));
+  const overriding = new Set(
+    clients.keys.filter(
+      (client) =>
+        client !== namespaceOf(client) ||
+        rules.overridesFor(client, services) ||
+        limited.some(
+          (service) => visibleSource(service, client) !== visibleSource(service, COMMON_NAMESPACE),
+        ),
     ),
-    ...selected,
-  ];
-  const compiledServices = compileServices(services, namespaces, (service, port) =>
-    portViews({ service, port, overriding, routes, clusters }),
+  );
+  const compiledServices = compileServices(services, clients.namespaces, (service, port) =>
+    portViews({ service, port, clients: clients.keys, overriding, routes, clusters }),
   );
   warnAboutHeadlessRoutes(compiledServices, problems);
   return compiledServices;
@@ -281,9 +286,9 @@ function compileInbound(input: CompileInput, model: Model, routing: Routing) {
 
 /** Applies the Sidecar and Telemetry resources to the host and its workloads. */
 function applyScopes(input: CompileInput, model: Model, workloads: readonly LocalWorkload[]) {
-  const { host, sources, services, hosts, peerAuthentications, problems } = model;
+  const { host, sources, services, hosts, clients, peerAuthentications, problems } = model;
   const { rootNamespace } = input.mesh;
-  const scopes = new SidecarScopes(sources.Sidecar, services, hosts, rootNamespace, problems);
+  const scopes = new SidecarScopes(sources.Sidecar, services, clients, problems);
   const hostScope = scopes.of({ namespace: COMMON_NAMESPACE, labels: {} });
   const telemetries = new Telemetries(sources, { services, hosts, rootNamespace }, problems);
   const scopedWorkloads = workloads.map((workload) => ({
@@ -293,8 +298,8 @@ function applyScopes(input: CompileInput, model: Model, workloads: readonly Loca
     ...(isDrainedBy(input.drained, `${workload.namespace}/${workload.name}`)
       ? { isDrained: true as const }
       : {}),
-    ...listenersOf(workload, scopes, problems),
-    ports: withIngress(workload, scopes.sidecarOf(workload), {
+    ...listenersOf(workload, scopes, model),
+    ports: withIngress(workload, clients.sidecarOf(workload), {
       mtlsOf: (port) =>
         mtlsOf(peerAuthentications.resolve(workload.namespace, workload.labels, port)),
       appAddress: host.addresses[0] ?? "127.0.0.1",
@@ -312,13 +317,13 @@ function applyScopes(input: CompileInput, model: Model, workloads: readonly Loca
 function listenersOf(
   workload: LocalWorkload,
   scopes: SidecarScopes,
-  problems: ProblemList,
+  { clients, problems }: Model,
 ): Pick<LocalWorkload, "listeners"> {
   const listeners = scopes.listenersOf(workload);
   if (listeners.length === 0) return {};
   if (!hasNoProcess(workload.selector)) return { listeners };
   problems.warn(
-    scopes.sidecarOf(workload)?.title ?? "",
+    clients.sidecarOf(workload)?.title ?? "",
     "spec.egress",
     `has local ports that ${workload.namespace}/${workload.name} cannot use: its Workload names no user, group or slice`,
   );
@@ -330,8 +335,13 @@ const canonicalHost = ({ name, addresses }: CompileInput["host"]): CompileInput[
   addresses: addresses.map((text) => canonicalAddress(text) ?? text),
 });
 
-const clientNamespaces = (host: string, sources: Sources): readonly string[] =>
-  [...new Set(localWorkloads(host, sources).map(({ namespace }) => namespace))].sort();
+const groupClients = (input: CompileInput, sources: Sources, problems: ProblemList): Clients =>
+  new Clients(localWorkloads(input.host.name, sources), {
+    sources,
+    rootNamespace: input.mesh.rootNamespace,
+    createResolver: () => new HostResolver(withUndeclared(input.services, sources)),
+    problems,
+  });
 
 function warnAboutPublicNames(services: readonly ServiceSource[], problems: ProblemList): void {
   for (const { host, name, namespace, isForeign } of services)
@@ -372,7 +382,7 @@ function compileExports({
   exportTo = [],
   others,
 }: ServiceSource): Pick<Service, "exportedTo"> {
-  if (exportTo.length === 0 || exportTo.includes("*")) return {};
+  if (isPublic(exportTo)) return {};
   const named = exportTo.map((to) => (to === "." ? namespace : to));
   return { exportedTo: [...named, ...(others?.keys() ?? [])] };
 }
@@ -400,25 +410,31 @@ const compilePort = (
 const NO_VIEW: PortView = { httpRoutes: [], tcpRoutes: [], cluster: -1 };
 
 /**
- * A namespace gets its own view only if its DestinationRules change a cluster that the port's
- * routes use, or if it sees different VirtualServices or routes.
+ * A client gets its own view only if its ServiceEntries or DestinationRules change a cluster that
+ * the port's routes use, or if it sees different VirtualServices or routes.
  */
 function portViews(args: {
   readonly service: number;
   readonly port: PortSource;
-  readonly overriding: readonly string[];
+  readonly clients: readonly string[];
+  /** The clients whose clusters may differ from the common ones. */
+  readonly overriding: ReadonlySet<string>;
   readonly routes: Routes;
   readonly clusters: Clusters;
 }): Views {
   const { service, port, routes, clusters } = args;
   const common = routes.compilePort(service, port, COMMON_NAMESPACE) ?? NO_VIEW;
   const own: [string, PortView][] = [];
-  for (const namespace of args.overriding) {
-    const before = clusters.ownViews;
-    const view = routes.compilePort(service, port, namespace);
-    const differs =
-      clusters.ownViews > before || routes.differFor(namespace, COMMON_NAMESPACE, service);
-    if (view !== undefined && differs) own.push([namespace, view]);
+  const ownLookups = (): number => clusters.ownViews + routes.limitedDestinations;
+  for (const client of args.clients) {
+    const needsView =
+      routes.differFor(client, COMMON_NAMESPACE, service, port.port) ||
+      // A workload without a view would get its namespace's.
+      own.some(([key]) => key === namespaceOf(client));
+    if (!needsView && !args.overriding.has(client)) continue;
+    const before = ownLookups();
+    const view = routes.compilePort(service, port, client);
+    if (view !== undefined && (needsView || ownLookups() > before)) own.push([client, view]);
   }
   return { common, own };
 }

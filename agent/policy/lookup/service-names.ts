@@ -13,6 +13,11 @@ export interface ServiceAt {
   readonly port: number;
 }
 
+/** A client. With one, a lookup skips hidden services, so that they shadow no visible service. */
+export interface ServiceScope {
+  isHidden(at: ServiceAt): boolean;
+}
+
 /** A service that is matched by address block, or by port alone. */
 interface FallbackService {
   readonly service: number;
@@ -39,13 +44,13 @@ export class ServiceNames {
    * For an unowned address, finds a service whose blocks contain it, or else a catch-all service
    * for that port.
    */
-  fallbackFor(address: string, port: number): ServiceAt | undefined {
+  fallbackFor(address: string, port: number, scope?: ServiceScope): ServiceAt | undefined {
     this.#fallbacks ??= this.#findFallbacks();
     let found: ServiceAt | undefined;
     for (const { service, blocks } of this.#fallbacks) {
       if (blocks?.has(address) === false) continue;
       const at = portOf(this.#snapshot, service, port, false);
-      if (at === undefined) continue;
+      if (at === undefined || scope?.isHidden(at)) continue;
       if (blocks !== undefined) return at;
       if (this.#portAt(at)?.takesAll === true) found ??= at;
     }
@@ -63,22 +68,20 @@ export class ServiceNames {
    * Looks up Host or :authority, with or without a port: the exact name first, then the longest
    * wildcard. `port` is the original destination port.
    */
-  byHost(authority: string, port: number): ServiceAt | undefined {
-    const host = hostOf(authority);
-    return this.#names(host).find(host, (service) => this.#plainNamed(service, port));
-  }
-
-  #plainNamed(service: number, port: number): ServiceAt | undefined {
-    const at = portOf(this.#snapshot, service, port, false);
-    // This port carries TLS, so a plaintext request with that Host is not for it.
-    return at !== undefined && this.#isTls(at) ? undefined : at;
+  byHost(authority: string, port: number, scope?: ServiceScope): ServiceAt | undefined {
+    return this.#byName(hostOf(authority), port, false, scope);
   }
 
   /** Looks up a lower-case SNI: the exact name first, then the longest wildcard. */
-  byServerName(serverName: string, port: number): ServiceAt | undefined {
-    return this.#names(serverName).find(serverName, (service) => {
+  byServerName(serverName: string, port: number, scope?: ServiceScope): ServiceAt | undefined {
+    return this.#byName(serverName, port, true, scope);
+  }
+
+  /** A plaintext request is not for a port that carries TLS, whatever its Host is. */
+  #byName(name: string, port: number, isTls: boolean, scope?: ServiceScope): ServiceAt | undefined {
+    return this.#names(name).find(name, (service) => {
       const at = portOf(this.#snapshot, service, port, false);
-      return at !== undefined && this.#isTls(at) ? at : undefined;
+      return at && this.#isTls(at) === isTls && !scope?.isHidden(at) ? at : undefined;
     });
   }
 

@@ -16,7 +16,7 @@ import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { HttpRoute, TcpRoute } from "#agent/policy/routing.ts";
 import type { PortView, Service, ServicePort, Snapshot } from "#agent/policy/snapshot.ts";
 import { ContainerNetworks } from "./container-networks.ts";
-import { portOf, type ServiceAt, ServiceNames } from "./service-names.ts";
+import { portOf, type ServiceAt, ServiceNames, type ServiceScope } from "./service-names.ts";
 import { labelOf, OpenedSnapshot, PART_KEYS } from "./snapshot-parts.ts";
 
 /** A local workload's port. */
@@ -198,14 +198,28 @@ export class Tables {
   }
 
   /** See ServiceNames. */
-  fallbackService(address: string, port: number): ServiceAt | undefined {
-    return this.#named.fallbackFor(address, port);
+  fallbackService(address: string, port: number, scope?: ServiceScope): ServiceAt | undefined {
+    return this.#named.fallbackFor(address, port, scope);
   }
-  serviceByHost(authority: string, port: number): ServiceAt | undefined {
-    return this.#named.byHost(authority, port);
+  serviceByHost(authority: string, port: number, scope?: ServiceScope): ServiceAt | undefined {
+    return this.#named.byHost(authority, port, scope);
   }
-  serviceByServerName(serverName: string, port: number): ServiceAt | undefined {
-    return this.#named.byServerName(serverName, port);
+  serviceByServerName(
+    serverName: string,
+    port: number,
+    scope?: ServiceScope,
+  ): ServiceAt | undefined {
+    return this.#named.byServerName(serverName, port, scope);
+  }
+  /** A ServiceEntry for one name leaves its other ports and other clients to a wildcard that covers it. */
+  wildcardAbove(
+    service: Service | undefined,
+    port: number,
+    scope?: ServiceScope,
+  ): ServiceAt | undefined {
+    if (service?.undeclaredPorts !== "host") return undefined;
+    const { host } = service;
+    return this.serviceByHost(host, port, scope) ?? this.serviceByServerName(host, port, scope);
   }
   resolveName(name: string): Service | "not_ours" {
     return this.#named.resolve(name);
@@ -261,7 +275,7 @@ export class Tables {
 
   /**
    * Returns the routes of a service port that can apply to this workload, in order. If none of a
-   * VirtualService's routes applies, the default route does, as in Istio.
+   * VirtualService's routes applies, those of the next one do, or else the default route, as in Istio.
    */
   httpRoutesFor(workload: number | undefined, port: ServicePort): readonly HttpRoute[] {
     if (port.inNamespace === undefined && port.httpRoutes[0]?.matches.length === 0)
@@ -271,7 +285,8 @@ export class Tables {
     if (routes === undefined) {
       const client = this.#client(workload);
       const view = viewFor(port, client);
-      routes = view.httpRoutes.filter((route) => canApply(route.matches, client));
+      const applying = view.httpRoutes.filter((route) => canApply(route.matches, client));
+      routes = applying.filter(({ fallback }) => fallback === applying[0]?.fallback);
       if (routes.length === 0 && port.protocol !== "tcp" && port.protocol !== "udp")
         routes = [defaultHttpRoute(view.cluster)];
       cache.set(port, routes);

@@ -34,25 +34,18 @@ export function resolveDestination(
   const listener = client?.listenerAt({ address, port });
   if (listener !== undefined) return atListener(view, listener);
   const at = tables.serviceAt(address, port);
-  if (at !== undefined) return serviceInScope(view, at, client);
+  if (at !== undefined) {
+    const hidden = client?.isHidden(at) ? view.snapshot.services[at.service] : undefined;
+    return serviceInScope(view, tables.wildcardAbove(hidden, port, client) ?? at, client);
+  }
   const endpoint = tables.endpointAt(address, port) ?? ownEndpointAt(view, { address, port });
   if (endpoint !== undefined && client !== undefined && isOutOfScope(client, { address, port }))
     return { is: "unknown" };
   if (endpoint !== undefined) return { is: "endpoint", endpoint };
   const around = isVirtual(address)
-    ? wildcardAbove(view, { address, port })
-    : tables.fallbackService(address, port);
+    ? tables.wildcardAbove(tables.passingServiceAt(address), port, client)
+    : tables.fallbackService(address, port, client);
   return around === undefined ? { is: "unknown" } : serviceInScope(view, around, client);
-}
-
-/** A ServiceEntry for one name leaves the name's other ports to the wildcard that covers it. */
-function wildcardAbove(
-  { tables }: MeshView,
-  { address, port }: OriginalDestination,
-): ServiceAt | undefined {
-  const { host, undeclaredPorts } = tables.passingServiceAt(address) ?? {};
-  if (host === undefined || undeclaredPorts !== "host") return undefined;
-  return tables.serviceByHost(host, port) ?? tables.serviceByServerName(host, port);
 }
 
 export type ResolvedService = Extract<ResolvedDestination, { readonly is: "service" }>;

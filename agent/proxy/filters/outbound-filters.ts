@@ -2,6 +2,7 @@
 
 import type { OriginalDestination } from "#agent/base/net/net.ts";
 import { routeHttp } from "#agent/policy/lookup/match-route.ts";
+import type { ServiceScope } from "#agent/policy/lookup/service-names.ts";
 import type { RequestView } from "#agent/policy/request-view.ts";
 import type { HttpRoute } from "#agent/policy/routing.ts";
 import type { Service } from "#agent/policy/snapshot.ts";
@@ -84,17 +85,16 @@ export class OutboundFilters extends FilterManager<OutboundRequest> implements O
       return refineWildcard(this.client.mesh, destination, "serviceByHost", authority);
     return destination.is === "endpoint"
       ? destination
-      : (this.#namedService(authority) ?? destination);
+      : (this.#visibleService(authority) ?? this.#namedService(authority) ?? destination);
   }
 
   #visibleService(authority: string): ResolvedService | undefined {
-    const at = this.client.mesh.tables.serviceByHost(authority, this.original.port);
-    return at && !this.client.isHidden(at) ? this.#namedService(authority) : undefined;
+    return this.#namedService(authority, this.client);
   }
 
-  #namedService(authority: string): ResolvedService | undefined {
+  #namedService(authority: string, scope?: ServiceScope): ResolvedService | undefined {
     const { tables, snapshot } = this.client.mesh;
-    const at = tables.serviceByHost(authority, this.original.port);
+    const at = tables.serviceByHost(authority, this.original.port, scope);
     const service = at && snapshot.services[at.service];
     const port = at && service?.ports[at.portIndex];
     return service && port && { is: "service", service, port };

@@ -119,8 +119,10 @@ export function isTunnelAllowed(
   { client, original, wasUnknown }: OutboundTunnelFacts,
   { authority }: RequestView,
 ): boolean {
-  const named = view.tables.serviceByHost(authority, original.port);
   const current = view.clientOf(client);
+  const named =
+    view.tables.serviceByHost(authority, original.port, current) ??
+    view.tables.serviceByHost(authority, original.port);
   const mayBeRerouted = view.snapshot.workloads[current.workload ?? -1]?.plugins !== undefined;
   if (
     mayBeRerouted &&

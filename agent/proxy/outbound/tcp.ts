@@ -435,7 +435,8 @@ class OutboundTcp implements RelayHooks {
     const named =
       serverName === undefined
         ? undefined
-        : client.mesh.tables.serviceByServerName(serverName, port);
+        : (client.mesh.tables.serviceByServerName(serverName, port, client) ??
+          client.mesh.tables.serviceByServerName(serverName, port));
     return !isNowBlocked(client, this.#original, named, this.#tcpPlan.route === PASSTHROUGH);
   }
   get preamble(): PreambleBytes | undefined {

@@ -70,8 +70,7 @@ function resolveWithSni(
   if (destination.is === "service")
     return refineWildcard(view, destination, "serviceByServerName", serverName);
   if (destination.is !== "unknown") return destination;
-  const at = view.tables.serviceByServerName(serverName, original.port);
-  if (at !== undefined && client.isHidden(at)) return destination;
+  const at = view.tables.serviceByServerName(serverName, original.port, client);
   const service = at && view.snapshot.services[at.service];
   const port = at && service?.ports[at.portIndex];
   return service === undefined || port === undefined

@@ -94,7 +94,7 @@ function attachmentsOf(facts: MeshIndex): Attachments {
     for (const one of [{ title }, ...(spec.sets ?? [])]) foreign.set(one.title, controllerName);
   }
   const catalog = { services: [...facts.services.values()], endpoints: new Map() };
-  const services = collectServices(catalog, sources, rejections, []);
+  const services = collectServices(catalog, sources, rejections);
   const grants = new ReferenceGrants(sources.ReferenceGrant);
   const hosts = new HostResolver(services);
   const routes = new RouteStatuses({ sources, services, hosts, grants, foreign });

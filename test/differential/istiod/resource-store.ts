@@ -1,12 +1,15 @@
 // Replaces Istio's resources in a cluster. The API server and istiod's webhook validate each one in
 // a dry run. The store then writes it to etcd, because the API server would overwrite its age.
 import { timestampAt } from "#test/differential/documents.ts";
+import { until } from "#test/differential/envoy.ts";
 import type { Json } from "#test/differential/envoy-config.ts";
 import type { ApiServer, KubeObject } from "#test/support/istio/api-server.ts";
+import type { Istiod } from "#test/support/istio/istiod.ts";
 import type { PushLog } from "./push-log.ts";
 
 export class ResourceStore {
   readonly #api: ApiServer;
+  readonly #istiod: Istiod;
   readonly #log: PushLog;
   readonly #namespaces = new Set<string>();
   /** By etcd's key. */
@@ -15,7 +18,8 @@ export class ResourceStore {
   readonly #markers = new Map<string, string>();
   #markerCount = 0;
 
-  constructor(api: ApiServer, log: PushLog) {
+  constructor(api: ApiServer, istiod: Istiod, log: PushLog) {
+    this.#istiod = istiod;
     this.#api = api;
     this.#log = log;
   }
@@ -73,10 +77,23 @@ export class ResourceStore {
       this.#markers.set(kind, key);
       if (previous !== undefined) await this.#write(previous, undefined);
       await this.#write(key, marker);
+      if (kind === "WorkloadEntry") return this.#untilSelected(apiVersion, name);
       for (const reason of kind === "ServiceEntry" ? ["service", "endpoint"] : ["config"])
         await this.#log.untilTriggered(name, reason);
     };
     await Promise.all([...kinds].map(mark));
+  }
+
+  /** istiod reports a WorkloadEntry only as an endpoint of a service. */
+  async #untilSelected(apiVersion: string, name: string): Promise<void> {
+    const metadata = { name: "selecting", namespace: "markers" };
+    const { endpoints: _, ...service } = markerSpec("ServiceEntry", "selecting.test");
+    const spec = { ...service, workloadSelector: { labels: { is: "marker" } } };
+    const entry = { apiVersion, kind: "ServiceEntry", metadata, spec };
+    await this.#write(await this.#keyOf(entry), entry);
+    await until(`istiod has the endpoint ${name}`, async () =>
+      (await (await this.#istiod.fetch("/debug/endpointShardz")).text()).includes(name),
+    );
   }
 
   async #keyOf(object: KubeObject): Promise<string> {
@@ -106,6 +123,7 @@ function markerSpec(kind: string, host: string): Json {
       ports: [{ number: 1, name: "tcp" }],
       endpoints: [{ address: "127.0.0.1" }],
     },
+    WorkloadEntry: { address: "127.0.0.1", labels: { is: "marker", host } },
     TrafficExtension: { lua: { inlineCode: "--" } },
   };
   return specs[kind] ?? {};

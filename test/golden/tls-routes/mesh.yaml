@@ -57,7 +57,7 @@ spec:
       route:
         - { destination: { host: vault, subset: v1 }, weight: 90 }
         - { destination: { host: vault, subset: v2 }, weight: 10 }
-    - match: [{ sniHosts: [other.example], destinationSubnets: [240.240.0.0/16] }]
+    - match: [{ sniHosts: [vault.other.example], destinationSubnets: [240.240.0.0/16] }]
       route: [{ destination: { host: vault, subset: v3 } }]
   tcp:
     - route: [{ destination: { host: vault, subset: v2 } }]

@@ -23,7 +23,7 @@ import type { Routes } from "#agent/policy/compile/routes/routes.ts";
 import { qualifiedGateway } from "#agent/policy/compile/routes/routes.ts";
 import { HostDrafts } from "#agent/policy/compile/routes/virtual-hosts.ts";
 import type { AutoPassthrough } from "#agent/policy/compile/services/auto-passthrough.ts";
-import type { DestinationRules } from "#agent/policy/compile/services/destination-rules.ts";
+import type { Clients } from "#agent/policy/compile/services/clients.ts";
 import type {
   GatewayHttp,
   GatewayTcp,
@@ -49,7 +49,7 @@ export interface GatewaysDeps {
   readonly rollouts: Rollouts;
   readonly connectionRoutes: ConnectionRoutes;
   readonly grants: ReferenceGrants;
-  readonly rules: Pick<DestinationRules, "clientOf">;
+  readonly clients: Pick<Clients, "keyOf">;
   readonly neighbours: AutoPassthrough;
 }
 
@@ -98,11 +98,11 @@ function addHttpRoutes(
   hosts: HostDrafts,
   servers: readonly Server[],
   workload: LocalWorkload,
-  { httpRoutes, rules }: GatewaysDeps,
+  { httpRoutes, clients }: GatewaysDeps,
 ): void {
   const listeners = servers.flatMap(({ listener = [] }) => listener);
   const port = servers[0]?.spec.port.number ?? 0;
-  httpRoutes.addTo(hosts, listeners, { port, clientNamespace: rules.clientOf(workload) });
+  httpRoutes.addTo(hosts, listeners, { port, clientNamespace: clients.keyOf(workload) });
 }
 
 export function tcpOf(
@@ -121,10 +121,10 @@ export function tcpOf(
 const attachedTo = (
   servers: readonly Server[],
   workload: LocalWorkload,
-  { connectionRoutes, rules }: GatewaysDeps,
+  { connectionRoutes, clients }: GatewaysDeps,
 ) =>
   servers.flatMap(({ listener }) =>
-    listener === undefined ? [] : connectionRoutes.at(listener, rules.clientOf(workload)),
+    listener === undefined ? [] : connectionRoutes.at(listener, clients.keyOf(workload)),
   );
 
 export const isForExternalClients = ({ spec }: Server): boolean =>
@@ -265,10 +265,10 @@ const qualifiedName = ({ namespace, name }: Server["gateway"]): string => `${nam
 const routeContextOf = (
   { gateway, spec }: Server,
   workload: LocalWorkload,
-  { rules }: Pick<GatewaysDeps, "rules">,
+  { clients }: Pick<GatewaysDeps, "clients">,
 ) => ({
   port: { port: spec.port.number },
-  clientNamespace: rules.clientOf(workload),
+  clientNamespace: clients.keyOf(workload),
   gateway: { name: qualifiedName(gateway), client: workload },
 });
 

@@ -20,7 +20,7 @@ export function compileUdpGateways(deps: GatewaysDeps): GatewayDatagrams[] {
         deps.problems.warn(owner.title, `spec.listeners[${at}].port`, reason);
         continue;
       }
-      const own = deps.connectionRoutes.datagramsAt(listener, deps.rules.clientOf(workload));
+      const own = deps.connectionRoutes.datagramsAt(listener, deps.clients.keyOf(workload));
       const declared = {
         resource: listener.owner.title,
         protocol: "UDP",

@@ -5,8 +5,7 @@ import type { ReferenceGrants, Referrer } from "#agent/policy/compile/inputs/ref
 import type { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
 import type { GatewayClient } from "#agent/policy/compile/services/backend-tls.ts";
 import type { Clusters } from "#agent/policy/compile/services/clusters.ts";
-import { type ServiceSource, sourceFor } from "#agent/policy/compile/services/services.ts";
-import { isExportedTo } from "#agent/policy/match/exported.ts";
+import { type ServiceSource, visibleSource } from "#agent/policy/compile/services/services.ts";
 import type { HostResolver } from "#agent/policy/match/hosts.ts";
 
 /** The client that calls a backend. */
@@ -129,6 +128,5 @@ function missingPortText(
 
 /** Also true for a missing service, whose absence is then reported instead of a missing grant. */
 function isVisibleTo(client: string, common: ServiceSource | undefined): boolean {
-  const service = common && sourceFor(common, client);
-  return service === undefined || isExportedTo(client, service.namespace, service.exportTo);
+  return common === undefined || visibleSource(common, client) !== undefined;
 }

@@ -9,15 +9,16 @@ import type {
   TlsRouteSpec,
 } from "#agent/api/networking/virtual-service.ts";
 import { milliseconds } from "#agent/api/schema/duration.ts";
-import type { WholeVirtualService } from "#agent/policy/compile/inputs/delegates.ts";
-import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
-import { COMPARISON_WORK } from "#agent/policy/compile/inputs/work-meter.ts";
 import type { Clusters } from "#agent/policy/compile/services/clusters.ts";
 import type { PortSource, ServiceSource } from "#agent/policy/compile/services/services.ts";
-import { canonicalHost } from "#agent/policy/compile/services/services.ts";
+import {
+  canonicalHost,
+  sourceFor,
+  visibleSource,
+} from "#agent/policy/compile/services/services.ts";
 import { defaultHttpRoute, defaultTcpRoute } from "#agent/policy/default-route.ts";
-import { isExportedTo } from "#agent/policy/match/exported.ts";
-import { type HostResolver, wildcardMatches } from "#agent/policy/match/hosts.ts";
+import { isPublic } from "#agent/policy/match/exported.ts";
+import { wildcardMatches } from "#agent/policy/match/hosts.ts";
 import type { Labels } from "#agent/policy/match/labels.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type {
@@ -44,15 +45,11 @@ import {
   compileRewrite,
   reachable,
 } from "./route-fields.ts";
+import { type PrecedenceDeps, RoutePrecedence, type VirtualService } from "./route-precedence.ts";
 
-type VirtualService = Rule<WholeVirtualService>;
-
-interface RoutesDeps {
-  readonly services: readonly ServiceSource[];
-  readonly hosts: HostResolver;
+interface RoutesDeps extends PrecedenceDeps {
   readonly clusters: Clusters;
   readonly rollouts: Rollouts;
-  readonly problems: ProblemList;
   readonly httpRoutes: HttpRoutes;
   readonly connectionRoutes: ConnectionRoutes;
 }
@@ -61,6 +58,8 @@ interface RoutesDeps {
 interface RouteContext {
   readonly port: Pick<PortSource, "port">;
   readonly clientNamespace: string;
+  /** The service that the client dialled. Absent at a gateway. */
+  readonly dialled?: ServiceSource;
   /** Absent for clients in the mesh. */
   readonly gateway?: ServingGateway;
 }
@@ -88,28 +87,19 @@ const boundTo = ({ spec, namespace }: VirtualService, gateway: string): boolean 
     ? gateway === MESH
     : spec.gateways.some((one) => qualifiedGateway(one, namespace) === gateway);
 
-const isVisible = ({ spec, namespace }: VirtualService, client: string): boolean =>
-  isExportedTo(client, namespace, spec.exportTo);
-/** True if the first rule is visible wherever the other is. */
-const shadows = ({ spec, namespace }: VirtualService, other: VirtualService): boolean =>
-  spec.exportTo === undefined ||
-  spec.exportTo.includes("*") ||
-  (namespace === other.namespace && `${spec.exportTo}` === `${other.spec.exportTo}`);
-
 export class Routes {
-  readonly #exact = new Map<string, VirtualService[]>();
-  /** Longest pattern first, so that the most specific host wins. */
-  readonly #wildcards: { readonly pattern: string; readonly rules: VirtualService[] }[] = [];
+  /** Number of destinations so far that only `exportTo` made reachable for their client. */
+  limitedDestinations = 0;
   readonly #deps: RoutesDeps;
-  readonly #rules: readonly VirtualService[];
+  readonly #precedence: RoutePrecedence;
 
-  /** `rules` must be in order of precedence. */
+  /** `rules` must have the oldest first. */
   constructor(rules: readonly VirtualService[], deps: RoutesDeps) {
     this.#deps = deps;
-    this.#rules = rules;
-    for (const rule of rules)
-      if (boundTo(rule, MESH)) for (const i of rule.spec.hosts.keys()) this.#add(rule, i);
-    this.#wildcards.sort((a, b) => b.pattern.length - a.pattern.length);
+    this.#precedence = new RoutePrecedence(
+      rules.filter((rule) => boundTo(rule, MESH)),
+      deps,
+    );
   }
 
   /** Returns undefined only if the port does not belong to the service. */
@@ -121,120 +111,63 @@ export class Routes {
       subset: undefined,
       clientNamespace,
     });
-    const source = this.#deps.services[service];
-    if (cluster === undefined || source === undefined) return undefined;
+    const dialled = this.#deps.services[service];
+    if (cluster === undefined || dialled === undefined) return undefined;
     // VirtualServices do not apply to datagrams, as in Istio.
     if (port.protocol === "udp") return { httpRoutes: [], tcpRoutes: [], cluster };
-    const rules = this.#rulesFor(source.host, clientNamespace);
-    const context = { port, clientNamespace };
+    const rules = this.#precedence.choose(dialled, port.port, clientNamespace);
+    const source = sourceFor(dialled, clientNamespace);
+    const context = { port, clientNamespace, dialled };
     const { connectionRoutes } = this.#deps;
     const connections = connectionRoutes.ofService(service, source, port, clientNamespace);
     const attached = () => this.#deps.httpRoutes.ofService(service, source, port, clientNamespace);
     const httpRoutes =
       port.protocol === "tcp"
         ? []
-        : (this.#httpRoutes(rules, context) ?? attached() ?? [defaultHttpRoute(cluster)]);
+        : (this.#httpRoutes(rules.http, context, attached) ?? [defaultHttpRoute(cluster)]);
+    const forTcp = port.isTls ? [] : rules.connections;
     return {
       httpRoutes: this.#deps.rollouts.splitRoutes(httpRoutes, { clientNamespace }),
-      tcpRoutes: this.#tcpRoutes(rules, context, cluster, connections.tcp),
-      ...(port.isTls === true ? this.#tlsRoutes(rules, context, connections.tls) : {}),
+      tcpRoutes: this.#tcpRoutes(forTcp, context, cluster, connections.tcp),
+      ...(port.isTls === true ? this.#tlsRoutes(rules.connections, context, connections.tls) : {}),
       cluster,
     };
   }
 
-  #add(rule: VirtualService, at: number): void {
-    const { hosts, problems } = this.#deps;
-    const host = hosts.resolve(rule.spec.hosts[at] ?? "", rule.namespace);
-    if (host.startsWith("*")) {
-      problems.work?.spend(this.#wildcards.length * COMPARISON_WORK);
-      const known = this.#wildcards.find(({ pattern }) => pattern === host);
-      if (known === undefined) this.#wildcards.push({ pattern: host, rules: [rule] });
-      else known.rules.push(rule);
-      return;
-    }
-    this.#warnIfUnused(rule, host, `spec.hosts[${at}]`);
-    const known = this.#exact.get(host);
-    const first = known?.find((one) => one.spec.http !== undefined && shadows(one, rule));
-    if (first !== undefined && first !== rule && rule.spec.http !== undefined)
-      problems.warn(
-        rule.title,
-        `spec.hosts[${at}]`,
-        `is already routed by the http rules of ${first.title}, which is older, or first by name; these rules apply only to ports that it omits`,
-      );
-    if (known === undefined) this.#exact.set(host, [rule]);
-    else if (!known.includes(rule)) known.push(rule);
-  }
-
-  /** Warns about a rule that matches no traffic at all, which is most likely a mistake. */
-  #warnIfUnused({ title, namespace, spec }: VirtualService, host: string, path: string): void {
-    const { hosts, services, problems } = this.#deps;
-    const found = hosts.find(host, namespace);
-    if (found === undefined) {
-      problems.work?.spend(services.length * COMPARISON_WORK);
-      const wider = services.find((one) => wildcardMatches(one.host, host));
-      const reason =
-        wider === undefined
-          ? "and there is no such service: the rules are unused"
-          : `which is part of ${wider.host}, and connections to its ports carry no host name: write a ServiceEntry for ${host} with \`addresses\`, or the rules never apply`;
-      problems.warn(title, path, `means ${host}, ${reason}`);
-      return;
-    }
-    const ports = services[found]?.ports ?? [];
-    const protocols = ports.map((port) => port.protocol);
-    if (spec.tls !== undefined && !ports.some(({ isTls }) => isTls))
-      problems.warn(
-        title,
-        path,
-        `has \`tls\` rules that never apply: no port of ${host} has protocol TLS or HTTPS`,
-      );
-    for (const [is, rules] of [
-      ["tcp", spec.http],
-      ["http", spec.tcp],
-    ] as const)
-      if (rules !== undefined && protocols.every((protocol) => [is, "udp"].includes(protocol)))
-        problems.warn(
-          title,
-          path,
-          `has rules that never apply: all ports of ${host} are ${[...new Set(protocols)].join(" or ")}`,
-        );
-  }
-
-  /** The rules for the most specific host, among those visible to the client. */
-  #rulesFor(host: string, client: string): readonly VirtualService[] {
-    const visible = (rules: readonly VirtualService[] = []): readonly VirtualService[] =>
-      rules.every((rule) => isVisible(rule, client))
-        ? rules
-        : rules.filter((rule) => isVisible(rule, client));
-    const exact = visible(this.#exact.get(host));
-    if (exact.length > 0) return exact;
-    this.#deps.problems.work?.spend(this.#wildcards.length * COMPARISON_WORK);
-    for (const { pattern, rules } of this.#wildcards)
-      if (wildcardMatches(pattern, host) && visible(rules).length > 0) return visible(rules);
-    return [];
-  }
-
   /**
-   * True if `exportTo` or a consumer route gives `client` other rules than the namespace `other`,
-   * which has no routes. Without `service`, it checks all services.
+   * True if `exportTo`, a Sidecar or a consumer route gives `client` other rules at this port than
+   * the namespace `other`, which has no routes.
    */
-  differFor(client: string, other: string, service?: number): boolean {
+  differFor(client: string, other: string, service: number, port: number): boolean {
     const { httpRoutes, connectionRoutes, services } = this.#deps;
     if (httpRoutes.hasConsumerRoutes(client, service)) return true;
     if (connectionRoutes.hasConsumerRoutes(client, service)) return true;
-    if (service === undefined)
-      return this.#rules.some((rule) => isVisible(rule, client) !== isVisible(rule, other));
-    const host = services[service]?.host ?? "";
-    const [own, others] = [this.#rulesFor(host, client), this.#rulesFor(host, other)];
-    return own.length !== others.length || own.some((rule, i) => rule !== others[i]);
+    const source = services[service];
+    return source !== undefined && this.#precedence.differs(source, port, client, other);
   }
 
-  /** Only one VirtualService applies per host and port: the first that has HTTP rules for it. */
-  #httpRoutes(rules: readonly VirtualService[], context: RouteContext): HttpRoute[] | undefined {
+  /**
+   * Only one resource applies to a client: the first that has a route for its port and its labels.
+   * Tables evaluates the labels, so the list continues until a route applies to all clients.
+   */
+  #httpRoutes(
+    rules: readonly VirtualService[],
+    context: RouteContext,
+    attached: () => readonly HttpRoute[] | undefined,
+  ): readonly HttpRoute[] | undefined {
+    const all: HttpRoute[] = [];
+    const append = (routes: readonly HttpRoute[]): void => {
+      const fallback = all.length;
+      for (const route of routes) all.push(fallback === 0 ? route : { ...route, fallback });
+    };
     for (const rule of rules) {
       const routes = this.httpAt(rule, context);
-      if (routes.length > 0) return routes;
+      append(routes);
+      if (routes.some(isForAllClients)) return all;
     }
-    return undefined;
+    if (all.length === 0) return attached();
+    append(attached() ?? []);
+    return all;
   }
 
   /** The HTTP routes of one VirtualService, in the mesh or at a gateway. */
@@ -352,7 +285,8 @@ export class Routes {
     context: RouteContext,
     attached: readonly TcpRoute[],
   ): Pick<PortView, "tlsRoutes"> {
-    const routes = [...rules.flatMap((rule) => this.tlsAt(rule, context)), ...attached];
+    const own = rules.flatMap((rule) => this.tlsAt(rule, context));
+    const routes = [...sortByServerName(own), ...attached];
     return routes.length === 0 ? {} : { tlsRoutes: routes };
   }
 
@@ -412,16 +346,29 @@ export class Routes {
     { title, namespace }: VirtualService,
     { host, subset, port }: DestinationSpec,
     path: string,
-    { port: called, clientNamespace }: RouteContext,
+    { port: called, clientNamespace, dialled }: RouteContext,
   ): number | undefined {
     const { hosts, services, clusters, problems } = this.#deps;
     const service = hosts.find(host, namespace);
-    if (service === undefined) {
+    const common = services[service ?? -1];
+    if (service === undefined || common === undefined) {
       const means = hosts.resolve(host, namespace);
       problems.warn(title, `${path}.host`, `means ${means}, and there is no such service`);
       return undefined;
     }
-    const ports = (services[service]?.ports ?? []).filter(({ protocol }) => protocol !== "udp");
+    // A client that uses the route sees the dialled service.
+    const isLimited = common !== dialled && !isPublic(common.exportTo);
+    if (isLimited && visibleSource(common, clientNamespace) === undefined) {
+      const reason = `means ${common.host}, which is not exported to all clients of this route: widen the exportTo of its ServiceEntry`;
+      if (dialled === undefined || visibleSource(dialled, clientNamespace) !== undefined)
+        problems.warn(title, `${path}.host`, reason);
+      return undefined;
+    }
+    if (isLimited) this.limitedDestinations++;
+    const { absentPorts } = sourceFor(common, clientNamespace);
+    const ports = common.ports.filter(
+      (known) => known.protocol !== "udp" && !absentPorts?.has(known.port),
+    );
     const only = ports.length === 1 ? ports[0]?.port : undefined;
     const number = port?.number ?? only ?? called.port;
     const wanted = { service, port: number, isUdp: false, subset, clientNamespace };
@@ -438,6 +385,23 @@ export class Routes {
     return undefined;
   }
 }
+
+/** Envoy prefers an exact server name, then the longest wildcard, whatever the order of the rules is. */
+function sortByServerName(routes: readonly TcpRoute[]): TcpRoute[] {
+  const rankOf = (name: string): number =>
+    name.startsWith("*") ? name.length : Number.MAX_SAFE_INTEGER;
+  const ranked = routes.flatMap((route) => {
+    const [match] = route.matches;
+    return [...Map.groupBy(match?.serverNames ?? [], rankOf)].map(([rank, serverNames]) => ({
+      rank,
+      route: { ...route, matches: [{ ...match, serverNames }] },
+    }));
+  });
+  return ranked.sort((a, b) => b.rank - a.rank).map(({ route }) => route);
+}
+
+const isForAllClients = ({ matches: [match] }: HttpRoute): boolean =>
+  match?.sourceLabels === undefined && match?.sourceNamespace === undefined;
 
 const hasNoPercentage = (
   fault: { readonly percentage?: unknown; readonly percent?: number | undefined } | undefined,

@@ -17,7 +17,6 @@ import {
 import type { SlotDraft } from "#agent/policy/compile/inputs/allocators.ts";
 import type { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
 import { canonicalAddress } from "#agent/policy/match/address-block.ts";
-import { namespaceOf } from "#agent/policy/match/exported.ts";
 import type { Labels } from "#agent/policy/match/labels.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { BackendTls, BackendTlsPolicies, GatewayClient } from "./backend-tls.ts";
@@ -79,7 +78,7 @@ export class Clusters {
   readonly #deps: ClustersDeps;
   readonly #clusterByKey = new Map<string, number>();
   readonly #endpointByKey = new Map<string, number>();
-  readonly #numberOfRule = new Map<MergedRule, number>();
+  readonly #numbers = new Map<MergedRule | ServiceSource, number>();
 
   constructor(deps: ClustersDeps) {
     this.#deps = deps;
@@ -107,7 +106,7 @@ export class Clusters {
     const tlsPolicy = client && backendTls.find(query.service, port);
     const secured = tlsPolicy && { ...tlsPolicy, client };
     const by = variantOf(query, port, secured);
-    const own = service === common ? "" : `|${namespaceOf(query.clientNamespace)}`;
+    const own = service === common ? "" : `|${this.#numberOf(service)}`;
     const key = `${query.service}|${labelOf(port)}|${query.subset ?? ""}|${this.#numberOf(rule)}${own}${by}`;
     const known = this.#clusterByKey.get(key);
     if (known !== undefined) return known;
@@ -122,7 +121,8 @@ export class Clusters {
   missingSubsetReason({ service, subset = "", clientNamespace }: ClusterQuery): string {
     const { services, rules } = this.#deps;
     const found = services[service];
-    return found === undefined ? "" : rules.missingSubsetReason(subset, clientNamespace, found);
+    if (found === undefined) return "";
+    return rules.missingSubsetReason(subset, clientNamespace, sourceFor(found, clientNamespace));
   }
 
   /**
@@ -153,7 +153,13 @@ export class Clusters {
     };
     const query = { service: index, port, isUdp: false, subset: undefined, clientNamespace: "" };
     const endpoints = service.isExternal ? [external] : service.endpoints;
-    const source = { port, name: "", protocol: "tcp" } as const;
+    const isOriginalDst = service.ports.find((known) => known.port === port)?.isOriginalDst;
+    const source: PortSource = {
+      port,
+      name: "",
+      protocol: "tcp",
+      ...(isOriginalDst && { isOriginalDst }),
+    };
     const made = this.#make(query, { ...service, endpoints }, source, undefined, true);
     const slots = clusterSlotsFrom(this.#slots(name));
     this.#clusterByKey.set(name, this.clusters.length);
@@ -215,10 +221,10 @@ export class Clusters {
     const key = `${name}${isCommon ? "" : `@${clientNamespace}`}${variant}`;
     const first = this.#slots(key);
     const overMs = policy.limits.retryBudget?.overMs;
-    if (service.isOriginalDst) this.#warnIfUnusedWithOriginalDst(service, rule, policy, subset);
+    if (port.isOriginalDst) this.#warnIfUnusedWithOriginalDst(service, rule, policy, subset);
     this.#warnIfHashKeyUnavailable(service, port, rule, policy);
     const { clientTls } = policy;
-    const isNowhere = service.isOriginalDst && subset === undefined;
+    const isNowhere = port.isOriginalDst && subset === undefined;
     const usesOriginalDst = (isNowhere || policy.passesThrough) && policy.tls !== "mutual";
     const all = this.#endpointsOf(service, port, labels, { policy, rule, variant });
     const byReadiness = this.#splitByReadiness(all);
@@ -235,9 +241,7 @@ export class Clusters {
       ...(needsHttp2(query, port) ? { isGrpc: true } : {}),
       limits: policy.limits,
       ...this.#ejection(service, rule, policy, byReadiness.endpoints),
-      ...(clientTls === undefined
-        ? {}
-        : { tls: { names: service.certificateNames, ...clientTls } }),
+      ...(clientTls === undefined ? {} : { tls: { names: port.certificateNames, ...clientTls } }),
       slots: {
         ...clusterSlotsFrom(first),
         ...(overMs && { recent: { first: this.#slots(`recent|${key}`), overMs } }),
@@ -602,12 +606,13 @@ export class Clusters {
     return 0;
   }
 
-  #numberOf(rule: MergedRule | undefined): number {
-    if (rule === undefined) return -1;
-    let number = this.#numberOfRule.get(rule);
+  /** Identifies a rule, or a variant of a service, in a key. */
+  #numberOf(subject: MergedRule | ServiceSource | undefined): number {
+    if (subject === undefined) return -1;
+    let number = this.#numbers.get(subject);
     if (number === undefined) {
-      number = this.#numberOfRule.size;
-      this.#numberOfRule.set(rule, number);
+      number = this.#numbers.size;
+      this.#numbers.set(subject, number);
     }
     return number;
   }

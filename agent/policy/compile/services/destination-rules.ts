@@ -4,120 +4,99 @@ import type {
   DestinationRuleSpec,
   TrafficPolicySpec,
 } from "#agent/api/networking/destination-rule.ts";
+import { addTo } from "#agent/base/add-to.ts";
 import type { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
 import type { DestinationRule } from "#agent/policy/compile/inputs/sources.ts";
-import { COMPARISON_WORK, type WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
-import { isExportedTo, namespaceOf } from "#agent/policy/match/exported.ts";
+import { COMPARISON_WORK } from "#agent/policy/compile/inputs/work-meter.ts";
+import {
+  isExportedTo,
+  isExportedWherever,
+  isPublic,
+  namespaceOf,
+} from "#agent/policy/match/exported.ts";
 import { type HostResolver, wildcardMatches } from "#agent/policy/match/hosts.ts";
 import type { Labels } from "#agent/policy/match/labels.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
+import type { Clients } from "./clients.ts";
 
 export type Subset = NonNullable<DestinationRuleSpec["subsets"]>[number];
 
 /**
- * All rules of one namespace for one host, merged as in Istio: subsets are combined, and the first
+ * Rules of one namespace for one host, merged as in Istio: subsets are combined, and the first
  * traffic policy wins.
  */
 export interface MergedRule {
   readonly namespace: string;
-  readonly host: string;
   readonly titles: readonly string[];
-  readonly exportTo: readonly string[] | undefined;
-  /** Selects the clients in its namespace that it applies to. Undefined: all. */
-  readonly selector: Labels | undefined;
   readonly policy: TrafficPolicySpec | undefined;
   readonly subsets: readonly Subset[];
 }
 
+/** Each list of rules has the oldest first. */
 interface NamespaceRules {
-  /** A host has several rules if they are exported differently. */
-  readonly exact: Map<string, readonly MergedRule[]>;
+  readonly exact: ReadonlyMap<string, readonly DestinationRule[]>;
   /** Longest pattern first. */
-  readonly wildcards: MergedRule[];
+  readonly wildcards: readonly (readonly [pattern: string, rules: readonly DestinationRule[]])[];
 }
 
-interface Workload {
-  readonly name: string;
-  readonly namespace: string;
-  readonly labels: Labels;
+interface RulesDeps {
+  readonly hosts: HostResolver;
+  readonly rootNamespace: string;
+  readonly clients: Pick<Clients, "labelsOf">;
+  readonly problems: ProblemList;
 }
 
 type ServiceName = { readonly host: string; readonly namespace: string };
+type RuleFilter = (rule: DestinationRule) => boolean;
 
 export class DestinationRules {
+  readonly #deps: RulesDeps;
   readonly #byNamespace = new Map<string, NamespaceRules>();
-  readonly #rootNamespace: string;
-  readonly #work: WorkMeter | undefined;
   /** Rules that are not visible to every namespace. */
-  readonly #limited: MergedRule[] = [];
-  /** Workloads of this host. */
-  readonly #workloads: readonly Workload[];
+  readonly #limited: readonly DestinationRule[];
+  /** By their titles. Clients with the same rules get the same object, and so share clusters. */
+  readonly #merged = new Map<string, MergedRule>();
 
-  constructor(
-    rules: readonly DestinationRule[],
-    hosts: HostResolver,
-    rootNamespace: string,
-    workloads: readonly Workload[],
-    problems: ProblemList,
-  ) {
-    this.#workloads = workloads;
-    this.#work = problems.work;
-    this.#rootNamespace = rootNamespace;
-    for (const rule of rules) this.#add(rule, hosts, problems);
-    for (const { exact, wildcards } of this.#byNamespace.values()) {
-      wildcards.sort((a, b) => b.host.length - a.host.length);
-      const all = [...[...exact.values()].flat(), ...wildcards];
-      this.#limited.push(
-        ...all.filter((rule) => rule.selector === undefined && !isVisible(rule, "")),
-      );
-    }
+  /** `rules` must have the oldest first. */
+  constructor(rules: readonly DestinationRule[], deps: RulesDeps) {
+    this.#deps = deps;
+    this.#limited = rules.filter(({ spec }) => !isPublic(spec.exportTo));
+    for (const [namespace, own] of Map.groupBy(rules, (rule) => rule.namespace))
+      this.#byNamespace.set(namespace, indexByHost(own, deps));
   }
 
   /**
-   * The client key of a workload, as namespaceOf() parses it: `NAMESPACE/NAME` if a rule selects
-   * the workload, otherwise its namespace.
+   * Searches the client's namespace, the service's and the root namespace, and each for the most
+   * specific host. A rule that does not apply to the client has no effect on the result (ADR 182).
    */
-  clientOf(workload: Workload): string {
-    const { namespace, name } = workload;
-    return this.#allIn(namespace).some((rule) => selects(rule, workload))
-      ? `${namespace}/${name}`
-      : namespace;
-  }
-
-  #allIn(namespace: string): readonly MergedRule[] {
-    const { exact, wildcards = [] } = this.#byNamespace.get(namespace) ?? {};
-    return [...(exact?.values() ?? []), wildcards].flat();
-  }
-
-  /**
-   * Precedence: a rule that selects the client, then the rules of the client's namespace, the
-   * service's namespace and the root namespace.
-   */
-  find(client: string, service: ServiceName): MergedRule | undefined {
+  find(client: string, { host, namespace }: ServiceName): MergedRule | undefined {
     if (this.#byNamespace.size === 0) return undefined;
-    const clientNamespace = namespaceOf(client);
-    const workload =
-      client === clientNamespace
-        ? undefined
-        : this.#workloads.find(({ namespace, name }) => `${namespace}/${name}` === client);
-    const selecting =
-      workload && this.#in(clientNamespace, service.host, (rule) => selects(rule, workload));
-    if (selecting !== undefined) return selecting;
-    const by = (namespace: string): MergedRule | undefined =>
-      this.#in(namespace, service.host, (rule) => isFor(rule, clientNamespace));
-    const own = clientNamespace === this.#rootNamespace ? undefined : by(clientNamespace);
-    return own ?? by(service.namespace) ?? by(this.#rootNamespace);
+    const { rootNamespace } = this.#deps;
+    const own = namespaceOf(client);
+    const applies = this.#appliesTo(client);
+    // The root namespace's shared rules are defaults, also for its own clients.
+    const rules =
+      this.#in(own, host, (rule) => applies(rule) && (own !== rootNamespace || isPrivate(rule))) ??
+      this.#in(namespace, host, applies) ??
+      this.#in(rootNamespace, host, applies);
+    if (rules === undefined) return undefined;
+    const { problems } = this.#deps;
+    const merging = withSelector(rules) ?? newestGroup(rules, problems);
+    const key = merging.map(({ title }) => title).join();
+    const merged = this.#merged.get(key) ?? merge(merging, problems);
+    this.#merged.set(key, merged);
+    return merged;
   }
 
   /** True if clients in this namespace may get different rules from other clients. */
   overridesFor(clientNamespace: string, services: readonly ServiceName[]): boolean {
-    if (this.#limited.some((rule) => isVisible(rule, clientNamespace))) return true;
-    if (clientNamespace === this.#rootNamespace || !this.#byNamespace.has(clientNamespace))
+    const applies = this.#appliesTo(clientNamespace);
+    if (this.#limited.some(applies)) return true;
+    if (clientNamespace === this.#deps.rootNamespace || !this.#byNamespace.has(clientNamespace))
       return false;
     return services.some(
       ({ host, namespace }) =>
-        namespace !== clientNamespace &&
-        this.#in(clientNamespace, host, (rule) => isFor(rule, clientNamespace)) !== undefined,
+        namespace !== clientNamespace && this.#in(clientNamespace, host, applies) !== undefined,
     );
   }
 
@@ -125,10 +104,17 @@ export class DestinationRules {
   missingSubsetReason(subset: string, client: string, service: ServiceName): string {
     const namespace = namespaceOf(client);
     const { host } = service;
-    if (this.find(client, service)?.namespace === namespace && namespace !== service.namespace)
+    const used = this.find(client, service);
+    const has: RuleFilter = ({ spec }) =>
+      spec.subsets?.some(({ name }) => name === subset) === true;
+    const applies = this.#appliesTo(client);
+    const [unused] =
+      this.#in(used?.namespace ?? "", host, (rule) => has(rule) && applies(rule)) ?? [];
+    if (unused !== undefined)
+      return `which ${unused.title} declares, but ${used?.titles[0]} takes precedence: add the subset there`;
+    if (used?.namespace === namespace && namespace !== service.namespace)
       return `which no DestinationRule for ${host} declares for clients in ${namespace}, which has a rule of its own`;
-    const has = ({ subsets }: MergedRule): boolean => subsets.some(({ name }) => name === subset);
-    const others = [...this.#byNamespace.keys()].filter((one) => this.#in(one, host, has));
+    const others = [...this.#byNamespace.keys()].filter((other) => this.#in(other, host, has));
     if (others.length === 0) return `which no DestinationRule for ${host} declares`;
     const advice = others.includes(service.namespace)
       ? "widen its exportTo"
@@ -136,90 +122,126 @@ export class DestinationRules {
     return `which DestinationRules for ${host} declare only for clients in ${others.join(", ")}: ${advice}`;
   }
 
-  #in(
-    namespace: string,
-    host: string,
-    matches: (rule: MergedRule) => boolean,
-  ): MergedRule | undefined {
-    const rules = this.#byNamespace.get(namespace);
-    const count = (rules?.exact.get(host)?.length ?? 0) + (rules?.wildcards.length ?? 0);
-    this.#work?.spend(count * COMPARISON_WORK);
-    return (
-      rules?.exact.get(host)?.find(matches) ??
-      rules?.wildcards.find((rule) => matches(rule) && wildcardMatches(rule.host, host))
-    );
+  #appliesTo(client: string): RuleFilter {
+    const labels = this.#deps.clients.labelsOf(client);
+    return (rule) => {
+      const selector = selectorOf(rule);
+      if (selector === undefined) return isExportedTo(client, rule.namespace, rule.spec.exportTo);
+      const isLocal = rule.namespace === namespaceOf(client);
+      return isLocal && labels !== undefined && labelsMatch(selector, labels);
+    };
   }
 
-  #add(
-    { namespace, title, spec }: DestinationRule,
-    hosts: HostResolver,
-    problems: ProblemList,
-  ): void {
-    let rules = this.#byNamespace.get(namespace);
-    if (rules === undefined) {
-      rules = { exact: new Map(), wildcards: [] };
-      this.#byNamespace.set(namespace, rules);
-    }
-    const host = hosts.resolve(spec.host, namespace);
-    const isWildcard = host.startsWith("*");
-    if (!isWildcard && hosts.find(spec.host, namespace) === undefined)
-      problems.warn(title, "spec.host", `means ${host}, and there is no such service`);
-    const there = isWildcard ? rules.wildcards : [...(rules.exact.get(host) ?? [])];
-    this.#work?.spend(there.length * COMPARISON_WORK);
-    const { exportTo, workloadSelector } = spec;
-    const selector = workloadSelector && (workloadSelector.matchLabels ?? {});
-    const at = there.findIndex(
-      (one) =>
-        one.host === host && isAlike(one.exportTo, exportTo) && isSame(one.selector, selector),
-    );
-    const before = there[at];
-    const { trafficPolicy: policy, subsets = [] } = spec;
-    const merged =
-      before === undefined
-        ? { namespace, host, titles: [title], exportTo, selector, policy, subsets }
-        : merge(before, { title, spec }, problems);
-    if (at < 0) there.push(merged);
-    else there[at] = merged;
-    if (!isWildcard) rules.exact.set(host, there);
+  /** The matching rules for the most specific host that has any. */
+  #in(namespace: string, host: string, matches: RuleFilter): DestinationRule[] | undefined {
+    const index = this.#byNamespace.get(namespace);
+    if (index === undefined) return undefined;
+    const { work } = this.#deps.problems;
+    const hasMatch = (rules: readonly DestinationRule[] = []): boolean => {
+      for (const { spec } of rules) work?.spend((spec.exportTo?.length || 1) * COMPARISON_WORK);
+      return rules.some(matches);
+    };
+    work?.spend(index.wildcards.length * COMPARISON_WORK);
+    const exact = index.exact.get(host);
+    const found = hasMatch(exact)
+      ? exact
+      : index.wildcards.find(
+          ([pattern, rules]) => wildcardMatches(pattern, host) && hasMatch(rules),
+        )?.[1];
+    return found?.filter(matches);
   }
 }
 
-/** A rule is always visible in its own namespace, as in Istio. */
-const isVisible = ({ namespace, exportTo }: MergedRule, client: string): boolean =>
-  client === namespace || isExportedTo(client, namespace, exportTo);
+function indexByHost(
+  rules: readonly DestinationRule[],
+  { hosts, problems }: RulesDeps,
+): NamespaceRules {
+  const exact = new Map<string, DestinationRule[]>();
+  const wildcards = new Map<string, DestinationRule[]>();
+  for (const rule of rules) {
+    const host = hosts.resolve(rule.spec.host, rule.namespace);
+    const isWildcard = host.startsWith("*");
+    if (!isWildcard && hosts.find(rule.spec.host, rule.namespace) === undefined)
+      problems.warn(rule.title, "spec.host", `means ${host}, and there is no such service`);
+    addTo(isWildcard ? wildcards : exact, host, rule);
+  }
+  return { exact, wildcards: [...wildcards].sort(([a], [b]) => b.length - a.length) };
+}
 
-const isFor = (rule: MergedRule, client: string): boolean =>
-  rule.selector === undefined && isVisible(rule, client);
+const selectorOf = ({ spec: { workloadSelector } }: DestinationRule): Labels | undefined =>
+  workloadSelector && (workloadSelector.matchLabels ?? {});
 
-const selects = ({ namespace, selector }: MergedRule, workload: Workload): boolean =>
-  selector !== undefined &&
-  namespace === workload.namespace &&
-  labelsMatch(selector, workload.labels);
+const isPrivate = ({
+  namespace,
+  spec: { workloadSelector, exportTo = [] },
+}: DestinationRule): boolean =>
+  workloadSelector !== undefined ||
+  (exportTo.length > 0 && exportTo.every((name) => name === "." || name === namespace));
 
-const isSame = (a: Labels | undefined, b: Labels | undefined): boolean =>
-  a === undefined || b === undefined ? a === b : labelsMatch(a, b) && labelsMatch(b, a);
+/**
+ * The rules with the oldest selector, then those without one whose `exportTo` has `.`. Undefined if
+ * no rule has a selector.
+ */
+function withSelector(rules: readonly DestinationRule[]): DestinationRule[] | undefined {
+  const oldest = rules.map(selectorOf).find((selector) => selector !== undefined);
+  if (oldest === undefined) return undefined;
+  const isSame = (selector: Labels | undefined): boolean =>
+    selector !== undefined && labelsMatch(selector, oldest) && labelsMatch(oldest, selector);
+  return [
+    ...rules.filter((rule) => isSame(selectorOf(rule))),
+    ...rules.filter(({ spec }) => !spec.workloadSelector && spec.exportTo?.includes(".")),
+  ];
+}
 
-const isAlike = (a: readonly string[] = ["*"], b: readonly string[] = ["*"]): boolean =>
-  [...a].sort().join() === [...b].sort().join();
+/**
+ * A rule merges into the older ones if its `exportTo` repeats or extends the list of the first of
+ * them. Otherwise it replaces them. Istio compares the lists as they are written.
+ */
+function newestGroup(rules: readonly DestinationRule[], problems: ProblemList): DestinationRule[] {
+  let group = rules.slice(0, 1);
+  for (const rule of rules.slice(1)) {
+    const older = new Set(group[0]?.spec.exportTo);
+    const newer = new Set(rule.spec.exportTo);
+    if (older.size === 0 ? newer.size === 0 : newer.isSupersetOf(older)) {
+      group.push(rule);
+      continue;
+    }
+    for (const { title } of group.filter((replaced) => isExportedWherever(rule, replaced)))
+      problems.warn(
+        title,
+        "spec",
+        `is ignored: ${rule.title} is newer, or last by name, and has another \`exportTo\`; write the same in both to merge them`,
+      );
+    group = [rule];
+  }
+  return group;
+}
 
-function merge(
-  before: MergedRule,
-  { title, spec }: { title: string; spec: DestinationRuleSpec },
-  problems: ProblemList,
-): MergedRule {
-  const first = before.titles[0] ?? "";
-  if (before.policy !== undefined && spec.trafficPolicy !== undefined)
-    problems.warn(title, "spec.trafficPolicy", `is ignored: ${first} has one for the same host`);
-  const added = (spec.subsets ?? []).filter((subset, i) => {
-    const isNew = !before.subsets.some((known) => known.name === subset.name);
-    if (!isNew)
-      problems.warn(title, `spec.subsets[${i}]`, `is ignored: ${first} has a subset of that name`);
-    return isNew;
-  });
+function merge(rules: readonly DestinationRule[], problems: ProblemList): MergedRule {
+  const warn = (
+    rule: DestinationRule,
+    path: string,
+    winner: DestinationRule,
+    has: string,
+  ): void => {
+    // Otherwise the field still applies to other clients.
+    if (!selectorOf(rule) === !selectorOf(winner) && isExportedWherever(winner, rule))
+      problems.warn(rule.title, path, `is ignored: ${winner.title} has ${has}`);
+  };
+  const [withPolicy, ...later] = rules.filter(({ spec }) => spec.trafficPolicy !== undefined);
+  if (withPolicy !== undefined)
+    for (const rule of later) warn(rule, "spec.trafficPolicy", withPolicy, "one for the same host");
+  const subsets = new Map<string, { subset: Subset; rule: DestinationRule }>();
+  for (const rule of rules)
+    for (const [i, subset] of (rule.spec.subsets ?? []).entries()) {
+      const known = subsets.get(subset.name);
+      if (known === undefined) subsets.set(subset.name, { subset, rule });
+      else warn(rule, `spec.subsets[${i}]`, known.rule, "a subset of that name");
+    }
   return {
-    ...before,
-    titles: [...before.titles, title],
-    policy: before.policy ?? spec.trafficPolicy,
-    subsets: [...before.subsets, ...added],
+    namespace: rules[0]?.namespace ?? "",
+    titles: rules.map(({ title }) => title),
+    policy: withPolicy?.spec.trafficPolicy,
+    subsets: [...subsets.values()].map(({ subset }) => subset),
   };
 }

@@ -65,7 +65,7 @@ export function istioRoute(dial: Dial, mesh: Mesh): Result<MeshRoute, string> | 
 }
 
 function transportOf(
-  { service, source, target, policy: { tls, peers } }: Dial,
+  { service, source, port, target, policy: { tls, peers } }: Dial,
   { peerAuthentications }: Mesh,
 ): "hbone" | "mtls" | undefined {
   const { hasAgent, istio, labels, namespace } = source;
@@ -76,7 +76,7 @@ function transportOf(
   if (labels[TUNNEL_LABEL] === "http") return "hbone";
   if (service.isDiscovered) return undefined;
   const hasIdentity =
-    source.serviceAccount !== "" || (peers ?? service.certificateNames) !== undefined;
+    source.serviceAccount !== "" || (peers ?? port.certificateNames) !== undefined;
   if (tls === "mutual") return hasIdentity ? "mtls" : undefined;
   // Istio's auto mTLS: https://istio.io/latest/docs/ops/configuration/traffic-management/tls-configuration/#auto-mtls
   if (service.isExternal || labels[TLS_MODE_LABEL] !== "istio") return undefined;
@@ -85,12 +85,12 @@ function transportOf(
 
 /** The endpoint's account and its ServiceEntry's names. A DestinationRule's names narrow them. */
 function acceptedPeers(
-  { service, source, policy }: Dial,
+  { port, source, policy }: Dial,
   { trustDomain }: Mesh,
 ): Result<Pick<MeshRoute, "identity" | "otherIdentities">, string> {
   const { namespace, serviceAccount } = source.istio ?? source;
   const own = serviceAccount === "" ? [] : [spiffeIdOf({ trustDomain, namespace, serviceAccount })];
-  const declared = source.istio ? own : [...new Set([...own, ...(service.certificateNames ?? [])])];
+  const declared = source.istio ? own : [...new Set([...own, ...(port.certificateNames ?? [])])];
   const [identity, ...otherIdentities] =
     declared.length === 0
       ? (policy.peers ?? [])

@@ -9,14 +9,24 @@ import { asDrained } from "#agent/api/session/drain.ts";
 import type { CatalogEndpoint, CatalogService, EndpointPort } from "#agent/api/session/session.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import { type PortProtocol, portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
-import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
+import type { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
 import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
 import { canonicalAddress } from "#agent/policy/match/address-block.ts";
 import { isExportedTo, namespaceOf } from "#agent/policy/match/exported.ts";
-import { isDiscoveredName, meshHost } from "#agent/policy/match/hosts.ts";
+import { isDiscoveredName, isMeshHost, meshHost } from "#agent/policy/match/hosts.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import { topologyLabels } from "#agent/policy/match/locality.ts";
 import type { Service } from "#agent/policy/snapshot.ts";
+import type { Clients } from "./clients.ts";
+import {
+  chooseEntries,
+  type Declarations,
+  type Entry,
+  entriesByPort,
+  portKey,
+  resolutionOf,
+  shadowedReason,
+} from "./entry-precedence.ts";
 
 export interface ServiceSource {
   readonly host: string;
@@ -32,23 +42,13 @@ export interface ServiceSource {
   readonly addresses: readonly string[];
   readonly blocks: readonly string[];
   readonly isExternal: boolean;
-  /**
-   * Names that its servers' certificates must match, unless a DestinationRule sets others.
-   * Undefined: its host.
-   */
-  readonly certificateNames: readonly string[] | undefined;
   readonly exportTo: readonly string[] | undefined;
-  /**
-   * The service is only a ServiceEntry with resolution NONE, so traffic goes to its original
-   * destination.
-   */
-  readonly isOriginalDst: boolean;
+  /** All variants list the same ports. */
   readonly ports: readonly PortSource[];
+  /** Ports that only other variants declare. They are hidden from this variant's clients. */
+  readonly absentPorts?: ReadonlySet<number>;
   readonly endpoints: readonly EndpointSource[];
-  /**
-   * Variants for client namespaces that see a different ServiceEntry for the host. Absent: there
-   * are none.
-   */
+  /** Variants for clients that use other ServiceEntries for the host, by client key. Absent: none. */
   readonly others?: ReadonlyMap<string, ServiceSource>;
   /**
    * Index of the wildcard service that covers this name (wildcard-hosts.ts). Absent: the service
@@ -67,9 +67,15 @@ export interface PortSource extends PortProtocol {
   readonly name: string;
   /** See ServicePort. */
   readonly takesAll?: true;
+  /** The port's resolution is NONE, so traffic goes to its original destination. */
+  readonly isOriginalDst?: true;
+  /**
+   * Names that its servers' certificates must match, unless a DestinationRule sets others. Absent:
+   * the service's host.
+   */
+  readonly certificateNames?: readonly string[];
 }
 
-type Entry = Rule<ServiceEntrySpec>;
 type Catalog = {
   readonly services: readonly CatalogService[];
   readonly endpoints: ReadonlyMap<string, readonly CatalogEndpoint[]>;
@@ -80,93 +86,151 @@ type Catalog = {
  * exported.ts.
  */
 export const sourceFor = (service: ServiceSource, client: string): ServiceSource =>
-  service.others?.get(namespaceOf(client)) ?? service;
+  service.others?.get(client) ?? service.others?.get(namespaceOf(client)) ?? service;
+
+/** Like sourceFor(), but undefined if no declaration is exported to the client. */
+export function visibleSource(common: ServiceSource, client: string): ServiceSource | undefined {
+  const service = sourceFor(common, client);
+  return isExportedTo(client, service.namespace, service.exportTo) ? service : undefined;
+}
+
+interface ServicesDeps {
+  readonly catalog: Catalog;
+  readonly sources: Sources;
+  readonly problems: ProblemList;
+  /** Undefined: only the common variant is needed. */
+  readonly clients: Clients | undefined;
+}
 
 export function collectServices(
   catalog: Catalog,
   sources: Sources,
   problems: ProblemList,
-  /** Namespaces of this host's workloads. */
-  viewers: readonly string[],
+  clients?: Clients,
 ): ServiceSource[] {
-  const entries = entriesByHost(sources.ServiceEntry);
+  const byHost = entriesByHost(sources.ServiceEntry);
   const found = new Map<string, ServiceSource>();
-  const described = [...catalog.services, ...undeclared(catalog.services, sources)];
-  const known = { catalog, sources, problems };
-  for (const service of described) {
+  const deps = { catalog, sources, problems, clients };
+  for (const service of withUndeclared(catalog.services, sources)) {
     const host = canonicalHost(service.host);
     if (found.has(host)) continue;
-    const declared = entries.get(host) ?? [];
-    const seen = viewers.map((viewer) => [viewer, entryVisibleTo(declared, viewer)] as const);
-    const commonEntry =
-      entryVisibleTo(declared, SYSTEM_NAMESPACE) ?? seen.find(([, one]) => one)?.[1] ?? declared[0];
-    const make = (entry: Entry | undefined) =>
-      sourceOf(service, entry, { ...known, isAlone: declared.length === 1 });
-    const others = seen.flatMap(([viewer, entry]) =>
-      entry === undefined || entry === commonEntry ? [] : [[viewer, make(entry)] as const],
-    );
-    const common = make(commonEntry);
-    const used = [commonEntry, ...seen.map(([, entry]) => entry)];
-    warnAboutShadowed(declared, used, host, problems);
-    found.set(host, {
-      ...common,
-      ...(others.length === 0
-        ? {}
-        : {
-            addresses: [common, ...others.map(([, one]) => one)].flatMap((one) => one.addresses),
-            others: new Map(others),
-          }),
-    });
+    const owner = isMeshHost(service) ? service.namespace : undefined;
+    const declared = { host, owner, entries: byHost.get(host) ?? [] };
+    warnAboutShadowed(declared, problems);
+    found.set(host, withVariants(service, declared, deps));
   }
   return [...found.values()];
 }
 
-function sourceOf(
+function withVariants(
   service: CatalogService,
-  entry: Entry | undefined,
-  known: {
-    readonly catalog: Catalog;
-    readonly sources: Sources;
-    readonly problems: ProblemList;
-    /** No other ServiceEntry declares the host. */
-    readonly isAlone: boolean;
-  },
+  declared: Declarations,
+  deps: ServicesDeps,
 ): ServiceSource {
-  const host = canonicalHost(service.host);
-  const all = known.catalog.endpoints.get(service.host) ?? [];
-  const isOwn =
-    known.isAlone || entry === undefined || host === meshHost(service.name, service.namespace);
-  const listed = isOwn ? all : all.filter((one) => picks(entry, one));
-  const isReachable = entry !== undefined && entry.isFailClosed !== true;
-  const own = isReachable ? entryEndpoints(entry, host, { ...known, listed }) : [];
+  if (declared.entries.length === 0) return buildVariant(service, declared, [], deps);
+  const { clients } = deps;
+  const chosen = new Map<string, readonly Entry[]>();
+  for (const client of [SYSTEM_NAMESPACE, ...(clients?.keys ?? [])]) {
+    const entries = chooseEntries(declared, client, clients?.egressOf(client) ?? []);
+    if (entries.length > 0 || declared.owner !== undefined) chosen.set(client, entries);
+  }
+  const [commonEntries = declared.entries.slice(0, 1)] = chosen.values();
+  const common = buildVariant(service, declared, commonEntries, deps);
+  const others = new Map<string, ServiceSource>();
+  for (const [client, entries] of chosen) {
+    const inherited = client.includes("/") ? chosen.get(namespaceOf(client)) : commonEntries;
+    if (entries.length !== inherited?.length || entries.some((entry, i) => entry !== inherited[i]))
+      others.set(client, buildVariant(service, declared, entries, deps));
+  }
+  if (others.size === 0) return common;
+  // The data path finds the service by address or port first, and then the client's variant.
+  const variants = [common, ...others.values()];
+  return {
+    ...common,
+    addresses: [...new Set(variants.flatMap(({ addresses }) => addresses))],
+    blocks: [...new Set(variants.flatMap(({ blocks }) => blocks))],
+    ports: common.ports.map((port, i) =>
+      common.absentPorts?.has(port.port) && variants.some(({ ports }) => ports[i]?.takesAll)
+        ? { ...port, takesAll: true }
+        : port,
+    ),
+    others,
+  };
+}
+
+/** Merges `entries`, which are of one namespace, with that namespace's part of the catalog. */
+function buildVariant(
+  service: CatalogService,
+  declared: Declarations,
+  entries: readonly Entry[],
+  deps: ServicesDeps,
+): ServiceSource {
+  const { host, owner } = declared;
+  const [first] = entries;
+  const namespace = first?.namespace ?? service.namespace;
+  const isEntry = first !== undefined && namespace !== owner;
+  const listed = listedEndpoints(deps.catalog.endpoints.get(service.host) ?? [], declared, entries);
+  const byPort = entriesByPort(entries, deps.problems);
+  const isReachable = first !== undefined && !entries.some(({ isFailClosed }) => isFailClosed);
+  const own = (isReachable ? entries : []).flatMap((entry) =>
+    entryEndpoints(entry, host, { ...deps, listed }).map((endpoint) => ({
+      ...endpoint,
+      ports: endpoint.ports.filter(({ port, isUdp }) =>
+        byPort.get(portKey(port, isUdp))?.includes(entry),
+      ),
+    })),
+  );
   const drained = new Set(service.drainedAddresses);
   const withDrain = (endpoint: EndpointSource) =>
     !endpoint.hasAgent && drained.has(endpoint.address) ? asDrained(endpoint) : endpoint;
+  const ports = service.ports.map(readPort).flatMap((port) => {
+    const isUdp = port.protocol === "udp";
+    // Agents receive datagrams only through virtual IPs.
+    if (isUdp && service.vip4 === "" && owner === undefined && isEntry) return [];
+    const serving = byPort.get(portKey(port.port, isUdp)) ?? [];
+    return withEntrySettings(port, host, serving, isReachable && listed.length === 0);
+  });
+  const absent = (isEntry ? declared.entries : [])
+    .flatMap(({ spec }) => spec.ports.map(({ number }) => number))
+    .filter((port) => !byPort.has(portKey(port)) && !byPort.has(portKey(port, true)));
   return {
     host,
     name: service.name,
-    namespace: ownerOf(service, host, entry),
+    namespace,
     isDiscovered: service.isDiscovered,
     isForeign: service.isForeign,
     isHeadless: service.isHeadless,
     undeclaredPorts: undeclaredPortsOf(service, host, isReachable),
     vip4: service.vip4 || undefined,
     vip6: service.vip6 ? canonicalAddress(service.vip6) : undefined,
-    addresses: entry === undefined ? (service.clusterIps ?? []) : entryAddresses(entry),
-    blocks: entry?.spec.addresses?.filter((text) => !isOneAddress(text)) ?? [],
-    isExternal: entry !== undefined && entry.spec.location !== "MESH_INTERNAL",
-    certificateNames: entry?.spec.subjectAltNames,
-    exportTo: entry?.spec.exportTo,
-    isOriginalDst:
-      isReachable && (entry.spec.resolution ?? "NONE") === "NONE" && listed.length === 0,
-    ports: service.ports.flatMap((port) => {
-      const read = readPort(port);
-      // Agents receive datagrams only through virtual IPs.
-      if (read.protocol === "udp" && service.vip4 === "" && entry !== undefined) return [];
-      const isFree = entry !== undefined && isWithoutAddress(service.host, entry);
-      return isFree && read.protocol === "tcp" && !read.isTls ? { ...read, takesAll: true } : read;
-    }),
+    addresses: [...(service.clusterIps ?? []), ...entries.flatMap(entryAddresses)],
+    blocks: entries.flatMap(
+      ({ spec }) => spec.addresses?.filter((text) => !isOneAddress(text)) ?? [],
+    ),
+    isExternal: isEntry && first.spec.location !== "MESH_INTERNAL",
+    exportTo: isEntry ? first.spec.exportTo : undefined,
+    ports,
+    ...(absent.length === 0 ? {} : { absentPorts: new Set(absent) }),
     endpoints: [...listed.map(withDiscoveredLookup), ...own.map(withDrain)],
+  };
+}
+
+/** `serving` are the entries that declare the port. */
+function withEntrySettings(
+  port: PortSource,
+  host: string,
+  serving: readonly Entry[],
+  mayPassThrough: boolean,
+): PortSource {
+  const [first] = serving;
+  if (first === undefined) return port;
+  const isOpaque = port.protocol === "tcp" && !port.isTls;
+  const certificateNames = serving.flatMap(({ spec }) => spec.subjectAltNames ?? []);
+  return {
+    ...port,
+    ...(isOpaque && serving.some((entry) => isWithoutAddress(host, entry)) && { takesAll: true }),
+    ...(mayPassThrough && resolutionOf(first) === "NONE" && { isOriginalDst: true }),
+    ...(certificateNames.length > 0 && { certificateNames }),
   };
 }
 
@@ -185,18 +249,24 @@ function undeclaredPortsOf(
   return hasEntry && !host.endsWith(".mesh") ? "host" : undefined;
 }
 
-/** Needed because the server lists the workloads that any ServiceEntry for the host selects. */
-const picks = ({ namespace, spec: { workloadSelector } }: Entry, one: CatalogEndpoint): boolean =>
-  workloadSelector?.labels !== undefined &&
-  one.namespace === namespace &&
-  labelsMatch(workloadSelector.labels, one.labels);
+/** The catalog lists the owner's Workloads, and those that any ServiceEntry for the host selects. */
+function listedEndpoints(
+  all: readonly CatalogEndpoint[],
+  { owner, entries: declared }: Declarations,
+  entries: readonly Entry[],
+): readonly CatalogEndpoint[] {
+  const isOwners = (entries[0]?.namespace ?? owner) === owner;
+  if (entries.length === declared.length && (isOwners || owner === undefined)) return all;
+  return all.filter((endpoint) =>
+    isOwners ? endpoint.namespace === owner : entries.some((entry) => isListedBy(entry, endpoint)),
+  );
+}
 
-/**
- * The declaring namespace. The catalog has one per host, but a ServiceEntry applies only where it
- * is visible.
- */
-const ownerOf = ({ name, namespace }: CatalogService, host: string, entry?: Entry): string =>
-  host === meshHost(name, namespace) ? namespace : (entry?.namespace ?? namespace);
+const isListedBy = ({ namespace, spec }: Entry, endpoint: CatalogEndpoint): boolean =>
+  spec.workloadSelector !== undefined &&
+  endpoint.namespace === namespace &&
+  labelsMatch(spec.workloadSelector.labels, endpoint.labels) &&
+  endpoint.ports.every(({ port }, i) => port === spec.ports[i]?.number);
 
 /** True if only the dialled port can identify the service. */
 const isWithoutAddress = (host: string, { spec }: Entry): boolean =>
@@ -211,7 +281,7 @@ const readPort = ({ port, name, protocol }: CatalogService["ports"][number]): Po
 
 export const canonicalHost = (written: string): string => written.toLowerCase().replace(/\.$/, "");
 
-/** Each list is in order of precedence. */
+/** Each list has the oldest entry first. */
 function entriesByHost(entries: readonly Entry[]): Map<string, Entry[]> {
   const byHost = new Map<string, Entry[]>();
   for (const entry of entries)
@@ -221,67 +291,55 @@ function entriesByHost(entries: readonly Entry[]): Map<string, Entry[]> {
   return byHost;
 }
 
-/** An entry that is private to its namespace takes precedence there, as in Istio. */
-function entryVisibleTo(entries: readonly Entry[], viewer: string): Entry | undefined {
-  const seen = entries.filter(({ namespace, spec }) =>
-    isExportedTo(viewer, namespace, spec.exportTo),
-  );
-  return seen.find((entry) => isPrivate(entry)) ?? seen[0];
-}
-
-const isPrivate = ({ namespace, spec: { exportTo = [] } }: Entry): boolean =>
-  exportTo.length > 0 && exportTo.every((to) => to === "." || to === namespace);
-
-/** Warns about entries that another entry for the same host shadows. */
-function warnAboutShadowed(
-  entries: readonly Entry[],
-  used: readonly (Entry | undefined)[],
-  host: string,
-  problems: ProblemList,
-): void {
-  for (const entry of entries) {
-    if (used.includes(entry)) continue;
-    const other = entryVisibleTo(entries, entry.namespace);
-    if (other === entry || other === undefined) continue;
-    const at = entry.spec.hosts.findIndex((written) => canonicalHost(written) === host);
-    problems.warn(
-      entry.title,
-      `spec.hosts[${at}]`,
-      `is already declared by ${other.title}, which is older, or first by name`,
-    );
+function warnAboutShadowed(declared: Declarations, problems: ProblemList): void {
+  for (const entry of declared.entries) {
+    const reason = shadowedReason(declared, entry);
+    if (reason === undefined) continue;
+    const at = entry.spec.hosts.findIndex((written) => canonicalHost(written) === declared.host);
+    problems.warn(entry.title, `spec.hosts[${at}]`, reason);
   }
 }
 
 /**
- * Services that resources declare but the catalog does not have yet. Rules can refer to them, but
- * they have no virtual IPs.
+ * Adds the services that resources declare but the catalog does not have yet. Rules can refer to
+ * them, but they have no virtual IPs.
  */
-function undeclared(known: readonly CatalogService[], sources: Sources): CatalogService[] {
+export function withUndeclared(
+  known: readonly CatalogService[],
+  sources: Sources,
+): CatalogService[] {
   const hosts = new Set(known.map((s) => canonicalHost(s.host)));
   const added = new Map<string, CatalogService>();
-  for (const { namespace, spec } of sources.ServiceEntry) {
-    for (const host of spec.hosts.map(canonicalHost)) {
-      if (hosts.has(host) || added.has(host)) continue;
-      const ports = spec.ports.map((p) => ({
-        port: p.number,
-        name: p.name,
-        protocol: p.protocol ?? "",
-      }));
-      added.set(host, { host, name: host, namespace, vip4: "", vip6: "", ports });
-    }
-  }
-  for (const { namespace, spec } of sources.Workload) {
+  const add = (
+    service: Pick<CatalogService, "host" | "name" | "namespace">,
+    ports: readonly DeclaredPort[],
+  ) => {
+    const before = added.get(service.host)?.ports ?? [];
+    const keys = new Set(before.map((port) => portKey(port.port, isUdpPort(port))));
+    const more = ports
+      .filter((port) => !keys.has(portKey(port.port, isUdpPort(port))))
+      .map(({ port, name = "", protocol = "" }) => ({ port, name, protocol }));
+    added.set(service.host, { ...service, vip4: "", vip6: "", ports: [...before, ...more] });
+  };
+  for (const { namespace, spec } of sources.ServiceEntry)
+    for (const host of spec.hosts.map(canonicalHost))
+      if (!hosts.has(host))
+        add(
+          { host, name: host, namespace },
+          spec.ports.map((port) => ({ ...port, port: port.number })),
+        );
+  for (const { namespace, spec } of sources.Workload)
     for (const { name, ports } of spec.services ?? []) {
       const host = meshHost(name, namespace);
-      if (hosts.has(host)) continue;
-      const before = added.get(host)?.ports ?? [];
-      const more = ports
-        .filter((p) => !before.some((q) => q.port === p.port && isUdpPort(q) === isUdpPort(p)))
-        .map((p) => ({ port: p.port, name: p.name ?? "", protocol: p.protocol ?? "" }));
-      added.set(host, { host, name, namespace, vip4: "", vip6: "", ports: [...before, ...more] });
+      if (!hosts.has(host)) add({ host, name, namespace }, ports);
     }
-  }
-  return [...added.values()];
+  return [...known, ...added.values()];
+}
+
+interface DeclaredPort {
+  readonly port: number;
+  readonly name?: string | undefined;
+  readonly protocol?: string | undefined;
 }
 
 const entryAddresses = ({ spec }: Entry): string[] =>

@@ -192,7 +192,7 @@ function hashTableSizeOf({ loadBalancer }: Sections): number | undefined {
   return Math.min(HASH_TABLE_SIZE_MAX, 2 ** Math.ceil(Math.log2(wanted)));
 }
 
-/** As in Istio, useClientProtocol overrides h2UpgradePolicy. */
+/** As in Istio, useClientProtocol overrides DO_NOT_UPGRADE. */
 function speaksOf({ connectionPool }: Sections): Cluster["wireProtocol"] {
   const { useClientProtocol, h2UpgradePolicy } = connectionPool?.http ?? {};
   if (useClientProtocol === true) return "client";

@@ -397,9 +397,9 @@ export class Routing extends RouteSteps {
     pause: Pause | undefined,
   ): HttpRoute | ForwardPlan | LocalReply | Pause {
     const { mesh } = this.client;
-    const at = mesh.tables.serviceByHost(head.authority, this.#original.port);
+    const at = mesh.tables.serviceByHost(head.authority, this.#original.port, this.client);
     const port = at && mesh.snapshot.services[at.service]?.ports[at.portIndex];
-    if (at !== undefined && port !== undefined && !this.client.isHidden(at))
+    if (at !== undefined && port !== undefined)
       return this.#routeOf(mesh.snapshot.services[at.service], port, pause);
     // The service was deleted while the connection was open. Its virtual IP is now unassigned, and
     // local to this host.

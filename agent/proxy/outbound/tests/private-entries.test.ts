@@ -79,10 +79,10 @@ test("each workload uses its own namespace's entry, or else the one exported to 
   expect(reached(all + others)).toEqual(["3", "2", "3"]);
 });
 
-test("of two entries exported to all, the older wins, or the first by name", () => {
+test("of two entries exported to all, the client's own wins, then the first by name", () => {
   const first = entry({ namespace: "shop", server: 1, exportTo: '["*"]' });
   const second = entry({ namespace: "default", server: 2, exportTo: '["*"]' });
-  expect(reached(second + first)).toEqual(["1", "1", "1"]);
+  expect(reached(second + first)).toEqual(["2", "1", "1"]);
 });
 
 test("entries with their own addresses send each client to its namespace's server", () => {
