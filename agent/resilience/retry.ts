@@ -24,11 +24,15 @@ export const isRejectedByAgent = (target: DialTarget | undefined, code: string):
  * endpoint is, and its address may have another identity by then. A denial would only repeat.
  */
 export const isPodUnavailable = (endpoint: Endpoint | undefined, code: string): boolean =>
-  endpoint !== undefined && isIstioPeer(endpoint) && code !== "tunnel_denied";
+  endpoint !== undefined && isIstioPeer(endpoint) && !isDenial(code);
+
+/** A denial concerns one client, so outlier detection must not eject the endpoint for all. */
+export const isDenial = (code: string | undefined): boolean => code === "tunnel_denied";
 
 /**
  * How long a dial to a pod may take while another endpoint is untried. No gossip reports a pod that
- * has vanished. The time doubles, because all handshakes are slow on an overloaded host.
+ * has vanished. The time doubles, because all handshakes are slow on an overloaded host. A
+ * DestinationRule's connect timeout replaces it.
  */
 export const podDialTimeoutMs = (failovers: number): number => 1_000 << failovers;
 

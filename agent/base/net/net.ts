@@ -408,6 +408,8 @@ export interface GatewayAddress {
  * `istio-peer-exchange` would announce a preamble that agents do not send.
  */
 export const ALPN_SIDECAR = "istio";
+/** The peer of these protocols is trusted as an agent, for example with identity headers. */
+export const AGENT_ALPN_PREFIX = "ironmesh/";
 
 export interface MeshTarget {
   readonly is: "mesh";

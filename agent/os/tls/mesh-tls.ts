@@ -9,6 +9,7 @@ import { BoundedMap } from "#agent/base/bounded-map.ts";
 import { FairSet } from "#agent/base/fair-set.ts";
 import { networkOf } from "#agent/base/net/ip-text.ts";
 import {
+  AGENT_ALPN_PREFIX,
   ALPN_SIDECAR,
   IGNORE,
   type MeshPeer,
@@ -98,8 +99,6 @@ const HANDSHAKE_TIMEOUT_MS = 5_000;
 const HANDSHAKES_MAX = 1_024;
 /** The protocol version as a number, which the runtime's listeners require (RFC 8446 4.1.2). */
 const TLS_1_3 = 0x0304;
-/** The peer of these protocols is trusted as an agent, for example with identity headers. */
-const AGENT_ALPN_PREFIX = "ironmesh/";
 
 export class MeshTls {
   readonly blackHoles: BlackHoles;

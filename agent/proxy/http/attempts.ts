@@ -27,6 +27,7 @@ import type {
 import type { UpstreamCluster, Waiter } from "#agent/proxy/upstream/upstream-cluster.ts";
 import {
   type AttemptFailure,
+  isDenial,
   isPodUnavailable,
   isRejectedByAgent,
   podDialTimeoutMs,
@@ -288,8 +289,10 @@ export class Attempts implements Waiter {
 
   #limitDial(cluster: UpstreamCluster, { endpoint }: Target): void {
     const nowMs = this.#context.nowMs();
-    const failOverMs = isIstioPeer(endpoint) ? podDialTimeoutMs(this.#retries.failovers) : NEVER;
-    this.#connectDueMs = nowMs + cluster.view.limits.connectTimeoutMs;
+    const { connectTimeoutMs, isConnectTimeoutSet } = cluster.view.limits;
+    const failsOver = isIstioPeer(endpoint) && isConnectTimeoutSet !== true;
+    const failOverMs = failsOver ? podDialTimeoutMs(this.#retries.failovers) : NEVER;
+    this.#connectDueMs = nowMs + connectTimeoutMs;
     this.#stepDueMs = Math.min(this.#connectDueMs, nowMs + failOverMs);
   }
 
@@ -512,7 +515,8 @@ export class Attempts implements Waiter {
     if (this.#context.deps.log.isDebug)
       this.#debug("attempt failed", { reason: kind, transport: this.transportFailure });
     if (kind === "per_try_timeout") this.reportTimeout("route");
-    else this.reportLoss();
+    else if (failure !== FAILURES.connect_failure || !isDenial(this.transportFailure))
+      this.reportLoss();
     this.drop();
     const retry = this.#exchange.plan?.retry;
     const wants = retry !== undefined && retriesFailure(retry, kind);

@@ -7,7 +7,12 @@
 //   head -> paused -> head                     the request waits for a decision (paused-request.ts)
 
 import { parseListenAddress } from "#agent/base/net/listen-address.ts";
-import { type CloseReason, EDIT_HEADROOM, type Stream } from "#agent/base/net/net.ts";
+import {
+  AGENT_ALPN_PREFIX,
+  type CloseReason,
+  EDIT_HEADROOM,
+  type Stream,
+} from "#agent/base/net/net.ts";
 import type { ListenerSettings } from "#agent/policy/listener-settings.ts";
 import { prefaceAt } from "#agent/protocol/detect.ts";
 import {
@@ -85,12 +90,11 @@ export class HttpConnection
     stream.handler = this;
   }
 
-  /** Undefined for a stream of an HTTP/2 or mesh connection, whose end the client would not notice. */
+  /** Undefined for an HTTP/2 stream or an agent's, whose end the client would not notice. */
   get #connectionSettings(): ListenerSettings | undefined {
     const { settings } = this.#handler;
-    return settings && (this.#stream.wireProtocol ?? this.#stream.mesh) === undefined
-      ? settings
-      : undefined;
+    if (settings === undefined || this.#stream.wireProtocol !== undefined) return undefined;
+    return this.#stream.mesh?.alpn.startsWith(AGENT_ALPN_PREFIX) ? undefined : settings;
   }
 
   get #takesGrpcWeb(): boolean {

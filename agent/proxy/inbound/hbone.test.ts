@@ -417,3 +417,17 @@ test("a connection that arrives during an upgrade gets its first tunnel before t
   expect(frames).toContain("HEADERS 1 :status=200");
   expect(frames.join()).toContain("GOAWAY");
 });
+
+test("a tunnel does not reach a gateway's listener, which would trust its PROXY header", () => {
+  const mesh = new MeshFixture();
+  mesh.swapServer(serverWith({ protocol: "tcp" }, { selector: { is: "agent" } }));
+  const accepted = app(mesh, () => undefined);
+  expect(connectFrames(mesh)).toEqual(declined(404));
+  expect(accepted).toHaveLength(0);
+});
+
+test("a tunnel to a dead app counts as opened, because an edge subtracts it from those", () => {
+  const mesh = opaqueMesh();
+  expect(connectFrames(mesh)).toEqual(declined(503));
+  expect(mesh.server.count("istio_tcp_connections_opened_total")).toBe(1);
+});

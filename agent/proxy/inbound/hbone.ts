@@ -64,7 +64,9 @@ function serveTunnel(proxy: ProxyContext, tunnel: AcceptedTunnel, peer: MeshPeer
   }
   const inbound = proxy.view && inboundFor(proxy.view, { is: "tunnel", ...to, as: undefined });
   const arrival: Arrival = { is: "tunnel", ...to, as: inbound?.workload.identity };
-  if (inbound === undefined) refuse(NOT_FOUND, "not_declared", to);
+  // A gateway has no app. Its listener would take the peer for its load balancer.
+  if (inbound === undefined || inbound.workload.selector.is === "agent")
+    refuse(NOT_FOUND, "not_declared", to);
   else if (!mayReach(inbound, peer)) refuse(BAD_REQUEST, "identity_mismatch", to);
   else if (inbound.at.port.endsTls !== undefined) refuse(UNAUTHORIZED, "tls_by_mesh", to);
   else if (isInspected(inbound.at.port)) {

@@ -330,6 +330,7 @@ class InboundTcp implements RelayHooks {
     const { flags, hasMoved } = stats;
     this.#claimed?.releaseConnection();
     if (hasMoved === true) return; // counted and logged by the process where it ends
+    if (flags === "UF") this.#family.opened(); // an edge subtracts the failed from the opened
     this.#family.closed(flags);
     const { accessLog } = this.#proxy.deps;
     if (accessLog.wantsEnd(flags, this.#refusal !== undefined))

@@ -58,6 +58,7 @@ import type { UpstreamCluster, Waiter } from "#agent/proxy/upstream/upstream-clu
 import { vouchFor } from "#agent/resilience/host-health.ts";
 import {
   FAILOVERS_MAX,
+  isDenial,
   isPodUnavailable,
   isRejectedByAgent,
   podDialTimeoutMs,
@@ -321,6 +322,8 @@ class OutboundTcp implements RelayHooks {
   readonly onFirstByte: OnFirstByte | undefined;
   /** Ends a slow dial to a pod. */
   #dialTimer: Timer | undefined;
+  /** The index in `#tried` of the last pod that did not get its whole connect timeout. */
+  #slowIndex: number | undefined;
   /** Cancels the wait for DNS resolution. */
   #stopWaiting: (() => void) | undefined;
 
@@ -376,7 +379,9 @@ class OutboundTcp implements RelayHooks {
 
   /** Counts a connection that dialled no endpoint as a failure of its edge. */
   countRefused(flags: "UH" | "UO"): void {
-    this.#familyOf(undefined).closed(flags);
+    const family = this.#familyOf(undefined);
+    family.opened();
+    family.closed(flags);
   }
 
   restore(restored: RestoredRelay): void {
@@ -479,7 +484,7 @@ class OutboundTcp implements RelayHooks {
         endpoint: this.#target?.endpoint.id,
         attempt: this.#tried.length,
       });
-    this.#report("no_response");
+    if (!isDenial(code)) this.#report("no_response");
     this.#dialTimer?.cancel();
     const { dialOpaque, endpoint } = this.#target ?? {};
     if (
@@ -490,7 +495,9 @@ class OutboundTcp implements RelayHooks {
       this.#failovers++;
     const isSpent =
       this.#failovers > FAILOVERS_MAX || this.#tried.length - this.#failovers >= ATTEMPTS_MAX;
-    const next = (isSpent ? undefined : this.#nextTarget()) ?? this.#startOver(code);
+    const next =
+      (isSpent ? undefined : (this.#nextTarget() ?? this.#redialSlowPod())) ??
+      this.#startOver(code);
     if (next === undefined) return undefined;
     this.#family?.closed("UF"); // set if the connection to the previous endpoint's agent had opened
     this.#family = undefined;
@@ -550,6 +557,7 @@ class OutboundTcp implements RelayHooks {
       this.#gateway !== undefined || this.#tcpPlan.cluster.view.limits.isConnectTimeoutSet === true;
     if (!isTransient || isLimited || nowMs - this.#startMs >= SYN_RETRIES_MS) return undefined;
     this.#tried.length = 0;
+    this.#slowIndex = undefined;
     this.#failovers = 0;
     return this.#nextTarget();
   }
@@ -575,10 +583,20 @@ class OutboundTcp implements RelayHooks {
     return this.#target && { ...this.#target.dialOpaque, ...facts };
   }
 
+  #redialSlowPod(): DialTarget | undefined {
+    if (this.#slowIndex === undefined) return undefined;
+    this.#tried.splice(this.#slowIndex, 1);
+    this.#slowIndex = undefined;
+    return this.#nextTarget();
+  }
+
   #limitDial(hash: number | undefined): void {
+    if (this.#tcpPlan.cluster.view.limits.isConnectTimeoutSet === true) return;
     this.#dialTimer = this.#proxy.deps.wheel.after(podDialTimeoutMs(this.#failovers), () => {
       const other = this.#tcpPlan.cluster.pick(this.#tried, hash);
-      if (other >= 0 && !this.#tried.includes(other)) this.#relay?.failDial("ETIMEDOUT");
+      if (other < 0 || this.#tried.includes(other)) return;
+      this.#slowIndex = this.#tried.length - 1;
+      this.#relay?.failDial("ETIMEDOUT");
     });
   }
 
@@ -628,9 +646,13 @@ class OutboundTcp implements RelayHooks {
   }
 
   #record(relay: RelayStats): void {
-    this.#family ??= this.#familyOf(this.#target); // never connected, so no bytes were counted
+    const hasFailed = closeOutcomeOf(relay.flags) === "failedDials";
+    if (this.#family === undefined) {
+      this.#family = this.#familyOf(this.#target); // never connected, so no bytes were counted
+      if (hasFailed) this.#family.opened();
+    }
     this.#family.closed(relay.flags);
-    if (closeOutcomeOf(relay.flags) === "failedDials") this.#ingress?.countConnection("failed");
+    if (hasFailed) this.#ingress?.countConnection("failed");
     const { accessLog } = this.#proxy.deps;
     if (accessLog.wantsEnd(relay.flags)) accessLog.ended(this.#call(this.#family.traffic, relay));
   }

@@ -165,3 +165,10 @@ test("the mesh port shares a sidecar's TLS context, and retains its own protocol
   const agent = sidecar(meshPort, { ...credentials(pod), servername, ALPNProtocols: ["h2"] });
   expect(await read(agent)).toBe("220 ready");
 });
+
+test("a ListenerPolicy limits a sidecar's connection", async () => {
+  const { port } = await start({ protocol: "http" }, createServer(echoHead), {
+    listenerPolicies: [{ scope: {}, listeners: ["INBOUND"], settings: { requestsMax: 1 } }],
+  });
+  expect(await request(sidecar(port))).toContain("connection: close");
+});

@@ -99,10 +99,11 @@ export class DialledTunnel extends VirtualConnection {
 
   /**
    * Envoy resets a tunnel as soon as its app has closed, and a pod may exit right after its last
-   * byte. A slow reader must still get all bytes before END_STREAM (RFC 9113 8.1).
+   * byte. A slow reader must still get all bytes before END_STREAM (RFC 9113 8.1). A blocked
+   * writer gets the reset, because its bytes are lost and it may never read.
    */
   override died(reason: CloseReason): void {
-    if (this.receiving === "done") this.streamId = 0;
+    if (this.receiving === "done" && !this.isWaiting) this.streamId = 0;
     super.died(reason);
     this.#isOpening = false;
   }

@@ -1,5 +1,6 @@
 // The header `x-ironmesh-scheme: https` passes the client's scheme to the next agent or to an
 // HTTP/2 app (ADR 20). No other server sees it.
+import { isIstioPeer } from "#agent/policy/clusters.ts";
 import { SCHEME_NAME } from "#agent/protocol/http2/to-http1.ts";
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { ForwardPlan } from "./traffic-plan.ts";
@@ -14,5 +15,5 @@ export function takesScheme({ pinned, cluster }: Pick<ForwardPlan, "pinned" | "c
   return false;
 }
 
-const acceptsScheme = ({ dialHttp: to }: Target): boolean =>
-  to.is !== "plain" || to.wireProtocol !== undefined;
+const acceptsScheme = ({ dialHttp: to, endpoint }: Target): boolean =>
+  to.is === "plain" ? to.wireProtocol !== undefined : !isIstioPeer(endpoint);

@@ -279,3 +279,83 @@ describe("a waypoint", () => {
     expect(authorities(pod)).toEqual([`${POD}:8080`]);
   });
 });
+
+test("a pod's HTTP/1.1 app does not get the agents' scheme header", () => {
+  const mesh = new PodMesh(shopWith(AMBIENT));
+  const peers = mesh.http2Peer(POD);
+  mesh.dial(API, 80).send("GET / HTTP/1.1\r\nhost: api\r\nx-ironmesh-scheme: https\r\n\r\n");
+  settle(mesh);
+  mesh.acceptTunnel(peers[0]);
+  const frames = peers[0]?.take().join();
+  expect(frames).toContain("DATA 1 GET");
+  expect(frames).not.toContain("x-ironmesh");
+});
+
+test("a client that is blocked in its upload is reset with its tunnel", () => {
+  const mesh = new PodMesh(speaking(shopWith(AMBIENT), "tcp"));
+  const peers = mesh.http2Peer(POD);
+  const client = mesh.send();
+  const peer = peers[0] as Http2End;
+  mesh.acceptTunnel(peer);
+  peer.isPolite = false;
+  client.stream?.pause();
+  client.send("x".repeat(1_000_000));
+  for (let frame = 1; frame <= 15; frame++) peer.data(1, "x".repeat(16_000), frame === 15);
+  settle(mesh);
+  peer.word(FRAME.rstStream, 1, CODE.noError);
+  settle(mesh, 2_000);
+  expect(mesh.client.plane.openConnections).toBe(0);
+  client.stream?.resume();
+  settle(mesh);
+  expect(client.closed?.is).toBe("failed");
+});
+
+describe.each(["http", "tcp"])("with %s", (protocol) => {
+  const twoPods = (policy: string) =>
+    new PodMesh(
+      speaking(shopWith(AMBIENT, [POD, OTHER_POD]), protocol),
+      resource("DestinationRule", `host: api, trafficPolicy: { ${policy} }`),
+    );
+
+  test("a slow pod gets a DestinationRule's whole connect timeout", () => {
+    const mesh = twoPods("connectionPool: { tcp: { connectTimeout: 5s } }");
+    const peers = [mesh.http2Peer(POD), mesh.http2Peer(OTHER_POD)];
+    mesh.send(API, 80, 4_000);
+    expect(peers.flat()).toHaveLength(1);
+  });
+
+  test.each([POD, OTHER_POD])("the slow pod %s serves if the other one is down", (address) => {
+    const mesh = twoPods("loadBalancer: { simple: ROUND_ROBIN }");
+    const peers = mesh.http2Peer(address);
+    mesh.send(API, 80, 1_500);
+    peers[0]?.headers(2 * authorities(peers).length - 1, [[":status", "200"]], false);
+    settle(mesh);
+    expect(peers[0]?.take().join()).toContain("POST");
+  });
+
+  test("a denied client ejects no pod, which the host's other clients would lose too", () => {
+    const mesh = twoPods("outlierDetection: { consecutive5xxErrors: 1, maxEjectionPercent: 100 }");
+    const peers = [mesh.http2Peer(POD), mesh.http2Peer(OTHER_POD)];
+    mesh.send();
+    for (let attempt = 0; attempt < 3; attempt++) {
+      for (const peer of peers.flat())
+        for (const [, id] of peer
+          .take()
+          .join()
+          .matchAll(/HEADERS (\d+)/g))
+          peer.headers(Number(id), [[":status", "401"]], true);
+      settle(mesh, 200);
+    }
+    mesh.send();
+    expect(authorities(peers.flat())).toHaveLength(1);
+  });
+});
+
+test("a failed connection counts as opened, because an edge subtracts it from those", () => {
+  const mesh = new PodMesh(speaking(shopWith(AMBIENT, [POD, OTHER_POD]), "tcp"));
+  mesh.send();
+  mesh.apply("", speaking(shopWith(AMBIENT, []), "tcp").discovered);
+  mesh.send();
+  expect(mesh.client.count("istio_tcp_connections_closed_total")).toBe(2);
+  expect(mesh.client.count("istio_tcp_connections_opened_total")).toBe(2);
+});
