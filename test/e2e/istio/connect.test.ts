@@ -41,8 +41,8 @@ suite("meshctl cluster", () => {
     eventually(
       `the pod is served: ${isServed}`,
       async () => {
-        const { body } = await mesh.curl("--max-time", "2", CART);
-        return body.includes("default/sa/client") === isServed;
+        const { body } = await mesh.curl("-m", "2", CART).catch(() => ({ body: "" }));
+        return body.includes("called by default/client") === isServed;
       },
       30_000,
     );
