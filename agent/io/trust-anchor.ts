@@ -2,8 +2,7 @@
 // share that root, so the servers also sign each certificate with an endorsement key.
 //
 // A trust anchor is PEM text: the root's CERTIFICATE, then the endorsement's PUBLIC KEY (Ed25519).
-// TLS libraries skip the second block. Every anchor of a config server has it. Without any key, as in
-// tests of the data path, all workload identities count as the mesh's own, and no system identity does.
+// TLS libraries skip the second block. A root without it endorses nothing.
 // This file is not in agent/pki/, because agent/os/ needs it too.
 import { BoundedMap } from "#agent/base/bounded-map.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
@@ -57,7 +56,6 @@ export function checkIdentity(
   if (!identity.startsWith(`spiffe://${trustDomain}/`)) return err("wrong_trust_domain");
   if (isEndorsed(leaf.raw, roots)) return ok("mesh");
   if (identity.includes(SYSTEM_PATH)) return err("not_endorsed");
-  if (!roots.some((anchor) => anchor.includes("PUBLIC KEY"))) return ok("mesh");
   if (trustedNamespaces === undefined) return err("not_endorsed");
   return isInNamespaces(identity, trustedNamespaces) ? ok("foreign") : err("untrusted_namespace");
 }

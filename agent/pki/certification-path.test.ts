@@ -4,6 +4,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { CHAIN_CASES, type ChainCase, createCas } from "#test/support/security/company-chains.ts";
+import { endorsementKeyPem, testAnchor } from "#test/support/security/endorsement.ts";
 import { lacksOpenssl } from "#test/support/security/openssl-ca.ts";
 import { verifyChain } from "./verify-chain.ts";
 import { createCsr, createIntermediate, issueCertificate, readCsr } from "./x509.ts";
@@ -22,9 +23,13 @@ async function refusalOf({ cas, roots = [0], sent }: ChainCase, dns: readonly st
   if (!csr.ok || last === undefined) throw new Error("the case has no leaf");
   const request = { trustDomain, nowMs: Date.now(), lifetimeMs: 60_000 };
   const issuer = await createIntermediate(last, request);
-  const leaf = await issueCertificate(issuer, { ...csr.value, ...request, dns });
+  const leaf = await issueCertificate(issuer, { ...csr.value, ...request, dns, endorsementKeyPem });
   const chain = [leaf, issuer.certificatePem, ...(sent ?? [...cas.keys()]).map(pemAt)];
-  const verdict = await verifyChain(chain, { trustDomain, roots: roots.map(pemAt) }, request.nowMs);
+  const verdict = await verifyChain(
+    chain,
+    { trustDomain, roots: roots.map(pemAt).map(testAnchor) },
+    request.nowMs,
+  );
   return verdict.ok ? undefined : verdict.error;
 }
 

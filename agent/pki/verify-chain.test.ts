@@ -3,6 +3,11 @@
 import { beforeAll, expect, spyOn, test } from "bun:test";
 import type * as X509 from "@peculiar/x509";
 import { BACKDATE_MS } from "#agent/base/clock.ts";
+import {
+  createEndorsed,
+  endorsementKeyPem,
+  testAnchor,
+} from "#test/support/security/endorsement.ts";
 import { readPem, sha256OfCertificate, writePem } from "./pem.ts";
 import { isSignedBy, openSigningKey, signText } from "./signature.ts";
 import { TrustBundle } from "./trust-bundle.ts";
@@ -31,14 +36,20 @@ let trust: { trustDomain: string; roots: string[] };
 beforeAll(async () => {
   root = await createRoot(request);
   intermediate = await createIntermediate(root, request);
-  trust = { trustDomain: "mesh.test", roots: [root.certificatePem] };
+  trust = { trustDomain: "mesh.test", roots: [testAnchor(root.certificatePem)] };
 });
 
 async function leafOf(identity = ID, ca = intermediate, more = {}): Promise<string> {
   const { csrPem } = await createCsr(identity);
   const csr = await readCsr(csrPem);
   if (!csr.ok) throw new Error(csr.error);
-  return issueCertificate(ca, { ...csr.value, nowMs: NOW, lifetimeMs: HOUR, ...more });
+  return issueCertificate(ca, {
+    ...csr.value,
+    nowMs: NOW,
+    lifetimeMs: HOUR,
+    endorsementKeyPem,
+    ...more,
+  });
 }
 
 interface Forged {
@@ -55,7 +66,7 @@ async function forge(ca: CaKeyPair, parts: Forged): Promise<string> {
   const keys = (await crypto.subtle.generateKey(P256, true, ["sign", "verify"])) as CryptoKeyPair;
   const der = readPem(ca.keyPem, "PRIVATE KEY") ?? new Uint8Array();
   const key = parts.key ?? (await crypto.subtle.importKey("pkcs8", der, P256, false, ["sign"]));
-  const certificate = await x509.X509CertificateGenerator.create({
+  const certificate = await createEndorsed({
     serialNumber: "41",
     subject: "O=Forged",
     issuer: new x509.X509Certificate(ca.certificatePem).subject,

@@ -15,6 +15,7 @@ import { MeshTls } from "#agent/os/tls/mesh-tls.ts";
 import { unsupportedByDeno } from "#agent/pki/deno-limits.ts";
 import { createCsr, issueCertificate, readCsr } from "#agent/pki/x509.ts";
 import { CHAIN_CASES, type ChainCase, createCas } from "#test/support/security/company-chains.ts";
+import { endorsementKeyPem, testAnchor } from "#test/support/security/endorsement.ts";
 import { deno, denoEnvironment } from "./deno.ts";
 
 const identity = "spiffe://mesh.corp.test/ns/default/sa/a";
@@ -58,7 +59,10 @@ function underDeno(runtime: string): void {
       servers.stdin.write(`${JSON.stringify([cert, keyPem, trustBundle.join("")])}\n`);
       const port = Number(String(await once(servers.stdout, "data")));
       const agent = new MeshTls(loop, MESH_ALPNS);
-      agent.setKeys({ identities: [{ identity, certificates, keyPem }], trustBundle });
+      agent.setKeys({
+        identities: [{ identity, certificates, keyPem }],
+        trustBundle: trustBundle.map(testAnchor),
+      });
       const forced = await resume({ host: "127.0.0.1", port, cert, key: keyPem });
       found[name] = [forced, await dial(agent, port), await dial(agent, port)];
     }
@@ -79,7 +83,10 @@ async function keysOf(directory: string, { cas, roots = [0], sent }: ChainCase) 
   if (!csr.ok || issuer === undefined) throw new Error("the case has no leaf");
   const request = { ...csr.value, dns: ["a.corp.test"], nowMs: Date.now(), lifetimeMs: 600_000 };
   const issuers = (sent ?? [...cas.keys()].slice(1).reverse()).map(pemAt);
-  const certificates = [await issueCertificate(issuer, request), ...issuers];
+  const certificates = [
+    await issueCertificate(issuer, { ...request, endorsementKeyPem }),
+    ...issuers,
+  ];
   return { certificates, keyPem, trustBundle: roots.map(pemAt) };
 }
 

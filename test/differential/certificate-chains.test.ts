@@ -20,6 +20,7 @@ import {
   readCsr,
 } from "#agent/pki/x509.ts";
 import { CHAIN_CASES, createCas } from "#test/support/security/company-chains.ts";
+import { endorsementKeyPem, testAnchor } from "#test/support/security/endorsement.ts";
 
 type Keys = MeshKeys["identities"][number];
 const lifetimeMs = 3_600_000;
@@ -57,13 +58,20 @@ for (const [name, chainCase] of Object.entries(CHAIN_CASES)) {
     const sent = chainCase.sent ?? [...cas.keys()].slice(1).reverse();
     const keys = await keysUnder(made.at(-1), sent.map(pemAt), chainCase.ips);
     const [chain, roots] = [keys.certificates, trusted.map(pemAt)];
-    const ours = await verifyChain(chain, { trustDomain, roots }, Date.now());
+    const ours = await verifyChain(
+      chain,
+      { trustDomain, roots: roots.map(testAnchor) },
+      Date.now(),
+    );
     expect(ours.ok ? undefined : ours.error).toBe(refusal);
     if (!ours.ok && !ours.error.startsWith("name_") && !COMPARED_REJECTIONS.includes(name)) return;
     const isUnsupported =
       runtime === "deno" && unsupportedByDeno([...chain, ...roots]) !== undefined;
     const inTls = !isUnsupported && ours.ok;
-    const [peer, bundle] = [await keysUnder(peerRoot, []), [...roots, peerRoot.certificatePem]];
+    const [peer, bundle] = [
+      await keysUnder(peerRoot, []),
+      [...roots, peerRoot.certificatePem].map(testAnchor),
+    ];
     expect({
       openssl: opensslAccepts(chain, roots),
       asClient: await meshAccepts(keys, peer, bundle),
@@ -85,7 +93,11 @@ async function keysUnder(
   const csr = await readCsr(csrPem);
   if (!csr.ok || issuer === undefined) throw new Error("the case has no leaf");
   const request = { ...csr.value, dns: ["server.corp.test"], ips, nowMs: Date.now(), lifetimeMs };
-  return { identity, keyPem, certificates: [await issueCertificate(issuer, request), ...sent] };
+  return {
+    identity,
+    keyPem,
+    certificates: [await issueCertificate(issuer, { ...request, endorsementKeyPem }), ...sent],
+  };
 }
 
 function opensslAccepts(chain: readonly string[], roots: readonly string[]): boolean {

@@ -31,7 +31,7 @@ const tls = new MetricsTls(
     log: SILENT_LOG,
   },
 );
-tls.useKeys({ identities: [await testLeaf(root, idOf("host"))], trustBundle: [root.pem] });
+tls.useKeys({ identities: [await testLeaf(root, idOf("host"))], trustBundle: [root.anchor] });
 const port = await freePort();
 const server = serveLocally(
   listenOn("127.0.0.1", port),
@@ -106,7 +106,7 @@ test("idle clients do not block a scraper, and are closed", async () => {
 
 test("handshakes continue with the latest keys after the port pauses between batches", async () => {
   const next = await testCa();
-  tls.useKeys({ identities: [await testLeaf(next, idOf("host"))], trustBundle: [next.pem] });
+  tls.useKeys({ identities: [await testLeaf(next, idOf("host"))], trustBundle: [next.anchor] });
   const leaf = await testLeaf(next, idOf("prometheus"));
   const statuses = await Promise.all(Array.from({ length: 50 }, () => client(leaf)()));
   expect([...new Set(statuses)]).toEqual(["200"]);

@@ -93,7 +93,7 @@ const echo = (stream: Stream): void => {
 function serve(
   onStream: (stream: Stream) => void = echo,
   key = b,
-  trustBundle = [root.pem],
+  trustBundle = [root.anchor],
 ): Server {
   const mesh = new MeshTls(loop, MESH_ALPNS);
   mesh.setKeys({ identities: [key], trustBundle });
@@ -136,7 +136,7 @@ function serve(
   return server;
 }
 
-function dial(port: number, keys: TestLeaf, over: Partial<MeshTarget> = {}, trust = root.pem) {
+function dial(port: number, keys: TestLeaf, over: Partial<MeshTarget> = {}, trust = root.anchor) {
   const mesh = new MeshTls(loop, MESH_ALPNS);
   mesh.setKeys({ identities: [keys], trustBundle: [trust] });
   return dialBy(mesh, port, { as: keys.identity, ...over });
@@ -203,7 +203,7 @@ test("both ends learn each other's SPIFFE ID, the server name and the protocol, 
 test("consecutive short writes are all accepted", async () => {
   const server = serve();
   const mesh = new MeshTls(loop, MESH_ALPNS);
-  mesh.setKeys({ identities: [a], trustBundle: [root.pem] });
+  mesh.setKeys({ identities: [a], trustBundle: [root.anchor] });
   const target = { address: "127.0.0.1", port: server.port, serverName: NAME };
   const written: number[] = [];
   const text = await new Promise<string>((resolve) => {
@@ -243,7 +243,7 @@ test("a server with an unexpected SPIFFE ID receives no data", async () => {
 test("a server of another CA is refused by the client", async () => {
   const server = serve();
   const other = await testCa("other");
-  const { reason } = await dial(server.port, a, {}, other.pem);
+  const { reason } = await dial(server.port, a, {}, other.anchor);
   expect(reason).toEqual({ is: "connect_failed", code: "untrusted_issuer" });
   server.stop();
 });
@@ -252,11 +252,11 @@ test("a dial in progress fails when all its roots are withdrawn, and a later dia
   const next = await testCa("next");
   const renewed = await testLeaf(next, [A]);
   const oldServer = serve();
-  const newServer = serve(echo, await testLeaf(next, [B]), [next.pem]);
+  const newServer = serve(echo, await testLeaf(next, [B]), [next.anchor]);
   const mesh = new MeshTls(loop, MESH_ALPNS);
-  mesh.setKeys({ identities: [a], trustBundle: [root.pem] });
+  mesh.setKeys({ identities: [a], trustBundle: [root.anchor] });
   const dialling = dialBy(mesh, oldServer.port, { as: A });
-  mesh.setKeys({ identities: [renewed], trustBundle: [next.pem] });
+  mesh.setKeys({ identities: [renewed], trustBundle: [next.anchor] });
   expect((await dialling).reason).toEqual({ is: "connect_failed", code: "untrusted_issuer" });
   expect((await dialBy(mesh, newServer.port, { as: A })).text).toBe("hello");
   oldServer.stop();
@@ -314,6 +314,13 @@ test("a client certificate of our CA without a SPIFFE ID is refused", async () =
 test("a client certificate with two URI names is refused", async () => {
   const double = await testLeaf(root, [A, B]);
   expect(await refusedBy((s) => dial(s.port, double))).toEqual(["not_spiffe"]);
+});
+
+test("a root without an endorsement key gives no identity", async () => {
+  const server = serve(echo, b, [root.pem]);
+  for (const alpn of [MESH_ALPN_STREAMS, "h2"]) await dial(server.port, a, { alpn });
+  expect(server.refused).toEqual(["not_endorsed", "untrusted_namespace"]);
+  server.stop();
 });
 
 describe("under a root that other CAs share", () => {
@@ -537,7 +544,7 @@ describe("a second connection to the same target", () => {
   /** Creates a client that caches sessions across dials. */
   const client = (...identities: TestLeaf[]): MeshTls => {
     const mesh = new MeshTls(loop, MESH_ALPNS);
-    mesh.setKeys({ identities, trustBundle: [root.pem] });
+    mesh.setKeys({ identities, trustBundle: [root.anchor] });
     return mesh;
   };
   const callers = (server: Server) => server.accepted.map((stream) => stream.mesh?.identity);
@@ -572,7 +579,7 @@ describe("a second connection to the same target", () => {
   test("is not resumed if the session cache is disabled", async () => {
     const server = serve();
     const mesh = new MeshTls(loop, MESH_ALPNS, 0);
-    mesh.setKeys({ identities: [a], trustBundle: [root.pem] });
+    mesh.setKeys({ identities: [a], trustBundle: [root.anchor] });
     await dialBy(mesh, server.port, { as: A });
     const { text } = await dialBy(mesh, server.port, { as: A });
     expect([text, callers(server), server.resumed]).toEqual(["hello", [A, A], 0]);
@@ -587,7 +594,7 @@ describe("a second connection to the same target", () => {
     await dialBy(mesh, server.port, { as: other.identity });
     const wider = [B, "spiffe://test.mesh/ns/default/sa/d"];
     await dialBy(mesh, server.port, { as: A, peers: wider });
-    mesh.setKeys({ identities: [await testLeaf(root, [A]), other], trustBundle: [root.pem] });
+    mesh.setKeys({ identities: [await testLeaf(root, [A]), other], trustBundle: [root.anchor] });
     await dialBy(mesh, server.port, { as: A });
     expect([callers(server), server.resumed]).toEqual([[A, other.identity, A, A], 0]);
     server.stop();
@@ -596,7 +603,7 @@ describe("a second connection to the same target", () => {
   test("is not resumed after either end's trust bundle or the server's certificate changed", async () => {
     const server = serve();
     const second = await testCa("second");
-    const both = [root.pem, second.pem];
+    const both = [root.anchor, second.anchor];
     server.setKeys({ identities: [b], trustBundle: both });
     const leaf = await testLeaf(second, [A]);
     const mesh = client(leaf);
@@ -606,10 +613,10 @@ describe("a second connection to the same target", () => {
     server.setKeys({ identities: [await testLeaf(root, [B])], trustBundle: both });
     await dialBy(mesh, server.port, { as: A });
     expect([server.accepted.length, server.proven, server.resumed]).toEqual([3, 3, 1]);
-    server.setKeys({ identities: [b], trustBundle: [root.pem] });
+    server.setKeys({ identities: [b], trustBundle: [root.anchor] });
     await dialBy(mesh, server.port, { as: A });
     expect([server.refused, server.accepted.length]).toEqual([["untrusted_issuer"], 3]);
-    mesh.setKeys({ identities: [leaf], trustBundle: [second.pem] });
+    mesh.setKeys({ identities: [leaf], trustBundle: [second.anchor] });
     const { reason } = await dialBy(mesh, server.port, { as: A });
     expect(reason).toEqual({ is: "connect_failed", code: "untrusted_issuer" });
     server.stop();
@@ -655,7 +662,7 @@ describe("a second connection to the same target", () => {
     const mesh = client(await testLeaf(second, [A]));
     await dialBy(mesh, server.port, { as: A });
     await until(() => server.refused.length === 1);
-    server.setKeys({ identities: [b], trustBundle: [root.pem, second.pem] });
+    server.setKeys({ identities: [b], trustBundle: [root.anchor, second.anchor] });
     await dialBy(mesh, server.port, { as: A });
     expect([callers(server), server.resumed]).toEqual([[A], 0]);
     server.stop();
@@ -668,7 +675,7 @@ test("a silent host behind a gateway does not block dials to other hosts behind 
   const { port } = silent.address() as AddressInfo;
   const server = serve();
   const mesh = new MeshTls(loop, MESH_ALPNS);
-  mesh.setKeys({ identities: [a], trustBundle: [root.pem] });
+  mesh.setKeys({ identities: [a], trustBundle: [root.anchor] });
   const behind = (host: string) => ({
     as: A,
     crossNetwork: { host, gateways: [], connectTimeoutMs: 1_000 },
@@ -708,7 +715,7 @@ async function sendToPausingReader(length: number): Promise<void> {
     };
   });
   const mesh = new MeshTls(loop, MESH_ALPNS);
-  mesh.setKeys({ identities: [a], trustBundle: [root.pem] });
+  mesh.setKeys({ identities: [a], trustBundle: [root.anchor] });
   let at = 0;
   const push = (stream: Stream): void => {
     at += stream.write(sent, at, sent.length);
@@ -741,7 +748,7 @@ test("a peer whose app reads nothing for seconds keeps its connection and every 
     received.push(one);
   });
   const mesh = new MeshTls(loop, MESH_ALPNS);
-  mesh.setKeys({ identities: [a], trustBundle: [root.pem] });
+  mesh.setKeys({ identities: [a], trustBundle: [root.anchor] });
   const wanted = [700_000, 24_000_000];
   const piece = new Uint8Array(100_000);
   const ends: CloseReason[] = [];

@@ -46,7 +46,7 @@ async function startAgent(): Promise<RunningProxy> {
   await loop.start();
   const real = realPlane(loop, "vm", {}, (bug) => bugs.push(bug));
   installPlugins(real.plane, runtime);
-  const meshPort = real.listenMesh({ identities: [SERVER_LEAF], trustBundle: [ca.pem] });
+  const meshPort = real.listenMesh({ identities: [SERVER_LEAF], trustBundle: [ca.anchor] });
   const redirected = new Map<number, number>();
   for (const { targetPort, protocol } of PORTS) {
     await apps.listen({ ...APP, protocol }, targetPort);
@@ -63,7 +63,7 @@ async function startAgent(): Promise<RunningProxy> {
       if (identity === undefined) return dial(redirected.get(call.port) ?? 0, "", address);
       const isHttp = call.port === HTTP_PORT.targetPort;
       const name = writeServerName({
-port: call.port,
+        port: call.port,
         service: "server",
         workload: "server",
         namespace: "default",

@@ -141,7 +141,7 @@ suite("meshctl cluster", () => {
     await cluster.api.apply(revision("other.example"));
     expect(await mesh.operate("cluster", "check", "prod")).toMatchObject({ code: 1 });
     await eventually("status has the problem", async () =>
-      (await mesh.meshctl("status")).includes("other.example"),
+      (await mesh.operate("status")).stderr.includes("other.example"),
     );
     await cluster.api.apply(revision("cluster.local"));
     expect(await mesh.operate("cluster", "check", "prod")).toMatchObject({ code: 0 });

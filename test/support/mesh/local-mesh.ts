@@ -101,7 +101,7 @@ async function makeKeys({ workloads }: Snapshot) {
   const identities = await Promise.all(
     workloads.map(({ identity }) => testLeaf(ca, [identity], 86_400_000)),
   );
-  return { identities, trustBundle: [ca.pem] };
+  return { identities, trustBundle: [ca.anchor] };
 }
 
 function listenForCallers({ workloads, services }: Snapshot, { listen }: RealPlane): void {

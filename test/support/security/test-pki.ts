@@ -1,13 +1,21 @@
 // Certificates for tests, made with the library directly so that they may break any rule on purpose.
 import "reflect-metadata";
 import * as x509 from "@peculiar/x509";
+import { createEndorsed, testAnchor } from "./endorsement.ts";
 
 const ALGORITHM = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" } as const;
 
 export interface TestCa {
   readonly pem: string;
+  /** The trust anchor, under which its leaves with a SPIFFE ID count as the mesh's own. */
+  readonly anchor: string;
   readonly certificate: x509.X509Certificate;
   readonly keys: CryptoKeyPair;
+}
+
+function asTestCa(certificate: x509.X509Certificate, keys: CryptoKeyPair): TestCa {
+  const pem = certificate.toString("pem");
+  return { pem, anchor: testAnchor(pem), certificate, keys };
 }
 
 export async function testCa(name = "test root"): Promise<TestCa> {
@@ -30,7 +38,7 @@ export async function testCa(name = "test root"): Promise<TestCa> {
       ),
     ],
   });
-  return { pem: certificate.toString("pem"), certificate, keys };
+  return asTestCa(certificate, keys);
 }
 
 /** The same CA with a new certificate, as after an extension of its validity. */
@@ -43,7 +51,7 @@ export async function reissuedCa({ certificate: old, keys }: TestCa): Promise<Te
     keys,
     extensions: old.extensions,
   });
-  return { pem: certificate.toString("pem"), certificate, keys };
+  return asTestCa(certificate, keys);
 }
 
 /** An intermediate CA of `root`, valid until `expiresInMs` from now. */
@@ -59,7 +67,7 @@ export async function testIntermediate(root: TestCa, expiresInMs: number): Promi
     signingAlgorithm: ALGORITHM,
     extensions: own.extensions,
   });
-  return { pem: certificate.toString("pem"), certificate, keys };
+  return asTestCa(certificate, keys);
 }
 
 /** A self-signed server certificate for these names, valid for a day. */
@@ -136,7 +144,10 @@ export async function testLeaf(
     "sign",
     "verify",
   ])) as CryptoKeyPair;
-  const certificate = await x509.X509CertificateGenerator.create({
+  const generator = uris.some((uri) => uri.startsWith("spiffe://"))
+    ? { create: createEndorsed }
+    : x509.X509CertificateGenerator;
+  const certificate = await generator.create({
     subject: "",
     issuer: ca.certificate.subject,
     notBefore: new Date(Date.now() - 3_600_000),

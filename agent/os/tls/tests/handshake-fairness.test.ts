@@ -33,7 +33,7 @@ async function withListener(
   const leaf = await testLeaf(root, [ACCOUNT]);
   const loop = new Loop();
   const mesh = new MeshTls(loop, MESH_ALPNS, 0, handshakesMax);
-  mesh.setKeys({ identities: [leaf], trustBundle: [root.pem] });
+  mesh.setKeys({ identities: [leaf], trustBundle: [root.anchor] });
   const fd = listenTcp(loop, "127.0.0.1", 0);
   if (!fd.ok) throw new Error(fd.error);
   const { port } = localEnd(loop, fd.value);

@@ -58,7 +58,7 @@ async function start(
     refusals.push(reason);
     refuse(stream, reason, about);
   };
-  const meshPort = host.listenMesh({ identities: [own], trustBundle: [root.pem] });
+  const meshPort = host.listenMesh({ identities: [own], trustBundle: [root.anchor] });
   return { ...host, ...port, refusals, meshPort, port: host.listen("inbound", original) };
 }
 
@@ -152,7 +152,7 @@ test("a compromised root ends a sidecar's connection and its session", async () 
   const client = sidecar(port).on("session", (session) => Object.assign(options, { session }));
   expect(await read(client)).toBe("220 ready");
   expect(await read(sidecar(port, options))).toBe("220 ready");
-  meshTls.setKeys({ identities: [own], trustBundle: [(await testCa()).pem] });
+  meshTls.setKeys({ identities: [own], trustBundle: [(await testCa()).anchor] });
   expect(await read(client)).toBe("closed");
   expect(await read(sidecar(port, options))).toBe("closed");
 });

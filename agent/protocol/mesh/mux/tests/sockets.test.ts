@@ -26,7 +26,7 @@ const stops: (() => void)[] = [];
 
 beforeAll(async () => {
   const root = await testCa();
-  keys = { a: await testLeaf(root, [A]), b: await testLeaf(root, [B]), trustBundle: [root.pem] };
+  keys = { a: await testLeaf(root, [A]), b: await testLeaf(root, [B]), trustBundle: [root.anchor] };
   await loop.start();
 });
 afterAll(() => {

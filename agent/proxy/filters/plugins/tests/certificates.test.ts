@@ -29,7 +29,7 @@ end`;
 test("a script reads both certificates of a connection between two agents", async () => {
   const ca = await testCa();
   const identities = [await testLeaf(ca, [CLIENT_ID]), await testLeaf(ca, [SERVER_ID])];
-  const keys = { identities, trustBundle: [ca.pem] };
+  const keys = { identities, trustBundle: [ca.anchor] };
   const loop = new Loop();
   const runtime = await sandboxRuntime(loop.wheel);
   const bugs: unknown[] = [];
