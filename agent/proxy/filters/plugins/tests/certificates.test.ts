@@ -52,7 +52,7 @@ test("a script reads both certificates of a connection between two agents", asyn
     identities[0]?.certificates[0] ?? "",
   ).serialNumber.toLowerCase();
   expect([await response.text(), bugs]).toEqual([
-    `TLSv1.3 0x130 ${SERVER_ID} 3 CN=test root ${serial}`,
+    `TLSv1.3 0x130 ${SERVER_ID} 4 CN=test root ${serial}`,
     [],
   ]);
 });
