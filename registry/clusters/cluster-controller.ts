@@ -19,7 +19,8 @@ interface ControllerDeps extends ClusterDeps {
 export class ClusterController {
   readonly #deps: ControllerDeps;
   readonly #task: PeriodicTask;
-  readonly #applied = new Map<string, StoredCluster>();
+  /** `failed`: a change is half applied, so even its undo needs work. */
+  readonly #applied = new Map<string, StoredCluster | "failed">();
   #seen: Pick<MeshState, "resources" | "secrets"> | undefined;
 
   constructor(deps: ControllerDeps) {
@@ -39,15 +40,23 @@ export class ClusterController {
     if (resources === this.#seen?.resources && secrets === this.#seen.secrets) return;
     const clusters = readClusters(state, this.#deps.cipher);
     const wanted = new Map(clusters.map((cluster) => [cluster.name, cluster]));
+    const failures: unknown[] = [];
+    this.#seen = undefined;
     for (const name of new Set([...this.#applied.keys(), ...wanted.keys()])) {
       const cluster = wanted.get(name);
       if (isSameJson(cluster, this.#applied.get(name))) continue;
       this.#deps.monitor.refresh(clusters);
-      await this.#deps.exports.update(name, cluster);
-      await this.#replaceSource(name, cluster);
-      if (cluster === undefined) this.#applied.delete(name);
-      else this.#applied.set(name, cluster);
+      try {
+        await this.#deps.exports.update(name, cluster);
+        await this.#replaceSource(name, cluster);
+        if (cluster === undefined) this.#applied.delete(name);
+        else this.#applied.set(name, cluster);
+      } catch (cause) {
+        this.#applied.set(name, "failed");
+        failures.push(cause);
+      }
     }
+    if (failures.length > 0) throw failures[0];
     this.#seen = { resources, secrets };
   }
 
