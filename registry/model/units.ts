@@ -404,15 +404,16 @@ export class UnitBuilder {
     const known = this.#ofServices.get(host);
     if (known?.service === service && known.endpoints === endpoints) return known;
     const isSame = known !== undefined && isSameJson(known.service, service);
-    // Empty shards would have equal hashes.
     const lists = catalog.shards?.get(host)?.filter((list) => list.length > 0) ?? [endpoints];
+    const units = lists.map((list, at) => this.#ofEndpoints(host, list, known?.ofEndpoints[at]));
     const made = {
       service,
       endpoints,
       ofService: isSame
         ? known.ofService
         : { unit: unitOf({ is: "service", service }), scope: ALL, service: host },
-      ofEndpoints: lists.map((list, at) => this.#ofEndpoints(host, list, known?.ofEndpoints[at])),
+      // Two shards can be equal, but a version lists each hash once.
+      ofEndpoints: [...new Map(units.map((scoped) => [scoped.unit.hash, scoped])).values()],
     };
     this.#ofServices.set(host, made);
     return made;

@@ -29,6 +29,30 @@ test("a source with too many endpoints loses some of its largest services, and n
   expect(notes).toHaveLength(11);
 });
 
+test("an owner of many small services takes no endpoints from another owner", () => {
+  const flood = times(1_000, (i) => ({ ...service(`s${i}`, 21), owner: "evil" }));
+  const part = partOf({ ...service("api", 500), owner: "shop" }, ...flood);
+  const { putDiscovered } = changeOfPart("k8s", part, EMPTY, 0).change;
+  expect(putDiscovered[0]?.endpoints.length).toBe(500);
+  expect(putDiscovered.flatMap(({ endpoints }) => endpoints).length).toBe(SOURCE_ENDPOINTS_MAX);
+});
+
+test("a truncated service keeps its ready endpoints, such as its waypoint", () => {
+  const endpoints = service("api", 2_000).endpoints.map((pod) => ({
+    ...pod,
+    isUnready: true as const,
+  }));
+  const shards = times(10, (shard) => ({ ...service("api", 0), shard, endpoints }));
+  const part = partOf(service("api", 0), ...shards, { ...service("api", 2), shard: 10 });
+  const kept = changeOfPart("k8s", part, EMPTY, 0).change.putDiscovered.flatMap(
+    (row) => row.endpoints,
+  );
+  expect([kept.length, kept.filter(({ isUnready }) => !isUnready).length]).toEqual([
+    SOURCE_ENDPOINTS_MAX,
+    2,
+  ]);
+});
+
 test("endpoints with host names have a lower limit, also in the registry's Consul", () => {
   const named = (name: string, count: number): DiscoveredService => ({
     name,

@@ -160,25 +160,39 @@ const countEndpoints = (rows: readonly DiscoveredService[]): number =>
 const endpointShare = (source: string, state: Stored): number =>
   Math.min(SOURCE_ENDPOINTS_MAX, ALL_ENDPOINTS_MAX - countEndpoints(ofOtherSources(source, state)));
 
-/** Truncates the largest services of a source that has too many endpoints. */
+/** If a source has too many endpoints, truncates the largest services of its largest owners. */
 function withinShare(
   source: string,
   rows: readonly DiscoveredService[],
   state: Stored,
   notes: string[],
 ): readonly DiscoveredService[] {
+  const owners = [...Map.groupBy(rows, ({ owner }) => owner).values()];
+  const shares = fairShares(owners.map(countEndpoints), endpointShare(source, state));
+  return owners.flatMap((own, i) => truncate(own, shares[i] ?? 0, notes));
+}
+
+/** Unready endpoints go first, because a service with a waypoint has only a few ready ones. */
+function truncate(
+  rows: readonly DiscoveredService[],
+  endpointsMax: number,
+  notes: string[],
+): readonly DiscoveredService[] {
   const services = [...Map.groupBy(rows, fullName)];
   const shares = fairShares(
     services.map(([, own]) => countEndpoints(own)),
-    endpointShare(source, state),
+    endpointsMax,
   );
   return services.flatMap(([name, own], i) => {
     let left = shares[i] ?? 0;
     if (left < countEndpoints(own))
       notes.push(`service ${name}: sources have too many endpoints, so only ${left} are used`);
+    const ready = own.flatMap(({ endpoints }) => endpoints.filter(({ isUnready }) => !isUnready));
+    let unreadyLeft = left - ready.length;
     return own.flatMap((row) => {
-      const endpoints = row.endpoints.slice(0, left);
-      left -= endpoints.length;
+      const endpoints = row.endpoints.filter(
+        ({ isUnready }) => (isUnready ? unreadyLeft-- : left--) > 0,
+      );
       return isShard(row) && endpoints.length === 0 ? [] : { ...row, endpoints };
     });
   });

@@ -17,7 +17,7 @@ import type { Problem, Result } from "#agent/base/result.ts";
 import { selectsTask } from "#registry/catalog/task-selection.ts";
 import type { DiscoveredChange, MeshState } from "#registry/store/store.ts";
 import { changeOfPart, changeSince, type PartChange, storedPart } from "./part-change.ts";
-import { type Part, pause, type Source, type SourceDeps } from "./source.ts";
+import { type Part, pause, RETRY, type Source, type SourceDeps } from "./source.ts";
 
 /**
  * Minimum interval between two writes of one source, because each creates a version for all agents.
@@ -34,7 +34,6 @@ export const UNSELECTED_GAP_MS = 10_000;
 const WRITE_RETRY_MS = 1_000;
 /** How long an empty first result is distrusted. */
 export const DISTRUST_EMPTY_MS = 600_000;
-const RETRY = { baseMs: 250, maxMs: 10_000 };
 /** Limit on the commits of one write. A source with more rejected services continues later. */
 const ATTEMPTS_MAX = 32;
 const NOTES_MAX = 20;
@@ -64,6 +63,7 @@ export class SourceRunner {
   readonly #deps: SourceRunnerDeps;
   readonly #stop = new AbortController();
   readonly #backoff: Backoff;
+  #attempt = new AbortController();
   #health: Health;
   #notes: readonly string[] = [];
   /** By serviceKey(). */
@@ -113,6 +113,7 @@ export class SourceRunner {
     const { timers, state, clock } = this.#deps;
     while (!this.#stop.signal.aborted) {
       const attempt = new AbortController();
+      this.#attempt = attempt;
       const abort = (): void => attempt.abort();
       this.#stop.signal.addEventListener("abort", abort);
       const startedMs = clock.nowMs();
@@ -120,7 +121,7 @@ export class SourceRunner {
         changed: (read: (stored: Part) => Part) => {
           if (!attempt.signal.aborted) this.#changed(read);
         },
-        unavailable: (cause: unknown) => this.#onUnavailable(cause),
+        unavailable: (cause: unknown) => this.#onUnavailable(attempt.signal.reason ?? cause),
         stored: async () => storedPart(this.source.name, await state()),
       };
       await this.source.run(sink, attempt.signal).catch(sink.unavailable);
@@ -160,14 +161,16 @@ export class SourceRunner {
   }
 
   async #write(): Promise<void> {
-    this.#isDirty = false;
     this.#isWriting = true;
+    if (!this.#isDirty) await this.#probe();
+    this.#isDirty = false;
     let afterMs = COMPARE_EVERY_MS;
     let written: Part | undefined;
     try {
       if ((await this.#store()) === "deferred") afterMs = WRITE_RETRY_MS;
       else if (this.#rejected.size === 0) written = this.#planned;
-      if (this.#read !== undefined) this.#markHealthy();
+      if (this.#planned?.failure !== undefined) this.#fail(this.#planned.failure);
+      else if (this.#read !== undefined) this.#markHealthy();
     } catch (cause) {
       afterMs = WRITE_RETRY_MS;
       this.#fail(cause);
@@ -176,6 +179,15 @@ export class SourceRunner {
     this.#isWriting = false;
     this.#triedMs = this.#deps.clock.nowMs();
     this.#writeAfter(this.#isDirty ? WRITE_GAP_MS : afterMs);
+  }
+
+  /** Restarts the source if its platform is unreachable. */
+  async #probe(): Promise<void> {
+    const attempt = this.#attempt;
+    await this.source.probe?.(attempt.signal).catch((cause: unknown) => {
+      if (!attempt.signal.aborted) this.#onUnavailable(cause);
+      attempt.abort(cause);
+    });
   }
 
   /**

@@ -4,6 +4,9 @@ import type { DiscoveredService, DiscoveredTask } from "#agent/api/operator/disc
 import type { Random, Timers } from "#agent/base/clock.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 
+/** The delays before a platform is read again after a failure. */
+export const RETRY = { baseMs: 250, maxMs: 10_000 };
+
 /** A task before the runner adds its source's name. */
 export type Task = Omit<DiscoveredTask, "source">;
 
@@ -14,6 +17,8 @@ export interface Part {
   readonly tasks: readonly Task[];
   /** One sentence for each item that the source skipped, with the reason. */
   readonly notes: readonly string[];
+  /** Why the source repeats some stored services instead of reading them. */
+  readonly failure?: unknown;
 }
 
 export interface Source {
@@ -29,6 +34,11 @@ export interface Source {
    * calls it again after a backoff.
    */
   run(sink: Sink, signal: AbortSignal): Promise<void>;
+  /**
+   * Rejects if the platform is unreachable, which a silent watch does not show. It precedes a write
+   * without a change, which would otherwise replace another server's newer data.
+   */
+  probe?(signal: AbortSignal): Promise<void>;
 }
 
 export interface Sink {

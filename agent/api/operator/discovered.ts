@@ -36,7 +36,7 @@ export interface DiscoveredService {
    */
   readonly shard?: number;
   readonly endpoints: readonly DiscoveredEndpoint[];
-  /** The Mesos framework or Nomad namespace that owns the name. */
+  /** The Mesos framework, or the namespace in Nomad or Kubernetes, that owns the name. */
   readonly owner?: string;
   /** Wall time at which its last task ended. */
   readonly emptySinceMs?: number;

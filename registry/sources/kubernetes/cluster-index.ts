@@ -109,6 +109,11 @@ export class ClusterIndex {
     return isSame && pod?.status.addresses.includes(addressOf(listed)) ? pod : "unknown";
   }
 
+  /** The keys of the pods that have this address, outside their node's network. */
+  podsAt(address: string): string[] {
+    return this.#podsByAddress.get(address);
+  }
+
   /** Undefined: the Namespace is unknown. */
   namespaceLabels(namespace: string): Labels | undefined {
     return this.objects.namespaces.get(namespace)?.metadata.labels;

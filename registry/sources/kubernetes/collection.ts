@@ -6,12 +6,12 @@ import {
   type PlatformClient,
   parseResponse,
   SILENCE_DEFAULT_MS,
-  unexpected,
 } from "#registry/sources/platform-client.ts";
 import { readLines } from "#registry/sources/records.ts";
 import { pause, type SourceDeps, SourceFailure } from "#registry/sources/source.ts";
 
 const PAGE_SIZE = 500;
+/** An object counts once for each KiB of its parsed form, or by `weightOf` if that is more. */
 const OBJECTS_MAX = 100_000;
 /** etcd stores at most 1.5 MiB for an object. */
 const EVENT_BYTES_MAX = 8_388_608;
@@ -43,6 +43,7 @@ interface CollectionConfig<T> {
   readonly schema: z.ZodType<T>;
   /** For a CRD: the path of its API group. While the cluster lacks it, the collection is empty. */
   readonly optionalApi?: string | undefined;
+  weightOf?(object: T): number;
   /** Called for each object whose parsed form changes. Undefined: it is deleted or invalid. */
   onObject?(name: string, object: T | undefined): void;
 }
@@ -55,6 +56,7 @@ export class Collection<T> {
   /** By name. */
   readonly #objects = new Map<string, T>();
   readonly #invalid = new Set<string>();
+  #weight = 0;
   /** Undefined: the CRD is not installed. */
   #version: string | undefined;
 
@@ -101,10 +103,24 @@ export class Collection<T> {
     if (parsed === null) this.#invalid.add(name);
     const object = parsed ?? undefined;
     if (isSameJson(this.#objects.get(name), object)) return wasInvalid !== (parsed === null);
+    this.#weight += this.#weigh(object) - this.#weigh(this.#objects.get(name));
     if (object === undefined) this.#objects.delete(name);
     else this.#objects.set(name, object);
     this.#config.onObject?.(name, object);
     return true;
+  }
+
+  #weigh(object: T | undefined): number {
+    if (object === undefined) return 0;
+    const kibibytes = Math.ceil(JSON.stringify(object).length / 1_024);
+    return Math.max(kibibytes, this.#config.weightOf?.(object) ?? 0);
+  }
+
+  #tooMany(): SourceFailure {
+    return new SourceFailure(
+      `${this.#url.pathname} has too many or too large objects`,
+      "delete some, and limit them with a ResourceQuota",
+    );
   }
 
   #parse(object: unknown): T | null {
@@ -114,14 +130,20 @@ export class Collection<T> {
   async #readPages() {
     const { client, signal } = this.#deps;
     const objects = new Map<string, T | null>();
+    let weight = 0;
     for (let next = "", pages = 0; pages++ < OBJECTS_MAX / PAGE_SIZE; ) {
       const url = this.#urlWith({ limit: `${PAGE_SIZE}`, continue: next });
       const { metadata, items } = (await client.json(url, { signal }, page)).value;
-      for (const item of items ?? []) objects.set(item.metadata.name, this.#parse(item));
+      for (const item of items ?? []) {
+        const object = this.#parse(item);
+        weight += this.#weigh(object ?? undefined);
+        if (weight > OBJECTS_MAX) throw this.#tooMany();
+        objects.set(item.metadata.name, object);
+      }
       next = metadata.continue ?? "";
       if (next === "") return { objects, version: metadata.resourceVersion };
     }
-    throw unexpected(this.#url, `more than ${OBJECTS_MAX} objects`);
+    throw this.#tooMany();
   }
 
   /** Resumes each watch that ends. Lists again when the API server no longer has the version. */
@@ -165,8 +187,7 @@ export class Collection<T> {
       this.#version = resourceVersion;
       if (type === "BOOKMARK") continue;
       const hasChanged = this.#set(name, type === "DELETED" ? undefined : this.#parse(object));
-      if (this.#objects.size + this.#invalid.size > OBJECTS_MAX)
-        throw unexpected(url, `more than ${OBJECTS_MAX} objects`);
+      if (this.#weight + this.#invalid.size > OBJECTS_MAX) throw this.#tooMany();
       if (hasChanged) onChange();
     }
   }

@@ -1,15 +1,17 @@
 // Discovery source for Kubernetes. It only reads the cluster.
-import type * as z from "zod";
+import * as z from "zod";
 import type { KubernetesClusterSpec } from "#agent/api/ironmesh/kubernetes-cluster.ts";
 import type { ClusterCredentials } from "#agent/api/operator/clusters.ts";
 import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
-import type { Source, SourceDeps } from "#registry/sources/source.ts";
+import type { Part, Source, SourceDeps } from "#registry/sources/source.ts";
 import { kubernetesClient } from "./client.ts";
 import { ClusterIndex } from "./cluster-index.ts";
 import { Collection } from "./collection.ts";
-import { KINDS, type Kind, type ObjectOf } from "./objects.ts";
+import { KINDS, type Kind, type ObjectOf, weightOf } from "./objects.ts";
 import { ClusterServices } from "./services.ts";
+import { TenantCollection } from "./tenant-collection.ts";
 
+const PROBE_TIMEOUT_MS = 10_000;
 const NAMESPACED = [
   "services",
   "endpointslices",
@@ -31,6 +33,10 @@ export function kubernetesSource(config: Config, deps: SourceDeps): Source {
   return {
     name: config.name,
     type: "kubernetes",
+    async probe(signal) {
+      const url = new URL("/api/v1/namespaces?limit=1", config.address);
+      await client.json(url, { signal, silenceMs: () => PROBE_TIMEOUT_MS }, z.unknown());
+    },
     async run(sink, signal) {
       const { namespaces, labelSelector, istioNamespace = ROOT_NAMESPACE } = config;
       const index = new ClusterIndex(istioNamespace);
@@ -51,25 +57,47 @@ export function kubernetesSource(config: Config, deps: SourceDeps): Source {
             url,
             schema,
             optionalApi,
+            weightOf: (object) => weightOf(kind, object),
             onObject: (name, object) => index.set(kind, prefix + name, object),
           },
           { client, signal, timers: deps.timers },
         );
       };
-      const all = [
+      const shared = [
         follow("namespaces"),
         follow("nodes"),
-        ...NAMESPACED.flatMap((kind) => namespaces.map((namespace) => follow(kind, namespace))),
-        ...(namespaces.includes(istioNamespace)
-          ? []
-          : [follow("peerauthentications", istioNamespace)]),
+        follow("peerauthentications", istioNamespace),
       ];
+      const ofTenants = namespaces.flatMap((namespace) =>
+        NAMESPACED.filter(
+          (kind) => kind !== "peerauthentications" || namespace !== istioNamespace,
+        ).map(
+          (kind) =>
+            new TenantCollection(
+              { namespace, collection: follow(kind, namespace) },
+              { ...deps, signal },
+            ),
+        ),
+      );
+      const all = [...shared, ...ofTenants];
       const services = new ClusterServices(config.meshNamespace, index);
-      const read = () => {
-        const part = services.read();
-        return { ...part, notes: [...part.notes, ...all.flatMap(({ notes }) => notes)] };
+      const exists = (namespace: string) => index.objects.namespaces.has(namespace);
+      const read = (stored: Part): Part => {
+        const failed = ofTenants.filter(({ failure }) => failure !== undefined);
+        const part = services.read(
+          failed.map(({ namespace }) => namespace),
+          stored.services,
+        );
+        const absent = namespaces.flatMap((name) =>
+          exists(name) ? [] : `namespace ${name} does not exist`,
+        );
+        return {
+          ...part,
+          notes: [...absent, ...part.notes, ...all.flatMap(({ notes }) => notes)],
+          failure: failed.find(({ namespace }) => exists(namespace))?.failure,
+        };
       };
-      // Nothing is reported before all lists are complete, so a restart changes no endpoint.
+      // Nothing is reported before all lists have ended, so a restart changes no endpoint.
       await Promise.all(all.map((collection) => collection.list()));
       sink.changed(read);
       await Promise.all(all.map((collection) => collection.watch(() => sink.changed(read))));

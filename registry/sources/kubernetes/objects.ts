@@ -1,9 +1,14 @@
 // The fields of Kubernetes objects that the source reads. All others are dropped, so that a change
 // to them, such as a container's restart count, causes no work.
 import * as z from "zod";
+import { canonicalAddress } from "#agent/policy/match/address-block.ts";
 import { listOf } from "#registry/sources/go-json.ts";
 
 const port = z.int().min(1).max(65_535);
+/** Kubernetes accepts several forms of one IPv6 address. */
+const address = z
+  .string()
+  .overwrite((text) => (text.includes(":") && canonicalAddress(text)) || text);
 const labels = z.record(z.string(), z.string()).default({});
 const metadata = z.object({
   name: z.string(),
@@ -37,7 +42,7 @@ const slice = z.object({
   ports: listOf(z.object({ port: port.nullish(), name: z.string().default("") })),
   endpoints: listOf(
     z.object({
-      addresses: listOf(z.string()),
+      addresses: listOf(address),
       hostname: z.string().optional(),
       zone: z.string().max(63).optional(),
       conditions: z
@@ -71,7 +76,7 @@ const pod = z.object({
     hostNetwork: z.boolean().default(false),
   }),
   status: z
-    .object({ phase: z.string().default(""), podIPs: listOf(z.object({ ip: z.string() })) })
+    .object({ phase: z.string().default(""), podIPs: listOf(z.object({ ip: address })) })
     // A pod that has ended still shows its address, which another pod may have by now.
     .transform(({ phase, podIPs }) => ({
       addresses: phase === "Succeeded" || phase === "Failed" ? [] : podIPs.map(({ ip }) => ip),
@@ -135,6 +140,15 @@ export type ObjectOf<K extends Kind> = z.infer<(typeof KINDS)[K]["schema"]>;
 export type Service = ObjectOf<"services">;
 export type Slice = ObjectOf<"endpointslices">;
 export type Pod = ObjectOf<"pods">;
+
+/** How many objects this one counts as in a namespace's limit, by the work that it causes. */
+export function weightOf(kind: Kind, object: ObjectOf<Kind>): number {
+  if ("endpoints" in object) return object.endpoints.length * Math.max(1, object.ports.length);
+  // Each port has an endpoint for each pod of a waypoint.
+  if (kind === "services") return 10 * (object as Service).spec.ports.length;
+  // Each is compared with every pod or Service.
+  return kind === "peerauthentications" || kind === "gateways" ? 100 : 1;
+}
 
 type Named = { readonly metadata: z.infer<typeof metadata> };
 

@@ -18,6 +18,7 @@ import {
   ClusterObjects,
   listed,
   SIDECAR,
+  shopWith,
   USES_WAYPOINT,
 } from "#test/support/istio/cluster-objects.ts";
 import { PushedAgent, PushedMesh } from "#test/support/server/pushed-mesh.ts";
@@ -155,4 +156,12 @@ test("an agent that compiles only the changed parts balances over all shards of 
     const sizes = wholeSnapshot(running.snapshot).clusters.map(({ endpoints }) => endpoints.length);
     expect(new Set(sizes)).toEqual(new Set([99 - pod, 100]));
   }
+});
+
+test("equal shards, which two servers' writes can leave, become one config unit", async () => {
+  const { server } = await serverFor(new ClusterObjects());
+  const putDiscovered = shopWith(AMBIENT).discovered.flatMap((row) => [row, { ...row, shard: 2 }]);
+  await server.mesh.discover("k8s", () => ({ putDiscovered, removeDiscovered: [] }));
+  const units = server.hub.latest?.unitsFor("vm").filter(({ body }) => body.includes("10.1.0.1"));
+  expect(units?.length).toBe(1);
 });

@@ -22,6 +22,8 @@ export function transportOf(
   index: ClusterIndex,
 ): IstioPeer["transport"] | undefined {
   const { namespace, labels, annotations } = pod.metadata;
+  // The address is the node's. A tenant's labels must not capture the traffic to its ports.
+  if (pod.spec.hostNetwork) return undefined;
   // ztunnel accepts HBONE in every mode of PeerAuthentication.
   if (annotations["ambient.istio.io/redirection"] === "enabled") return "hbone";
   // The injector sets this label for native sidecars too.

@@ -5,6 +5,7 @@ import { crc32 } from "node:zlib";
 import type { DiscoveredEndpoint, DiscoveredService } from "#agent/api/operator/discovered.ts";
 import { MESH_PORT } from "#agent/api/schema/constants.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
+import type { Labels } from "#agent/policy/match/labels.ts";
 import { advertisableAddress } from "#registry/catalog/addresses.ts";
 import { DISCOVERED_PORTS_MAX } from "#registry/catalog/discovered.ts";
 import { describePort } from "#registry/sources/task-services.ts";
@@ -22,6 +23,8 @@ const APP_PROTOCOLS = new Map([
 ]);
 /** The pods of a waypoint that carry the traffic to one pod's address. */
 const WAYPOINTS_PER_POD = 3;
+/** Slices can list a pod with thousands of labels any number of times. */
+const selectable = new WeakMap<Labels, Labels>();
 
 type Listed = Slice["endpoints"][number];
 
@@ -123,6 +126,7 @@ export class ServiceRows {
     return {
       name: this.service.metadata.name,
       namespace: this.#namespace,
+      owner: this.service.metadata.namespace,
       protocol: "",
       isKubernetes: true,
     } as const;
@@ -220,8 +224,9 @@ export class ServiceRows {
   #plainEndpoints(listed: Listed, slice: Slice, pod: Pod | undefined): DiscoveredEndpoint[] {
     const { selector, clusterIP } = this.service.spec;
     const { zone, hostname } = listed;
+    const given = pod?.metadata.labels ?? selector;
     const labels = {
-      ...selectableLabels(pod?.metadata.labels ?? selector),
+      ...cached(selectable, given, () => selectableLabels(given)),
       ...(zone !== undefined && { "topology.kubernetes.io/zone": zone }),
       ...(pod && localityLabels(pod, this.#deps.index)),
     };

@@ -202,6 +202,11 @@ describe("a service's waypoint", () => {
     expect(linesOf(cluster)).toEqual(isUsed ? through("infra") : [HBONE]);
   });
 
+  test("counts a pod once, however often its slices list it", () => {
+    const cluster = shopWith(AMBIENT).waypoint("shop", ["10.2.0.1", "10.2.0.1"]);
+    expect(linesOf(cluster.service("shop/api", USES_WAYPOINT))).toEqual(through("shop"));
+  });
+
   test("is not bypassed while it is missing or down", () => {
     const cluster = shopWith(AMBIENT).service("shop/api", USES_WAYPOINT);
     expect(linesOf(cluster)).toEqual([`${HBONE} unready`]);
@@ -247,6 +252,19 @@ describe("a tenant", () => {
     expect(catalogOf(withEvil(shopWith({}), "10.0.0.2")).endpoints.get("own.evil.mesh")).toEqual(
       [],
     );
+  });
+
+  test.each([AMBIENT, SIDECAR])("cannot capture a node's port with hostNetwork and %j", (claim) => {
+    const cluster = shopWith({})
+      .waypoint("shop", ["10.2.0.1"], "workload")
+      .put("namespaces", "shop", USES_WAYPOINT)
+      .pod(POD, claim, { hostNetwork: true });
+    expect(linesOf(cluster)).toEqual([PLAIN]);
+  });
+
+  test("cannot list another namespace's pod by a different form of its address", () => {
+    const cluster = withEvil(shopWith(AMBIENT, ["fd00::1"]), "FD00:0::1");
+    expect(linesOf(cluster, "own")).toEqual([]);
   });
 
   test("cannot take the name of a Workload's service, or of an older Service", () => {

@@ -1,6 +1,7 @@
 // Converts a cluster's objects to discovered services. After a change of pods or slices, it converts
 // only their Services again (ADR 185). Pure.
 import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
+import { hostOfDiscovered } from "#registry/catalog/discovered.ts";
 import type { Part } from "#registry/sources/source.ts";
 import type { ClusterIndex } from "./cluster-index.ts";
 import { keyOf, oldestFirst, type Service } from "./objects.ts";
@@ -21,7 +22,8 @@ export class ClusterServices {
     this.#index = index;
   }
 
-  read(): Part {
+  /** The Services of `unread` namespaces, and those with a waypoint there, keep their `stored` rows. */
+  read(unread: readonly string[] = [], stored: readonly DiscoveredService[] = []): Part {
     const { services: changed, isWide } = this.#index.changes;
     this.#index.changes = { services: new Set(), isWide: false };
     if (isWide) this.#convertAll();
@@ -32,7 +34,40 @@ export class ClusterServices {
       for (const row of converted.rows) services.push(row);
       for (const note of converted.notes) notes.push(note);
     }
-    return { services, tasks: [], notes };
+    if (unread.length === 0) return { services, tasks: [], notes };
+    return { services: this.#withStored(services, unread, stored), tasks: [], notes };
+  }
+
+  #withStored(
+    rows: readonly DiscoveredService[],
+    unread: readonly string[],
+    stored: readonly DiscoveredService[],
+  ): DiscoveredService[] {
+    const { namespaces } = this.#index.objects;
+    const frozen = new Set(unread.filter((namespace) => namespaces.has(namespace)));
+    const isUnread = ({ owner = "", name }: DiscoveredService): boolean => {
+      const waypoints = this.#services.get(`${owner}/${name}`)?.waypoints ?? [];
+      return unread.includes(owner) || [...waypoints].some((key) => frozen.has(namespaceOf(key)));
+    };
+    const kept = stored
+      .filter((row) => isUnread(row) && namespaces.has(row.owner ?? ""))
+      .map((row) => this.#withoutReusedAddresses(row, unread));
+    const taken = new Set(kept.map(hostOfDiscovered));
+    return [...kept, ...rows.filter((row) => !isUnread(row) && !taken.has(hostOfDiscovered(row)))];
+  }
+
+  /** An outdated endpoint must not take the traffic of another namespace's new pod. */
+  #withoutReusedAddresses(row: DiscoveredService, unread: readonly string[]): DiscoveredService {
+    const endpoints = row.endpoints.filter(({ address, istio }) =>
+      this.#index
+        .podsAt(address)
+        .map(namespaceOf)
+        .every(
+          (namespace) =>
+            namespace === (istio?.namespace ?? row.owner) || unread.includes(namespace),
+        ),
+    );
+    return endpoints.length === row.endpoints.length ? row : { ...row, endpoints };
   }
 
   #update(changed: ReadonlySet<string>): void {
@@ -45,7 +80,7 @@ export class ClusterServices {
     for (const key of changed) this.#services.get(key)?.update();
   }
 
-  /** Of two Services that get the same name, the older one wins. So no tenant can take a name. */
+  /** Of two Services that get the same name, the older one wins. */
   #convertAll(): void {
     this.#waypoints.clear();
     for (const [key, gateway] of this.#index.objects.gateways)
@@ -79,3 +114,5 @@ export class ClusterServices {
     this.#services.set(keyOf(service), converted);
   }
 }
+
+const namespaceOf = (key: string): string => key.slice(0, key.indexOf("/"));

@@ -75,8 +75,7 @@ export function readyWaypoints(
     }),
   );
   const ready = all.filter((waypoint) => waypoint.ready !== false);
-  return (ready.length > 0 ? ready : all.filter(({ serving }) => serving)).slice(
-    0,
-    WAYPOINT_PODS_MAX,
-  );
+  const usable = ready.length > 0 ? ready : all.filter(({ serving }) => serving);
+  const byPod = new Map(usable.map((waypoint) => [waypoint.pod, waypoint]));
+  return [...byPod.values()].slice(0, WAYPOINT_PODS_MAX);
 }
