@@ -142,7 +142,7 @@ function operatorRoutes(core: ServerCore, features: Features) {
     .route("/", features.status.routes)
     .route("/", explainRoutes(core))
     .route("/", tapRoutes(core))
-    .route("/", drainRoutes({ ...core, edges: features.traffic.edges }))
+    .route("/", drainRoutes({ ...core, ...features.clusters, edges: features.traffic.edges }))
     .route("/", features.adoption.routes)
     .route("/", features.audit.routes)
     .route("/", features.auth.routes)

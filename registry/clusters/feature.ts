@@ -17,6 +17,7 @@ export function clustersFeature(core: ServerCore, runningSources: Sources) {
   core.stack.defer(() => controller.stop());
   return {
     clusterProblems: () => [...monitor.problems, ...exports.problems],
+    findDrainDelay: (host: string) => exports.findDrainDelay(host),
     routes: clusterRoutes({ ...core, monitor, controller }),
     start() {
       core.events.on("published", () => void controller.reconcile());

@@ -35,7 +35,12 @@ const drainBody = z.strictObject({
     .describe("Skips the check of the other endpoints, or of the returning apps."),
 });
 
-export function drainRoutes(core: ServerCore & HostTrafficDeps) {
+interface ClusterDeps {
+  /** Returns why pods may still reach a drained endpoint of the host, or undefined. */
+  findDrainDelay(host: string): Promise<string | undefined>;
+}
+
+export function drainRoutes(core: ServerCore & HostTrafficDeps & ClusterDeps) {
   return new Hono<OperatorEnv>()
     .post("/v1/hosts/:name/drain", jsonBody(drainBody), (c) => {
       const { workload: entry = WHOLE_HOST, isForced } = c.req.valid("json");
@@ -51,6 +56,8 @@ export function drainRoutes(core: ServerCore & HostTrafficDeps) {
     .get("/v1/hosts/:name/drain", async (c) => {
       const host = c.req.param("name");
       if ((await core.store.host(host)) === undefined) return noSuchHost(c, host);
+      const delay = await core.findDrainDelay(host);
+      if (delay !== undefined) return refuse(c, 409, "not_ready", delay);
       const { replies } = await queryHosts(core, "drain", [{ host }]);
       const report = replies.get(host) ?? NOT_CONNECTED;
       if (!report.ok)

@@ -203,7 +203,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     "not_declared",
     {
       reason: "no Workload of the host declares that port",
-      hint: "declare it in the Workload's `services`; `meshctl get workloads` lists the Workloads",
+      hint: "declare it in the Workload's `services`; `meshctl get workloads` lists the Workloads. Ambient pods reach only the exported ports of a host with exports",
     },
   ],
   [
@@ -226,7 +226,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     "tls_by_mesh",
     {
       reason:
-        "the agent terminates TLS on that port, and this client connected by service name from the same host",
+        "the agent terminates TLS on that port, and this client is a pod, or connected by service name from the same host",
       hint: "have programs on the same host connect to the host's own address, or terminate TLS in the app: see `ingress[].tls` of the Sidecar",
     },
   ],
@@ -414,7 +414,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     "tls_error",
     {
       reason: "the TLS handshake failed",
-      hint: "check the log of the client's agent; the mesh supports only TLS 1.3",
+      hint: "check the log of the client's agent; the mesh supports only TLS 1.3. An ambient pod must call a host with several exported identities by a service's name",
     },
   ],
   [

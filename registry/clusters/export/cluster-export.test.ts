@@ -93,6 +93,7 @@ class Cluster {
     const state = {
       source: source as ExportSource | undefined,
       downHosts: [] as string[],
+      deadHosts: [] as string[],
       ackedVersion: 1,
       isDegraded: false,
       isFinished: false,
@@ -109,6 +110,7 @@ class Cluster {
       downHosts: () => state.downHosts,
       isDegraded: () => state.isDegraded,
       onFinished: () => (state.isFinished = true),
+      findDead: async () => state.deadHosts,
       hostAcks: async () => ["a", "b"].map((name) => ({ ...state, name, isConnected: true })),
     });
     running.configure({ namespaces: ["shop"] });
@@ -289,4 +291,25 @@ test.each([
   expect(workloadSpec.safeParse(spec).error?.issues).toMatchObject([
     { path: ["services", 0, "export"] },
   ]);
+});
+
+test("a service's only host leaves once it is known to be dead, and returns", async () => {
+  const { cluster, server } = await exported(configuration([workload(["a"])]));
+  Object.assign(server, { downHosts: ["a"], deadHosts: ["a"] });
+  await cluster.settle();
+  expect(cluster.addresses).toEqual([]);
+  server.downHosts = [];
+  await cluster.settle();
+  expect(cluster.addresses).toEqual([A]);
+});
+
+test("a drain waits until the cluster has dropped the endpoint", async () => {
+  const { cluster, server } = await exported();
+  server.source = configuration(undefined, 2, { drained: ["shop/web-ab"] });
+  expect(await server.running.listsDrained("b")).toBe(true);
+  await cluster.settle();
+  expect(await server.running.listsDrained("b")).toBe(false);
+  cluster.isAway = true;
+  await expect(server.running.listsDrained("b")).rejects.toThrow();
+  expect(await server.running.listsDrained("a")).toBe(false);
 });

@@ -1,6 +1,7 @@
 // Exports the mesh's services to one cluster (ADR 186). Every server runs it, and the holder of the
 // lease writes. Each namespace has its own task, so a failing or slow one delays no other.
 import type { KubernetesClusterSpec } from "#agent/api/ironmesh/kubernetes-cluster.ts";
+import type { CatalogEndpoint } from "#agent/api/session/session.ts";
 import { Backoff } from "#agent/base/backoff.ts";
 import { interleave } from "#agent/base/interleave.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
@@ -10,6 +11,7 @@ import { type ClusterApi, hasStatus } from "./cluster-api.ts";
 import { EndpointHealth, type HostAck } from "./endpoint-health.ts";
 import type { ExportedService } from "./exported-services.ts";
 import { describeFailure, type SyncResult, syncNamespace } from "./namespace-sync.ts";
+import { listedIn, OWNER_LABEL } from "./service-entry.ts";
 import { type ExportProblem, PROBLEMS_MAX, WriterLease } from "./writer-lease.ts";
 
 const POLL_MS = 250;
@@ -33,6 +35,8 @@ export interface ClusterExportDeps extends RuntimeDeps {
   /** Undefined while the configuration may be outdated, as after a restore. */
   source(): ExportSource | undefined;
   downHosts(): readonly string[];
+  /** See findDeadHosts(). */
+  findDead(hosts: readonly string[]): Promise<readonly string[]>;
   hostAcks(): Promise<readonly HostAck[]>;
   isDegraded(): boolean;
   /** The export has deleted the entries of its last namespace, and has stopped. */
@@ -70,6 +74,7 @@ export class ClusterExport {
       new PeriodicTask({ everyMs: RENEW_MS, warning }, deps, () => this.#renew()).start(0),
       new PeriodicTask({ everyMs: POLL_MS }, deps, () => this.#poll()).start(0),
       new PeriodicTask({ everyMs: CONFIRM_MS }, deps, () => this.#confirm()).start(),
+      new PeriodicTask({ everyMs: CONFIRM_MS }, deps, () => this.#confirmDeaths()).start(),
     ];
   }
 
@@ -92,6 +97,22 @@ export class ClusterExport {
     if (this.#settings === undefined) return [];
     if (this.#leaseFailure !== undefined) return [this.#leaseFailure];
     return this.#lease.isHeld ? this.#ownProblems : this.#lease.problems;
+  }
+
+  /** True if the cluster still lists a drained endpoint of the host. Rejects if it is unavailable. */
+  async listsDrained(host: string): Promise<boolean> {
+    const { api, source, meshId } = this.#deps;
+    const isDrained = (endpoint: CatalogEndpoint) => endpoint.host === host && endpoint.isDrained;
+    const affected = (source()?.services ?? []).filter(
+      ({ namespace, endpoints }) => this.#isAllowed(namespace) && endpoints.some(isDrained),
+    );
+    for (const [name, services] of Map.groupBy(affected, ({ namespace }) => namespace)) {
+      const entries = await api.listEntries(name);
+      const owned = entries.filter(({ metadata }) => metadata.labels[OWNER_LABEL] === meshId);
+      const drained = services.flatMap(({ endpoints }) => endpoints.filter(isDrained));
+      if (owned.some((entry) => drained.some(listedIn(entry)))) return true;
+    }
+    return false;
   }
 
   /** The entries stay in the cluster. */
@@ -137,6 +158,14 @@ export class ClusterExport {
   async #confirm(): Promise<void> {
     if (!this.#lease.isHeld || !this.#health.hasUnconfirmed) return;
     if (this.#health.confirm(await this.#deps.hostAcks())) this.#syncChanged();
+  }
+
+  async #confirmDeaths(): Promise<void> {
+    const { suspectedHosts } = this.#health;
+    if (!this.#lease.isHeld || suspectedHosts.length === 0) return;
+    const dead = await this.#deps.findDead(suspectedHosts);
+    this.#health.markDead(dead);
+    if (dead.length > 0) this.#syncChanged();
   }
 
   #syncChanged(): void {

@@ -4,13 +4,17 @@ import type { HostStatus } from "#agent/api/operator/operator-api.ts";
 import type { CatalogEndpoint } from "#agent/api/session/session.ts";
 import type { Position } from "#registry/store/store.ts";
 
-/** An `unconfirmed` endpoint is neither added nor removed. After a server's start, all are. */
-export type Health = "unready" | "down" | "unconfirmed" | "up";
+/**
+ * An `unconfirmed` endpoint is neither added nor removed. After a server's start, all are. One that is
+ * `down` stays if its service has no other, because this server may be the one that is cut off.
+ */
+export type Health = "unready" | "dead" | "down" | "unconfirmed" | "up";
 export type HostAck = Pick<HostStatus, "name" | "isConnected" | "ackedVersion">;
 
 export class EndpointHealth {
   #epoch = 0;
   #downHosts: ReadonlySet<string> = new Set();
+  #deadHosts: ReadonlySet<string> = new Set();
   /** The ready endpoints of running hosts, with the version in which this server first saw each. */
   #states = new Map<string, { readonly host: string; readonly version: number; isUp: boolean }>();
 
@@ -21,7 +25,8 @@ export class EndpointHealth {
   ): void {
     if (epoch !== this.#epoch) this.#states.clear();
     this.#epoch = epoch;
-    this.#downHosts = downHosts;
+    this.#downHosts = downHosts.intersection(new Set(endpoints.map(({ host }) => host)));
+    this.#deadHosts = this.#deadHosts.intersection(downHosts);
     this.#states = new Map(
       endpoints
         .filter(({ isUnready, host }) => !isUnready && !downHosts.has(host))
@@ -30,6 +35,15 @@ export class EndpointHealth {
           return [key, this.#states.get(key) ?? { host: endpoint.host, version, isUp: false }];
         }),
     );
+  }
+
+  /** The hosts that are down, and not known to be dead. */
+  get suspectedHosts(): string[] {
+    return [...this.#downHosts.difference(this.#deadHosts)];
+  }
+
+  markDead(hosts: readonly string[]): void {
+    this.#deadHosts = this.#deadHosts.union(new Set(hosts)).intersection(this.#downHosts);
   }
 
   get hasUnconfirmed(): boolean {
@@ -49,6 +63,7 @@ export class EndpointHealth {
 
   of(endpoint: CatalogEndpoint): Health {
     if (endpoint.isUnready) return "unready";
+    if (this.#deadHosts.has(endpoint.host)) return "dead";
     if (this.#downHosts.has(endpoint.host)) return "down";
     return this.#states.get(keyOf(endpoint))?.isUp ? "up" : "unconfirmed";
   }

@@ -2,6 +2,7 @@
 import { randomBytes } from "node:crypto";
 import type { ClusterCredentials } from "#agent/api/operator/clusters.ts";
 import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
+import { messageOf } from "#agent/base/errors.ts";
 import { err, ok } from "#agent/base/result.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { StoredCluster } from "#registry/clusters/stored-clusters.ts";
@@ -11,6 +12,7 @@ import type { HostStatusDeps } from "#registry/push/host-statuses.ts";
 import type { MeshSessions } from "#registry/push/mesh-sessions.ts";
 import type { Store } from "#registry/store/store.ts";
 import type { ClusterExport, ExportSource } from "./cluster-export.ts";
+import { findDeadHosts } from "./dead-hosts.ts";
 import { findExportedServices } from "./exported-services.ts";
 
 /** It is no secret, but this table outlasts restores and every rotation. */
@@ -63,6 +65,19 @@ export class Exports {
     running.clusterExport.configure(settings);
   }
 
+  /** Returns why pods may still reach a drained endpoint of the host, or undefined. Never rejects. */
+  async findDrainDelay(host: string): Promise<string | undefined> {
+    for (const [name, { clusterExport }] of this.#running) {
+      try {
+        if (await clusterExport.listsDrained(host))
+          return `the cluster ${name} still lists ${host}`;
+      } catch (cause) {
+        return `the cluster ${name} may still list ${host}: ${messageOf(cause)}`;
+      }
+    }
+    return undefined;
+  }
+
   stop(): void {
     for (const { clusterExport } of this.#running.values()) clusterExport.stop();
     this.#stop.abort();
@@ -87,6 +102,7 @@ export class Exports {
         members()
           .filter(({ isDown, status }) => isDown && (status === "dead" || status === "left"))
           .map((member) => member.name),
+      findDead: (hosts) => findDeadHosts(hosts, hub.latest?.hosts ?? [], this.#deps),
       hostAcks: async () => {
         const { latest } = hub;
         if (latest === undefined) return [];

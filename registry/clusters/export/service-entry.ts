@@ -91,18 +91,23 @@ function selectEndpoints(
   stored: StoredEntry | undefined,
   { health }: EntrySettings,
 ): CatalogEndpoint[] {
+  const isListed = listedIn(stored);
+  const { up, down = [], unconfirmed = [] } = Object.groupBy(endpoints, (at) => health.of(at));
+  const usable = new Set([...(up ?? []), ...unconfirmed.filter(isListed)]);
+  if (usable.size > 0) return endpoints.filter((endpoint) => usable.has(endpoint));
+  if (stored === undefined) return down;
+  return stored.spec.endpoints.length > 0 ? [...down, ...unconfirmed] : [];
+}
+
+/** Returns a test of whether the entry has an endpoint. */
+export function listedIn(stored: StoredEntry | undefined): (endpoint: CatalogEndpoint) => boolean {
   const listed = new Set(
     stored?.spec.endpoints.flatMap(({ address, ports = {} }) =>
       Object.values(ports).map((port) => `${address} ${port}`),
     ),
   );
-  const isListed = ({ address, ports }: CatalogEndpoint): boolean =>
+  return ({ address, ports }) =>
     ports.some(({ targetPort }) => listed.has(`${address} ${targetPort}`));
-  const { up, down = [], unconfirmed = [] } = Object.groupBy(endpoints, (at) => health.of(at));
-  const usable = new Set([...(up ?? []), ...unconfirmed.filter(isListed)]);
-  if (usable.size > 0) return endpoints.filter((endpoint) => usable.has(endpoint));
-  // Panic mode: this server may be the one that is cut off.
-  return listed.size > 0 ? [...down, ...unconfirmed] : down;
 }
 
 function buildPort({ port, name, protocol: declared }: ExportedService["ports"][number]) {

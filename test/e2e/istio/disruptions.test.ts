@@ -98,6 +98,14 @@ suite("beside Istio", () => {
     expect(instances).toEqual(new Set(["ledger-a", "ledger-b"]));
   });
 
+  test("a restart of an agent without a drain fails no request of pods", async () => {
+    await expectNoFailure(TO_VMS, async () => {
+      await lab.mesh.kill("b", "SIGTERM");
+      lab.mesh.startAgent("b");
+      await untilExported(ADDRESS.a, ADDRESS.b);
+    });
+  });
+
   test("an upgrade of the agents without a drain fails no request", async () => {
     await expectNoFailure({ ...TO_PODS, ...TO_VMS }, async () => {
       for (const host of ["a", "b"] as const)
@@ -136,6 +144,11 @@ suite("beside Istio", () => {
     await lab.mesh.hosts.cut("b");
     const cutMs = performance.now();
     await untilExported(ADDRESS.a);
+    await eventually(
+      "its own service has no endpoint",
+      async () => (await exportedAddresses(lab, "reports.vms.mesh")).length === 0,
+      60_000,
+    );
     console.log(`the dead VM left after ${Math.round(performance.now() - cutMs)} ms`);
     await Bun.sleep(1_000);
     for (const mode of meshedModes()) await untilReplies(lab, mode, LEDGER, /^ledger-a/);
