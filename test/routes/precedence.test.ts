@@ -164,6 +164,12 @@ describe("ServiceEntries for one host", () => {
     expect(reached([entry("bank", [2], [7000], block)], call)).toEqual(["3", "3", "2"]);
   });
 
+  test("an entry without addresses does not send unrelated traffic to another namespace's endpoints", () => {
+    const passing = entry("owner", [], [7000], { resolution: "NONE", endpoints: undefined });
+    const call = { port: 7000, address: "192.0.2.3", policy: "allow_any" } as const;
+    expect(reached([passing, entry("bank", [2], [7000])], call)).toEqual(["3", "3", "3"]);
+  });
+
   test("only its own namespace adds endpoints to a service of Workloads", () => {
     const host = "api.owner.mesh";
     const services = [{ name: "api", ports: [{ port: 80, protocol: "HTTP" }] }];

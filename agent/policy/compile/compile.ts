@@ -261,8 +261,11 @@ function compileOutbound(model: Model, { rules, routes, clusters }: Routing): Se
         ),
     ),
   );
+  const differing = clients.keys.filter(
+    (client) => overriding.has(client) || routes.mayDifferFor(client, COMMON_NAMESPACE),
+  );
   const compiledServices = compileServices(services, clients.namespaces, (service, port) =>
-    portViews({ service, port, clients: clients.keys, overriding, routes, clusters }),
+    portViews({ service, port, clients: differing, overriding, routes, clusters }),
   );
   warnAboutHeadlessRoutes(compiledServices, problems);
   return compiledServices;

@@ -41,6 +41,14 @@ function expectResponses(world: GatewayMesh, rows: Rows, port = 80): void {
 }
 
 describe("a gateway routes by host", () => {
+  test("in the order of age, which exportTo cannot change", () => {
+    const newer = `{ hosts: [a.com], gateways: [public], exportTo: [., istio-system], ${TO_WEB.replace("web", "api")} }`;
+    const rules = rule(`{ hosts: [a.com], gateways: [public], ${TO_WEB} }`, "a") + rule(newer, "b");
+    expectResponses(new GatewayMesh(gateway(HTTP) + rules, ["web", "api"]), [
+      ["GET /; host: a.com", "200 web"],
+    ]);
+  });
+
   test("with exact names, wildcards, ports and any letter case", () => {
     const world = new GatewayMesh(
       gateway(HTTP) +

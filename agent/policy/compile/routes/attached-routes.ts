@@ -80,10 +80,10 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
     return [...new Set(found.map(({ route }) => route))];
   }
 
-  /** True if the client's namespace has a consumer route for the service. */
-  hasConsumerRoutes(client: string, service: number): boolean {
+  /** True if the client's namespace has a consumer route for the service. Default: for any service. */
+  hasConsumerRoutes(client: string, service?: number): boolean {
     const consumed = this.#consumed.get(namespaceOf(client));
-    if (consumed === undefined) return false;
+    if (consumed === undefined || service === undefined) return consumed !== undefined;
     return consumed.has(this.#deps.services[service]?.within ?? service);
   }
 

@@ -88,7 +88,7 @@ export class ConnectionRoutes {
     };
   }
 
-  hasConsumerRoutes(client: string, service: number): boolean {
+  hasConsumerRoutes(client: string, service?: number): boolean {
     return [this.#tcp, this.#tls].some((one) => one.hasConsumerRoutes(client, service));
   }
 

@@ -104,7 +104,7 @@ export class HttpRoutes {
     );
   }
 
-  hasConsumerRoutes(client: string, service: number): boolean {
+  hasConsumerRoutes(client: string, service?: number): boolean {
     return this.#attached.some((one) => one.hasConsumerRoutes(client, service));
   }
 }

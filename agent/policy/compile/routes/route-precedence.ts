@@ -70,14 +70,15 @@ export class RoutePrecedence {
     };
   }
 
+  mayDiffer(client: string, other: string): boolean {
+    const hasSidecar = (key: string): boolean => this.#deps.clients.egressOf(key).length > 0;
+    return (
+      this.#byHost.size > 0 && (!this.#areAllPublic || hasSidecar(client) || hasSidecar(other))
+    );
+  }
+
   /** True if two clients get other rules at this port, or in another order. */
   differs(service: ServiceSource, port: number, client: string, other: string): boolean {
-    const { clients } = this.#deps;
-    if (
-      this.#areAllPublic &&
-      clients.egressOf(client).length + clients.egressOf(other).length === 0
-    )
-      return false;
     const titlesFor = (key: string): string => {
       const { http, connections } = this.choose(service, port, key);
       return [...http, ...connections].map(({ title }) => title).join();

@@ -134,6 +134,16 @@ export class Routes {
     };
   }
 
+  /** False if differFor() is false for every service. */
+  mayDifferFor(client: string, other: string): boolean {
+    const { httpRoutes, connectionRoutes } = this.#deps;
+    return (
+      httpRoutes.hasConsumerRoutes(client) ||
+      connectionRoutes.hasConsumerRoutes(client) ||
+      this.#precedence.mayDiffer(client, other)
+    );
+  }
+
   /**
    * True if `exportTo`, a Sidecar or a consumer route gives `client` other rules at this port than
    * the namespace `other`, which has no routes.

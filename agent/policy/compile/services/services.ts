@@ -149,11 +149,16 @@ function withVariants(
     ...common,
     addresses: [...new Set(variants.flatMap(({ addresses }) => addresses))],
     blocks: [...new Set(variants.flatMap(({ blocks }) => blocks))],
-    ports: common.ports.map((port, i) =>
-      common.absentPorts?.has(port.port) && variants.some(({ ports }) => ports[i]?.takesAll)
+    ports: common.ports.map(({ takesAll: _, ...port }, i) => {
+      const declaring = variants.flatMap(({ ports, absentPorts }) =>
+        absentPorts?.has(port.port) ? [] : (ports[i] ?? []),
+      );
+      // Otherwise a variant's endpoints would receive its clients' traffic to unrelated addresses.
+      const isSafe = declaring.every(({ takesAll, isOriginalDst }) => takesAll ?? isOriginalDst);
+      return isSafe && declaring.some(({ takesAll }) => takesAll)
         ? { ...port, takesAll: true }
-        : port,
-    ),
+        : port;
+    }),
     others,
   };
 }

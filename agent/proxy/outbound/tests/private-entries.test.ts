@@ -166,3 +166,15 @@ spec:
     ["", ""],
   ]);
 });
+
+test("a client reaches the real address if only another namespace declares the port, or needs the virtual IP", () => {
+  const all = entry({ namespace: "owner", server: 1, exportTo: '["*"]' });
+  const own = entry({ namespace: "shop", server: 2 });
+  expect(reached(all.replace("number: 80", "number: 81") + own)).toEqual([
+    "outside",
+    "2",
+    "outside",
+  ]);
+  const passing = all.replace("STATIC", "NONE").replace(/endpoints: .*/, "");
+  expect(reached(passing + own)).toEqual(["outside", "2", "outside"]);
+});
