@@ -51,7 +51,7 @@ const placement = {
       "AUTHN runs before JWT authentication, AUTHZ before authorization, and STATS after it. Default: just before routing.",
     ),
   priority: priority.describe(
-    "Within a phase, a higher priority runs first, then the older resource. Default 0.",
+    "Within a phase, a higher priority runs first. Ties go to the workload's own namespace, then to the older resource. Default: the lowest priority, as in Istio.",
   ),
   match: list(trafficSelector)
     .optional()

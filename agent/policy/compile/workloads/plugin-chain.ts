@@ -133,34 +133,38 @@ function pluginsIn(chain: readonly Entry[]): ChainPlugin[] {
 const matchOf = (mode: keyof typeof LISTENERS, ports: readonly number[]): PluginMatch[] =>
   LISTENERS[mode].map((listener) => (ports.length === 0 ? { listener } : { listener, ports }));
 
-const priorityOf = ({ spec }: Rule<{ priority?: number | undefined }>) => spec.priority ?? 0;
+/** istiod's default for an extension. An EnvoyFilter's default is 0. */
+const LOWEST_PRIORITY = -(2 ** 31);
 
-function extensionEntries({ sources, scopeOf }: ChainInputs): Entry[] {
-  return sources.TrafficExtension.toSorted((a, b) => priorityOf(b) - priorityOf(a)).flatMap(
-    (rule) => {
-      const scope = scopeOf(rule);
-      if (scope === undefined) return [];
-      const { spec, annotations } = rule;
-      const match = (spec.match?.length ? spec.match : [{}]).flatMap(({ mode, ports = [] }) =>
-        matchOf(
-          mode ?? "UNDEFINED",
-          ports.map(({ number }) => number),
-        ),
-      );
-      const kind = "url" in spec ? "wasmplugin" : "trafficextension";
-      return {
-        name: `extensions.istio.io/${kind}/${rule.namespace}.${rule.name}`,
-        phase: PHASES[spec.phase ?? "UNSPECIFIED"],
-        plugin: { rule, scope, match, code: extensionCode(spec), annotations },
-      };
-    },
-  );
+function extensionEntries({ sources, scopeOf, rootNamespace }: ChainInputs): Entry[] {
+  const rankOf = ({ namespace }: Rule<unknown>): number => (namespace === rootNamespace ? 1 : 0);
+  return sources.TrafficExtension.toSorted(
+    (a, b) =>
+      (b.spec.priority ?? LOWEST_PRIORITY) - (a.spec.priority ?? LOWEST_PRIORITY) ||
+      rankOf(a) - rankOf(b),
+  ).flatMap((rule) => {
+    const scope = scopeOf(rule);
+    if (scope === undefined) return [];
+    const { spec, annotations } = rule;
+    const match = (spec.match?.length ? spec.match : [{}]).flatMap(({ mode, ports = [] }) =>
+      matchOf(
+        mode ?? "UNDEFINED",
+        ports.map(({ number }) => number),
+      ),
+    );
+    const kind = "url" in spec ? "wasmplugin" : "trafficextension";
+    return {
+      name: `extensions.istio.io/${kind}/${rule.namespace}.${rule.name}`,
+      phase: PHASES[spec.phase ?? "UNSPECIFIED"],
+      plugin: { rule, scope, match, code: extensionCode(spec), annotations },
+    };
+  });
 }
 
 function patchesOf({ sources, scopeOf, rootNamespace }: ChainInputs) {
   const rankOf = ({ namespace }: Rule<unknown>): number => (namespace === rootNamespace ? 0 : 1);
   return sources.EnvoyFilter.toSorted(
-    (a, b) => priorityOf(a) - priorityOf(b) || rankOf(a) - rankOf(b),
+    (a, b) => (a.spec.priority ?? 0) - (b.spec.priority ?? 0) || rankOf(a) - rankOf(b),
   ).flatMap((rule) => {
     const scope = scopeOf({ ...rule, spec: targetingOf({ ...rule, kind: "EnvoyFilter" }) });
     if (scope === undefined) return [];

@@ -43,6 +43,14 @@ test("plug-ins of both kinds are ordered by phase, then descending priority, the
   ).toBe("f:authn g:authz e:stats d:router a:router b:router c:router");
 });
 
+test("a plug-in without a priority follows one with a negative priority", () => {
+  expect(orderOf(lua("a"), wasm("b", "priority: -1"))).toBe("b:router a:router");
+});
+
+test("at equal priority, the workload's namespace precedes the root namespace", () => {
+  expect(orderOf(lua("a, namespace: istio-system"), lua("b"))).toBe("b:router a:router");
+});
+
 const limits = (spec: string) =>
   `{apiVersion: ironmesh.dev/v1, kind: MeshConfig, metadata: {name: mesh, namespace: istio-system}, spec: {pluginLimits: {${spec}}}}`;
 
