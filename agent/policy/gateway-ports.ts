@@ -108,7 +108,7 @@ export interface GatewayHttp {
 
 export interface GatewayTcp {
   readonly is: "tcp";
-  /** The first match wins. A connection that matches no route is rejected. */
+  /** The first match wins, or in passthrough the most specific. A connection that matches no route is rejected. */
   readonly routes: readonly TcpRoute[];
 }
 

@@ -281,7 +281,7 @@ export const virtualServiceSpec = fields(
     tls: list(tlsRoute)
       .optional()
       .describe(
-        "Rules for TLS and HTTPS ports, matched by the SNI of the ClientHello, which is forwarded unchanged. The first match wins, and a connection that matches no rule is rejected. `tcp` rules do not apply to these ports.",
+        "Rules for TLS and HTTPS ports, matched by the SNI of the ClientHello, which is forwarded unchanged. The most specific of all `sniHosts` wins, then the first rule. A connection that matches no rule is rejected. `tcp` rules do not apply to these ports.",
       ),
     exportTo: ruleExportedTo
       .optional()

@@ -100,7 +100,8 @@ export function tcpRouteIn(
   for (const route of routes) {
     if (route.matches.length === 0) return route;
     for (const match of route.matches) {
-      const matchesName = match.serverNames === undefined || isNamed(match, serverName);
+      const matchesName =
+        match.serverNames === undefined || specificityOf(match, serverName ?? "") > 0;
       if (matchesName && matchesTcp(match, address)) return route;
     }
   }
@@ -109,25 +110,35 @@ export function tcpRouteIn(
 
 /**
  * Routes by SNI, which is in lower case or undefined. Returns undefined if no route matches. Use it
- * only if tlsRoutesFor() returns routes.
+ * only if tlsRoutesFor() returns routes. As with Envoy's filter chains, an exact name wins, then the
+ * longest wildcard, then the first route.
  */
 export function routeTls(
   routes: readonly TcpRoute[],
   serverName: string | undefined,
   address: string,
 ): TcpRoute | undefined {
+  let found: TcpRoute | undefined;
+  let best = 0;
   for (const route of routes)
-    for (const match of route.matches)
-      if (isNamed(match, serverName) && matchesTcp(match, address)) return route;
-  return undefined;
+    for (const match of route.matches) {
+      const specificity = specificityOf(match, serverName ?? "");
+      if (specificity <= best || !matchesTcp(match, address)) continue;
+      found = route;
+      best = specificity;
+    }
+  return found;
 }
 
-const isNamed = ({ serverNames = [] }: TcpMatch, name: string | undefined): boolean =>
-  serverNames.some(
-    (pattern) =>
-      pattern === "*" ||
-      (name !== undefined && (pattern === name || wildcardMatches(pattern, name))),
-  );
+/** 0 if no pattern matches the name, which is empty without SNI. */
+function specificityOf({ serverNames = [] }: TcpMatch, name: string): number {
+  let longest = 0;
+  for (const pattern of serverNames) {
+    if (pattern === name) return Number.POSITIVE_INFINITY;
+    if (wildcardMatches(pattern, name)) longest = Math.max(longest, pattern.length);
+  }
+  return longest;
+}
 
 /**
  * Picks by weight. `unit` is uniform in [0, 1). Returns undefined only if there are no
