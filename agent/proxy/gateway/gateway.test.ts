@@ -459,6 +459,34 @@ spec:
 ---
 `;
 
+describe("several VirtualServices at a gateway", () => {
+  const toApi = (match: string) =>
+    `{ match: [{ ${match} }], route: [{ destination: { host: api } }] }`;
+  const responseOf = (yaml: string): string =>
+    new GatewayMesh(gateway(HTTP) + yaml, ["web", "api"]).response("GET /; host: a.example");
+  const site = (host: string, spec: string, name: string) =>
+    rule(`{ hosts: ['${host}'], gateways: [public], ${spec} }`, name);
+
+  test("a wildcard serves a host that has routes only for another port", () => {
+    expect(
+      responseOf(site("a.example", `http: [${toApi("port: 81")}]`, "a") + site("*", TO_WEB, "b")),
+    ).toBe("200 web");
+  });
+
+  test("an export to the gateway's namespace does not overtake an older public one", () => {
+    const named = `exportTo: [istio-system], http: [${toApi("port: 80")}]`;
+    expect(responseOf(site("*", TO_WEB, "a") + site("*", named, "b"))).toBe("200 web");
+  });
+
+  test("the rules for each of a port's Gateways apply", () => {
+    const http = [toApi("gateways: [public], uri: { exact: /a }"), toApi("gateways: [second]")];
+    const second = gateway(HTTP).replace("public", "second");
+    expect(
+      responseOf(second + rule(`{ hosts: ['*'], gateways: [public, second], http: [${http}] }`)),
+    ).toBe("200 api");
+  });
+});
+
 describe("client TLS at a gateway", () => {
   const server = (name: string, host: string, mode: string) =>
     `{ port: { number: 443, name: ${name}, protocol: HTTPS }, hosts: [${host}], tls: { mode: ${mode}, credentialName: ${name} } }`;

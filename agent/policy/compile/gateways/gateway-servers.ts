@@ -75,20 +75,32 @@ export function httpOf(
   for (const server of servers) {
     if (server.spec.tls?.httpsRedirect === true)
       for (const { host } of server.spec.hosts.map(readServerHost)) hosts.redirect(host);
-    for (const rule of rulesAt(server, workload, deps)) {
-      const context = routeContextOf(server, workload, deps);
-      const { clientNamespace } = context;
-      const routes = deps.rollouts.splitRoutes(deps.routes.httpAt(rule, context), {
-        clientNamespace,
-      });
-      for (const name of namesOf(rule, server, deps.hosts)) {
-        deps.problems.work?.spend(routes.length / ROUTE_COPIES_PER_WORK);
-        hosts.add(name, rule.title, routes);
-        if (server.spec.tls?.httpsRedirect === true) hosts.redirect(name);
-      }
-    }
+    addVirtualServices(hosts, server, workload, deps);
   }
   return { is: "http", ...webOf(servers), hosts: hosts.finish() };
+}
+
+function addVirtualServices(
+  hosts: HostDrafts,
+  server: Server,
+  workload: LocalWorkload,
+  deps: GatewaysDeps,
+): void {
+  for (const rule of rulesAt(server, workload, deps)) {
+    const context = routeContextOf(server, workload, deps);
+    const { clientNamespace } = context;
+    const routes = deps.rollouts.splitRoutes(deps.routes.httpAt(rule, context), {
+      clientNamespace,
+    });
+    // As in Istio, a wildcard serves the hosts of a VirtualService that has no route here.
+    if (routes.length === 0) continue;
+    for (const name of namesOf(rule, server, deps.hosts)) {
+      deps.problems.work?.spend(routes.length / ROUTE_COPIES_PER_WORK);
+      // A match can name a Gateway, so each Gateway has its own routes.
+      hosts.add(name, `${rule.title} ${context.gateway.name}`, routes);
+      if (server.spec.tls?.httpsRedirect === true) hosts.redirect(name);
+    }
+  }
 }
 
 const webOf = (servers: readonly Server[]): Pick<GatewayHttp, "takesGrpcWeb"> =>
