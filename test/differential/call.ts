@@ -33,6 +33,8 @@ export interface Call {
 export interface Scenario {
   readonly yaml: string;
   readonly calls: readonly Call[];
+  /** Overlaps the calls' delays and timeouts. Apps can distinguish only HTTP calls. */
+  readonly isConcurrent?: boolean;
 }
 
 export interface AppRequest extends Message {

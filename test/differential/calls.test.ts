@@ -1,9 +1,13 @@
 // Sends the same calls through the agent and through the real Envoy, which the real istiod
 // configures. Each difference must be on docs/reference/differences-from-istio.md.
-// DIFFERENTIAL_CASES sets the number of generated calls, and DIFFERENTIAL_FIRST their first scenario.
+// DIFFERENTIAL_CASES scales the number of generated calls: each generator makes its share of it.
+// DIFFERENTIAL_FIRST sets the first scenario.
 import { expect, test } from "bun:test";
-import { cellOf } from "./call.ts";
+import { cellOf, type Scenario } from "./call.ts";
 import { type Comparison, differencesOf } from "./compare.ts";
+import { GATEWAY_EXAMPLES } from "./gateways/examples.ts";
+import { generateGateways } from "./gateways/generated.ts";
+import { compareGateways } from "./gateways/proxies.ts";
 import { generatePolicies } from "./generated-policies.ts";
 import { CALLS_PER_SCENARIO, generateRoutes } from "./generated-routes.ts";
 import { compareInbound } from "./inbound.ts";
@@ -11,6 +15,13 @@ import { useIstio } from "./istio.ts";
 import { EXPLAINED, explanationOf } from "./known-differences.ts";
 import { compareOutbound } from "./outbound.ts";
 import { decisionTables, routeTables } from "./tables.ts";
+import { WORKLOAD_EXAMPLES } from "./workloads/examples.ts";
+import {
+  generateCustomPolicies,
+  generateFilterOrders,
+  generatePeerAuthentications,
+} from "./workloads/generated.ts";
+import { compareWorkloads, sendsMtlsToDisabledPort } from "./workloads/proxies.ts";
 
 const istio = useIstio();
 
@@ -18,7 +29,6 @@ const CASES = Number(process.env["DIFFERENTIAL_CASES"] ?? 3_000);
 const FIRST = Number(process.env["DIFFERENTIAL_FIRST"] ?? 0);
 /** One test has this many scenarios. */
 const BATCH = 50;
-const ROUTES_SHARE = 0.6;
 const SHOWN_MAX = 10;
 
 const seen = new Set<string>();
@@ -34,6 +44,8 @@ function expectListed(comparisons: readonly Comparison[]): void {
     }),
   );
   expect(unlisted.slice(0, SHOWN_MAX)).toEqual([]);
+  for (const { envoy, yaml } of comparisons.filter(sendsMtlsToDisabledPort))
+    expect(envoy.response.start, yaml).toBe("closed");
   // Both proxies could also agree on nothing but errors.
   expect(comparisons.filter(({ ours }) => ours.requests.length > 0).length).toBeGreaterThan(
     comparisons.length / 10,
@@ -41,11 +53,14 @@ function expectListed(comparisons: readonly Comparison[]): void {
 }
 
 /** The scenarios' indices in batches, each with its name. */
-const batchesOf = (share: number): [string, number[]][] =>
-  Array.from({ length: Math.ceil((CASES * share) / CALLS_PER_SCENARIO / BATCH) }, (_, batch) => {
-    const first = FIRST + batch * BATCH;
-    return [`${first} to ${first + BATCH - 1}`, Array.from({ length: BATCH }, (_, i) => first + i)];
-  });
+function batchesOf(share: number): [string, number[]][] {
+  const indices = Array.from(
+    { length: Math.ceil((CASES * share) / CALLS_PER_SCENARIO) },
+    (_, i) => FIRST + i,
+  );
+  const batches = Map.groupBy(indices, (_, i) => Math.floor(i / BATCH)).values();
+  return [...batches].map((batch) => [`${batch[0]} to ${batch.at(-1)}`, batch]);
+}
 
 test("the tables of test/routes differ from Envoy only as documented", async () => {
   expectListed(await compareOutbound(istio, routeTables()));
@@ -55,19 +70,31 @@ test("the tables of test/decisions differ from Envoy only as documented", async 
   expectListed(await compareInbound(istio, await decisionTables()));
 });
 
-test.each(batchesOf(ROUTES_SHARE))(
-  "generated routes %s differ from Envoy only as documented",
-  async (_, indices) => {
-    expectListed(await compareOutbound(istio, indices.map(generateRoutes)));
-  },
-);
+test("the examples of gateways differ from Envoy only as documented", async () => {
+  expectListed(await compareGateways(istio, GATEWAY_EXAMPLES));
+});
 
-test.each(batchesOf(1 - ROUTES_SHARE))(
-  "generated policies %s differ from Envoy only as documented",
-  async (_, indices) => {
-    expectListed(await compareInbound(istio, await Promise.all(indices.map(generatePolicies))));
-  },
-);
+test("the examples of CUSTOM policies differ from Envoy only as documented", async () => {
+  expectListed(await compareWorkloads(istio, WORKLOAD_EXAMPLES));
+});
+
+type Generate = (index: number) => Scenario | Promise<Scenario>;
+const GENERATORS: [name: string, share: number, Generate, typeof compareOutbound][] = [
+  ["routes", 2 / 3, generateRoutes, compareOutbound],
+  ["policies", 1 / 2, generatePolicies, compareInbound],
+  ["gateways", 1 / 6, generateGateways, compareGateways],
+  ["CUSTOM policies", 1 / 10, generateCustomPolicies, compareWorkloads],
+  ["PeerAuthentications", 1 / 10, generatePeerAuthentications, compareWorkloads],
+  ["filter orders", 1 / 15, generateFilterOrders, compareWorkloads],
+];
+
+for (const [name, share, generate, compare] of GENERATORS)
+  test.each(batchesOf(share))(
+    `generated ${name} %s differ from Envoy only as documented`,
+    async (_, indices) => {
+      expectListed(await compare(istio, await Promise.all(indices.map(generate))));
+    },
+  );
 
 test("each documented difference has occurred", () => {
   expect(EXPLAINED.filter((title) => !seen.has(title))).toEqual([]);

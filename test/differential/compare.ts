@@ -81,9 +81,10 @@ export function headerText(message: Message, name: string): string {
   return values.join(name === "cookie" ? "; " : ",");
 }
 
-/** Replaces request ids, generated cookie values and loopback ports. */
+/** Replaces request ids, generated cookie values, dates and loopback ports. */
 const withoutRandomParts = (text: string): string =>
   text
     .replace(/[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}/g, "UUID")
     .replace(/\b[0-9a-f]{13,16}\b/g, "RANDOM")
+    .replace(/^\w{3}, .{20} GMT$/, "DATE")
     .replace(/127\.0\.0\.1:\d+/g, "LOOPBACK");

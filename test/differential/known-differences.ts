@@ -4,6 +4,7 @@ import { readFileSync } from "node:fs";
 import { readRows } from "#test/support/base/table-sections.ts";
 import { type Message, valuesOf } from "./call.ts";
 import { type Comparison, type Difference, headerText } from "./compare.ts";
+import { sendsMtlsToDisabledPort } from "./workloads/proxies.ts";
 
 type Predicate = (difference: Difference, comparison: Comparison) => boolean;
 
@@ -79,6 +80,26 @@ const denies =
   (predicate: Predicate): Predicate =>
   (difference, one) =>
     one.ours.requests.length === 0 && predicate(difference, one);
+
+/** For the scenario of this title in an examples.ts, with exactly these statuses. */
+const example = (title: string, ours: string, envoy: string): { [title: string]: Predicate } => ({
+  [title]: (difference, comparison) =>
+    isOutcome(difference) &&
+    comparison.call.name === title &&
+    comparison.ours.response.start === ours &&
+    comparison.envoy.response.start === envoy,
+});
+
+/** The authorizer echoes each check. These parts of it differ, or vary between runs. */
+const CHECK_DETAILS = [
+  /X-(Request-Id|Envoy-Internal|Envoy-Expected-Rq-Timeout-Ms):\[.*?\]/g,
+  /headers:\{key:"x-(request-id|forwarded-(for|client-cert))" +value:"(\\.|[^"])*"\}/g,
+  /time:\{.*?\}|\bid:"\w+"|\bsize:\d+|port_value:40000|address:"(10\.0\.0\.2|127\.0\.0\.1)"/g,
+  /principal:"[^"]*\/sa\/server"/g,
+  / /g,
+];
+const withoutCheckDetails = (text: string): string =>
+  CHECK_DETAILS.reduce((rest, detail) => rest.replace(detail, ""), text);
 
 export const PREDICATES: { readonly [title: string]: Predicate } = {
   "Host of another service": (difference, one) =>
@@ -183,6 +204,27 @@ export const PREDICATES: { readonly [title: string]: Predicate } = {
     isHeader(difference, "grpc-timeout") &&
     envoy.requests.length > 1 &&
     Number.parseInt(difference.envoy, 10) < Number.parseInt(difference.ours, 10),
+
+  "Host of another TLS server": ({ ours, envoy }, comparison) =>
+    ours === "421 after []" &&
+    envoy === "404 after []" &&
+    !sent(comparison, "host").toLowerCase().startsWith(comparison.call.service),
+  ...example("Order of exported VirtualServices", "200", "418"),
+  ...example("TLS servers that share a host", "200", "closed"),
+  ...example("TCP servers that share a port", "TCP", "closed"),
+  ...example("Hosts of a passthrough server", "closed", "TLS"),
+  ...example("Source of a TCP or TLS rule", "closed", "TCP"),
+  ...example("Redirect of a host without routes", "301", "404"),
+
+  ...example("Several providers", "200", "403"),
+  ...example("Plug-in next to the RBAC filter", "403", "418"),
+  "CUSTOM on a TCP port": ({ ours }, { call, yaml }) =>
+    call.protocol === "TCP" && ours === "closed after []" && yaml.includes('"CUSTOM"'),
+  "Details of a check": (difference) =>
+    isHeader(difference, "x-ext-authz-check-received") &&
+    withoutCheckDetails(difference.ours) === withoutCheckDetails(difference.envoy),
+  "mTLS to a port in the mode DISABLE": ({ envoy }, comparison) =>
+    envoy.startsWith("closed after") && sendsMtlsToDisabledPort(comparison),
 
   "cluster.local": (difference, { yaml, call }) =>
     isOutcome(difference) &&

@@ -60,7 +60,10 @@ async function outcomesOf(proxy: RunningProxy, scenarios: readonly Scenario[]): 
   const outcomes: Outcome[] = [];
   for (const scenario of scenarios) {
     await applyTo(proxy, scenario);
-    for (const call of scenario.calls) outcomes.push(await callThrough(proxy, call));
+    const { calls, isConcurrent } = scenario;
+    if (isConcurrent)
+      outcomes.push(...(await Promise.all(calls.map((call) => callThrough(proxy, call)))));
+    else for (const call of calls) outcomes.push(await callThrough(proxy, call));
   }
   return outcomes;
 }

@@ -47,6 +47,7 @@ export const routeTables = (): Scenario[] =>
       (rows) => ({
         yaml: rows[0]?.yaml ?? "",
         calls: rows.map((row) => routeCall(file, row)),
+        isConcurrent: rows.some(({ row }) => row["client receives"]?.includes("after: ")),
       }),
     ),
   );

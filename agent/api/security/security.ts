@@ -37,7 +37,7 @@ const mutualTls = fields({
     .enum(["UNSET", "DISABLE", "PERMISSIVE", "STRICT"])
     .optional()
     .describe(
-      "STRICT: only mTLS. PERMISSIVE: mTLS and plaintext. DISABLE: only plaintext. UNSET: inherited from the wider policy, or PERMISSIVE if there is none.",
+      "STRICT: only mTLS. PERMISSIVE: mTLS and plaintext. DISABLE: clients send plaintext. UNSET: inherited from the wider policy, or PERMISSIVE if there is none.",
     ),
 });
 

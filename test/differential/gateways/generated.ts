@@ -46,7 +46,10 @@ function gatewayOf(c: Choices, protocol: Protocol, path: string, position: numbe
 /** TCP and passthrough get one server, which covers all server names. examples.ts has the other cases. */
 function opaqueGatewayOf(c: Choices, protocol: Protocol): Json {
   const hosts = protocol === "TCP" ? c.some(...HOSTS, "shop/*") : c.of(["*"], ["./*", "blog/*"]);
-  return documentOf("Gateway", c.of(...GATEWAYS), { selector: NODE.labels, servers: [serverOf(protocol, hosts)] });
+  return documentOf("Gateway", c.of(...GATEWAYS), {
+    selector: NODE.labels,
+    servers: [serverOf(protocol, hosts)],
+  });
 }
 
 function virtualServiceOf(c: Choices, protocol: Protocol, app: number): Json {
@@ -66,8 +69,8 @@ function virtualServiceOf(c: Choices, protocol: Protocol, app: number): Json {
   const conditions = (): Json => ({
     gateways: c.maybe([c.of(...gateways)], 0.25),
     port: c.maybe(c.of(PORTS[protocol], 1), 0.2),
-});
-const source = (): Json => ({
+  });
+  const source = (): Json => ({
     sourceLabels: c.maybe(c.of<Json>(NODE.labels, { istio: "other" }), 0.1),
     sourceNamespace: c.maybe(c.of(...NAMESPACES), 0.1),
   });
@@ -91,7 +94,7 @@ const source = (): Json => ({
     TCP: { tcp: [{ match: [conditions()], route }] },
     TLS: { tls: [{ match: [{ sniHosts: [c.of(...hosts)], ...conditions() }], route }] },
   };
-  const exportTo = c.maybe(c.of(["*"], ["blog"], ["."], [ROOT_NAMESPACE]), 0.2);
+  const exportTo = c.maybe(c.of(["*"], ["blog"], ["shop"]), 0.2);
   const spec = { hosts, gateways, exportTo, ...(rules[protocol] ?? { http }) };
   return documentOf("VirtualService", `${namespace}/app${app}`, spec, c.of(0, 1, 2));
 }
@@ -109,7 +112,9 @@ export function generateGateways(index: number): Scenario {
   const protocol = PROTOCOLS[index % PROTOCOLS.length] as Protocol;
   return {
     yaml: writeDocuments([
-      ...(protocol.startsWith("HTTP") ? GATEWAYS.map((path, position) => gatewayOf(c, protocol, path, position)) : [opaqueGatewayOf(c, protocol)]),
+      ...(protocol.startsWith("HTTP")
+        ? GATEWAYS.map((path, position) => gatewayOf(c, protocol, path, position))
+        : [opaqueGatewayOf(c, protocol)]),
       ...Array.from({ length: APP_COUNT }, (_, app) => virtualServiceOf(c, protocol, app)),
     ]),
     calls: Array.from({ length: protocol === "TCP" ? 1 : CALLS_PER_SCENARIO }, (_, i) =>

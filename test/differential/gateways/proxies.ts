@@ -12,11 +12,11 @@ import {
   readDocuments,
 } from "#test/differential/documents.ts";
 import type { Json } from "#test/differential/envoy-config.ts";
-import { writeCredential } from "#test/support/gateway/credential-files.ts";
-import { ca } from "#test/differential/istiod/certificates.ts";
 import { type Istio, sharedCluster } from "#test/differential/istio.ts";
+import { ca } from "#test/differential/istiod/certificates.ts";
 import { compareProxies, type RunningProxy } from "#test/differential/running-proxy.ts";
 import { freePort } from "#test/support/base/free-port.ts";
+import { writeCredential } from "#test/support/gateway/credential-files.ts";
 import { GATEWAY_WORKLOAD } from "#test/support/gateway/gateway-mesh.ts";
 import { RealGateway } from "#test/support/gateway/real-gateway.ts";
 
@@ -61,9 +61,13 @@ async function startAgent(): Promise<RunningProxy> {
   await gateway.addCredential("edge", "edge.test");
   return {
     apps,
-    apply: (scenario) => gateway.useResources(parseWithAges([...services, ...documentsOf(scenario, gateway.directory)])),
+    apply: (scenario) =>
+      gateway.useResources(
+        parseWithAges([...services, ...documentsOf(scenario, gateway.directory)]),
+      ),
     connect: async (call) => secured(await dial(call.port), call),
     [Symbol.dispose]() {
+      gateway.use(""); // Releases the ports, which a stopped loop would leave open.
       gateway.stop();
       apps.close();
       if (gateway.bugs.length > 0) throw gateway.bugs[0];
@@ -80,11 +84,17 @@ async function startEnvoy(istio: Istio): Promise<RunningProxy> {
     apply: (scenario) => istio.apply([...services, ...documentsOf(scenario, directory)], [NODE]),
     async connect(call) {
       const listener = `127.0.0.1_${call.port}`;
-      return secured(await istio.envoyOf(NODE).connect(listener, "127.0.0.1", "127.0.0.1", call.port), call);
+      return secured(
+        await istio.envoyOf(NODE).connect(listener, "127.0.0.1", "127.0.0.1", call.port),
+        call,
+      );
     },
     [Symbol.dispose]: () => apps.close(),
   };
 }
 
-export const compareGateways = (istio: Istio, scenarios: readonly Scenario[]): Promise<Comparison[]> =>
+export const compareGateways = (
+  istio: Istio,
+  scenarios: readonly Scenario[],
+): Promise<Comparison[]> =>
   compareProxies("gateway", scenarios, startAgent, () => startEnvoy(istio));

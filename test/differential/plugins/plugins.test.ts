@@ -93,16 +93,14 @@ async function expectSame(scenarios: readonly Scenario[]): Promise<void> {
   );
   expect(differences).toEqual([]);
   // Both proxies would also agree if a plug-in did nothing.
-  const plain = await compareOutbound(
-    istio,
-    scenarios.map(({ calls }) => ({
+  const plain = await compareOutbound(istio, [
+    {
       yaml: ROUTES,
-      calls: calls.map((call) => ({
-        ...call,
-        ...(call.responses[0] === "nothing" ? { waitMs: 100 } : {}),
-      })),
-    })),
-  );
+      calls: comparisons.map(({ call }) =>
+        call.responses[0] === "nothing" ? { ...call, waitMs: 100 } : call,
+      ),
+    },
+  ]);
   const changed = comparisons.filter(
     (one, i) => differencesOf({ ...one, envoy: plain[i]?.ours ?? one.ours }).length > 0,
   );

@@ -8,7 +8,7 @@ import { CALLS_PER_SCENARIO } from "#test/differential/generated-routes.ts";
 import { tokenOf } from "#test/support/policy/decision-host.ts";
 import { GATE, HTTP_PORT, PORTS, TCP_PORT } from "./proxies.ts";
 
-/** `cell` is `TCP`, or a request as in the tables. */
+/** `cell` is `TCP`, or a request as in the tables. A client's sidecar would add `x-forwarded-proto`. */
 export function callOf(name: string, source: string, cell: string): Call {
   const common = { name, caller: `${source} from 127.0.0.9`, service: "server", responses: [OK] };
   if (cell === "TCP")
@@ -17,7 +17,7 @@ export function callOf(name: string, source: string, cell: string): Call {
     ...common,
     port: HTTP_PORT.targetPort,
     protocol: "HTTP/1.1",
-    request: messageOfCell(`${cell}; host: server`),
+    request: messageOfCell(`${cell}; host: server; x-forwarded-proto: http`),
   };
 }
 
@@ -153,6 +153,14 @@ const markingScript = (name: string): string => `
     handle:headers():add("x-order", "${name} " .. (ran["${name}"] or "no"))
   end`;
 
+/** An EnvoyFilter's patch. `neighbour` is the end of an HTTP filter's name. */
+export function insertion(operation: string, neighbour: string | undefined, value: Json): Json {
+  const subFilter = neighbour && { name: `envoy.filters.http.${neighbour}` };
+  const filter = { name: "envoy.filters.network.http_connection_manager", subFilter };
+  const match = { context: "SIDECAR_INBOUND", listener: { filterChain: { filter } } };
+  return { applyTo: "HTTP_FILTER", match, patch: { operation, value } };
+}
+
 function pluginOf(c: Choices, name: string, neighbours: readonly string[]): Json {
   const path = `${c.of("default", ROOT_NAMESPACE)}/${name}`;
   const priority = c.maybe(c.of(-1, 1, 2), 0.4);
@@ -164,32 +172,17 @@ function pluginOf(c: Choices, name: string, neighbours: readonly string[]): Json
     };
     return documentOf("TrafficExtension", path, spec, c.of(0, 1));
   }
-  const subFilter = c.maybe({ name: `envoy.filters.http.${c.of(...neighbours)}` }, 0.8);
-  const isFirst = subFilter === undefined && c.chance(0.5);
-  const isAfter = subFilter?.name.endsWith("router") === false && c.chance(0.5);
-  const filter = { name: "envoy.filters.network.http_connection_manager", subFilter };
-  const patch = {
-    applyTo: "HTTP_FILTER",
-    match: { context: "SIDECAR_INBOUND", listener: { filterChain: { filter } } },
-    patch: {
-      operation: isFirst ? "INSERT_FIRST" : `INSERT_${isAfter ? "AFTER" : "BEFORE"}`,
-      value: { ...luaFilter(markingScript(name)), name },
-    },
-  };
+  const neighbour = c.maybe(c.of(...neighbours), 0.8);
+  const other = neighbour === undefined ? "INSERT_FIRST" : "INSERT_AFTER";
+  const operation = neighbour === "router" || c.chance(0.5) ? "INSERT_BEFORE" : other;
+  const patch = insertion(operation, neighbour, { ...luaFilter(markingScript(name)), name });
   return documentOf("EnvoyFilter", path, { priority, configPatches: [patch] }, c.of(0, 1));
 }
 
 export async function generateFilterOrders(index: number): Promise<Scenario> {
   const c = new Choices(index + 1);
   const hasAuthorizer = c.chance(0.5);
-  const neighbours = [
-    "jwt_authn",
-    "rbac",
-    "fault",
-    "cors",
-    "router",
-    ...(hasAuthorizer ? ["ext_authz"] : []),
-  ];
+  const neighbours = ["jwt_authn", "fault", "cors", "router", hasAuthorizer ? "ext_authz" : "rbac"];
   const outputClaimToHeaders = [{ header: "x-claim", claim: "sub" }];
   const yaml = writeDocuments([
     ...(hasAuthorizer ? [meshConfigOf(GRPC_PROVIDER), customPolicy("gate")] : []),

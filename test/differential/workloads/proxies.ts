@@ -38,6 +38,9 @@ spec:
   process: { user: server }
   services: [{ name: server, ports: ${JSON.stringify(PORTS)} }]`;
 
+const snapshotOf = (yaml: string) =>
+  compileFor("vm", { vm: "127.0.0.1" }, parseWithAges(readDocuments(yaml))).snapshot;
+
 async function startAgent(): Promise<RunningProxy> {
   const apps = new Apps();
   const bugs: unknown[] = [];
@@ -55,8 +58,7 @@ async function startAgent(): Promise<RunningProxy> {
   return {
     apps,
     async apply({ yaml }) {
-      const resources = parseWithAges(readDocuments(await completed(yaml)));
-      real.plane.swap(compileFor("vm", { vm: "127.0.0.1" }, resources).snapshot);
+      real.plane.swap(snapshotOf(await completed(yaml)));
     },
     async connect(call) {
       const { identity, address } = callerOf(call.caller);
@@ -110,4 +112,12 @@ export async function compareWorkloads(
     calls,
   }));
   return await compareProxies("inbound", complete, startAgent, () => startSidecar(istio));
+}
+
+/** The agent accepts mTLS in every mode, so only its snapshot shows DISABLE. */
+export function sendsMtlsToDisabledPort({ yaml, call }: Comparison): boolean {
+  if (!yaml.includes("PeerAuthentication") || callerOf(call.caller).identity === undefined)
+    return false;
+  const { ports = [] } = snapshotOf(yaml).workloads[0] ?? {};
+  return ports.some(({ appPort, mtls }) => appPort === call.port && mtls === "disable");
 }

@@ -1,0 +1,61 @@
+// One scenario for each listed difference of gateways, under its title. The generator avoids most of them.
+import type { Call, Scenario } from "#test/differential/call.ts";
+import { documentOf, writeDocuments } from "#test/differential/documents.ts";
+import type { Json } from "#test/differential/envoy-config.ts";
+import { NODE } from "./proxies.ts";
+import { callTo, routeTo, serverOf } from "./resources.ts";
+
+const example = (call: Call, servers: readonly Json[], ...specs: Json[]): Scenario => ({
+  yaml: writeDocuments([
+    documentOf("Gateway", "edge", { selector: NODE.labels, servers }),
+    ...specs.map((spec, age) =>
+      documentOf(
+        "VirtualService",
+        `site-${age}`,
+        { hosts: ["b.example"], gateways: ["edge"], ...spec },
+        age,
+      ),
+    ),
+  ]),
+  calls: [call],
+});
+
+const http = [{ route: routeTo(0, "HTTP") }];
+const route = routeTo(0, "TCP");
+
+export const GATEWAY_EXAMPLES: readonly Scenario[] = [
+  example(
+    callTo("Order of exported VirtualServices", "HTTP", "b.example"),
+    [serverOf("HTTP", ["*"])],
+    { http },
+    { exportTo: [NODE.namespace], http: [{ directResponse: { status: 418 } }] },
+  ),
+  example(
+    { ...callTo("Host of another TLS server", "HTTPS", "b.example"), service: "a.example" },
+    [serverOf("HTTPS", ["a.example"]), serverOf("HTTPS", ["b.example"], 1)],
+    { http },
+  ),
+  example(
+    callTo("TLS servers that share a host", "HTTPS", "b.example"),
+    [serverOf("HTTPS", ["a.example"]), serverOf("HTTPS", ["a.example", "b.example"], 1)],
+    { http },
+  ),
+  example(
+    callTo("TCP servers that share a port", "TCP", ""),
+    [serverOf("TCP", ["a.example"]), serverOf("TCP", ["b.example"], 1)],
+    { tcp: [{ route }] },
+  ),
+  example(
+    callTo("Hosts of a passthrough server", "TLS", "b.example"),
+    [serverOf("TLS", ["a.example"])],
+    { hosts: ["*.example"], tls: [{ match: [{ sniHosts: ["*.example"] }], route }] },
+  ),
+  example(callTo("Source of a TCP or TLS rule", "TCP", ""), [serverOf("TCP", ["*"])], {
+    tcp: [{ match: [{ sourceLabels: { istio: "other" } }], route }],
+  }),
+  example(
+    callTo("Redirect of a host without routes", "HTTP", "a.example"),
+    [{ ...serverOf("HTTP", ["default/a.example"]), tls: { httpsRedirect: true } }],
+    { http },
+  ),
+];
