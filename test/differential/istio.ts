@@ -95,8 +95,7 @@ export class Istio {
       return !ready.includes(false) && hasAcknowledged(cluster, nodes);
     }).catch((error: unknown) => {
       // istiod would report the same NACK for the next resources.
-      for (const { envoy } of this.#proxies.values()) envoy[Symbol.dispose]();
-      this.#proxies.clear();
+      this.stopProxies();
       throw error;
     });
   }
@@ -114,6 +113,12 @@ export class Istio {
       envoy[Symbol.dispose]();
       this.#proxies.delete(id);
     }
+  }
+
+  /** The next apply starts new Envoys. */
+  stopProxies(): void {
+    for (const { envoy } of this.#proxies.values()) envoy[Symbol.dispose]();
+    this.#proxies.clear();
   }
 
   envoyOf(node: Node): Envoy {

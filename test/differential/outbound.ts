@@ -73,6 +73,18 @@ const CLUSTER_PATCHES = envoyFilter("outbound-clusters", [
   mergePatch("CLUSTER", {}, { common_lb_config: { update_merge_window: "0s" } }),
 ]);
 
+/** An unknown Host passes through to the virtual IP of `reviews`. These patches take the place of kube-proxy. */
+const PASSTHROUGH_PATCHES = envoyFilter(
+  "passthrough",
+  PORTS.map(({ port }) =>
+    mergePatch(
+      "HTTP_ROUTE",
+      { routeConfiguration: { portNumber: port, vhost: { name: "allow_any" } } },
+      { route: { cluster: `outbound|${port}||reviews.default.svc.cluster.local` } },
+    ),
+  ),
+);
+
 export async function startEnvoy(istio: Istio): Promise<RunningProxy> {
   const apps = new Apps();
   const services = serviceEntries(await listenAll(apps));
@@ -87,9 +99,13 @@ export async function startEnvoy(istio: Istio): Promise<RunningProxy> {
         ),
       );
       sidecars = [...new Set(calls.map(sidecarOf))];
-      return istio.apply([CLUSTER_PATCHES, ...services, ...documents], sidecars, {
-        validates: false,
-      });
+      return istio.apply(
+        [CLUSTER_PATCHES, PASSTHROUGH_PATCHES, ...services, ...documents],
+        sidecars,
+        {
+          validates: false,
+        },
+      );
     },
     connect: (call) => istio.connect(sidecarOf(call), vipOf(call.service), call.port),
     settle: () => Promise.all(sidecars.map((node) => istio.envoyOf(node).admin("/ready"))),
@@ -136,5 +152,13 @@ export async function startAgent(scenarios: readonly Scenario[]): Promise<Runnin
   };
 }
 
-export const compareOutbound = (istio: Istio, scenarios: readonly Scenario[]): Promise<Comparison[]> =>
-  compareProxies("outbound", scenarios, () => startAgent(scenarios), () => startEnvoy(istio));
+export const compareOutbound = (
+  istio: Istio,
+  scenarios: readonly Scenario[],
+): Promise<Comparison[]> =>
+  compareProxies(
+    "outbound",
+    scenarios,
+    () => startAgent(scenarios),
+    () => startEnvoy(istio),
+  );

@@ -10,6 +10,7 @@ import {
   type Outcome,
   valuesOf,
 } from "./call.ts";
+import { until } from "./envoy.ts";
 import { readMessage, requestText } from "./http1-text.ts";
 import { useIstio } from "./istio.ts";
 import { LISTED, PREDICATES } from "./known-differences.ts";
@@ -22,6 +23,7 @@ const CALLS = 20;
 const CLIENT_FAILURES = "Failures that a client can cause";
 const LOCAL_FAILURES = "consecutiveLocalOriginFailures";
 const REJECTIONS = "gRPC status in a 4xx response";
+const RETRY_BUDGET = "Concurrent retries";
 const CLIENT_DEADLINE = "Client's deadline";
 
 const destinationRule = (policy: string): string => `
@@ -171,6 +173,26 @@ test("a retry goes to the other endpoint", async () => {
   expect(await failuresOf(yaml, HTTP_CALL, { ...OK, start: "500" })).toEqual({ ours: 0, envoy: 0 });
 });
 
+test(`${RETRY_BUDGET}: only the agent limits them by default`, async () => {
+  const call: Call = { ...HTTP_CALL, responses: [{ ...OK, start: "500" }, "nothing"] };
+  const retries = await inBoth(route("{ attempts: 1, retryOn: '500' }"), call, async (proxy) => {
+    using sockets = new DisposableStack();
+    let count = 0;
+    for (let i = 0; i < 5; i++) {
+      const { call: sent, requests } = proxy.apps.expect(call);
+      const socket = sockets.adopt(await proxy.connect(sent), (open) => open.destroy());
+      socket.resume().write(requestText(sent.request));
+      await until(
+        "the call fails or is retried",
+        () => socket.bytesRead > 0 || requests.length > 1,
+      );
+      count += requests.length - 1;
+    }
+    return count;
+  });
+  expect(retries).toEqual({ ours: 3, envoy: 5 });
+});
+
 test("a generated affinity cookie has one value for each connection", async () => {
   const yaml = destinationRule(
     "loadBalancer: { consistentHash: { httpCookie: { name: sticky, ttl: 1h } } }",
@@ -200,6 +222,7 @@ test("the page lists exactly the differences that the tests know", () => {
       CLIENT_DEADLINE,
       LOCAL_FAILURES,
       REJECTIONS,
+      RETRY_BUDGET,
     ].sort(),
   );
 });

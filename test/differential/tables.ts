@@ -47,7 +47,8 @@ export const routeTables = (): Scenario[] =>
       (rows) => ({
         yaml: rows[0]?.yaml ?? "",
         calls: rows.map((row) => routeCall(file, row)),
-        isConcurrent: rows.some(({ row }) => row["client receives"]?.includes("after: ")),
+        isConcurrent:
+          rows.filter(({ row }) => /after: \d{4}/.test(row["client receives"] ?? "")).length > 1,
       }),
     ),
   );

@@ -187,8 +187,10 @@ test("modules of the Rust SDK give the same results as in Envoy", async () => {
       [wasm("properties")],
       [`GET /a?b=c; user-agent: curl; x-properties: ${properties.join()}`],
     ),
-    scenario("state", [wasm("state")], ["GET /", "POST /; body: text"]),
   ]);
+  // This module needs its queue's events on the worker, which it gets only in a new Envoy.
+  istio.stopProxies();
+  await expectSame([scenario("state", [wasm("state")], ["GET /", "POST /; body: text"])]);
 });
 
 test("several plug-ins run in Envoy's order, also around a local reply", async () => {
