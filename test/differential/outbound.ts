@@ -18,7 +18,7 @@ import type { Call, Scenario } from "./call.ts";
 import { dial } from "./client.ts";
 import type { Comparison } from "./compare.ts";
 import { documentOf, envoyFilter, mergePatch, readDocuments } from "./documents.ts";
-import type { Json } from "./envoy-config.ts";
+import { type Json, typed } from "./envoy-config.ts";
 import type { Istio } from "./istio.ts";
 import type { Node } from "./istiod/bootstrap.ts";
 import { compareProxies, type RunningProxy } from "./running-proxy.ts";
@@ -73,16 +73,18 @@ const CLUSTER_PATCHES = envoyFilter("outbound-clusters", [
   mergePatch("CLUSTER", {}, { common_lb_config: { update_merge_window: "0s" } }),
 ]);
 
-/** An unknown Host passes through to the virtual IP of `reviews`. These patches take the place of kube-proxy. */
+/** An unknown Host or server name passes through to the virtual IP of `reviews`. These patches take the place of kube-proxy. */
 const PASSTHROUGH_PATCHES = envoyFilter(
   "passthrough",
-  PORTS.map(({ port }) =>
-    mergePatch(
-      "HTTP_ROUTE",
-      { routeConfiguration: { portNumber: port, vhost: { name: "allow_any" } } },
-      { route: { cluster: `outbound|${port}||reviews.default.svc.cluster.local` } },
-    ),
-  ),
+  PORTS.map(({ port: portNumber, protocol }) => {
+    const cluster = `outbound|${portNumber}||reviews.default.svc.cluster.local`;
+    const routeConfiguration = { portNumber, vhost: { name: "allow_any" } };
+    if (protocol !== "TLS")
+      return mergePatch("HTTP_ROUTE", { routeConfiguration }, { route: { cluster } });
+    const filter = typed("filters.network.tcp_proxy.v3.TcpProxy", { cluster });
+    const filterChain = { name: "PassthroughFilterChain", filter: { name: filter["name"] } };
+    return mergePatch("NETWORK_FILTER", { listener: { portNumber, filterChain } }, filter);
+  }),
 );
 
 export async function startEnvoy(istio: Istio): Promise<RunningProxy> {
