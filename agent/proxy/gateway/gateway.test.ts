@@ -478,6 +478,13 @@ describe("several VirtualServices at a gateway", () => {
     expect(responseOf(site("*", TO_WEB, "a") + site("*", named, "b"))).toBe("200 web");
   });
 
+  test("a server's host beside `*/*` does not merge the wildcards that cover it", () => {
+    const servers = HTTP.replace("'*'", "a.example, '*/*'");
+    const sites = site("*", `http: [${toApi("port: 80")}]`, "a") + site("*.example", TO_WEB, "b");
+    const world = new GatewayMesh(gateway(servers) + sites, ["web", "api"]);
+    expect(world.response("GET /; host: a.example")).toBe("200 web");
+  });
+
   test("the rules for each of a port's Gateways apply", () => {
     const http = [toApi("gateways: [public], uri: { exact: /a }"), toApi("gateways: [second]")];
     const second = gateway(HTTP).replace("public", "second");

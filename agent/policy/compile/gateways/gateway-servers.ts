@@ -329,7 +329,9 @@ function namesOf(
     const name = written.toLowerCase().replace(/\.$/, "");
     return name === "*" || name.includes(".") ? name : [name, hosts.resolve(name, namespace)];
   });
-  const names = server.hosts.map(readServerHost).flatMap(({ host, namespace: only }) => {
+  // As in Istio, the other hosts of such a server get no virtual hosts of their own.
+  const served = server.hosts.includes("*/*") ? ["*"] : server.hosts;
+  const names = served.map(readServerHost).flatMap(({ host, namespace: only }) => {
     if (only !== undefined && namespace !== (only === "." ? gateway.namespace : only)) return [];
     return own.flatMap((name) => {
       if (name === host || wildcardMatches(host, name)) return name;
