@@ -57,7 +57,12 @@ const CLIENTS: Record<EchoProtocol, (host: string, port: number) => Send> = {
       return body;
     };
   },
-  tcp: (host, port) => (payload) => text(net.connect(port, host).end(payload)),
+  tcp: (host, port) => async (payload) => {
+    const socket = net.connect(port, host);
+    // Node forgets an earlier end() if it falls back to the name's next address.
+    await once(socket, "connect");
+    return text(socket.end(payload));
+  },
   "tcp-greeting": (host, port) => async (payload) => {
     const socket = net.connect(port, host);
     await once(socket, "readable");
