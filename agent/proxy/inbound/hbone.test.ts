@@ -108,6 +108,29 @@ describe("an HBONE tunnel", () => {
     });
   }
 
+  test.each([
+    ["is reset", (peer: Http2End) => peer.word(FRAME.rstStream, 1, CODE.noError)],
+    ["loses its connection", (peer: Http2End) => peer.end.stream?.reset()],
+  ])("that %s after its end still gives a slow app all bytes", (_, interrupt) => {
+    for (const frames of [1, 5, 15]) {
+      const mesh = opaqueMesh();
+      const apps = app(mesh, () => undefined);
+      const peer = peerOf(mesh);
+      peer.headers(1, connecting(APP), false);
+      settle(mesh);
+      apps[0]?.stream?.pause();
+      for (let frame = 1; frame <= frames; frame++)
+        peer.data(1, "x".repeat(16_000), frame === frames);
+      settle(mesh);
+      interrupt(peer);
+      settle(mesh, 2_000);
+      apps[0]?.stream?.resume();
+      settle(mesh, 2_000);
+      expect(apps[0]?.bytesReceived).toBe(frames * 16_000);
+      nothingIsLeft(mesh);
+    }
+  });
+
   test("buffers 256 KiB ahead of its app, and a dozen stalled tunnels block no other", () => {
     const mesh = opaqueMesh();
     const apps = app(mesh, () => undefined);

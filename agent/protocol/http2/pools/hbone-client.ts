@@ -2,13 +2,13 @@
 // response; any other final response is a failed dial.
 import { bytesOf } from "#agent/base/bytes.ts";
 import type { CloseReason, StreamHandler } from "#agent/base/net/net.ts";
-import { REFUSED_UPGRADE } from "#agent/protocol/http1/parse-error.ts";
 import type { ClientConnection } from "#agent/protocol/http2/client-connection.ts";
 import { readResponseFields, type StreamError } from "#agent/protocol/http2/frames/field-rules.ts";
 import { CODE } from "#agent/protocol/http2/frames/frame.ts";
 import { fieldBytesMax, writeNamed } from "#agent/protocol/http2/hpack/encoder.ts";
 import type { FieldList } from "#agent/protocol/http2/hpack/field-list.ts";
-import { UNTIL_ITS_END, VirtualConnection } from "#agent/protocol/http2/virtual-connection.ts";
+import { UNTIL_ITS_END } from "#agent/protocol/http2/virtual-connection.ts";
+import { HboneTunnel } from "./hbone-tunnel.ts";
 
 const CONNECT = bytesOf("CONNECT");
 const AUTHORITY_INDEX = 1;
@@ -25,7 +25,7 @@ const CODE_BY_STATUS: ReadonlyMap<number, string> = new Map([
   [503, UNAVAILABLE],
 ]);
 
-export class DialledTunnel extends VirtualConnection {
+export class DialledTunnel extends HboneTunnel {
   readonly #authority: Uint8Array;
   #isOpening = true;
 
@@ -97,23 +97,8 @@ export class DialledTunnel extends VirtualConnection {
     super.close();
   }
 
-  /**
-   * Envoy resets a tunnel as soon as its app has closed, and a pod may exit right after its last
-   * byte. A slow reader must still get all bytes before END_STREAM (RFC 9113 8.1). A blocked
-   * writer gets the reset, because its bytes are lost and it may never read.
-   */
   override died(reason: CloseReason): void {
-    if (this.receiving === "done" && !this.isWaiting) this.streamId = 0;
     super.died(reason);
     this.#isOpening = false;
-  }
-
-  /** A tunnel carries no heads. */
-  protected override takeHead(): number {
-    return REFUSED_UPGRADE;
-  }
-
-  protected override settle(): void {
-    if (this.sending === "done" && this.receiving === "done" && this.streamId !== 0) this.finish();
   }
 }

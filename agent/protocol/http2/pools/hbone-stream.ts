@@ -1,19 +1,19 @@
 // An incoming HBONE tunnel, requested with CONNECT (RFC 9113 8.5). No head is delivered, and the
 // owner decides whether to open it.
 import type { MeshPeer, StreamHandler } from "#agent/base/net/net.ts";
-import { REFUSED_UPGRADE } from "#agent/protocol/http1/parse-error.ts";
 import type { Http2Connection } from "#agent/protocol/http2/connection.ts";
 import type { StreamError } from "#agent/protocol/http2/frames/field-rules.ts";
 import { CODE } from "#agent/protocol/http2/frames/frame.ts";
 import { writeStatus } from "#agent/protocol/http2/from-http1.ts";
-import { UNTIL_ITS_END, VirtualConnection } from "#agent/protocol/http2/virtual-connection.ts";
+import { UNTIL_ITS_END } from "#agent/protocol/http2/virtual-connection.ts";
+import { HboneTunnel } from "./hbone-tunnel.ts";
 
 const OK = 200;
 const UNAVAILABLE = 503;
 /** Enough for a block with only a status. */
 const BLOCK_BYTES_MAX = 16;
 
-export class AcceptedTunnel extends VirtualConnection {
+export class AcceptedTunnel extends HboneTunnel {
   /** The tunnel's destination, as the client sent it. */
   readonly authority: string;
   override readonly mesh: MeshPeer | undefined;
@@ -90,14 +90,5 @@ export class AcceptedTunnel extends VirtualConnection {
 
   override receiveFields(): StreamError | undefined {
     return "fields_in_tunnel";
-  }
-
-  /** No data may be written before the tunnel opens. */
-  protected override takeHead(): number {
-    return REFUSED_UPGRADE;
-  }
-
-  protected override settle(): void {
-    if (this.sending === "done" && this.receiving === "done" && this.streamId !== 0) this.finish();
   }
 }

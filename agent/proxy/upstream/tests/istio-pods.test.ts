@@ -95,6 +95,19 @@ test("a sidecar gets mTLS by the service's name, its cluster IP and its own addr
   expect(clients.map(({ text }) => text)).toEqual([ok(POD), ok(POD), ok(POD)]);
 });
 
+test("a mirrored request reaches a pod through a tunnel", () => {
+  const route = `route: [{ destination: { host: server.default.mesh, port: { number: 80 } } }], mirror: { host: api }`;
+  const mesh = new PodMesh(
+    shopWith(AMBIENT),
+    resource("VirtualService", `hosts: [api], http: [{ ${route} }]`),
+  );
+  mesh.server.network.listen(8080, (stream) => new TextEnd().attach(stream));
+  const peers = mesh.http2Peer(POD);
+  mesh.send();
+  mesh.acceptTunnel(peers[0]);
+  expect(peers[0]?.take().join()).toContain("POST / HTTP/1.1");
+});
+
 test("another service that lists a pod's address does not remove its mTLS", () => {
   const entry = `hosts: [a.example], resolution: STATIC, ports: [{ number: 8080, name: http, protocol: HTTP }], endpoints: [{ address: ${POD} }]`;
   const mesh = new PodMesh(shopWith(SIDECAR), resource("ServiceEntry", entry));
