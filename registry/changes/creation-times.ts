@@ -1,5 +1,4 @@
-// Sets each resource's creationTimestamp. Of two conflicting rules the older wins, so a new rule
-// cannot take over from a running one.
+// Sets each resource's creationTimestamp. It orders conflicting rules (ADR 182).
 import { refOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 

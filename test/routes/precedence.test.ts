@@ -1,6 +1,7 @@
 // Tests docs/reference/precedence.md through the catalog, the compiler, the data path and replay.
 // test/differential/precedence compares the same rules with the real istiod.
 import { describe, expect, test } from "bun:test";
+import { WorkExceeded, WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
 import { routesTable } from "#cli/output/snapshot-tables.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import { MeshFixture } from "#test/support/mesh/mesh-fixture.ts";
@@ -289,6 +290,18 @@ describe("DestinationRules for one host", () => {
     );
   });
 
+  test("a newer rule that removes TLS for only some clients causes a warning", () => {
+    const tls = { trafficPolicy: { tls: { mode: "SIMPLE" } } };
+    const warningsWith = (more: object) =>
+      warningsOf(
+        ...service,
+        rule("owner", 1, tls),
+        rule("owner", 2, { exportTo: ["shop"], ...more }),
+      );
+    expect(warningsWith({})).toContain("has no `tls`");
+    expect(warningsWith(tls)).toBe("");
+  });
+
   test("a rule with a selector gets the subsets of a private rule, but not of a public one", () => {
     const selecting = rule("shop", 1, FOR_WEB, "other");
     expect(withRules(selecting, rule("shop", 2, PRIVATE))).toEqual(["2", "2", "503"]);
@@ -322,5 +335,32 @@ describe("DestinationRules for one host", () => {
     expect(
       withRules(rule("owner", 1, { subsets: [{ name: "chosen" }], trafficPolicy }))[0],
     ).toMatch(/^\d$/);
+  });
+});
+
+describe("the work limit counts the names in exportTo", () => {
+  const times = <T>(length: number, create: (i: number) => T) =>
+    Array.from({ length }, (_, i) => create(i));
+  const exported = (length: number, last: string) => ({
+    exportTo: [...times(length, (i) => `n${i}`), last],
+  });
+  const wide = exported(2_000, "shop");
+  test.each([
+    [
+      "of VirtualServices for one host",
+      [80],
+      times(40, (i) => route("owner", "a", exported(100, `x${i}`))),
+    ],
+    ["of a VirtualService at each port", times(30, (i) => 1_000 + i), [route("owner", "a", wide)]],
+    [
+      "of a DestinationRule that replaces many",
+      [80],
+      [...times(50, () => rule("owner", 1, { exportTo: ["shop", "x"] })), rule("owner", 1, wide)],
+    ],
+  ])("%s", (_, ports, rules) => {
+    const documents = [entry("owner", [1], ports), ...rules];
+    expect(() => compileForTenants(documents, "allow_any", new WorkMeter(1_500, 1_500))).toThrow(
+      WorkExceeded,
+    );
   });
 });

@@ -249,9 +249,11 @@ export const exportedTo = list(
   ),
 ).check(
   across((names, report) => {
+    const seen = new Set<string>();
     names.forEach((name, i) => {
-      if (names.indexOf(name) !== i) report("is named twice", i);
+      if (seen.has(name)) report("is named twice", i);
       else if (names.length > 1 && ["*", "~"].includes(name)) report("must be the only entry", i);
+      seen.add(name);
     });
   }),
 );

@@ -21,7 +21,7 @@ export function isExportedTo(
 export const isPublic = (exportTo: readonly string[] = []): boolean =>
   exportTo.length === 0 || exportTo.includes("*");
 
-interface Exported {
+export interface Exported {
   readonly namespace: string;
   readonly spec: { readonly exportTo?: readonly string[] | undefined };
 }

@@ -3,6 +3,7 @@ import { parseResource } from "#agent/api/parse-resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { type Compiled, compile } from "#agent/policy/compile/compile.ts";
 import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
+import type { WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { buildCatalog } from "#registry/catalog/embedded.ts";
 
@@ -32,6 +33,7 @@ const WORKLOADS: readonly ResourceDocument[] = TENANTS.map(({ namespace, name })
 export function compileForTenants(
   documents: readonly unknown[],
   outboundPolicy: Snapshot["outboundPolicy"],
+  work?: WorkMeter,
 ): Compiled {
   const aged = documents.map((document, i) => {
     const parsed = parseResource(document);
@@ -43,14 +45,17 @@ export function compileForTenants(
   const hosts = [HOST, SERVER];
   const catalog = buildCatalog({ resources, hosts, reservations: [], discovered: [], nowMs: 0 });
   if (!catalog.ok) throw new Error(JSON.stringify(catalog.error));
-  return compile({
-    epoch: 1,
-    version: 1,
-    mesh: { trustDomain: "mesh", rootNamespace: "istio-system", outboundPolicy },
-    host: HOST,
-    resources,
-    ...catalog.value,
-    slots: new SlotAllocator(0, 1_000).draft(),
-    ports: new PortAllocator().draft(),
-  });
+  return compile(
+    {
+      epoch: 1,
+      version: 1,
+      mesh: { trustDomain: "mesh", rootNamespace: "istio-system", outboundPolicy },
+      host: HOST,
+      resources,
+      ...catalog.value,
+      slots: new SlotAllocator(0, 1_000).draft(),
+      ports: new PortAllocator().draft(),
+    },
+    work,
+  );
 }

@@ -1,5 +1,6 @@
 // Counts the work of the server's dry compile, and aborts it at a limit (ADR 102). Short resources
 // can multiply: hosts times ports times routes. Agents compile without a meter.
+import type { Exported } from "#agent/policy/match/exported.ts";
 
 /** Compiling this much of a rule's JSON takes about as long as one cluster or endpoint. */
 const CHARS_PER_UNIT = 100;
@@ -52,6 +53,11 @@ export class WorkMeter {
     const size = this.#sizes.get(spec) ?? JSON.stringify(spec).length / CHARS_PER_UNIT;
     this.#sizes.set(spec, size);
     return size;
+  }
+
+  /** Spends one pass over the `exportTo` of each rule. */
+  spendOnExports(rules: readonly Exported[]): void {
+    for (const { spec } of rules) this.spend((spec.exportTo?.length || 1) * COMPARISON_WORK);
   }
 
   /** Spends sizeOf(spec). */

@@ -55,7 +55,7 @@ export class RoutePrecedence {
     const egress = listener?.importsService(sourceFor(service, client)) ? listener : undefined;
     const rulesOf = (name: string): VirtualService[] => {
       const rules = this.#byHost.get(name) ?? [];
-      problems.work?.spend(rules.length * COMPARISON_WORK);
+      problems.work?.spendOnExports(rules);
       return visibleInOrder(rules, client).filter((rule) => egress?.importsRoutes(rule) ?? true);
     };
     const exact = host.startsWith("*") ? [] : rulesOf(host);
@@ -93,8 +93,10 @@ export class RoutePrecedence {
     if (!isWildcard) this.#warnIfUnused(rule, host, `spec.hosts[${at}]`);
     const known = this.#byHost.get(host) ?? [];
     if (known.at(-1) === rule) return;
-    problems.work?.spend(known.length * COMPARISON_WORK);
-    const first = known.find((older) => (isWildcard || older.spec.http) && shadows(older, rule));
+    const first = known.find((older) => {
+      problems.work?.spendOnExports([older, rule]);
+      return (isWildcard || older.spec.http) && shadows(older, rule);
+    });
     if (first !== undefined && rule.spec.http !== undefined)
       problems.warn(
         rule.title,

@@ -138,7 +138,7 @@ export class DestinationRules {
     if (index === undefined) return undefined;
     const { work } = this.#deps.problems;
     const hasMatch = (rules: readonly DestinationRule[] = []): boolean => {
-      for (const { spec } of rules) work?.spend((spec.exportTo?.length || 1) * COMPARISON_WORK);
+      work?.spendOnExports(rules);
       return rules.some(matches);
     };
     work?.spend(index.wildcards.length * COMPARISON_WORK);
@@ -206,15 +206,36 @@ function newestGroup(rules: readonly DestinationRule[], problems: ProblemList): 
       group.push(rule);
       continue;
     }
-    for (const { title } of group.filter((replaced) => isExportedWherever(rule, replaced)))
-      problems.warn(
-        title,
-        "spec",
-        `is ignored: ${rule.title} is newer, or last by name, and has another \`exportTo\`; write the same in both to merge them`,
-      );
+    for (const replaced of group) warnAboutReplaced(replaced, rule, problems);
     group = [rule];
   }
   return group;
+}
+
+function warnAboutReplaced(
+  older: DestinationRule,
+  newer: DestinationRule,
+  problems: ProblemList,
+): void {
+  problems.work?.spendOnExports([older, newer]);
+  if (isExportedWherever(newer, older))
+    problems.warn(
+      older.title,
+      "spec",
+      `is ignored: ${newer.title} is newer, or last by name, and has another \`exportTo\`; write the same in both to merge them`,
+    );
+  else if (setsTls(older, problems) && !setsTls(newer, problems))
+    problems.warn(
+      newer.title,
+      "spec.trafficPolicy",
+      `has no \`tls\`, and replaces that of ${older.title} for its clients: repeat the settings here`,
+    );
+}
+
+function setsTls({ spec: { trafficPolicy } }: DestinationRule, { work }: ProblemList): boolean {
+  const policies = [trafficPolicy, ...(trafficPolicy?.portLevelSettings ?? [])];
+  work?.spend(policies.length * COMPARISON_WORK);
+  return policies.some((policy) => policy?.tls !== undefined);
 }
 
 function merge(rules: readonly DestinationRule[], problems: ProblemList): MergedRule {
@@ -224,6 +245,7 @@ function merge(rules: readonly DestinationRule[], problems: ProblemList): Merged
     winner: DestinationRule,
     has: string,
   ): void => {
+    problems.work?.spendOnExports([rule, winner]);
     // Otherwise the field still applies to other clients.
     if (!selectorOf(rule) === !selectorOf(winner) && isExportedWherever(winner, rule))
       problems.warn(rule.title, path, `is ignored: ${winner.title} has ${has}`);
