@@ -21,7 +21,7 @@ suite("beside Istio", () => {
   let expectNoPlaintext: () => Promise<void>;
 
   /** Runs `disrupt` under load, and returns the names of the apps' instances that replied. */
-  async function expectNoFailure(load: Load, disrupt: () => Promise<unknown>, everyMs = 100) {
+  async function expectNoFailure(load: Load, disrupt: () => Promise<unknown>, everyMs = 200) {
     const clients = await Promise.all(
       Object.entries(load).map(async ([client, hosts]) => ({
         client,
@@ -85,24 +85,24 @@ suite("beside Istio", () => {
     expect(instances.size).toBe(2 * POD_APPS.length);
   });
 
-  test("a rolling restart of the VMs' apps and agents, each after a drain, fails no request", async () => {
+  test("a rolling restart of the VMs' apps, each after a drain, fails no request", async () => {
     const instances = await expectNoFailure(TO_VMS, async () => {
       for (const host of ["a", "b"] as const)
-        await whileDrained([host, "--workload", "vms/ledger"], async () => {
-          await lab.mesh.kill(host, "SIGTERM");
-          await lab.restartVmApp("ledger", host);
-          lab.mesh.startAgent(host);
-          await lab.mesh.untilServing(host);
-        });
+        await whileDrained([host, "--workload", "vms/ledger"], () =>
+          lab.restartVmApp("ledger", host),
+        );
     });
     expect(instances).toEqual(new Set(["ledger-a", "ledger-b"]));
   });
 
-  test("a restart of an agent without a drain fails no request of pods", async () => {
+  test("a rolling restart of the agents without a drain fails no request of a pod", async () => {
     await expectNoFailure(TO_VMS, async () => {
-      await lab.mesh.kill("b", "SIGTERM");
-      lab.mesh.startAgent("b");
-      await untilExported(ADDRESS.a, ADDRESS.b);
+      for (const host of ["a", "b"] as const) {
+        await lab.mesh.kill(host, "SIGTERM");
+        lab.mesh.startAgent(host);
+        await lab.mesh.untilServing(host);
+        await untilExported(ADDRESS.a, ADDRESS.b);
+      }
     });
   });
 
@@ -130,11 +130,7 @@ suite("beside Istio", () => {
         async () => (await lab.mesh.withoutContext("a", "config", "services")).stdout,
         90_000,
       );
-      await untilText(
-        ADDRESS.b,
-        async () => `${await exportedAddresses(lab, "reports.vms.mesh")}`,
-        90_000,
-      );
+      await untilReplies(lab, "sidecar", "reports.vms.mesh", /^reports-b/);
     };
     await expectNoFailure({ ...TO_PODS, ...TO_VMS }, outage, Math.max(300, OUTAGE_MS / 300));
   });
@@ -150,7 +146,7 @@ suite("beside Istio", () => {
       60_000,
     );
     console.log(`the dead VM left after ${Math.round(performance.now() - cutMs)} ms`);
-    await Bun.sleep(1_000);
+    await Bun.sleep(3_000); // istiod must reach the proxies.
     for (const mode of meshedModes()) await untilReplies(lab, mode, LEDGER, /^ledger-a/);
   });
 

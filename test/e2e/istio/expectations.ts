@@ -7,7 +7,10 @@ import { ECHO_PORTS, FIRST_APP_PORT, PAYLOAD } from "#test/support/istio/echo-pr
 import { POD_BRIDGE } from "#test/support/istio/sandbox.ts";
 import type { IstioLab } from "./lab.ts";
 
-/** Waits until the replies match: `http` for HTTP/1.1, HTTP/2 and gRPC, and `tcp` for both TCP ports. */
+/**
+ * Waits until the replies match: `http` for HTTP/1.1, HTTP/2 and gRPC, and `tcp` for both TCP ports.
+ * Requests may fail meanwhile, but none may hang.
+ */
 export async function untilReplies(
   lab: IstioLab,
   client: string,
@@ -15,13 +18,20 @@ export async function untilReplies(
   http: RegExp,
   tcp = http,
 ) {
-  await untilText("all match", async () => {
-    const replies = await lab.call(client, host);
-    const matches = ECHO_PORTS.every(({ name, protocol }) =>
-      (protocol === "TCP" ? tcp : http).test(replies[name] ?? ""),
-    );
-    return matches ? "all match" : `${client} to ${host}: ${JSON.stringify(replies)}`;
-  });
+  const hangs: object[] = [];
+  await untilText(
+    "all match",
+    async () => {
+      const replies = await lab.call(client, host);
+      if (Object.values(replies).includes("failed: timeout")) hangs.push({ client, host, replies });
+      const matches = ECHO_PORTS.every(({ name, protocol }) =>
+        (protocol === "TCP" ? tcp : http).test(replies[name] ?? ""),
+      );
+      return matches ? "all match" : `${client} to ${host}: ${JSON.stringify(replies)}`;
+    },
+    60_000,
+  );
+  expect(hangs).toEqual([]);
 }
 
 /**

@@ -143,5 +143,19 @@ for (const [title, options] of Object.entries(VARIANTS))
         await expect(curl(address)).rejects.toThrow();
     });
 
+    test("the graph shows pods as clients and as servers", async () => {
+      for (const mode of modes)
+        for (const edge of [`client ${mode}.shop`, `${mode}.shop ledger.vms`])
+          await untilText(`\n${edge} http`, async () =>
+            (await lab.mesh.meshctl("edges", "--window", "10m")).replace(/ +/g, " "),
+          );
+    });
+
+    test("the config server accepted every report, and no agent had an internal error", async () => {
+      expect(lab.mesh.log("server")).not.toContain('"code":4400');
+      for (const host of ["a", "b"] as const)
+        expect(await lab.mesh.metric(host, "ironmesh_internal_errors_total")).toBe(0);
+    });
+
     test("no request crossed the network in plaintext", () => expectNoPlaintext());
   });
