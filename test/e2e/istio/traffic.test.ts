@@ -147,7 +147,7 @@ for (const [title, options] of Object.entries(VARIANTS))
       for (const mode of modes)
         for (const edge of [`client ${mode}.shop`, `${mode}.shop ledger.vms`])
           await untilText(`\n${edge} http`, async () =>
-            (await lab.mesh.meshctl("edges", "--window", "10m")).replace(/ +/g, " "),
+            (await lab.mesh.operate("edges", "--window", "10m")).stdout.replace(/ +/g, " "),
           );
     });
 
