@@ -112,7 +112,11 @@ suite("meshctl cluster", () => {
         });
     };
     await route("add");
-    await expectUnchanged("no pod is reachable from a (").finally(() => route("del"));
+    try {
+      await expectUnchanged("no pod is reachable from a (");
+    } finally {
+      await route("del");
+    }
   });
 
   test("a VM calls the pod after one command, and a second run changes nothing", async () => {
