@@ -45,6 +45,7 @@ function resourcesOf(signer: Signer, settings: LoginSettings): readonly object[]
   };
   const jwtRules = [{ issuer: ISSUER, jwks: keySetOf(signer), ...jwtRule }];
   const toWeb = { route: [{ destination: { host: "web.default.svc.cluster.local" } }], ...route };
+  const login = { selector, action: "CUSTOM", provider: { name: "gate" }, rules: custom };
   return [
     resource("MeshConfig", { extensionProviders: [{ name: "gate", envoyExtAuthzHttp }] }, "mesh"),
     resource("ServiceEntry", {
@@ -59,11 +60,7 @@ function resourcesOf(signer: Signer, settings: LoginSettings): readonly object[]
     }),
     resource("VirtualService", { hosts: ["*"], gateways: ["main"], http: [toWeb] }),
     resource("RequestAuthentication", { selector, jwtRules }),
-    resource(
-      "AuthorizationPolicy",
-      { selector, action: "CUSTOM", provider: { name: "gate" }, rules: custom },
-      "login",
-    ),
+    ...(custom.length === 0 ? [] : [resource("AuthorizationPolicy", login, "login")]),
     resource("AuthorizationPolicy", { selector, rules: allow }),
     ...more,
   ];
