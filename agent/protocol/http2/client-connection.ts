@@ -31,12 +31,14 @@ export interface ClientOptions {
   readonly windows?: Windows;
   /** Keepalive pings. If absent, none are sent. */
   readonly pings?: { readonly everyMs: number; readonly pongWithinMs: number } | undefined;
+  /** The resets after which the connection leaves its pool. If absent, none are counted. */
+  readonly resetsMax?: number;
   /** See Http2Options. */
   readonly awaitsSettings?: true | undefined;
 }
 
 export interface ClientEvents {
-  /** No new requests may start on the connection. */
+  /** The pool must not use the connection for new requests. May be called repeatedly. */
   onRetired(connection: ClientConnection): void;
   /** The connection has no virtual connections left. */
   onEmpty(connection: ClientConnection): void;
@@ -50,16 +52,18 @@ export class ClientConnection extends Http2Connection {
   readonly #all = new Set<VirtualConnection>();
   readonly #pings: ClientOptions["pings"];
   #awaitsSettings: boolean;
+  #resetsLeft: number | undefined;
   /** Timer for the next ping, or for its acknowledgement. */
   #pingTimer: Timer | undefined;
 
   constructor(
     deps: Http2Deps,
     events: ClientEvents,
-    { settings = SETTINGS, windows, pings, awaitsSettings }: ClientOptions = {},
+    { settings = SETTINGS, windows, pings, awaitsSettings, resetsMax }: ClientOptions = {},
   ) {
     super(deps, windows);
     this.#pings = pings;
+    this.#resetsLeft = resetsMax;
     this.#awaitsSettings = awaitsSettings === true;
     this.#events = events;
     this.#settings = settings;
@@ -170,6 +174,17 @@ export class ClientConnection extends Http2Connection {
   protected override onNewFields(id: number): void {
     if (this.isIdle(id)) this.fail(CODE.protocolError, "stream_id");
     else this.late(id);
+  }
+
+  override resetStream(id: number, code: number): void {
+    super.resetStream(id, code);
+    if (this.#resetsLeft !== undefined && --this.#resetsLeft === 0) this.#events.onRetired(this);
+  }
+
+  protected override onReset(id: number, code: number): void {
+    // ztunnel replies so to content that crossed its own reset, and counts it against the connection.
+    if (code === CODE.streamClosed && this.#resetsLeft !== undefined) this.#events.onRetired(this);
+    super.onReset(id, code);
   }
 
   protected override onPong(): void {

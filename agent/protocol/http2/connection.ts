@@ -222,6 +222,7 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
     if (this.state !== "open") return;
     this.out.word(FRAME.rstStream, id, code);
     this.history.wasReset(id);
+    if (this.vconns.get(id)?.tunnel === "open") this.guard.onTunnelReset();
   }
 
   // ---- opening and closing
@@ -360,7 +361,8 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
     const vconn = this.vconns.get(id);
     if (vconn === undefined) {
       this.receiveWindow.consumed(length);
-      this.late(id);
+      const isExpected = this.history.allowsLateFrames(id) && this.guard.allowsLateContent(length);
+      if (!isExpected) this.late(id);
       return;
     }
     if (start < end) this.guard.onProgress();
@@ -385,6 +387,11 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
     this.#settleEmpty();
   }
 
+  /** True if the peer's reset of this stream counts towards `rapid_reset`. */
+  protected countsResetOf(_vconn: VirtualConnection): boolean {
+    return this.isServer;
+  }
+
   protected override onReset(id: number, code: number): void {
     this.#pingRelay?.onOtherPurpose();
     const vconn = this.vconns.get(id);
@@ -392,7 +399,7 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
       this.spendIdle("late_frames");
       return;
     }
-    if (this.isServer && !this.guard.allowsReset()) {
+    if (this.countsResetOf(vconn) && !this.guard.allowsReset()) {
       this.fail(CODE.enhanceYourCalm, "rapid_reset");
       return;
     }

@@ -7,7 +7,6 @@
 // A peer must acknowledge SETTINGS (RFC 9113 6.5.3). Unlike PINGs, gRPC servers do not count them
 // towards `too_many_pings`.
 import type { Timer } from "#agent/base/clock.ts";
-import { checkPartner } from "#agent/base/net/net.ts";
 import type { StreamTable } from "./stream-table.ts";
 import type { Http2Deps } from "./thread-state.ts";
 import type { VirtualConnection } from "./virtual-connection.ts";
@@ -100,7 +99,7 @@ export class PingRelay {
     if (vconn === undefined || !isAwaited) this.#silent.delete(id);
     else if (dueMs <= this.#deps.now()) this.#connection.expire(id);
     else
-      checkPartner(vconn, () => {
+      vconn.checkFarEnd(() => {
         this.#silent.delete(id);
         this.#onFarEnd();
       });

@@ -53,10 +53,11 @@ export class ServerConnection extends Http2Connection {
   #prefaceLeft = PREFACE.length;
   #left: LeftStream | undefined;
   /**
-   * `requested`: the first GOAWAY and a PING are sent. After the PING's acknowledgement, no stream can
-   * arrive that the client opened before reading the GOAWAY. `announced`: the final GOAWAY is sent.
+   * `requested`: the first GOAWAY and a PING are sent. `acknowledged`: a second PING is sent,
+   * because Rust's h2 (ztunnel, tonic) acknowledges the first ahead of its queued HEADERS.
+   * `announced`: all streams have arrived, and the final GOAWAY is sent.
    */
-  #retirement: "none" | "requested" | "announced" = "none";
+  #retirement: "none" | "requested" | "acknowledged" | "announced" = "none";
 
   constructor(
     deps: Http2Deps,
@@ -194,14 +195,20 @@ export class ServerConnection extends Http2Connection {
     this.sendPing();
   }
 
-  /** Like retire(), without waiting for the PING's acknowledgement. */
+  /** Like retire(), without waiting for the PINGs' acknowledgements. */
   retireNow(): void {
     this.retire();
-    if (this.state === "open") this.onPong();
+    if (this.state === "open" && this.#retirement !== "announced") this.#sendFinalGoaway();
   }
 
   protected override onPong(): void {
-    if (this.#retirement !== "requested") return;
+    if (this.#retirement === "requested") {
+      this.#retirement = "acknowledged";
+      this.sendPing();
+    } else if (this.#retirement === "acknowledged") this.#sendFinalGoaway();
+  }
+
+  #sendFinalGoaway(): void {
     this.#retirement = "announced";
     this.isRetiring = true;
     this.sendGoaway(this.history.last, CODE.noError);

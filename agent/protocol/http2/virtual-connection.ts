@@ -9,6 +9,7 @@
 
 import {
   type CloseReason,
+  checkPartner,
   type MeshPeer,
   type Stream,
   type StreamHandler,
@@ -249,6 +250,11 @@ export abstract class VirtualConnection implements Stream {
     this.tunnel = "none";
   }
 
+  /** Passes the peer's PING on to the far end of this stream. */
+  checkFarEnd(onAlive: () => void): void {
+    checkPartner(this, onAlive);
+  }
+
   checkPeer(onAlive: () => void): void {
     if (this.streamId === 0) onAlive();
     else this.wire.pingRelay.checkPeer(this, onAlive);
@@ -297,8 +303,8 @@ export abstract class VirtualConnection implements Stream {
     this.streamId = 0;
     this.receiving = "none";
     this.sending = "done";
-    this.#forgetTunnel();
     this.wire.resetStream(id, code);
+    this.#forgetTunnel();
     this.wire.forget(id, undefined);
   }
 

@@ -13,13 +13,25 @@ const RESETS = { burst: 1_000, perSecond: 100 } as const;
  */
 const IDLE_FRAMES = { burst: 10_000, perSecond: 1_000 } as const;
 const EARNED = 2;
+/**
+ * Limit on tunnels that are reset before any work has started for them. Proxies do that for their
+ * clients, and it costs us only a header block.
+ */
+export const TUNNEL_RESETS = { burst: 10_000, perSecond: 1_000 } as const;
+/** The content that may be in transit when we reset a tunnel: one window, and 16 in all. */
+const LATE_BYTES = { perReset: 256 * 1024, max: 4 * 1024 * 1024 } as const;
+
+interface Rate {
+  readonly burst: number;
+  readonly perSecond: number;
+}
 
 class Allowance {
-  readonly #limit: { readonly burst: number; readonly perSecond: number };
+  readonly #limit: Rate;
   #left: number;
   #sinceMs: number;
 
-  constructor(limit: { readonly burst: number; readonly perSecond: number }, nowMs: number) {
+  constructor(limit: Rate, nowMs: number) {
     this.#limit = limit;
     this.#left = limit.burst;
     this.#sinceMs = nowMs;
@@ -46,10 +58,11 @@ export class FloodGuard {
   readonly #resets: Allowance;
   readonly #idleFrames: Allowance;
   readonly #now: () => number;
+  #lateBytes = 0;
 
-  constructor(now: () => number) {
+  constructor(now: () => number, resets: Rate = RESETS) {
     this.#now = now;
-    this.#resets = new Allowance(RESETS, now());
+    this.#resets = new Allowance(resets, now());
     this.#idleFrames = new Allowance(IDLE_FRAMES, now());
   }
 
@@ -60,6 +73,18 @@ export class FloodGuard {
 
   allowsIdleFrame(): boolean {
     return this.#idleFrames.spend(this.#now);
+  }
+
+  /** Records our reset of an open tunnel. Its peer could have sent as much without the reset. */
+  onTunnelReset(): void {
+    this.#lateBytes = Math.min(this.#lateBytes + LATE_BYTES.perReset, LATE_BYTES.max);
+  }
+
+  /** Counts content for a closed stream. Returns false if no reset of a tunnel explains it. */
+  allowsLateContent(bytes: number): boolean {
+    if (bytes === 0 || bytes > this.#lateBytes) return false;
+    this.#lateBytes -= bytes;
+    return true;
   }
 
   /** Records useful traffic in either direction. */

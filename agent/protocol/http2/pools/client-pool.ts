@@ -88,7 +88,7 @@ export class ClientPool {
       // The owners pool the virtual connections. The connection closes a while after the last one
       // is gone.
       onEmpty: (connection) => {
-        const isOver = connection.isConnecting || connection.isRetiring;
+        const isOver = connection.isConnecting || !dialled.includes(connection);
         if (isOver) this.#deps.soon(() => endIfEmpty(connection));
         else this.#deps.timers.after(this.#config.idleMs, () => endIfEmpty(connection));
       },

@@ -1,6 +1,7 @@
 // An outgoing HBONE tunnel, requested with CONNECT (RFC 9113 8.5). The stream opens on a 2xx
 // response; any other final response is a failed dial.
 import { bytesOf } from "#agent/base/bytes.ts";
+import type { Timer } from "#agent/base/clock.ts";
 import type { CloseReason, StreamHandler } from "#agent/base/net/net.ts";
 import type { ClientConnection } from "#agent/protocol/http2/client-connection.ts";
 import { readResponseFields, type StreamError } from "#agent/protocol/http2/frames/field-rules.ts";
@@ -24,10 +25,14 @@ const CODE_BY_STATUS: ReadonlyMap<number, string> = new Map([
   [404, NOT_FOUND],
   [503, UNAVAILABLE],
 ]);
+/** How long a cancelled dial waits for its response. ztunnel gives up on a silent peer by then. */
+const CANCEL_WAIT_MS = 30_000;
 
 export class DialledTunnel extends HboneTunnel {
   readonly #authority: Uint8Array;
   #isOpening = true;
+  /** Set if the owner has closed the tunnel before its response. */
+  #cancelTimer: Timer | undefined;
 
   constructor(connection: ClientConnection, handler: StreamHandler, authority: string) {
     super(connection, handler, false);
@@ -75,7 +80,8 @@ export class DialledTunnel extends HboneTunnel {
     const malformed = readResponseFields(fields, facts);
     if (malformed !== undefined) return malformed;
     if (facts.status < 200) return isLast ? "pseudo_field" : undefined;
-    if (facts.status >= 300)
+    if (this.#cancelTimer !== undefined) this.#closeNow();
+    else if (facts.status >= 300)
       this.cut(CODE.cancel, undefined, CODE_BY_STATUS.get(facts.status) ?? REFUSED);
     else this.#onEstablished(isLast);
     return undefined;
@@ -92,13 +98,28 @@ export class DialledTunnel extends HboneTunnel {
     if (isLast) this.input.end();
   }
 
+  /**
+   * The reset waits for the response. ztunnel and Envoy take earlier resets for an attack, and close
+   * the connection with all its tunnels.
+   */
   override close(): void {
     this.#isOpening = false;
+    if (this.streamId === 0 || this.tunnel !== "requested") this.#closeNow();
+    else this.#cancelTimer ??= this.wire.deps.timers.after(CANCEL_WAIT_MS, () => this.#closeNow());
+  }
+
+  override reset(): void {
+    this.close();
+  }
+
+  #closeNow(): void {
+    this.#cancelTimer?.cancel();
     super.close();
   }
 
   override died(reason: CloseReason): void {
     super.died(reason);
+    if (this.#cancelTimer !== undefined) this.#closeNow();
     this.#isOpening = false;
   }
 }

@@ -18,6 +18,8 @@ const POOL = {
   vconnsPerConnection: 100,
   connectionsMax: 8,
   idleMs: 60_000,
+  /** Half of what Envoy allows before it closes a connection with all its tunnels. */
+  resetsMax: 500,
   windows: TUNNEL_WINDOWS,
   settings: [
     [SETTING.enablePush, 0],
@@ -44,7 +46,11 @@ export class HboneDialer implements Network {
     const key =
       keyOf(target) + (target.isPrivileged === true ? ` privileged ${target.source}` : "");
     const connection = this.#pool.connectionFor(key, (one) => this.#network.dial(target, one));
-    return connection.adopt(new DialledTunnel(connection, handler, target.tunnelTo));
+    const tunnel = new DialledTunnel(connection, handler, target.tunnelTo);
+    connection.adopt(tunnel);
+    // A GOAWAY later in this loop iteration would fail a CONNECT that is not sent yet.
+    if (connection.canSend && connection.mayOpen) tunnel.opened();
+    return tunnel;
   }
 
   /**

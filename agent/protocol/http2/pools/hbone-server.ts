@@ -4,6 +4,7 @@ import { readLatin1 } from "#agent/base/bytes.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { TUNNEL_WINDOWS } from "#agent/protocol/http2/flow-control/window-sizes.ts";
 import { readRequestFields } from "#agent/protocol/http2/frames/field-rules.ts";
+import { FloodGuard, TUNNEL_RESETS } from "#agent/protocol/http2/frames/flood-guard.ts";
 import { CODE, SETTING } from "#agent/protocol/http2/frames/frame.ts";
 import type { FieldList } from "#agent/protocol/http2/hpack/field-list.ts";
 import {
@@ -12,6 +13,7 @@ import {
   STREAMS_MAX,
 } from "#agent/protocol/http2/server-connection.ts";
 import type { Http2Deps } from "#agent/protocol/http2/thread-state.ts";
+import type { VirtualConnection } from "#agent/protocol/http2/virtual-connection.ts";
 import { AcceptedTunnel } from "./hbone-stream.ts";
 
 /**
@@ -31,6 +33,7 @@ const FIELDS_TOO_LONG = 431;
 const IGNORE = { onOpen() {}, onData() {}, onWritable() {}, onEnd() {}, onClose() {} };
 
 export class TunnelServer extends ServerConnection {
+  protected override readonly guard = new FloodGuard(() => this.deps.now(), TUNNEL_RESETS);
   readonly #events: ServerEvents;
   readonly #onTunnel: (tunnel: AcceptedTunnel) => void;
 
@@ -60,13 +63,29 @@ export class TunnelServer extends ServerConnection {
 
   #acceptTunnel(id: number, isLast: boolean, authority: string): void {
     const tunnel = new AcceptedTunnel(this, IGNORE, authority, this.stream?.mesh);
-    if (!this.#events.onVirtualConnection(tunnel)) {
-      this.refuseStream(id, CODE.refusedStream, "connections_max");
-      return;
-    }
     this.adopt(id, tunnel);
     tunnel.start(id, isLast);
-    this.#onTunnel(tunnel);
+    // Whatever the peer resets, it starts at most STREAMS_MAX tunnels per loop iteration (ADR 190).
+    this.soon(() => this.#serve(tunnel));
+  }
+
+  #serve(tunnel: AcceptedTunnel): void {
+    if (!tunnel.isOpen) return;
+    try {
+      if (this.#events.onVirtualConnection(tunnel)) this.#onTunnel(tunnel);
+      else {
+        this.count("connections_max");
+        tunnel.close();
+      }
+    } catch (error) {
+      this.deps.bug(error);
+      this.cut();
+    }
+  }
+
+  /** The reset of a tunnel that has an owner is an ordinary end of a TCP connection. */
+  protected override countsResetOf(tunnel: VirtualConnection): boolean {
+    return tunnel.handler === IGNORE;
   }
 }
 

@@ -14,6 +14,11 @@ export abstract class HboneTunnel extends VirtualConnection {
     super.died(reason);
   }
 
+  /** The peer's PING tests only this hop. Without a reply, ztunnel ends all its tunnels. */
+  override checkFarEnd(onAlive: () => void): void {
+    onAlive();
+  }
+
   /** A tunnel carries no heads, and no data before it opens. */
   protected override takeHead(): number {
     return REFUSED_UPGRADE;
