@@ -2,7 +2,7 @@
 // gateway exposes.
 import { parseServerName } from "#agent/api/session/mesh-wire.ts";
 import type { NetworkGateway } from "#agent/api/session/session.ts";
-import { meshHost, wildcardMatches } from "./match/hosts.ts";
+import { kubernetesHost, meshHost, wildcardMatches } from "./match/hosts.ts";
 
 /**
  * True if hosts of `from` need a gateway to reach those of `to`. As in Istio, a network without a
@@ -31,7 +31,7 @@ export function isExposed(
 ): boolean {
   const names =
     host === meshHost(name, namespace)
-      ? [host, `${name}.${namespace}.svc`, `${name}.${namespace}.svc.cluster.local`]
+      ? [host, `${name}.${namespace}.svc`, kubernetesHost(host)]
       : [host];
   return hosts.some((text) => {
     const [pattern = "", only = "*"] = text.toLowerCase().split("/").reverse();

@@ -20,7 +20,13 @@ import {
 } from "#agent/policy/compile/inputs/namespace-selector.ts";
 import { keyUrlsOf } from "#agent/policy/compile/workloads/request-authentication.ts";
 import { isExportedTo } from "#agent/policy/match/exported.ts";
-import { HostResolver, meshHost, wildcardMatches } from "#agent/policy/match/hosts.ts";
+import {
+  coversHost,
+  HostResolver,
+  kubernetesHost,
+  meshHost,
+  wildcardMatches,
+} from "#agent/policy/match/hosts.ts";
 
 /** Fully qualified names. Later declarations cannot change which service they mean. */
 const FULL_NAME = /\.(?:mesh|svc\.cluster\.local)\.?$/i;
@@ -103,9 +109,7 @@ export class NamespaceView {
   providerMatching(host: string): string | undefined {
     const pattern = this.resolve(host);
     const matches = (one: string): boolean =>
-      one === pattern ||
-      wildcardMatches(pattern, one) ||
-      (one.endsWith(ANY_NAMESPACE) && mayMeanConsulName(pattern, one));
+      coversHost(pattern, one) || (one.endsWith(ANY_NAMESPACE) && mayMeanConsulName(pattern, one));
     return this.#index.providers.find(({ hosts }) => hosts.some(matches))?.service;
   }
 
@@ -135,9 +139,17 @@ export class NamespaceView {
         hostsOf(entry).some((one) => one === host || wildcardMatches(one, host)),
     );
 
-  /** True for a service of this namespace, and for `*.NAMESPACE.mesh`. */
+  /**
+   * True for a service of this namespace, and for `*.NAMESPACE.mesh` unless that also covers the
+   * Kubernetes name of a ServiceEntry, which only admins may route for others.
+   */
   owns(host: string): boolean {
-    return this.namespaceOf(host) === this.name;
+    if (this.namespaceOf(host) !== this.name) return false;
+    if (!host.startsWith("*")) return true;
+    const pattern = kubernetesHost(this.resolve(host));
+    return !this.#all("ServiceEntry")
+      .flatMap(hostsOf)
+      .some((name) => wildcardMatches(pattern, name));
   }
 
   /**
@@ -258,7 +270,9 @@ function possibleHosts(written: string, within: string, hosts: HostResolver): st
 
 /** True if the pattern covers `NAME.NAMESPACE.mesh` for some namespace. `any` is `NAME.*.mesh`. */
 const mayMeanConsulName = (pattern: string, any: string): boolean =>
-  pattern.startsWith("*") ? pattern.endsWith(".mesh") : pattern.startsWith(any.split("*")[0] ?? "");
+  pattern.startsWith("*")
+    ? kubernetesHost(pattern).endsWith(".svc.cluster.local")
+    : pattern.startsWith(any.split("*")[0] ?? "");
 
 const hostsOf = (entry: ResourceDocument): string[] =>
   readServiceEntry(entry).hosts.map((host) => host.toLowerCase().replace(/\.$/, ""));

@@ -11,7 +11,7 @@ import {
   type ParentRefSpec,
 } from "#agent/api/schema/route-refs.ts";
 import { qualifiedGateway } from "#agent/policy/compile/routes/routes.ts";
-import { wildcardMatches } from "#agent/policy/match/hosts.ts";
+import { coversHost, wildcardMatches } from "#agent/policy/match/hosts.ts";
 import type { NamespaceView, ServerHost } from "./namespace-view.ts";
 
 /**
@@ -77,7 +77,7 @@ function* serverNameViolations(
   for (const [i, { match }] of tls.entries())
     for (const [j, { sniHosts }] of match.entries())
       for (const [k, name] of sniHosts.entries())
-        if (!patterns.some((pattern) => covers(pattern, own.resolve(name))))
+        if (!patterns.some((pattern) => coversHost(pattern, own.resolve(name))))
           yield [
             `spec.tls[${i}].match[${j}].sniHosts[${k}]`,
             `is ${name}, which none of this resource's hosts covers`,

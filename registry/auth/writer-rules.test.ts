@@ -123,7 +123,16 @@ const CASES: readonly (readonly [Kind, string, string?])[] = [
   ),
   ...[
     ...["pay.bank", "pay.bank.mesh", "pay.bank.svc.cluster.local", "pay.service.consul"],
-    ...["*.com", "*.mesh", "*shop.mesh", "api.example.com", "vault", "future", "www.shop"],
+    ...[
+      "*.com",
+      "*.local",
+      "*.mesh",
+      "*shop.mesh",
+      "api.example.com",
+      "vault",
+      "future",
+      "www.shop",
+    ],
   ].map((host) => ["VirtualService", vs(host, "web"), "spec.hosts[0]"] as const),
   ["VirtualService", vs("pay.bank.mesh", "web", ', exportTo: [".", bank]'), "spec.hosts[0]"],
   ["VirtualService", vs("pay.bank.mesh", "pay.bank.mesh", PRIVATE)],
@@ -579,6 +588,17 @@ describe("a writer cannot steer a provider's requests", () => {
     expect(refused(sidecar, [...given, entry("otel.example", LISTS, "bank/otel")])).toEqual([
       "spec.egress",
     ]);
+  });
+
+  test.each(["*.local", "*.cluster.local"])("by a private DestinationRule for %s", (host) => {
+    const rule = resource("DestinationRule", `{host: "${host}", exportTo: [.]}`);
+    expect(refused(rule, [provider("pay.bank.mesh")])).toEqual(["spec.host"]);
+  });
+
+  test("by its namespace's wildcard, if that covers an entry's Kubernetes name", () => {
+    const routes = resource("VirtualService", vs("*.shop.mesh", "web"));
+    const given = [entry("otel.shop.svc.cluster.local", LISTS, "istio-system/otel")];
+    expect(refused(routes, given)).toEqual(["spec.hosts[0]"]);
   });
 
   test("by a private DestinationRule, which would replace the admin's TLS", () => {

@@ -17,7 +17,7 @@ import type { Problem } from "#agent/base/result.ts";
 import { readServerHost } from "#agent/policy/compile/gateways/gateway-servers.ts";
 import { serves, withServers } from "#agent/policy/compile/routes/listeners.ts";
 import { qualifiedGateway } from "#agent/policy/compile/routes/routes.ts";
-import { meshHost, wildcardMatches } from "#agent/policy/match/hosts.ts";
+import { kubernetesHost, meshHost, wildcardMatches } from "#agent/policy/match/hosts.ts";
 
 const MESH = "mesh";
 
@@ -92,7 +92,10 @@ const hostsFor = (namespace: string, { metadata, spec }: ResourceDocument): stri
   );
 
 const isOffered = (host: string, namespace: string, offered: readonly string[]): boolean =>
-  (host.includes(".") ? [host] : [host, meshHost(host, namespace)]).some((name) =>
+  (host.includes(".")
+    ? [host]
+    : [host, meshHost(host, namespace), kubernetesHost(meshHost(host, namespace))]
+  ).some((name) =>
     offered.some((one) => one === name || wildcardMatches(one, name) || wildcardMatches(name, one)),
   );
 

@@ -25,7 +25,7 @@ import { type Sources, sortSources } from "#agent/policy/compile/inputs/sources.
 import { serves } from "#agent/policy/compile/routes/listeners.ts";
 import { policyScopeOf } from "#agent/policy/compile/workloads/policy-targets.ts";
 import { policyTargetOf } from "#agent/policy/compile/workloads/workloads.ts";
-import { HostResolver, wildcardMatches } from "#agent/policy/match/hosts.ts";
+import { coversHost, HostResolver } from "#agent/policy/match/hosts.ts";
 import { type Labels, labelsMatch } from "#agent/policy/match/labels.ts";
 import type { MeshIndex } from "./mesh-index.ts";
 
@@ -153,7 +153,7 @@ export class ResourceReach {
     const hosts = written.map((host) => this.#hosts.resolve(host, namespace));
     const services = hosts.flatMap((host) => [
       ...(all.has(host) ? [host] : []),
-      ...(host.startsWith("*") ? all.keys().filter((one) => wildcardMatches(host, one)) : []),
+      ...(host.startsWith("*") ? all.keys().filter((one) => coversHost(host, one)) : []),
     ]);
     return { scope: `calls to ${hosts.join(", ")}`, services };
   }

@@ -7,7 +7,7 @@ import { conditionMatches } from "#agent/policy/authz/clauses.ts";
 import { clientAddress } from "#agent/policy/authz/client-address.ts";
 import { claimAt, type EndUser, isNumberClaim } from "#agent/policy/end-user.ts";
 import type { RateLimit } from "#agent/policy/local-workload.ts";
-import { wildcardMatches } from "#agent/policy/match/hosts.ts";
+import { coversHost } from "#agent/policy/match/hosts.ts";
 import { type RequestView, repeatedValues } from "#agent/policy/request-view.ts";
 
 /** Only this much of a value distinguishes clients, because hashing time grows with length. */
@@ -66,9 +66,7 @@ export function onlyValue(request: RequestView, name: string): string | undefine
 /** True for an inbound limit, and for an outbound limit that names this service. */
 export function coversService({ outboundHosts }: RateLimit, host: string | undefined): boolean {
   if (outboundHosts === undefined) return true;
-  return (
-    host !== undefined && outboundHosts.some((one) => one === host || wildcardMatches(one, host))
-  );
+  return host !== undefined && outboundHosts.some((pattern) => coversHost(pattern, host));
 }
 
 /** True if the operation can match a datagram, which has no method, path or host. */

@@ -155,11 +155,28 @@ export const isNameBelow = (pattern: string, name: string): boolean =>
 
 /**
  * Matches wildcards such as `*.default.mesh`, `*-dev.org` and `*` against any longer host with that
- * suffix. Both must be canonical, and `host` may itself be a wildcard.
+ * suffix. `host` may itself be a wildcard. For the host of a service, use coversHost().
  */
 export const wildcardMatches = (pattern: string, host: string): boolean =>
   pattern === "*" ||
   (pattern.startsWith("*") && host.length >= pattern.length && host.endsWith(pattern.slice(1)));
+
+/** The Kubernetes form of a canonical host or wildcard. A name outside `.mesh` stays as it is. */
+export const kubernetesHost = (host: string): string =>
+  host.endsWith(".mesh") ? `${host.slice(0, -".mesh".length)}.svc.cluster.local` : host;
+
+/**
+ * True if a rule's host names the service, or is a wildcard over its canonical or its Kubernetes
+ * name. So `*.local` covers `web.shop.mesh` as well as `printer.local`.
+ */
+export const coversHost = (pattern: string, host: string): boolean =>
+  pattern === host ||
+  wildcardMatches(pattern, host) ||
+  (pattern.startsWith("*") && wildcardMatches(kubernetesHost(pattern), kubernetesHost(host)));
+
+/** Orders the wildcards of coversHost(): `*.mesh` precedes `*.cluster.local`. */
+export const mostSpecificFirst = (a: string, b: string): number =>
+  kubernetesHost(b).length - kubernetesHost(a).length;
 
 /**
  * Normalises a host or pattern for policies, as routes do: lower case, without a trailing dot. The

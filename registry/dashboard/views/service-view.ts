@@ -14,7 +14,7 @@ import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { EndpointView, ServiceView } from "#agent/api/session/edges.ts";
 import type { CatalogService } from "#agent/api/session/session.ts";
-import { HostResolver, meshHost, wildcardMatches } from "#agent/policy/match/hosts.ts";
+import { coversHost, HostResolver, meshHost } from "#agent/policy/match/hosts.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import type { IndexedChange } from "./change-index.ts";
@@ -80,7 +80,7 @@ function concerning(
   const resolver = new HostResolver([...facts.services.values()]);
   const names = (written: string, namespace: string): boolean => {
     const resolved = resolver.resolve(written, namespace);
-    return resolved === host || wildcardMatches(resolved, host);
+    return coversHost(resolved, host);
   };
   const backing = facts
     .endpointsOf(host)

@@ -32,7 +32,7 @@ import type {
 } from "#agent/policy/gateway-ports.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 import { isExportedTo } from "#agent/policy/match/exported.ts";
-import { type HostResolver, wildcardMatches } from "#agent/policy/match/hosts.ts";
+import { type HostResolver, kubernetesHost, wildcardMatches } from "#agent/policy/match/hosts.ts";
 import { exposedBy } from "#agent/policy/networks.ts";
 
 export type Gateway = Rule<GatewaySpec>;
@@ -327,7 +327,9 @@ function namesOf(
 ): string[] {
   const own = spec.hosts.flatMap((written) => {
     const name = written.toLowerCase().replace(/\.$/, "");
-    return name === "*" || name.includes(".") ? name : [name, hosts.resolve(name, namespace)];
+    if (name === "*" || name.includes(".")) return name;
+    const host = hosts.resolve(name, namespace);
+    return [name, host, kubernetesHost(host)];
   });
   // As in Istio, the other hosts of such a server get no virtual hosts of their own.
   const served = server.hosts.includes("*/*") ? ["*"] : server.hosts;

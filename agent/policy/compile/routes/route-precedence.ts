@@ -6,7 +6,12 @@ import { COMPARISON_WORK } from "#agent/policy/compile/inputs/work-meter.ts";
 import type { Clients } from "#agent/policy/compile/services/clients.ts";
 import { type ServiceSource, sourceFor } from "#agent/policy/compile/services/services.ts";
 import { isExportedWherever, isPublic, visibleInOrder } from "#agent/policy/match/exported.ts";
-import { type HostResolver, wildcardMatches } from "#agent/policy/match/hosts.ts";
+import {
+  coversHost,
+  type HostResolver,
+  mostSpecificFirst,
+  wildcardMatches,
+} from "#agent/policy/match/hosts.ts";
 
 export type VirtualService = Rule<WholeVirtualService>;
 
@@ -25,7 +30,7 @@ export interface PrecedenceDeps {
 export class RoutePrecedence {
   readonly #deps: PrecedenceDeps;
   readonly #byHost = new Map<string, VirtualService[]>();
-  /** Longest first. */
+  /** Most specific first. */
   readonly #wildcards: readonly string[];
   readonly #positions: ReadonlyMap<VirtualService, number>;
   readonly #areAllPublic: boolean;
@@ -37,7 +42,7 @@ export class RoutePrecedence {
     this.#areAllPublic = rules.every(({ spec }) => isPublic(spec.exportTo));
     for (const rule of rules) for (const i of rule.spec.hosts.keys()) this.#add(rule, i);
     const wildcards = [...this.#byHost.keys()].filter((host) => host.startsWith("*"));
-    this.#wildcards = wildcards.sort((a, b) => b.length - a.length);
+    this.#wildcards = wildcards.sort(mostSpecificFirst);
   }
 
   /**
@@ -48,7 +53,7 @@ export class RoutePrecedence {
     const { host } = service;
     const { clients, problems } = this.#deps;
     problems.work?.spend(this.#wildcards.length * COMPARISON_WORK);
-    const patterns = this.#wildcards.filter((pattern) => wildcardMatches(pattern, host));
+    const patterns = this.#wildcards.filter((pattern) => coversHost(pattern, host));
     if (patterns.length === 0 && !this.#byHost.has(host)) return NO_RULES;
     const listener = clients.egressAt(client, port);
     // A client never uses the routes of a hidden service, so they need not differ from the others'.

@@ -18,7 +18,7 @@ import {
 } from "#agent/policy/compile/services/services.ts";
 import { defaultHttpRoute, defaultTcpRoute } from "#agent/policy/default-route.ts";
 import { isPublic } from "#agent/policy/match/exported.ts";
-import { wildcardMatches } from "#agent/policy/match/hosts.ts";
+import { coversHost } from "#agent/policy/match/hosts.ts";
 import type { Labels } from "#agent/policy/match/labels.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type {
@@ -330,7 +330,7 @@ export class Routes {
     match.forEach(({ sniHosts }, i) => {
       sniHosts.forEach((written, j) => {
         const name = hosts.resolve(written, namespace);
-        if (own.includes(name) || own.some((host) => wildcardMatches(host, name))) return;
+        if (own.some((host) => coversHost(host, name))) return;
         const at = `${path}.match[${i}].sniHosts[${j}]`;
         problems.error(title, at, `is ${written}, which none of this resource's hosts covers`);
       });

@@ -14,7 +14,7 @@ import {
   isPublic,
   namespaceOf,
 } from "#agent/policy/match/exported.ts";
-import { type HostResolver, wildcardMatches } from "#agent/policy/match/hosts.ts";
+import { coversHost, type HostResolver, mostSpecificFirst } from "#agent/policy/match/hosts.ts";
 import type { Labels } from "#agent/policy/match/labels.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { Clients } from "./clients.ts";
@@ -35,7 +35,7 @@ export interface MergedRule {
 /** Each list of rules has the oldest first. */
 interface NamespaceRules {
   readonly exact: ReadonlyMap<string, readonly DestinationRule[]>;
-  /** Longest pattern first. */
+  /** Most specific pattern first. */
   readonly wildcards: readonly (readonly [pattern: string, rules: readonly DestinationRule[]])[];
 }
 
@@ -146,7 +146,7 @@ export class DestinationRules {
     const found = hasMatch(exact)
       ? exact
       : index.wildcards.find(
-          ([pattern, rules]) => wildcardMatches(pattern, host) && hasMatch(rules),
+          ([pattern, rules]) => coversHost(pattern, host) && hasMatch(rules),
         )?.[1];
     return found?.filter(matches);
   }
@@ -165,7 +165,7 @@ function indexByHost(
       problems.warn(rule.title, "spec.host", `means ${host}, and there is no such service`);
     addTo(isWildcard ? wildcards : exact, host, rule);
   }
-  return { exact, wildcards: [...wildcards].sort(([a], [b]) => b.length - a.length) };
+  return { exact, wildcards: [...wildcards].sort(([a], [b]) => mostSpecificFirst(a, b)) };
 }
 
 const selectorOf = ({ spec: { workloadSelector } }: DestinationRule): Labels | undefined =>

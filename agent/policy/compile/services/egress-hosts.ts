@@ -4,7 +4,7 @@
 import type { SidecarSpec } from "#agent/api/networking/sidecar.ts";
 import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
 import { COMPARISON_WORK, type WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
-import { type HostResolver, wildcardMatches } from "#agent/policy/match/hosts.ts";
+import { coversHost, type HostResolver } from "#agent/policy/match/hosts.ts";
 
 export type EgressSpec = NonNullable<SidecarSpec["egress"]>[number];
 type RouteRule = Rule<{ readonly hosts: readonly string[] }>;
@@ -63,10 +63,7 @@ export class EgressHosts {
     if (exact.has(host)) return true;
     if (wildcards.length === 0) return false;
     this.#work?.spend((1 + 2 * wildcards.length) * COMPARISON_WORK);
-    const alias = host.replace(/\.mesh$/, ".svc.cluster.local");
-    return wildcards.some(
-      (pattern) => wildcardMatches(pattern, host) || wildcardMatches(pattern, alias),
-    );
+    return wildcards.some((pattern) => coversHost(pattern, host));
   }
 
   #overlaps(patterns: Patterns, host: string): boolean {
@@ -75,7 +72,7 @@ export class EgressHosts {
     // A short name also imports the routes for a service of that name in another namespace.
     if (!host.startsWith("*")) return exact.has(host.replace(/\.[^.]+\.mesh$/, ""));
     this.#work?.spend((exact.size + wildcards.length) * COMPARISON_WORK);
-    return [...exact, ...wildcards].some((name) => wildcardMatches(host, name));
+    return [...exact, ...wildcards].some((name) => coversHost(host, name));
   }
 
   #patternsFor(namespace: string) {
@@ -100,7 +97,9 @@ export class EgressHosts {
     const exact = hosts.filter((host) => !host.startsWith("*"));
     return {
       exact: new Set([...exact, ...exact.map((host) => this.#hosts.resolve(host, namespace))]),
-      wildcards: hosts.filter((host) => host.startsWith("*")),
+      wildcards: hosts
+        .filter((host) => host.startsWith("*"))
+        .map((host) => this.#hosts.resolve(host, namespace)),
     };
   }
 }

@@ -6,9 +6,11 @@ import { failsOpen, timeoutOf } from "#agent/api/ironmesh/rate-limit.ts";
 import { durationMs, parsePeriod } from "#agent/api/schema/duration.ts";
 import { matchesOperations } from "#agent/policy/authz/authorize.ts";
 import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
+import { COMPARISON_WORK } from "#agent/policy/compile/inputs/work-meter.ts";
 import { sourceFor } from "#agent/policy/compile/services/services.ts";
 import type { RateLimit } from "#agent/policy/local-workload.ts";
 import { namesPortsOnly } from "#agent/policy/lookup/rate-limits.ts";
+import { coversHost } from "#agent/policy/match/hosts.ts";
 import { type Labels, labelsMatch } from "#agent/policy/match/labels.ts";
 import { compileCondition, compileOperation } from "./authorization.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
@@ -148,14 +150,19 @@ function* inboundGaps(limit: RateLimit, inputs: FilterInputs): Iterable<Gap> {
 
 function* outboundGaps(
   limit: RateLimit,
-  { workload, hosts, services }: FilterInputs,
+  { workload, hosts, services, problems }: FilterInputs,
 ): Iterable<Gap> {
   if ("agent" in workload.spec.process)
     yield [
       "outbound",
       `does not count the requests that the gateway ${workload.namespace}/${workload.name} forwards: limit them with \`to\` instead`,
     ];
-  for (const host of limit.outboundHosts ?? []) {
+  const isUsedWildcard = (host: string): boolean => {
+    if (!host.startsWith("*") || hosts.find(host, workload.namespace) !== undefined) return false;
+    problems.work?.spend(services.length * COMPARISON_WORK);
+    return services.some((service) => coversHost(host, service.host));
+  };
+  for (const host of limit.outboundHosts?.filter((name) => !isUsedWildcard(name)) ?? []) {
     const service = services[hosts.find(host, workload.namespace) ?? -1];
     if (service === undefined) {
       yield [
