@@ -8,7 +8,7 @@ import { Tables } from "#agent/policy/lookup/tables.ts";
 import { bareHost } from "#agent/policy/match/hosts.ts";
 import { hiddenKey, type ServicePort } from "#agent/policy/snapshot.ts";
 import { type KnownConnection, KnownRequest } from "./known-call.ts";
-import { certain, dependsOn, type Outcome } from "./outcome.ts";
+import { alwaysFails, certain, dependsOn, type Outcome } from "./outcome.ts";
 import { afterExtAuthz, afterPlugins, type CalledPort, replayAccess } from "./replay-access.ts";
 import {
   clusterOutcome,
@@ -241,7 +241,12 @@ export class HostReplay {
     if (connection.protocol === "udp") return whole;
     const isGrpc =
       port.protocol === "auto" && tables.httpRoutesFor(workload, port).some((one) => one.isGrpc);
-    if (port.protocol === "http" || isGrpc) return dependsOn("the client's protocol");
+    if (port.protocol === "http" || isGrpc) {
+      const failsEitherWay =
+        alwaysFails(whole) &&
+        alwaysFails(replayHttpRoutes(snapshot, tables.httpRoutesFor(workload, port), request));
+      return failsEitherWay ? whole : dependsOn("the client's protocol");
+    }
     const named = tables.tlsRoutesFor(workload, port);
     if (named.length === 0)
       return replayTcpRoutes(snapshot, tables.tcpRoutesFor(workload, port), connection, whole);

@@ -82,6 +82,9 @@ function isDestination(
 ): boolean {
   if (identity === UNKNOWN || isPod(identity, service, facts)) return true;
   const known = facts.workload(namespace, workload);
+  // A pod or waypoint may have left the service since the call. normalized() removes its name.
+  if (known === undefined && facts.services.get(service)?.isForeign)
+    return facts.pods.isTrusted(identity);
   // The endpoints of a ServiceEntry, such as WorkloadEntries, can have identities without a Workload.
   if (known === undefined) return service !== UNKNOWN && !service.endsWith(".mesh");
   return known.identity === identity && facts.servicesOf(known).includes(service);

@@ -204,6 +204,8 @@ describe("a host's traffic report", () => {
     };
     report("vm1", [sample(UNKNOWN, "web", { reporter: "destination", source })]);
     expect(history.refused).toEqual({ unknown_peer: 1 });
+    clock.pass(60_000);
+    expect(history.refused).toEqual({});
   });
 
   test("loses the name of a plaintext destination that is not in the mesh", () => {

@@ -41,7 +41,7 @@ export class EdgeHistory {
   /** Least recently reported first. */
   readonly #records = new Map<string, EdgeRecord>();
   readonly #reporters = new Map<string, ReporterState>();
-  readonly #refused = new Map<Refused, number>();
+  readonly #refused = new Map<Refused, { count: number; lastMs: number }>();
   /**
    * Lower bound of all edges' last report times. It saves most lookups of the first entry, which
    * must skip all moved ones.
@@ -63,8 +63,11 @@ export class EdgeHistory {
   get evicted(): number {
     return this.#evicted;
   }
+  /** Counts by reason. A count ends after a minute without that reason, since any deletion causes a few. */
   get refused(): { readonly [reason: string]: number } {
-    return Object.fromEntries(this.#refused);
+    const sinceMs = this.#deps.clock.nowMs() - MINUTE_MS;
+    const recent = [...this.#refused].filter(([, { lastMs }]) => lastMs > sinceMs);
+    return Object.fromEntries(recent.map(([reason, { count }]) => [reason, count]));
   }
 
   /** Records a report. `host` is the name from the sender's certificate. */
@@ -151,7 +154,10 @@ export class EdgeHistory {
   }
 
   #refuse(host: string, state: ReporterState, reason: Refused, count: number): void {
-    this.#refused.set(reason, (this.#refused.get(reason) ?? 0) + count);
+    this.#refused.set(reason, {
+      count: (this.refused[reason] ?? 0) + count,
+      lastMs: this.#deps.clock.nowMs(),
+    });
     if (state.hasBeenWarnedOf) return;
     state.hasBeenWarnedOf = true;
     this.#deps.log.warn(

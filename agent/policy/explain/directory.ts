@@ -23,6 +23,8 @@ export interface KnownService {
   readonly host: string;
   readonly name: string;
   readonly namespace: string;
+  /** As in CatalogService. */
+  readonly isForeign?: true | undefined;
 }
 export interface KnownHost {
   readonly name: string;

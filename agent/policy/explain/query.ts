@@ -174,6 +174,12 @@ function notHere(to: string, { workloads, service }: KnownTarget): ExplainError 
       message: `${JSON.stringify(to)} is a ServiceEntry with no mesh workload behind it: it has no agent, so no policy is enforced`,
       hint: "`meshctl config endpoints` on the calling host shows where calls go",
     };
+  if (workloads.length === 0 && service?.isForeign)
+    return {
+      code: "not_here",
+      message: `${JSON.stringify(to)} is a discovered service, and none of its endpoints has an agent or Istio's proxy, so no policy is enforced`,
+      hint: "give pods a sidecar or put them into ambient mode; select a scheduler's tasks with a TaskWorkload",
+    };
   if (workloads.length === 0)
     return {
       code: "not_here",

@@ -35,7 +35,14 @@ beforeAll(async () => {
     endpoints,
   };
   await repo.mesh.registry.close();
-  await repo.mesh.changeStore(1, () => [], "test", [cart]);
+  await repo.mesh.changeStore(1, () => [], "test", [
+    cart,
+    {
+      ...cart,
+      name: "plain",
+      endpoints: [{ address: "10.9.0.2", port: 80, labels: {}, weight: 1 }],
+    },
+  ]);
   await repo.mesh.restart();
   await repo.mesh.join("hello", "10.0.0.2", "hello", "granted/db");
 });
@@ -122,6 +129,30 @@ test("the graph has the pods of trusted namespaces, under verified names", async
     "service/hello.default.mesh>service/cart.store.mesh>http",
   ]);
   expect(await edges("workload")).toContain(`workload/default/hello>identity/${pod("cart")}>http`);
+});
+
+test("explain advises adding a plain pod to Istio", async () => {
+  expect((await repo.admin("explain --from hello --to plain.store")).err).toContain("ambient mode");
+});
+
+test("a call to a pod that has left its service still counts, without the pod's name", async () => {
+  const destination = { workload: UNKNOWN, namespace: "store", identity: pod("departed") };
+  await repo.mesh.steady({
+    hello: [sample("hello", UNKNOWN, { service: "plain.store.mesh", destination })],
+  });
+  const graph = JSON.stringify((await repo.mesh.request("GET", "/v1/graph?by=service")).body);
+  expect(graph).toContain(">service/plain.store.mesh>");
+  expect(graph).not.toContain("departed");
+});
+
+test("all calls to a service without endpoints fail, also those that sent no HTTP", async () => {
+  const call = { side: "outbound", service: "plain.store.mesh", port: 80 } as const;
+  const groups = (["http", "tcp"] as const).map((protocol) =>
+    getting(from("hello", { ...call, protocol }), "/"),
+  );
+  repo.mesh.callRecords.set("hello", recordOf(...groups));
+  const spec = { host: "*.local", trafficPolicy: { tls: { mode: "ISTIO_MUTUAL" } } };
+  expect((await apply(istio("networking", "DestinationRule", spec))).err).toContain("fails 100 %");
 });
 
 test("no response has a cluster's token", async () => {
