@@ -300,6 +300,10 @@ export interface MeshRoute {
 export const isIstioPeer = ({ mesh }: Endpoint): boolean =>
   mesh !== undefined && (mesh.tunnelTo !== undefined || mesh.isSidecar === true);
 
+/** True for a pod of an Istio waypoint. */
+export const isWaypoint = ({ mesh }: Endpoint): boolean =>
+  mesh?.tunnelTo !== undefined && mesh.isShared === true;
+
 /** One shared slot each. Times are milliseconds on the agent's monotonic clock, as 32-bit integers. */
 export interface EndpointSlots {
   readonly active: number;

@@ -148,6 +148,8 @@ export interface Stream {
    * closed.
    */
   readonly isRetiring?: boolean;
+  /** The peer authorized this tunnel too long ago, so a pool must not give it to another client. */
+  readonly isAuthorizationOld?: boolean;
   /**
    * The response is complete, but the end of the stream has not arrived. Later writes wait for it.
    */

@@ -52,6 +52,10 @@ export class ClientVirtualConnection extends VirtualConnection {
     return this.wire.isRetiring || this.parent?.isRetiring === true;
   }
 
+  get isAuthorizationOld(): boolean {
+    return this.parent?.isAuthorizationOld === true;
+  }
+
   protected override get isOpening(): boolean {
     return this.#isOpening;
   }

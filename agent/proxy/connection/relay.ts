@@ -36,9 +36,10 @@ export interface RelayHooks {
   readonly limitSlot?: number | undefined;
   /**
    * Called when a dial fails, or with UNPROCESSED after connected(): see retainForFailover().
+   * After "later", the owner calls dial() or cut().
    * Returns the next target to try, or undefined to give up.
    */
-  connectFailed?(code: string): DialTarget | undefined;
+  connectFailed?(code: string): DialTarget | "later" | undefined;
   connected?(): void;
   /**
    * Reports bytes from and to downstream as they pass, so that long-lived connections show in the
@@ -383,7 +384,7 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
       this.flags = "UF";
       this.#down.stream?.resetUnprocessed?.();
       this.cut();
-    } else this.dial(next, this.#connectTimeoutMs);
+    } else if (next !== "later") this.dial(next, this.#connectTimeoutMs);
   }
 
   #runDeadline(): void {

@@ -183,7 +183,7 @@ const throughWaypoints = (endpoint: Endpoint): Endpoint[] =>
     ...endpoint,
     id: `${endpoint.id}@${address}`,
     address,
-    mesh: { port, serverName: "", identity, tunnelTo: endpoint.id },
+    mesh: { port, serverName: "", identity, tunnelTo: endpoint.id, isShared: true },
   })) ?? [endpoint];
 
 /** The address may have moved to another host, so its calls show nothing about this host's health. */

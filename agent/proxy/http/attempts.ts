@@ -11,7 +11,7 @@
 
 import type { LogFields } from "#agent/base/log.ts";
 import { type Stream, UNREACHABLE } from "#agent/base/net/net.ts";
-import { isIstioPeer } from "#agent/policy/clusters.ts";
+import { isIstioPeer, isWaypoint } from "#agent/policy/clusters.ts";
 import type { RequestView } from "#agent/policy/request-view.ts";
 import { statusInHead } from "#agent/protocol/grpc.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
@@ -31,6 +31,7 @@ import {
   isPodUnavailable,
   isRejectedByAgent,
   podDialTimeoutMs,
+  redialPauseMs,
   retriesFailure,
   retriesGrpcStatus,
   retriesStatus,
@@ -54,6 +55,10 @@ const NEVER = Number.POSITIVE_INFINITY;
 const REFUSALS_MAX = 2;
 /** The pause between the dials of a request that waits for an outage to end. */
 const OUTAGE_RETRY_MS = 1_000;
+/** A waypoint loses a service's cluster first, and refuses new tunnels within about this time. */
+const WAYPOINT_UPDATE_MS = 500;
+/** Envoy adds it to the responses of an upstream, unless its configuration removes it. */
+const SERVICE_TIME_FIELD = "x-envoy-upstream-service-time";
 
 type State = "idle" | "waiting" | "connecting" | "sent" | "backing_off";
 
@@ -359,7 +364,20 @@ export class Attempts implements Waiter {
     const { dialHttp, endpoint } = this.target ?? {};
     const isUnavailable = isRejectedByAgent(dialHttp, code) || isPodUnavailable(endpoint, code);
     if (isUnavailable && this.#failOver("app_unreachable")) return;
-    this.#failed("connect_failure", FAILURES.connect_failure);
+    if (!this.#redialLater(code)) this.#failed("connect_failure", FAILURES.connect_failure);
+  }
+
+  /** Waits for a cluster's change to reach both ends. It counts neither as a retry nor as a loss. */
+  #redialLater(code: string): boolean {
+    const { plan, startMs } = this.#exchange;
+    if (plan?.cluster === undefined || !this.#sendBuffer.isReplayable) return false;
+    const elapsedMs = this.#context.nowMs() - startMs;
+    const pauseMs = redialPauseMs(this.target?.endpoint, code, elapsedMs, plan.cluster.view.limits);
+    if (pauseMs === undefined) return false;
+    this.drop();
+    this.#retries.forgetTried();
+    this.#attemptAfter(pauseMs);
+    return true;
   }
 
   /** Repeats an idempotent request at another endpoint. Any other request waits for its own. */
@@ -448,11 +466,28 @@ export class Attempts implements Waiter {
       (retry.retriesAppFailures === true && this.#hasAppFailed);
     if (!isWanted && status < 400) return false;
     const isLimited = this.#context.responseHead.find(LIMITED_FIELD) >= 0;
-    if (isLimited ? !retry.on.includes("envoy-ratelimited") : !isWanted) return false;
+    if (!isLimited && !isWanted) return status === 503 && this.#retryAfterWaypointChange();
+    if (isLimited && !retry.on.includes("envoy-ratelimited")) return false;
     if (!this.#mayRetry()) return false;
     this.#reportStatus(status);
     this.drop(isReusable && this.#exchange.isRequestSent);
     this.#backOff();
+    return true;
+  }
+
+  /**
+   * A waypoint that has just lost the service responds on its open tunnels with an empty 503. An
+   * app's response can look the same, so only an idempotent request is retried, and only once.
+   */
+  #retryAfterWaypointChange(): boolean {
+    if (this.target === undefined || !isWaypoint(this.target.endpoint)) return false;
+    const head = this.#context.responseHead;
+    const isLocalReply = head.contentLength === 0 && head.find(SERVICE_TIME_FIELD) < 0;
+    const isRepeatable = this.#exchange.isIdempotent && this.#retries.count === 0;
+    if (!isLocalReply || !isRepeatable || !this.#mayRetry()) return false;
+    this.drop();
+    this.#wantsNewConnection = true;
+    this.#backOff(WAYPOINT_UPDATE_MS);
     return true;
   }
 
@@ -577,10 +612,10 @@ export class Attempts implements Waiter {
     return plan !== undefined && this.#sendBuffer.isReplayable && this.#retries.tryClaim(plan);
   }
 
-  #backOff(): void {
+  #backOff(waitMinMs = 0): void {
     const { plan } = this.#exchange;
     if (plan === undefined) return;
-    const waitMs = this.#retries.next(plan, this.#position);
+    const waitMs = Math.max(waitMinMs, this.#retries.next(plan, this.#position));
     if (this.#context.deps.log.isDebug) this.#debug("retrying a request", { waitMs });
     this.#exchange.onRetry(waitMs);
     this.#attemptAfter(waitMs);

@@ -62,6 +62,7 @@ import {
   isPodUnavailable,
   isRejectedByAgent,
   podDialTimeoutMs,
+  redialPauseMs,
 } from "#agent/resilience/retry.ts";
 
 /** Maximum failed dials for one connection. Nothing has been sent yet, so a retry is always safe. */
@@ -320,7 +321,7 @@ class OutboundTcp implements RelayHooks {
   #family: ConnectionCounters | undefined;
   #relay: Relay | undefined;
   readonly onFirstByte: OnFirstByte | undefined;
-  /** Ends a slow dial to a pod. */
+  /** Ends a slow dial to a pod, or the pause before the next one. */
   #dialTimer: Timer | undefined;
   /** The index in `#tried` of the last pod that did not get its whole connect timeout. */
   #slowIndex: number | undefined;
@@ -476,7 +477,7 @@ class OutboundTcp implements RelayHooks {
     this.#family?.addBytes(received, sent);
     this.#ingress?.addBytes(received, sent);
   }
-  connectFailed(code: string): DialTarget | undefined {
+  connectFailed(code: string): DialTarget | "later" | undefined {
     const { log } = this.#proxy.deps;
     if (log.isDebug)
       log.debug("cannot connect to an endpoint", {
@@ -484,8 +485,9 @@ class OutboundTcp implements RelayHooks {
         endpoint: this.#target?.endpoint.id,
         attempt: this.#tried.length,
       });
-    if (!isDenial(code)) this.#report("no_response");
     this.#dialTimer?.cancel();
+    if (this.#redialLater(code)) return "later";
+    if (!isDenial(code)) this.#report("no_response");
     const { dialOpaque, endpoint } = this.#target ?? {};
     if (
       code === UNPROCESSED ||
@@ -556,9 +558,36 @@ class OutboundTcp implements RelayHooks {
     const isLimited =
       this.#gateway !== undefined || this.#tcpPlan.cluster.view.limits.isConnectTimeoutSet === true;
     if (!isTransient || isLimited || nowMs - this.#startMs >= SYN_RETRIES_MS) return undefined;
+    this.#failovers = 0;
+    return this.#firstTarget();
+  }
+
+  /** Once no endpoint is left, waits for a cluster's change to reach both ends. */
+  #redialLater(code: string): boolean {
+    const { cluster, pinned } = this.#tcpPlan;
+    const { limits, targets } = cluster.view;
+    const elapsedMs = this.#proxy.context.nowMs() - this.#startMs;
+    const pauseMs = redialPauseMs(this.#target?.endpoint, code, elapsedMs, limits);
+    const hasOthers =
+      pinned === undefined &&
+      this.#tried.length < targets.length &&
+      this.#failovers < FAILOVERS_MAX;
+    const relay = this.#relay;
+    if (pauseMs === undefined || hasOthers || this.#slowIndex !== undefined || relay === undefined)
+      return false;
+    this.#dialTimer = this.#proxy.deps.wheel.after(pauseMs, () => {
+      const target = this.#firstTarget();
+      if (target === undefined) {
+        relay.flags = "UH";
+        relay.cut();
+      } else relay.dial(target, limits.connectTimeoutMs);
+    });
+    return true;
+  }
+
+  #firstTarget(): DialTarget | undefined {
     this.#tried.length = 0;
     this.#slowIndex = undefined;
-    this.#failovers = 0;
     return this.#nextTarget();
   }
 

@@ -149,7 +149,8 @@ export class UpstreamCluster {
   takeIdle({ idle }: Target, source: string | undefined): HttpUpstream | undefined {
     for (;;) {
       const upstream = takeSettled(idle, source);
-      if (upstream?.stream.isRetiring === true) upstream.close();
+      if (upstream?.stream.isRetiring === true || upstream?.stream.isAuthorizationOld === true)
+        upstream.close();
       else if (upstream?.closeIfExpiring() !== true) return upstream;
     }
   }

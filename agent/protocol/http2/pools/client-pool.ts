@@ -107,7 +107,9 @@ export class ClientPool {
 }
 
 const endsSoon = ({ peerExpiry, parent }: ClientConnection): boolean =>
-  peerExpiry?.isExpiring === true || parent?.isRetiring === true;
+  peerExpiry?.isExpiring === true ||
+  parent?.isRetiring === true ||
+  parent?.isAuthorizationOld === true;
 
 function endIfEmpty(connection: ClientConnection): void {
   if (connection.vconnCount > 0) return;

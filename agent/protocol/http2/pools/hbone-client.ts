@@ -27,12 +27,18 @@ const CODE_BY_STATUS: ReadonlyMap<number, string> = new Map([
 ]);
 /** How long a cancelled dial waits for its response. ztunnel gives up on a silent peer by then. */
 const CANCEL_WAIT_MS = 30_000;
+/**
+ * ztunnel checks open tunnels when a policy arrives. A new policy with a selector applies only with
+ * the pod's later update, which causes no such check (ADR 184).
+ */
+const AUTHORIZATION_AGE_MAX_MS = 10_000;
 
 export class DialledTunnel extends HboneTunnel {
   readonly #authority: Uint8Array;
   #isOpening = true;
   /** Set if the owner has closed the tunnel before its response. */
   #cancelTimer: Timer | undefined;
+  #establishedMs = Number.POSITIVE_INFINITY;
 
   constructor(connection: ClientConnection, handler: StreamHandler, authority: string) {
     super(connection, handler, false);
@@ -41,6 +47,10 @@ export class DialledTunnel extends HboneTunnel {
 
   protected override get isOpening(): boolean {
     return this.#isOpening;
+  }
+
+  get isAuthorizationOld(): boolean {
+    return this.wire.deps.now() - this.#establishedMs >= AUTHORIZATION_AGE_MAX_MS;
   }
 
   override opened(): void {
@@ -89,6 +99,7 @@ export class DialledTunnel extends HboneTunnel {
 
   #onEstablished(isLast: boolean): void {
     this.#isOpening = false;
+    this.#establishedMs = this.wire.deps.now();
     this.isAlive = true;
     this.tunnel = "open";
     this.sending = "body";

@@ -372,3 +372,133 @@ test("a failed connection counts as opened, because an edge subtracts it from th
   expect(mesh.client.count("istio_tcp_connections_closed_total")).toBe(2);
   expect(mesh.client.count("istio_tcp_connections_opened_total")).toBe(2);
 });
+
+describe("a wildcard over a Kubernetes name", () => {
+  const WIDEST_FIRST = ["*", "*.local", "*.cluster.local", "*.svc.cluster.local", "*.shop.mesh"];
+  const named = (index: number, kind: string, spec: string) =>
+    resource(kind, spec).replace("name: api", `name: rule-${index}`);
+  const replying = (host: string, index: number) =>
+    named(
+      index,
+      "VirtualService",
+      `hosts: ["${host}"], http: [{ directResponse: { status: ${410 + index} } }]`,
+    );
+
+  test.each([1, 2, 3, 4])("takes precedence over %d wider ones", (last) => {
+    const hosts = WIDEST_FIRST.slice(0, last + 1);
+    const rules = hosts.map((host, i) =>
+      named(
+        i,
+        "DestinationRule",
+        `host: "${host}", trafficPolicy: { tls: { mode: ${i === last ? "ISTIO_MUTUAL" : "DISABLE"} } }`,
+      ),
+    );
+    expect(new PodMesh(shopWith({}), rules.join("")).send().text).toContain("no healthy upstream");
+    const routes = hosts.map(replying).slice(1).join("");
+    expect(new PodMesh(shopWith({}), routes).send().text).toStartWith(`HTTP/1.1 ${410 + last}`);
+  });
+
+  test.each([
+    ["*.local", "printer.local", 410],
+    ["*.svc.cluster.local", "printer.local", 503],
+    ["*.svc.cluster.local", API, 410],
+  ])("%s gives the ServiceEntry %s the status %d", (pattern, host, status) => {
+    const entry = `hosts: [${host}], resolution: STATIC, ports: [{ number: 80, name: http, protocol: HTTP }], endpoints: [{ address: ${POD} }]`;
+    const mesh = new PodMesh(undefined, resource("ServiceEntry", entry) + replying(pattern, 0));
+    expect(mesh.send(host).text).toStartWith(`HTTP/1.1 ${status}`);
+  });
+});
+
+const behindWaypoint = (appProtocol: string) =>
+  shopWith(SIDECAR)
+    .waypoint("shop", [WAYPOINT])
+    .service("shop/api", USES_WAYPOINT, { ports: [{ name: "http", port: 80, appProtocol }] });
+
+/** Responds to each CONNECT with 503, for that long. */
+function refuseTunnels(mesh: PodMesh, peers: readonly Http2End[], forMs: number): void {
+  for (let elapsedMs = 0; elapsedMs < forMs; elapsedMs += 50) {
+    for (const peer of peers)
+      for (const [, id] of peer
+        .take()
+        .join()
+        .matchAll(/HEADERS (\d+)/g))
+        peer.headers(Number(id), [[":status", "503"]], true);
+    settle(mesh, 50);
+  }
+}
+
+describe.each(["http", "tcp"])("during a cluster's change, %s", (protocol) => {
+  const hasFailed = ({ text, closed }: TextEnd) => text.includes("503") || closed !== undefined;
+
+  test("waits for the removal of a waypoint that refuses it, and does not bypass it", () => {
+    const mesh = new PodMesh(behindWaypoint(protocol));
+    const peers = mesh.http2Peer(WAYPOINT, "waypoint");
+    mesh.sidecar(POD);
+    const client = mesh.send();
+    refuseTunnels(mesh, peers, 600);
+    expect(client.text).toBe("");
+    mesh.apply("", speaking(shopWith(SIDECAR), protocol).discovered);
+    refuseTunnels(mesh, peers, 1_000);
+    expect(client.text).toBe(ok(POD));
+  });
+
+  test("waits for a pod to enter ambient mode, but not for long", () => {
+    const mesh = new PodMesh(speaking(shopWith(AMBIENT), protocol));
+    expect(hasFailed(mesh.send(API, 80, 2_500))).toBe(true);
+    mesh.send(API, 80, 700);
+    const peers = mesh.http2Peer(POD);
+    settle(mesh, 600);
+    mesh.acceptTunnel(peers[0]);
+    expect(peers[0]?.take().join()).toContain("DATA 1 POST");
+  });
+
+  test("stops dialling when its client is gone", () => {
+    const mesh = new PodMesh(speaking(shopWith(AMBIENT), protocol));
+    mesh.send(API, 80, 600).stream?.reset();
+    settle(mesh, 2_500);
+    expect(mesh.client.plane.openConnections).toBe(0);
+  });
+
+  test("does not wait for an app that is down", () => {
+    const mesh = new PodMesh(speaking(shopWith(AMBIENT), protocol));
+    const peers = mesh.http2Peer(POD);
+    const client = mesh.send();
+    refuseTunnels(mesh, peers, 600);
+    expect(hasFailed(client)).toBe(true);
+  });
+});
+
+test.each([
+  ["GET", 200, ""],
+  ["POST", 503, ""],
+  ["GET", 503, "x-envoy-upstream-service-time: 1\r\n"],
+])("after a removed waypoint's empty 503, a %s gets %d %j", (method, status, field) => {
+  const mesh = new PodMesh(behindWaypoint("http"));
+  const peers = mesh.http2Peer(WAYPOINT, "waypoint");
+  mesh.sidecar(POD);
+  const client = mesh.dial(API, 80);
+  client.send(POST.replace("POST", method));
+  settle(mesh);
+  mesh.acceptTunnel(peers[0]);
+  peers[0]?.data(1, `HTTP/1.1 503 Service Unavailable\r\n${field}content-length: 0\r\n\r\n`);
+  settle(mesh, 200);
+  mesh.apply("", speaking(shopWith(SIDECAR), "http").discovered);
+  settle(mesh, 1_000);
+  expect(client.text).toStartWith(`HTTP/1.1 ${status}`);
+});
+
+test.each(["http", "grpc"])("a busy %s tunnel gets new requests for only 10 s", (protocol) => {
+  const mesh = new PodMesh(speaking(shopWith(AMBIENT), protocol));
+  const peers = mesh.http2Peer(POD);
+  mesh.send();
+  mesh.acceptTunnel(peers[0]);
+  const emptySettings = "\0\0\0\x04\0\0\0\0\0";
+  const newTunnels = Array.from({ length: 3 }, () => {
+    peers[0]?.take();
+    peers[0]?.data(1, protocol === "http" ? ok() : emptySettings);
+    settle(mesh, 3_500);
+    mesh.send();
+    return authorities(peers).length;
+  });
+  expect(newTunnels).toEqual([0, 0, 1]);
+});
