@@ -98,7 +98,7 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
             expect(changed).toMatchObject({ code: 0 });
             await eventually("allowed requests are served", isServed);
             await eventually("the redirect rules match the plan", async () =>
-              (await lab.mesh.redirect(host, "status")).stdout.includes("as planned"),
+              (await lab.mesh.redirect(host, "status")).stdout.includes("the rules are as planned"),
             );
           })();
           const [leaked] = await Promise.all([leakedMessages(repaired), repaired]);

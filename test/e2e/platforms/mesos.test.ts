@@ -191,7 +191,7 @@ suite("Mesos tasks", () => {
     await launch("api.5", "b", 31_008, { startFile: `${files.directory}/start` });
     await untilText("31008", async () => (await mesh.redirect("b", "plan")).stdout);
     await untilText(
-      "as planned",
+      "the rules are as planned",
       async () => (await mesh.redirect("b", "status", "--redirect", "nft")).stdout,
     );
     files.write("start", "");

@@ -243,7 +243,7 @@ suite("Nomad tasks", () => {
       /connect directly to default\/docker-cni-\w+, default\/exec-cni-/,
     );
     const planned = await mesh.redirect("b", "status", "--redirect", "nft");
-    expect(planned.stdout + planned.stderr).toContain("as planned");
+    expect(planned.stdout + planned.stderr).toContain("the rules are as planned");
   });
 
   test("do not share their identity with root, or with a container that Nomad did not start", async () => {

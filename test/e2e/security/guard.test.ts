@@ -115,7 +115,7 @@ describe.skipIf(!can)("a host whose firewall was flushed", () => {
       "a request succeeds",
       async () => (await mesh.curl("http://web/back")).code === "200",
     );
-    expect((await mesh.redirect("b", "status")).stdout).toContain("as planned");
+    expect((await mesh.redirect("b", "status")).stdout).toContain("the rules are as planned");
   });
 
   test("is repaired by its agent, which is not ready meanwhile and logs the rejected clients", async () => {
@@ -129,7 +129,7 @@ describe.skipIf(!can)("a host whose firewall was flushed", () => {
     expect(mesh.log("agent-b")).toMatch(
       /another program changed the redirect rules.*"changed":\["/,
     );
-    expect((await mesh.redirect("b", "status")).stdout).toContain("as planned");
+    expect((await mesh.redirect("b", "status")).stdout).toContain("the rules are as planned");
     // These connections arrived in the previous test, while no agent ran.
     await eventually("the rejected plaintext connections are logged", () =>
       /refused plaintext connections.*10\.79\.1\.3 to port 8080/.test(mesh.log("agent-b")),
