@@ -5,11 +5,11 @@ import { workloadSpec } from "#agent/api/ironmesh/workload.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import type { CatalogHost } from "#registry/catalog/catalog.ts";
 import { buildCatalog } from "#registry/catalog/embedded.ts";
+import { findExportedServices } from "#registry/model/exported-services.ts";
 import { SourceFailure } from "#registry/sources/source.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import type { ClusterApi, Lease } from "./cluster-api.ts";
 import { ClusterExport, type ExportSource, REPAIR_MS } from "./cluster-export.ts";
-import { findExportedServices } from "./exported-services.ts";
 import { OWNER_LABEL, type StoredEntry, storedEntry } from "./service-entry.ts";
 import { LEASE_MS } from "./writer-lease.ts";
 

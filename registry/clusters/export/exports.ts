@@ -7,13 +7,13 @@ import { err, ok } from "#agent/base/result.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { StoredCluster } from "#registry/clusters/stored-clusters.ts";
 import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
+import { findExportedServices } from "#registry/model/exported-services.ts";
 import type { Publication } from "#registry/model/units.ts";
 import type { HostStatusDeps } from "#registry/push/host-statuses.ts";
 import type { MeshSessions } from "#registry/push/mesh-sessions.ts";
 import type { Store } from "#registry/store/store.ts";
 import type { ClusterExport, ExportSource } from "./cluster-export.ts";
 import { findDeadHosts } from "./dead-hosts.ts";
-import { findExportedServices } from "./exported-services.ts";
 
 /** It is no secret, but this table outlasts restores and every rotation. */
 const MESH_ID = "mesh-id";

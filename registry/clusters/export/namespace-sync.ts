@@ -1,8 +1,8 @@
 // Reconciles the ServiceEntries of one namespace. It changes only those with this mesh's label.
 import { isDeepStrictEqual } from "node:util";
 import { messageOf } from "#agent/base/errors.ts";
+import type { ExportedService } from "#registry/model/exported-services.ts";
 import { type ClusterApi, hasStatus } from "./cluster-api.ts";
-import type { ExportedService } from "./exported-services.ts";
 import {
   buildServiceEntry,
   type EntrySettings,

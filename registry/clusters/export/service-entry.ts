@@ -4,8 +4,8 @@ import { hostIdentity, spiffeIdOf } from "#agent/api/schema/spiffe.ts";
 import type { CatalogEndpoint } from "#agent/api/session/session.ts";
 import { portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
 import { localityOf } from "#agent/policy/match/locality.ts";
+import { type ExportedService, targetPortOf } from "#registry/model/exported-services.ts";
 import type { EndpointHealth } from "./endpoint-health.ts";
-import { type ExportedService, targetPortOf } from "./exported-services.ts";
 
 export const OWNER_LABEL = "ironmesh.dev/mesh";
 /** ztunnel reads it from the entry's labels, and Envoy from each endpoint's. */

@@ -3,7 +3,7 @@ import { readWorkload } from "#agent/api/resource.ts";
 import type { CatalogEndpoint, CatalogService } from "#agent/api/session/session.ts";
 import { formatListenAddress } from "#agent/base/net/listen-address.ts";
 import { portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
-import type { MeshIndex } from "#registry/model/mesh-index.ts";
+import type { MeshIndex } from "./mesh-index.ts";
 
 export interface ExportedService extends CatalogService {
   /** Of the Workloads that opt in, ready or not. */
