@@ -9,6 +9,8 @@ import { accountOfCluster } from "./rbac.ts";
 
 /** A login plug-in may wait for a browser. */
 const KUBECTL_TIMEOUT_MS = 120_000;
+const TOKEN_WITHIN_MS = 10_000;
+const POLL_MS = 1_000;
 const WITHOUT_KUBECTL = "or give --api-server, --ca-file and --token-file instead of --kubeconfig";
 
 interface CredentialOptions {
@@ -19,7 +21,7 @@ interface CredentialOptions {
   readonly tokenFile?: string;
 }
 
-/** Undefined: the options name none. `no_account`: the cluster lacks the service account's token. */
+/** Undefined: the options name none. `no_account`: the cluster lacks the service account's Secret. */
 export async function readCredentials(
   terminal: Terminal,
   cluster: string,
@@ -37,11 +39,26 @@ export async function readCredentials(
   const fields = "{.clusters[0].cluster.server} {.clusters[0].cluster.certificate-authority-data}";
   const view = await kubectl(options, ["config", "view", "--minify", "--flatten"], fields);
   const [server, caData = ""] = view.split(" ");
+  const token = given ?? (await awaitToken(terminal, cluster, options));
+  if (token === undefined) return "no_account" as const;
+  return { address: apiServer ?? server, ca: ca ?? (atob(caData) || undefined), token };
+}
+
+/** The token controller fills the Secret shortly after its creation. Undefined: there is no Secret. */
+async function awaitToken(terminal: Terminal, cluster: string, options: CredentialOptions) {
   const { name, namespace } = accountOfCluster(cluster);
   const getSecret = ["get", "secret", name, `--namespace=${namespace}`, "--ignore-not-found"];
-  const token = given ?? atob(await kubectl(options, getSecret, "{.data.token}"));
-  if (token === "") return "no_account" as const;
-  return { address: apiServer ?? server, ca: ca ?? (atob(caData) || undefined), token };
+  for (const untilMs = terminal.nowMs() + TOKEN_WITHIN_MS; ; await terminal.sleep(POLL_MS)) {
+    const secret = await kubectl(options, getSecret, "{.metadata.name} {.data.token}");
+    const [foundName, token] = secret.split(" ");
+    if (!foundName) return undefined;
+    if (token) return atob(token);
+    if (terminal.nowMs() >= untilMs)
+      throw new CommandFailure(
+        `nothing was changed: the Secret ${namespace}/${name} exists, but has no token after ${TOKEN_WITHIN_MS / 1_000} s`,
+        `check the token controller of kube-controller-manager, or add --token-file with an expiring token from \`kubectl create token ${name} -n ${namespace}\``,
+      );
+  }
 }
 
 async function kubectl(

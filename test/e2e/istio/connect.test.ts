@@ -5,6 +5,7 @@ import { Mesh } from "#test/e2e/support/mesh.ts";
 import { describeInFull } from "#test/e2e/support/platforms.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import { Cluster } from "#test/support/istio/cluster.ts";
+import { fillTokenSecrets } from "#test/support/istio/token-secrets.ts";
 
 setDefaultTimeout(240_000);
 const suite = await describeInFull("meshctl cluster connect");
@@ -73,14 +74,7 @@ suite("meshctl cluster", () => {
 
   test("connect prints the RBAC if the account or a permission is missing", async () => {
     await cluster.api.apply(await expectUnchanged("has no token for the mesh's service account"));
-    // In a real cluster, the token controller does this.
-    const path = await cluster.api.pathOf({ apiVersion: "v1", kind: "Secret", metadata: ACCOUNT });
-    await cluster.api.request(
-      "PATCH",
-      path,
-      { stringData: { token: await createToken() } },
-      "application/merge-patch+json",
-    );
+    await fillTokenSecrets(cluster.api);
     const rbac = await expectUnchanged(
       "may not list services in default",
       "--namespace",

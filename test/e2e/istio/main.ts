@@ -5,6 +5,7 @@ import { mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { parseArgs } from "node:util";
 import { z } from "zod";
 import { ADDRESS, enter, HOST_NAMES } from "#test/support/hosts/hosts.ts";
+import { fillTokenSecrets } from "#test/support/istio/token-secrets.ts";
 import { IstioLab } from "./lab.ts";
 
 const USAGE = `usage: bun test/e2e/istio/main.ts COMMAND
@@ -68,8 +69,11 @@ async function up(): Promise<void> {
       `#!/bin/sh\nexec node ${directory}/${name}.mjs "$@"\n`,
       { mode: 0o755 },
     );
-  // This finds Services from kubectl. It fails while the API server is stopped.
-  setInterval(() => lab.cluster.slices.reconcile().catch(() => undefined), 2_000);
+  // These find Services and Secrets from kubectl. They fail while the API server is stopped.
+  setInterval(
+    () => Promise.allSettled([lab.cluster.slices.reconcile(), fillTokenSecrets(lab.cluster.api)]),
+    2_000,
+  );
   rmSync(SOCKET, { force: true });
   Bun.serve({
     unix: SOCKET,
