@@ -242,7 +242,7 @@ class InboundHandler implements RequestHandler {
       caller: this.#caller,
       request,
     });
-    return withDecision(localReply(FAILURES.no_route), decision);
+    return withDecision(localReply(FAILURES.port_changed), decision);
   }
 
   /** Switches to the current snapshot. */

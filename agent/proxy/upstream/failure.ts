@@ -42,6 +42,14 @@ export const FAILURES = {
     side: "policy",
     body: "the route names a service or subset that does not exist",
   },
+  /** Not a 404, which a client would take for the app's response and never retry. */
+  port_changed: {
+    status: 503,
+    flag: "NC",
+    details: "port_changed",
+    side: "policy",
+    body: "the destination's port or identity has changed: open a new connection",
+  },
   no_healthy_upstream: {
     status: 503,
     flag: "UH",

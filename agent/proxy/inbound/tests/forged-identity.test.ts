@@ -214,7 +214,7 @@ describe("an app declared HTTP", () => {
     mesh.swapServer(serverWith({}, { identity: "spiffe://mesh/ns/default/sa/other" }));
     caller.send(GET.slice(5));
     settle(mesh);
-    expect(caller.text).toStartWith("HTTP/1.1 404");
+    expect(caller.text).toStartWith("HTTP/1.1 503");
     expect(seen()).toBe("");
   });
 });
