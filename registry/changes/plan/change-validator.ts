@@ -175,7 +175,11 @@ export class ChangeValidator {
     const warnings = [
       ...problems,
       ...withNameAdvice(lint(titles, candidate), candidate),
-      ...warnAboutNewExports(titles, state.resources, stored.resources),
+      ...warnAboutNewExports(
+        titles,
+        current.ok ? current.value.state.resources : [],
+        candidate.state.resources,
+      ),
       ...(review && current.ok
         ? await brokenReferences(
             { before: current.value, after: candidate, edits: review.edits },
