@@ -226,3 +226,20 @@ export interface InboundPort {
 
 export const hasExportedPort = ({ ports }: LocalWorkload): boolean =>
   ports.some(({ isExported }) => isExported);
+
+/**
+ * The identity that a host presents to a client without SNI.
+ * The host stands in for several exported identities, whose ServiceEntries accept it (ADR 187).
+ * Without exports the oldest workload wins, so that a new one does not break its clients.
+ */
+export function chooseDefaultIdentity({
+  workloads,
+  host,
+}: {
+  readonly workloads: readonly LocalWorkload[];
+  readonly host: { readonly identity: string };
+}): string {
+  const exported = workloads.filter(hasExportedPort);
+  const { identity } = exported[0] ?? workloads.find(({ ports }) => ports.length > 0) ?? host;
+  return exported.every((workload) => workload.identity === identity) ? identity : host.identity;
+}

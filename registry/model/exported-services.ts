@@ -50,6 +50,17 @@ export function findExportedServices(facts: Facts): ExportedService[] {
   });
 }
 
+/** The port's protocol in a ServiceEntry. Undefined: the proxies detect it. */
+export function exportedProtocol({
+  port,
+  name,
+  protocol: declared,
+}: ExportedService["ports"][number]): string | undefined {
+  const { protocol, wireProtocol, isTls } = portProtocol(declared, name, port);
+  if (protocol === "auto") return undefined;
+  return isTls ? "TLS" : (wireProtocol ?? protocol).toUpperCase();
+}
+
 /** The app's TCP port for a port of the service. */
 export const targetPortOf = ({ ports }: CatalogEndpoint, number: number): number | undefined =>
   ports.find(({ port, isUdp }) => port === number && !isUdp)?.targetPort;

@@ -8,10 +8,12 @@ import type { PlannedChange } from "#registry/changes/plan/change.ts";
 import { referencedNames } from "#registry/changes/rule-references.ts";
 import { credentialOf } from "#registry/model/gateway-secrets.ts";
 import { ChangedClients } from "./changed-clients.ts";
+import { ChangedExports } from "./changed-exports.ts";
 import { EffectSums } from "./effect-sums.ts";
 import type { HostReplay } from "./host-replay.ts";
 import { listenerFailure } from "./listener-changes.ts";
 import { lostPodOutcome } from "./lost-pods.ts";
+import { findLostServices, withoutServices } from "./lost-services.ts";
 import { alwaysFails, certain, effectsOf } from "./outcome.ts";
 import { type ReplayDeps, ReplayRun, type Requester } from "./replay-run.ts";
 import { uncheckedFields } from "./unchecked-fields.ts";
@@ -30,6 +32,9 @@ export async function predict(
   const run = new ReplayRun(change, deps);
   const sums = new EffectSums();
   const clients = new ChangedClients(change);
+  const facts = [change.before.publication.facts, change.after.publication.facts] as const;
+  const exports = new ChangedExports(...facts);
+  const lostServices = findLostServices(change.before, change.after);
   const changesMtls = mtlsChanges(change);
   const secrets = new Set(
     change.after.state.secrets.flatMap(({ name }) => credentialOf(name) ?? []),
@@ -57,16 +62,14 @@ export async function predict(
         listenerFailure(connection, oldListener, newListener, secrets);
     // The record holds paths in their current normal form.
     const keepsPaths = before.snapshot.pathNormalization === after.snapshot.pathNormalization;
-    const lostPod = lostPodOutcome(
-      connection,
-      change.before.publication.facts,
-      change.after.publication.facts,
-    );
+    const lostPod = lostPodOutcome(connection, ...facts);
+    const exportOutcome = exports.of(host, connection, { before, after });
     const edge = sums.of(connection);
     return run.eachCall(group, (call) => {
       const { request = {} } = call;
       const next = keepsPaths ? request : { ...request, path: undefined };
-      const access = lostPod ?? after.access(later, next);
+      const decided = lostPod ?? after.access(later, next);
+      const access = alwaysFails(decided) ? decided : (exportOutcome?.(request) ?? decided);
       edge.add(
         call,
         effectsOf(before.access(connection, request), access),
@@ -74,7 +77,9 @@ export async function predict(
           ? []
           : effectsOf(
               before.route(connection, request),
-              failure ? certain("unroutable", failure) : after.route(later, next),
+              failure
+                ? certain("unroutable", failure)
+                : withoutServices(lostServices, after.route(later, next), connection.service),
             ),
       );
     });

@@ -14,7 +14,7 @@ import {
   UNKNOWN_PARTY,
 } from "#agent/observe/metrics/request-metrics.ts";
 import type { EgressListener, SidecarScope } from "#agent/policy/local-workload.ts";
-import { hasExportedPort } from "#agent/policy/local-workload.ts";
+import { chooseDefaultIdentity } from "#agent/policy/local-workload.ts";
 import { hostOf, type ServiceAt } from "#agent/policy/lookup/service-names.ts";
 import { type InboundAt, Tables } from "#agent/policy/lookup/tables.ts";
 import type { Labels } from "#agent/policy/match/labels.ts";
@@ -451,14 +451,4 @@ export function partyOf(
     app: labels["app"] ?? labels["service.istio.io/canonical-name"] ?? workload,
     version: labels["version"] ?? labels["service.istio.io/canonical-revision"] ?? "unknown",
   };
-}
-
-/**
- * The host stands in for several exported identities, whose ServiceEntries accept it (ADR 187).
- * Without exports the oldest workload wins, so that a new one does not break its clients.
- */
-function chooseDefaultIdentity({ workloads, host }: Snapshot): string {
-  const exported = workloads.filter(hasExportedPort);
-  const { identity } = exported[0] ?? workloads.find(({ ports }) => ports.length > 0) ?? host;
-  return exported.every((workload) => workload.identity === identity) ? identity : host.identity;
 }

@@ -117,14 +117,13 @@ export class Exports {
     return running;
   }
 
-  /** Leaves out a staged change, which only some hosts run. */
   #source(): ExportSource | undefined {
     const { hub, store } = this.#deps;
     const { latest } = hub;
     if (latest === undefined || hub.isRestorePending || store.rollback) return undefined;
     const source = this.#sources.get(latest) ?? {
       position: latest.position,
-      services: findExportedServices((latest.overlay?.stored ?? latest).facts),
+      services: findExportedServices(runningVersion(latest).facts),
     };
     this.#sources.set(latest, source);
     return source;
@@ -145,4 +144,10 @@ export class Exports {
     if (meshId === undefined) throw new Error("the mesh's id cannot be read from the store");
     return meshId;
   }
+}
+
+/** Includes a staged change once all hosts run it. A Workload's change has no canaries. */
+export function runningVersion(latest: Publication): Publication {
+  const { overlay, hosts } = latest;
+  return overlay && hosts.some(({ name }) => !overlay.runsOn(name)) ? overlay.stored : latest;
 }

@@ -2,9 +2,12 @@
 import * as z from "zod";
 import { hostIdentity, spiffeIdOf } from "#agent/api/schema/spiffe.ts";
 import type { CatalogEndpoint } from "#agent/api/session/session.ts";
-import { portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
 import { localityOf } from "#agent/policy/match/locality.ts";
-import { type ExportedService, targetPortOf } from "#registry/model/exported-services.ts";
+import {
+  type ExportedService,
+  exportedProtocol,
+  targetPortOf,
+} from "#registry/model/exported-services.ts";
 import type { EndpointHealth } from "./endpoint-health.ts";
 
 export const OWNER_LABEL = "ironmesh.dev/mesh";
@@ -110,11 +113,9 @@ export function listedIn(stored: StoredEntry | undefined): (endpoint: CatalogEnd
     ports.some(({ targetPort }) => listed.has(`${address} ${targetPort}`));
 }
 
-function buildPort({ port, name, protocol: declared }: ExportedService["ports"][number]) {
-  const { protocol, wireProtocol, isTls } = portProtocol(declared, name, port);
-  const named = { number: port, name: `port-${port}` };
-  if (protocol === "auto") return named;
-  return { ...named, protocol: isTls ? "TLS" : (wireProtocol ?? protocol).toUpperCase() };
+function buildPort(exported: ExportedService["ports"][number]) {
+  const protocol = exportedProtocol(exported);
+  return { number: exported.port, name: `port-${exported.port}`, ...(protocol && { protocol }) };
 }
 
 function buildEndpoint(endpoint: CatalogEndpoint, { ports }: ExportedService) {

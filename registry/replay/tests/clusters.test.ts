@@ -1,0 +1,115 @@
+// Tests the predictions for calls from and to pods, through the CLI and a real config server.
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
+import type { ConnectionAttributes } from "#agent/api/messages/call-record.ts";
+import { from, getting, istio, recordOf } from "#test/support/replay/records.ts";
+import { TRUST_DOMAIN } from "#test/support/server/reporting-mesh.ts";
+import { app, input, openRepository } from "#test/support/server/resource-repository.ts";
+
+let repo: Awaited<ReturnType<typeof openRepository>>;
+const POD = from("", { caller: `spiffe://${TRUST_DOMAIN}/ns/store/sa/job` });
+const UNCHANGED = "no recorded call changes";
+const cluster = (fields: object = {}) => ({
+  apiVersion: "ironmesh.dev/v1",
+  kind: "KubernetesCluster",
+  metadata: { name: "prod", namespace: "istio-system" },
+  spec: {
+    trustedNamespaces: ["store"],
+    discovery: { namespaces: ["store"] },
+    export: { namespaces: ["default"] },
+    ...fields,
+  },
+});
+const discovering = (fields: object) =>
+  cluster({ discovery: { namespaces: ["store"], ...fields } });
+const service = (name: string, port: object = {}) => ({
+  name,
+  export: true,
+  ports: [{ port: 80, targetPort: 8080, protocol: "HTTP", ...port }],
+});
+const workload = (fields: object = {}, name = "hello") => ({
+  ...app(name),
+  spec: { ...app(name).spec, hosts: ["hello"], services: [service(name)], ...fields },
+});
+const withPort = (port: object) => workload({ services: [service("hello", port)] });
+const apply = async (document: object, option = "--dry-run") =>
+  (await repo.admin(`apply ${option} -f -`, input(document))).err;
+
+function record(connection: ConnectionAttributes, authority = "hello.default.mesh"): void {
+  const calls = getting(connection, "/").calls.map((call) => ({
+    ...call,
+    request: { ...call.request, authority },
+  }));
+  repo.mesh.callRecords.set("hello", recordOf({ connection, calls }));
+}
+
+beforeAll(async () => {
+  repo = await openRepository();
+  await repo.mesh.apply([cluster()]);
+  const endpoints = [{ address: "10.9.0.1", port: 80, labels: {}, weight: 1 }];
+  const cart = { source: "prod", owner: "store", namespace: "store", name: "cart", endpoints };
+  await repo.mesh.registry.close();
+  await repo.mesh.changeStore(1, () => [], "test", [{ ...cart, protocol: "HTTP" }]);
+  await repo.mesh.restart();
+  await repo.mesh.join("hello", "10.0.0.2", "hello", "default/other");
+  await repo.mesh.join("spare", "10.0.0.3", "hello");
+});
+afterAll(() => repo.close());
+beforeEach(async () => {
+  await repo.mesh.apply([workload()]);
+  record(POD);
+});
+
+test.each([
+  ["another account", workload({ serviceAccount: "other" }), "the old identity"],
+  ["another targetPort", withPort({ targetPort: 8081 }), "the old endpoint"],
+  ["another host", workload({ hosts: ["spare"] }), "the old endpoint"],
+  ["another port", withPort({ port: 81 }), "port 80 of hello"],
+  ["another protocol", withPort({ protocol: "HTTP2" }), "the old protocol"],
+  ["another name", workload({ services: [service("renamed")] }), "no longer exported"],
+  ["a service without export", app("hello"), "no longer exported"],
+  ["a cluster without export", cluster({ export: undefined }), "no longer exported"],
+  ["another namespace", cluster({ export: { namespaces: ["vms"] } }), "no longer exported"],
+  [
+    "another range",
+    cluster({ export: { namespaces: ["default"], addressRange: "241.1.0.0/16" } }),
+    "virtual IP",
+  ],
+])("%s fails a pod's calls, and needs a confirmation", async (_, document, reason) => {
+  const output = await apply(document, "--now");
+  expect(output).toMatch(new RegExp(`fails 100 % of store/job -> hello.*${reason}`));
+  expect(output).toContain("--confirm broken-calls");
+});
+
+test("a further host, the end of another name, and a VM's calls need no confirmation", async () => {
+  expect(await apply(workload({ hosts: ["hello", "spare"] }))).toContain(UNCHANGED);
+  await repo.mesh.apply([workload({ services: [service("hello"), service("old")] })]);
+  expect(await apply(workload())).toContain(UNCHANGED);
+  for (const client of [from("shop"), { ...POD, isServiceNamed: true }]) {
+    record(client);
+    expect(await apply(app("hello"))).toContain(UNCHANGED);
+  }
+});
+
+test("a second exported identity fails only the calls to the host's address", async () => {
+  const second = workload({ services: [service("other", { targetPort: 9090 })] }, "other");
+  expect(await apply(second)).toContain(UNCHANGED);
+  record(POD, "10.0.0.2:8080");
+  expect(await apply(second)).toMatch(/fails 100 %.*presents another identity/);
+  record(POD, "");
+  expect(await apply(second)).toMatch(/cannot predict.*the host's address/);
+});
+
+test.each([
+  [/fails 100 %.*no longer discovered/, cluster({ discovery: undefined })],
+  [/fails 100 %.*no longer discovered/, discovering({ namespaces: ["other"] })],
+  [/fails 100 %.*another mesh namespace/, discovering({ meshNamespace: "pods" })],
+  [/fails 100 %.*unless the Service matches a=b/, discovering({ labelSelector: "a=b" })],
+  [/no recorded call changes/, discovering({ namespaces: ["store", "other"] })],
+])("a change of discovery predicts %p, also behind a route", async (expected, document) => {
+  const http = [{ route: [{ destination: { host: "cart.store.mesh" } }] }];
+  await repo.mesh.apply([istio("networking", "VirtualService", { hosts: ["hello"], http })]);
+  for (const host of ["cart.store.mesh", "hello.default.mesh"]) {
+    record(from("hello", { side: "outbound", service: host, port: 80 }), host);
+    expect(await apply(document)).toMatch(expected);
+  }
+});
