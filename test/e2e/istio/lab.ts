@@ -5,6 +5,7 @@ import { writeFileSync } from "node:fs";
 import { runOrThrow } from "#cli/demo/lab/shell.ts";
 import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
+import { ON_CONSUL, startConsul } from "#test/e2e/support/two-servers.ts";
 import { enter, eventually } from "#test/support/hosts/hosts.ts";
 import { Cluster, POD_UID, untilListening } from "#test/support/istio/cluster.ts";
 import { ECHO_PORTS, FIRST_APP_PORT, type Outcomes } from "#test/support/istio/echo-protocols.ts";
@@ -16,6 +17,8 @@ import { opensslCa } from "#test/support/security/openssl-ca.ts";
 export interface LabOptions {
   /** Runs the agents and the config server under Deno. */
   readonly usesDeno?: boolean;
+  /** Stores the mesh's configuration in Consul, so that a second server can start. */
+  readonly usesConsul?: boolean;
   /** Turns istiod's ambient mode off, and with it HBONE and waypoints. */
   readonly hasOnlySidecars?: boolean;
 }
@@ -27,7 +30,7 @@ const VM_APPS = {
 } as const;
 type VmApp = keyof typeof VM_APPS;
 
-const TRUST_DOMAIN = ["--trust-domain", "cluster.local"];
+export const TRUST_DOMAIN = ["--trust-domain", "cluster.local"];
 const STRICT = `
 apiVersion: security.istio.io/v1
 kind: PeerAuthentication
@@ -57,7 +60,9 @@ export class IstioLab {
   static async up(options: LabOptions = {}): Promise<IstioLab> {
     let cacerts = "";
     const agentArgs = ["--workers", "2"];
-    const mesh = await Mesh.up([], agentArgs, TRUST_DOMAIN, undefined, async (hosts, early) => {
+    const serverArgs = [...TRUST_DOMAIN, ...(options.usesConsul ? ON_CONSUL : [])];
+    const mesh = await Mesh.up([], agentArgs, serverArgs, undefined, async (hosts, early) => {
+      if (options.usesConsul) await startConsul(hosts);
       const root = opensslCa(hosts.directory);
       const state = early.stateOf("server");
       cacerts = opensslCa(hosts.directory, root, { key: "RSA" });

@@ -25,7 +25,10 @@ export async function startConsulWith(hosts: Hosts, flags: readonly string[]): P
 }
 
 /** A later call starts it again, with its own state. */
-export async function startSecondServer(mesh: Mesh): Promise<ChildProcess> {
+export async function startSecondServer(
+  mesh: Mesh,
+  flags: readonly string[] = [],
+): Promise<ChildProcess> {
   const state = mesh.stateOf("server-2");
   if (!existsSync(state)) {
     mkdirSync(state, { mode: 0o700 });
@@ -37,7 +40,7 @@ export async function startSecondServer(mesh: Mesh): Promise<ChildProcess> {
   const words = ["--state-dir", state, "--advertise", ADDRESS.c, ...ON_CONSUL];
   const listen = ["--listen", `0.0.0.0:${SECOND_PORT}`];
   if (mesh.executable === undefined) throw new Error("run `npm run build` first");
-  const command = [mesh.executable, "server", ...words, ...listen];
+  const command = [mesh.executable, "server", ...words, ...listen, ...flags];
   const child = mesh.hosts.spawn("c", command, { uid: UID.server, log: "server-2" });
   await eventually("the second server starts", () => starts() > before, 20_000);
   return child;
