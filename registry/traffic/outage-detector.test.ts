@@ -4,14 +4,17 @@ import { SeededRandom } from "#agent/base/clock.ts";
 import { NO_OUTCOMES, OutageDetector } from "./outage-detector.ts";
 
 const SLOTS_PER_HOUR = 720;
-const CONTEXT = { change: undefined, isExposed: false, mayBlock: false };
+const CONTEXT = { isExposed: false, mayBlock: false };
 
 /** Returns the slots at which an outage begins. As on a server, each report fills two slots. */
-function findAlarms(reports: readonly number[]): number[] {
+function findAlarms(reports: readonly number[], change?: string): number[] {
   const detector = new OutageDetector({ hasManyRoutes: false, mayPause: false });
   return reports.flatMap((calls, slot) => {
     const earlier = detector.outage;
-    detector.add({ ...NO_OUTCOMES, succeeded: (calls + (reports[slot - 1] ?? 0)) / 2 }, CONTEXT);
+    detector.add(
+      { ...NO_OUTCOMES, succeeded: (calls + (reports[slot - 1] ?? 0)) / 2 },
+      { ...CONTEXT, change },
+    );
     return earlier === undefined && detector.outage !== undefined ? slot : [];
   });
 }
@@ -39,3 +42,17 @@ test.each([
   expect(alarms).toHaveLength(1);
   expect(alarms[0]).toBeGreaterThan(traffic.length);
 });
+
+test.each([
+  [[1, 1], 0],
+  [[1, 0, 1], 0],
+  [[1, 1, 1], 0],
+  [[1, 1, 1, 1], 1],
+])(
+  "silence after a change needs 20 s of success: reports of %j raise %d alarms",
+  (calls, alarms) => {
+    expect(findAlarms([...calls, ...new Array(60).fill(0)], "a route was deleted")).toHaveLength(
+      alarms,
+    );
+  },
+);

@@ -261,8 +261,10 @@ export class OutageDetector {
 
   #hasStopped({ silentSlots, change, slotsBeforeChange }: Decline, lost: number): boolean {
     const activity = activityOf(this.#history);
+    // A report is spread over two slots, so two single calls can fill the shortest baseline.
+    if (activity.active <= BASELINE_SLOTS_MIN) return false;
     if (this.#config.mayPause && activity.intervals < BASELINE_SLOTS) return false;
-    // A report is spread over two slots, so N empty slots mean N + 1 empty reports.
+    // For the same reason, N empty slots mean N + 1 empty reports.
     const reports = silentSlots + 1;
     const hadEnded = hasVanished(activity, slotsBeforeChange + 1, CONFIDENCE.possible);
     if (change !== undefined && !hadEnded)
