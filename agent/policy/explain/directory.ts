@@ -143,7 +143,9 @@ export function findTarget(directory: Directory, text: string): Result<KnownTarg
   const backends = podsNamed(directory, text, []);
   if (backends.length > 0)
     return ok({ service: undefined, workloads, pods: { backends, dialled: backends } });
-  return err(unknown(directory, text, "--to takes a service, a workload or a SPIFFE ID"));
+  const error = unknown(directory, text, "--to takes a service, a workload or a SPIFFE ID");
+  const [, name, port] = /^([\w./-]{1,253}):(\d{1,5})$/.exec(text) ?? [];
+  return err(port ? { ...error, hint: `write \`--to ${name} --port ${port}\`` } : error);
 }
 
 /** Parses a SPIFFE ID, with or without its scheme. */

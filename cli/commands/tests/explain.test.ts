@@ -116,6 +116,7 @@ test("an invalid explain query fails with a suggestion", async () => {
   const cases: [words: string[], message: string][] = [
     [["--from", "bacth", "--to", "shop"], "did you mean batch?"],
     [["--from", "web", "--to", "shpo"], "did you mean shop?"],
+    [["--from", "web", "--to", "shop:80"], "--to shop --port 80"],
     [["--from", "web", "--to", "shop", "--port", "81"], "its ports: 80; choose one with --port"],
     [["--from", "web", "--to", "shop", "--tcp"], "port 20002 speaks HTTP"],
     [["--from", "web", "--to", "shop", "--sni", "shop"], "port 20002 is not a TLS port"],
