@@ -1,6 +1,7 @@
 // Replays recorded calls against one host's snapshot: finds the port, gateway server or service of
 // each call as the data path does, and evaluates its policies and routes.
 import type { RequestAttributes } from "#agent/api/messages/call-record.ts";
+import { allEndpointsOf } from "#agent/policy/clusters.ts";
 import { type GatewayHttp, type GatewayPort, tlsServerFor } from "#agent/policy/gateway-ports.ts";
 import { virtualHostsOf } from "#agent/policy/lookup/gateway-hosts.ts";
 import { portOf, type ServiceAt, type ServiceScope } from "#agent/policy/lookup/service-names.ts";
@@ -25,6 +26,7 @@ const UNDECLARED: Outcome = {
   basis: undefined,
 };
 const NO_SERVER = certain("unroutable", "the gateway has no such port or server");
+const NO_SERVICE = certain("unroutable", "the service or its port does not exist");
 const BLOCKED = certain("refused", "the outbound policy is REGISTRY_ONLY");
 const PASSTHROUGH: Outcome = {
   is: "known",
@@ -180,6 +182,7 @@ export class HostReplay {
     const isOpen = (client.outboundPolicy ?? snapshot.outboundPolicy) === "allow_any";
     const isHidden = ({ service, port }: ServiceAt): boolean =>
       client.hides?.includes(hiddenKey(service, port)) === true;
+    if (connection.direct) return this.#toEndpoint(connection, (at) => !isOpen && isHidden(at));
     const at = this.#serviceAt(connection, request, { isHidden });
     const port = at && snapshot.services[at.service]?.ports[at.portIndex];
     if (at === undefined || port === undefined)
@@ -188,6 +191,35 @@ export class HostReplay {
     if (isOpen && snapshot.services[at.service]?.isUnseen)
       return dependsOn("the name's address outside the mesh");
     return isOpen ? clusterOutcome(snapshot, port.bare ?? port.cluster) : BLOCKED;
+  }
+
+  #toEndpoint(connection: KnownConnection, isBlocked: (at: ServiceAt) => boolean): Outcome {
+    const { port, destination, direct } = connection;
+    const { services, clusters, endpoints } = this.snapshot;
+    const isUdp = connection.protocol === "udp";
+    const service = this.#services.get(connection.service ?? "") ?? -1;
+    const ports = services[service]?.ports ?? [];
+    const portIndex = ports.findIndex(({ protocol, cluster: index = -1 }) => {
+      const cluster = clusters[index];
+      if (cluster === undefined || (protocol === "udp") !== isUdp) return false;
+      return allEndpointsOf(cluster).some((at) => endpoints[at]?.port === port);
+    });
+    const found = ports[portIndex];
+    if (found === undefined || isBlocked({ service, portIndex, port: found.port })) {
+      if (direct === "address")
+        return dependsOn("whether the address is reachable without its service");
+      return found ? BLOCKED : NO_SERVICE;
+    }
+    const outcome = clusterOutcome(
+      this.snapshot,
+      this.#tables.clusterFor(this.#workloads.get(connection.workload), found),
+    );
+    const isGone =
+      destination !== undefined &&
+      this.#tables[isUdp ? "udpEndpointAt" : "endpointAt"](destination, port) === undefined;
+    return isGone && !alwaysFails(outcome)
+      ? dependsOn("whether the client dials another endpoint", outcome)
+      : outcome;
   }
 
   #serviceAt(
@@ -216,8 +248,7 @@ export class HostReplay {
 
   #withoutService(connection: KnownConnection, request: KnownRequest, isOpen: boolean): Outcome {
     const { service, port, protocol, destination, serverName } = connection;
-    if (service?.endsWith(".mesh"))
-      return certain("unroutable", "the service or its port does not exist");
+    if (service?.endsWith(".mesh")) return NO_SERVICE;
     if (service !== undefined && isOpen) return dependsOn("the name's address outside the mesh");
     // The agent reads a host or an SNI only on the ports of services.
     const name = protocol === "http" ? request.recorded.authority : serverName;

@@ -28,6 +28,8 @@ const connection = z.strictObject({
     .optional(),
   /** The client's agent named `service`, so policies for the port's other services do not apply. */
   isServiceNamed: z.boolean().optional(),
+  /** The client dialled an endpoint of `service`, so no route applies. A headless service's name may have led there. */
+  direct: z.enum(["address", "headless"]).optional(),
   /** The client's and the dialled address. Absent: not recorded. */
   source: name,
   destination: name,

@@ -63,7 +63,7 @@ export class CallRecorder {
   group(given: ConnectionAttributes): GroupCounters | undefined {
     this.#expire();
     const { side, protocol, workload, caller, port, service, isServiceNamed, isTls } = given;
-    const key = `${side} ${protocol} ${workload} ${caller} ${port} ${service} ${isServiceNamed} ${isTls} ${given.serverName}`;
+    const key = `${side} ${protocol} ${workload} ${caller} ${port} ${service} ${isServiceNamed} ${isTls} ${given.direct} ${given.serverName}`;
     const byAddresses = this.#groups.get(key) ?? new Map<string, GroupCounters>();
     const addresses = `${given.source} ${given.destination}`;
     const isPlaintext = caller === undefined && side === "inbound";

@@ -4,6 +4,7 @@ import type { GroupCounters } from "#agent/observe/calls/call-recorder.ts";
 import type { Caller } from "#agent/policy/request-view.ts";
 import type { Service } from "#agent/policy/snapshot.ts";
 import type { Inbound } from "./arrival.ts";
+import { serviceOf } from "./destination.ts";
 import type { ClientView } from "./mesh-view.ts";
 
 type Attributes = GroupCounters["connection"];
@@ -48,5 +49,24 @@ export function outboundConnection(
     destination: address,
     isTls: serverName !== undefined,
     serverName: serverName ?? "",
+  };
+}
+
+/** A connection to an endpoint's address. Of the services that share it, a headless one is recorded. */
+export function endpointConnection(
+  client: ClientView,
+  dialled: number,
+  original: OriginalDestination,
+  protocol: Attributes["protocol"],
+): Attributes {
+  const { mesh } = client;
+  const sharing = mesh.tables.endpointsAt(original.address, original.port, protocol === "udp");
+  const services = [dialled, ...sharing].map((endpoint) =>
+    serviceOf(mesh, { is: "endpoint", endpoint }),
+  );
+  const headless = services.find((service) => service?.instances !== undefined);
+  return {
+    ...outboundConnection(client, headless ?? services[0], original, protocol),
+    direct: headless ? "headless" : "address",
   };
 }

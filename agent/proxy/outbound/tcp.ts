@@ -52,7 +52,10 @@ import type { GatewayFacts } from "#agent/proxy/context/gateway-listener.ts";
 import { ingressMetrics } from "#agent/proxy/context/ingress-metrics.ts";
 import { type ClientView, clusterKeyOf } from "#agent/proxy/context/mesh-view.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
-import { outboundConnection } from "#agent/proxy/context/recorded-connection.ts";
+import {
+  endpointConnection,
+  outboundConnection,
+} from "#agent/proxy/context/recorded-connection.ts";
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { UpstreamCluster, Waiter } from "#agent/proxy/upstream/upstream-cluster.ts";
 import { vouchFor } from "#agent/resilience/host-health.ts";
@@ -228,6 +231,7 @@ function planFor(
   from: string,
 ): TcpPlan | undefined {
   if (destination.is === "endpoint") {
+    proxy.calls.addConnection(endpointConnection(client, destination.endpoint, original, "tcp"));
     const plan = endpointPlan(client, destination.endpoint, original.address);
     return plan?.cluster && { cluster: plan.cluster, pinned: plan.pinned, route: plan.name };
   }
@@ -426,7 +430,13 @@ class OutboundTcp implements RelayHooks {
       tables.serviceAt(address, port) ??
       (serverName === undefined ? undefined : tables.serviceByServerName(serverName, port));
     const service = at && snapshot.services[at.service];
-    if (service !== undefined || this.#tcpPlan.route === PASSTHROUGH)
+    const endpoint = service ? undefined : tables.endpointAt(address, port);
+    if (endpoint !== undefined)
+      this.#proxy.calls.addConnection(
+        endpointConnection(client, endpoint, this.#original, "tcp"),
+        false,
+      );
+    else if (service !== undefined || this.#tcpPlan.route === PASSTHROUGH)
       this.#proxy.calls.addConnection(
         outboundConnection(client, service, this.#original, "tcp"),
         false,

@@ -15,7 +15,10 @@ import { violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
 import { callerOfProgram } from "#agent/proxy/connection/callers.ts";
 import { byPeerAuthentication, deniedAt } from "#agent/proxy/context/arrival.ts";
 import type { ProxyContext, Refused } from "#agent/proxy/context/proxy-context.ts";
-import { outboundConnection } from "#agent/proxy/context/recorded-connection.ts";
+import {
+  endpointConnection,
+  outboundConnection,
+} from "#agent/proxy/context/recorded-connection.ts";
 import { arrivalOf, udpInboundFor, udpPlanFor } from "./destination.ts";
 import { FlowTable } from "./flow-table.ts";
 import { GatewayFlows } from "./gateway-flows.ts";
@@ -134,8 +137,11 @@ export class UdpPlane {
     const hostAddress = isContainer ? undefined : from.address;
     const at = view.tables.udpServiceAt(original.address, original.port);
     const service = at && view.snapshot.services[at.service];
+    const endpoint = view.tables.udpEndpointAt(original.address, original.port);
     if (service !== undefined)
       this.#proxy.calls.addConnection(outboundConnection(client, service, original, "udp"));
+    else if (endpoint !== undefined)
+      this.#proxy.calls.addConnection(endpointConnection(client, endpoint, original, "udp"));
     const plan = udpPlanFor(this.#proxy, client, original, hostAddress);
     const about = { destination: original, identity, address: from.address };
     if (plan === undefined) {

@@ -112,4 +112,33 @@ test.each([
     record(from("hello", { side: "outbound", service: host, port: 80 }), host);
     expect(await apply(document)).toMatch(expected);
   }
+  record(
+    from("hello", { side: "outbound", service: "cart.store.mesh", port: 80, direct: "headless" }),
+  );
+  expect(await apply(document)).toMatch(expected);
 });
+
+test("the fields of exports, discovery and trust count as checked", async () => {
+  const unexported = workload({ services: [{ ...service("hello"), export: undefined }] });
+  for (const document of [{ ...cluster(), spec: {} }, unexported])
+    expect(await apply(document)).not.toContain("not checked");
+});
+
+test.each([
+  ["headless", /fails 100 %.*does not exist/],
+  ["address", /cannot predict.*without its service/],
+] as const)(
+  "a direct call (%s) ignores routes, and needs its service and endpoint",
+  async (direct, expected) => {
+    const dialled = { service: "hello.default.mesh", destination: "10.0.0.3", port: 8080 };
+    const hosts = ["hello", "spare"];
+    await repo.mesh.apply([workload({ hosts })]);
+    record(from("hello", { side: "outbound", direct, ...dialled }));
+    const http = [{ directResponse: { status: 500 } }];
+    expect(
+      await apply(istio("networking", "VirtualService", { hosts: ["hello"], http })),
+    ).not.toMatch(/fails|cannot predict/);
+    expect(await apply(workload({ hosts, services: [service("renamed")] }))).toMatch(expected);
+    expect(await apply(workload())).toMatch(/cannot predict.*another endpoint/);
+  },
+);

@@ -73,3 +73,33 @@ test("an open outbound connection renews its entry in the client's record", () =
     { connection: { service: "server.default.mesh" }, calls: [{ count: 1, idleMs: 0 }] },
   ]);
 });
+
+test.each(["HTTP", "TCP"])(
+  "a call over %s fails with its headless service, although another has the endpoint",
+  (protocol) => {
+    const ports = [{ port: 5432, protocol }];
+    const workload = (...services: object[]) =>
+      JSON.stringify({
+        apiVersion: "ironmesh.dev/v1",
+        kind: "Workload",
+        metadata: { name: "db" },
+        spec: {
+          hosts: ["server-vm"],
+          serviceAccount: "server",
+          process: { user: "db" },
+          services: [{ name: "db", ports }, ...services],
+        },
+      });
+    const mesh = new DocumentMesh(workload({ name: "peers", headless: true, ports }));
+    mesh.server.network.listen(5432, () => {});
+    mesh.dial("10.0.0.2", 5432).send("GET / HTTP/1.1\r\nhost: peers\r\n\r\n");
+    mesh.clock.pass(200);
+    const replay = () => {
+      const sent = new LastCall(mesh.client.plane).take();
+      return sent?.host.route(sent.group.connection, {});
+    };
+    expect(replay()).toMatchObject({ parts: [{ kind: "passes" }] });
+    mesh.apply(workload());
+    expect(replay()).toMatchObject({ parts: [{ kind: "unroutable" }] });
+  },
+);

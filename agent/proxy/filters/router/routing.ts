@@ -33,7 +33,10 @@ import {
 } from "#agent/proxy/context/destination.ts";
 import type { ClientView } from "#agent/proxy/context/mesh-view.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
-import { outboundConnection } from "#agent/proxy/context/recorded-connection.ts";
+import {
+  endpointConnection,
+  outboundConnection,
+} from "#agent/proxy/context/recorded-connection.ts";
 import { type JwtAuthenticator, jwtAuthenticators } from "#agent/proxy/filters/jwt.ts";
 import type { Pause } from "#agent/proxy/http/paused-request.ts";
 import type { Peers } from "#agent/proxy/http/request/access-record.ts";
@@ -387,6 +390,12 @@ export class Routing extends RouteSteps {
   }
 
   #toEndpoint(endpoint: number, { authority }: RequestHead): ForwardPlan | LocalReply {
+    const { calls, headView } = this.proxy;
+    if (this.#recorded?.isExpired !== false)
+      this.#recorded = calls.group(
+        endpointConnection(this.client, endpoint, this.#original, "http"),
+      );
+    calls.addRequest(this.#recorded, headView.head);
     this.#endpointPlan ??= endpointPlan(this.client, endpoint, this.#original.address);
     if (this.#endpointPlan === undefined) return localReply(FAILURES.no_cluster);
     return this.client.planFor(this.#endpointPlan, authority, this.isHttp2);
