@@ -14,7 +14,7 @@ if (suite !== undefined) {
   });
 
   test("agents and the server reject the identities that another CA may not issue", () => {
-    expect(suite("security/shared-root")).toBe(5);
+    expect(suite("security/shared-root")).toBe(6);
   });
 
   test("open connections follow a corrected uid", () => {

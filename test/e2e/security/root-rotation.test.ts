@@ -116,8 +116,8 @@ async function underLoad(change: () => Promise<unknown>): Promise<void> {
 
 const read = (state: string, path: string) =>
   readFileSync(`${mesh.stateOf(state)}/${path}`, "utf8");
-const rootsOf = (host: string): string[] =>
-  JSON.parse(read(`agent-${host}`, "trust.json")).roots.map(rootOf);
+const anchorsOf = (host: string): string[] => JSON.parse(read(`agent-${host}`, "trust.json")).roots;
+const rootsOf = (host: string): string[] => anchorsOf(host).map(rootOf);
 const rotate = (...words: string[]) =>
   mesh.hosts.run(
     "c",
@@ -199,7 +199,8 @@ describe.skipIf(!can)("on SQLite", () => {
     );
     const root = readFileSync(`${cacerts}/root-cert.pem`, "utf8");
     expect([rootsOf("a"), rootsOf("b")]).toEqual([[root], [root]]);
-    expect(endsAtRoot(mesh.clientKey().certificates, root)).toBe(true);
+    const [anchor = ""] = anchorsOf("a");
+    expect(endsAtRoot(mesh.clientKey().certificates, anchor)).toBe(true);
     // Each of the four threads has its own ticket key.
     for (let i = 0; i < 24; i++) expect(await isAccepted(oldKey, i < 20)).toBe(false);
     expect(await mesh.meshctl("auth", "audit")).toContain("rotate root CA: completed");
@@ -219,8 +220,9 @@ describe.skipIf(!can)("on SQLite", () => {
 
   test("an abort after the renewal fails no request", async () => {
     const [root = ""] = rootsOf("a");
+    const [anchor = ""] = anchorsOf("a");
     const renew = async () => {
-      await eventually("a renews", () => !endsAtRoot(mesh.clientKey().certificates, root));
+      await eventually("a renews", () => !endsAtRoot(mesh.clientKey().certificates, anchor));
       expect(await rotate("--abort")).toMatchObject({ code: 0 });
     };
     await underLoad(async () =>
