@@ -160,21 +160,24 @@ function full(): Stage[] {
 }
 
 function large(): Stage[] {
-  const withLargeCounts = files(
-    "test/e2e/faults/{seeded-faults,twin,stalled-readers,stalled-requests}",
-    "test/soak/soak",
-    "test/fuzz/*",
+  const cpuBound = files(
     "test/simulation/{gossip,convergence}",
     "registry/push/tests/incremental",
     "test/differential/calls",
     "test/differential/{precedence,validation}/*",
+    "test/fuzz/*",
+  );
+  const onHosts = files(
+    "test/e2e/faults/{seeded-faults,twin,stalled-readers,stalled-requests}",
+    "test/e2e/istio/disruptions",
+    "test/soak/soak",
     "test/e2e/demo/demo",
     "test/e2e/security/port-access-fuzz",
-    "test/e2e/istio/disruptions",
   );
   return [
-    [queue(1, eachFile([...LOST_SERVERS, ...FRESH_MACHINES]))],
-    [queue(2, eachFile([...withLargeCounts, ...MORE_HOSTS]))],
+    [queue(1, eachFile(LOST_SERVERS))],
+    [queue(1, eachFile(cpuBound)), queue(2, eachFile([...onHosts, ...MORE_HOSTS]))],
+    [queue(1, eachFile(FRESH_MACHINES))],
   ];
 }
 
