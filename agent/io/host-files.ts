@@ -31,3 +31,13 @@ export function numberIn(text: string | undefined): number | undefined {
   const trimmed = text?.trim() ?? "";
   return /^[0-9]+$/.test(trimmed) ? Number(trimmed) : undefined;
 }
+
+/**
+ * False once all threads have exited, even before the parent reaps the process. The first thread can
+ * be a zombie while others still hold the sockets.
+ */
+export function isRunning(pid: number): boolean {
+  const status = readText(`/proc/${pid}/status`);
+  if (status === undefined) return false;
+  return !/^State:\t[ZX]/m.test(status) || !/^Threads:\t[01]$/m.test(status);
+}

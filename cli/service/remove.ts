@@ -6,6 +6,7 @@ import { dirname } from "node:path";
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { WORKLOAD_API_DIR } from "#agent/api/security/svid.ts";
 import { GATEWAY_SHUTDOWN_DELAY_MS, LOG_DIR } from "#agent/api/session/admin.ts";
+import { isRunning } from "#agent/io/host-files.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { AdminClient, StaleAdminSocket } from "#cli/client/admin-client.ts";
@@ -81,15 +82,11 @@ async function pidOfAgent({ adminSocket, stateDir }: AgentOptions): Promise<numb
 async function hasEnded(pid: number, withinMs: number, terminal: Terminal): Promise<boolean> {
   const until = terminal.nowMs() + withinMs;
   for (;;) {
-    if (!existsSync(`/proc/${pid}`) || isZombie(pid)) return true;
+    if (!isRunning(pid)) return true;
     if (terminal.nowMs() > until) return false;
     await terminal.sleep(20);
   }
 }
-
-/** Exited, but not yet reaped by its parent. */
-const isZombie = (pid: number): boolean =>
-  run("grep", "-q", "^State:.Z", `/proc/${pid}/status`).code === 0;
 
 /**
  * Removes units and sockets, and returns the removed items. State, user and executable are removed

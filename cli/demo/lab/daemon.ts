@@ -1,6 +1,6 @@
 // Starts, stops and restarts one long-running demo process, as its host's service manager would.
 import type { ChildProcess } from "node:child_process";
-import { readText } from "#agent/io/host-files.ts";
+import { isRunning } from "#agent/io/host-files.ts";
 
 /** Timeout for a requested stop: slightly more than the longest drain. */
 const ENDS_WITHIN_MS = 15_000;
@@ -63,10 +63,4 @@ export class Daemon {
     }
     return signalledAtMs;
   }
-}
-
-/** A zombie counts as not running, even before its parent reaps it. */
-export function isRunning(pid: number): boolean {
-  const stat = readText(`/proc/${pid}/stat`);
-  return stat !== undefined && !/^[ZX]/.test(stat.slice(stat.lastIndexOf(")") + 2));
 }

@@ -3,13 +3,13 @@
 // and one stalls.
 
 import { readFileSync } from "node:fs";
+import { isRunning } from "#agent/io/host-files.ts";
 import {
   agentSnapshot,
   agentStatus,
   injectThreadFault,
   isAgentReady,
 } from "#cli/demo/lab/agents.ts";
-import { isRunning } from "#cli/demo/lab/daemon.ts";
 import { startLoad } from "#cli/demo/lab/programs.ts";
 import { logPath } from "#cli/demo/lab/run-directory.ts";
 import { until } from "#cli/demo/lab/until.ts";

@@ -3,9 +3,9 @@
 
 import { spawnSync } from "node:child_process";
 import { statSync } from "node:fs";
+import { isRunning } from "#agent/io/host-files.ts";
 import { AdminClient } from "#cli/client/admin-client.ts";
 import { adminSocketOf, agentStatus, isAgentReady } from "#cli/demo/lab/agents.ts";
-import { isRunning } from "#cli/demo/lab/daemon.ts";
 import { SCRIPT_IN_HOST } from "#cli/demo/lab/deno.ts";
 import { until } from "#cli/demo/lab/until.ts";
 import { untilWholePage } from "#cli/demo/lab/whole-page.ts";

@@ -1,16 +1,9 @@
 // The fault test's mesh: one STRICT service with an instance on each of the hosts a and b. Every
 // process has its own clock, and each agent its own small disk.
 import { spawnSync } from "node:child_process";
-import {
-  existsSync,
-  mkdirSync,
-  readdirSync,
-  readFileSync,
-  rmSync,
-  truncateSync,
-  writeFileSync,
-} from "node:fs";
+import { mkdirSync, readdirSync, rmSync, truncateSync, writeFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
+import { isRunning } from "#agent/io/host-files.ts";
 import { runOrThrow } from "#cli/demo/lab/shell.ts";
 import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
@@ -213,12 +206,3 @@ export class FaultLab {
 }
 
 const linesOf = (text: string): readonly string[] => text.split("\n").slice(0, -1);
-
-function isRunning(pid: number): boolean {
-  const file = `/proc/${pid}/stat`;
-  try {
-    return existsSync(file) && !/\) Z /.test(readFileSync(file, "utf8"));
-  } catch {
-    return false;
-  }
-}

@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { hostLabel, writeServerName } from "#agent/api/session/mesh-wire.ts";
-import { isRunning } from "#cli/demo/lab/daemon.ts";
+import { isRunning } from "#agent/io/host-files.ts";
 import { BACKEND, UID } from "#test/e2e/support/ports.ts";
 import { PUBLIC, SITE_ADDRESS, Sites } from "#test/e2e/support/sites.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";

@@ -4,7 +4,7 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readdirSync, readlinkSync, writeFileSync } from "node:fs";
 import { copyAtomicSync } from "#agent/io/atomic-file.ts";
-import { isRunning } from "#cli/demo/lab/daemon.ts";
+import { isRunning } from "#agent/io/host-files.ts";
 import type { HoldJob } from "#test/e2e/programs/held-connections.ts";
 import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
 import { BACKEND, UID } from "#test/e2e/support/ports.ts";

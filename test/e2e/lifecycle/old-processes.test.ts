@@ -3,7 +3,7 @@
 // IRONMESH_HOLD_SECONDS=960 holds the streams for 16 minutes, to show that no time limit ends them.
 import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
 import { chmodSync, copyFileSync, readdirSync, readlinkSync, renameSync } from "node:fs";
-import { isRunning } from "#cli/demo/lab/daemon.ts";
+import { isRunning } from "#agent/io/host-files.ts";
 import type { HeldStream } from "#test/e2e/programs/held-streams.ts";
 import { addContainer, type Container } from "#test/e2e/support/container.ts";
 import { GATEWAY_WORKLOAD } from "#test/e2e/support/gateway-mesh.ts";

@@ -2,7 +2,7 @@
 // connection, request or datagram.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { availableParallelism } from "node:os";
-import { isRunning } from "#cli/demo/lab/daemon.ts";
+import { isRunning } from "#agent/io/host-files.ts";
 import { talk } from "#test/e2e/support/echo-client.ts";
 import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
 import { DATAGRAMS, UID } from "#test/e2e/support/ports.ts";

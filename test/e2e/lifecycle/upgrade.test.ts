@@ -2,7 +2,7 @@
 // the new one. A broken new executable changes nothing.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { chmodSync, copyFileSync, renameSync, writeFileSync } from "node:fs";
-import { isRunning } from "#cli/demo/lab/daemon.ts";
+import { isRunning } from "#agent/io/host-files.ts";
 import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";

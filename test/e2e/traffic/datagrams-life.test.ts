@@ -1,7 +1,7 @@
 // Tests UDP flows through two real agents across a certificate renewal, a crash of either agent, an
 // in-place upgrade, and the deletion of the Workload.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { isRunning } from "#cli/demo/lab/daemon.ts";
+import { isRunning } from "#agent/io/host-files.ts";
 import { DatagramMesh } from "#test/e2e/support/datagram-mesh.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
