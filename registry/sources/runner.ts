@@ -18,6 +18,7 @@ import { selectsTask } from "#registry/catalog/task-selection.ts";
 import type { DiscoveredChange, MeshState } from "#registry/store/store.ts";
 import { changeOfPart, changeSince, type PartChange, storedPart } from "./part-change.ts";
 import { type Part, pause, RETRY, type Source, type SourceDeps } from "./source.ts";
+import { WriteFence } from "./write-fence.ts";
 
 /**
  * Minimum interval between two writes of one source, because each creates a version for all agents.
@@ -38,6 +39,8 @@ export const DISTRUST_EMPTY_MS = 600_000;
 const ATTEMPTS_MAX = 32;
 const NOTES_MAX = 20;
 const TEXT_MAX = 400;
+/** The reason of a restart that is no failure. */
+const RELIST = Symbol("relist");
 
 interface Refusal {
   readonly code: string;
@@ -63,6 +66,7 @@ export class SourceRunner {
   readonly #deps: SourceRunnerDeps;
   readonly #stop = new AbortController();
   readonly #backoff: Backoff;
+  readonly #fence: WriteFence | undefined;
   #attempt = new AbortController();
   #health: Health;
   #notes: readonly string[] = [];
@@ -92,6 +96,7 @@ export class SourceRunner {
     this.source = source;
     this.#deps = deps;
     this.#backoff = new Backoff(RETRY, deps.random);
+    this.#fence = source.listsConsistently && new WriteFence();
     this.#health = { state: "starting", sinceMs: deps.clock.wallMs() };
   }
 
@@ -124,6 +129,7 @@ export class SourceRunner {
         unavailable: (cause: unknown) => this.#onUnavailable(attempt.signal.reason ?? cause),
         stored: async () => storedPart(this.source.name, await state()),
       };
+      this.#fence?.allow((await sink.stored()).services);
       await this.source.run(sink, attempt.signal).catch(sink.unavailable);
       abort();
       this.#stop.signal.removeEventListener("abort", abort);
@@ -149,7 +155,7 @@ export class SourceRunner {
     this.#read = undefined;
     this.#isDirty = false;
     this.#timer?.cancel();
-    this.#fail(cause);
+    if (cause !== RELIST) this.#fail(cause);
   }
 
   #writeAfter(afterMs: number): void {
@@ -162,13 +168,14 @@ export class SourceRunner {
 
   async #write(): Promise<void> {
     this.#isWriting = true;
-    if (!this.#isDirty) await this.#probe();
     this.#isDirty = false;
     let afterMs = COMPARE_EVERY_MS;
     let written: Part | undefined;
     try {
-      if ((await this.#store()) === "deferred") afterMs = WRITE_RETRY_MS;
-      else if (this.#rejected.size === 0) written = this.#planned;
+      if ((await this.#store()) === "deferred") {
+        afterMs = WRITE_RETRY_MS;
+        written = this.#written;
+      } else if (this.#rejected.size === 0) written = this.#planned;
       if (this.#planned?.failure !== undefined) this.#fail(this.#planned.failure);
       else if (this.#read !== undefined) this.#markHealthy();
     } catch (cause) {
@@ -181,15 +188,6 @@ export class SourceRunner {
     this.#writeAfter(this.#isDirty ? WRITE_GAP_MS : afterMs);
   }
 
-  /** Restarts the source if its platform is unreachable. */
-  async #probe(): Promise<void> {
-    const attempt = this.#attempt;
-    await this.source.probe?.(attempt.signal).catch((cause: unknown) => {
-      if (!attempt.signal.aborted) this.#onUnavailable(cause);
-      attempt.abort(cause);
-    });
-  }
-
   /**
    * Commits the source's changes. If the mesh rejects them, it commits the changed services in ever
    * smaller batches, so that one rejected service never blocks the rest. Throws if the mesh also
@@ -199,8 +197,8 @@ export class SourceRunner {
     let batchMax = Number.POSITIVE_INFINITY;
     for (let attempt = 0; attempt < ATTEMPTS_MAX; attempt++) {
       const { refusal, batch, left, isDeferred } = await this.#commit(batchMax);
-      this.#written = undefined;
       if (isDeferred) return "deferred";
+      this.#written = undefined;
       if (refusal !== undefined) batchMax = this.#afterRefusal(refusal, batch, attempt === 0);
       else if (left === 0) return "stored";
       else batchMax = Math.max(1, 2 * batch.length);
@@ -224,16 +222,33 @@ export class SourceRunner {
   async #commit(batchMax: number) {
     let batch: readonly DiscoveredService[] = [];
     let [left, isDeferred] = [0, false];
+    let hasChange = false;
     const done = await this.#deps.discover(this.source.name, (state) => {
       [batch, left] = [[], 0];
-      const planned = this.#plan(state);
-      isDeferred = planned !== undefined && this.#canWait(planned, state);
+      hasChange = false;
+      const stored = storedPart(this.source.name, state);
+      const planned = this.#plan(stored, state);
+      isDeferred =
+        planned !== undefined && (this.#isFenced(planned, stored) || this.#canWait(planned, state));
       if (planned === undefined || isDeferred) return undefined;
       batch = planned.change.putDiscovered.slice(0, batchMax);
       left = planned.change.putDiscovered.length - batch.length;
+      hasChange = changesServices(planned.change);
       return { ...planned.change, putDiscovered: batch };
     });
+    if (done.ok && hasChange)
+      this.#fence?.allow(storedPart(this.source.name, await this.#deps.state()).services);
     return { refusal: done.ok ? undefined : done.error, batch, left, isDeferred };
+  }
+
+  /** True if the stored part may be newer than the report. Restarts the source if that lasts. */
+  #isFenced({ change }: PartChange, { services }: Part): boolean {
+    const verdict = this.#fence?.check(services, changesServices(change), this.#deps.clock.nowMs());
+    if (verdict !== "relist") return verdict === "wait";
+    this.#written = undefined;
+    this.#onUnavailable(RELIST);
+    this.#attempt.abort(RELIST);
+    return true;
   }
 
   #reject(service: DiscoveredService, reason = "it is invalid"): void {
@@ -253,9 +268,8 @@ export class SourceRunner {
     return { change: { ...change, putDiscovered }, notes: [...rejections, ...notes], changedTasks };
   }
 
-  #plan(state: MeshState): PartChange | undefined {
+  #plan(stored: Part, state: MeshState): PartChange | undefined {
     const { clock } = this.#deps;
-    const stored = storedPart(this.source.name, state);
     const part = this.#read?.(stored);
     this.#planned = undefined;
     if (part === undefined) return undefined;
@@ -283,6 +297,7 @@ export class SourceRunner {
     const isRecent = clock.nowMs() - this.#compared.atMs < COMPARE_EVERY_MS;
     const partial = isRecent && this.#written && changeSince(name, this.#written, part, state);
     if (partial) return { ...partial, notes: [...partial.notes, ...this.#compared.notes] };
+    this.#written = undefined;
     const whole = changeOfPart(name, part, state, clock.wallMs());
     this.#compared = { atMs: clock.nowMs(), notes: whole.notes.slice(part.notes.length) };
     return whole;
@@ -290,7 +305,7 @@ export class SourceRunner {
 
   /** True if the change does not affect traffic and the last write was recent. */
   #canWait({ change, changedTasks }: PartChange, { resources }: MeshState): boolean {
-    const hasServices = change.putDiscovered.length + change.removeDiscovered.length > 0;
+    const hasServices = changesServices(change);
     if (!hasServices && changedTasks.length === 0) return false;
     const nowMs = this.#deps.clock.nowMs();
     const isSelected = resources.some(
@@ -329,6 +344,9 @@ export class SourceRunner {
     };
   }
 }
+
+const changesServices = (change: DiscoveredChange): boolean =>
+  change.putDiscovered.length + change.removeDiscovered.length > 0;
 
 const isEmpty = ({ services, tasks }: Part): boolean =>
   tasks.length === 0 && services.every(({ endpoints }) => endpoints.length === 0);

@@ -29,16 +29,13 @@ export interface Source {
    * distrusted for a while.
    */
   readonly hidesSilently?: true;
+  /** Each run begins with the newest state, and has only services. A WriteFence then applies. */
+  readonly listsConsistently?: true;
   /**
    * Reports to `sink` until `signal` aborts. Rejects if the platform is unavailable; the runner
    * calls it again after a backoff.
    */
   run(sink: Sink, signal: AbortSignal): Promise<void>;
-  /**
-   * Rejects if the platform is unreachable, which a silent watch does not show. It precedes a write
-   * without a change, which would otherwise replace another server's newer data.
-   */
-  probe?(signal: AbortSignal): Promise<void>;
 }
 
 export interface Sink {

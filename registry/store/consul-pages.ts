@@ -14,6 +14,7 @@
 
 import * as z from "zod";
 import { tryParseJson } from "#agent/base/format/json.ts";
+import { isSameJson } from "#agent/base/same-json.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 import type { RowChange, Table } from "./store.ts";
 
@@ -67,10 +68,19 @@ export const writeBucket = (bucket: Bucket): string =>
 const byRow = (a: RowChange, b: RowChange): number =>
   rowId(a[0], a[1]) < rowId(b[0], b[1]) ? -1 : 1;
 
-/** Not validated: the sealed head has the text's hash, so one of the mesh's servers wrote it. */
-export function readBucket(text: string): Bucket {
+/**
+ * Not validated: the sealed head has the text's hash, so one of the mesh's servers wrote it. Rows that
+ * are unchanged since `before` retain their object identity.
+ */
+export function readBucket(text: string, before: Bucket | undefined): Bucket {
   const rows = JSON.parse(text) as readonly RowChange[];
-  return new Map(rows.map((row) => [rowId(row[0], row[1]), row]));
+  return new Map(
+    rows.map((row) => {
+      const id = rowId(row[0], row[1]);
+      const known = before?.get(id);
+      return [id, known !== undefined && isSameJson(known, row) ? known : row];
+    }),
+  );
 }
 
 /** Pieces of at most PART_BYTES_MAX bytes, cut between characters. */

@@ -88,7 +88,7 @@ export class ConsulParts {
       }
       const page = await this.read("page", parts);
       if (page === undefined) isWhole = false;
-      else buckets.set(number, readBucket(page));
+      else buckets.set(number, readBucket(page, cached));
     });
     return isWhole ? buckets : undefined;
   }

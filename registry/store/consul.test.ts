@@ -64,6 +64,20 @@ const put = (expectVersion: number, ...names: string[]): Commit => ({
 const namesIn = async (store: ConsulStore) =>
   (await store.state()).resources.map((r) => r.document.metadata.name);
 
+test("a row stays the same object when another server rewrites its page", async () => {
+  const prefix = newPrefix();
+  const first = await open(prefix);
+  const second = await open(prefix);
+  const names = Array.from({ length: 30 }, (_, index) => `a${index}`);
+  await first.commit(put(0, ...names));
+  const { resources } = await first.state();
+  await second.confirmedPosition();
+  await second.commit(put(1, ...names.map((name) => `b${name}`)));
+  await first.confirmedPosition();
+  expect(new Set([...resources, ...(await first.state()).resources]).size).toBe(60);
+  await Promise.all([first.close(), second.close()]);
+});
+
 test("a write of one server is notified to another, and survives a restart of both", async () => {
   const prefix = newPrefix();
   const [first, second] = [await open(prefix), await open(prefix)];

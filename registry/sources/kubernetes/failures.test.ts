@@ -1,6 +1,6 @@
 // Tests what the store holds while a server can read only a part of a cluster, or none of it.
 import { expect, onTestFinished, test } from "bun:test";
-import { createServer } from "node:http";
+import { createServer, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
@@ -20,15 +20,20 @@ import type { Kind } from "./objects.ts";
 
 const NAMESPACES = ["shop", "team"];
 
-/** Responds to lists. Its watches stay silent. */
+/** Responds to lists. Its watches receive only the events that a test writes. */
 class ListedObjects extends ClusterObjects {
   /** By `KIND/KEY`. */
   readonly objects = new Map<string, object>();
   /** These paths get 403. */
   forbidden = /^$/;
+  /** Of the slices in `shop`, in the order of their start. */
+  readonly watches: ServerResponse[] = [];
   readonly api = createServer((request, response) => {
     const { pathname, searchParams } = new URL(request.url ?? "", "http://api");
-    if (searchParams.has("watch")) return;
+    if (searchParams.has("watch")) {
+      if (pathname.endsWith("shop/endpointslices")) this.watches.push(response);
+      return;
+    }
     if (this.forbidden.test(pathname)) return void response.writeHead(403).end();
     const [, namespace = "", kind] = /(?:namespaces\/(\w+\/))?(\w+)$/.exec(pathname) ?? [];
     const items = [...this.objects].flatMap(([key, object]) =>
@@ -39,6 +44,13 @@ class ListedObjects extends ClusterObjects {
 
   protected override write(kind: Kind, key: string, object: object): void {
     this.objects.set(`${kind}/${key}`, object);
+  }
+
+  /** Changes the pod of `shop/api`, and returns the event for the watches. */
+  selectPod(address: string): string {
+    this.movePod("shop", address);
+    const object = this.objects.get("endpointslices/shop/api");
+    return `${JSON.stringify({ type: "MODIFIED", object })}\n`;
   }
 
   movePod(namespace: string, address: string): this {
@@ -88,7 +100,7 @@ async function world() {
     (await store.state()).discovered.map(({ endpoints }) =>
       endpoints.map((pod) => pod.address).join(),
     );
-  return { cluster, clock, startServer, until, stored };
+  return { cluster, clock, startServer, until, stored, store };
 }
 
 test("a namespace without its Role keeps its services, stops no other, and recovers", async () => {
@@ -150,4 +162,52 @@ test("a server that has lost the API server unnoticed does not write its old pod
   clock.pass(COMPARE_EVERY_MS);
   await until(outdated, "unreachable");
   expect(await stored()).toEqual(["10.1.0.2", "10.2.0.1"]);
+});
+
+/** Two servers that know three pods. The service has the first. */
+async function twoServers() {
+  const { cluster, clock, startServer, stored, store } = await world();
+  for (const address of ["10.1.0.3", "10.1.0.2", "10.1.0.1"]) cluster.movePod("shop", address);
+  const passUntil = (what: string, holds: () => boolean | Promise<boolean>) =>
+    eventually(what, () => {
+      clock.pass(WRITE_GAP_MS);
+      return holds();
+    });
+  const untilWatches = (count: number) =>
+    passUntil("a server has listed", () => cluster.watches.length === count);
+  for (const count of [1, 2]) {
+    await startServer();
+    await untilWatches(count);
+  }
+  const move = async (address: string, server: number) => {
+    const event = cluster.selectPod(address);
+    cluster.watches[server]?.write(event);
+    await passUntil(`${address} is stored`, async () => (await stored())[0] === address);
+    return event;
+  };
+  return { cluster, store, move, untilWatches };
+}
+
+test.each([
+  ["a further change", "10.1.0.3"],
+  ["its reversal", "10.1.0.1"],
+])(
+  "a server that receives a change after %s writes nothing, and lists again",
+  async (_, newest) => {
+    const { cluster, store, move, untilWatches } = await twoServers();
+    const lateEvent = await move("10.1.0.2", 0);
+    await move(newest, 0);
+    const before = await store.position();
+    cluster.watches[1]?.write(lateEvent);
+    await untilWatches(3);
+    expect(await store.position()).toEqual(before);
+  },
+);
+
+test("a server stores a change that the last writer has missed", async () => {
+  const { cluster, move } = await twoServers();
+  await move("10.1.0.2", 0);
+  await move("10.1.0.1", 0);
+  expect(cluster.watches).toHaveLength(2);
+  await move("10.1.0.3", 1);
 });

@@ -1,5 +1,5 @@
 // Discovery source for Kubernetes. It only reads the cluster.
-import * as z from "zod";
+import type * as z from "zod";
 import type { KubernetesClusterSpec } from "#agent/api/ironmesh/kubernetes-cluster.ts";
 import type { ClusterCredentials } from "#agent/api/operator/clusters.ts";
 import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
@@ -11,7 +11,6 @@ import { KINDS, type Kind, type ObjectOf, weightOf } from "./objects.ts";
 import { ClusterServices } from "./services.ts";
 import { TenantCollection } from "./tenant-collection.ts";
 
-const PROBE_TIMEOUT_MS = 10_000;
 const NAMESPACED = [
   "services",
   "endpointslices",
@@ -33,10 +32,7 @@ export function kubernetesSource(config: Config, deps: SourceDeps): Source {
   return {
     name: config.name,
     type: "kubernetes",
-    async probe(signal) {
-      const url = new URL("/api/v1/namespaces?limit=1", config.address);
-      await client.json(url, { signal, silenceMs: () => PROBE_TIMEOUT_MS }, z.unknown());
-    },
+    listsConsistently: true,
     async run(sink, signal) {
       const { namespaces, labelSelector, istioNamespace = ROOT_NAMESPACE } = config;
       const index = new ClusterIndex(istioNamespace);
