@@ -109,7 +109,10 @@ export function createRoutes(core: ServerCore, features: Features) {
   const operator = operatorRoutes(core, features);
   let openApi: object | undefined;
   return createApp(core)
-    .route("/", backupRoutes({ ...core, ...features.peers, ...features.revocation }))
+    .route(
+      "/",
+      backupRoutes({ ...core, ...features.peers, ...features.revocation, ...features.sources }),
+    )
     .route("/", features.hosts.publicRoutes)
     .route("/", features.adoption.publicRoutes)
     .route("/", features.credentials.publicRoutes)

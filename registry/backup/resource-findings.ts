@@ -21,7 +21,10 @@ export function resourceFindings(evidence: Evidence, publication: Publication): 
     findings.push({
       subject: titleOf(document),
       found: "missing on hosts",
-      effect: "hosts get it",
+      effect:
+        document.kind === "KubernetesCluster"
+          ? `the cluster is connected again: first run \`meshctl cluster disconnect ${document.metadata.name}\``
+          : "hosts get it",
     });
   return findings;
 }

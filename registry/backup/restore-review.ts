@@ -3,6 +3,8 @@
 //   new epoch --> pending: hosts get nothing, and send evidence --confirm(id of the findings)--> serving
 //
 // The store holds only the pending mark. Hosts repeat their evidence to each server, also after its restart.
+import { REGISTRY_SOURCE } from "#agent/api/operator/discovered.ts";
+import type { SourceStatus } from "#agent/api/operator/operator-api.ts";
 import type {
   ConfirmRequest,
   PendingRestore,
@@ -19,7 +21,7 @@ import type { Announcer } from "#registry/peers/announcer.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import type { SharedRoots } from "#registry/rotation/shared-roots.ts";
 import { PENDING_RESTORE } from "#registry/store/rollback.ts";
-import type { Store } from "#registry/store/store.ts";
+import type { MeshState, Store } from "#registry/store/store.ts";
 import { Evidence } from "./evidence.ts";
 import { planHosts } from "./host-findings.ts";
 import { resourceFindings } from "./resource-findings.ts";
@@ -39,6 +41,7 @@ export interface ReviewDeps {
   /** Stores the revocations that hosts have handed back. */
   readonly revocations: { reconcile(): Promise<void> };
   readonly clock: Clock;
+  sources(state: MeshState): readonly SourceStatus[];
 }
 
 export class RestoreReviewer {
@@ -133,6 +136,7 @@ export class RestoreReviewer {
       );
     const findings = [...(latest ? resourceFindings(evidence, latest) : []), ...ofHosts, ...gaps];
     findings.push(...rootFindings(evidence, this.#deps.roots.record));
+    findings.push(...sourceFindings(this.#deps.sources(state)));
     findings.sort((a, b) => (a.subject + a.found < b.subject + b.found ? -1 : 1));
     // A host chooses the reason for its gap, and must not prevent a confirmation by changing it.
     const accepted = findings.map((one) => JSON.stringify(gaps.includes(one) ? one.subject : one));
@@ -156,3 +160,13 @@ export class RestoreReviewer {
     return NO_REPORT;
   }
 }
+
+/** The registry's own Consul holds the store, so the server reaches it. */
+const sourceFindings = (sources: readonly SourceStatus[]): RestoreFinding[] =>
+  sources
+    .filter(({ name, state }) => state !== "synced" && name !== REGISTRY_SOURCE)
+    .map(({ name }) => ({
+      subject: `source ${name}`,
+      found: "is not in sync: see `meshctl status`",
+      effect: "hosts may get the backup's endpoints",
+    }));

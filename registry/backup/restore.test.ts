@@ -29,6 +29,8 @@ import { readBackup } from "./backup-file.ts";
 const trustDomain = "mesh.local";
 const policy = (name: string, action = "DENY") =>
   `{ apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: { name: ${name}, namespace: default }, spec: { action: ${action}, rules: [{}] } }`;
+const cluster = (name: string, namespaces: string) =>
+  `{ apiVersion: ironmesh.dev/v1, kind: KubernetesCluster, metadata: { name: ${name}, namespace: istio-system }, spec: { trustedNamespaces: [${namespaces}], discovery: { namespaces: [shop] } } }`;
 const WORKLOAD = `{ apiVersion: ironmesh.dev/v1, kind: Workload, metadata: { name: app }, spec: { hosts: [old], serviceAccount: app, process: { user: app }, services: [{ name: app, ports: [{ port: 80, name: http }] }] } }`;
 
 let root: string;
@@ -131,6 +133,14 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
       groupToken = await cli("host token create --group web --names web-* --max-hosts 3 --ttl 1h");
       for (const one of [WORKLOAD, policy("edited", "ALLOW"), policy("dropped", "ALLOW")])
         await cli("apply --yes -f -", one);
+      await cli(
+        "apply --yes -f -",
+        `${cluster("gone", "evicted")}\n---\n${cluster("narrowed", "shop, evicted")}`,
+      );
+      const unreachable = { address: "https://127.0.0.1:1", token: "token" };
+      await apiRequest(server, "PUT", "/v1/clusters/gone/credentials", unreachable, {
+        operator: admin,
+      });
       mkdirSync(at("first/ca/more"));
       writeFileSync(at("first/ca/more/file"), "any file");
       await local(`backup ${at("backup")} --recipient ${recipient}`);
@@ -138,6 +148,8 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
       await cli("auth operator revoke fired");
       for (const name of ["edited", "added"])
         await cli(`apply --yes -f - --applyset ${name}`, policy(name));
+      await cli("cluster disconnect gone --yes");
+      await cli("apply --yes -f -", cluster("narrowed", "shop"));
       await cli("host drain old --skip-check --no-wait");
       await cli("delete --yes authorizationpolicy dropped");
       late = await connect("late", await joinHost("late", lateToken));
@@ -221,7 +233,7 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
         ...before,
         lines: expect.arrayContaining(before?.lines ?? []),
       });
-      expect([after?.undo.length, after?.files.has("ca/more/file")]).toEqual([3, true]);
+      expect([after?.undo.length, after?.files.has("ca/more/file")]).toEqual([4, true]);
       expect([await statusAs(admin), await statusAs(fired), (await selfOf(stolen)).status]).toEqual(
         [401, 401, 503],
       );
@@ -250,6 +262,9 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
         /added +exists only on hosts/,
         /edited +differs on hosts/,
         /dropped +missing on hosts/,
+        /narrowed +differs on hosts/,
+        /gone +missing on hosts.*meshctl cluster disconnect gone/,
+        /source gone +is not in sync/,
         /host stolen +membership revoked/,
         /host late +joined after the backup/,
         /host old .*default\/db/,
@@ -258,7 +273,8 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
         expect(review).toMatch(line);
       await expect(local(`confirm ${earlier}`)).rejects.toThrow("findings have changed");
       await cli("apply --yes -f -", await local("review --resources"));
-      expect(await local("review")).not.toMatch(/added|edited/);
+      await cli("cluster disconnect gone --yes");
+      expect(await local("review")).not.toMatch(/added|edited|narrowed|gone/);
     });
 
     test("a confirmation recovers hosts and grants, and only the named credentials", async () => {
@@ -267,7 +283,9 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
       expect((await selfOf(old)).body.serviceAccounts).toEqual(["default/app"]);
       expect((await selfOf(late)).body.serviceAccounts).toEqual(["default/app"]);
       for (const host of [stolen, brief]) expect((await selfOf(host)).status).toBe(401);
-      expect((await connect("old", old.credentials)).bodies.join()).toContain("added");
+      const received = (await connect("old", old.credentials)).bodies.join();
+      expect(received).toContain("added");
+      expect(received).not.toContain("evicted");
       expect(await cli("host list")).toMatch(/^old .*whole host/m);
       expect((await joinHost("late", lateToken)).status).toBe(403);
       expect((await joinHost("web-1", groupToken)).status).toBe(403);
