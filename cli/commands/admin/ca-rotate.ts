@@ -68,6 +68,11 @@ const defineRotate = (ca: Command) =>
     .addOption(yesOption())
     .addOption(new Option("--resume", "continue and watch the running rotation").conflicts(START))
     .addOption(
+      new Option("--skip-check", "resume although a connected cluster fails its check")
+        .implies({ resume: true })
+        .conflicts([...START, "abort", "status"]),
+    )
+    .addOption(
       new Option("--skip <host...>", "continue the running rotation without these hosts").conflicts(
         START,
       ),
@@ -119,7 +124,7 @@ async function rotate(
       terminal,
       new ServerClient(localAccess(server.stateDir)),
       step,
-      options.yes,
+      options,
     );
   if (options.abort) status = await call({ action: "abort" });
   if (options.skip) status = await call({ action: "skip", hosts: options.skip });

@@ -307,12 +307,21 @@ test("with the Workload API, clients of the bundle get time to fetch the new roo
   expect(await watched).toMatchObject(OK);
 });
 
-test("each step that can cut off a cluster needs a confirmation", async () => {
-  await mesh.run("apply", "-f", "docs/examples/kubernetes-cluster.yaml");
-  expect((await rotate()).err).toMatch(/cluster prod lacks the new root.*nothing was changed/s);
+test("a step that cuts off a cluster is rejected, and one that can needs a confirmation", async () => {
+  const file = `${mesh.directory}/cluster.yaml`;
+  writeFileSync(
+    file,
+    `{ apiVersion: ironmesh.dev/v1, kind: KubernetesCluster, metadata: { name: prod, namespace: istio-system },
+      spec: { trustedNamespaces: [shop], discovery: { namespaces: [shop] } } }`,
+  );
+  await mesh.run("apply", "-f", file);
+  expect((await rotate("--yes")).err).toMatch(/nothing was changed: cluster prod.*add --pause/s);
   expect(mesh.registry.trustBundle).toHaveLength(1);
   expect(await rotate("--pause")).toMatchObject(OK);
-  for (const step of ["--resume", "--abort"])
-    expect((await rotate(step)).err).toMatch(/cluster prod is cut off.*nothing was changed/s);
-  expect(await rotate("--resume", "--yes")).toMatchObject(OK);
+  expect((await rotate("--resume", "--yes")).err).toMatch(
+    /nothing was changed.*no token.*--skip-check/s,
+  );
+  for (const step of [["--resume", "--skip-check"], ["--abort"]])
+    expect((await rotate(...step)).err).toMatch(/cluster prod is cut off.*nothing was changed/s);
+  expect(await rotate("--resume", "--skip-check", "--yes")).toMatchObject(OK);
 });
