@@ -7,9 +7,16 @@ import type { CatalogHost } from "#registry/catalog/catalog.ts";
 import { buildCatalog } from "#registry/catalog/embedded.ts";
 import { findExportedServices } from "#registry/model/exported-services.ts";
 import { SourceFailure } from "#registry/sources/source.ts";
+import { type SimulatedNode, SimulatedPool } from "#test/simulation/simulated-pool.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import type { ClusterApi, Lease } from "./cluster-api.ts";
-import { ClusterExport, type ExportSource, REPAIR_MS } from "./cluster-export.ts";
+import {
+  ClusterExport,
+  type ClusterExportDeps,
+  type ExportSource,
+  REPAIR_MS,
+} from "./cluster-export.ts";
+import { findDeadHosts, findDownHosts } from "./dead-hosts.ts";
 import { OWNER_LABEL, type StoredEntry, storedEntry } from "./service-entry.ts";
 import { LEASE_MS } from "./writer-lease.ts";
 
@@ -52,12 +59,16 @@ function configuration(resources = [workload()], version = 1, hostB: Partial<Cat
 }
 
 class Cluster {
-  readonly clock = new VirtualClock();
+  readonly clock: VirtualClock;
   readonly entries = new Map<string, StoredEntry>();
   /** The server of each write of an entry. */
   readonly writers: string[] = [];
   isAway = false;
   #lease: Lease | undefined;
+
+  constructor(clock = new VirtualClock()) {
+    this.clock = clock;
+  }
 
   get addresses() {
     return this.entries.get("ironmesh-web")?.spec.endpoints.map(({ address }) => address);
@@ -89,7 +100,7 @@ class Cluster {
     };
   }
 
-  startServer(ownId: string, source = configuration()) {
+  startServer(ownId: string, source = configuration(), deps: Partial<ClusterExportDeps> = {}) {
     const state = {
       source: source as ExportSource | undefined,
       downHosts: [] as string[],
@@ -112,6 +123,7 @@ class Cluster {
       onFinished: () => (state.isFinished = true),
       findDead: async () => state.deadHosts,
       hostAcks: async () => ["a", "b"].map((name) => ({ ...state, name, isConnected: true })),
+      ...deps,
     });
     running.configure({ namespaces: ["shop"] });
     return Object.assign(state, { running });
@@ -119,10 +131,12 @@ class Cluster {
 
   /** Passes `ms` and two more seconds. */
   async settle(ms = 0): Promise<void> {
-    for (let passed = 0; passed < ms + 2_000; passed += 250) {
-      this.clock.pass(250);
-      await new Promise(setImmediate);
-    }
+    for (let passed = 0; passed < ms + 2_000; passed += 250) await this.step();
+  }
+
+  async step(): Promise<void> {
+    this.clock.pass(250);
+    await new Promise(setImmediate);
   }
 }
 
@@ -302,6 +316,50 @@ test("a service's only host leaves once it is known to be dead, and returns", as
   await cluster.settle();
   expect(cluster.addresses).toEqual([A]);
 });
+
+// Gossip has other timeouts above 32 and above 256 members.
+const HOST_COUNTS = process.env["IRONMESH_TIER"] === "full" ? [2, 3, 32, 255, 300] : [2, 3, 32];
+
+test.each(HOST_COUNTS)(
+  "a service's only host leaves within 10 s of its power loss, among %d hosts",
+  async (count) => {
+    const pool = new SimulatedPool({
+      members: count + 1,
+      server: "vm-0",
+      seed: count,
+      loss: 0.02,
+      delayMaxMs: 5,
+      isUnsealed: true,
+    });
+    const [server, ...hosts] = pool.nodes as [SimulatedNode, SimulatedNode];
+    const [victim] = hosts;
+    const deps = {
+      clock: pool.clock,
+      members: () => server.views,
+      meshSessions: {
+        liveHere: async (host: string) => hosts.find(({ name, isUp }) => isUp && name === host),
+        liveElsewhere: async () => ({ sessions: [] }),
+      },
+    };
+    const cluster = new Cluster(pool.clock);
+    cluster.startServer(
+      "first",
+      configuration([workload([victim.name])], 1, { name: victim.name }),
+      {
+        downHosts: () => findDownHosts(deps),
+        findDead: (suspected) => findDeadHosts(suspected, hosts, deps),
+        hostAcks: async () => [{ name: victim.name, isConnected: true, ackedVersion: 1 }],
+      },
+    );
+    await cluster.settle(10_000);
+    expect(cluster.addresses).toEqual([B]);
+    victim.crash();
+    const crashMs = pool.clock.nowMs();
+    while (cluster.addresses?.length && pool.clock.nowMs() - crashMs < 30_000) await cluster.step();
+    // One second remains for the pings and the API server.
+    expect(pool.clock.nowMs() - crashMs).toBeLessThanOrEqual(9_000);
+  },
+);
 
 test("a drain waits until the cluster has dropped the endpoint", async () => {
   const { cluster, server } = await exported();

@@ -20,6 +20,12 @@ interface DeadHostsDeps {
   };
 }
 
+/** The pool must agree, because pods may reach a host that this server cannot. */
+export const findDownHosts = ({ members }: Pick<DeadHostsDeps, "members">): string[] =>
+  members()
+    .filter(({ isDown, status }) => isDown && (status === "dead" || status === "left"))
+    .map(({ name }) => name);
+
 /** Returns none of `suspected` unless this server reaches at least half of the mesh's `hosts`. */
 export async function findDeadHosts(
   suspected: readonly string[],

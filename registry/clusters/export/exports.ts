@@ -13,7 +13,7 @@ import type { HostStatusDeps } from "#registry/push/host-statuses.ts";
 import type { MeshSessions } from "#registry/push/mesh-sessions.ts";
 import type { Store } from "#registry/store/store.ts";
 import type { ClusterExport, ExportSource } from "./cluster-export.ts";
-import { findDeadHosts } from "./dead-hosts.ts";
+import { findDeadHosts, findDownHosts } from "./dead-hosts.ts";
 
 /** It is no secret, but this table outlasts restores and every rotation. */
 const MESH_ID = "mesh-id";
@@ -97,11 +97,7 @@ export class Exports {
       trustDomain: config.trustDomain,
       api: clusterApi(() => running.credentials, { timers, signal: this.#stop.signal }),
       source: () => this.#source(),
-      // The pool must agree, because pods may reach a host that this server cannot.
-      downHosts: () =>
-        members()
-          .filter(({ isDown, status }) => isDown && (status === "dead" || status === "left"))
-          .map((member) => member.name),
+      downHosts: () => findDownHosts(this.#deps),
       findDead: (hosts) => findDeadHosts(hosts, hub.latest?.hosts ?? [], this.#deps),
       hostAcks: async () => {
         const { latest } = hub;
