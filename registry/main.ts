@@ -112,7 +112,8 @@ export async function loadServerConfig(options: ServerOptions): Promise<Registry
     ...(consul === undefined ? {} : { consul }),
     ...(sources === undefined ? {} : { sources: await readSources(sources) }),
     vault: vaultOf(options, trustDomain),
-    gossipPort: SERVER_GOSSIP_PORT,
+    // A server on an ephemeral port takes no fixed one either, so several can share a machine.
+    ...(listen.port === 0 ? {} : { gossipPort: SERVER_GOSSIP_PORT }),
   };
 }
 

@@ -15,6 +15,8 @@ test("an agent started without the runtime options gets them", () => {
   const words = ["cli/main.ts", "agent", "--state-dir", state];
   // The defaults belong to the machine's own agent.
   words.push("--admin-socket", join(state, "admin.sock"), "--metrics", "127.0.0.1:0");
+  const address = `127.77.251.${1 + (process.pid % 250)}`;
+  words.push("--redirect", "none", "--workers", "1", "--insecure-demo-address", address);
   const { stderr } = spawnSync(process.execPath, words, { env, encoding: "utf8" });
   rmSync(state, { recursive: true });
   expect(stderr).toContain("this host has not joined a mesh");
