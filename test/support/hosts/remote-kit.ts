@@ -34,7 +34,13 @@ function converse(options: ConverseOptions): Promise<Conversation> {
   const enough = until === undefined ? undefined : new RegExp(until, "s");
   return new Promise((resolve) => {
     let text = "";
-    const socket = connect({ host, port, allowHalfOpen: true });
+    // By default Node abandons a name's first address after 250 ms, and later reports ETIMEDOUT for it.
+    const socket = connect({
+      host,
+      port,
+      allowHalfOpen: true,
+      autoSelectFamilyAttemptTimeout: withinMs,
+    });
     const over = (how: Conversation["how"]): void => {
       clearTimeout(timer);
       socket.destroy();
