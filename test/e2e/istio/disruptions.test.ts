@@ -2,7 +2,13 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { describeInFull, untilText } from "#test/e2e/support/platforms.ts";
 import { ADDRESS, eventually } from "#test/support/hosts/hosts.ts";
-import { capturePods, exportedAddresses, untilReplies } from "./expectations.ts";
+import {
+  capturePods,
+  expectNoFailure,
+  exportedAddresses,
+  type Load,
+  untilReplies,
+} from "./expectations.ts";
 import { IstioLab, inShop, meshedModes } from "./lab.ts";
 
 const OUTAGE_MS = Number(process.env["API_SERVER_OUTAGE_SECONDS"] ?? 6) * 1_000;
@@ -11,40 +17,12 @@ const suite = await describeInFull("disruptions with Istio");
 const LEDGER = "ledger.vms.mesh";
 const POD_APPS = [...meshedModes(), "reviews"];
 
-/** The hosts that each client calls. */
-type Load = Readonly<Record<string, readonly string[]>>;
 const TO_PODS: Load = { vm: POD_APPS.map(inShop) };
 const TO_VMS: Load = Object.fromEntries(meshedModes().map((mode) => [mode, [LEDGER]]));
 
 suite("beside Istio", () => {
   let lab: IstioLab;
   let expectNoPlaintext: () => Promise<void>;
-
-  /** Runs `disrupt` under load, and returns the names of the apps' instances that replied. */
-  async function expectNoFailure(load: Load, disrupt: () => Promise<unknown>, everyMs = 200) {
-    const clients = await Promise.all(
-      Object.entries(load).map(async ([client, hosts]) => ({
-        client,
-        stop: await lab.startLoad(client, hosts, everyMs),
-      })),
-    );
-    const failures: string[] = [];
-    const instances = new Set<string | undefined>();
-    await disrupt().catch((cause: unknown) => failures.push(String(cause)));
-    await Bun.sleep(1_000);
-    let requests = 0;
-    for (const { client, stop } of clients)
-      for (const [target, counts] of Object.entries(await stop()))
-        for (const [outcome, count] of Object.entries(counts)) {
-          requests += count;
-          if (outcome.startsWith("failed:"))
-            failures.push(`${client} to ${target}: ${count} ${outcome}`);
-          else instances.add(outcome.split(" ")[0]);
-        }
-    console.log(`${requests} requests`);
-    expect(failures).toEqual([]);
-    return instances;
-  }
 
   const untilExported = (...addresses: string[]) =>
     eventually(
@@ -78,7 +56,7 @@ suite("beside Istio", () => {
   afterAll(() => lab?.down());
 
   test("a rolling restart of the pods and the waypoint fails no request", async () => {
-    const instances = await expectNoFailure(TO_PODS, async () => {
+    const instances = await expectNoFailure(lab, TO_PODS, async () => {
       await Promise.all(POD_APPS.map(replacePod));
       await replacePod("waypoint");
     });
@@ -86,7 +64,7 @@ suite("beside Istio", () => {
   });
 
   test("a rolling restart of the VMs' apps, each after a drain, fails no request", async () => {
-    const instances = await expectNoFailure(TO_VMS, async () => {
+    const instances = await expectNoFailure(lab, TO_VMS, async () => {
       for (const host of ["a", "b"] as const)
         await whileDrained([host, "--workload", "vms/ledger"], () =>
           lab.restartVmApp("ledger", host),
@@ -96,7 +74,7 @@ suite("beside Istio", () => {
   });
 
   test("a rolling restart of the agents without a drain fails no request of a pod", async () => {
-    await expectNoFailure(TO_VMS, async () => {
+    await expectNoFailure(lab, TO_VMS, async () => {
       for (const host of ["a", "b"] as const) {
         await lab.mesh.kill(host, "SIGTERM");
         lab.mesh.startAgent(host);
@@ -107,7 +85,7 @@ suite("beside Istio", () => {
   });
 
   test("an upgrade of the agents without a drain fails no request", async () => {
-    await expectNoFailure({ ...TO_PODS, ...TO_VMS }, async () => {
+    await expectNoFailure(lab, { ...TO_PODS, ...TO_VMS }, async () => {
       for (const host of ["a", "b"] as const)
         expect(await lab.mesh.upgrade(host)).toMatchObject({ code: 0 });
     });
@@ -132,9 +110,10 @@ suite("beside Istio", () => {
       );
       await untilReplies(lab, "sidecar", "reports.vms.mesh", /^reports-b/);
     };
-    await expectNoFailure({ ...TO_PODS, ...TO_VMS }, outage, Math.max(300, OUTAGE_MS / 300));
+    await expectNoFailure(lab, { ...TO_PODS, ...TO_VMS }, outage, Math.max(300, OUTAGE_MS / 300));
   });
 
+  // registry/clusters/export/cluster-export.test.ts checks the deadline of 10 s, in virtual time.
   test("a dead VM leaves the cluster's endpoints", async () => {
     await untilExported(ADDRESS.a, ADDRESS.b);
     await lab.mesh.hosts.cut("b");

@@ -61,3 +61,37 @@ export async function exportedAddresses(lab: IstioLab, service: string): Promise
   const endpoints = entries.flatMap(({ spec }) => spec.endpoints ?? []);
   return [...new Set(endpoints.map(({ address }) => address))].sort();
 }
+
+/** The hosts that each client calls. */
+export type Load = Readonly<Record<string, readonly string[]>>;
+
+/** Runs `disrupt` under load, and returns the names of the apps' instances that replied. */
+export async function expectNoFailure(
+  lab: IstioLab,
+  load: Load,
+  disrupt: () => Promise<unknown>,
+  everyMs = 200,
+) {
+  const clients = await Promise.all(
+    Object.entries(load).map(async ([client, hosts]) => ({
+      client,
+      stop: await lab.startLoad(client, hosts, everyMs),
+    })),
+  );
+  const failures: string[] = [];
+  const instances = new Set<string | undefined>();
+  await disrupt().catch((cause: unknown) => failures.push(String(cause)));
+  await Bun.sleep(1_000);
+  let requests = 0;
+  for (const { client, stop } of clients)
+    for (const [target, counts] of Object.entries(await stop()))
+      for (const [outcome, count] of Object.entries(counts)) {
+        requests += count;
+        if (outcome.startsWith("failed:"))
+          failures.push(`${client} to ${target}: ${count} ${outcome}`);
+        else instances.add(outcome.split(" ")[0]);
+      }
+  console.log(`${requests} requests`);
+  expect(failures).toEqual([]);
+  return instances;
+}

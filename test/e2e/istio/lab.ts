@@ -10,7 +10,7 @@ import { enter, eventually } from "#test/support/hosts/hosts.ts";
 import { Cluster, POD_UID, untilListening } from "#test/support/istio/cluster.ts";
 import { ECHO_PORTS, FIRST_APP_PORT, type Outcomes } from "#test/support/istio/echo-protocols.ts";
 import { stopProcess } from "#test/support/istio/machine.ts";
-import type { PodMode } from "#test/support/istio/pod.ts";
+import type { Labels, PodMode } from "#test/support/istio/pod.ts";
 import { ZTUNNEL } from "#test/support/istio/ztunnel.ts";
 import { opensslCa } from "#test/support/security/openssl-ca.ts";
 
@@ -21,6 +21,8 @@ export interface LabOptions {
   readonly usesConsul?: boolean;
   /** Turns istiod's ambient mode off, and with it HBONE and waypoints. */
   readonly hasOnlySidecars?: boolean;
+  /** Further variables for ztunnel and pilot-agent. */
+  readonly proxyEnv?: Labels;
 }
 
 /** The apps on the VMs, in the namespace `vms`. Each has the account and the service of its name. */
@@ -96,6 +98,7 @@ export class IstioLab {
 
   async #addPods(options: LabOptions): Promise<void> {
     const { cluster } = this;
+    cluster.proxyEnv = options.proxyEnv ?? {};
     const modes = meshedModes(options);
     for (const namespace of ["shop", "vms"]) await cluster.api.createNamespace(namespace);
     await cluster.api.apply(STRICT);

@@ -3,11 +3,11 @@
 import type { ChildProcess } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
 import { runOrThrow } from "#cli/demo/lab/shell.ts";
-import { ADDRESS, type Hosts } from "#test/support/hosts/hosts.ts";
+import { ADDRESS, eventually, type Hosts } from "#test/support/hosts/hosts.ts";
 import { ApiServer } from "./api-server.ts";
 import { ECHO_PORTS } from "./echo-protocols.ts";
 import { EndpointSlices } from "./endpoint-slices.ts";
-import { ISTIO, type Istiod, startIstiod } from "./istiod.ts";
+import { ISTIO, type Istiod, readRoots, startIstiod } from "./istiod.ts";
 import { onHost, stopProcess, untilStarted } from "./machine.ts";
 import {
   hasApp,
@@ -24,6 +24,7 @@ import { readBootstrapTemplate, STOCK_ENVOY_FILTERS } from "./stock-envoy.ts";
 import { startCni, ZTUNNEL } from "./ztunnel.ts";
 
 export const POD_UID = 62_450;
+const ROOTS_FILE = "var/run/secrets/istio/root-cert.pem";
 const ISTIO_INIT = `istio-iptables -p 15001 -z 15006 -u ${PROXY_UID} -m REDIRECT -i * -b * -d 15090,15021,15020 --redirect-dns`;
 
 /** Resolves when echo-server.ts listens. */
@@ -37,14 +38,16 @@ export class Cluster {
   readonly istiod: Istiod;
   readonly slices: EndpointSlices;
   readonly pods = new Set<Pod>();
+  /** Further variables for the proxies that start from now on. */
+  proxyEnv: Labels = {};
   readonly #hosts: Hosts;
-  readonly #rootPem: string;
+  readonly #cacerts: string;
   #cni: ReturnType<typeof startCni> | undefined;
   #podCount = 0;
 
-  private constructor(hosts: Hosts, api: ApiServer, istiod: Istiod, rootPem: string) {
+  private constructor(hosts: Hosts, api: ApiServer, istiod: Istiod, cacerts: string) {
     this.#hosts = hosts;
-    this.#rootPem = rootPem;
+    this.#cacerts = cacerts;
     this.api = api;
     this.istiod = istiod;
     this.slices = new EndpointSlices(api);
@@ -72,9 +75,21 @@ export class Cluster {
     });
     await istiod.enableValidation();
     if (hasAmbient) await api.apply(STOCK_ENVOY_FILTERS);
-    const roots = "/api/v1/namespaces/istio-system/configmaps/istio-ca-root-cert";
-    const { data } = await api.request<{ data: { "root-cert.pem": string } }>("GET", roots);
-    return new Cluster(hosts, api, istiod, data["root-cert.pem"]);
+    return new Cluster(hosts, api, istiod, cacerts);
+  }
+
+  /** Replaces files of istiod's CA, restarts it, and updates the pods' volumes with its roots. */
+  async updateCacerts(files: Readonly<Record<string, string>>): Promise<void> {
+    for (const [name, pem] of Object.entries(files)) writeFileSync(`${this.#cacerts}/${name}`, pem);
+    await this.istiod.restart();
+    const roots = readFileSync(`${this.#cacerts}/root-cert.pem`, "utf8");
+    await eventually(
+      "istiod publishes the roots",
+      async () => (await readRoots(this.api)) === roots,
+      60_000,
+    );
+    for (const { sandbox } of this.pods) await sandbox.mount({ [ROOTS_FILE]: roots });
+    await this.istiod.enableValidation();
   }
 
   /** Adds a Service with the app's ports, for the pods whose label `app` is its name. */
@@ -238,7 +253,7 @@ spec:
     const labels = Object.entries(podLabels(pod)).map(([key, value]) => `${key}="${value}"`);
     await sandbox.mount({
       "var/run/secrets/tokens/istio-token": token,
-      "var/run/secrets/istio/root-cert.pem": this.#rootPem,
+      [ROOTS_FILE]: await readRoots(this.api),
       "etc/istio/pod/labels": labels.join("\n"),
     });
     const identity = { POD_NAME: name, POD_NAMESPACE: namespace, SERVICE_ACCOUNT: account };
@@ -246,7 +261,7 @@ spec:
     const proxy = sandbox.spawn(command, {
       uid,
       log,
-      env: { ...identity, INSTANCE_IP: sandbox.address, ...env },
+      env: { ...identity, INSTANCE_IP: sandbox.address, ...env, ...this.proxyEnv },
     });
     pod.containers.push(proxy);
     const probe = ["curl", "-fsm5", "http://127.0.0.1:15021/healthz/ready"];

@@ -4,7 +4,7 @@ import { stringify } from "yaml";
 import { freePort } from "#test/support/base/free-port.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import type { ApiServer, KubeObject } from "./api-server.ts";
-import { type Environment, untilStarted } from "./machine.ts";
+import { type Environment, stopProcess, untilStarted } from "./machine.ts";
 
 /** The directory of `.ci/istio`. Undefined outside the full tier. */
 export const ISTIO = process.env["IRONMESH_ISTIO"];
@@ -29,6 +29,8 @@ export interface Istiod {
   fetch(path: string): Promise<Response>;
   /** Registers the validating webhook. Afterwards the API server rejects resources as in a real cluster. */
   enableValidation(): Promise<void>;
+  /** It reads its `cacerts` again. */
+  restart(): Promise<void>;
 }
 
 interface Crd extends KubeObject {
@@ -61,7 +63,7 @@ export async function startIstiod(api: ApiServer, options: IstiodOptions = {}): 
     ...["--monitoringAddr=", "--ctrlz_port=0"],
     ...(options.flags ?? []),
   ];
-  const child = machine.spawn(command, "istiod", {
+  const env = {
     GOGC: "400",
     POD_NAME: "istiod",
     POD_NAMESPACE: "istio-system",
@@ -74,16 +76,25 @@ export async function startIstiod(api: ApiServer, options: IstiodOptions = {}): 
     PILOT_ENABLE_ALPN_FILTER: "false",
     ...(options.cacerts && { ROOT_CA_DIR: options.cacerts }),
     ...options.env,
-  });
+  };
   const fetch = (path: string) => machine.fetch(`http://127.0.0.1:${httpPort}${path}`);
   const isReady = async () => (await fetch("/ready")).ok;
-  await untilStarted(child, `${machine.directory}/istiod.log`, isReady);
+  const start = async () => {
+    const started = machine.spawn(command, "istiod", env);
+    await untilStarted(started, `${machine.directory}/istiod.log`, isReady);
+    return started;
+  };
+  let child = await start();
   const webhookUrl = `https://${machine.address}:${webhookPort}/validate`;
   return {
     xdsPort,
     secureXdsPort,
     fetch,
     enableValidation: () => registerWebhook(api, webhookUrl),
+    async restart() {
+      await stopProcess(child);
+      child = await start();
+    },
   };
 }
 
@@ -110,18 +121,23 @@ export async function installCrds(api: ApiServer, file: string, kinds?: readonly
   }
 }
 
-async function registerWebhook(api: ApiServer, url: string): Promise<void> {
+/** The roots that istiod publishes for the pods, as PEM. */
+export async function readRoots(api: ApiServer): Promise<string> {
   const roots = "/api/v1/namespaces/istio-system/configmaps/istio-ca-root-cert";
   const { data } = await eventually("istiod publishes its root", () =>
     api.request<{ data: { "root-cert.pem": string } }>("GET", roots).catch(() => undefined),
   );
+  return data["root-cert.pem"];
+}
+
+async function registerWebhook(api: ApiServer, url: string): Promise<void> {
   await api.apply(`
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingWebhookConfiguration
 metadata: { name: istio-validator }
 webhooks:
   - name: validation.istio.io
-    clientConfig: { url: "${url}", caBundle: "${btoa(data["root-cert.pem"])}" }
+    clientConfig: { url: "${url}", caBundle: "${btoa(await readRoots(api))}" }
     admissionReviewVersions: [v1]
     sideEffects: None
     rules:
