@@ -2,12 +2,7 @@
 // semantics (router_filter.html#x-envoy-retry-on, #x-envoy-retry-grpc-on). A gRPC status counts
 // only in a trailers-only response, before any message.
 import type { DialTarget } from "#agent/base/net/net.ts";
-import {
-  type ClusterLimits,
-  type Endpoint,
-  isIstioPeer,
-  isWaypoint,
-} from "#agent/policy/clusters.ts";
+import type { ClusterLimits } from "#agent/policy/clusters.ts";
 import type { RetryPolicy } from "#agent/policy/routing.ts";
 
 /**
@@ -24,51 +19,8 @@ export const FAILOVERS_MAX = 7;
 export const isRejectedByAgent = (target: DialTarget | undefined, code: string): boolean =>
   target?.is === "mesh" && (code === "ECONNRESET" || code === "tls_error");
 
-/**
- * True if another endpoint should get a dial that failed with `code`. A pod may be gone before its
- * endpoint is, and its address may have another identity by then. A denial would only repeat.
- */
-export const isPodUnavailable = (endpoint: Endpoint | undefined, code: string): boolean =>
-  endpoint !== undefined && isIstioPeer(endpoint) && !isDenial(code);
-
 /** A denial concerns one client, so outlier detection must not eject the endpoint for all. */
 export const isDenial = (code: string | undefined): boolean => code === "tunnel_denied";
-
-/**
- * How long a dial to a pod may take while another endpoint is untried. No gossip reports a pod that
- * has vanished. The time doubles, because all handshakes are slow on an overloaded host. A
- * DestinationRule's connect timeout replaces it.
- */
-export const podDialTimeoutMs = (failovers: number): number => 1_000 << failovers;
-
-/** How long the agent and Istio's proxies may take to learn of the same change in a cluster. */
-const PROPAGATION_MS = 2_000;
-const REDIAL_PAUSE_MS = 200;
-
-/**
- * The pause before another dial, if Istio's proxy may have refused this one only because its
- * configuration is newer or older than ours. Undefined: the failure is final. `elapsedMs` is the age
- * of the request or connection, of which nothing was sent.
- */
-export function redialPauseMs(
-  endpoint: Endpoint | undefined,
-  code: string,
-  elapsedMs: number,
-  { connectTimeoutMs }: Pick<ClusterLimits, "connectTimeoutMs">,
-): number | undefined {
-  if (endpoint === undefined || !isUnexpectedDial(endpoint, code)) return undefined;
-  const limitMs = Math.min(PROPAGATION_MS, connectTimeoutMs);
-  return elapsedMs + REDIAL_PAUSE_MS <= limitMs ? REDIAL_PAUSE_MS : undefined;
-}
-
-function isUnexpectedDial(endpoint: Endpoint, code: string): boolean {
-  // A waypoint does not know the service or port. From ztunnel it means that the app is down.
-  if (code === "tunnel_unavailable") return isWaypoint(endpoint);
-  // The pod is entering or leaving ambient mode.
-  if (code === "ECONNREFUSED") return endpoint.mesh?.tunnelTo !== undefined;
-  // The port does not expect mTLS.
-  return isIstioPeer(endpoint) && (code === "ECONNRESET" || code === "tls_error");
-}
 
 /** Maximum concurrent retries for `active` requests, which include those being retried. */
 export function retriesMax(

@@ -11,13 +11,14 @@
 
 import type { LogFields } from "#agent/base/log.ts";
 import { type Stream, UNREACHABLE } from "#agent/base/net/net.ts";
-import { isIstioPeer, isWaypoint } from "#agent/policy/clusters.ts";
+import { isWaypoint } from "#agent/policy/clusters.ts";
 import type { RequestView } from "#agent/policy/request-view.ts";
 import { statusInHead } from "#agent/protocol/grpc.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
 import { SendBuffer } from "#agent/proxy/buffers/send-buffer.ts";
 import { SYN_RETRIES_MS } from "#agent/proxy/connection/config.ts";
 import type { PreambleBytes, UpstreamPreamble } from "#agent/proxy/connection/upstream-preamble.ts";
+import { Failover, REDIAL_PAUSE_MS } from "#agent/proxy/upstream/failover.ts";
 import { FAILURES, type Failure } from "#agent/proxy/upstream/failure.ts";
 import type {
   HttpUpstream,
@@ -28,10 +29,6 @@ import type { UpstreamCluster, Waiter } from "#agent/proxy/upstream/upstream-clu
 import {
   type AttemptFailure,
   isDenial,
-  isPodUnavailable,
-  isRejectedByAgent,
-  podDialTimeoutMs,
-  redialPauseMs,
   retriesFailure,
   retriesGrpcStatus,
   retriesStatus,
@@ -60,6 +57,7 @@ const WAYPOINT_UPDATE_MS = 500;
 /** Envoy adds it to the responses of an upstream, unless its configuration removes it. */
 const SERVICE_TIME_FIELD = "x-envoy-upstream-service-time";
 
+type FailoverReason = "app_unreachable" | "host_silent";
 type State = "idle" | "waiting" | "connecting" | "sent" | "backing_off";
 
 /** The downstream connection of the request. */
@@ -107,6 +105,7 @@ export class Attempts implements Waiter {
   /** The request bytes that are unsent or may have to be replayed. */
   readonly #sendBuffer: SendBuffer;
   readonly #retries: Retries;
+  readonly #failover = new Failover();
   readonly #health: AttemptHealth;
   #state: State = "idle";
   #upstream: HttpUpstream | undefined;
@@ -119,9 +118,6 @@ export class Attempts implements Waiter {
    * uses it.
    */
   localEnd: string | undefined;
-  #position = -1;
-  /** The hash that selects the endpoint, with consistent hashing. */
-  #hash: number | undefined;
   /** A Set-Cookie field for session affinity. */
   newCookie: string | undefined;
   /** The request is forwarded as HTTP/1.0, after which an app may close without notice. */
@@ -159,7 +155,7 @@ export class Attempts implements Waiter {
     this.target = undefined;
     this.transportFailure = undefined;
     this.localEnd = undefined;
-    this.#position = -1;
+    this.#failover.reset();
     this.#wantsNewConnection = false;
     this.#refusals = 0;
     this.#hasLeftSilent = false;
@@ -177,12 +173,12 @@ export class Attempts implements Waiter {
     this.#isHttp10 = head.hostField < 0;
     this.#health.begin(plan, head);
     const key = cluster?.view.hashKey;
-    this.#hash = undefined;
+    this.#failover.hash = undefined;
     this.newCookie = undefined;
     if (key === undefined) return;
     const from = source === undefined ? downstream : { peerAddress: source };
     const made = key.ofRequest(head, from) ?? key.newCookie(from.peerAddress, downstream.peerPort);
-    this.#hash = typeof made === "object" ? made.hash : made;
+    this.#failover.hash = typeof made === "object" ? made.hash : made;
     this.newCookie = typeof made === "object" ? made.field : undefined;
   }
 
@@ -203,12 +199,12 @@ export class Attempts implements Waiter {
 
   /** Number of attempts made. */
   get attempts(): number {
-    return this.target === undefined ? 0 : this.#retries.count + this.#retries.failovers + 1;
+    return this.target === undefined ? 0 : this.#retries.count + this.#failover.count + 1;
   }
 
   /** True if the request was retried after an upstream failure. */
   get wasRetried(): boolean {
-    return this.#retries.count + this.#retries.failovers > 0;
+    return this.#retries.count + this.#failover.count > 0;
   }
 
   /**
@@ -262,20 +258,21 @@ export class Attempts implements Waiter {
       this.#reuse(own);
       return;
     }
-    const position = plan.pinned === undefined ? cluster.pick(this.#retries.tried, this.#hash) : -1;
-    this.#attemptAt(plan, cluster, position);
+    this.#attemptAt(plan, cluster, this.#failover.select(cluster, plan.pinned));
   }
 
-  #attemptAt(plan: ForwardPlan, cluster: UpstreamCluster, position: number): void {
-    const target = plan.pinned ?? cluster.target(position);
+  #attemptAt(plan: ForwardPlan, cluster: UpstreamCluster, target: Target | undefined): void {
     if (target === undefined) {
       if (!this.#awaitsNames(cluster)) this.#exchange.fail(FAILURES.no_healthy_upstream);
       return;
     }
     this.#namesDueMs = NEVER;
-    this.#position = position;
     this.target = target;
-    if (position >= 0 && target.dialHttp.is === "mesh" && cluster.view.targets.length > 1)
+    if (
+      plan.pinned === undefined &&
+      target.dialHttp.is === "mesh" &&
+      cluster.view.targets.length > 1
+    )
       this.#sendBuffer.waitAtLimit();
     const perTryMs = plan.retry?.perTryTimeoutMs;
     if (perTryMs !== undefined) this.#tryDueMs = this.#context.nowMs() + perTryMs;
@@ -292,12 +289,10 @@ export class Attempts implements Waiter {
     else this.#exchange.fail(FAILURES.overflow);
   }
 
-  #limitDial(cluster: UpstreamCluster, { endpoint }: Target): void {
+  #limitDial(cluster: UpstreamCluster, target: Target): void {
     const nowMs = this.#context.nowMs();
-    const { connectTimeoutMs, isConnectTimeoutSet } = cluster.view.limits;
-    const failsOver = isIstioPeer(endpoint) && isConnectTimeoutSet !== true;
-    const failOverMs = failsOver ? podDialTimeoutMs(this.#retries.failovers) : NEVER;
-    this.#connectDueMs = nowMs + connectTimeoutMs;
+    const failOverMs = this.#failover.slowDialMs(cluster, target) ?? NEVER;
+    this.#connectDueMs = nowMs + cluster.view.limits.connectTimeoutMs;
     this.#stepDueMs = Math.min(this.#connectDueMs, nowMs + failOverMs);
   }
 
@@ -361,23 +356,29 @@ export class Attempts implements Waiter {
 
   connectFailed(code: string): void {
     this.transportFailure = code;
-    const { dialHttp, endpoint } = this.target ?? {};
-    const isUnavailable = isRejectedByAgent(dialHttp, code) || isPodUnavailable(endpoint, code);
-    if (isUnavailable && this.#failOver("app_unreachable")) return;
-    if (!this.#redialLater(code)) this.#failed("connect_failure", FAILURES.connect_failure);
+    const cluster = this.#failoverCluster;
+    const elapsedMs = this.#context.nowMs() - this.#exchange.startMs;
+    const next =
+      cluster &&
+      this.target &&
+      this.#failover.afterFailedDial(cluster, this.target, code, elapsedMs);
+    if (next === "later") {
+      this.drop();
+      this.#startOver(REDIAL_PAUSE_MS);
+    } else if (next !== undefined) this.#failOverTo(next, "app_unreachable");
+    else this.#failed("connect_failure", FAILURES.connect_failure);
   }
 
-  /** Waits for a cluster's change to reach both ends. It counts neither as a retry nor as a loss. */
-  #redialLater(code: string): boolean {
-    const { plan, startMs } = this.#exchange;
-    if (plan?.cluster === undefined || !this.#sendBuffer.isReplayable) return false;
-    const elapsedMs = this.#context.nowMs() - startMs;
-    const pauseMs = redialPauseMs(this.target?.endpoint, code, elapsedMs, plan.cluster.view.limits);
-    if (pauseMs === undefined) return false;
-    this.drop();
-    this.#retries.forgetTried();
+  /** Undefined if the request is too large to send again. */
+  get #failoverCluster(): UpstreamCluster | undefined {
+    return this.#sendBuffer.isReplayable ? this.#exchange.plan?.cluster : undefined;
+  }
+
+  /** Makes all endpoints eligible again. It does not count as a retry. */
+  #startOver(pauseMs: number): void {
+    this.#failover.forgetTried();
+    this.#retries.release();
     this.#attemptAfter(pauseMs);
-    return true;
   }
 
   /** Repeats an idempotent request at another endpoint. Any other request waits for its own. */
@@ -505,14 +506,20 @@ export class Attempts implements Waiter {
     return this.#upstream?.stream.isUnprocessed === true && this.#failOver("app_unreachable");
   }
 
-  #failOver(reason: "app_unreachable" | "host_silent"): boolean {
-    const { plan } = this.#exchange;
-    if (plan?.cluster === undefined || plan.pinned !== undefined) return false;
+  #failOver(reason: FailoverReason): boolean {
+    const cluster = this.#failoverCluster;
+    if (cluster === undefined || this.#exchange.plan?.pinned !== undefined) return false;
     const mayHaveArrived = reason === "host_silent" && this.#state === "sent";
-    if (!this.#sendBuffer.isReplayable || (mayHaveArrived && !this.#mayResend())) return false;
-    const next = this.#retries.failOver(plan.cluster, this.#position, this.#hash);
-    if (next < 0) return false;
+    const next = mayHaveArrived && !this.#mayResend() ? undefined : this.#failover.next(cluster);
+    if (next === undefined) return false;
     if (mayHaveArrived) this.#retries.resends++;
+    this.#failOverTo(next, reason);
+    return true;
+  }
+
+  #failOverTo(next: Target, reason: FailoverReason): void {
+    const { plan } = this.#exchange;
+    if (plan?.cluster === undefined) return;
     if (this.#context.deps.log.isDebug) this.#debug("attempt failed", { reason });
     if (reason === "app_unreachable") this.reportLoss();
     this.drop();
@@ -522,7 +529,6 @@ export class Attempts implements Waiter {
     this.#stepDueMs = NEVER;
     this.#attemptAt(plan, plan.cluster, next);
     this.#exchange.armNext();
-    return true;
   }
 
   /** Accepts this attempt's response and stops the per-try timeout, unless it covers the body. */
@@ -556,10 +562,8 @@ export class Attempts implements Waiter {
     const retry = this.#exchange.plan?.retry;
     const wants = retry !== undefined && retriesFailure(retry, kind);
     if (wants && this.#mayRetry()) this.#backOff();
-    else if (this.#outlastsOutage(failure)) {
-      this.#retries.forgetTried();
-      this.#attemptAfter(OUTAGE_RETRY_MS);
-    } else {
+    else if (this.#outlastsOutage(failure)) this.#startOver(OUTAGE_RETRY_MS);
+    else {
       this.#reportToPeer(kind);
       this.#exchange.fail(failure);
     }
@@ -615,7 +619,7 @@ export class Attempts implements Waiter {
   #backOff(waitMinMs = 0): void {
     const { plan } = this.#exchange;
     if (plan === undefined) return;
-    const waitMs = Math.max(waitMinMs, this.#retries.next(plan, this.#position));
+    const waitMs = Math.max(waitMinMs, this.#retries.next(plan, this.#failover));
     if (this.#context.deps.log.isDebug) this.#debug("retrying a request", { waitMs });
     this.#exchange.onRetry(waitMs);
     this.#attemptAfter(waitMs);
@@ -640,8 +644,10 @@ export class Attempts implements Waiter {
     this.#stepDueMs = NEVER;
     if (this.#state === "backing_off") this.attempt();
     else if (this.#state === "connecting") {
+      const cluster = this.#failoverCluster;
       if (nowMs >= this.#connectDueMs) this.#failed("connect_failure", FAILURES.connect_timeout);
-      else if (!this.#failOver("app_unreachable")) this.#stepDueMs = this.#connectDueMs;
+      else if (cluster && this.#failover.abandonSlowDial(cluster)) this.connectFailed("ETIMEDOUT");
+      else this.#stepDueMs = this.#connectDueMs;
     } else if (this.#state === "waiting") {
       this.#exchange.plan?.cluster?.leave(this);
       this.attempt(); // fails, because the deadline has passed

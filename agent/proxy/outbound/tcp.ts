@@ -12,7 +12,6 @@ import {
   isPrivilegedPort,
   type OriginalDestination,
   type Stream,
-  UNPROCESSED,
 } from "#agent/base/net/net.ts";
 import { Breakdown, closeOutcomeOf } from "#agent/observe/metrics/breakdown.ts";
 import { CallerFamilies } from "#agent/observe/metrics/caller-families.ts";
@@ -24,7 +23,6 @@ import {
   type Traffic,
   UNKNOWN_PARTY,
 } from "#agent/observe/metrics/request-metrics.ts";
-import { isIstioPeer } from "#agent/policy/clusters.ts";
 import { findListenerSettings } from "#agent/policy/listener-settings.ts";
 import { pickDestination, routeTcp, routeTls } from "#agent/policy/lookup/match-route.ts";
 import type { Destination, TcpRoute } from "#agent/policy/routing.ts";
@@ -56,17 +54,11 @@ import {
   endpointConnection,
   outboundConnection,
 } from "#agent/proxy/context/recorded-connection.ts";
+import { Failover, REDIAL_PAUSE_MS } from "#agent/proxy/upstream/failover.ts";
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { UpstreamCluster, Waiter } from "#agent/proxy/upstream/upstream-cluster.ts";
 import { vouchFor } from "#agent/resilience/host-health.ts";
-import {
-  FAILOVERS_MAX,
-  isDenial,
-  isPodUnavailable,
-  isRejectedByAgent,
-  podDialTimeoutMs,
-  redialPauseMs,
-} from "#agent/resilience/retry.ts";
+import { isDenial } from "#agent/resilience/retry.ts";
 
 /** Maximum failed dials for one connection. Nothing has been sent yet, so a retry is always safe. */
 const ATTEMPTS_MAX = 3;
@@ -316,9 +308,9 @@ class OutboundTcp implements RelayHooks {
   readonly #original: TcpDestination;
   #startMs: number;
   #dialledMs = 0;
-  readonly #tried: number[] = [];
-  /** The endpoints among `#tried` whose agents could not reach their apps. */
-  #failovers = 0;
+  readonly #failover = new Failover();
+  /** The failed dials that count against ATTEMPTS_MAX. */
+  #failures = 0;
   #target: Target | undefined;
   /** True while the endpoint's agent is connected, and may still report an unreachable app. */
   #awaitsApp = false;
@@ -327,8 +319,6 @@ class OutboundTcp implements RelayHooks {
   readonly onFirstByte: OnFirstByte | undefined;
   /** Ends a slow dial to a pod, or the pause before the next one. */
   #dialTimer: Timer | undefined;
-  /** The index in `#tried` of the last pod that did not get its whole connect timeout. */
-  #slowIndex: number | undefined;
   /** Cancels the wait for DNS resolution. */
   #stopWaiting: (() => void) | undefined;
 
@@ -359,7 +349,7 @@ class OutboundTcp implements RelayHooks {
 
   begin(): void {
     const { cluster } = this.#tcpPlan;
-    const first = this.#nextTarget();
+    const first = this.#firstTarget();
     if (first === undefined && !cluster.isAwaitingNames) {
       this.#tcpPlan.cluster.releaseConnection();
       this.countRefused("UH");
@@ -488,28 +478,26 @@ class OutboundTcp implements RelayHooks {
     this.#ingress?.addBytes(received, sent);
   }
   connectFailed(code: string): DialTarget | "later" | undefined {
-    const { log } = this.#proxy.deps;
+    const { log, wheel } = this.#proxy.deps;
+    const { cluster } = this.#tcpPlan;
     if (log.isDebug)
       log.debug("cannot connect to an endpoint", {
-        cluster: this.#tcpPlan.cluster.view.name,
+        cluster: cluster.view.name,
         endpoint: this.#target?.endpoint.id,
-        attempt: this.#tried.length,
+        attempt: this.#failover.count + 1,
       });
     this.#dialTimer?.cancel();
-    if (this.#redialLater(code)) return "later";
+    const elapsedMs = this.#proxy.context.nowMs() - this.#startMs;
+    let target =
+      this.#target && this.#failover.afterFailedDial(cluster, this.#target, code, elapsedMs);
+    if (target === "later") {
+      this.#dialTimer = wheel.after(REDIAL_PAUSE_MS, () => this.#redial());
+      return "later";
+    }
     if (!isDenial(code)) this.#report("no_response");
-    const { dialOpaque, endpoint } = this.#target ?? {};
-    if (
-      code === UNPROCESSED ||
-      isRejectedByAgent(dialOpaque, code) ||
-      isPodUnavailable(endpoint, code)
-    )
-      this.#failovers++;
-    const isSpent =
-      this.#failovers > FAILOVERS_MAX || this.#tried.length - this.#failovers >= ATTEMPTS_MAX;
-    const next =
-      (isSpent ? undefined : (this.#nextTarget() ?? this.#redialSlowPod())) ??
-      this.#startOver(code);
+    if (target === undefined && ++this.#failures < ATTEMPTS_MAX)
+      target = this.#failover.next(cluster);
+    const next = target === undefined ? this.#startOver(code) : this.#prepareDial(target);
     if (next === undefined) return undefined;
     this.#family?.closed("UF"); // set if the connection to the previous endpoint's agent had opened
     this.#family = undefined;
@@ -529,20 +517,16 @@ class OutboundTcp implements RelayHooks {
   #awaitNames(relay: Relay): void {
     const { cluster } = this.#tcpPlan;
     const { connectTimeoutMs } = cluster.view.limits;
-    const failWith = (flags: string): void => {
-      relay.flags = flags;
-      relay.cut();
-    };
     const deadline = this.#proxy.context.deadline(() => {
       cluster.leave(waiter);
-      failWith("UH");
+      this.#fail("UH");
     });
     const waiter: Waiter = {
       onAvailable: () => {
-        const target = this.#nextTarget();
+        const target = this.#firstTarget();
         if (target === undefined && cluster.isAwaitingNames && cluster.wait(waiter)) return;
         deadline.cancel();
-        if (target === undefined) failWith("UH");
+        if (target === undefined) this.#fail("UH");
         else relay.dial(target, connectTimeoutMs);
       },
     };
@@ -553,7 +537,7 @@ class OutboundTcp implements RelayHooks {
     deadline.set(this.#proxy.context.nowMs() + connectTimeoutMs);
     if (!cluster.wait(waiter)) {
       deadline.cancel();
-      failWith("UO");
+      this.#fail("UO");
     }
   }
 
@@ -568,75 +552,46 @@ class OutboundTcp implements RelayHooks {
     const isLimited =
       this.#gateway !== undefined || this.#tcpPlan.cluster.view.limits.isConnectTimeoutSet === true;
     if (!isTransient || isLimited || nowMs - this.#startMs >= SYN_RETRIES_MS) return undefined;
-    this.#failovers = 0;
+    this.#failures = 0;
+    this.#failover.reset();
     return this.#firstTarget();
   }
 
-  /** Once no endpoint is left, waits for a cluster's change to reach both ends. */
-  #redialLater(code: string): boolean {
-    const { cluster, pinned } = this.#tcpPlan;
-    const { limits, targets } = cluster.view;
-    const elapsedMs = this.#proxy.context.nowMs() - this.#startMs;
-    const pauseMs = redialPauseMs(this.#target?.endpoint, code, elapsedMs, limits);
-    const hasOthers =
-      pinned === undefined &&
-      this.#tried.length < targets.length &&
-      this.#failovers < FAILOVERS_MAX;
-    const relay = this.#relay;
-    if (pauseMs === undefined || hasOthers || this.#slowIndex !== undefined || relay === undefined)
-      return false;
-    this.#dialTimer = this.#proxy.deps.wheel.after(pauseMs, () => {
-      const target = this.#firstTarget();
-      if (target === undefined) {
-        relay.flags = "UH";
-        relay.cut();
-      } else relay.dial(target, limits.connectTimeoutMs);
-    });
-    return true;
+  #redial(): void {
+    const target = this.#firstTarget();
+    if (target === undefined) this.#fail("UH");
+    else this.#relay?.dial(target, this.#tcpPlan.cluster.view.limits.connectTimeoutMs);
+  }
+
+  #fail(flags: "UH" | "UO"): void {
+    if (this.#relay === undefined) return;
+    this.#relay.flags = flags;
+    this.#relay.cut();
   }
 
   #firstTarget(): DialTarget | undefined {
-    this.#tried.length = 0;
-    this.#slowIndex = undefined;
-    return this.#nextTarget();
+    const { cluster, pinned } = this.#tcpPlan;
+    this.#failover.hash = cluster.view.hashKey?.ofSource(this.#stream.peerAddress);
+    const target = this.#failover.select(cluster, pinned);
+    return target && this.#prepareDial(target);
   }
 
-  #nextTarget(): DialTarget | undefined {
+  #prepareDial(target: Target): DialTarget {
     const { cluster, pinned } = this.#tcpPlan;
-    if (pinned !== undefined && this.#tried.length > 0) return undefined;
-    const hash = cluster.view.hashKey?.ofSource(this.#stream.peerAddress);
-    const position = pinned === undefined ? cluster.pick(this.#tried, hash) : -1;
-    if (this.#tried.includes(position)) return undefined;
-    if (pinned === undefined && position < 0) return undefined;
-    this.#tried.push(position);
     this.#dialledMs = this.#proxy.context.nowMs();
-    this.#target = pinned ?? cluster.target(position);
+    this.#target = target;
     const facts = {
       source: this.#stream.peerAddress,
       // A gateway's client must not appear as root on the gateway's host.
       isPrivileged: this.#gateway === undefined && isPrivilegedPort(this.#stream.peerPort),
       isOnlyEndpoint: pinned !== undefined || cluster.view.targets.length <= 1,
     };
-    if (!facts.isOnlyEndpoint && this.#target !== undefined && isIstioPeer(this.#target.endpoint))
-      this.#limitDial(hash);
-    return this.#target && { ...this.#target.dialOpaque, ...facts };
-  }
-
-  #redialSlowPod(): DialTarget | undefined {
-    if (this.#slowIndex === undefined) return undefined;
-    this.#tried.splice(this.#slowIndex, 1);
-    this.#slowIndex = undefined;
-    return this.#nextTarget();
-  }
-
-  #limitDial(hash: number | undefined): void {
-    if (this.#tcpPlan.cluster.view.limits.isConnectTimeoutSet === true) return;
-    this.#dialTimer = this.#proxy.deps.wheel.after(podDialTimeoutMs(this.#failovers), () => {
-      const other = this.#tcpPlan.cluster.pick(this.#tried, hash);
-      if (other < 0 || this.#tried.includes(other)) return;
-      this.#slowIndex = this.#tried.length - 1;
-      this.#relay?.failDial("ETIMEDOUT");
-    });
+    const slowMs = this.#failover.slowDialMs(cluster, target);
+    if (slowMs !== undefined)
+      this.#dialTimer = this.#proxy.deps.wheel.after(slowMs, () => {
+        if (this.#failover.abandonSlowDial(cluster)) this.#relay?.failDial("ETIMEDOUT");
+      });
+    return { ...target.dialOpaque, ...facts };
   }
 
   #report(verdict: "success" | "no_response"): void {
