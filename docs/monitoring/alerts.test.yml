@@ -45,6 +45,8 @@ tests:
       - { series: 'istio_tcp_connections_closed_total{reporter="destination", destination_service="dead", connection_security_policy="mutual_tls", response_flags="UF"}', values: "0+60x20" }
       - { series: 'istio_tcp_connections_closed_total{reporter="destination", destination_service="folded", overflow="true", response_flags="-"}', values: "0+60x20" }
       - { series: 'ironmesh_tcp_connections_denied_total{reporter="destination", destination_service="folded", overflow="true"}', values: "0+60x20" }
+      - { series: 'istio_tcp_connections_closed_total{reporter="source", destination_service="pod", response_flags="-"}', values: "0+60x20" }
+      - { series: 'ironmesh_tcp_connections_denied_total{reporter="source", destination_service="pod"}', values: "0+60x20" }
       - { series: 'istio_tcp_connections_closed_total{reporter="source", destination_service="both", response_flags="UF"}', values: "0+60x20" }
       - { series: 'istio_tcp_connections_closed_total{reporter="destination", destination_service="both", connection_security_policy="mutual_tls", response_flags="UF"}', values: "0+60x20" }
     alert_rule_test:
@@ -56,6 +58,7 @@ tests:
           - { exp_labels: { severity: critical, destination_service: dead }, exp_annotations: *connections }
           - { exp_labels: { severity: critical, destination_service: folded }, exp_annotations: *connections }
           - { exp_labels: { severity: critical, destination_service: both }, exp_annotations: *connections }
+          - { exp_labels: { severity: critical, destination_service: pod }, exp_annotations: *connections }
   - name: rare denials, a quiet service and a port scanner do not fire
     interval: 1m
     input_series:

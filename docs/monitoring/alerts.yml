@@ -57,7 +57,10 @@ groups:
         # The second half reads the destination agents. When they deny a connection or cannot reach the app, the client counts a normal close.
         # It omits plaintext clients, so that a port scanner cannot raise the alert.
         expr: |
-          sum by (destination_service) (rate(istio_tcp_connections_closed_total{reporter="source", response_flags!~"-|DC"}[5m]))
+          sum by (destination_service) (
+            rate(istio_tcp_connections_closed_total{reporter="source", response_flags!~"-|DC"}[5m])
+            or rate(ironmesh_tcp_connections_denied_total{reporter="source"}[5m])
+          )
           / sum by (destination_service) (rate(istio_tcp_connections_closed_total{reporter="source"}[5m])) > 0.05
           and sum by (destination_service) (rate(istio_tcp_connections_closed_total{reporter="source"}[5m])) > 0.1
           or

@@ -13,6 +13,7 @@ import {
   type Cluster,
   type Endpoint,
   isIstioPeer,
+  isWaypoint,
   type MeshRoute,
 } from "#agent/policy/clusters.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
@@ -399,6 +400,8 @@ function targetOf(endpoint: Endpoint, by: DialSettings, key = endpoint.id): Targ
   if (mesh === undefined) return new Target(endpoint, http, opaque, key);
   const via = meshTargetOf(endpoint, mesh, ALPN_OPAQUE, by);
   if (tls !== undefined) return new Target(endpoint, { ...http, via }, { ...opaque, via }, key);
+  // A waypoint closes the tunnel to an unknown service before its SETTINGS, which then fails the dial.
+  if (isWaypoint(endpoint)) http.http2 = { ...http.http2, awaitsSettings: true };
   // Istio's proxies expect the app's own protocol.
   if (by.http2By === "client" || (wireProtocol === "http2" && isIstioPeer(endpoint)))
     return new Target(endpoint, { ...http, via }, via, key);

@@ -54,8 +54,14 @@ const REFUSALS_MAX = 2;
 const OUTAGE_RETRY_MS = 1_000;
 /** A waypoint loses a service's cluster first, and refuses new tunnels within about this time. */
 const WAYPOINT_UPDATE_MS = 500;
+/** How long a waypoint gets no new tunnel after it has closed one without a response. */
+const WAYPOINT_PAUSE_MS = 1_000;
 /** Envoy adds it to the responses of an upstream, unless its configuration removes it. */
 const SERVICE_TIME_FIELD = "x-envoy-upstream-service-time";
+
+/** There a client can provoke a stream's reset, and a closed tunnel already fails the dial. */
+const speaksHttp2 = ({ dialHttp }: Target): boolean =>
+  dialHttp.is === "plain" && dialHttp.wireProtocol === "http2";
 
 type FailoverReason = "app_unreachable" | "host_silent";
 type State = "idle" | "waiting" | "connecting" | "sent" | "backing_off";
@@ -280,6 +286,8 @@ export class Attempts implements Waiter {
     const source = connection.sourceFor(target, plan.pinned !== undefined);
     const idle = this.#wantsNewConnection ? undefined : cluster.takeIdle(target, source);
     if (idle !== undefined) this.#reuse(idle);
+    else if (this.#context.nowMs() < (target.pausedUntilMs ?? 0))
+      this.#attemptAfter(REDIAL_PAUSE_MS);
     else if (cluster.claimConnection()) {
       this.#state = "connecting";
       this.#exchange.timing?.enter("connect");
@@ -366,7 +374,11 @@ export class Attempts implements Waiter {
       this.drop();
       this.#startOver(REDIAL_PAUSE_MS);
     } else if (next !== undefined) this.#failOverTo(next, "app_unreachable");
-    else this.#failed("connect_failure", FAILURES.connect_failure);
+    else
+      this.#failed(
+        "connect_failure",
+        FAILURES[isDenial(code) ? "tunnel_denied" : "connect_failure"],
+      );
   }
 
   /** Undefined if the request is too large to send again. */
@@ -419,6 +431,16 @@ export class Attempts implements Waiter {
       this.#resend();
       return;
     }
+    // A waypoint accepts a tunnel to a service that it does not know, and then closes it (ADR 192).
+    if (
+      isSilent &&
+      !wasReused &&
+      isWaypoint(upstream.target.endpoint) &&
+      !speaksHttp2(upstream.target)
+    ) {
+      upstream.target.pausedUntilMs = this.#context.nowMs() + WAYPOINT_PAUSE_MS;
+      if (this.#retryAfterWaypointChange()) return;
+    }
     this.#failed("reset", FAILURES.upstream_reset);
   }
 
@@ -467,7 +489,8 @@ export class Attempts implements Waiter {
       (retry.retriesAppFailures === true && this.#hasAppFailed);
     if (!isWanted && status < 400) return false;
     const isLimited = this.#context.responseHead.find(LIMITED_FIELD) >= 0;
-    if (!isLimited && !isWanted) return status === 503 && this.#retryAfterWaypointChange();
+    if (!isLimited && !isWanted)
+      return status === 503 && this.#isWaypointsReply && this.#retryAfterWaypointChange();
     if (isLimited && !retry.on.includes("envoy-ratelimited")) return false;
     if (!this.#mayRetry()) return false;
     this.#reportStatus(status);
@@ -476,16 +499,17 @@ export class Attempts implements Waiter {
     return true;
   }
 
-  /**
-   * A waypoint that has just lost the service responds on its open tunnels with an empty 503. An
-   * app's response can look the same, so only an idempotent request is retried, and only once.
-   */
-  #retryAfterWaypointChange(): boolean {
+  /** A waypoint that has just lost the service responds on its open tunnels with an empty 503. */
+  get #isWaypointsReply(): boolean {
     if (this.target === undefined || !isWaypoint(this.target.endpoint)) return false;
     const head = this.#context.responseHead;
-    const isLocalReply = head.contentLength === 0 && head.find(SERVICE_TIME_FIELD) < 0;
+    return head.contentLength === 0 && head.find(SERVICE_TIME_FIELD) < 0;
+  }
+
+  /** Nothing proves that no app has run the request, so only an idempotent one is retried, once. */
+  #retryAfterWaypointChange(): boolean {
     const isRepeatable = this.#exchange.isIdempotent && this.#retries.count === 0;
-    if (!isLocalReply || !isRepeatable || !this.#mayRetry()) return false;
+    if (!isRepeatable || !this.#mayRetry()) return false;
     this.drop();
     this.#wantsNewConnection = true;
     this.#backOff(WAYPOINT_UPDATE_MS);
@@ -556,8 +580,7 @@ export class Attempts implements Waiter {
     if (this.#context.deps.log.isDebug)
       this.#debug("attempt failed", { reason: kind, transport: this.transportFailure });
     if (kind === "per_try_timeout") this.reportTimeout("route");
-    else if (failure !== FAILURES.connect_failure || !isDenial(this.transportFailure))
-      this.reportLoss();
+    else if (failure !== FAILURES.tunnel_denied) this.reportLoss();
     this.drop();
     const retry = this.#exchange.plan?.retry;
     const wants = retry !== undefined && retriesFailure(retry, kind);

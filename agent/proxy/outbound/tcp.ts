@@ -641,11 +641,13 @@ class OutboundTcp implements RelayHooks {
 
   #record(relay: RelayStats): void {
     const hasFailed = closeOutcomeOf(relay.flags) === "failedDials";
+    const isDenied = this.#family === undefined && isDenial(this.#relay?.transportFailure);
     if (this.#family === undefined) {
       this.#family = this.#familyOf(this.#target); // never connected, so no bytes were counted
-      if (hasFailed) this.#family.opened();
+      if (isDenied) this.#family.denied();
+      else if (hasFailed) this.#family.opened();
     }
-    this.#family.closed(relay.flags);
+    this.#family.closed(isDenied ? "-" : relay.flags);
     if (hasFailed) this.#ingress?.countConnection("failed");
     const { accessLog } = this.#proxy.deps;
     if (accessLog.wantsEnd(relay.flags)) accessLog.ended(this.#call(this.#family.traffic, relay));

@@ -134,6 +134,14 @@ export const FAILURES = {
     side: "upstream",
     body: `${BEFORE}remote connection failure`,
   },
+  /** The status is that of a sidecar, a waypoint or an agent for the same policy. */
+  tunnel_denied: {
+    status: 403,
+    flag: "-",
+    details: "tunnel_denied",
+    side: "policy",
+    body: "RBAC: access denied by the destination's proxy: check the cluster's AuthorizationPolicies",
+  },
   connect_timeout: {
     status: 503,
     flag: "UF",
@@ -413,4 +421,4 @@ export function parseFailure(code: number): Failure {
 }
 
 /** Adds the flag for exhausted retries. Envoy also reports both flags. */
-export const withRetriesExhausted = (flag: string): string => `${flag},URX`;
+export const withRetriesExhausted = (flag: string): string => (flag === "-" ? flag : `${flag},URX`);

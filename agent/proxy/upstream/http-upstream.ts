@@ -33,6 +33,8 @@ export class Target {
   readonly endpoint: Endpoint;
   readonly dialHttp: DialTarget;
   readonly dialOpaque: DialTarget;
+  /** Requests dial no new connection before this monotonic time. Set only for a waypoint. */
+  declare pausedUntilMs?: number;
   /**
    * Equal keys mean the same address and identity, so idle connections survive a snapshot change.
    */

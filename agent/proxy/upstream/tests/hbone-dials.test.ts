@@ -91,18 +91,17 @@ describe("an HBONE peer", () => {
     expect(mesh.client.plane.openConnections + mesh.server.plane.openConnections).toBe(0);
   });
 
-  test("counts as unreachable if its policy denies the tunnel or no app listens", () => {
+  test("gives 403 if its policy denies the tunnel, and 503 if no app listens", () => {
     const rules = [{ from: [{ principals: ["nobody"] }], to: [], when: [] }];
     const authorization = { deny: [], allow: [{ policy: "default/p", rules }] };
     const denied = meshOf("http");
     denied.swapServer(serverWith({ protocol: "tcp" }, { authorization })); // Like ztunnel, which does not parse HTTP.
     const alone = meshOf("http");
     alone.swapServer(serverWith({ protocol: "tcp" }));
-    for (const mesh of [denied, alone]) {
-      expect(send(mesh).text).toStartWith("HTTP/1.1 503 ");
-      settle(mesh, 1_000);
-      expect(flags(mesh)).toEqual(["UF,URX"]);
-    }
+    expect(send(denied).text).toStartWith("HTTP/1.1 403 ");
+    expect(send(alone).text).toStartWith("HTTP/1.1 503 ");
+    for (const mesh of [denied, alone]) settle(mesh, 1_000);
+    expect([flags(denied), flags(alone)]).toEqual([["-"], ["UF,URX"]]);
     const code = { code: "tunnel_denied" };
     expect(denied.client.count("ironmesh_upstream_connect_failures_total", code)).toBe(3);
   });

@@ -227,6 +227,23 @@ describe.each(["http", "tcp"])("without retries, %s leaves a pod that", (protoco
     for (let i = 0; i < 6; i++) expect(mesh.send(API, 80, 1_300).text).toBe(ok(OTHER_POD));
   });
 
+  test.each([POD, OTHER_POD])("is slow, and returns to it (%s) if the other one fails", (slow) => {
+    const roundRobin = resource(
+      "DestinationRule",
+      "host: api, trafficPolicy: { loadBalancer: { simple: ROUND_ROBIN } }",
+    );
+    const mesh = new PodMesh(
+      speaking(shopWith(AMBIENT, [POD, OTHER_POD]), protocol),
+      noRetries + roundRobin,
+    );
+    const peers = mesh.http2Peer(slow);
+    mesh.http2Peer(slow === POD ? OTHER_POD : POD, "other");
+    mesh.send(API, 80, 1_500);
+    peers[0]?.headers(2 * authorities(peers).length - 1, [[":status", "200"]], false);
+    settle(mesh);
+    expect(peers[0]?.take().join()).toContain("POST");
+  });
+
   test("is slow, but not if it is the only one", () => {
     const mesh = new PodMesh(speaking(shopWith(AMBIENT), protocol), noRetries);
     const peers = mesh.http2Peer(POD);
@@ -414,15 +431,20 @@ const behindWaypoint = (appProtocol: string) =>
     .waypoint("shop", [WAYPOINT])
     .service("shop/api", USES_WAYPOINT, { ports: [{ name: "http", port: 80, appProtocol }] });
 
-/** Responds to each CONNECT with 503, for that long. */
-function refuseTunnels(mesh: PodMesh, peers: readonly Http2End[], forMs: number): void {
+/** Responds to each CONNECT with `status`, for that long. */
+function refuseTunnels(
+  mesh: PodMesh,
+  peers: readonly Http2End[],
+  forMs: number,
+  status = "503",
+): void {
   for (let elapsedMs = 0; elapsedMs < forMs; elapsedMs += 50) {
     for (const peer of peers)
       for (const [, id] of peer
         .take()
         .join()
         .matchAll(/HEADERS (\d+)/g))
-        peer.headers(Number(id), [[":status", "503"]], true);
+        peer.headers(Number(id), [[":status", status]], true);
     settle(mesh, 50);
   }
 }
@@ -501,4 +523,61 @@ test.each(["http", "grpc"])("a busy %s tunnel gets new requests for only 10 s", 
     return authorities(peers).length;
   });
   expect(newTunnels).toEqual([0, 0, 1]);
+});
+
+test("a denied TCP connection counts as denied, and not as a failed dial", () => {
+  const mesh = new PodMesh(speaking(shopWith(AMBIENT), "tcp"));
+  const peers = mesh.http2Peer(POD);
+  const client = mesh.send();
+  refuseTunnels(mesh, peers, 200, "401");
+  expect(client.closed?.is).toBe("failed");
+  expect(mesh.client.count("ironmesh_tcp_connections_denied_total")).toBe(1);
+  expect(mesh.client.count("istio_tcp_connections_closed_total", { response_flags: "UF" })).toBe(0);
+});
+
+describe.each<[string, (peer: Http2End | undefined) => void]>([
+  ["closes", (peer) => peer?.data(1, "", true)],
+  ["resets", (peer) => peer?.word(FRAME.rstStream, 1, CODE.cancel)],
+])("if a waypoint accepts a tunnel and %s it", (_, end) => {
+  function loseTunnel(protocol: string, method: string) {
+    const mesh = new PodMesh(behindWaypoint(protocol));
+    const peers = mesh.http2Peer(WAYPOINT, "waypoint");
+    const client = mesh.dial(API, 80);
+    client.send(POST.replace("POST", method));
+    settle(mesh);
+    mesh.acceptTunnel(peers[0]);
+    end(peers[0]);
+    settle(mesh, 50);
+    peers[0]?.take();
+    return { mesh, peers, client };
+  }
+
+  test("an HTTP/2 POST is still unsent, and waits for the change", () => {
+    const { mesh, peers, client } = loseTunnel("grpc", "POST");
+    const pod = mesh.http2Peer(POD, "api", 8080);
+    refuseTunnels(mesh, peers, 800, "200");
+    mesh.apply("", speaking(shopWith(SIDECAR), "grpc").discovered);
+    refuseTunnels(mesh, peers, 600, "200");
+    expect([client.text, authorities(pod)]).toEqual(["", ["api"]]);
+  });
+
+  test.each([
+    ["GET", 200],
+    ["POST", 503],
+  ])("an HTTP/1.1 %s gets %d, and later requests wait for the change", (method, status) => {
+    const { mesh, peers, client } = loseTunnel("http", method);
+    mesh.sidecar(POD);
+    const later = mesh.send();
+    expect(authorities(peers)).toEqual([]);
+    mesh.apply("", speaking(shopWith(SIDECAR), "http").discovered);
+    settle(mesh, 600);
+    expect(client.text).toStartWith(`HTTP/1.1 ${status}`);
+    expect(later.text).toBe(ok(POD));
+  });
+
+  test("it gets tunnels again if no change follows", () => {
+    const { mesh, peers } = loseTunnel("http", "POST");
+    mesh.send(API, 80, 1_400);
+    expect(authorities(peers)).toHaveLength(1);
+  });
 });
