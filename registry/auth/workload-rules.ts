@@ -56,7 +56,10 @@ export function* workloadViolations(
   else if (!isSame(headlessOf(old), headlessOf(now)))
     yield ["spec.services", "change `headless`, which adds or removes a name for each host"];
   if (!isSame(exportedOf(old), exportedOf(now)))
-    yield ["spec.services", "change `export`, which affects all traffic from pods to the hosts"];
+    yield [
+      "spec.services",
+      "change `export`, which affects the certificate that the hosts present to pods",
+    ];
   if (!isSame(appPortsOf(old), appPortsOf(now)))
     yield ["spec.services", "add or remove a port of the host (targetPort)"];
   if (!isSame(old.probe, now.probe)) yield* probeViolations(now);

@@ -3,7 +3,7 @@
 import type { ConnectionAttributes, RequestAttributes } from "#agent/api/messages/call-record.ts";
 import { clustersIn } from "#agent/api/security/trusted-namespaces.ts";
 import { parseIpv4 } from "#agent/base/net/ip-text.ts";
-import { chooseDefaultIdentity } from "#agent/policy/local-workload.ts";
+import { chooseDefaultIdentity, hasExportedPort } from "#agent/policy/local-workload.ts";
 import {
   type ExportedService,
   exportedProtocol,
@@ -14,6 +14,7 @@ import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import type { HostReplay } from "./host-replay.ts";
 import { certain, dependsOn, type Outcome } from "./outcome.ts";
 
+const USE_NAME = "pods must call an exported service by name";
 const MEANWHILE = "until the cluster has the change";
 
 interface Export extends ExportedService {
@@ -48,18 +49,23 @@ export class ChangedExports {
     const changesCertificate =
       chooseDefaultIdentity(before.snapshot) === identity &&
       chooseDefaultIdentity(after.snapshot) !== identity;
+    // Only a hand-written ServiceEntry makes ztunnel tunnel a connection to the host's address.
+    const endsTunnels =
+      !before.snapshot.workloads.some(hasExportedPort) &&
+      after.snapshot.workloads.some(hasExportedPort);
     return ({ authority = "" }) => {
       const [name = ""] = authority.split(":");
       const named = ports.filter(({ service }) => service === name);
       const { failure } = (named.length > 0 ? named : ports).find((port) => port.failure) ?? {};
       if (failure !== undefined) return certain("unroutable", failure);
-      if (!changesCertificate || named.length > 0) return undefined;
-      return ports.length === 0 || parseIpv4(name) !== undefined
-        ? certain(
-            "unroutable",
-            "the host presents another identity: pods must call an exported service by name",
-          )
-        : dependsOn("whether the pod calls the service's name or the host's address");
+      if (changesCertificate && ports.length === 0)
+        return certain("unroutable", `the host presents another identity: ${USE_NAME}`);
+      if (!endsTunnels) return undefined;
+      if (name === "")
+        return dependsOn("whether the pod calls the service's name or the host's address");
+      return parseIpv4(name) === undefined
+        ? undefined
+        : certain("unroutable", `calls to the host's address lose their mTLS: ${USE_NAME}`);
     };
   }
 

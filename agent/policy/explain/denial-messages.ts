@@ -203,7 +203,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     "not_declared",
     {
       reason: "no Workload of the host declares that port",
-      hint: "declare it in the Workload's `services`; `meshctl get workloads` lists the Workloads. Ambient pods reach only the exported ports of a host with exports",
+      hint: "declare it in the Workload's `services`; `meshctl get workloads` lists the Workloads. For an ambient pod, check the passthrough entries (/usr/share/doc/ironmesh/docs/tasks/istio-export.md)",
     },
   ],
   [

@@ -13,7 +13,6 @@ import { missingPatchTargets } from "#registry/changes/envoy-filter-references.t
 import { lint } from "#registry/changes/lint.ts";
 import { brokenReferences } from "#registry/changes/review/broken-references.ts";
 import { withNameAdvice } from "#registry/changes/review/name-advice.ts";
-import { warnAboutNewExports } from "#registry/changes/review/new-exports.ts";
 import { reviewChange } from "#registry/changes/review/review.ts";
 import { NOT_UNDOABLE, type Sealing, sealEdits } from "#registry/changes/undo-log.ts";
 import { editsOf } from "#registry/model/edits.ts";
@@ -175,11 +174,6 @@ export class ChangeValidator {
     const warnings = [
       ...problems,
       ...withNameAdvice(lint(titles, candidate), candidate),
-      ...warnAboutNewExports(
-        titles,
-        current.ok ? current.value.state.resources : [],
-        candidate.state.resources,
-      ),
       ...(review && current.ok
         ? await brokenReferences(
             { before: current.value, after: candidate, edits: review.edits },

@@ -8,6 +8,7 @@ import { kubernetesClient } from "#registry/sources/kubernetes/client.ts";
 import { Collection } from "#registry/sources/kubernetes/collection.ts";
 import type { Call } from "#registry/sources/platform-client.ts";
 import { SourceFailure } from "#registry/sources/source.ts";
+import type { PassthroughEntry } from "./passthrough-entries.ts";
 import { type ServiceEntry, type StoredEntry, storedEntry } from "./service-entry.ts";
 
 const TIMEOUT_MS = 10_000;
@@ -29,6 +30,7 @@ export type Lease = z.infer<typeof lease>;
 export const hasStatus = (cause: unknown, ...statuses: number[]): boolean =>
   cause instanceof SourceFailure && statuses.includes(cause.status);
 
+export type WrittenEntry = ServiceEntry | PassthroughEntry;
 export type ClusterApi = ReturnType<typeof clusterApi>;
 
 /** Each method rejects with a SourceFailure. */
@@ -50,10 +52,10 @@ export function clusterApi(
       return entries.objects;
     },
     /** An apply would take over an object that another client has just created. */
-    createEntry: (namespace: string, body: ServiceEntry) =>
+    createEntry: (namespace: string, body: WrittenEntry) =>
       send(`${entriesIn(namespace)}?fieldManager=ironmesh`, { body }),
     /** Server-side apply. It leaves the fields that only others set. */
-    applyEntry: (namespace: string, entry: ServiceEntry, resourceVersion: string) =>
+    applyEntry: (namespace: string, entry: WrittenEntry, resourceVersion: string) =>
       send(`${entriesIn(namespace)}/${entry.metadata.name}?fieldManager=ironmesh&force=true`, {
         method: "PATCH",
         contentType: "application/apply-patch+yaml",

@@ -22,6 +22,7 @@ import { LEASE_MS } from "./writer-lease.ts";
 
 const A = "10.0.0.1";
 const B = "10.0.0.2";
+const PASSTHROUGH = "ironmesh.hosts-10-0-0-0102";
 const PORT = { port: 80, targetPort: 8080, protocol: "GRPC" };
 
 const workload = (hosts = ["a", "b"], service: object = {}, namespace = "shop") => ({
@@ -61,8 +62,12 @@ function configuration(resources = [workload()], version = 1, hostB: Partial<Cat
 class Cluster {
   readonly clock: VirtualClock;
   readonly entries = new Map<string, StoredEntry>();
-  /** The server of each write of an entry. */
+  /** The server of each write of a service's entry. */
   readonly writers: string[] = [];
+  /** The endpoints' addresses that lacked a passthrough entry after any write. */
+  readonly tunnelled = new Set<unknown>();
+  /** The name of an entry whose writes fail. */
+  forbidden = "";
   isAway = false;
   #lease: Lease | undefined;
 
@@ -84,12 +89,20 @@ class Cluster {
       if (this.isAway) throw new SourceFailure("connection refused", "start it");
       return run();
     };
-    const write = (run: () => unknown) => serve(run).then(() => this.writers.push(server));
+    const write = ({ name }: { name: string }, run: () => unknown) =>
+      serve(() => {
+        if (name === this.forbidden) throw new SourceFailure("forbidden", "", 403);
+        run();
+        if (name !== PASSTHROUGH) this.writers.push(server);
+        const direct = [...this.entries.values()].flatMap(({ spec }) => spec.addresses);
+        for (const address of this.addresses ?? [])
+          if (!direct.includes(address ?? "")) this.tunnelled.add(address);
+      });
     return {
       listEntries: () => serve(() => [...this.entries.values()]),
-      createEntry: (_, entry) => write(() => this.put(entry)),
-      applyEntry: (_, entry) => write(() => this.put(entry)),
-      deleteEntry: (_, { metadata }) => write(() => this.entries.delete(metadata.name)),
+      createEntry: (_, entry) => write(entry.metadata, () => this.put(entry)),
+      applyEntry: (_, entry) => write(entry.metadata, () => this.put(entry)),
+      deleteEntry: (_, { metadata }) => write(metadata, () => this.entries.delete(metadata.name)),
       readLease: () => serve(() => this.#lease),
       writeLease: ({ metadata, spec }) =>
         serve(() => {
@@ -178,6 +191,7 @@ test("an entry has only the Workloads that opt in, their TCP ports, and labels t
         },
       ],
     },
+    expect.objectContaining({ addresses: [A], resolution: "NONE", exportTo: ["~"] }),
   ]);
 });
 
@@ -248,11 +262,12 @@ test.each([
 test("edits and deletions are repaired", async () => {
   const { cluster } = await exported();
   const entry = cluster.entries.get("ironmesh-web") as StoredEntry;
+  const intact = new Map(cluster.entries);
   for (const edit of [{ resolution: "NONE" }, { workloadSelector: {} }, undefined]) {
     cluster.entries.clear();
     if (edit) cluster.put({ ...entry, spec: { ...entry.spec, ...edit } });
     await cluster.settle(REPAIR_MS);
-    expect([...cluster.entries.values()]).toEqual([entry]);
+    expect(cluster.entries).toEqual(intact);
   }
 });
 
@@ -370,4 +385,34 @@ test("a drain waits until the cluster has dropped the endpoint", async () => {
   cluster.isAway = true;
   await expect(server.running.listsDrained("b")).rejects.toThrow();
   expect(await server.running.listsDrained("a")).toBe(false);
+});
+
+test.each(["", "ironmesh-web", PASSTHROUGH])(
+  "each endpoint has a passthrough entry at all times, also while the writes of %j fail",
+  async (forbidden) => {
+    const { cluster, server } = await exported();
+    for (const address of ["10.0.0.3", "10.0.1.3", B, undefined]) {
+      server.source = address
+        ? configuration(undefined, 1, { addresses: [address] })
+        : configuration([]);
+      cluster.forbidden = forbidden;
+      await cluster.settle();
+      cluster.forbidden = "";
+      await cluster.settle(2 * REPAIR_MS);
+      const direct = [...cluster.entries.values()].flatMap(({ spec }) =>
+        spec["resolution"] === "NONE" ? spec.addresses : [],
+      );
+      expect(direct).toEqual(address ? [A, address] : []);
+    }
+    expect([...cluster.tunnelled]).toEqual([]);
+  },
+);
+
+test("a passthrough entry of another owner is reported, and a dead host still leaves", async () => {
+  const { cluster, server } = await exported();
+  cluster.put({ metadata: { name: PASSTHROUGH }, spec: {} });
+  server.downHosts = ["a"];
+  await cluster.settle();
+  expect(cluster.addresses).toEqual([B]);
+  expect(server.running.problems[0]?.place).toEndWith(PASSTHROUGH);
 });

@@ -26,6 +26,7 @@ export const storedEntry = z.object({
     labels: z.record(z.string(), z.string()).default({}),
   }),
   spec: z.looseObject({
+    addresses: z.array(z.string()).default([]),
     hosts: z.array(z.string()).default([]),
     endpoints: z
       .array(

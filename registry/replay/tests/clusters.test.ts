@@ -90,13 +90,19 @@ test("a further host, the end of another name, and a VM's calls need no confirma
   }
 });
 
-test("a second exported identity fails only the calls to the host's address", async () => {
-  const second = workload({ services: [service("other", { targetPort: 9090 })] }, "other");
-  expect(await apply(second)).toContain(UNCHANGED);
-  record(POD, "10.0.0.2:8080");
-  expect(await apply(second)).toMatch(/fails 100 %.*presents another identity/);
+test("a second exported identity fails no call, but a first one fails those of a hand-written entry", async () => {
+  const other = workload({ services: [service("other", { targetPort: 9090 })] }, "other");
   record(POD, "");
-  expect(await apply(second)).toMatch(/cannot predict.*the host's address/);
+  expect(await apply(other)).toContain(UNCHANGED);
+  repo.mesh.callRecords.clear();
+  await repo.mesh.apply([app("hello")]);
+  record(POD, "");
+  expect(await apply(other)).toMatch(/fails 100 %.*presents another identity/);
+  expect(await apply(workload())).toMatch(/cannot predict.*the host's address/);
+  record(POD, "10.0.0.2:8080");
+  expect(await apply(workload())).toMatch(/fails 100 %.*lose their mTLS/);
+  record(POD);
+  expect(await apply(workload())).toContain(UNCHANGED);
 });
 
 test.each([

@@ -1,6 +1,7 @@
 // VMs and pods call each other by name under STRICT, with the real istiod, pilot-agent, Envoy and ztunnel.
 // Each call uses HTTP/1.1, HTTP/2, gRPC, and TCP in which the client or the server sends first.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
 import { asClient, describeInFull, untilText } from "#test/e2e/support/platforms.ts";
 import { ADDRESS } from "#test/support/hosts/hosts.ts";
 import { FIRST_APP_PORT } from "#test/support/istio/echo-protocols.ts";
@@ -65,7 +66,7 @@ for (const [title, options] of Object.entries(VARIANTS))
       const served = new RegExp(`^${mode}-\\d`);
       await untilReplies(lab, "vm", inShop(mode), served);
       await lab.cluster.api.apply(policy("other"));
-      await untilReplies(lab, "vm", inShop(mode), mode === "ambient" ? FAILED : DENIED, FAILED);
+      await untilReplies(lab, "vm", inShop(mode), DENIED, FAILED);
       await lab.cluster.api.apply(policy("client"));
       await untilReplies(lab, "vm", inShop(mode), served);
       await lab.cluster.api.delete(policy("client"));
@@ -105,6 +106,18 @@ for (const [title, options] of Object.entries(VARIANTS))
       for (const app of ["ledger", "reports"]) {
         const withClient = new RegExp(`^${app}-[ab] called by shop/${mode}$`);
         await untilReplies(lab, mode, `${app}.vms.mesh`, withClient, new RegExp(`^${app}-[ab]$`));
+      }
+    });
+
+    test("pods reach an exported host's undeclared port directly, from their own addresses", async () => {
+      const server =
+        "http.createServer((request, response) => response.end(request.socket.remoteAddress)).listen(7777)";
+      lab.mesh.hosts.spawn("b", ["node", "-e", server], { uid: 0, log: "undeclared" });
+      for (const mode of modes) {
+        const curl = [...lab.enter(mode), "curl", "-sSm5", `${ADDRESS.b}:7777`];
+        await untilText(lab.cluster.pod(mode).sandbox.address, () =>
+          runOrThrow(curl).catch(String),
+        );
       }
     });
 
