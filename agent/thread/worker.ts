@@ -2,6 +2,7 @@
 // event loop. Contains no policy logic. messages.ts dispatches the messages from the main thread.
 
 import { Lazy } from "#agent/base/lazy.ts";
+import { limitsReads } from "#agent/base/net/window-budget.ts";
 import type {
   FromThread,
   ThreadConfig,
@@ -74,10 +75,9 @@ function run(thread: ListeningThread): (message: ToThread) => void {
       shrinkHeap();
       loop.yieldSoon(); // the runtime shrinks only while none of our code runs
     },
-    releaseFreePages: () => {
-      loop.sleepInRuntime();
-      send({ type: "load_ended" });
-    },
+    releaseFreePages: () => loop.sleepInRuntime(),
+    onLoadEnded: () => send({ type: "load_ended" }),
+    isBacklogged: () => limitsReads(loop.budget),
   });
   loop.onIdle = () => trimmer.onIdle();
   const pulse = new Int32Array(config.beat);

@@ -22,12 +22,16 @@ export interface WindowBudget {
   readonly bufferBytesMax: number;
   /** False if the backlog leaves no room for copies that are only kept for a retry. */
   readonly allowsRetryBuffers: boolean;
+  /** True if reservations and backlog together are too large to grow a window on speculation. */
+  readonly isContended: boolean;
   /** True if this share's base windows must shrink to `bufferBytesMax`. */
   isBacklogged(share: string): boolean;
 }
 
 /** Every connection may hold buffers of this size, which are not counted. */
 export const BUFFER_BYTES_MIN = 4_096;
+/** The size of a read while the backlog is small. */
+const BUFFER_BYTES_MAX = 65_536;
 /**
  * A lowered window grows only after this many bytes. Until the kernel's buffers are full, a stalled
  * reader looks like a fast one.
@@ -70,10 +74,28 @@ export const FIXED_WINDOWS: WindowBudget = {
   charge() {},
   release() {},
   addBacklog() {},
-  bufferBytesMax: 65_536,
+  bufferBytesMax: BUFFER_BYTES_MAX,
   allowsRetryBuffers: true,
+  isContended: false,
   isBacklogged: () => false,
 };
+
+/** True while the backlog is so large that reads shrink. */
+export const limitsReads = (budget: Pick<WindowBudget, "bufferBytesMax">): boolean =>
+  budget.bufferBytesMax < BUFFER_BYTES_MAX;
+
+/**
+ * Frees a pool's large buffer at once while reads are limited, because neither free lists nor garbage
+ * count in the budget (ADR 191). Returns true if it did. `buffer` must own its whole ArrayBuffer.
+ */
+export function freeIfLimited(
+  buffer: Uint8Array,
+  budget: Pick<WindowBudget, "bufferBytesMax">,
+): boolean {
+  if (buffer.length <= BUFFER_BYTES_MIN || !limitsReads(budget)) return false;
+  (buffer.buffer as ArrayBuffer).transfer(0);
+  return true;
+}
 
 export class SharedWindowBudget implements WindowBudget {
   readonly #config: WindowBudgetConfig;
@@ -117,12 +139,16 @@ export class SharedWindowBudget implements WindowBudget {
 
   get bufferBytesMax(): number {
     const bytes = this.#backlogBytes;
-    if (bytes < BACKLOG_BYTES.higher) return 65_536;
+    if (bytes < BACKLOG_BYTES.higher) return BUFFER_BYTES_MAX;
     return bytes < BACKLOG_BYTES.highest ? 16_384 : BUFFER_BYTES_MIN;
   }
 
   get allowsRetryBuffers(): boolean {
     return this.#backlogBytes < RETRY_BACKLOG_BYTES;
+  }
+
+  get isContended(): boolean {
+    return this.#deps.slots.read(this.#config.slots.first) >= BACKLOG_BYTES.high;
   }
 
   isBacklogged(share: string): boolean {

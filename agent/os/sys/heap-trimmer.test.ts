@@ -2,18 +2,21 @@
 import { expect, test } from "bun:test";
 import { HeapTrimmer } from "./heap-trimmer.ts";
 
-const TRIM = ["buffers", "shrink", "collect", "pages"];
+const TRIM = ["buffers", "shrink", "collect", "pages", "ended"];
 
 function world() {
   let nowMs = 0;
   const loop = { events: 0, nowMs: () => nowMs };
   const done: string[] = [];
+  const load = { isBacklogged: false };
   const trimmer = new HeapTrimmer({
     loop,
     releaseBuffers: () => done.push("buffers"),
     collectGarbage: () => done.push("collect"),
     shrinkHeap: () => done.push("shrink"),
     releaseFreePages: () => done.push("pages"),
+    onLoadEnded: () => done.push("ended"),
+    isBacklogged: () => load.isBacklogged,
   });
   const run = (seconds: number, eventsPerSecond: number): string[] => {
     for (let second = 0; second < seconds; second++) {
@@ -27,7 +30,7 @@ function world() {
     trimmer.onIdle();
     return done.splice(0);
   };
-  return { trimmer, run, idle };
+  return { load, trimmer, run, idle };
 }
 
 test("an idle thread collects only after 2,000 events or a new snapshot", () => {
@@ -78,3 +81,10 @@ test.each([50, 280])(
     expect(burst()).toEqual(TRIM);
   },
 );
+
+test("a busy thread releases its free pages only under a backlog", () => {
+  const { run, load } = world();
+  expect(run(4, 5_000)).toEqual([]);
+  load.isBacklogged = true;
+  expect(run(4, 5_000)).toEqual(["pages", "pages"]);
+});

@@ -24,6 +24,9 @@ export interface HeapTrimmerDeps {
   collectGarbage(): void;
   shrinkHeap(): void;
   releaseFreePages(): void;
+  onLoadEnded(): void;
+  /** True while slow readers hold much of the memory budget. */
+  isBacklogged(): boolean;
 }
 
 export class HeapTrimmer {
@@ -58,6 +61,8 @@ export class HeapTrimmer {
     const nowMs = this.#deps.loop.nowMs();
     if (nowMs - this.#sampledMs < SAMPLE_MS) return;
     this.#sample(nowMs);
+    // The pools then free their large buffers (ADR 191).
+    if (this.#deps.isBacklogged()) this.#deps.releaseFreePages();
     const shrinkMs = Math.max(this.#loadedMs + SHRINK_AFTER_MS, this.#keepsCodeUntilMs);
     if (this.#state === "loaded" && nowMs >= shrinkMs) {
       this.#state = "shrunk";
@@ -67,6 +72,7 @@ export class HeapTrimmer {
       this.#state = "trimmed";
       this.#collect();
       this.#deps.releaseFreePages();
+      this.#deps.onLoadEnded();
     } else if (this.#uncollectedEvents < BUSY_EVENTS_MIN) this.#busySinceMs = nowMs;
     // Only a full collection frees closed connections, and the runtime postpones it for minutes.
     else if (nowMs - this.#busySinceMs >= BUSY_GAP_MS) this.#collect();

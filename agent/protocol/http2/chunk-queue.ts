@@ -1,6 +1,7 @@
 // A queue of copied bytes that a virtual connection's reader is not ready for. Content is stored
 // without framing and fills each chunk. The flow control windows therefore bound the memory, even
 // if content arrives byte by byte.
+import { copyBytes } from "#agent/base/copy-bytes.ts";
 import { FRAME_BYTES_MAX } from "./frames/frame.ts";
 import type { FrameBuffers } from "./frames/frame-buffers.ts";
 
@@ -40,7 +41,7 @@ export class ChunkQueue {
         this.#chunks.push(last);
       }
       const count = Math.min(end - at, this.#roomIn(last));
-      last.bytes.set(bytes.subarray(at, at + count), last.end);
+      copyBytes(bytes, at, at + count, last.bytes, last.end);
       last.end += count;
       at += count;
     }

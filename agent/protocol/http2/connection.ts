@@ -9,7 +9,7 @@
 // and frames/frame-writer.ts (output that a peer does not read).
 
 import { writeWord } from "#agent/base/bytes.ts";
-import { networkOf } from "#agent/base/net/ip-text.ts";
+import { isLoopback, networkOf } from "#agent/base/net/ip-text.ts";
 import {
   type CloseReason,
   EDIT_HEADROOM,
@@ -17,7 +17,8 @@ import {
   type StreamHandler,
 } from "#agent/base/net/net.ts";
 import type { TlsFacts } from "#agent/base/net/tls-settings.ts";
-import { ConnectionWindow } from "./flow-control/connection-window.ts";
+import type { WindowBudget } from "#agent/base/net/window-budget.ts";
+import { ConnectionWindow, type ConnectionWindowDeps } from "./flow-control/connection-window.ts";
 import { WINDOWS, type Windows } from "./flow-control/window-sizes.ts";
 import { FrameReceiver } from "./frame-receiver.ts";
 import { codeOf } from "./frames/field-rules.ts";
@@ -30,7 +31,8 @@ import {
   SETTING,
   WINDOW_MAX,
 } from "./frames/frame.ts";
-import { FrameWriter } from "./frames/frame-writer.ts";
+import type { FrameBuffers } from "./frames/frame-buffers.ts";
+import { FrameWriter, type WriterDeps } from "./frames/frame-writer.ts";
 import { PeerSettings } from "./frames/peer-settings.ts";
 import { StreamHistory } from "./frames/stream-history.ts";
 import { trailerBlockBytesMax, writeTrailerBlock } from "./from-http1.ts";
@@ -49,9 +51,14 @@ import type { VirtualConnection } from "./virtual-connection.ts";
  */
 const DRIP_BYTES = 1_024;
 
-export abstract class Http2Connection extends FrameReceiver implements StreamHandler {
+export abstract class Http2Connection
+  extends FrameReceiver
+  implements StreamHandler, ConnectionWindowDeps, WriterDeps
+{
   abstract readonly isServer: boolean;
   readonly deps: Http2Deps;
+  readonly budget: WindowBudget;
+  readonly buffers: FrameBuffers;
   readonly out: FrameWriter;
   protected readonly vconns = new StreamTable<VirtualConnection>();
   protected readonly peer = new PeerSettings();
@@ -76,28 +83,10 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
   constructor(deps: Http2Deps, windows: Windows = WINDOWS) {
     super(deps);
     this.deps = deps;
-    this.receiveWindow = new ConnectionWindow(windows, {
-      budget: deps.budget,
-      now: deps.now,
-      sendCredit: (id, bytes) => {
-        if (this.state === "open") this.out.word(FRAME.windowUpdate, id, bytes);
-      },
-      streams: this.vconns,
-      share: () =>
-        `${networkOf(this.peerAddress)} ${this.isServer ? this.localEnd : this.peerPort}`,
-      sendBaseWindow: (bytes) => {
-        this.#sendSettings([[SETTING.initialWindowSize, bytes]]);
-        this.soon(() => {
-          for (const vconn of this.vconns.values()) vconn.onBaseWindowChanged();
-        });
-      },
-    });
-    this.out = new FrameWriter({
-      buffers: deps.frameBuffers,
-      budget: deps.budget,
-      soon: (task) => deps.soon(task),
-      onOverflow: () => this.fail(CODE.enhanceYourCalm, "slow_read"),
-    });
+    this.budget = deps.budget;
+    this.buffers = deps.frameBuffers;
+    this.receiveWindow = new ConnectionWindow(windows, this);
+    this.out = new FrameWriter(this);
   }
 
   get tls(): TlsFacts | undefined {
@@ -121,6 +110,35 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
   get streamCount(): number {
     return this.vconns.size;
   }
+
+  // ---- services for the receive window and the writer. Closures would enlarge each connection.
+
+  now(): number {
+    return this.deps.now();
+  }
+  get streams(): { readonly size: number } {
+    return this.vconns;
+  }
+  get isLocal(): boolean {
+    const address = this.localEnd?.slice(0, this.localEnd.lastIndexOf(":"));
+    return address !== undefined && (isLoopback(address) || address === this.peerAddress);
+  }
+  share(): string {
+    return `${networkOf(this.peerAddress)} ${this.isServer ? this.localEnd : this.peerPort}`;
+  }
+  sendCredit(id: number, bytes: number): void {
+    if (this.state === "open") this.out.word(FRAME.windowUpdate, id, bytes);
+  }
+  sendBaseWindow(bytes: number): void {
+    this.#sendSettings([[SETTING.initialWindowSize, bytes]]);
+    this.soon(() => {
+      for (const vconn of this.vconns.values()) vconn.onBaseWindowChanged();
+    });
+  }
+  onOverflow(): void {
+    this.fail(CODE.enhanceYourCalm, "slow_read");
+  }
+
   // ---- services for virtual connections
 
   soon(task: () => void): void {

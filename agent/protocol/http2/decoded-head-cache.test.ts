@@ -1,4 +1,5 @@
 // Tests that the cache of decoded HTTP/2 heads gives the same results as decoding each block.
+
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { bytesOf, readLatin1 } from "#agent/base/bytes.ts";
@@ -9,6 +10,7 @@ import {
   VirtualConnectionEnd,
 } from "#test/support/http/virtual-connection-end.ts";
 import { ClientConnection } from "./client-connection.ts";
+import { DecodedHeadCache } from "./decoded-head-cache.ts";
 import { MessageFacts, readRequestFields, readResponseFields } from "./frames/field-rules.ts";
 import { FRAME } from "./frames/frame.ts";
 import { HpackDecoder } from "./hpack/decoder.ts";
@@ -221,4 +223,11 @@ test("table insertions of cached responses evict older entries too", () => {
     const block = i % 10 === 9 ? oldest : large(i % 3 === 0 ? "x" : "y");
     expect(client.respond("GET", block, true)).toEqual([meaning("GET", block, true)]);
   }
+});
+
+test("a connection caches heads from its second on", () => {
+  const cache = new DecodedHeadCache();
+  const insert = () => cache.insert(TWO_ENTRIES, 0, 1, true, TWO_ENTRIES, 0, 1);
+  expect(insert()).toBeUndefined();
+  expect(insert()).toBeDefined();
 });

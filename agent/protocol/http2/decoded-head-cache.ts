@@ -40,7 +40,8 @@ export class DecodedHead {
 }
 
 export class DecodedHeadCache {
-  readonly #entries: (DecodedHead | undefined)[] = [];
+  /** Undefined until the first head, which is not cached, because many connections carry only one. */
+  #entries: (DecodedHead | undefined)[] | undefined;
   #misses = 0;
 
   /** Finds a head with the same block, the same END_STREAM flag and a matching table revision. */
@@ -51,7 +52,7 @@ export class DecodedHeadCache {
     isLast: boolean,
     tableRevision: number,
   ): DecodedHead | undefined {
-    const known = this.#entries[indexOf(bytes, start, end)];
+    const known = this.#entries?.[indexOf(bytes, start, end)];
     if (known === undefined) return undefined;
     if (known.tableRevision !== tableRevision && known.tableRevision !== ANY_TABLE)
       return undefined;
@@ -74,6 +75,10 @@ export class DecodedHeadCache {
     from: number,
     to: number,
   ): DecodedHead | undefined {
+    if (this.#entries === undefined) {
+      this.#entries = [];
+      return undefined;
+    }
     if (++this.#misses > MISSES_MAX && this.#misses % MISSES_MAX !== 0) return undefined;
     if (end - start > BLOCK_BYTES_MAX || to - from > TEXT_BYTES_MAX) return undefined;
     const at = indexOf(bytes, start, end);

@@ -64,7 +64,7 @@ export abstract class FrameReceiver implements FrameEvents {
     this.reader = new FrameReader(this, deps.frameBuffers);
     this.#fields = deps.fields;
     this.#arrivals = deps.arrivals;
-    this.guard = new FloodGuard(() => deps.now());
+    this.guard = new FloodGuard(deps.now);
   }
 
   /** True once the peer's first SETTINGS have arrived. */

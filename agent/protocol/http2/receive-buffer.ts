@@ -190,6 +190,7 @@ export class ReceiveBuffer {
     }
     this.settle();
     if (!this.isEmpty || !vconn.isOpen) return;
+    this.#queue = undefined;
     if (this.#isEndDue && vconn.tunnel === "open") {
       if (this.#isPaused) return;
       this.#isEndDue = false;

@@ -4,7 +4,7 @@
 // that picks colliding ids makes a search at most as long as its number of open streams, which is
 // limited.
 
-const INITIAL_BUCKETS = 16;
+const INITIAL_BUCKETS = 4;
 
 export class StreamTable<T> {
   /** 0 marks a free bucket. */

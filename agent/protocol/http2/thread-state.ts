@@ -65,7 +65,7 @@ export const sharedByThread = (
 ): Http2Deps => ({
   ...deps,
   nested: new NestedInput(),
-  frameBuffers: new FrameBuffers(),
+  frameBuffers: new FrameBuffers(deps.budget),
   fields: new FieldList(headersMax),
   headLimits: {
     ...HEAD_LIMITS,

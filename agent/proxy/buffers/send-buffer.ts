@@ -18,6 +18,7 @@ export class SendBuffer {
   #retainMax = 0;
   /** True once a stream has accepted any bytes. */
   #hasSent = false;
+  #isForRetry = true;
   /** The behaviour at `#retainMax`. */
   #atLimit: "discarding" | "waiting" | "full" | "pinged" = "discarding";
 
@@ -32,6 +33,7 @@ export class SendBuffer {
   retain(bytesMax: number): void {
     this.#retainMax = bytesMax;
     this.#hasSent = false;
+    this.#isForRetry = true;
     this.#atLimit = "discarding";
   }
 
@@ -41,6 +43,11 @@ export class SendBuffer {
    */
   waitAtLimit(): void {
     if (this.#atLimit === "discarding" && this.#retainMax > 0) this.#atLimit = "waiting";
+  }
+
+  /** The sent bytes now serve only peek(), so they are discarded at a smaller backlog. */
+  endRetries(): void {
+    this.#isForRetry = false;
   }
 
   get isRetaining(): boolean {
@@ -75,7 +82,10 @@ export class SendBuffer {
     if (stream !== undefined && this.#end === this.#sent) written = stream.write(bytes, start, end);
     if (written > 0) this.#hasSent = true;
     const total = this.#end + end - start;
-    if (this.#retainMax > 0 && (total > this.#retainMax || !this.#pool.mayRetain(total))) {
+    if (
+      this.#retainMax > 0 &&
+      (total > this.#retainMax || !this.#pool.mayRetain(total, this.#isForRetry))
+    ) {
       if (this.#atLimit === "discarding") this.stopRetaining();
       else if (this.#atLimit === "waiting") this.#atLimit = "full";
     }
@@ -131,8 +141,11 @@ export class SendBuffer {
     this.#atLimit = "discarding";
     const buffer = this.#buffer;
     if (this.#end === this.#sent) this.clear();
-    else if (buffer !== undefined) {
-      buffer.copyWithin(0, this.#sent, this.#end);
+    else if (buffer !== undefined && this.#sent > 0) {
+      // The rest may wait for long, and is often much smaller than its buffer.
+      this.#buffer = this.#pool.take(this.unsentBytes);
+      copyBytes(buffer, this.#sent, this.#end, this.#buffer, 0);
+      this.#pool.give(buffer);
       this.#end -= this.#sent;
       this.#sent = 0;
     }
@@ -156,7 +169,7 @@ export class SendBuffer {
     }
     const buffer = this.#pool.take(this.#end + bytes);
     if (old !== undefined) {
-      buffer.set(old.subarray(0, this.#end));
+      copyBytes(old, 0, this.#end, buffer, 0);
       this.#pool.give(old);
     }
     this.#buffer = buffer;

@@ -558,6 +558,7 @@ export class Attempts implements Waiter {
   /** Accepts this attempt's response and stops the per-try timeout, unless it covers the body. */
   onResponse(status: number): void {
     this.#reportStatus(status);
+    this.#sendBuffer.endRetries();
     if (this.#tryDueMs !== NEVER && this.#exchange.plan?.retry?.perTryCoversBody !== true)
       this.#tryDueMs = NEVER;
   }

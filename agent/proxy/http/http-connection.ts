@@ -213,9 +213,10 @@ export class HttpConnection
   #takePreface(isWhole: boolean, bytes: Uint8Array, start: number, end: number): number {
     if (!isWhole) return this.#awaitHead(bytes, start, end);
     const [stream, handler] = [this.#stream, this.#handler.forHttp2 ?? this.#handler];
-    const serve = (vconn: Stream) => new HttpConnection(vconn, handler, this.context);
+    const { context } = this; // so that the closure does not retain this object
+    const serve = (vconn: Stream) => new HttpConnection(vconn, handler, context);
     this.#finish(true);
-    new Http2Downstream(stream, handler, this.context, serve);
+    new Http2Downstream(stream, handler, context, serve);
     stream.handler.onData(stream, bytes, start, end);
     return end;
   }

@@ -101,6 +101,11 @@ export class Http2Link {
     return { client, server };
   }
 
+  /** Sets the server's own `address:port`. Its peer's address is 10.0.0.1. */
+  setServerEnd(localEnd: string): void {
+    Object.assign(this.#server, { localEnd });
+  }
+
   cut(): void {
     for (const end of [this.#client, this.#server])
       end.handler.onClose(end, { is: "failed", code: "ECONNRESET" });

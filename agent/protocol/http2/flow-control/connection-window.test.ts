@@ -153,6 +153,7 @@ test("a peer that ignores a lowered window runs out of credit, and a new stream 
     budget,
     streams,
     now: () => 0,
+    isLocal: false,
     share: () => "",
     sendCredit() {},
     sendBaseWindow() {},
@@ -206,4 +207,19 @@ test("queued content takes no more memory than its size, whatever the sizes of i
   for (let i = 0; i < 200; i++) queue.add(bytes, 0, i % 2 === 0 ? 1 : 4_096, "chunked");
   const allocated = queue.takeAll().reduce((sum, chunk) => sum + chunk.bytes.length, 0);
   expect(allocated).toBeLessThan(101 * 4_097);
+});
+
+test.each([
+  ["127.0.0.1:15101", 7, true],
+  ["127.0.0.1:15101", 8, false],
+  ["::1:15101", 8, false],
+  ["10.0.0.1:15006", 8, false],
+  ["10.0.0.2:15006", 8, true],
+])("a window at %s grows within its first MiB if %d MiB are reserved: %p", (end, mib, grows) => {
+  const link = new Http2Link("HTTP/2");
+  link.setServerEnd(end);
+  link.budget.charge("other", mib << 20);
+  const receiver = upload(link, 6 * MB);
+  expect(receive(link, receiver, MB) < 8 * RTT_MS).toBe(grows);
+  expect(receive(link, receiver, 6 * MB)).toBeLessThan(12 * RTT_MS);
 });

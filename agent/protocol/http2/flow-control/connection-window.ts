@@ -23,6 +23,8 @@ export interface ConnectionWindowDeps {
   /** Sends WINDOW_UPDATE. `id` 0 is the connection. */
   sendCredit(id: number, bytes: number): void;
   readonly streams: { readonly size: number };
+  /** True if the peer is a program on this host. */
+  readonly isLocal: boolean;
   /** Names the connection's share of the backlog. Called at most once. */
   share(): string;
   /** Sends SETTINGS_INITIAL_WINDOW_SIZE. */

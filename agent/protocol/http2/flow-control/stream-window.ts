@@ -9,7 +9,7 @@ export class StreamWindow {
   readonly #connection: ConnectionWindow;
   /** Ignores a lowered base window, which the peer may not have seen yet. */
   #creditBytes = 0;
-  #readWhileLowered = 0;
+  #readWhileLimited = 0;
   /** The size beyond the base window. */
   #growthBytes = 0;
   /** Consumed bytes whose credit has not been returned yet. */
@@ -26,7 +26,7 @@ export class StreamWindow {
     this.release();
     this.#creditBytes = this.#connection.initial.stream;
     this.#consumedBytes = 0;
-    this.#readWhileLowered = 0;
+    this.#readWhileLimited = 0;
     this.#estimator = undefined;
     this.#connection.onStreamBegin();
   }
@@ -75,9 +75,11 @@ export class StreamWindow {
     const consumed = this.#consumedBytes;
     this.#consumedBytes = 0;
     connection.updateBase();
-    const isLowered = connection.baseBytes < initial.stream;
-    this.#readWhileLowered = isLowered ? this.#readWhileLowered + consumed : 0;
-    const growthMax = isLowered && this.#readWhileLowered <= KERNEL_BYTES ? 0 : Infinity;
+    // A local peer's long round trip usually shows a busy host, and not a long link (ADR 191).
+    const isLimited =
+      connection.baseBytes < initial.stream || (deps.budget.isContended && deps.isLocal);
+    this.#readWhileLimited = isLimited ? this.#readWhileLimited + consumed : 0;
+    const growthMax = isLimited && this.#readWhileLimited <= KERNEL_BYTES ? 0 : Infinity;
     this.#estimator ??= new BdpEstimator(deps.now(), connection.streamEstimateBytes);
     const estimate = this.#estimator.onRead(consumed, deps.now(), connection.rttMs);
     connection.streamEstimateBytes = estimate;

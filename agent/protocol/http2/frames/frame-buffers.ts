@@ -1,7 +1,12 @@
 // A per-thread pool of buffers for outgoing frames, incomplete frames and queued content. An idle
 // connection holds none, and nothing is allocated in steady state. Without the pool, buffers that
 // wait for a slow peer would survive until a full garbage collection.
-import { BUFFER_BYTES_MIN } from "#agent/base/net/window-budget.ts";
+import {
+  BUFFER_BYTES_MIN,
+  FIXED_WINDOWS,
+  freeIfLimited,
+  type WindowBudget,
+} from "#agent/base/net/window-budget.ts";
 import { FRAME_BYTES_MAX } from "./frame.ts";
 
 /** The last is more than one loop iteration builds before flushing (frame-writer.ts). */
@@ -11,6 +16,11 @@ const FREE_BYTES_MAX = 1 << 20;
 
 export class FrameBuffers {
   readonly #free: Uint8Array[][] = CLASSES.map(() => []);
+  readonly #budget: WindowBudget;
+
+  constructor(budget = FIXED_WINDOWS) {
+    this.#budget = budget;
+  }
 
   /** Returns a buffer of at least `bytes` bytes. Its contents are not cleared. */
   take(bytes: number): Uint8Array {
@@ -23,6 +33,7 @@ export class FrameBuffers {
 
   /** Returns a buffer to the pool. It must not be used afterwards. */
   give(buffer: Uint8Array): void {
+    if (freeIfLimited(buffer, this.#budget)) return;
     for (let i = 0; i < CLASSES.length; i++) {
       const free = this.#free[i] as Uint8Array[];
       if (buffer.length === CLASSES[i] && free.length * buffer.length < FREE_BYTES_MAX)

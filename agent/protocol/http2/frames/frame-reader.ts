@@ -1,6 +1,7 @@
 // Splits a connection's bytes into HTTP/2 frames (RFC 9113 4.1). A frame that arrives whole is
 // delivered in place. One that arrives in pieces is copied into a buffer of at most
 // FRAME_BYTES_MAX.
+import { copyBytes } from "#agent/base/copy-bytes.ts";
 import {
   FRAME,
   FRAME_BYTES_MAX,
@@ -97,7 +98,7 @@ export class FrameReader {
     const payload = this.#payload as Uint8Array;
     const { length } = this.#frame;
     const count = Math.min(end - start, length - this.#payloadBytes);
-    payload.set(bytes.subarray(start, start + count), this.#payloadBytes);
+    copyBytes(bytes, start, start + count, payload, this.#payloadBytes);
     this.#payloadBytes += count;
     if (this.#payloadBytes === length) {
       this.#payload = undefined;

@@ -38,7 +38,6 @@ export class FrameWriter {
   #lastFlagsAt = -1;
   #lastStream = 0;
   readonly #flushTask = (): void => this.flush();
-  readonly #overflowTask = (): void => this.#deps.onOverflow();
 
   constructor(deps: WriterDeps) {
     this.#deps = deps;
@@ -159,12 +158,14 @@ export class FrameWriter {
 
   #reserve(length: number): number {
     const end = this.#end + length;
-    if (this.#end > OUT_BYTES_MAX && !this.#isOver) {
-      this.#isOver = true;
-      this.#deps.soon(this.#overflowTask);
-    }
+    if (this.#end > OUT_BYTES_MAX && !this.#isOver) this.#overflow();
     if (end > this.bytes.length) this.#grow(end);
     return this.#end;
+  }
+
+  #overflow(): void {
+    this.#isOver = true;
+    this.#deps.soon(() => this.#deps.onOverflow());
   }
 
   #grow(bytes: number): void {

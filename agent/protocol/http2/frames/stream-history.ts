@@ -13,13 +13,14 @@ const GAPS_MAX = 32;
 export class StreamHistory {
   /** The highest stream id opened, by the peer or by us. */
   last = 0;
-  readonly #reset = new Set<number>();
+  #reset: Set<number> | undefined;
   #forgottenResets = 0;
-  readonly #gaps: { readonly above: number; readonly below: number }[] = [];
+  #gaps: { readonly above: number; readonly below: number }[] | undefined;
 
   began(id: number): void {
     const expected = this.last === 0 ? 1 : this.last + 2;
     if (id > expected) {
+      this.#gaps ??= [];
       this.#gaps.push({ above: this.last, below: id });
       if (this.#gaps.length > GAPS_MAX) this.#gaps.shift();
     }
@@ -28,11 +29,13 @@ export class StreamHistory {
 
   /** True if the id was skipped, which closes it implicitly (RFC 9113 5.1.1). */
   wasSkipped(id: number): boolean {
+    if (this.#gaps === undefined) return false;
     for (const { above, below } of this.#gaps) if (above < id && id < below) return true;
     return false;
   }
 
   wasReset(id: number): void {
+    this.#reset ??= new Set();
     this.#reset.add(id);
     if (this.#reset.size <= RESET_REMEMBERED_MAX) return;
     for (const oldest of this.#reset) {
@@ -44,6 +47,6 @@ export class StreamHistory {
 
   /** True if the peer may not know yet that the stream is closed. */
   allowsLateFrames(id: number): boolean {
-    return this.#reset.has(id) || id <= this.#forgottenResets;
+    return this.#reset?.has(id) === true || id <= this.#forgottenResets;
   }
 }

@@ -7,8 +7,8 @@ import { copy } from "./copy.ts";
 import { OFFSETS, type PackedFields } from "./packed-fields.ts";
 
 const ENTRY_OVERHEAD = 32;
-const BYTES_FIRST = 512;
-const ENTRIES_FIRST = 8;
+const BYTES_FIRST = 64;
+const ENTRIES_FIRST = 4;
 
 export class DynamicTable implements PackedFields {
   bytes: Uint8Array = NO_BYTES;
