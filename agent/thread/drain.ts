@@ -1,6 +1,8 @@
 // Drains a data thread for a stop or an upgrade: closes its listeners, lets open connections finish,
 // and reports to the main thread when none is left.
+
 import { threadResources } from "#agent/os/sys/ffi.ts";
+import { OUTAGE_WAIT_MS } from "#agent/protocol/mesh/mux/pool.ts";
 import type { ListeningThread } from "./listeners.ts";
 
 export class Drain {
@@ -27,10 +29,16 @@ export class Drain {
     const { streams, plane, sets, datagrams, names } = this.#deps;
     this.#enterDraining();
     plane.handOver(limitMs);
-    streams.drain();
+    streams.drain(Math.min(limitMs, OUTAGE_WAIT_MS));
     sets.handOver();
     datagrams.end("handOver");
     names?.handOver();
+  }
+
+  /** After handOver(): resets all connections, and waits for no peer to open more. */
+  cut(): void {
+    this.#deps.streams.drain(0);
+    this.#deps.plane.cutAll();
   }
 
   /**

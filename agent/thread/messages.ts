@@ -86,7 +86,7 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
     debug: (message) => (logs.log.isDebug = message.isOn),
     query: queryHandler(deps),
     hand_over: (message) => drain.handOver(message.limitMs),
-    cut: () => plane.cutAll(),
+    cut: () => drain.cut(),
     drain: (message) => drain.begin(message.sparesMovable),
     move_out: toHandover,
     stop_moving: toHandover,

@@ -10,7 +10,7 @@ import type {
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { endsOf, originalDestination } from "#agent/os/loop/socket.ts";
 import type { ThreadCalls } from "#agent/os/thread-listeners.ts";
-import type { MuxPool } from "#agent/protocol/mesh/mux/pool.ts";
+import { type MuxPool, OUTAGE_WAIT_MS } from "#agent/protocol/mesh/mux/pool.ts";
 import type { DataPlane } from "#agent/proxy/data-plane.ts";
 import type { ListenerSets } from "./listener-sets.ts";
 
@@ -76,7 +76,7 @@ export class Rebalancer {
       case "leave":
         if (this.#state === "ending") return;
         this.#begin("leaving", [message.to], Number.POSITIVE_INFINITY);
-        streams.drain();
+        streams.drain(OUTAGE_WAIT_MS);
         return;
       case "cancel_leave":
         if (this.#state === "ending") return;

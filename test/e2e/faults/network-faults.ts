@@ -11,7 +11,12 @@ const sh = (hosts: Hosts, host: HostName, script: string): Promise<string> =>
   runOrThrow(["ip", "netns", "exec", hosts.namespaceOf(host), "sh", "-ec", script]);
 
 /** Drops a share of the host's frames in each direction, while `during` runs. */
-async function dropping(hosts: Hosts, host: Member, percent: number, during: () => Promise<void>) {
+export async function dropping(
+  hosts: Hosts,
+  host: Member,
+  percent: number,
+  during: () => Promise<void>,
+) {
   const drop = `numgen random mod 100 <= ${percent - 1} drop`;
   await sh(
     hosts,

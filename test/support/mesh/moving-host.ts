@@ -18,6 +18,7 @@ import {
 import { SharedSlots } from "#agent/base/slots.ts";
 import { ParkedRelays } from "#agent/control/upgrade/parked-relays.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { OUTAGE_WAIT_MS } from "#agent/protocol/mesh/mux/pool.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import type { MemoryFabric } from "#test/support/network/memory-network.ts";
 import { MemoryStream } from "#test/support/network/memory-stream.ts";
@@ -280,7 +281,7 @@ export class MovingHost {
     old.post(() => {
       for (const { plane, streams, mover } of old.threads) {
         plane.handOver(900_000);
-        streams.drain();
+        streams.drain(OUTAGE_WAIT_MS);
         mover?.moveOut();
       }
     });

@@ -21,8 +21,13 @@ import { MuxStream } from "./stream.ts";
 
 /** Maximum accepted sessions. One more closes an unused session of the host that has the most. */
 const ACCEPTED_MAX = 8_192;
-/** Time for a peer to close the sessions that it dialled. By then it has read everything. */
-const RETIRE_WAIT_MS = 1_000;
+/** Time for a peer to close the sessions that it dialled, when this agent stops. */
+const STOP_WAIT_MS = 1_000;
+/**
+ * The same while the host keeps serving. It equals the default user timeout, because a peer in an
+ * outage has not seen `retire`, and still sends requests here.
+ */
+export const OUTAGE_WAIT_MS = 900_000;
 /** Time for a peer to confirm that it has read the last frames. A restart waits for it. */
 const CONFIRM_WAIT_MS = 3_000;
 /** Bounds the cost of a backlog that stays near a threshold. */
@@ -65,8 +70,6 @@ interface Accepted {
 
 export class MuxPool implements Network {
   readonly scratch: Scratch;
-  /** True once peers have had RETIRE_WAIT_MS after drain() to close their sessions. */
-  hasWaited = false;
   readonly #sessionAlpn: string;
   readonly #typeByAlpn: ReadonlyMap<string, StreamType>;
   readonly #deps: MuxPoolDeps & MuxSessionDeps;
@@ -74,7 +77,10 @@ export class MuxPool implements Network {
   readonly #lost: LostSessions;
   /** Grouped by the peer's host. */
   readonly #accepted: FairSet<Accepted>;
-  #isDraining = false;
+  /** Set while draining: the end of the wait for peers. */
+  #waitUntilMs: number | undefined;
+  /** Makes an idle loop call pollDrained() at that time. */
+  #wakeup: Timer | undefined;
   #windowUpdate: Timer | undefined;
 
   constructor(
@@ -100,6 +106,14 @@ export class MuxPool implements Network {
     };
     this.#dialler = new MuxDialler(sessionAlpn, this.#deps);
     this.#lost = new LostSessions(this.#deps);
+  }
+
+  get #isDraining(): boolean {
+    return this.#waitUntilMs !== undefined;
+  }
+  /** True once the wait of drain() is over. */
+  get hasWaited(): boolean {
+    return this.#waitUntilMs !== undefined && this.#deps.clock.nowMs() >= this.#waitUntilMs;
   }
 
   dial(target: DialTarget, handler: StreamHandler): Stream {
@@ -190,19 +204,23 @@ export class MuxPool implements Network {
     for (const session of this.#sessions()) session.releaseMemory();
   }
 
-  /** Tells peers to open no more streams here. */
-  drain(): void {
-    this.#isDraining = true;
+  /**
+   * Tells peers to open no more streams here, and gives them `waitMs` to close their sessions. A
+   * further call can only shorten that.
+   */
+  drain(waitMs = STOP_WAIT_MS): void {
+    const untilMs = this.#deps.clock.nowMs() + waitMs;
+    if (untilMs >= (this.#waitUntilMs ?? Number.POSITIVE_INFINITY)) return;
+    this.#waitUntilMs = untilMs;
+    this.#wakeup?.cancel();
+    this.#wakeup = this.#deps.timers.after(waitMs, () => {});
     this.spread(1);
-    this.#deps.timers.after(RETIRE_WAIT_MS, () => {
-      this.hasWaited = this.#isDraining;
-    });
   }
 
   /** Undoes drain(). */
   resume(): void {
-    this.#isDraining = false;
-    this.hasWaited = false;
+    this.#waitUntilMs = undefined;
+    this.#wakeup?.cancel();
   }
 
   /**
@@ -224,7 +242,8 @@ export class MuxPool implements Network {
     for (const { ping, writer } of this.#sessions()) {
       if (writer.isBlocked && ping.isConfirmed) ping.requireConfirmation();
       ping.startConfirming();
-      isDrained &&= (ping.isConfirmed && !writer.hasUnsent) || ping.waitedMs > CONFIRM_WAIT_MS;
+      const hasTimedOut = this.hasWaited && ping.waitedMs > CONFIRM_WAIT_MS;
+      isDrained &&= (ping.isConfirmed && !writer.hasUnsent) || hasTimedOut;
     }
     return isDrained;
   }

@@ -46,6 +46,20 @@ test("a draining server waits one second for a peer that does not close", () => 
   expect(w.accepting.pollDrained()).toBe(true);
 });
 
+test("a longer wait for a silent peer can only be shortened, unless the drain is undone", () => {
+  const w = streamWorld(12);
+  w.network.dial({ ...TARGET, alpn: CONFIG.sessionAlpn }, quiet);
+  w.clock.pass(20);
+  w.accepting.drain();
+  w.accepting.resume();
+  w.accepting.drain(900_000);
+  w.clock.pass(600_000);
+  expect(w.accepting.pollDrained()).toBe(false);
+  w.accepting.drain(0);
+  w.accepting.drain(900_000);
+  expect(w.accepting.pollDrained()).toBe(true);
+});
+
 test("a renewed certificate ends no stream, and new ones use a new connection as soon as it is open", () => {
   const w = streamWorld(8);
   w.serve(echo);

@@ -145,6 +145,17 @@ test.each([
   expect(w.client.pollDrained()).toBe(true);
 });
 
+test("a drain with a longer wait delivers the last bytes after an outage", () => {
+  const { w } = unreadUpload(10);
+  w.client.drain(900_000);
+  w.client.pollDrained();
+  w.clock.pass(20_000);
+  expect(w.client.pollDrained()).toBe(false);
+  w.sessions[0]?.resume();
+  w.clock.pass(50);
+  expect(w.client.pollDrained()).toBe(true);
+});
+
 test("on a blocked session a small write overtakes the bulk transfers, which share the rest evenly", () => {
   const w = streamWorld(11, false);
   const [small, ...bulk] = [connectTcp(w), connectTcp(w), connectTcp(w), connectTcp(w)];
