@@ -11,6 +11,7 @@ import { headerReader } from "#agent/policy/request-view.ts";
 import type { HeaderEdit, HeaderField } from "#agent/policy/routing.ts";
 import type { Head, RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
 import type { Peers } from "./access-record.ts";
+import { rewrittenTarget } from "./rewrite.ts";
 import {
   type FieldPlan,
   type ForwardPlan,
@@ -24,6 +25,9 @@ type Resolve = (operator: Operator, fields: EditedFields) => string | undefined;
 /** A head with the edits so far applied. */
 class EditedFields {
   readonly head: Pick<Head, "joined">;
+  /** Set by rewrite(). */
+  target: string | undefined;
+  authority: string | undefined;
   readonly #changed: Map<string, string | undefined>;
 
   constructor(head: Pick<Head, "joined">, written: readonly HeaderField[] = []) {
@@ -33,6 +37,16 @@ class EditedFields {
 
   get(name: string): string {
     return (this.#changed.has(name) ? this.#changed.get(name) : this.head.joined(name)) ?? "";
+  }
+
+  /** As in Envoy, the operators of response headers read the rewritten request. */
+  rewrite({ rewrite, matches }: ForwardPlan, head: RequestHead): void {
+    if (rewrite === undefined) return;
+    this.authority = rewrite.authority;
+    if (this.authority !== undefined) this.#changed.set("x-envoy-original-host", head.authority);
+    if ((rewrite.uri ?? rewrite.uriRegex) === undefined) return;
+    this.target = rewrittenTarget(rewrite, matches, head);
+    this.#changed.set("x-envoy-original-path", head.target);
   }
 
   /** As in Envoy, removals apply before values are computed, and an empty value changes nothing. */
@@ -89,6 +103,7 @@ export function fillPlan(plan: ForwardPlan, info: RequestInfo): ForwardPlan {
   const fields = new EditedFields(info.head, info.written);
   const resolve: Resolve = (operator, seen) => requestValue(operator, info, seen);
   const request = formats.map((edit) => fields.edit(edit, resolve));
+  if (plan.responseEdits.some(({ isFormat }) => isFormat)) fields.rewrite(plan, info.head);
   const responseEdits = plan.responseEdits.map((edit) => fillEarly(edit, info, fields));
   return {
     ...plan,
@@ -142,7 +157,7 @@ function requestValue(
     case "REQUEST_HEADER":
       return firstOf(argument, (header) => {
         if (header === "x-request-id") info.addRequestId?.();
-        return pseudo(header, head) ?? fields.get(header);
+        return pseudo(header, head, fields) ?? fields.get(header);
       });
     case "PROTOCOL":
       return info.protocol;
@@ -227,11 +242,13 @@ const firstOf = (argument: string, resolve: (name: string) => string): string =>
     .map(resolve)
     .find((value) => value !== "") ?? "";
 
-function pseudo(name: string, head: RequestHead): string | undefined {
-  if (name === ":path") return head.target;
+function pseudo(name: string, head: RequestHead, fields: EditedFields): string | undefined {
+  if (name === ":path") return fields.target ?? head.target;
   if (name === ":method") return head.method;
   if (name === ":scheme") return head.scheme;
-  return name === ":authority" || name === "host" ? head.authority : undefined;
+  return name === ":authority" || name === "host"
+    ? (fields.authority ?? head.authority)
+    : undefined;
 }
 
 // ---- responses

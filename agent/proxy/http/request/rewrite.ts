@@ -17,11 +17,12 @@ export function rewriteOf(
 ): RequestRewrite | undefined {
   const authority = rewrite.authority === undefined ? undefined : bytesOf(rewrite.authority);
   if ((rewrite.uri ?? rewrite.uriRegex) === undefined) return { target: undefined, authority };
-  const target = targetOf(rewrite, plan.matches, head);
+  const target = rewrittenTarget(rewrite, plan.matches, head);
   return target === undefined ? undefined : { target: bytesOf(target), authority };
 }
 
-function targetOf(
+/** The path and query. Undefined if the path is too long for the regex. */
+export function rewrittenTarget(
   { uri, uriRegex }: Rewrite,
   matches: readonly HttpMatch[],
   head: RequestHead,
