@@ -151,20 +151,21 @@ export class OutboundFlow implements Flow, SessionUser {
 
   #seal(dial: MeshTarget, bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
     const session = this.#join(dial);
-    if (session === undefined) {
-      this.#failOver([{ bytes: bytes.slice(start, end), ipFields }]);
-      return;
-    }
-    const by = session.state === "ready" ? session : this.#stillGood;
-    if (by === undefined) this.#enqueue(session, { bytes: bytes.slice(start, end), ipFields });
-    else if (by.send(this.id, bytes, start, end, ipFields)) this.#passed(end - start);
+    const by = session?.state === "ready" ? session : this.#stillGood;
+    if (by === undefined) {
+      const datagram = { bytes: bytes.slice(start, end), ipFields };
+      if (session === undefined) this.#failOver([datagram]);
+      else this.#enqueue(session, datagram);
+    } else if (by.send(this.id, bytes, start, end, ipFields)) this.#passed(end - start);
   }
 
   #join(dial: MeshTarget): OutboundSession | undefined {
     const next = this.#sessions.to(dial);
     if (next === this.#session) return next;
-    this.#before?.users.delete(this.id);
-    this.#before = this.#session;
+    if (this.#session !== undefined) {
+      this.#before?.users.delete(this.id);
+      this.#before = this.#session;
+    }
     this.#session = next;
     next?.users.set(this.id, this);
     return next;
@@ -174,8 +175,7 @@ export class OutboundFlow implements Flow, SessionUser {
    * The previous session's keys are used until the new ones are ready, unless they are exhausted.
    */
   get #stillGood(): OutboundSession | undefined {
-    const before = this.#before;
-    return before?.state === "retired" && !before.isSpent ? before : undefined;
+    return this.#before?.sendsWhileRetired === true ? this.#before : undefined;
   }
 
   #enqueue(session: OutboundSession, datagram: QueuedDatagram): void {
@@ -220,6 +220,8 @@ export class OutboundFlow implements Flow, SessionUser {
     if (this.#before?.state === "over") this.#before = undefined;
     if (this.#session?.state !== "over") return;
     this.#session = undefined;
+    // The dial may have reached the peer's old process, whose replies still arrive.
+    if (this.#stillGood !== undefined) return;
     const unsent = this.#queue.splice(0);
     if (!NORMAL_CLOSE_CODES.includes(code)) {
       this.#failOver(unsent);

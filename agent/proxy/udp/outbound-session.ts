@@ -62,6 +62,7 @@ export class OutboundSession extends ErrorBoundary {
   #keys: KeyPhases | undefined;
   #rekey: RekeyConnection | undefined;
   #isRenewalDue = false;
+  #retiredMs = 0;
 
   constructor(udp: UdpContext, target: MeshTarget, onOver: (code: string) => void) {
     super(udp.proxy.context);
@@ -85,6 +86,12 @@ export class OutboundSession extends ErrorBoundary {
   /** True if nothing may be sent any more. */
   get isSpent(): boolean {
     return this.#keys?.cipher.isSpent === true || this.#keys?.peerExpiry?.isExpired === true;
+  }
+
+  /** True in the first half of a retirement. The second half is left for the last replies. */
+  get sendsWhileRetired(): boolean {
+    if (this.state !== "retired" || this.isSpent) return false;
+    return this.context.nowMs() - this.#retiredMs < this.#udp.bounds.lingerMs / 2;
   }
 
   /** True while the peer's host does not respond. */
@@ -189,7 +196,8 @@ export class OutboundSession extends ErrorBoundary {
     this.state = "retired";
     this.#path.stop();
     this.#closeRekey();
-    this.#limit.set(this.context.nowMs() + this.#udp.bounds.lingerMs);
+    this.#retiredMs = this.context.nowMs();
+    this.#limit.set(this.#retiredMs + this.#udp.bounds.lingerMs);
   }
 
   close(): void {

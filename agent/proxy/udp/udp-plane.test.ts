@@ -1,5 +1,6 @@
 // Tests UDP flows through two agents: policy, encryption, key changes, handover and rate limits.
-import { describe, expect, test } from "bun:test";
+import { describe, expect, spyOn, test } from "bun:test";
+import type { Stream } from "#agent/base/net/net.ts";
 import type { RateLimit } from "#agent/policy/local-workload.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import {
@@ -345,6 +346,36 @@ describe("a process that hands over to its successor", () => {
       mesh.settle(20);
     }
     expect(mesh.callers.size).toBe(2);
+  });
+
+  test.each<[string, number, (mesh: UdpMesh, stream: Stream) => void]>([
+    ["is closed", 500, (_, stream) => stream.close()],
+    ["is reset", 500, (_, stream) => stream.reset()],
+    [
+      "outlasts the old session",
+      3_000,
+      (mesh, stream) => {
+        stream.pause();
+        mesh.clock.after(2_500, () => {
+          mesh.called.acceptMesh(stream);
+          stream.resume();
+        });
+      },
+    ],
+  ])("on the destination host loses no reply if the next dial %s", (_, forMs, onDial) => {
+    const mesh = new UdpMesh();
+    mesh.cable.fate = ({ path }) => (path.includes(":15008>") ? 100 : true);
+    mesh.send("first");
+    mesh.settle();
+    mesh.called.handOver();
+    mesh.called = mesh.planeOf(mesh.server, new MemoryDatagrams(mesh.cable, "10.0.0.2"));
+    spyOn(mesh.called, "acceptMesh").mockImplementationOnce((stream) => onDial(mesh, stream));
+    for (let ms = 0; ms < forMs; ms += 10) {
+      mesh.send("later");
+      mesh.settle(10);
+    }
+    mesh.settle(1_000);
+    expect(mesh.atClient.replies).toHaveLength(1 + forMs / 10);
   });
 
   test("on the destination host loses no datagram, because callers use it until they have keys with the successor", () => {
