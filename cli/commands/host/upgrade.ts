@@ -101,7 +101,9 @@ async function upgradeHere(cli: CommandContext, options: UpgradeOptions): Promis
   const agent = adminOf(cli, options);
   const before = await agent.status();
   const { pid } = await (options.rollback === true ? agent.rollBack() : agent.upgrade());
-  const after = await agent.status().catch((cause: unknown) => {
+  // The first request competes with the handover, and its failure says nothing about the upgrade.
+  const status = agent.status().catch(() => agent.status());
+  const after = await status.catch((cause: unknown) => {
     throw new CommandFailure(
       `the new agent (pid ${pid}) took over, but its status cannot be read: ${messageOf(cause)}`,
       "check `meshctl status --agent`",
