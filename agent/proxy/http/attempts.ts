@@ -286,8 +286,7 @@ export class Attempts implements Waiter {
     const source = connection.sourceFor(target, plan.pinned !== undefined);
     const idle = this.#wantsNewConnection ? undefined : cluster.takeIdle(target, source);
     if (idle !== undefined) this.#reuse(idle);
-    else if (this.#context.nowMs() < (target.pausedUntilMs ?? 0))
-      this.#attemptAfter(REDIAL_PAUSE_MS);
+    else if (this.#isPaused(target)) this.#attemptAfter(REDIAL_PAUSE_MS);
     else if (cluster.claimConnection()) {
       this.#state = "connecting";
       this.#exchange.timing?.enter("connect");
@@ -295,6 +294,13 @@ export class Attempts implements Waiter {
       this.#use(cluster.dial(target, connection.preambleFor(cluster.view.greetings), source));
     } else if (cluster.wait(this)) this.#state = "waiting";
     else this.#exchange.fail(FAILURES.overflow);
+  }
+
+  /** Other requests can prolong the pause, so each one waits for at most one. */
+  #isPaused({ pausedUntilMs }: Target): boolean {
+    if (pausedUntilMs === undefined) return false;
+    const limitMs = this.#exchange.startMs + WAYPOINT_PAUSE_MS;
+    return this.#context.nowMs() < Math.min(pausedUntilMs, limitMs);
   }
 
   #limitDial(cluster: UpstreamCluster, target: Target): void {

@@ -575,6 +575,13 @@ describe.each<[string, (peer: Http2End | undefined) => void]>([
     expect(later.text).toBe(ok(POD));
   });
 
+  test("each request waits for only one pause", () => {
+    const { mesh, peers } = loseTunnel("http", "POST");
+    const clients = Array.from({ length: 6 }, () => mesh.send(API, 80, 35));
+    refuseTunnels(mesh, peers, 1_500, "200");
+    for (const { text } of clients) expect(text).toStartWith("HTTP/1.1 503");
+  });
+
   test("it gets tunnels again if no change follows", () => {
     const { mesh, peers } = loseTunnel("http", "POST");
     mesh.send(API, 80, 1_400);
