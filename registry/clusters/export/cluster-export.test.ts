@@ -416,3 +416,11 @@ test("a passthrough entry of another owner is reported, and a dead host still le
   expect(cluster.addresses).toEqual([B]);
   expect(server.running.problems[0]?.place).toEndWith(PASSTHROUGH);
 });
+
+test("an unused passthrough entry is deleted while the writes of another entry fail", async () => {
+  const { cluster, server } = await exported();
+  cluster.forbidden = "ironmesh.hosts-10-0-1-0102";
+  server.source = configuration([workload(["b"])], 1, { addresses: ["10.0.1.3"] });
+  await cluster.settle(3 * REPAIR_MS);
+  expect([...cluster.entries.keys()]).toEqual(["ironmesh-web"]);
+});

@@ -85,7 +85,7 @@ export async function syncNamespace(
     entry.spec.endpoints = entry.spec.endpoints.filter(({ address }) => usable.has(address));
     await writer.write(service.host, entry);
   }
-  await writer.deleteOthers();
+  await writer.deleteOthers(listed);
   return result;
 }
 
@@ -112,14 +112,16 @@ class EntryWriter {
     return this.#attempt(place, () => writeEntry(this.#namespace, entry, stored, this.#deps.api));
   }
 
-  /** Passthrough entries go last, because a failed change may have left their endpoints. */
-  async deleteOthers(): Promise<void> {
+  /** Passthrough entries go last, because a failed change may have left the `listed` endpoints. */
+  async deleteOthers(listed: ReadonlySet<string>): Promise<void> {
     const { services = [], passthrough = [] } = Object.groupBy(
       this.#unwanted.values(),
       ({ spec }) => (spec["resolution"] === "NONE" ? "passthrough" : "services"),
     );
     for (const entry of services) await this.#delete(entry);
-    if (!this.result.needsRetry) for (const entry of passthrough) await this.#delete(entry);
+    for (const entry of passthrough)
+      if (!this.result.needsRetry || !entry.spec.addresses.some((address) => listed.has(address)))
+        await this.#delete(entry);
   }
 
   #delete(entry: StoredEntry): Promise<boolean> {
