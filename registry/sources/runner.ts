@@ -243,9 +243,14 @@ export class SourceRunner {
 
   /** True if the stored part may be newer than the report. Restarts the source if that lasts. */
   #isFenced({ change }: PartChange, { services }: Part): boolean {
-    const verdict = this.#fence?.check(services, changesServices(change), this.#deps.clock.nowMs());
-    if (verdict !== "relist") return verdict === "wait";
+    if (this.#fence === undefined) return false;
+    const keys = [...change.putDiscovered.map(serviceKey), ...change.removeDiscovered];
+    const verdict = this.#fence.check(services, keys, this.#deps.clock.nowMs());
+    if (verdict === "write" || verdict === "wait") return verdict === "wait";
+    // Only a comparison of the whole report shows that this server has all of the other's changes.
+    const isPartial = this.#written !== undefined;
     this.#written = undefined;
+    if (verdict === "take_over") return isPartial;
     this.#onUnavailable(RELIST);
     this.#attempt.abort(RELIST);
     return true;

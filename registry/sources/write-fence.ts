@@ -1,30 +1,54 @@
 // Stops a server whose watch lags from replacing another server's newer rows (ADR 193). A server's
 // view is at least as new as the rows that were stored before it listed, and as those that it wrote.
 import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
+import { serviceKey } from "#agent/api/operator/discovered.ts";
+import { findRow } from "#registry/store/sorted-rows.ts";
 
 /** How long the server that wrote last may take to store a change. */
 const TAKEOVER_MS = 1_000;
 
+/** Sorted by serviceKey(). */
 type Rows = readonly DiscoveredService[];
+
+interface PendingRow {
+  readonly stored: DiscoveredService | undefined;
+  readonly sinceMs: number;
+}
 
 export class WriteFence {
   #replaceable: Rows = [];
-  #waiting: { readonly stored: Rows; readonly sinceMs: number } | undefined;
+  #pending = new Map<string, PendingRow>();
 
   /** Call with the stored rows before each list, and after each own write. */
   allow(stored: Rows): void {
     this.#replaceable = stored;
   }
 
-  /** `wait`: another server has written since. `relist`: it has stopped, or this one lags. */
-  check(stored: Rows, hasChange: boolean, nowMs: number): "write" | "wait" | "relist" {
-    if (!hasChange || areIdentical(stored, this.#replaceable)) {
-      this.#waiting = undefined;
-      return "write";
-    }
-    if (this.#waiting === undefined || !areIdentical(stored, this.#waiting.stored))
-      this.#waiting = { stored, sinceMs: nowMs };
-    return nowMs - this.#waiting.sinceMs < TAKEOVER_MS ? "wait" : "relist";
+  /**
+   * Decides on a change of the rows with these `keys`. `wait`: another server has written since.
+   * `take_over`: it has missed a row, and has written none of these. `relist`: either of them lags.
+   */
+  check(
+    stored: Rows,
+    keys: readonly string[],
+    nowMs: number,
+  ): "write" | "wait" | "take_over" | "relist" {
+    const earlier = this.#pending;
+    this.#pending = new Map();
+    if (keys.length === 0 || areIdentical(stored, this.#replaceable)) return "write";
+    const rows = keys.map((key) => {
+      const row = findRow(stored, serviceKey, key);
+      const known = earlier.get(key);
+      const sinceMs = known !== undefined && known.stored === row ? known.sinceMs : nowMs;
+      this.#pending.set(key, { stored: row, sinceMs });
+      return {
+        isOverdue: nowMs - sinceMs >= TAKEOVER_MS,
+        isForeign: row !== findRow(this.#replaceable, serviceKey, key),
+      };
+    });
+    if (rows.some(({ isOverdue, isForeign }) => isOverdue && isForeign)) return "relist";
+    if (rows.some(({ isForeign }) => isForeign)) return "wait";
+    return rows.some(({ isOverdue }) => isOverdue) ? "take_over" : "wait";
   }
 }
 
