@@ -267,7 +267,7 @@ test("the CLI lists all servers, and fails over from the one that it has just lo
     [first.url, second.url, brief.url].sort(),
   );
   await brief.close();
-  expect(await cli("unused", "status")).toMatchObject({
+  expect(await cli("unused", "get", "workloads")).toMatchObject({
     exitCode: 0,
     err: expect.stringMatching(/cannot reach the config server .*; using/),
   });
