@@ -186,7 +186,7 @@ export class OutboundSession extends ErrorBoundary {
     return isSent;
   }
 
-  /** Stops sending, but keeps receiving in-flight datagrams for lingerMs. */
+  /** Makes flows dial again, and keeps receiving for lingerMs. See `sendsWhileRetired`. */
   retire(): void {
     if (this.state === "over" || this.state === "retired") return;
     if (this.state === "dialling") {
