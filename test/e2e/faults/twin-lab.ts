@@ -95,13 +95,10 @@ export class TwinLab {
       const withinMs = Math.min(performance.now() - startedMs, RTO_MAX_MS) + 10_000 * PATIENCE;
       for (const client of clients) client.kill("SIGUSR2");
       const [meshed, bare] = await this.onBoth((hosts) => lossesOf(hosts, log, withinMs));
-      // The keepalive also ends a busy client whose request was acknowledged just before the outage.
-      // That instant differs between the two networks, so any such timeout of the twin counts.
-      const isWorse = (loss: ConnectionEvent): boolean =>
-        loss.is === "corrupted" ||
-        !bare.some((other) => other.name === loss.name || [loss, other].every(isRedisTimeout));
+      const isWorse = ({ name, is }: ConnectionEvent): boolean =>
+        is === "corrupted" || !bare.some((loss) => loss.name === name);
       return {
-        withoutMesh: bare.filter((loss) => !isRedisTimeout(loss)).map(textOf),
+        withoutMesh: bare.map(textOf).filter((text) => !/redis-cli.*timed out/.test(text)),
         onlyWithMesh: meshed.filter(isWorse).map(textOf).sort(),
       };
     } finally {
@@ -154,9 +151,6 @@ const logOf = (hosts: Hosts, log: string): string =>
 
 const textOf = ({ name, is, reason }: ConnectionEvent): string =>
   is === "open" ? `${name}: hangs` : `${name}: ${is} ${reason}`;
-
-const isRedisTimeout = (loss: ConnectionEvent): boolean =>
-  /redis-cli.*(timed out|recv timeout)/.test(textOf(loss));
 
 /** The latest event of each connection. */
 function statesOf(hosts: Hosts, log: string): readonly ConnectionEvent[] {
