@@ -52,17 +52,18 @@ export function describe(name: string, define: () => void): void {
 }
 describe.skipIf = (isSkipped: boolean) => (isSkipped ? () => {} : describe);
 test.skipIf = (isSkipped: boolean) => (isSkipped ? () => {} : test);
-/** Supports at most one %s in the name. A row is a text, or arguments that begin with a text. */
+/** Supports %s, %d and %p in the name. A row is a text, or arguments that begin with a text. */
 test.each =
   (rows: readonly unknown[]) =>
   (name: string, run: (...row: unknown[]) => void | Promise<void>, timeoutMs?: number): void => {
-    const parts = name.split("%s");
     const cases = rows.map((row) => [row].flat());
     if (cases.length === 0 || cases.some(([label]) => typeof label !== "string"))
       throw new Error(`test.each of ${format(rows)}: needs rows that begin with a text`);
-    if (parts.length > 2 || parts.some((part) => /[%$]/.test(part)))
-      throw new Error(`test.each names a test ${name}: only one %s is filled in`);
-    for (const row of cases) test(parts.join(String(row[0])), () => run(...row), timeoutMs);
+    for (const row of cases) {
+      let column = 0;
+      const title = name.replace(/%[sdp]/g, () => String(row[column++]));
+      test(title, () => run(...row), timeoutMs);
+    }
   };
 export const beforeAll = (run: Body): void => void scope.beforeAll.push(run);
 export const afterAll = (run: Body): void => void scope.afterAll.push(run);
