@@ -156,7 +156,9 @@ export async function vipOf(name: string, host = SITE.a): Promise<string> {
 export async function declare(name: string, resources: string, site = SITE): Promise<void> {
   const file = `${DIRECTORY}/${name}.yaml`;
   writeFileSync(file, resources);
-  meshctlOf(site, "apply", "-f", file, "--wait", "--yes");
+  // The baseline has no --yes.
+  const yes = meshctlOf(site, "apply", "--help").includes("--yes") ? ["--yes"] : [];
+  meshctlOf(site, "apply", "-f", file, "--wait", ...yes);
 }
 
 /** Adds a port to the service `backend`. */

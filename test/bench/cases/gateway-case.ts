@@ -157,9 +157,8 @@ const BY_H2LOAD: LoadCase = {
     }),
 };
 
-/** A full handshake for each request: wrk keeps no sessions. */
 function newRows(contenders: readonly Contender[], pace: Pace): Row[] {
-  const name = "edge, new HTTPS connections, full handshakes";
+  const name = "edge, a new HTTPS connection for each request";
   const [cpu] = httpRows(byWrk(name, ["connection: close"]), contenders, pace, {}, {});
   const [ours, peer] = cpu?.details ?? [];
   if (cpu === undefined || ours === undefined || peer === undefined) return [];

@@ -43,8 +43,8 @@ export async function smallChanges(fleets: Fleets, rounds: number): Promise<Figu
   });
   return Object.entries({ "one route": routes, "one endpoint": endpoints }).flatMap(
     ([name, costs]) => [
-      { name, ...medians(costs, CPU), isRatio: true, must: 1 / 10, goal: 1 / 50 },
-      { name, ...medians(costs, SENT), isRatio: true, must: 1 / 50, goal: 1 / 100 },
+      { name, ...medians(costs, CPU), must: 1_300, goal: 260 },
+      { name, ...medians(costs, SENT), must: 6.2, goal: 3.1 },
       { name, ...medians(costs, ACK), must: 1_000, goal: 500 },
     ],
   );
@@ -67,12 +67,14 @@ export async function oneHost(fleets: Fleets, rounds: number): Promise<Figure[]>
     return { joins, leaves };
   });
   return (["joins", "leaves"] as const).flatMap((event) =>
-    [CPU, BYTES].map(({ measure, of }) => ({
+    [
+      { ...CPU, must: event === "joins" ? 200 : 550 },
+      { ...BYTES, must: 19 },
+    ].map(({ measure, of, must }) => ({
       name: `one host ${event}`,
       measure,
-      isRatio: true,
-      must: 1 / 20,
-      goal: 1 / 100,
+      must,
+      goal: must / 5,
       ...both(turns, (all) => median(all.map((turn) => of(turn[event])))),
     })),
   );
@@ -101,7 +103,7 @@ export async function rollout(
   const name = `roll-out, ${titleOf(sizes)}`;
   return [
     { name, measure: `hosts started within ${ROLLOUT_MAX_MS / 1_000} s`, ...both(hosts, (n) => n) },
-    { name, ...medians(costs, BYTES), isRatio: true, must: 1 / 50, goal: 1 / 200 },
+    { name, ...medians(costs, BYTES), must: 290, goal: 74 },
     { name, ...medians(costs, CPU) },
     { name, ...medians(costs, ACK) },
   ];

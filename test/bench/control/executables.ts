@@ -3,9 +3,6 @@ import { execFileSync } from "node:child_process";
 import { existsSync, mkdirSync, rmSync, symlinkSync } from "node:fs";
 import { resolve } from "node:path";
 
-/** The last commit before delta pushes. */
-export const BEFORE = "8c43fd41";
-
 /** The command for `source`: an executable, a script such as cli/main.ts, or a git revision. A revision is built once, into .cache/. */
 export function commandOf(source: string): readonly string[] {
   if (source.endsWith(".ts")) return [process.execPath, resolve(source)];

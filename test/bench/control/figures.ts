@@ -1,7 +1,7 @@
 // The figures of `npm run bench:control`, their table, and their section of docs/development/control-plane-benchmarks.md.
 import { markdownTable } from "#test/bench/table.ts";
 
-/** Lower is better. `must` and `goal` bound `now`, or with `isRatio` its share of `before`. */
+/** Lower is better. `must` and `goal` bound `now`. */
 export interface Figure {
   readonly name: string;
   readonly measure: string;
@@ -9,22 +9,19 @@ export interface Figure {
   readonly before?: number | undefined;
   readonly must?: number;
   readonly goal?: number;
-  readonly isRatio?: boolean;
 }
 
 export const SECTION_TITLE = "## The control plane";
 
-function verdict({ now, before, must, goal, isRatio }: Figure): string {
-  const value = isRatio === true ? (now ?? Number.NaN) / (before ?? Number.NaN) : now;
-  if (must === undefined || value === undefined || Number.isNaN(value)) return "";
-  if (value > must) return "**missed**";
-  return goal !== undefined && value <= goal ? "held, goal too" : "held";
+function verdict({ now, must, goal }: Figure): string {
+  if (must === undefined || now === undefined || Number.isNaN(now)) return "";
+  if (now > must) return "**missed**";
+  return goal !== undefined && now <= goal ? "held, goal too" : "held";
 }
 
 export function figureTable(figures: readonly Figure[]): string {
   const cells = figures.map((figure) => {
-    const { name, measure, now, before, must, goal, isRatio } = figure;
-    const bound = isRatio === true ? fraction : shown;
+    const { name, measure, now, before, must, goal } = figure;
     const ratio = now && before ? fraction(now / before) : "";
     return [
       name,
@@ -32,8 +29,8 @@ export function figureTable(figures: readonly Figure[]): string {
       shown(before),
       shown(now),
       ratio,
-      bound(must),
-      bound(goal),
+      shown(must),
+      shown(goal),
       verdict(figure),
     ];
   });

@@ -1,5 +1,4 @@
-// `npm run bench:control` measures the control plane with many hosts, compared with an older
-// executable. USAGE lists the options.
+// `npm run bench:control` measures the control plane with many hosts. USAGE lists the options.
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { cpus, loadavg, tmpdir } from "node:os";
 import { basename, resolve } from "node:path";
@@ -7,7 +6,7 @@ import { parseArgs } from "node:util";
 import { agentBySize } from "./agent-cases.ts";
 import { oneHost, type Results, rollout, smallChanges, titleOf } from "./change-cases.ts";
 import { TEAMS } from "./documents.ts";
-import { BEFORE, buildNow, commandOf } from "./executables.ts";
+import { buildNow, commandOf } from "./executables.ts";
 import { type Figure, figureTable, withCase } from "./figures.ts";
 import { type Contender, Fleet } from "./fleet.ts";
 import { bulkJoins } from "./join-case.ts";
@@ -41,7 +40,7 @@ const USAGE = `npm run bench:control -- [OPTION]...
   --no-probe              in the case traffic the app has no probe, and hosts start one by one
   --rounds N              default 3
   --meshctl FILE          the executable, or cli/main.ts; default: build dist/meshctl
-  --old FILE|REVISION     the executable of before; default ${BEFORE}; "none" measures one executable alone
+  --old FILE|REVISION     also measures this executable, which must use the same protocol
   --keep DIRECTORY        keeps prepared meshes there, and reuses them
   --prepare               only prepares the meshes of the chosen cases; needs --keep
   --json                  prints the figures as JSON
@@ -106,9 +105,9 @@ process.on("exit", () => rmSync(directory, { recursive: true, force: true }));
 for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
 const kept = resolve(values.keep ?? directory);
 const now: Contender = { name: "now", meshctl: commandOf(values.meshctl ?? buildNow()), directory };
-const old = values.old ?? BEFORE;
+const { old } = values;
 const contenders: readonly Contender[] =
-  old === "none" ? [now] : [{ name: "before", meshctl: commandOf(old), directory }, now];
+  old === undefined ? [now] : [{ name: "before", meshctl: commandOf(old), directory }, now];
 const figures: Figure[] = [];
 
 async function timed<T>(name: string, task: () => Promise<T>): Promise<T> {
@@ -121,13 +120,13 @@ async function timed<T>(name: string, task: () => Promise<T>): Promise<T> {
 const INTRO = `Written by \`npm run bench:control\`; do not edit. The mesh is in \`test/bench/control/documents.ts\`.
 
 - Agents are light stand-ins with real mTLS sessions, except in the last two cases. They acknowledge at once, do not gossip, and share the machine with the servers.
-- The executables take turns. Figures of changes are medians. An executable skips its remaining rounds after 15 s of one kind of change.
+- With \`--old\`, the executables take turns. Figures of changes are medians. An executable skips its remaining rounds after 15 s of one kind of change.
 - Three servers, joins in bulk and real traffic are measured for the new executable only. Record 86 defines the cases of outages.
 - Bytes are counted on the server's network interface, with all headers. CPU is the scheduler's count for the server's process.
 - Record 85 has the figures of gossip by the number of hosts, from \`test/simulation/large-pool.test.ts\`.`;
 
 const isWhole = [values.only, values.agents, values.services, values.rollout].every((one) => !one);
-const writes = values.write || (isWhole && contenders.length > 1);
+const writes = values.write || isWhole;
 
 /** Prints and writes each case's figures at once, so that a later failure does not lose them. */
 async function run(name: Case, task: () => Promise<Figure[]>): Promise<void> {
@@ -140,7 +139,7 @@ async function run(name: Case, task: () => Promise<Figure[]>): Promise<void> {
   const facts = [
     ...(hasOwnSizes ? [] : [`agents x services: ${titleOf(sizes)}`]),
     ...(["change", "host"].includes(name) ? [`rounds: ${rounds}`] : []),
-    ...(found.some(({ before }) => before !== undefined) ? [`before: ${basename(old)}`] : []),
+    ...(found.some(({ before }) => before !== undefined) ? [`before: ${basename(old ?? "")}`] : []),
     `${cpus().length} cores (${cpus()[0]?.model.trim()})`,
     `load average at the start: ${loadBefore.toFixed(1)}`,
   ];

@@ -48,7 +48,7 @@ ${lines.join("\n")}
 
 - **Machine:** ${machine}. The load average before the run was ${loadAverage.toFixed(1)}. Ratios carry over to other machines better than absolute figures do.
 - **Versions:** ${versions}.
-- **Rounds:** Agents warm up until their JIT compiler is nearly idle, for at most ${pace.warmUpSeconds} s. The contenders then take turns of about ${pace.seconds} s. Figures are medians; the number of rounds is ${pace.rounds}. Some cases that the summary does not quote have three or fewer.
+- **Rounds:** Agents warm up until their JIT compiler is nearly idle, for at most ${pace.warmUpSeconds} s. The contenders then take turns of ${pace.seconds} s, or up to 3 s in some cases. Figures are medians; the number of rounds is ${pace.rounds}. Some cases that the summary does not quote have three or fewer.
 - **Hosts** are network namespaces. Clients and servers share one core, and both proxies share the other, with one data thread each. In rows that name cores, proxies use all of them.
 - **CPU** is the scheduler's count for all threads of the proxies, including their time in the kernel.
 - **Ironmesh** has its default settings, with the redirect, identities, metrics and request ids.

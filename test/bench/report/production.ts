@@ -34,13 +34,13 @@ A production request has all of these:
 
 Two agents and two Envoys take turns, with mTLS, one thread each, 32 connections and responses of 1 KB.
 The agents live through all rows of a table, and Envoy starts anew for each. The machine's speed drifts, so compare only within a row.
-The agents first warm up for up to 20 s. Until then, they need two to three times the CPU.
+The agents first warm up for up to ${results.pace.warmUpSeconds} s. Until then, they need two to three times the CPU.
 The agents cache verified tokens. Envoy's token cache is off, which is its default.
 
 ${figureTable(production.filter(({ peer }) => peer !== undefined))}
 
 ### Other features
-Each row turns on one feature. Large uploads and gRPC streams cost about as much as in Envoy, because the kernel and TLS do most of their work.
+Each row turns on one feature, most with a browser's requests. Large uploads and gRPC streams gain the least, because the kernel and TLS do most of their work.
 
 ${figureTable(features)}
 

@@ -2,7 +2,7 @@
 // at commit c32017d8, with ztunnel at 62d8265.
 
 export const ZTUNNEL_SECTION = `## ztunnel
-A separate measurement compared the CPU of Ironmesh and of Istio's ztunnel, side by side. \`npm run bench\` does not repeat it.
+A separate measurement compared the CPU of an earlier build and of Istio's ztunnel, side by side. \`npm run bench\` does not repeat it.
 
 | Case | Ratio |
 | --- | --- |

@@ -14,7 +14,7 @@ const test = fullTierTest(!isSkipped("lost servers", NEEDS_PRIVILEGES));
 
 /** `of` returns a measure's value in each case. `log` explains a failure. */
 async function bench(options: string) {
-  const args = `${options} --old none --json --meshctl`.split(" ");
+  const args = `${options} --json --meshctl`.split(" ");
   const command = [process.execPath, "test/bench/control/main.ts", ...args, EXECUTABLE];
   const { code, stdout, stderr: log } = await run(command, { timeoutMs: TIMEOUT_MS });
   expect(code, log).toBe(0);
