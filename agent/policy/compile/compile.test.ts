@@ -239,13 +239,13 @@ test("two workloads of one host cannot select the same processes", () => {
   ]);
 });
 
-test("a workload behind another service's name is dialled by the server name that its agent expects", () => {
+/** Compiles a service that has these endpoints, all at one address. */
+function endpointsWith(...variants: { serviceAccount: string; isUnready?: true }[]) {
   const endpoint = {
     address: "10.0.0.2",
     host: "vm2",
     workload: "pay-v1",
     namespace: "default",
-    serviceAccount: "pay",
     labels: {},
     weight: 1,
     ports: [{ port: 80, targetPort: 9080 }],
@@ -265,9 +265,18 @@ test("a workload behind another service's name is dialled by the server name tha
         ports: [{ port: 80, name: "", protocol: "HTTP" }],
       },
     ],
-    endpoints: new Map([[host, [endpoint]]]),
+    endpoints: new Map([[host, variants.map((variant) => ({ ...endpoint, ...variant }))]]),
   });
-  expect(snapshot.endpoints[0]?.mesh).toEqual({
+  return snapshot.endpoints;
+}
+
+test("endpoints with one address and different identities are ejected separately", () => {
+  const both = endpointsWith({ serviceAccount: "old", isUnready: true }, { serviceAccount: "pay" });
+  expect(new Set(both.map(({ slots }) => slots.ejectedUntilMs)).size).toBe(2);
+});
+
+test("a workload behind another service's name is dialled by the server name that its agent expects", () => {
+  expect(endpointsWith({ serviceAccount: "pay" })[0]?.mesh).toEqual({
     port: 15008,
     serverName: "9080.pay.pay-v1.default.ironmesh",
     identity: "spiffe://lab/ns/default/sa/pay",

@@ -527,8 +527,8 @@ export class Clusters {
   /**
    * Ejection state belongs to an outlier policy, so clusters with different policies do not share
    * endpoints. Nor do rules of different namespaces: a namespace's writer can make its own calls
-   * fail, and must not cause ejections for others. Nor do variants, because an app may reject only
-   * one of them.
+   * fail, and must not cause ejections for others. Nor do variants or expected identities, because
+   * only one of them may fail.
    */
   #endpoint(made: {
     readonly id: string;
@@ -548,10 +548,13 @@ export class Clusters {
       : "";
     const { lookup } = source;
     const kind = `${isUdp ? "|udp" : ""}${lookup === undefined ? "" : `|${lookup}`}`;
-    const key = `${service.host}|${id}|${mesh?.tunnelTo ?? mesh?.serverName ?? "plain"}|${outlier}${kind}`;
+    const peer = mesh
+      ? `${mesh.tunnelTo ?? mesh.serverName}|${mesh.identity}|${mesh.otherIdentities ?? ""}`
+      : "plain";
+    const key = `${service.host}|${id}|${peer}|${outlier}${kind}`;
     // The counters keep their key, because requests outlast a change of readiness.
     const { isUnready, isDrained } = source;
-    const indexKey = `${key}|${isUnready}|${mesh?.identity}|${mesh?.otherIdentities}`;
+    const indexKey = `${key}|${isUnready}`;
     const known = this.#endpointByKey.get(indexKey);
     if (known !== undefined) return known;
     this.#endpointByKey.set(indexKey, this.endpoints.length);
