@@ -140,8 +140,6 @@ EOF`,
     name: "node_exporter",
     packages: ["prometheus-node-exporter"],
     services: ["prometheus-node-exporter"],
-    // With Debian's collectors, a scrape can take seconds while all probes run.
-    setUp: `echo 'ARGS="--collector.disable-defaults --collector.meminfo"' > /etc/default/prometheus-node-exporter`,
     user: "prometheus",
     ports: [{ port: 9100, protocol: "HTTP" }],
     probes: [{ what: "its metrics", script: status("/metrics", 9100) }],
