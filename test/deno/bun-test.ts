@@ -59,6 +59,8 @@ test.each =
     const cases = rows.map((row) => [row].flat());
     if (cases.length === 0 || cases.some(([label]) => typeof label !== "string"))
       throw new Error(`test.each of ${format(rows)}: needs rows that begin with a text`);
+    if (/%(?![sdp])|\$/.test(name))
+      throw new Error(`test.each names a test ${name}: only %s, %d and %p are filled in`);
     for (const row of cases) {
       let column = 0;
       const title = name.replace(/%[sdp]/g, () => String(row[column++]));

@@ -69,7 +69,7 @@ export async function oneHost(fleets: Fleets, rounds: number): Promise<Figure[]>
   return (["joins", "leaves"] as const).flatMap((event) =>
     [
       { ...CPU, must: event === "joins" ? 200 : 550 },
-      { ...BYTES, must: 19 },
+      { ...BYTES, must: 18.9 },
     ].map(({ measure, of, must }) => ({
       name: `one host ${event}`,
       measure,
