@@ -33,15 +33,15 @@ function world() {
   return { load, trimmer, run, idle };
 }
 
-test("an idle thread collects only after 2,000 events or a new snapshot", () => {
+test("an idle thread collects and releases pages only after 2,000 events or a new snapshot", () => {
   const { trimmer, run, idle } = world();
   run(1, 1_999);
   expect(idle()).toEqual(["buffers"]);
   run(1, 1);
-  expect(idle()).toEqual(["buffers", "collect"]);
+  expect(idle()).toEqual(["buffers", "collect", "pages"]);
   expect(idle()).toEqual(["buffers"]);
   trimmer.noteGarbage();
-  expect(idle()).toEqual(["buffers", "collect"]);
+  expect(idle()).toEqual(["buffers", "collect", "pages"]);
 });
 
 test("a thread that is never idle collects every two minutes, and one with little to do never", () => {

@@ -53,7 +53,9 @@ export class HeapTrimmer {
   /** Call when the thread has had no event for a while, so that a collection delays no request. */
   onIdle(): void {
     this.#deps.releaseBuffers();
-    if (this.#uncollectedEvents >= IDLE_EVENTS_MIN) this.#collect();
+    if (this.#uncollectedEvents < IDLE_EVENTS_MIN) return;
+    this.#collect();
+    this.#deps.releaseFreePages();
   }
 
   /** Call after each loop iteration. A timer would wake an idle thread. */
