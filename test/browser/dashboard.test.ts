@@ -158,6 +158,9 @@ describe("dashboard with six services", () => {
         .map(Number);
       return { x, y, scale };
     };
+    // A problem that begins or ends would change the banner's height, and so the graph's.
+    const banner = page.locator(".problem-banner");
+    await banner.evaluate(({ style }) => style.setProperty("display", "none"));
     await page.click("[aria-label='Fit all']");
     const fitted = await view();
     const { x, y } = (await page.locator("svg.graph").boundingBox()) ?? { x: 0, y: 0 };
@@ -176,6 +179,7 @@ describe("dashboard with six services", () => {
     await page.click("[aria-label='Fit all']");
     expect(await view()).toEqual(fitted);
     expect(await page.locator("svg.graph.moved").count()).toBe(0);
+    await banner.evaluate(({ style }) => style.removeProperty("display"));
   });
 
   test("searching for a service dims the others", async () => {
