@@ -226,7 +226,7 @@ class Plan {
     if (!this.#neighbours.addresses.has(host))
       throw new CommandFailure(
         `${titleOf(workload)} runs on ${host}, whose agent is not connected`,
-        `let it join (\`meshctl host token create --host ${host}\`), or remove it from the file`,
+        `retry when \`meshctl status\` shows it as connected, let it join (\`meshctl host token create --host ${host}\`), or remove it from the file`,
       );
     const { name, namespace } = workload.metadata;
     const placeholder = placeholderOf(workload, host);
