@@ -5,6 +5,7 @@ import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { applyRedirect, removeRedirect } from "#agent/redirect/backends/apply.ts";
 import type { Finding } from "#cli/host/finding.ts";
+import { isSkipped, NEEDS_EXECUTABLE } from "#test/support/base/skip.ts";
 import { canRun, HOST, Lab } from "./support/lab.ts";
 import { BACKENDS, planned, UNMANAGED_UID } from "./support/redirect-plan.ts";
 
@@ -14,7 +15,9 @@ interface CheckResult {
   readonly all: readonly Finding[];
 }
 
-describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
+const can = canRun("meshctl check") && !isSkipped("meshctl check", NEEDS_EXECUTABLE);
+
+describe.skipIf(!can)("meshctl check", () => {
   let lab: Lab;
   const scratch = mkdtempSync(join(tmpdir(), "im-check-"));
   chmodSync(scratch, 0o755);
@@ -26,7 +29,7 @@ describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
     rmSync(scratch, { recursive: true });
   });
 
-  const meshctl = [process.execPath, resolve("cli/main.ts"), "check", "-o", "json"];
+  const meshctl = [resolve("dist/meshctl"), "check", "-o", "json"];
   const options = ["--state-dir", `${scratch}/state`, "--admin-socket", `${scratch}/admin.sock`];
   /**
    * Excludes findings that depend on the test machine, such as its time daemon and its other

@@ -11,6 +11,7 @@ import { cgroupRoot, readSlice } from "#agent/os/host/slice.ts";
 import type { LocalWorkload, ProcessSelector } from "#agent/policy/local-workload.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { removeGuarded } from "#agent/redirect/guard/apply.ts";
+import { startGuardOwner } from "#agent/redirect/guard/owner-process.ts";
 import { withRedirectLock } from "#agent/redirect/lock.ts";
 import { RedirectReconciler } from "#agent/redirect/reconciler.ts";
 import { stateFilesIn } from "#test/support/base/state-files.ts";
@@ -65,6 +66,8 @@ describe.skipIf(!can)("workloads whose user or slice is missing", () => {
     for (const port of [15_001, 15_101, 15_102, 15_103])
       await agent.send({ act: "listenRedirected", address: "127.0.0.1", port });
     await agent.send({ act: "listenRedirected", address: "::", port: 15_006 });
+    // The reconciler would start it with reserved ports, which it binds outside the lab's namespace.
+    expect((await startGuardOwner(lab.guard, lab.runner)).ok).toBe(true);
     reconciler = new RedirectReconciler(
       {
         // Uses iptables, which lets the kernel resolve cgroups. nft would search for them where `ip
