@@ -85,6 +85,8 @@ afterAll(() => mesh?.down());
 
 const adoptShop = (...args: readonly string[]) =>
   mesh.operate("adopt", "--apply", "-f", file("shop.yaml"), ...args);
+const meshStatus = async (): Promise<MeshStatus> =>
+  JSON.parse((await mesh.operate("status", "-o", "json")).stdout);
 const knowsShop = (): Promise<boolean> => mesh.vipOf("shop").then(Boolean, () => false);
 const takesShop = async (): Promise<boolean> =>
   (await sh("b", 0, "nft -s list ruleset; iptables-save")).includes(`${SHOP}`);
@@ -100,6 +102,11 @@ async function expectUndone(): Promise<void> {
   expect(await status("a", UID.unmanaged, SHOP)).toBe("200");
   expect(await mesh.meshctl("get", "workloads")).not.toContain("shop");
   expect(await mesh.meshctl("host", "grant", "list")).not.toContain("shop");
+  // An agent reconnects after its own rollback, and the next step needs its session.
+  await eventually("the agents report the server's version", async () => {
+    const { hosts, version } = await meshStatus();
+    return hosts.every(({ isConnected, ackedVersion }) => isConnected && ackedVersion === version);
+  });
 }
 
 /** Runs a step, sabotages it, and expects it to be rolled back. Returns the command's stderr. */
@@ -156,8 +163,7 @@ test("observed hosts are meshed in steps, with no YAML written by hand", async (
 });
 
 test("an app is probed at its own address, though another program has its port at the first one", async () => {
-  const version = async () =>
-    (JSON.parse(await mesh.meshctl("status", "-o", "json")) as MeshStatus).version;
+  const version = async () => (await meshStatus()).version;
   const before = await version();
   await sh("b", 0, `ip addr add ${SECOND}/24 dev eth0`);
   const apps = await mesh.hosts.nodeProgram(
