@@ -35,12 +35,7 @@ spec:
 `;
 const APP = `Bun.serve({ port: 9080, fetch: () => new Response("here") });\n`;
 
-/**
- * networkd 252 sometimes fails to take over an existing address ("Numerical result out of range"),
- * and then loses it when it reconfigures.
- */
-const UNTIL_CONFIGURED =
-  "for i in 1 2 3; do sleep 1; networkctl list eth0 | grep -q failed && systemctl restart systemd-networkd; done; true";
+const UNTIL_CONFIGURED = "/lib/systemd/systemd-networkd-wait-online -i eth0:routable --timeout 30";
 
 /** The order matters, because each starts from the previous state. */
 const CHANGES = {
@@ -84,6 +79,8 @@ beforeAll(async () => {
     `[Service]\nExecStart=${RUNTIME} /srv/app.js\nUser=reviews\n`,
   );
   const address = (await a.sh("ip -4 -o addr show dev eth0")).split(/\s+/)[3];
+  // As ifupdown configures it on a real host.
+  await a.sh(`ip addr del ${address} dev eth0 && ip addr add ${address} brd + dev eth0`);
   a.write(
     "etc/systemd/network/10-eth0.network",
     `[Match]\nName=eth0\n[Network]\nAddress=${address}\nIPv6AcceptRA=no\n`,
