@@ -139,6 +139,7 @@ function lookupResults(given: Snapshot, whole: Snapshot, seed: number): unknown[
       (tables: Tables) => tables.serviceByHost(`${name.toUpperCase()}:1`, port),
       (tables: Tables) => tables.serviceByServerName(name, 443),
       (tables: Tables) => tables.callerAt("spiffe://mesh/ns/default/sa/app", address),
+      (tables: Tables) => tables.meshEndpointAt({ address, port }) !== undefined,
       (tables: Tables) => ({
         cluster: tables.clusterOfEndpoint(tables.endpointAt(address, port) ?? -1),
         count: tables.endpointsAt(address, port).length,
@@ -286,6 +287,24 @@ test("an endpoint change compiles one service besides the host's own, and a look
   expect(tables.endpointAt("10.1.0.1", 80)).toBeUndefined();
   expect(tables.endpointAt("10.1.0.2", 80)).toBeDefined();
   expect(tables.snapshot.services).toHaveLength(own + 1);
+});
+
+test("the lookup of a workload's address unpacks no service for a plaintext endpoint", async () => {
+  const units = unitsAt(1);
+  const plaintext = units.map(({ body }) =>
+    unitOf(JSON.parse(body, (name, value) => (name === "hasAgent" ? false : value))),
+  );
+  const lookUp = async (version: readonly ConfigUnit[]) => {
+    const host = new Host(0);
+    await host.accept(1, version);
+    const tables = new Tables(host.snapshot);
+    const isFound = tables.meshEndpointAt({ address: "10.1.0.1", port: 80 }) !== undefined;
+    const unpacked = tables.snapshot.services.length - host.snapshot.services.length;
+    expect(tables.endpointAt("10.1.0.1", 80)).toBeDefined();
+    return { isFound, unpacked };
+  };
+  expect(await lookUp(units)).toEqual({ isFound: true, unpacked: 1 });
+  expect(await lookUp(plaintext)).toEqual({ isFound: false, unpacked: 0 });
 });
 
 test("an old process follows packed versions, also when it skips some", async () => {

@@ -26,6 +26,7 @@ export function labelOf(host: string): string {
 export const PART_KEYS = {
   address: (address: string): string => `at ${address}`,
   endpoint: (address: string, port: number): string => `at ${address} ${port}`,
+  meshEndpoint: (address: string, port: number): string => `mesh ${address} ${port}`,
   /** The address is empty for a client behind another network's gateway. */
   caller: (identity: string, address = ""): string => `by ${identity} ${address}`,
   lookup: (name: string): string => `dns ${name}`,
@@ -37,11 +38,15 @@ export function keysOf(part: Part): string[] {
     keys.push(labelOf(host));
     for (const vip of [vip4, vip6]) if (vip !== undefined) keys.push(PART_KEYS.address(vip));
   }
-  for (const { address, mesh, lookup } of part.endpoints) {
-    if (lookup !== undefined) keys.push(PART_KEYS.lookup(address));
-    if (mesh !== undefined)
-      keys.push(PART_KEYS.caller(mesh.identity, mesh.gateways === undefined ? address : ""));
-  }
+  return [...keys, ...part.endpoints.flatMap(endpointKeysOf)];
+}
+
+function endpointKeysOf({ address, otherAddresses = [], port, mesh, lookup }: Endpoint): string[] {
+  const keys = lookup === undefined ? [] : [PART_KEYS.lookup(address)];
+  if (mesh === undefined) return keys;
+  keys.push(PART_KEYS.caller(mesh.identity, mesh.gateways === undefined ? address : ""));
+  if (!mesh.isShared)
+    for (const one of [address, ...otherAddresses]) keys.push(PART_KEYS.meshEndpoint(one, port));
   return keys;
 }
 

@@ -197,6 +197,23 @@ export class Tables {
     return there.filter((index) => this.#withPort(index, port, isUdp) !== undefined);
   }
 
+  /**
+   * Returns the index of a workload's endpoint with this address, port and transport. It unpacks no
+   * service for a plaintext endpoint, because thousands may share one load balancer.
+   */
+  meshEndpointAt({
+    address,
+    port,
+    isUdp,
+  }: Pick<Endpoint, "address" | "port" | "isUdp">): number | undefined {
+    this.#open(PART_KEYS.meshEndpoint(address, port));
+    const there = [this.#endpointsByAddress.get(address) ?? []].flat();
+    return there.find(
+      (at) =>
+        this.snapshot.endpoints[at]?.mesh && this.#withPort(at, port, isUdp === true) !== undefined,
+    );
+  }
+
   /** See ServiceNames. */
   fallbackService(address: string, port: number, scope?: ServiceScope): ServiceAt | undefined {
     return this.#named.fallbackFor(address, port, scope);

@@ -119,7 +119,7 @@ export function clusterView(
 function warnOfPlaintext(mesh: Mesh, { service }: Cluster, endpoint: Endpoint): void {
   const { snapshot, tables } = mesh;
   if (endpoint.mesh !== undefined || endpoint.host !== undefined) return;
-  const at = meshEndpointAt(mesh, endpoint);
+  const at = tables.meshEndpointAt(endpoint);
   const cluster = snapshot.clusters[tables.clusterOfEndpoint(at ?? -1) ?? -1];
   const [entry, own] = [snapshot.services[service], snapshot.services[cluster?.service ?? -1]];
   if (entry === undefined || own === undefined || own === entry) return;
@@ -286,18 +286,10 @@ export function undeclaredPortView(
 
 /** Returns the endpoint of the workload at the same address and port, or else `plain` itself. */
 function withRemotePolicy(mesh: Mesh, plain: Endpoint): Endpoint[] {
-  const declared = mesh.snapshot.endpoints[meshEndpointAt(mesh, plain) ?? -1];
+  const declared = mesh.snapshot.endpoints[mesh.tables.meshEndpointAt(plain) ?? -1];
   return declared === undefined
     ? [plain]
     : throughWaypoints({ ...declared, address: plain.address });
-}
-
-/** Returns the index of a workload's endpoint with the same address, port and transport. */
-function meshEndpointAt(
-  { tables, snapshot }: Mesh,
-  { address, port, isUdp }: Endpoint,
-): number | undefined {
-  return tables.endpointsAt(address, port, isUdp).find((at) => snapshot.endpoints[at]?.mesh);
 }
 
 function dialSettings(
