@@ -1,6 +1,7 @@
 // A server's state directory with a whole mesh, created once and copied for each server. Hosts
 // really join, but before any resource or session exists, so that a join is cheap for every
 // executable.
+
 import { cpSync, existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { Agent } from "node:https";
 import { TRUST_DOMAIN_DEFAULT } from "#agent/api/options/server-options.ts";
@@ -8,6 +9,7 @@ import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import { parseJoinToken } from "#agent/api/session/join-token.ts";
 import type { JoinResponse } from "#agent/api/session/session.ts";
 import { createCsr } from "#agent/pki/x509.ts";
+import { REQUESTS } from "#registry/http/limits.ts";
 import { apiRequest, type Credentials } from "#test/support/server/config-server-client.ts";
 import { hostName, meshDocuments, type Sizes, TEAMS, teamOf } from "./documents.ts";
 import { addressOfHost } from "./network.ts";
@@ -72,6 +74,7 @@ export function copyState({ stateDir }: Pick<PreparedMesh, "stateDir">, director
 }
 
 async function secretOf(server: Server, team: string, whom: object): Promise<string> {
+  await Bun.sleep(REQUESTS.refillMs); // A roll-out needs more tokens than the rate limit's burst.
   const made = await server.operate<{ token: string }>("POST", "/v1/tokens", {
     serviceAccounts: [`${team}/app`],
     ttlSeconds: 86_400,
