@@ -163,7 +163,8 @@ test("observed hosts are meshed in steps, with no YAML written by hand", async (
 });
 
 test("an app is probed at its own address, though another program has its port at the first one", async () => {
-  const version = async () => (await meshStatus()).version;
+  const version = async () =>
+    (JSON.parse(await mesh.meshctl("status", "-o", "json")) as MeshStatus).version;
   const before = await version();
   await sh("b", 0, `ip addr add ${SECOND}/24 dev eth0`);
   const apps = await mesh.hosts.nodeProgram(
