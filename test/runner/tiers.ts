@@ -80,6 +80,9 @@ const UNIT_TESTS = [
 
 /** Its agents need both cores. */
 const LOST_SERVERS = files("test/e2e/lifecycle/lost-servers");
+/** A deleted pod serves for only 2 s, in which the API server, config server and agent must all run. */
+const ISTIO_DISRUPTIONS = files("test/e2e/istio/disruptions");
+const RUN_ALONE = [...LOST_SERVERS, ...ISTIO_DISRUPTIONS];
 /** They share their addresses, so they run in sequence. */
 const DEMOS = files("test/e2e/demo/*");
 /** It runs the whole fast tier four times, with its demo. */
@@ -140,7 +143,7 @@ function full(): Stage[] {
     ...eachFile(files("test/deno/**/*")),
   ];
   return [
-    [queue(1, eachFile(LOST_SERVERS))],
+    [queue(1, eachFile(RUN_ALONE))],
     [
       queue(1, inSequence),
       queue(
@@ -148,7 +151,7 @@ function full(): Stage[] {
         eachFile(
           without(onHosts, [
             ...platforms,
-            ...LOST_SERVERS,
+            ...RUN_ALONE,
             ...DEMOS,
             ...FRESH_MACHINES,
             ...MORE_HOSTS,
@@ -169,13 +172,12 @@ function large(): Stage[] {
   );
   const onHosts = files(
     "test/e2e/faults/{seeded-faults,twin,stalled-readers,stalled-requests}",
-    "test/e2e/istio/disruptions",
     "test/soak/soak",
     "test/e2e/demo/demo",
     "test/e2e/security/port-access-fuzz",
   );
   return [
-    [queue(1, eachFile(LOST_SERVERS))],
+    [queue(1, eachFile(RUN_ALONE))],
     [queue(1, eachFile(cpuBound)), queue(2, eachFile([...onHosts, ...MORE_HOSTS]))],
     [queue(1, eachFile(FRESH_MACHINES))],
   ];
