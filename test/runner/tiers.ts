@@ -82,7 +82,9 @@ const UNIT_TESTS = [
 const LOST_SERVERS = files("test/e2e/lifecycle/lost-servers");
 /** A deleted pod serves for only 2 s, in which the API server, config server and agent must all run. */
 const ISTIO_DISRUPTIONS = files("test/e2e/istio/disruptions");
-const RUN_ALONE = [...LOST_SERVERS, ...ISTIO_DISRUPTIONS];
+/** Its clients wait 5 s for a stalled thread, which an agent detects later on a busy machine. */
+const DEMO_CHECK = files("test/e2e/demo/demo");
+const RUN_ALONE = [...LOST_SERVERS, ...ISTIO_DISRUPTIONS, ...DEMO_CHECK];
 /** They share their addresses, so they run in sequence. */
 const DEMOS = files("test/e2e/demo/*");
 /** It runs the whole fast tier four times, with its demo. */
@@ -139,7 +141,7 @@ function full(): Stage[] {
     suite("tests in network namespaces", files("test/netns/**/*")),
     suite("the same calls through Envoy", files("test/differential/**/*")),
     // These come last, because their many threads would slow down Ansible.
-    suite("the demo", DEMOS),
+    suite("the demo", without(DEMOS, RUN_ALONE)),
     ...eachFile(files("test/deno/**/*")),
   ];
   return [
@@ -173,7 +175,6 @@ function large(): Stage[] {
   const onHosts = files(
     "test/e2e/faults/{seeded-faults,twin,stalled-readers,stalled-requests}",
     "test/soak/soak",
-    "test/e2e/demo/demo",
     "test/e2e/security/port-access-fuzz",
   );
   return [

@@ -27,7 +27,7 @@ import { Capture, type Flow } from "#test/demo/capture.ts";
 import { helperCommand } from "#test/demo/helpers.ts";
 import { squatOnPorts } from "./squatters.ts";
 import { assertThat, type CheckContext, formatOutcomes, isOnly, type Step } from "./step.ts";
-import { TIMEOUT_MS, Watch } from "./watch.ts";
+import { Watch } from "./watch.ts";
 
 const GIVES_UP_MS = 15_000;
 const RATE = 20;
@@ -52,7 +52,7 @@ export const agentDeath: Step = {
 /**
  * Traffic that the agent on web proxies: to its declared ports, and from its host to virtual IPs.
  */
-async function watchCarried(context: CheckContext, timeoutMs?: number) {
+async function watchCarried(context: CheckContext) {
   const snapshot = await agentSnapshot(web);
   const vipOf = (service: string): string =>
     snapshot?.services.find(({ name }) => name === service)?.vip4 ?? "";
@@ -60,8 +60,8 @@ async function watchCarried(context: CheckContext, timeoutMs?: number) {
   const page = { host: vipOf("productpage"), port: HTTP_PORT, path: "/health" };
   const reviews = { host: vipOf("reviews"), port: HTTP_PORT, path: "/reviews/0" };
   return {
-    declared: await Watch.start(context, visitor, UID.visitor, page, timeoutMs),
-    virtual: await Watch.start(context, web, UID.productpage, reviews, timeoutMs),
+    declared: await Watch.start(context, visitor, UID.visitor, page),
+    virtual: await Watch.start(context, web, UID.productpage, reviews),
   };
 }
 
@@ -146,33 +146,26 @@ function assertNoPlaintext(flows: readonly Flow[]): number {
 /**
  * Makes one thread throw and one stall. Both must be replaced in the same process, and no client
  * may hang meanwhile. Deno cannot stop a stalled thread, so there the agent must exit instead.
- *
- * A request's time limit starts when the thread has ended. On a busy machine that is later, because
- * a thread that waits for a core does not count as stalled.
  */
 async function injectThreadFaults(context: CheckContext): Promise<string> {
   const figures: string[] = [];
   for (const kind of ["throw", "stall"] as const) {
     context.log(`injecting a ${kind} into a data thread`);
-    const watches = await watchCarried(context, GIVES_UP_MS + TIMEOUT_MS);
+    const watches = await watchCarried(context);
     const carried = Object.values(watches);
     try {
       const harmedAtMs = Date.now();
       await injectThreadFault(web, 0, kind);
       const mustExit = kind === "stall" && context.demo.lab.usesDeno(web);
-      await (mustExit ? untilExited(context) : untilReplaced(context, figures.length + 1));
-      const goneAtMs = Date.now();
-      if (mustExit) await restart(context);
+      if (mustExit) await restartAfterExit(context);
+      else await untilReplaced(context, figures.length + 1);
       const replacedMs = Date.now() - harmedAtMs;
       for (const watch of carried) await watch.untilSeen("200", Date.now(), GIVES_UP_MS);
       await Promise.all(carried.map((watch) => watch.stop()));
       const seen = carried.map(({ outcomes }) => outcomes);
       const hanging = Object.entries(watches).flatMap(([name, { attempts }]) =>
         attempts
-          .filter(
-            ([began, ended, how]) =>
-              how.startsWith("timeout") || ended - Math.max(began, goneAtMs) >= TIMEOUT_MS,
-          )
+          .filter(([, , how]) => how.startsWith("timeout"))
           .map(([began, , how]) => `${name} begun ${began - harmedAtMs} ms after it (${how})`),
       );
       assertThat(hanging.length === 0, () => `a ${kind} left hanging: ${hanging.join(", ")}`);
@@ -198,18 +191,14 @@ async function untilReplaced({ demo }: CheckContext, count: number): Promise<voi
   );
 }
 
-/** Waits until the agent has exited because of its stalled thread. */
-async function untilExited({ demo }: CheckContext): Promise<void> {
+/** Starts the agent again once it has exited by itself, like systemd's Restart=always. */
+async function restartAfterExit({ demo }: CheckContext): Promise<void> {
   const agent = demo.agentOn(web);
   await until("the agent to exit", GIVES_UP_MS, async () => !isRunning(agent.pid ?? 0));
   assertThat(
     readFileSync(logPath(`agent-${web.name}`), "utf8").includes("stalled and cannot be terminated"),
     () => "the agent exited without reporting the stalled thread",
   );
-}
-
-/** Starts the agent again, like systemd's Restart=always. */
-async function restart({ demo }: CheckContext): Promise<void> {
-  await demo.agentOn(web).start();
+  await agent.start();
   await until("the restarted agent", GIVES_UP_MS, () => isAgentReady(web));
 }

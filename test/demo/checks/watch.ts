@@ -10,7 +10,7 @@ import type { CheckContext } from "./step.ts";
 
 const EVERY_MS = 50;
 /** Far above any expected duration. A request that reaches it has hung. */
-export const TIMEOUT_MS = 5_000;
+const TIMEOUT_MS = 5_000;
 
 export class Watch {
   /** In order of completion. */
@@ -27,10 +27,9 @@ export class Watch {
     where: DemoHost | typeof ROUTER,
     uid: number,
     to: { readonly host: string; readonly port: number; readonly path: string },
-    timeoutMs = TIMEOUT_MS,
   ): Promise<Watch> {
     const authority = `${to.host.includes(":") ? `[${to.host}]` : to.host}:${to.port}`;
-    const config: WatchConfig = { ...to, authority, everyMs: EVERY_MS, timeoutMs };
+    const config: WatchConfig = { ...to, authority, everyMs: EVERY_MS, timeoutMs: TIMEOUT_MS };
     const namespace = typeof where === "string" ? where : namespaceOf(where);
     const child = lab.spawn(namespace, helperCommand("watch", config), { uid, stdio: "pipe" });
     const { stdout } = child;
