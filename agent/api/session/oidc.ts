@@ -14,6 +14,12 @@ export interface OidcCredential {
 /** Eight cookies. They leave half of a request's head to the app. */
 export const SEALED_SESSION_CHARS_MAX = 32_000;
 
+/**
+ * After this time, a forwarding server grants a lock itself, and two hosts may spend one refresh token.
+ * It outlasts the wait for a lock (0.5 s) and two lost SYNs (3 s, RFC 6298).
+ */
+export const SESSION_FORWARD_TIMEOUT_MS = 4_000;
+
 /** POST /v1/oidc-sessions. With `sealed`, it stores a session. Without, it requests the lock for a refresh. */
 export interface SessionUpdate {
   readonly policy: string;

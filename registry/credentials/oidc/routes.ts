@@ -2,7 +2,11 @@
 // the one whose URLs sort first, and use their own locks only if it does not respond.
 import { Hono } from "hono";
 import * as z from "zod";
-import { SEALED_SESSION_CHARS_MAX, type SessionUpdate } from "#agent/api/session/oidc.ts";
+import {
+  SEALED_SESSION_CHARS_MAX,
+  SESSION_FORWARD_TIMEOUT_MS,
+  type SessionUpdate,
+} from "#agent/api/session/oidc.ts";
 import type { ServerCore } from "#registry/core/core.ts";
 import { refuse } from "#registry/http/errors.ts";
 import { onlyHosts } from "#registry/http/only-hosts.ts";
@@ -10,9 +14,6 @@ import type { Bindings } from "#registry/http/peer.ts";
 import { bulkTopic } from "#registry/http/peers.ts";
 import { jsonBody } from "#registry/http/validation.ts";
 import { RefreshLocks } from "./refresh-locks.ts";
-
-/** Between the wait for a lock and the host's timeout. */
-const FORWARD_TIMEOUT_MS = 1_500;
 
 const sealed = z
   .string()
@@ -54,7 +55,7 @@ export function oidcSessionRoutes(core: ServerCore) {
         // Equal queries would share one response, and two hosts would then hold the lock.
         body: { ...update, serial: forwarded++ },
         schema: updateReply,
-        deadlineMs: FORWARD_TIMEOUT_MS,
+        deadlineMs: SESSION_FORWARD_TIMEOUT_MS,
         freshMs: 0,
       });
       return c.json(reply ?? (await updateHere(update)));

@@ -1,15 +1,19 @@
 // Shares refreshed sessions with other hosts, through the config server's lock and cache
 // (registry/credentials/oidc/). Without a server, each host refreshes by itself.
 import { isMapping } from "#agent/api/schema/document.ts";
-import type { SessionUpdate, SessionUpdateReply } from "#agent/api/session/oidc.ts";
+import {
+  SESSION_FORWARD_TIMEOUT_MS,
+  type SessionUpdate,
+  type SessionUpdateReply,
+} from "#agent/api/session/oidc.ts";
 import { type Clock, type Timers, within } from "#agent/base/clock.ts";
 import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import type { ServerClient } from "#agent/control/client/server-client.ts";
 
 /** Stays below the server's limit for a host, which certificate renewals need too. */
 const LOCKS = { burst: 100, refillMs: 60 };
-/** The server waits up to 0.5 s for a lock. */
-const TIMEOUT_MS = 2_000;
+/** After a forwarded request times out, the server waits up to 0.5 s for its own lock. */
+const TIMEOUT_MS = SESSION_FORWARD_TIMEOUT_MS + 1_000;
 const RETRY_MS = 5_000;
 const ALONE = { is: "alone" } as const;
 
