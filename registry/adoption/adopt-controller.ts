@@ -9,7 +9,6 @@ import { sourceOf } from "#agent/api/operator/discovered.ts";
 import { refOf, titleOf } from "#agent/api/resource.ts";
 import { DEFAULT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import {
-  isPendingPhase,
   type StepReportResponse,
   type StepRequest,
   type StepView,
@@ -33,17 +32,18 @@ import {
   applyStepReport,
   callersOf,
   contentOf,
+  historyOf,
   isParty,
   mayProceed,
   PREPARES_MAX_MS,
   pendingIn,
-  type StepHost,
   undoStep,
   updateStep,
-  viewOf,
 } from "./adoption-steps.ts";
 
 const KINDS = ["Workload", "AuthorizationPolicy", "PeerAuthentication"];
+/** For each host. An entry can have 5 KB of notes. */
+const HISTORY_MAX = 3;
 
 export interface AdoptControllerDeps {
   readonly mesh: Mesh;
@@ -64,13 +64,15 @@ export class AdoptController {
     this.#deps = deps;
   }
 
-  /** Each host's latest step. */
+  /** Each host's latest steps, newest first. */
   async views(): Promise<readonly StepView[]> {
     const state = await this.#deps.store.state();
     return state.hosts
-      .filter((host): host is StepHost => host.step !== undefined)
-      .sort((a, b) => b.step.sinceMs - a.step.sinceMs)
-      .map((host) => viewOf(host, this.#deps.pending.leftMs(state, host.step.id)));
+      .flatMap((host) =>
+        historyOf(host, host.step && this.#deps.pending.leftMs(state, host.step.id)),
+      )
+      .sort((a, b) => b.sinceMs - a.sinceMs)
+      .map(({ view }) => view);
   }
 
   /**
@@ -128,6 +130,7 @@ export class AdoptController {
       ready: [],
       passed: [],
       notes: [],
+      history: [],
     };
     const whole = { put: step.put, remove: step.remove, putHosts: [], actions: ["adopt"] };
     const busy = this.#refuseStart(state, checks.host);
@@ -142,7 +145,8 @@ export class AdoptController {
       const current = storedAs(now.resources, [...documents.map(keyOf), ...remove]);
       if (refs.some((ref) => !isSameJson(current.get(ref), stored.get(ref))))
         return "an operator has just changed the step's resources: run the command again";
-      return updateStep({ ...host, step }, {}, "preparing");
+      const history = historyOf(host).slice(0, HISTORY_MAX);
+      return updateStep({ ...host, step }, { history }, "preparing");
     });
   }
 
@@ -152,10 +156,11 @@ export class AdoptController {
    */
   decide(id: string, action: ChangeAction, by: string) {
     return this.#commit(by, id, ({ hosts }) => {
-      const host = hosts.find((one): one is StepHost => one.step?.id === id);
-      if (host === undefined) return `there is no step ${id}`;
+      const view = hosts.flatMap((one) => historyOf(one)).find((one) => one.view.id === id)?.view;
+      if (view === undefined) return `there is no step ${id}`;
+      const host = pendingIn(hosts);
+      if (host?.step.id !== id) return `too late: ${view.title} is already ${view.phase}`;
       const { phase, checks, notes } = host.step;
-      if (!isPendingPhase(phase)) return `too late: ${stepTitle(checks)} is already ${phase}`;
       if (action === "abort") return undoStep(host, [`aborted by ${by}`]);
       // Confirming disables the checks, so a confirmation meant for the previous step must not
       // apply to this one.

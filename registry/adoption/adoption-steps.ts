@@ -20,7 +20,7 @@ import {
   type PendingChange,
   type StepChange,
 } from "#registry/pending/pending-change.ts";
-import type { HostRecord, MeshState, StepRecord } from "#registry/store/store.ts";
+import type { HostRecord, MeshState, StepHistoryEntry, StepRecord } from "#registry/store/store.ts";
 
 /** Time for the host to record its baseline probe results and arm its dead-man's switch. */
 export const PREPARES_MAX_MS = 60_000;
@@ -67,15 +67,21 @@ export function contentOf(checks: StepChecks, touched: readonly ResourceDocument
   };
 }
 
-export const viewOf = ({ name, step }: StepHost, leftMs: number): StepView => ({
+const viewOf = (step: StepRecord, leftMs: number): StepView => ({
   id: step.id,
-  host: name,
+  host: step.checks.host,
   title: stepTitle(step.checks),
   by: step.by,
   ...(isPendingPhase(step.phase) ? { phase: "running", stage: step.phase } : { phase: step.phase }),
   leftMs: Math.round(leftMs),
   notes: step.notes,
 });
+
+/** A host's latest step and its previous ones, newest first. `leftMs` is that of the latest. */
+export const historyOf = ({ step }: HostRecord, leftMs = 0): readonly StepHistoryEntry[] =>
+  step === undefined
+    ? []
+    : [{ sinceMs: step.sinceMs, view: viewOf(step, leftMs) }, ...step.history];
 
 export function updateStep(host: StepHost, change: Partial<StepRecord>, what: string): StepChange {
   const step = { ...host.step, ...change };

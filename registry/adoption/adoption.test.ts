@@ -151,6 +151,20 @@ test("a new policy undoes the pending step, so that agents store the policy", as
 
 const undo = (id: string) => mesh.request("POST", `/v1/adoption/steps/${id}`, { action: "abort" });
 
+test("a step's result stays readable during its host's next three steps", async () => {
+  const id = await watching("followed");
+  await report("db", id, "confirmed");
+  const phases = [];
+  for (let i = 0; i < 4; i++) {
+    const next = (await start("next")).body.id;
+    const { steps } = (await mesh.request<StepsResponse>("GET", "/v1/adoption/steps")).body;
+    phases.push(steps[i + 1]?.id === id ? steps[i + 1]?.phase : undefined);
+    if (i === 0) expect((await undo(id)).body.error.message).toContain("is already promoted");
+    await undo(next);
+  }
+  expect(phases).toEqual(["promoted", "promoted", "promoted", undefined]);
+});
+
 test("unrelated changes and a jump of the server's clock leave the step pending", async () => {
   const id = await watching("steady");
   const policy = (namespace: string, spec: object) => ({

@@ -10,7 +10,7 @@ import type { TokenGroup } from "#agent/api/operator/operator-api.ts";
 import type { PredictedEffect } from "#agent/api/operator/prediction.ts";
 import type { Role } from "#agent/api/operator/roles.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import type { StepChecks, StepContent, StepPhase } from "#agent/api/session/adoption.ts";
+import type { StepChecks, StepContent, StepPhase, StepView } from "#agent/api/session/adoption.ts";
 import { matchesPattern } from "#agent/api/session/join-token.ts";
 import { revocationKey } from "#agent/api/session/revocations.ts";
 import type { AddressClaim } from "#agent/api/session/session.ts";
@@ -234,6 +234,14 @@ export interface StepRecord extends PendingRecord {
   /** The `NAMESPACE/ACCOUNT` that the step granted, if the host did not have it before. */
   readonly granted?: string | undefined;
   readonly confirmedBy?: string;
+  /** The results of the host's previous steps, newest first. Commands may still poll for them. */
+  readonly history: readonly StepHistoryEntry[];
+}
+
+export interface StepHistoryEntry {
+  /** Wall-clock start of the step. */
+  readonly sinceMs: number;
+  readonly view: StepView;
 }
 
 /** A join token. Only the hex SHA-256 of its secret is stored. */

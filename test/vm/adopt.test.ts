@@ -40,13 +40,14 @@ afterAll(() => company?.down());
 const rules = (): Promise<string> => b.sh("nft -s list ruleset; iptables-save || true");
 const takesPostgres = async (): Promise<boolean> => /\b5432\b/.test(await rules());
 const hasRules = async (): Promise<boolean> => (await rules()).includes("mesh endpoints");
-const steps = (): Promise<string> => c.sh("meshctl adopt status");
+const latestStep = async (): Promise<string> =>
+  (await c.sh("meshctl adopt status")).split("\n")[1] ?? "";
 
 /** Promotes the steps before PostgreSQL's, and resolves when that one is pending. */
 async function adoptUntilPostgres() {
   const adopting = company.adopt("--stage-duration 10s");
   const isThere = async (): Promise<boolean> => {
-    const status = await steps();
+    const status = await latestStep();
     if (/postgresql on b .* watching/.test(status)) return true;
     const id = /^(\S+) .* watching/m.exec(status)?.[1];
     if (id !== undefined) await c.exec("meshctl", "adopt", "promote", id);
@@ -61,7 +62,7 @@ async function adoptUntilPostgres() {
 async function expectUndoneWithinAMinute(): Promise<void> {
   const untilMs = performance.now() + 60_000;
   const isUndone = async () =>
-    !(await takesPostgres()) && /postgresql on b .* rolled_back/.test(await steps());
+    !(await takesPostgres()) && /postgresql on b .* rolled_back/.test(await latestStep());
   while (!(await isUndone()) && performance.now() < untilMs) await Bun.sleep(500);
   expect(await isUndone()).toBe(true);
   expect(await c.sh("meshctl get workloads")).not.toContain("postgres");

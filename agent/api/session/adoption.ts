@@ -113,7 +113,7 @@ export interface StepReportResponse {
   readonly leftMs?: number | undefined;
 }
 
-/** A host's latest step, for operators. */
+/** A step, for operators. */
 export interface StepView extends PendingView {
   readonly host: string;
 }
