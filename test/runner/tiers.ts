@@ -84,7 +84,9 @@ const LOST_SERVERS = files("test/e2e/lifecycle/lost-servers");
 const ISTIO_DISRUPTIONS = files("test/e2e/istio/disruptions");
 /** Its clients wait 5 s for a stalled thread, which an agent detects later on a busy machine. */
 const DEMO_CHECK = files("test/e2e/demo/demo");
-const RUN_ALONE = [...LOST_SERVERS, ...ISTIO_DISRUPTIONS, ...DEMO_CHECK];
+/** All its programs run at once, while HAProxy allows two agents only 200 ms for a connect(). */
+const ALL_PROBES = files("test/vm/probes/probes");
+const RUN_ALONE = [...LOST_SERVERS, ...ISTIO_DISRUPTIONS, ...DEMO_CHECK, ...ALL_PROBES];
 /** They share their addresses, so they run in sequence. */
 const DEMOS = files("test/e2e/demo/*");
 /** It runs the whole fast tier four times, with its demo. */
