@@ -172,11 +172,12 @@ describe("a host in another network", () => {
         const s = require("node:net").connect(9000, "web");
         let heard = "";
         s.on("error", () => {}).on("data", (d) => { heard += d; });
+        s.once("data", () => console.log("open"));
         s.on("close", () => console.log(heard.replace(/\\s/g, " ")));
         setInterval(() => s.writable && require("node:fs").existsSync("${back}") && s.end("echoed"), 200).unref();
       }`;
       sites.spawn("a", ["node", "-e", program], { uid: UID.client, log: "outage" });
-      await new Promise((resolve) => setTimeout(resolve, 1_500));
+      await eventually("the connections open", () => sites.log("outage") === "open\n".repeat(8));
       const pending = sendRequests(100, 0.1);
       await sites.cable("b1", "out");
       const replies = await pending;
@@ -191,7 +192,7 @@ describe("a host in another network", () => {
         30_000,
       );
       writeFileSync(back, "");
-      const ends = (): string[] => sites.log("outage").trim().split("\n");
+      const ends = (): string[] => sites.log("outage").trim().split("\n").slice(8);
       await eventually("the connections end", () => ends().length === 8);
       expect([...new Set(ends())].sort()).toEqual(["b1 echoed", "b2 echoed"]);
     },
