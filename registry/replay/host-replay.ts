@@ -8,7 +8,7 @@ import { portOf, type ServiceAt, type ServiceScope } from "#agent/policy/lookup/
 import { Tables } from "#agent/policy/lookup/tables.ts";
 import { bareHost } from "#agent/policy/match/hosts.ts";
 import { hiddenKey, type ServicePort } from "#agent/policy/snapshot.ts";
-import { type KnownConnection, KnownRequest } from "./known-call.ts";
+import { ForwardedRequest, type KnownConnection, KnownRequest } from "./known-call.ts";
 import { alwaysFails, certain, dependsOn, type Outcome } from "./outcome.ts";
 import { afterExtAuthz, afterPlugins, type CalledPort, replayAccess } from "./replay-access.ts";
 import {
@@ -91,7 +91,8 @@ export class HostReplay {
     const seen = afterPlugins(workload, recorded);
     const isChecked =
       connection.side === "gateway" && workload?.authorization.extAuthz !== undefined;
-    const request = new KnownRequest(isChecked ? afterExtAuthz(seen) : seen, [
+    const Request = connection.side === "gateway" ? ForwardedRequest : KnownRequest;
+    const request = new Request(isChecked ? afterExtAuthz(seen) : seen, [
       ...(workload?.tokenRules ?? []),
       ...(workload?.oidc ?? []),
     ]);

@@ -2,6 +2,7 @@
 // attribute could change it.
 
 import type { ConnectionAttributes, RequestAttributes } from "#agent/api/messages/call-record.ts";
+import { FORWARDED_FOR } from "#agent/policy/authz/client-address.ts";
 import type { Truth } from "#agent/policy/authz/truth.ts";
 import type { TokenRule } from "#agent/policy/jwt-rules.ts";
 import { ID_SEGMENT, isIdSegment } from "#agent/policy/match/path-template.ts";
@@ -116,5 +117,12 @@ export class KnownRequest implements RequestView {
         : segment;
     });
     return closest.join("/");
+  }
+}
+
+/** The request as a gateway's routes see it: it always has x-forwarded-for. */
+export class ForwardedRequest extends KnownRequest {
+  override mayHaveHeader(name: string): boolean {
+    return name === FORWARDED_FOR || super.mayHaveHeader(name);
   }
 }

@@ -33,18 +33,19 @@ export function callerFields(
   return fields;
 }
 
-/**
- * Returns the headers with which a gateway replaces its client's. The client's address is appended
- * to its own x-forwarded-for, because apps and later hops count from the end.
- */
+/** Appends the client's address to its x-forwarded-for, because apps and later hops count from the end. */
+export function forwardedChain(head: RequestHead, { address }: Caller): string {
+  const before = head.joined("x-forwarded-for");
+  return before === undefined ? address : `${before},${address}`;
+}
+
+/** Returns the headers with which a gateway replaces its client's. */
 export function gatewayFields(
   head: RequestHead,
-  { address }: Caller,
+  caller: Caller,
   isBehindProxies: boolean,
 ): HeaderField[] {
-  const before = head.joined("x-forwarded-for");
-  const chain = before === undefined ? address : `${before},${address}`;
-  const fields: HeaderField[] = [["x-forwarded-for", chain]];
+  const fields: HeaderField[] = [["x-forwarded-for", forwardedChain(head, caller)]];
   if (!isBehindProxies || head.find("x-forwarded-proto") < 0)
     fields.push(["x-forwarded-proto", head.scheme]);
   return fields;

@@ -292,6 +292,21 @@ spec: { selector: { matchLabels: { istio: ingressgateway } }, limits: [{ name: a
     expect(seen).not.toContain("By=me");
   });
 
+  test("a route on x-forwarded-for sees the client's address at its end", () => {
+    const from = (match: string, host: string) =>
+      `{ match: [{ headers: { x-forwarded-for: ${match} } }], route: [{ destination: { host: ${host} } }] }`;
+    const routes = [
+      from("{ exact: 203.0.113.9 }", "api"),
+      from("{ regex: '(.*,)?198.51.100.7' }", "web"),
+    ];
+    const rules = rule(`{ hosts: ['*'], gateways: [public], http: [${routes}] }`);
+    expectResponses(new GatewayMesh(gateway(HTTP) + rules, ["web", "api"]), [
+      ["GET /; host: a", "200 web"],
+      ["GET /; host: a; x-forwarded-for: 203.0.113.9", "200 web"],
+      ["GET /; host: a; x-forwarded-for: 203.0.113.9; x-forwarded-for: 203.0.113.9", "200 web"],
+    ]);
+  });
+
   test("useSourceIp distinguishes clients behind one trusted proxy", () => {
     const byAddress = `
 apiVersion: networking.istio.io/v1

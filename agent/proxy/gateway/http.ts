@@ -53,6 +53,7 @@ import {
 } from "#agent/proxy/http/request/traffic-plan.ts";
 import { FAILURES, type Failure } from "#agent/proxy/upstream/failure.ts";
 import { replyToChallenge } from "./acme-challenge.ts";
+import { RoutedView } from "./routed-view.ts";
 import { dropForged } from "./sanitize-headers.ts";
 
 /**
@@ -288,6 +289,7 @@ const HTTPS: HttpRoute = {
 /** Routes by the request's Host. */
 class GatewayRouting extends RouteSteps {
   readonly request: RequestView;
+  readonly #routed: RoutedView;
   readonly #caller: Caller;
   readonly #filters: InboundFilters;
   readonly #hosts: ReturnType<typeof virtualHostsOf>;
@@ -307,6 +309,7 @@ class GatewayRouting extends RouteSteps {
     this.#caller = filters.caller;
     this.#filters = filters;
     this.request = proxy.headView;
+    this.#routed = new RoutedView(proxy.headView, filters);
     this.#listener = listener;
     this.#hosts = virtualHostsOf(http);
     this.#hasOtherSettings =
@@ -367,7 +370,7 @@ class GatewayRouting extends RouteSteps {
       return localReply(FAILURES.misdirected);
     if (host === undefined) return localReply(FAILURES.no_route);
     if (host.wantsHttps && !isByTls(this.request)) return HTTPS;
-    return routeIn(host.routes, this.request) ?? localReply(FAILURES.no_route);
+    return routeIn(host.routes, this.#routed) ?? localReply(FAILURES.no_route);
   }
 
   routeFor(request: RequestView): HttpRoute | undefined {

@@ -62,6 +62,18 @@ test("an HTTPS request loses its route when the gateway stops serving its SNI", 
   }
 });
 
+test("a gateway's route on x-forwarded-for depends on that header, although the client sent none", () => {
+  const matches = "matches: [{ headers: [{ name: x-forwarded-for, value: 198.51.100.7 }] }]";
+  const world = new GatewayMesh(
+    gateway("[{ name: http, port: 80, protocol: HTTP }]") +
+      route(`{ ${TO_GATEWAY}, rules: [{ ${matches}, ${to("web")} }] }`),
+  );
+  expect(world.response("GET /; host: a.example")).toBe("200 web");
+  const sent = new LastCall(world.mesh.client.plane).take();
+  const outcome = sent?.host.route(sent.group.connection, sent.group.calls[0]?.request ?? {});
+  expect(outcome).toMatchObject({ is: "unknown" });
+});
+
 test("an open outbound connection renews its entry in the client's record", () => {
   const mesh = new DocumentMesh("");
   mesh.server.network.listen(7070, () => {});

@@ -1,5 +1,6 @@
 // One scenario for each listed difference of gateways, under its title. The generator avoids most of them.
-import type { Call, Scenario } from "#test/differential/call.ts";
+// Routes on x-forwarded-for follow, which must not differ.
+import type { Call, Field, Scenario } from "#test/differential/call.ts";
 import { documentOf, writeDocuments } from "#test/differential/documents.ts";
 import type { Json } from "#test/differential/envoy-config.ts";
 import { NODE } from "./proxies.ts";
@@ -22,6 +23,19 @@ const example = (call: Call, servers: readonly Json[], ...specs: Json[]): Scenar
 
 const http = [{ route: routeTo(0, "HTTP") }];
 const route = routeTo(0, "TCP");
+
+function routeByForwardedFor(...sent: string[]): Scenario {
+  const call = callTo("A route on x-forwarded-for", "HTTP", "b.example");
+  const fields = [...call.request.fields, ...sent.map((one): Field => ["x-forwarded-for", one])];
+  const matches = [{ exact: "203.0.113.9" }, { prefix: "203.0.113.9," }, { regex: "[0-9.]+" }];
+  const rules = matches.map((match, i) => ({
+    match: [{ headers: { "x-forwarded-for": match } }],
+    directResponse: { status: 410 + i },
+  }));
+  return example({ ...call, request: { ...call.request, fields } }, [serverOf("HTTP", ["*"])], {
+    http: [...rules, ...http],
+  });
+}
 
 export const GATEWAY_EXAMPLES: readonly Scenario[] = [
   example(
@@ -58,4 +72,7 @@ export const GATEWAY_EXAMPLES: readonly Scenario[] = [
     [{ ...serverOf("HTTP", ["default/a.example"]), tls: { httpsRedirect: true } }],
     { http },
   ),
+  routeByForwardedFor(),
+  routeByForwardedFor("203.0.113.9"),
+  routeByForwardedFor("198.51.100.1", "203.0.113.9"),
 ];
