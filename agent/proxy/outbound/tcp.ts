@@ -64,6 +64,8 @@ import { isDenial } from "#agent/resilience/retry.ts";
 const ATTEMPTS_MAX = 3;
 /** The errors of a dial during an outage, or to an agent that is too busy for the handshake. */
 const TRANSIENT_ERRORS = ["ETIMEDOUT", "EHOSTUNREACH", "ECONNRESET"];
+/** The host's link is down. Such a dial fails at once, but an open connection would wait. */
+const NO_ROUTE = "ENETUNREACH";
 /** A dial that fails sooner was rejected. This also paces the repeated dials. */
 const TRANSIENT_AFTER_MS = 1_500;
 /** Shortened connect timeout for a host that gossip reports as down. */
@@ -478,7 +480,7 @@ class OutboundTcp implements RelayHooks {
     this.#ingress?.addBytes(received, sent);
   }
   connectFailed(code: string): DialTarget | "later" | undefined {
-    const { log, wheel } = this.#proxy.deps;
+    const { log } = this.#proxy.deps;
     const { cluster } = this.#tcpPlan;
     if (log.isDebug)
       log.debug("cannot connect to an endpoint", {
@@ -490,10 +492,7 @@ class OutboundTcp implements RelayHooks {
     const elapsedMs = this.#proxy.context.nowMs() - this.#startMs;
     let target =
       this.#target && this.#failover.afterFailedDial(cluster, this.#target, code, elapsedMs);
-    if (target === "later") {
-      this.#dialTimer = wheel.after(REDIAL_PAUSE_MS, () => this.#redial());
-      return "later";
-    }
+    if (target === "later") return this.#redialAfter(REDIAL_PAUSE_MS);
     if (!isDenial(code)) this.#report("no_response");
     if (target === undefined && ++this.#failures < ATTEMPTS_MAX)
       target = this.#failover.next(cluster);
@@ -545,16 +544,21 @@ class OutboundTcp implements RelayHooks {
    * The client's connect() has succeeded, so it cannot retry. The agent keeps dialling for as long
    * as the client's kernel would have.
    */
-  #startOver(code: string): DialTarget | undefined {
+  #startOver(code: string): DialTarget | "later" | undefined {
     const nowMs = this.#proxy.context.nowMs();
-    const isTransient =
-      TRANSIENT_ERRORS.includes(code) && nowMs - this.#dialledMs >= TRANSIENT_AFTER_MS;
+    const isSlow = nowMs - this.#dialledMs >= TRANSIENT_AFTER_MS;
+    const isTransient = code === NO_ROUTE || (isSlow && TRANSIENT_ERRORS.includes(code));
     const isLimited =
       this.#gateway !== undefined || this.#tcpPlan.cluster.view.limits.isConnectTimeoutSet === true;
     if (!isTransient || isLimited || nowMs - this.#startMs >= SYN_RETRIES_MS) return undefined;
     this.#failures = 0;
     this.#failover.reset();
-    return this.#firstTarget();
+    return isSlow ? this.#firstTarget() : this.#redialAfter(TRANSIENT_AFTER_MS);
+  }
+
+  #redialAfter(pauseMs: number): "later" {
+    this.#dialTimer = this.#proxy.deps.wheel.after(pauseMs, () => this.#redial());
+    return "later";
   }
 
   #redial(): void {
