@@ -6,7 +6,7 @@ import type { Deadline } from "#agent/base/timer-wheel.ts";
 import { ByteBuffer } from "#agent/proxy/buffers/byte-buffer.ts";
 import { ErrorBoundary } from "./error-boundary.ts";
 import type { ChangeOf, OpenConnection } from "./open-connections.ts";
-import { noteServerFirst, type OnFirstByte } from "./server-first.ts";
+import { learnServerFirst, type OnFirstByte } from "./server-first.ts";
 import type { ThreadContext } from "./thread-context.ts";
 
 /**
@@ -57,7 +57,9 @@ export abstract class FirstBytes extends ErrorBoundary implements OpenConnection
     if (this.#isDone) return false;
     this.#finish(true);
     const { stream, buffered } = this;
-    takeOver(wasSilent ? this.#learn : undefined);
+    takeOver(
+      wasSilent ? learnServerFirst(this.context.deps.slots, this.#destinationKey) : undefined,
+    );
     this.context.dropClaim();
     if (stream.handler === this) {
       buffered.clear();
@@ -70,10 +72,6 @@ export abstract class FirstBytes extends ErrorBoundary implements OpenConnection
     if (this.#hasEnded) stream.handler.onEnd(stream);
     return true;
   }
-
-  readonly #learn: OnFirstByte = (by) => {
-    if (by === "server") noteServerFirst(this.context.deps.slots, this.#destinationKey, true);
-  };
 
   protected override received(_s: Stream, bytes: Uint8Array, start: number, end: number): void {
     if (!this.#isDone) this.inspect(bytes, start, end); // ignore further bytes of a rejected connection

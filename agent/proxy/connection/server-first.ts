@@ -22,6 +22,13 @@ export function noteServerFirst(slots: Slots, destinationKey: string, isFirst: b
   else slots.exchange(slotOf(mark), mark, 0);
 }
 
+/** The callback lasts as long as its connection, so it retains nothing of the detection. */
+export const learnServerFirst =
+  (slots: Slots, destinationKey: string): OnFirstByte =>
+  (by) => {
+    if (by === "server") noteServerFirst(slots, destinationKey, true);
+  };
+
 const slotOf = (mark: number): number => SERVER_FIRST_SLOT + ((mark >>> 0) % SERVER_FIRST_SLOTS);
 
 /** FNV-1a, 32 bits; never 0. */

@@ -316,7 +316,7 @@ function callerParty({ tables }: MeshView, { identity, address }: Caller): Party
 }
 
 export const inboundPeers = (
-  { at }: Inbound,
+  { at }: Pick<Inbound, "at">,
   arrival: Arrival,
   caller: Caller,
   stream: Stream,

@@ -45,8 +45,12 @@ export function relayGatewayTcp(
   const { client, gateway, serves } = listener;
   const { appAddress: address, appPort: port } = gateway.at;
   const routes = serves.is === "tcp" ? serves.routes : [];
-  const reauthorize = (): boolean =>
-    isAllowedAt(proxy, proxy.view && refreshGatewayListener(proxy.view, listener), caller, false);
+  // It follows the snapshots, so that an open connection retains no old one.
+  let current: GatewayListener | undefined = listener;
+  const reauthorize = (): boolean => {
+    current = proxy.view && current && refreshGatewayListener(proxy.view, current);
+    return isAllowedAt(proxy, current, caller, false);
+  };
   const route = isPassthrough
     ? routeTls(routes, serverName, address)
     : tcpRouteIn(routes, address, serverName);

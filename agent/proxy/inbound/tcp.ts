@@ -16,7 +16,7 @@ import {
   needsServerName,
   violatesStrictMtls,
 } from "#agent/policy/authz/authorize.ts";
-import { findListenerSettings } from "#agent/policy/listener-settings.ts";
+import { findListenerSettings, type ListenerSettings } from "#agent/policy/listener-settings.ts";
 import type { Caller } from "#agent/policy/request-view.ts";
 import { OUTAGE_MAX_MS, SYN_RETRIES_MS } from "#agent/proxy/connection/config.ts";
 import {
@@ -201,7 +201,12 @@ function sourcePortOf(arrival: Arrival, { peerPort }: Stream): number | undefine
 
 class InboundTcp implements RelayHooks {
   readonly #proxy: ProxyContext;
-  readonly #inbound: Inbound;
+  /** Follows the snapshots, so that an open connection retains no old one. */
+  #inbound: Inbound;
+  /** These three stay as they were when the connection opened. */
+  readonly #at: Inbound["at"];
+  readonly #identity: string;
+  readonly #settings: ListenerSettings | undefined;
   readonly #arrived: Arrived;
   readonly #family: ConnectionCounters;
   #startMs: number;
@@ -213,6 +218,10 @@ class InboundTcp implements RelayHooks {
   constructor(proxy: ProxyContext, inbound: Inbound, arrived: Arrived) {
     this.#proxy = proxy;
     this.#inbound = inbound;
+    const { at, workload, reached, serverName = nameIn(arrived.sni) } = inbound;
+    this.#at = at;
+    this.#identity = workload.identity;
+    this.#settings = findListenerSettings(workload, "INBOUND", reached, serverName);
     this.#arrived = arrived;
     this.#startMs = proxy.context.nowMs();
     const family = inbound.view.connectionFamily(
@@ -283,8 +292,7 @@ class InboundTcp implements RelayHooks {
 
   facts(): InboundTcpFacts {
     const { arrival, sni } = this.#arrived;
-    const { identity } = this.#inbound.workload;
-    return { is: "inbound", arrival, identity, sni };
+    return { is: "inbound", arrival, identity: this.#identity, sni };
   }
 
   get limitSlot(): number | undefined {
@@ -292,14 +300,7 @@ class InboundTcp implements RelayHooks {
   }
 
   get timeouts(): ConnectionTimeouts {
-    const { workload, reached, at, serverName } = this.#inbound;
-    const settings = findListenerSettings(
-      workload,
-      "INBOUND",
-      reached,
-      serverName ?? nameIn(this.#arrived.sni),
-    );
-    return { ...settings, ...at.port.pool?.limits };
+    return { ...this.#settings, ...this.#at.port.pool?.limits };
   }
 
   #authorize(inbound: Inbound): Refusal | undefined {
@@ -322,6 +323,7 @@ class InboundTcp implements RelayHooks {
   reauthorize(): boolean {
     const { view } = this.#proxy;
     const now = view && refreshInbound(view, this.#inbound, this.#arrived.arrival);
+    this.#inbound = now ?? this.#inbound;
     this.#refusal = now && this.#authorize(now);
     return now !== undefined && this.#refusal === undefined;
   }
@@ -342,11 +344,11 @@ class InboundTcp implements RelayHooks {
     const refusal = this.#refusal;
     const { arrival, caller, stream, sni } = this.#arrived;
     const durationMs = this.#proxy.context.nowMs() - this.#startMs;
-    const { appAddress, appPort } = this.#inbound.at.port;
+    const { appAddress, appPort } = this.#at.port;
     const record = connectionRecord(
       { flags, receivedBytes, sentBytes, localEnd },
       {
-        ...inboundPeers(this.#inbound, arrival, caller, stream),
+        ...inboundPeers({ at: this.#at }, arrival, caller, stream),
         ...(arrival.is === "mesh" ? {} : { serverName: nameIn(sni) }),
         startedAt: clock.wallMs() - durationMs,
         durationMs,

@@ -23,7 +23,7 @@ import {
   type Traffic,
   UNKNOWN_PARTY,
 } from "#agent/observe/metrics/request-metrics.ts";
-import { findListenerSettings } from "#agent/policy/listener-settings.ts";
+import { findListenerSettings, type ListenerSettings } from "#agent/policy/listener-settings.ts";
 import { pickDestination, routeTcp, routeTls } from "#agent/policy/lookup/match-route.ts";
 import type { Destination, TcpRoute } from "#agent/policy/routing.ts";
 import type { ServicePort } from "#agent/policy/snapshot.ts";
@@ -304,7 +304,9 @@ function routeOf(
 
 class OutboundTcp implements RelayHooks {
   readonly #proxy: ProxyContext;
-  readonly #client: ClientView;
+  /** Not the whole view, which would retain its snapshot for as long as the connection is open. */
+  readonly #client: Pick<ClientView, "outboundPort" | "identity" | "party">;
+  readonly #settings: ListenerSettings | undefined;
   readonly #tcpPlan: TcpPlan;
   readonly #stream: Stream;
   readonly #original: TcpDestination;
@@ -342,7 +344,13 @@ class OutboundTcp implements RelayHooks {
     this.#ingress =
       gateway && ingressMetrics(proxy, { client, clientInfo: gateway.clientInfo }, "tcp");
     this.#proxy = proxy;
-    this.#client = client;
+    const { outboundPort, identity, party } = client;
+    this.#client = { outboundPort, identity, party };
+    const workload = client.mesh.snapshot.workloads[client.workload ?? -1];
+    const arrival = gateway?.clientInfo;
+    this.#settings = arrival
+      ? findListenerSettings(workload, "GATEWAY", arrival.listenAddress, arrival.tls?.serverName)
+      : findListenerSettings(workload, "OUTBOUND", original);
     this.#tcpPlan = tcpPlan;
     this.#stream = stream;
     this.#original = original;
@@ -453,12 +461,7 @@ class OutboundTcp implements RelayHooks {
   }
   get timeouts(): ConnectionTimeouts {
     const { limits } = this.#tcpPlan.cluster.view;
-    const workload = this.#client.mesh.snapshot.workloads[this.#client.workload ?? -1];
-    const client = this.#gateway?.clientInfo;
-    const settings = client
-      ? findListenerSettings(workload, "GATEWAY", client.listenAddress, client.tls?.serverName)
-      : findListenerSettings(workload, "OUTBOUND", this.#original);
-    return settings === undefined ? limits : { ...settings, ...limits };
+    return this.#settings === undefined ? limits : { ...this.#settings, ...limits };
   }
   connected(): void {
     this.#dialTimer?.cancel();

@@ -361,9 +361,8 @@ export class OutboundFlow implements Flow, SessionUser {
   }
 
   #updateTarget(): void {
-    let target = this.#target;
-    while (target?.successor !== undefined) target = target.successor;
-    if (target === undefined || target.isGone || this.#belongsElsewhere(target)) this.#leave();
+    const target = this.#target?.current;
+    if (target === undefined || this.#belongsElsewhere(target)) this.#leave();
     else this.#target = target;
   }
 

@@ -40,15 +40,17 @@ export class Target {
    */
   readonly key: string;
   readonly idle: HttpUpstream[] = [];
-  /** All connections that are not closed yet, including idle ones. */
-  readonly open = new Set<HttpUpstream>();
+  /** All connections that are not closed yet, including idle ones and those of earlier views. */
+  open = new Set<HttpUpstream>();
   /** Created on first use. */
   requestFamilies: CallerFamilies<RequestFamily> | undefined;
   connectionFamilies: CallerFamilies<ConnectionFamily> | undefined;
   flowFamilies: CallerFamilies<FlowFamily> | undefined;
-  /** After a snapshot change: the same endpoint in the new view, if it still exists. */
-  successor: Target | undefined;
-  isGone = false;
+  /**
+   * Shared by this endpoint's targets in all views. With a link from each to the next, an old
+   * connection would retain one target for every later snapshot.
+   */
+  #latest: { target: Target | undefined } = { target: this };
   /** When it was added to an existing cluster. -Infinity if it was created with the cluster. */
   sinceMs = Number.NEGATIVE_INFINITY;
 
@@ -70,6 +72,21 @@ export class Target {
     this.key = `${id} ${mesh?.port} ${mesh?.tunnelTo ?? mesh?.serverName} ${mesh?.identity} ${wireProtocol}`;
     if (mesh?.otherIdentities !== undefined) this.key += mesh.otherIdentities.join();
     if (tls !== undefined) this.key += JSON.stringify(tls);
+  }
+
+  /** The same endpoint in the cluster's current view. Undefined once a snapshot has removed it. */
+  get current(): Target | undefined {
+    return this.#latest.target;
+  }
+
+  /** Passes the connections to the same endpoint in a new view. Undefined: that view lacks it. */
+  replaceWith(successor: Target | undefined): void {
+    this.#latest.target = successor;
+    if (successor === undefined) return;
+    successor.#latest = this.#latest;
+    successor.open = this.open;
+    for (const upstream of this.idle) upstream.target = successor;
+    successor.idle.push(...this.idle.splice(0));
   }
 }
 
@@ -239,8 +256,9 @@ export class HttpUpstream extends ErrorBoundary {
 
   /** True if the endpoint is not in the current snapshot. */
   get isEndpointGone(): boolean {
-    while (this.target.successor !== undefined) this.target = this.target.successor;
-    return this.target.isGone;
+    const { current } = this.target;
+    this.target = current ?? this.target;
+    return current === undefined;
   }
 
   pause(): void {
@@ -308,7 +326,7 @@ export class HttpUpstream extends ErrorBoundary {
    */
   detach(): Stream {
     this.exchange = undefined;
-    this.#leave(this.target);
+    this.target.open.delete(this);
     return this.stream;
   }
 
@@ -530,15 +548,8 @@ export class HttpUpstream extends ErrorBoundary {
     if (!this.#isCounted) return;
     this.#isCounted = false;
     this.#lifetime?.cancel();
-    this.#leave(this.target);
+    this.target.open.delete(this);
     this.cluster.releaseConnection();
-  }
-
-  /** Also removes it from the target's successors, which it may have moved to with a snapshot. */
-  #leave(target: Target): void {
-    for (let at: Target | undefined = target; at !== undefined; at = at.successor) {
-      at.open.delete(this);
-    }
   }
 }
 

@@ -58,21 +58,16 @@ export class UpstreamCluster {
 
   /** Applies the view of a new snapshot. `view.targets` must have no idle connections yet. */
   update(view: ClusterView): void {
-    const after = new Map(view.targets.map((target) => [target.key, target]));
+    // A ServiceEntry can list an endpoint twice.
+    const after = Map.groupBy(view.targets, ({ key }) => key);
     this.#stampNewTargets(view);
     const gone: Target[] = [];
     for (const old of this.view.targets) {
-      const successor = after.get(old.key);
-      old.successor = successor;
-      old.isGone = successor === undefined;
-      if (successor === undefined) {
-        closeAll(old.idle);
-        gone.push(old);
-        continue;
-      }
-      for (const upstream of old.idle) upstream.target = successor;
-      successor.idle.push(...old.idle.splice(0));
-      for (const upstream of old.open) successor.open.add(upstream);
+      const successor = after.get(old.key)?.shift();
+      old.replaceWith(successor);
+      if (successor !== undefined) continue;
+      closeAll(old.idle);
+      gone.push(old);
     }
     this.view = view;
     this.#balancer = this.#newBalancer(view);
