@@ -208,11 +208,13 @@ function bytesText(bytes: number): string {
 
 /** Points to real requests, because a denial may depend on their method, path or headers. */
 export const whyRefused = ({ edges }: GraphView): string[] =>
-  edges.flatMap(({ explain }) =>
-    explain === undefined
-      ? []
-      : `why refused: \`meshctl tap ${explain.to} --from ${explain.from} --failed\` shows ids for \`meshctl explain ID\``,
-  );
+  edges.flatMap(({ explain, isToPods }) => {
+    if (explain === undefined) return [];
+    const { from, to } = explain;
+    return isToPods
+      ? `why refused: \`meshctl explain --from ${from} --to ${to}\` shows the principal that the cluster's policies see`
+      : `why refused: \`meshctl tap ${to} --from ${from} --failed\` shows ids for \`meshctl explain ID\``;
+  });
 
 /** One line for each kind of data missing from the figures. Empty if they are complete. */
 export function notesOf({ notes }: GraphView): string[] {

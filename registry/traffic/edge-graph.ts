@@ -46,6 +46,7 @@ export interface Edge {
   readonly servers: Set<string>;
   readonly source: Node;
   readonly destination: Node;
+  readonly isToPods: boolean;
   readonly protocol: EdgeView["protocol"];
   readonly sum: Float64Array;
   readonly responses: FailedResponse[];
@@ -280,6 +281,7 @@ function merged(sums: readonly WindowSum[], naming: Naming): Edge[] {
         servers: new Set(),
         source: from,
         destination: to,
+        isToPods: !isFromOutside && naming.hasPods(service),
         protocol,
         sum: new Float64Array(FIELDS),
         responses: [],
@@ -318,6 +320,10 @@ class Naming {
   constructor(facts: MeshIndex, by: "service" | "workload") {
     this.#facts = facts;
     this.#by = by;
+  }
+
+  hasPods(service: string): boolean {
+    return this.#facts.pods.behind(service).dialled.length > 0;
   }
 
   service(host: string): Node {
@@ -421,7 +427,7 @@ function edgeViews(
 }
 
 function edgeView(
-  { source, destination, protocol, sum, responses, weights }: Edge,
+  { source, destination, isToPods, protocol, sum, responses, weights }: Edge,
   windowSeconds: number,
 ): EdgeView {
   return {
@@ -434,7 +440,10 @@ function edgeView(
     figures: figuresOf(sum, windowSeconds),
     problem: problemOf(sum, responses),
     ...((refusedRatioOf(sum) ?? 0) > 0 && destination !== ELSEWHERE
-      ? { explain: { from: explainNameOf(source), to: explainNameOf(destination) } }
+      ? {
+          explain: { from: explainNameOf(source), to: explainNameOf(destination) },
+          ...(isToPods && { isToPods }),
+        }
       : {}),
   };
 }

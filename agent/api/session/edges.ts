@@ -177,6 +177,8 @@ export interface EdgeView {
   };
   /** If calls are denied, the --from and --to arguments for `meshctl explain`. */
   readonly explain?: { readonly from: string; readonly to: string } | undefined;
+  /** Set with `explain` if pods of Istio are called. Their cluster's denials have no id. */
+  readonly isToPods?: true | undefined;
 }
 
 /** Pushed to the dashboard every two seconds. */

@@ -131,6 +131,18 @@ test("the graph has the pods of trusted namespaces, under verified names", async
   expect(await edges("workload")).toContain(`workload/default/hello>identity/${pod("cart")}>http`);
 });
 
+test("edges suggests a command that explains a pod's denial, which has no id", async () => {
+  const denied = sample("hello", UNKNOWN, {
+    service: "cart.store.mesh",
+    destination: { workload: UNKNOWN, namespace: "store", identity: pod("cart") },
+    failedResponses: [{ status: 403, flags: "-", count: 600 }],
+  });
+  await repo.mesh.steady({ hello: [denied] });
+  const { err } = await repo.admin("edges");
+  const [, command = ""] = /why refused: `meshctl (explain .*?)`/.exec(err) ?? [];
+  expect((await repo.admin(command)).out).toContain("the cluster's policies decide at the pod");
+});
+
 test("explain advises adding a plain pod to Istio", async () => {
   expect((await repo.admin("explain --from hello --to plain.store")).err).toContain("ambient mode");
 });

@@ -34,8 +34,11 @@ const linesOf = (lines: readonly string[]): HTMLElement =>
   h("span", { class: "notes" }, ...lines.map((line) => h("span", { class: "row" }, line)));
 
 function reasonsIn({ results }: ExplainResponse): string[] {
-  const denied = results.filter(({ explanation }) => explanation.verdict === "denied");
-  if (denied.length > 0) return [...new Set(denied.map(({ explanation }) => explanation.reason))];
+  // The verdict for a pod is unknown, because its cluster's policies decide.
+  for (const verdict of ["denied", "unknown"]) {
+    const found = results.filter(({ explanation }) => explanation.verdict === verdict);
+    if (found.length > 0) return [...new Set(found.map(({ explanation }) => explanation.reason))];
+  }
   return [
     "Policies allow GET /. The refused requests use another method or path, exceed a rate limit, or are refused by the app itself.",
   ];
