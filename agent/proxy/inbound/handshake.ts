@@ -10,8 +10,12 @@ export class Handshake<Settings> extends ErrorBoundary implements OpenConnection
   openIndex = -1;
   readonly #settings: Settings;
   readonly #terminateTls: TerminateTls<Settings>;
-  /** Notified once, unless the client moves to another thread. */
-  readonly #client: Omit<TlsClient, "onMoved">;
+  readonly offer: TlsOffer;
+  /**
+   * Notified once, unless the client moves to another thread. It is released on success, because it
+   * refers to a snapshot, and the TLS socket may retain this object.
+   */
+  #client: Omit<TlsClient, "onMoved"> | undefined;
   #isCut = false;
 
   /** `transport` must deliver the complete, buffered ClientHello as its first event. */
@@ -25,6 +29,7 @@ export class Handshake<Settings> extends ErrorBoundary implements OpenConnection
     super(context);
     this.#settings = settings;
     this.#terminateTls = terminateTls;
+    this.offer = client.offer;
     this.#client = client;
     context.admit(this);
     transport.handler = this;
@@ -33,10 +38,6 @@ export class Handshake<Settings> extends ErrorBoundary implements OpenConnection
   /** Called once, with the ClientHello. */
   protected override received(stream: Stream, bytes: Uint8Array, start: number, end: number): void {
     this.#terminateTls(stream, bytes.slice(start, end), this.#settings, this);
-  }
-
-  get offer(): TlsOffer {
-    return this.#client.offer;
   }
 
   onMoved(): void {
@@ -49,13 +50,14 @@ export class Handshake<Settings> extends ErrorBoundary implements OpenConnection
       return;
     }
     this.context.unregister(this, true);
-    this.#client.onEstablished(stream, certificate, isResumed);
+    this.#client?.onEstablished(stream, certificate, isResumed);
+    this.#client = undefined;
     this.context.dropClaim();
   };
 
   refused: TlsClient["refused"] = (reason, claimedIdentity) => {
     this.context.unregister(this);
-    this.#client.refused(reason, claimedIdentity);
+    this.#client?.refused(reason, claimedIdentity);
   };
 
   protected override writable(): void {}

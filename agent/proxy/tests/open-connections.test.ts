@@ -1,6 +1,7 @@
 // Tests that an open connection behaves like a new one after a change, or is closed (ADR 100).
 import { describe, expect, test } from "bun:test";
 import { defaultHttpRoute } from "#agent/policy/default-route.ts";
+import { countSurvivors } from "#test/support/base/survivors.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import { app, dial, GET, ok, responding, settle } from "#test/support/http/http-conversation.ts";
 import { GET_FIELDS, Http2End } from "#test/support/http/http2-end.ts";
@@ -47,9 +48,7 @@ describe("a kept-alive HTTP connection of a local client", () => {
       const [destination] = route.action.is === "forward" ? route.action.destinations : [];
       return new WeakRef((destination && client?.plan(route, destination)) as object);
     });
-    await new Promise(setImmediate); // a WeakRef holds its target until the task ends
-    Bun.gc(true);
-    expect(plans.filter((plan) => plan.deref() !== undefined).length).toBeLessThan(50);
+    expect(await countSurvivors(plans)).toBeLessThan(50);
     expect(client?.workload).toBe(0);
   });
 

@@ -2,6 +2,7 @@
 // lasts for weeks, and a busy mesh has a new snapshot every few seconds.
 import { describe, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
+import { countSurvivors, SURVIVORS_MAX } from "#test/support/base/survivors.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import { GatewayMesh } from "#test/support/gateway/gateway-mesh.ts";
 import { ok, settle } from "#test/support/http/http-conversation.ts";
@@ -12,8 +13,6 @@ import { UdpMesh } from "#test/support/mesh/udp-mesh.ts";
 import { helloFor } from "#test/support/network/client-hello-bytes.ts";
 
 const VERSIONS = 20;
-/** The collector scans the stack conservatively, so a few dead objects can survive. */
-const SURVIVORS_MAX = 5;
 const UPGRADE = "connection: upgrade\r\nupgrade: websocket\r\n\r\n";
 const WEBSOCKET = `GET / HTTP/1.1\r\nhost: server\r\n${UPGRADE}`;
 const SWITCHED = `HTTP/1.1 101 Switching Protocols\r\n${UPGRADE}`;
@@ -124,12 +123,6 @@ function udpFlow(): Scenario {
       return () => mesh.texts().includes(`${index}`);
     },
   };
-}
-
-async function countSurvivors(references: readonly WeakRef<object>[]): Promise<number> {
-  await new Promise(setImmediate); // a WeakRef holds its target until the task ends
-  Bun.gc(true);
-  return references.filter((reference) => reference.deref() !== undefined).length;
 }
 
 describe.each<[string, () => Scenario]>([

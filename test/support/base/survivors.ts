@@ -1,0 +1,10 @@
+// Finds out whether the garbage collector frees some objects.
+
+/** The collector scans the stack conservatively, so this many dead objects can survive. */
+export const SURVIVORS_MAX = 5;
+
+export async function countSurvivors(references: readonly WeakRef<object>[]): Promise<number> {
+  await new Promise(setImmediate); // a WeakRef holds its target until the task ends
+  Bun.gc(true);
+  return references.filter((reference) => reference.deref() !== undefined).length;
+}
