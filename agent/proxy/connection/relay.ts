@@ -56,6 +56,8 @@ export interface RelayHooks {
   isLost?(): boolean;
   /** Called after a snapshot change. Returning false closes the relay. */
   reauthorize?(): boolean;
+  /** Called after a snapshot change, if the relay stays authorized. */
+  onSnapshotChanged?(): void;
   /** Renews the entry in the call record, for a connection that no authorization records. */
   recordOpen?(): void;
   /** Bytes sent to the endpoint before the client's bytes. */
@@ -423,6 +425,17 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     this.#connectFailed(code);
   }
 
+  /**
+   * Resets the upstream if it is open and no byte has passed, so that another one can replace it
+   * unnoticed. If it returns true, the owner calls dial() or cut().
+   */
+  resetUnusedUpstream(): boolean {
+    if (this.#isDone || this.#hasData || !this.#up.isConnected || this.#up.hasEnded) return false;
+    this.#up.stream?.reset();
+    this.#up.disconnect();
+    return true;
+  }
+
   drain(): void {} // an opaque connection has no safe point to close at; the drain timeout resets it
 
   onClientsChanged(changeOf: ChangeOf): void {
@@ -431,6 +444,7 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
 
   onSnapshotChanged(): void {
     if (this.#hooks.reauthorize?.() === false) this.cut();
+    else this.#hooks.onSnapshotChanged?.();
   }
 
   relayFacts(): unknown {

@@ -23,6 +23,7 @@ import {
   type Traffic,
   UNKNOWN_PARTY,
 } from "#agent/observe/metrics/request-metrics.ts";
+import { isWaypoint } from "#agent/policy/clusters.ts";
 import { findListenerSettings, type ListenerSettings } from "#agent/policy/listener-settings.ts";
 import { pickDestination, routeTcp, routeTls } from "#agent/policy/lookup/match-route.ts";
 import type { Destination, TcpRoute } from "#agent/policy/routing.ts";
@@ -54,7 +55,7 @@ import {
   endpointConnection,
   outboundConnection,
 } from "#agent/proxy/context/recorded-connection.ts";
-import { Failover, REDIAL_PAUSE_MS } from "#agent/proxy/upstream/failover.ts";
+import { Failover, PROPAGATION_MS, REDIAL_PAUSE_MS } from "#agent/proxy/upstream/failover.ts";
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { UpstreamCluster, Waiter } from "#agent/proxy/upstream/upstream-cluster.ts";
 import { vouchFor } from "#agent/resilience/host-health.ts";
@@ -70,6 +71,8 @@ const NO_ROUTE = "ENETUNREACH";
 const TRANSIENT_AFTER_MS = 1_500;
 /** Shortened connect timeout for a host that gossip reports as down. */
 const LOST_TIMEOUT_MS = 200;
+/** Bounds the empty connections that the app of an idle client gets. */
+const REPLACED_TUNNELS_MAX = 3;
 /** The route of a connection to a destination that the mesh does not know. */
 const PASSTHROUGH = "passthrough";
 
@@ -315,13 +318,14 @@ class OutboundTcp implements RelayHooks {
   readonly #failover = new Failover();
   /** The failed dials that count against ATTEMPTS_MAX. */
   #failures = 0;
+  #replacedTunnels = 0;
   #target: Target | undefined;
   /** True while the endpoint's agent is connected, and may still report an unreachable app. */
   #awaitsApp = false;
   #family: ConnectionCounters | undefined;
   #relay: Relay | undefined;
   readonly onFirstByte: OnFirstByte | undefined;
-  /** Ends a slow dial to a pod, or the pause before the next one. */
+  /** Ends a slow dial to a pod, the pause before the next one, or a silent tunnel. */
   #dialTimer: Timer | undefined;
   /** Cancels the wait for DNS resolution. */
   #stopWaiting: (() => void) | undefined;
@@ -470,6 +474,7 @@ class OutboundTcp implements RelayHooks {
     this.#awaitsApp = target.dialOpaque.is === "mesh";
     if (this.#awaitsApp) vouchFor(this.#proxy.deps.slots, target.endpoint);
     else this.#report("success");
+    if (this.#awaitsApp && isWaypoint(target.endpoint) && !target.hasServed) this.#watchTunnel();
     this.#family = this.#familyOf(target);
     this.#family.opened();
     this.#family.addBytes(this.#relay?.receivedBytes ?? 0, 0);
@@ -478,7 +483,7 @@ class OutboundTcp implements RelayHooks {
     return this.#family?.responses;
   }
   onBytes(received: number, sent: number): void {
-    if (this.#awaitsApp && sent > 0) this.#report("success");
+    if (this.#awaitsApp && sent > 0) this.#onFirstResponse();
     this.#family?.addBytes(received, sent);
     this.#ingress?.addBytes(received, sent);
   }
@@ -504,6 +509,11 @@ class OutboundTcp implements RelayHooks {
     this.#family?.closed("UF"); // set if the connection to the previous endpoint's agent had opened
     this.#family = undefined;
     return next;
+  }
+  onSnapshotChanged(): void {
+    const target = this.#target;
+    if (target && target.current === undefined && isWaypoint(target.endpoint))
+      this.#replaceTunnel();
   }
   isTargetDown(): boolean {
     return this.#target !== undefined && this.#tcpPlan.cluster.shouldFailOver(this.#target);
@@ -564,6 +574,28 @@ class OutboundTcp implements RelayHooks {
     return "later";
   }
 
+  /** The waypoint may not know the service yet. */
+  #watchTunnel(): void {
+    if (this.#replacedTunnels >= REPLACED_TUNNELS_MAX) return;
+    const waitMs = PROPAGATION_MS << this.#replacedTunnels;
+    this.#dialTimer = this.#proxy.deps.wheel.after(waitMs, () => this.#replaceTunnel());
+  }
+
+  /**
+   * A waypoint accepts a tunnel to a service that it does not know, and waits for the client's first
+   * byte. A client that waits for its server would hang (ADR 192).
+   */
+  #replaceTunnel(): void {
+    const hasTarget = this.#tcpPlan.cluster.view.targets.length > 0;
+    if (!hasTarget || this.#relay?.resetUnusedUpstream() !== true) return;
+    this.#dialTimer?.cancel();
+    this.#replacedTunnels++;
+    this.#family?.closed("-");
+    this.#family = undefined;
+    this.#failover.reset();
+    this.#redial();
+  }
+
   #redial(): void {
     const target = this.#firstTarget();
     if (target === undefined) this.#fail("UH");
@@ -599,6 +631,12 @@ class OutboundTcp implements RelayHooks {
         if (this.#failover.abandonSlowDial(cluster)) this.#relay?.failDial("ETIMEDOUT");
       });
     return { ...target.dialOpaque, ...facts };
+  }
+
+  #onFirstResponse(): void {
+    this.#report("success");
+    const target = this.#target?.current;
+    if (target !== undefined && isWaypoint(target.endpoint)) target.hasServed = true;
   }
 
   #report(verdict: "success" | "no_response"): void {

@@ -8,7 +8,7 @@ import type { UpstreamCluster } from "./upstream-cluster.ts";
 
 export const REDIAL_PAUSE_MS = 200;
 /** How long the agent and Istio's proxies may take to learn of the same change in a cluster. */
-const PROPAGATION_MS = 2_000;
+export const PROPAGATION_MS = 2_000;
 const NONE: readonly number[] = [];
 
 export class Failover {

@@ -31,6 +31,8 @@ export interface Istiod {
   enableValidation(): Promise<void>;
   /** It reads its `cacerts` again. */
   restart(): Promise<void>;
+  /** SIGSTOP delays the configuration of Istio's proxies. */
+  signal(signal: "SIGSTOP" | "SIGCONT"): void;
 }
 
 interface Crd extends KubeObject {
@@ -91,6 +93,7 @@ export async function startIstiod(api: ApiServer, options: IstiodOptions = {}): 
     secureXdsPort,
     fetch,
     enableValidation: () => registerWebhook(api, webhookUrl),
+    signal: (signal) => void child.kill(signal),
     async restart() {
       await stopProcess(child);
       child = await start();

@@ -57,6 +57,11 @@ class PodMesh extends DocumentMesh {
     });
   }
 
+  /** Sends its own address first. */
+  greeter(address: string): void {
+    this.#listen(address, 8080, "api", (stream) => new TextEnd().attach(stream).send(address));
+  }
+
   http2Peer(address: string, account = "api", port = 15008): Http2End[] {
     const ends: Http2End[] = [];
     this.#listen(address, port, account, (stream) =>
@@ -586,5 +591,101 @@ describe.each<[string, (peer: Http2End | undefined) => void]>([
     const { mesh, peers } = loseTunnel("http", "POST");
     mesh.send(API, 80, 1_400);
     expect(authorities(peers)).toHaveLength(1);
+  });
+});
+
+describe("when a Service loses its waypoint, a TCP connection", () => {
+  function openTunnel() {
+    const mesh = new PodMesh(behindWaypoint("tcp"));
+    const peers = mesh.http2Peer(WAYPOINT, "waypoint");
+    mesh.greeter(POD);
+    const client = mesh.dial(API, 80);
+    settle(mesh);
+    mesh.acceptTunnel(peers[0]);
+    const apply = (cluster: ClusterObjects) => {
+      mesh.apply("", cluster.discovered);
+      settle(mesh);
+    };
+    return { mesh, waypoint: peers[0], client, apply };
+  }
+
+  test("that waits for its server goes to the pod, and no earlier change moves it", () => {
+    const { mesh, waypoint, client, apply } = openTunnel();
+    apply(behindWaypoint("tcp"));
+    expect(waypoint?.take().join()).not.toContain("RST");
+    apply(speaking(shopWith(SIDECAR), "tcp"));
+    expect([client.text, client.closed]).toEqual([POD, undefined]);
+    expect(waypoint?.take().join()).toContain("RST");
+    const count = (name: string) => mesh.client.count(`istio_tcp_connections_${name}_total`);
+    expect(count("opened") - count("closed")).toBe(1);
+  });
+
+  test("stays open until a pod is ready", () => {
+    const { client, apply } = openTunnel();
+    apply(speaking(shopWith(SIDECAR, []), "tcp"));
+    apply(speaking(shopWith(SIDECAR), "tcp"));
+    expect([client.text, client.closed]).toEqual([POD, undefined]);
+  });
+
+  test.each(["client", "server"])("whose %s has sent a byte keeps its tunnel", (sender) => {
+    const { mesh, waypoint, client, apply } = openTunnel();
+    if (sender === "client") client.send("x");
+    else waypoint?.data(1, "x");
+    settle(mesh);
+    apply(speaking(shopWith(SIDECAR), "tcp"));
+    expect(client.text).not.toContain(POD);
+    expect(waypoint?.take().join()).not.toContain("RST");
+  });
+});
+
+describe("a tunnel without any byte", () => {
+  /** Accepts each tunnel for that long, and counts them. */
+  function countTunnels(mesh: PodMesh, peers: readonly Http2End[], forMs: number, greeting = "") {
+    let count = 0;
+    for (let elapsedMs = 0; elapsedMs < forMs; elapsedMs += 200) {
+      settle(mesh);
+      for (const peer of peers)
+        for (const [, id] of peer
+          .take()
+          .join()
+          .matchAll(/HEADERS (\d+)/g)) {
+          count++;
+          peer.headers(Number(id), [[":status", "200"]], false);
+          if (greeting !== "") peer.data(Number(id), greeting);
+        }
+    }
+    return count;
+  }
+
+  test("is replaced, because a new waypoint may not have known the service", () => {
+    const mesh = new PodMesh(behindWaypoint("tcp"));
+    const peers = mesh.http2Peer(WAYPOINT, "waypoint");
+    const client = mesh.dial(API, 80);
+    expect(countTunnels(mesh, peers, 1_000)).toBe(1);
+    expect(countTunnels(mesh, peers, 30_000, "220")).toBe(1);
+    expect([client.text, client.closed]).toEqual(["220", undefined]);
+  });
+
+  test("is replaced three times at most, and then stays open", () => {
+    const mesh = new PodMesh(behindWaypoint("tcp"));
+    const client = mesh.dial(API, 80);
+    expect(countTunnels(mesh, mesh.http2Peer(WAYPOINT, "waypoint"), 60_000)).toBe(4);
+    expect(client.closed).toBeUndefined();
+  });
+
+  test("stays if its waypoint has served the service, also under an earlier snapshot", () => {
+    const mesh = new PodMesh(behindWaypoint("tcp"));
+    const peers = mesh.http2Peer(WAYPOINT, "waypoint");
+    mesh.dial(API, 80);
+    countTunnels(mesh, peers, 1_000, "220");
+    mesh.apply("", behindWaypoint("tcp").discovered);
+    mesh.dial(API, 80);
+    expect(countTunnels(mesh, peers, 30_000)).toBe(1);
+  });
+
+  test("stays if it leads to a pod", () => {
+    const mesh = new PodMesh(speaking(shopWith(AMBIENT), "tcp"));
+    mesh.dial(API, 80);
+    expect(countTunnels(mesh, mesh.http2Peer(POD), 30_000)).toBe(1);
   });
 });
