@@ -375,7 +375,8 @@ class GatewayRouting extends RouteSteps {
 
   routeFor(request: RequestView): HttpRoute | undefined {
     const host = this.#hosts.find(request.authority);
-    return host && routeIn(host.routes, request);
+    // The views that plug-ins build have the client's address already.
+    return host && routeIn(host.routes, request === this.request ? this.#routed : request);
   }
 
   /** Adds the CORS headers of the route that a denied request would have taken. */

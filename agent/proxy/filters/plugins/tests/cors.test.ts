@@ -23,7 +23,8 @@ const MESH = [
     "networking.istio.io/v1",
     "VirtualService",
     `{ hosts: [web.default.mesh], gateways: [client, mesh], http: [
-    { match: [{ uri: { exact: /plain } }], ${TO_APP} },
+    { match: [{ uri: { exact: /office }, headers: { x-forwarded-for: { exact: 198.51.100.7 } } }], ${WITH_CORS} },
+    { match: [{ uri: { exact: /plain } }, { uri: { exact: /office } }], ${TO_APP} },
     { match: [{ uri: { exact: /fault } }], ${WITH_CORS}, fault: {
       delay: { fixedDelay: 10ms, percentage: { value: 100 } }, abort: { httpStatus: 418, percentage: { value: 100 } } } },
     { ${WITH_CORS} }] }`,
@@ -95,6 +96,12 @@ describe.each(["GATEWAY", "SIDECAR_OUTBOUND"])("in the context %s", (context) =>
       ).toEqual(["200 cors", "418", "400", "400 cors", "400"]);
     },
   );
+
+  test("a preflight's route sees the address that a gateway adds to x-forwarded-for", async () => {
+    expect(await resultsOf(inserted("BEFORE", "envoy.router"), request("OPTIONS /office"))).toEqual(
+      [context === "GATEWAY" ? "200 cors" : "400"],
+    );
+  });
 
   test("a plug-in before the CORS filter gets preflights, also one without a phase", async () => {
     for (const yaml of [
