@@ -105,6 +105,8 @@ export class ClusterCache {
       if (view !== undefined) cluster.update(view);
       else {
         cluster.retire();
+        // These refer to the snapshot, and open connections retain the cluster.
+        cluster.view = { ...cluster.view, differs: undefined, lookups: undefined };
         this.#entries.delete(key);
       }
     }

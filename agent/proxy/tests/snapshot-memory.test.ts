@@ -30,6 +30,15 @@ spec:
   serviceAccount: server
   process: { user: other }
   services: [{ name: other, ports: [{ port: 443, protocol: TLS }, { port: 9000 }] }]
+---
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: { name: external }
+spec:
+  hosts: [db.example]
+  addresses: [10.0.0.2]
+  resolution: NONE
+  ports: [{ number: 5432, name: tcp, protocol: TCP }]
 `;
 const GATEWAY = `
 apiVersion: networking.istio.io/v1
@@ -82,7 +91,7 @@ function send(client: TextEnd | undefined, request: string | Uint8Array): () => 
 
 function inMesh(response: string, open: (mesh: DocumentMesh) => () => boolean): Scenario {
   const mesh = new DocumentMesh(RESOURCES, { sharesConnections: true });
-  for (const port of [443, 7070, 8080, 9000, 9999]) listen(mesh, port, response);
+  for (const port of [443, 5432, 7070, 8080, 9000, 9999]) listen(mesh, port, response);
   return { mesh, swap: () => mesh.apply(RESOURCES), open: () => open(mesh) };
 }
 
@@ -129,6 +138,7 @@ describe.each<[string, () => Scenario]>([
   ["a TCP connection", () => toService("server", 7070, "x")],
   ["a TCP connection to an endpoint", () => toService("10.0.0.2", 7070, "x")],
   ["a TCP connection to an undeclared port", () => toService("10.0.0.2", 9999, "x")],
+  ["a TCP connection to its original address", () => toService("10.0.0.2", 5432, "x")],
   ["a detected TCP connection", () => toService("other", 9000, "\0")],
   ["a TCP connection that was silent at first", () => inMesh(ok(), lateRequest)],
   ["a TLS connection", () => toService("other", 443, HELLO)],
