@@ -93,7 +93,7 @@ const DEMOS = files("test/e2e/demo/*");
 const FRESH_MACHINES = files("test/vm/fresh-machine");
 /** They repeat other tests on more kinds of hosts and pods, and each takes minutes. */
 const MORE_HOSTS = files(
-  "test/e2e/istio/{maintenance,pod-calls,two-servers}",
+  "test/e2e/istio/{maintenance,pod-calls,two-servers,waypoint-changes}",
   "test/vm/{selinux,operations,drain,ansible-consul,ansible-dnf,ansible-mesos,ansible-vault}",
   "test/vm/probes/profiles/{adopted,debian-11,debian-13,docker-adopted,ipv6-only,nftables,own-resolver}",
 );

@@ -53,6 +53,7 @@ export class ClusterCache {
   readonly #entries = new Map<string, CacheEntry>();
   readonly #max: number;
   readonly #warned = new Map<string, true>();
+  #refreshedMs = Number.NEGATIVE_INFINITY;
 
   constructor(context: ThreadContext, max = CLUSTERS_MAX) {
     this.#context = context;
@@ -85,6 +86,7 @@ export class ClusterCache {
     if (known !== undefined) return known.cluster;
     if (this.#entries.size >= this.#max) this.#retireOldest();
     const cluster = new UpstreamCluster(view(), this.#context);
+    cluster.waypointSinceMs = this.#refreshedMs;
     this.#entries.set(key, { identity, cluster });
     return cluster;
   }
@@ -99,6 +101,7 @@ export class ClusterCache {
    * retired.
    */
   refresh(viewOf: (identity: string, current: ClusterView) => ClusterView | undefined): void {
+    this.#refreshedMs = this.#context.nowMs();
     for (const [key, { identity, cluster }] of this.#entries) {
       const view = viewOf(identity, cluster.view);
       if (view === cluster.view) continue;

@@ -23,7 +23,6 @@ import {
   type Traffic,
   UNKNOWN_PARTY,
 } from "#agent/observe/metrics/request-metrics.ts";
-import { isWaypoint } from "#agent/policy/clusters.ts";
 import { findListenerSettings, type ListenerSettings } from "#agent/policy/listener-settings.ts";
 import { pickDestination, routeTcp, routeTls } from "#agent/policy/lookup/match-route.ts";
 import type { Destination, TcpRoute } from "#agent/policy/routing.ts";
@@ -55,7 +54,7 @@ import {
   endpointConnection,
   outboundConnection,
 } from "#agent/proxy/context/recorded-connection.ts";
-import { Failover, PROPAGATION_MS, REDIAL_PAUSE_MS } from "#agent/proxy/upstream/failover.ts";
+import { Failover, REDIAL_PAUSE_MS, silentTunnelMs } from "#agent/proxy/upstream/failover.ts";
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { UpstreamCluster, Waiter } from "#agent/proxy/upstream/upstream-cluster.ts";
 import { vouchFor } from "#agent/resilience/host-health.ts";
@@ -71,8 +70,6 @@ const NO_ROUTE = "ENETUNREACH";
 const TRANSIENT_AFTER_MS = 1_500;
 /** Shortened connect timeout for a host that gossip reports as down. */
 const LOST_TIMEOUT_MS = 200;
-/** Bounds the empty connections that the app of an idle client gets. */
-const REPLACED_TUNNELS_MAX = 3;
 /** The route of a connection to a destination that the mesh does not know. */
 const PASSTHROUGH = "passthrough";
 
@@ -314,11 +311,12 @@ class OutboundTcp implements RelayHooks {
   readonly #stream: Stream;
   readonly #original: TcpDestination;
   #startMs: number;
+  /** When the client began to wait for its current upstream. */
+  #firstDialMs: number;
   #dialledMs = 0;
   readonly #failover = new Failover();
   /** The failed dials that count against ATTEMPTS_MAX. */
   #failures = 0;
-  #replacedTunnels = 0;
   #target: Target | undefined;
   /** True while the endpoint's agent is connected, and may still report an unreachable app. */
   #awaitsApp = false;
@@ -359,6 +357,7 @@ class OutboundTcp implements RelayHooks {
     this.#stream = stream;
     this.#original = original;
     this.#startMs = proxy.context.nowMs();
+    this.#firstDialMs = this.#startMs;
   }
 
   begin(): void {
@@ -474,7 +473,7 @@ class OutboundTcp implements RelayHooks {
     this.#awaitsApp = target.dialOpaque.is === "mesh";
     if (this.#awaitsApp) vouchFor(this.#proxy.deps.slots, target.endpoint);
     else this.#report("success");
-    if (this.#awaitsApp && isWaypoint(target.endpoint) && !target.hasServed) this.#watchTunnel();
+    if (this.#awaitsApp) this.#watchTunnel(target);
     this.#family = this.#familyOf(target);
     this.#family.opened();
     this.#family.addBytes(this.#relay?.receivedBytes ?? 0, 0);
@@ -483,7 +482,7 @@ class OutboundTcp implements RelayHooks {
     return this.#family?.responses;
   }
   onBytes(received: number, sent: number): void {
-    if (this.#awaitsApp && sent > 0) this.#onFirstResponse();
+    if (this.#awaitsApp && sent > 0) this.#report("success");
     this.#family?.addBytes(received, sent);
     this.#ingress?.addBytes(received, sent);
   }
@@ -497,11 +496,13 @@ class OutboundTcp implements RelayHooks {
         attempt: this.#failover.count + 1,
       });
     this.#dialTimer?.cancel();
-    const elapsedMs = this.#proxy.context.nowMs() - this.#startMs;
+    const elapsedMs = this.#proxy.context.nowMs() - this.#firstDialMs;
     let target =
       this.#target && this.#failover.afterFailedDial(cluster, this.#target, code, elapsedMs);
     if (target === "later") return this.#redialAfter(REDIAL_PAUSE_MS);
-    if (!isDenial(code)) this.#report("no_response");
+    // One connection that waits for its host's link must not eject the endpoints.
+    const isRepeated = code === NO_ROUTE && elapsedMs >= TRANSIENT_AFTER_MS;
+    if (!isDenial(code) && !isRepeated) this.#report("no_response");
     if (target === undefined && ++this.#failures < ATTEMPTS_MAX)
       target = this.#failover.next(cluster);
     const next = target === undefined ? this.#startOver(code) : this.#prepareDial(target);
@@ -512,8 +513,8 @@ class OutboundTcp implements RelayHooks {
   }
   onSnapshotChanged(): void {
     const target = this.#target;
-    if (target && target.current === undefined && isWaypoint(target.endpoint))
-      this.#replaceTunnel();
+    if (this.#awaitsApp && target !== undefined && target.current === undefined)
+      this.#watchTunnel(target);
   }
   isTargetDown(): boolean {
     return this.#target !== undefined && this.#tcpPlan.cluster.shouldFailOver(this.#target);
@@ -563,7 +564,7 @@ class OutboundTcp implements RelayHooks {
     const isTransient = code === NO_ROUTE || (isSlow && TRANSIENT_ERRORS.includes(code));
     const isLimited =
       this.#gateway !== undefined || this.#tcpPlan.cluster.view.limits.isConnectTimeoutSet === true;
-    if (!isTransient || isLimited || nowMs - this.#startMs >= SYN_RETRIES_MS) return undefined;
+    if (!isTransient || isLimited || nowMs - this.#firstDialMs >= SYN_RETRIES_MS) return undefined;
     this.#failures = 0;
     this.#failover.reset();
     return isSlow ? this.#firstTarget() : this.#redialAfter(TRANSIENT_AFTER_MS);
@@ -574,24 +575,22 @@ class OutboundTcp implements RelayHooks {
     return "later";
   }
 
-  /** The waypoint may not know the service yet. */
-  #watchTunnel(): void {
-    if (this.#replacedTunnels >= REPLACED_TUNNELS_MAX) return;
-    const waitMs = PROPAGATION_MS << this.#replacedTunnels;
-    this.#dialTimer = this.#proxy.deps.wheel.after(waitMs, () => this.#replaceTunnel());
+  #watchTunnel(target: Target): void {
+    const { context, deps } = this.#proxy;
+    const waitMs = silentTunnelMs(this.#tcpPlan.cluster, target, context.nowMs());
+    if (waitMs === undefined) return;
+    this.#dialTimer?.cancel();
+    this.#dialTimer = deps.wheel.after(waitMs, () => this.#replaceTunnel());
   }
 
-  /**
-   * A waypoint accepts a tunnel to a service that it does not know, and waits for the client's first
-   * byte. A client that waits for its server would hang (ADR 192).
-   */
   #replaceTunnel(): void {
     const hasTarget = this.#tcpPlan.cluster.view.targets.length > 0;
     if (!hasTarget || this.#relay?.resetUnusedUpstream() !== true) return;
-    this.#dialTimer?.cancel();
-    this.#replacedTunnels++;
     this.#family?.closed("-");
     this.#family = undefined;
+    this.#awaitsApp = false;
+    this.#firstDialMs = this.#proxy.context.nowMs();
+    this.#failures = 0;
     this.#failover.reset();
     this.#redial();
   }
@@ -631,12 +630,6 @@ class OutboundTcp implements RelayHooks {
         if (this.#failover.abandonSlowDial(cluster)) this.#relay?.failDial("ETIMEDOUT");
       });
     return { ...target.dialOpaque, ...facts };
-  }
-
-  #onFirstResponse(): void {
-    this.#report("success");
-    const target = this.#target?.current;
-    if (target !== undefined && isWaypoint(target.endpoint)) target.hasServed = true;
   }
 
   #report(verdict: "success" | "no_response"): void {

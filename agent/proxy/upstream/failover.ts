@@ -8,7 +8,9 @@ import type { UpstreamCluster } from "./upstream-cluster.ts";
 
 export const REDIAL_PAUSE_MS = 200;
 /** How long the agent and Istio's proxies may take to learn of the same change in a cluster. */
-export const PROPAGATION_MS = 2_000;
+const PROPAGATION_MS = 2_000;
+/** How long a waypoint counts as new for a service. */
+const NEW_WAYPOINT_MS = 10_000;
 const NONE: readonly number[] = [];
 
 export class Failover {
@@ -100,6 +102,22 @@ export class Failover {
     const position = cluster.pick(tried, this.hash);
     return tried.includes(position) ? -1 : position;
   }
+}
+
+/**
+ * The time after which an open tunnel without any byte must be replaced, or undefined. A waypoint
+ * accepts a tunnel to a service that it has just lost or does not know yet, and waits for the
+ * client's first byte. A client that waits for its server would hang (ADR 192).
+ */
+export function silentTunnelMs(
+  { waypointSinceMs }: UpstreamCluster,
+  target: Target,
+  nowMs: number,
+): number | undefined {
+  if (!isWaypoint(target.endpoint)) return undefined;
+  if (target.current === undefined) return 0;
+  const ageMs = nowMs - waypointSinceMs;
+  return ageMs < NEW_WAYPOINT_MS ? Math.max(PROPAGATION_MS, ageMs) : undefined;
 }
 
 /** True if Istio's proxy may have refused only because its configuration is newer or older than ours. */

@@ -35,8 +35,6 @@ export class Target {
   readonly dialOpaque: DialTarget;
   /** Requests dial no new connection before this monotonic time. Set only for a waypoint. */
   declare pausedUntilMs?: number;
-  /** Set for a waypoint once it has forwarded a byte of this service's TCP servers. */
-  declare hasServed?: true;
   /**
    * Equal keys mean the same address and identity, so idle connections survive a snapshot change.
    */
@@ -87,7 +85,6 @@ export class Target {
     if (successor === undefined) return;
     successor.#latest = this.#latest;
     successor.open = this.open;
-    if (this.hasServed) successor.hasServed = true;
     for (const upstream of this.idle) upstream.target = successor;
     successor.idle.push(...this.idle.splice(0));
   }

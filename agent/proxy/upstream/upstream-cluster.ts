@@ -2,6 +2,7 @@
 // limits, and a pool of idle connections per endpoint. It outlives snapshots: it receives each new
 // view and keeps its connections.
 import type { Deadline } from "#agent/base/timer-wheel.ts";
+import { isWaypoint } from "#agent/policy/clusters.ts";
 import { ACCEPT_QUEUE_POLL_MS } from "#agent/proxy/connection/accept-queues.ts";
 import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 import type { PreambleBytes } from "#agent/proxy/connection/upstream-preamble.ts";
@@ -39,6 +40,8 @@ export class UpstreamCluster {
   generation = 0;
   /** When the last connection that fell silent would time out, on the monotonic clock. */
   outageLimitMs = Number.NEGATIVE_INFINITY;
+  /** The latest time at which the service may have begun to use a waypoint, on the same clock. */
+  waypointSinceMs = Number.NEGATIVE_INFINITY;
   readonly #context: ThreadContext;
   readonly #waiters: Waiter[] = [];
   readonly #sweep: Deadline;
@@ -61,6 +64,8 @@ export class UpstreamCluster {
     // A ServiceEntry can list an endpoint twice.
     const after = Map.groupBy(view.targets, ({ key }) => key);
     this.#stampNewTargets(view);
+    if (!this.view.targets.some(({ endpoint }) => isWaypoint(endpoint)))
+      this.waypointSinceMs = this.#context.nowMs();
     const gone: Target[] = [];
     for (const old of this.view.targets) {
       const successor = after.get(old.key)?.shift();

@@ -54,7 +54,11 @@ suite("a client that waits for its server", () => {
     const { istiod } = lab.cluster;
     istiod.signal("SIGSTOP");
     await useWaypoint("waypoint");
-    await untilText("failed", async () => (await lab.call("vm", REVIEWS))["tcp"] ?? "");
+    const { address } = lab.cluster.pod("waypoint").sandbox;
+    const row = new RegExp(`reviews.* ${address}:`);
+    await eventually("the agent has the change", async () =>
+      row.test(await lab.mesh.endpointsAt("a")),
+    );
     expect(await greetingAfter(() => istiod.signal("SIGCONT"))).toStartWith("reviews-");
   });
 });

@@ -3,6 +3,7 @@
 import { describe, expect, test } from "bun:test";
 import type { Protocol } from "#agent/policy/local-workload.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
+import { DocumentMesh } from "#test/support/mesh/document-mesh.ts";
 import {
   cluster,
   endpoint,
@@ -208,6 +209,22 @@ describe("opaque connections", () => {
     mesh.fabric.unreachable.clear();
     settle(mesh, 2_000);
     expect(client.closed === undefined ? client.text : "reset").toBe(expected);
+  });
+
+  test("that wait for a route eject no endpoint", () => {
+    const mesh = new DocumentMesh(`
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: { name: server }
+spec: { host: server, trafficPolicy: { outlierDetection: { maxEjectionPercent: 100 } } }`);
+    mesh.server.network.listen(7070, (stream) => echo(new TextEnd().attach(stream)));
+    mesh.fabric.unreachable.set("10.0.0.2", "ENETUNREACH");
+    const client = mesh.dial("server", 7070);
+    client.send("hello");
+    settle(mesh, 20_000);
+    mesh.fabric.unreachable.clear();
+    settle(mesh, 2_000);
+    expect(client.text).toBe("hello");
   });
 
   test("are cut after tcpIdleTimeoutMs if idle, but not if in use", () => {

@@ -599,6 +599,7 @@ describe("when a Service loses its waypoint, a TCP connection", () => {
     const mesh = new PodMesh(behindWaypoint("tcp"));
     const peers = mesh.http2Peer(WAYPOINT, "waypoint");
     mesh.greeter(POD);
+    settle(mesh, 10_000); // until the waypoint is no longer new
     const client = mesh.dial(API, 80);
     settle(mesh);
     mesh.acceptTunnel(peers[0]);
@@ -618,6 +619,25 @@ describe("when a Service loses its waypoint, a TCP connection", () => {
     expect(waypoint?.take().join()).toContain("RST");
     const count = (name: string) => mesh.client.count(`istio_tcp_connections_${name}_total`);
     expect(count("opened") - count("closed")).toBe(1);
+  });
+
+  test("whose tunnel opens only afterwards goes to the pod", () => {
+    const { mesh, waypoint, apply } = openTunnel();
+    const client = mesh.dial(API, 80);
+    settle(mesh);
+    apply(speaking(shopWith(SIDECAR), "tcp"));
+    waypoint?.headers(3, [[":status", "200"]], false);
+    settle(mesh);
+    expect(client.text).toBe(POD);
+  });
+
+  test("of any age waits for the pod's own change, as a new one does", () => {
+    const { mesh, client, apply } = openTunnel();
+    settle(mesh, 200_000);
+    apply(speaking(shopWith(AMBIENT), "tcp"));
+    const peers = mesh.http2Peer(POD);
+    settle(mesh, 600);
+    expect([authorities(peers), client.closed]).toEqual([[`${POD}:8080`], undefined]);
   });
 
   test("stays open until a pod is ready", () => {
@@ -666,18 +686,28 @@ describe("a tunnel without any byte", () => {
     expect([client.text, client.closed]).toEqual(["220", undefined]);
   });
 
-  test("is replaced three times at most, and then stays open", () => {
+  test("is replaced only while the waypoint is new, and then stays open", () => {
     const mesh = new PodMesh(behindWaypoint("tcp"));
     const client = mesh.dial(API, 80);
-    expect(countTunnels(mesh, mesh.http2Peer(WAYPOINT, "waypoint"), 60_000)).toBe(4);
+    expect(countTunnels(mesh, mesh.http2Peer(WAYPOINT, "waypoint"), 60_000)).toBeWithin(3, 6);
     expect(client.closed).toBeUndefined();
   });
 
-  test("stays if its waypoint has served the service, also under an earlier snapshot", () => {
+  test("is replaced after a Service has gained its waypoint", () => {
+    const mesh = new PodMesh(speaking(shopWith(SIDECAR), "tcp"));
+    mesh.greeter(POD);
+    mesh.send(API, 80, 60_000);
+    mesh.apply("", behindWaypoint("tcp").discovered);
+    mesh.dial(API, 80);
+    expect(countTunnels(mesh, mesh.http2Peer(WAYPOINT, "waypoint"), 3_000)).toBe(2);
+  });
+
+  test("stays for a slow server behind an old waypoint, also just after another change", () => {
     const mesh = new PodMesh(behindWaypoint("tcp"));
     const peers = mesh.http2Peer(WAYPOINT, "waypoint");
+    settle(mesh, 10_000);
     mesh.dial(API, 80);
-    countTunnels(mesh, peers, 1_000, "220");
+    expect(countTunnels(mesh, peers, 30_000)).toBe(1);
     mesh.apply("", behindWaypoint("tcp").discovered);
     mesh.dial(API, 80);
     expect(countTunnels(mesh, peers, 30_000)).toBe(1);
