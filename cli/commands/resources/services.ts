@@ -29,6 +29,7 @@ async function findServices(
   const services = graph.nodes.filter(
     (node) =>
       node.kind === "service" &&
+      node.namespace !== "" && // a deleted service has none, and stays in the graph with its traffic
       node.name === (name ?? node.name) &&
       node.namespace === (options.namespace ?? node.namespace),
   );

@@ -143,6 +143,15 @@ test("edges suggests a command that explains a pod's denial, which has no id", a
   expect((await repo.admin(command)).out).toContain("the cluster's policies decide at the pod");
 });
 
+test("get services omits a deleted service, although the graph still has its traffic", async () => {
+  await repo.mesh.apply([app("removed")]);
+  await repo.mesh.steady({ hello: [sample("hello", "removed")] });
+  expect((await repo.admin("get services")).out).toContain("removed");
+  await repo.admin("delete workload removed --yes");
+  expect((await repo.admin("edges")).out).toContain("removed");
+  expect((await repo.admin("get services")).out).not.toContain("removed");
+});
+
 test("explain advises adding a plain pod to Istio", async () => {
   expect((await repo.admin("explain --from hello --to plain.store")).err).toContain("ambient mode");
 });
