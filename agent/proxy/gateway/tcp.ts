@@ -45,7 +45,7 @@ export function relayGatewayTcp(
   const { client, gateway, serves } = listener;
   const { appAddress: address, appPort: port } = gateway.at;
   const routes = serves.is === "tcp" ? serves.routes : [];
-  // It follows the snapshots, so that an open connection retains no old one.
+  // Each check replaces the listener, so that an open connection retains no old snapshot.
   let current: GatewayListener | undefined = listener;
   const reauthorize = (): boolean => {
     current = proxy.view && current && refreshGatewayListener(proxy.view, current);

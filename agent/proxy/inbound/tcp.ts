@@ -201,9 +201,9 @@ function sourcePortOf(arrival: Arrival, { peerPort }: Stream): number | undefine
 
 class InboundTcp implements RelayHooks {
   readonly #proxy: ProxyContext;
-  /** Follows the snapshots, so that an open connection retains no old one. */
+  /** Each snapshot replaces it, so that an open connection retains no old snapshot. */
   #inbound: Inbound;
-  /** These three stay as they were when the connection opened. */
+  /** The port, the identity and the settings keep their values from the connection's start. */
   readonly #at: Inbound["at"];
   readonly #identity: string;
   readonly #settings: ListenerSettings | undefined;

@@ -304,7 +304,7 @@ function routeOf(
 
 class OutboundTcp implements RelayHooks {
   readonly #proxy: ProxyContext;
-  /** Not the whole view, which would retain its snapshot for as long as the connection is open. */
+  /** The whole ClientView would retain its snapshot for as long as the connection is open. */
   readonly #client: Pick<ClientView, "outboundPort" | "identity" | "party">;
   readonly #settings: ListenerSettings | undefined;
   readonly #tcpPlan: TcpPlan;
