@@ -33,6 +33,8 @@ export interface PluginFailure {
   readonly message: string;
   /** The status of the reply. Default: 503. */
   readonly status?: number;
+  /** FAIL_OPEN does not apply, because a client could then choose to skip the plug-in. */
+  readonly failsClosed?: true;
 }
 
 export type Direction = "request" | "response";

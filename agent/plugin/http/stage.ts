@@ -295,7 +295,8 @@ export class Stage implements StreamHost {
       ({ isConsumed, delivered, action }) =>
         isConsumed && (delivered !== "end" || action !== "continue"),
     );
-    if (this.config.failStrategy === "open" && !isCut) this.#owner.onSkipped(this.config, failure);
+    const isSkipped = this.config.failStrategy === "open" && !isCut && !failure.failsClosed;
+    if (isSkipped) this.#owner.onSkipped(this.config, failure);
     else this.#owner.interrupt({ is: "failure", failure, by: this.config });
     for (const flow of flows) flow.action = "continue";
     this.#owner.wake();

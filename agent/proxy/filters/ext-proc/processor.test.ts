@@ -213,7 +213,7 @@ test.each([
   },
 );
 
-test("a call to a processor fails instead of causing another one", () => {
-  const { hop } = start({});
+test.each([{}, OPEN])("with %j, a call to a processor fails instead of causing another", (mode) => {
+  const { hop } = start(mode);
   expect([hop.send(GET.replace("/", PROCESS_PATH)).statuses, hop.seen]).toEqual([[503], ""]);
 });

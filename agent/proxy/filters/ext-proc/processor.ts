@@ -16,6 +16,7 @@ const RECURSION: PluginFailure = {
   reason: "unavailable",
   message:
     "a call to an external processor would itself be processed: exempt its port from the filter",
+  failsClosed: true,
 };
 
 export class ExternalProcessor implements Plugin {
