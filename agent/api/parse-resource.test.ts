@@ -735,6 +735,20 @@ test("`targetRef` is stored as a list of one, and its problems have the written 
   }
 });
 
+test.each([
+  ["X-Envoy-External-Address", "remoteIpBlocks"],
+  ["x-envoy-internal", "remoteIpBlocks"],
+  ["x-forwarded-client-cert", "principals"],
+])("a condition on %s gets a warning that names %s", (name, field) => {
+  const when = ["x-forwarded-for", name].map((one) => ({
+    key: `request.headers[${one}]`,
+    values: ["a"],
+  }));
+  expect(policy({ action: "DENY", rules: [{ when }] })).toEqual([
+    expect.stringMatching(new RegExp(`when\\[1\\].key is a header that .*${field}`)),
+  ]);
+});
+
 test("a condition on one of Istio's mesh server names gets a warning", () => {
   const values = [
     "www.example.com",

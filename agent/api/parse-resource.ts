@@ -255,6 +255,7 @@ function warningsOf({ kind, metadata }: Envelope, spec: unknown): Warning[] {
         "disables this AUDIT policy, which never denies anyway",
       ]),
       ...meshServerNames(rules),
+      ...envoyHeaderConditions(rules),
     ];
   }
   if (kind === "DestinationRule") {
@@ -322,4 +323,26 @@ const meshServerNames = (rules: NonNullable<AuthorizationPolicySpec["rules"]>): 
         ),
       ),
     ),
+  );
+
+const BY_ADDRESS = "Match the client's address with `remoteIpBlocks`";
+/** Istio's policies see these headers, because Envoy writes them first. The values are the advice. */
+const ENVOY_HEADER_KEYS = new Map([
+  ["request.headers[x-envoy-external-address]", BY_ADDRESS],
+  ["request.headers[x-envoy-internal]", BY_ADDRESS],
+  [
+    "request.headers[x-forwarded-client-cert]",
+    "Match the client with `principals`, or check the header in the app or an ext_authz provider",
+  ],
+]);
+
+const envoyHeaderConditions = (rules: NonNullable<AuthorizationPolicySpec["rules"]>): Warning[] =>
+  rules.flatMap(({ when = [] }, i) =>
+    when.flatMap(({ key }, j) => {
+      const advice = ENVOY_HEADER_KEYS.get(key.toLowerCase());
+      return warningIf(advice !== undefined, [
+        ["spec", "rules", i, "when", j, "key"],
+        `is a header that Envoy writes for its policies, but the agent does not. ${advice}`,
+      ]);
+    }),
   );
