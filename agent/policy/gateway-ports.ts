@@ -63,6 +63,7 @@ export const gatewayPort = (appPort: number, { trustedProxies }: GatewaySettings
   protocol: "auto",
   mtls: "disable",
   services: [],
+  isGateway: true,
   ...(trustedProxies === undefined ? {} : { trustedProxies }),
 });
 

@@ -210,6 +210,8 @@ export interface InboundPort {
    * none.
    */
   readonly trustedProxies?: number | undefined;
+  /** The agent is a gateway on this port, so no local app is behind it. */
+  readonly isGateway?: true | undefined;
   /** While no agent runs, connections reach the app in plaintext. Absent: they are rejected. */
   readonly isOpenWhileDown?: true | undefined;
   /** A service of the port has `export`, so Istio's sidecars and ztunnel connect to it. */

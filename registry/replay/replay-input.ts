@@ -1,7 +1,7 @@
 // States which attributes of a recorded call are unknown to its authorization.
 import { unreachable } from "#agent/base/assert.ts";
 import type { AuthorizationRule } from "#agent/policy/authorization-rules.ts";
-import { AUTHORITY } from "#agent/policy/authz/clauses.ts";
+import { AUTHORITY, isAppended } from "#agent/policy/authz/clauses.ts";
 import { FORWARDED_FOR } from "#agent/policy/authz/client-address.ts";
 import {
   type Attribute,
@@ -65,10 +65,15 @@ export function missing(this: ReplayInput, attribute: Attribute): string | undef
       return when(request && request.recorded.method === undefined, "the method");
     case "path":
       return when(request && !request.isExact, "the path");
-    case "header":
-      return attribute.name === AUTHORITY
-        ? when(request && request.recorded.authority === undefined, "the host")
-        : when(request?.mayHaveHeader(attribute.name), `the header ${attribute.name}`);
+    case "header": {
+      const { name } = attribute;
+      if (name === AUTHORITY)
+        return when(request && request.recorded.authority === undefined, "the host");
+      if (request?.mayHaveHeader(name)) return `the header ${name}`;
+      return request && isAppended(name, destination)
+        ? missing.call(this, { is: "source.ip" })
+        : undefined;
+    }
     default:
       return unreachable(attribute);
   }

@@ -10,6 +10,7 @@ export interface ReachedPort {
    * Undefined: none.
    */
   readonly trustedProxies?: number | undefined;
+  readonly isGateway?: true | undefined;
   readonly isUdp?: true | undefined;
   /** Host of the service that the client's agent called. Undefined: no agent named it. */
   readonly service?: string | undefined;

@@ -23,7 +23,7 @@ import { comparedHost } from "#agent/policy/match/hosts.ts";
 import { matchingSteps, stepsToRead } from "#agent/policy/match/matching-steps.ts";
 import { barePath, type RequestView, repeatedValues } from "#agent/policy/request-view.ts";
 import type { AuthzInput, ReachedPort } from "./attributes.ts";
-import { clientAddress } from "./client-address.ts";
+import { appendAddress, clientAddress, FORWARDED_FOR } from "./client-address.ts";
 import { accountOf, namespaceOf, principalOf, trustDomainOf } from "./identity-parts.ts";
 import {
   comparedPath,
@@ -36,13 +36,14 @@ import {
 } from "./patterns.ts";
 
 export const reachedPort = (
-  { appPort, appAddress, trustedProxies, protocol }: InboundPort,
+  { appPort, appAddress, trustedProxies, isGateway, protocol }: InboundPort,
   address = appAddress,
   service?: string,
 ): ReachedPort => ({
   port: appPort,
   address,
   ...(trustedProxies === undefined ? {} : { trustedProxies }),
+  ...(isGateway ? { isGateway } : {}),
   ...(protocol === "udp" ? { isUdp: true } : {}),
   ...(service === undefined ? {} : { service }),
 });
@@ -176,11 +177,9 @@ export function conditionMatches(
     case "remote.ip":
     case "destination.ip":
       return addressMatches(values, notValues, value ?? "");
-    case "header": {
+    case "header":
       if (input.request === undefined) return true;
-      const lines = repeatedValues(input.request, key.name, value);
-      return headerMatches(values, notValues, value, lines, action);
-    }
+      return headerMatches(values, notValues, value, headerLines(key.name, input, value), action);
     case "source.namespace":
       return valueMatches(values, notValues, value, matchesAnywhere);
     case "source.serviceAccount":
@@ -242,9 +241,7 @@ export function conditionValue(key: ConditionMatch["key"], input: AuthzInput): s
   const { caller, destination, request, serverName } = input;
   switch (key.is) {
     case "header":
-      return key.name === AUTHORITY
-        ? request && comparedHost(request.authority)
-        : request?.header(key.name);
+      return headerValue(key.name, input);
     case "source.ip":
       return caller.address;
     case "remote.ip":
@@ -271,6 +268,25 @@ export function conditionValue(key: ConditionMatch["key"], input: AuthzInput): s
       return unreachable(key);
   }
 }
+
+/** As in Envoy, a gateway joins the lines of x-forwarded-for and appends its client's address. */
+export const isAppended = (name: string, { isGateway }: ReachedPort): boolean =>
+  isGateway === true && name === FORWARDED_FOR;
+
+function headerValue(name: string, { caller, destination, request }: AuthzInput) {
+  if (request === undefined) return undefined;
+  if (name === AUTHORITY) return comparedHost(request.authority);
+  const sent = request.header(name);
+  return isAppended(name, destination) ? appendAddress(sent, caller.address) : sent;
+}
+
+/** The lines of a header if the app gets several. `joined` is the result of conditionValue(). */
+export const headerLines = (
+  name: string,
+  { destination, request }: AuthzInput,
+  joined: string | undefined,
+): readonly string[] | undefined =>
+  isAppended(name, destination) ? undefined : request && repeatedValues(request, name, joined);
 
 /**
  * HTTP/2's name for the host. Hosts are case-insensitive (RFC 9110 4.2.3), so policies are compiled

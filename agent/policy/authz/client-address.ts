@@ -8,6 +8,10 @@ import type { AuthzInput } from "./attributes.ts";
 
 export const FORWARDED_FOR = "x-forwarded-for";
 
+/** Returns x-forwarded-for as a proxy forwards it. Undefined `chain`: its client sent none. */
+export const appendAddress = (chain: string | undefined, address: string): string =>
+  chain === undefined ? address : `${chain},${address}`;
+
 /**
  * Falls back to the connection's address for workloads without trusted proxies, for opaque
  * connections, and for requests that bypassed the proxies.

@@ -14,9 +14,9 @@ import {
   NOT_COMPARED,
 } from "#agent/policy/match/list-index/list-index.ts";
 import { matchingSteps, stepsToRead } from "#agent/policy/match/matching-steps.ts";
-import { type RequestView, repeatedValues } from "#agent/policy/request-view.ts";
+import type { RequestView } from "#agent/policy/request-view.ts";
 import type { AuthzInput } from "./attributes.ts";
-import { conditionValue, readHost, readMethod, readPath } from "./clauses.ts";
+import { conditionValue, headerLines, readHost, readMethod, readPath } from "./clauses.ts";
 
 type RuleAttribute = Attribute<AuthzInput>;
 
@@ -62,10 +62,10 @@ function attributeOf(key: ConditionMatch["key"]): RuleAttribute {
     case "request.auth.principal":
       return httpAttribute(name, (_, input) => conditionValue(key, input));
     case "header":
-      return httpAttribute(name, (request, input) => {
+      return httpAttribute(name, (_, input) => {
         const joined = conditionValue(key, input);
         matchingSteps.total += stepsToRead(joined);
-        const lines = repeatedValues(request, key.name, joined);
+        const lines = headerLines(key.name, input, joined);
         return lines === undefined ? joined : [joined, ...lines];
       });
     default:

@@ -1,5 +1,6 @@
 // Builds the headers that identify the client to an app and to ext_authz providers:
 // x-forwarded-client-cert, x-forwarded-for and x-forwarded-proto.
+import { appendAddress } from "#agent/policy/authz/client-address.ts";
 import type { Caller } from "#agent/policy/request-view.ts";
 import type { HeaderField } from "#agent/policy/routing.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
@@ -35,8 +36,7 @@ export function callerFields(
 
 /** Appends the client's address to its x-forwarded-for, because apps and later hops count from the end. */
 export function forwardedChain(head: RequestHead, { address }: Caller): string {
-  const before = head.joined("x-forwarded-for");
-  return before === undefined ? address : `${before},${address}`;
+  return appendAddress(head.joined("x-forwarded-for"), address);
 }
 
 /** Returns the headers with which a gateway replaces its client's. */

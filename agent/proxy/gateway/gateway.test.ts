@@ -307,6 +307,29 @@ spec: { selector: { matchLabels: { istio: ingressgateway } }, limits: [{ name: a
     ]);
   });
 
+  test.each([
+    ["ALLOW", "203.0.113.9", ["403", "403", "403"]],
+    ["ALLOW", "198.51.100.7", ["200 web", "403", "403"]],
+    ["ALLOW", "*,198.51.100.7", ["403", "200 web", "200 web"]],
+    ["DENY", "198.51.100.7", ["403", "200 web", "200 web"]],
+    ["DENY", "*198.51.100.7", ["403", "403", "403"]],
+  ])("%s of x-forwarded-for %s sees the client's address at its end", (action, value, wanted) => {
+    const world =
+      new GatewayMesh(`${gateway(HTTP)}${rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`)}
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: by-header, namespace: istio-system }
+spec:
+  selector: { matchLabels: { istio: ingressgateway } }
+  action: ${action}
+  rules: [{ when: [{ key: "request.headers[X-Forwarded-For]", values: ["${value}"] }] }]
+`);
+    const requests = [0, 1, 2].map(
+      (lines) => `GET /; host: a${"; x-forwarded-for: 203.0.113.9".repeat(lines)}`,
+    );
+    expect(requests.map((request) => world.response(request))).toEqual(wanted);
+  });
+
   test("useSourceIp distinguishes clients behind one trusted proxy", () => {
     const byAddress = `
 apiVersion: networking.istio.io/v1

@@ -74,6 +74,23 @@ test("a gateway's route on x-forwarded-for depends on that header, although the 
   expect(outcome).toMatchObject({ is: "unknown" });
 });
 
+test.each([
+  ["198.51.100.7", "403", "refused"],
+  ["203.0.113.9", "200 web", "passes"],
+])("a gateway's DENY of x-forwarded-for %s replays as it ran", (value, response, kind) => {
+  const when = [{ key: "request.headers[x-forwarded-for]", values: [value] }];
+  const policy = istio("security", "AuthorizationPolicy", { action: "DENY", rules: [{ when }] });
+  const world = new GatewayMesh(
+    gateway("[{ name: http, port: 80, protocol: HTTP }]") +
+      route(`{ ${TO_GATEWAY}, rules: [{ ${to("web")} }] }`) +
+      JSON.stringify({ ...policy, metadata: { name: "deny", namespace: "istio-system" } }),
+  );
+  expect(world.response("GET /; host: a.example")).toBe(response);
+  const sent = new LastCall(world.mesh.client.plane).take();
+  const outcome = sent?.host.access(sent.group.connection, sent.group.calls[0]?.request ?? {});
+  expect(outcome).toMatchObject({ parts: [{ kind }] });
+});
+
 test("an open outbound connection renews its entry in the client's record", () => {
   const mesh = new DocumentMesh("");
   mesh.server.network.listen(7070, () => {});

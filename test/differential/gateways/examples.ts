@@ -1,5 +1,5 @@
 // One scenario for each listed difference of gateways, under its title. The generator avoids most of them.
-// Routes on x-forwarded-for follow, which must not differ.
+// Routes and policies on x-forwarded-for follow, which must not differ.
 import type { Call, Field, Scenario } from "#test/differential/call.ts";
 import { documentOf, writeDocuments } from "#test/differential/documents.ts";
 import type { Json } from "#test/differential/envoy-config.ts";
@@ -24,17 +24,34 @@ const example = (call: Call, servers: readonly Json[], ...specs: Json[]): Scenar
 const http = [{ route: routeTo(0, "HTTP") }];
 const route = routeTo(0, "TCP");
 
-function routeByForwardedFor(...sent: string[]): Scenario {
-  const call = callTo("A route on x-forwarded-for", "HTTP", "b.example");
+const SENT_ADDRESSES = [[], ["203.0.113.9"], ["198.51.100.1", "203.0.113.9"]];
+
+function forwardedCall(title: string, sent: readonly string[]): Call {
+  const call = callTo(title, "HTTP", "b.example");
   const fields = [...call.request.fields, ...sent.map((one): Field => ["x-forwarded-for", one])];
+  return { ...call, request: { ...call.request, fields } };
+}
+
+function routeByForwardedFor(sent: readonly string[]): Scenario {
   const matches = [{ exact: "203.0.113.9" }, { prefix: "203.0.113.9," }, { regex: "[0-9.]+" }];
   const rules = matches.map((match, i) => ({
     match: [{ headers: { "x-forwarded-for": match } }],
     directResponse: { status: 410 + i },
   }));
-  return example({ ...call, request: { ...call.request, fields } }, [serverOf("HTTP", ["*"])], {
+  return example(forwardedCall("A route on x-forwarded-for", sent), [serverOf("HTTP", ["*"])], {
     http: [...rules, ...http],
   });
+}
+
+function denyByForwardedFor(value: string): Scenario {
+  const calls = SENT_ADDRESSES.map((sent) => forwardedCall("A policy on x-forwarded-for", sent));
+  const { yaml } = example(calls[0] as Call, [serverOf("HTTP", ["*"])], { http });
+  const policy = documentOf("AuthorizationPolicy", `${NODE.namespace}/by-header`, {
+    selector: { matchLabels: NODE.labels },
+    action: "DENY",
+    rules: [{ when: [{ key: "request.headers[x-forwarded-for]", values: [value] }] }],
+  });
+  return { yaml: `${yaml}\n---\n${writeDocuments([policy])}`, calls };
 }
 
 export const GATEWAY_EXAMPLES: readonly Scenario[] = [
@@ -72,7 +89,7 @@ export const GATEWAY_EXAMPLES: readonly Scenario[] = [
     [{ ...serverOf("HTTP", ["default/a.example"]), tls: { httpsRedirect: true } }],
     { http },
   ),
-  routeByForwardedFor(),
-  routeByForwardedFor("203.0.113.9"),
-  routeByForwardedFor("198.51.100.1", "203.0.113.9"),
+  ...SENT_ADDRESSES.map(routeByForwardedFor),
+  // No value names the client, because Envoy replaces a loopback address with the host's own.
+  ...["203.0.113.9", "203.0.113.9,*", "*"].map(denyByForwardedFor),
 ];
