@@ -744,9 +744,16 @@ test.each([
     key: `request.headers[${one}]`,
     values: ["a"],
   }));
-  expect(policy({ action: "DENY", rules: [{ when }] })).toEqual([
-    expect.stringMatching(new RegExp(`when\\[1\\].key is a header that .*${field}`)),
-  ]);
+  const descriptors = [{ when, entries: [{ key: "a", value: "b" }] }];
+  const external = { provider: { name: "rls" }, domain: "shop", descriptors };
+  for (const problems of [
+    policy({ action: "DENY", rules: [{ when }] }),
+    limits({ when }),
+    problemsIn(resource("ironmesh.dev/v1", "RateLimit", { external })),
+  ])
+    expect(problems).toEqual([
+      expect.stringMatching(new RegExp(`when\\[1\\].key is a header that .*${field}`)),
+    ]);
 });
 
 test("a condition on one of Istio's mesh server names gets a warning", () => {

@@ -7,6 +7,7 @@ import { emptyFieldRules, type FieldPath, withoutEmpty } from "./empty-fields.ts
 import { type Envelope, envelopeOf } from "./envelope.ts";
 import type { EnvoyFilterSpec } from "./extensions/envoy-filter.ts";
 import { readPatches } from "./extensions/envoy-patches.ts";
+import type { RateLimitSpec } from "./ironmesh/rate-limit.ts";
 import { KIND_SCHEMAS, type KindSchema } from "./kind-schemas.ts";
 import { typeOf } from "./kinds.ts";
 import { suitesWarnings } from "./networking/cipher-suites.ts";
@@ -255,7 +256,14 @@ function warningsOf({ kind, metadata }: Envelope, spec: unknown): Warning[] {
         "disables this AUDIT policy, which never denies anyway",
       ]),
       ...meshServerNames(rules),
-      ...envoyHeaderConditions(rules),
+      ...envoyHeaderConditions(["rules"], rules),
+    ];
+  }
+  if (kind === "RateLimit") {
+    const { limits, external } = spec as RateLimitSpec;
+    return [
+      ...envoyHeaderConditions(["limits"], limits),
+      ...envoyHeaderConditions(["external", "descriptors"], external?.descriptors),
     ];
   }
   if (kind === "DestinationRule") {
@@ -325,23 +333,26 @@ const meshServerNames = (rules: NonNullable<AuthorizationPolicySpec["rules"]>): 
     ),
   );
 
-const BY_ADDRESS = "Match the client's address with `remoteIpBlocks`";
+const BY_ADDRESS = "Match the client's address with `remoteIpBlocks` or the key `remote.ip`";
 /** Istio's policies see these headers, because Envoy writes them first. The values are the advice. */
 const ENVOY_HEADER_KEYS = new Map([
   ["request.headers[x-envoy-external-address]", BY_ADDRESS],
   ["request.headers[x-envoy-internal]", BY_ADDRESS],
   [
     "request.headers[x-forwarded-client-cert]",
-    "Match the client with `principals`, or check the header in the app or an ext_authz provider",
+    "Match the client with `principals` or the key `source.principal`, or check the header in the app or an ext_authz provider",
   ],
 ]);
 
-const envoyHeaderConditions = (rules: NonNullable<AuthorizationPolicySpec["rules"]>): Warning[] =>
-  rules.flatMap(({ when = [] }, i) =>
-    when.flatMap(({ key }, j) => {
+const envoyHeaderConditions = (
+  path: readonly string[],
+  rules: readonly { when?: readonly { key: string }[] | undefined }[] | undefined,
+): Warning[] =>
+  (rules ?? []).flatMap(({ when }, i) =>
+    (when ?? []).flatMap(({ key }, j) => {
       const advice = ENVOY_HEADER_KEYS.get(key.toLowerCase());
       return warningIf(advice !== undefined, [
-        ["spec", "rules", i, "when", j, "key"],
+        ["spec", ...path, i, "when", j, "key"],
         `is a header that Envoy writes for its policies, but the agent does not. ${advice}`,
       ]);
     }),
