@@ -44,7 +44,7 @@ export interface DeclaredListener {
 }
 
 /** A UDP gateway port, on every address of the host. */
-export interface GatewayDatagrams {
+export interface GatewayDatagrams extends RouteOwners {
   /** As in GatewayPort. */
   readonly workload: number;
   readonly at: InboundPort;
@@ -107,13 +107,24 @@ export interface GatewayHttp {
   readonly hosts: readonly VirtualHost[];
 }
 
-export interface GatewayTcp {
+export interface RouteOwners {
+  /**
+   * `NAMESPACE/NAME` of the Gateway API Gateways that supply the routes, and therefore the policies.
+   * Absent: none.
+   */
+  readonly gateways?: readonly string[] | undefined;
+}
+
+export const routeOwners = (gateways: readonly string[]): RouteOwners =>
+  gateways.length === 0 ? {} : { gateways: [...new Set(gateways)] };
+
+export interface GatewayTcp extends RouteOwners {
   readonly is: "tcp";
   /** The first match wins, or in passthrough the most specific. A connection that matches no route is rejected. */
   readonly routes: readonly TcpRoute[];
 }
 
-export interface VirtualHost {
+export interface VirtualHost extends RouteOwners {
   /**
    * Lower case: exact names, `*.x` for all subdomains of x, `*-x` for that suffix, or `*` for all.
    */

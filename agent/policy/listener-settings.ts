@@ -1,7 +1,7 @@
 // The compiled ListenerPolicies of a workload, and their lookup for one connection (ADR 180).
 import type { LocalWorkload } from "./local-workload.ts";
 import { wildcardMatches } from "./match/hosts.ts";
-import { isInScope, type PolicyScope } from "./policy-scope.ts";
+import { type CalledPort, isInScope, type PolicyScope } from "./policy-scope.ts";
 
 /** An absent field has the agent's default, and 0 means no limit. */
 export interface ListenerSettings {
@@ -39,7 +39,7 @@ declare module "./local-workload.ts" {
 export function findListenerSettings(
   workload: LocalWorkload | undefined,
   listener: Listener,
-  called: { readonly port: number; readonly service?: string | undefined },
+  called: CalledPort,
   serverName = "",
 ): ListenerSettings | undefined {
   const policies = workload?.listenerPolicies;

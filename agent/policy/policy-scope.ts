@@ -5,30 +5,39 @@ export interface PolicyScope {
   /** The app ports of a policy with targetRefs. Undefined: all ports. */
   readonly ports?: readonly number[] | undefined;
   /**
-   * Hosts of the targeted services. Calls to other services on the same ports are out of scope.
-   * Absent: all calls are in scope.
+   * Hosts of the targeted services. Calls to other services on the same ports are in scope too,
+   * because the client chooses the name, and the app gets the same bytes.
    */
   readonly services?: readonly string[] | undefined;
   /** Gateway clients that are in scope in addition to those ports. */
   readonly clients?: readonly ListenerClients[] | undefined;
 }
 
-interface CalledPort {
+interface Port {
   readonly port: number;
   /** A TCP port with the same number is a different port. */
   readonly isUdp?: true | undefined;
-  /**
-   * Host of the called service. Undefined: the client has no agent to name it, so it could be any
-   * service.
-   */
-  readonly service?: string | undefined;
+}
+
+export interface CalledPort extends Port {
+  /** The routes of the gateway server that has accepted the connection. */
+  readonly routes?: GatewayLookup | undefined;
+  /** A service's host or a Gateway. Policies that target only others are out of scope. */
+  readonly onlyTarget?: string | undefined;
+}
+
+export interface GatewayLookup {
+  /** `NAMESPACE/NAME` of the Gateway API Gateways whose routes serve a host, which is as sent. */
+  gatewaysFor(host: string | undefined): readonly string[];
 }
 
 /**
- * The clients of some of the listeners that share a gateway port. A client belongs to them if its
- * host matches, and no other listener matches more specifically.
+ * The clients of some of the Gateways that share a port: those that their routes serve. Where the
+ * routes are unknown, as in the review of a change, the most specific listener stands for them.
  */
-export interface ListenerClients extends CalledPort {
+export interface ListenerClients extends Port {
+  /** `NAMESPACE/NAME`. */
+  readonly gateways: readonly string[];
   /**
    * Lower case: exact names, `*.x` for all subdomains of x, or `*` for all, including clients that
    * send no host.
@@ -41,19 +50,20 @@ export interface ListenerClients extends CalledPort {
 /** True if the policy applies to the call. `host` is Host or :authority as sent, or the SNI. */
 export function isInScope(
   { ports, services, clients }: PolicyScope,
-  { port, isUdp, service }: CalledPort,
+  { port, isUdp, routes, onlyTarget }: CalledPort,
   host: string | undefined,
 ): boolean {
   if (ports === undefined) return true;
-  const isTargeted = service === undefined || services === undefined || services.includes(service);
+  const isTargeted = onlyTarget === undefined || services?.includes(onlyTarget) !== false;
   if (isTargeted && ports.includes(port)) return true;
-  if (clients === undefined) return false;
+  const targeted = clients?.find((listener) => listener.port === port && listener.isUdp === isUdp);
+  if (targeted === undefined) return false;
+  if (onlyTarget !== undefined) return targeted.gateways.includes(onlyTarget);
+  if (routes !== undefined)
+    return routes.gatewaysFor(host).some((gateway) => targeted.gateways.includes(gateway));
   const name = host === undefined ? "" : bareHost(host);
-  return clients.some((one) => {
-    if (one.port !== port || one.isUdp !== isUdp) return false;
-    const own = bestMatchLength(one.hosts, name);
-    return own > 0 && own >= bestMatchLength(one.others, name);
-  });
+  const own = bestMatchLength(targeted.hosts, name);
+  return own > 0 && own >= bestMatchLength(targeted.others, name);
 }
 
 /**

@@ -22,6 +22,11 @@ export interface HeaderReader {
   header(lowerCaseName: string): string | undefined;
   /** The value of each field line with that name. Allocates, so use repeatedValues() per request. */
   headerValues(lowerCaseName: string): readonly string[];
+  /**
+   * Like headerValues(), with the other spellings of the name that CGI, WSGI and PHP read as the same
+   * header, such as `x_user` for `x-user`. Undefined if the request has no other spelling.
+   */
+  foldedValues(lowerCaseName: string): readonly string[] | undefined;
 }
 
 /** Reads headers from a list of field lines, whose names are in lower case. */
@@ -29,12 +34,34 @@ export function headerReader(
   fields: readonly (readonly [name: string, value: string])[],
 ): HeaderReader {
   const byName = Map.groupBy(fields, ([name]) => name);
+  let byFoldedName: typeof byName | undefined;
   const headerValues = (name: string): string[] =>
     byName.get(name)?.map(([, value]) => value) ?? [];
   return {
     header: (name) => (byName.has(name) ? headerValues(name).join(",") : undefined),
     headerValues,
+    foldedValues(name) {
+      byFoldedName ??= Map.groupBy(fields, ([spelling]) => folded(spelling));
+      const lines = byFoldedName.get(folded(name));
+      return lines?.length === byName.get(name)?.length
+        ? undefined
+        : lines?.map(([, value]) => value);
+    },
   };
+}
+
+const folded = (name: string): string => name.replace(/[^a-z0-9]/g, "-");
+
+/** Like repeatedValues(), for policies: all values other than `joined` that an app may read. */
+export function otherValues(
+  request: HeaderReader,
+  lowerCaseName: string,
+  joined: string | undefined,
+): readonly string[] | undefined {
+  const values = request.foldedValues(lowerCaseName);
+  return values === undefined
+    ? repeatedValues(request, lowerCaseName, joined)
+    : [...values, values.join(",")];
 }
 
 /**

@@ -52,10 +52,11 @@ export interface Snapshot {
   readonly outboundPolicy: OutboundPolicy;
   /**
    * Path normalisation, applied before anything reads the path (protocol/http1/normalize.ts).
-   * Absent: "base".
+   * Absent: "base" for a path that is read (lookup/path-readers.ts), and "none" for any other.
    */
   readonly pathNormalization?:
     | "none"
+    | "base"
     | "merge_slashes"
     | "decode_and_merge_slashes"
     | "strict"

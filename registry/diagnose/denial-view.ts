@@ -7,8 +7,8 @@ import { sanitized } from "#agent/api/messages/failed-call.ts";
 import { mayTap, type Role, tapperOf } from "#agent/api/operator/roles.ts";
 import type { RefusalPage, RefusalRow, RefusedCall } from "#agent/api/session/recordings.ts";
 import { denialMessage } from "#agent/policy/explain/denial-messages.ts";
+import type { CompiledWorkload } from "#agent/policy/explain/directory.ts";
 import { explainRecord } from "#agent/policy/explain/explain-decision.ts";
-import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 import { kindOf, type Refusal, summed } from "./denials.ts";
 
 /** The namespace whose tap role is required to see the request. `*`: it reached no workload. */
@@ -24,10 +24,10 @@ export function refusalRows(refusals: readonly Refusal[], roles: readonly Role[]
   ].sort((a, b) => b.lastAtMs - a.lastAtMs);
 }
 
-/** `workload` is the destination workload, as its host would compile it now. */
+/** `compiled` is the destination workload, as its host would compile it now. */
 export function refusalPage(
   refusal: Refusal,
-  workload: LocalWorkload | undefined,
+  compiled: Pick<CompiledWorkload, "workload" | "gateways"> | undefined,
   atMs: number,
 ): RefusalPage {
   const { record } = refusal;
@@ -35,7 +35,7 @@ export function refusalPage(
   const known = { ...row, atMs, call: callOf(refusal), edits: [] };
   if (record.cause === "connection" || record.cause === "authentication")
     return { ...known, notes: [denialMessage(record.by).hint ?? []].flat() };
-  const now = workload && explainRecord(record, workload, true);
+  const now = compiled && explainRecord(record, compiled, true);
   if (now === undefined) return { ...known, notes: ["the workload or its port is gone"] };
   const isKnown = now.verdict !== "unknown";
   return {

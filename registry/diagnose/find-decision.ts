@@ -4,8 +4,8 @@ import type { DecisionResponse } from "#agent/api/messages/decision.ts";
 import { hostTag, tagOf } from "#agent/api/session/decisions.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import type { CompiledWorkload } from "#agent/policy/explain/directory.ts";
 import { explainDecision } from "#agent/policy/explain/explain-decision.ts";
-import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 import type { Publication } from "#registry/model/units.ts";
 import type { OtherServers } from "#registry/peers/other-servers.ts";
 import { queryHosts } from "#registry/push/host-queries.ts";
@@ -93,8 +93,14 @@ function byOwnPolicies(
   );
   const { epoch, version } = same ?? latest.position;
   const own = explainDecision(
-    { record, workload: same && found },
-    { epoch, version, host: { name: host }, workloads: found === undefined ? [] : [found] },
+    { record, workload: same && found?.workload },
+    {
+      epoch,
+      version,
+      host: { name: host },
+      workloads: found === undefined ? [] : [found.workload],
+      gateways: found?.gateways,
+    },
   );
   if (own.explanation !== undefined || then === undefined) return own;
   return { ...own, explanation: then, reason: then.reason, hint: undefined };
@@ -106,11 +112,11 @@ export function compiledOn(
   title: string | undefined,
   latest: Publication,
   mesh: MeshSettings,
-): LocalWorkload | undefined {
+): CompiledWorkload | undefined {
   const [namespace = "", name = ""] = title?.split("/") ?? [];
   const known = latest.facts.workload(namespace, name);
   if (known?.hosts.has(host) !== true) return undefined;
-  return meshDirectory(latest, mesh).compiled(host, { ...known, hosts: [host] })?.workload;
+  return meshDirectory(latest, mesh).compiled(host, { ...known, hosts: [host] });
 }
 
 const NO_ID: NotFound = {

@@ -3,7 +3,7 @@
 import type { RequestAttributes } from "#agent/api/messages/call-record.ts";
 import { allEndpointsOf } from "#agent/policy/clusters.ts";
 import { type GatewayHttp, type GatewayPort, tlsServerFor } from "#agent/policy/gateway-ports.ts";
-import { virtualHostsOf } from "#agent/policy/lookup/gateway-hosts.ts";
+import { gatewayRoutes, virtualHostsOf } from "#agent/policy/lookup/gateway-hosts.ts";
 import { portOf, type ServiceAt, type ServiceScope } from "#agent/policy/lookup/service-names.ts";
 import { Tables } from "#agent/policy/lookup/tables.ts";
 import { bareHost } from "#agent/policy/match/hosts.ts";
@@ -62,12 +62,15 @@ export class HostReplay {
     const workload = this.#workload(connection);
     if (workload === undefined || connection.side === "outbound") return undefined;
     const isUdp = connection.protocol === "udp";
-    const port =
-      connection.side === "gateway"
-        ? this.#gateway(connection)?.at
-        : workload.ports.find(
-            (one) => one.appPort === connection.port && (one.protocol === "udp") === isUdp,
-          );
+    if (connection.side === "gateway") {
+      const gateway = this.#gateway(connection);
+      const routes =
+        gateway && gatewayRoutes(gateway, Boolean(connection.caller), connection.serverName);
+      return gateway && { workload, port: gateway.at, routes };
+    }
+    const port = workload.ports.find(
+      (one) => one.appPort === connection.port && (one.protocol === "udp") === isUdp,
+    );
     return port && { workload, port };
   }
 

@@ -70,7 +70,18 @@ export class KnownRequest implements RequestView {
     );
   }
 
+  /** The same request with another reading of `path`. */
+  withPath(path: string): KnownRequest {
+    return new KnownRequest(
+      { ...this.recorded, path: path.replaceAll(ANY_ID, ID_SEGMENT) },
+      this.tokenRules,
+    );
+  }
+
   header(): undefined {
+    return undefined;
+  }
+  foldedValues(): undefined {
     return undefined;
   }
   headerValues(): readonly string[] {

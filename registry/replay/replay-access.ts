@@ -1,5 +1,6 @@
 // Replays a recorded call through a port's PeerAuthentication and AuthorizationPolicies.
 import type { RequestAttributes } from "#agent/api/messages/call-record.ts";
+import type { GatewayRoutes } from "#agent/policy/authz/attributes.ts";
 import { needsServerName, violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
 import { reachedPort } from "#agent/policy/authz/clauses.ts";
 import {
@@ -10,6 +11,7 @@ import {
   findUnknown,
   scopeTruth,
 } from "#agent/policy/authz/partial-call.ts";
+import { otherReadings } from "#agent/policy/authz/readings.ts";
 import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
 import { coversHost } from "#agent/policy/oidc/policy.ts";
 import { isInScope, type PolicyScope } from "#agent/policy/policy-scope.ts";
@@ -20,6 +22,7 @@ import { candidates, IDENTITY, matchesPath, missing, type ReplayInput } from "./
 export interface CalledPort {
   readonly workload: LocalWorkload;
   readonly port: InboundPort;
+  readonly routes?: GatewayRoutes | undefined;
 }
 
 export function replayAccess(
@@ -50,16 +53,13 @@ export function replayAccess(
 
 /** The call as the policies of this port see it. */
 export function inputOf(
-  { workload, port }: CalledPort,
+  { workload, port, routes }: CalledPort,
   connection: KnownConnection,
   recorded: RequestAttributes,
 ): ReplayInput {
   const { caller, source = "", service, isServiceNamed, serverName } = connection;
-  const destination = reachedPort(
-    port,
-    connection.destination,
-    isServiceNamed ? service : undefined,
-  );
+  const reached = reachedPort(port, connection.destination, isServiceNamed ? service : undefined);
+  const destination = routes === undefined ? reached : { ...reached, routes };
   const isHttp = connection.protocol === "http" && port.protocol !== "tcp";
   const readsSni = connection.side === "gateway" || port.isTls || port.endsTls !== undefined;
   const seen = afterPlugins(workload, recorded);
@@ -102,6 +102,9 @@ export const afterExtAuthz = (recorded: RequestAttributes): RequestAttributes =>
 const basisOf = (policies: readonly EvaluatedPolicy[]) =>
   anyMatches(policies) === true ? [] : policies.flatMap(({ unknownRules }) => unknownRules);
 
+const withReadPath = (call: ReplayInput): ReplayInput =>
+  call.reading ? { ...call, request: call.request?.withPath(call.reading.path) } : call;
+
 function authorize(called: CalledPort, sent: ReplayInput): Outcome {
   const { authorization } = called.workload;
   const checks = (authorization.extAuthz ?? [])
@@ -115,20 +118,23 @@ function authorize(called: CalledPort, sent: ReplayInput): Outcome {
     provider === undefined
       ? sent
       : inputOf(called, sent.connection, afterExtAuthz(sent.request?.recorded ?? {}));
-  const deny = evaluatePolicies(authorization.deny, input, "deny");
-  const allow = evaluatePolicies(authorization.allow, input, "allow");
-  const evaluated = { deny, allow, extAuthz: checks };
-  const best = decideCase(evaluated, input, "best");
-  if (!best.allowed) return certain("refused", best.reason);
+  const readings = [input, ...otherReadings(input).map(withReadPath)].map((call) => ({
+    deny: evaluatePolicies(authorization.deny, call, "deny"),
+    allow: evaluatePolicies(authorization.allow, call, "allow"),
+    extAuthz: checks,
+  }));
+  for (const reading of readings) {
+    const best = decideCase(reading, input, "best");
+    if (!best.allowed) return certain("refused", best.reason);
+  }
+  const uncertain = readings.find((reading) => !decideCase(reading, input, "worst").allowed);
   const tokenRules = input.request?.tokenRules ?? [];
   const tls = called.port.endsTls;
-  if (
-    provider === undefined &&
-    tokenRules.length === 0 &&
-    decideCase(evaluated, input, "worst").allowed
-  )
+  if (provider === undefined && tokenRules.length === 0 && uncertain === undefined)
     return certain("passes", "", tls);
-  const attribute = findUnknown(evaluated);
+  const evaluated = uncertain ?? readings[0];
+  const { deny = [], allow = [] } = evaluated ?? {};
+  const attribute = evaluated && findUnknown(evaluated);
   const checked = checks.map((one) => [one.provider.name, basisOf(one.policies)]);
   return dependsOn(
     provider === undefined ? (attribute ?? "the token") : `the ext_authz provider ${provider}`,

@@ -8,7 +8,7 @@ import {
   alternativesTruth,
   type PartialCall,
 } from "#agent/policy/authz/partial-call.ts";
-import { matchesPath as matches } from "#agent/policy/authz/patterns.ts";
+import { matchesPath as matches, matchesFoldedPath } from "#agent/policy/authz/patterns.ts";
 import type { Truth } from "#agent/policy/authz/truth.ts";
 import type { KnownConnection, KnownRequest, PathPattern } from "./known-call.ts";
 
@@ -79,8 +79,10 @@ export function missing(this: ReplayInput, attribute: Attribute): string | undef
   }
 }
 
-export function matchesPath(this: ReplayInput, pattern: string): Truth {
-  return this.request?.matchesPath(literalsOf(pattern), (path) => matches(pattern, path)) ?? false;
+export function matchesPath(this: ReplayInput, written: string, restricts: boolean): Truth {
+  const pattern = this.reading?.readPattern(written) ?? written;
+  const matcher = restricts ? matchesFoldedPath : matches;
+  return this.request?.matchesPath(literalsOf(pattern), (path) => matcher(pattern, path)) ?? false;
 }
 
 function literalsOf(pattern: string): PathPattern {

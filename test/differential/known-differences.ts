@@ -46,6 +46,7 @@ const HEADERS: readonly [string, Predicate][] = [
 ];
 
 const sent = ({ call }: Comparison, name: string): string => valuesOf(call.request, name).join();
+const pathOf = ({ call }: Comparison): string => call.request.start.split(/[ ?]/)[1] ?? "";
 const isOutcome = ({ subject }: Difference): boolean => subject === "outcome";
 const isHeader = ({ subject }: Difference, ...names: string[]): boolean =>
   names.some((name) => subject.endsWith(` header ${name}`));
@@ -120,6 +121,11 @@ export const PREDICATES: { readonly [title: string]: Predicate } = {
     isOutcome(difference) && call.request.start === "OPTIONS *",
   "Unencoded characters in a path": ({ subject, ours, envoy }) =>
     subject === "request line" && ours === decodeURI(envoy) && !ours.includes("%"),
+  "Path that nothing reads": ({ subject, ours }, one) =>
+    subject === "request line" &&
+    ours === one.call.request.start &&
+    /[%\\]|\/\./.test(pathOf(one)) &&
+    !/normalization\W+(BASE|MERGE|DECODE)/.test(one.yaml),
   "Rewrite without a leading slash": ({ subject, ours, envoy }) =>
     subject === "request line" && ours === envoy.replace(" ", " /"),
   "Default port in a redirect": (difference, { yaml }) =>
@@ -239,6 +245,23 @@ export const PREDICATES: { readonly [title: string]: Predicate } = {
     (/\.(:\d+)?$/.test(sent(one, "host")) ||
       inSections("the same as a condition")(difference, one)),
   "Spellings of a percent-encoding": inSections("Spellings of a percent-encoded path"),
+  "Readings of a path": denies(
+    (difference, one) =>
+      inSections("Readings of a path")(difference, one) ||
+      (isOutcome(difference) &&
+        one.ours.response.start === "403" &&
+        /\/\/|%|;|[A-Z]|.\/$/.test(pathOf(one))),
+  ),
+  "Remaining dot segment": (difference, { ours }) =>
+    isOutcome(difference) && ours.response.body.startsWith("path_dot_segment"),
+  "Port of a host": denies(
+    (difference, one) =>
+      inSections("Port of a host")(difference, one) ||
+      (isOutcome(difference) &&
+        one.ours.response.start === "403" &&
+        /:\d+$/.test(sent(one, "host"))),
+  ),
+  "Spellings of a header's name": denies(inSections("Spellings of a header's name")),
   "`STRICT` path normalization": denies(
     inSections("TestNormalization: STRICT", "STRICT allows one spelling of each path"),
   ),

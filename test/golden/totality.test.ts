@@ -47,6 +47,7 @@ const REQUEST: RequestView = {
   scheme: "http",
   header: () => "a",
   headerValues: () => ["a"],
+  foldedValues: () => undefined,
 };
 const CALLER = { identity: "spiffe://lab/ns/default/sa/a", address: "10.0.0.1" };
 const REACHED = { port: 80, address: "10.0.0.1" };

@@ -193,12 +193,12 @@ export const meshConfigSpec = fields(
       normalization: z
         .enum(["DEFAULT", "NONE", "BASE", "MERGE_SLASHES", "DECODE_AND_MERGE_SLASHES", "STRICT"])
         .describe(
-          "Each level includes the previous one. NONE: no normalisation, so a DENY of `/admin` does not match `/x/../admin`. BASE (same as DEFAULT): resolves dot segments, also those with parameters (`..;v=1`), turns backslashes into slashes, and decodes letters and digits. MERGE_SLASHES: turns `//` into `/`. DECODE_AND_MERGE_SLASHES: also turns `%2F` into `/`. STRICT (not in Istio): rejects paths with `;`, `%3B` or double encoding with 400, and policies treat `/admin/` as `/admin`.",
+          "DEFAULT: BASE where a rule, route, plug-in or authorizer reads the path, and NONE elsewhere. Each other level includes the previous one. NONE: no normalisation. BASE: resolves dot segments, also those with parameters (`..;v=1`), turns backslashes into slashes, and decodes letters and digits. MERGE_SLASHES: turns `//` into `/`. DECODE_AND_MERGE_SLASHES: also turns `%2F` into `/`. STRICT (not in Istio): rejects paths with `;`, `%3B` or double encoding with 400, and policies treat `/admin/` as `/admin`.",
         ),
     })
       .optional()
       .describe(
-        "How request paths are normalised before policies and routes match them. Apps receive the normalised path. Choose the level that matches your apps, because a path that an app interprets differently can bypass policies. Default: BASE.",
+        "How request paths are normalised before policies and routes match them. Apps receive the normalised path. At every level, policies also check the other ways in which an app may read it.",
       ),
     extensionProviders: nonEmptyList(extensionProvider)
       .max(64)

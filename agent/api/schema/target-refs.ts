@@ -16,7 +16,7 @@ const targetRef = fields(
     kind: z
       .enum(["Service", "ServiceEntry", "Gateway", "GatewayClass"])
       .describe(
-        "Service: a service that Workloads declare. ServiceEntry: an entry with a workloadSelector. Gateway: a Gateway API Gateway, meaning the clients of its listeners. GatewayClass: all Gateways of that class, for a policy in the root namespace.",
+        "Service: a service that Workloads declare. ServiceEntry: an entry with a workloadSelector. Gateway: a Gateway API Gateway, meaning the hosts that its routes serve. GatewayClass: all Gateways of that class, for a policy in the root namespace.",
       ),
     group: z
       .string()
@@ -43,7 +43,7 @@ const targetRef = fields(
 export const targetRefs = nonEmptyList(targetRef)
   .optional()
   .describe(
-    "Alternative to a selector: applies the policy to calls to these Services and to clients of these Gateways. Clients without an agent do not identify the Service, so the policy applies to all their traffic to the same app port. `targetRef` stands for a list of one. Default: all.",
+    "Alternative to a selector: applies the policy to calls to these Services and to clients of these Gateways. It covers all traffic to a Service's app ports, also under another name. `targetRef` stands for a list of one. Default: all.",
   );
 
 export const KINDS_WITH_TARGET_REF = [

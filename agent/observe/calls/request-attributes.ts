@@ -2,12 +2,7 @@
 
 import type { RequestAttributes } from "#agent/api/messages/call-record.ts";
 import { RECORDED_METHOD, RECORDED_NAME } from "#agent/api/telemetry/recorded-calls.ts";
-import {
-  mixed,
-  pathTemplate,
-  TEMPLATED_BYTES_MAX,
-  templateHash,
-} from "#agent/policy/match/path-template.ts";
+import { mixed, pathTemplate, templateHash } from "#agent/policy/match/path-template.ts";
 
 /** See RequestHead. */
 export interface RecordedHead {
@@ -37,8 +32,7 @@ export function requestHash(seed: number, head: RecordedHead): number {
   let hash = mixedWord(mixedWord(seed, head.nameBits), flags | (bytes[pathStart] as number));
   hash = mixedBytes(hash, bytes, head.methodStart, head.methodEnd);
   hash = mixedBytes(hash, bytes, head.hostStart, head.hostEnd);
-  if (pathEnd - pathStart > TEMPLATED_BYTES_MAX) return hash;
-  return templateHash(hash, bytes, pathStart, pathEnd);
+  return templateHash(hash, bytes, pathStart, pathEnd) ?? hash;
 }
 
 /** A multiplication alone never carries the high bits of a word into the low ones. */
@@ -56,7 +50,10 @@ function mixedBytes(seed: number, bytes: Uint8Array, start: number, end: number)
 
 export function requestAttributes(head: RecordedHead): RequestAttributes {
   const { method, authority, scheme, nameBits, pathStart, pathEnd } = head;
-  const template = pathEnd - pathStart > TEMPLATED_BYTES_MAX ? undefined : pathTemplate(head.path);
+  const template =
+    templateHash(0, head.bytes, pathStart, pathEnd) === undefined
+      ? undefined
+      : pathTemplate(head.path);
   return {
     method: RECORDED_METHOD.test(method) ? method : undefined,
     path: head.targetForm === "asterisk" ? "*" : template,

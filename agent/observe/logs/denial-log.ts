@@ -214,13 +214,15 @@ export class DenialLog {
     const headers: [string, string][] = [];
     const names = workload && this.#policyNamesOf(workload);
     for (const name of names?.headers ?? []) {
-      const lines = request.headerValues(name);
+      const folded = request.foldedValues(name);
+      const lines = folded ?? request.headerValues(name);
       if (lines.length === 0) continue;
       const isKept =
+        folded === undefined &&
         headers.length + lines.length <= HEADERS_MAX &&
         lines.every((value) => value.length <= VALUE_CHARS_MAX) &&
         !SECRET.test(name);
-      if (isKept) for (const value of lines) headers.push([name, value]);
+      if (isKept) headers.push(...lines.map((value): [string, string] => [name, value]));
       else notRecorded.push(name);
     }
     recordClaims(request, workload, headers, notRecorded);

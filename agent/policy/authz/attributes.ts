@@ -1,9 +1,11 @@
 // The attributes of a connection or request that authorization rules are matched against.
+
+import type { PathReading } from "#agent/policy/match/path-readings.ts";
+import type { CalledPort, GatewayLookup } from "#agent/policy/policy-scope.ts";
 import type { Caller, RequestView } from "#agent/policy/request-view.ts";
 
 /** The destination of a call: the app's port, and the local address that the client dialled. */
-export interface ReachedPort {
-  readonly port: number;
+export interface ReachedPort extends CalledPort {
   readonly address: string;
   /**
    * Number of proxies in front of the app that are trusted to report the client's address.
@@ -11,9 +13,16 @@ export interface ReachedPort {
    */
   readonly trustedProxies?: number | undefined;
   readonly isGateway?: true | undefined;
-  readonly isUdp?: true | undefined;
+  readonly routes?: GatewayRoutes | undefined;
   /** Host of the service that the client's agent called. Undefined: no agent named it. */
   readonly service?: string | undefined;
+  /** Several services lead to this port. */
+  readonly isShared?: true | undefined;
+}
+
+export interface GatewayRoutes extends GatewayLookup {
+  /** Other paths that the routes rewrite to the same resource as the request's. */
+  equivalentPaths(request: RequestView): readonly string[];
 }
 
 export interface AuthzInput {
@@ -21,6 +30,8 @@ export interface AuthzInput {
   readonly destination: ReachedPort;
   /** Undefined: an opaque connection. */
   readonly request: RequestView | undefined;
+  /** Replaces the request's path. See readings.ts. */
+  readonly reading?: PathReading | undefined;
   /**
    * SNI of the ClientHello that the app will receive. Undefined: there is no ClientHello, or it has
    * no SNI.

@@ -14,6 +14,7 @@ import type { Caller, RequestView } from "#agent/policy/request-view.ts";
 import type { AuthzInput, ReachedPort } from "./attributes.ts";
 import { isAnyOperation } from "./clauses.ts";
 import { appliesTo, firstMatchingPolicy, matchingPolicies } from "./matching-policies.ts";
+import { otherReadings } from "./readings.ts";
 
 export type Verdict =
   /** `policy` is the ALLOW policy that matched. Undefined if none applies to the workload. */
@@ -32,14 +33,19 @@ export const violatesStrictMtls = (caller: Caller, port: InboundPort): boolean =
 
 /** True if one of the provider's CUSTOM policies matches the call. */
 export const needsExtAuthz = ({ policies }: ExtAuthzRules, input: AuthzInput): boolean =>
-  firstMatchingPolicy(policies, input, "deny") !== undefined;
+  firstMatchingPolicy(policies, input, "deny") !== undefined ||
+  otherReadings(input).some((other) => firstMatchingPolicy(policies, other, "deny"));
 
 export const isAllowed = (authorization: Authorization, input: AuthzInput): boolean =>
-  decide(authorization, input).allowed;
+  authorize(authorization, input).allowed;
 
 /** Names of the AUDIT policies that match. As for DENY, rules are matched without their HTTP parts on an opaque connection. */
-export const auditsOf = ({ audit = [] }: Authorization, input: AuthzInput): string[] =>
-  matchingPolicies(audit, input, "deny").map(({ policy }) => policy);
+export function auditsOf({ audit = [] }: Authorization, input: AuthzInput): string[] {
+  let matching = matchingPolicies(audit, input, "deny");
+  for (const other of otherReadings(input))
+    matching = [...new Set([...matching, ...matchingPolicies(audit, other, "deny")])];
+  return matching.map(({ policy }) => policy);
+}
 
 /**
  * Returns the verdict with dry-run policies enforced, or undefined if it equals the actual verdict.
@@ -50,7 +56,7 @@ export function dryRunVerdict(
 ): Verdict | undefined {
   const { dryRun, extAuthz } = authorization;
   if (dryRun === undefined) return undefined;
-  const verdict = decide(extAuthz === undefined ? dryRun : { ...dryRun, extAuthz }, input);
+  const verdict = authorize(extAuthz === undefined ? dryRun : { ...dryRun, extAuthz }, input);
   return verdict.allowed === isAllowed(authorization, input) ? undefined : verdict;
 }
 
@@ -62,7 +68,7 @@ export function authorizeRequest(
   serverName?: string,
 ): Verdict {
   if (isOpen(authorization)) return OPEN;
-  return decide(authorization, { caller, destination, request, serverName });
+  return authorize(authorization, { caller, destination, request, serverName });
 }
 
 /**
@@ -76,7 +82,7 @@ export function authorizeConnection(
   serverName?: string,
 ): Verdict {
   if (isOpen(authorization)) return OPEN;
-  return decide(authorization, { caller, destination, request: undefined, serverName });
+  return authorize(authorization, { caller, destination, request: undefined, serverName });
 }
 
 /**
@@ -88,7 +94,19 @@ export const needsServerName = ({ deny, allow }: Authorization): boolean =>
     rules.some(({ when }) => when.some(({ key }) => key.is === "connection.sni")),
   );
 
-/** `findPolicy` is for a caller that has already matched the rules. */
+/** Allows a call only if the policies allow each of its readings. */
+function authorize(authorization: Authorization, input: AuthzInput): Verdict {
+  const verdict = decide(authorization, input);
+  if (!verdict.allowed) return verdict;
+  const others = otherReadings(input);
+  for (let i = 0; i < others.length; i++) {
+    const other = decide(authorization, others[i] as AuthzInput);
+    if (!other.allowed) return other;
+  }
+  return verdict;
+}
+
+/** Decides one reading. `findPolicy` is for a caller that has already matched the rules. */
 export function decide(
   { deny, allow, extAuthz }: Authorization,
   input: AuthzInput,
@@ -122,13 +140,19 @@ function deniedWithoutExtAuthz({ provider, policies }: ExtAuthzRules): Verdict {
 }
 
 /**
- * For rate limits: true if the request matches one of the operations. `request` is undefined for a
+ * For rate limits: true if some reading of the request matches one of the operations. `request` is undefined for a
  * datagram, which matches only by port.
  */
-export const matchesOperations = (
+export function matchesOperations(
   operations: readonly OperationMatch[],
   caller: Caller,
   destination: ReachedPort,
   request: RequestView | undefined,
-): boolean =>
-  operations.length === 0 || isAnyOperation(operations, { caller, destination, request });
+): boolean {
+  if (operations.length === 0) return true;
+  const input = { caller, destination, request };
+  if (isAnyOperation(operations, input, "deny")) return true;
+  for (const other of otherReadings(input))
+    if (isAnyOperation(operations, other, "deny")) return true;
+  return false;
+}

@@ -21,7 +21,8 @@ import type { InboundPort } from "#agent/policy/local-workload.ts";
 import { type AddressBlocks, addressBlocks } from "#agent/policy/match/address-block.ts";
 import { comparedHost } from "#agent/policy/match/hosts.ts";
 import { matchingSteps, stepsToRead } from "#agent/policy/match/matching-steps.ts";
-import { barePath, type RequestView, repeatedValues } from "#agent/policy/request-view.ts";
+import { decodeEscapes } from "#agent/policy/match/path-readings.ts";
+import { barePath, otherValues, type RequestView } from "#agent/policy/request-view.ts";
 import type { AuthzInput, ReachedPort } from "./attributes.ts";
 import { appendAddress, clientAddress, FORWARDED_FOR } from "./client-address.ts";
 import { accountOf, namespaceOf, principalOf, trustDomainOf } from "./identity-parts.ts";
@@ -30,13 +31,14 @@ import {
   type Matcher,
   matchesAnywhere,
   matchesExactly,
+  matchesFoldedPath,
   matchesPath,
   matchesPattern,
   matchesPresent,
 } from "./patterns.ts";
 
 export const reachedPort = (
-  { appPort, appAddress, trustedProxies, isGateway, protocol }: InboundPort,
+  { appPort, appAddress, trustedProxies, isGateway, protocol, services }: InboundPort,
   address = appAddress,
   service?: string,
 ): ReachedPort => ({
@@ -46,6 +48,7 @@ export const reachedPort = (
   ...(isGateway ? { isGateway } : {}),
   ...(protocol === "udp" ? { isUdp: true } : {}),
   ...(service === undefined ? {} : { service }),
+  ...(services.some((other) => other.service !== services[0]?.service) ? { isShared: true } : {}),
 });
 
 export type Action = "allow" | "deny";
@@ -56,7 +59,7 @@ export function ruleMatches(rule: AuthorizationRule, input: AuthzInput, action: 
   matchingSteps.total += 1 + from.length + when.length;
   if (isDropped(rule, input, action)) return false;
   if (from.length > 0 && !isAnySource(from, input)) return false;
-  if (to.length > 0 && !isAnyOperation(to, input)) return false;
+  if (to.length > 0 && !isAnyOperation(to, input, action)) return false;
   for (const condition of when) if (!conditionMatches(condition, input, action)) return false;
   return true;
 }
@@ -83,9 +86,13 @@ function isAnySource(from: readonly SourceMatch[], input: AuthzInput): boolean {
   return false;
 }
 
-export function isAnyOperation(to: readonly OperationMatch[], input: AuthzInput): boolean {
+export function isAnyOperation(
+  to: readonly OperationMatch[],
+  input: AuthzInput,
+  action?: Action,
+): boolean {
   matchingSteps.total += to.length;
-  for (const operation of to) if (operationMatches(operation, input)) return true;
+  for (const operation of to) if (operationMatches(operation, input, action)) return true;
   return false;
 }
 
@@ -112,19 +119,55 @@ export function sourceMatches(source: SourceMatch, input: AuthzInput): boolean {
 
 const PRINCIPAL = { is: "request.auth.principal" } as const;
 
-/** For an opaque connection, only ports are checked. */
-export function operationMatches(operation: OperationMatch, input: AuthzInput): boolean {
+/**
+ * For an opaque connection, only ports are checked. A list that restricts access also matches other
+ * spellings of a path or host: the positive lists for "deny", and the negative ones for "allow".
+ * Without `action`, all lists match exactly.
+ */
+export function operationMatches(
+  operation: OperationMatch,
+  input: AuthzInput,
+  action?: Action,
+): boolean {
   const { destination, request } = input;
   const { ports, notPorts } = operation;
   matchingSteps.total += (ports?.length ?? 0) + (notPorts?.length ?? 0);
   if (ports !== undefined && !ports.includes(destination.port)) return false;
   if (notPorts?.includes(destination.port)) return false;
   if (request === undefined) return true;
+  const { paths, notPaths } = operation;
   return (
     isListed(operation.methods, operation.notMethods, request, readMethod) &&
-    isListed(operation.paths, operation.notPaths, request, readPath, matchesPath) &&
-    isListed(operation.hosts, operation.notHosts, request, readHost, matchesHost)
+    (paths === undefined || isAnyPath(paths, request, input, action === "deny")) &&
+    (notPaths === undefined || !isAnyPath(notPaths, request, input, action === "allow")) &&
+    hostMatches(operation.hosts, operation.notHosts, request, input, action)
   );
+}
+
+function isAnyPath(
+  patterns: Patterns,
+  request: RequestView,
+  input: AuthzInput,
+  restricts: boolean,
+) {
+  const listed = input.reading === undefined ? patterns : patterns.map(input.reading.readPattern);
+  return matchesAny(listed, readPath(request, input), restricts ? matchesFoldedPath : matchesPath);
+}
+
+const hostMatches = (
+  wanted: OptionalPatterns,
+  unwanted: OptionalPatterns,
+  request: RequestView,
+  input: AuthzInput,
+  action: Action | undefined,
+): boolean =>
+  (wanted === undefined || isAnyHost(wanted, readHosts(request, input), action === "deny")) &&
+  (unwanted === undefined || !isAnyHost(unwanted, readHosts(request, input), action === "allow"));
+
+function isAnyHost(patterns: Patterns, spellings: readonly string[], restricts: boolean): boolean {
+  for (let i = 0; i < (restricts ? spellings.length : 1); i++)
+    if (matchesAny(patterns, spellings[i] as string, matchesHost)) return true;
+  return false;
 }
 
 /** Reads the value only if a list needs it, because the proxy decodes values lazily. */
@@ -138,8 +181,29 @@ const isListed = <From>(
   (wanted ?? unwanted) === undefined || valueMatches(wanted, unwanted, readValue(from), matches);
 
 export const readMethod = (request: RequestView): string => read(request.method);
-export const readPath = (request: RequestView): string => read(pathOf(request.path));
-export const readHost = (request: RequestView): string => comparedHost(read(request.authority));
+export const readPath = (request: RequestView, { reading }: AuthzInput): string =>
+  read(pathOf(reading?.path ?? request.path));
+
+const lastHost = { authority: "", port: -1, spellings: [""] };
+
+/**
+ * Returns the host as sent, then without a port, and with the port that the request has reached.
+ * Routes and apps ignore the port, and URL parsers decode the name.
+ */
+export function readHosts(
+  { authority }: RequestView,
+  { destination: { port } }: AuthzInput,
+): readonly string[] {
+  if (read(authority) !== lastHost.authority || port !== lastHost.port) {
+    const sent = comparedHost(authority);
+    const name = comparedHost(decodeEscapes(sent.replace(/:\d*$/, "")));
+    lastHost.spellings =
+      name === sent ? [sent, `${name}:${port}`] : [sent, name, `${name}:${port}`];
+    lastHost.port = port;
+  }
+  lastHost.authority = authority;
+  return lastHost.spellings;
+}
 
 /**
  * Compares hosts case-insensitively (RFC 9110 4.2.3), including the port if the client sent one.
@@ -179,7 +243,9 @@ export function conditionMatches(
       return addressMatches(values, notValues, value ?? "");
     case "header":
       if (input.request === undefined) return true;
-      return headerMatches(values, notValues, value, headerLines(key.name, input, value), action);
+      return key.name === AUTHORITY
+        ? hostMatches(values, notValues, input.request, input, action)
+        : headerMatches(values, notValues, value, headerLines(key.name, input, value), action);
     case "source.namespace":
       return valueMatches(values, notValues, value, matchesAnywhere);
     case "source.serviceAccount":
@@ -280,13 +346,16 @@ function headerValue(name: string, { caller, destination, request }: AuthzInput)
   return isAppended(name, destination) ? appendAddress(sent, caller.address) : sent;
 }
 
-/** The lines of a header if the app gets several. `joined` is the result of conditionValue(). */
+/**
+ * The lines of a header if the app gets several, or gets one under another spelling of the name.
+ * `joined` is the result of conditionValue().
+ */
 export const headerLines = (
   name: string,
   { destination, request }: AuthzInput,
   joined: string | undefined,
 ): readonly string[] | undefined =>
-  isAppended(name, destination) ? undefined : request && repeatedValues(request, name, joined);
+  isAppended(name, destination) ? undefined : request && otherValues(request, name, joined);
 
 /**
  * HTTP/2's name for the host. Hosts are case-insensitive (RFC 9110 4.2.3), so policies are compiled

@@ -41,7 +41,9 @@ test.each<["allow" | "deny", AuthorizationRule[]]>([
 ])(
   "a policy (%s) that closes one host of a gateway is unknown without the host",
   (action, rules) => {
-    const clients = [{ port: UNKNOWN.destination.port, hosts: ["a.test"], others: [] }];
+    const clients = [
+      { port: UNKNOWN.destination.port, hosts: ["a.test"], others: [], gateways: [] },
+    ];
     const evaluated = evaluatePolicies(
       [{ policy: "p", ports: [], clients, rules }],
       UNKNOWN,

@@ -30,8 +30,8 @@ export type Attribute = ConditionMatch["key"] | { readonly is: "method" } | { re
 export interface PartialCall extends AuthzInput {
   /** Names the attribute if its value is unknown, such as `the header x-api-key`. */
   missing?(attribute: Attribute): string | undefined;
-  /** Replaces the path matcher if only a template of the path is known. */
-  matchesPath?(pattern: string): Truth;
+  /** Replaces the path matcher if only a template of the path is known. See operationMatches() for `restricts`. */
+  matchesPath?(pattern: string, restricts: boolean): Truth;
   /** Omits rules that cannot match, to save time. */
   candidates?(rules: readonly AuthorizationRule[]): readonly AuthorizationRule[];
 }
@@ -120,7 +120,7 @@ export function scopeTruth(policy: PolicyScope, call: PartialCall): Truth {
 export function ruleTruth(rule: AuthorizationRule, call: PartialCall, action: Action): Truth {
   if (call.missing === undefined) return ruleMatches(rule, call, action);
   const from = !isDropped(rule, call, action) && alternativesTruth(rule.from, call);
-  const to = from !== false && alternativesTruth(rule.to, call);
+  const to = from !== false && alternativesTruth(rule.to, call, action);
   if (to === false) return false;
   const when = every(rule.when, (condition) => conditionTruth(condition, call, action));
   return and(and(from, to), when);
@@ -129,9 +129,15 @@ export function ruleTruth(rule: AuthorizationRule, call: PartialCall, action: Ac
 /** An entry of a rule's `from` or `to`. */
 export type Alternative = SourceMatch & OperationMatch;
 
-export const alternativesTruth = (alternatives: readonly Alternative[], call: PartialCall): Truth =>
+export const alternativesTruth = (
+  alternatives: readonly Alternative[],
+  call: PartialCall,
+  action?: Action,
+): Truth =>
   alternatives.length === 0 ||
-  some(alternatives, (match) => every(splitClauses(match), (clause) => clauseTruth(clause, call)));
+  some(alternatives, (match) =>
+    every(splitClauses(match), (clause) => clauseTruth(clause, call, action)),
+  );
 
 export const conditionTruth = (
   condition: ConditionMatch,
@@ -139,11 +145,14 @@ export const conditionTruth = (
   action: Action,
 ): Truth => call.missing?.(condition.key) ?? conditionMatches(condition, call, action);
 
-export function clauseTruth({ reads, match }: Clause, call: PartialCall): Truth {
+export function clauseTruth({ reads, match }: Clause, call: PartialCall, action?: Action): Truth {
   if (reads.is !== "path" || call.request === undefined || call.matchesPath === undefined)
-    return call.missing?.(reads) ?? (sourceMatches(match, call) && operationMatches(match, call));
+    return (
+      call.missing?.(reads) ?? (sourceMatches(match, call) && operationMatches(match, call, action))
+    );
   const patterns: Patterns = match.paths ?? match.notPaths ?? [];
-  const isListed = some(patterns, call.matchesPath.bind(call));
+  const restricts = action === (match.paths === undefined ? "allow" : "deny");
+  const isListed = some(patterns, (pattern) => call.matchesPath?.(pattern, restricts) ?? false);
   return match.paths === undefined ? not(isListed) : isListed;
 }
 

@@ -40,6 +40,36 @@ export const comparedPath = (text: string): string => text.replace(SPELLINGS, re
 const respell = (part: string): string =>
   part.length === 1 ? percentEncoded(part) : part.toUpperCase();
 
+/**
+ * Returns a pattern in lower case and without a trailing slash, because Express and ASP.NET ignore
+ * both. The slash stays after a wildcard that would otherwise match every path.
+ */
+export function foldedPath(text: string): string {
+  const lower = text.toLowerCase();
+  return lower.length > 1 && lower.endsWith("/") && !lower.endsWith("*/") && !lower.endsWith("**}/")
+    ? lower.slice(0, -1)
+    : lower;
+}
+
+/** Like matchesPath(), without regard to case or to a trailing slash. */
+export const matchesFoldedPath: Matcher = (pattern, path) => {
+  const folded = foldedPath(pattern);
+  for (const form of foldedForms(path)) if (matchesPath(folded, form)) return true;
+  return false;
+};
+
+const last = { path: "", forms: [""] };
+
+/** The path in lower case, and also without its trailing slash. */
+export function foldedForms(path: string): readonly string[] {
+  if (path !== last.path) {
+    const lower = path.toLowerCase();
+    last.forms = lower.length > 1 && lower.endsWith("/") ? [lower, lower.slice(0, -1)] : [lower];
+  }
+  last.path = path;
+  return last.forms;
+}
+
 /** For paths, which may be templates (Envoy: uri_template). */
 export const matchesPath: Matcher = (pattern, value) =>
   pattern.includes("{*") ? matchesTemplate(pattern, value) : matchesPattern(pattern, value);

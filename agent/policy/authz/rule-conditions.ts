@@ -14,9 +14,18 @@ import {
   NOT_COMPARED,
 } from "#agent/policy/match/list-index/list-index.ts";
 import { matchingSteps, stepsToRead } from "#agent/policy/match/matching-steps.ts";
+import { isAmbiguous } from "#agent/policy/match/path-readings.ts";
 import type { RequestView } from "#agent/policy/request-view.ts";
 import type { AuthzInput } from "./attributes.ts";
-import { conditionValue, headerLines, readHost, readMethod, readPath } from "./clauses.ts";
+import {
+  AUTHORITY,
+  conditionValue,
+  headerLines,
+  readHosts,
+  readMethod,
+  readPath,
+} from "./clauses.ts";
+import { foldedForms, foldedPath } from "./patterns.ts";
 
 type RuleAttribute = Attribute<AuthzInput>;
 
@@ -29,7 +38,9 @@ export function ruleConditions({ from, to, when }: AuthorizationRule): Condition
   add(PORT, union(to, "ports"));
   add(METHOD, union(to, "methods"));
   add(HOST, union(to, "hosts")?.map(comparedHost));
-  add(PATH, union(to, "paths")?.map(replaceOperators));
+  const paths = union(to, "paths");
+  // Such a pattern changes with the reading of the path.
+  if (!paths?.some(isAmbiguous)) add(PATH, paths?.map(foldedPath).map(replaceOperators));
   for (const { key, values } of when) if (!key.is.endsWith(".ip")) add(attributeOf(key), values);
   return conditions;
 }
@@ -62,6 +73,7 @@ function attributeOf(key: ConditionMatch["key"]): RuleAttribute {
     case "request.auth.principal":
       return httpAttribute(name, (_, input) => conditionValue(key, input));
     case "header":
+      if (key.name === AUTHORITY) return HOST;
       return httpAttribute(name, (_, input) => {
         const joined = conditionValue(key, input);
         matchingSteps.total += stepsToRead(joined);
@@ -91,5 +103,5 @@ const SOURCE_FIELDS = [
 ] as const;
 const PORT = attributeOf({ is: "destination.port" });
 const METHOD = httpAttribute("method", readMethod);
-const HOST = httpAttribute("host", readHost);
-const PATH = httpAttribute("path", readPath);
+const HOST = httpAttribute("host", readHosts);
+const PATH = httpAttribute("path", (request, input) => foldedForms(readPath(request, input)));

@@ -82,11 +82,18 @@ export interface Compiled {
 /**
  * Compiles only the access rules of this host's workloads. It skips routes, clusters and endpoints,
  * so it costs a fraction of a full compile in a large mesh. The ports' `services` index the
- * returned service list.
+ * returned service list. A gateway's host is compiled in full, because its routes select policies.
  */
-export function compileWorkloadsOf(input: CompileInput) {
+export function compileWorkloadsOf(input: CompileInput): Pick<
+  Snapshot,
+  "workloads" | "gateways" | "pathNormalization"
+> & {
+  readonly services: readonly { readonly host: string }[];
+} {
   const problems = new ProblemList();
   const sources = sortSources(input.resources, problems);
+  if (localWorkloads(input.host.name, sources).some(({ spec }) => selectorOf(spec).is === "agent"))
+    return compile(input).snapshot;
   const services = collectServices(
     input,
     sources,

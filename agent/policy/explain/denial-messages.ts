@@ -76,7 +76,7 @@ const OIDC_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     "oidc_ambiguous",
     {
       reason: "matches another form of the request, which a plug-in rewrote or an app may decode",
-      hint: "let `to` match both forms; for `//` or `%2F` in a path, set the MeshConfig's `pathNormalization`",
+      hint: "let `to` match both forms; if Gateways share a host, or services a port, give them one login",
     },
   ],
   [

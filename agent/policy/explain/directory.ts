@@ -34,8 +34,9 @@ export interface KnownHost {
 
 /** A workload as its host's agent compiles it. */
 export interface CompiledWorkload {
-  readonly pathNormalization: Snapshot["pathNormalization"];
+  readonly pathNormalization?: Snapshot["pathNormalization"];
   readonly workload: LocalWorkload;
+  readonly gateways?: Snapshot["gateways"];
   /** The ports' `services` index this list. */
   readonly services: readonly { readonly host: string }[];
 }

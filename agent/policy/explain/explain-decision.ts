@@ -10,10 +10,12 @@ import { reachedPort } from "#agent/policy/authz/clauses.ts";
 import { userIn } from "#agent/policy/authz/recorded-claims.ts";
 import { portOf } from "#agent/policy/gateway-ports.ts";
 import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
+import { withGatewayRoutes } from "#agent/policy/lookup/gateway-hosts.ts";
 import { rateText } from "#agent/policy/lookup/rate-limits.ts";
 import { headerReader, type RequestView } from "#agent/policy/request-view.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { denialMessage } from "./denial-messages.ts";
+import type { CompiledWorkload } from "./directory.ts";
 import { explain, limitPath } from "./explain.ts";
 import { type ExplainInput, findUnrecorded } from "./explain-input.ts";
 
@@ -24,7 +26,7 @@ export interface Recorded {
 }
 
 /** The current configuration of the host that made the decision. */
-export type CurrentConfig = Pick<Snapshot, "epoch" | "version" | "workloads"> & {
+export type CurrentConfig = Pick<Snapshot, "epoch" | "version" | "workloads" | "gateways"> & {
   readonly host: { readonly name: string };
 };
 
@@ -37,13 +39,17 @@ export function explainDecision(
     return { host, record, ...denialMessage(record.by) };
   if (record.cause === "rate_limit" && record.to.workload === undefined)
     return { host, record, ...outboundLimited(record, now) };
-  const replayed = workload && explainRecord(record, workload);
+  const { gateways } = now;
+  const replayed = workload && explainRecord(record, { workload, gateways });
   const then = replayed && asDenied(replayed, record);
   const current = now.workloads.find(
     (one) => `${one.namespace}/${one.name}` === record.to.workload,
   );
   const isSame = record.epoch === now.epoch && record.version === now.version;
-  const later = isSame || current === undefined ? undefined : explainRecord(record, current);
+  const later =
+    isSame || current === undefined
+      ? undefined
+      : explainRecord(record, { workload: current, gateways });
   const response: DecisionResponse = {
     host,
     record,
@@ -60,12 +66,13 @@ export function explainDecision(
  */
 export function explainRecord(
   record: DecisionRecord,
-  workload: LocalWorkload,
+  { workload, gateways }: Pick<CompiledWorkload, "workload" | "gateways">,
   wantsOwnRule = false,
 ): Explanation | undefined {
   const port = portOf(workload, record.to.port);
   if (port === undefined) return undefined;
-  const explanation = explain(workload, port, { ...inputOf(record, port), wantsOwnRule });
+  const input = withGatewayRoutes(inputOf(record, port), gateways);
+  const explanation = explain(workload, port, { ...input, wantsOwnRule });
   if (record.cause === "concurrency") return asConcurrencyLimited(explanation, record, workload);
   return record.cause === "rate_limit" ? asRateLimited(explanation, record, workload) : explanation;
 }

@@ -55,6 +55,7 @@ export function findUnrecorded(
 /** Undefined: the call has no such value. */
 export function attributeValue(attribute: Attribute, input: ExplainInput): string | undefined {
   if (attribute.is === "method") return input.request?.method;
-  if (attribute.is === "path") return input.request && barePath(input.request.path);
+  if (attribute.is === "path")
+    return input.request && barePath((input.reading ?? input.request).path);
   return conditionValue(attribute, input);
 }

@@ -17,6 +17,7 @@ import {
   findUnknown,
   ruleTruth,
 } from "#agent/policy/authz/partial-call.ts";
+import { otherReadings } from "#agent/policy/authz/readings.ts";
 import type { ExtAuthzProvider } from "#agent/policy/ext-authz-provider.ts";
 import type { InboundPort, RateLimit } from "#agent/policy/local-workload.ts";
 import { rateText } from "#agent/policy/lookup/rate-limits.ts";
@@ -26,7 +27,31 @@ import type { CalledWorkload, ExplainInput } from "./explain-input.ts";
 import { outcomeOf, traceRule } from "./rule-trace.ts";
 import { suggestEdits } from "./suggest-edit.ts";
 
+/** Explains the first reading of the call that the policies deny, or else the call as it was sent. */
 export function explain(
+  workload: CalledWorkload,
+  port: InboundPort,
+  sent: ExplainInput,
+): Explanation {
+  const asSent = explainReading(workload, port, sent);
+  if (asSent.verdict === "denied") return asSent;
+  const findDenied = (which: "best" | "worst") =>
+    otherReadings(sent).find(
+      (other) => !decideCase(evaluate(workload.authorization, other), other, which).allowed,
+    );
+  const denied =
+    findDenied("best") ?? (asSent.verdict === "allowed" ? findDenied("worst") : undefined);
+  if (denied === undefined) return asSent;
+  const explanation = explainReading(workload, port, denied);
+  const note =
+    denied.reading === undefined
+      ? `the policies of ${denied.destination.onlyTarget} must allow it without those of other targets`
+      : `an app may read the path as ${denied.reading.path}, so the policies must allow that too`;
+  // An edit for one reading may not admit the others.
+  return { ...explanation, admit: [], notes: [note, ...explanation.notes] };
+}
+
+function explainReading(
   workload: CalledWorkload,
   port: InboundPort,
   input: ExplainInput,

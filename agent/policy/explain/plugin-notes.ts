@@ -1,7 +1,7 @@
 // Lists the plug-ins that a call would pass. Their code decides, so `explain` cannot predict the result.
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 import { matchesListener, type PluginMatch } from "#agent/policy/plugins.ts";
-import { isInScope } from "#agent/policy/policy-scope.ts";
+import { type CalledPort, isInScope } from "#agent/policy/policy-scope.ts";
 
 const POSITIONS = {
   first: "before authentication and external authorization",
@@ -11,9 +11,7 @@ const POSITIONS = {
   router: "just before routing",
 };
 
-interface Call {
-  readonly port: number;
-  readonly service?: string | undefined;
+interface Call extends CalledPort {
   /** Undefined: the call is not HTTP. */
   readonly authority: string | undefined;
 }

@@ -6,17 +6,22 @@ import { claimPathOf, isHostHeader } from "#agent/api/schema/policy-values.ts";
 import type { ExplainError, ExplainQuery } from "#agent/api/session/explain.ts";
 import { bytesOf } from "#agent/base/bytes.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import type { AuthzInput } from "#agent/policy/authz/attributes.ts";
 import { reachedPort } from "#agent/policy/authz/clauses.ts";
 import { userIn } from "#agent/policy/authz/recorded-claims.ts";
 import { portOf } from "#agent/policy/gateway-ports.ts";
 import type { InboundPort } from "#agent/policy/local-workload.ts";
+import { withGatewayRoutes } from "#agent/policy/lookup/gateway-hosts.ts";
+import { policiesReadPath } from "#agent/policy/lookup/path-readers.ts";
 import { canonicalAddress } from "#agent/policy/match/address-block.ts";
 import { isMeshHost } from "#agent/policy/match/hosts.ts";
-import type { Caller, RequestView } from "#agent/policy/request-view.ts";
+import { hasParentSegment } from "#agent/policy/match/path-readings.ts";
+import { barePath, type Caller, type RequestView } from "#agent/policy/request-view.ts";
 import { FORGEABLE, HEAD_LIMITS, RequestHead } from "#agent/protocol/http1/head.ts";
 import { normalizeTarget, type PathNormalization } from "#agent/protocol/http1/normalize.ts";
-import { refusalOf } from "#agent/protocol/http1/parse-error.ts";
+import { REFUSED_DOT_SEGMENT, refusalOf } from "#agent/protocol/http1/parse-error.ts";
 import { readRequestHead } from "#agent/protocol/http1/read-request.ts";
+import { foldedValues } from "#agent/protocol/http1/strip.ts";
 import {
   type CompiledWorkload,
   type Directory,
@@ -79,25 +84,28 @@ function explainCallToWorkloads(
   for (const candidate of candidates) {
     const found = inboundPort(candidate, target.service, port.value);
     if (found === undefined) continue;
-    const { workload, pathNormalization } = candidate.compiled;
+    const { workload, gateways, pathNormalization } = candidate.compiled;
     const request = requestAt(found, query, pathNormalization);
     if (!request.ok) return request;
     const service = serviceOf(candidate, found, target.service);
     const authority = query.host ?? authorityOf(directory, service, port.value);
-    const input = {
+    const sent = {
       caller: client,
       destination: reachedPort(found, addressOf(directory, candidate), namedService),
       request: request.value && { ...request.value, authority },
       service,
       serverName: nameIn(query),
     };
+    const input = withGatewayRoutes(sent, gateways);
+    const aboutPath = checkPath(query, input, candidate.compiled);
+    if (!aboutPath.ok) return aboutPath;
     const explanation = unlessUntrusted(directory, pod, explain(workload, found, input));
-    const call = { service: namedService, authority: input.request?.authority };
+    const call = { authority: input.request?.authority };
     const notes = [
-      ...pathNotes(query, input.request),
+      ...aboutPath.value,
       ...explanation.notes,
       ...pluginNotes(sender, "outbound", { ...call, port: port.value }),
-      ...pluginNotes(workload, "inbound", { ...call, port: found.appPort }),
+      ...pluginNotes(workload, "inbound", { ...call, ...input.destination }),
     ];
     results.push({ hosts: candidate.known.hosts, explanation: { ...explanation, notes } });
   }
@@ -325,11 +333,7 @@ function parseRequest(
   const head = new RequestHead(HEAD_LIMITS.headersMax, FORGEABLE);
   const end = readRequestHead(head, bytes, 0, bytes.length, HEAD_LIMITS);
   const code = end < 0 ? end : normalizeTarget(head, normalization);
-  if (code < 0) {
-    const { status, reason } = refusalOf(code);
-    const message = `the proxy would reject the request before any policy: ${status} ${reason}`;
-    return err(invalid(message, "see /usr/share/doc/ironmesh/docs/operations/troubleshooting.md"));
-  }
+  if (code < 0) return err(rejected(code));
   return ok({
     method,
     path: head.target,
@@ -337,13 +341,28 @@ function parseRequest(
     user: userIn(headers),
     header: (name) => head.joined(name),
     headerValues: (name) => head.values(name),
+    foldedValues: (name) => foldedValues(head, name),
   });
 }
 
-const pathNotes = ({ path = "/" }: ExplainQuery, request: RequestView | undefined): string[] =>
-  request === undefined || request.path === path
-    ? []
-    : [`the proxy normalises the path ${path} to ${request.path}`];
+function rejected(code: number): ExplainError {
+  const { status, reason } = refusalOf(code);
+  const message = `the proxy would reject the request before any policy: ${status} ${reason}`;
+  return invalid(message, "see /usr/share/doc/ironmesh/docs/operations/troubleshooting.md");
+}
+
+/** Follows prepareTarget(), and returns the notes on a changed path. */
+function checkPath(
+  { path = "/" }: ExplainQuery,
+  input: AuthzInput,
+  { workload, pathNormalization }: CompiledWorkload,
+): Result<string[], ExplainError> {
+  const normalized = input.request?.path ?? path;
+  const isRead = policiesReadPath(workload, input);
+  if (isRead && hasParentSegment(barePath(normalized))) return err(rejected(REFUSED_DOT_SEGMENT));
+  const isChanged = normalized !== path && (isRead || pathNormalization !== undefined);
+  return ok(isChanged ? [`the proxy normalises the path ${path} to ${normalized}`] : []);
+}
 
 const TOKEN = /^[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,128}$/;
 const SERVER_NAME = /^[a-zA-Z0-9_.-]{1,255}$/;

@@ -39,8 +39,8 @@ export function traceRule(
   if (outcome === "match") return { path, outcome, clauses: [] };
   if (isDropped(rule, input, action)) return { path, outcome, clauses: [HTTP_ONLY] };
   for (const part of ["from", "to"] as const)
-    if (outcomeOf(alternativesTruth(rule[part], input)) === outcome)
-      return { path, outcome, clauses: traceAlternatives(part, rule[part], input) };
+    if (outcomeOf(alternativesTruth(rule[part], input, action)) === outcome)
+      return { path, outcome, clauses: traceAlternatives(part, rule[part], input, action) };
   return { path, outcome, clauses: traceConditions(rule.when, outcome, input, action) };
 }
 
@@ -56,10 +56,13 @@ const traceAlternatives = (
   part: "from" | "to",
   alternatives: readonly Alternative[],
   input: ExplainInput,
+  action: Action,
 ): ClauseMiss[] =>
   alternatives.slice(0, LISTED_ALTERNATIVES_MAX).flatMap((match, i) => {
-    const open = splitClauses(match).filter((clause) => clauseTruth(clause, input) !== true);
-    const first = open.find((clause) => clauseTruth(clause, input) === false) ?? open[0];
+    const open = splitClauses(match).filter(
+      (clause) => clauseTruth(clause, input, action) !== true,
+    );
+    const first = open.find((clause) => clauseTruth(clause, input, action) === false) ?? open[0];
     if (first === undefined) return [];
     const path = `${part}[${i}].${part === "from" ? "source" : "operation"}.${first.name}`;
     return clauseMiss(path, match[first.name] ?? [], actualValueOf(first.reads, input));

@@ -5,7 +5,7 @@ import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { Directory, KnownWorkload } from "./directory.ts";
 
 export function snapshotDirectory(snapshot: Snapshot): Directory {
-  const { epoch, version, trustDomain, services, host, pathNormalization } = snapshot;
+  const { epoch, version, trustDomain, services, host, gateways, pathNormalization } = snapshot;
   return {
     epoch,
     version,
@@ -22,7 +22,9 @@ export function snapshotDirectory(snapshot: Snapshot): Directory {
       const workload = snapshot.workloads.find(
         (one) => one.namespace === namespace && one.name === name,
       );
-      return on === host.name && workload ? { workload, services, pathNormalization } : undefined;
+      return on === host.name && workload
+        ? { workload, services, gateways, pathNormalization }
+        : undefined;
     },
   };
 }

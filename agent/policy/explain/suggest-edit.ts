@@ -213,7 +213,7 @@ function byOperation(rule: AuthorizationRule, input: ExplainInput): Found | unde
   if (ruleTruth({ ...rule, to: [] }, input, "allow") !== true) return undefined;
   for (const [i, operation] of rule.to.entries()) {
     const [miss, other] = splitClauses(operation).filter(
-      (clause) => clauseTruth(clause, input) !== true,
+      (clause) => clauseTruth(clause, input, "allow") !== true,
     );
     const value = miss && valueFor(miss.reads, input);
     if (value === undefined || other !== undefined || miss?.name.startsWith("not")) continue;

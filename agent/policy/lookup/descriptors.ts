@@ -77,7 +77,9 @@ function valuesOf(entry: DescriptorEntry, input: Input): readonly (string | unde
       return [entry.value];
     case "header": {
       const part = PSEUDO_HEADERS.get(entry.name);
-      return part === undefined ? request.headerValues(entry.name) : [request[part]];
+      return part === undefined
+        ? (request.foldedValues(entry.name) ?? request.headerValues(entry.name))
+        : [request[part]];
     }
     case "claim":
       return [claimText(request.user, entry.path)];

@@ -8,7 +8,7 @@ import { clientAddress } from "#agent/policy/authz/client-address.ts";
 import { claimAt, type EndUser, isNumberClaim } from "#agent/policy/end-user.ts";
 import type { RateLimit } from "#agent/policy/local-workload.ts";
 import { coversHost } from "#agent/policy/match/hosts.ts";
-import { type RequestView, repeatedValues } from "#agent/policy/request-view.ts";
+import { otherValues, type RequestView } from "#agent/policy/request-view.ts";
 
 /** Only this much of a value distinguishes clients, because hashing time grows with length. */
 const VALUE_CHARS_MAX = 256;
@@ -60,7 +60,7 @@ export function claimText(user: EndUser | undefined, path: readonly string[]): s
  */
 export function onlyValue(request: RequestView, name: string): string | undefined {
   const value = request.header(name);
-  return repeatedValues(request, name, value) === undefined ? value : undefined;
+  return otherValues(request, name, value) === undefined ? value : undefined;
 }
 
 /** True for an inbound limit, and for an outbound limit that names this service. */

@@ -9,12 +9,16 @@ export function withoutHostPort(view: RequestView): RequestView {
   const { authority } = view;
   const colon = authority.lastIndexOf(":");
   if (colon < 0 || authority.endsWith("]")) return view;
-  return {
-    method: view.method,
-    path: view.path,
-    scheme: view.scheme,
-    authority: authority.slice(0, colon),
-    header: (name) => view.header(name),
-    headerValues: (name) => view.headerValues(name),
-  };
+  return withTarget(view, authority.slice(0, colon), view.path);
 }
+
+/** The request with another host or path. It has no end user. */
+export const withTarget = (view: RequestView, authority: string, path: string): RequestView => ({
+  method: view.method,
+  path,
+  scheme: view.scheme,
+  authority,
+  header: (name) => view.header(name),
+  headerValues: (name) => view.headerValues(name),
+  foldedValues: (name) => view.foldedValues(name),
+});

@@ -37,10 +37,14 @@ export interface OidcPolicy extends PolicyScope, ClaimOutput {
 /** Ignores the port in Host, as routes do. A client could otherwise add one to avoid the login. */
 export function requiresLogin(
   policy: OidcPolicy,
-  { caller, destination, request }: AuthzInput,
+  { caller, destination, request, reading }: AuthzInput,
 ): boolean {
   if (request === undefined || !isInScope(policy, destination, request.authority)) return false;
-  return isAnyOperation(policy.to, { caller, destination, request: withoutHostPort(request) });
+  return isAnyOperation(
+    policy.to,
+    { caller, destination, request: withoutHostPort(request), reading },
+    "deny",
+  );
 }
 
 /** True if some request to the same host and port requires the login. */

@@ -1,6 +1,6 @@
 // Path normalization, as in Istio's pathNormalization (istio.io, "Authorization Policy
-// Normalization"). The normalized target is both matched by policies and forwarded. BASE, the
-// default, decodes percent-encoded unreserved characters once, turns backslashes into slashes, and
+// Normalization"). The normalized target is both matched by policies and forwarded. BASE
+// decodes percent-encoded unreserved characters once, turns backslashes into slashes, and
 // resolves dot segments (RFC 3986 5.2.4). A dot segment may have path parameters (`..;v=1`), as in
 // Envoy 1.40, because servlet containers remove parameters before they resolve it. BASE keeps %2F,
 // %5C, repeated slashes and the case of hexadecimal digits. It rejects %00 and a percent sign
@@ -62,6 +62,11 @@ export function normalizeTarget(head: RequestHead, level: PathNormalization = "b
   mergeSlashes(head);
   return level === "strict" && isAmbiguous(head) ? REFUSED_TARGET : 0;
 }
+
+/** True if the path has no escape, backslash or dot segment, so that BASE and NONE treat it alike. */
+export const isPlainPath = ({ bytes, pathStart, pathEnd, pathMarks }: RequestHead): boolean =>
+  (pathMarks & (TARGET_PERCENT | TARGET_BACKSLASH)) === 0 &&
+  ((pathMarks & TARGET_DOT) === 0 || firstDotSegment(bytes, pathStart, pathEnd) < 0);
 
 /** Runs after dot segments are resolved, as in Envoy, so `/a//../b` becomes `/a/b`. */
 function mergeSlashes(head: RequestHead): void {

@@ -38,6 +38,8 @@ export const REFUSED_CHUNK_SIZE = -24;
 export const REFUSED_CHUNK_EXTENSION = -25;
 export const REFUSED_CHUNK_END = -26;
 export const REFUSED_TRAILER = -27;
+/** A dot segment that normalization has left, or that a rewrite would create. */
+export const REFUSED_DOT_SEGMENT = -28;
 
 const REFUSALS: readonly Refusal[] = [
   { status: 400, reason: "method_invalid" },
@@ -66,6 +68,7 @@ const REFUSALS: readonly Refusal[] = [
   { status: 400, reason: "chunk_extension_invalid" },
   { status: 400, reason: "chunk_end_invalid" },
   { status: 400, reason: "trailer_invalid" },
+  { status: 400, reason: "path_dot_segment" },
 ];
 
 const UNKNOWN: Refusal = { status: 400, reason: "malformed" };

@@ -2,8 +2,8 @@
 // decided, because it changes the received bytes.
 
 import { readLatin1 } from "#agent/base/bytes.ts";
-import { FOLDED, isNameOrDisguise } from "./grammar.ts";
-import { type Head, type RequestHead, SEARCHED_NAMES_MAX } from "./head.ts";
+import { DASH, FOLDED, isNameOrDisguise } from "./grammar.ts";
+import { type Head, nameBitOf, type RequestHead, SEARCHED_NAMES_MAX } from "./head.ts";
 
 /** Returns a field name in FOLDED form, for dropLookAlikes(). */
 export function foldedName(name: string): Uint8Array {
@@ -25,12 +25,52 @@ export function dropLookAlikes(head: Head, folded: Uint8Array, keptName?: string
 /** Drops every field whose name folds like one of `names`, in linear time. */
 export function dropAllLookAlikes(head: Head, names: readonly string[]): void {
   if (names.length <= SEARCHED_NAMES_MAX) {
-    for (const name of names) dropLookAlikes(head, foldedName(name));
+    for (let i = 0; i < names.length; i++) {
+      const name = names[i] as string;
+      for (let at = findFolded(head, name, 0); at >= 0; at = findFolded(head, name, at + 1))
+        dropUnlessFraming(head, at);
+    }
     return;
   }
   const folded = new Set(names.map(foldedText));
   for (let i = 0; i < head.fieldCount; i++)
-    if (folded.has(foldedText(head.name(i)))) head.dropField(i);
+    if (folded.has(foldedText(head.name(i)))) dropUnlessFraming(head, i);
+}
+
+/** The removal of `content_length` must not turn a body into the next request. */
+function dropUnlessFraming(head: Head, index: number): void {
+  if (!head.isNamed(index, "content-length") && !head.isNamed(index, "transfer-encoding"))
+    head.dropField(index);
+}
+
+/** Like Head.find(), for every name that folds like `lowerName`. */
+function findFolded(head: Head, lowerName: string, from: number): number {
+  const { bytes, fields, dropped, fieldCount } = head;
+  const { length } = lowerName;
+  const first = lowerName.charCodeAt(0);
+  if (FOLDED[first] !== DASH && (head.nameBits & nameBitOf(length, first)) === 0) return -1;
+  for (let i = from; i < fieldCount; i++) {
+    const start = fields[i * 4] as number;
+    if ((fields[i * 4 + 1] as number) - start !== length || dropped[i] === 1) continue;
+    let at = 0;
+    while (at < length && FOLDED[bytes[start + at] as number] === FOLDED[lowerName.charCodeAt(at)])
+      at++;
+    if (at === length) return i;
+  }
+  return -1;
+}
+
+/** The values of all fields whose name folds like `lowerName`. Undefined if all have exactly that name. */
+export function foldedValues(head: Head, lowerName: string): string[] | undefined {
+  const first = findFolded(head, lowerName, 0);
+  let other = first;
+  while (other >= 0 && head.isNamed(other, lowerName))
+    other = findFolded(head, lowerName, other + 1);
+  if (other < 0) return undefined;
+  const values: string[] = [];
+  for (let at = first; at >= 0; at = findFolded(head, lowerName, at + 1))
+    values.push(head.value(at));
+  return values;
 }
 
 const foldedText = (name: string): string => readLatin1(foldedName(name), 0, name.length);

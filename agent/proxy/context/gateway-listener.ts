@@ -2,12 +2,14 @@
 import type { ClientCertSettings, TlsParameters } from "#agent/base/net/tls-settings.ts";
 import { reachedPort } from "#agent/policy/authz/clauses.ts";
 import {
+  type GatewayDatagrams,
   type GatewayHttp,
   type GatewayPort,
   type GatewayTcp,
   type GatewayTls,
   tlsServerFor,
 } from "#agent/policy/gateway-ports.ts";
+import { gatewayRoutes } from "#agent/policy/lookup/gateway-hosts.ts";
 import type { Inbound } from "./arrival.ts";
 import type { ClientView, MeshView } from "./mesh-view.ts";
 
@@ -111,13 +113,14 @@ export function inboundOf({
   clientInfo,
 }: {
   readonly view: MeshView;
-  readonly gateway: Pick<GatewayPort, "workload" | "at">;
+  readonly gateway: GatewayPort | GatewayDatagrams;
   readonly clientInfo?: ClientInfo;
 }): Inbound | undefined {
   const workload = view.snapshot.workloads[gateway.workload];
   const at = { workload: gateway.workload, port: gateway.at, service: undefined };
-  const reached = reachedPort(gateway.at);
   const { certificate, serverName } = clientInfo?.tls ?? {};
+  const routes = gatewayRoutes(gateway, clientInfo?.member !== undefined, serverName);
+  const reached = { ...reachedPort(gateway.at), routes };
   const isTls = clientInfo?.tls !== undefined;
   return (
     workload && { view, at, workload, reached, isGatewayPort: true, isTls, certificate, serverName }

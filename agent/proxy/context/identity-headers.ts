@@ -86,6 +86,10 @@ export function isGateway({ view, isSanitizedByPeer }: Inbound, { identity }: Ca
   return gatewayIdentities.includes(identity);
 }
 
+/** True if the response may leave the mesh, so that it must name no policy. */
+export const isPublic = ({ inbound, caller: { identity } }: FilterRequest): boolean =>
+  identity === undefined || inbound.view.snapshot.gatewayIdentities?.includes(identity) === true;
+
 /** Room for x-request-id and the other fields that every head gets. */
 const OTHER_BYTES = 512;
 

@@ -2,6 +2,7 @@
 import { networkOf } from "#agent/base/net/ip-text.ts";
 import type { GroupCounters } from "#agent/observe/calls/call-recorder.ts";
 import { clientAddress } from "#agent/policy/authz/client-address.ts";
+import { policiesReadPath } from "#agent/policy/lookup/path-readers.ts";
 import type { Caller, RequestView } from "#agent/policy/request-view.ts";
 import { deniedAt, type Inbound } from "#agent/proxy/context/arrival.ts";
 import type { DenialReason, FilterRequest } from "#agent/proxy/context/http-filter.ts";
@@ -29,6 +30,13 @@ export class InboundFilters extends FilterManager<FilterRequest> implements Filt
   /** The network of the client that trusted proxies name for the current request. */
   get client(): string | undefined {
     return this.isProxied ? this.clientKey : undefined;
+  }
+
+  /** True if a filter reads the path of the thread's current request. */
+  readsPath(): boolean {
+    const { caller, inbound, proxy } = this;
+    const input = { caller, destination: inbound.reached, request: proxy.headView };
+    return policiesReadPath(inbound.workload, input);
   }
 
   /** Adds the current request to the call record. Call it before a filter can change the request. */

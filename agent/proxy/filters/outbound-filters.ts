@@ -2,6 +2,7 @@
 
 import type { OriginalDestination } from "#agent/base/net/net.ts";
 import { routeHttp } from "#agent/policy/lookup/match-route.ts";
+import { outboundPoliciesReadPath, routesReadPath } from "#agent/policy/lookup/path-readers.ts";
 import type { ServiceScope } from "#agent/policy/lookup/service-names.ts";
 import type { RequestView } from "#agent/policy/request-view.ts";
 import type { HttpRoute } from "#agent/policy/routing.ts";
@@ -72,6 +73,20 @@ export class OutboundFilters extends FilterManager<OutboundRequest> implements O
     return destination.is === "service"
       ? routeHttp(mesh.tables, workload, destination.port, request)
       : undefined;
+  }
+
+  /** True if a filter or a route reads the path of a request for this host. */
+  readsPath(authority: string): boolean {
+    const { mesh, workload } = this.client;
+    const destination = this.#resolve(authority);
+    if (
+      destination.is === "service" &&
+      routesReadPath(mesh.tables.httpRoutesFor(workload, destination.port))
+    )
+      return true;
+    const policies = mesh.snapshot.workloads[workload ?? -1];
+    const host = serviceOf(mesh, destination)?.host;
+    return policies !== undefined && outboundPoliciesReadPath(policies, host, this.original.port);
   }
 
   #serviceFor(authority: string): Service | undefined {

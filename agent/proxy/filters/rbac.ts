@@ -5,6 +5,7 @@ import { isOpen } from "#agent/policy/authorization-rules.ts";
 import { authorizeRequest } from "#agent/policy/authz/authorize.ts";
 import type { RequestView } from "#agent/policy/request-view.ts";
 import type { FilterRequest, HttpFilter } from "#agent/proxy/context/http-filter.ts";
+import { isPublic } from "#agent/proxy/context/identity-headers.ts";
 import { withDecision } from "#agent/proxy/http/request/denial.ts";
 import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
@@ -46,13 +47,12 @@ export function enforce(
   const labels = { workload: `${workload.namespace}/${workload.name}`, port: `${reached.port}` };
   metrics.counter("ironmesh_requests_denied_total", labels).add();
   const decision = request.recordDenial({ cause: "authorization", by: policy }, view);
-  return withDecision(deniedBy(policy, reason), decision);
+  const details = `rbac_access_denied_matched_policy[${policy}]`;
+  const reply = isPublic(request) ? localReply(FAILURES.denied) : deniedBy(policy, reason);
+  return withDecision({ ...reply, details }, decision);
 }
 
-function deniedBy(policy: string, reason: string): LocalReply {
-  return {
-    ...localReply(FAILURES.denied, [["x-ironmesh-policy", policy]]),
-    details: `rbac_access_denied_matched_policy[${policy}]`,
-    body: `${FAILURES.denied.body} (${policy}: ${reason})\n`,
-  };
-}
+const deniedBy = (policy: string, reason: string): LocalReply => ({
+  ...localReply(FAILURES.denied, [["x-ironmesh-policy", policy]]),
+  body: `${FAILURES.denied.body} (${policy}: ${reason})\n`,
+});

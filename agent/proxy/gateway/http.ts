@@ -7,6 +7,7 @@ import type { GatewayMetrics } from "#agent/observe/metrics/gateway-metrics.ts";
 import type { RequestFamily } from "#agent/observe/metrics/request-metrics.ts";
 import { reachedPort } from "#agent/policy/authz/clauses.ts";
 import { clientAddress } from "#agent/policy/authz/client-address.ts";
+import { otherPaths } from "#agent/policy/authz/readings.ts";
 import {
   type GatewayHttp,
   type GatewayTlsServer,
@@ -16,8 +17,10 @@ import { fieldBytes } from "#agent/policy/jwt/token-output.ts";
 import { findListenerSettings, type ListenerSettings } from "#agent/policy/listener-settings.ts";
 import { virtualHostsOf } from "#agent/policy/lookup/gateway-hosts.ts";
 import { routeIn } from "#agent/policy/lookup/match-route.ts";
+import { routesReadPath } from "#agent/policy/lookup/path-readers.ts";
+import { withTarget } from "#agent/policy/lookup/selected-requests.ts";
 import { bareHost } from "#agent/policy/match/hosts.ts";
-import type { Caller, RequestView } from "#agent/policy/request-view.ts";
+import { barePath, type Caller, type RequestView } from "#agent/policy/request-view.ts";
 import type { HeaderField, HttpRoute } from "#agent/policy/routing.ts";
 import type { Tracing } from "#agent/policy/telemetry.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
@@ -135,6 +138,11 @@ export class GatewayHandler implements RequestHandler {
     return this.#http2;
   }
 
+  readsPath(): boolean {
+    this.refresh();
+    return this.#routing?.readsPath() === true;
+  }
+
   decide(
     head: RequestHead,
     pause: Pause | undefined,
@@ -157,7 +165,7 @@ export class GatewayHandler implements RequestHandler {
     head.drop(SCHEME_NAME); // fieldsFor() sets it again
     if (!this.#isBehindProxies) head.drop("x-forwarded-proto");
     head.forwardsScheme = true;
-    if (this.#caller.identity === undefined) dropForged(head);
+    if (this.#caller.identity === undefined) dropForged(head, this.#isBehindProxies);
     if (pause === undefined) filters.record();
     const stopped = filters.run(pause, from);
     this.client = filters.client;
@@ -370,7 +378,30 @@ class GatewayRouting extends RouteSteps {
       return localReply(FAILURES.misdirected);
     if (host === undefined) return localReply(FAILURES.no_route);
     if (host.wantsHttps && !isByTls(this.request)) return HTTPS;
-    return routeIn(host.routes, this.#routed) ?? localReply(FAILURES.no_route);
+    const route = routeIn(host.routes, this.#routed);
+    if (route === undefined) return localReply(FAILURES.no_route);
+    return this.#blockingRoute(host.routes, route) ?? route;
+  }
+
+  /** An earlier route that responds with an error also blocks the other readings of its paths. */
+  #blockingRoute(routes: readonly HttpRoute[], found: HttpRoute): HttpRoute | undefined {
+    if (found === routes[0]) return undefined;
+    const request = this.#routed;
+    for (const { path } of otherPaths(request, this.#hosts)) {
+      const target = path + request.path.slice(barePath(request.path).length);
+      const route = routeIn(routes, {
+        ...withTarget(request, request.authority, target),
+        user: request.user,
+      });
+      const isError = route?.action.is === "direct" && route.action.status >= 400;
+      if (isError && routes.indexOf(route) < routes.indexOf(found)) return route;
+    }
+    return undefined;
+  }
+
+  readsPath(): boolean {
+    const host = this.#hosts.find(this.request.authority);
+    return (host !== undefined && routesReadPath(host.routes)) || this.#filters.readsPath();
   }
 
   routeFor(request: RequestView): HttpRoute | undefined {

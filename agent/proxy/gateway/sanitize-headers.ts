@@ -11,17 +11,38 @@ import type { RequestHead } from "#agent/protocol/http1/head.ts";
 const INTERNAL = ["x-envoy-", "x-ironmesh-"].map(bytesOf);
 /** The gateway writes these itself, based on the client's correctly spelled values. */
 const WRITTEN = ["x-forwarded-for", "x-forwarded-proto"];
+/** Apps take the client's address, or their own host, scheme or path, from these headers of a proxy. */
+const OF_PROXIES = [
+  "forwarded",
+  "x-forwarded-host",
+  "x-forwarded-port",
+  "x-forwarded-prefix",
+  "x-forwarded-protocol",
+  "x-forwarded-scheme",
+  "x-forwarded-server",
+  "x-forwarded-ssl",
+  "x-forwarded-uri",
+  "x-original-uri",
+  "x-original-url",
+  "x-real-ip",
+  "x-rewrite-url",
+];
+const NAMES = [...WRITTEN, ...OF_PROXIES];
+const NAME_BYTES = NAMES.map(bytesOf);
+const F = 102;
 const X = 120;
 const LOWER_CASE = 32;
 
-/** Drops the headers before any policy sees them. */
-export function dropForged(head: RequestHead): void {
+/** Drops the headers before any policy sees them. A trusted proxy may send those of proxies. */
+export function dropForged(head: RequestHead, isBehindProxies: boolean): void {
   const { bytes, fields, fieldCount } = head;
   for (let i = 0; i < fieldCount; i++) {
     const start = fields[i * 4] as number;
     const end = fields[i * 4 + 1] as number;
-    if (((bytes[start] as number) | LOWER_CASE) !== X) continue;
-    if (isInternal(bytes, start, end) || isDisguised(head, i, start, end)) head.dropField(i);
+    const first = (bytes[start] as number) | LOWER_CASE;
+    if (first !== X && first !== F) continue;
+    if (isInternal(bytes, start, end) || isForged(head, i, start, end, isBehindProxies))
+      head.dropField(i);
   }
 }
 
@@ -35,11 +56,17 @@ function isInternal(bytes: Uint8Array, start: number, end: number): boolean {
   return false;
 }
 
-const WRITTEN_BYTES = WRITTEN.map(bytesOf);
-function isDisguised(head: RequestHead, index: number, start: number, end: number): boolean {
-  for (let i = 0; i < WRITTEN.length; i++) {
-    const isIt = isNameOrDisguise(head.bytes, start, end, WRITTEN_BYTES[i] as Uint8Array);
-    if (isIt && !head.isNamed(index, WRITTEN[i] as string)) return true;
+function isForged(
+  head: RequestHead,
+  index: number,
+  start: number,
+  end: number,
+  isBehindProxies: boolean,
+): boolean {
+  for (let i = 0; i < NAMES.length; i++) {
+    if (!isNameOrDisguise(head.bytes, start, end, NAME_BYTES[i] as Uint8Array)) continue;
+    const mayBeSent = isBehindProxies || i < WRITTEN.length;
+    return !mayBeSent || !head.isNamed(index, NAMES[i] as string);
   }
   return false;
 }

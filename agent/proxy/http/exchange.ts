@@ -13,7 +13,12 @@ import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
 import { BodyReader } from "#agent/protocol/http1/body.ts";
 import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
 import { NEED_MORE } from "#agent/protocol/http1/parse-error.ts";
-import { FAILURES, type Failure, withRetriesExhausted } from "#agent/proxy/upstream/failure.ts";
+import {
+  FAILURES,
+  type Failure,
+  parseFailure,
+  withRetriesExhausted,
+} from "#agent/proxy/upstream/failure.ts";
 import type {
   HttpUpstream,
   Target,
@@ -363,7 +368,7 @@ export class Exchange
     const all = this.grpc.isGrpc ? this.grpc.fieldsWithTimeout(fields, head, plan) : fields;
     const cut = sender.writeRequest(head, all, plan, bytes, headEnd, until, room, this.trace);
     if (cut < 0) {
-      this.connection.refuse(FAILURES.head_too_long);
+      this.connection.refuse(cut === -1 ? FAILURES.head_too_long : parseFailure(cut));
       return;
     }
     this.entry?.keepMadeId(sender.madeId);

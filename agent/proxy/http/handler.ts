@@ -12,9 +12,10 @@ import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { Exchange } from "./exchange.ts";
 import type { Pause } from "./paused-request.ts";
 import type { Peers } from "./request/access-record.ts";
+import type { PathReader } from "./request/target.ts";
 import type { ForwardPlan, LocalReply } from "./request/traffic-plan.ts";
 
-export interface RequestHandler {
+export interface RequestHandler extends PathReader {
   /**
    * Returns the headers that identify the caller to the next hop, except those that the plan drops.
    */

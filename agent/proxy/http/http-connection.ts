@@ -21,7 +21,6 @@ import {
   LARGE_HEAD_BYTES_MAX,
   type RequestHead,
 } from "#agent/protocol/http1/head.ts";
-import { normalizeTarget } from "#agent/protocol/http1/normalize.ts";
 import { NEED_MORE } from "#agent/protocol/http1/parse-error.ts";
 import { readRequestHead } from "#agent/protocol/http1/read-request.ts";
 import { ByteBuffer } from "#agent/proxy/buffers/byte-buffer.ts";
@@ -43,6 +42,7 @@ import type { RequestHandler } from "./handler.ts";
 import type { HttpContext } from "./http-context.ts";
 import { Http2Downstream } from "./http2-downstream.ts";
 import { type Pause, PausedRequest, sendContinue } from "./paused-request.ts";
+import { prepareTarget } from "./request/target.ts";
 import { localReply } from "./request/traffic-plan.ts";
 import { countMessages, countRetry, countStall, endRequest } from "./request-end.ts";
 import { QueuedRouting } from "./routing-queue.ts";
@@ -186,7 +186,8 @@ export class HttpConnection
     const headEnd = readRequestHead(head, bytes, start, end, this.#headLimits);
     head.bytesMax = Math.max(HEAD_LIMITS.headBytesMax, this.#handler.settings?.headBytesMax ?? 0);
     if (headEnd === NEED_MORE) return this.#awaitHead(bytes, start, end);
-    const refused = headEnd < 0 ? headEnd : normalizeTarget(head, context.pathNormalization);
+    const refused =
+      headEnd < 0 ? headEnd : prepareTarget(head, context.pathNormalization, this.#handler);
     if (this.#requests++ === 0) context.markActive(this);
     exchange.reset(exchange.paused?.startMs ?? this.#activeMs);
     if (refused < 0) {

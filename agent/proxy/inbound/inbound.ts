@@ -148,6 +148,11 @@ class InboundHandler implements RequestHandler {
     return this.#inbound.workload.namespace;
   }
 
+  readsPath(): boolean {
+    this.refresh();
+    return this.#filters?.readsPath() === true;
+  }
+
   decide(
     head: RequestHead,
     pause: Pause | undefined,

@@ -206,6 +206,21 @@ class OutboundHandler implements RequestHandler {
     return this.#http2;
   }
 
+  readsPath(head: RequestHead): boolean {
+    this.refresh();
+    return this.#outboundFilters().readsPath(head.authority);
+  }
+
+  #outboundFilters(): OutboundFilters {
+    this.#filters ??= new OutboundFilters(
+      this.#proxy,
+      this.#client,
+      this.#destination,
+      this.#original,
+    );
+    return this.#filters;
+  }
+
   decide(
     head: RequestHead,
     pause: Pause | undefined,
@@ -215,13 +230,7 @@ class OutboundHandler implements RequestHandler {
     if (pause instanceof DelayedReply) return pause.reply;
     // A resumed request may have work left in a filter whose policy is gone.
     if (!this.#hasFilters && pause === undefined) return this.#routing.route(head, pause, from);
-    this.#filters ??= new OutboundFilters(
-      this.#proxy,
-      this.#client,
-      this.#destination,
-      this.#original,
-    );
-    const filters = this.#filters;
+    const filters = this.#outboundFilters();
     const stopped = filters.run(pause, from);
     if (stopped === undefined)
       return filters.finish(this.#routingAfter(filters).route(head, pause, from));

@@ -53,7 +53,7 @@ export class TestTargets {
       spec: { ...spec, hosts: [HOST] },
     };
     const resources = [own, ...this.#documents.filter((one) => this.#concerns(one, declared))];
-    const { workloads, services, pathNormalization } = compileWorkloadsOf({
+    const { workloads, services, gateways, pathNormalization } = compileWorkloadsOf({
       ...POSITION,
       mesh: this.#mesh,
       host: { name: HOST, addresses: [] },
@@ -77,7 +77,7 @@ export class TestTargets {
       hosts: [],
       backing: () => new Set([`${namespace}/${name}`]),
       gatewaysBetween: () => [],
-      compiled: () => workload && { workload, services, pathNormalization },
+      compiled: () => workload && { workload, services, gateways, pathNormalization },
     };
     const { allow = [], deny = [], dryRun } = workload?.authorization ?? {};
     const ruleCount = [...allow, ...(dryRun?.deny ?? deny)].flatMap(({ rules }) => rules).length;

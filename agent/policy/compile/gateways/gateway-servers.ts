@@ -17,18 +17,19 @@ import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
 import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
 import type { ConnectionRoutes } from "#agent/policy/compile/routes/connection-routes.ts";
 import type { HttpRoutes } from "#agent/policy/compile/routes/http-route-hosts.ts";
-import type { Listener } from "#agent/policy/compile/routes/listeners.ts";
+import { gatewayName, type Listener } from "#agent/policy/compile/routes/listeners.ts";
 import type { Rollouts } from "#agent/policy/compile/routes/rollouts.ts";
 import type { Routes } from "#agent/policy/compile/routes/routes.ts";
 import { qualifiedGateway } from "#agent/policy/compile/routes/routes.ts";
 import { HostDrafts } from "#agent/policy/compile/routes/virtual-hosts.ts";
 import type { AutoPassthrough } from "#agent/policy/compile/services/auto-passthrough.ts";
 import type { Clients } from "#agent/policy/compile/services/clients.ts";
-import type {
-  GatewayHttp,
-  GatewayTcp,
-  GatewayTls,
-  GatewayTlsServer,
+import {
+  type GatewayHttp,
+  type GatewayTcp,
+  type GatewayTls,
+  type GatewayTlsServer,
+  routeOwners,
 } from "#agent/policy/gateway-ports.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 import { isExportedTo } from "#agent/policy/match/exported.ts";
@@ -127,17 +128,28 @@ export function tcpOf(
       deps.routes.tcpAt(rule, routeContextOf(server, workload, deps)),
     ),
   );
-  return { is: "tcp", routes: [...routes, ...attachedTo(servers, workload, deps)] };
+  return withAttached(routes, servers, workload, deps);
 }
 
-const attachedTo = (
+/** Appends the routes that are attached to the servers' listeners. */
+function withAttached(
+  routes: GatewayTcp["routes"],
   servers: readonly Server[],
   workload: LocalWorkload,
   { connectionRoutes, clients }: GatewaysDeps,
-) =>
-  servers.flatMap(({ listener }) =>
-    listener === undefined ? [] : connectionRoutes.at(listener, clients.keyOf(workload)),
+): GatewayTcp {
+  const listeners = servers.flatMap(({ listener = [] }) => listener);
+  const attached = listeners.map((listener) =>
+    connectionRoutes.at(listener, clients.keyOf(workload)),
   );
+  // TCP routes of the Gateway API have no match, so the first takes all remaining connections.
+  const serving = listeners.filter((_, i) => attached[i]?.length !== 0).slice(0, 1);
+  return {
+    is: "tcp",
+    ...routeOwners(serving.map(gatewayName)),
+    routes: [...routes, ...attached.flat()],
+  };
+}
 
 export const isForExternalClients = ({ spec }: Server): boolean =>
   spec.tls?.mode !== "ISTIO_MUTUAL";
@@ -205,19 +217,15 @@ function autoPassthroughOf(
 }
 
 /** TLS passthrough, routed by the `tls` rules for the client's SNI. */
-const passthroughOf = (
-  server: Server,
-  workload: LocalWorkload,
-  deps: GatewaysDeps,
-): GatewayTcp => ({
-  is: "tcp",
-  routes: [
-    ...rulesAt(server, workload, deps).flatMap((rule) =>
+const passthroughOf = (server: Server, workload: LocalWorkload, deps: GatewaysDeps): GatewayTcp =>
+  withAttached(
+    rulesAt(server, workload, deps).flatMap((rule) =>
       deps.routes.tlsAt(rule, routeContextOf(server, workload, deps)),
     ),
-    ...attachedTo([server], workload, deps),
-  ],
-});
+    [server],
+    workload,
+    deps,
+  );
 
 const VERSIONS: { readonly [name: string]: TlsVersion } = {
   TLSV1_0: "TLSv1",

@@ -1,7 +1,12 @@
 // Compiles the UDP gateway ports that this host's agent serves, from Gateway API listeners and
 // their UDPRoutes.
 
-import { type Listener, listenersOf, serves } from "#agent/policy/compile/routes/listeners.ts";
+import {
+  gatewayName,
+  type Listener,
+  listenersOf,
+  serves,
+} from "#agent/policy/compile/routes/listeners.ts";
 import { type GatewayDatagrams, gatewayPort } from "#agent/policy/gateway-ports.ts";
 import type { GatewaySettings, LocalWorkload } from "#agent/policy/local-workload.ts";
 import type { GatewaysDeps } from "./gateway-servers.ts";
@@ -29,6 +34,7 @@ export function compileUdpGateways(deps: GatewaysDeps): GatewayDatagrams[] {
       };
       byPort.set(port, {
         ...there,
+        ...(there.routes.length === 0 && { gateways: [gatewayName(listener)] }),
         routes: [...there.routes, ...own],
         listeners: [...there.listeners, declared],
       });

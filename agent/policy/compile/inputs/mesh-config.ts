@@ -8,14 +8,14 @@ const OUTBOUND_POLICIES = { ALLOW_ANY: "allow_any", REGISTRY_ONLY: "registry_onl
 
 const NORMALIZATIONS = {
   DEFAULT: undefined,
-  BASE: undefined,
+  BASE: "base",
   NONE: "none",
   MERGE_SLASHES: "merge_slashes",
   DECODE_AND_MERGE_SLASHES: "decode_and_merge_slashes",
   STRICT: "strict",
 } as const;
 
-/** Undefined: Istio's BASE. */
+/** Undefined: the default, which is described in snapshot.ts. */
 export const pathNormalizationOf = ([config]: readonly Rule<MeshConfigSpec>[]) =>
   NORMALIZATIONS[config?.spec.pathNormalization?.normalization ?? "DEFAULT"];
 

@@ -17,7 +17,7 @@ import { Backends, type BackendsDeps } from "./backends.ts";
 import { asHttpRoute } from "./grpc-routes.ts";
 import { byRank } from "./http-route-match.ts";
 import { type RankedRoute, type RouteTarget, rankedRoutes } from "./http-route-rules.ts";
-import type { Listener } from "./listeners.ts";
+import { gatewayName, type Listener } from "./listeners.ts";
 import type { Rollouts } from "./rollouts.ts";
 import { reachable } from "./route-fields.ts";
 import type { HostDrafts } from "./virtual-hosts.ts";
@@ -47,12 +47,12 @@ export class HttpRoutes {
 
   addTo(drafts: HostDrafts, listeners: readonly Listener[], called: RouteTarget): void {
     const { grants, problems, rollouts } = this.#deps;
-    for (const { host, owner } of listeners) drafts.add(host, owner.title, []);
+    for (const listener of listeners) drafts.listen(listener.host, gatewayName(listener));
     const clientOf = ({ gateway }: Listener) => gatewayClient(gateway, grants, problems);
     for (const own of Map.groupBy(listeners, (one) => clientOf(one).certificate).values()) {
       const at = { ...called, gateway: own[0] && clientOf(own[0]) };
       const ranked = new Map<HttpRouteRule, RankedRoute[]>();
-      for (const [name, routes] of this.#byHost(own, listeners)) {
+      for (const [name, { routes, gateways }] of this.#byHost(own, listeners)) {
         for (const one of routes)
           if (!ranked.has(one)) ranked.set(one, rankedRoutes(one, this.#backends, at));
         const found = [...routes].map((route) => ({
@@ -62,7 +62,7 @@ export class HttpRoutes {
         const key = found.map(({ route, exactness: exact }) => `${exact} ${route.title}`).join();
         for (const { route } of found) problems.work?.spendOn(route.spec);
         const merges = merged(found, (one) => ranked.get(one) ?? []);
-        drafts.add(name, key, rollouts.splitRoutes(merges, at));
+        drafts.add(name, key, rollouts.splitRoutes(merges, at), gateways);
       }
     }
   }
@@ -71,17 +71,18 @@ export class HttpRoutes {
    * A request belongs only to the listener that matches its host most specifically. `all` is every
    * listener of the port.
    */
-  #byHost(
-    listeners: readonly Listener[],
-    all: readonly Listener[],
-  ): Map<string, Set<HttpRouteRule>> {
-    const found = new Map<string, Set<HttpRouteRule>>();
+  #byHost(listeners: readonly Listener[], all: readonly Listener[]): Map<string, HostRoutes> {
+    const found = new Map<string, HostRoutes>();
     const names = all.map(({ host }) => host);
     for (const listener of listeners)
       for (const route of this.#attached.flatMap((one) => one.at(listener)))
-        for (const name of commonHosts(route, listener))
-          if (nearest(names, name) === listener.host)
-            found.set(name, (found.get(name) ?? new Set()).add(route));
+        for (const name of commonHosts(route, listener)) {
+          if (nearest(names, name) !== listener.host) continue;
+          const host = found.get(name) ?? { routes: new Set(), gateways: new Set() };
+          host.routes.add(route);
+          host.gateways.add(gatewayName(listener));
+          found.set(name, host);
+        }
     return found;
   }
 
@@ -107,6 +108,11 @@ export class HttpRoutes {
   hasConsumerRoutes(client: string, service?: number): boolean {
     return this.#attached.some((one) => one.hasConsumerRoutes(client, service));
   }
+}
+
+interface HostRoutes {
+  readonly routes: Set<HttpRouteRule>;
+  readonly gateways: Set<string>;
 }
 
 interface CalledRoute {

@@ -201,3 +201,7 @@ export const acceptsNamespace = (
   labelsOf: NamespaceLabels,
 ): boolean =>
   selectsNamespace(spec.allowedRoutes?.namespaces ?? {}, owner.namespace, namespace, labelsOf);
+
+/** `NAMESPACE/NAME` of the Gateway that policies target, also for the listener of a ListenerSet. */
+export const gatewayName = ({ gateway }: Listener): string =>
+  `${gateway.namespace}/${gateway.name}`;

@@ -1,6 +1,6 @@
 // Builds the virtual hosts of a gateway port from the rules of several Gateways and
 // VirtualServices.
-import type { VirtualHost } from "#agent/policy/gateway-ports.ts";
+import { routeOwners, type VirtualHost } from "#agent/policy/gateway-ports.ts";
 import type { HttpRoute } from "#agent/policy/routing.ts";
 import { reachable } from "./route-fields.ts";
 
@@ -8,6 +8,9 @@ interface Draft {
   readonly routes: HttpRoute[];
   /** Titles of the rules that contributed the routes. */
   readonly from: string[];
+  /** The Gateway API Gateways that contributed routes, and those with a listener for the name. */
+  readonly gateways: string[];
+  readonly listening: string[];
   wantsHttps: boolean;
 }
 
@@ -15,7 +18,13 @@ export class HostDrafts {
   readonly #byName = new Map<string, Draft>();
 
   #of(name: string): Draft {
-    const draft = this.#byName.get(name) ?? { routes: [], from: [], wantsHttps: false };
+    const draft = this.#byName.get(name) ?? {
+      routes: [],
+      from: [],
+      gateways: [],
+      listening: [],
+      wantsHttps: false,
+    };
     this.#byName.set(name, draft);
     return draft;
   }
@@ -24,9 +33,20 @@ export class HostDrafts {
     this.#of(name).wantsHttps = true;
   }
 
+  /** A listener's host has a virtual host even without routes, so that no wider one serves it. */
+  listen(name: string, gateway: string): void {
+    this.#of(name).listening.push(gateway);
+  }
+
   /** Ignores a rule that the name already has, because two servers may add the same one. */
-  add(name: string, rule: string, routes: readonly HttpRoute[]): void {
+  add(
+    name: string,
+    rule: string,
+    routes: readonly HttpRoute[],
+    gateways: Iterable<string> = [],
+  ): void {
     const draft = this.#of(name);
+    draft.gateways.push(...gateways);
     if (draft.from.includes(rule)) return;
     draft.from.push(rule);
     const last = routes.findIndex(isCatchAll);
@@ -36,11 +56,12 @@ export class HostDrafts {
   /** Names with the same rules share one virtual host. */
   finish(): VirtualHost[] {
     const hosts = new Map<string, VirtualHost & { readonly names: string[] }>();
-    for (const [name, { routes, from, wantsHttps }] of this.#byName) {
-      const key = `${wantsHttps} ${from.join()}`;
+    for (const [name, { routes, from, gateways, listening, wantsHttps }] of this.#byName) {
+      const owners = routeOwners(from.length === 0 ? listening : gateways);
+      const key = `${wantsHttps} ${owners.gateways} ${from.join()}`;
       const known = hosts.get(key);
       const rest = { routes: catchAllLast(routes), ...(wantsHttps ? { wantsHttps } : {}) };
-      if (known === undefined) hosts.set(key, { names: [name], ...rest });
+      if (known === undefined) hosts.set(key, { names: [name], ...owners, ...rest });
       else known.names.push(name);
     }
     return [...hosts.values()];

@@ -20,6 +20,7 @@ import { AUTHORITY } from "#agent/policy/authz/clauses.ts";
 import { comparedPath } from "#agent/policy/authz/patterns.ts";
 import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
 import { comparedHost } from "#agent/policy/match/hosts.ts";
+import { decodeEscapes } from "#agent/policy/match/path-readings.ts";
 import type { ExtAuthzProviders } from "./ext-authz.ts";
 import { type PolicyTarget, policyScopeOf } from "./policy-targets.ts";
 
@@ -193,6 +194,7 @@ export const compileOperation = (
 const pathPatterns = (patterns: Patterns | undefined, ignoresTrailingSlash: boolean) =>
   patterns
     ?.map(comparedPath)
+    .flatMap((pattern) => [...new Set([pattern, decodeEscapes(pattern)])])
     .flatMap((one) => (ignoresTrailingSlash ? withSlashVariants(one) : one));
 
 /**

@@ -131,7 +131,17 @@ function clientsOf(
       ...new Set(there.filter((one) => isTargeted(one) === isOwn).flatMap(({ hosts }) => hosts)),
     ];
     const { port, isUdp } = listener;
-    return { port, ...(isUdp && { isUdp }), hosts: hostsOf(true), others: hostsOf(false) };
+    const names = there
+      .filter(isTargeted)
+      .map(({ gateway }) => `${gateway?.namespace}/${gateway?.name}`);
+    const gateways = [...new Set(names)];
+    return {
+      port,
+      ...(isUdp && { isUdp }),
+      gateways,
+      hosts: hostsOf(true),
+      others: hostsOf(false),
+    };
   });
 }
 

@@ -47,6 +47,7 @@ import {
 } from "./policy-targets.ts";
 import { compileRateLimits } from "./rate-limits.ts";
 import { compileTokenRules } from "./request-authentication.ts";
+import { warnAboutSharedPorts } from "./shared-ports.ts";
 
 type Workload = Rule<WorkloadSpec>;
 
@@ -120,6 +121,7 @@ export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
     const ports = inboundPorts(workload, deps);
     const target = policyTargetOf(workload, deps.sources, deps.hosts);
     meterPolicies(target, deps);
+    warnAboutSharedPorts(target, deps.sources, deps.problems);
     const policies = compileAuthorization(deps.sources.AuthorizationPolicy, target, {
       ...deps.mesh,
       ignoresTrailingSlash: ignoresSlashIn(deps.sources),

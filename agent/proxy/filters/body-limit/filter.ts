@@ -1,7 +1,9 @@
 // Filter for BodyLimits (ADR 172). It denies a declared length at once, before any 100 Continue
 // (RFC 9110 10.1.1, 15.5.14). For any other body, it sets the limit that the Exchange enforces.
 // No header exempts a request. The bytes of a tunnel are no body, so they do not count.
-import { matchesOperations } from "#agent/policy/authz/authorize.ts";
+import type { AuthzInput } from "#agent/policy/authz/attributes.ts";
+import { isAnyOperation } from "#agent/policy/authz/clauses.ts";
+import { otherReadings } from "#agent/policy/authz/readings.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 import { withoutHostPort } from "#agent/policy/lookup/selected-requests.ts";
 import { isInScope } from "#agent/policy/policy-scope.ts";
@@ -49,14 +51,14 @@ class BodyLimitFilter implements HttpFilter {
 
   #smallestLimit({ caller, inbound: { reached }, view: sent }: FilterRequest): Limit | undefined {
     const view = withoutHostPort(sent);
+    const input = { caller, destination: reached, request: view };
     let smallest: Limit | undefined;
     for (const { name, scope, rules } of this.#policies) {
       if (!isInScope(scope, reached, view.authority)) continue;
-      const bytesMax = rules.find(({ to }) =>
-        matchesOperations(to, caller, reached, view),
-      )?.bytesMax;
-      if (bytesMax === undefined) continue;
-      if (smallest === undefined || bytesMax < smallest.bytesMax) smallest = { name, bytesMax };
+      let bytesMax = limitFor(rules, input);
+      for (const other of otherReadings(input))
+        bytesMax = Math.min(bytesMax, limitFor(rules, other));
+      if (bytesMax < (smallest?.bytesMax ?? Infinity)) smallest = { name, bytesMax };
     }
     return smallest;
   }
@@ -79,4 +81,15 @@ class BodyLimitFilter implements HttpFilter {
     const reply = { ...localReply(FAILURES.body_too_large), grpcStatus: RESOURCE_EXHAUSTED };
     return withDecision(reply, request.recordDenial({ cause: "connection", by }, view));
   }
+}
+
+/** The first matching rule applies. An earlier one that matches another spelling can lower its limit. */
+function limitFor(rules: Policies[number]["rules"], input: AuthzInput): number {
+  let smallest = Infinity;
+  for (const { to, bytesMax = Infinity } of rules) {
+    if (to.length > 0 && !isAnyOperation(to, input, "deny")) continue;
+    smallest = Math.min(smallest, bytesMax);
+    if (to.length === 0 || isAnyOperation(to, input)) break;
+  }
+  return smallest;
 }

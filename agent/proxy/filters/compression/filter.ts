@@ -1,7 +1,7 @@
 // The compression filter. It selects the policy and the encoding before any plug-in or route can
 // change the request, and adds the StreamFilter that is nearest to the client.
 import type { ContentEncoders } from "#agent/base/content-encoder.ts";
-import { matchesOperations } from "#agent/policy/authz/authorize.ts";
+import { isAnyOperation } from "#agent/policy/authz/clauses.ts";
 import { withoutHostPort } from "#agent/policy/lookup/selected-requests.ts";
 import { isInScope } from "#agent/policy/policy-scope.ts";
 import { isGrpc } from "#agent/protocol/grpc.ts";
@@ -35,7 +35,8 @@ export function installCompression(proxy: ProxyContext, encoders: ContentEncoder
           const rule = rules.find(
             ({ policy: { scope, to } }) =>
               isInScope(scope, reached, head.authority) &&
-              matchesOperations(to, caller, reached, view),
+              (to.length === 0 ||
+                isAnyOperation(to, { caller, destination: reached, request: view })),
           );
           if (rule === undefined || rule.policy.encodings.length === 0) return;
           const compressor = new Compressor(rule, head, clientKey, deps);

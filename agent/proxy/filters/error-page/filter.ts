@@ -1,7 +1,7 @@
 // Filter for ErrorPages (ADR 172). It matches each request, because the head is gone when an error
 // occurs. A page replaces only the body, and the headers that describe it.
 import { bytesOf, readText } from "#agent/base/bytes.ts";
-import { matchesOperations } from "#agent/policy/authz/authorize.ts";
+import { isAnyOperation } from "#agent/policy/authz/clauses.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 import { withoutHostPort } from "#agent/policy/lookup/selected-requests.ts";
 import { isInScope } from "#agent/policy/policy-scope.ts";
@@ -51,7 +51,8 @@ function matchingPages(pages: readonly Page[], request: FilterRequest): readonly
   return pages.filter(
     ({ scope, to }) =>
       isInScope(scope, reached, view.authority) &&
-      matchesOperations(to, request.caller, reached, view),
+      (to.length === 0 ||
+        isAnyOperation(to, { caller: request.caller, destination: reached, request: view })),
   );
 }
 

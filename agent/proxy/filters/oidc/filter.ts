@@ -4,10 +4,10 @@
 // login in another form: as the client sent it, as plug-ins left it, or as an app may read its path.
 import { NO_BYTES } from "#agent/base/bytes.ts";
 import type { AuthzInput } from "#agent/policy/authz/attributes.ts";
+import { otherReadings } from "#agent/policy/authz/readings.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
-import { hasHiddenParent, lenientPath } from "#agent/policy/oidc/lenient-path.ts";
 import { coversHost, requiresLogin } from "#agent/policy/oidc/policy.ts";
-import { barePath, headerReader } from "#agent/policy/request-view.ts";
+import { barePath } from "#agent/policy/request-view.ts";
 import { forbidTrailer } from "#agent/protocol/http1/body.ts";
 import { appendFields, replaceQuery } from "#agent/protocol/http1/extend.ts";
 import { dropLookAlikes, foldedName } from "#agent/protocol/http1/strip.ts";
@@ -127,19 +127,13 @@ class OidcFilter implements HttpFilter {
   }
 
   #recheck(request: FilterRequest): LocalReply | undefined {
-    const { view } = request;
-    const forwarded = barePath(view.path);
-    const path = lenientPath(forwarded);
-    if (path === forwarded && !mayHavePlugins(request)) return undefined;
     const input = inputOf(request);
-    const required = [this.#policyAsSent, this.#policyFor(input)];
-    if (hasHiddenParent(forwarded))
-      required.push(...this.#policies.filter(({ policy }) => coversHost(policy, input)));
-    else if (path !== forwarded) {
-      const { method, authority, scheme } = view;
-      const lenient = { method, authority, scheme, path, ...headerReader([]) };
-      required.push(this.#policyFor({ ...input, request: lenient }));
-    }
+    const others = otherReadings(input);
+    if (others.length === 0 && !mayHavePlugins(request)) return undefined;
+    const required = [
+      this.#policyAsSent,
+      ...[input, ...others].map((form) => this.#policyFor(form)),
+    ];
     const avoided = required.find((policy) => policy && policy !== this.#appliedPolicy);
     return avoided && new LoginFlow(this.#thread, avoided, request, this.#sent).deny("ambiguous");
   }

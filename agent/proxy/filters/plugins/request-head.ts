@@ -11,6 +11,7 @@ import {
 import type { Message } from "#agent/plugin/http/stage.ts";
 import { fromBinaryString } from "#agent/plugin/sandbox/guest-memory.ts";
 import type { EndUser } from "#agent/policy/end-user.ts";
+import { hasParentSegment } from "#agent/policy/match/path-readings.ts";
 import type { HeaderField } from "#agent/policy/routing.ts";
 import type { Framing } from "#agent/protocol/http1/body.ts";
 import { appendFields, replaceRequestLine } from "#agent/protocol/http1/extend.ts";
@@ -81,7 +82,7 @@ function parseLine(
   const bytes = fromBinaryString(`${method} ${path} ${rest}\r\n\r\n`);
   const line = new RequestHead(1);
   if (readRequestHead(line, bytes, 0, bytes.length, LINE_LIMITS) < 0) return undefined;
-  return normalizeTarget(line, normalization) < 0 ? undefined : line;
+  return normalizeTarget(line, normalization) < 0 || hasParentSegment(line.path) ? undefined : line;
 }
 
 /** The request as the router will see it after the changes so far. */

@@ -4,6 +4,7 @@ import { expect, test } from "bun:test";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { explainQuery } from "#agent/policy/explain/query.ts";
 import { snapshotDirectory } from "#agent/policy/explain/snapshot-directory.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { gateway, route, to } from "#test/support/gateway/gateway-api-yaml.ts";
 import { GatewayMesh } from "#test/support/gateway/gateway-mesh.ts";
 
@@ -161,3 +162,78 @@ spec: { hosts: ['*'], gateways: [public], http: [{ route: [{ destination: { host
   ];
   expect(results).toEqual([NO, OK, OK]);
 });
+
+const istioSite = (port: string, tls = ""): string => `
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: { name: second }
+spec: { servers: [{ port: { name: p, ${port} }, hosts: ['*.example.com'], ${tls} }] }
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: { name: shop }
+spec: { hosts: [shop.example.com], gateways: [second], http: [{ route: [{ destination: { host: web } }] }] }
+---
+`;
+const routed = (name: string, host: string): string =>
+  route(
+    `{ parentRefs: [{ name: ${name} }], hostnames: [${host}], rules: [{ ${to("web")} }] }`,
+    `name: ${name}`,
+  );
+const CLOSED_ADMIN =
+  routed("public", "admin.example.com") + policy(target("Gateway", "public"), DENY);
+
+test.each([
+  ["an Istio Gateway", istioSite("number: 80, protocol: HTTP")],
+  [
+    "a listener without a hostname",
+    gateway(`[${listener("b")}]`, "", "name: b") + routed("b", "shop.example.com"),
+  ],
+])("beside %s, the Gateway whose route serves a host supplies its policies", (_, second) => {
+  const world = new GatewayMesh(gateway(`[${listener("a")}]`) + CLOSED_ADMIN + second);
+  const directory = snapshotDirectory(world.mesh.client.plane.view?.snapshot as Snapshot);
+  const results = ["admin.example.com", "shop.example.com"].map((host) => {
+    const explained = explainQuery(directory, { from: "plaintext", to: "edge", port: 80, host });
+    const verdict = explained.ok && explained.value.results[0]?.explanation.verdict;
+    return `${world.response(`GET /; host: ${host}`)} ${verdict}`;
+  });
+  expect(results).toEqual([`${NO} denied`, `${OK} allowed`]);
+});
+
+test("a Gateway's policies apply if the SNI selects it and the Host is that of another server", () => {
+  const first = gateway(
+    "[{ name: a, port: 443, protocol: HTTPS, tls: { certificateRefs: [{ name: a }] } }]",
+  );
+  const second = istioSite(
+    "number: 443, protocol: HTTPS",
+    "tls: { mode: SIMPLE, credentialName: a }",
+  );
+  const world = new GatewayMesh(first + CLOSED_ADMIN + second);
+  expect(world.response("GET /; host: admin.example.com", 443, "example.org")).toBe(NO);
+  expect(world.response("GET /; host: shop.example.com", 443, "shop.example.com")).toBe(OK);
+});
+
+test("one Gateway's ALLOW does not open the routes of another for the same host", () => {
+  const allowing = (name: string, methods: string): string =>
+    gateway(`[${listener(name)}]`, "", `name: ${name}`) +
+    routed(name, "a.example.com") +
+    policy(
+      target("Gateway", name),
+      `rules: [{ to: [{ operation: { methods: [${methods}] } }] }]`,
+    ).replace("guard", name);
+  const world = new GatewayMesh(allowing("a", "GET") + allowing("b", "GET, DELETE"));
+  expect(
+    ["GET", "DELETE"].map((method) => world.response(`${method} /; host: a.example.com`)),
+  ).toEqual([OK, NO]);
+});
+
+test.each([target("Gateway", "rest"), "selector: { matchLabels: { app: web } }, "])(
+  "a public 403 has a decision id, and names no policy: %s",
+  (targets) => {
+    const response = new GatewayMesh(GATEWAYS + policy(targets, DENY)).rawResponse(
+      "GET /; host: a",
+    );
+    expect(response).toMatch(/^HTTP.1.1 403.*x-ironmesh-decision: /s);
+    expect(response).not.toContain("guard");
+  },
+);

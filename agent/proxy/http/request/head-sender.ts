@@ -14,6 +14,8 @@ import {
   rewriteInto,
 } from "#agent/protocol/http1/edit.ts";
 import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
+import { REFUSED_DOT_SEGMENT } from "#agent/protocol/http1/parse-error.ts";
+import { dropAllLookAlikes } from "#agent/protocol/http1/strip.ts";
 import { FieldTail } from "./field-tail.ts";
 import type { RequestTrace } from "./request-trace.ts";
 import { rewriteOf } from "./rewrite.ts";
@@ -68,8 +70,8 @@ export class HeadSender {
 
   /**
    * Writes the request head, followed by as much of bytes[headEnd..stop) as fits. Returns the
-   * offset up to which `bytes` was consumed, or -1 if the head is too long. [headEnd, limit) may be
-   * overwritten, unless `limit` is 0.
+   * offset up to which `bytes` was consumed, -1 if the head is too long, or REFUSED_DOT_SEGMENT for an
+   * unsafe rewrite. [headEnd, limit) may be overwritten, unless `limit` is 0.
    */
   writeRequest(
     head: RequestHead,
@@ -88,6 +90,7 @@ export class HeadSender {
     if (tail.isFull) return -1;
     const rewrite = plan.rewrite === undefined ? undefined : rewriteOf(plan.rewrite, plan, head);
     if (rewrite === undefined && plan.rewrite !== undefined) return -1;
+    if (rewrite === "dot_segment") return REFUSED_DOT_SEGMENT;
     if (rewrite === undefined && !head.isSimple)
       return this.#write(head, tail, bytes, headEnd, stop, limit);
     const { scratch } = this.#network;
@@ -150,7 +153,7 @@ export class HeadSender {
     const tail = this.#tail;
     tail.reset();
     const { drops } = plan;
-    head.dropAll(drops);
+    dropAllLookAlikes(head, drops);
     // Do not generate an id that the route sets or removes.
     this.#hasMadeId = head.find("x-request-id") < 0 && !drops.includes("x-request-id");
     if (this.#hasMadeId) tail.end = this.#requestIds.write(tail.bytes, tail.end);

@@ -3,6 +3,7 @@ import type { EndUser } from "#agent/policy/end-user.ts";
 import { type HeaderReader, headerReader, type RequestView } from "#agent/policy/request-view.ts";
 import type { HeaderField } from "#agent/policy/routing.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import { foldedValues } from "#agent/protocol/http1/strip.ts";
 
 export class HeadView implements RequestView {
   readonly head: RequestHead;
@@ -35,6 +36,9 @@ export class HeadView implements RequestView {
   headerValues(lowerCaseName: string): readonly string[] {
     const { head } = this;
     return isImplied(head, lowerCaseName) ? [head.scheme] : head.values(lowerCaseName);
+  }
+  foldedValues(lowerCaseName: string): readonly string[] | undefined {
+    return foldedValues(this.head, lowerCaseName);
   }
 }
 

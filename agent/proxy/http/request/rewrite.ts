@@ -2,23 +2,31 @@
 // path for other kinds of match.
 import { bytesOf, percentEncoded } from "#agent/base/bytes.ts";
 import { rewritePath } from "#agent/policy/lookup/rewrite-path.ts";
+import { countDotSegments, hasParentSegment } from "#agent/policy/match/path-readings.ts";
+import { barePath } from "#agent/policy/request-view.ts";
 import type { HttpMatch, Rewrite } from "#agent/policy/routing.ts";
 import type { RequestRewrite } from "#agent/protocol/http1/edit.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
 
 /**
  * `plan.matches` are the route's matches. The one that matched the request determines which part is
- * replaced. Returns undefined if the path is too long for the route's regex.
+ * replaced. Returns undefined if the path is too long for the route's regex. Returns `dot_segment`
+ * if the parts join into one, which would lead the app to a path that no policy has seen.
  */
 export function rewriteOf(
   rewrite: Rewrite,
   plan: { readonly matches: readonly HttpMatch[] },
   head: RequestHead,
-): RequestRewrite | undefined {
+): RequestRewrite | "dot_segment" | undefined {
   const authority = rewrite.authority === undefined ? undefined : bytesOf(rewrite.authority);
   if ((rewrite.uri ?? rewrite.uriRegex) === undefined) return { target: undefined, authority };
   const target = rewrittenTarget(rewrite, plan.matches, head);
-  return target === undefined ? undefined : { target: bytesOf(target), authority };
+  if (target === undefined) return undefined;
+  const path = barePath(target);
+  const isJoined =
+    countDotSegments(path) > 0 &&
+    (hasParentSegment(path) || countDotSegments(path) > countDotSegments(head.path));
+  return isJoined ? "dot_segment" : { target: bytesOf(target), authority };
 }
 
 /** The path and query. Undefined if the path is too long for the regex. */

@@ -1,5 +1,6 @@
 // Lua plug-ins at a gateway: behind a trusted proxy, with JWT rules of one host, and with gRPC-Web.
 import { expect, test } from "bun:test";
+import type { GatewayHttp } from "#agent/policy/gateway-ports.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 import { GATEWAY } from "#test/support/gateway/gateway-fixture.ts";
 import { GatewayMesh } from "#test/support/gateway/gateway-mesh.ts";
@@ -17,6 +18,13 @@ spec: ${spec}`);
   return mesh.client.plane.view?.snapshot.workloads[0] as LocalWorkload;
 }
 
+const PRIVATE = "default/private";
+const withPrivateHost = ({ hosts }: GatewayHttp): GatewayHttp => ({
+  is: "http",
+  takesGrpcWeb: true,
+  hosts: hosts.flatMap((host) => [host, { ...host, names: ["private"], gateways: [PRIVATE] }]),
+});
+
 async function gatewayWith(
   script: string,
   changes: Partial<LocalWorkload> = {},
@@ -27,7 +35,7 @@ async function gatewayWith(
   const gateways = (GATEWAY.gateways ?? []).map((one) => ({
     ...one,
     at: { ...one.at, trustedProxies: 1 },
-    serves: { ...one.serves, takesGrpcWeb: true as const },
+    serves: withPrivateHost(one.serves as GatewayHttp),
   }));
   if (plane.view !== undefined) plane.swap({ ...plane.view.snapshot, gateways });
   const source = `function envoy_on_request(handle) local headers = handle:headers() ${script} end`;
@@ -63,7 +71,10 @@ test("a client cannot forge the claims of the host to which a plug-in moves its 
     "RequestAuthentication",
     "{ jwtRules: [{ issuer: a, jwksUri: 'https://a/keys', outputClaimToHeaders: [{ header: x-user, claim: sub }] }] }",
   );
-  const scope = { ports: [], clients: [{ port: 80, hosts: ["private"], others: [] }] };
+  const scope = {
+    ports: [],
+    clients: [{ port: 80, gateways: [PRIVATE], hosts: ["private"], others: [] }],
+  };
   const hop = await gatewayWith('headers:replace(":authority", "private")', {
     tokenRules: tokenRules.map((rule) => ({ ...rule, ...scope })),
   });
