@@ -26,7 +26,7 @@ const pageOf = (record: DecisionRecord) => refusalPage({ host: "vm2", record }, 
 
 /** The requests of a small fixed set that the data path's authorization allows. */
 function admitted(): string[] {
-  const { authorization = { deny: [], allow: [] } } = pay() ?? {};
+  const { authorization = { deny: [], allow: [] } } = pay()?.workload ?? {};
   const calls = ["shop/cart", "shop/web", "bank/cart", "plaintext"].flatMap((who) =>
     ["GET /a", "POST /a", "GET /b", "POST /b", "POST /b/c"].flatMap((line) =>
       [8_080, 8_081].map((port) => `${who} ${line} ${port}`),

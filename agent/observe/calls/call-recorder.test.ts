@@ -28,7 +28,7 @@ test("the record holds no query, header value, id or token", () => {
     "3f2b8c1e-9d4a-4f6b-8a2c-5e7d9b1c3a4f",
     "eyJhbGciOiJIUzI1NiJ9.e30.ZRrH",
     "QwErTyUiOpAsDfGh",
-    "a;jsessionid=b",
+    "ann%40example.org",
     "qwertzuiopasdfghjklyx",
   ];
   for (const id of ids)
@@ -37,6 +37,15 @@ test("the record holds no query, header value, id or token", () => {
     { calls: [{ request: { path: "/v2/grpc.health.v1.Health/{id}/BSD" }, count: ids.length }] },
   ]);
   expect(JSON.stringify(recorder.read())).not.toContain("secret");
+});
+
+test("a path whose segments an app may read differently is not recorded", () => {
+  const { recorder, send } = thread();
+  const paths = ["/a;jsessionid=b", "/a%2Fb", "/%61dmin", "/a/./b"];
+  for (const path of paths) send("shop", path);
+  expect(recorder.read().groups).toMatchObject([
+    { calls: [{ request: { path: undefined }, count: paths.length }] },
+  ]);
 });
 
 test("two paths share an entry only if they have the same template", () => {

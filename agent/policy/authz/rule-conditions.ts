@@ -41,7 +41,10 @@ export function ruleConditions({ from, to, when }: AuthorizationRule): Condition
   const paths = union(to, "paths");
   // Such a pattern changes with the reading of the path.
   if (!paths?.some(isAmbiguous)) add(PATH, paths?.map(foldedPath).map(replaceOperators));
-  for (const { key, values } of when) if (!key.is.endsWith(".ip")) add(attributeOf(key), values);
+  for (const { key, values } of when) {
+    if (key.is === "header" && key.name === AUTHORITY) add(HOST, values?.map(comparedHost));
+    else if (!key.is.endsWith(".ip")) add(attributeOf(key), values);
+  }
   return conditions;
 }
 
@@ -73,7 +76,6 @@ function attributeOf(key: ConditionMatch["key"]): RuleAttribute {
     case "request.auth.principal":
       return httpAttribute(name, (_, input) => conditionValue(key, input));
     case "header":
-      if (key.name === AUTHORITY) return HOST;
       return httpAttribute(name, (_, input) => {
         const joined = conditionValue(key, input);
         matchingSteps.total += stepsToRead(joined);

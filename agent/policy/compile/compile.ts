@@ -52,7 +52,7 @@ import { withNamesBelow } from "./services/wildcard-hosts.ts";
 import { compileExtAuthzProviders } from "./workloads/ext-authz.ts";
 import { withIngress } from "./workloads/ingress.ts";
 import { Telemetries } from "./workloads/telemetry.ts";
-import { compileWorkloads, localWorkloads, mtlsOf } from "./workloads/workloads.ts";
+import { compileWorkloads, localWorkloads, mtlsOf, selectorOf } from "./workloads/workloads.ts";
 
 export interface CompileInput {
   readonly epoch: number;

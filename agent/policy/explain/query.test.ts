@@ -5,7 +5,18 @@ import { hostOf } from "#test/support/policy/guarded-host.ts";
 import { explainQuery } from "./query.ts";
 import { snapshotDirectory } from "./snapshot-directory.ts";
 
-function outcomeOf(request: Partial<ExplainQuery>, normalization = "DEFAULT") {
+const ON_PATHS = {
+  apiVersion: "security.istio.io/v1",
+  kind: "AuthorizationPolicy",
+  metadata: { name: "paths", namespace: "default" },
+  spec: { action: "DENY", rules: [{ to: [{ operation: { paths: ["/secret"] } }] }] },
+};
+
+function outcomeOf(
+  request: Partial<ExplainQuery>,
+  normalization = "DEFAULT",
+  policies = [ON_PATHS],
+) {
   const config = {
     apiVersion: "ironmesh.dev/v1",
     kind: "MeshConfig",
@@ -13,7 +24,7 @@ function outcomeOf(request: Partial<ExplainQuery>, normalization = "DEFAULT") {
     spec: { pathNormalization: { normalization } },
   };
   const query = { from: "plaintext", to: "reviews", port: 9080, ...request };
-  const result = explainQuery(snapshotDirectory(hostOf([config])), query);
+  const result = explainQuery(snapshotDirectory(hostOf([config, ...policies])), query);
   return result.ok ? result.value.results[0]?.explanation : result.error.message;
 }
 
@@ -30,8 +41,23 @@ test.each([
   expect(outcomeOf({ path: sent }, mode)).toMatchObject({ query: { request: { path } }, notes });
 });
 
+test("a path that no policy reads stays unchanged", () => {
+  const path = "/x/../100%";
+  expect(outcomeOf({ path }, "DEFAULT", [])).toMatchObject({
+    query: { request: { path } },
+    notes: [],
+  });
+});
+
+test("an explanation names the reading that a policy denies", () => {
+  const explanation = outcomeOf({ path: "/secret;a" });
+  expect(explanation).toMatchObject({ verdict: "denied" });
+  expect(JSON.stringify(explanation)).toContain("an app may read the path as /secret,");
+});
+
 test.each<[Partial<ExplainQuery>, string]>([
   [{ method: "delete" }, "400 method_invalid"],
+  [{ path: "/a/..%2Fb" }, "400 path_dot_segment"],
   [{ path: "/%00" }, "400 target_invalid"],
   [{ path: "/?a#b" }, "400 target_invalid"],
   [{ host: "a b" }, "400 host_invalid"],

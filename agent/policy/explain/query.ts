@@ -6,7 +6,6 @@ import { claimPathOf, isHostHeader } from "#agent/api/schema/policy-values.ts";
 import type { ExplainError, ExplainQuery } from "#agent/api/session/explain.ts";
 import { bytesOf } from "#agent/base/bytes.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import type { AuthzInput } from "#agent/policy/authz/attributes.ts";
 import { reachedPort } from "#agent/policy/authz/clauses.ts";
 import { userIn } from "#agent/policy/authz/recorded-claims.ts";
 import { portOf } from "#agent/policy/gateway-ports.ts";
@@ -33,6 +32,7 @@ import {
   type KnownWorkload,
 } from "./directory.ts";
 import { explain } from "./explain.ts";
+import type { ExplainInput } from "./explain-input.ts";
 import { explainCallToPods, unlessUntrusted } from "./explain-pods.ts";
 import { pluginNotes } from "./plugin-notes.ts";
 
@@ -96,13 +96,13 @@ function explainCallToWorkloads(
       service,
       serverName: nameIn(query),
     };
-    const input = withGatewayRoutes(sent, gateways);
-    const aboutPath = checkPath(query, input, candidate.compiled);
-    if (!aboutPath.ok) return aboutPath;
+    const prepared = normalizeIfRead(query, withGatewayRoutes(sent, gateways), candidate.compiled);
+    if (!prepared.ok) return prepared;
+    const input = prepared.value;
     const explanation = unlessUntrusted(directory, pod, explain(workload, found, input));
     const call = { authority: input.request?.authority };
     const notes = [
-      ...aboutPath.value,
+      ...pathNotes(query, input.request),
       ...explanation.notes,
       ...pluginNotes(sender, "outbound", { ...call, port: port.value }),
       ...pluginNotes(workload, "inbound", { ...call, ...input.destination }),
@@ -299,7 +299,7 @@ const nameIn = ({ serverName }: ExplainQuery): string | undefined => serverName?
 function requestAt(
   { protocol, appPort, isTls }: InboundPort,
   query: ExplainQuery,
-  normalization: PathNormalization | undefined,
+  normalization: PathNormalization = "none",
 ): Result<Omit<RequestView, "authority"> | undefined, ExplainError> {
   const { method, path, headers, host, isTcp, serverName } = query;
   if (serverName !== undefined && isTls !== true)
@@ -351,18 +351,24 @@ function rejected(code: number): ExplainError {
   return invalid(message, "see /usr/share/doc/ironmesh/docs/operations/troubleshooting.md");
 }
 
-/** Follows prepareTarget(), and returns the notes on a changed path. */
-function checkPath(
-  { path = "/" }: ExplainQuery,
-  input: AuthzInput,
+/** Follows the proxy's prepareTarget(). */
+function normalizeIfRead(
+  query: ExplainQuery,
+  input: ExplainInput,
   { workload, pathNormalization }: CompiledWorkload,
-): Result<string[], ExplainError> {
-  const normalized = input.request?.path ?? path;
-  const isRead = policiesReadPath(workload, input);
-  if (isRead && hasParentSegment(barePath(normalized))) return err(rejected(REFUSED_DOT_SEGMENT));
-  const isChanged = normalized !== path && (isRead || pathNormalization !== undefined);
-  return ok(isChanged ? [`the proxy normalises the path ${path} to ${normalized}`] : []);
+): Result<ExplainInput, ExplainError> {
+  if (input.request === undefined || !policiesReadPath(workload, input)) return ok(input);
+  const request = parseRequest(query, pathNormalization);
+  if (!request.ok) return request;
+  const { path } = request.value;
+  if (hasParentSegment(barePath(path))) return err(rejected(REFUSED_DOT_SEGMENT));
+  return ok({ ...input, request: { ...input.request, path } });
 }
+
+const pathNotes = ({ path = "/" }: ExplainQuery, request: RequestView | undefined): string[] =>
+  request === undefined || request.path === path
+    ? []
+    : [`the proxy normalises the path ${path} to ${request.path}`];
 
 const TOKEN = /^[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,128}$/;
 const SERVER_NAME = /^[a-zA-Z0-9_.-]{1,255}$/;

@@ -273,7 +273,7 @@ describe("the target is normalized before authorization and forwarded in that fo
     const guarded = new Hop(respondEach(OK), { way: "inbound" });
     guarded.mesh.swapServer({ workloads: [serverWorkload({ authorization })] });
     guarded.send(`GET ${target} HTTP/1.1\r\nhost: a\r\n\r\n`);
-    const isDenied = normalized.split("?")[0] === "/admin";
+    const isDenied = /^\/+admin/i.test(normalized);
     expect(guarded.statuses).toEqual([isDenied ? 403 : 200]);
     expect(guarded.seen === "").toBe(isDenied);
   });
