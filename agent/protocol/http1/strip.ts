@@ -28,19 +28,21 @@ export function dropAllLookAlikes(head: Head, names: readonly string[]): void {
     for (let i = 0; i < names.length; i++) {
       const name = names[i] as string;
       for (let at = findFolded(head, name, 0); at >= 0; at = findFolded(head, name, at + 1))
-        dropUnlessFraming(head, at);
+        dropFolded(head, at, names);
     }
     return;
   }
   const folded = new Set(names.map(foldedText));
   for (let i = 0; i < head.fieldCount; i++)
-    if (folded.has(foldedText(head.name(i)))) dropUnlessFraming(head, i);
+    if (folded.has(foldedText(head.name(i)))) dropFolded(head, i, names);
 }
 
-/** The removal of `content_length` must not turn a body into the next request. */
-function dropUnlessFraming(head: Head, index: number): void {
-  if (!head.isNamed(index, "content-length") && !head.isNamed(index, "transfer-encoding"))
-    head.dropField(index);
+const FRAMING = ["content-length", "transfer-encoding"];
+
+/** Framing needs its exact name. The removal of `content_length` must not turn a body into a request. */
+function dropFolded(head: Head, index: number, names: readonly string[]): void {
+  for (const name of FRAMING) if (head.isNamed(index, name) && !names.includes(name)) return;
+  head.dropField(index);
 }
 
 /** Like Head.find(), for every name that folds like `lowerName`. */

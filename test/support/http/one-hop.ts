@@ -83,9 +83,6 @@ export class Hop {
       this.mesh.swapClient({ endpoints: [endpoint(0, { mesh: undefined })], ...more });
     }
     if (options.way === "mesh") this.#declare(options.protocol ?? "http", options.wire);
-    // By default, only a path that a rule or route reads is validated and normalized.
-    for (const { plane } of [this.mesh.client, this.mesh.server])
-      plane.context.pathNormalization = "base";
     this.mesh.server.network.listen(APP.port, (stream) => {
       const end = new TextEnd().attach(stream);
       const nth = this.apps.push(end) - 1;

@@ -190,6 +190,8 @@ export const snapshot = (host: string, changes: Partial<Snapshot> = {}): Snapsho
   clusters: [cluster()],
   endpoints: [endpoint(0)],
   outboundPolicy: "allow_any",
+  // Without it, only a path that a rule or route reads is validated and normalized.
+  pathNormalization: "base",
   ...changes,
 });
 

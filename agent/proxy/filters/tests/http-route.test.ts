@@ -57,8 +57,8 @@ describe("filters", () => {
       ["/prefix/one", prefix("/one"), "/prefix/one/two", "/one/two"],
       ["/strip-prefix", prefix("/"), "/strip-prefix/three", "/three"],
       ["/full/one", full("/one"), "/full/one/two", "/one"],
-      // A backslash is not a capture reference. The app's agent normalises it to a slash.
-      ["/full", full("/a\\\\1b"), "/full", "/a/1b"],
+      // A backslash is not a capture reference.
+      ["/full", full("/a\\\\1b"), "/full", "/a\\1b"],
       ["/foo", prefix("/xyz"), "/foo/bar?a=/foo", "/xyz/bar?a=/foo"],
       ["/foo", prefix("/xyz/"), "/foo/bar", "/xyz/bar"],
       ["/foo/", prefix("/xyz"), "/foo/bar", "/xyz/bar"],

@@ -257,8 +257,9 @@ test("a path that an app may read as a protected one needs that login", async ()
     world.policy({ to: [{ operation: { notPaths: ["/public/*", "*.css"] } }] }),
   );
   const jar = await gateway.logIn();
-  for (const path of ["/public/..%2fa", "/public/%2e%2e%5Ca", "/public/;%2f..%2f..", "/a;.css"])
-    expect([path, await gateway.status(path)]).toEqual([path, 403]);
+  for (const path of ["/public/..%2fa", "/public/%2e%2e%5Ca", "/public/;%2f..%2f.."])
+    expect([path, await gateway.status(path)]).toEqual([path, 400]);
+  expect(await gateway.status("/a;.css")).toBe(403);
   for (const path of ["//admin/a", "/admin%2Fa", "/admin;v/a", "/;v/admin/a", "/.%2fadmin/a"])
     expect([path, await gateway.status(path, jar)]).toEqual([path, 403]);
   expect(await gateway.status("/public//a%2Fb;v?/..%2f")).toBe(200);
