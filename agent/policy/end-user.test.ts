@@ -72,9 +72,9 @@ describe("JWT conditions in a policy", () => {
     expect(allows(when("principal", "*/alice"), ALICE)).toBe(true);
   });
 
-  test("numbers, booleans, objects and inherited properties match nothing", () => {
+  test("a number or a boolean matches no wildcard, and objects and inherited properties match nothing", () => {
     expect(allows(when("claims[admin]", "*"), ALICE)).toBe(false);
-    expect(allows(when("claims[groups]", "7"), ALICE)).toBe(false);
+    expect(allows(when("claims[groups]", "7"), ALICE)).toBe(true);
     expect(allows(when("claims[address]", "*"), ALICE)).toBe(false);
     expect(allows(when("claims[constructor][name]", "*"), ALICE)).toBe(false);
     expect(allows(when("claims[sub][length]", "*"), ALICE)).toBe(false);

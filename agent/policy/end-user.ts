@@ -78,12 +78,25 @@ export function claimAt(claims: Claims, path: readonly string[]): unknown {
 }
 
 /**
- * Matches a string, or any string in a list. Numbers, booleans and objects never match, as in
- * Istio.
+ * Matches a value, or any value in a list. Objects never match. Unlike in Istio, a boolean or a number
+ * matches by its JSON text, but only `isEqual`, so that a wildcard does not admit `false`.
  */
-export function claimMatches(value: unknown, test: Test): boolean {
-  if (typeof value === "string") return test(value);
-  return Array.isArray(value) && value.some((one) => typeof one === "string" && test(one));
+export function claimMatches(value: unknown, test: Test, isEqual: Test): boolean {
+  if (!Array.isArray(value)) return itemMatches(value, test, isEqual);
+  return value.some((item) => itemMatches(item, test, isEqual));
+}
+
+function itemMatches(item: unknown, test: Test, isEqual: Test): boolean {
+  if (typeof item === "string") return test(item);
+  return isScalar(item) && isEqual(JSON.stringify(item));
+}
+
+const isScalar = (value: unknown): boolean => typeof value === "boolean" || isNumberClaim(value);
+const asText = (value: unknown): unknown => (isScalar(value) ? JSON.stringify(value) : value);
+
+/** Returns the claim with the texts that claimMatches() compares, for an index of rules. */
+export function comparedClaim(value: unknown): unknown {
+  return Array.isArray(value) && value.some(isScalar) ? value.map(asText) : asText(value);
 }
 
 /** `*` does not match the empty string. */

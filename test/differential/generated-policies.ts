@@ -35,7 +35,8 @@ const USERS = [
   "oth*",
   `${ISSUER}/b*`,
 ];
-const TEXTS = ["blue", "bl*", "*ed", "*", "7", "true", "read"];
+/** Has no exact number or boolean: see "Logins" in docs/reference/differences-from-istio.md. */
+const TEXTS = ["blue", "bl*", "*ed", "*", "7*", "*true", "read"];
 
 const ATTRIBUTES: readonly Attribute[] = [
   ["source", "principals", PRINCIPALS],

@@ -117,6 +117,12 @@ const oidcAuthenticationSpec = fields({
     .describe(
       "Admits a request without a login if a RequestAuthentication has verified its token. Default false.",
     ),
+  allowUnverifiedEmail: z
+    .boolean()
+    .optional()
+    .describe(
+      "Admits users whose `email` has `email_verified: false`. Set it only if neither the app nor a policy trusts the address. Default false.",
+    ),
   callbackPath: path
     .optional()
     .describe("Path of the redirect URI on each host. Default `/oauth2/callback`."),

@@ -9,11 +9,16 @@ import { parseExternalJson } from "#agent/base/format/external-json.ts";
  */
 export function normalizedBody(body: Buffer): Buffer {
   try {
-    const json = parseExternalJson(body.toString());
+    const json = parseExternalJson(JSON.stringify(JSON.parse(body.toString(), keepDigits)));
     return isMapping(json) ? Buffer.from(JSON.stringify(usedFields(json))) : body;
   } catch {
     return body; // such as UserInfo in a JWT
   }
+}
+
+/** The library would round an integer above 2^53, and so give two users one id. It becomes a string. */
+function keepDigits(_name: string, value: unknown, context?: { source: string }): unknown {
+  return Number.isInteger(value) && !Number.isSafeInteger(value) ? context?.source : value;
 }
 
 function usedFields(json: Mapping): Mapping {

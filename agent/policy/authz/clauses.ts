@@ -294,8 +294,10 @@ function userMatches(
 ): boolean {
   if (user === undefined) return false;
   if (key.is !== "claim") return isAnyPrincipal(patterns, user);
-  return claimMatches(claimAt(user.claims, key.path), (text) =>
-    matchesAny(patterns, text, matchesPattern),
+  return claimMatches(
+    claimAt(user.claims, key.path),
+    (text) => matchesAny(patterns, text, matchesPattern),
+    (text) => matchesAny(patterns, text, Object.is),
   );
 }
 

@@ -5,7 +5,7 @@ import type {
   ConditionMatch,
   Patterns,
 } from "#agent/policy/authorization-rules.ts";
-import { claimAt } from "#agent/policy/end-user.ts";
+import { claimAt, comparedClaim } from "#agent/policy/end-user.ts";
 import { comparedHost } from "#agent/policy/match/hosts.ts";
 import { ANY_IN_SEGMENT, ANY_TEXT } from "#agent/policy/match/list-index/glob-trie.ts";
 import {
@@ -72,7 +72,10 @@ function attributeOf(key: ConditionMatch["key"]): RuleAttribute {
   const name = JSON.stringify(key);
   switch (key.is) {
     case "claim":
-      return httpAttribute(name, ({ user }) => user && claimAt(user.claims, key.path));
+      return httpAttribute(
+        name,
+        ({ user }) => user && comparedClaim(claimAt(user.claims, key.path)),
+      );
     case "request.auth.principal":
       return httpAttribute(name, (_, input) => conditionValue(key, input));
     case "header":

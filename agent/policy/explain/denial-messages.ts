@@ -87,6 +87,13 @@ const OIDC_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     },
   ],
   [
+    "oidc_unverified_email",
+    {
+      reason: "denied a user whose email address the provider has not verified",
+      hint: "verify it at the provider; if nothing trusts the address, set `allowUnverifiedEmail`",
+    },
+  ],
+  [
     "oidc_logout_denied",
     {
       reason: "denied a logout that no link or form of the same origin caused",

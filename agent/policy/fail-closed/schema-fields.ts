@@ -317,6 +317,7 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     userInfo: "boolean",
     outputPayloadToHeader: "text",
     allowBearerTokens: "boolean",
+    allowUnverifiedEmail: "boolean",
     callbackPath: "text",
     logoutPath: "text",
     postLogoutRedirectUri: "text",

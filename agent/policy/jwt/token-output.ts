@@ -19,7 +19,7 @@ export function outputOf(
   const fields: OutputField[] = payloadHeader === undefined ? [] : [[payloadHeader, payload]];
   for (const { header, claim } of claimHeaders) {
     const value = textOf(findClaim(claims, claim.join(".")));
-    if (value !== "" && FIELD_VALUE.test(value)) fields.push([header, value]);
+    if (value !== "" && !UNSAFE_VALUE.test(value)) fields.push([header, value]);
   }
   return fields;
 }
@@ -42,12 +42,14 @@ export function findClaim(claims: unknown, name: string): unknown {
   return undefined;
 }
 
-/** RFC 9110 5.5. Control characters would let a claim inject headers. */
-// biome-ignore lint/suspicious/noControlCharactersInRegex: they are what is kept out
-const FIELD_VALUE = /^[^\x00-\x1f\x7f]+$/;
+/**
+ * Control characters would let a claim inject headers. Recipients strip outer white space (RFC 9110 5.5),
+ * and UTF-8 has no lone surrogates, so either would give two users one name.
+ */
+const UNSAFE_VALUE = /[\p{Cc}\p{Cs}]|^\s|\s$/u;
 
 function textOf(claim: unknown): string {
-  if (typeof claim === "string") return claim.trim().toWellFormed();
+  if (typeof claim === "string") return claim;
   if (isNumberClaim(claim) || typeof claim === "boolean") return JSON.stringify(claim);
   return typeof claim === "object" && claim !== null ? base64(JSON.stringify(claim)) : "";
 }

@@ -246,7 +246,11 @@ function matchesHeader(
 function hasClaim({ path, match }: ClaimMatch, { user }: RequestView): boolean {
   const value = user && claimAt(user.claims, path);
   if (match.is === "present") return value !== undefined;
-  return claimMatches(value, (text) => matchesString(match, text));
+  return claimMatches(
+    value,
+    (text) => matchesString(match, text),
+    (text) => match.is === "exact" && matchesString(match, text),
+  );
 }
 
 /** True if some route of this port depends on the end user's token. */

@@ -1,6 +1,6 @@
 // Derives the conditions by which routes are indexed. Each must hold for every request that
 // match-route.ts accepts.
-import { claimAt } from "#agent/policy/end-user.ts";
+import { claimAt, comparedClaim } from "#agent/policy/end-user.ts";
 import { ANY_TEXT, type Glob } from "#agent/policy/match/list-index/glob-trie.ts";
 import type { Attribute, Condition } from "#agent/policy/match/list-index/list-index.ts";
 import { regexGlobs } from "#agent/policy/match/list-index/regex-globs.ts";
@@ -78,5 +78,5 @@ const queryParam = (name: string): RouteAttribute => ({
 
 const claim = (path: readonly string[]): RouteAttribute => ({
   name: `claim ${JSON.stringify(path)}`,
-  read: ({ user }) => user && claimAt(user.claims, path),
+  read: ({ user }) => user && comparedClaim(claimAt(user.claims, path)),
 });

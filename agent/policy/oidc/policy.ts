@@ -26,6 +26,7 @@ export interface OidcPolicy extends PolicyScope, ClaimOutput {
   readonly parameters: { readonly [name: string]: string };
   readonly readsUserInfo: boolean;
   readonly allowsBearerTokens: boolean;
+  readonly allowsUnverifiedEmail: boolean;
   readonly callbackPath: string;
   readonly logoutPath: string;
   readonly postLogoutUrl?: string | undefined;

@@ -15,8 +15,10 @@ export interface Session {
   readonly refreshToken?: string | undefined;
   /** The payload is decoded, because JSON compresses better than its base64. */
   readonly idToken: readonly [header: string, payload: string, signature: string];
-  /** JSON of the claims that UserInfo adds or changes. */
+  /** JSON of the claims that UserInfo adds or changes. Null withdraws a claim of the ID token. */
   readonly userInfo: string;
+  /** The names of the ID token's claims that UserInfo has also stated. */
+  readonly repeatedClaims: readonly string[];
 }
 
 export const refreshDueMs = (
@@ -53,8 +55,8 @@ export class CookieCodec {
     this.#context = JSON.stringify([policy.name, policy.issuer, policy.clientId, host]);
   }
 
-  sealSession({ idToken, userInfo, ...secrets }: Session): string {
-    const claims = JSON.stringify({ idToken, userInfo });
+  sealSession({ idToken, userInfo, repeatedClaims, ...secrets }: Session): string {
+    const claims = JSON.stringify({ idToken, userInfo, repeatedClaims });
     return this.#cipher.seal(this.#key, `session${this.#context}`, JSON.stringify(secrets), claims);
   }
 

@@ -311,6 +311,13 @@ export const FAILURES = {
     side: "policy",
     body: "the login failed or expired: allow cookies, and open the site's start page again",
   },
+  oidc_unverified_email: {
+    status: 403,
+    flag: "-",
+    details: "oidc_unverified_email",
+    side: "policy",
+    body: "your email address is not verified: verify it in your account, and try again in a few minutes",
+  },
   oidc_logout_denied: {
     status: 403,
     flag: "-",

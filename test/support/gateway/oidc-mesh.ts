@@ -39,12 +39,13 @@ export class OidcWorld {
   readonly clock = { nowMs: () => this.#passedMs, wallMs: () => 1.8e12 + this.#passedMs };
   #passedMs = 0;
 
-  constructor() {
+  /** See siteProvider(). */
+  constructor(hasFullIdToken = false) {
     const server = createServer();
     beforeAll(async () => {
       await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
       this.issuer = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
-      const provider = await siteProvider(this.issuer, ["https://wiki.test"], false);
+      const provider = await siteProvider(this.issuer, ["https://wiki.test"], hasFullIdToken);
       provider.use(async (context, next) => {
         this.requests.push(context.path);
         if (this.failing.includes(context.path)) context.status = 503;

@@ -74,7 +74,7 @@ export class Provider {
   async readClaims(
     tokens: Tokens,
     before?: Session,
-  ): Promise<Pick<Session, "idToken" | "userInfo">> {
+  ): Promise<Pick<Session, "idToken" | "userInfo" | "repeatedClaims">> {
     const idToken =
       tokens.id_token === undefined ? before?.idToken : decodeIdToken(tokens.id_token);
     if (idToken === undefined) throw new Error("the provider sent no ID token");
@@ -83,18 +83,24 @@ export class Provider {
       throw new Error("the refreshed ID token names another user");
     const config = await this.#configuration();
     if (!this.#policy.readsUserInfo || config.serverMetadata().userinfo_endpoint === undefined)
-      return { idToken, userInfo: "{}" };
+      return { idToken, userInfo: "{}", repeatedClaims: [] };
     const info = await oidc.fetchUserInfo(config, tokens.access_token, claims.sub);
     // The token's `email_verified` says nothing about another address.
     const hasOtherEmail =
       "email_verified" in claims && (info.email ?? claims["email"]) !== claims["email"];
+    // A refresh need not renew the ID token, and providers omit an empty list of groups.
+    const repeatedBefore = (tokens.id_token === undefined && before?.repeatedClaims) || [];
+    const repeatedClaims = Object.keys(claims).filter(
+      (name) => name in info || repeatedBefore.includes(name),
+    );
     const added = Object.entries({
+      ...Object.fromEntries(repeatedClaims.map((name) => [name, null])),
       ...(hasOtherEmail && { email_verified: false }),
       ...info,
     }).filter(
       ([name, value]) => !ID_TOKEN_CLAIMS.includes(name) && !isSameJson(value, claims[name]),
     );
-    return { idToken, userInfo: JSON.stringify(Object.fromEntries(added)) };
+    return { idToken, userInfo: JSON.stringify(Object.fromEntries(added)), repeatedClaims };
   }
 
   /** RFC 7009. Does nothing if the provider lacks the endpoint. */
@@ -118,9 +124,12 @@ export class Provider {
   }
 }
 
+/** Throws for invalid bytes, whose replacement would give two users one name. */
+const UTF8 = new TextDecoder("utf-8", { fatal: true });
+
 function decodeIdToken(token: string): Session["idToken"] {
   const [header = "", payload = "", signature = ""] = token.split(".");
-  return [header, Buffer.from(payload, "base64url").toString(), signature];
+  return [header, UTF8.decode(Buffer.from(payload, "base64url")), signature];
 }
 
 const encodeIdToken = ([header, payload, signature]: Session["idToken"]): string =>

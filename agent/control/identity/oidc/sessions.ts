@@ -206,4 +206,5 @@ const sealEnded = (site: SiteClient, { id }: Session): SealedSession =>
     refreshedMs: 0,
     idToken: ["", "{}", ""],
     userInfo: "{}",
+    repeatedClaims: [],
   });

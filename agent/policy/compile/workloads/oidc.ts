@@ -65,6 +65,7 @@ function compilePolicy(
     },
     readsUserInfo: spec.userInfo ?? true,
     allowsBearerTokens: spec.allowBearerTokens ?? false,
+    allowsUnverifiedEmail: spec.allowUnverifiedEmail ?? false,
     callbackPath: spec.callbackPath ?? OIDC_PATHS.callback,
     logoutPath: spec.logoutPath ?? OIDC_PATHS.logout,
     postLogoutUrl: spec.postLogoutRedirectUri,

@@ -95,6 +95,14 @@ export class LoginFlow {
   }
 
   authenticate(): OpenedSession | LocalReply | Pause {
+    const session = this.#currentSession();
+    // The session stays, so that the user can log out, or enter after a refresh.
+    return "is" in session || !session.hasUnverifiedEmail || this.#site.policy.allowsUnverifiedEmail
+      ? session
+      : this.deny("unverified_email");
+  }
+
+  #currentSession(): OpenedSession | LocalReply | Pause {
     const { cookies } = this.#prepared;
     const request = this.#request;
     const sealed = cookies.readSession(this.#sent);
@@ -269,7 +277,8 @@ export class LoginFlow {
       | "login_failed"
       | "logout_denied"
       | "rate_limited"
-      | "unavailable",
+      | "unavailable"
+      | "unverified_email",
     fields: readonly HeaderField[] = [],
   ): LocalReply {
     this.#count(result);

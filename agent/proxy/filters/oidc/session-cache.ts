@@ -13,6 +13,7 @@ const CLEAR_INTERVAL_MS = 60_000;
 /** Times are Unix milliseconds. */
 export interface OpenedSession extends TokenContent {
   readonly id: string;
+  readonly hasUnverifiedEmail: boolean;
   readonly refreshDueMs: number;
   readonly expiryMs: number;
 }
@@ -31,6 +32,7 @@ export class SessionCache {
     const [, tokenJson] = session.idToken;
     const parse = mayHaveInexactNumber(tokenJson) ? parseClaims : JSON.parse;
     const claims = { ...parse(tokenJson), ...JSON.parse(session.userInfo) };
+    for (const name in claims) if (claims[name] === null) delete claims[name];
     const json = JSON.stringify(claims);
     const payload =
       policy.payloadHeader === undefined
@@ -39,6 +41,9 @@ export class SessionCache {
     const opened = {
       ...buildContent({ claims, json, payload }, policy),
       id: session.id,
+      // Cognito sends a string, and Entra ID sends no such claim.
+      hasUnverifiedEmail:
+        "email" in claims && ![undefined, true, "true"].includes(claims.email_verified),
       refreshDueMs: refreshDueMs(session, policy),
       expiryMs: session.loginMs + policy.lifetimeMs,
     };

@@ -227,14 +227,15 @@ describe("a number", () => {
     expect(await send(await tokenWith('"exp":4102444800.123456789'), [], {})).toEqual([200]);
   });
 
-  test("matches no value of a policy or a route, as in Istio, but the same digits in a string do", async () => {
+  test("matches a policy or a route by all its digits", async () => {
     const values = [ID, "1234567890123456800", "7", "*"];
     const allow = ["[id]", "[id][rawJSON]"].map((path) => ({ when: [claimIs(path, ...values)] }));
     const match = values.map((exact) => ({ headers: { "@request.auth.claims.id": { exact } } }));
     for (const [id, byPolicy, byRoute] of [
-      [ID, 403, 404],
-      ["7", 403, 404],
-      [`[${ID}]`, 403, 404],
+      [ID, 200, 200],
+      [`${BigInt(ID) - 1n}`, 403, 404],
+      ["7", 200, 200],
+      [`[${ID}]`, 200, 200],
       [`"${ID}"`, 200, 200],
     ] as const) {
       const token = await tokenWith(`"id":${id}`);
