@@ -69,7 +69,7 @@ const OIDC_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     "oidc_login_required",
     {
       reason: "requires a login, and the request had no valid session",
-      hint: "log in with a browser; for API clients, set `allowBearerTokens` or exclude their paths in `to`",
+      hint: "log in with a browser over HTTPS; behind a load balancer, set `numTrustedProxies`; for API clients, set `allowBearerTokens` or exclude their paths in `to`",
     },
   ],
   [

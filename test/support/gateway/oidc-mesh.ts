@@ -120,11 +120,9 @@ class OidcMesh extends GatewayMesh {
   readonly logged: string[] = [];
   readonly queries: Promise<unknown>[] = [];
   readonly #files: StateFiles;
-  readonly #base = this.resources.map((document) =>
-    document.metadata.name === "edge"
-      ? { ...document, spec: { ...(document.spec as object), numTrustedProxies: 1 } }
-      : document,
-  );
+  readonly #base = this.resources;
+  /** Takes effect in apply(). */
+  isBehindProxy = true;
 
   constructor(world: OidcWorld, files: StateFiles) {
     super(ROUTES);
@@ -164,7 +162,12 @@ class OidcMesh extends GatewayMesh {
   }
 
   apply(...resources: readonly object[]): void {
-    this.use([...this.#base, ...(resources.length === 0 ? [] : readAll(toYaml(resources)))]);
+    const base = this.#base.map((document) =>
+      document.metadata.name === "edge" && this.isBehindProxy
+        ? { ...document, spec: { ...(document.spec as object), numTrustedProxies: 1 } }
+        : document,
+    );
+    this.use([...base, ...(resources.length === 0 ? [] : readAll(toYaml(resources)))]);
     this.party.apply({ workloads: this.mesh.client.plane.view?.snapshot.workloads ?? [] });
   }
 

@@ -19,7 +19,14 @@ import type { Pause } from "#agent/proxy/http/paused-request.ts";
 import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import type { CallbackLimiter } from "./callback-limiter.ts";
-import { type Cookies, deleteCookie, LOGIN_MS, type PolicyCookies, setCookie } from "./cookies.ts";
+import {
+  type Cookies,
+  deleteCookie,
+  LOGIN_MS,
+  NO_COOKIES,
+  type PolicyCookies,
+  setCookie,
+} from "./cookies.ts";
 import { type Queries, QueryPause } from "./queries.ts";
 import type { OpenedSession, SessionCache } from "./session-cache.ts";
 
@@ -80,7 +87,8 @@ export class LoginFlow {
     this.#thread = thread;
     this.#prepared = prepared;
     this.#request = request;
-    this.#sent = sent;
+    // Browsers send our cookies only over HTTPS. Another client could avoid the rules of the HTTPS port.
+    this.#sent = isHttps(request) ? sent : NO_COOKIES;
     this.#site = { policy: prepared.policy, host: bareHost(request.view.authority) };
   }
 
@@ -136,7 +144,7 @@ export class LoginFlow {
     if (origin === undefined)
       return this.deny("login_required", [["www-authenticate", `Bearer realm="${policy.name}"`]]);
     const returnUrl = new URL(origin + view.path);
-    if (!isHttps(view))
+    if (!isHttps(this.#request))
       return this.#redirect("redirected", `https://${returnUrl.hostname}${view.path}`, []);
     const base = queries.run({ is: "authorization_url", policy }, digest, pause);
     if (base instanceof QueryPause) return base;
@@ -189,6 +197,7 @@ export class LoginFlow {
     const isOwnPage = !view.header("sec-fetch-site")?.endsWith("-site");
     if (!isOwnPage || !(view.method === "POST" || isNavigation(view)) || view.header("sec-purpose"))
       return this.deny("logout_denied");
+    if (!isHttps(this.#request)) return this.#startLogin();
     const sent = cookies.readSession(this.#sent);
     const session = this.#open(sent);
     const sealed = session === undefined ? "" : sent;
@@ -307,9 +316,12 @@ function isNavigation(view: RequestView): boolean {
   );
 }
 
-/** A client that forges the header gains nothing, because all URLs and cookies require HTTPS anyway. */
-const isHttps = (view: RequestView): boolean =>
-  view.scheme === "https" || view.header("x-forwarded-proto") === "https";
+/** A gateway has already derived the scheme. A workload's port believes only a member or a trusted proxy. */
+function isHttps({ view, inbound, caller, isProxied }: FilterRequest): boolean {
+  if (view.scheme === "https") return true;
+  const isTrusted = inbound.isGatewayPort !== true && (isProxied || caller.identity !== undefined);
+  return isTrusted && view.header("x-forwarded-proto") === "https";
+}
 
 /** The provider rejects a redirect URI with a host that is not registered. */
 const originOf = ({ authority }: RequestView): string | undefined =>

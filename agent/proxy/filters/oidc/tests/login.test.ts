@@ -275,3 +275,27 @@ test("a client cannot remove a claim header, and a claim cannot add a header", a
   const injected = await gateway.send("/", await gateway.logIn());
   expect([injected.status, valuesIn(injected.body, "x-role")]).toEqual([200, []]);
 });
+
+test.each([
+  ["a gateway", selector, "istio-system"],
+  ["a workload's port", { matchLabels: { app: "web" } }, "default"],
+])("%s accepts no session over plain HTTP", async (_, at, namespace) => {
+  const policy = world.policy({ selector: at }, "wiki", namespace);
+  const gateway = await world.gateway(policy);
+  const jar = await gateway.logIn();
+  const plain = "x-forwarded-proto: http";
+  expect([await gateway.status("/", jar), await gateway.status("/", jar, plain)]).toEqual([
+    200, 401,
+  ]);
+  for (const path of ["/a", "/oauth2/logout"])
+    expect((await gateway.send(path, jar, plain, NAVIGATE)).location).toBe(
+      `https://wiki.test${path}`,
+    );
+  const pending: Jar = new Map();
+  expect(await gateway.status(await gateway.authorize("ann", pending), pending, plain)).toBe(403);
+  gateway.isBehindProxy = false;
+  gateway.apply(policy);
+  expect(
+    await gateway.status("/", jar, "x-forwarded-proto: https", "x-ironmesh-scheme: https"),
+  ).toBe(401);
+});
