@@ -228,6 +228,10 @@ const lazyRelyingParty = (core: Core, threads: DataThreads) =>
       return new RelyingParty({
         ...core,
         client: () => core.control()?.client,
+        onRevoked: (policy, added) => {
+          for (const { handle } of threads.all)
+            handle.send({ type: "oidc_revoked", policy, added });
+        },
         onKeysChanged: () => {
           for (const { handle } of threads.all) handle.send({ type: "oidc_keys_changed" });
         },

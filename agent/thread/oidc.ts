@@ -11,9 +11,9 @@ export function startOidc(proxy: ProxyContext, send: (message: FromThread) => vo
   const pending = new PendingQueries(proxy.deps.wheel, (query) =>
     send({ type: "oidc_query", query }),
   );
-  const queries = installOidc(proxy, cookieCipher, async (query, limits) => {
+  const filter = installOidc(proxy, cookieCipher, async (query, limits) => {
     const reply = await pending.query(query.is, query, limits);
     return reply.ok ? (reply.value.result as OidcResult) : err("unavailable");
   });
-  return { pending, queries };
+  return { pending, ...filter };
 }

@@ -369,7 +369,7 @@ test("an OIDC login begins at one server and ends at another, and both see the s
   }
 });
 
-test("two servers grant one lock for a session's refresh, and only to hosts of its policy", async () => {
+test("two servers share a session's lock and its logout, and only with hosts of its policy", async () => {
   const host = await joined(first, first, "vm-wiki");
   const stranger = await joined(first, first, "vm-stranger");
   const wiki = workload("wiki");
@@ -405,6 +405,23 @@ test("two servers grant one lock for a session's refresh, and only to hosts of i
   await update(first, { generation: 1, sealed });
   expect((await update(second)).body).toMatchObject({ is: "outdated", sealed });
   expect((await update(first, {}, stranger)).status).toBe(403);
+  const sync = async (server: Registry, id: string, as = host) => {
+    const deltas = [{ policy: "default/wiki", epoch: "", serial: 0, added: [[id, 1]] }];
+    return (await apiRequest(server, "POST", "/v1/oidc-revocations", { deltas }, { host: as }))
+      .body;
+  };
+  expect(await sync(first, "", stranger)).toMatchObject({ deltas: [] });
+  await sync(first, "a");
+  expect(await sync(second, "b")).toMatchObject({
+    deltas: [
+      {
+        added: [
+          ["a", 1],
+          ["b", 1],
+        ],
+      },
+    ],
+  });
 });
 
 test("both servers sign the same audit checkpoints, also if both create the key at once", async () => {

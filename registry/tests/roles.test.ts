@@ -101,6 +101,7 @@ const ROUTES: { readonly [route: string]: "read" | "write" | "tap" | "admin" | "
   "POST /v1/readiness": "host",
   "POST /v1/issuer-keys": "host",
   "POST /v1/oidc-sessions": "host",
+  "POST /v1/oidc-revocations": "host",
   "POST /v1/spiffe/keys": "host",
   "POST /v1/spiffe/jwt-svids": "host",
   "POST /v1/spiffe/rotate": "admin",

@@ -262,7 +262,7 @@ timed(can, "a login by an OIDCAuthentication", () => {
     expect(found.stdout).toMatch(/^\S+\/oidc.json\n$/);
   });
 
-  test("ends at a logout, also at the provider, and everywhere with a new client secret", async () => {
+  test("ends at a logout, also at the provider and for a copied cookie", async () => {
     const { page } = browser;
     await mesh.apply(EXAMPLE);
     const cookie = await cookieText();
@@ -273,7 +273,22 @@ timed(can, "a login by an OIDCAuthentication", () => {
     expect(await openWebSocket()).toBe("error");
     await page.goto(WIKI);
     await page.waitForSelector("[name=login]");
-    expect(await statusesAt(["a"], cookie)).toEqual(["200"]);
+    expect(await statusesAt(["a"], cookie)).toEqual(["401"]);
+    await eventually(
+      "the logout reaches b",
+      async () => `${await statusesAt(["b"], cookie)}` === "401",
+    );
+  });
+
+  test("ends everywhere with a new client secret", async () => {
+    const { page } = browser;
+    await page.fill("[name=login]", "ann");
+    await page.fill("[name=password]", "any");
+    await page.click("text=Sign-in >> nth=-1");
+    await page.click("text=Continue");
+    await page.waitForURL(`${WIKI}/`);
+    const cookie = await cookieText();
+    expect(await statusesAt(["a", "b"], cookie)).toEqual(["200"]);
     await storeSecret("another");
     await eventually(
       "all sessions end",

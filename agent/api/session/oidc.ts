@@ -34,3 +34,29 @@ export type SessionUpdateReply =
   | { readonly is: "ok" }
   | { readonly is: "locked" }
   | { readonly is: "outdated"; readonly sealed: string };
+
+/**
+ * Revokes the session with this id, which began at `loginMs`. With only the user's part of an id, it
+ * revokes that user's sessions that began until then. With an empty id, those of all users.
+ */
+export type SessionRevocation = readonly [id: string, loginMs: number];
+
+/** In one request or response, for all policies together. */
+export const REVOCATIONS_PER_MESSAGE = 4_000;
+export const REVOCATION_SYNC_MS = 1_000;
+
+/** One policy's part of POST /v1/oidc-revocations, in both directions. */
+export interface RevocationDelta {
+  readonly policy: string;
+  /** Identifies the server's list, which is empty after a restart. */
+  readonly epoch: string;
+  /** The host's position in that list. */
+  readonly serial: number;
+  readonly added: readonly SessionRevocation[];
+}
+
+export interface RevocationReply {
+  readonly deltas: readonly RevocationDelta[];
+  /** Until the host's next request. */
+  readonly pauseMs: number;
+}

@@ -3,6 +3,7 @@
 
 import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import type { HttpOptions } from "#agent/api/options/agent-options.ts";
+import type { SessionRevocation } from "#agent/api/session/oidc.ts";
 import type { LogFields } from "#agent/base/log.ts";
 import type { SessionRekey } from "#agent/base/net/datagrams.ts";
 import type { OriginalDestination } from "#agent/base/net/net.ts";
@@ -170,6 +171,11 @@ export type ToThread =
   | Query<ThreadQueryName>
   | { readonly type: "oidc_reply"; readonly reply: Reply }
   | { readonly type: "oidc_keys_changed" }
+  | {
+      readonly type: "oidc_revoked";
+      readonly policy: string;
+      readonly added: readonly SessionRevocation[];
+    }
   | { readonly type: "quota"; readonly quota: QuotaToThread }
   | { readonly type: "start"; readonly config: ThreadConfig }
   | { readonly type: "keys"; readonly keys: ThreadKeys }

@@ -1,5 +1,6 @@
 // A user's session, as its encrypted cookie stores it, and the queries with which a data thread
 // lets the main thread contact the provider (ADR 173).
+import type { SessionRevocation } from "#agent/api/session/oidc.ts";
 import type { Result } from "#agent/base/result.ts";
 import type { OidcPolicy } from "./policy.ts";
 
@@ -93,5 +94,10 @@ export type OidcQuery =
   /** Returns the browser's next URL, or an empty text. */
   | (Site & { readonly is: "logout"; readonly sealed: string });
 
+export type SessionRevocations = readonly SessionRevocation[];
+
 /** After `rejected`, only a new login helps. */
-export type OidcResult = Result<string, "rejected" | "unavailable">;
+export type OidcResult = Result<string, "rejected" | "unavailable"> & {
+  /** Comes with a key, so that no thread opens cookies without it. */
+  readonly revoked?: SessionRevocations;
+};

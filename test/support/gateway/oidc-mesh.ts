@@ -1,9 +1,9 @@
 // In-memory gateways with an OIDCAuthentication. The main thread's part, the server's locks and the
 // provider are real, and the provider listens on loopback.
-import { afterAll, beforeAll, beforeEach } from "bun:test";
+import { afterAll, afterEach, beforeAll, beforeEach } from "bun:test";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
-import type { SessionUpdate } from "#agent/api/session/oidc.ts";
+import type { RevocationDelta, SessionUpdate } from "#agent/api/session/oidc.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { err, ok } from "#agent/base/result.ts";
 import { GIVEN_CREDENTIALS } from "#agent/control/identity/gateway-secrets.ts";
@@ -13,6 +13,7 @@ import { systemTimers } from "#agent/os/sys/clock.ts";
 import { cookieCipher } from "#agent/pki/oidc/cookie-cipher.ts";
 import { installOidc } from "#agent/proxy/filters/oidc/filter.ts";
 import { RefreshLocks } from "#registry/credentials/oidc/refresh-locks.ts";
+import { RevocationExchange } from "#registry/credentials/oidc/revocation-exchange.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import { browse } from "#test/support/security/login-issuer.ts";
 import { SITE_CLIENT, siteProvider } from "#test/support/security/site-provider.ts";
@@ -37,6 +38,7 @@ export class OidcWorld {
   gateways: OidcMesh[] = [];
   readonly timers = systemTimers();
   readonly clock = { nowMs: () => this.#passedMs, wallMs: () => 1.8e12 + this.#passedMs };
+  exchange = new RevocationExchange(this);
   #passedMs = 0;
 
   /** See siteProvider(). */
@@ -61,6 +63,10 @@ export class OidcWorld {
       this.gateways = [];
       this.editResponse = undefined;
       this.locks = new RefreshLocks(this);
+      this.exchange = new RevocationExchange(this);
+    });
+    afterEach(() => {
+      for (const { party } of this.gateways) party.revocations.task.stop();
     });
     afterAll(() => server.close().closeAllConnections());
   }
@@ -72,6 +78,11 @@ export class OidcWorld {
   passMinutes(minutes: number): void {
     this.#passedMs += minutes * 60_000;
     for (const { mesh } of this.gateways) mesh.clock.pass(2_000); // expires the cached queries
+  }
+
+  /** Runs each gateway's periodic exchange of logouts now. */
+  async syncLogouts(): Promise<void> {
+    for (const { party } of this.gateways) await party.revocations.task.request();
   }
 
   policy(spec: object = {}, name = "wiki", namespace = "istio-system") {
@@ -140,16 +151,29 @@ class OidcMesh extends GatewayMesh {
       files,
       log: { ...SILENT_LOG, warn: (_message, fields) => this.logged.push(`${fields?.["reason"]}`) },
       client: () => ({
-        post: async (_path, body) =>
-          world.locks
-            ? ok(await world.locks.update(body as SessionUpdate))
-            : err({ is: "unreachable", reason: "down" }),
+        post: async (path, body) => {
+          if (world.locks === undefined) return err({ is: "unreachable", reason: "down" });
+          if (path === "/v1/oidc-sessions")
+            return ok(await world.locks.update(body as SessionUpdate));
+          return ok(world.exchange.sync("edge", (body as { deltas: RevocationDelta[] }).deltas));
+        },
       }),
+      onRevoked: (policy, added) => {
+        for (const { revoke } of threads) revoke(policy, added);
+      },
       onKeysChanged: () => {
-        for (const queries of threads) queries.clear();
+        for (const { queries } of threads) queries.clear();
       },
     });
     this.giveSecret("a key");
+  }
+
+  restart(world: OidcWorld): OidcMesh {
+    this.party.revocations.task.stop();
+    const next = new OidcMesh(world, this.#files);
+    next.apply(world.policy());
+    world.gateways.push(next);
+    return next;
   }
 
   /** Unlike a server, gives all policies one key, so that tests see the cookies' own binding. */

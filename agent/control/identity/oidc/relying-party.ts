@@ -3,28 +3,24 @@
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import type { OidcCredential } from "#agent/api/session/oidc.ts";
 import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
-import type { Log } from "#agent/base/log.ts";
 import { err, ok } from "#agent/base/result.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
 import { GIVEN_CREDENTIALS, readOidcCredential } from "#agent/control/identity/gateway-secrets.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
-import type { StateFiles } from "#agent/io/state-files.ts";
 import { cookieCipher } from "#agent/pki/oidc/cookie-cipher.ts";
 import type { OidcPolicy } from "#agent/policy/oidc/policy.ts";
 import { CookieCodec, type OidcQuery, type OidcResult } from "#agent/policy/oidc/session.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { classifyFailure, Provider, type ProviderFailure } from "./provider.ts";
+import { Revocations, type RevocationsDeps } from "./revocations.ts";
 import { Sessions } from "./sessions.ts";
-import type { SharedSessionsDeps } from "./shared-sessions.ts";
 
 /** For each policy, because any client can make a login fail. */
 const LOG_LINES = { burst: 10, refillMs: 6_000 };
 /** A site without users would otherwise report its last failure for ever. */
 const WARNING_MS = 600_000;
 
-interface RelyingPartyDeps extends SharedSessionsDeps {
-  readonly files: StateFiles;
-  readonly log: Log;
+interface RelyingPartyDeps extends RevocationsDeps {
   /** The data threads must drop their cookie keys. */
   onKeysChanged(): void;
 }
@@ -38,6 +34,7 @@ interface Client {
 }
 
 export class RelyingParty implements Subsystem {
+  readonly revocations: Revocations;
   readonly #deps: RelyingPartyDeps;
   readonly #sessions: Sessions;
   readonly #logLines: KeyedRateLimiter;
@@ -47,7 +44,8 @@ export class RelyingParty implements Subsystem {
 
   constructor(deps: RelyingPartyDeps) {
     this.#deps = deps;
-    this.#sessions = new Sessions(deps);
+    this.revocations = new Revocations(deps);
+    this.#sessions = new Sessions({ ...deps, revocations: this.revocations });
     this.#logLines = new KeyedRateLimiter(LOG_LINES, deps.clock);
     deps.files.watch((group) => {
       if (!group.startsWith(GIVEN_CREDENTIALS)) return;
@@ -60,11 +58,21 @@ export class RelyingParty implements Subsystem {
 
   apply({ workloads }: Pick<Snapshot, "workloads">): void {
     const policies = workloads.flatMap(({ oidc = [] }) => oidc);
+    this.revocations.apply(policies);
     this.#policies = new Map(policies.map((policy) => [idOf(policy), policy]));
     for (const id of this.#clients.keys()) if (!this.#policies.has(id)) this.#clients.delete(id);
     // Finds a wrong issuer before the first user does.
     for (const [id, policy] of this.#policies)
       if (!this.#clients.has(id)) void this.serve({ is: "authorization_url", policy });
+  }
+
+  pause(): Promise<void> {
+    return this.revocations.store();
+  }
+
+  /** The exchange continues, because connections drain afterwards. */
+  stop(): Promise<void> {
+    return this.revocations.store();
   }
 
   /** Never rejects. */
@@ -75,7 +83,7 @@ export class RelyingParty implements Subsystem {
     const { key, provider } = client;
     const report = (failure?: ProviderFailure): void => this.#report(client, query.is, failure);
     try {
-      if (query.is === "key") return ok(key);
+      if (query.is === "key") return { ...ok(key), revoked: await this.revocations.all(policy) };
       if (query.is === "authorization_url") {
         const url = await provider.authorizationUrl();
         if (client.outage?.step === query.is) report();
@@ -117,6 +125,10 @@ export class RelyingParty implements Subsystem {
       client.outage = failure && { ...failure, step, atMs: clock.nowMs() };
     if (failure !== undefined && this.#logLines.take(policy) === 0)
       log.warn("an OpenID Connect request failed", { policy, step, reason: failure.reason });
+  }
+
+  get warning(): AgentWarning | undefined {
+    return this.revocations.task.warning;
   }
 
   get warnings(): (AgentWarning | undefined)[] {

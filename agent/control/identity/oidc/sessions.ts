@@ -7,6 +7,7 @@ import { err, ok } from "#agent/base/result.ts";
 import { TextCache } from "#agent/base/text-cache.ts";
 import { cookieCipher } from "#agent/pki/oidc/cookie-cipher.ts";
 import type { OidcPolicy } from "#agent/policy/oidc/policy.ts";
+import { USER_CHARS } from "#agent/policy/oidc/revoked-sessions.ts";
 import {
   type CookieCodec,
   type OidcResult,
@@ -15,6 +16,7 @@ import {
   type Session,
 } from "#agent/policy/oidc/session.ts";
 import { classifyFailure, type Provider, type ProviderFailure, type Tokens } from "./provider.ts";
+import type { Revocations } from "./revocations.ts";
 import { SharedSessions, type SharedSessionsDeps } from "./shared-sessions.ts";
 
 const CACHE_CHARS_MAX = 32 * 1024 * 1024;
@@ -24,8 +26,6 @@ const WAIT_MS = 3_000;
 const RETRY_MS = 5_000;
 /** Each waits half a second for another host. */
 const LOCK_ATTEMPTS_MAX = 20;
-/** The generation of an ended session. It supersedes all others. */
-const ENDED = Number.MAX_SAFE_INTEGER;
 
 /** One policy at one host name. */
 export interface SiteClient {
@@ -41,14 +41,18 @@ interface SealedSession {
   readonly session: Session;
 }
 
+interface SessionsDeps extends SharedSessionsDeps {
+  readonly revocations: Revocations;
+}
+
 export class Sessions {
-  readonly #deps: SharedSessionsDeps;
+  readonly #deps: SessionsDeps;
   readonly #shared: SharedSessions;
   /** By keyOf(). `retryAtMs` is set if the last refresh failed. */
   readonly #newest = new TextCache<{ text: string; retryAtMs?: number }>(CACHE_CHARS_MAX);
   readonly #running = new Map<string, Promise<void>>();
 
-  constructor(deps: SharedSessionsDeps) {
+  constructor(deps: SessionsDeps) {
     this.#deps = deps;
     this.#shared = new SharedSessions(deps);
   }
@@ -58,8 +62,9 @@ export class Sessions {
     const tokens = await site.provider.redeem(login, query);
     const claims = await site.provider.readClaims(tokens);
     site.report();
+    const user = cookieCipher.sha256(`${site.policy.name} ${JSON.parse(claims.idToken[1]).sub}`);
     return seal(site, {
-      id: cookieCipher.random(16),
+      id: user.slice(0, USER_CHARS) + cookieCipher.random(16),
       generation: 0,
       loginMs: this.#deps.clock.wallMs(),
       refreshToken: tokens.refresh_token,
@@ -89,21 +94,30 @@ export class Sessions {
         await within(timers, WAIT_MS, running);
     }
     const after = this.#newestOf(site, sent);
-    if (after.session.generation === ENDED) return err("rejected");
+    if (this.#deps.revocations.has(site.policy, after.session)) return err("rejected");
     return isUsable(after) ? ok(after.text) : err("unavailable");
   }
 
-  /** Returns the browser's next URL. A copy of the cookie ends at its next refresh. */
+  /** Returns the browser's next URL, which is empty if the provider is unavailable. */
   async end(site: SiteClient, text: string): Promise<string> {
+    const { revocations } = this.#deps;
+    const report = (cause: unknown): void => site.report(classifyFailure(cause));
     const sent = open(site, text);
-    const newest = sent && this.#newestOf(site, sent);
-    if (newest !== undefined && newest.session.generation !== ENDED) {
-      const ended = this.#remember(site, sealEnded(site, newest.session));
-      site.provider.revoke(newest.session).catch((cause) => site.report(classifyFailure(cause)));
-      if ((await this.#shared.lock(updateOf(site, ended))).is !== "alone")
-        await this.#shared.store({ ...updateOf(site, ended), sealed: ended.text });
+    if (sent !== undefined && !revocations.has(site.policy, sent.session)) {
+      await revocations.add(site.policy, sent.session);
+      this.#revokeToken(site, sent).catch(report);
     }
-    return site.provider.logoutUrl(sent?.session);
+    return (await site.provider.logoutUrl(sent?.session).catch(report)) ?? "";
+  }
+
+  /** A running refresh or another host may have replaced the cookie's refresh token. */
+  async #revokeToken(site: SiteClient, sent: SealedSession): Promise<void> {
+    await this.#running.get(keyOf(site, sent));
+    const known = this.#newestOf(site, sent);
+    // The lock is left to expire, because no host may refresh this session.
+    const reply = await this.#shared.lock(updateOf(site, known));
+    const shared = reply.is === "outdated" ? open(site, reply.sealed) : undefined;
+    await site.provider.revoke(newerOf(known, shared).session);
   }
 
   /** Never rejects. */
@@ -140,7 +154,8 @@ export class Sessions {
     } catch (cause) {
       const failure = classifyFailure(cause);
       site.report(failure);
-      return failure.is === "rejected" ? sealEnded(site, next) : partial;
+      if (failure.is === "rejected") void this.#deps.revocations.add(site.policy, next);
+      return partial;
     }
   }
 
@@ -154,7 +169,8 @@ export class Sessions {
 
   #isDue({ policy }: SiteClient, { session }: SealedSession): boolean {
     return (
-      session.generation !== ENDED && this.#deps.clock.wallMs() >= refreshDueMs(session, policy)
+      !this.#deps.revocations.has(policy, session) &&
+      this.#deps.clock.wallMs() >= refreshDueMs(session, policy)
     );
   }
 
@@ -162,7 +178,7 @@ export class Sessions {
     return newerOf(sealed, open(site, this.#newest.get(keyOf(site, sealed))?.text ?? ""));
   }
 
-  /** Returns the newest generation, because the user may have logged out during a refresh. */
+  /** Returns the newest generation. */
   #remember(site: SiteClient, sealed: SealedSession): SealedSession {
     const newest = this.#newestOf(site, sealed);
     this.#newest.set(keyOf(site, sealed), { text: newest.text });
@@ -197,14 +213,3 @@ function seal({ codec }: SiteClient, session: Session): SealedSession {
     );
   return { text, session };
 }
-
-const sealEnded = (site: SiteClient, { id }: Session): SealedSession =>
-  seal(site, {
-    id,
-    generation: ENDED,
-    loginMs: 0,
-    refreshedMs: 0,
-    idToken: ["", "{}", ""],
-    userInfo: "{}",
-    repeatedClaims: [],
-  });

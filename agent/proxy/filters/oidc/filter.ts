@@ -2,11 +2,13 @@
 // headers, before plug-ins and ext_authz see them. Its second part follows the JWT filter, and
 // identifies the user. Its third part follows all plug-ins, and denies a request that needs another
 // login in another form: as the client sent it, as plug-ins left it, or as an app may read its path.
+
 import { NO_BYTES } from "#agent/base/bytes.ts";
 import type { AuthzInput } from "#agent/policy/authz/attributes.ts";
 import { otherReadings } from "#agent/policy/authz/readings.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 import { coversHost, requiresLogin } from "#agent/policy/oidc/policy.ts";
+import type { SessionRevocations } from "#agent/policy/oidc/session.ts";
 import { barePath } from "#agent/policy/request-view.ts";
 import { forbidTrailer } from "#agent/protocol/http1/body.ts";
 import { appendFields, replaceQuery } from "#agent/protocol/http1/extend.ts";
@@ -25,16 +27,20 @@ import { Queries, type SendQuery } from "./queries.ts";
 import { SessionCache } from "./session-cache.ts";
 
 /** Clear the returned queries when a cookie key may have changed. */
-export function installOidc(
-  proxy: ProxyContext,
-  cipher: OidcThread["cipher"],
-  send: SendQuery,
-): Queries {
+export function installOidc(proxy: ProxyContext, cipher: OidcThread["cipher"], send: SendQuery) {
+  const sessions = new SessionCache();
+  const revoke = (policy: string, added: SessionRevocations): void =>
+    sessions.revoke(policy, added, proxy.deps.clock.wallMs());
+  const sendAndRevoke: SendQuery = async (query, limits) => {
+    const { revoked, ...result } = await send(query, limits);
+    if (revoked !== undefined) revoke(query.policy.name, revoked);
+    return result;
+  };
   const thread: OidcThread = {
     proxy,
     cipher,
-    queries: new Queries(send, proxy.deps),
-    sessions: new SessionCache(),
+    queries: new Queries(sendAndRevoke, proxy.deps),
+    sessions,
     limiter: new CallbackLimiter(proxy.deps.clock),
   };
   const filters = new WeakMap<LocalWorkload, OidcFilter>();
@@ -46,7 +52,7 @@ export function installOidc(
   oidcSanitizer.install(proxy, { create: (workload) => create(workload)?.sanitizer });
   oidc.install(proxy, { create });
   oidcRecheck.install(proxy, { create: (workload) => create(workload)?.recheck });
-  return thread.queries;
+  return { queries: thread.queries, revoke };
 }
 
 class OidcFilter implements HttpFilter {

@@ -199,11 +199,14 @@ export class LoginFlow {
       return this.deny("logout_denied");
     if (!isHttps(this.#request)) return this.#startLogin();
     const sent = cookies.readSession(this.#sent);
-    const session = this.#open(sent);
+    // A revoked session counts too, because the request runs again after its own logout.
+    const session = this.#codec.openSession(sent);
     const sealed = session === undefined ? "" : sent;
     const id = `${digest} ${session?.id}`; // all clients without a session share one query
     const result = this.#thread.queries.run({ is: "logout", ...this.#site, sealed }, id, pause);
     if (result instanceof QueryPause) return result;
+    // The cookie stays, so that the user can try again.
+    if (!result.ok && this.#open(sent) !== undefined) return this.deny("unavailable");
     const fields = cookies.writeSession(this.#sent, "", 0);
     if (session !== undefined)
       fields.push(setCookie(cookies.logoutName, session.id, policy.lifetimeMs));
@@ -242,6 +245,7 @@ export class LoginFlow {
       const session = this.#codec.openSession(sealed);
       if (session === undefined) return undefined;
       opened = sessions.add(digest, session, policy, proxy.deps.clock.nowMs());
+      if (opened === undefined) return undefined;
     }
     return this.#wallMs < opened.expiryMs && this.#sent.get(cookies.logoutName) !== opened.id
       ? opened

@@ -1,9 +1,11 @@
-// Caches the claims and headers of decrypted sessions. Invalid cookies never enter.
+// Caches the claims and headers of decrypted sessions. Invalid cookies never enter, and revoked
+// sessions leave, so a request with a cached session needs no further check.
 import { bytesOf } from "#agent/base/bytes.ts";
 import { mayHaveInexactNumber, parseClaims } from "#agent/policy/end-user.ts";
 import { buildContent, type TokenContent } from "#agent/policy/jwt/token-content.ts";
 import type { OidcPolicy } from "#agent/policy/oidc/policy.ts";
-import { refreshDueMs, type Session } from "#agent/policy/oidc/session.ts";
+import { RevokedSessions } from "#agent/policy/oidc/revoked-sessions.ts";
+import { refreshDueMs, type Session, type SessionRevocations } from "#agent/policy/oidc/session.ts";
 
 /** Estimated memory, for each thread. A typical session counts 2 KB. */
 const BYTES_MAX = 16 * 1024 * 1024;
@@ -13,6 +15,8 @@ const CLEAR_INTERVAL_MS = 60_000;
 /** Times are Unix milliseconds. */
 export interface OpenedSession extends TokenContent {
   readonly id: string;
+  readonly policy: string;
+  readonly loginMs: number;
   readonly hasUnverifiedEmail: boolean;
   readonly refreshDueMs: number;
   readonly expiryMs: number;
@@ -21,6 +25,8 @@ export interface OpenedSession extends TokenContent {
 /** It fills once in each interval, because eviction never hits if more users than entries take turns. */
 export class SessionCache {
   readonly #byDigest = new Map<string, OpenedSession>();
+  /** By the policy's name. */
+  readonly #revoked = new Map<string, RevokedSessions>();
   #bytes = 0;
   #clearAtMs = 0;
 
@@ -28,7 +34,23 @@ export class SessionCache {
     return this.#byDigest.get(digest);
   }
 
-  add(digest: string, session: Session, policy: OidcPolicy, nowMs: number): OpenedSession {
+  revoke(policy: string, added: SessionRevocations, wallMs: number): void {
+    const revoked = this.#revoked.get(policy) ?? new RevokedSessions();
+    this.#revoked.set(policy, revoked);
+    revoked.merge(added, wallMs);
+    for (const [digest, opened] of this.#byDigest)
+      if (opened.policy === policy && revoked.has(opened.id, opened.loginMs))
+        this.#byDigest.delete(digest);
+  }
+
+  /** Returns undefined for a revoked session. */
+  add(
+    digest: string,
+    session: Session,
+    policy: OidcPolicy,
+    nowMs: number,
+  ): OpenedSession | undefined {
+    if (this.#revoked.get(policy.name)?.has(session.id, session.loginMs)) return undefined;
     const [, tokenJson] = session.idToken;
     const parse = mayHaveInexactNumber(tokenJson) ? parseClaims : JSON.parse;
     const claims = { ...parse(tokenJson), ...JSON.parse(session.userInfo) };
@@ -41,6 +63,8 @@ export class SessionCache {
     const opened = {
       ...buildContent({ claims, json, payload }, policy),
       id: session.id,
+      policy: policy.name,
+      loginMs: session.loginMs,
       // Cognito sends a string, and Entra ID sends no such claim.
       hasUnverifiedEmail:
         "email" in claims && ![undefined, true, "true"].includes(claims.email_verified),

@@ -1,5 +1,6 @@
 // Tests refreshes, outages and logouts. The provider ends a session whose refresh token is used twice.
 import { expect, test } from "bun:test";
+import { RevocationExchange } from "#registry/credentials/oidc/revocation-exchange.ts";
 import { resource, valuesIn } from "#test/support/gateway/login-mesh.ts";
 import { AT_GATEWAY, NAVIGATE, OidcWorld } from "#test/support/gateway/oidc-mesh.ts";
 
@@ -119,6 +120,7 @@ test("a session without a refresh token lasts until its lifetime ends, or until 
   const jar = await gateway.logIn();
   const copied = await gateway.logIn();
   await (await world.gateway()).send("POST /oauth2/logout", new Map(copied));
+  await world.syncLogouts();
   world.passMinutes(719);
   expect([await gateway.status("/", jar), await gateway.status("/", copied)]).toEqual([200, 401]);
   world.passMinutes(1);
@@ -162,7 +164,7 @@ test("clients without a session cannot keep a logout from ending a session", asy
     await gateway.send("POST /oauth2/logout", undefined, `host: h${i}.test`);
   await gateway.send("POST /oauth2/logout", new Map(copied));
   world.passMinutes(6);
-  expect([await gateway.status("/", copied), gateway.queries.length - queries]).toEqual([401, 3]);
+  expect([await gateway.status("/", copied), gateway.queries.length - queries]).toEqual([401, 2]);
 });
 
 test("a new policy closes a WebSocket whose user is of another issuer", async () => {
@@ -174,4 +176,71 @@ test("a new policy closes a WebSocket whose user is of another issuer", async ()
     gateway.mesh.clock.pass(1_000);
     expect(client.closed === undefined).toBe(allowBearerTokens);
   }
+});
+
+test("a logout ends each generation of a copied cookie at every gateway, and no other session", async () => {
+  const first = await world.gateway();
+  const second = await world.gateway();
+  const [jar, otherDevice] = [await first.logIn(), await first.logIn()];
+  const copied = new Map(jar);
+  world.passMinutes(6);
+  for (const gateway of [second, first]) expect(await gateway.status("/", copied)).toBe(200);
+  await first.send("POST /oauth2/logout", new Map(jar));
+  expect(await first.status("/", copied)).toBe(401);
+  await world.syncLogouts();
+  for (const gateway of [first, second, await world.gateway()]) {
+    const statuses = [jar, copied, otherDevice].map((cookies) => gateway.status("/", cookies));
+    expect(await Promise.all(statuses)).toEqual([401, 401, 200]);
+  }
+});
+
+test("a logout outlasts an outage of the config server, and restarts of the gateway and the server", async () => {
+  const first = await world.gateway();
+  const jar = await first.logIn();
+  const { locks } = world;
+  world.locks = undefined;
+  world.failing = ["/token/revocation"];
+  await first.send("POST /oauth2/logout", new Map(jar));
+  expect(first.party.warning?.message).toContain("cannot exchange logouts");
+  expect(await first.restart(world).status("/", jar)).toBe(401);
+  world.locks = locks;
+  for (let i = 0; i < 2; i++) {
+    world.exchange = new RevocationExchange(world);
+    await world.syncLogouts();
+    expect(await (await world.gateway()).status("/", jar)).toBe(401);
+  }
+});
+
+test("a new gateway receives more logouts than fit into one message", async () => {
+  const added = Array.from(
+    { length: 9_000 },
+    (_, i) => [`${i}`.padEnd(32, "-"), world.clock.wallMs()] as const,
+  );
+  world.exchange.sync("other", [{ policy: "istio-system/wiki", epoch: "", serial: 0, added }]);
+  const first = await world.gateway();
+  const jar = await first.logIn();
+  await first.send("POST /oauth2/logout", new Map(jar));
+  expect(await (await world.gateway()).status("/", jar)).toBe(401);
+});
+
+test("a logout during a refresh ends the refreshed session", async () => {
+  const gateway = await world.gateway();
+  const jar = await gateway.logIn();
+  world.passMinutes(6);
+  const statuses = ["/", "POST /oauth2/logout"].map((line) => gateway.status(line, new Map(jar)));
+  expect(await Promise.all(statuses)).toEqual([401, 303]);
+});
+
+test("neither a grace period nor a longer interval revives a session that the provider has ended", async () => {
+  const gateway = await world.gateway();
+  world.editResponse = (path, body) =>
+    path === "/token" && Object.assign(body, { refresh_token: "revoked" });
+  const jar = await gateway.logIn();
+  world.passMinutes(6);
+  expect(await gateway.status("/", jar)).toBe(401);
+  gateway.apply(world.policy({ session: { refreshInterval: "1h" } }));
+  expect(await gateway.status("/", jar)).toBe(401);
+  world.locks = undefined;
+  world.failing = ["/token"];
+  expect(await gateway.restart(world).status("/", jar)).toBe(401);
 });
