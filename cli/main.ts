@@ -3,6 +3,7 @@
 // other's code.
 
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
+import { ignoreHangup, ignoreUserSignals } from "#agent/os/process/signals.ts";
 import type { RedirectVerb } from "#agent/redirect/auto-revert.ts";
 import { processTerminal } from "./base/terminal.ts";
 import type { ApplyOptions, Programs } from "./options/programs.ts";
@@ -10,7 +11,10 @@ import { TOKEN_MEMFD_NAME, withoutToken } from "./token-argument.ts";
 
 const PROGRAMS: Programs = {
   agent: async (options) => (await import("#agent/main.ts")).runAgent(options),
-  server: async (options) => (await import("#registry/main.ts")).runServer(options),
+  server: async (options) => {
+    ignoreHangup();
+    return (await import("#registry/main.ts")).runServer(options);
+  },
   checkServer: async (options) => (await import("#registry/main.ts")).loadServerConfig(options),
   rotateSecret: async (options) => (await import("#registry/main.ts")).rotateSecret(options),
   migrate: async (options) => (await import("#registry/main.ts")).migrateServer(options),
@@ -75,6 +79,7 @@ async function stderrLog() {
 }
 
 async function redirect(verb: RedirectVerb, options: AgentOptions, how: ApplyOptions = {}) {
+  if (verb === "watchdog") ignoreHangup();
   const [agent, tool, { readStoredSnapshot }, facts, { hostRunner }, { MESH_PORT }, users, names] =
     await Promise.all([
       import("#agent/control/state/options.ts"),
@@ -138,6 +143,7 @@ try {
 
 /** Returns the exit code. */
 async function main(args: string[]): Promise<number> {
+  await ignoreUserSignals();
   const hidden = withoutToken(args);
   if (hidden !== undefined) {
     // Do this first: while the token is among the arguments, every user of the host can read it.
@@ -160,6 +166,7 @@ async function main(args: string[]): Promise<number> {
 async function startAgent(options: readonly string[]): Promise<number> {
   const { useRuntimeOptions } = await import("#agent/os/process/runtime-options.ts");
   useRuntimeOptions();
+  ignoreHangup();
   const { prepareThread } = await import("#agent/os/sys/thread.ts");
   prepareThread();
   const { parseAgentOptions } = await import("./options/agent-options.ts");

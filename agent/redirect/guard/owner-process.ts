@@ -29,8 +29,9 @@ export interface GuardOwnerConfig {
 /**
  * Opens the pipe for reading and writing, so that it never sees end of file. The lock keeps a
  * second process from stealing commands. A killed one may hold the lock for a moment longer.
+ * `systemctl kill` signals it together with the agent, so it ignores the same signals.
  */
-const SCRIPT = `umask 077; [ -p "$1" ] || mkfifo "$1" || exit
+const SCRIPT = `trap '' HUP USR1 USR2; umask 077; [ -p "$1" ] || mkfifo "$1" || exit
 exec 0<>"$1" || exit
 ! command -v flock || flock -w 2 0 || exit
 exec nft -i`;
