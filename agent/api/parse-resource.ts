@@ -297,6 +297,7 @@ function warningsOf({ kind, metadata }: Envelope, spec: unknown): Warning[] {
 
 interface TlsServer {
   readonly tls?: {
+    readonly minProtocolVersion?: string;
     readonly cipherSuites?: readonly string[];
     readonly options?: { readonly [CIPHER_SUITES]?: string };
   };
@@ -305,11 +306,17 @@ interface TlsServer {
 const TLS_SERVER_LISTS = ["servers", "listeners", "ingress"] as const;
 type TlsServers = Partial<Record<(typeof TLS_SERVER_LISTS)[number], readonly TlsServer[]>>;
 
+const NO_OLD_SUITES =
+  "has no effect, because the default cipher suites need TLS 1.2: remove it, or list `cipherSuites` with one such as ECDHE-RSA-AES128-SHA";
+
 const cipherWarnings = (spec: TlsServers | undefined): Warning[] =>
   TLS_SERVER_LISTS.flatMap((list) =>
     (spec?.[list] ?? []).flatMap(({ tls }, i) => {
       const entries = tls?.cipherSuites ?? tls?.options?.[CIPHER_SUITES];
-      if (entries === undefined) return [];
+      if (entries === undefined)
+        return /^TLSV1_[01]$/.test(tls?.minProtocolVersion ?? "")
+          ? [[["spec", list, i, "tls", "minProtocolVersion"], NO_OLD_SUITES] satisfies Warning]
+          : [];
       const field = typeof entries === "string" ? ["options", CIPHER_SUITES] : ["cipherSuites"];
       const path = ["spec", list, i, "tls", ...field];
       return suitesWarnings([entries].flat()).map((reason): Warning => [path, reason]);

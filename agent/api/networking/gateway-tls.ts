@@ -103,13 +103,16 @@ const tlsShape = {
     .boolean()
     .optional()
     .describe("Accepts client certificates that no trusted CA issued. Default false."),
-  minProtocolVersion: z.enum(VERSIONS).optional().describe("Default TLSV1_2."),
+  minProtocolVersion: z
+    .enum(VERSIONS)
+    .optional()
+    .describe("Default TLSV1_2. An older version also needs `cipherSuites`."),
   maxProtocolVersion: z.enum(VERSIONS).optional().describe("Default TLSV1_3."),
   cipherSuites: nonEmptyList(nonEmpty)
     .check(across(checkSuites))
     .optional()
     .describe(
-      "Cipher suites for TLS 1.2 and older, by OpenSSL's or IANA's names. An item can hold several, separated by colons. Unsupported suites are skipped with a warning, if others remain. The suites of TLS 1.3 are always enabled. See docs/tasks/gateways.md, Cipher suites.",
+      "Cipher suites for TLS 1.2 and older, by OpenSSL's or IANA's names. An item can hold several, separated by colons. Unsupported suites are skipped with a warning, if others remain. The suites of TLS 1.3 are always enabled. Default: ECDHE with AES-GCM or ChaCha20. See docs/tasks/gateways.md, Cipher suites.",
     ),
 };
 const tlsFields = fields(tlsShape, {

@@ -8,7 +8,7 @@ export interface TlsSettings {
   readonly clients?: ClientCertSettings | undefined;
   readonly minVersion: TlsVersion;
   readonly maxVersion: TlsVersion;
-  /** OpenSSL names of ciphers for TLS 1.2 and older. Absent: the runtime's defaults. */
+  /** OpenSSL names of ciphers for TLS 1.2 and older. Absent: ECDHE with AEAD. */
   readonly ciphers?: readonly string[] | undefined;
   readonly alpn: readonly string[];
 }

@@ -16,7 +16,7 @@ import { sha256Hex } from "#agent/io/sha256.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { CertificateChoice, describeLeaf, orderedChain } from "./certificate-choice.ts";
 import { readCredentialFile, versionOf } from "./credential-files.ts";
-import { contextFlaw } from "./tls-runtime.ts";
+import { contextFlaw, DEFAULT_SERVER_CIPHERS } from "./tls-runtime.ts";
 import type { Trust } from "./trust/trust-watcher.ts";
 
 /** Cache lifetime. The files are checked again on the next use. */
@@ -107,7 +107,7 @@ export class TlsFiles {
   }
 
   #serverParts(settings: TlsSettings): Parts {
-    const { clients, minVersion, maxVersion, ciphers } = settings;
+    const { clients, minVersion, maxVersion, ciphers = DEFAULT_SERVER_CIPHERS } = settings;
     const own = settings.credentials.map((one) =>
       "name" in one
         ? {

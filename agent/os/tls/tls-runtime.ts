@@ -19,6 +19,14 @@ export function tlsRuntime(loop: Loop): TlsRuntime {
 export const contextFlaw = (parts: ContextParts): string | undefined =>
   tlsOverStreams?.contextFlaw(parts);
 
+/** ECDHE with AEAD (RFC 9325 4.2). Deno has no other suites, and takes no list. */
+export const DEFAULT_SERVER_CIPHERS = isBun
+  ? ["AES128-GCM-SHA256", "AES256-GCM-SHA384", "CHACHA20-POLY1305"].flatMap((cipher) => [
+      `ECDHE-ECDSA-${cipher}`,
+      `ECDHE-RSA-${cipher}`,
+    ])
+  : undefined;
+
 interface PlainSocket {
   upgradeTLS(options: object): unknown;
 }

@@ -36,8 +36,13 @@ const resource = (group: string, kind: string, spec: object) => ({
 });
 const port = () => ({ number, name: "https", protocol: "HTTPS" });
 
-function istioGateway(cipherSuites: readonly string[] | undefined) {
-  const tls = { mode: "SIMPLE", credentialNames: ["ecdsa", "rsa"], cipherSuites };
+function istioGateway(cipherSuites: readonly string[] | undefined, minProtocolVersion?: string) {
+  const tls = {
+    mode: "SIMPLE",
+    credentialNames: ["ecdsa", "rsa"],
+    cipherSuites,
+    minProtocolVersion,
+  };
   const servers = [{ port: port(), hosts: [NAME], tls }];
   return resource("networking.istio.io", "Gateway", {
     selector: { istio: "ingressgateway" },
@@ -100,7 +105,12 @@ test("clients can use exactly the supported suites of a list", async () => {
   expect(await usableWith("TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384")).toEqual([
     "ECDHE-RSA-AES256-GCM-SHA384",
   ]);
-  expect(await usableWith()).toEqual(
-    SUPPORTED_SUITES.filter((name) => !name.endsWith("AES128-SHA256")),
-  );
+});
+
+test("the default suites are ECDHE with AEAD, so an older TLS version alone gets a warning", async () => {
+  expect(await usableWith()).toEqual(INTERMEDIATE.split(":").slice(0, 6));
+  const { problems } = checkResource(istioGateway(undefined, "TLSV1_0"));
+  expect(problems).toMatchObject([
+    { severity: "warning", path: "spec.servers[0].tls.minProtocolVersion" },
+  ]);
 });
