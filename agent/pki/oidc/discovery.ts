@@ -3,6 +3,7 @@
 import * as oidc from "openid-client";
 import type { ProviderRequest } from "#agent/api/operator/oidc.ts";
 import { isMapping } from "#agent/api/schema/document.ts";
+import { withClientSecret } from "./client-secret.ts";
 import { isSafeUrl, ProviderUnavailable, providerFetch } from "./provider-fetch.ts";
 
 const TIMEOUT_SECONDS = 10;
@@ -30,23 +31,21 @@ export async function discoverProvider(
     );
   const metadata = found as oidc.ServerMetadata;
   const client = { [oidc.clockTolerance]: CLOCK_SKEW_SECONDS };
-  const config = new oidc.Configuration(metadata, clientId, client, authOf(metadata, clientSecret));
-  config[oidc.customFetch] = fetcher;
+  const isPublic = clientSecret === undefined;
+  const config = new oidc.Configuration(
+    metadata,
+    clientId,
+    client,
+    isPublic ? oidc.None() : () => {},
+  );
+  config[oidc.customFetch] = isPublic
+    ? fetcher
+    : withClientSecret(fetcher, metadata, clientId, clientSecret);
   config.timeout = TIMEOUT_SECONDS;
   if (issuer.startsWith("http:")) oidc.allowInsecureRequests(config);
   // Checks the ID token's signature, which the library otherwise leaves to TLS.
   oidc.enableNonRepudiationChecks(config);
   return config;
-}
-
-/**
- * Prefers client_secret_post. Basic is the default (OpenID Connect Discovery 3), but providers
- * disagree about its encoding.
- */
-function authOf(metadata: oidc.ServerMetadata, secret: string | undefined): oidc.ClientAuth {
-  if (secret === undefined) return oidc.None();
-  const isPosted = metadata.token_endpoint_auth_methods_supported?.includes("client_secret_post");
-  return isPosted === true ? oidc.ClientSecretPost(secret) : oidc.ClientSecretBasic(secret);
 }
 
 /** Throws unless the URL is safe to open, because a browser navigates to it. */

@@ -6,6 +6,7 @@ import type { OidcCredential } from "#agent/api/session/oidc.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
+import { isClientRejected } from "#agent/pki/oidc/client-secret.ts";
 import { checkedLoginUrl, discoverProvider } from "#agent/pki/oidc/discovery.ts";
 import { ProviderUnavailable } from "#agent/pki/oidc/provider-fetch.ts";
 import type { OidcPolicy } from "#agent/policy/oidc/policy.ts";
@@ -142,7 +143,7 @@ export interface ProviderFailure {
   readonly reason: string;
 }
 
-const UNAVAILABLE_ERRORS = ["invalid_client", "temporarily_unavailable", "server_error"];
+const UNAVAILABLE_ERRORS = ["temporarily_unavailable", "server_error"];
 /** Such as a maintenance page, or a signing key that is newer than the cached key set. */
 const UNAVAILABLE_CODES = [
   "OAUTH_RESPONSE_IS_NOT_CONFORM",
@@ -154,7 +155,10 @@ export function classifyFailure(error: unknown): ProviderFailure {
   if (error instanceof oidc.AuthorizationResponseError)
     return { is: "rejected", reason: errorCode(error.error) };
   if (error instanceof oidc.ResponseBodyError) {
-    const isUnavailable = error.status === 429 || UNAVAILABLE_ERRORS.includes(error.error);
+    const isUnavailable =
+      error.status === 429 ||
+      isClientRejected(error.status, error.error) ||
+      UNAVAILABLE_ERRORS.includes(error.error);
     return { is: isUnavailable ? "unavailable" : "rejected", reason: errorCode(error.error) };
   }
   if (error instanceof oidc.WWWAuthenticateChallengeError)
