@@ -4,7 +4,11 @@
 import { existsSync } from "node:fs";
 import { resolve } from "node:path";
 import type { OptionValues } from "#agent/api/options/option-table.ts";
-import { type SERVER_OPTIONS, TRUST_DOMAIN_DEFAULT } from "#agent/api/options/server-options.ts";
+import {
+  DASHBOARD_LISTEN_DEFAULT,
+  type SERVER_OPTIONS,
+  TRUST_DOMAIN_DEFAULT,
+} from "#agent/api/options/server-options.ts";
 import { isTrustDomain } from "#agent/api/schema/spiffe.ts";
 import { SERVER_GOSSIP_PORT } from "#agent/api/session/gossip.ts";
 import { SERVER_PORT } from "#agent/api/session/session.ts";
@@ -18,6 +22,7 @@ import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { collectOnGrowth } from "#agent/os/sys/memory.ts";
 import { enableFetchCas } from "#agent/os/tls/trust/fetch-cas.ts";
 import type { RegistryConfig, RegistryDeps } from "./core/config.ts";
+import { readDashboardCredentials } from "./core/dashboard-port.ts";
 import { VaultClient, VaultRejection } from "./credentials/vault/vault-client.ts";
 import { vaultConfigOf } from "./credentials/vault/vault-config.ts";
 import { requestCa, type VaultCaConfig } from "./credentials/vault/vault-pki.ts";
@@ -101,6 +106,7 @@ export async function loadServerConfig(options: ServerOptions): Promise<Registry
     optionLines: options.optionLines,
     logDir: process.env["LOGS_DIRECTORY"]?.split(":")[0], // systemd.exec(5)
     listen,
+    dashboard: await dashboardOf(options, listen.port),
     advertise,
     trustDomain,
     ...(options.outboundPolicy === undefined ? {} : { outboundPolicy: options.outboundPolicy }),
@@ -115,6 +121,23 @@ export async function loadServerConfig(options: ServerOptions): Promise<Registry
     // A server on an ephemeral port takes no fixed one either, so several can share a machine.
     ...(listen.port === 0 ? {} : { gossipPort: SERVER_GOSSIP_PORT }),
   };
+}
+
+async function dashboardOf(
+  options: ServerOptions,
+  mainPort: number,
+): Promise<RegistryConfig["dashboard"]> {
+  const { dashboardCertFile: certFile, dashboardKeyFile: keyFile, dashboardListen } = options;
+  if ((certFile ?? keyFile ?? dashboardListen) === undefined) return undefined;
+  if (certFile === undefined || keyFile === undefined)
+    throw new Error(
+      "the dashboard's port needs both --dashboard-cert-file and --dashboard-key-file",
+    );
+  const listen = parseListen(dashboardListen ?? DASHBOARD_LISTEN_DEFAULT, "--dashboard-listen");
+  if (listen.port === mainPort)
+    throw new Error("--dashboard-listen: choose another port than that of --listen");
+  await readDashboardCredentials({ listen, certFile, keyFile });
+  return { listen, certFile, keyFile };
 }
 
 /** Rejects with an error that names the line of each mistake. */
@@ -220,11 +243,11 @@ function openSystemdStatus(log: Log): SystemdStatus {
 }
 
 /** Parses ADDRESS:PORT or [ADDRESS6]:PORT. Throws on anything else. */
-export function parseListen(text: string): { address: string; port: number } {
+export function parseListen(text: string, option = "--listen"): { address: string; port: number } {
   const [, host6, host, port] = /^(?:\[([0-9a-fA-F:.]+)\]|([^:[\]]+)):(\d{1,5})$/.exec(text) ?? [];
   const address = host6 ?? host;
   if (address === undefined || !isHost(address) || Number(port) > 65_535) {
-    throw new Error(`--listen ${text}: write ADDRESS:PORT, such as 0.0.0.0:${SERVER_PORT}`);
+    throw new Error(`${option} ${text}: write ADDRESS:PORT, such as 0.0.0.0:${SERVER_PORT}`);
   }
   return { address, port: Number(port) };
 }

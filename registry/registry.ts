@@ -6,9 +6,11 @@ import { createServer } from "node:net";
 import { CannotListen } from "#agent/os/loop/listen-error.ts";
 import type { RegistryConfig, RegistryDeps } from "./core/config.ts";
 import { openCore } from "./core/core.ts";
+import { openDashboardPort } from "./core/dashboard-port.ts";
 import { isLive } from "./dashboard/live.ts";
 import { createFeatures, createRoutes, type ServerFeature } from "./features.ts";
 import { routesOf } from "./http/app.ts";
+import type { ListenerDeps } from "./http/listener.ts";
 
 export interface Registry {
   /** The first https URL that is currently advertised. */
@@ -25,21 +27,21 @@ export interface Registry {
 /** If a step fails, it stops everything that it has started, and rejects with that step's error. */
 export async function startRegistry(config: RegistryConfig, deps: RegistryDeps): Promise<Registry> {
   await probePort(config.listen);
+  if (config.dashboard !== undefined) await probePort(config.dashboard.listen);
   await using stack = new AsyncDisposableStack();
   const core = await openCore(config, deps, stack);
   const features = await createFeatures(core);
   const app = createRoutes(core, features);
   const { hosts, dashboard } = features;
-  const port = await core.listen(
-    {
-      fetch: (request, bindings) => app.fetch(request, bindings),
-      upgrade: (request, ...rest) =>
-        (isLive(request) ? dashboard.live : hosts.agentSessions).upgrade(request, ...rest),
-    },
-    () => core.events.emit("listening"),
-  );
+  const handlers: Pick<ListenerDeps, "fetch" | "upgrade"> = {
+    fetch: (request, bindings) => app.fetch(request, bindings),
+    upgrade: (request, ...rest) =>
+      (isLive(request) ? dashboard.live : hosts.agentSessions).upgrade(request, ...rest),
+  };
+  const port = await core.listen(handlers, () => core.events.emit("listening"));
   await core.joinPeers();
   for (const feature of Object.values<ServerFeature>(features)) await feature.start?.();
+  if (config.dashboard !== undefined) await openDashboardPort(config.dashboard, core, handlers);
   const running = stack.move();
   return {
     get url() {

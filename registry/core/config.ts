@@ -6,6 +6,12 @@ import type { ConsulAccess } from "#agent/io/consul/access.ts";
 import type { VaultCaConfig } from "#registry/credentials/vault/vault-pki.ts";
 import type { SourcesFile } from "#registry/sources/sources-file.ts";
 
+export interface DashboardPortConfig {
+  readonly listen: RegistryConfig["listen"];
+  readonly certFile: string;
+  readonly keyFile: string;
+}
+
 export interface RegistryConfig {
   readonly stateDir: string;
   /** The server's options, as the lines of an options file. */
@@ -18,6 +24,8 @@ export interface RegistryConfig {
    * listener's). Empty: this machine's current addresses.
    */
   readonly advertise: readonly string[];
+  /** A second port, which serves only the dashboard. */
+  readonly dashboard?: DashboardPortConfig | undefined;
   readonly trustDomain: string;
   readonly outboundPolicy?: MeshSettings["outboundPolicy"];
   /** Lifetime of host, workload and server certificates. Default: one day. */

@@ -36,7 +36,7 @@ export interface TlsCredentials {
    */
   readonly chainPem: readonly string[];
   readonly trustDomain: string;
-  /** The trust anchors of client certificates. */
+  /** The trust anchors of client certificates. Empty: none is requested. */
   readonly trustBundle: readonly string[];
 }
 
@@ -251,7 +251,7 @@ const tlsOptions = ({ keyPem, chainPem, trustBundle }: TlsCredentials) => ({
   key: keyPem,
   cert: chainPem.join(""),
   ca: [...trustBundle],
-  requestCert: true,
+  requestCert: trustBundle.length > 0,
   // Joining hosts and operators have no certificate. Routes that need one reject the request with a
   // reason.
   rejectUnauthorized: false,

@@ -7,6 +7,7 @@ import { choice, LOG_LEVEL_OPTION, type OptionTable } from "./option-table.ts";
 export const SERVER_STATE_DIR = "/var/lib/ironmesh/server";
 // The server applies these defaults itself, because it must know whether the option was given.
 export const TRUST_DOMAIN_DEFAULT = "mesh.local";
+export const DASHBOARD_LISTEN_DEFAULT = "[::]:15011";
 export const VAULT_DEFAULTS = { pkiMount: "pki", ttl: "720h", approleMount: "approle" };
 
 /** Users paste URLs, but the server advertises HOST:PORT. */
@@ -105,6 +106,18 @@ export const SERVER_OPTIONS = {
       "allow_any",
       "registry_only",
     ),
+  },
+  dashboardCertFile: {
+    flags: "--dashboard-cert-file <file>",
+    help: "file with a PEM certificate chain that browsers trust; also serves the dashboard at --dashboard-listen",
+  },
+  dashboardKeyFile: {
+    flags: "--dashboard-key-file <file>",
+    help: "file with the PEM key of that certificate",
+  },
+  dashboardListen: {
+    flags: "--dashboard-listen <address:port>",
+    help: `listen address for that certificate (default: ${DASHBOARD_LISTEN_DEFAULT})`,
   },
   pluginDir: {
     flags: "--plugin-dir <dir>",

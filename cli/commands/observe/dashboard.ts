@@ -22,10 +22,10 @@ const defineDashboard = (program: Command) =>
     .command("dashboard")
     .summary("print the dashboard's address and how to log in")
     .description(
-      "Prints the dashboard's address and how to log in. The mesh's own CA signs the dashboard's certificate. Import that CA into your browser (--ca), or compare its SHA-256 with the one that the browser shows.",
+      "Prints the dashboard's address and how to log in. The mesh's own CA signs the certificate at that address, so browsers warn. Do not import that CA into a browser, because it can sign any site's name. Give the server a trusted certificate with --dashboard-cert-file instead.",
     )
     .option("--token", "print the context's operator token, to paste into the dashboard")
-    .option("--ca", "print the CA's certificate, to import into a browser")
+    .option("--ca", "print the CA's certificate, for API clients such as curl and Prometheus")
     .addOption(outputOption())
     .addOption(contextOption());
 type DashboardOptions = OptionsOf<typeof defineDashboard>;
@@ -59,7 +59,10 @@ async function dashboard(cli: CommandContext, options: DashboardOptions): Promis
       ["dashboard", url],
       ["root SHA-256", rootSha256],
       ["log in", "at your OpenID provider, or with an operator token: meshctl dashboard --token"],
-      ["trust it", "meshctl dashboard --ca > mesh-ca.pem, and import that into the browser"],
+      [
+        "certificate",
+        "browsers warn here; a server with --dashboard-cert-file serves a trusted one, by default on port 15011",
+      ],
     ],
   }));
 }

@@ -9,6 +9,8 @@ mesh_server_consul_token: ""
 mesh_server_consul_ca: ""
 mesh_server_consul_cert: ""
 mesh_server_consul_key: ""
+mesh_server_dashboard_cert: ""
+mesh_server_dashboard_key: ""
 mesh_server_vault_credential: ""
 mesh_server_kubernetes_clusters: []
 mesh_server_kubernetes_tokens: {}

@@ -81,6 +81,15 @@ argument_specs:
         default: ""
         no_log: true
         description: The key of the client certificate, as PEM text. The role adds the option consul-key-file.
+      mesh_server_dashboard_cert:
+        type: str
+        default: ""
+        description: A certificate chain that browsers trust, as PEM text. The server then also serves the dashboard on port 15011.
+      mesh_server_dashboard_key:
+        type: str
+        default: ""
+        no_log: true
+        description: The key of the dashboard's certificate, as PEM text.
   resources:
     short_description: Applies resources to the mesh. Run it on one config server.
     options:

@@ -107,15 +107,15 @@
   diff: false
 
 # In check mode the server's user may not exist yet. The server reloads these files, so a change needs no restart.
-- name: Install the credentials for Consul
+- name: Install the credentials for Consul and the dashboard
   ansible.builtin.copy:
-    content: "{{ lookup('ansible.builtin.vars', 'mesh_server_consul_' ~ item) }}"
-    dest: /etc/ironmesh/consul-{{ item }}
+    content: "{{ lookup('ansible.builtin.vars', 'mesh_server_' ~ item | replace('-', '_')) }}"
+    dest: /etc/ironmesh/{{ item }}
     owner: "{{ omit if ansible_check_mode else 'ironmesh-server' }}"
     group: root
     mode: "0600"
-  loop: "{{ mesh_server_consul_credentials }}"
-  when: lookup('ansible.builtin.vars', 'mesh_server_consul_' ~ item) | length > 0
+  loop: "{{ mesh_server_credentials }}"
+  when: lookup('ansible.builtin.vars', 'mesh_server_' ~ item | replace('-', '_')) | length > 0
   no_log: true
   diff: false
 

@@ -34,7 +34,7 @@
       ['/etc/systemd/system/ironmesh-server.service', '/etc/sysusers.d/ironmesh-server.conf',
        '/etc/tmpfiles.d/ironmesh-server.conf', '/etc/ironmesh/server.conf',
        mesh_server_vault_credential_file, mesh_server_contexts]
-      + (mesh_server_consul_credentials | map('regex_replace', '^', '/etc/ironmesh/consul-') | list)
+      + (mesh_server_credentials | map('regex_replace', '^', '/etc/ironmesh/') | list)
       + ([] if mesh_server_agent.stat.exists else ['/usr/local/bin/meshctl', '/etc/ironmesh'])
       + [mesh_server_plugin_dir, mesh_server_source_dir, mesh_server_kubernetes_dir]
       + ([mesh_server_state] if mesh_server_purge | bool else [])

@@ -5,8 +5,8 @@ mesh_server_config: /etc/ironmesh/server.conf
 mesh_server_contexts: /etc/ironmesh/operator.json
 # Each server has its own operator, because a new token for an operator revokes the previous one.
 mesh_server_operator: ansible-{{ inventory_hostname | regex_replace('[^A-Za-z0-9._-]', '-') | truncate(56, true, '', 0) }}
-# Each has the variable mesh_server_consul_NAME, the file /etc/ironmesh/consul-NAME and the option consul-NAME-file.
-mesh_server_consul_credentials: [token, ca, cert, key]
+# Each has a variable such as mesh_server_consul_token, the file /etc/ironmesh/NAME and the option NAME-file.
+mesh_server_credentials: [consul-token, consul-ca, consul-cert, consul-key, dashboard-cert, dashboard-key]
 mesh_server_vault_credential_file: /etc/ironmesh/vault-credential
 mesh_server_others: "{{ mesh_server_cluster | reject('eq', inventory_hostname) | list }}"
 mesh_server_plugin_dir: /etc/ironmesh/plugins
