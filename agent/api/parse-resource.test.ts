@@ -739,7 +739,7 @@ test.each([
   ["X-Envoy-External-Address", "remoteIpBlocks"],
   ["x-envoy-internal", "remoteIpBlocks"],
   ["x-forwarded-client-cert", "principals"],
-])("a condition on %s gets a warning that names %s", (name, field) => {
+])("a condition on %s is rejected in favour of %s", (name, field) => {
   const when = ["x-forwarded-for", name].map((one) => ({
     key: `request.headers[${one}]`,
     values: ["a"],
@@ -756,7 +756,7 @@ test.each([
     ]);
 });
 
-test("a condition on one of Istio's mesh server names gets a warning", () => {
+test("a condition on one of Istio's mesh server names is rejected", () => {
   const values = [
     "www.example.com",
     "outbound.example.com",

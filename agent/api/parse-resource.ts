@@ -7,7 +7,6 @@ import { emptyFieldRules, type FieldPath, withoutEmpty } from "./empty-fields.ts
 import { type Envelope, envelopeOf } from "./envelope.ts";
 import type { EnvoyFilterSpec } from "./extensions/envoy-filter.ts";
 import { readPatches } from "./extensions/envoy-patches.ts";
-import type { RateLimitSpec } from "./ironmesh/rate-limit.ts";
 import { KIND_SCHEMAS, type KindSchema } from "./kind-schemas.ts";
 import { typeOf } from "./kinds.ts";
 import { suitesWarnings } from "./networking/cipher-suites.ts";
@@ -25,7 +24,7 @@ import { CIPHER_SUITES, DRY_RUN, isDryRun } from "./schema/policy-values.ts";
 import { REGEX_SIZE_SUM_MAX, regexSizeIn } from "./schema/regex.ts";
 import { SYSTEM_NAMESPACE } from "./schema/spiffe.ts";
 import { withTargetList } from "./schema/target-refs.ts";
-import { type AuthorizationPolicySpec, authorizationPolicySpec } from "./security/security.ts";
+import { authorizationPolicySpec } from "./security/security.ts";
 import { UNIT_BYTES_MAX } from "./session/session.ts";
 
 const TOO_MANY_REGEXES = `has regexes of more than ${REGEX_SIZE_SUM_MAX} instructions in total: use exact or prefix matches for some`;
@@ -255,15 +254,6 @@ function warningsOf({ kind, metadata }: Envelope, spec: unknown): Warning[] {
         ["metadata", "annotations", DRY_RUN],
         "disables this AUDIT policy, which never denies anyway",
       ]),
-      ...meshServerNames(rules),
-      ...envoyHeaderConditions(["rules"], rules),
-    ];
-  }
-  if (kind === "RateLimit") {
-    const { limits, external } = spec as RateLimitSpec;
-    return [
-      ...envoyHeaderConditions(["limits"], limits),
-      ...envoyHeaderConditions(["external", "descriptors"], external?.descriptors),
     ];
   }
   if (kind === "DestinationRule") {
@@ -313,47 +303,5 @@ const cipherWarnings = (spec: TlsServers | undefined): Warning[] =>
       const field = typeof entries === "string" ? ["options", CIPHER_SUITES] : ["cipherSuites"];
       const path = ["spec", list, i, "tls", ...field];
       return suitesWarnings([entries].flat()).map((reason): Warning => [path, reason]);
-    }),
-  );
-
-/** Istio's sidecars send `outbound_.PORT_.SUBSET_.HOST` as the SNI of their own mTLS. */
-const ISTIO_SERVER_NAME = /^outbound[_|*]|_\./;
-
-const meshServerNames = (rules: NonNullable<AuthorizationPolicySpec["rules"]>): Warning[] =>
-  rules.flatMap(({ when = [] }, i) =>
-    when.flatMap((condition, j) =>
-      (["values", "notValues"] as const).flatMap((list) =>
-        (condition[list] ?? []).flatMap((value, k) =>
-          warningIf(condition.key === "connection.sni" && ISTIO_SERVER_NAME.test(value), [
-            ["spec", "rules", i, "when", j, list, k],
-            "is a server name of Istio's own mTLS, and never matches: connection.sni is the name in the app's TLS. Select the service by targetRefs, or its port by `to.operation.ports`",
-          ]),
-        ),
-      ),
-    ),
-  );
-
-const BY_ADDRESS = "Match the client's address with `remoteIpBlocks` or the key `remote.ip`";
-/** Istio's policies see these headers, because Envoy writes them first. The values are the advice. */
-const ENVOY_HEADER_KEYS = new Map([
-  ["request.headers[x-envoy-external-address]", BY_ADDRESS],
-  ["request.headers[x-envoy-internal]", BY_ADDRESS],
-  [
-    "request.headers[x-forwarded-client-cert]",
-    "Match the client with `principals` or the key `source.principal`, or check the header in the app or an ext_authz provider",
-  ],
-]);
-
-const envoyHeaderConditions = (
-  path: readonly string[],
-  rules: readonly { when?: readonly { key: string }[] | undefined }[] | undefined,
-): Warning[] =>
-  (rules ?? []).flatMap(({ when }, i) =>
-    (when ?? []).flatMap(({ key }, j) => {
-      const advice = ENVOY_HEADER_KEYS.get(key.toLowerCase());
-      return warningIf(advice !== undefined, [
-        ["spec", ...path, i, "when", j, "key"],
-        `is a header that Envoy writes for its policies, but the agent does not. ${advice}`,
-      ]);
     }),
   );

@@ -23,6 +23,7 @@ import {
   type Report,
 } from "#agent/api/schema/schema-parts.ts";
 import { checkSelectorOrTargets, targetRefs } from "#agent/api/schema/target-refs.ts";
+import { rejectUnmatchableCondition, rejectUnmatchableFields } from "./unmatchable.ts";
 
 export const selector = fields({
   matchLabels: labels.optional().describe("The workload must have all of these labels."),
@@ -130,6 +131,7 @@ const source = fields({
 }).check(
   across((given, report) => {
     notEmptyObject(given, report);
+    rejectUnmatchableFields(given, report);
     const other = (["principals", "notPrincipals", "namespaces", "notNamespaces"] as const).find(
       (name) => given[name] !== undefined,
     );
@@ -146,7 +148,7 @@ export const operation = fields({
   notHosts: hosts.optional().describe("None of these hosts."),
   ports: portTexts.optional().describe("Port the app listens on."),
   notPorts: portTexts.optional().describe("None of these ports."),
-  methods: patterns.optional().describe("HTTP methods."),
+  methods: patterns.optional().describe("HTTP methods, in upper case."),
   notMethods: patterns.optional().describe("None of these methods."),
   paths: paths
     .optional()
@@ -154,7 +156,7 @@ export const operation = fields({
       "Path without its query, normalised: exact, `prefix*`, `*suffix` or `*`. Or a template: `{*}` is one whole segment, `{**}` any text, so that `/a/{**}` matches `/a/` and `/a/b/c`, but not `/a`.",
     ),
   notPaths: paths.optional().describe("None of these paths."),
-}).check(across(notEmptyObject));
+}).check(across(notEmptyObject), across(rejectUnmatchableFields));
 
 const KEYS = [
   "source.ip",
@@ -186,6 +188,7 @@ export const condition = fields({
   across((given, report) => {
     if ((given.values ?? given.notValues) === undefined)
       report("must have values or notValues or both");
+    rejectUnmatchableCondition(given, report);
     if (given.key.endsWith(".ip"))
       checkAll(given, report, isBlock, "must be an IP address or block");
     if (given.key === "destination.port") checkAll(given, report, isPortText, "must be a port");

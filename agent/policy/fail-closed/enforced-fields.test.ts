@@ -124,7 +124,8 @@ test("the schema accepts each listed condition key", () => {
   expect(words).toHaveLength(15);
   for (const word of words) {
     const when = [{ key: word.split("=")[1], values: ["80"] }];
-    const values = word.endsWith(".ip") ? ["10.0.0.1"] : ["80"];
+    const name = word.endsWith(".principal") ? "a/ns/b/sa/c" : "a";
+    const values = word.endsWith(".ip") ? ["10.0.0.1"] : [word.endsWith(".port") ? "80" : name];
     const spec = { rules: [{ when: when.map((one) => ({ ...one, values })) }] };
     expect(KIND_SCHEMAS.AuthorizationPolicy.spec.safeParse(spec).success).toBe(true);
   }

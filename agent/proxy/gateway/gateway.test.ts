@@ -375,7 +375,7 @@ kind: AuthorizationPolicy
 metadata: { name: internal, namespace: istio-system }
 spec:
   action: DENY
-  rules: [{ when: [{ key: "request.headers[x-envoy-internal]", values: ["true"] }] }]
+  rules: [{ when: [{ key: "request.headers[x-envoy-upstream-rq-timeout-ms]", values: ["1"] }] }]
 `);
     const forged = [
       "x-envoy-internal: true",

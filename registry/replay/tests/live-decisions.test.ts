@@ -3,6 +3,7 @@
 // IRONMESH_REPLAY_RUNS sets the number of changes.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
+import { authorizationPolicySpec } from "#agent/api/security/security.ts";
 import { withoutTapData } from "#registry/replay/host-records.ts";
 import { effectsOf, type Outcome } from "#registry/replay/outcome.ts";
 import { GatewayMesh, readAll } from "#test/support/gateway/gateway-mesh.ts";
@@ -60,7 +61,7 @@ const policy = fc.record({
       from: few(fc.record({ source })),
       to: few(fc.record({ operation })),
       when: few(condition, 1),
-    }),
+    }).filter((rule) => authorizationPolicySpec.safeParse({ rules: [rule] }).success),
   ),
 });
 const team = of<object>({ "x-team": { exact: "blue" } }, { "x-team": { regex: ".*" } });

@@ -92,7 +92,7 @@ describe("an HBONE peer", () => {
   });
 
   test("gives 403 if its policy denies the tunnel, and 503 if no app listens", () => {
-    const rules = [{ from: [{ principals: ["nobody"] }], to: [], when: [] }];
+    const rules = [{ from: [{ principals: ["*/sa/nobody"] }], to: [], when: [] }];
     const authorization = { deny: [], allow: [{ policy: "default/p", rules }] };
     const denied = meshOf("http");
     denied.swapServer(serverWith({ protocol: "tcp" }, { authorization })); // Like ztunnel, which does not parse HTTP.
