@@ -46,10 +46,26 @@ const tlsFits = across<Tls>(({ caFile, certFile, keyFile, address = "", addresse
     report("has caFile or certFile, so its addresses must begin with https://");
 });
 
+const serviceApps = fields({
+  name: dnsLabel,
+  principal: nonEmpty,
+  apps: nonEmptyList(
+    z
+      .string()
+      .regex(/^\/[a-z0-9./-]*\*?$/, "must be an id such as /shop/api, or a prefix such as /shop/*"),
+  ),
+});
+
 const mesos = fields({
   addresses: nonEmptyList(url),
   credentialFile: path.optional(),
   principals: nonEmptyList(nonEmpty).optional(),
+  services: nonEmptyList(serviceApps)
+    .refine(
+      (all) => new Set(all.map(({ name }) => name)).size === all.length,
+      "must list each name once",
+    )
+    .optional(),
   cgroupRoot: cgroupRoot.optional(),
   ...tls,
 }).check(tlsFits);

@@ -5,6 +5,7 @@ import type {
   DiscoveredPort,
   DiscoveredService,
 } from "#agent/api/operator/discovered.ts";
+import { chooseOwner, type ServiceApps } from "./service-owner.ts";
 import type { Part, Task } from "./source.ts";
 
 /**
@@ -147,29 +148,42 @@ export function partOfTasks(
   stored: Part,
   nowMs: number,
   given: readonly string[],
+  listed: readonly ServiceApps[] = [],
 ): Part {
   const notes = [...given];
   const sorted = [...found].sort((a, b) => (a.task.id < b.task.id ? -1 : 1));
   const ready = new Set(sorted.flatMap(({ task }) => (task.isReady ? task.id : [])));
   const offered = Map.groupBy(
-    sorted.flatMap(({ offers }) => offers),
+    sorted.flatMap(claimsOf),
     ({ namespace, service }) => `${namespace}/${service}`,
   );
   const before = new Map(stored.services.map((one) => [`${one.namespace}/${one.name}`, one]));
   const services = new Map<string, DiscoveredService>();
   for (const [key, all] of offered) {
-    const { service: name, namespace, owner: first } = all[0] as Offer;
-    // The owner retains the name while the service is stored, even through a restart of all its
-    // tasks.
-    const owner = before.get(key)?.owner ?? first;
-    const own = all.filter((offer) => offer.owner === owner);
-    if (own.length < all.length)
+    const { service: name, namespace } = all[0] as Offer;
+    const entry = listed.find((service) => service.name === name);
+    const { owner, app, accepted: own } = chooseOwner(all, before.get(key), entry);
+    if (all.some((offer) => offer.owner !== owner))
       notes.push(`service ${key} belongs to ${owner}: tasks of other owners are left out`);
+    const accepted = new Set(own);
+    const other = all.find((offer) => offer.owner === owner && !accepted.has(offer));
+    if (other !== undefined)
+      notes.push(
+        `service ${key} belongs to ${app ?? "other apps"}, so ${other.app ?? "a task"} is left out: to share it, list its apps in the source's \`services\``,
+      );
     if (own.length === 0) continue;
     const endpoints = own
       .map(({ endpoint }) => endpoint)
       .filter(({ task = "" }) => ready.has(task));
-    services.set(key, { name, namespace, owner, protocol: "", ports: portsOf(own), endpoints });
+    services.set(key, {
+      name,
+      namespace,
+      owner,
+      ...(app && { app }),
+      protocol: "",
+      ports: portsOf(own),
+      endpoints,
+    });
   }
   for (const [key, service] of before) {
     const { emptySinceMs = nowMs } = service;
@@ -177,6 +191,12 @@ export function partOfTasks(
       services.set(key, { ...service, endpoints: [], emptySinceMs });
   }
   return { services: [...services.values()], tasks: sorted.map(({ task }) => task), notes };
+}
+
+function claimsOf({ task: { facts }, offers }: FoundTask) {
+  const app = facts["app"] ?? facts["pod"];
+  const ownName = app && serviceName(app.split("/").reverse().join("."));
+  return offers.map((offer) => ({ ...offer, app, isOwnName: offer.service === ownName }));
 }
 
 /** If tasks disagree on a port's protocol, as during a deployment, protocol detection is used. */

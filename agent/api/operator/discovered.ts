@@ -38,6 +38,8 @@ export interface DiscoveredService {
   readonly endpoints: readonly DiscoveredEndpoint[];
   /** The Mesos framework, or the namespace in Nomad or Kubernetes, that owns the name. */
   readonly owner?: string;
+  /** The id of the Marathon app or pod that owns the name. Absent: all of `owner`, or those that the source lists. */
+  readonly app?: string;
   /** Wall time at which its last task ended. */
   readonly emptySinceMs?: number;
 }

@@ -14,7 +14,7 @@ import {
   taskOf,
   wire,
 } from "#test/support/server/mesos-messages.ts";
-import { MesosCluster } from "./mesos-cluster.ts";
+import { type ClusterConfig, MesosCluster } from "./mesos-cluster.ts";
 import { mesosEvent } from "./mesos-messages.ts";
 
 const [ONE, TWO] = ["10.0.0.1", "10.0.0.2"];
@@ -30,8 +30,14 @@ function subscribe(
   tasks: readonly TestTask[],
   more: Partial<TestCluster> = {},
   principals?: string[],
+  services?: ClusterConfig["services"],
 ) {
-  const cluster = new MesosCluster({ namespace: "default", cgroupRoot: "mesos", principals });
+  const cluster = new MesosCluster({
+    namespace: "default",
+    cgroupRoot: "mesos",
+    principals,
+    services,
+  });
   const receive = (event: object) =>
     cluster.apply(mesosEvent.parse(JSON.parse(wire("Event", event))));
   receive(EVENTS.subscribed({ tasks, agents: [ONE, TWO], ...more }));
@@ -340,3 +346,31 @@ test.each([
     expect(found.map((route) => route.replace(`${ONE}:`, ""))).toEqual(expected);
   },
 );
+
+const appAt = (id: string, number: number, labels = {}) =>
+  marathonApp(id, { agent: ONE, ports: [{ number }], labels });
+const portsOfApi = ({ services }: Part) =>
+  services.find(({ name }) => name === "api-shop")?.endpoints.map(({ port }) => port);
+const JOINING = { "ironmesh.service": "api-shop" };
+
+test.each([
+  ["a label", appAt("/shop/a", 2, JOINING)],
+  ["a VIP", appAt("/a", 2, { vip_port0: "tcp://api.shop:80" })],
+  ["a similar id", appAt("/api-shop", 2)],
+])("an app cannot join the service of another by %s, even while that restarts", (_, other) => {
+  const api = appAt("/shop/api", 1);
+  const stored = subscribe([api]).part();
+  const part = subscribe([other, api]).part(stored);
+  expect(portsOfApi(part)).toEqual([1]);
+  expect(part.notes.join()).toContain("belongs to /shop/api");
+  expect(portsOfApi(subscribe([other]).part(stored))).toEqual([]);
+});
+
+test("a new name goes to the app with that id, and the source's list overrides any owner", () => {
+  const other = appAt("/a", 3, JOINING);
+  const apps = [other, appAt("/shop/api", 1), appAt("/shop/canary", 2, JOINING)];
+  expect(portsOfApi(subscribe(apps).part())).toEqual([1]);
+  const listed = [{ name: "api-shop", principal: "marathon", apps: ["/shop/*"] }];
+  const taken = subscribe([other]).part();
+  expect(portsOfApi(subscribe(apps, {}, undefined, listed).part(taken))).toEqual([1, 2]);
+});

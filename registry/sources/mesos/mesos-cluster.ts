@@ -1,6 +1,8 @@
 // Tracks a Mesos cluster's state from one subscription: the SUBSCRIBED snapshot and the events
 // after it. Pure.
+
 import { advertisableAddress } from "#registry/catalog/addresses.ts";
+import type { ServiceApps } from "#registry/sources/service-owner.ts";
 import type { Part } from "#registry/sources/source.ts";
 import { type FoundTask, partOfTasks, storedTasks } from "#registry/sources/task-services.ts";
 import {
@@ -24,6 +26,7 @@ export interface ClusterConfig {
   readonly cgroupRoot: string;
   /** Undefined: all frameworks. */
   readonly principals: readonly string[] | undefined;
+  readonly services?: readonly ServiceApps[] | undefined;
 }
 
 export class MesosCluster {
@@ -128,7 +131,7 @@ export class MesosCluster {
       notes.push(`${this.#recovered.size} agents have not registered with the new leader yet`);
     if (this.#agents.size > 0 && this.#frameworks.size === 0)
       notes.push("the master shows no framework: check the ACLs view_frameworks and view_tasks");
-    return partOfTasks([...found, ...retained], stored, nowMs, notes);
+    return partOfTasks([...found, ...retained], stored, nowMs, notes, this.#config.services);
   }
 
   #load(state: NonNullable<MesosEvent["subscribed"]>["get_state"]): void {

@@ -58,8 +58,8 @@ export class MesosSource implements Source {
 
   /** Resolves when the view needs a new snapshot. */
   async run(sink: Sink, signal: AbortSignal): Promise<void> {
-    const { namespace, cgroupRoot = "mesos", principals } = this.#config;
-    const cluster = new MesosCluster({ namespace, cgroupRoot, principals });
+    const { namespace, cgroupRoot = "mesos", principals, services } = this.#config;
+    const cluster = new MesosCluster({ namespace, cgroupRoot, principals, services });
     const report = (): void =>
       sink.changed((stored) => cluster.part(stored, this.#deps.clock.wallMs()));
     let heartbeatSeconds = HEARTBEAT_DEFAULT_SECONDS;

@@ -106,6 +106,15 @@ suite("Mesos tasks", () => {
     await untilText("200 api.1 called by undefined", () => asClient(mesh, "http://api-prod/"));
   });
 
+  test("do not join the service of another app by a label", async () => {
+    await launch("other.1", "b", 31_030, { labels: { "ironmesh.service": "api-prod" } });
+    await untilText("other.1", () => at("other.1", "/"));
+    await untilText("/prod/other is left out", () => mesh.meshctl("status"));
+    await untilAcked(mesh);
+    for (let i = 0; i < 8; i++) expect(await asClient(mesh, "http://api-prod/")).toContain("api.1");
+    await end("other.1");
+  });
+
   test("keep port 80 on their first port beside VIPs, and get no service port from a low dynamic one", async () => {
     const labels = { "VIP_3798f247-30d5-46d5-a131-ed2900df4fe6": "first:81", VIP_1: "/second:82" };
     const ports = [{ number: 6416, labels }, { number: 6417 }];
