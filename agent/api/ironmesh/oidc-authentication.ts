@@ -153,6 +153,6 @@ export type OidcAuthenticationSpec = z.infer<typeof oidcAuthenticationSpec>;
 export const oidcAuthenticationSchema = {
   spec: oidcAuthenticationSpec,
   description:
-    "Requires a login by OpenID Connect at a gateway, or at a workload's HTTP ports. Without a session, a browser's navigation is redirected to the provider, and any other request gets 401. AuthorizationPolicies, RateLimits and routes see the user's claims. If several resources match a request, the oldest applies. A selector applies only in the resource's own namespace. Needs the role `admin`.",
+    "Requires a login by OpenID Connect at a gateway, or at a workload's HTTP ports. Without a session, a browser's navigation is redirected to the provider, and any other request gets 401. Other traffic than HTTP is denied at the ports that it covers. AuthorizationPolicies, RateLimits and routes see the user's claims. If several resources match a request, the oldest applies. A selector applies only in the resource's own namespace. Needs the role `admin`.",
   example: "single-sign-on.yaml",
 };

@@ -51,6 +51,7 @@ import { keepaliveOf } from "./services/traffic-policy.ts";
 import { withNamesBelow } from "./services/wildcard-hosts.ts";
 import { compileExtAuthzProviders } from "./workloads/ext-authz.ts";
 import { withIngress } from "./workloads/ingress.ts";
+import { withOpaqueDenied } from "./workloads/oidc-denials.ts";
 import { Telemetries } from "./workloads/telemetry.ts";
 import { compileWorkloads, localWorkloads, mtlsOf, selectorOf } from "./workloads/workloads.ts";
 
@@ -119,7 +120,11 @@ export function compileWorkloadsOf(input: CompileInput): Pick<
     ),
     problems,
   });
-  return { workloads, services, pathNormalization: pathNormalizationOf(sources.MeshConfig) };
+  return {
+    workloads: withOpaqueDenied(workloads, [], problems),
+    services,
+    pathNormalization: pathNormalizationOf(sources.MeshConfig),
+  };
 }
 
 /**
@@ -166,7 +171,7 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
         ...hostScope,
         ...telemetries.of(),
       },
-      workloads: scopedWorkloads,
+      workloads: withOpaqueDenied(scopedWorkloads, [...gateways, ...udpGateways], problems),
       ...(isDrained ? { isDrained } : {}),
       ...(gateways.length === 0 ? {} : { gateways }),
       ...(udpGateways.length === 0 ? {} : { udpGateways }),

@@ -328,7 +328,7 @@ export function readServerHost(text: string): {
  * The hosts that the rule and the server have in common. A wildcard and a name below it yield the
  * name.
  */
-function namesOf(
+export function namesOf(
   { spec, namespace }: VirtualService,
   { gateway, spec: server }: Server,
   hosts: HostResolver,

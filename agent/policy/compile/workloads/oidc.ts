@@ -3,9 +3,7 @@ import type { OidcAuthenticationSpec } from "#agent/api/ironmesh/oidc-authentica
 import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import { milliseconds } from "#agent/api/schema/duration.ts";
 import { OIDC_PATHS } from "#agent/api/session/oidc.ts";
-import type { Authorization } from "#agent/policy/authorization-rules.ts";
 import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
-import type { InboundPort } from "#agent/policy/local-workload.ts";
 import type { OidcPolicy } from "#agent/policy/oidc/policy.ts";
 import type { PolicyScope } from "#agent/policy/policy-scope.ts";
 import { compileOperation } from "./authorization.ts";
@@ -26,19 +24,10 @@ export const oidcScopeOf = (policy: Policy, target: PolicyTarget): PolicyScope |
     : policyScopeOf(policy, target, ROOT_NAMESPACE);
 
 export function compileOidc(inputs: FilterInputs): OidcPolicy[] | undefined {
-  const { sources, target, workload, inboundPorts, problems } = inputs;
+  const { sources, target } = inputs;
   const policies = sources.OIDCAuthentication.flatMap((resource) => {
     const scope = oidcScopeOf(resource, target);
-    if (scope === undefined) return [];
-    const policy = { ...compilePolicy(resource, inputs), ...scope };
-    for (const { appPort, protocol } of inboundPorts)
-      if (protocol !== "http" && protocol !== "udp" && coversPort(policy, appPort))
-        problems.warn(
-          resource.title,
-          "spec",
-          `${protocol === "auto" ? "denies all but HTTP at" : "does not protect"} port ${appPort} of ${workload.namespace}/${workload.name}: declare \`protocol: HTTP\` there, or exclude the port with \`notPorts\``,
-        );
-    return policy;
+    return scope === undefined ? [] : { ...compilePolicy(resource, inputs), ...scope };
   });
   return policies.length === 0 ? undefined : policies;
 }
@@ -73,33 +62,4 @@ function compilePolicy(
     graceMs: milliseconds(session?.gracePeriod, HOUR_MS),
     ...compileClaimOutput(spec),
   };
-}
-
-const coversPort = (policy: OidcPolicy, port: number): boolean =>
-  policy.ports?.includes(port) !== false &&
-  policy.to.some(
-    ({ ports, notPorts }) => ports?.includes(port) !== false && !notPorts?.includes(port),
-  );
-
-/**
- * At a port without a protocol, the client decides whether its bytes are parsed as HTTP. Adds a DENY
- * rule that matches no request, but every opaque connection, for which only ports are compared.
- */
-export function withOpaqueDenied(
-  authorization: Authorization,
-  policies: readonly OidcPolicy[] | undefined,
-  inboundPorts: readonly InboundPort[],
-): Authorization {
-  const denials = (policies ?? []).flatMap((policy) => {
-    const ports = inboundPorts
-      .filter(({ protocol, appPort }) => protocol === "auto" && coversPort(policy, appPort))
-      .map(({ appPort }) => appPort);
-    const rules = [{ from: [], to: [{ ports, notMethods: ["*"] }], when: [] }];
-    return ports.length === 0
-      ? []
-      : { policy: policy.name.replace("/", "/oidcauthentication."), rules };
-  });
-  return denials.length === 0
-    ? authorization
-    : { ...authorization, deny: [...authorization.deny, ...denials] };
 }

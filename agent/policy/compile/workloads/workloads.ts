@@ -37,7 +37,7 @@ import { type ExtAuthzProviders, withoutLoops } from "./ext-authz.ts";
 import { compileExternalRateLimits } from "./external-rate-limits.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
 import { compileListenerPolicies } from "./listener-policies.ts";
-import { compileOidc, withOpaqueDenied } from "./oidc.ts";
+import { compileOidc } from "./oidc.ts";
 import { compilePlugins } from "./plugins.ts";
 import {
   listenersServed,
@@ -163,7 +163,7 @@ export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
       ...taskOf(workload),
       outboundPort,
       ports,
-      authorization: withOpaqueDenied(authorization, filters.oidc, ports),
+      authorization,
       ...(tokenRules.length === 0 ? {} : { tokenRules }),
       ...filters,
       ...probeOf(spec),
@@ -305,10 +305,7 @@ function inboundPorts(workload: Workload, deps: WorkloadsDeps): InboundPort[] {
     string,
     { appPort: number; spoken: PortProtocol; services: InboundPort["services"][number][] }
   >();
-  for (const declared of [
-    ...ownPorts(workload),
-    ...entryPorts(workload, deps.sources.ServiceEntry),
-  ]) {
+  for (const declared of declaredPorts(workload, deps.sources.ServiceEntry)) {
     const service = deps.hosts.find(declared.host, namespace);
     if (service === undefined) continue;
     // A TCP and a UDP port with the same number are distinct.
@@ -395,6 +392,12 @@ export const mtlsOf = (
   effective: EffectiveMtls | undefined,
 ): Pick<InboundPort, "mtls" | "mtlsBy"> =>
   effective === undefined ? { mtls: "permissive" } : { mtls: effective.mode, mtlsBy: effective.by };
+
+/** The ports of the workload's own services, then those of the ServiceEntries that select it. */
+export const declaredPorts = (
+  workload: Workload,
+  entries: readonly Rule<ServiceEntrySpec>[],
+): Declared[] => [...ownPorts(workload), ...entryPorts(workload, entries)];
 
 const ownPorts = ({ namespace, spec }: Workload): Declared[] =>
   (spec.services ?? []).flatMap((service) =>
