@@ -149,7 +149,7 @@ async function applyAs(
     check,
     isByWriter,
     planId: query.planId,
-    prunedNamespaces: isByWriter ? writableNamespaces(roles) : undefined,
+    writableNamespaces: isByWriter ? writableNamespaces(roles) : undefined,
     isByAdmin: isAdmin(roles),
     predictsFor: isDryRun && query.predict === "0" ? undefined : roles,
     ignoresProviderHeaders: !isAdmin(roles),

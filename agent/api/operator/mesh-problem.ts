@@ -11,3 +11,12 @@ export interface MeshProblem {
   /** The action that the operator should take. */
   readonly hint: string;
 }
+
+/** A gap in the mesh's protection that an operator may intend. It raises no alert. */
+export interface MeshNotice {
+  /** `policy_unused`, `port_open`, `address_unverified` or `list_truncated`. */
+  readonly code: string;
+  readonly place: string;
+  readonly message: string;
+  readonly hint: string;
+}

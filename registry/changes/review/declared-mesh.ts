@@ -38,8 +38,8 @@ export class DeclaredMesh {
   readonly #rules: ReadonlyMap<string, Sources["Workload"]>;
   readonly #workloads = new Map<string, readonly DeclaredWorkload[]>();
 
-  constructor(documents: readonly ResourceDocument[]) {
-    this.documents = documents.filter(affectsAccess).map(asWorkload);
+  constructor(documents: readonly ResourceDocument[], isIncluded = affectsAccess) {
+    this.documents = documents.filter(isIncluded).map(asWorkload);
     this.sources = sortSources(this.documents, new ProblemList());
     this.#rules = Map.groupBy(this.sources.Workload, ({ namespace }) => namespace);
   }

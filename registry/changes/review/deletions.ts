@@ -17,7 +17,7 @@ import { keyOf, keyText, type MeshState, type ResourceKey } from "#registry/stor
 export interface DeletionRequest
   extends Pick<ApplyRequest, "delete" | "ignoresNotFound" | "applySet"> {
   /** A writer's namespaces. Absent: a prune covers all namespaces. */
-  readonly prunedNamespaces?: readonly string[] | undefined;
+  readonly writableNamespaces?: readonly string[] | undefined;
   /** An undo restores the earlier membership. */
   readonly undoes?: unknown;
   readonly isByAdmin?: boolean;
@@ -40,7 +40,7 @@ export function planDeletions(
   { resources, secrets }: MeshState,
 ): Result<Deletions, Rejection> {
   if (request.undoes !== undefined) return ok({ members: documents, deleted: [], warnings: [] });
-  const { applySet, delete: keys = [], prunedNamespaces } = request;
+  const { applySet, delete: keys = [], writableNamespaces } = request;
   const stored = storedAs(resources, [...documents.map(keyOf), ...keys]);
   const missing = request.ignoresNotFound ? [] : keys.filter((key) => !stored.has(keyText(key)));
   if (missing.length > 0) return err({ code: "not_found", problems: missing.map(notStored) });
@@ -62,7 +62,7 @@ export function planDeletions(
   if (applySet?.prunes === true && documents.length === 0) problems.push(EMPTY_INPUT);
   for (const one of prunable(request, resources, applied)) {
     // An error would let any writer block the prune, by adding its own resource to the set.
-    if (prunedNamespaces?.includes(one.metadata.namespace) === false)
+    if (writableNamespaces?.includes(one.metadata.namespace) === false)
       problems.push(problem(one, "is not pruned: your roles do not cover its namespace"));
     else deleted.add(one);
   }

@@ -19,7 +19,6 @@ import type { Candidate } from "#registry/changes/compile-hosts.ts";
 import { hostsIn } from "#registry/changes/rule-references.ts";
 import { listCredentials } from "#registry/model/gateway-secrets.ts";
 import { DeclaredMesh } from "./declared-mesh.ts";
-import { portsOf } from "./lost-protections.ts";
 import { suggestName } from "./name-advice.ts";
 
 /** Each suggestion reads all names of its type. */
@@ -191,7 +190,10 @@ export class KnownNames {
     const ports = this.#declared
       .workloadsIn(namespace)
       .filter((workload) => policyScopeOf({ namespace, spec } as Policy, workload, rootNamespace))
-      .flatMap((workload) => [...portsOf(workload)]);
+      .flatMap(({ backs, serves }) => [
+        ...backs.flatMap(({ ports }) => ports),
+        ...serves.map(({ port }) => port),
+      ]);
     return ports.length === 0 ? undefined : ports.map(String);
   }
 

@@ -6,6 +6,7 @@ import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
+import { WorkExceeded, WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
 import { isGateway } from "#registry/changes/dry-compile-slice.ts";
 import { TOO_MUCH_WORK, WORK_MAX, type WorkLimit } from "#registry/changes/work-limit.ts";
 import type { Edit } from "#registry/model/edits.ts";
@@ -17,8 +18,7 @@ import {
   DeclaredMesh,
   WORKLOAD_KINDS,
 } from "./declared-mesh.ts";
-import { weakenedSettings, weakenedWorkloads } from "./lost-protections.ts";
-import { openedWorkloads } from "./opened-workloads.ts";
+import { findLosses, forbiddenLosses, type Versions } from "./losses.ts";
 import { clientOf, isPolicyTest, PolicyTestRunner } from "./policy-tests.ts";
 import { newlySharedNamespaces } from "./shared-namespaces.ts";
 
@@ -29,12 +29,14 @@ export interface ReviewRequest {
   readonly isDryRun: boolean;
   /** Turns failing tests into warnings. */
   readonly isForced?: boolean;
+  /** Present if the author is a writer. */
+  readonly writableNamespaces?: readonly string[] | undefined;
   readonly planId?: string | undefined;
   readonly workLimit?: WorkLimit | undefined;
 }
 type Review = Pick<ApplyResponse, "warnings" | "opened" | "weakened" | "planId">;
 interface Rejection {
-  readonly code: "invalid_resource" | "tests_failed" | "plan_changed";
+  readonly code: "invalid_resource" | "forbidden" | "tests_failed" | "plan_changed";
   readonly problems: readonly Problem[];
 }
 
@@ -46,24 +48,68 @@ export async function reviewChange(
   pending?: PendingChange,
 ): Promise<Result<Review, Rejection>> {
   if (request === undefined) return ok({ warnings: [] });
-  const { edits, isDryRun } = request;
   const found = new Map<string, Problem>();
   // A pending change is later committed or reverted without a check, so both outcomes must pass.
-  for (const base of new Set([state, withOverlay(state, pending)]))
+  const bases = new Set([state, withOverlay(state, pending)]);
+  for (const base of bases)
     for (const one of await testProblems(base, request, mesh)) found.set(JSON.stringify(one), one);
   const errors = [...found.values()].filter(({ severity }) => severity === "error");
   if (errors.length > 0)
     return err({ code: "tests_failed", problems: errors.slice(0, LISTED_FAILURES_MAX) });
   const warnings = [...found.values()].slice(0, LISTED_FAILURES_MAX);
-  if (!isDryRun && request.planId === undefined) return ok({ warnings });
-  const { opened, weakened } = await findLosses(state, request, mesh);
-  if (opened === undefined || weakened === undefined)
+  const { edits, workLimit } = request;
+  const work = meterFor(workLimit);
+  const versionsOf = (base: MeshState): Versions => {
+    const [before, after] = [documentsOf(base), documentsOf(base, edits)];
+    return { before, after, edits, rootNamespace: mesh.rootNamespace, work };
+  };
+  try {
+    const { writableNamespaces, isDryRun, planId } = request;
+    const problems = writableNamespaces
+      ? await roleProblems([...bases].map(versionsOf), writableNamespaces)
+      : [];
+    if (problems.length > 0 && !isDryRun) return err({ code: "forbidden", problems });
+    warnings.push(...problems.map((problem): Problem => ({ ...problem, severity: "warning" })));
+    if (!isDryRun && planId === undefined) return ok({ warnings });
+    return await reviewPlan(state, request, versionsOf(state), warnings);
+  } catch (error) {
+    if (!(error instanceof WorkExceeded)) throw error;
     return err({ code: "invalid_resource", problems: [TOO_MUCH_WORK] });
+  } finally {
+    workLimit?.record(work.spent);
+  }
+}
+
+function meterFor(workLimit: WorkLimit | undefined): WorkMeter {
+  const unitsMax = workLimit === undefined ? Number.POSITIVE_INFINITY : WORK_MAX;
+  return new WorkMeter(unitsMax, unitsMax);
+}
+
+/** Throws WorkExceeded. */
+async function roleProblems(outcomes: readonly Versions[], writableNamespaces: readonly string[]) {
+  for (const versions of outcomes) {
+    const problems = await forbiddenLosses(versions, writableNamespaces);
+    if (problems.length > 0) return problems.slice(0, LISTED_FAILURES_MAX);
+  }
+  return [];
+}
+
+/** Throws WorkExceeded. */
+async function reviewPlan(
+  { hosts }: MeshState,
+  request: ReviewRequest,
+  versions: Versions,
+  warnings: readonly Problem[],
+): Promise<Result<Review, Rejection>> {
+  const { edits, isDryRun } = request;
+  const { opened, ...losses } = await findLosses(versions);
+  const shared = newlySharedNamespaces(versions.before, versions.after, hosts);
+  const weakened = [...losses.weakened, ...shared];
   const deleted = edits.flatMap(({ subject, after }) => (after ? [] : refOf(subject)));
   const planId = sha256Hex(JSON.stringify([deleted, opened, weakened]));
   if ((request.planId ?? planId) !== planId) return err({ code: "plan_changed", problems: [] });
   return ok({
-    warnings,
+    warnings: [...warnings, ...losses.warnings.slice(0, LISTED_FAILURES_MAX)],
     ...(opened.length > 0 && { opened }),
     ...(weakened.length > 0 && { weakened }),
     ...(isDryRun && { planId }),
@@ -77,29 +123,6 @@ function documentsOf({ resources }: MeshState, edits: readonly Edit[] = []): Res
     ...stored.filter((one) => !refs.has(refOf(one))),
     ...edits.flatMap(({ after }) => after ?? []),
   ];
-}
-
-/** A list is undefined if its search exceeds the work limit. */
-async function findLosses(
-  state: MeshState,
-  { edits, workLimit }: ReviewRequest,
-  mesh: MeshSettings,
-) {
-  const before = documentsOf(state);
-  const after = documentsOf(state, edits);
-  const settings = [
-    ...weakenedSettings(before, after, edits),
-    ...newlySharedNamespaces(before, after, state.hosts),
-  ];
-  const hasPolicy = [...before, ...after].some(({ kind }) =>
-    ["AuthorizationPolicy", "PeerAuthentication", "OIDCAuthentication"].includes(kind),
-  );
-  if (!hasPolicy || !edits.some(({ subject }) => affectsAccess(subject)))
-    return { opened: [], weakened: settings };
-  const versions = [new DeclaredMesh(before), new DeclaredMesh(after)] as const;
-  const opened = await openedWorkloads(versions, edits, mesh, workLimit);
-  const workloads = opened && (await weakenedWorkloads(versions, edits, mesh, workLimit));
-  return { opened, weakened: workloads && [...workloads, ...settings] };
 }
 
 /**

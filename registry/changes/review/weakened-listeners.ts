@@ -1,6 +1,7 @@
 // Finds the host names for which a change weakens a gateway's TLS. It compares the listeners that
 // match each name before and after, because a wildcard can take over the names of another listener.
 
+import type { GatewayTlsSpec } from "#agent/api/networking/gateway-tls.ts";
 import type { LostProtection } from "#agent/api/operator/operator-api.ts";
 import { titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
@@ -73,10 +74,12 @@ function listenersIn(documents: Documents) {
               host,
               subject: `listener ${host}:${port.number} of namespace ${namespace}`,
               requiresTls: tls.mode !== undefined || tls.httpsRedirect === true,
-              verifiesClients:
-                (tls.mode === "MUTUAL" || tls.mode === "ISTIO_MUTUAL") && !tls.insecureSkipVerify,
+              verifiesClients: verifiesClients(tls),
             })),
           ),
       );
   });
 }
+
+export const verifiesClients = ({ mode, insecureSkipVerify }: GatewayTlsSpec = {}): boolean =>
+  (mode === "MUTUAL" || mode === "ISTIO_MUTUAL") && !insecureSkipVerify;

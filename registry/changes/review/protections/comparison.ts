@@ -1,0 +1,108 @@
+// Compares the protections of the same requests before and after a change. Pure. It compares their
+// effect, so a renamed, split or widened policy loses nothing.
+
+import { verifiesClients } from "#registry/changes/review/weakened-listeners.ts";
+import type { EntryPoint } from "./entry-points.ts";
+import type { MeshCoverage, Protection, Requests } from "./mesh-coverage.ts";
+import { type Clause, describeRequests, findUncovered, type RequestSet } from "./request-sets.ts";
+
+export interface Comparison {
+  readonly before: MeshCoverage;
+  readonly after: MeshCoverage;
+  /** The titles of the changed resources. */
+  readonly edited: ReadonlySet<string>;
+  /** Present: only the protections that a writer of these namespaces cannot edit count. */
+  readonly writableNamespaces?: readonly string[] | undefined;
+}
+
+export interface Traffic extends Requests {
+  readonly entry: EntryPoint;
+}
+
+export interface Loss {
+  readonly protection: string;
+  /** An example from describeRequests(). */
+  readonly example: string;
+}
+
+export const ALLOW_POLICY = "an ALLOW policy";
+export const CLIENT_CERTIFICATES = "the verification of client certificates";
+const NAMES = { DENY: "a DENY policy", CUSTOM: "a CUSTOM policy", login: "an OIDCAuthentication" };
+const ALL: readonly RequestSet[] = [[]];
+
+/** `now` is undefined for a port that leaves the mesh. */
+export function lossesBetween(old: Traffic, now: Traffic | undefined, how: Comparison): Loss[] {
+  const had = coverageOf(how.before, old, how);
+  const has = now && coverageOf(how.after, now, how);
+  // A denied request needs no other protection.
+  const denied = has?.get(NAMES.DENY) ?? [];
+  const losses = [...had].flatMap(([protection, sets]) => {
+    const remaining = [
+      ...(has?.get(protection) ?? []),
+      ...(protection === NAMES.DENY ? [] : denied),
+    ];
+    const uncovered = findUncovered(sets, remaining, how.after.work);
+    return uncovered === undefined ? [] : { protection, example: describeRequests(uncovered) };
+  });
+  const others = [...lostMtls(old, now, how), ...(now ? lostFilters(old, now, how) : [])];
+  return [...others.map((protection) => ({ protection, example: "" })), ...losses];
+}
+
+const countedAt = (mesh: MeshCoverage, { target }: EntryPoint, how: Comparison) =>
+  mesh
+    .protectionsOf(target)
+    .filter(({ is, namespace }) => is === "login" || !how.writableNamespaces?.includes(namespace));
+
+/** The covered requests, by the name of the protection. */
+function coverageOf(mesh: MeshCoverage, traffic: Traffic, how: Comparison) {
+  const { entry } = traffic;
+  const protections = countedAt(mesh, entry, how);
+  const coverage = new Map<string, readonly RequestSet[]>();
+  if (mesh.isRestricted(protections, entry, traffic)) coverage.set(ALLOW_POLICY, ALL);
+  if (verifiesClients(entry.server?.spec.tls)) coverage.set(CLIENT_CERTIFICATES, ALL);
+  const withoutToken = mesh.withoutToken(entry);
+  const patterns = [`${entry.workload.spec.numTrustedProxies ?? 0}`];
+  // Other resources decide which tokens are valid, and which address is the client's.
+  const contextOf = ({ allowsBearerTokens }: Protection, set: RequestSet): Clause[] => [
+    ...(allowsBearerTokens || (how.writableNamespaces && set.some(exemptsUsers))
+      ? [withoutToken]
+      : []),
+    ...(set.some(({ attribute }) => attribute === "remoteIpBlocks")
+      ? [{ attribute: "numTrustedProxies", patterns, isNegated: false }]
+      : []),
+  ];
+  for (const [kind, name] of Object.entries(NAMES)) {
+    if (kind === "login" && (entry.protocol === "tcp" || entry.protocol === "udp")) continue;
+    const sets = protections
+      .filter(({ is }) => is === kind)
+      .flatMap((policy) =>
+        mesh.matchedBy(policy, entry, traffic).map((set) => [...set, ...contextOf(policy, set)]),
+      );
+    coverage.set(name, sets);
+  }
+  return coverage;
+}
+
+const exemptsUsers = ({ attribute, isNegated }: Clause): boolean =>
+  isNegated && (attribute === "requestPrincipals" || attribute.startsWith("request.auth."));
+
+function lostMtls(old: Traffic, now: Traffic | undefined, how: Comparison): string[] {
+  if (how.writableNamespaces && !how.before.isStrictByDefault) return [];
+  const [had, has] = [how.before.mtlsAt(old.entry), now && how.after.mtlsAt(now.entry)];
+  if (had === "strict" && has !== "strict") return ["STRICT mTLS"];
+  return had === "permissive" && has === "disable" ? ["mTLS"] : [];
+}
+
+/** How much of a port's traffic the agent parses. With `auto`, the client decides. */
+const PARSED = { udp: 0, tcp: 0, auto: 1, http: 2 };
+
+/** The unchanged HTTP filters that no longer see the traffic. The effect of an edited one is unknown. */
+function lostFilters({ entry: old }: Traffic, { entry: now }: Traffic, how: Comparison): string[] {
+  if (PARSED[old.protocol] === 0) return [];
+  const remaining =
+    PARSED[now.protocol] < PARSED[old.protocol] ? [] : countedAt(how.after, now, how);
+  const titles = new Set(remaining.map(({ title }) => title));
+  return countedAt(how.before, old, how)
+    .filter(({ is, title }) => is === "filter" && !how.edited.has(title) && !titles.has(title))
+    .map(({ title }) => title);
+}

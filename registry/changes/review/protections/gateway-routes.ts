@@ -1,0 +1,168 @@
+// Lists the hosts and paths that a gateway's listener forwards to each service. Pure. It ignores
+// other conditions and the order of routes, so it may list a route that gets no request.
+
+import type { SpecOfKind } from "#agent/api/resource.ts";
+import { namesOf, type Server } from "#agent/policy/compile/gateways/gateway-servers.ts";
+import { ProblemList, type Rule } from "#agent/policy/compile/inputs/rule.ts";
+import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
+import type { WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
+import { AttachedRoutes, commonHosts } from "#agent/policy/compile/routes/attached-routes.ts";
+import { qualifiedGateway } from "#agent/policy/compile/routes/routes.ts";
+import { HostResolver, meshHost } from "#agent/policy/match/hosts.ts";
+import type { EntryPoint } from "./entry-points.ts";
+import { contains, MATCH_WORK } from "./request-sets.ts";
+
+/** Each path is exact, or a prefix that ends with `*`. */
+interface Forwarding {
+  readonly path: string;
+  /** The path after a rewrite. */
+  readonly appPath: string;
+  /** Empty: the gateway responds by itself. */
+  readonly service: string;
+  readonly servicePort: number | undefined;
+}
+
+export interface GatewayRoute extends Forwarding {
+  readonly entry: EntryPoint;
+  /** The route's resource. */
+  readonly title: string;
+  readonly host: string;
+}
+
+export const ANY_PATH = "/*";
+const ROUTE_KINDS = ["HTTPRoute", "GRPCRoute", "TCPRoute", "TLSRoute", "UDPRoute"] as const;
+type AttachedSpec = SpecOfKind[(typeof ROUTE_KINDS)[number]];
+type VirtualService = Sources["VirtualService"][number];
+type Backend = Pick<Forwarding, "service" | "servicePort">;
+type Paths = Pick<Forwarding, "path" | "appPath">;
+const UNCHANGED: Paths = { path: ANY_PATH, appPath: ANY_PATH };
+
+export class GatewayRoutes {
+  readonly #hosts: HostResolver;
+  readonly #attached: readonly AttachedRoutes<AttachedSpec>[];
+  readonly #byGateway: ReadonlyMap<string, readonly { readonly rule: VirtualService }[]>;
+  readonly #work: WorkMeter;
+
+  constructor(sources: Sources, work: WorkMeter) {
+    this.#work = work;
+    this.#hosts = new HostResolver(
+      sources.Workload.flatMap(({ namespace, spec: { services = [] } }) =>
+        services.map(({ name }) => ({ name, namespace, host: meshHost(name, namespace) })),
+      ),
+    );
+    const deps = {
+      sources,
+      services: [],
+      hosts: new HostResolver([]),
+      problems: new ProblemList(),
+    };
+    this.#attached = ROUTE_KINDS.map(
+      (kind) => new AttachedRoutes<AttachedSpec>(kind, sources[kind], deps),
+    );
+    this.#byGateway = Map.groupBy(
+      sources.VirtualService.flatMap((rule) =>
+        (rule.spec.gateways ?? []).map((name) => ({ rule, name })),
+      ),
+      ({ rule, name }) => qualifiedGateway(name, rule.namespace),
+    );
+  }
+
+  /** Empty at an app's port, and at a listener that only redirects to HTTPS. */
+  at(entry: EntryPoint): GatewayRoute[] {
+    const { server } = entry;
+    if (server === undefined) return [];
+    if (server.spec.tls?.httpsRedirect && server.spec.tls.mode === undefined) return [];
+    return this.#resourcesAt(entry, server).flatMap(({ title, hosts, forwardings }) =>
+      hosts.flatMap((host) => forwardings().map((route) => ({ ...route, entry, title, host }))),
+    );
+  }
+
+  #resourcesAt(entry: EntryPoint, server: Server) {
+    const { listener, gateway, spec } = server;
+    if (listener !== undefined)
+      return this.#attached
+        .flatMap((routes) => routes.at(listener))
+        .map((route) => ({
+          title: route.title,
+          hosts: commonHosts(route, listener),
+          forwardings: () => this.#ofAttached(route),
+        }));
+    const hosts = spec.hosts.filter((host) => host.toLowerCase().endsWith(entry.host));
+    const own = { ...server, spec: { ...spec, hosts } };
+    return (this.#byGateway.get(`${gateway.namespace}/${gateway.name}`) ?? []).map(({ rule }) => {
+      this.#work.spend(rule.spec.hosts.length * hosts.length * MATCH_WORK);
+      return {
+        title: rule.title,
+        hosts: namesOf(rule, own, this.#hosts).filter((host) => contains(entry.host, host)),
+        forwardings: () => this.#ofVirtualService(rule, entry),
+      };
+    });
+  }
+
+  #ofVirtualService({ spec, namespace }: VirtualService, entry: EntryPoint): Forwarding[] {
+    const { http = [], tcp = [], tls = [] } = spec;
+    const { gateway } = entry.server as Server;
+    const isHere = (match: { port?: number | undefined; gateways?: string[] | undefined }) =>
+      (match.port ?? entry.port) === entry.port &&
+      match.gateways?.some(
+        (name) => qualifiedGateway(name, namespace) === `${gateway.namespace}/${gateway.name}`,
+      ) !== false;
+    const backendsOf = (route: (typeof tcp)[number]["route"] = []): Backend[] =>
+      route.map(({ destination: { host, port } }) => ({
+        service: this.#hosts.resolve(host, namespace),
+        servicePort: port?.number,
+      }));
+    if (entry.protocol !== "http")
+      return [...tcp, ...tls]
+        .filter(({ match }) => !match?.length || match.some(isHere))
+        .flatMap(({ route }) => this.#combine([UNCHANGED], backendsOf(route)));
+    return http.flatMap(({ match, rewrite, route }) => {
+      const paths = (match?.length ? match : [{}]).filter(isHere).map(({ uri }) => {
+        const path = uri?.exact ?? `${uri?.prefix || "/"}*`;
+        if (rewrite?.uri === undefined)
+          return { path, appPath: rewrite?.uriRegexRewrite ? ANY_PATH : path };
+        return { path, appPath: uri?.exact ? rewrite.uri : `${rewrite.uri}*` };
+      });
+      return this.#combine(paths, backendsOf(route));
+    });
+  }
+
+  #ofAttached({ spec, namespace }: Rule<AttachedSpec>): Forwarding[] {
+    // The rules of the other kinds are like an HTTPRoute's, without paths and rewrites.
+    const { rules = [] } = spec as SpecOfKind["HTTPRoute"];
+    return rules.flatMap(({ matches, filters = [], backendRefs = [] }) => {
+      const rewrite = [...filters, ...backendRefs.flatMap((ref) => ref.filters ?? [])].find(
+        ({ urlRewrite }) => urlRewrite?.path,
+      )?.urlRewrite?.path;
+      const paths = (matches?.length ? matches : [{}]).flatMap(({ path: match }) => {
+        const { type = "PathPrefix", value = "/" } = match ?? {};
+        const prefix = type === "PathPrefix" ? value : "/";
+        const appPaths = below(rewrite?.replacePrefixMatch ?? prefix);
+        return type === "Exact"
+          ? { path: value, appPath: value }
+          : below(prefix).map((path, i) => ({ path, appPath: appPaths[i] ?? path }));
+      });
+      return this.#combine(
+        paths.map(({ path, appPath }) => ({ path, appPath: rewrite?.replaceFullPath ?? appPath })),
+        backendRefs.map((ref) => ({
+          service: this.#hosts.resolve(ref.name, ref.namespace ?? namespace),
+          servicePort: ref.port,
+        })),
+      );
+    });
+  }
+
+  #combine(paths: readonly Paths[], backends: readonly Backend[]): Forwarding[] {
+    const targets = backends.length > 0 ? backends : [{ service: "", servicePort: undefined }];
+    this.#work.spend(paths.length * targets.length * ROUTE_WORK);
+    return paths.flatMap((path) => targets.map((backend) => ({ ...path, ...backend })));
+  }
+}
+
+const ROUTE_WORK = 0.2;
+
+/** A prefix of the Gateway API matches whole segments. */
+function below(prefix: string): string[] {
+  const parent = prefix.replace(/\/$/, "");
+  return [`${parent}/*`, parent || "/"];
+}
