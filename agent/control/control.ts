@@ -10,6 +10,7 @@ import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { Slots } from "#agent/base/slots.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
 import type { TableView } from "#agent/observe/metrics/prometheus.ts";
+import { bridgeAddresses } from "#agent/os/host/container-bridges.ts";
 import { startCompilerThread } from "#agent/os/sys/thread.ts";
 import type { TrustBundle } from "#agent/pki/trust-bundle.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
@@ -161,6 +162,7 @@ export class Control implements Subsystem {
     this.addresses = new OwnAddresses({
       ...deps,
       snapshot,
+      bridgeAddresses,
       clientFrom: (localAddress) =>
         new HttpsServerClient({ servers: choice.servers, localAddress }, { tls }),
     });
@@ -176,8 +178,8 @@ export class Control implements Subsystem {
     });
   }
 
-  get warning() {
-    return this.session.warning;
+  get warnings() {
+    return [this.session.warning, this.addresses.warning];
   }
 
   /** See startControl(). */

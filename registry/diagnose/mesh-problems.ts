@@ -3,6 +3,7 @@
 
 import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
 import type { HostStatus, MeshStatus } from "#agent/api/operator/operator-api.ts";
+import { isNotice } from "#agent/api/session/admin.ts";
 import { WHOLE_HOST } from "#agent/api/session/drain.ts";
 import type { MemberReport } from "#agent/api/session/gossip.ts";
 import { interleave } from "#agent/base/interleave.ts";
@@ -195,8 +196,10 @@ function sessionProblems({ name, nack, failClosed, copies }: HostStatus): MeshPr
 
 /** The place always names the host, because the server cannot verify these reports. */
 const agentWarnings = ({ name, drained, warnings = [] }: HostStatus): MeshProblem[] =>
-  warnings.map(({ code, unavailable, message, hint }) =>
-    unavailable && !drained?.includes(WHOLE_HOST)
-      ? error(code, `${unavailable} on host ${name}`, message, hint)
-      : warning(code, `host ${name}`, message, hint),
-  );
+  warnings
+    .filter((reported) => !isNotice(reported))
+    .map(({ code, unavailable, message, hint }) =>
+      unavailable && !drained?.includes(WHOLE_HOST)
+        ? error(code, `${unavailable} on host ${name}`, message, hint)
+        : warning(code, `host ${name}`, message, hint),
+    );

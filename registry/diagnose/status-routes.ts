@@ -16,6 +16,7 @@ import type { RootRotation } from "#registry/rotation/root-rotation.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import type { TrafficMonitor } from "#registry/traffic/traffic-monitor.ts";
 import { gatewaysView } from "./gateways-view.ts";
+import { listNotices } from "./mesh-notices.ts";
 import { listProblems } from "./mesh-problems.ts";
 
 export interface StatusDeps extends ServerCore {
@@ -39,7 +40,11 @@ export function statusFeature(deps: StatusDeps) {
 function statusRoutes(deps: StatusDeps) {
   return new Hono<OperatorEnv>()
     .post("/v1/login", (c) => reply<LoginResponse>(c, c.get("self")))
-    .get("/v1/status", async (c) => reply(c, await statusOf(deps)))
+    .get("/v1/status", async (c) => {
+      const status = await statusOf(deps);
+      const notices = await listNotices(await deps.store.state(), status.hosts);
+      return reply<MeshStatus>(c, { ...status, ...(notices.length > 0 && { notices }) });
+    })
     .get("/v1/gateways", async (c) => reply(c, await gatewaysView(deps)))
     .get("/v1/members", (c) =>
       reply<MembersResponse>(c, { observer: SERVER_MEMBER, members: deps.members() }),

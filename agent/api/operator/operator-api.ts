@@ -9,7 +9,7 @@ import type { CaWarning } from "#agent/api/session/session.ts";
 import type { StagedView } from "#agent/api/staging/staged-change.ts";
 import type { Problem } from "#agent/base/result.ts";
 import type { LoggedRecord } from "./audit.ts";
-import type { MeshProblem } from "./mesh-problem.ts";
+import type { MeshNotice, MeshProblem } from "./mesh-problem.ts";
 import type { Prediction } from "./prediction.ts";
 import type { Role } from "./roles.ts";
 
@@ -292,6 +292,8 @@ export interface MeshStatus {
   readonly version: number;
   /** Errors first. Empty if the mesh needs no attention. */
   readonly problems: readonly MeshProblem[];
+  /** Absent: none. */
+  readonly notices?: readonly MeshNotice[];
   readonly hosts: readonly HostStatus[];
   /**
    * A sentence for each config server whose sessions are not included. A host that appears

@@ -94,6 +94,7 @@ export interface AgentWarning {
   readonly code:
     | GatewayProblem["code"]
     | "access_log_failed"
+    | "address_unverified"
     | "audit_sink_failed"
     | "app_not_ready"
     | "certificate_write_failed"
@@ -116,6 +117,10 @@ export interface AgentWarning {
   /** The action that the operator should take. */
   readonly hint: string;
 }
+
+/** True for a warning that only the mesh's status lists, as a MeshNotice. The host is healthy. */
+export const isNotice = ({ code }: { readonly code: string }): boolean =>
+  code === "address_unverified";
 
 /** True for a gateway whose setup is incomplete, which is not a failure of its host. */
 export const isSetupWarning = ({ code, unavailable }: AgentWarning): boolean =>

@@ -1,7 +1,7 @@
 // Collects the agent's status from its components, and provides the data behind the admin API.
 
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
-import type { AgentStatus } from "#agent/api/session/admin.ts";
+import { type AgentStatus, isNotice } from "#agent/api/session/admin.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { Lazy } from "#agent/base/lazy.ts";
 import { OPEN_CONNECTIONS_SLOT, type Slots } from "#agent/base/slots.ts";
@@ -126,6 +126,6 @@ function statusOf(options: AgentOptions, deps: StatusDeps): AgentStatus {
     },
     problems: session?.lastNack ?? [],
     failClosed: control?.applier.snapshot?.failClosed,
-    warnings: deps.subsystems.warnings,
+    warnings: deps.subsystems.warnings.filter((warning) => !isNotice(warning)),
   };
 }

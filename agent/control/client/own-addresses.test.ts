@@ -22,12 +22,13 @@ function world(...addresses: string[]) {
     log: SILENT_LOG,
     snapshot: () => current,
     hostAddresses: () => host.addresses,
+    bridgeAddresses: () => [BRIDGE],
     portConflicts: () => [],
     clientFrom: (source = "any") => ({
       post: async () => {
         if (source === BRIDGE) await host.bridge.promise;
         return host.isServerUp
-          ? ok(received.push(source))
+          ? ok({ count: received.push(source), addresses: [PRIMARY, FLOATING] })
           : err({ is: "unreachable", reason: "away" } as const);
       },
     }),
@@ -58,7 +59,7 @@ function world(...addresses: string[]) {
     }));
     current = { ...base, endpoints };
   };
-  return { host, pass, change, assign };
+  return { own, host, pass, change, assign };
 }
 
 test("the agent calls the server once from each address, soon after the server is back", async () => {
@@ -114,9 +115,21 @@ test("a host with too many addresses reports only the first ones", async () => {
     log: SILENT_LOG,
     snapshot: () => undefined,
     hostAddresses: () => all,
+    bridgeAddresses: () => [BRIDGE],
     portConflicts: () => [],
     clientFrom: () => ({ post }),
   }).start();
   clock.pass(POLL_INTERVAL_MS);
   expect(bodies[0]).toEqual({ addresses: all.slice(0, -1), portConflicts: [] });
+});
+
+test("a host with declared ports warns about an unverified address, except a bridge's", async () => {
+  const { own, pass, change, assign } = world(PRIMARY, BRIDGE, FLOATING, "fd00::1");
+  await pass(4 * POLL_INTERVAL_MS);
+  expect(own.warning).toBeUndefined();
+  assign({});
+  expect(own.warning?.message).toContain("has not verified fd00::1, so");
+  await change(PRIMARY, "10.0.0.2");
+  await pass(POLL_INTERVAL_MS);
+  expect(own.warning).toBeUndefined();
 });

@@ -3,9 +3,15 @@
 // from each. The requests are independent, because some addresses never reach the server.
 
 import type { AddressesRequest } from "#agent/api/messages/host-requests.ts";
-import { ADDRESSES_MAX, PORT_CONFLICTS_MAX } from "#agent/api/session/session.ts";
+import type { AgentWarning } from "#agent/api/session/admin.ts";
+import {
+  ADDRESSES_MAX,
+  type AddressesResponse,
+  PORT_CONFLICTS_MAX,
+} from "#agent/api/session/session.ts";
 import { Backoff } from "#agent/base/backoff.ts";
 import type { Timer, Timers } from "#agent/base/clock.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
 import type { Log } from "#agent/base/log.ts";
 import { parseListenAddress } from "#agent/base/net/listen-address.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
@@ -19,12 +25,17 @@ const CONTESTED_INTERVAL_MS = 1_000;
 const RETRY_MS_MIN = 250;
 /** Everything is reported again after this many polls, in case the server's store was restored. */
 const REPEAT_POLLS = 120;
+/** A new address has this many polls for its proof, before the agent warns. */
+const PROOF_POLLS = 2;
+const LISTED_MAX = 4;
 
 export interface OwnAddressesDeps {
   readonly timers: Timers;
   readonly log: Log;
   snapshot(): Snapshot | undefined;
   hostAddresses(): readonly string[];
+  /** The host's addresses on its container bridges, which other hosts do not dial. */
+  bridgeAddresses(): readonly string[];
   /** Workload ports that another program has bound. See AddressesRequest. */
   portConflicts(): readonly string[];
   /** Returns a client that connects from that address. Undefined: the kernel selects it. */
@@ -39,6 +50,10 @@ export class OwnAddresses {
   /** The unfinished reports, by source address. */
   readonly #pending = new Map<string | undefined, { retry?: Timer }>();
   #polls = 0;
+  /** The addresses that the server has accepted. Undefined until it responds. */
+  #verified: ReadonlySet<string> | undefined;
+  /** The other addresses, each with the poll that first saw it. Undefined: it is a bridge's. */
+  #unverified = new Map<string, number | undefined>();
   readonly #task: PeriodicTask;
   #contestedTimer: Timer | undefined;
   /** Caches contestedAddresses() for the current addresses. */
@@ -60,6 +75,30 @@ export class OwnAddresses {
     if (++this.#polls % REPEAT_POLLS === 0 && addresses.length + portConflicts.length > 1)
       this.#reset();
     this.check();
+    const unverified = this.#deps
+      .hostAddresses()
+      .filter((address) => this.#verified?.has(address) === false);
+    const firstPollOf = (address: string): number | undefined => {
+      if (this.#unverified.has(address)) return this.#unverified.get(address);
+      return this.#deps.bridgeAddresses().includes(address) ? undefined : this.#polls;
+    };
+    this.#unverified = new Map(unverified.map((address) => [address, firstPollOf(address)]));
+  }
+
+  /** Other hosts do not redirect traffic to an address that the server has not accepted. */
+  get warning(): AgentWarning | undefined {
+    const addresses = [...this.#unverified].flatMap(([address, firstPoll = this.#polls]) =>
+      this.#polls - firstPoll >= PROOF_POLLS ? address : [],
+    );
+    if (addresses.length === 0) return undefined;
+    const { workloads = [] } = this.#deps.snapshot() ?? {};
+    if (!workloads.some(({ ports }) => ports.some(({ mtls }) => mtls !== "disable")))
+      return undefined;
+    return {
+      code: "address_unverified",
+      message: `the config server has not verified ${formatList(addresses, LISTED_MAX)}, so members that dial such an address send plaintext`,
+      hint: "call this host's services by name, or let it reach the config server from each address",
+    };
   }
 
   stop(): void {
@@ -120,6 +159,7 @@ export class OwnAddresses {
       this.#reportFrom(
         this.#current.addresses.filter((address) => !body.addresses.includes(address)),
       );
+    this.#recordVerified(response);
     if (this.#pending.get(source) !== attempt) return;
     if (response.ok) {
       this.#pending.delete(source);
@@ -137,6 +177,14 @@ export class OwnAddresses {
     const retryMs = backoff.nextMs();
     const waitMs = error.is === "too_soon" ? error.retryAfterMs : retryMs;
     attempt.retry = this.#deps.timers.after(waitMs, () => void this.#report(source, backoff));
+  }
+
+  /** Responses can arrive out of order, so an address stays verified while the host has it. */
+  #recordVerified(response: Awaited<ReturnType<ServerClient["post"]>>): void {
+    if (!response.ok) return;
+    const { addresses = [] } = response.value as Partial<AddressesResponse>;
+    const retained = this.#current.addresses.filter((address) => this.#verified?.has(address));
+    this.#verified = new Set([...retained, ...addresses]);
   }
 
   #cancel(source: string | undefined): void {

@@ -29,6 +29,9 @@ export function containerBridges(root = "/sys/class/net"): readonly ContainerBri
     .map((name) => ({ name, addresses: (all[name] ?? []).map(({ address }) => address) }));
 }
 
+export const bridgeAddresses = (): readonly string[] =>
+  containerBridges().flatMap(({ addresses }) => addresses);
+
 /**
  * Identifies a veth by elimination. In sysfs it has no hardware, no lower device, no device type
  * and no peer outside this machine.

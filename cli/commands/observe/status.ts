@@ -30,7 +30,7 @@ const defineStatus = (program: Command) =>
     .command("status")
     .summary("show the status of the mesh, or of this host's agent")
     .description(
-      "Lists the mesh's problems, each with its place and the next action. Then shows each host's connection, configuration version and certificate, and the state of each service discovery source. FAIL-CLOSED marks resources that an agent cannot fully enforce, so that it denies more traffic. Exits with 1 if a problem is an error. Examples are traffic that fails or has stopped, a host that is down, or a rejected configuration. With --agent, it shows this host's agent, and exits with 1 if that reports a problem. That is also the default on a meshed host without a context.",
+      "Lists the mesh's problems, each with its place and the next action. Then shows each host's connection, configuration version and certificate, and the state of each service discovery source. Notices name policies that select nothing, ports that are open to all, and addresses that get plaintext. FAIL-CLOSED marks resources that an agent cannot fully enforce, so that it denies more traffic. Exits with 1 if a problem is an error. Examples are traffic that fails or has stopped, a host that is down, or a rejected configuration. With --agent, it shows this host's agent, and exits with 1 if that reports a problem. That is also the default on a meshed host without a context.",
     )
     .addOption(
       new Option(
@@ -91,6 +91,19 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
   for (const host of status.hosts)
     for (const text of configProblems(host)) cli.terminal.out(clean(`${host.name}: ${text}`));
   await printSources(cli, status, nowMs);
+  printNotices(cli, status);
+}
+
+const NOTICES_PER_CODE_MAX = 10;
+
+function printNotices({ terminal }: CommandContext, { notices = [] }: MeshStatus): void {
+  for (const similar of Map.groupBy(notices, ({ code }) => code).values()) {
+    for (const { place, message, hint } of similar.slice(0, NOTICES_PER_CODE_MAX))
+      terminal.out(clean(`notice: ${place}: ${message}; next: ${hint}`));
+    const omitted = similar.length - NOTICES_PER_CODE_MAX;
+    if (omitted > 0)
+      terminal.out(`notice: ${omitted} more of these are in \`meshctl status -o yaml\``);
+  }
 }
 
 async function printSources(

@@ -9,6 +9,7 @@ import type {
   HostRow,
   HostsPage,
 } from "#agent/api/operator/page-views.ts";
+import { isNotice } from "#agent/api/session/admin.ts";
 import { drainedText, WHOLE_HOST } from "#agent/api/session/drain.ts";
 import { type StatusDeps, taskReportOf } from "#registry/diagnose/status-routes.ts";
 import { workloadsByHost } from "#registry/hosts/routes.ts";
@@ -160,6 +161,7 @@ const figuresOf = ({ problems: _, certificates: __, ...figures }: HostReport) =>
 
 const reportedWarnings = ({ warnings = [] }: HostStatus, isOutage: boolean): string[] =>
   warnings
+    .filter((warning) => !isNotice(warning))
     .filter(({ unavailable }) => Boolean(unavailable) === isOutage)
     .map(({ message, hint }) => `the agent reports: ${message}; next: ${hint}`);
 
