@@ -14,7 +14,7 @@ import { err, type Result } from "#agent/base/result.ts";
 import { type Loop, RECEIVE_AT, SCRATCH_AT, STAGE_AT, STAGE_BYTES } from "./loop/loop.ts";
 import { connectUnix } from "./loop/socket.ts";
 import { acceptQueueAt } from "./netlink/socket-owner.ts";
-import { APP_MARK, NEIGHBOUR_MARK, PUBLISHED_MARK } from "./sys/marks.ts";
+import { APP_MARK, DYNAMIC_APP_MARK, NEIGHBOUR_MARK, PUBLISHED_MARK } from "./sys/marks.ts";
 import { probeUnix, resetIfConnected } from "./tcp/local-probe.ts";
 import { connectFrom } from "./tcp/privileged-port.ts";
 import { OwnSources } from "./tcp/source-address.ts";
@@ -111,8 +111,9 @@ export class OsNetwork implements Network {
     if (from === undefined)
       return connectFrom(this.#loop, withKeepalive(target), this.#sources.of(target));
     const mark = target.isNeighbour ? NEIGHBOUR_MARK : isPublished ? PUBLISHED_MARK : APP_MARK;
-    const seen = this.#apps.from(from, fromPort, address, mark);
-    if (seen === undefined) return err("EADDRNOTAVAIL");
+    const source = this.#apps.from(from, fromPort, address, mark);
+    if (source === undefined) return err("EADDRNOTAVAIL");
+    const seen = target.isDynamic ? { mark: DYNAMIC_APP_MARK, ...source } : source;
     // The reserved address stands for all clients, so it carries no privilege of one.
     const keepsPrivilege = isPrivileged === true && seen.address === from;
     return connectFrom(this.#loop, target, keepsPrivilege ? { ...seen, isPrivileged } : seen);

@@ -1,5 +1,6 @@
 // The compiled form of a workload on this host: its processes, inbound ports and policies.
 import type { ReadinessProbe } from "#agent/api/schema/probe.ts";
+import type { PortRange } from "#agent/base/net/port-ranges.ts";
 import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
 import type { TaskLocations } from "#agent/base/task-mark.ts";
 import type { Authorization, ConditionMatch, OperationMatch } from "./authorization-rules.ts";
@@ -43,6 +44,10 @@ export interface LocalWorkload extends SidecarScope, FilterConfigs {
   /** Its own outbound listener on 127.0.0.1 and ::1; stable for the workload on this host. */
   readonly outboundPort: number;
   readonly ports: readonly InboundPort[];
+  /** Its processes' TCP listeners in these ranges are its ports too. Absent: none. */
+  readonly dynamicPorts?: readonly PortRange[] | undefined;
+  /** For ports outside `ports`. Read it with mtlsAt(). Absent: none is STRICT. */
+  readonly mtlsByPort?: MtlsByPort | undefined;
   /**
    * Local listeners through which its processes reach services, besides the services' own
    * addresses. Absent: none.
@@ -172,6 +177,23 @@ export interface MtlsSource {
   readonly selects: boolean;
 }
 
+export interface EffectiveMtls {
+  readonly mode: InboundPort["mtls"];
+  readonly by: MtlsSource;
+}
+
+/** Port 0 stands for all ports without an entry. */
+export type MtlsByPort = Readonly<Record<number, EffectiveMtls>>;
+
+export const mtlsOf = (
+  effective: EffectiveMtls | undefined,
+): Pick<InboundPort, "mtls" | "mtlsBy"> =>
+  effective === undefined ? { mtls: "permissive" } : { mtls: effective.mode, mtlsBy: effective.by };
+
+/** The mode of a port that no service declares. */
+export const mtlsAt = ({ mtlsByPort }: LocalWorkload, port: number) =>
+  mtlsOf(mtlsByPort?.[port] ?? mtlsByPort?.[0]);
+
 export interface AppEndpoint {
   readonly address?: string;
   readonly port: number;
@@ -210,6 +232,8 @@ export interface InboundPort {
    * none.
    */
   readonly trustedProxies?: number | undefined;
+  /** One of LocalWorkload.dynamicPorts. Another program may be listening on it. */
+  readonly isDynamic?: true | undefined;
   /** The agent is a gateway on this port, so no local app is behind it. */
   readonly isGateway?: true | undefined;
   /** While no agent runs, connections reach the app in plaintext. Absent: they are rejected. */

@@ -20,6 +20,8 @@ interface Port {
 }
 
 export interface CalledPort extends Port {
+  /** A dynamic port counts as a port of every service of its workload. */
+  readonly isDynamic?: true | undefined;
   /** The routes of the gateway server that has accepted the connection. */
   readonly routes?: GatewayLookup | undefined;
   /** A service's host or a Gateway. Policies that target only others are out of scope. */
@@ -50,10 +52,10 @@ export interface ListenerClients extends Port {
 /** True if the policy applies to the call. `host` is Host or :authority as sent, or the SNI. */
 export function isInScope(
   { ports, services, clients }: PolicyScope,
-  { port, isUdp, routes, onlyTarget }: CalledPort,
+  { port, isUdp, isDynamic, routes, onlyTarget }: CalledPort,
   host: string | undefined,
 ): boolean {
-  if (ports === undefined) return true;
+  if (ports === undefined || isDynamic) return true;
   const isTargeted = onlyTarget === undefined || services?.includes(onlyTarget) !== false;
   if (isTargeted && ports.includes(port)) return true;
   const targeted = clients?.find((listener) => listener.port === port && listener.isUdp === isUdp);

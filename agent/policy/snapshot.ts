@@ -8,6 +8,7 @@
 import type { FailClosedResource } from "#agent/api/session/session.ts";
 import type { AuditSettings } from "#agent/api/telemetry/audit-sinks.ts";
 import type { KeepaliveTimes } from "#agent/base/net/net.ts";
+import type { PortRange } from "#agent/base/net/port-ranges.ts";
 import type { Cluster, Endpoint } from "./clusters.ts";
 import type { GatewayDatagrams, GatewayPort } from "./gateway-ports.ts";
 import type { LocalWorkload, OutboundPolicy, Protocol, SidecarScope } from "./local-workload.ts";
@@ -38,6 +39,8 @@ export interface Snapshot {
    * certificate details. Absent: none.
    */
   readonly gatewayIdentities?: readonly string[] | undefined;
+  /** Absent: no Workload has `dynamicPorts`. */
+  readonly dynamicPeers?: readonly DynamicPeer[] | undefined;
   readonly services: readonly Service[];
   readonly clusters: readonly Cluster[];
   readonly endpoints: readonly Endpoint[];
@@ -69,6 +72,15 @@ export interface Snapshot {
   readonly dataThreads?: number | undefined;
   /** Resources that this build supports only in part and runs in fail-closed form. Absent: none. */
   readonly failClosed?: readonly FailClosedResource[] | undefined;
+}
+
+/** A workload that may listen on any port of these ranges, at this address. */
+export interface DynamicPeer {
+  readonly address: string;
+  readonly ranges: readonly PortRange[];
+  readonly workload: string;
+  readonly namespace: string;
+  readonly identity: string;
 }
 
 /** See agent/policy/lookup/snapshot-parts.ts. No service in a part is headless, or has a UDP port, blocks of addresses or a wildcard host. */

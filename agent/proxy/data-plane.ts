@@ -11,7 +11,8 @@ import { violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
 import type { Cluster } from "#agent/policy/clusters.ts";
 import { isViaGateway } from "#agent/policy/networks.ts";
 import type { ResolvedHost } from "#agent/policy/resolved-hosts.ts";
-import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { DynamicPeer, Snapshot } from "#agent/policy/snapshot.ts";
+import { findListeningPeer } from "./connect-check/dynamic-ports.ts";
 import { ConnectCheckServer } from "./connect-check/server.ts";
 import type { Share } from "./connection/caller-shares.ts";
 import { callerOfPeer, callerOfProgram, externalCaller } from "./connection/callers.ts";
@@ -34,6 +35,7 @@ import { ClientChanges } from "./context/client-changes.ts";
 import { clusterView, originalView, undeclaredPortView } from "./context/cluster-view.ts";
 import { ContainerCallers } from "./context/container-callers.ts";
 import { entersDirectly, ownEndpointAt, resolveDestination } from "./context/destination.ts";
+import { dynamicOwnerAt, dynamicPeersAt } from "./context/dynamic-ports.ts";
 import type { FilterChain, OutboundRequest } from "./context/http-filter.ts";
 import { LocalCallers } from "./context/local-callers.ts";
 import { type ClientView, ClusterCache, clusterKeyOf, MeshView } from "./context/mesh-view.ts";
@@ -48,6 +50,7 @@ import { HttpContext } from "./http/http-context.ts";
 import type { HeadView } from "./http/request/head-view.ts";
 import { serveInbound } from "./inbound/inbound.ts";
 import { detectSidecar, mayBeSidecar } from "./inbound/sidecar.ts";
+import { relayToDynamicPort } from "./outbound/dynamic-ports.ts";
 import { serveOutbound } from "./outbound/outbound.ts";
 import { ALPN_CONNECT_CHECK } from "./upstream/mesh-alpn.ts";
 import { passThroughView } from "./upstream/pass-through.ts";
@@ -202,23 +205,59 @@ export class DataPlane implements ProxyContext {
       this.#rejectDirectConnection(stream, original);
       return;
     }
-    const { view: now, context, deps } = this;
-    const from = { address: stream.peerAddress, port: stream.peerPort };
-    if (now !== undefined)
-      this.clientChanges.track(stream, now.client(workload), { from, to: original, is });
-    if (now !== undefined && entersDirectly(now.client(workload), original)) {
-      const caller = now.client(workload).identity;
-      this.#acceptInbound(stream, { is: "plain", ...original, isOwn: true, caller });
+    const client = this.view?.client(workload);
+    if (client === undefined) {
+      this.refuse(stream, "no_snapshot", { destination: original });
       return;
     }
-    const userOf = () => deps.ownerOf(from, original)?.uid;
-    const caller = now && callerOfProgram(context.shares, now.client(workload), userOf);
-    const view = this.#admit(stream, original, caller);
+    const from = { address: stream.peerAddress, port: stream.peerPort };
+    this.clientChanges.track(stream, client, { from, to: original, is });
+    const isEgressListener = client.listenerAt(original) !== undefined;
+    const dynamicOwner = isEgressListener ? undefined : dynamicOwnerAt(this, original);
+    if (dynamicOwner !== undefined || entersDirectly(client, original)) {
+      const caller = client.identity;
+      this.#acceptInbound(stream, { is: "plain", ...original, isOwn: true, caller, dynamicOwner });
+      return;
+    }
+    const peers = isEgressListener ? undefined : dynamicPeersAt(client.mesh, original);
+    if (peers === undefined) this.#serveOutbound(stream, original, client);
+    else this.#findDynamicPeer(stream, original, client, peers);
+  }
+
+  /** Repeats the query for the SYN, which ran on another thread, or not at all in mode `all`. */
+  #findDynamicPeer(
+    stream: Stream,
+    to: OriginalDestination,
+    client: ClientView,
+    peers: readonly DynamicPeer[],
+  ): void {
+    stream.pause();
+    findListeningPeer(this, client.mesh, peers, { to }, (found) => {
+      stream.resume();
+      if (!stream.isOpen) return;
+      const now = this.view?.clientOf(client) ?? client;
+      if (found === "no_reply" && client.workload !== undefined)
+        this.refuse(stream, "no_healthy_upstream", { destination: to, identity: now.identity });
+      else this.#serveOutbound(stream, to, now, typeof found === "string" ? undefined : found);
+    });
+  }
+
+  #serveOutbound(
+    stream: Stream,
+    original: OriginalDestination,
+    client: ClientView,
+    peer?: DynamicPeer,
+  ): void {
+    const { context, deps } = this;
+    const userOf = () =>
+      deps.ownerOf({ address: stream.peerAddress, port: stream.peerPort }, original)?.uid;
+    const view = this.#admit(stream, original, callerOfProgram(context.shares, client, userOf));
     if (view === undefined) return;
-    const isKnown = resolveDestination(view, original, view.client(workload)).is !== "unknown";
-    if (isKnown || this.#isReachable(stream, view, original))
-      serveOutbound(this, view, stream, original, workload);
-    this.context.dropClaim();
+    const isKnown = resolveDestination(view, original, client).is !== "unknown";
+    if (peer !== undefined) relayToDynamicPort(this, client, peer, stream, original);
+    else if (isKnown || this.#isReachable(stream, view, original))
+      serveOutbound(this, view, stream, original, client.workload);
+    context.dropClaim();
   }
 
   /**
@@ -254,7 +293,8 @@ export class DataPlane implements ProxyContext {
       this.#rejectDirectConnection(stream, original);
       return;
     }
-    this.#acceptInbound(stream, { is: "plain", ...original });
+    const dynamicOwner = dynamicOwnerAt(this, original);
+    this.#acceptInbound(stream, { is: "plain", ...original, dynamicOwner });
   }
 
   /**
@@ -354,10 +394,9 @@ export class DataPlane implements ProxyContext {
     if (inbound === undefined) this.refuse(stream, "not_declared", { destination });
     else if (!this.localCallers.admit(stream, arrival))
       this.refuse(stream, "revoked", deniedAt(inbound));
-    else if (stream.mesh?.alpn === ALPN_CONNECT_CHECK) {
-      const app = appTarget(inbound, arrival, { address: stream.peerAddress });
-      new ConnectCheckServer(this.context, app, stream);
-    } else if (inbound.workload.selector.is === "agent")
+    else if (stream.mesh?.alpn === ALPN_CONNECT_CHECK) this.#checkApp(stream, inbound, arrival);
+    else if (!this.#ownsPort(inbound)) this.refuse(stream, "not_declared", { destination });
+    else if (inbound.workload.selector.is === "agent")
       this.#enterGateway(stream, inbound.at.port.appPort, callerOf(arrival, stream).identity);
     else if (arrival.is === "plain" && !isInspected && mayBeSidecar(this, inbound, arrival, stream))
       detectSidecar(this, inbound, arrival, stream, (inspected, found) =>
@@ -370,6 +409,17 @@ export class DataPlane implements ProxyContext {
       });
     } else serveInbound(this, inbound, arrival, stream);
     this.context.dropClaim();
+  }
+
+  #checkApp(stream: Stream, inbound: Inbound, arrival: Arrival): void {
+    const app = appTarget(inbound, arrival, { address: stream.peerAddress });
+    const result = this.#ownsPort(inbound) ? "up" : "refused";
+    new ConnectCheckServer(this.context, app.isDynamic ? result : app, stream);
+  }
+
+  /** A peer can name any dynamic port, but must not reach another program that way. */
+  #ownsPort({ at, reached, workload: { namespace, name } }: Inbound): boolean {
+    return !at.port.isDynamic || dynamicOwnerAt(this, reached) === `${namespace}/${name}`;
   }
 
   /** Handles a connection to a port that the agent itself serves. */
@@ -419,13 +469,17 @@ export class DataPlane implements ProxyContext {
   }
 
   refuse(stream: Stream, reason: RefusalReason, what: Refused): void {
+    this.countRefusal(reason);
+    this.#cut(stream, reason, what);
+  }
+
+  countRefusal(reason: RefusalReason): void {
     let counter = this.#refused.get(reason);
     if (counter === undefined) {
       counter = this.deps.metrics.counter("ironmesh_connections_refused_total", { reason });
       this.#refused.set(reason, counter);
     }
     counter.add();
-    this.#cut(stream, reason, what);
   }
 
   #cut(stream: Stream, reason: string, { identity, ...what }: Refused): void {

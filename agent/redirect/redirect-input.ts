@@ -137,6 +137,7 @@ export function redirectInputOf(
       outboundPort: workload.outboundPort,
       owner,
       ...portsOf(ports),
+      ...(workload.dynamicPorts && { dynamicPorts: workload.dynamicPorts }),
       ...unrestrictedPortsOf({ ...workload, ports }),
       ...(otherOwners.length === 0 ? {} : { otherOwners }),
       ...(listensAt === undefined ? {} : { listensAt }),
@@ -154,6 +155,11 @@ export function redirectInputOf(
       vip4: VIP4_RANGE,
       vip6: VIP6_RANGE,
       endpoints: endpointPairsOf(snapshot, workloads),
+      ...(snapshot.dynamicPeers && {
+        dynamicPeers: snapshot.dynamicPeers.filter(
+          ({ address }) => !snapshot.host.addresses.includes(address),
+        ),
+      }),
       ...(passesThrough(snapshot) ? { capturesVipDatagrams: true } : {}),
       portConflicts: (snapshot.host.portConflicts ?? []).map((listenAddress) => {
         const { address, port, isUdp } = parseListenAddress(listenAddress);

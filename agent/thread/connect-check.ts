@@ -6,6 +6,7 @@ import { uidOf } from "#agent/os/host/host-facts.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { ConnectQueue } from "#agent/os/netlink/nfqueue.ts";
 import { ConnectChecker } from "#agent/proxy/connect-check/checker.ts";
+import { checkDynamicPort } from "#agent/proxy/connect-check/dynamic-ports.ts";
 import { reportFailedConnect } from "#agent/proxy/connect-check/failed-connect.ts";
 import type { DataPlane } from "#agent/proxy/data-plane.ts";
 
@@ -25,13 +26,15 @@ export function startConnectCheck(
   const forgotten = new ConntrackRestorer(loop, containerPort, threads);
   const calls = new ConnectQueue(
     loop,
-    (call, reply) =>
+    (call, reply) => {
+      if (checkDynamicPort(plane, call, reply)) return;
       checker.check(call, (result) => {
         reply(result);
         if (result === "up") return;
         failed(result).add();
         reportFailedConnect(plane, call, result, localUid);
-      }),
+      });
+    },
     (packet, report) => forgotten.check(packet, report),
     (code) =>
       plane.deps.log.warn("connections to a server that is down are accepted and then closed", {

@@ -14,7 +14,7 @@ import { DenialLog } from "#agent/observe/logs/denial-log.ts";
 import { SERIES_TABLE_DEFAULTS, SeriesTable } from "#agent/observe/metrics/series.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { isLocalAddress } from "#agent/os/netlink/route.ts";
-import { hasUnaccepted, ownerOf } from "#agent/os/netlink/socket-owner.ts";
+import { hasUnaccepted, listenerUidAt, ownerOf } from "#agent/os/netlink/socket-owner.ts";
 import { OsNetwork } from "#agent/os/network.ts";
 import { threadResources } from "#agent/os/sys/ffi.ts";
 import { SYNC_SIGNATURE_CHECKS } from "#agent/os/sys/runtime.ts";
@@ -86,6 +86,7 @@ export function makeDataPath(context: ThreadContext) {
       terminateMeshTls: core.meshTls.terminate,
       isLocalAddress: (address) => isLocalAddress(loop, address),
       hasUnaccepted: (listener) => hasUnaccepted(loop, listener),
+      listenerUidAt: (listener) => listenerUidAt(loop, listener),
       ownerOf: (from, to, isUdp) => ownerOf(loop, from, to, isUdp),
       useName: (name) => send({ type: "name_used", name }),
       challengeResponse: (token) => readChallenge(config.challengeDir, token),

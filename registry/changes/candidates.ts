@@ -8,6 +8,7 @@ import type { Clock } from "#agent/base/clock.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
 import { CatalogCache } from "#registry/catalog/catalog-cache.ts";
+import { dynamicEndpoints } from "#registry/model/dynamic-ports.ts";
 import { withGroupMembers } from "#registry/model/group-members.ts";
 import type { HostCapabilities } from "#registry/model/host-capabilities.ts";
 import { networkGateways } from "#registry/model/network-gateways.ts";
@@ -113,7 +114,11 @@ export class Candidates {
       taskReport: report,
       catalog: { ...catalog.value, warnings: [...catalog.value.warnings, ...warnings] },
       publication: this.#units.publish(state, catalog.value, this.#settings, overlay),
-      mesh: { ...this.#settings, networkGateways: networkGateways(state) },
+      mesh: {
+        ...this.#settings,
+        networkGateways: networkGateways(state),
+        dynamicEndpoints: dynamicEndpoints(state),
+      },
     });
   }
 

@@ -21,6 +21,7 @@ import type { CatalogView } from "#registry/catalog/catalog.ts";
 import { diffRows } from "#registry/catalog/diff-rows.ts";
 import type { Overlay } from "#registry/pending/overlay.ts";
 import type { HostRecord, MeshState, Position } from "#registry/store/store.ts";
+import { dynamicEndpoints } from "./dynamic-ports.ts";
 import {
   challengeOf,
   credentialsByHost,
@@ -353,10 +354,12 @@ export class UnitBuilder {
   ): Publication {
     const gateways = gatewayIdentities(state, mesh.trustDomain);
     const between = networkGateways(state);
+    const dynamic = dynamicEndpoints(state);
     const settings = {
       ...mesh,
       ...(gateways.length === 0 ? {} : { gateways }),
       ...(between.length === 0 ? {} : { networkGateways: between }),
+      ...(dynamic.length === 0 ? {} : { dynamicEndpoints: dynamic }),
     };
     const ofMesh = unitOf({ is: "mesh", mesh: settings });
     const units: ScopedUnit[] = [{ unit: ofMesh, scope: ALL, isSettings: true }];

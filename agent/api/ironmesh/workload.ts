@@ -16,6 +16,8 @@ import {
   port,
 } from "#agent/api/schema/schema-parts.ts";
 import { CGROUPS_MAX, isCgroupPath } from "#agent/base/net/cgroup-path.ts";
+import { isInRanges } from "#agent/base/net/port-ranges.ts";
+import { dynamicRangesOf } from "./dynamic-ports.ts";
 import { servicePortNumber, servicesWith } from "./workload-services.ts";
 
 const id = (what: string) =>
@@ -183,6 +185,16 @@ export const workloadSpec = fields({
     )
     .optional()
     .describe("Services that the workload backs. Default: none, so it is only a client."),
+  dynamicPorts: z
+    .string()
+    .refine(
+      (text) => dynamicRangesOf(text).length > 0,
+      "must be `ALL` or a range such as `32768-60999`",
+    )
+    .optional()
+    .describe(
+      "`ALL`, or a range such as `32768-60999`. Each TCP port in it on which the processes listen gets mTLS and the workload's policies, as opaque TCP. Other programs' ports are not redirected. Needs `process.user` or `process.uid`. See docs/tasks/workloads.md. Default: none.",
+    ),
   ports: z
     .record(nonEmpty, port)
     .optional()
@@ -231,6 +243,20 @@ export const workloadSpec = fields({
       else if (service.headless === true)
         report("needs a virtual IP: export a second service that is not headless", ...path);
     }
+  }),
+  across(({ dynamicPorts, process: { user, uid }, probe, services = [] }, report) => {
+    if (dynamicPorts === undefined) return;
+    if (user === undefined && uid === undefined)
+      report(
+        "needs `process.user` or `process.uid`: give the app a user of its own",
+        "dynamicPorts",
+      );
+    const probed = (probe?.httpGet ?? probe?.tcpSocket ?? probe?.grpc)?.port ?? 0;
+    const isDeclared = services.some(({ ports }) =>
+      ports.some((one) => (one.targetPort ?? one.port) === probed && !isUdpPort(one)),
+    );
+    if (!isDeclared && isInRanges(dynamicRangesOf(dynamicPorts), probed))
+      report(`cannot reach the dynamic port ${probed}: declare it in \`services\``, "probe");
   }),
   across(({ publicAddress, hosts, hostSelector, process: served, workloadApi: api }, report) => {
     if (hosts === undefined && hostSelector === undefined)

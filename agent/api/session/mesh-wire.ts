@@ -20,6 +20,9 @@ export const MESH_ALPNS: readonly MeshAlpn[] = [
   MESH_ALPN_HBONE,
 ];
 
+/** Takes the service's place in the name of a dynamic port. */
+export const DYNAMIC_SERVICE = "dynamic-ports";
+
 /** One declared port of one workload, and the service it is called as. */
 export interface MeshTargetName {
   /** The port the app listens on (the endpoint's port). */

@@ -114,6 +114,22 @@ export interface MeshSettings {
   readonly gateways?: readonly string[] | undefined;
   /** Absent: all hosts reach each other directly. */
   readonly networkGateways?: readonly NetworkGateway[] | undefined;
+  /** Absent: no Workload has `dynamicPorts`. */
+  readonly dynamicEndpoints?: readonly DynamicEndpoint[] | undefined;
+}
+
+/** Each address costs every host one firewall rule, and all must fit into one config unit. */
+export const DYNAMIC_ADDRESSES_MAX = 2_000;
+
+/** A Workload with `dynamicPorts`, at one address of one of its hosts. */
+export interface DynamicEndpoint {
+  readonly workload: string;
+  readonly namespace: string;
+  readonly serviceAccount: string;
+  /** As the Workload writes them. */
+  readonly ports: string;
+  readonly address: string;
+  readonly network?: string;
 }
 
 /** The gateway through which other networks reach the hosts of one network. */

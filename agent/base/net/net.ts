@@ -373,6 +373,8 @@ export interface PlainTarget {
   readonly isPublished?: true | undefined;
   /** The client may be a container on the same bridge. */
   readonly isNeighbour?: true | undefined;
+  /** A dynamic port, at which the guard admits only marked connections. */
+  readonly isDynamic?: true | undefined;
   /**
    * The protocol on the wire. The stream itself is still read and written as HTTP/1.1
    * (agent/protocol/http2/pools/app-connections.ts).

@@ -11,6 +11,9 @@ import type { OriginalDestination } from "./net.ts";
  */
 export type ConnectResult = "up" | "refused" | "unreachable" | "silent";
 
+/** `redirect`: the destination is a dynamic port, which no rule would redirect by itself. */
+export type SynVerdict = ConnectResult | "redirect";
+
 export interface PendingConnect {
   readonly from: OriginalDestination;
   readonly to: OriginalDestination;

@@ -1,15 +1,18 @@
 // Records the guarded ports apart from the snapshot, so that lost state closes them (ADR 95). Each
 // port is an empty file in guarded-ports/: `tcp-8080` for a port of this host, and
-// `tcp-8080@10.0.0.5` for an endpoint that it may call. The name is all the information, so
+// `tcp-8080@10.0.0.5` for an endpoint that it may call. `dynamic-32768-60999-user-dask`
+// is a range of dynamic ports, with its owner. The name is all the information, so
 // truncation cannot damage it. A host without such files never had a port to guard.
 //
 // Rule: names are added before a version is stored, and removed after it. After a crash, the files
 // then cover whichever version is on disk.
-import { MESH_PORT, OUTBOUND_PORT_FIRST } from "#agent/api/schema/constants.ts";
+
+import { dynamicRangesOf } from "#agent/api/ironmesh/dynamic-ports.ts";
+import { MESH_PORT, OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "#agent/api/schema/constants.ts";
 import { ipFamily } from "#agent/base/net/ip-text.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
 import type { Endpoint } from "#agent/policy/clusters.ts";
-import type { InboundPort } from "#agent/policy/local-workload.ts";
+import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
 import { changedParts, wholeSnapshot } from "#agent/policy/lookup/snapshot-parts.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { ENDPOINTS_MAX } from "#agent/redirect/plan/input.ts";
@@ -17,6 +20,7 @@ import { endpointPairsOf } from "#agent/redirect/redirect-input.ts";
 
 export const GUARDED_PORTS = "guarded-ports";
 const NAME = /^(tcp|udp)-([1-9][0-9]{0,4})(?:(-published)|@([0-9a-fA-F.:]+))?$/;
+const DYNAMIC_NAME = /^dynamic-(\d+-\d+)-(?:uid-(\d+)|user-(.+))$/;
 
 /** The file names of this host's ports, sorted. A port with `whileAgentIsDown: OPEN` has none. */
 function localNamesOf({ workloads }: Snapshot): readonly string[] {
@@ -26,7 +30,24 @@ function localNamesOf({ workloads }: Snapshot): readonly string[] {
       ({ protocol, appPort, isPublished }) =>
         `${protocol === "udp" ? "udp" : "tcp"}-${appPort}${isPublished ? "-published" : ""}`,
     );
-  return [...new Set(names)].sort();
+  return [...new Set(names), ...workloads.flatMap(dynamicNamesOf)].sort();
+}
+
+function dynamicNamesOf({ selector, dynamicPorts = [] }: LocalWorkload): readonly string[] {
+  if (selector.is !== "uid" && selector.is !== "user") return [];
+  const owner = selector.is === "uid" ? `uid-${selector.uid}` : `user-${selector.user}`;
+  return dynamicPorts.map(([first, last]) => `dynamic-${first}-${last}-${owner}`);
+}
+
+/** One entry for each owner. */
+function parseDynamic(
+  names: readonly string[],
+): Pick<LocalWorkload, "selector" | "dynamicPorts">[] {
+  const found = names.map((name) => DYNAMIC_NAME.exec(name)).filter((one) => one !== null);
+  return [...Map.groupBy(found, ([, , uid, user]) => user ?? Number(uid))].map(([owner, all]) => ({
+    selector: typeof owner === "number" ? { is: "uid", uid: owner } : { is: "user", user: owner },
+    dynamicPorts: all.flatMap(([, range]) => dynamicRangesOf(range)),
+  }));
 }
 
 const endpointNamesOf = (opened: Snapshot): readonly string[] =>
@@ -65,8 +86,10 @@ export function guardedPortsChange(
  * endpoints but no service, and data threads never serve it. Undefined if nothing is recorded.
  */
 export async function readClosedSnapshot(files: StateFiles): Promise<Snapshot | undefined> {
-  const recorded = (await files.names(GUARDED_PORTS)).sort().flatMap((name) => parse(name) ?? []);
-  if (recorded.length === 0) return undefined;
+  const names = (await files.names(GUARDED_PORTS)).sort();
+  const recorded = names.flatMap((name) => parse(name) ?? []);
+  const dynamic = parseDynamic(names).slice(0, OUTBOUND_PORT_LAST - OUTBOUND_PORT_FIRST);
+  if (recorded.length + dynamic.length === 0) return undefined;
   const ports = recorded.filter(({ address }) => address === undefined).map(inboundPortOf);
   // The redirect rejects a longer list, and would then guard nothing.
   const endpoints = recorded.flatMap((one) => endpointOf(one) ?? []).slice(0, ENDPOINTS_MAX);
@@ -75,19 +98,18 @@ export async function readClosedSnapshot(files: StateFiles): Promise<Snapshot | 
     version: 0,
     trustDomain: "",
     host: { name: "", identity: "", addresses: [] },
-    workloads: [
-      {
-        namespace: "ironmesh-system",
-        name: GUARDED_PORTS,
-        identity: "",
-        serviceAccount: "",
-        labels: {},
-        selector: { is: "others" },
-        outboundPort: OUTBOUND_PORT_FIRST,
-        ports,
-        authorization: { deny: [], allow: [] },
-      },
-    ],
+    workloads: [{ ports }, ...dynamic].map((members, at) => ({
+      namespace: "ironmesh-system",
+      name: GUARDED_PORTS,
+      identity: "",
+      serviceAccount: "",
+      labels: {},
+      selector: { is: "others" },
+      outboundPort: OUTBOUND_PORT_FIRST + at,
+      ports: [],
+      authorization: { deny: [], allow: [] },
+      ...members,
+    })),
     services: [],
     clusters: [],
     endpoints,

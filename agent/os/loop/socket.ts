@@ -256,11 +256,11 @@ function bindLate(
 ): void {
   if (port > 0) setOption(loop, fd, SOL_SOCKET, SO_REUSEADDR, 1);
   else setOption(loop, fd, SOL_IP, IP_BIND_ADDRESS_NO_PORT, 1);
+  if (mark !== undefined) setOption(loop, fd, SOL_SOCKET, SO_MARK, mark);
   if (isNonLocal !== true) return;
   setTransparent(loop, fd, isIpv6);
-  if (mark !== undefined) setOption(loop, fd, SOL_SOCKET, SO_MARK, mark);
   // Without the mark's routing table, IPv6 has no route from loopback to a host address.
-  if (isPublished !== true && (mark !== undefined || !isIpv6))
+  if (isPublished !== true && (mark === APP_MARK || !isIpv6))
     setOption(loop, fd, SOL_SOCKET, SO_BINDTODEVICE, LOOPBACK_NAME);
 }
 

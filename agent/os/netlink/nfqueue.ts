@@ -1,11 +1,7 @@
 // Reads the NFQUEUE in which the kernel holds each connection's SYN until the agent gives a verdict
 // on the server (linux/netfilter/nfnetlink_queue.h). The client is still waiting in connect(). See
 // agent/redirect/plan/nfqueue.ts.
-import type {
-  ConnectResult,
-  OnConnectResult,
-  PendingConnect,
-} from "#agent/base/net/pending-connect.ts";
+import type { PendingConnect, SynVerdict } from "#agent/base/net/pending-connect.ts";
 import {
   ARGUMENTS_AT,
   type Loop,
@@ -22,7 +18,7 @@ import {
   SO_RCVBUFFORCE,
   SOL_SOCKET,
 } from "#agent/os/sys/libc.ts";
-import { HOLD_QUEUE, REFUSED_MARK, UNREACHABLE_MARK } from "#agent/os/sys/marks.ts";
+import { DYNAMIC_MARK, HOLD_QUEUE, REFUSED_MARK, UNREACHABLE_MARK } from "#agent/os/sys/marks.ts";
 import { type PacketEnds, readIpPacket } from "./ip-packet.ts";
 import { HEADER_BYTES } from "./netfilter.ts";
 import {
@@ -77,16 +73,24 @@ const MESSAGE_AT = ARGUMENTS_AT + 3_072;
 const BIND_AGAIN_MS = 250;
 const BINDS_MAX = 120;
 
+const MARKS: Partial<Record<SynVerdict, number>> = {
+  refused: REFUSED_MARK,
+  unreachable: UNREACHABLE_MARK,
+  redirect: DYNAMIC_MARK,
+};
+
+type OnVerdict = (verdict: SynVerdict) => void;
+
 /** Decides on a packet without a conntrack entry. The sender retransmits a dropped packet. */
 type UntrackedPacketHandler = (packet: PacketEnds, onVerdict: (isDropped: boolean) => void) => void;
 
 export class ConnectQueue implements Watcher {
   readonly #loop: Loop;
   readonly #libc: Libc;
-  readonly #onCall: (call: PendingConnect, resolve: OnConnectResult) => void;
+  readonly #onCall: (call: PendingConnect, resolve: OnVerdict) => void;
   readonly #evaluate: UntrackedPacketHandler;
   readonly #fail: (code: string) => void;
-  readonly #waiting = new Set<OnConnectResult>();
+  readonly #waiting = new Set<OnVerdict>();
   #fd = -1;
   #binds = 0;
   #isClosed = false;
@@ -97,7 +101,7 @@ export class ConnectQueue implements Watcher {
    */
   constructor(
     loop: Loop,
-    onCall: (call: PendingConnect, resolve: OnConnectResult) => void,
+    onCall: (call: PendingConnect, resolve: OnVerdict) => void,
     evaluate: UntrackedPacketHandler,
     fail: (code: string) => void,
   ) {
@@ -204,7 +208,7 @@ export class ConnectQueue implements Watcher {
   }
 
   #hold(id: number, call: PendingConnect | undefined): void {
-    const resolve = (result: ConnectResult): void => {
+    const resolve = (result: SynVerdict): void => {
       if (this.#waiting.delete(resolve)) this.#decide(id, result);
     };
     this.#waiting.add(resolve);
@@ -212,11 +216,10 @@ export class ConnectQueue implements Watcher {
     else this.#onCall(call, resolve);
   }
 
-  #decide(id: number, result: ConnectResult): void {
+  #decide(id: number, result: SynVerdict): void {
     if (this.#isClosed) return; // the kernel has dropped the queued packets
     const verdict = result === "silent" ? DROP : ACCEPT;
-    const mark =
-      result === "refused" ? REFUSED_MARK : result === "unreachable" ? UNREACHABLE_MARK : 0;
+    const mark = MARKS[result] ?? 0;
     this.#send(this.#fd, VERDICT, NLM_F_REQUEST, [
       [VERDICT_HEAD, [verdict, id]],
       ...(mark === 0 ? [] : [[MARK, [mark]] as const]),

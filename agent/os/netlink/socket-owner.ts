@@ -117,6 +117,10 @@ export function acceptQueueAt(loop: Loop, to: OriginalDestination): "free" | "fu
   return (loop.arena.words[at] as number) > (loop.arena.words[at + 1] as number) ? "full" : "free";
 }
 
+/** The uid that created that listener. */
+export const listenerUidAt = (loop: Loop, to: OriginalDestination): number | undefined =>
+  acceptQueueAt(loop, to) && (loop.arena.words[(RESPONSE_AT + UID_AT) >> 2] as number) >>> 0;
+
 /** Whether connections wait in that accept queue. */
 export const hasUnaccepted = (loop: Loop, to: OriginalDestination): boolean =>
   acceptQueueAt(loop, to) !== undefined && loop.arena.words[(RESPONSE_AT + QUEUES_AT) >> 2] !== 0;

@@ -57,6 +57,12 @@ export const REFUSED_MARK = 0x4952;
 
 export const UNREACHABLE_MARK = 0x4955;
 
+/** "IY": the agent's verdict on a queued SYN to a workload's dynamic port. */
+export const DYNAMIC_MARK = 0x4959;
+
+/** "IZ": set on the agent's connection to a dynamic port if it needs no APP_MARK. */
+export const DYNAMIC_APP_MARK = 0x495a;
+
 /** "IS": the guard passed this datagram to the agent (agent/redirect/guard/udp-sessions.ts). */
 export const SESSION_MARK = 0x4953;
 

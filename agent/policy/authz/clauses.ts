@@ -38,7 +38,7 @@ import {
 } from "./patterns.ts";
 
 export const reachedPort = (
-  { appPort, appAddress, trustedProxies, isGateway, protocol, services }: InboundPort,
+  { appPort, appAddress, trustedProxies, isGateway, isDynamic, protocol, services }: InboundPort,
   address = appAddress,
   service?: string,
 ): ReachedPort => ({
@@ -46,6 +46,7 @@ export const reachedPort = (
   address,
   ...(trustedProxies === undefined ? {} : { trustedProxies }),
   ...(isGateway ? { isGateway } : {}),
+  ...(isDynamic ? { isDynamic } : {}),
   ...(protocol === "udp" ? { isUdp: true } : {}),
   ...(service === undefined ? {} : { service }),
   ...(services.some((other) => other.service !== services[0]?.service) ? { isShared: true } : {}),

@@ -10,7 +10,7 @@ import { trustedNamespacesIn } from "#agent/api/security/trusted-namespaces.ts";
 import { isDrainedBy, WHOLE_HOST } from "#agent/api/session/drain.ts";
 import type { CatalogEndpoint, CatalogService, MeshSettings } from "#agent/api/session/session.ts";
 import type { Problem } from "#agent/base/result.ts";
-import { hasNoProcess, type LocalWorkload } from "#agent/policy/local-workload.ts";
+import { hasNoProcess, type LocalWorkload, mtlsOf } from "#agent/policy/local-workload.ts";
 import { canonicalAddress } from "#agent/policy/match/address-block.ts";
 import { isPublic, namespaceOf } from "#agent/policy/match/exported.ts";
 import { dnsNames, HostResolver, meshHost } from "#agent/policy/match/hosts.ts";
@@ -49,10 +49,11 @@ import {
 import { markHidden, SidecarScopes } from "./services/sidecar-scope.ts";
 import { keepaliveOf } from "./services/traffic-policy.ts";
 import { withNamesBelow } from "./services/wildcard-hosts.ts";
+import { compileDynamicPeers } from "./workloads/dynamic-ports.ts";
 import { compileExtAuthzProviders } from "./workloads/ext-authz.ts";
 import { withIngress } from "./workloads/ingress.ts";
 import { Telemetries } from "./workloads/telemetry.ts";
-import { compileWorkloads, localWorkloads, mtlsOf } from "./workloads/workloads.ts";
+import { compileWorkloads, localWorkloads } from "./workloads/workloads.ts";
 
 export interface CompileInput {
   readonly epoch: number;
@@ -171,6 +172,7 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
       ...(gateways.length === 0 ? {} : { gateways }),
       ...(udpGateways.length === 0 ? {} : { udpGateways }),
       ...(input.mesh.gateways === undefined ? {} : { gatewayIdentities: input.mesh.gateways }),
+      ...compileDynamicPeers(input.mesh, routing.networks.own, problems),
       services: markedServices,
       clusters: clusters.clusters,
       endpoints: clusters.endpoints,

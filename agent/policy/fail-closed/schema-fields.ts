@@ -714,6 +714,7 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     workloadApi: ["JWT","X509_AND_JWT"],
     address: ["host","loopback"],
     services: "list",
+    dynamicPorts: "text",
     ports: "mapping",
     probe: "mapping",
     numTrustedProxies: "count",

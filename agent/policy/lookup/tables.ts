@@ -3,18 +3,25 @@
 // rest are built on first use.
 
 import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
-import { hostLabel, parseServerName } from "#agent/api/session/mesh-wire.ts";
+import { DYNAMIC_SERVICE, hostLabel, parseServerName } from "#agent/api/session/mesh-wire.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import { isLoopback, isVirtual } from "#agent/base/net/ip-text.ts";
 import { formatListenAddress } from "#agent/base/net/listen-address.ts";
+import { isInRanges, type PortRange } from "#agent/base/net/port-ranges.ts";
 import { addressesOf, allEndpointsOf, type Endpoint } from "#agent/policy/clusters.ts";
 import { defaultHttpRoute, defaultTcpRoute } from "#agent/policy/default-route.ts";
-import type { InboundPort } from "#agent/policy/local-workload.ts";
+import { type InboundPort, mtlsAt } from "#agent/policy/local-workload.ts";
 import { wireName } from "#agent/policy/match/hosts.ts";
 import type { Labels } from "#agent/policy/match/labels.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { HttpRoute, TcpRoute } from "#agent/policy/routing.ts";
-import type { PortView, Service, ServicePort, Snapshot } from "#agent/policy/snapshot.ts";
+import type {
+  DynamicPeer,
+  PortView,
+  Service,
+  ServicePort,
+  Snapshot,
+} from "#agent/policy/snapshot.ts";
 import { ContainerNetworks } from "./container-networks.ts";
 import { portOf, type ServiceAt, ServiceNames, type ServiceScope } from "./service-names.ts";
 import { labelOf, OpenedSnapshot, PART_KEYS } from "./snapshot-parts.ts";
@@ -65,6 +72,10 @@ export class Tables {
   readonly #inboundByName = new Map<string, InboundAt | "unknown">();
   /** Maps this host's containers to workloads. */
   readonly containers: ContainerNetworks;
+  /** The `dynamicPorts` of all local workloads. */
+  readonly dynamicRanges: readonly PortRange[];
+  /** By address. */
+  readonly dynamicPeers: ReadonlyMap<string, readonly DynamicPeer[]>;
   /** Indexed by workload index + 1. Index 0 is for processes of no workload. */
   readonly #httpRoutes: RoutesOf<HttpRoute>[] = [];
   readonly #tcpRoutes: RoutesOf<TcpRoute>[] = [];
@@ -80,6 +91,8 @@ export class Tables {
     this.#indexEndpoints(0);
     this.#indexWorkloads();
     this.containers = new ContainerNetworks(snapshot.workloads);
+    this.dynamicRanges = snapshot.workloads.flatMap(({ dynamicPorts = [] }) => dynamicPorts);
+    this.dynamicPeers = Map.groupBy(snapshot.dynamicPeers ?? [], ({ address }) => address);
   }
 
   /** Unpacks the services that may have this lower-case name into the snapshot's lists. */
@@ -251,6 +264,23 @@ export class Tables {
     return atAddress(this.#inboundByPort.get(port), address);
   }
 
+  /** A port in the `dynamicPorts` of the workload `NAMESPACE/NAME`, whichever program listens on it. */
+  dynamicInbound(name: string, appPort: number): InboundAt | undefined {
+    const { workloads, host } = this.snapshot;
+    const workload = workloads.findIndex((one) => `${one.namespace}/${one.name}` === name);
+    const found = workloads[workload];
+    if (found === undefined || !isInRanges(found.dynamicPorts ?? [], appPort)) return undefined;
+    const port: InboundPort = {
+      appAddress: host.addresses[0] ?? "0.0.0.0",
+      appPort,
+      protocol: "tcp",
+      isDynamic: true,
+      ...mtlsAt(found, appPort),
+      services: [],
+    };
+    return { workload, port, service: undefined };
+  }
+
   /** Like inboundAt(), for UDP. */
   udpInboundAt(address: string, port: number): InboundAt | undefined {
     if (this.#hasPortConflict(address, port, true)) return undefined;
@@ -273,7 +303,7 @@ export class Tables {
     if (known !== undefined) return known === "unknown" ? undefined : known;
     const found = this.#findByServerName(serverName, false);
     // Only existing names are cached, so that unknown clients cannot fill the map.
-    if (found !== undefined) this.#inboundByName.set(serverName, found);
+    if (found !== undefined && !found.port.isDynamic) this.#inboundByName.set(serverName, found);
     return found;
   }
 
@@ -391,6 +421,8 @@ export class Tables {
       return found !== undefined && wireName(found) === name.service;
     });
     const [target] = matching ?? [];
+    if (target === undefined && name.service === DYNAMIC_SERVICE && !isUdp)
+      return this.dynamicInbound(`${name.namespace}/${name.workload}`, name.port);
     if (port === undefined || target === undefined) return undefined;
     // Hosts that differ only in dots and dashes share a wire name, so the service can be ambiguous.
     const namedService = matching?.length === 1 ? services[target.service]?.host : undefined;

@@ -20,14 +20,14 @@ export function queryAgent(
   target: MeshTarget,
   report: OnConnectResult,
 ): void {
-  attempt(context, target, (result, isReply) => {
+  queryAgentOnce(context, target, (result, isReply) => {
     if (isReply || result === "unreachable" || result === "silent") report(result);
-    else context.deps.wheel.after(RETRY_DELAY_MS, () => attempt(context, target, report));
+    else context.deps.wheel.after(RETRY_DELAY_MS, () => queryAgentOnce(context, target, report));
   });
 }
 
 /** Without a reply, the result describes the agent's own port. */
-function attempt(
+export function queryAgentOnce(
   context: ThreadContext,
   target: MeshTarget,
   report: (result: ConnectResult, isReply: boolean) => void,

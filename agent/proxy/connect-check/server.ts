@@ -3,6 +3,7 @@
 // probe, and counts as a connection of its host. client.ts is the other end.
 
 import type { PlainTarget, Stream } from "#agent/base/net/net.ts";
+import type { ConnectResult } from "#agent/base/net/pending-connect.ts";
 import { ErrorBoundary } from "#agent/proxy/connection/error-boundary.ts";
 import type { OpenConnection } from "#agent/proxy/connection/open-connections.ts";
 import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
@@ -12,18 +13,23 @@ import { probe } from "./probe.ts";
 export class ConnectCheckServer extends ErrorBoundary implements OpenConnection {
   openIndex = -1;
   readonly #stream: Stream;
-  readonly #cancelProbe: () => void;
+  readonly #cancelProbe: (() => void) | undefined;
   #reply: Uint8Array | undefined;
 
-  constructor(context: ThreadContext, app: PlainTarget, stream: Stream) {
+  /** `app` is the target to probe, or the result if that is known. */
+  constructor(context: ThreadContext, app: PlainTarget | ConnectResult, stream: Stream) {
     super(context);
     this.#stream = stream;
-    this.#cancelProbe = probe(context, app, (result) => {
-      this.#reply = Uint8Array.of(CONNECT_RESULTS.indexOf(result));
-      this.writable();
-    });
+    this.#cancelProbe =
+      typeof app === "string" ? undefined : probe(context, app, (result) => this.#send(result));
     context.admit(this);
     stream.handler = this;
+    if (typeof app === "string") this.#send(app);
+  }
+
+  #send(result: ConnectResult): void {
+    this.#reply = Uint8Array.of(CONNECT_RESULTS.indexOf(result));
+    this.writable();
   }
 
   protected override writable(): void {
@@ -50,7 +56,7 @@ export class ConnectCheckServer extends ErrorBoundary implements OpenConnection 
 
   /** The reset follows the reply in the same session, so it cannot discard that. */
   cut(): void {
-    this.#cancelProbe();
+    this.#cancelProbe?.();
     this.#stream.reset();
     this.context.unregister(this);
   }

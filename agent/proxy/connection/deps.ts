@@ -46,6 +46,8 @@ export interface DataPlaneDeps {
   isLocalAddress(address: string): boolean;
   /** True if connections wait in the accept queue of this host's TCP listener. */
   hasUnaccepted(listener: OriginalDestination): boolean;
+  /** The owner of this host's TCP listener at that address. Undefined: there is none. */
+  listenerUidAt(listener: OriginalDestination): number | undefined;
   /**
    * Returns the owner of a local program's connection, if the kernel still has it. Never use it
    * for authentication.

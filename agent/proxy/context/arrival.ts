@@ -1,6 +1,7 @@
 // Resolves an inbound connection: how it arrived, its target workload port, the client's identity,
 // and how to dial the app.
 
+import { DYNAMIC_SERVICE } from "#agent/api/session/mesh-wire.ts";
 import { addressText } from "#agent/base/net/address-text.ts";
 import { isIpv6Text, isLinkLocal, isLoopback } from "#agent/base/net/ip-text.ts";
 import type { OriginalDestination, PlainTarget, Stream } from "#agent/base/net/net.ts";
@@ -40,6 +41,8 @@ export type Arrival =
   | ({
       readonly is: "plain";
       readonly caller?: string;
+      /** For a dynamic port: `NAMESPACE/NAME` of the workload that listened on it at the arrival. */
+      readonly dynamicOwner?: string | undefined;
       /**
        * Set if the agent terminated TLS. `certificate` is an element of x-forwarded-client-cert.
        */
@@ -85,7 +88,9 @@ export function inboundFor(view: MeshView, arrival: Arrival): Inbound | undefine
   const at =
     arrival.is === "mesh"
       ? view.tables.inboundByServerName(arrival.serverName)
-      : view.tables.inboundAt(arrival.address, arrival.port);
+      : arrival.is === "plain" && arrival.dynamicOwner !== undefined
+        ? view.tables.dynamicInbound(arrival.dynamicOwner, arrival.port)
+        : view.tables.inboundAt(arrival.address, arrival.port);
   const workload = at === undefined ? undefined : view.snapshot.workloads[at.workload];
   if (at === undefined || workload === undefined) return undefined;
   if (arrival.is === "tunnel" && !isAt(view, at, arrival.address)) return undefined;
@@ -159,7 +164,7 @@ export function appTarget(
   arrival: Arrival,
   caller: Pick<Caller, "address">,
 ): PlainTarget & { readonly from: string } {
-  const { appAddress, appPort, isPublished, defaultEndpoint } = at.port;
+  const { appAddress, appPort, isPublished, isDynamic, defaultEndpoint } = at.port;
   const requested = dialledAddress(arrival) ?? appAddress;
   if (defaultEndpoint !== undefined && (defaultEndpoint.for ?? requested) === requested) {
     const { address = requested, port } = defaultEndpoint;
@@ -192,8 +197,10 @@ export function appTarget(
     port: appPort,
     from,
     isPublished,
+    isDynamic,
     fallbackAddresses: elsewhere,
   } as const;
+
   return isNeighbour ? { ...target, isNeighbour } : target;
 }
 
@@ -290,8 +297,17 @@ export const callerOf = (arrival: Arrival, { mesh, peerAddress }: Stream): Calle
 export const trafficKey = ({ at }: Inbound, caller: Caller): string =>
   `${at.workload} ${at.port.appPort} ${at.service} ${caller.identity} ${caller.address}`;
 
+/** Stands for all dynamic ports of a workload in metrics, so that new ports add no series. */
+export const dynamicServiceOf = (workload: string, namespace: string): Traffic["service"] => ({
+  host: `${DYNAMIC_SERVICE}.${workload}.${namespace}`,
+  name: DYNAMIC_SERVICE,
+  namespace,
+});
+
 export function inboundTraffic({ view, at, workload }: Inbound, caller: Caller): Traffic {
-  const service = at.service === undefined ? undefined : view.snapshot.services[at.service];
+  const service = at.port.isDynamic
+    ? dynamicServiceOf(workload.name, workload.namespace)
+    : view.snapshot.services[at.service ?? -1];
   return {
     reporter: "destination",
     source: callerParty(view, caller),

@@ -64,6 +64,11 @@ export class ClientChanges {
     });
   }
 
+  /** The owner rules that the kernel has now. */
+  get rules(): AppliedSelectors["rules"] {
+    return this.#current?.rules ?? [];
+  }
+
   /** `key` is the client's stream or flow. Makes no system call. */
   track(key: object, client: ClientView, { from, to, is }: ClientSocket): void {
     this.#tracked.set(key, {

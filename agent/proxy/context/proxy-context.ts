@@ -88,6 +88,7 @@ export interface ProxyContext {
   readonly terminateTls: TerminateTls | undefined;
   readonly config: DataPlaneConfig;
   readonly deps: DataPlaneDeps;
+  readonly clusters: ClusterCache;
   readonly context: HttpContext;
   /** Clusters of local apps, one per calling host. */
   readonly apps: ClusterCache;
@@ -111,6 +112,8 @@ export interface ProxyContext {
    * reset is sent, so a client that sees the reset can already read the new count.
    */
   refuse(stream: Stream, reason: RefusalReason, what: Refused): void;
+  /** Only counts, for a connection that was never accepted. */
+  countRefusal(reason: RefusalReason): void;
   /**
    * Returns a plaintext cluster for an original destination that the mesh does not know. For a
    * virtual IP, see undeclaredPortView(); `from` is the client's address.

@@ -181,7 +181,8 @@ export function relayRoutedTcp(
   return startRelay(proxy, client, tcpPlan, stream, original, hints);
 }
 
-function startRelay(
+/** Returns false if the connection is rejected, as it is without a plan. */
+export function startRelay(
   proxy: ProxyContext,
   client: ClientView,
   tcpPlan: TcpPlan | undefined,

@@ -106,6 +106,7 @@ describe.each([
         log: SILENT_LOG,
         tokens: { digest: tokenDigest, verify: () => false, requestKeys: () => {} },
         hasUnaccepted: () => false,
+        listenerUidAt: () => undefined,
         terminateMeshTls: () => {},
         isLocalAddress: () => false,
         ownerOf: () => undefined,

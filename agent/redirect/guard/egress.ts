@@ -49,7 +49,7 @@ const DIRECT_LABEL = 100;
  * Conntrack label on the agent's connections within this host. When their destination address moves
  * to another host, the kernel routes their plaintext there. A drop lets them continue if it returns.
  */
-const LOCAL_LABEL = 101;
+export const LOCAL_LABEL = 101;
 
 export const passOlder = (rule: MakeRule): string[] =>
   FAMILIES.map((ip) => rule(`${connectionKey(ip)} @older_${ip} return`, "older connections"));

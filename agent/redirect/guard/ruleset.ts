@@ -23,6 +23,7 @@ import { CALLERS_MAX, CALLERS_SECONDS, hex } from "#agent/redirect/plan/rules.ts
 import { comment, readStamp } from "#agent/redirect/plan/stamp.ts";
 import { type GuardChain, type MakeRule, OPENS } from "./chain.ts";
 import { defaultDenyChains } from "./default-deny.ts";
+import { dynamicChains, dynamicSets } from "./dynamic-ports.ts";
 import {
   checkContainers,
   checkLocal,
@@ -162,6 +163,7 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
       rules: [rule("tcp flags & syn == 0 goto unlisted", ""), rule("goto reject_packet", "")],
     },
     ...conflictChain(plan, rule),
+    ...dynamicChains(plan, rule),
     ...defaultDenyChains(plan, rule),
     { name: "local", hook: "", rules: [...redirected, ...localRules(plan, form, rule)] },
     ...(form === "copy" ? copyEgressChains(plan, rule) : unknownFlowChains(plan, rule)),
@@ -570,6 +572,7 @@ function skeleton(plan: RedirectPlan, form: GuardForm, exists: boolean): string[
     ),
     ...admittedSets(),
     ...connectionSets(),
+    ...dynamicSets(plan),
     ...chains.filter((chain) => !isEntered(chain)).map(textOf),
   ];
   const entered = chains.filter(isEntered).map(textOf);

@@ -7,6 +7,7 @@
 // other traffic of that network bypass the mesh until the next probe.
 
 import { BYPASS_MARK, CONTAINER_MARK, DNS_MARK, REFUSED_MARK } from "#agent/os/sys/marks.ts";
+import { holdPeerRanges, toDynamicPorts } from "./dynamic-ports.ts";
 import type { RedirectInput } from "./input.ts";
 import { appPorts, dnsPorts, local, rangesOf, tcp, toApps, toOthers, udp } from "./parts.ts";
 import type { Chain, DynamicSetName, Match, PortRange, Rule, Verdict } from "./rules.ts";
@@ -47,7 +48,7 @@ export function planContainers(input: RedirectInput, withDns: boolean): Chain[] 
   if (input.containerBridges.length === 0) return [];
   const verdict = { is: "call", chain: "containers_in" } as const;
   const apps = appPorts(input);
-  const held = toOthers(input, { is: "call", chain: "nfqueue" });
+  const held = [...toOthers(input, { is: "call", chain: "nfqueue" }), ...holdPeerRanges(input)];
   const redirect = { is: "redirect", port: input.containerPort } as const;
   return [
     {
@@ -60,7 +61,11 @@ export function planContainers(input: RedirectInput, withDns: boolean): Chain[] 
       name: "containers",
       table: "nat",
       entry: undefined,
-      rules: [...toOthers(input, verdict), ...toApps(apps, verdict)],
+      rules: [
+        ...toOthers(input, verdict),
+        ...toApps(apps, verdict),
+        ...toDynamicPorts(input, verdict),
+      ],
     },
     {
       name: "nfqueue_containers",

@@ -22,6 +22,8 @@ export interface RedirectWorkload {
   readonly appPorts: readonly number[];
   /** The subset of `appPorts` that is redirected and guarded only while this agent runs. */
   readonly openPorts?: readonly number[] | undefined;
+  /** The ranges in which its TCP listeners are redirected and guarded too. */
+  readonly dynamicPorts?: readonly PortRange[] | undefined;
   /** The UDP ports on which its apps listen. */
   readonly udpPorts?: readonly number[] | undefined;
   /** The subset of `udpPorts` that no policy restricts, so broadcast and multicast may reach them. */
@@ -83,6 +85,10 @@ export interface RedirectInput {
   readonly vip4: string;
   readonly vip6: string;
   readonly endpoints: readonly AddressPort[];
+  /** The ranges in which workloads of other hosts may listen. Absent: none. */
+  readonly dynamicPeers?:
+    | readonly { readonly address: string; readonly ranges: readonly PortRange[] }[]
+    | undefined;
   /** Datagrams to every port of the virtual IP ranges are redirected, not only to `endpoints`. */
   readonly capturesVipDatagrams?: boolean | undefined;
   /** Addresses of this host at which another program listens on a workload's declared port. */
@@ -310,7 +316,10 @@ function checkAddresses(input: RedirectInput): Problem[] {
     problems.push(problem("vip4", `"${input.vip4}" is not an IPv4 range`));
   if (!isCidr(input.vip6) || !input.vip6.includes(":"))
     problems.push(problem("vip6", `"${input.vip6}" is not an IPv6 range`));
-  for (const [address, port] of [...input.endpoints, ...(input.portConflicts ?? [])]) {
+  const bounds = (input.dynamicPeers ?? []).flatMap(({ address, ranges }) =>
+    ranges.flat().map((port) => [address, port] as const),
+  );
+  for (const [address, port] of [...input.endpoints, ...bounds, ...(input.portConflicts ?? [])]) {
     if (ipFamily(address) === 0 || address.includes("%") || !isPort(port)) {
       problems.push(problem("endpoints", `"${address}" port ${port} is not a valid endpoint`));
     }

@@ -26,13 +26,13 @@ const retransmitted: Rule = {
 
 /**
  * Queues every SYN that the chain `out` would redirect to the agent's listeners. Its first rule
- * exempts the agent's own connections, including those made on a client's behalf. `ofContainers`
- * are the rules that queue containers' SYNs.
+ * exempts the agent's own connections, including those made on a client's behalf. `more` has the
+ * rules that queue further SYNs: of containers, and to dynamic ports.
  */
 export function planHolds(
   input: RedirectInput,
   out: Chain,
-  ofContainers: readonly Rule[],
+  more: Record<"outbound" | "inbound", readonly Rule[]>,
 ): Chain[] {
   const syn = { is: "syn" } as const;
   const [exempt, ...redirected] = out.rules;
@@ -57,6 +57,7 @@ export function planHolds(
           ...rule,
           verdict: rule.verdict.is === "call" ? hold : leave,
         })),
+        ...more.outbound,
       ],
     },
     {
@@ -67,7 +68,7 @@ export function planHolds(
       rules: [
         retransmitted,
         ...(apps.length > 0 ? [...skipPortConflicts(input, "tcp"), ...toApps(apps, hold)] : []),
-        ...ofContainers,
+        ...more.inbound,
       ],
     },
   ];

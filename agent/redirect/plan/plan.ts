@@ -27,6 +27,15 @@ import {
 } from "./containers.ts";
 import { type DefaultDeny, defaultDenyOf, planDefaultDeny } from "./default-deny.ts";
 import { planDials } from "./dials.ts";
+import {
+  type DynamicListeners,
+  dynamicListenersOf,
+  hasDynamicPorts,
+  holdOwnRanges,
+  holdPeerRanges,
+  planDynamicRefusals,
+  toDynamicPorts,
+} from "./dynamic-ports.ts";
 import { planCallers, planGuard, planRefusals } from "./guard.ts";
 import { type AddressPort, checkInput, ownersOf, type RedirectInput } from "./input.ts";
 import { planHolds, withRefused } from "./nfqueue.ts";
@@ -71,6 +80,8 @@ export interface GuardPlan {
   readonly broadcastPorts: readonly number[];
   readonly hasUdp: boolean;
   readonly defaultDeny: DefaultDeny;
+  /** Absent: the mesh has no dynamic ports. Empty: only other hosts have some. */
+  readonly dynamicListeners?: readonly DynamicListeners[];
   /** The targets of redirected connections. */
   readonly listenerPorts: readonly PortRange[];
   readonly containerPort: number;
@@ -132,8 +143,11 @@ export function planRedirect(input: RedirectInput): Result<RedirectPlan, readonl
       // that marks containers' DNS queries is further below.
       ...(withDns ? [planDnsIn(input)] : []),
       ...planPublished(input),
-      ...planHolds(withoutOpenPorts, planOut(withoutOpenPorts, withDns), holdContainers(input)),
-      planOut(input, withDns),
+      ...planHolds(withoutOpenPorts, planOut(withoutOpenPorts, withDns), {
+        outbound: [...holdOwnRanges(input), ...holdPeerRanges(input)],
+        inbound: [...holdContainers(input), ...holdOwnRanges(input)],
+      }),
+      before(toDynamicPorts(input, toOwner), planOut(input, withDns)),
       withRefused(input, planOwner(input)),
       ...planContainers(input, withDns),
       before(probeRefusals(input), withRefused(input, planIn(input))),
@@ -144,7 +158,9 @@ export function planRedirect(input: RedirectInput): Result<RedirectPlan, readonl
       planCallers(input),
       planGuard(input, withDns),
       ...(input.guardsByIptables === true ? planRefusals(input, { withDns, withUdp }) : []),
-      ...(input.guardsByIptables === true ? planDefaultDeny(input) : []),
+      ...(input.guardsByIptables === true
+        ? [...planDefaultDeny(input), ...planDynamicRefusals(input)]
+        : []),
     ],
     endpoints,
     resolvers,
@@ -161,6 +177,7 @@ export function planRedirect(input: RedirectInput): Result<RedirectPlan, readonl
       broadcastPorts: broadcastPortsOf(input),
       hasUdp: withUdp,
       defaultDeny: defaultDenyOf(input),
+      ...(hasDynamicPorts(input) && { dynamicListeners: dynamicListenersOf(input) }),
       listenerPorts: [...listenerPorts(input), [input.inboundPort, input.inboundPort]],
       containerPort: input.containerPort,
       tproxyPorts: input.consultsFirewall === true ? tproxyPorts(input) : [],
@@ -310,7 +327,10 @@ function planOwner(input: RedirectInput): Chain {
 function planIn(input: RedirectInput): Chain {
   const apps = appPorts(input);
   const rules = [...skipPortConflicts(input, "tcp"), ...fromContainers(input)];
-  rules.push(...toApps(apps, { is: "change_port", port: input.inboundPort }));
+  const inbound = { is: "change_port", port: input.inboundPort } as const;
+  rules.push(...toApps(apps, inbound));
+  // firewalld would accept the translated connection without consulting its rules.
+  if (input.consultsFirewall !== true) rules.push(...toDynamicPorts(input, inbound, local));
   rules.push(directDials(input));
   return { ...IN, rules };
 }

@@ -1,10 +1,11 @@
 // The redirect's rules as data, independent of firewall syntax: matches and verdicts that both
 // iptables and nft support. Also defines the fwmarks.
+
+import type { PortRange } from "#agent/base/net/port-ranges.ts";
 import type { Owner } from "#agent/os/host/cgroup.ts";
 import type { Family } from "#agent/os/sys/marks.ts";
 
-/** First and last port, both included. */
-export type PortRange = readonly [first: number, last: number];
+export type { PortRange };
 
 /**
  * Kernel sets of address and port:
@@ -185,6 +186,7 @@ export type ChainName =
   | "default_deny_udp"
   | "refuse_out"
   | "refuse_in"
+  | "refuse_dynamic"
   | "refuse_forward"
   | "refuse_flow"
   | "refuse_flow_out"

@@ -15,6 +15,7 @@ import { hostsIn } from "#registry/changes/rule-references.ts";
 import { WORK_MAX, type WorkLimit } from "#registry/changes/work-limit.ts";
 import type { Edit } from "#registry/model/edits.ts";
 import { configuresGateways, type DeclaredMesh, type DeclaredWorkload } from "./declared-mesh.ts";
+import { dynamicPortLosses } from "./dynamic-ports.ts";
 import { indexOf, MATCHES_PER_WORK, policiesOf, workloadsOf } from "./opened-workloads.ts";
 import { weakenedListeners } from "./weakened-listeners.ts";
 
@@ -37,6 +38,7 @@ export async function weakenedWorkloads(
     if (!edited.has(namespace) && !edited.has(mesh.rootNamespace) && !spec.process.agent) continue;
     await yieldIfDue();
     const next = successors.get(title);
+    found.push(...dynamicPortLosses([before, after], workload, next, mesh));
     // An app still listens on a port that leaves the mesh, but a gateway closes it.
     const remaining = portsOf(next);
     const ports = [...portsOf(workload)].filter(

@@ -132,6 +132,7 @@ export function planeOf(
     log: SILENT_LOG,
     tokens: { digest: tokenDigest, verify: () => true, requestKeys: () => {} },
     hasUnaccepted: () => false,
+    listenerUidAt: () => undefined,
     terminateMeshTls: () => {},
     isLocalAddress: () => false,
     ownerOf: () => undefined,

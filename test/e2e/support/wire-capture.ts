@@ -1,6 +1,6 @@
 // Captures packets of host a as they reach or leave host c: by default, all between a and b.
 import type { ChildProcess } from "node:child_process";
-import { readFileSync } from "node:fs";
+import { readFileSync, rmSync } from "node:fs";
 import { ADDRESS, ADDRESS6, eventually, type Hosts } from "#test/support/hosts/hosts.ts";
 
 const FILTER = `(host ${ADDRESS.a} and host ${ADDRESS.b}) or (host ${ADDRESS6.a} and host ${ADDRESS6.b})`;
@@ -11,6 +11,7 @@ export class WireCapture {
 
   private constructor(hosts: Hosts, args: readonly string[]) {
     this.#file = `${hosts.directory}/wire`;
+    rmSync(`${this.#file}.log`, { force: true }); // an earlier capture's
     const command = `tcpdump -i to-a -B 65536 -p -n -s 0 -Z root -w ${this.#file}.pcap`.split(" ");
     this.#child = hosts.spawn("c", [...command, ...args], { uid: 0, log: "wire" });
   }

@@ -341,6 +341,7 @@ export class Host {
           requestKeys: (url) => void this.wantedKeys.push(url),
         },
         hasUnaccepted: () => false,
+        listenerUidAt: () => undefined,
         terminateMeshTls: (_stream, _hello, _settings, client) => client.refused("tls_error"),
         isLocalAddress: (one) => options.localAddresses?.includes(one) ?? false,
         ownerOf: (from) => {

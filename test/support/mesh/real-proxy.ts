@@ -97,6 +97,7 @@ export function realPlane(
       requestKeys: () => {},
     },
     hasUnaccepted: () => false,
+    listenerUidAt: () => undefined,
     terminateMeshTls: meshTls.terminate,
     isLocalAddress: () => false,
     ownerOf: () => undefined,

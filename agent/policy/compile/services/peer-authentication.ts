@@ -6,17 +6,12 @@ import type { PeerAuthenticationSpec } from "#agent/api/security/security.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
 import { COMPARISON_WORK, type WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
-import type { InboundPort, MtlsSource } from "#agent/policy/local-workload.ts";
+import type { EffectiveMtls, InboundPort, MtlsByPort } from "#agent/policy/local-workload.ts";
 import type { Labels } from "#agent/policy/match/labels.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 
 export type MtlsMode = InboundPort["mtls"];
 type Policy = Rule<PeerAuthenticationSpec>;
-
-export interface EffectiveMtls {
-  readonly mode: MtlsMode;
-  readonly by: MtlsSource;
-}
 
 export class PeerAuthentications {
   #mesh: Policy | undefined;
@@ -48,15 +43,28 @@ export class PeerAuthentications {
    * Returns the mode with the resource and field that set it, or undefined if no policy sets one.
    */
   resolve(namespace: string, labels: Labels, port: number): EffectiveMtls | undefined {
-    this.#work?.spend((this.#workloads.get(namespace)?.length ?? 0) * COMPARISON_WORK);
-    const policy = this.#workloads
-      .get(namespace)
-      ?.find(({ spec }) => labelsMatch(spec.selector?.matchLabels ?? {}, labels));
+    const policy = this.#selecting(namespace, labels);
     return (
       (policy && (ofPort(policy, port) ?? own(policy))) ??
       own(this.#namespaces.get(namespace)) ??
       own(this.#mesh)
     );
+  }
+
+  resolveAll(namespace: string, labels: Labels): MtlsByPort {
+    const named = Object.keys(this.#selecting(namespace, labels)?.spec.portLevelMtls ?? {});
+    const modes = [0, ...named].map((port) => [
+      port,
+      this.resolve(namespace, labels, Number(port)),
+    ]);
+    return Object.fromEntries(modes.filter(([, mode]) => mode !== undefined));
+  }
+
+  #selecting(namespace: string, labels: Labels): Policy | undefined {
+    this.#work?.spend((this.#workloads.get(namespace)?.length ?? 0) * COMPARISON_WORK);
+    return this.#workloads
+      .get(namespace)
+      ?.find(({ spec }) => labelsMatch(spec.selector?.matchLabels ?? {}, labels));
   }
 
   #addForWorkloads(policy: Policy, rootNamespace: string, problems: ProblemList): void {

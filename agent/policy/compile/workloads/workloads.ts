@@ -13,16 +13,14 @@ import { pathNormalizationOf } from "#agent/policy/compile/inputs/mesh-config.ts
 import { type PortProtocol, portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
 import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
 import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
-import type {
-  EffectiveMtls,
-  PeerAuthentications,
-} from "#agent/policy/compile/services/peer-authentication.ts";
+import type { PeerAuthentications } from "#agent/policy/compile/services/peer-authentication.ts";
 import type { ServiceSource } from "#agent/policy/compile/services/services.ts";
 import {
   areContainers,
   type FilterConfigs,
   type InboundPort,
   type LocalWorkload,
+  mtlsOf,
   type ProcessSelector,
   type Protocol,
 } from "#agent/policy/local-workload.ts";
@@ -32,6 +30,7 @@ import { compileAuthorization } from "./authorization.ts";
 import { compileBodyLimits } from "./body-limits.ts";
 import { compileCompression } from "./compression.ts";
 import { compileConcurrencyLimit } from "./concurrency-limits.ts";
+import { compileOtherPorts } from "./dynamic-ports.ts";
 import { compileErrorPages } from "./error-pages.ts";
 import { type ExtAuthzProviders, withoutLoops } from "./ext-authz.ts";
 import { compileExternalRateLimits } from "./external-rate-limits.ts";
@@ -168,6 +167,7 @@ export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
       ...filters,
       ...probeOf(spec),
       ...workloadApiOf(spec),
+      ...compileOtherPorts(workload, deps.peerAuthentications),
     });
   }
   return compiled;
@@ -390,11 +390,6 @@ const protocolName = ({ protocol, wireProtocol, isTls, takesGrpcWeb }: PortProto
   if (takesGrpcWeb === true) return "grpc-web";
   return isTls === true ? "tls" : (wireProtocol ?? protocol);
 };
-
-export const mtlsOf = (
-  effective: EffectiveMtls | undefined,
-): Pick<InboundPort, "mtls" | "mtlsBy"> =>
-  effective === undefined ? { mtls: "permissive" } : { mtls: effective.mode, mtlsBy: effective.by };
 
 const ownPorts = ({ namespace, spec }: Workload): Declared[] =>
   (spec.services ?? []).flatMap((service) =>

@@ -1,0 +1,57 @@
+// Finds the workloads that may listen on a dynamic port (docs/design/redirect.md).
+import { MESH_PORT } from "#agent/api/schema/constants.ts";
+import { DYNAMIC_SERVICE, writeServerName } from "#agent/api/session/mesh-wire.ts";
+import { isVirtual } from "#agent/base/net/ip-text.ts";
+import type { MeshTarget, OriginalDestination } from "#agent/base/net/net.ts";
+import { isInRanges } from "#agent/base/net/port-ranges.ts";
+import type { DynamicPeer } from "#agent/policy/snapshot.ts";
+import type { MeshView } from "./mesh-view.ts";
+import type { ProxyContext } from "./proxy-context.ts";
+
+/** True for an undeclared port of this host within the `dynamicPorts` of some workload. */
+export const isInOwnRanges = (view: MeshView, { address, port }: OriginalDestination): boolean =>
+  isInRanges(view.tables.dynamicRanges, port) &&
+  !isVirtual(address) &&
+  view.tables.inboundAt(address, port) === undefined &&
+  view.isOwnAddress(address);
+
+/** Returns `NAMESPACE/NAME` of the local workload that has a dynamic port there now. */
+export function dynamicOwnerAt(
+  { view, deps, clientChanges }: ProxyContext,
+  to: OriginalDestination,
+): string | undefined {
+  if (view === undefined || !isInOwnRanges(view, to)) return undefined;
+  const uid = deps.listenerUidAt(to);
+  if (uid === undefined) return undefined;
+  const name = clientChanges.rules.find((rule) => rule.uid === uid)?.workload;
+  return name !== undefined && view.tables.dynamicInbound(name, to.port) ? name : undefined;
+}
+
+/** The workloads of another host that may listen there. Undefined: none, or the port is declared. */
+export function dynamicPeersAt(
+  view: MeshView,
+  to: OriginalDestination,
+): readonly DynamicPeer[] | undefined {
+  const { tables } = view;
+  const { address, port } = to;
+  const peers = tables.dynamicPeers.get(address)?.filter(({ ranges }) => isInRanges(ranges, port));
+  if (peers === undefined || peers.length === 0 || view.isOwnAddress(address)) return undefined;
+  const declared = tables.serviceAt(address, port) ?? tables.meshEndpointAt(to);
+  return declared === undefined ? peers : undefined;
+}
+
+/** `as` is the identity whose certificate the agent presents. */
+export const dynamicTarget = (
+  { address, workload, namespace, identity }: DynamicPeer,
+  port: number,
+  as: string,
+  alpn: string,
+): MeshTarget => ({
+  is: "mesh",
+  address,
+  port: MESH_PORT,
+  as,
+  serverName: writeServerName({ port, service: DYNAMIC_SERVICE, workload, namespace }),
+  alpn,
+  peers: [identity],
+});

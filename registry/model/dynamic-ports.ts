@@ -1,0 +1,43 @@
+// Lists the Workloads with `dynamicPorts` and their hosts' addresses, which all agents receive.
+import { networksOfHosts } from "#agent/api/networks.ts";
+import { readWorkload } from "#agent/api/resource.ts";
+import { DYNAMIC_ADDRESSES_MAX, type DynamicEndpoint } from "#agent/api/session/session.ts";
+import { withAddressOwners } from "#registry/catalog/address-owners.ts";
+import type { MeshState } from "#registry/store/store.ts";
+
+/**
+ * A host needs the grant of the Workload's account, and cannot take another host's address. Primary
+ * addresses come first, so that no host displaces them at the limit.
+ */
+export function dynamicEndpoints({
+  resources,
+  hosts,
+}: Pick<MeshState, "resources" | "hosts">): readonly DynamicEndpoint[] {
+  const workloads = resources.flatMap(({ document }) =>
+    document.kind === "Workload" ? document : [],
+  );
+  const dynamic = workloads.filter((one) => readWorkload(one).dynamicPorts !== undefined);
+  if (dynamic.length === 0) return [];
+  const networks = networksOfHosts(workloads);
+  const owners = withAddressOwners(hosts, () => [], []);
+  const held = new Map(hosts.map(({ name, addresses }) => [name, addresses]));
+  const found = dynamic.flatMap((document) => {
+    const { namespace, name: workload } = document.metadata;
+    const { serviceAccount, dynamicPorts: ports = "", hosts: names } = readWorkload(document);
+    return names.flatMap((name) => {
+      const [host, network] = [owners.get(name), networks.get(name)];
+      if (host?.serviceAccounts.includes(`${namespace}/${serviceAccount}`) !== true) return [];
+      const common = { workload, namespace, serviceAccount, ports, ...(network && { network }) };
+      return host.addresses
+        .filter((address) => held.get(name)?.includes(address))
+        .map((address, rank) => ({ rank, endpoint: { ...common, address } }));
+    });
+  });
+  return found
+    .sort((a, b) => a.rank - b.rank || (keyOf(a.endpoint) < keyOf(b.endpoint) ? -1 : 1))
+    .slice(0, DYNAMIC_ADDRESSES_MAX)
+    .map(({ endpoint }) => endpoint);
+}
+
+const keyOf = ({ namespace, workload, address }: DynamicEndpoint): string =>
+  `${namespace} ${workload} ${address}`;

@@ -1,0 +1,151 @@
+// Tests `dynamicPorts` with real agents: new listeners, other programs, and failures of the agent.
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { writeFileSync } from "node:fs";
+import { clusterResources } from "#test/e2e/support/dynamic-ports.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { WireCapture } from "#test/e2e/support/wire-capture.ts";
+import { ADDRESS, ADDRESS6, canRun, eventually, type HostName } from "#test/support/hosts/hosts.ts";
+
+const APP = 62_450;
+const [OWN, FOREIGN, OUT_OF_RANGE, LOCAL, EXCEPTED] = [20_001, 20_002, 19_000, 20_003, 20_004];
+const RESOURCES = clusterResources("app", APP, "20000-29999").replace(
+  "mtls: { mode: STRICT }",
+  `$&, portLevelMtls: { "${EXCEPTED}": { mode: PERMISSIVE } }`,
+);
+
+if (await canRun("dynamic ports"))
+  describe.each(["nft", "iptables"])("dynamic ports with %s", (backend) => {
+    let mesh: Mesh;
+    const root = async (host: HostName, line: string) =>
+      (await mesh.hosts.run(host, ["sh", "-c", line], { uid: 0 })).stdout;
+
+    async function listen(uid: number, port: number, options = "TCP6-LISTEN:PORT,fork") {
+      const command = ["socat", `${options.replace("PORT", `${port}`)},reuseaddr`, "PIPE"];
+      mesh.hosts.spawn("b", command, { uid, log: `echo-${port}` });
+      await eventually("it listens", async () =>
+        (await root("b", "ss -tln")).includes(`:${port} `),
+      );
+    }
+
+    /** True if the server echoes `input`. */
+    async function reaches(
+      from: HostName,
+      uid: number,
+      port: number,
+      to: string = ADDRESS.b,
+      input = "secret",
+    ) {
+      const command = ["socat", "-t10", "-", `TCP:${to}:${port},connect-timeout=3`];
+      return (await mesh.hosts.run(from, command, { uid, input })).stdout === input;
+    }
+
+    const capture = () =>
+      WireCapture.start(mesh.hosts, ["--immediate-mode", "-U", "-s", "2000", "tcp"]);
+
+    beforeAll(async () => {
+      mesh = await Mesh.up([], ["--redirect", backend]);
+      for (const host of ["a", "b"])
+        await mesh.meshctl("host", "grant", "add", host, "default/app");
+      await mesh.apply(RESOURCES);
+      for (const port of [OWN, OUT_OF_RANGE, EXCEPTED]) await listen(APP, port);
+      await listen(APP, LOCAL, "TCP4-LISTEN:PORT,fork,bind=127.0.0.1");
+      await listen(UID.unmanaged, FOREIGN);
+    });
+    afterAll(() => mesh?.down());
+
+    test("the workload's listener gets mTLS, and another program's stays as it was", async () => {
+      const wire = await capture();
+      expect(await reaches("a", APP, OWN)).toBe(true);
+      expect(await reaches("a", APP, FOREIGN, ADDRESS.b, "untouched")).toBe(true);
+      await eventually("the capture has the last call", () => wire.packets.includes("untouched"));
+      expect(await wire.stop()).not.toContain("secret");
+      expect(await root("a", `conntrack -L -p tcp --dport ${FOREIGN}`)).toContain(
+        `sport=${FOREIGN}`,
+      );
+      expect(await reaches("c", UID.outside, FOREIGN)).toBe(true);
+      expect(await reaches("b", UID.client, FOREIGN, "127.0.0.1")).toBe(true);
+    });
+
+    test("policies apply to outsiders, members and local programs", async () => {
+      for (const to of [ADDRESS.b, `[${ADDRESS6.b}]`]) {
+        expect(await reaches("c", UID.outside, OWN, to)).toBe(false);
+        expect(await reaches("a", UID.client, OWN, to)).toBe(false);
+      }
+      for (const to of [ADDRESS.b, "127.0.0.1", "[::1]"]) {
+        expect(await reaches("b", APP, OWN, to)).toBe(true);
+        expect(await reaches("b", UID.unmanaged, OWN, to)).toBe(false);
+      }
+    });
+
+    test("a listener on loopback is not published", async () => {
+      expect(await reaches("b", APP, LOCAL, "127.0.0.1")).toBe(true);
+      expect(await reaches("a", APP, LOCAL)).toBe(false);
+    });
+
+    test("a port follows its owner from one connection to the next", async () => {
+      for (const uid of [UID.unmanaged, APP, UID.unmanaged]) {
+        await listen(uid, 20_010, "TCP4-LISTEN:PORT");
+        expect(await reaches("c", UID.outside, 20_010)).toBe(uid !== APP);
+        if (uid === APP) expect(await reaches("a", APP, 20_010)).toBe(true);
+      }
+    });
+
+    test("a connection outlasts its listener, a new version and a conntrack flush", async () => {
+      await listen(APP, 20_011, "TCP4-LISTEN:PORT");
+      const wire = await capture();
+      const go = `${mesh.hosts.directory}/go`;
+      const talk = `echo secret1; until [ -e ${go} ]; do sleep 0.1; done; echo secret2`;
+      const line = `(${talk}) | socat -t30 - TCP:${ADDRESS.b}:20011`;
+      mesh.hosts.spawn("a", ["sh", "-c", line], { uid: APP, log: "held" });
+      await eventually("the first echo", () => mesh.log("held").includes("secret1"));
+      await mesh.apply(RESOURCES.replace("[app]", "[app, other]"));
+      await root("a", "conntrack -F");
+      writeFileSync(go, "");
+      await eventually("the second echo", () => mesh.log("held").includes("secret2"));
+      expect(await wire.stop()).not.toContain("secret");
+    });
+
+    test("a PERMISSIVE port takes the plaintext that a policy allows", async () => {
+      expect(await reaches("c", UID.outside, EXCEPTED)).toBe(false);
+      await mesh.apply(`${RESOURCES}    - from: [{ source: { ipBlocks: [${ADDRESS.c}] } }]\n`);
+      expect(await reaches("c", UID.outside, EXCEPTED)).toBe(true);
+      expect(await reaches("c", UID.outside, OWN)).toBe(false);
+    });
+
+    test("a client whose agent is dead sends no plaintext", async () => {
+      await mesh.kill("a");
+      const wire = await capture();
+      expect(await reaches("a", APP, OWN)).toBe(false);
+      expect(await reaches("a", APP, FOREIGN, ADDRESS.b, "untouched")).toBe(true);
+      await eventually("the capture has the last call", () => wire.packets.includes("untouched"));
+      expect(await wire.stop()).not.toContain("secret");
+      mesh.startAgent("a");
+      await mesh.untilServing("a");
+    });
+
+    test("a new listener is closed without an agent and after a flush", async () => {
+      await mesh.kill("b");
+      await root("b", "nft flush ruleset");
+      await listen(APP, 20_012);
+      const calls = [
+        reaches("c", UID.outside, 20_012),
+        reaches("c", UID.outside, 20_012, `[${ADDRESS6.b}]`),
+        reaches("b", UID.unmanaged, 20_012, "127.0.0.1"),
+        reaches("a", APP, 20_012),
+      ];
+      expect(await Promise.all(calls)).not.toContain(true);
+      expect(await reaches("c", UID.outside, FOREIGN)).toBe(true);
+      expect(await reaches("a", UID.unmanaged, FOREIGN)).toBe(true);
+    });
+
+    test("a workload does not fall back to plaintext without a reply of the agent", async () => {
+      expect(await reaches("a", APP, FOREIGN)).toBe(false);
+    });
+
+    test("SYN cookies do not open the listener", async () => {
+      await root("b", "sysctl net.ipv4.tcp_syncookies=2");
+      expect(await reaches("c", UID.outside, 20_012)).toBe(false);
+      expect(await reaches("c", UID.outside, FOREIGN)).toBe(true);
+    });
+  });
