@@ -83,6 +83,7 @@ export function listSubsystems(
     agent.issuerKeys,
     agent.metrics,
     host.probes,
+    host.listenerWarnings,
     agent.logs,
     agent.audit,
     agent.warningReporter,

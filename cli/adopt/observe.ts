@@ -17,6 +17,13 @@ import { readEstablished, withEstablished } from "./established.ts";
 const POLL_INTERVAL_MS = 5_000;
 const SHARE_OF_TIME = 0.02;
 
+export interface Declared {
+  /** True if a Workload already declares the port. */
+  has(listener: Listener): boolean;
+  /** The agent's warnings about the undeclared listeners of STRICT workloads. */
+  readonly warnings: string[];
+}
+
 export interface ObserveDeps {
   readonly counters: TrafficCounters;
   readonly containers: Containers;
@@ -24,8 +31,7 @@ export interface ObserveDeps {
   /** Resolves early when the observation is stopped. */
   sleep(ms: number): Promise<void>;
   readonly isOver: () => boolean;
-  /** App ports of this host that Workloads already declare, such as `tcp 8080`. */
-  declared(): Promise<ReadonlySet<string>>;
+  declared(): Promise<Declared>;
   /** Receives the observation so far, after each poll. */
   onProgress(seen: Observation): void;
 }
@@ -57,11 +63,8 @@ export async function observe(
       listeners.set(`${one.protocol} ${one.port} ${one.uid}`, one);
     const counted = await counters.read();
     const ofContainers = containers.callsIn(counted);
-    const all = described(
-      [...ofContainers.listeners, ...listeners.values()],
-      counted,
-      await declared(),
-    );
+    const known = await declared();
+    const all = described([...ofContainers.listeners, ...listeners.values()], counted, known);
     counters.watchDatagrams(all.filter((one) => one.protocol === "udp").map((one) => one.port));
     established ??= readEstablished((port) =>
       all.some((one) => one.protocol === "tcp" && one.port === port),
@@ -83,6 +86,7 @@ export async function observe(
         .flatMap(({ internal, address }) => (internal ? [] : [address])),
       containers: containers.known,
       listeners: all,
+      ...(known.warnings.length > 0 && { warnings: known.warnings }),
       received: among.received,
       opened: [...among.opened, ...ofContainers.opened],
     };
@@ -99,12 +103,12 @@ const isServing = ({ protocol, port }: Listening): boolean =>
 
 /**
  * Adds the protocols detected from each port's first bytes. A container replaces the proxy of its
- * published port. For `declared`, see ObserveDeps.
+ * published port.
  */
 function described(
   listeners: readonly Listener[],
   counted: Counted,
-  declared: ReadonlySet<string>,
+  declared: Declared,
 ): Listener[] {
   const keyOf = ({ protocol, port }: Listener): string => `${protocol} ${port}`;
   const published = new Set(listeners.filter((one) => one.container !== undefined).map(keyOf));
@@ -117,7 +121,7 @@ function described(
       return {
         ...one,
         ...(openings === undefined ? {} : { openings: Object.fromEntries(openings) }),
-        ...(declared.has(keyOf(one)) ? { isDeclared: true as const } : {}),
+        ...(declared.has(one) ? { isDeclared: true as const } : {}),
       };
     });
 }

@@ -2,7 +2,8 @@
 // runtimes, a file and the server.
 import { hostname } from "node:os";
 import { setTimeout as sleep } from "node:timers/promises";
-import { isHostName, type Observation } from "#agent/api/operator/observation.ts";
+import { isHostName, type Listener, type Observation } from "#agent/api/operator/observation.ts";
+import { isInRanges } from "#agent/base/net/port-ranges.ts";
 import { writeAtomicSync } from "#agent/io/atomic-file.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import type { AdminClient } from "#cli/client/admin-client.ts";
@@ -12,7 +13,7 @@ import { readHostFiles } from "#cli/host/state.ts";
 import { isRoot } from "#cli/service/system.ts";
 import { Containers } from "./containers.ts";
 import { TrafficCounters } from "./counters.ts";
-import { observe } from "./observe.ts";
+import { type Declared, observe } from "./observe.ts";
 import { upload } from "./upload.ts";
 
 const UPLOAD_EVERY_MS = 60_000;
@@ -91,13 +92,27 @@ const uploadText = (failure: string | undefined): string =>
     ? "The config server has this observation. Next, as an operator: `meshctl adopt` shows the proposal for all hosts, and `meshctl adopt --apply` applies it."
     : `warning: failed to send the observation to the config server: ${failure}. The proposal below, and the file of --save, are complete.`;
 
-/** Empty if no agent responds, as on a host that has not joined. */
-async function declaredPorts(agent: AdminClient): Promise<ReadonlySet<string>> {
-  const snapshot = await agent.snapshot().catch(() => undefined);
-  const ports = snapshot?.workloads.flatMap((one) => one.ports) ?? [];
-  return new Set(
-    ports.map(({ protocol, appPort }) => `${protocol === "udp" ? "udp" : "tcp"} ${appPort}`),
-  );
+/** Knows nothing if no agent responds, as on a host that has not joined. */
+async function declaredPorts(agent: AdminClient): Promise<Declared> {
+  const [snapshot, status] = await Promise.all([
+    agent.snapshot().catch(() => undefined),
+    agent.status().catch(() => undefined),
+  ]);
+  const has = ({ protocol, port, uid, user }: Listener): boolean =>
+    (snapshot?.workloads ?? []).some(({ ports, selector, dynamicPorts = [] }) => {
+      const isOwn =
+        selector.is === "uid"
+          ? selector.uid === uid
+          : selector.is === "user" && selector.user === user;
+      if (isOwn && protocol === "tcp" && isInRanges(dynamicPorts, port)) return true;
+      return ports.some(
+        (one) => one.appPort === port && (one.protocol === "udp") === (protocol === "udp"),
+      );
+    });
+  const warnings = (status?.warnings ?? [])
+    .filter(({ code }) => code === "undeclared_listeners")
+    .map(({ message, hint }) => `${message}; ${hint}`);
+  return { has, warnings };
 }
 
 /** Writes atomically, so that a full disk cannot destroy days of observation. */

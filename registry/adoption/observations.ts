@@ -66,7 +66,12 @@ export class Observations {
       addresses: one.addresses.filter((address) => (owners.get(address) ?? one.host) === one.host),
     }));
     const proposal = propose(trusted, options);
-    const observed = trusted.map(({ host, from, until }) => ({ host, from, until }));
+    const observed = trusted.map(({ host, from, until, warnings }) => ({
+      host,
+      from,
+      until,
+      warnings,
+    }));
     return { ...proposal, observed };
   }
 

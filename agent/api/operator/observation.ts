@@ -64,6 +64,8 @@ export const observation = z.strictObject({
   addresses: z.array(address).max(1_024),
   /** Addresses of its named containers. */
   containers: z.array(z.strictObject({ name: container, address })).optional(),
+  /** One for each STRICT workload with undeclared listeners. */
+  warnings: z.array(z.string().max(1_024)).max(99).optional(),
   listeners: z.array(listener).max(LISTENERS_MAX),
   /** Counts of inbound TCP connections and UDP datagrams. */
   received: z.array(z.strictObject({ protocol, port, from: address, count })),

@@ -62,6 +62,8 @@ export interface Proposal {
 /** The period during which a host was observed. Times are in ISO 8601. */
 export interface ObservationPeriod {
   readonly host: string;
+  /** Name the undeclared listeners of STRICT workloads at its end. */
+  readonly warnings?: readonly string[] | undefined;
   readonly from: string;
   readonly until: string;
 }

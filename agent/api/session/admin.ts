@@ -111,15 +111,16 @@ export interface AgentWarning {
     | "oidc_unavailable"
     | "quota_unavailable"
     | "snapshot_lost"
+    | "undeclared_listeners"
     | "state_write_failed";
   readonly message: string;
   /** The action that the operator should take. */
   readonly hint: string;
 }
 
-/** True for a gateway whose setup is incomplete, which is not a failure of its host. */
+/** True for a gateway or workload whose setup is incomplete, which is not a failure of its host. */
 export const isSetupWarning = ({ code, unavailable }: AgentWarning): boolean =>
-  code.startsWith("gateway_") && unavailable === undefined;
+  (code.startsWith("gateway_") || code === "undeclared_listeners") && unavailable === undefined;
 
 export interface AgentCertificate {
   readonly identity: string;

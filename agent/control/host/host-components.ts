@@ -21,6 +21,7 @@ import { PortConflictWatcher, thisHost } from "#agent/redirect/port-conflict-wat
 import type { HostOwners } from "#agent/redirect/redirect-input.ts";
 import { ContainerWatch } from "./container-watch.ts";
 import { HostRedirect } from "./host-redirect.ts";
+import { ListenerWarnings } from "./listener-warnings.ts";
 import type { Readiness, ReadinessDeps } from "./readiness.ts";
 import { type HostDns, ResolverWatcher } from "./resolver-watcher.ts";
 import { SelectorPublisher } from "./selector-publisher.ts";
@@ -57,6 +58,7 @@ export interface HostComponents {
   readonly selectors: SelectorPublisher;
   readonly redirect: HostRedirect;
   readonly portConflicts: PortConflictWatcher;
+  readonly listenerWarnings: ListenerWarnings;
   readonly containers: ContainerWatch;
   readonly taskNetworks: TaskNetworks;
   readonly taskProblems: TaskProblems;
@@ -102,9 +104,10 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
       },
     },
   );
+  const host = thisHost();
   const portConflicts = new PortConflictWatcher({
     ...common,
-    host: thisHost(),
+    host,
     setSnapshot: (snapshot) => threads.setSnapshot(snapshot),
     redirect: (snapshot) => redirect.update(snapshot),
   });
@@ -145,6 +148,7 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
     selectors,
     redirect,
     portConflicts,
+    listenerWarnings: new ListenerWarnings({ ...common, host, owners }),
     containers,
     taskNetworks,
     taskProblems,

@@ -45,9 +45,11 @@ const [PORT_AT, ADDRESS_AT, UID_AT, INODE_AT, MESSAGE_BYTES] = [20, 24, 80, 84, 
 const REQUEST_BYTES = 1_024;
 const RESPONSE_BYTES = 64_512;
 
+type PortSet = Pick<ReadonlySet<number>, "has" | "size">;
+
 interface Ports {
-  readonly tcp: ReadonlySet<number>;
-  readonly udp: ReadonlySet<number>;
+  readonly tcp: PortSet;
+  readonly udp: PortSet;
 }
 
 /**
@@ -70,7 +72,7 @@ export class ListeningSockets {
     return rows.sort().join();
   }
 
-  #list(type: number, family: number, ports: ReadonlySet<number>, rows: string[]): void {
+  #list(type: number, family: number, ports: PortSet, rows: string[]): void {
     const isTcp = type === TCPDIAG_GETSOCK;
     const { statesAt, bytes: length } = isTcp ? TCP_REQUEST : UDP_REQUEST;
     const request = Buffer.alloc(length);

@@ -22,6 +22,9 @@ export function writeProposal(
 ): string {
   const head = [
     ...warnings.map((line) => `WARNING: ${line}.`),
+    ...observations.flatMap((seen) =>
+      (seen.warnings ?? []).map((line) => `WARNING: on ${seen.host}, ${line}.`),
+    ),
     ...observations.map(({ host, from, until }) => `Seen on ${host} from ${from} to ${until}.`),
     "Connections outside this period are missing and would be denied: observe for long enough to include your rarest job.",
     ...separated.map((one) => `${separatedText(one)}.`),

@@ -83,6 +83,18 @@ if (await canRun("dynamic ports"))
       expect(await reaches("a", APP, LOCAL)).toBe(false);
     });
 
+    test("status, check and adopt name the listener outside the range", async () => {
+      const named = new RegExp(`default/app is STRICT.*listeners: TCP ${OUT_OF_RANGE}(?!,)`);
+      await eventually("status warns", async () =>
+        named.test((await mesh.operate("status")).stdout),
+      );
+      expect((await mesh.check("b")).stdout).toMatch(named);
+      expect((await mesh.adopt("b", "--observe", "--for", "1s")).stdout).toMatch(named);
+      const proposal = await mesh.meshctl("adopt");
+      expect(proposal).toMatch(named);
+      expect(proposal).toContain(`TCP ${OWN}: a Workload already declares it`);
+    });
+
     test("a port follows its owner from one connection to the next", async () => {
       for (const uid of [UID.unmanaged, APP, UID.unmanaged]) {
         await listen(uid, 20_010, "TCP4-LISTEN:PORT");
