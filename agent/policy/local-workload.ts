@@ -1,5 +1,6 @@
 // The compiled form of a workload on this host: its processes, inbound ports and policies.
 import type { ReadinessProbe } from "#agent/api/schema/probe.ts";
+import { isLoopback } from "#agent/base/net/ip-text.ts";
 import type { PortRange } from "#agent/base/net/port-ranges.ts";
 import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
 import type { TaskLocations } from "#agent/base/task-mark.ts";
@@ -249,6 +250,10 @@ export interface InboundPort {
   /** Indices into Snapshot.services that this port backs, with the service's own port. */
   readonly services: readonly { readonly service: number; readonly port: number }[];
 }
+
+/** True if `address: loopback` makes the port STRICT, and no PeerAuthentication does. */
+export const isStrictByAddress = ({ mtls, mtlsBy, appAddress }: InboundPort): boolean =>
+  mtls === "strict" && mtlsBy === undefined && isLoopback(appAddress);
 
 export const hasExportedPort = ({ ports }: LocalWorkload): boolean =>
   ports.some(({ isExported }) => isExported);

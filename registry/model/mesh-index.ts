@@ -5,6 +5,7 @@
 import { readServiceEntry, readWorkload } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { hostIdentity, spiffeIdOf } from "#agent/api/schema/spiffe.ts";
+import { dynamicServiceOf } from "#agent/api/session/mesh-wire.ts";
 import type { CatalogEndpoint, CatalogService } from "#agent/api/session/session.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
@@ -24,6 +25,8 @@ export interface WorkloadFacts {
   readonly hosts: ReadonlySet<string>;
   /** Canonical hosts, sorted. */
   readonly services: readonly string[];
+  /** The name of its dynamic ports in traffic reports. It is not in the catalog. */
+  readonly dynamicService?: string;
 }
 
 export class MeshIndex {
@@ -67,14 +70,19 @@ export class MeshIndex {
   }
   /** The services that an endpoint backs: its own, and those of the ServiceEntries that select it. */
   servicesOf(
-    endpoint: Pick<WorkloadFacts, "namespace" | "labels" | "services"> | undefined,
+    endpoint:
+      | Pick<WorkloadFacts, "namespace" | "labels" | "services" | "dynamicService">
+      | undefined,
   ): readonly string[] {
     if (endpoint === undefined) return [];
     this.#entries ??= selectingEntriesIn(this.resources);
     const selecting = (this.#entries.get(endpoint.namespace) ?? []).filter(({ labels }) =>
       labelsMatch(labels, endpoint.labels),
     );
-    return [...endpoint.services, ...selecting.flatMap(({ hosts }) => hosts)];
+    return endpoint.services.concat(
+      endpoint.dynamicService ?? [],
+      selecting.flatMap(({ hosts }) => hosts),
+    );
   }
   /** Several workloads may share a service account. */
   workloadsOf(identity: string): readonly WorkloadFacts[] {
@@ -115,7 +123,7 @@ function workloadFacts(
   trustDomain: string,
 ): WorkloadFacts {
   const { name, namespace, labels = {} } = document.metadata;
-  const { serviceAccount, process, hosts, services = [] } = readWorkload(document);
+  const { serviceAccount, process, hosts, services = [], dynamicPorts } = readWorkload(document);
   const account = `${namespace}/${serviceAccount}`;
   return {
     name,
@@ -126,6 +134,7 @@ function workloadFacts(
     declaredOn: hosts,
     hosts: new Set(hosts.filter((host) => grants.get(host)?.includes(account))),
     services: services.map((service) => `${service.name}.${namespace}.mesh`).sort(),
+    ...(dynamicPorts && { dynamicService: dynamicServiceOf(name, namespace).host }),
   };
 }
 

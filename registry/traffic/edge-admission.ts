@@ -30,7 +30,7 @@ export function refusalOf(
   if (isIngress(sample)) return isOwnIngress(sample, host, facts) ? undefined : "not_its_workload";
   const own = reporter === "source" ? source : destination;
   if (!isOwn(own, host, facts)) return "not_its_workload";
-  if (service !== UNKNOWN && !facts.services.has(service)) return "unknown_service";
+  if (!facts.services.has(service) && !backs(destination, service, facts)) return "unknown_service";
   if (reporter === "destination" && !backs(own, service, facts)) return "not_its_service";
   const isKnown =
     reporter === "source" ? isDestination(destination, service, facts) : isCaller(source, facts);

@@ -1,7 +1,7 @@
 // Resolves an inbound connection: how it arrived, its target workload port, the client's identity,
 // and how to dial the app.
 
-import { DYNAMIC_SERVICE } from "#agent/api/session/mesh-wire.ts";
+import { dynamicServiceOf } from "#agent/api/session/mesh-wire.ts";
 import { addressText } from "#agent/base/net/address-text.ts";
 import { isIpv6Text, isLinkLocal, isLoopback } from "#agent/base/net/ip-text.ts";
 import type { OriginalDestination, PlainTarget, Stream } from "#agent/base/net/net.ts";
@@ -10,6 +10,7 @@ import { type Party, type Traffic, UNKNOWN_PARTY } from "#agent/observe/metrics/
 import type { ReachedPort } from "#agent/policy/authz/attributes.ts";
 import { reachedPort } from "#agent/policy/authz/clauses.ts";
 import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
+import { isStrictByAddress } from "#agent/policy/local-workload.ts";
 import type { InboundAt } from "#agent/policy/lookup/tables.ts";
 import type { Caller } from "#agent/policy/request-view.ts";
 import type { Peers } from "#agent/proxy/http/request/access-record.ts";
@@ -284,7 +285,9 @@ export const loggableIdentity = (claimed = ""): string | undefined =>
 
 export const byPeerAuthentication = ({ at }: Inbound): Pick<Denial, "cause" | "by"> => ({
   cause: "peer_authentication",
-  by: at.port.mtlsBy?.policy ?? "the mesh's default",
+  by:
+    at.port.mtlsBy?.policy ??
+    (isStrictByAddress(at.port) ? "the default of address: loopback" : "the mesh's default"),
 });
 
 export const callerOf = (arrival: Arrival, { mesh, peerAddress }: Stream): Caller => ({
@@ -296,13 +299,6 @@ export const callerOf = (arrival: Arrival, { mesh, peerAddress }: Stream): Calle
 /** A cache key for the result of inboundTraffic(). */
 export const trafficKey = ({ at }: Inbound, caller: Caller): string =>
   `${at.workload} ${at.port.appPort} ${at.service} ${caller.identity} ${caller.address}`;
-
-/** Stands for all dynamic ports of a workload in metrics, so that new ports add no series. */
-export const dynamicServiceOf = (workload: string, namespace: string): Traffic["service"] => ({
-  host: `${DYNAMIC_SERVICE}.${workload}.${namespace}`,
-  name: DYNAMIC_SERVICE,
-  namespace,
-});
 
 export function inboundTraffic({ view, at, workload }: Inbound, caller: Caller): Traffic {
   const service = at.port.isDynamic

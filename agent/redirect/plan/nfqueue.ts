@@ -53,11 +53,11 @@ export function planHolds(
       rules: [
         ...(exempt === undefined ? [] : [exempt]),
         retransmitted,
+        ...more.outbound,
         ...redirected.map((rule) => ({
           ...rule,
           verdict: rule.verdict.is === "call" ? hold : leave,
         })),
-        ...more.outbound,
       ],
     },
     {

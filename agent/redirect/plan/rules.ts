@@ -187,6 +187,8 @@ export type ChainName =
   | "refuse_out"
   | "refuse_in"
   | "refuse_dynamic"
+  | "refuse_owner"
+  | "refuse_peer_flow"
   | "refuse_forward"
   | "refuse_flow"
   | "refuse_flow_out"
