@@ -20,6 +20,7 @@ import {
 import { otherReadings } from "#agent/policy/authz/readings.ts";
 import type { ExtAuthzProvider } from "#agent/policy/ext-authz-provider.ts";
 import type { InboundPort, RateLimit } from "#agent/policy/local-workload.ts";
+import { isStrictByAddress } from "#agent/policy/local-workload.ts";
 import { rateText } from "#agent/policy/lookup/rate-limits.ts";
 import { requiresLogin } from "#agent/policy/oidc/policy.ts";
 import { barePath } from "#agent/policy/request-view.ts";
@@ -210,7 +211,7 @@ function peerStep(port: InboundPort, { caller }: ExplainInput): ExplainStep {
   const isDenied = violatesStrictMtls(caller, port);
   return {
     kind: "PeerAuthentication",
-    name: mtlsBy?.policy,
+    name: isStrictByAddress(port) ? "(the default of address: loopback)" : mtlsBy?.policy,
     setting: mtls.toUpperCase(),
     outcome: isDenied ? "denies" : "passes",
     rules: isDenied

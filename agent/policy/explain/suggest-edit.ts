@@ -24,6 +24,7 @@ import {
   splitClauses,
 } from "#agent/policy/authz/partial-call.ts";
 import type { InboundPort } from "#agent/policy/local-workload.ts";
+import { isStrictByAddress } from "#agent/policy/local-workload.ts";
 import type { Caller } from "#agent/policy/request-view.ts";
 import { attributeValue, type CalledWorkload, type ExplainInput } from "./explain-input.ts";
 
@@ -86,6 +87,10 @@ const BETTER =
 function allowPlaintext({ name, namespace, labels }: CalledWorkload, port: InboundPort): Part {
   const { mtlsBy, appPort } = port;
   const notes = [BETTER];
+  if (isStrictByAddress(port)) {
+    const how = `with \`address: loopback\`, only a PeerAuthentication's \`portLevelMtls\` opens port ${appPort} to plaintext`;
+    return { changes: [], notes: [how, BETTER] };
+  }
   const base = { kind: "PeerAuthentication" } as const;
   const whole = mtlsBy?.policy ?? `${namespace}/default`;
   if (mtlsBy?.selects === true) {

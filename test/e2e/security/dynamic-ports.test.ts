@@ -1,6 +1,7 @@
 // Tests `dynamicPorts` with real agents: new listeners, other programs, and failures of the agent.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { writeFileSync } from "node:fs";
+import { truncateSync, writeFileSync } from "node:fs";
+import { addContainer } from "#test/e2e/support/container.ts";
 import { clusterResources } from "#test/e2e/support/dynamic-ports.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
@@ -15,7 +16,10 @@ const RESOURCES = clusterResources("app", APP, "20000-29999").replace(
 );
 
 if (await canRun("dynamic ports"))
-  describe.each(["nft", "iptables"])("dynamic ports with %s", (backend) => {
+  describe.each([
+    ["nft", "declared"],
+    ["iptables", "all"],
+  ])("dynamic ports with %s, and the server in mode %s", (backend, mode) => {
     let mesh: Mesh;
     const root = async (host: HostName, line: string) =>
       (await mesh.hosts.run(host, ["sh", "-c", line], { uid: 0 })).stdout;
@@ -44,7 +48,7 @@ if (await canRun("dynamic ports"))
       WireCapture.start(mesh.hosts, ["--immediate-mode", "-U", "-s", "2000", "tcp"]);
 
     beforeAll(async () => {
-      mesh = await Mesh.up([], ["--redirect", backend]);
+      mesh = await Mesh.up(["--mode", "declared"], ["--redirect", backend, "--mode", mode]);
       for (const host of ["a", "b"])
         await mesh.meshctl("host", "grant", "add", host, "default/app");
       await mesh.apply(RESOURCES);
@@ -83,16 +87,82 @@ if (await canRun("dynamic ports"))
       expect(await reaches("a", APP, LOCAL)).toBe(false);
     });
 
+    test("`address: loopback` publishes a port to members only", async () => {
+      await listen(APP + 1, 19_001, "TCP4-LISTEN:PORT,fork,bind=127.0.0.1");
+      await mesh.apply(`
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: local }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { uid: ${APP + 1} }
+  address: loopback
+  services: [{ name: local, ports: [{ port: 19001, protocol: TCP }] }]`);
+      expect(await reaches("a", UID.client, 19_001)).toBe(true);
+      expect(await reaches("b", UID.unmanaged, 19_001, "127.0.0.1")).toBe(true);
+      for (const to of [ADDRESS.b, `[${ADDRESS6.b}]`])
+        expect(await reaches("c", UID.outside, 19_001, to)).toBe(false);
+    });
+
+    test("a ServiceEntry does not lead past the policies", async () => {
+      await mesh.apply(`
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: { name: detour }
+spec:
+  hosts: [detour.example]
+  resolution: STATIC
+  ports: [{ number: ${OWN}, name: tcp-own }, { number: ${FOREIGN}, name: tcp-foreign }]
+  endpoints: [{ address: ${ADDRESS.b} }]`);
+      for (const host of ["a", "b"] as const) {
+        expect(await reaches(host, UID.unmanaged, FOREIGN, "detour.example")).toBe(true);
+        expect(await reaches(host, UID.unmanaged, OWN, "detour.example")).toBe(false);
+      }
+      expect(await reaches("a", APP, OWN)).toBe(true);
+    });
+
     test("status, check and adopt name the listener outside the range", async () => {
       const named = new RegExp(`default/app is STRICT.*listeners: TCP ${OUT_OF_RANGE}(?!,)`);
       await eventually("status warns", async () =>
-        named.test((await mesh.operate("status")).stdout),
+        named.test((await mesh.operate("status")).stderr),
       );
       expect((await mesh.check("b")).stdout).toMatch(named);
       expect((await mesh.adopt("b", "--observe", "--for", "1s")).stdout).toMatch(named);
       const proposal = await mesh.meshctl("adopt");
       expect(proposal).toMatch(named);
       expect(proposal).toContain(`TCP ${OWN}: a Workload already declares it`);
+    });
+
+    test("edges lists the calls", async () => {
+      await eventually(
+        "the edge has mTLS",
+        async () => {
+          await reaches("a", APP, OWN);
+          return /^app +dynamic-ports\.app\.default .* yes/m.test(
+            (await mesh.operate("edges")).stdout,
+          );
+        },
+        20_000,
+      );
+    });
+
+    test("containers call with their own identity", async () => {
+      const boxes = [await addContainer(mesh.hosts, "a"), await addContainer(mesh.hosts, "b")];
+      try {
+        await mesh.apply(`
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: box }
+spec: { hosts: [a, b], serviceAccount: app, process: { network: 172.17.0.0/16 } }`);
+        for (const box of boxes)
+          for (const port of [OWN, FOREIGN])
+            expect(
+              await box.exec("sh", "-c", `echo hi | socat -t10 - TCP:${ADDRESS.b}:${port}`),
+            ).toContain("hi");
+      } finally {
+        for (const box of boxes) await box.remove();
+      }
     });
 
     test("a port follows its owner from one connection to the next", async () => {
@@ -153,6 +223,15 @@ if (await canRun("dynamic ports"))
 
     test("a workload does not fall back to plaintext without a reply of the agent", async () => {
       expect(await reaches("a", APP, FOREIGN)).toBe(false);
+    });
+
+    test("a host that lost its snapshot closes the listener at boot", async () => {
+      for (const name of ["sources", "compiled"])
+        truncateSync(`${mesh.stateOf("agent-b")}/snapshot/${name}.json`);
+      await mesh.redirect("b", "remove");
+      expect(await reaches("c", UID.outside, 20_012)).toBe(true);
+      await mesh.redirect("b", "apply", "--boot");
+      expect(await reaches("c", UID.outside, 20_012)).toBe(false);
     });
 
     test("SYN cookies do not open the listener", async () => {

@@ -194,6 +194,8 @@ export const snapshot = (host: string, changes: Partial<Snapshot> = {}): Snapsho
 });
 
 export interface FixtureOptions {
+  /** The owner of every listener. */
+  readonly listenerUid?: number;
   readonly seed?: number;
   readonly network?: Partial<MemoryNetworkConfig>;
   readonly config?: Partial<DataPlaneConfig>;
@@ -341,7 +343,7 @@ export class Host {
           requestKeys: (url) => void this.wantedKeys.push(url),
         },
         hasUnaccepted: () => false,
-        listenerUidAt: () => undefined,
+        listenerUidAt: () => options.listenerUid,
         terminateMeshTls: (_stream, _hello, _settings, client) => client.refused("tls_error"),
         isLocalAddress: (one) => options.localAddresses?.includes(one) ?? false,
         ownerOf: (from) => {

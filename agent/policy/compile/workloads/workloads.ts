@@ -20,7 +20,6 @@ import {
   type FilterConfigs,
   type InboundPort,
   type LocalWorkload,
-  mtlsOf,
   type ProcessSelector,
   type Protocol,
 } from "#agent/policy/local-workload.ts";
@@ -36,6 +35,7 @@ import { type ExtAuthzProviders, withoutLoops } from "./ext-authz.ts";
 import { compileExternalRateLimits } from "./external-rate-limits.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
 import { compileListenerPolicies } from "./listener-policies.ts";
+import { declaredPortMtls } from "./loopback.ts";
 import { compileOidc, withOpaqueDenied } from "./oidc.ts";
 import { compilePlugins } from "./plugins.ts";
 import {
@@ -300,7 +300,7 @@ interface Declared {
 
 /** Groups by the port that the app listens on, which several services may share. */
 function inboundPorts(workload: Workload, deps: WorkloadsDeps): InboundPort[] {
-  const { namespace, labels, title, spec } = workload;
+  const { namespace, title, spec } = workload;
   const byTarget = new Map<
     string,
     { appPort: number; spoken: PortProtocol; services: InboundPort["services"][number][] }
@@ -341,7 +341,7 @@ function inboundPorts(workload: Workload, deps: WorkloadsDeps): InboundPort[] {
     ...(mayBePublished(spec) ? { isPublished: true } : {}),
     ...(isOpenWhileDown(spec, appPort, spoken.protocol) ? { isOpenWhileDown: true } : {}),
     ...(spoken.protocol !== "udp" && isExported(spec, appPort) ? { isExported: true } : {}),
-    ...mtlsOf(deps.peerAuthentications.resolve(namespace, labels, appPort)),
+    ...declaredPortMtls(workload, appPort, deps),
     services,
   }));
 }

@@ -1,0 +1,111 @@
+// Tests what `dynamicPorts` and `address: loopback` compile to, and the review of their changes.
+import { expect, test } from "bun:test";
+import { readResources } from "#agent/api/read-yaml.ts";
+import { authorizeConnection } from "#agent/policy/authz/authorize.ts";
+import { reachedPort } from "#agent/policy/authz/clauses.ts";
+import { Tables } from "#agent/policy/lookup/tables.ts";
+import { dynamicTarget } from "#agent/proxy/context/dynamic-ports.ts";
+import { ALPN_OPAQUE } from "#agent/proxy/upstream/mesh-alpn.ts";
+import { DeclaredMesh } from "#registry/changes/review/declared-mesh.ts";
+import { dynamicPortLosses } from "#registry/changes/review/dynamic-ports.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
+import { compileDocuments, DocumentMesh } from "#test/support/mesh/document-mesh.ts";
+
+const workload = (field: string) => `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: app, labels: { app: app } }
+spec:
+  hosts: [server-vm]
+  serviceAccount: server
+  process: { user: app }
+  services: [{ name: app, ports: [{ port: 9000, protocol: TCP }] }]
+  ${field}
+`;
+const policy = (kind: string, spec: string) => `---
+apiVersion: security.istio.io/v1
+kind: ${kind}
+metadata: { name: app }
+spec: { ${spec} }
+`;
+const mtls = (spec: string) =>
+  policy("PeerAuthentication", `selector: { matchLabels: { app: app } }, ${spec}`);
+const STRICT = mtls("mtls: { mode: STRICT }");
+const ALLOW = policy(
+  "AuthorizationPolicy",
+  'targetRefs: [{ group: "", kind: Service, name: app }], rules: [{ from: [{ source: { ipBlocks: [10.0.0.1] } }] }]',
+);
+const tablesOf = (text: string) => new Tables(compileDocuments(text).server);
+
+test.each([
+  ["no policy", "strict", ""],
+  ["PERMISSIVE", "strict", mtls("mtls: { mode: PERMISSIVE }")],
+  ["DISABLE", "strict", mtls("mtls: { mode: DISABLE }")],
+  ["a mode for the port", "permissive", mtls('portLevelMtls: { "9000": { mode: PERMISSIVE } }')],
+] as const)("a port on loopback with %s is %s", (_, mode, text) => {
+  const tables = tablesOf(workload("address: loopback") + text);
+  expect(tables.inboundAt("10.0.0.2", 9000)?.port.mtls).toBe(mode);
+});
+
+test.each([
+  ["spec.dynamicPorts", workload("dynamicPorts: 9-1")],
+  ["spec.dynamicPorts", workload("dynamicPorts: 1-65536")],
+  ["spec.dynamicPorts", workload("dynamicPorts: ALL").replace("user: app", "gid: 7")],
+  ["spec.probe", workload("dynamicPorts: ALL\n  probe: { tcpSocket: { port: 9001 } }")],
+])("dynamic ports that cannot work are rejected at %s", (path, text) => {
+  expect(readResources(text, "app.yaml").problems).toMatchObject([{ path, severity: "error" }]);
+});
+
+test("SSH and the mesh port are never dynamic", () => {
+  const tables = tablesOf(workload("dynamicPorts: ALL"));
+  const ports = [21, 22, 15_008, 65_535];
+  expect(ports.filter((port) => tables.dynamicInbound("default/app", port))).toEqual([21, 65_535]);
+});
+
+test("a policy that targets a service covers its workload's dynamic ports", () => {
+  const tables = tablesOf(workload("dynamicPorts: ALL") + ALLOW);
+  const at = tables.dynamicInbound("default/app", 40_000);
+  const rules = tables.snapshot.workloads[at?.workload ?? -1]?.authorization;
+  const allows = (address: string) =>
+    at &&
+    rules &&
+    authorizeConnection(rules, { identity: undefined, address }, reachedPort(at.port)).allowed;
+  expect(["10.0.0.1", "10.0.0.9"].map(allows)).toEqual([true, false]);
+});
+
+test.each([
+  ["the workload's listener", 1000, 0],
+  ["no other program", 1001, 1],
+])("a peer that names a dynamic port reaches %s", (_, listenerUid, refusals) => {
+  const { client, server, clock } = new DocumentMesh(workload("dynamicPorts: ALL"), {
+    listenerUid,
+  });
+  const rules = [{ key: "app", workload: "default/app", uid: 1000 }];
+  server.plane.clientChanges.update({ rules, definitions: new Map() });
+  const { identity = "" } = server.plane.view?.client(0) ?? {};
+  const peer = { address: "10.0.0.2", workload: "app", namespace: "default", identity, ranges: [] };
+  client.plane.deps.network.dial(dynamicTarget(peer, 40_000, identity, ALPN_OPAQUE), new TextEnd());
+  clock.pass(1_000);
+  expect(server.count("ironmesh_connections_refused_total", { reason: "not_declared" })).toBe(
+    refusals,
+  );
+});
+
+const RANGE = workload("dynamicPorts: 20000-29999");
+test.each([
+  ["a wider range", workload("dynamicPorts: ALL") + STRICT + ALLOW, []],
+  [
+    "a narrower range",
+    workload("dynamicPorts: 20000-20001") + STRICT + ALLOW,
+    ["STRICT mTLS", "its ALLOW policies"],
+  ],
+  ["a deleted allow-list", RANGE + STRICT, ["its ALLOW policies"]],
+  ["a deleted PeerAuthentication", RANGE + ALLOW, ["STRICT mTLS"]],
+])("the review of %s names what dynamic ports lose", (_, text, lost) => {
+  const meshOf = (yaml: string) => new DeclaredMesh(readResources(yaml, "app.yaml").resources);
+  const meshes = [meshOf(RANGE + STRICT + ALLOW), meshOf(text)] as const;
+  const [old, next] = meshes.flatMap((one) => one.workloadsIn("default"));
+  const mesh = { trustDomain: "lab", rootNamespace: "root", outboundPolicy: "allow_any" } as const;
+  const losses = old && dynamicPortLosses(meshes, old, next, mesh);
+  expect(losses?.map(({ protection }) => protection)).toEqual(lost);
+});
