@@ -191,3 +191,10 @@ test("status lists open ports and protections that select nothing, and stays hea
     ...["crm", "shop", "wiki"].map(open),
   ]);
 });
+
+test("a writer cannot relabel a TCP port that a login closes", async () => {
+  const { stdin } = edited("crm", "HTTP", "TCP");
+  await repo.admin("apply -f - --yes", { stdin: `${stdin}\n---\n${MESH.appLogin}` });
+  const relabelled = { stdin: stdin.replace("app: crm", "app: other") };
+  expect((await repo.writer("apply -f - --yes", relabelled)).err).toContain("an admin requires");
+});

@@ -112,6 +112,7 @@ export interface AgentWarning {
     | "oidc_unavailable"
     | "quota_unavailable"
     | "snapshot_lost"
+    | "undeclared_listeners"
     | "state_write_failed";
   readonly message: string;
   /** The action that the operator should take. */
@@ -122,9 +123,9 @@ export interface AgentWarning {
 export const isNotice = ({ code }: { readonly code: string }): boolean =>
   code === "address_unverified";
 
-/** True for a gateway whose setup is incomplete, which is not a failure of its host. */
+/** True for a gateway or workload whose setup is incomplete, which is not a failure of its host. */
 export const isSetupWarning = ({ code, unavailable }: AgentWarning): boolean =>
-  code.startsWith("gateway_") && unavailable === undefined;
+  (code.startsWith("gateway_") || code === "undeclared_listeners") && unavailable === undefined;
 
 export interface AgentCertificate {
   readonly identity: string;

@@ -1,6 +1,7 @@
 // Denies the traffic that an OIDCAuthentication covers, but that cannot log in because it is not HTTP.
 // It runs on the final ports, because Sidecars and Gateways also set protocols.
 
+import { isInRanges } from "#agent/base/net/port-ranges.ts";
 import type { AuthorizationRules, OperationMatch } from "#agent/policy/authorization-rules.ts";
 import { matchesPattern } from "#agent/policy/authz/patterns.ts";
 import type { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
@@ -36,11 +37,27 @@ export const withOpaqueDenied = (
           "spec",
           `denies all but HTTP at port ${port} of ${workload.namespace}/${workload.name}: declare \`protocol: HTTP\` there, or exclude the port with \`notPorts\``,
         );
-      return covered.size === 0 ? [] : denialOf(policy, selector.is === "agent");
+      const isDynamic = coversDynamicPorts(policy, workload);
+      if (isDynamic)
+        problems.warn(
+          `OIDCAuthentication ${policy.name}`,
+          "spec",
+          `denies all traffic to the dynamic ports of ${workload.namespace}/${workload.name}: name its HTTP ports in \`ports\``,
+        );
+      return covered.size === 0 && !isDynamic ? [] : denialOf(policy, selector.is === "agent");
     });
     const deny = [...authorization.deny, ...denials];
     return { ...workload, authorization: { ...authorization, deny } };
   });
+
+const coversDynamicPorts = ({ to }: OidcPolicy, { dynamicPorts, ports }: LocalWorkload): boolean =>
+  dynamicPorts !== undefined &&
+  to.some(
+    (operation) =>
+      operation.ports?.some(
+        (port) => isInRanges(dynamicPorts, port) && !ports.some(({ appPort }) => appPort === port),
+      ) !== false,
+  );
 
 function opaqueServers(listener: GatewayPort | GatewayDatagrams): OpaquePort[] {
   const port = listener.at.appPort;

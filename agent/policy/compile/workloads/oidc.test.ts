@@ -74,6 +74,13 @@ test("an OIDCAuthentication denies all but HTTP at the app's ports that it cover
   expect(warned).toEqual(["81", "82", "83", "84", "85"]);
 });
 
+test("an OIDCAuthentication denies dynamic ports, unless it names other ports", () => {
+  const workload = "process: { user: wiki }, dynamicPorts: 20000-29999";
+  const isDenied = (to: object) =>
+    compiled(to, workload, "Sidecar", 'egress: [{ hosts: ["*/*"] }]').isDenied(20_001);
+  expect([isDenied({ paths: ["/a"] }), isDenied({ ports: ["80"] })]).toEqual([true, false]);
+});
+
 test.each([
   [{ paths: ["/a"] }, [true, true, true], ["22", "443"]],
   [{ hosts: ["wiki.test"] }, [false, true, false], ["443"]],

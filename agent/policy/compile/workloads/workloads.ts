@@ -13,10 +13,7 @@ import { pathNormalizationOf } from "#agent/policy/compile/inputs/mesh-config.ts
 import { type PortProtocol, portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
 import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
 import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
-import type {
-  EffectiveMtls,
-  PeerAuthentications,
-} from "#agent/policy/compile/services/peer-authentication.ts";
+import type { PeerAuthentications } from "#agent/policy/compile/services/peer-authentication.ts";
 import type { ServiceSource } from "#agent/policy/compile/services/services.ts";
 import {
   areContainers,
@@ -32,11 +29,13 @@ import { compileAuthorization } from "./authorization.ts";
 import { compileBodyLimits } from "./body-limits.ts";
 import { compileCompression } from "./compression.ts";
 import { compileConcurrencyLimit } from "./concurrency-limits.ts";
+import { compileOtherPorts } from "./dynamic-ports.ts";
 import { compileErrorPages } from "./error-pages.ts";
 import { type ExtAuthzProviders, withoutLoops } from "./ext-authz.ts";
 import { compileExternalRateLimits } from "./external-rate-limits.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
 import { compileListenerPolicies } from "./listener-policies.ts";
+import { declaredPortMtls } from "./loopback.ts";
 import { compileOidc } from "./oidc.ts";
 import { compilePlugins } from "./plugins.ts";
 import {
@@ -168,6 +167,7 @@ export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
       ...filters,
       ...probeOf(spec),
       ...workloadApiOf(spec),
+      ...compileOtherPorts(workload, deps.peerAuthentications),
     });
   }
   return compiled;
@@ -300,7 +300,7 @@ interface Declared {
 
 /** Groups by the port that the app listens on, which several services may share. */
 function inboundPorts(workload: Workload, deps: WorkloadsDeps): InboundPort[] {
-  const { namespace, labels, title, spec } = workload;
+  const { namespace, title, spec } = workload;
   const byTarget = new Map<
     string,
     { appPort: number; spoken: PortProtocol; services: InboundPort["services"][number][] }
@@ -338,7 +338,7 @@ function inboundPorts(workload: Workload, deps: WorkloadsDeps): InboundPort[] {
     ...(mayBePublished(spec) ? { isPublished: true } : {}),
     ...(isOpenWhileDown(spec, appPort, spoken.protocol) ? { isOpenWhileDown: true } : {}),
     ...(spoken.protocol !== "udp" && isExported(spec, appPort) ? { isExported: true } : {}),
-    ...mtlsOf(deps.peerAuthentications.resolve(namespace, labels, appPort)),
+    ...declaredPortMtls(workload, appPort, deps),
     services,
   }));
 }
@@ -387,11 +387,6 @@ const protocolName = ({ protocol, wireProtocol, isTls, takesGrpcWeb }: PortProto
   if (takesGrpcWeb === true) return "grpc-web";
   return isTls === true ? "tls" : (wireProtocol ?? protocol);
 };
-
-export const mtlsOf = (
-  effective: EffectiveMtls | undefined,
-): Pick<InboundPort, "mtls" | "mtlsBy"> =>
-  effective === undefined ? { mtls: "permissive" } : { mtls: effective.mode, mtlsBy: effective.by };
 
 /** The ports of the workload's own services, then those of the ServiceEntries that select it. */
 export const declaredPorts = (

@@ -32,8 +32,10 @@ const ALL: readonly RequestSet[] = [[]];
 
 /** `now` is undefined for a port that leaves the mesh. */
 export function lossesBetween(old: Traffic, now: Traffic | undefined, how: Comparison): Loss[] {
-  const had = coverageOf(how.before, old, how);
-  const has = now && coverageOf(how.after, now, how);
+  // A login protects an app's opaque port by closing it.
+  const countsDenials = PARSED[old.entry.protocol] === 0 && old.entry.server === undefined;
+  const had = coverageOf(how.before, old, how, countsDenials);
+  const has = now && coverageOf(how.after, now, how, countsDenials);
   // A denied request needs no other protection.
   const denied = has?.get(NAMES.DENY) ?? [];
   const losses = [...had].flatMap(([protection, sets]) => {
@@ -54,7 +56,7 @@ const countedAt = (mesh: MeshCoverage, { target }: EntryPoint, how: Comparison) 
     .filter(({ is, namespace }) => is === "login" || !how.writableNamespaces?.includes(namespace));
 
 /** The covered requests, by the name of the protection. */
-function coverageOf(mesh: MeshCoverage, traffic: Traffic, how: Comparison) {
+function coverageOf(mesh: MeshCoverage, traffic: Traffic, how: Comparison, countsDenials: boolean) {
   const { entry } = traffic;
   const protections = countedAt(mesh, entry, how);
   const coverage = new Map<string, readonly RequestSet[]>();
@@ -72,7 +74,7 @@ function coverageOf(mesh: MeshCoverage, traffic: Traffic, how: Comparison) {
       : []),
   ];
   for (const [kind, name] of Object.entries(NAMES)) {
-    if (kind === "login" && (entry.protocol === "tcp" || entry.protocol === "udp")) continue;
+    if (kind === "login" && PARSED[entry.protocol] === 0 && !countsDenials) continue;
     const sets = protections
       .filter(({ is }) => is === kind)
       .flatMap((policy) =>
@@ -87,10 +89,16 @@ const exemptsUsers = ({ attribute, isNegated }: Clause): boolean =>
   isNegated && (attribute === "requestPrincipals" || attribute.startsWith("request.auth."));
 
 function lostMtls(old: Traffic, now: Traffic | undefined, how: Comparison): string[] {
-  if (how.writableNamespaces && !how.before.isStrictByDefault) return [];
-  const [had, has] = [how.before.mtlsAt(old.entry), now && how.after.mtlsAt(now.entry)];
-  if (had === "strict" && has !== "strict") return ["STRICT mTLS"];
-  return had === "permissive" && has === "disable" ? ["mTLS"] : [];
+  const { before, after } = how;
+  // Only an admin sets `address`.
+  const isRequired = before.isStrictByDefault || old.entry.workload.spec.address === "loopback";
+  if (how.writableNamespaces && !isRequired) return [];
+  const ports = [...before.mtlsPortsOf(old.entry), ...(now ? after.mtlsPortsOf(now.entry) : [])];
+  return [...new Set(ports)].flatMap((port) => {
+    const [had, has] = [before.mtlsAt(old.entry, port), now && after.mtlsAt(now.entry, port)];
+    if (had === "strict" && has !== "strict") return "STRICT mTLS";
+    return had === "permissive" && has === "disable" ? "mTLS" : [];
+  });
 }
 
 /** How much of a port's traffic the agent parses. With `auto`, the client decides. */

@@ -1,6 +1,7 @@
 // Lists the places at which policies see traffic: an app's ports, and the hosts of
 // a gateway's listeners. Pure.
 
+import { dynamicRangesOf } from "#agent/api/ironmesh/dynamic-ports.ts";
 import { type GatewayServerSpec, isHttpProtocol, isHttps } from "#agent/api/networking/gateway.ts";
 import { readServerHost, type Server } from "#agent/policy/compile/gateways/gateway-servers.ts";
 import { ReferenceGrants } from "#agent/policy/compile/inputs/reference-grants.ts";
@@ -13,6 +14,11 @@ import { declaredPorts } from "#agent/policy/compile/workloads/workloads.ts";
 import type { Protocol } from "#agent/policy/local-workload.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { DeclaredWorkload } from "#registry/changes/review/declared-mesh.ts";
+
+/** The `port` that stands for all of a workload's `dynamicPorts`. */
+export const DYNAMIC = 0;
+
+export const rangesOf = ({ workload }: EntryPoint) => dynamicRangesOf(workload.spec.dynamicPorts);
 
 export interface EntryPoint {
   readonly workload: DeclaredWorkload;
@@ -28,7 +34,18 @@ export interface EntryPoint {
 }
 
 export function entryPointsOf(workload: DeclaredWorkload, sources: Sources): EntryPoint[] {
-  return [...appEntryPoints(workload, sources), ...listenerEntryPoints(workload, sources)];
+  const dynamic = {
+    workload,
+    port: DYNAMIC,
+    host: "*",
+    protocol: "tcp",
+    target: workload,
+  } as const;
+  return [
+    ...appEntryPoints(workload, sources),
+    ...(workload.spec.dynamicPorts === undefined ? [] : [dynamic]),
+    ...listenerEntryPoints(workload, sources),
+  ];
 }
 
 function appEntryPoints(workload: DeclaredWorkload, { ServiceEntry }: Sources): EntryPoint[] {

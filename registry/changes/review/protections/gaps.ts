@@ -6,7 +6,7 @@ import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import { timeSlices } from "#registry/changes/check-documents.ts";
-import type { EntryPoint } from "./entry-points.ts";
+import { DYNAMIC, type EntryPoint } from "./entry-points.ts";
 import type { MeshCoverage, Protection } from "./mesh-coverage.ts";
 import { MATCH_WORK, overlaps } from "./request-sets.ts";
 
@@ -59,7 +59,7 @@ export async function unusedValues(
   const yieldIfDue = timeSlices();
   for (const entry of named.size === 0 ? [] : entryPointsIn(mesh)) {
     await yieldIfDue();
-    const served = attribute === "ports" ? [`${entry.port}`] : hostsAt(mesh, entry);
+    const served = attribute === "ports" ? portsAt(entry) : hostsAt(mesh, entry);
     for (const protection of mesh.protectionsOf(entry.target)) {
       const values = unused.get(protection) ?? named.get(protection) ?? [];
       mesh.work.spend(values.length * served.length * MATCH_WORK);
@@ -81,6 +81,11 @@ export async function unusedValues(
 const entryPointsIn = (mesh: MeshCoverage) =>
   mesh.workloads.values().flatMap((workload) => mesh.entryPointsOf(workload));
 
+const portText = ({ port, workload }: EntryPoint): string =>
+  port === DYNAMIC ? `range ${workload.spec.dynamicPorts}` : `${port}`;
+
+const portsAt = ({ port }: EntryPoint): string[] => [port === DYNAMIC ? "*" : `${port}`];
+
 /** An app may serve any host. */
 const hostsAt = (mesh: MeshCoverage, entry: EntryPoint): string[] =>
   entry.workload.spec.process.agent
@@ -97,7 +102,7 @@ export async function openPorts(mesh: MeshCoverage): Promise<MeshNotice[]> {
     for (const entry of mesh.entryPointsOf(workload).filter((entry) => isOpen(mesh, entry))) {
       const isStrict = mesh.mtlsAt(entry) === "strict";
       const clients = isStrict ? "members of the mesh" : "clients, also in plaintext";
-      addTo(byClients, clients, `${entry.port}`);
+      addTo(byClients, clients, portText(entry));
     }
     for (const [clients, all] of byClients) {
       const ports = formatList([...new Set(all)], LISTED_MAX);

@@ -4,10 +4,12 @@
 import { isKindWith, kindOf } from "#agent/api/kinds.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { isDryRun } from "#agent/api/schema/policy-values.ts";
+import { isInRanges } from "#agent/base/net/port-ranges.ts";
 import { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
 import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
 import type { WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
 import { PeerAuthentications } from "#agent/policy/compile/services/peer-authentication.ts";
+import { declaredPortMtls } from "#agent/policy/compile/workloads/loopback.ts";
 import { oidcScopeOf } from "#agent/policy/compile/workloads/oidc.ts";
 import {
   type Policy,
@@ -19,7 +21,7 @@ import {
   DeclaredMesh,
   type DeclaredWorkload,
 } from "#registry/changes/review/declared-mesh.ts";
-import { type EntryPoint, entryPointsOf } from "./entry-points.ts";
+import { DYNAMIC, type EntryPoint, entryPointsOf, rangesOf } from "./entry-points.ts";
 import { ANY_PATH, type GatewayRoute, GatewayRoutes } from "./gateway-routes.ts";
 import { type Clause, MATCH_WORK, type RequestSet, requestSetsOf, within } from "./request-sets.ts";
 
@@ -116,8 +118,22 @@ export class MeshCoverage {
   }
 
   /** Undefined at a listener, to which PeerAuthentications do not apply. */
-  mtlsAt({ workload: { namespace, labels }, port, server }: EntryPoint) {
-    return server === undefined ? this.#modes.modeOf(namespace, labels, port) : undefined;
+  mtlsAt(entry: EntryPoint, port = entry.port) {
+    const { workload, server } = entry;
+    if (server !== undefined) return undefined;
+    if (entry.port === DYNAMIC)
+      return this.#modes.modeOf(workload.namespace, workload.labels, port);
+    const deps = { peerAuthentications: this.#modes, problems: new ProblemList() };
+    return declaredPortMtls(workload, port, deps).mtls;
+  }
+
+  /** The entry point's port, and those of its dynamic ports that have a mode of their own. */
+  mtlsPortsOf(entry: EntryPoint): number[] {
+    if (entry.port !== DYNAMIC) return [entry.port];
+    const { namespace, labels, backs } = entry.workload;
+    const [ranges, declared] = [rangesOf(entry), new Set(backs.flatMap(({ ports }) => ports))];
+    const named = Object.keys(this.#modes.resolveAll(namespace, labels)).map(Number);
+    return [DYNAMIC, ...named.filter((port) => isInRanges(ranges, port) && !declared.has(port))];
   }
 
   get isStrictByDefault(): boolean {
@@ -127,7 +143,7 @@ export class MeshCoverage {
   /** The requests that the rules of a protection match at an entry point which it selects. */
   matchedBy(protection: Protection, entry: EntryPoint, requests = allAt(entry)): RequestSet[] {
     const known = new Map([
-      ["ports", `${entry.port}`],
+      ["ports", entry.port === DYNAMIC ? "*" : `${entry.port}`],
       ["hosts", requests.host],
       ["paths", requests.path],
       ["methods", "*"],
@@ -147,7 +163,7 @@ export class MeshCoverage {
       this.matchedBy(policy, entry, requests).some((set) => set.length === 0);
     const restricts = (some: readonly Protection[]) => some.length > 0 && !some.some(admitsAll);
     const { backs = [] } = entry.target;
-    if (backs.length < 2) return restricts(policies);
+    if (backs.length < 2 || entry.port === DYNAMIC) return restricts(policies);
     // A call must pass the policies of each service that shares the port.
     return backs.some((service) =>
       restricts(

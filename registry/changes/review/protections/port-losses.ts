@@ -2,6 +2,7 @@
 // an ALLOW policy admits every client, so the loss of the last one opens the workload.
 
 import type { LostProtection, OpenedWorkload } from "#agent/api/operator/operator-api.ts";
+import { subtractRanges } from "#agent/base/net/port-ranges.ts";
 import { timeSlices } from "#registry/changes/check-documents.ts";
 import type { DeclaredWorkload } from "#registry/changes/review/declared-mesh.ts";
 import {
@@ -11,7 +12,7 @@ import {
   type Loss,
   lossesBetween,
 } from "./comparison.ts";
-import { type EntryPoint, keyOf } from "./entry-points.ts";
+import { DYNAMIC, type EntryPoint, keyOf, rangesOf } from "./entry-points.ts";
 import { allAt, type MeshCoverage } from "./mesh-coverage.ts";
 
 /** Yields to the event loop. Throws WorkExceeded. */
@@ -32,10 +33,10 @@ export async function portLosses(how: Comparison) {
       stateOf(workload, old) !== (next && stateOf(next, now)) ||
       changed.some((protection) => before.selects(protection, workload));
     if (!isAffected) continue;
-    opened.push(...openedPorts(workload, old, now, how));
+    opened.push(...openedPorts(workload, old.filter(isFixed), now.filter(isFixed), how));
     for (const [port, losses] of lossesByPort(old, now, how)) {
       await yieldIfDue();
-      const place = `port ${port} of workload ${workload.namespace}/${workload.name}`;
+      const place = placeOf(workload, port);
       for (const { protection, example } of losses)
         weakened.push({ subject: place + example, protection });
     }
@@ -43,8 +44,19 @@ export async function portLosses(how: Comparison) {
   return { opened, weakened };
 }
 
+const isFixed = ({ port }: EntryPoint): boolean => port !== DYNAMIC;
+
+const placeOf = ({ namespace, name }: DeclaredWorkload, port: number): string =>
+  `${port === DYNAMIC ? "the dynamic port range" : `port ${port}`} of workload ${namespace}/${name}`;
+
 const stateOf = ({ labels, spec }: DeclaredWorkload, entries: readonly EntryPoint[]): string =>
-  JSON.stringify([labels, spec.numTrustedProxies, entries.map(keyOf)]);
+  JSON.stringify([
+    labels,
+    spec.numTrustedProxies,
+    spec.dynamicPorts,
+    spec.address,
+    entries.map(keyOf),
+  ]);
 
 const portKeyOf = ({ port, server, protocol }: EntryPoint): string =>
   server === undefined ? `${port}` : `listener ${port} ${protocol === "udp"}`;
@@ -54,7 +66,12 @@ function* lossesByPort(
   now: readonly EntryPoint[],
   how: Comparison,
 ): Iterable<[port: number, losses: Loss[]]> {
-  const successors = Map.groupBy(now, portKeyOf);
+  // The ports that a narrower range omits leave the mesh.
+  const ranges = old.filter((entry) => !isFixed(entry)).flatMap(rangesOf);
+  const successors = Map.groupBy(
+    now.filter((entry) => isFixed(entry) || subtractRanges(ranges, rangesOf(entry)).length === 0),
+    portKeyOf,
+  );
   // openedPorts() and weakened-listeners.ts report these.
   const omitted = how.writableNamespaces ? [] : [ALLOW_POLICY, CLIENT_CERTIFICATES];
   for (const [key, entries] of Map.groupBy(old, portKeyOf))
@@ -70,7 +87,7 @@ function* lossesByPort(
       yield [
         earlier.port,
         losses
-          .filter(({ protection }) => !omitted.includes(protection))
+          .filter(({ protection }) => !isFixed(earlier) || !omitted.includes(protection))
           .map((loss) => ({ ...loss, example: example + loss.example })),
       ];
     }
