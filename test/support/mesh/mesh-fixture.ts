@@ -196,6 +196,8 @@ export const snapshot = (host: string, changes: Partial<Snapshot> = {}): Snapsho
 });
 
 export interface FixtureOptions {
+  /** The owner of every listener. */
+  readonly listenerUid?: number;
   readonly seed?: number;
   readonly network?: Partial<MemoryNetworkConfig>;
   readonly config?: Partial<DataPlaneConfig>;
@@ -343,6 +345,7 @@ export class Host {
           requestKeys: (url) => void this.wantedKeys.push(url),
         },
         hasUnaccepted: () => false,
+        listenerUidAt: () => options.listenerUid,
         terminateMeshTls: (_stream, _hello, _settings, client) => client.refused("tls_error"),
         isLocalAddress: (one) => options.localAddresses?.includes(one) ?? false,
         ownerOf: (from) => {

@@ -13,10 +13,7 @@ import { pathNormalizationOf } from "#agent/policy/compile/inputs/mesh-config.ts
 import { type PortProtocol, portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
 import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
 import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
-import type {
-  EffectiveMtls,
-  PeerAuthentications,
-} from "#agent/policy/compile/services/peer-authentication.ts";
+import type { PeerAuthentications } from "#agent/policy/compile/services/peer-authentication.ts";
 import type { ServiceSource } from "#agent/policy/compile/services/services.ts";
 import {
   areContainers,
@@ -32,12 +29,14 @@ import { compileAuthorization } from "./authorization.ts";
 import { compileBodyLimits } from "./body-limits.ts";
 import { compileCompression } from "./compression.ts";
 import { compileConcurrencyLimit } from "./concurrency-limits.ts";
+import { compileOtherPorts } from "./dynamic-ports.ts";
 import { compileErrorPages } from "./error-pages.ts";
 import { type ExtAuthzProviders, withoutLoops } from "./ext-authz.ts";
 import { compileExternalRateLimits } from "./external-rate-limits.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
 import { compileListenerPolicies } from "./listener-policies.ts";
-import { compileOidc, withOpaqueDenied } from "./oidc.ts";
+import { declaredPortMtls } from "./loopback.ts";
+import { compileOidc } from "./oidc.ts";
 import { compilePlugins } from "./plugins.ts";
 import {
   listenersServed,
@@ -163,11 +162,12 @@ export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
       ...taskOf(workload),
       outboundPort,
       ports,
-      authorization: withOpaqueDenied(authorization, filters.oidc, ports),
+      authorization,
       ...(tokenRules.length === 0 ? {} : { tokenRules }),
       ...filters,
       ...probeOf(spec),
       ...workloadApiOf(spec),
+      ...compileOtherPorts(workload, deps.peerAuthentications),
     });
   }
   return compiled;
@@ -300,15 +300,12 @@ interface Declared {
 
 /** Groups by the port that the app listens on, which several services may share. */
 function inboundPorts(workload: Workload, deps: WorkloadsDeps): InboundPort[] {
-  const { namespace, labels, title, spec } = workload;
+  const { namespace, title, spec } = workload;
   const byTarget = new Map<
     string,
     { appPort: number; spoken: PortProtocol; services: InboundPort["services"][number][] }
   >();
-  for (const declared of [
-    ...ownPorts(workload),
-    ...entryPorts(workload, deps.sources.ServiceEntry),
-  ]) {
+  for (const declared of declaredPorts(workload, deps.sources.ServiceEntry)) {
     const service = deps.hosts.find(declared.host, namespace);
     if (service === undefined) continue;
     // A TCP and a UDP port with the same number are distinct.
@@ -341,7 +338,7 @@ function inboundPorts(workload: Workload, deps: WorkloadsDeps): InboundPort[] {
     ...(mayBePublished(spec) ? { isPublished: true } : {}),
     ...(isOpenWhileDown(spec, appPort, spoken.protocol) ? { isOpenWhileDown: true } : {}),
     ...(spoken.protocol !== "udp" && isExported(spec, appPort) ? { isExported: true } : {}),
-    ...mtlsOf(deps.peerAuthentications.resolve(namespace, labels, appPort)),
+    ...declaredPortMtls(workload, appPort, deps),
     services,
   }));
 }
@@ -391,10 +388,11 @@ const protocolName = ({ protocol, wireProtocol, isTls, takesGrpcWeb }: PortProto
   return isTls === true ? "tls" : (wireProtocol ?? protocol);
 };
 
-export const mtlsOf = (
-  effective: EffectiveMtls | undefined,
-): Pick<InboundPort, "mtls" | "mtlsBy"> =>
-  effective === undefined ? { mtls: "permissive" } : { mtls: effective.mode, mtlsBy: effective.by };
+/** The ports of the workload's own services, then those of the ServiceEntries that select it. */
+export const declaredPorts = (
+  workload: Workload,
+  entries: readonly Rule<ServiceEntrySpec>[],
+): Declared[] => [...ownPorts(workload), ...entryPorts(workload, entries)];
 
 const ownPorts = ({ namespace, spec }: Workload): Declared[] =>
   (spec.services ?? []).flatMap((service) =>
