@@ -5,9 +5,9 @@
 import { readServiceEntry, readWorkload } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { hostIdentity, spiffeIdOf } from "#agent/api/schema/spiffe.ts";
-import { dynamicServiceOf } from "#agent/api/session/mesh-wire.ts";
 import type { CatalogEndpoint, CatalogService } from "#agent/api/session/session.ts";
 import { addTo } from "#agent/base/add-to.ts";
+import { dynamicServiceOf } from "#agent/policy/lookup/dynamic-names.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { CatalogView } from "#registry/catalog/catalog.ts";
 import { canonicalHost } from "#registry/catalog/draft.ts";

@@ -193,7 +193,7 @@ export const workloadSpec = fields({
     )
     .optional()
     .describe(
-      "`ALL`, or a range such as `32768-60999`. Each TCP port in it on which the processes listen gets mTLS and the workload's policies, as opaque TCP. Other programs' ports are not redirected. Needs `process.user` or `process.uid`. See docs/tasks/workloads.md. Default: none.",
+      "`ALL`, or a range such as `32768-60999`. Each TCP port in it on which the processes listen gets mTLS and the workload's policies, as opaque TCP. Other programs' ports are not redirected. Needs `user` or `uid` in `process`. See docs/tasks/workloads.md. Default: none.",
     ),
   ports: z
     .record(nonEmpty, port)
@@ -247,10 +247,7 @@ export const workloadSpec = fields({
   across(({ dynamicPorts, process: { user, uid }, probe, services = [] }, report) => {
     if (dynamicPorts === undefined) return;
     if (user === undefined && uid === undefined)
-      report(
-        "needs `process.user` or `process.uid`: give the app a user of its own",
-        "dynamicPorts",
-      );
+      report("needs `user` or `uid` in `process`: give the app a user of its own", "dynamicPorts");
     const probed = (probe?.httpGet ?? probe?.tcpSocket ?? probe?.grpc)?.port ?? 0;
     const isDeclared = services.some(({ ports }) =>
       ports.some((one) => (one.targetPort ?? one.port) === probed && !isUdpPort(one)),

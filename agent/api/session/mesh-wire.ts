@@ -23,13 +23,6 @@ export const MESH_ALPNS: readonly MeshAlpn[] = [
 /** Takes the service's place in the name of a dynamic port. */
 export const DYNAMIC_SERVICE = "dynamic-ports";
 
-/** Stands for all dynamic ports of a workload in metrics, so that new ports add no series. */
-export const dynamicServiceOf = (workload: string, namespace: string) => ({
-  host: `${DYNAMIC_SERVICE}.${workload}.${namespace}`,
-  name: DYNAMIC_SERVICE,
-  namespace,
-});
-
 /** One declared port of one workload, and the service it is called as. */
 export interface MeshTargetName {
   /** The port the app listens on (the endpoint's port). */

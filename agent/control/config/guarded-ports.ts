@@ -33,8 +33,8 @@ function localNamesOf({ workloads }: Snapshot): readonly string[] {
   return [...new Set(names), ...workloads.flatMap(dynamicNamesOf)].sort();
 }
 
-function dynamicNamesOf({ selector, dynamicPorts = [] }: LocalWorkload): readonly string[] {
-  if (selector.is !== "uid" && selector.is !== "user") return [];
+function dynamicNamesOf({ selector, dynamicPorts }: LocalWorkload): readonly string[] {
+  if (dynamicPorts === undefined || (selector.is !== "uid" && selector.is !== "user")) return [];
   const owner = selector.is === "uid" ? `uid-${selector.uid}` : `user-${selector.user}`;
   return dynamicPorts.map(([first, last]) => `dynamic-${first}-${last}-${owner}`);
 }

@@ -2,12 +2,12 @@
 // cached, because the port's next owner may be another program (docs/design/redirect.md).
 import type { PendingConnect, SynVerdict } from "#agent/base/net/pending-connect.ts";
 import { possibleWorkloads } from "#agent/policy/lookup/applied-selectors.ts";
+import { dynamicTarget } from "#agent/policy/lookup/dynamic-names.ts";
 import type { DynamicPeer } from "#agent/policy/snapshot.ts";
 import { byPeerAuthentication, deniedAt, inboundFor } from "#agent/proxy/context/arrival.ts";
 import {
   dynamicOwnerAt,
   dynamicPeersAt,
-  dynamicTarget,
   isInOwnRanges,
 } from "#agent/proxy/context/dynamic-ports.ts";
 import type { MeshView } from "#agent/proxy/context/mesh-view.ts";

@@ -1,7 +1,6 @@
 // Resolves an inbound connection: how it arrived, its target workload port, the client's identity,
 // and how to dial the app.
 
-import { dynamicServiceOf } from "#agent/api/session/mesh-wire.ts";
 import { addressText } from "#agent/base/net/address-text.ts";
 import { isIpv6Text, isLinkLocal, isLoopback } from "#agent/base/net/ip-text.ts";
 import type { OriginalDestination, PlainTarget, Stream } from "#agent/base/net/net.ts";
@@ -11,6 +10,7 @@ import type { ReachedPort } from "#agent/policy/authz/attributes.ts";
 import { reachedPort } from "#agent/policy/authz/clauses.ts";
 import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
 import { isStrictByAddress } from "#agent/policy/local-workload.ts";
+import { dynamicServiceOf } from "#agent/policy/lookup/dynamic-names.ts";
 import type { InboundAt } from "#agent/policy/lookup/tables.ts";
 import type { Caller } from "#agent/policy/request-view.ts";
 import type { Peers } from "#agent/proxy/http/request/access-record.ts";

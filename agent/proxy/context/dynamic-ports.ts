@@ -1,8 +1,6 @@
 // Finds the workloads that may listen on a dynamic port (docs/design/redirect.md).
-import { MESH_PORT } from "#agent/api/schema/constants.ts";
-import { DYNAMIC_SERVICE, writeServerName } from "#agent/api/session/mesh-wire.ts";
 import { isVirtual } from "#agent/base/net/ip-text.ts";
-import type { MeshTarget, OriginalDestination } from "#agent/base/net/net.ts";
+import type { OriginalDestination } from "#agent/base/net/net.ts";
 import { isInRanges } from "#agent/base/net/port-ranges.ts";
 import type { DynamicPeer } from "#agent/policy/snapshot.ts";
 import type { MeshView } from "./mesh-view.ts";
@@ -39,19 +37,3 @@ export function dynamicPeersAt(
   const declared = tables.serviceAt(address, port) ?? tables.meshEndpointAt(to);
   return declared === undefined ? peers : undefined;
 }
-
-/** `as` is the identity whose certificate the agent presents. */
-export const dynamicTarget = (
-  { address, workload, namespace, identity }: DynamicPeer,
-  port: number,
-  as: string,
-  alpn: string,
-): MeshTarget => ({
-  is: "mesh",
-  address,
-  port: MESH_PORT,
-  as,
-  serverName: writeServerName({ port, service: DYNAMIC_SERVICE, workload, namespace }),
-  alpn,
-  peers: [identity],
-});

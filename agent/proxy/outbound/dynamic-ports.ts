@@ -1,9 +1,8 @@
 // Relays a local program's connection to a dynamic port of a workload on another host.
 
-import { dynamicServiceOf } from "#agent/api/session/mesh-wire.ts";
 import type { OriginalDestination, Stream } from "#agent/base/net/net.ts";
+import { dynamicServiceOf, dynamicTarget } from "#agent/policy/lookup/dynamic-names.ts";
 import type { DynamicPeer } from "#agent/policy/snapshot.ts";
-import { dynamicTarget } from "#agent/proxy/context/dynamic-ports.ts";
 import type { ClientView } from "#agent/proxy/context/mesh-view.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { Target } from "#agent/proxy/upstream/http-upstream.ts";
