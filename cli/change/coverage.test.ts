@@ -1,6 +1,8 @@
 // Edits one field of a protected mesh at a real config server, and checks the reported losses, the
 // limits of a writer, and the notices of `meshctl status`.
 import { afterAll, beforeAll, expect, test } from "bun:test";
+import { readResources } from "#agent/api/read-yaml.ts";
+import { testPolicies } from "#registry/changes/review/policy-tests.ts";
 import { openRepository } from "#test/support/server/resource-repository.ts";
 
 const resource = (group: string) => (kind: string, name: string, spec: string) =>
@@ -132,6 +134,7 @@ test.each<[...Edit, loss: string]>([
   ["siteLogin", "hosts:", "notPaths: [/a], hosts:", LOGIN],
   ["siteLogin", "hosts:", 'ports: ["443"], hosts:', LOGIN],
   ["siteLogin", "issuer", "allowBearerTokens: true, issuer", LOGIN],
+  ["siteLogin", "issuer", "allowUnverifiedEmail: true, issuer", LOGIN],
   ["public", "HTTP", "TCP", LOGIN],
   ["deny", "name: staff", "name: guests", DENY],
   ["deny", "/admin*", "/admin/*", DENY],
@@ -169,6 +172,33 @@ test.each<[...Edit, loss: string]>([...BY_WRITER, ["tokens", "app: shop", "app: 
     expect((await repo.stored()).version).toBe(version);
   },
 );
+
+test("a route to the same app under another service's name loses the login", async () => {
+  const alias = edited(
+    "wiki",
+    "services: [",
+    "services: [{name: alias, ports: [{port: 80, protocol: HTTP}]}, ",
+  );
+  const stdin = `${alias.stdin}\n---\n${MESH.site.replaceAll("wiki", "alias")}`;
+  expect((await repo.admin("diff -f -", { stdin })).err).toContain(`removes ${LOGIN} the route`);
+});
+
+test("a PolicyTest applies the policies of the Gateway whose route serves the host", async () => {
+  const put = (host: string, verdict: string) =>
+    `{from: plaintext, to: edge, port: 81, method: PUT, path: /admin, host: ${host}, expect: ${verdict}}`;
+  const cases = [put("shop.test", "DENY"), put("wiki.test", "ALLOW")];
+  const { resources } = readResources(
+    Object.values({
+      ...MESH,
+      public: edited("public", "80", "81").stdin,
+      route: edited("route", "shop.example", "shop.test").stdin,
+      test: own("PolicyTest", "edge/hosts", `cases: [${cases}]`),
+    }).join("\n---\n"),
+    "mesh.yaml",
+  );
+  expect(resources.at(-1)?.kind).toBe("PolicyTest");
+  expect(await testPolicies(resources, "mesh")).toEqual([]);
+});
 
 test("status lists open ports and protections that select nothing, and stays healthy", async () => {
   const notices = async () => {

@@ -14,6 +14,7 @@ import { explainQuery } from "#agent/policy/explain/query.ts";
 import { timeSlices } from "#registry/changes/check-documents.ts";
 import { WORK_MAX } from "#registry/changes/work-limit.ts";
 import { DeclaredMesh, type DeclaredWorkload } from "./declared-mesh.ts";
+import { isRoute } from "./protections/mesh-coverage.ts";
 import { type TestTarget, TestTargets } from "./test-targets.ts";
 
 /** From TEST-NET-1 (RFC 5737), so that no real address block contains it. */
@@ -45,7 +46,7 @@ export async function testPolicies(
     rootNamespace: ROOT_NAMESPACE,
     outboundPolicy: "allow_any",
   };
-  const runner = new PolicyTestRunner(new DeclaredMesh(documents), mesh);
+  const runner = new PolicyTestRunner(documents, mesh);
   return (await runner.run(documents.filter(isPolicyTest))).map(({ problem }) => problem);
 }
 
@@ -67,11 +68,12 @@ export class PolicyTestRunner {
   readonly #trustedNamespaces: readonly string[];
   #spentMax = 0;
 
-  constructor(declared: DeclaredMesh, mesh: MeshSettings) {
+  constructor(documents: readonly ResourceDocument[], mesh: MeshSettings) {
+    const declared = new DeclaredMesh(documents);
     this.#declared = declared;
     this.#mesh = mesh;
     this.#trustedNamespaces = trustedNamespacesIn(declared.sources.KubernetesCluster);
-    this.#targets = new TestTargets(declared, mesh);
+    this.#targets = new TestTargets(declared, documents.filter(isRoute), mesh);
   }
 
   /** A test fails if it exceeds its namespace's WORK_MAX, or `workMax` for all namespaces. */

@@ -12,14 +12,10 @@ import { TOO_MUCH_WORK, WORK_MAX, type WorkLimit } from "#registry/changes/work-
 import type { Edit } from "#registry/model/edits.ts";
 import { type PendingChange, withOverlay } from "#registry/pending/pending-change.ts";
 import type { MeshState } from "#registry/store/store.ts";
-import {
-  affectsAccess,
-  configuresGateways,
-  DeclaredMesh,
-  WORKLOAD_KINDS,
-} from "./declared-mesh.ts";
+import { affectsAccess, configuresGateways, WORKLOAD_KINDS } from "./declared-mesh.ts";
 import { findLosses, forbiddenLosses, type Versions } from "./losses.ts";
 import { clientOf, isPolicyTest, PolicyTestRunner } from "./policy-tests.ts";
+import { isRoute } from "./protections/mesh-coverage.ts";
 import { newlySharedNamespaces } from "./shared-namespaces.ts";
 
 const LISTED_FAILURES_MAX = 100;
@@ -154,7 +150,7 @@ async function testProblems(
   const after = documentsOf(state, edits);
   // A Gateway's policy also applies to workloads of other namespaces that serve it.
   const gateways = new Set(
-    edits.some(targetsGateway)
+    edits.some((edit) => targetsGateway(edit) || isRoute(edit.subject))
       ? after.filter((one) => one.kind === "Workload" && isGateway(one)).map(namespaceOf)
       : [],
   );
@@ -164,7 +160,7 @@ async function testProblems(
   );
   const run = async (documents: readonly ResourceDocument[], some: readonly ResourceDocument[]) => {
     if (some.length === 0) return [];
-    const runner = new PolicyTestRunner(new DeclaredMesh(documents), mesh);
+    const runner = new PolicyTestRunner(documents, mesh);
     const failures = await runner.run(some, workLimit && WORK_MAX);
     workLimit?.record(runner.spent);
     return failures;

@@ -29,11 +29,18 @@ export interface TestTarget {
 
 export class TestTargets {
   readonly #documents: readonly ResourceDocument[];
+  /** They select the Gateway whose policies apply to a host. */
+  readonly #routes: readonly ResourceDocument[];
   readonly #mesh: MeshSettings;
   readonly #providers: readonly CatalogService[];
   readonly #compiled = new Map<DeclaredWorkload, TestTarget>();
 
-  constructor({ documents, sources }: DeclaredMesh, mesh: MeshSettings) {
+  constructor(
+    { documents, sources }: DeclaredMesh,
+    routes: readonly ResourceDocument[],
+    mesh: MeshSettings,
+  ) {
+    this.#routes = sources.KubernetesGateway.length === 0 ? [] : routes;
     this.#documents = documents.filter(({ kind }) => kind !== "Workload");
     this.#mesh = mesh;
     this.#providers = providerServices(sources, mesh.rootNamespace);
@@ -57,7 +64,7 @@ export class TestTargets {
       ...POSITION,
       mesh: this.#mesh,
       host: { name: HOST, addresses: [] },
-      resources,
+      resources: declared.serves.length > 0 ? [...resources, ...this.#routes] : resources,
       services: this.#providers,
       endpoints: new Map(),
       slots: new SlotAllocator(0, SLOTS_MAX).draft(),

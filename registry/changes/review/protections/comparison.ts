@@ -65,7 +65,13 @@ function coverageOf(mesh: MeshCoverage, traffic: Traffic, how: Comparison, count
   const withoutToken = mesh.withoutToken(entry);
   const patterns = [`${entry.workload.spec.numTrustedProxies ?? 0}`];
   // Other resources decide which tokens are valid, and which address is the client's.
-  const contextOf = ({ allowsBearerTokens }: Protection, set: RequestSet): Clause[] => [
+  const contextOf = (
+    { allowsBearerTokens, allowsUnverifiedEmail }: Protection,
+    set: RequestSet,
+  ): Clause[] => [
+    ...(allowsUnverifiedEmail
+      ? [{ attribute: "email_verified", patterns: ["false"], isNegated: true }]
+      : []),
     ...(allowsBearerTokens || (how.writableNamespaces && set.some(exemptsUsers))
       ? [withoutToken]
       : []),

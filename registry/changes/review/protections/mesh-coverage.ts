@@ -46,6 +46,7 @@ export interface Protection extends Policy {
   /** The requests that its rules match. */
   sets(): readonly RequestSet[];
   readonly allowsBearerTokens?: boolean | undefined;
+  readonly allowsUnverifiedEmail?: boolean | undefined;
   /** The issuers and keys whose tokens it accepts, as texts. */
   readonly issuers?: readonly string[];
 }
@@ -162,14 +163,9 @@ export class MeshCoverage {
     const admitsAll = (policy: Protection): boolean =>
       this.matchedBy(policy, entry, requests).some((set) => set.length === 0);
     const restricts = (some: readonly Protection[]) => some.length > 0 && !some.some(admitsAll);
-    const { backs = [] } = entry.target;
-    if (backs.length < 2 || entry.port === DYNAMIC) return restricts(policies);
-    // A call must pass the policies of each service that shares the port.
-    return backs.some((service) =>
-      restricts(
-        policies.filter((policy) => this.selects(policy, { ...entry.target, backs: [service] })),
-      ),
-    );
+    // See otherReadings(). At a shared port, a client can name the service that admits it.
+    const ofWorkload = policies.filter(({ spec }) => spec.targetRefs === undefined);
+    return restricts(policies) || (entry.port === DYNAMIC && restricts(ofWorkload));
   }
 
   /** Matches the requests without a token that the entry point accepts. */
@@ -190,8 +186,18 @@ function protectionsIn(sources: Sources): Protection[] {
       return { ...policy, is: action, sets: lazySets(rules) };
     }),
     ...sources.OIDCAuthentication.map((policy): Protection => {
-      const { to, allowBearerTokens: allowsBearerTokens } = policy.spec;
-      return { ...policy, is: "login", sets: lazySets([{ to }]), allowsBearerTokens };
+      const {
+        to,
+        allowBearerTokens: allowsBearerTokens,
+        allowUnverifiedEmail: allowsUnverifiedEmail,
+      } = policy.spec;
+      return {
+        ...policy,
+        is: "login",
+        sets: lazySets([{ to }]),
+        allowsBearerTokens,
+        allowsUnverifiedEmail,
+      };
     }),
     ...sources.PeerAuthentication.map((policy): Protection => ({ ...policy, is: "mTLS", sets })),
     ...FILTER_KINDS.flatMap((kind) =>

@@ -1,11 +1,11 @@
 // Finds the gateway routes that a change adds or moves, and that lack a protection which every
-// earlier route to the same paths of the same service had.
+// earlier route to the same paths of the same app had.
 
 import type { LostProtection } from "#agent/api/operator/operator-api.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import { timeSlices } from "#registry/changes/check-documents.ts";
 import { type Comparison, type Loss, lossesBetween, type Traffic } from "./comparison.ts";
-import { keyOf } from "./entry-points.ts";
+import { DYNAMIC, keyOf } from "./entry-points.ts";
 import type { GatewayRoute } from "./gateway-routes.ts";
 import type { MeshCoverage } from "./mesh-coverage.ts";
 import { contains, MATCH_WORK } from "./request-sets.ts";
@@ -15,6 +15,11 @@ export async function routeLosses(how: Comparison): Promise<LostProtection[]> {
   const [old, now] = [await routesIn(how.before), await routesIn(how.after)];
   const byService = new Map<string, GatewayRoute[]>();
   for (const route of old.values()) addTo(byService, route.service, route);
+  const aliases = servicesBySharedPort(how.after);
+  const routesTo = (service: string): GatewayRoute[] =>
+    [...new Set([service, ...(aliases.get(service) ?? []).flat()])].flatMap(
+      (name) => byService.get(name) ?? [],
+    );
   const found: LostProtection[] = [];
   const yieldIfDue = timeSlices();
   for (const [key, route] of now) {
@@ -22,12 +27,24 @@ export async function routeLosses(how: Comparison): Promise<LostProtection[]> {
     if (old.has(key) || route.service === "") continue;
     const { title, host, entry, service } = route;
     const place = `the route of ${title} from ${host}:${entry.port} to ${service}`;
-    for (const losses of lossesOf(route, byService.get(service) ?? [], how)) {
+    for (const losses of lossesOf(route, routesTo(service), how)) {
       await yieldIfDue();
       for (const { protection } of losses) found.push({ subject: place, protection });
     }
   }
   return found;
+}
+
+/** For each service, the groups of services that lead to one of its app ports. */
+function servicesBySharedPort(mesh: MeshCoverage): Map<string, (readonly string[])[]> {
+  const groups = new Map<string, (readonly string[])[]>();
+  for (const workload of mesh.workloads.filter(({ backs }) => backs.length > 1))
+    for (const { port, target } of mesh.entryPointsOf(workload)) {
+      const group = port === DYNAMIC ? [] : (target.backs ?? []).flatMap(({ hosts }) => hosts);
+      mesh.work.spend(group.length ** 2 * MATCH_WORK);
+      for (const service of group) addTo(groups, service, group);
+    }
+  return groups;
 }
 
 async function routesIn(mesh: MeshCoverage): Promise<Map<string, GatewayRoute>> {
@@ -50,7 +67,11 @@ function* lossesOf(route: GatewayRoute, all: readonly GatewayRoute[], how: Compa
   const { work } = how.after;
   work.spend(all.length * MATCH_WORK);
   const earlier = all.filter(
-    ({ servicePort }) => !servicePort || !route.servicePort || servicePort === route.servicePort,
+    ({ service, servicePort }) =>
+      service !== route.service ||
+      !servicePort ||
+      !route.servicePort ||
+      servicePort === route.servicePort,
   );
   const parts = earlier
     .map(({ appPath }) => appPath)
