@@ -1,7 +1,12 @@
 // Snapshot types for the gateway ports that an agent serves (Istio's Gateway), and the selection of
 // a server by SNI.
 import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
-import type { GatewaySettings, InboundPort, LocalWorkload } from "./local-workload.ts";
+import {
+  dynamicPortOf,
+  type GatewaySettings,
+  type InboundPort,
+  type LocalWorkload,
+} from "./local-workload.ts";
 import { wildcardMatches } from "./match/hosts.ts";
 import type { HttpRoute, TcpRoute } from "./routing.ts";
 
@@ -71,12 +76,11 @@ export const gatewayPort = (appPort: number, { trustedProxies }: GatewaySettings
  * Finds a workload's inbound port. For a gateway workload any port qualifies, because its Gateways
  * define the ports.
  */
-export const portOf = (
-  { ports, selector }: Pick<LocalWorkload, "ports" | "selector">,
-  port: number,
-): InboundPort | undefined =>
-  ports.find(({ appPort }) => appPort === port) ??
-  (selector.is === "agent" ? gatewayPort(port, selector) : undefined);
+export const portOf = (workload: LocalWorkload, port: number): InboundPort | undefined =>
+  workload.ports.find(({ appPort }) => appPort === port) ??
+  (workload.selector.is === "agent"
+    ? gatewayPort(port, workload.selector)
+    : dynamicPortOf(workload, port));
 
 /** A TLS port, on which the SNI selects the server. */
 export interface GatewayTls {

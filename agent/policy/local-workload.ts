@@ -1,7 +1,7 @@
 // The compiled form of a workload on this host: its processes, inbound ports and policies.
 import type { ReadinessProbe } from "#agent/api/schema/probe.ts";
 import { isLoopback } from "#agent/base/net/ip-text.ts";
-import type { PortRange } from "#agent/base/net/port-ranges.ts";
+import { isInRanges, type PortRange } from "#agent/base/net/port-ranges.ts";
 import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
 import type { TaskLocations } from "#agent/base/task-mark.ts";
 import type { Authorization, ConditionMatch, OperationMatch } from "./authorization-rules.ts";
@@ -194,6 +194,23 @@ export const mtlsOf = (
 /** The mode of a port that no service declares. */
 export const mtlsAt = ({ mtlsByPort }: LocalWorkload, port: number) =>
   mtlsOf(mtlsByPort?.[port] ?? mtlsByPort?.[0]);
+
+/** Undefined if the port is outside the workload's `dynamicPorts`. */
+export const dynamicPortOf = (
+  workload: LocalWorkload,
+  appPort: number,
+  appAddress = "0.0.0.0",
+): InboundPort | undefined =>
+  isInRanges(workload.dynamicPorts ?? [], appPort)
+    ? {
+        appAddress,
+        appPort,
+        protocol: "tcp",
+        isDynamic: true,
+        ...mtlsAt(workload, appPort),
+        services: [],
+      }
+    : undefined;
 
 export interface AppEndpoint {
   readonly address?: string;

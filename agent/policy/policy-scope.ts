@@ -55,9 +55,9 @@ export function isInScope(
   { port, isUdp, isDynamic, routes, onlyTarget }: CalledPort,
   host: string | undefined,
 ): boolean {
-  if (ports === undefined || isDynamic) return true;
+  if (ports === undefined) return true;
   const isTargeted = onlyTarget === undefined || services?.includes(onlyTarget) !== false;
-  if (isTargeted && ports.includes(port)) return true;
+  if (isTargeted && (isDynamic || ports.includes(port))) return true;
   const targeted = clients?.find((listener) => listener.port === port && listener.isUdp === isUdp);
   if (targeted === undefined) return false;
   if (onlyTarget !== undefined) return targeted.gateways.includes(onlyTarget);

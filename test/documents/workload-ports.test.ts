@@ -4,6 +4,8 @@ import { readResources } from "#agent/api/read-yaml.ts";
 import { authorizeConnection } from "#agent/policy/authz/authorize.ts";
 import { reachedPort } from "#agent/policy/authz/clauses.ts";
 import { WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
+import { explainQuery } from "#agent/policy/explain/query.ts";
+import { snapshotDirectory } from "#agent/policy/explain/snapshot-directory.ts";
 import { dynamicTarget } from "#agent/policy/lookup/dynamic-names.ts";
 import { Tables } from "#agent/policy/lookup/tables.ts";
 import { ALPN_OPAQUE } from "#agent/proxy/upstream/mesh-alpn.ts";
@@ -118,4 +120,17 @@ test.each([
   const { weakened } = await findLosses({ before, after, edits, rootNamespace: "root", work });
   const losses = weakened.filter(({ subject }) => subject.includes("dynamic"));
   expect(losses.map(({ protection }) => protection)).toEqual(lost);
+});
+
+test("a service's public ALLOW does not open dynamic ports against the workload's allow-list", () => {
+  const open = ALLOW.replace(/rules: .*\]/, "rules: [{}]");
+  const closed = policy("AuthorizationPolicy", "rules: []").replace("name: app", "name: closed");
+  const directory = snapshotDirectory(
+    tablesOf(workload("dynamicPorts: ALL") + open + closed).snapshot,
+  );
+  const verdicts = [9000, 40_000].map((port) => {
+    const explained = explainQuery(directory, { from: "plaintext", to: "app", port });
+    return explained.ok ? explained.value.results[0]?.explanation.verdict : explained.error.message;
+  });
+  expect(verdicts).toEqual(["allowed", "denied"]);
 });

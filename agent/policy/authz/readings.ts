@@ -4,6 +4,8 @@ import type { RequestView } from "#agent/policy/request-view.ts";
 import type { AuthzInput, GatewayRoutes } from "./attributes.ts";
 
 const NONE: readonly never[] = [];
+/** A target that no policy names, so that only those for the whole workload apply. */
+const NO_SERVICE = [""];
 
 /**
  * Returns the call with each other path that its app may read, and as a call to each of the Gateways
@@ -45,7 +47,8 @@ const withReadings = (path: string): PathReading[] => [
 
 /** One target's ALLOW policy or login must not admit the calls of another. */
 function sharingTargets({ request, destination, serverName }: AuthzInput): readonly string[] {
-  const { routes, service, isShared } = destination;
+  const { routes, service, isShared, isDynamic } = destination;
+  if (isDynamic) return NO_SERVICE;
   if (routes === undefined) return isShared && service !== undefined ? [service] : NONE;
   const gateways = routes.gatewaysFor(request?.authority ?? serverName);
   return gateways.length > 1 ? gateways : NONE;

@@ -46,7 +46,7 @@ export function explain(
   const explanation = explainReading(workload, port, denied);
   const note =
     denied.reading === undefined
-      ? `the policies of ${denied.destination.onlyTarget} must allow it without those of other targets`
+      ? `the policies of ${denied.destination.onlyTarget || "the whole workload"} must allow it without those of other targets`
       : `an app may read the path as ${denied.reading.path}, so the policies must allow that too`;
   // An edit for one reading may not admit the others.
   return { ...explanation, admit: [], notes: [note, ...explanation.notes] };

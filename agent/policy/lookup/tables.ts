@@ -7,10 +7,10 @@ import { DYNAMIC_SERVICE, hostLabel, parseServerName } from "#agent/api/session/
 import { addTo } from "#agent/base/add-to.ts";
 import { isLoopback, isVirtual } from "#agent/base/net/ip-text.ts";
 import { formatListenAddress } from "#agent/base/net/listen-address.ts";
-import { isInRanges, type PortRange } from "#agent/base/net/port-ranges.ts";
+import type { PortRange } from "#agent/base/net/port-ranges.ts";
 import { addressesOf, allEndpointsOf, type Endpoint } from "#agent/policy/clusters.ts";
 import { defaultHttpRoute, defaultTcpRoute } from "#agent/policy/default-route.ts";
-import { type InboundPort, mtlsAt } from "#agent/policy/local-workload.ts";
+import { dynamicPortOf, type InboundPort } from "#agent/policy/local-workload.ts";
 import { wireName } from "#agent/policy/match/hosts.ts";
 import type { Labels } from "#agent/policy/match/labels.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
@@ -269,16 +269,8 @@ export class Tables {
     const { workloads, host } = this.snapshot;
     const workload = workloads.findIndex((one) => `${one.namespace}/${one.name}` === name);
     const found = workloads[workload];
-    if (found === undefined || !isInRanges(found.dynamicPorts ?? [], appPort)) return undefined;
-    const port: InboundPort = {
-      appAddress: host.addresses[0] ?? "0.0.0.0",
-      appPort,
-      protocol: "tcp",
-      isDynamic: true,
-      ...mtlsAt(found, appPort),
-      services: [],
-    };
-    return { workload, port, service: undefined };
+    const port = found && dynamicPortOf(found, appPort, host.addresses[0]);
+    return port && { workload, port, service: undefined };
   }
 
   /** Like inboundAt(), for UDP. */

@@ -142,7 +142,9 @@ export class LoginFlow {
     const { cipher, queries } = this.#thread;
     const origin = isNavigation(view) ? originOf(view) : undefined;
     if (origin === undefined)
-      return this.deny("login_required", [["www-authenticate", `Bearer realm="${policy.name}"`]]);
+      return this.deny("login_required", [
+        ["www-authenticate", `Bearer realm="${this.#site.host}"`],
+      ]);
     const returnUrl = new URL(origin + view.path);
     if (!isHttps(this.#request))
       return this.#redirect("redirected", `https://${returnUrl.hostname}${view.path}`, []);
