@@ -211,3 +211,12 @@ test("a server stores a change that the last writer has missed", async () => {
   expect(cluster.watches).toHaveLength(2);
   await move("10.1.0.3", 1);
 });
+
+test("an API server cannot add a service to a namespace that is not discovered", async () => {
+  const { cluster, startServer, store } = await world();
+  const { objects } = cluster.service("bank/login");
+  objects.set("services/shop/login", objects.get("services/bank/login") ?? {});
+  const runner = await startServer();
+  expect((await store.state()).discovered.map(({ namespace }) => namespace)).toEqual(NAMESPACES);
+  expect(runner.status.notes.join()).toContain("shop/services/login could not be parsed");
+});

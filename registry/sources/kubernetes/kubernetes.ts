@@ -51,7 +51,8 @@ export function kubernetesSource(config: Config, deps: SourceDeps): Source {
         return new Collection(
           {
             url,
-            schema,
+            // An API server must not add services to namespaces that the admin has not listed.
+            schema: schema.refine(({ metadata }) => metadata.namespace === (namespace ?? "")),
             optionalApi,
             weightOf: (object) => weightOf(kind, object),
             onObject: (name, object) => index.set(kind, prefix + name, object),
