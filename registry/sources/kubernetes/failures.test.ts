@@ -220,3 +220,36 @@ test("an API server cannot add a service to a namespace that is not discovered",
   expect((await store.state()).discovered.map(({ namespace }) => namespace)).toEqual(NAMESPACES);
   expect(runner.status.notes.join()).toContain("shop/services/login could not be parsed");
 });
+
+const LONG = "a".repeat(100_000);
+test.each<[string, (cluster: ClusterObjects) => unknown]>([
+  [
+    "cluster IPs",
+    (cluster) => {
+      const clusterIPs = Array.from({ length: 1_000 }, (_, i) => `fd00::${i}`);
+      cluster.service("shop/api", {}, { clusterIPs });
+    },
+  ],
+  [
+    "a waypoint's target",
+    (cluster) =>
+      cluster
+        .waypoint("shop", ["10.1.0.9"])
+        .service("shop/api", USES_WAYPOINT, { clusterIP: LONG, clusterIPs: [] }),
+  ],
+  ["an account", (cluster) => cluster.pod("shop/10.1.0.1", AMBIENT, { serviceAccountName: LONG })],
+  ["a locality", (cluster) => cluster.pod("shop/10.1.0.1", { labels: { "istio-locality": LONG } })],
+  [
+    "a host name",
+    (cluster) =>
+      cluster
+        .service("shop/api", {}, { clusterIP: "None" })
+        .slice("shop/api", [listed("10.1.0.1", { hostname: LONG })]),
+  ],
+])("an API server cannot inflate the agents' configuration with %s", async (_, inflate) => {
+  const { cluster, startServer, store, stored } = await world();
+  inflate(cluster);
+  await startServer();
+  expect(JSON.stringify((await store.state()).discovered).length).toBeLessThan(2_000);
+  expect(await stored()).toContain("10.2.0.1");
+});

@@ -1,5 +1,6 @@
 // The fields of Kubernetes objects that the source reads. All others are dropped, so that a change
-// to them, such as a container's restart count, causes no work.
+// to them, such as a container's restart count, causes no work. Fields that reach the agents have
+// Kubernetes' own limits, because a hostile API server need not enforce them.
 import * as z from "zod";
 import { canonicalAddress } from "#agent/policy/match/address-block.ts";
 import { listOf } from "#registry/sources/go-json.ts";
@@ -9,20 +10,22 @@ const port = z.int().min(1).max(65_535);
 const address = z
   .string()
   .overwrite((text) => (text.includes(":") && canonicalAddress(text)) || text);
+/** Also `None`, or empty. */
+const clusterIp = z.string().max(45);
 const labels = z.record(z.string(), z.string()).default({});
 const metadata = z.object({
   name: z.string(),
   namespace: z.string().default(""),
   creationTimestamp: z.string().default(""),
-  labels,
+  labels: z.record(z.string(), z.string().max(63)).default({}),
 });
 
 const service = z.object({
   metadata,
   spec: z.object({
     type: z.string().optional(),
-    clusterIP: z.string().optional(),
-    clusterIPs: listOf(z.string()),
+    clusterIP: clusterIp.optional(),
+    clusterIPs: listOf(clusterIp).refine(({ length }) => length <= 2),
     ipFamilies: listOf(z.string()),
     selector: labels,
     ports: listOf(
@@ -43,7 +46,7 @@ const slice = z.object({
   endpoints: listOf(
     z.object({
       addresses: listOf(address),
-      hostname: z.string().optional(),
+      hostname: z.string().max(63).optional(),
       zone: z.string().max(63).optional(),
       conditions: z
         .object({ ready: z.boolean().nullish(), serving: z.boolean().nullish() })
@@ -71,7 +74,7 @@ const pod = z.object({
       .default({}),
   }),
   spec: z.object({
-    serviceAccountName: z.string().default("default"),
+    serviceAccountName: z.string().max(253).default("default"),
     nodeName: z.string().default(""),
     hostNetwork: z.boolean().default(false),
   }),
