@@ -24,6 +24,8 @@ const FLUSH_BYTES = 16_384;
 const SMALL_WRITE_BYTES = 4_096;
 /** Small writes also wait once the output has this size, so that they cannot starve large ones. */
 const DATA_BYTES_MAX = 98_304;
+/** Only a flood of control frames exceeds this. It leaves room for those of the open streams. */
+const FLOODED_BYTES = 131_072;
 /** The limit with control frames. Only a peer that provokes them without reading reaches it. */
 const OUT_BYTES_MAX = 262_144;
 
@@ -95,6 +97,11 @@ export class FrameWriter {
     this.#connection = connection;
     this.output.peer = connection.peerAddress;
     connection.limitUnsent?.(UNSENT_BYTES);
+  }
+
+  /** True if further streams could overflow the output, as when a gateway's client opens and resets many. */
+  get isFlooded(): boolean {
+    return this.#batchBytes > FLOODED_BYTES;
   }
 
   get hasUnsent(): boolean {

@@ -81,7 +81,7 @@ interface ResumableStream<Request extends ResumeStream> {
   sendData(bytes: Uint8Array, start: number, end: number): number;
   onSessionLost(code: string): void;
   proceed(): void;
-  repeatUrgent(): void;
+  sendUrgent(): void;
   catchUp(): void;
   watchLateReset(run: () => void): () => void;
   detach(): void;
@@ -461,7 +461,7 @@ export class Resumption<Request extends ResumeStream> implements Movable {
     const stream = this.#stream;
     this.#unacked?.keepLast(missingBytes);
     if (this.#isCheckpointed) stream.sendFrame(FRAME.checkpointed);
-    stream.repeatUrgent();
+    stream.sendUrgent();
     stream.receiver.sendCredit();
     stream.deps.onResumed();
   }

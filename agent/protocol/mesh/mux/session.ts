@@ -152,7 +152,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
   }
   /** True if new streams should use another session. */
   get isExpiring(): boolean {
-    return this.lastId >= LAST_ID || this.peerExpiry?.isExpiring === true;
+    return this.lastId >= LAST_ID || this.writer.isFlooded || this.peerExpiry?.isExpiring === true;
   }
   /** True if the last bytes of a closed stream wait for a silent peer. */
   get isDelivering(): boolean {

@@ -38,6 +38,9 @@ import type { SessionPing } from "./session-ping.ts";
 import type { SessionWindow } from "./session-window.ts";
 import { sendUrgent } from "./urgent.ts";
 
+/** Below the interval at which http2/ping-relay.ts repeats a check. */
+const CHECK_GAP_MS = 100;
+
 export interface MuxStreamDeps extends ReceiverDeps, ResumptionDeps<MuxStream> {
   /** Called if a TCP stream fails because its session has ended. */
   onTruncated(): void;
@@ -92,7 +95,10 @@ export class MuxStream implements Stream {
   awaitsPong = false;
   wantsTiming = false;
   urgentOffset: number | undefined;
+  /** The mark waits for the next write, so that flow control also limits the marks of a relay. */
+  #isUrgentDue = false;
   #onPeerAlive: (() => void) | undefined;
+  #nextCheckMs = 0;
   timing: PhaseDurations | undefined;
   mesh: MeshPeer | undefined;
   peerAddress = "";
@@ -182,6 +188,7 @@ export class MuxStream implements Stream {
         this.deps.soon(() => this.#die(code));
       return 0;
     }
+    if (this.#isUrgentDue) this.sendUrgent();
     const written = this.sendData(bytes, start, end);
     this.#isWriteBlocked = written < end - start;
     this.sent += written;
@@ -194,11 +201,12 @@ export class MuxStream implements Stream {
 
   markUrgent(afterBytes: number): void {
     this.urgentOffset = this.sent + afterBytes;
-    sendUrgent(this);
+    this.#isUrgentDue = true;
   }
 
   /** Call it in a new session, before any data. */
-  repeatUrgent(): void {
+  sendUrgent(): void {
+    this.#isUrgentDue = false;
     sendUrgent(this);
   }
 
@@ -222,11 +230,16 @@ export class MuxStream implements Stream {
   }
 
   checkPeer(onAlive: () => void): void {
-    // Repeated checks must not fill the session's buffer during an outage.
+    // Repeated checks must not fill the session's buffer, in an outage or in a peer's flood.
+    const nowMs = this.deps.clock.nowMs();
+    const mayRepeat = nowMs >= this.#nextCheckMs && !this.#session?.writer.isBlocked;
     const isRepeated = this.#onPeerAlive !== undefined;
     this.#onPeerAlive = onAlive;
     if (this.receiver.end !== "none" || this.hasFailed) onAlive();
-    else if (!(isRepeated && this.#session?.writer.isBlocked)) this.sendFrame(FRAME.peerCheck);
+    else if (!isRepeated || mayRepeat) {
+      this.#nextCheckMs = nowMs + CHECK_GAP_MS;
+      this.sendFrame(FRAME.peerCheck);
+    }
   }
 
   resetUnprocessed(): void {

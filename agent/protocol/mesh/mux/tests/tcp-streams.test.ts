@@ -69,9 +69,12 @@ test("an urgent mark counts from the next byte that a paused reader gets", () =>
   w.clock.pass(100);
   server.stream?.pause();
   client.send("unread");
-  for (const afterBytes of [2, 2 ** 33, -7]) client.stream?.markUrgent?.(afterBytes);
+  for (const afterBytes of [2, 2 ** 33, -9]) {
+    client.stream?.markUrgent?.(afterBytes);
+    client.send("x");
+  }
   w.clock.pass(100);
-  expect(marks).toEqual([8, 2 ** 33 + 6]);
+  expect(marks).toEqual([8, 2 ** 33 + 7]);
 });
 
 test.each(["", "last bytes"])(
