@@ -92,6 +92,8 @@ export class InboundSession extends ErrorBoundary {
 
   /** Ends idle flows. An outage does not count as idle time, because the client may still be sending. */
   sweep(nowMs: number): void {
+    // A peer that only receives meets no other check of its certificate.
+    if (this.#keys?.peerExpiry?.isExpired === true) this.end();
     if (this.#stream.isSilent === true) for (const flow of this.flows.all()) flow.lastMs = nowMs;
     this.flows.endIdle(nowMs - this.#udp.bounds.flowIdleMs);
   }

@@ -79,6 +79,20 @@ test("a flow that only receives gets new keys before the server's certificate en
   expect(mesh.atClient.replies).toHaveLength(51);
 });
 
+test("a client that only receives loses its session once its certificate has ended", () => {
+  const mesh = new UdpMesh();
+  mesh.fabric.notAfterMs.set(CLIENT_ID, mesh.clock.wallMs() + LIFETIME_MS);
+  mesh.send("subscribe");
+  mesh.settle();
+  const path = `10.0.0.2:8080>${[...mesh.callers][0]}`;
+  for (let second = 0; second < 500; second += 10) {
+    mesh.cable.deliver({ path, bytes: Uint8Array.of(1) });
+    mesh.settle(10_000);
+  }
+  // The first reply, and those until the sweep at 405 s.
+  expect([mesh.atClient.replies.length, mesh.called.accepted]).toEqual([42, 0]);
+});
+
 test("keys at half of their usage limit are replaced in place", () => {
   // The real limit takes millions of datagrams. Here the first keys of both ends have reached it.
   const { prototype } = SealedDatagrams;
