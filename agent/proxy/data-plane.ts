@@ -395,7 +395,8 @@ export class DataPlane implements ProxyContext {
     else if (!this.localCallers.admit(stream, arrival))
       this.refuse(stream, "revoked", deniedAt(inbound));
     else if (stream.mesh?.alpn === ALPN_CONNECT_CHECK) this.#checkApp(stream, inbound, arrival);
-    else if (!this.#ownsPort(inbound)) this.refuse(stream, "not_declared", { destination });
+    else if (!this.#ownsPort(inbound, arrival))
+      this.refuse(stream, "not_declared", { destination });
     else if (inbound.workload.selector.is === "agent")
       this.#enterGateway(stream, inbound.at.port.appPort, callerOf(arrival, stream).identity);
     else if (arrival.is === "plain" && !isInspected && mayBeSidecar(this, inbound, arrival, stream))
@@ -413,13 +414,17 @@ export class DataPlane implements ProxyContext {
 
   #checkApp(stream: Stream, inbound: Inbound, arrival: Arrival): void {
     const app = appTarget(inbound, arrival, { address: stream.peerAddress });
-    const result = this.#ownsPort(inbound) ? "up" : "refused";
+    const result = this.#ownsPort(inbound, arrival) ? "up" : "refused";
     new ConnectCheckServer(this.context, app.isDynamic ? result : app, stream);
   }
 
   /** A peer can name any dynamic port, but must not reach another program that way. */
-  #ownsPort({ at, reached, workload: { namespace, name } }: Inbound): boolean {
-    return !at.port.isDynamic || dynamicOwnerAt(this, reached) === `${namespace}/${name}`;
+  #ownsPort(inbound: Inbound, arrival: Arrival): boolean {
+    if (!inbound.at.port.isDynamic) return true;
+    // The agent may dial another address than the client did.
+    const app = appTarget(inbound, arrival, inbound.reached);
+    const { namespace, name } = inbound.workload;
+    return dynamicOwnerAt(this, app) === `${namespace}/${name}`;
   }
 
   /** Handles a connection to a port that the agent itself serves. */

@@ -91,6 +91,21 @@ test.each([
   );
 });
 
+test("a workload's IPv6 listener does not lead a link-local client to another program", () => {
+  const localAddresses = ["fe80::1"];
+  const { server, clock } = new DocumentMesh(workload("dynamicPorts: ALL"), { localAddresses });
+  const { plane, network } = server;
+  plane.deps.listenerUidAt = ({ address }) => (address.includes(":") ? 1000 : 1001);
+  const rules = [{ key: "app", workload: "default/app", uid: 1000 }];
+  plane.clientChanges.update({ rules, definitions: new Map() });
+  let reached = 0;
+  network.listen(40_000, () => reached++);
+  const [stream] = network.accept(new TextEnd(), { address: "fe80::2" });
+  plane.acceptInbound(stream, { address: "fe80::1", port: 40_000 });
+  clock.pass(1_000);
+  expect(reached).toBe(0);
+});
+
 const RANGE = workload("dynamicPorts: 20000-29999");
 test.each([
   ["a wider range", workload("dynamicPorts: ALL") + STRICT + ALLOW, []],
