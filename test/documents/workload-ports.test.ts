@@ -6,9 +6,11 @@ import { reachedPort } from "#agent/policy/authz/clauses.ts";
 import { WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
 import { dynamicTarget } from "#agent/policy/lookup/dynamic-names.ts";
 import { Tables } from "#agent/policy/lookup/tables.ts";
+import { dynamicPeersAt } from "#agent/proxy/context/dynamic-ports.ts";
 import { ALPN_OPAQUE } from "#agent/proxy/upstream/mesh-alpn.ts";
 import { findLosses } from "#registry/changes/review/losses.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
+import { AMBIENT, listed, shopWith, USES_WAYPOINT } from "#test/support/istio/cluster-objects.ts";
 import { compileDocuments, DocumentMesh } from "#test/support/mesh/document-mesh.ts";
 
 const workload = (field: string) => `
@@ -104,6 +106,20 @@ test("a workload's IPv6 listener does not lead a link-local client to another pr
   plane.acceptInbound(stream, { address: "fe80::1", port: 40_000 });
   clock.pass(1_000);
   expect(reached).toBe(0);
+});
+
+test("a cluster's pod at a host's address does not take the calls to a dynamic port", () => {
+  const to = { address: "10.0.0.2", port: 40_000 };
+  const { discovered } = shopWith({ ...AMBIENT, ...USES_WAYPOINT }, [to.address])
+    .slice("shop/api", [listed(to.address)], { ports: [{ name: "http", port: to.port }] })
+    .waypoint("shop", ["10.2.0.1"], "workload");
+  const mesh = new DocumentMesh("");
+  const { client } = compileDocuments("", undefined, undefined, undefined, discovered);
+  const peer = { ...to, workload: "app", namespace: "default", identity: "" };
+  mesh.swapClient({ ...client, dynamicPeers: [{ ...peer, ranges: [[1, 65_535]] }] });
+  const { view } = mesh.client.plane;
+  const peersAt = (port: number) => view && dynamicPeersAt(view, { ...to, port })?.length;
+  expect([to.port, 8080].map(peersAt)).toEqual([1, undefined]);
 });
 
 const RANGE = workload("dynamicPorts: 20000-29999");

@@ -34,6 +34,12 @@ export function dynamicPeersAt(
   const { address, port } = to;
   const peers = tables.dynamicPeers.get(address)?.filter(({ ranges }) => isInRanges(ranges, port));
   if (peers === undefined || peers.length === 0 || view.isOwnAddress(address)) return undefined;
-  const declared = tables.serviceAt(address, port) ?? tables.meshEndpointAt(to);
-  return declared === undefined ? peers : undefined;
+  // A cluster can report a pod at any address, so only the endpoints of agents count.
+  const isDeclared =
+    tables.serviceAt(address, port) !== undefined ||
+    tables.endpointsAt(address, port).some((index) => {
+      const { mesh, host } = view.snapshot.endpoints[index] ?? {};
+      return mesh !== undefined && host !== undefined;
+    });
+  return isDeclared ? undefined : peers;
 }
