@@ -35,7 +35,7 @@ const USERS = [
   "oth*",
   `${ISSUER}/b*`,
 ];
-/** Has no exact number or boolean: see "Logins" in docs/reference/differences-from-istio.md. */
+/** Has no exact number or boolean: see "Authorization" in docs/reference/differences-from-istio.md. */
 const TEXTS = ["blue", "bl*", "*ed", "*", "7*", "*true", "read"];
 
 const ATTRIBUTES: readonly Attribute[] = [

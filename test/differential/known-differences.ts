@@ -122,8 +122,9 @@ export const PREDICATES: { readonly [title: string]: Predicate } = {
   "Unencoded characters in a path": ({ subject, ours, envoy }) =>
     subject === "request line" && ours === decodeURI(envoy) && !ours.includes("%"),
   "Path that nothing reads": ({ subject, ours }, one) =>
-    subject === "request line" &&
-    ours === one.call.request.start &&
+    (subject === "request line"
+      ? ours === one.call.request.start
+      : / header (location|x-made)$/.test(subject) && ours.includes(pathOf(one))) &&
     /[%\\]|\/\./.test(pathOf(one)) &&
     !/normalization\W+(BASE|MERGE|DECODE)/.test(one.yaml),
   "Rewrite without a leading slash": ({ subject, ours, envoy }) =>
@@ -259,8 +260,10 @@ export const PREDICATES: { readonly [title: string]: Predicate } = {
       inSections("Port of a host")(difference, one) ||
       (isOutcome(difference) &&
         one.ours.response.start === "403" &&
-        /:\d+$/.test(sent(one, "host"))),
+        (/:\d+$/.test(sent(one, "host")) || /"server:(\*|\d+)"/.test(one.yaml))),
   ),
+  "Booleans and numbers in claims": (difference, one) =>
+    inSections("Request principal and claim patterns")(difference, one) && ["/level", "/vip"].includes(pathOf(one)),
   "Spellings of a header's name": denies(inSections("Spellings of a header's name")),
   "`STRICT` path normalization": denies(
     inSections("TestNormalization: STRICT", "STRICT allows one spelling of each path"),

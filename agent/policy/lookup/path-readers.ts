@@ -90,6 +90,7 @@ export function routesReadPath(routes: readonly HttpRoute[]): boolean {
         matches.some(
           ({ uri }) => uri !== undefined && (uri.is !== "prefix" || uri.value !== "/"),
         ) ||
+        (action.is === "redirect" && action.prefixRewrite !== undefined) ||
         (action.is === "forward" &&
           (action.rewrite?.uri ?? action.rewrite?.uriRegex) !== undefined),
     );
