@@ -275,7 +275,7 @@ function portsOf(
   ports: LocalWorkload["ports"],
 ): Pick<
   RedirectInput["workloads"][number],
-  "appPorts" | "udpPorts" | "loopbackUdpPorts" | "openPorts" | "publishedPorts"
+  "appPorts" | "udpPorts" | "strictUdpPorts" | "loopbackUdpPorts" | "openPorts" | "publishedPorts"
 > {
   const of = (isUdp: boolean): readonly number[] => [
     ...new Set(
@@ -283,6 +283,9 @@ function portsOf(
     ),
   ];
   const udpPorts = of(true);
+  const strictUdpPorts = ports.flatMap(({ appPort, protocol, mtls }) =>
+    protocol === "udp" && mtls === "strict" ? [appPort] : [],
+  );
   const loopbackUdpPorts = ports.flatMap(({ appAddress, appPort, protocol }) =>
     protocol === "udp" && isLoopback(appAddress) ? [appPort] : [],
   );
@@ -296,6 +299,7 @@ function portsOf(
     appPorts: of(false),
     ...(publishedPorts.length === 0 ? {} : { publishedPorts }),
     ...(udpPorts.length === 0 ? {} : { udpPorts }),
+    ...(strictUdpPorts.length === 0 ? {} : { strictUdpPorts }),
     ...(loopbackUdpPorts.length === 0 ? {} : { loopbackUdpPorts }),
     ...(openPorts.length === 0 ? {} : { openPorts }),
   };

@@ -61,6 +61,7 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
     },
     shed: () => plane.shed(),
     udp_rekey: (message) => datagrams.proxy.value?.rekey(message.rekey),
+    udp_reply: (message) => datagrams.proxy.value?.sendAddressed(message.reply),
     free_series: (message) => metrics.free(message.dropped),
     metric: (message) => telemetry.exportMetric(message).catch(bug),
     resolve: (message) => updateLookups(deps, message.names, message.dropped),

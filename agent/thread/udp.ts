@@ -2,7 +2,7 @@
 // port, or at the first datagram to an undeclared port. Until then only the listeners exist.
 
 import type { Log } from "#agent/base/log.ts";
-import type { SessionRekey } from "#agent/base/net/datagrams.ts";
+import type { CapturedDatagram, SessionRekey } from "#agent/base/net/datagrams.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { LazySubsystem } from "#agent/control/state/subsystem.ts";
 import type { ThreadConfig } from "#agent/control/supervisor/thread-messages.ts";
@@ -24,6 +24,8 @@ interface UdpDeps {
   readonly log: Log;
   /** Passes keys to UdpPlane.rekey() of the other threads. */
   rekeyElsewhere(rekey: SessionRekey): void;
+  /** The same for UdpPlane.sendAddressed(). */
+  sendElsewhere(reply: CapturedDatagram): void;
   fail(error: unknown): void;
 }
 
@@ -57,10 +59,10 @@ export class ThreadUdp {
     const { UdpPlane } = await import("#agent/proxy/udp/udp-plane.ts");
     const { OsDatagrams } = await import("#agent/os/udp/datagram-network.ts");
     const { UdpGateways } = await import("./gateway/udp-gateways.ts");
-    const { loop, plane, rekeyElsewhere } = this.#deps;
+    const { loop, plane, rekeyElsewhere, sendElsewhere } = this.#deps;
     const { meshPort, isRedirected, listensIpv6 } = this.#config;
     const network = new OsDatagrams(loop, new AppDials(loop, isRedirected));
-    const udp = new UdpPlane({ meshPort, rekeyElsewhere }, plane, network);
+    const udp = new UdpPlane({ meshPort, rekeyElsewhere, sendElsewhere }, plane, network);
     this.#gateways = new UdpGateways({
       ...this.#deps,
       listensIpv6,

@@ -42,6 +42,25 @@ export interface DatagramSocket {
   close(): void;
 }
 
+export interface AppSocket extends DatagramSocket {
+  /** Opens a socket on the same address and port, for all other senders. Undefined: it failed. */
+  openUnconnected?(onDatagram: OnDatagramFrom): UnconnectedSocket | undefined;
+}
+
+export type OnDatagramFrom = (
+  from: OriginalDestination,
+  bytes: Uint8Array,
+  start: number,
+  end: number,
+) => void;
+
+export interface UnconnectedSocket {
+  /** Returns false if the datagram is dropped. */
+  sendTo(to: OriginalDestination, bytes: Uint8Array, start: number, end: number): boolean;
+  /** No event follows. */
+  close(): void;
+}
+
 /** The address of a local app, and the client address that the app should see. */
 export interface AppCall {
   readonly address: string;
@@ -147,7 +166,7 @@ export interface DatagramNetwork {
   readonly scratch: Scratch;
   /** Returns the errno name on failure. */
   connect(address: string, port: number, events: DatagramEvents): DatagramSocket | string;
-  callApp(call: AppCall, events: DatagramEvents): DatagramSocket | string;
+  callApp(call: AppCall, events: DatagramEvents): AppSocket | string;
   /**
    * Opens a UDP socket between the same two addresses as a mesh stream. `from` is the local port;
    * undefined lets the kernel choose.

@@ -272,6 +272,7 @@ export class DataThreads {
         return;
       case "shed":
       case "udp_rekey":
+      case "udp_reply":
         for (const other of this.#threads) if (other !== thread) other.handle.send(message);
         return;
       case "unknown_flow":

@@ -5,7 +5,7 @@ import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import type { HttpOptions } from "#agent/api/options/agent-options.ts";
 import type { SessionRevocation } from "#agent/api/session/oidc.ts";
 import type { LogFields } from "#agent/base/log.ts";
-import type { SessionRekey } from "#agent/base/net/datagrams.ts";
+import type { CapturedDatagram, SessionRekey } from "#agent/base/net/datagrams.ts";
 import type { OriginalDestination } from "#agent/base/net/net.ts";
 import type { Query, Reply } from "#agent/base/pending-queries.ts";
 import type { FileContent } from "#agent/io/state-files.ts";
@@ -145,6 +145,12 @@ interface UdpRekey {
   readonly rekey: SessionRekey;
 }
 
+/** The main thread forwards it to the other threads, which may have sessions from its destination. */
+interface UdpReply {
+  readonly type: "udp_reply";
+  readonly reply: CapturedDatagram;
+}
+
 /** A container sent a packet of a connection that is not in conntrack. */
 interface FlowOwnerQuery {
   readonly type: "classify_call";
@@ -202,6 +208,7 @@ export type ToThread =
    */
   | { readonly type: "shed" }
   | UdpRekey
+  | UdpReply
   /**
    * First thread only: endpoint host names to start resolving periodically, and names to stop
    * resolving.
@@ -265,6 +272,7 @@ export type FromThread =
    */
   | { readonly type: "shed" }
   | UdpRekey
+  | UdpReply
   /** Another program may have changed the host's configuration. */
   | { readonly type: "host_changed" }
   /** The thread has shrunk its heap. The main thread releases the rest of the memory. */

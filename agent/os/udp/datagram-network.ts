@@ -1,6 +1,7 @@
 // Implements DatagramNetwork (agent/base/net/datagrams.ts) on real sockets.
 import type {
   AppCall,
+  AppSocket,
   DatagramEvents,
   DatagramNetwork,
   DatagramSocket,
@@ -38,7 +39,7 @@ export class OsDatagrams implements DatagramNetwork {
     return UdpSocket.open(this.#loop, this.#batch, { to: { address, port } }, events);
   }
 
-  callApp(call: AppCall, events: DatagramEvents): DatagramSocket | string {
+  callApp(call: AppCall, events: DatagramEvents): AppSocket | string {
     return callApp(this.#loop, this.#batch, this.#apps, call, events);
   }
 

@@ -2,7 +2,7 @@
 // (agent/os/tcp/transparent-dial.ts). The app replies to the client's address. Where the agent must
 // see those replies, the redirect routes them back to this host (`clients` in
 // agent/redirect/plan/udp.ts).
-import type { AppCall, DatagramEvents, DatagramSocket } from "#agent/base/net/datagrams.ts";
+import type { AppCall, AppSocket, DatagramEvents } from "#agent/base/net/datagrams.ts";
 import { isLoopback } from "#agent/base/net/ip-text.ts";
 import type { OriginalDestination } from "#agent/base/net/net.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
@@ -12,6 +12,7 @@ import { NEIGHBOUR_MARK, PUBLISHED_MARK } from "#agent/os/sys/marks.ts";
 import type { AppDials } from "#agent/os/tcp/transparent-dial.ts";
 import type { DatagramBatch } from "./datagram-batch.ts";
 import { type UdpPath, UdpSocket } from "./udp-socket.ts";
+import { openUnconnected } from "./unconnected-socket.ts";
 
 export function callApp(
   loop: Loop,
@@ -19,7 +20,7 @@ export function callApp(
   apps: AppDials,
   { address, port, from, fromPort, isPublished, isNeighbour }: AppCall,
   events: DatagramEvents,
-): DatagramSocket | string {
+): AppSocket | string {
   const published = isNeighbour ? NEIGHBOUR_MARK : PUBLISHED_MARK;
   const seen = apps.from(from, fromPort ?? 0, address, isPublished ? published : undefined);
   if (seen === undefined) return "EADDRNOTAVAIL";
@@ -40,12 +41,15 @@ export function callApp(
     UdpSocket.open(loop, batch, { ...path, ...change }, events);
   const replySource = repliesDirectly || isPublished ? to : replySourceOf(loop, seen.address, to);
   // An app could not reply to another host from a loopback address.
-  if (replySource === to || isLoopback(address)) return open({ to: replySource });
-  const sender = open({});
+  const isOneSocket = replySource === to || isLoopback(address);
+  const sender = open(isOneSocket ? { to: replySource } : {});
   if (typeof sender === "string") return sender;
-  sender.sharePort();
   const { localPort } = sender;
-  const receiver = open({ to: replySource, from: { address: seen.address, port: localPort } });
+  const sharedEnd = (): OriginalDestination => {
+    sender.sharePort();
+    return { address: seen.address, port: localPort };
+  };
+  const receiver = isOneSocket ? undefined : open({ to: replySource, from: sharedEnd() });
   if (typeof receiver === "string") {
     sender.close();
     return receiver;
@@ -53,9 +57,11 @@ export function callApp(
   return {
     localPort,
     send: (bytes, start, end, ipFields) => sender.send(bytes, start, end, ipFields),
+    openUnconnected: (onDatagram) =>
+      openUnconnected(loop, { ...path, from: sharedEnd() }, onDatagram),
     close: () => {
       sender.close();
-      receiver.close();
+      receiver?.close();
     },
   };
 }

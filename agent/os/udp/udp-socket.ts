@@ -38,7 +38,7 @@ import type { BatchedSocket, DatagramBatch } from "./datagram-batch.ts";
 
 const SOCKADDR_AT = ARGUMENTS_AT + 512;
 /** The last part of the scratch region. Other users fill the region from its start. */
-const COPY_AT = SCRATCH_AT + SCRATCH_BYTES - 65_536;
+export const COPY_AT = SCRATCH_AT + SCRATCH_BYTES - 65_536;
 /** Maximum reads per socket and loop iteration. */
 const READS_MAX = 64;
 const UDP_SEGMENT = 103;
@@ -327,7 +327,8 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
   }
 }
 
-function connect(loop: Loop, fd: number, { to, from, isForeign, mark }: UdpPath): boolean {
+/** Sets the options and the local end of `path`. Returns false on failure. */
+export function bindPath(loop: Loop, fd: number, { to, from, isForeign, mark }: UdpPath): boolean {
   const { libc, arena } = loop;
   if (isForeign === true && !setTransparent(loop, fd, to.address.includes(":"))) return false;
   if (mark !== undefined && setOption(loop, fd, SOL_SOCKET, SO_MARK, mark) !== 0) return false;
@@ -338,6 +339,12 @@ function connect(loop: Loop, fd: number, { to, from, isForeign, mark }: UdpPath)
     const length = writeSockaddr(arena.bytes, SOCKADDR_AT, from.address, from.port);
     if (length === 0 || libc.bind(fd, loop.at(SOCKADDR_AT), length) !== 0) return false;
   }
-  const length = writeSockaddr(arena.bytes, SOCKADDR_AT, to.address, to.port);
+  return true;
+}
+
+function connect(loop: Loop, fd: number, path: UdpPath): boolean {
+  const { libc, arena } = loop;
+  if (!bindPath(loop, fd, path)) return false;
+  const length = writeSockaddr(arena.bytes, SOCKADDR_AT, path.to.address, path.to.port);
   return length > 0 && libc.connect(fd, loop.at(SOCKADDR_AT), length) === 0;
 }

@@ -102,6 +102,12 @@ export class ClientChanges {
     this.#checkLater();
   }
 
+  /** True if a rule of that workload (`NAMESPACE/NAME`) certainly matches the socket. */
+  selects(workload: string, owner: SocketOwner): boolean {
+    const rules = this.#current?.rules.filter((rule) => rule.workload === workload) ?? [];
+    return !possibleWorkloads(rules, owner, new Map()).includes(undefined);
+  }
+
   /** Costs one socket lookup in each connection's life. */
   check(): void {
     const [{ view, context }, current] = [this.#deps, this.#current];

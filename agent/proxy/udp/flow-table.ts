@@ -5,6 +5,8 @@ export interface Flow {
   /** Time of the last datagram in either direction. */
   readonly lastMs: number;
   readonly isOver: boolean;
+  /** Added to the idle timeout. It is read only once that timeout has passed. */
+  readonly extraIdleMs?: number;
   end(): void;
 }
 
@@ -39,7 +41,10 @@ export class FlowTable<Key, F extends Flow> {
   }
 
   endIdle(beforeMs: number): void {
-    this.endIf((flow) => flow.isOver || flow.lastMs < beforeMs);
+    this.endIf(
+      (flow) =>
+        flow.isOver || (flow.lastMs < beforeMs && flow.lastMs + (flow.extraIdleMs ?? 0) < beforeMs),
+    );
   }
 
   endAll(): void {

@@ -3,7 +3,8 @@
 // is allowed later, it starts afresh.
 
 import { recordedCall } from "#agent/base/format/logged-call.ts";
-import type { DatagramSocket, IpFields } from "#agent/base/net/datagrams.ts";
+import type { AppSocket, DatagramEvents, IpFields } from "#agent/base/net/datagrams.ts";
+import type { OriginalDestination } from "#agent/base/net/net.ts";
 import { auditPoliciesKey } from "#agent/observe/logs/policy-log.ts";
 import { FlowFamily } from "#agent/observe/metrics/flow-metrics.ts";
 import type { Caller } from "#agent/policy/request-view.ts";
@@ -16,9 +17,11 @@ import {
   trafficKey,
 } from "#agent/proxy/context/arrival.ts";
 import { type Refusal, refusalOf } from "#agent/proxy/inbound/tcp.ts";
+import { isSameOwner, isSipMessage, SIP_IDLE_MS } from "./addressed-replies.ts";
 import { FlowLimit } from "./flow-limit.ts";
 import { datagramRecord, type FlowCounters } from "./flow-record.ts";
 import type { Flow } from "./flow-table.ts";
+import { isTftpRequest, type Sender, TftpSocket } from "./tftp-socket.ts";
 import { releaseFlow, type UdpContext } from "./udp-context.ts";
 
 export interface InboundEnds {
@@ -45,7 +48,10 @@ export class InboundFlow implements Flow {
   #inbound: Inbound;
   #refusal: Refusal | undefined;
   readonly #limit: FlowLimit;
-  #app: DatagramSocket | undefined;
+  #app: AppSocket | undefined;
+  /** Set until the first datagram, which shows the protocol. */
+  #detectProtocol: ((bytes: Uint8Array, start: number, end: number) => void) | undefined;
+  extraIdleMs = 0;
   #isUnreachable = false;
   isOver = false;
 
@@ -74,6 +80,10 @@ export class InboundFlow implements Flow {
     return this.#ends.caller;
   }
 
+  get isAllowed(): boolean {
+    return !this.isOver && this.#refusal === undefined;
+  }
+
   #openApp(): void {
     const { arrival, caller, peerPort } = this.#ends;
     const { address, port, from, isPublished, isNeighbour } = appTarget(
@@ -83,7 +93,7 @@ export class InboundFlow implements Flow {
     );
     const fromPort = arrival.is === "plain" ? peerPort : undefined;
     const call = { address, port, from, fromPort, isPublished, isNeighbour };
-    const opened = this.#udp.datagrams.callApp(call, {
+    const events: DatagramEvents = {
       onDatagram: (bytes, start, end, ipFields) =>
         this.#runProtected(() => this.#onReply(bytes, start, end, ipFields)),
       onRefused: () => {
@@ -92,16 +102,41 @@ export class InboundFlow implements Flow {
         this.#runProtected(() => this.#ends.refuse?.());
       },
       onNotSent: (datagrams) => this.#udp.drops.add("not_sent", datagrams),
-    });
+    };
+    const opened = this.#udp.datagrams.callApp(call, events);
     if (typeof opened === "string") this.#isUnreachable = true;
     else {
       this.#app = opened;
       this.#family.opened();
+      if (arrival.is !== "mesh") return;
+      this.#detectProtocol = (bytes, start, end) => {
+        this.#detectProtocol = undefined;
+        if (isTftpRequest(bytes, start, end))
+          this.#app = new TftpSocket(opened, events, (sender) => this.#senderAt(sender, call));
+        else if (this.#inbound.at.port.mtls === "strict" && isSipMessage(bytes, start, end))
+          this.extraIdleMs = SIP_IDLE_MS;
+      };
     }
+  }
+
+  /** A server may bind its port as root, and open further sockets as the workload's user. */
+  #senderAt(sender: OriginalDestination, app: OriginalDestination): Sender {
+    const { deps, clientChanges } = this.#udp.proxy;
+    if (!deps.isLocalAddress(sender.address)) return "other";
+    const client = { address: this.caller.address, port: this.#app?.localPort ?? 0 };
+    const owner = deps.ownerOf(sender, client, true);
+    if (owner === undefined) return "closed";
+    const { namespace, name } = this.#inbound.workload;
+    const isOwn =
+      isSameOwner(owner, deps.ownerOf(app, client, true)) ||
+      clientChanges.selects(`${namespace}/${name}`, owner);
+    if (!isOwn) this.#udp.drops.add("denied");
+    return isOwn ? "workload" : "other";
   }
 
   take(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
     this.lastMs = this.#udp.proxy.context.nowMs();
+    this.#detectProtocol?.(bytes, start, end);
     if (this.#refusal !== undefined) this.#udp.drops.add("denied");
     else if (this.#limit.refuses(this.lastMs)) this.#udp.drops.add("rate_limited");
     else if (this.#app?.send(bytes, start, end, ipFields) === true) {
@@ -114,10 +149,14 @@ export class InboundFlow implements Flow {
   #onReply(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
     this.lastMs = this.#udp.proxy.context.nowMs();
     this.#isUnreachable = false;
-    if (!this.#ends.reply(bytes, start, end, ipFields)) return; // reply() has counted the drop
+    // reply() counts a drop.
+    if (this.#ends.reply(bytes, start, end, ipFields)) this.countReply(end - start);
+  }
+
+  countReply(bytes: number): void {
     this.#counters.sent++;
-    this.#counters.sentBytes += end - start;
-    this.#family.sent(end - start);
+    this.#counters.sentBytes += bytes;
+    this.#family.sent(bytes);
   }
 
   /** Applies a new snapshot. */
@@ -167,6 +206,7 @@ export class InboundFlow implements Flow {
   #finish(): void {
     this.#app?.close();
     this.#app = undefined;
+    this.#detectProtocol = undefined;
     const flags = this.#isUnreachable ? "UF" : this.#limit.decision === undefined ? "-" : "RL";
     this.#family.closed(flags);
     this.#log(flags);

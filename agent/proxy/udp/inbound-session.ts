@@ -4,6 +4,7 @@
 //   fresh --HELLO, READY--> ready --connection closed, protocol error, certificate expired--> over
 //     \--REKEY, whose keys go to another session--> over
 import {
+  type CapturedDatagram,
   type DatagramSocket,
   type IpFields,
   type SessionRekey,
@@ -21,10 +22,12 @@ import { FlowTable } from "./flow-table.ts";
 import { InboundFlow } from "./inbound-flow.ts";
 import { type Handshake, handshakeOf, KeyPhases } from "./key-phases.ts";
 import {
+  ADDRESSED_FLOW,
   CONTROL_FLOW,
   GREETING_BYTES,
   HELLO,
   MessageBuffer,
+  PORT_BYTES,
   READY,
   REFUSAL_BYTES,
   REKEY,
@@ -184,6 +187,21 @@ export class InboundSession extends ErrorBoundary {
     });
     this.flows.add(id, flow);
     return flow;
+  }
+
+  /** Sends the datagram if it comes from this session's port, and the policies allow the peer. */
+  sendAddressed({ from, to, bytes, start, end, ipFields }: CapturedDatagram): void {
+    const { view, at } = this.#inbound;
+    const sender = view.tables.udpInboundAt(from.address, from.port);
+    if (sender?.workload !== at.workload || from.port !== at.port.appPort) return;
+    const flow = this.flows.all().findLast(({ isAllowed }) => isAllowed);
+    if (flow === undefined) return;
+    flow.lastMs = this.context.nowMs();
+    const payload = new Uint8Array(PORT_BYTES + end - start);
+    new DataView(payload.buffer).setUint16(0, to.port);
+    payload.set(bytes.subarray(start, end), PORT_BYTES);
+    if (this.#reply(ADDRESSED_FLOW, payload, 0, payload.length, ipFields))
+      flow.countReply(end - start);
   }
 
   #refuse(flow: number): void {

@@ -20,6 +20,7 @@ import type { ClientView } from "#agent/proxy/context/mesh-view.ts";
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts";
 import { FAILOVERS_MAX } from "#agent/resilience/retry.ts";
+import { isSipMessage, SIP_IDLE_MS } from "./addressed-replies.ts";
 import { type UdpPlan, udpPlanFor } from "./destination.ts";
 import { EarlyDatagrams } from "./early-datagrams.ts";
 import { datagramRecord, type FlowCounters } from "./flow-record.ts";
@@ -76,6 +77,8 @@ export class OutboundFlow implements Flow, SessionUser {
   #plain: DatagramSocket | undefined;
   #early: EarlyDatagrams | undefined;
   #dial: { readonly of: MeshTarget; readonly as: MeshTarget } | undefined;
+  /** Undefined before the first datagram. */
+  #isSip: boolean | undefined;
   isOver = false;
 
   /** The caller has already counted the flow against the agent's and the cluster's limits. */
@@ -100,9 +103,21 @@ export class OutboundFlow implements Flow, SessionUser {
     this.lastMs = this.#startMs;
   }
 
+  get program(): OutboundEnds | undefined {
+    return this.#ends.hostAddress === undefined ? undefined : this.#ends;
+  }
+
+  get extraIdleMs(): number {
+    if (this.#isSip !== true || this.program === undefined) return 0;
+    const { from, original } = this.#ends;
+    const isOpen = this.#udp.proxy.deps.ownerOf(from, original, true) !== undefined;
+    return isOpen ? SIP_IDLE_MS : 0;
+  }
+
   /** Forwards a datagram from the program or the gateway's client. */
   take(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
     this.lastMs = this.#udp.proxy.context.nowMs();
+    this.#isSip ??= isSipMessage(bytes, start, end);
     if (this.#session?.isSilent === true && this.#hasOtherEndpoint) this.#fail();
     this.#target ??= this.#choose();
     if (this.#target === undefined) this.#miss(bytes, start, end, ipFields);
@@ -204,9 +219,14 @@ export class OutboundFlow implements Flow, SessionUser {
     }
   }
 
-  onReply(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
+  onReply(bytes: Uint8Array, start: number, end: number, ipFields: IpFields, port?: number): void {
     this.lastMs = this.#udp.proxy.context.nowMs();
-    if (!this.#replySender.send(bytes, start, end, ipFields)) {
+    const { from, original } = this.#ends;
+    const sender =
+      port === undefined
+        ? this.#replySender
+        : this.#udp.datagrams.replySender(original, { address: from.address, port });
+    if (!sender.send(bytes, start, end, ipFields)) {
       this.#drop("not_sent");
       return;
     }

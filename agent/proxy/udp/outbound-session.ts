@@ -12,14 +12,17 @@ import { handshakeGraceMs, type MeshTarget, type Stream } from "#agent/base/net/
 import type { Deadline } from "#agent/base/timer-wheel.ts";
 import { PAYLOAD_AT, SEALED_PAYLOAD_MAX } from "#agent/protocol/mesh/datagram-cipher.ts";
 import { ErrorBoundary } from "#agent/proxy/connection/error-boundary.ts";
+import { flowForPort, type ProgramFlow } from "./addressed-replies.ts";
 import { handshakeOf, KeyPhases } from "./key-phases.ts";
 import { PathMonitor } from "./path-monitor.ts";
 import { RekeyConnection } from "./rekey-connection.ts";
 import {
+  ADDRESSED_FLOW,
   CONTROL_FLOW,
   greeting,
   HELLO,
   MessageBuffer,
+  PORT_BYTES,
   READY,
   REFUSAL_BYTES,
   REKEYED,
@@ -29,7 +32,7 @@ import {
 } from "./session-messages.ts";
 import type { UdpContext } from "./udp-context.ts";
 
-export interface SessionUser {
+export interface SessionUser extends ProgramFlow {
   /** Unique among the thread's flows. */
   readonly id: number;
   /** The start of its idle timeout. */
@@ -37,7 +40,8 @@ export interface SessionUser {
   ready(): void;
   /** Called if the app's port is closed. */
   onRefused(): void;
-  onReply(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void;
+  /** `port` is set if the app addressed the reply to that port of the program. */
+  onReply(bytes: Uint8Array, start: number, end: number, ipFields: IpFields, port?: number): void;
   /** Called when the session has ended. */
   lost(code: string): void;
 }
@@ -267,9 +271,21 @@ export class OutboundSession extends ErrorBoundary {
       this.users.get(flow)?.onRefused();
       return;
     }
+    if (this.#keys?.flow === ADDRESSED_FLOW) {
+      this.#onAddressed(bytes, start + PAYLOAD_AT, end - TAG_BYTES, ipFields);
+      return;
+    }
     const user = this.users.get(this.#keys?.flow ?? 0);
     if (user === undefined) this.#udp.drops.add("no_flow");
     else user.onReply(bytes, start + PAYLOAD_AT, end - TAG_BYTES, ipFields);
+  }
+
+  /** Every session of this host gets a copy, so a missing flow is no loss. */
+  #onAddressed(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
+    if (end - start < PORT_BYTES) return;
+    const port = new DataView(bytes.buffer, bytes.byteOffset).getUint16(start);
+    const user = flowForPort(this.#udp.proxy, [...this.users.values()], port);
+    user?.onReply(bytes, start + PORT_BYTES, end, ipFields, port);
   }
 
   #runProtected(task: () => void): void {

@@ -62,5 +62,12 @@ export class MessageBuffer {
 export const CONTROL_FLOW = 0;
 export const REFUSAL_BYTES = 4;
 
+/**
+ * No flow has this id either. The acceptor sends it with a reply that the app addressed to a port of
+ * the dialler's host. The payload is that port, big endian, and then the reply.
+ */
+export const ADDRESSED_FLOW = 0xffff_ffff;
+export const PORT_BYTES = 2;
+
 /** Close codes that do not indicate a failure. */
 export const NORMAL_CLOSE_CODES: readonly string[] = ["ended", "closed", "retired"];

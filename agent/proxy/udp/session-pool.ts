@@ -2,7 +2,7 @@
 import type { MeshTarget } from "#agent/base/net/net.ts";
 import { ALPN_DATAGRAMS } from "#agent/proxy/upstream/mesh-alpn.ts";
 import { OutboundSession } from "./outbound-session.ts";
-import { NORMAL_CLOSE_CODES } from "./session-messages.ts";
+import { ADDRESSED_FLOW, NORMAL_CLOSE_CODES } from "./session-messages.ts";
 import type { UdpContext } from "./udp-context.ts";
 
 export class SessionPool {
@@ -20,7 +20,7 @@ export class SessionPool {
   /** Returns a 32-bit id that identifies a flow within its session. */
   newFlow(): number {
     const id = this.#nextFlow;
-    this.#nextFlow = id === 0xffff_ffff ? 1 : id + 1;
+    this.#nextFlow = id + 1 === ADDRESSED_FLOW ? 1 : id + 1;
     return id;
   }
 

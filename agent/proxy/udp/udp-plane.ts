@@ -46,12 +46,16 @@ const SWEEPS = 4;
 const HAND_OVER_LINGERS = 2;
 /** Used instead of a listener port for containers that have their host's identity. */
 const NO_WORKLOAD = 0;
+/** Bounds the addressed replies that queue for other threads. Each counts as at least 1 KiB. */
+const RELAYED_BYTES_PER_SECOND = 8 << 20;
 
 export interface UdpPlaneConfig {
   readonly meshPort: number;
   readonly bounds?: UdpBounds;
   /** Passes keys to rekey() of the other threads. Absent: there are none. */
   readonly rekeyElsewhere?: (rekey: SessionRekey) => void;
+  /** The same for sendAddressed(). */
+  readonly sendElsewhere?: (reply: CapturedDatagram) => void;
 }
 
 export class UdpPlane {
@@ -66,6 +70,7 @@ export class UdpPlane {
   readonly #plaintextFlows: PlaintextFlows;
   readonly #gateways: GatewayFlows;
   #isHandedOver = false;
+  #relayed = { second: 0, bytes: 0 };
 
   constructor(config: UdpPlaneConfig, proxy: ProxyContext, datagrams: DatagramNetwork) {
     const bounds = config.bounds ?? UDP_BOUNDS;
@@ -165,10 +170,39 @@ export class UdpPlane {
     return flow;
   }
 
-  /** Handles a plaintext datagram from another host to a workload's UDP port. */
+  /** Handles a plaintext datagram from another host to a workload's UDP port, or an addressed reply. */
   takePlain(datagram: CapturedDatagram): void {
-    const flow = this.#plaintextFlows.get(datagram.flowKey) ?? this.#newPlaintextFlow(datagram);
+    const known = this.#plaintextFlows.get(datagram.flowKey);
+    if (known === undefined && this.#isAddressedReply(datagram)) {
+      this.#takeAddressed(copyOf(datagram));
+      return;
+    }
+    const flow = known ?? this.#newPlaintextFlow(datagram);
     flow?.take(datagram.bytes, datagram.start, datagram.end, datagram.ipFields);
+  }
+
+  /** Other hosts' datagrams reach the listener only if their destination is local. */
+  #isAddressedReply({ from, to }: CapturedDatagram): boolean {
+    const { view, deps } = this.#proxy;
+    return (
+      view?.tables.udpInboundAt(from.address, from.port) !== undefined &&
+      deps.isLocalAddress(from.address) &&
+      !deps.isLocalAddress(to.address)
+    );
+  }
+
+  #takeAddressed(reply: CapturedDatagram): void {
+    this.sendAddressed(reply);
+    const second = Math.floor(this.#proxy.context.nowMs() / 1_000);
+    if (second !== this.#relayed.second) this.#relayed = { second, bytes: 0 };
+    this.#relayed.bytes += Math.max(1_024, reply.bytes.length);
+    if (this.#relayed.bytes > RELAYED_BYTES_PER_SECOND) this.#udp.drops.add("queue_full");
+    else this.#config.sendElsewhere?.(reply);
+  }
+
+  /** Sends an app's reply on this thread's sessions from its destination (addressed-replies.ts). */
+  sendAddressed(reply: CapturedDatagram): void {
+    for (const session of [...this.#accepted.of(reply.to.address)]) session.sendAddressed(reply);
   }
 
   /** Handles an external client's datagram to a gateway port. */

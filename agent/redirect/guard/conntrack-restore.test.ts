@@ -23,6 +23,7 @@ const plan = {
     vip6: "2001:2::/48",
     containerPort: 15_007,
     broadcastPorts: [],
+    strictUdpPorts: [],
     tproxyPorts: [],
     containerBridges: [],
     listenerPorts: [

@@ -8,6 +8,7 @@ import { APP_MARK, BYPASS_MARK } from "#agent/os/sys/marks.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { hex } from "#agent/redirect/plan/rules.ts";
 import { type GuardChain, type MakeRule, OPENS } from "./chain.ts";
+import { addressedMark } from "./udp-replies.ts";
 
 const FAMILIES = ["ip", "ip6"] as const;
 const connectionKey = (ip: string): string => `${ip} saddr . ${ip} daddr . tcp sport . tcp dport`;
@@ -156,6 +157,7 @@ export const misroutedChain = ({ guard }: RedirectPlan, rule: MakeRule): GuardCh
     ...(guard.hasUdp
       ? [
           rule("meta l4proto != udp return", ""),
+          rule(`meta mark ${hex(addressedMark(guard))} drop`, "replies to members"),
           ...toEndpoints(rule, `meta skuid != ${guard.agentUid} drop`),
         ]
       : []),

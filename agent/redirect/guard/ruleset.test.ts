@@ -29,6 +29,7 @@ const planOf = (endpoints: readonly AddressPort[], tcpPorts: readonly number[]):
     ],
     containerPort: 15_007,
     broadcastPorts: [],
+    strictUdpPorts: [],
     tproxyPorts: [],
     containerBridges: [],
     defaultDeny: { tcp: [], udp: [], listeners: [] },

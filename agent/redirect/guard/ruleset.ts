@@ -40,7 +40,14 @@ import {
   tproxyChains,
 } from "./firewalld.ts";
 import { GUARD_PRIORITY, origDstChains, TO_ORIG_DST, TO_REDIRECTED_DST } from "./host-firewall.ts";
-import { CHECK_OTHER_PORTS, discardChains, MEMBER_SETS, otherPortsChain } from "./udp-discard.ts";
+import { discardChains } from "./udp-discard.ts";
+import {
+  CHECK_OTHER_PORTS,
+  fromMemberHosts,
+  MEMBER_SETS,
+  memberHostSets,
+  otherPortsChain,
+} from "./udp-replies.ts";
 import { sessionChains } from "./udp-sessions.ts";
 
 /**
@@ -66,6 +73,7 @@ export const COMMAND_BYTES_MAX = 4_096;
 export const GUARD_SETS = {
   tcp_ports: "type inet_service;",
   udp_ports: "type inet_service;",
+  strict_udp_ports: "type inet_service;",
   broadcast_ports: "type inet_service;",
   endpoints_ip: "type ipv4_addr . inet_proto . inet_service; size 65536;",
   endpoints_ip6: "type ipv6_addr . inet_proto . inet_service; size 65536;",
@@ -513,6 +521,7 @@ function udpRules(
     rule("socket transparent 1 return", "redirected"),
     rule(`iif "lo" ${marked} goto refuse`, "half of the redirect is gone"),
     rule('iif "lo" return', "checked on output"),
+    ...fromMemberHosts(plan).map((match) => rule(`${match} goto refuse`, "no reply")),
     rule("ct direction reply return", "replies to workloads"),
     rule("udp dport @broadcast_ports fib daddr type { broadcast, multicast } return", "no policy"),
     rule("udp dport @udp_ports goto refuse", "workloads"),
@@ -571,6 +580,7 @@ function skeleton(plan: RedirectPlan, form: GuardForm, exists: boolean): string[
         `set ${name} { ${type} size ${CALLERS_MAX}; flags dynamic,timeout; timeout ${CALLERS_SECONDS}s; }`,
     ),
     ...admittedSets(),
+    ...memberHostSets(),
     ...connectionSets(),
     ...dynamicSets(plan),
     ...chains.filter((chain) => !isEntered(chain)).map(textOf),
@@ -600,6 +610,7 @@ function plannedElements(plan: RedirectPlan): Record<GuardSet, readonly string[]
   return {
     tcp_ports: plan.guard.tcpPorts.map((port) => `${port}`),
     udp_ports: plan.guard.udpPorts.map((port) => `${port}`),
+    strict_udp_ports: plan.guard.strictUdpPorts.map((port) => `${port}`),
     broadcast_ports: plan.guard.broadcastPorts.map((port) => `${port}`),
     endpoints_ip: nftElements(plan.endpoints, false),
     endpoints_ip6: nftElements(plan.endpoints, true),

@@ -28,6 +28,8 @@ export interface RedirectWorkload {
   readonly udpPorts?: readonly number[] | undefined;
   /** The subset of `udpPorts` that no policy restricts, so broadcast and multicast may reach them. */
   readonly broadcastPorts?: readonly number[] | undefined;
+  /** The UDP ports that accept only mTLS. */
+  readonly strictUdpPorts?: readonly number[] | undefined;
   /** The subset of `udpPorts` whose app listens on loopback only. */
   readonly loopbackUdpPorts?: readonly number[] | undefined;
   /**

@@ -78,6 +78,8 @@ export interface GuardPlan {
   readonly udpPorts: readonly number[];
   /** The subset of `udpPorts` that broadcast and multicast datagrams reach directly. */
   readonly broadcastPorts: readonly number[];
+  /** The subset of `udpPorts` that accept only mTLS. */
+  readonly strictUdpPorts: readonly number[];
   readonly hasUdp: boolean;
   readonly defaultDeny: DefaultDeny;
   /** Absent: the mesh has no dynamic ports. Empty: only other hosts have some. */
@@ -175,6 +177,9 @@ export function planRedirect(input: RedirectInput): Result<RedirectPlan, readonl
       openPorts: [...new Set(input.workloads.flatMap(({ openPorts = [] }) => openPorts))],
       udpPorts: [...new Set(input.workloads.flatMap(({ udpPorts: ports }) => ports ?? []))],
       broadcastPorts: broadcastPortsOf(input),
+      strictUdpPorts: [
+        ...new Set(input.workloads.flatMap(({ strictUdpPorts = [] }) => strictUdpPorts)),
+      ],
       hasUdp: withUdp,
       defaultDeny: defaultDenyOf(input),
       ...(hasDynamicPorts(input) && { dynamicListeners: dynamicListenersOf(input) }),

@@ -114,6 +114,8 @@ function arrivalRules(input: RedirectInput, ports: readonly PortRange[]): Rule[]
   const listeners = [
     ...input.workloads.map(({ name, outboundPort }) => ({ name, port: outboundPort })),
     { name: "other processes", port: input.hostListenerPort },
+    // The guard sets this mark (agent/redirect/guard/udp-replies.ts).
+    ...(ports.length > 0 ? [{ name: "STRICT ports to members", port: input.inboundPort }] : []),
   ];
   const arrivals = listeners.map(
     ({ name, port }): Rule => ({

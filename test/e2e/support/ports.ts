@@ -54,4 +54,5 @@ export const UID = {
   versionOne: 62_418,
   versionTwo: 62_419,
   zookeeper: 62_440,
+  phones: 62_447,
 } as const;

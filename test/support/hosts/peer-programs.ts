@@ -34,7 +34,7 @@ export class PeerPrograms {
   /** `set` is the argument of `.ci/peers`. `only` selects packages by their file names. */
   static async unpack(
     hosts: Pick<Hosts, "directory">,
-    set?: "zookeeper",
+    set?: "zookeeper" | "udp",
     only = /./,
   ): Promise<PeerPrograms> {
     const from = set === undefined ? PACKAGES : `.cache/${set}`;

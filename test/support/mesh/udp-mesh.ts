@@ -45,8 +45,12 @@ export class UdpMesh extends MeshFixture {
 
   readonly #bounds: UdpBounds;
 
-  constructor(bounds: Partial<UdpBounds> = {}, config: FixtureOptions["config"] = {}) {
-    super({ accessLog: "on", config });
+  constructor(
+    bounds: Partial<UdpBounds> = {},
+    config: FixtureOptions["config"] = {},
+    more: FixtureOptions = {},
+  ) {
+    super({ accessLog: "on", config, ...more });
     this.#bounds = { ...UDP_BOUNDS, ...bounds };
     this.caller = this.planeOf(this.client, this.atClient);
     this.called = this.planeOf(this.server, this.atServer);
