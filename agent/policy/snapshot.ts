@@ -9,6 +9,7 @@ import type { FailClosedResource } from "#agent/api/session/session.ts";
 import type { AuditSettings } from "#agent/api/telemetry/audit-sinks.ts";
 import type { KeepaliveTimes } from "#agent/base/net/net.ts";
 import type { PortRange } from "#agent/base/net/port-ranges.ts";
+import type { TaskHost } from "#agent/base/task-host.ts";
 import type { Cluster, Endpoint } from "./clusters.ts";
 import type { GatewayDatagrams, GatewayPort } from "./gateway-ports.ts";
 import type { LocalWorkload, OutboundPolicy, Protocol, SidecarScope } from "./local-workload.ts";
@@ -30,6 +31,8 @@ export interface Snapshot {
   readonly workloads: readonly LocalWorkload[];
   /** The whole host or one of its gateways is drained, so its readiness fails. */
   readonly isDrained?: true | undefined;
+  /** Absent: no Mesos or Nomad task of this host can get an identity. */
+  readonly taskHost?: TaskHost | undefined;
   /** Gateway ports that the agent itself serves. Absent: none. */
   readonly gateways?: readonly GatewayPort[] | undefined;
   /** UDP gateway ports. Absent: none. */

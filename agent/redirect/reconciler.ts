@@ -69,8 +69,8 @@ export interface RedirectReconcilerDeps {
   readonly log: Log;
   /** Called after a repair. DNS queries may have bypassed the agent until now. */
   onRepaired?(): void;
-  /** Called once new connections follow this snapshot's selectors. */
-  onApplied?(snapshot: Snapshot): void;
+  /** Called once new connections follow this snapshot's selectors, as resolved in `workloads`. */
+  onApplied?(snapshot: Snapshot, workloads: RedirectInput["workloads"]): void;
 }
 
 export class RedirectReconciler {
@@ -80,6 +80,8 @@ export class RedirectReconciler {
   readonly #polls: PeriodicTask;
   /** Fingerprint of the owners at the last attempt. */
   #owners = "";
+  /** The workloads of that attempt. */
+  #workloads: RedirectInput["workloads"] = [];
   /** Remaining fast polls. */
   #taskPollsLeft = 0;
   #backend: RedirectPlan["backend"] | undefined;
@@ -235,7 +237,7 @@ export class RedirectReconciler {
       (cause) => err(`internal error: ${messageOf(cause)}`),
     );
     this.hasFailed = !result.ok;
-    if (result.ok) this.#deps.onApplied?.(snapshot);
+    if (result.ok) this.#deps.onApplied?.(snapshot, this.#workloads);
     this.problem = result.ok ? result.value : result.error;
     if (result.ok && !this.isRemoved && !this.isWithheld)
       await this.#old.update(snapshot, isRepair);
@@ -382,6 +384,7 @@ export class RedirectReconciler {
     );
     if (!isTaskMissing) this.#taskPollsLeft = 0;
     else if (resolved.missing.join() !== this.missing.join()) this.#taskPollsLeft = TASK_POLLS_MAX;
+    this.#workloads = resolved.input.workloads;
     this.missing = resolved.missing;
     if (resolved.conflicts.join() !== this.conflicts.join() && resolved.conflicts.length > 0)
       this.#deps.log.error("cannot redirect a Workload: its user or port conflicts", {

@@ -150,6 +150,7 @@ export function redirectInputOf(
       ...settings,
       backend,
       workloads,
+      ...(snapshot.taskHost && { runsTasks: true }),
       containerBridges: bridgesOf(snapshot, owners),
       listenerRange: LISTENER_RANGE,
       vip4: VIP4_RANGE,

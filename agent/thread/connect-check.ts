@@ -9,6 +9,7 @@ import { ConnectChecker } from "#agent/proxy/connect-check/checker.ts";
 import { checkDynamicPort } from "#agent/proxy/connect-check/dynamic-ports.ts";
 import { reportFailedConnect } from "#agent/proxy/connect-check/failed-connect.ts";
 import type { DataPlane } from "#agent/proxy/data-plane.ts";
+import { isToUndeclaredPort, makeNewTasks } from "./new-tasks.ts";
 
 export interface ThreadConnectCheck extends Pick<ConntrackRestorer, "onReply"> {
   close(): void;
@@ -24,17 +25,26 @@ export function startConnectCheck(
   const failed = (result: string) =>
     plane.deps.metrics.counter("ironmesh_connect_failures_total", { reason: result });
   const forgotten = new ConntrackRestorer(loop, containerPort, threads);
-  const calls = new ConnectQueue(
-    loop,
-    (call, reply) => {
-      if (checkDynamicPort(plane, call, reply)) return;
+  const newTasks = makeNewTasks(loop, plane);
+  const check: ConstructorParameters<typeof ConnectQueue>[1] = (call, reply) => {
+    if (checkDynamicPort(plane, call, reply)) return;
+    if (isToUndeclaredPort(plane, call)) reply("up");
+    else
       checker.check(call, (result) => {
         reply(result);
         if (result === "up") return;
         failed(result).add();
         reportFailedConnect(plane, call, result, localUid);
       });
-    },
+  };
+  const calls = new ConnectQueue(
+    loop,
+    (call, reply) =>
+      newTasks.hold(
+        call,
+        () => check(call, reply),
+        () => reply("silent"),
+      ),
     (packet, report) => forgotten.check(packet, report),
     (code) =>
       plane.deps.log.warn("connections to a server that is down are accepted and then closed", {
@@ -43,7 +53,10 @@ export function startConnectCheck(
   );
   return {
     onReply: (...reply) => forgotten.onReply(...reply),
-    close: () => calls.close(),
+    close: () => {
+      newTasks.close();
+      calls.close();
+    },
   };
 }
 

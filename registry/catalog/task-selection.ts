@@ -2,6 +2,8 @@
 
 import type { TaskWorkloadSpec } from "#agent/api/ironmesh/task-workload.ts";
 import type { DiscoveredTask } from "#agent/api/operator/discovered.ts";
+import { readTaskWorkload } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
 
 type Selector = { readonly [name: string]: string | undefined };
 
@@ -18,3 +20,15 @@ export const selectsTask = (
 
 const matches = (wanted: Selector, given: Selector): boolean =>
   Object.entries(wanted).every(([name, value]) => given[name] === value);
+
+/** The TaskWorkloads among `rules` whose account the host is granted. */
+export const grantedRules = (
+  rules: readonly ResourceDocument[],
+  host: { readonly serviceAccounts: readonly string[] },
+): TaskWorkloadSpec[] =>
+  rules.flatMap((rule) => {
+    const spec = readTaskWorkload(rule);
+    return host.serviceAccounts.includes(`${rule.metadata.namespace}/${spec.serviceAccount}`)
+      ? spec
+      : [];
+  });

@@ -13,6 +13,7 @@ import { withGroupMembers } from "#registry/model/group-members.ts";
 import type { HostCapabilities } from "#registry/model/host-capabilities.ts";
 import { networkGateways } from "#registry/model/network-gateways.ts";
 import { withSelectedHosts } from "#registry/model/selected-hosts.ts";
+import type { CgroupRoots } from "#registry/model/task-hosts.ts";
 import { withTaskMembers } from "#registry/model/task-members.ts";
 import { NO_TASKS, type TaskReport } from "#registry/model/task-report.ts";
 import { type Publication, UnitBuilder } from "#registry/model/units.ts";
@@ -27,6 +28,7 @@ import type { Candidate } from "./compile-hosts.ts";
 export interface CandidatesDeps {
   readonly forms: HostCapabilities;
   readonly clock: Clock;
+  readonly cgroupRoots?: CgroupRoots | undefined;
 }
 
 /** The Workloads that agents get: selectors are resolved, and members of groups and tasks are added. */
@@ -47,7 +49,7 @@ export class Candidates {
   constructor(settings: MeshSettings, deps: CandidatesDeps) {
     this.#settings = settings;
     this.#deps = deps;
-    this.#units = new UnitBuilder(deps.forms);
+    this.#units = new UnitBuilder(deps.forms, deps.cgroupRoots);
   }
 
   /** The report of the last stored candidate. */

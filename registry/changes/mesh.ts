@@ -14,6 +14,7 @@ import type { Log } from "#agent/base/log.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { Serial } from "#agent/base/serial.ts";
 import { type EditCheck, editsOf, refusedEdits } from "#registry/model/edits.ts";
+import type { CgroupRoots } from "#registry/model/task-hosts.ts";
 import type { TaskReport } from "#registry/model/task-report.ts";
 import { admitPlugins, type PluginDeps } from "#registry/plugins/admit-plugins.ts";
 import type { Hub } from "#registry/push/hub.ts";
@@ -81,10 +82,17 @@ export class Mesh {
   readonly #serial = new Serial();
   #yieldUntilMs = Number.NEGATIVE_INFINITY;
 
-  constructor(config: { readonly settings: MeshSettings }, deps: MeshDeps) {
+  constructor(
+    config: { readonly settings: MeshSettings; readonly cgroupRoots?: CgroupRoots },
+    deps: MeshDeps,
+  ) {
     this.settings = config.settings;
     this.#deps = deps;
-    this.#candidates = new Candidates(config.settings, { ...deps, forms: deps.hub.capabilities });
+    this.#candidates = new Candidates(config.settings, {
+      ...deps,
+      forms: deps.hub.capabilities,
+      cgroupRoots: config.cgroupRoots,
+    });
     this.#validator = new ChangeValidator(config, { ...deps, candidates: this.#candidates });
     this.#reports = new HostReports({
       ...deps,

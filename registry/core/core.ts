@@ -30,6 +30,7 @@ import { ModuleLibrary, STORED_BYTES_MAX } from "#registry/plugins/module-librar
 import { Hub } from "#registry/push/hub.ts";
 import { MeshSessions } from "#registry/push/mesh-sessions.ts";
 import { predict } from "#registry/replay/predict.ts";
+import { cgroupRootsOf } from "#registry/sources/cgroup-roots.ts";
 import { Receipts } from "#registry/store/rollback.ts";
 import type { MeshState, Store } from "#registry/store/store.ts";
 import type { RegistryConfig, RegistryDeps } from "./config.ts";
@@ -98,7 +99,10 @@ export async function openCore(
   const returnGraceMs = config.returnGraceMs ?? RETURN_GRACE_DEFAULT_MS;
   const { trustDomain, outboundPolicy = "allow_any" } = config;
   const mesh = new Mesh(
-    { settings: { trustDomain, rootNamespace: ROOT_NAMESPACE, outboundPolicy } },
+    {
+      settings: { trustDomain, rootNamespace: ROOT_NAMESPACE, outboundPolicy },
+      cgroupRoots: cgroupRootsOf(config.sources),
+    },
     {
       ...state,
       hub,

@@ -35,6 +35,7 @@ import { HostView, Segment, SharedSegments } from "./host-view.ts";
 import { EMPTY_MESH_INDEX, MeshIndex } from "./mesh-index.ts";
 import { HostNetworks, networkGateways } from "./network-gateways.ts";
 import { servedOidcPolicies } from "./oidc-secrets.ts";
+import { type CgroupRoots, taskHosts } from "./task-hosts.ts";
 
 /**
  * The hosts that receive a unit. Scoping means least privilege and less data: other hosts never
@@ -340,8 +341,10 @@ export class UnitBuilder {
   #ofServices = new Map<string, ServiceUnits>();
   readonly #ofLists = new WeakMap<readonly CatalogEndpoint[], ScopedUnit>();
   readonly #forms: HostCapabilities;
+  readonly #cgroupRoots: CgroupRoots;
 
-  constructor(forms: HostCapabilities) {
+  constructor(forms: HostCapabilities, cgroupRoots: CgroupRoots = new Map()) {
+    this.#cgroupRoots = cgroupRoots;
     this.#forms = forms;
   }
 
@@ -368,6 +371,10 @@ export class UnitBuilder {
       if (drained === undefined) continue;
       const scope: Scope = { is: "hosts", hosts: new Set([name]) };
       units.push({ unit: unitOf({ is: "drain", drained }), scope });
+    }
+    for (const [name, taskHost] of taskHosts(state, this.#cgroupRoots)) {
+      const scope: Scope = { is: "hosts", hosts: new Set([name]) };
+      units.push({ unit: unitOf({ is: "tasks", taskHost }), scope });
     }
     for (const service of catalog.services) {
       const made = this.#ofService(service, catalog);

@@ -5,6 +5,7 @@
 import * as z from "zod";
 import { durationMs } from "#agent/api/schema/duration.ts";
 import { forEachConcurrently } from "#agent/base/for-each-concurrently.ts";
+import { CGROUP_ROOT } from "./cgroup-roots.ts";
 import {
   allocationDetail,
   allocationStubs,
@@ -188,7 +189,7 @@ export class NomadSource implements Source {
   }
 
   #part(stored: Part): Part {
-    const { namespace, cgroupRoot = "nomad.slice" } = this.#config;
+    const { namespace, cgroupRoot = CGROUP_ROOT.nomad } = this.#config;
     const wasReady = new Map(stored.tasks.map(({ id, isReady }) => [id, isReady]));
     const notes: string[] = [];
     const found = this.#all.flatMap(({ stub, detail, failure }) => {

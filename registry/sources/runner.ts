@@ -14,7 +14,7 @@ import { Backoff } from "#agent/base/backoff.ts";
 import type { Timer } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { Problem, Result } from "#agent/base/result.ts";
-import { selectsTask } from "#registry/catalog/task-selection.ts";
+import { grantedRules, selectsTask } from "#registry/catalog/task-selection.ts";
 import type { DiscoveredChange, MeshState } from "#registry/store/store.ts";
 import { changeOfPart, changeSince, type PartChange, storedPart } from "./part-change.ts";
 import { type Part, pause, RETRY, type Source, type SourceDeps } from "./source.ts";
@@ -31,6 +31,8 @@ export const WRITE_GAP_MS = 250;
 export const COMPARE_EVERY_MS = 30_000;
 /** Tasks that no TaskWorkload selects are written at most this often. Batch frameworks start thousands. */
 export const UNSELECTED_GAP_MS = 10_000;
+/** The same, if an agent holds such a task's connections until it learns of the task. */
+const HELD_GAP_MS = 1_000;
 /** Retry delay after a failed or deferred write. */
 const WRITE_RETRY_MS = 1_000;
 /** How long an empty first result is distrusted. */
@@ -309,16 +311,23 @@ export class SourceRunner {
   }
 
   /** True if the change does not affect traffic and the last write was recent. */
-  #canWait({ change, changedTasks }: PartChange, { resources }: MeshState): boolean {
+  #canWait({ change, changedTasks }: PartChange, { resources, hosts }: MeshState): boolean {
     const hasServices = changesServices(change);
     if (!hasServices && changedTasks.length === 0) return false;
     const nowMs = this.#deps.clock.nowMs();
-    const isSelected = resources.some(
-      ({ document }) =>
-        document.kind === "TaskWorkload" &&
-        changedTasks.some((task) => selectsTask(readTaskWorkload(document), task)),
+    const rules = resources.flatMap(({ document }) =>
+      document.kind === "TaskWorkload" ? document : [],
     );
-    if (!hasServices && !isSelected && nowMs - this.#wroteMs < UNSELECTED_GAP_MS) return true;
+    const isSelected = rules.some((rule) =>
+      changedTasks.some((task) => selectsTask(readTaskWorkload(rule), task)),
+    );
+    const addresses = new Set(change.putTasks?.map(({ address }) => address));
+    const isHeld = hosts.some(
+      (host) =>
+        host.addresses.some((one) => addresses.has(one)) && grantedRules(rules, host).length > 0,
+    );
+    const gapMs = isHeld ? HELD_GAP_MS : UNSELECTED_GAP_MS;
+    if (!hasServices && !isSelected && nowMs - this.#wroteMs < gapMs) return true;
     this.#wroteMs = nowMs;
     return false;
   }

@@ -6,6 +6,7 @@ import type { IstioPeer } from "#agent/api/operator/discovered.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { PendingUnit } from "#agent/api/staging/stage-report.ts";
 import type { Query } from "#agent/base/pending-queries.ts";
+import type { TaskHost } from "#agent/base/task-host.ts";
 import type { AcmeChallenge, HostCredential } from "./credentials.ts";
 import type { DeltaMessage, PacksMessage } from "./deltas.ts";
 import type { MemberChange } from "./gossip.ts";
@@ -87,6 +88,7 @@ export type UnitBody =
   | { readonly is: "mesh"; readonly mesh: MeshSettings }
   /** The drains of this host; see drain.ts. */
   | { readonly is: "drain"; readonly drained: readonly string[] }
+  | { readonly is: "tasks"; readonly taskHost: TaskHost }
   /** While a change is pending. `units` holds the hashes of the units that it adds on this host. */
   | { readonly is: "step"; readonly step: PendingUnit; readonly units: readonly string[] }
   /** A unit that the pending change replaces or removes. It has no effect until an undo. */

@@ -31,3 +31,14 @@ export interface PortProbe {
 }
 
 export type OnConnectResult = (result: ConnectResult) => void;
+
+/** A cgroup that may belong to a new task, with the values that its sockets show. */
+export interface TaskCgroup {
+  /** Relative to the root of the hierarchy. */
+  readonly path: string;
+  readonly ageMs: number;
+  /** With cgroups v2: its own inode first, then those of its descendants. */
+  readonly cgroupIds: readonly number[];
+  /** With cgroups v1: its `net_cls.classid`, if it has one. */
+  readonly classId?: number | undefined;
+}

@@ -195,7 +195,7 @@ export async function compileParts(
 /** `unknownKinds` lists the unit kinds that this build does not support. */
 type CompileParts = Pick<
   CompileInput,
-  "mesh" | "resources" | "services" | "endpoints" | "drained"
+  "mesh" | "resources" | "services" | "endpoints" | "drained" | "taskHost"
 > & {
   readonly unknownKinds: readonly string[];
 };
@@ -220,6 +220,7 @@ const withUnknownKinds = (snapshot: Snapshot, unknownKinds: readonly string[]): 
  */
 function sortUnits(bodies: readonly UnitBody[]): CompileParts | undefined {
   let mesh: MeshSettings | undefined;
+  let taskHost: CompileInput["taskHost"];
   let drained: readonly string[] | undefined;
   const resources: ResourceDocument[] = [];
   const services: CatalogService[] = [];
@@ -242,6 +243,9 @@ function sortUnits(bodies: readonly UnitBody[]): CompileParts | undefined {
       case "drain":
         drained = body.drained;
         break;
+      case "tasks":
+        taskHost = body.taskHost;
+        break;
       case "step":
       case "fallback":
         break;
@@ -249,7 +253,17 @@ function sortUnits(bodies: readonly UnitBody[]): CompileParts | undefined {
         unknownKinds.add(String((body as { is: unknown }).is).slice(0, 64));
     }
   }
-  return mesh && { mesh, resources, services, endpoints, drained, unknownKinds: [...unknownKinds] };
+  return (
+    mesh && {
+      mesh,
+      resources,
+      services,
+      endpoints,
+      drained,
+      taskHost,
+      unknownKinds: [...unknownKinds],
+    }
+  );
 }
 
 const textOf = ({ location, path, reason }: Problem): string =>

@@ -1,5 +1,6 @@
 // Tracks this host's running containers and their addresses, as long as a Workload names a
-// container. Only root may query Docker and podman, so a root helper does that
+// container or tasks can get an identity.
+// Only root may query Docker and podman, so a root helper does that
 // (agent/os/host/container-runtimes.ts) and reports nothing else to the agent.
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import type { Timer, Timers } from "#agent/base/clock.ts";
@@ -42,7 +43,7 @@ export class ContainerWatch implements Subsystem {
     this.#deps = deps;
   }
 
-  prepare({ workloads }: Pick<Snapshot, "workloads">): void {
+  prepare({ workloads, taskHost }: Pick<Snapshot, "workloads" | "taskHost">): void {
     this.#wanted = workloads.flatMap(containersOf);
     this.#needed = new Map(
       workloads.flatMap(({ selector, namespace, name }) =>
@@ -50,8 +51,9 @@ export class ContainerWatch implements Subsystem {
       ),
     );
     const isSubscribed = this.#connection !== undefined || this.#reconnectTimer !== undefined;
-    if (this.#wanted.length > 0 && !isSubscribed) this.#connect();
-    if (this.#wanted.length > 0 || !isSubscribed) return;
+    const isWanted = this.#wanted.length > 0 || taskHost !== undefined;
+    if (isWanted && !isSubscribed) this.#connect();
+    if (isWanted || !isSubscribed) return;
     this.stop();
     this.#deps.publish(NO_REPORT_YET);
   }
@@ -74,7 +76,11 @@ export class ContainerWatch implements Subsystem {
         this.#code = undefined;
         const { containers, runtimes, cgroups = [] } = report;
         this.#deps.cgroups.update(cgroups);
-        this.#deps.publish({ containers, isLive: runtimes.length > 0 });
+        this.#deps.publish({
+          containers,
+          isLive: runtimes.length > 0,
+          ...(cgroups.length > 0 && { cgroups }),
+        });
       },
       onEnd: (code) => {
         // Reconnect at once only after a clean exit. A helper that ended without any report would
@@ -113,6 +119,7 @@ export class ContainerWatch implements Subsystem {
   }
 
   get warning(): AgentWarning | undefined {
+    if (this.#wanted.length === 0) return undefined;
     const names = this.#wanted.join(", ");
     const found = `containers that Workloads name (${names}) use the host's identity`;
     if (this.#code !== undefined)

@@ -97,7 +97,7 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
     { hasIpv6, resolvers: resolvers.names.captured, isSupervised: deps.isSupervised },
     {
       ...deps,
-      onApplied: (snapshot) => selectors.update(snapshot),
+      onApplied: (snapshot, workloads) => selectors.update(snapshot, workloads),
       owners: {
         ...owners,
         isBridged: (workload) => taskNetworks.bridged.includes(workload),

@@ -4,8 +4,14 @@ import { cgroupMounts, type Owner } from "#agent/os/host/cgroup.ts";
 import { cgroupIdsBelow } from "#agent/os/host/process-cgroup.ts";
 import { slicePath } from "#agent/os/host/slice.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
-import type { AppliedSelectors, OwnerRule } from "#agent/policy/lookup/applied-selectors.ts";
+import type {
+  AppliedSelectors,
+  AppliedTasks,
+  OwnerRule,
+} from "#agent/policy/lookup/applied-selectors.ts";
+import { taskIdsOf } from "#agent/policy/lookup/process-selectors.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { ownersOf, type RedirectWorkload } from "#agent/redirect/plan/input.ts";
 import { type HostOwners, ownersInOrder, usersOf } from "#agent/redirect/redirect-input.ts";
 
 interface SelectorPublisherDeps {
@@ -23,14 +29,15 @@ export class SelectorPublisher {
   }
 
   /** Call after the redirect has applied this snapshot. */
-  update(snapshot: Snapshot): void {
+  update(snapshot: Snapshot, redirected: readonly RedirectWorkload[] = []): void {
     const owners = ownersInOrder(snapshot, this.#deps.owners, process.getuid?.() ?? 0).map(
       ({ owner, workload }) => ({ owner, workload: nameOf(workload) }),
     );
     const definitions = snapshot.workloads.map(
       (workload) => [nameOf(workload), definitionOf(workload)] as const,
     );
-    const text = JSON.stringify([owners, definitions]);
+    const tasks = snapshot.taskHost && appliedTasks(snapshot, redirected);
+    const text = JSON.stringify([owners, definitions, tasks]);
     if (text === this.#published) return;
     this.#published = text;
     const { unified } = cgroupMounts();
@@ -39,7 +46,7 @@ export class SelectorPublisher {
       workload,
       ...criterionOf(owner, unified),
     }));
-    this.#deps.publish({ rules, definitions: new Map(definitions) });
+    this.#deps.publish({ rules, definitions: new Map(definitions), tasks });
   }
 
   /** For an old process, whose successor applies the redirect. */
@@ -48,6 +55,20 @@ export class SelectorPublisher {
     await this.#deps.owners.prefetchUsers?.(usersOf(snapshot));
     this.update(this.#newest);
   }
+}
+
+/** Uses the owners of the applied rules, because a cgroup may have appeared since their planning. */
+function appliedTasks(
+  { workloads }: Snapshot,
+  redirected: readonly RedirectWorkload[],
+): AppliedTasks {
+  const owners = redirected.flatMap(ownersOf);
+  return {
+    ids: taskIdsOf(workloads),
+    ports: redirected.flatMap(({ appPorts }) => appPorts),
+    cgroupIds: owners.flatMap((owner) => (owner.is === "cgroup" ? owner.inode : [])),
+    classIds: owners.flatMap((owner) => (owner.is === "class" ? owner.classId : [])),
+  };
 }
 
 const nameOf = ({ namespace, name }: LocalWorkload): string => `${namespace}/${name}`;

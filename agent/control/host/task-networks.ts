@@ -76,6 +76,7 @@ export class TaskNetworks implements Subsystem {
     const isAwaited = this.#awaits(found);
     const usesRuntimes = this.#workloads.some((workload) => containersOf(workload).length > 0);
     const names = {
+      ...this.#ofRuntimes,
       containers: [...this.#ofRuntimes.containers, ...claims],
       isLive:
         isAwaited || this.#workloads.length === 0 || (usesRuntimes && this.#ofRuntimes.isLive),

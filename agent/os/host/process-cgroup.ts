@@ -47,7 +47,8 @@ function* walk(root: string, path: string): Generator<string> {
   }
 }
 
-function childrenOf(directory: string): string[] {
+/** The names of a cgroup's children. Empty if it is gone or has too many. */
+export function childrenOf(directory: string): string[] {
   try {
     const count = statSync(directory).nlink - 2;
     if (count === 0 || count > DIRECTORIES_MAX) return [];

@@ -53,7 +53,14 @@ export function ownerOf(
 ): SocketOwner | undefined {
   // For UDP, the kernel finds the socket that would receive a datagram.
   const isFound = isUdp ? query(loop, IPPROTO_UDP, to, from) : isConnected(loop, from, to);
-  if (!isFound) return undefined;
+  return isFound ? foundOwner(loop) : undefined;
+}
+
+/** The owner of the TCP listener at this local address. See acceptQueueAt(). */
+export const listenerAt = (loop: Loop, to: OriginalDestination): SocketOwner | undefined =>
+  acceptQueueAt(loop, to) && foundOwner(loop);
+
+function foundOwner(loop: Loop): SocketOwner | undefined {
   const { words } = loop.arena;
   // A socket without an inode is closed and reports uid 0.
   if (words[(RESPONSE_AT + INODE_AT) >> 2] === 0) return undefined;

@@ -64,6 +64,7 @@ export interface CompileInput {
   readonly host: { readonly name: string; readonly addresses: readonly string[] };
   /** This host's drains. Absent: none. */
   readonly drained?: readonly string[] | undefined;
+  readonly taskHost?: Snapshot["taskHost"];
   readonly resources: readonly ResourceDocument[];
   readonly services: readonly CatalogService[];
   /** Keyed by the service's host. */
@@ -174,6 +175,7 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
       },
       workloads: withOpaqueDenied(scopedWorkloads, [...gateways, ...udpGateways], problems),
       ...(isDrained ? { isDrained } : {}),
+      ...(input.taskHost && { taskHost: input.taskHost }),
       ...(gateways.length === 0 ? {} : { gateways }),
       ...(udpGateways.length === 0 ? {} : { udpGateways }),
       ...(input.mesh.gateways === undefined ? {} : { gatewayIdentities: input.mesh.gateways }),

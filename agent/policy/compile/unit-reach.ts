@@ -47,6 +47,7 @@ export function reachOf(body: UnitBody, context?: ReachContext): Reach {
     case "resource":
       return ofResource(body.resource, context);
     case "drain":
+    case "tasks":
     case "step":
     case "fallback":
       return { is: "core", labels: [] };

@@ -7,6 +7,17 @@ export interface AppliedSelectors {
   readonly rules: readonly OwnerRule[];
   /** By `NAMESPACE/NAME`: a text that changes when an operator edits the selector or the account. */
   readonly definitions: ReadonlyMap<string, string>;
+  readonly tasks?: AppliedTasks | undefined;
+}
+
+/** The tasks whose ports are redirected, and the cgroups whose sockets have a rule. */
+export interface AppliedTasks {
+  /** As from taskIdOf(). */
+  readonly ids: readonly string[];
+  /** The redirected TCP ports of all workloads. */
+  readonly ports: readonly number[];
+  readonly cgroupIds: readonly number[];
+  readonly classIds: readonly number[];
 }
 
 /** A rule for a gid has no optional field, because the kernel does not report a socket's group. */

@@ -9,6 +9,8 @@ import { containersOf, mayHaveNetwork } from "./process-selectors.ts";
 export interface ContainerNames {
   /** Containers of one pod share an address. An address that the agent found in the kernel has its workload's `NAMESPACE/NAME`. */
   readonly containers: readonly (readonly [name: string, address: string])[];
+  /** The containers without an address of their own. Absent: none. */
+  readonly cgroups?: readonly (readonly [name: string, path: string])[];
   /** The list is being kept up to date, so an unlisted container may have started a moment ago. */
   readonly isLive: boolean;
 }

@@ -1,4 +1,5 @@
 // The cgroups and containers of a local workload: those of its selector, and those that the server adds for a task.
+import { taskIdOf } from "#agent/base/task-host.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 
 type SelectedProcesses = Pick<LocalWorkload, "selector" | "task">;
@@ -13,6 +14,12 @@ export const containersOf = ({ selector, task }: SelectedProcesses): readonly st
   ...(selector.is === "container" ? [selector.container] : []),
   ...(task?.containers ?? []),
 ];
+
+/** The ids of the Nomad allocations and Mesos containers that these workloads select. */
+export function taskIdsOf(workloads: readonly SelectedProcesses[]): string[] {
+  const names = workloads.flatMap((one) => [...cgroupsOf(one), ...containersOf(one)]);
+  return [...new Set(names.flatMap((name) => taskIdOf(name) ?? []))];
+}
 
 /** The agent also finds the addresses of these workloads in the kernel (agent/control/host/task-networks.ts). */
 export const mayHaveNetwork = ({ selector, task }: SelectedProcesses): boolean =>

@@ -102,6 +102,10 @@ export class ClientChanges {
     this.#checkLater();
   }
 
+  get tasks(): AppliedSelectors["tasks"] {
+    return this.#current?.tasks;
+  }
+
   /** True if a rule of that workload (`NAMESPACE/NAME`) certainly matches the socket. */
   selects(workload: string, owner: SocketOwner): boolean {
     const rules = this.#current?.rules.filter((rule) => rule.workload === workload) ?? [];

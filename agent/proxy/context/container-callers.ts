@@ -16,7 +16,7 @@ const UNKNOWN_ADDRESSES_MAX = 4_096;
 
 export class ContainerCallers {
   readonly #timers: Timers;
-  #isLive = true;
+  reported: ContainerNames = { containers: [], isLive: true };
   readonly #names = new Map<string, string[]>();
   readonly #unknownAddresses = new Set<string>();
   readonly #waiting = new Map<() => void, { readonly address: string; readonly timer: Timer }>();
@@ -26,8 +26,9 @@ export class ContainerCallers {
   }
 
   /** Replaces the set of known containers. */
-  update({ containers, isLive }: ContainerNames): void {
-    this.#isLive = isLive;
+  update(reported: ContainerNames): void {
+    const { containers, isLive } = reported;
+    this.reported = reported;
     this.#names.clear();
     for (const [name, address] of containers) {
       this.#unknownAddresses.delete(address);
@@ -50,7 +51,7 @@ export class ContainerCallers {
   isKnown(view: MeshView, address: string): boolean {
     return (
       !view.tables.containers.hasNames ||
-      !this.#isLive ||
+      !this.reported.isLive ||
       this.#names.has(address) ||
       this.#unknownAddresses.has(address)
     );

@@ -2,7 +2,7 @@
 // a desired state. An empty desired state removes everything; the previous state rolls back.
 
 import { readStamp } from "#agent/redirect/plan/stamp.ts";
-import { CHAIN_PREFIX, TABLES, type Table, type TableText } from "./iptables.ts";
+import { CHAIN_PREFIX, jumpCommand, TABLES, type Table, type TableText } from "./iptables.ts";
 
 export interface TableState {
   /** Our chains' rules as listed, without `-A CHAIN`. */
@@ -123,7 +123,7 @@ export function restoreText(
     ...now.jumps.filter((jump) => !stay(jump)).map(({ from, line }) => `-D ${from} ${line}`),
     ...stale.map((name) => `-F ${name}`),
     ...[...wanted.chains].flatMap(([name, lines]) => lines.map((line) => `-A ${name} ${line}`)),
-    ...wanted.jumps.filter((jump) => !stay(jump)).map(({ from, line }) => `-I ${from} 1 ${line}`),
+    ...wanted.jumps.filter((jump) => !stay(jump)).map(jumpCommand),
     ...stale.map((name) => `-X ${name}`),
     "COMMIT",
     "",

@@ -5,6 +5,7 @@ import type { Owner } from "#agent/os/host/cgroup.ts";
 import { slicePath } from "#agent/os/host/slice.ts";
 import { type Family, HOLD_QUEUE } from "#agent/os/sys/marks.ts";
 import type { AddressPort } from "#agent/redirect/plan/input.ts";
+import { TASK_CHAINS } from "#agent/redirect/plan/new-tasks.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import {
   CALLERS_MAX,
@@ -76,6 +77,12 @@ function jumpOf(chain: Chain, family: Family): { from: string; line: string }[] 
     line,
   }));
 }
+
+/** The command that adds a jump. Nearly all precede other programs' rules. */
+export const jumpCommand = ({ from, line }: TableText["jumps"][number]): string =>
+  TASK_CHAINS.some((name) => line.endsWith(chainName(name)))
+    ? `-A ${from} ${line}`
+    : `-I ${from} 1 ${line}`;
 
 const chainLines = (chain: Chain, family: Family): string[] =>
   chain.rules
@@ -255,7 +262,7 @@ export function iptablesText(plan: RedirectPlan): string {
         [
           `*${table.table}`,
           ...table.chains.map(({ name }) => `:${name} - [0:0]`),
-          ...table.jumps.map(({ from, line }) => `-I ${from} 1 ${line}`),
+          ...table.jumps.map(jumpCommand),
           ...table.chains.flatMap(({ name, lines }) => lines.map((line) => `-A ${name} ${line}`)),
           "COMMIT",
         ].join("\n"),

@@ -104,6 +104,8 @@ export interface RedirectInput {
    * settings.
    */
   readonly sshPorts: readonly number[];
+  /** Mesos or Nomad tasks of this host can get an identity. */
+  readonly runsTasks?: boolean | undefined;
 }
 
 /** Each workload needs its own listener port. */

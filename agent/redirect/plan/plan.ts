@@ -15,6 +15,7 @@
 //   app_save_mark   the same traffic and its replies -> conntrack saves the mark
 //   published_*     the same traffic to containers' published ports -> their replies return to the agent
 //   nfqueue_out, nfqueue_in  see nfqueue.ts
+//   tasks_out, tasks_in      see new-tasks.ts
 //   clients         connections that a stale conntrack entry sends to another workload's listener -> reset
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { DNS_MARK, DNS_TABLE, type Family } from "#agent/os/sys/marks.ts";
@@ -38,6 +39,7 @@ import {
 } from "./dynamic-ports.ts";
 import { planCallers, planGuard, planRefusals } from "./guard.ts";
 import { type AddressPort, checkInput, ownersOf, type RedirectInput } from "./input.ts";
+import { planNewTasks } from "./new-tasks.ts";
 import { planHolds, withRefused } from "./nfqueue.ts";
 import {
   appPorts,
@@ -141,6 +143,7 @@ export function planRedirect(input: RedirectInput): Result<RedirectPlan, readonl
     families,
     chains: [
       ...planDials(),
+      ...planNewTasks(input),
       // Of chains with the same hook and priority, the last one runs first. The chain
       // that marks containers' DNS queries is further below.
       ...(withDns ? [planDnsIn(input)] : []),

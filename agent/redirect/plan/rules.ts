@@ -176,6 +176,8 @@ export type ChainName =
   | "connect_probe"
   | "nfqueue_out"
   | "nfqueue_in"
+  | "tasks_out"
+  | "tasks_in"
   | "nfqueue_containers"
   | "unknown_flow_in"
   | "unknown_flow_out"

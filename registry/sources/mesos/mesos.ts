@@ -2,6 +2,7 @@
 // v1 (https://mesos.apache.org/documentation/latest/operator-http-api/). Each subscription starts
 // with a complete snapshot.
 
+import { CGROUP_ROOT } from "#registry/sources/cgroup-roots.ts";
 import {
   type Call,
   PlatformClient,
@@ -58,7 +59,7 @@ export class MesosSource implements Source {
 
   /** Resolves when the view needs a new snapshot. */
   async run(sink: Sink, signal: AbortSignal): Promise<void> {
-    const { namespace, cgroupRoot = "mesos", principals, services } = this.#config;
+    const { namespace, cgroupRoot = CGROUP_ROOT.mesos, principals, services } = this.#config;
     const cluster = new MesosCluster({ namespace, cgroupRoot, principals, services });
     const report = (): void =>
       sink.changed((stored) => cluster.part(stored, this.#deps.clock.wallMs()));

@@ -13,6 +13,7 @@ import {
 import {
   asClient,
   describeInFull,
+  keepCallingPlain,
   onlyCallers,
   ServerFiles,
   servicePorts,
@@ -209,7 +210,36 @@ suite("Mesos tasks", () => {
     await end("api.5");
   });
 
-  test("accept plaintext until they are reported, and then those connections are reset", async () => {
+  test.each([
+    ["front", "a", 31_020, "api"],
+    ["api", "b", 31_021, "front"],
+  ] as const)(
+    "that start before their report get their identity for the first call, and take no plaintext: %s",
+    async (app, host, port, firstCall) => {
+      const name = `${app}.7`;
+      const stopCalling = await keepCallingPlain(mesh, host, port);
+      mesos[host].signalRelay("SIGSTOP");
+      await launch(name, host, port, { firstCall });
+      await untilText(name, () => at(name, "/"));
+      // Other programs do not wait.
+      const other = await callFrom(`${app}.1`, firstCall);
+      const early = await at(name, "/first");
+      mesos[host].signalRelay("SIGCONT");
+      await untilText("first:", () => at(name, "/first"));
+      await untilAcked(mesh);
+      const expected = `200 ${firstCall}.1 called by ${app}`;
+      const seen = [stopCalling(), other, early, await at(name, "/first")];
+      await end(name);
+      expect(seen).toEqual([[], expected, "waiting", `first: ${expected}`]);
+      await untilText(
+        "false",
+        async () => `${(await mesh.endpointsAt(host)).includes(`:${port}`)}`,
+      );
+      await untilAcked(mesh);
+    },
+  );
+
+  test("accept plaintext if no report comes in time, and the report resets those connections", async () => {
     mesos.b.signalRelay("SIGSTOP");
     await launch("api.6", "b", 31_009);
     await untilText("api.6 called by undefined", async () => (await plainCall(31_009)).stdout);
@@ -264,6 +294,7 @@ suite("Mesos tasks", () => {
     await untilText("403", call);
     mesos.a.signalRelay("SIGCONT");
     await end("front.6");
+    await untilUnprotected(mesh, 0);
   });
 
   test("receive no requests while unhealthy, but can still send them", async () => {

@@ -47,7 +47,11 @@ interface Form {
 }
 const NAMES = Object.keys(JOBS);
 
-function jobOf(name: string, { host, driver, mode, config, to }: Form) {
+/** For a second job with the account of that one. */
+const earlyRule = (name: string): string =>
+  nomadRule(`early-${name}`).replace("serviceAccount: early-", "serviceAccount: ");
+
+function jobOf(name: string, { host, driver, mode, config, to }: Form, env = {}) {
   const how =
     driver === "docker"
       ? { image: IMAGE, entrypoint: ["/node"], volumes: [`${NODE}:/node:ro`], ...config }
@@ -55,7 +59,7 @@ function jobOf(name: string, { host, driver, mode, config, to }: Form) {
   const task = {
     Name: "app",
     Driver: driver,
-    Env: { NAME: name },
+    Env: { NAME: name, ...env },
     KillTimeout: 1e8,
     RestartPolicy: { Delay: 1e8 },
     Config: { ...how, args: ["-e", TASK_APP] },
@@ -177,7 +181,9 @@ suite("Nomad tasks", () => {
       );
     }
     await mesh.apply(
-      NAMES.map((name) => nomadRule(name) + onlyCallers(name, "client", ...NAMES)).join(""),
+      NAMES.map(
+        (name) => nomadRule(name) + earlyRule(name) + onlyCallers(name, "client", ...NAMES),
+      ).join(""),
     );
     for (const [name, form] of Object.entries(JOBS))
       await untilText("EvalID", () => request("POST", "/v1/jobs", jobOf(name, form)));
@@ -273,6 +279,25 @@ suite("Nomad tasks", () => {
       });
     }
   });
+
+  test.each(["docker-host", "docker-bridge", "docker-cni", "exec-cni"] as const)(
+    "%s has its identity in its first call, also if it starts before the server reports it",
+    async (name) => {
+      const { vip4 } = await mesh.vipOf("v1-host");
+      const job = `early-${name}`;
+      await untilAcked(mesh);
+      mesh.signalServer("SIGSTOP");
+      await request("POST", "/v1/jobs", jobOf(job, JOBS[name], { FIRST_CALL: vip4 }));
+      await untilText('"ClientStatus":"running"', () =>
+        request("GET", `/v1/job/${job}/allocations`),
+      );
+      mesh.signalServer("SIGCONT");
+      const first = () => asClient(mesh, `http://${job}/first`);
+      const seen = await untilText("first:", first).then(first, String);
+      await request("DELETE", `/v1/job/${job}`);
+      expect(seen).toBe(`200 first: 200 v1-host called by ${name}`);
+    },
+  );
 
   test("keep their identity while Docker hangs and the agent restarts", async () => {
     dockerd.kill("SIGSTOP");

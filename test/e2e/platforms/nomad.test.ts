@@ -3,13 +3,14 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
 import { spawnSync } from "node:child_process";
-import { existsSync, mkdirSync } from "node:fs";
+import { existsSync, mkdirSync, readFileSync } from "node:fs";
 import { cgroupRoot } from "#agent/os/host/slice.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import {
   asClient,
   CONTAINERS,
   describeInFull,
+  keepCallingPlain,
   nomadRule,
   onlyCallers,
   PLATFORMS,
@@ -249,6 +250,41 @@ suite("Nomad allocations", () => {
     await untilAcked(mesh);
     const plain = ["curl", "-sm5", `${ADDRESS.b}:27018`];
     expect((await mesh.hosts.run("c", plain, { uid: UID.outside })).stdout).toBe("");
+  });
+
+  test("of a batch job have their identity in their first call, in 20 of 20 runs", async () => {
+    await mesh.meshctl("host", "grant", "add", "b", "default/batch");
+    await mesh.apply(nomadRule("batch") + onlyCallers("api", "front", "batch"));
+    await untilAcked(mesh);
+    const results = files.write("results", "");
+    const args = ["-c", `curl -s -w '\\n' http://api/ >>${results}`];
+    await submit("batch", {
+      job: { Type: "batch", ParameterizedJob: {} },
+      group: { Services: [] },
+      task: { Config: { command: "/bin/sh", args } },
+    });
+    const lines = () => readFileSync(results, "utf8").split("\n").slice(0, -1);
+    for (let run = 1; run <= 20; run++) {
+      await request("POST", "/v1/job/batch/dispatch");
+      if (run % 5 === 0) await untilText("true", async () => `${lines().length >= run}`);
+    }
+    expect(lines()).toEqual(Array(20).fill("api called by batch"));
+  }, 300_000);
+
+  test("take no plaintext while the server has not reported them", async () => {
+    await mesh.meshctl("host", "grant", "add", "b", "default/early");
+    await mesh.apply(nomadRule("early") + onlyCallers("early", "client"));
+    await untilAcked(mesh);
+    const stopCalling = await keepCallingPlain(mesh, "b", 8_099);
+    mesh.signalServer("SIGSTOP");
+    await submit("early", {
+      group: { Networks: [{ ReservedPorts: [{ Label: "http", Value: 8_099 }] }] },
+    });
+    await untilText("early called", () => at("early", "/"));
+    mesh.signalServer("SIGCONT");
+    await untilText("200 early called by client", () => asClient(mesh, "http://early/"));
+    await untilAcked(mesh);
+    expect(stopCalling()).toEqual([]);
   });
 
   test("in a CNI network are published at the address that Nomad publishes", async () => {

@@ -23,6 +23,8 @@ export interface Container {
   readonly quietMs?: number;
   /** The app starts when this file exists. */
   readonly startFile?: string;
+  /** See TASK_APP. */
+  readonly firstCall?: string;
   /** An app's CNI network. It then has no host ports. */
   readonly network?: string;
 }
@@ -163,7 +165,7 @@ export class Marathon {
   #taskInfo(id: string, taskId: string, container: Container) {
     const { name, ports, labels, healthPath: path, quietMs = 0, startFile = "/" } = container;
     const port = ports[0]?.number ?? 0;
-    const app = `NAME=${name} PORT=${port} QUIET_MS=${quietMs} exec ${this.#mesos.directory}/app`;
+    const app = `NAME=${name} FIRST_CALL=${container.firstCall ?? ""} PORT=${port} QUIET_MS=${quietMs} exec ${this.#mesos.directory}/app`;
     const listed = ports.map((given) => ({
       protocol: "tcp",
       ...given,

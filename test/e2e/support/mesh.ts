@@ -198,6 +198,11 @@ export class Mesh {
     return this.hosts.run("c", command, { uid: UID.agent });
   }
 
+  /** SIGSTOP delays new versions, while the agents keep their sessions. */
+  signalServer(signal: "SIGSTOP" | "SIGCONT"): void {
+    this.#server?.kill(signal);
+  }
+
   kill(name: Member | "server", signal: "SIGKILL" | "SIGTERM" = "SIGKILL"): Promise<void> {
     const child = name === "server" ? this.#server : this.#agents.get(name);
     if (child === undefined) throw new Error(`${name} was not started`);

@@ -24,12 +24,19 @@ export const describeInFull = async (
 /**
  * Responds with its name and the client's identity. `/call/HOST` returns the status and body of a
  * request to that host. `/break` and `/mend` switch `/health` off and on.
+ * With FIRST_CALL, it requests that host once at its start, and `/first` returns the result.
  */
 export const TASK_APP = `const http = require("http");
 const { NAME, PORT = process.env.NOMAD_PORT_http } = process.env;
 let isFine = true;
+let first = "waiting";
+if (process.env.FIRST_CALL)
+  http.get("http://" + process.env.FIRST_CALL, { agent: false }, (answer) =>
+    answer.once("data", (body) => (first = "first: " + answer.statusCode + " " + body)),
+  ).on("error", (error) => (first = "first: " + error.code));
 const server = http.createServer(({ url, headers }, response) => {
   if (url === "/break" || url === "/mend") isFine = url === "/mend";
+  if (url === "/first") return response.end(first);
   if (url === "/health" && !isFine) response.statusCode = 500;
   const caller = /URI=.*\\/sa\\/([^;"]+)/.exec(headers["x-forwarded-client-cert"] ?? "")?.[1];
   if (!url.startsWith("/call/")) return response.end(NAME + " called by " + caller);
@@ -103,6 +110,25 @@ export async function untilText(wanted: string, poll: () => Promise<string>, wit
   await eventually(wanted, isThere, withinMs).catch((cause: unknown) => {
     throw new Error(`${cause}; the last text was: ${last}`);
   });
+}
+
+/**
+ * Sends plaintext requests to a port of a host every 50 ms, from outside the mesh and from that host.
+ * The result stops them, and returns the successful responses.
+ */
+export async function keepCallingPlain(mesh: Mesh, host: "a" | "b", port: number) {
+  const script = `console.log("calling"); setInterval(() => require("http")
+    .get("http://${ADDRESS[host]}:${port}", { agent: false, signal: AbortSignal.timeout(3000) },
+      (answer) => console.log("status", answer.resume().statusCode)).on("error", () => {}), 50);`;
+  const log = `plain-${port}`;
+  const callers = (["c", host] as const).map((from) =>
+    mesh.hosts.spawn(from, ["node", "-e", script], { uid: UID.outside, log }),
+  );
+  await untilText("calling\ncalling", async () => mesh.log(log));
+  return (): string[] => {
+    for (const caller of callers) caller.kill();
+    return mesh.log(log).match(/status 200/g) ?? [];
+  };
 }
 
 /** Sends a request as the workload `client` on host a. Returns `STATUS BODY`. */

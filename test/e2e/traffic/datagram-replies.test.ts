@@ -124,12 +124,13 @@ for (const [backend, variant, address, denoHost] of can ? CASES : [])
       }));
 
     for (const [name, command, canWrite] of [
-      ["tftpd-hpa", "in.tftpd -L -c -u phones -s DIR", true],
       [
         "dnsmasq",
         "dnsmasq -k -C /dev/null -x DIR/pid -p 0 -u phones --enable-tftp --tftp-root=DIR",
         false,
       ],
+      // Last, because its child for an upload outlives it, and can keep the port.
+      ["tftpd-hpa", "in.tftpd -L -c -u phones -s DIR", true],
     ] as const)
       test(`${name} serves several transfers of one client socket, encrypted`, async () => {
         const argv = command.replaceAll("DIR", directory).split(" ");

@@ -1,0 +1,99 @@
+import { expect, test } from "bun:test";
+import type { AppliedTasks } from "#agent/policy/lookup/applied-selectors.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { HELD_MAX, NewTasks, type NewTasksDeps, TASK_WAIT_MS } from "./new-tasks.ts";
+
+const ID = "73728949-7714-181a-9f7c-6558b33c0798";
+/** Each is a port, and also the cgroup id of the socket at that port. */
+const [TASK, OTHER, CLOSED] = [1, 2, 3];
+const NOTHING: AppliedTasks = { ids: [], ports: [], cgroupIds: [], classIds: [] };
+
+function host(cgroup = { path: `nomad.slice/${ID}.app.scope`, cgroupIds: [TASK] }) {
+  const clock = new VirtualClock();
+  const startMs = clock.nowMs();
+  const state = {
+    declared: [] as string[],
+    unselected: [] as string[],
+    applied: NOTHING,
+    cgroups: [] as [string, string][],
+  };
+  type Kind = ReturnType<NewTasksDeps["kindOf"]>;
+  const tasks = new NewTasks({
+    timers: clock,
+    nowMs: () => clock.nowMs(),
+    host: () => ({ cgroupRoots: [], unselected: state.unselected }),
+    declared: () => state.declared,
+    applied: () => state.applied,
+    containers: () => ({ containers: [], cgroups: state.cgroups, isLive: true }),
+    youngCgroups: () => [{ ...cgroup, ageMs: clock.nowMs() - startMs }],
+    clientOf: ({ from }) => ({ uid: 0, cgroupId: from.port }),
+    listenerAt: ({ port }) => (port === CLOSED ? undefined : { uid: 0, cgroupId: port }),
+    kindOf: ({ to }) => to.address as Kind,
+  });
+  /** The result lets some time pass, and returns the SYN's state. */
+  const connect = (from: number, address: Kind, port = 80) => {
+    let result = "held";
+    const call = { from: { address: "", port: from }, to: { address, port }, isLocal: true };
+    tasks.hold(
+      call,
+      () => (result = "passed"),
+      () => (result = "dropped"),
+    );
+    return (afterMs = 100): string => {
+      clock.pass(afterMs);
+      return result;
+    };
+  };
+  return { tasks, state, connect };
+}
+
+test("a new task's port waits for its redirect, and its call also for its cgroup's rule", () => {
+  const { state, connect } = host();
+  const call = connect(TASK, "mesh");
+  // The snapshot declares a port before the kernel has its rule.
+  const toPorts = [
+    connect(OTHER, "undeclared_port", TASK),
+    connect(OTHER, "undeclared_port", CLOSED),
+    connect(OTHER, "declared_port", TASK),
+  ];
+  expect(toPorts.map((one) => one())).toEqual(["held", "held", "held"]);
+  state.applied = { ...NOTHING, ids: [ID], ports: [TASK] };
+  expect([call, ...toPorts].map((one) => one())).toEqual(["held", "passed", "passed", "passed"]);
+  state.applied = { ...state.applied, cgroupIds: [TASK] };
+  expect(call()).toBe("passed");
+});
+
+test("other programs do not wait for a new task, nor does its call to its platform's agent", () => {
+  const { connect } = host();
+  expect(connect(OTHER, "mesh")(0)).toBe("passed");
+  expect(connect(TASK, "undeclared_port", OTHER)(0)).toBe("passed");
+});
+
+test("an unselected container waits only until the runtime and the server have reported it", () => {
+  const path = `nomad.slice/docker-${"0".repeat(64)}.scope`;
+  const { state, connect } = host({ path, cgroupIds: [TASK] });
+  const call = connect(TASK, "mesh");
+  state.cgroups = [[`app-${ID}`, path]];
+  expect(call()).toBe("held");
+  state.unselected = [ID];
+  expect(call()).toBe("passed");
+});
+
+test("a task that no source reports waits for a bounded time", () => {
+  expect(host().connect(TASK, "mesh")(TASK_WAIT_MS + 100)).toBe("passed");
+});
+
+test("a selected task does not proceed at that time while its rules are late", () => {
+  const { state, connect } = host();
+  state.declared = [ID];
+  expect(connect(TASK, "mesh")(TASK_WAIT_MS + 100)).toBe("dropped");
+  expect(connect(TASK, "mesh")()).toBe("held");
+});
+
+test("neither a flood nor an upgrade lets a SYN reach a new task", () => {
+  const { tasks, connect } = host();
+  const calls = Array.from({ length: HELD_MAX + 1 }, () => connect(OTHER, "undeclared_port", TASK));
+  expect(calls.at(-1)?.()).toBe("dropped");
+  tasks.close();
+  expect(calls[0]?.()).toBe("dropped");
+});
