@@ -150,6 +150,7 @@ export function redirectInputOf(
       ...settings,
       backend,
       workloads,
+      ...(snapshot.taskHost && { runsTasks: true }),
       containerBridges: bridgesOf(snapshot, owners),
       listenerRange: LISTENER_RANGE,
       vip4: VIP4_RANGE,
@@ -275,7 +276,7 @@ function portsOf(
   ports: LocalWorkload["ports"],
 ): Pick<
   RedirectInput["workloads"][number],
-  "appPorts" | "udpPorts" | "loopbackUdpPorts" | "openPorts" | "publishedPorts"
+  "appPorts" | "udpPorts" | "strictUdpPorts" | "loopbackUdpPorts" | "openPorts" | "publishedPorts"
 > {
   const of = (isUdp: boolean): readonly number[] => [
     ...new Set(
@@ -283,6 +284,9 @@ function portsOf(
     ),
   ];
   const udpPorts = of(true);
+  const strictUdpPorts = ports.flatMap(({ appPort, protocol, mtls }) =>
+    protocol === "udp" && mtls === "strict" ? [appPort] : [],
+  );
   const loopbackUdpPorts = ports.flatMap(({ appAddress, appPort, protocol }) =>
     protocol === "udp" && isLoopback(appAddress) ? [appPort] : [],
   );
@@ -296,6 +300,7 @@ function portsOf(
     appPorts: of(false),
     ...(publishedPorts.length === 0 ? {} : { publishedPorts }),
     ...(udpPorts.length === 0 ? {} : { udpPorts }),
+    ...(strictUdpPorts.length === 0 ? {} : { strictUdpPorts }),
     ...(loopbackUdpPorts.length === 0 ? {} : { loopbackUdpPorts }),
     ...(openPorts.length === 0 ? {} : { openPorts }),
   };
