@@ -117,6 +117,13 @@ const BY_WRITER: [...Edit, loss: string][] = [
   ["crm", "app: crm", "app: other", LOGIN],
   ["tokens", "app: shop", "app: crm", LOGIN],
   ["site", "wiki.test", "wiki.test, w.test", `${LOGIN} the route of VirtualService team/wiki`],
+  [
+    "route",
+    "{backendRefs",
+    "{filters: [{type: RequestMirror, requestMirror: {backendRef: {name: wiki, port: 80}}}], backendRefs",
+    LOGIN,
+  ],
+  ["site", "{route", "{mirror: {host: shop}, route", DENY],
   ["route", "staff", "guests", `${DENY} the route of HTTPRoute team/shop`],
   ["route", "{backendRefs", rewrite("/admin"), DENY],
   ["route", "{backendRefs", rewrite("/"), DENY],
@@ -135,6 +142,7 @@ test.each<[...Edit, loss: string]>([
   ["siteLogin", "hosts:", 'ports: ["443"], hosts:', LOGIN],
   ["siteLogin", "issuer", "allowBearerTokens: true, issuer", LOGIN],
   ["siteLogin", "issuer", "allowUnverifiedEmail: true, issuer", LOGIN],
+  ["edge", "process", "numTrustedProxies: 1, process", LOGIN],
   ["public", "HTTP", "TCP", LOGIN],
   ["deny", "name: staff", "name: guests", DENY],
   ["deny", "/admin*", "/admin/*", DENY],
@@ -227,4 +235,28 @@ test("a writer cannot relabel a TCP port that a login closes", async () => {
   await repo.admin("apply -f - --yes", { stdin: `${stdin}\n---\n${MESH.appLogin}` });
   const relabelled = { stdin: stdin.replace("app: crm", "app: other") };
   expect((await repo.writer("apply -f - --yes", relabelled)).err).toContain("an admin requires");
+});
+
+test("a writer cannot rewrite a login's public path into a protected one", async () => {
+  await repo.admin(
+    "apply -f - --yes",
+    edited("siteLogin", "hosts:", 'notPaths: ["/static/*"], hosts:'),
+  );
+  for (const rule of [
+    "rewrite: {uriRegexRewrite: {match: ^/static, rewrite: /admin}}",
+    "match: [{uri: {prefix: /static}}], rewrite: {uri: /}",
+  ]) {
+    const { err } = await repo.writer(
+      "apply -f - --yes",
+      edited("site", "{route", `{${rule}, route`),
+    );
+    expect(err).toContain("an admin requires");
+  }
+});
+
+test("a mistyped trust domain gets a warning", async () => {
+  const from = "from: [{source: {principals: [mesh.tset/ns/team/sa/wiki]}}], to:";
+  expect((await repo.admin("diff -f -", edited("ownDeny", "to:", from))).err).toContain(
+    "the trust domain",
+  );
 });

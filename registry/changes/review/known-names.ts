@@ -1,5 +1,5 @@
 // Warns about references (agent/api/references.ts) whose target the mesh lacks. Every role may list
-// these names, so a warning reveals nothing. Patterns, and other trust domains, are not checked.
+// these names, so a warning reveals nothing. Patterns, and dissimilar trust domains, are not checked.
 
 import { PLUGIN_KINDS } from "#agent/api/extensions/plugin-resources.ts";
 import { kindOf } from "#agent/api/kinds.ts";
@@ -7,6 +7,7 @@ import { type Reference, referencesIn } from "#agent/api/references.ts";
 import { qualifiedNameOf, readDestinationRule, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { hostIdentity, SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
+import { suggest } from "#agent/api/schema/suggest.ts";
 import { unreachable } from "#agent/base/assert.ts";
 import { caCredentialOf } from "#agent/base/net/tls-settings.ts";
 import type { Problem } from "#agent/base/result.ts";
@@ -99,7 +100,12 @@ export class KnownNames {
       case "principal": {
         const [, domain = "", account = ""] = /^([^/]+)\/ns\/([^/]+\/sa\/[^/]+)$/.exec(name) ?? [];
         const isLocal = [mesh.trustDomain, "cluster.local", "*"].includes(domain);
-        return isLocal ? this.#account(account.replace("/sa/", "/")) : undefined;
+        if (isLocal) return this.#account(account.replace("/sa/", "/"));
+        const list = () => [mesh.trustDomain];
+        const isTypo = suggest(domain, list()) !== undefined;
+        return isTypo
+          ? { noun: "trust domain", name: domain, absence: "is not this mesh's", list }
+          : undefined;
       }
       case "account":
         return this.#account(name.includes("/") ? name : `${namespace}/${name}`);

@@ -17,6 +17,8 @@ export interface Comparison {
 
 export interface Traffic extends Requests {
   readonly entry: EntryPoint;
+  /** A rule for only some of its paths now protects other resources of the app, so it does not count. */
+  readonly hasOtherRewrite?: boolean;
 }
 
 export interface Loss {
@@ -64,9 +66,9 @@ function coverageOf(mesh: MeshCoverage, traffic: Traffic, how: Comparison, count
   if (verifiesClients(entry.server?.spec.tls)) coverage.set(CLIENT_CERTIFICATES, ALL);
   const withoutToken = mesh.withoutToken(entry);
   const patterns = [`${entry.workload.spec.numTrustedProxies ?? 0}`];
-  // Other resources decide which tokens are valid, and which address is the client's.
+  // Other resources decide which tokens are valid, and which address and scheme are the client's.
   const contextOf = (
-    { allowsBearerTokens, allowsUnverifiedEmail }: Protection,
+    { is, allowsBearerTokens, allowsUnverifiedEmail }: Protection,
     set: RequestSet,
   ): Clause[] => [
     ...(allowsUnverifiedEmail
@@ -74,6 +76,9 @@ function coverageOf(mesh: MeshCoverage, traffic: Traffic, how: Comparison, count
       : []),
     ...(allowsBearerTokens || (how.writableNamespaces && set.some(exemptsUsers))
       ? [withoutToken]
+      : []),
+    ...(is === "login" && entry.workload.spec.numTrustedProxies
+      ? [{ attribute: "x-forwarded-proto", patterns: ["https"], isNegated: true }]
       : []),
     ...(set.some(({ attribute }) => attribute === "remoteIpBlocks")
       ? [{ attribute: "numTrustedProxies", patterns, isNegated: false }]
@@ -86,10 +91,13 @@ function coverageOf(mesh: MeshCoverage, traffic: Traffic, how: Comparison, count
       .flatMap((policy) =>
         mesh.matchedBy(policy, entry, traffic).map((set) => [...set, ...contextOf(policy, set)]),
       );
-    coverage.set(name, sets);
+    coverage.set(name, traffic.hasOtherRewrite ? sets.filter(ignoresPaths) : sets);
   }
   return coverage;
 }
+
+const ignoresPaths = (set: RequestSet): boolean =>
+  set.every(({ attribute }) => attribute !== "paths");
 
 const exemptsUsers = ({ attribute, isNegated }: Clause): boolean =>
   isNegated && (attribute === "requestPrincipals" || attribute.startsWith("request.auth."));

@@ -118,7 +118,7 @@ export async function openPorts(mesh: MeshCoverage): Promise<MeshNotice[]> {
   return found;
 }
 
-/** A rule for only some hosts, paths or methods leaves the other requests open. */
+/** A rule that lists what it denies leaves all other clients and requests open. */
 function isOpen(mesh: MeshCoverage, entry: EntryPoint): boolean {
   const protections = mesh.protectionsOf(entry.target);
   return (
@@ -126,11 +126,6 @@ function isOpen(mesh: MeshCoverage, entry: EntryPoint): boolean {
     protections
       .filter(({ is }) => is === "DENY" || is === "CUSTOM" || is === "login")
       .flatMap((protection) => mesh.matchedBy(protection, entry))
-      .every((set) =>
-        set.some(
-          ({ attribute, isNegated }) =>
-            !isNegated && ["hosts", "paths", "methods"].includes(attribute),
-        ),
-      )
+      .every((set) => set.some(({ isNegated }) => !isNegated))
   );
 }

@@ -1,4 +1,4 @@
-// Lists the hosts and paths that a gateway's listener forwards to each service. Pure. It ignores
+// Lists the hosts and paths that a gateway's listener forwards or mirrors to each service. Pure. It ignores
 // other conditions and the order of routes, so it may list a route that gets no request.
 
 import type { SpecOfKind } from "#agent/api/resource.ts";
@@ -17,6 +17,8 @@ interface Forwarding {
   readonly path: string;
   /** The path after a rewrite. */
   readonly appPath: string;
+  /** A regex rewrite as text. Its `appPath` is every path. */
+  readonly regex?: string | undefined;
   /** Empty: the gateway responds by itself. */
   readonly service: string;
   readonly servicePort: number | undefined;
@@ -34,7 +36,7 @@ const ROUTE_KINDS = ["HTTPRoute", "GRPCRoute", "TCPRoute", "TLSRoute", "UDPRoute
 type AttachedSpec = SpecOfKind[(typeof ROUTE_KINDS)[number]];
 type VirtualService = Sources["VirtualService"][number];
 type Backend = Pick<Forwarding, "service" | "servicePort">;
-type Paths = Pick<Forwarding, "path" | "appPath">;
+type Paths = Pick<Forwarding, "path" | "appPath" | "regex">;
 const UNCHANGED: Paths = { path: ANY_PATH, appPath: ANY_PATH };
 
 export class GatewayRoutes {
@@ -116,14 +118,16 @@ export class GatewayRoutes {
       return [...tcp, ...tls]
         .filter(({ match }) => !match?.length || match.some(isHere))
         .flatMap(({ route }) => this.#combine([UNCHANGED], backendsOf(route)));
-    return http.flatMap(({ match, rewrite, route }) => {
+    return http.flatMap(({ match, rewrite, route = [], mirror, mirrors = [] }) => {
       const paths = (match?.length ? match : [{}]).filter(isHere).map(({ uri }) => {
         const path = uri?.exact ?? `${uri?.prefix || "/"}*`;
-        if (rewrite?.uri === undefined)
-          return { path, appPath: rewrite?.uriRegexRewrite ? ANY_PATH : path };
+        if (rewrite?.uriRegexRewrite)
+          return { path, appPath: ANY_PATH, regex: JSON.stringify(rewrite.uriRegexRewrite) };
+        if (rewrite?.uri === undefined) return { path, appPath: path };
         return { path, appPath: uri?.exact ? rewrite.uri : `${rewrite.uri}*` };
       });
-      return this.#combine(paths, backendsOf(route));
+      const copies = mirror ? [{ destination: mirror }, ...mirrors] : mirrors;
+      return this.#combine(paths, backendsOf([...route, ...copies]));
     });
   }
 
@@ -131,9 +135,9 @@ export class GatewayRoutes {
     // The rules of the other kinds are like an HTTPRoute's, without paths and rewrites.
     const { rules = [] } = spec as SpecOfKind["HTTPRoute"];
     return rules.flatMap(({ matches, filters = [], backendRefs = [] }) => {
-      const rewrite = [...filters, ...backendRefs.flatMap((ref) => ref.filters ?? [])].find(
-        ({ urlRewrite }) => urlRewrite?.path,
-      )?.urlRewrite?.path;
+      const allFilters = [...filters, ...backendRefs.flatMap((ref) => ref.filters ?? [])];
+      const mirrors = allFilters.flatMap(({ requestMirror }) => requestMirror?.backendRef ?? []);
+      const rewrite = allFilters.find(({ urlRewrite }) => urlRewrite?.path)?.urlRewrite?.path;
       const paths = (matches?.length ? matches : [{}]).flatMap(({ path: match }) => {
         const { type = "PathPrefix", value = "/" } = match ?? {};
         const prefix = type === "PathPrefix" ? value : "/";
@@ -144,7 +148,7 @@ export class GatewayRoutes {
       });
       return this.#combine(
         paths.map(({ path, appPath }) => ({ path, appPath: rewrite?.replaceFullPath ?? appPath })),
-        backendRefs.map((ref) => ({
+        [...backendRefs, ...mirrors].map((ref) => ({
           service: this.#hosts.resolve(ref.name, ref.namespace ?? namespace),
           servicePort: ref.port,
         })),

@@ -53,7 +53,7 @@ const stateOf = ({ labels, spec }: DeclaredWorkload, entries: readonly EntryPoin
   JSON.stringify([
     labels,
     spec.numTrustedProxies,
-    spec.dynamicPorts,
+    spec.dynamicPorts && [spec.dynamicPorts, spec.process, spec.hosts],
     spec.address,
     entries.map(keyOf),
   ]);
@@ -66,10 +66,9 @@ function* lossesByPort(
   now: readonly EntryPoint[],
   how: Comparison,
 ): Iterable<[port: number, losses: Loss[]]> {
-  // The ports that a narrower range omits leave the mesh.
-  const ranges = old.filter((entry) => !isFixed(entry)).flatMap(rangesOf);
+  const dynamic = old.find((entry) => !isFixed(entry));
   const successors = Map.groupBy(
-    now.filter((entry) => isFixed(entry) || subtractRanges(ranges, rangesOf(entry)).length === 0),
+    now.filter((entry) => isFixed(entry) || (dynamic && coversListeners(entry, dynamic))),
     portKeyOf,
   );
   // openedPorts() and weakened-listeners.ts report these.
@@ -91,6 +90,16 @@ function* lossesByPort(
           .map((loss) => ({ ...loss, example: example + loss.example })),
       ];
     }
+}
+
+/** With a narrower range, another user or fewer hosts, some dynamic ports leave the mesh. */
+function coversListeners(now: EntryPoint, old: EntryPoint): boolean {
+  const [had, has] = [old.workload.spec, now.workload.spec];
+  return (
+    subtractRanges(rangesOf(old), rangesOf(now)).length === 0 &&
+    JSON.stringify(had.process) === JSON.stringify(has.process) &&
+    new Set(had.hosts).isSubsetOf(new Set(has.hosts))
+  );
 }
 
 /** Pairs the entry points of one port that get the same requests before and after. */

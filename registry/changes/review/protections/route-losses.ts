@@ -55,8 +55,8 @@ async function routesIn(mesh: MeshCoverage): Promise<Map<string, GatewayRoute>> 
     await yieldIfDue();
     const listener = `${entry.workload.title} ${keyOf(entry)}`;
     for (const route of mesh.routesAt(entry)) {
-      const { host, path, appPath, service, servicePort } = route;
-      routes.set([listener, host, path, appPath, service, servicePort].join(" "), route);
+      const { host, path, appPath, regex, service, servicePort } = route;
+      routes.set([listener, host, path, appPath, regex, service, servicePort].join(" "), route);
     }
   }
   return routes;
@@ -84,7 +84,7 @@ function* lossesOf(route: GatewayRoute, all: readonly GatewayRoute[], how: Compa
       const host = contains(other.host, route.host) ? route.host : other.host;
       losses = lossesBetween(
         { ...trafficOf(other, appPath), host },
-        trafficOf(route, appPath),
+        { ...trafficOf(route, appPath), hasOtherRewrite: rewriteOf(route) !== rewriteOf(other) },
         how,
       );
       // A client could already choose that route.
@@ -94,9 +94,12 @@ function* lossesOf(route: GatewayRoute, all: readonly GatewayRoute[], how: Compa
   }
 }
 
+const rewriteOf = ({ path, appPath, regex }: GatewayRoute): string =>
+  regex ?? (path === appPath ? "" : `${path} ${appPath}`);
+
 /** The requests that reach the app at `part` of the route's paths. Policies see them before a rewrite. */
-function trafficOf({ entry, host, path, appPath }: GatewayRoute, part: string): Traffic {
-  const isPrefix = path.endsWith("*") && appPath.endsWith("*");
+function trafficOf({ entry, host, path, appPath, regex }: GatewayRoute, part: string): Traffic {
+  const isPrefix = regex === undefined && path.endsWith("*") && appPath.endsWith("*");
   return {
     entry,
     host,
