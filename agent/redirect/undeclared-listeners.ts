@@ -26,18 +26,29 @@ export function findUndeclaredListeners(
     ),
   );
   const others = workloads.find(({ selector }) => selector.is === "others");
+  const ownerOf = (socket: Listening) => owners.find(({ owner }) => owns(owner, socket))?.workload;
+  // A server that starts as root, such as nginx, leaves the ranges of its workers' user unused.
+  const unused = workloads.filter(
+    (workload) =>
+      !sockets.some((socket) => isDynamic(workload, socket) && ownerOf(socket) === workload),
+  );
   const found = new Map<string, Set<string>>();
   for (const socket of sockets.filter(isServing).sort((a, b) => a.port - b.port)) {
     const { isUdp, port } = socket;
-    const workload = owners.find(({ owner }) => owns(owner, socket))?.workload ?? others;
+    const owner = ownerOf(socket) ?? others;
+    const workload =
+      owner ?? unused.find((candidate) => socket.uid === 0 && isDynamic(candidate, socket));
     if (workload === undefined || mtlsAt(workload, port).mtls !== "strict") continue;
-    const isDynamic = !isUdp && isInRanges(workload.dynamicPorts ?? [], port);
-    if (isDynamic || declared.has(nameOf(isUdp, port))) continue;
+    if ((owner && isDynamic(owner, socket)) || declared.has(nameOf(isUdp, port))) continue;
     const name = `${workload.namespace}/${workload.name}`;
-    found.set(name, (found.get(name) ?? new Set<string>()).add(nameOf(isUdp, port)));
+    const text = nameOf(isUdp, port) + (owner ? "" : " (opened by root, so not dynamic)");
+    found.set(name, (found.get(name) ?? new Set<string>()).add(text));
   }
   return found;
 }
+
+const isDynamic = ({ dynamicPorts = [] }: LocalWorkload, { isUdp, port }: Listening): boolean =>
+  !isUdp && isInRanges(dynamicPorts, port);
 
 const nameOf = (isUdp: boolean, port: number): string => `${isUdp ? "UDP" : "TCP"} ${port}`;
 

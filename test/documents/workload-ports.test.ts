@@ -10,6 +10,7 @@ import { dynamicTarget } from "#agent/policy/lookup/dynamic-names.ts";
 import { Tables } from "#agent/policy/lookup/tables.ts";
 import { dynamicPeersAt } from "#agent/proxy/context/dynamic-ports.ts";
 import { ALPN_OPAQUE } from "#agent/proxy/upstream/mesh-alpn.ts";
+import { findUndeclaredListeners } from "#agent/redirect/undeclared-listeners.ts";
 import { findLosses } from "#registry/changes/review/losses.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import { AMBIENT, listed, shopWith, USES_WAYPOINT } from "#test/support/istio/cluster-objects.ts";
@@ -137,6 +138,16 @@ test.each([
     RANGE + ALLOW + mtls('mtls: { mode: STRICT }, portLevelMtls: { "20001": { mode: DISABLE } }'),
     ["STRICT mTLS"],
   ],
+  [
+    "another user",
+    RANGE.replace("user: app", "user: b") + STRICT + ALLOW,
+    ["STRICT mTLS", "an ALLOW policy"],
+  ],
+  [
+    "another host",
+    RANGE.replace("server-vm", "b") + STRICT + ALLOW,
+    ["STRICT mTLS", "an ALLOW policy"],
+  ],
   ["a deleted allow-list", RANGE + STRICT, ["an ALLOW policy"]],
   ["a deleted PeerAuthentication", RANGE + ALLOW, ["STRICT mTLS"]],
 ])("the review of %s names what dynamic ports lose", async (_, text, lost) => {
@@ -164,4 +175,23 @@ test("a service's public ALLOW does not open dynamic ports against the workload'
     return explained.ok ? explained.value.results[0]?.explanation.verdict : explained.error.message;
   });
   expect(verdicts).toEqual(["allowed", "denied"]);
+});
+
+test("root's listener in a range is named while the workload has none of its own there", () => {
+  const { workloads } = tablesOf(RANGE + STRICT).snapshot;
+  const owners = workloads
+    .filter(({ name }) => name === "app")
+    .map((app) => ({ owner: { is: "uid", uid: 7 } as const, workload: app }));
+  const named = (...uids: number[]) => {
+    const sockets = uids.map((uid) => ({
+      uid,
+      port: 20_000 + uid,
+      address: "*",
+      isUdp: false,
+      cgroup: undefined,
+    }));
+    return [...(findUndeclaredListeners(workloads, owners, sockets).get("default/app") ?? [])];
+  };
+  expect(named(0, 8)).toEqual(["TCP 20000 (opened by root, so not dynamic)"]);
+  expect(named(0, 7)).toEqual([]);
 });

@@ -25,6 +25,7 @@ test.each([
   [from({ namespaces: ["Shop"] }), "lower case"],
   [from({ requestPrincipals: ["ann@a.test"] }), "ISSUER/SUBJECT"],
   [when("source.principal", "web"), "TRUST_DOMAIN"],
+  [when("request.headers[user-agent]", "*bot*"), "one `*`"],
   [when("connection.sni", "a.test:443"), "no port"],
   [when("request.headers[X_Envoy_Internal]", "true"), "Envoy writes"],
 ])("the rule %j is rejected", (rule, advice) => {

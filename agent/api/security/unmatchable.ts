@@ -18,7 +18,8 @@ export function rejectUnmatchableFields(given: Fields, report: Report): void {
 export function rejectUnmatchableCondition(given: Fields & { key: string }, report: Report): void {
   const reason = unmatchableKey(given.key);
   if (reason !== undefined) report(reason, "key");
-  checkLists(given, "values", CHECK_OF_KEY.get(given.key.toLowerCase()), report);
+  const ofText = given.key.startsWith("request.") ? unmatchableText : undefined;
+  checkLists(given, "values", CHECK_OF_KEY.get(given.key.toLowerCase()) ?? ofText, report);
 }
 
 /** Checks a field, such as `ports`, and its negation, such as `notPorts`. */
@@ -43,6 +44,10 @@ const wildcard: Check = (pattern) =>
   literalOf(pattern).includes("*")
     ? never("a pattern has one `*`, at its start or at its end")
     : undefined;
+
+/** A header or claim may contain a `*`, as Accept does. A word between two is meant as a substring. */
+const unmatchableText: Check = (pattern) =>
+  /^\*.*\w\*$/.test(pattern) ? wildcard(pattern) : undefined;
 
 /** The parsers reject lower-case methods (ADR 23). */
 const unmatchableMethod: Check = (pattern) =>

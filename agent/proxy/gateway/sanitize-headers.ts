@@ -2,8 +2,10 @@
 // removed too, because apps that get headers as variables read `x_forwarded_for` as
 // `x-forwarded-for`.
 import { bytesOf } from "#agent/base/bytes.ts";
+import { PROXY_HEADERS } from "#agent/policy/proxy-headers.ts";
 import { isNameOrDisguise } from "#agent/protocol/http1/grammar.ts";
-import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import { nameBitOf, type RequestHead } from "#agent/protocol/http1/head.ts";
+import { foldedName } from "#agent/protocol/http1/strip.ts";
 
 /**
  * Prefixes of our own headers and of Envoy's, which would change its timeouts, retries and logs.
@@ -11,26 +13,14 @@ import type { RequestHead } from "#agent/protocol/http1/head.ts";
 const INTERNAL = ["x-envoy-", "x-ironmesh-"].map(bytesOf);
 /** The gateway writes these itself, based on the client's correctly spelled values. */
 const WRITTEN = ["x-forwarded-for", "x-forwarded-proto"];
-/** Apps take the client's address, or their own host, scheme or path, from these headers of a proxy. */
-const OF_PROXIES = [
-  "forwarded",
-  "x-forwarded-host",
-  "x-forwarded-port",
-  "x-forwarded-prefix",
-  "x-forwarded-protocol",
-  "x-forwarded-scheme",
-  "x-forwarded-server",
-  "x-forwarded-ssl",
-  "x-forwarded-uri",
-  "x-original-uri",
-  "x-original-url",
-  "x-real-ip",
-  "x-rewrite-url",
-];
-const NAMES = [...WRITTEN, ...OF_PROXIES];
-const NAME_BYTES = NAMES.map(bytesOf);
-const F = 102;
+const NAMES = [...WRITTEN, ...PROXY_HEADERS];
+const NAME_BYTES = NAMES.map(foldedName);
 const X = 120;
+/** Like Head.nameBits, for the names that do not begin with x. */
+const NAME_BITS = NAMES.reduce(
+  (bits, name) => (name[0] === "x" ? bits : bits | nameBitOf(name.length, name.charCodeAt(0))),
+  0,
+);
 const LOWER_CASE = 32;
 
 /** Drops the headers before any policy sees them. A trusted proxy may send those of proxies. */
@@ -40,7 +30,7 @@ export function dropForged(head: RequestHead, isBehindProxies: boolean): void {
     const start = fields[i * 4] as number;
     const end = fields[i * 4 + 1] as number;
     const first = (bytes[start] as number) | LOWER_CASE;
-    if (first !== X && first !== F) continue;
+    if (first !== X && (NAME_BITS & nameBitOf(end - start, first)) === 0) continue;
     if (isInternal(bytes, start, end) || isForged(head, i, start, end, isBehindProxies))
       head.dropField(i);
   }
