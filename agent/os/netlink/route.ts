@@ -5,6 +5,7 @@ import { writeSockaddr } from "#agent/os/loop/address.ts";
 import { ARGUMENTS_AT, type Loop } from "#agent/os/loop/loop.ts";
 import { AF_INET, AF_INET6 } from "#agent/os/sys/libc.ts";
 import {
+  forEachAttribute,
   NETLINK_ROUTE,
   NLM_F_REQUEST,
   NLMSG_HEADER_BYTES,
@@ -16,12 +17,16 @@ import {
 const RTM_NEWROUTE = 24;
 const RTM_GETROUTE = 26;
 const RTA_DST = 1;
+const RTA_OIF = 4;
 const RTA_MARK = 16;
 const RTN_LOCAL = 2;
+/** Requests the table's entry. Otherwise the device of every local route is lo. */
+const RTM_F_FIB_MATCH = 0x2000;
 /** struct nlmsghdr, followed by struct rtmsg. */
 const MESSAGE_BYTES = 28;
 /** Offset of rtm_type in a response. */
 const TYPE_AT = NLMSG_HEADER_BYTES + 7;
+const FLAGS_AT = NLMSG_HEADER_BYTES + 8;
 
 const REQUEST_AT = ARGUMENTS_AT + 1_024;
 const SOCKADDR_AT = ARGUMENTS_AT + 1_152;
@@ -33,24 +38,42 @@ const RESPONSE_BYTES = 1_024;
  * calls, and throws if no netlink socket can be opened.
  */
 export function isLocalAddress(loop: Loop, address: string, mark = 0): boolean {
+  const count = getRoute(loop, address, mark, 0);
+  if (count === undefined)
+    throw new Error(
+      "cannot open a netlink socket: check the agent's limits, and that its unit allows AF_NETLINK",
+    );
+  return isLocalRoute(loop, count);
+}
+
+/** The ifindex of the device that has this local address, or 0. Costs four system calls. */
+export function deviceOf(loop: Loop, address: string): number {
+  const count = getRoute(loop, address, 0, RTM_F_FIB_MATCH) ?? 0;
+  if (!isLocalRoute(loop, count)) return 0;
+  const { bytes, words } = loop.arena;
+  let device = 0;
+  forEachAttribute(bytes, RESPONSE_AT + MESSAGE_BYTES, RESPONSE_AT + count, (type, at) => {
+    if (type === RTA_OIF) device = words[at >> 2] as number;
+  });
+  return device;
+}
+
+const isLocalRoute = ({ arena: { bytes } }: Loop, count: number): boolean =>
+  count >= MESSAGE_BYTES &&
+  typeAt(bytes, RESPONSE_AT) === RTM_NEWROUTE &&
+  bytes[RESPONSE_AT + TYPE_AT] === RTN_LOCAL;
+
+/** Returns the response's length, as requestOnce() does. */
+function getRoute(loop: Loop, address: string, mark: number, flags: number): number | undefined {
   const length = writeRequest(loop, address, mark);
-  if (length === 0) return false;
-  const { libc, arena } = loop;
-  const count = requestOnce(libc, NETLINK_ROUTE, {
+  if (length === 0) return 0;
+  loop.arena.words[(REQUEST_AT + FLAGS_AT) >> 2] = flags;
+  return requestOnce(loop.libc, NETLINK_ROUTE, {
     request: loop.at(REQUEST_AT),
     requestBytes: length,
     response: loop.at(RESPONSE_AT),
     responseBytes: RESPONSE_BYTES,
   });
-  if (count === undefined)
-    throw new Error(
-      "cannot open a netlink socket: check the agent's limits, and that its unit allows AF_NETLINK",
-    );
-  if (count < MESSAGE_BYTES) return false;
-  return (
-    typeAt(arena.bytes, RESPONSE_AT) === RTM_NEWROUTE &&
-    arena.bytes[RESPONSE_AT + TYPE_AT] === RTN_LOCAL
-  );
 }
 
 /** Returns the request's length, or 0 if the text is not an IP address. */

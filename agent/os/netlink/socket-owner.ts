@@ -5,6 +5,7 @@ import type { OriginalDestination, SocketOwner } from "#agent/base/net/net.ts";
 import { writeSockaddr } from "#agent/os/loop/address.ts";
 import { ARGUMENTS_AT, type Loop } from "#agent/os/loop/loop.ts";
 import { AF_INET, AF_INET6 } from "#agent/os/sys/libc.ts";
+import { deviceOf } from "./route.ts";
 import {
   NETLINK_SOCK_DIAG,
   NLM_F_REQUEST,
@@ -23,6 +24,7 @@ const IPPROTO_UDP = 17;
  */
 const REQUEST_BYTES = 72;
 const SOCKID_AT = NLMSG_HEADER_BYTES + 8;
+const DEVICE_AT = SOCKID_AT + 36;
 /** Offsets in a response: struct inet_diag_msg after its header. */
 const BOUND_AT = NLMSG_HEADER_BYTES + 8;
 /** For a listener: the length of its accept queue, and then its backlog. Otherwise the receive and send queues. */
@@ -56,9 +58,23 @@ export function ownerOf(
   return isFound ? foundOwner(loop) : undefined;
 }
 
-/** The owner of the TCP listener at this local address. See acceptQueueAt(). */
+/** The owner of the TCP listener at this local address. Costs eight system calls. */
 export const listenerAt = (loop: Loop, to: OriginalDestination): SocketOwner | undefined =>
-  acceptQueueAt(loop, to) && foundOwner(loop);
+  queryListener(loop, to) ? foundOwner(loop) : undefined;
+
+/** The uid that created that listener. */
+export const listenerUidAt = (loop: Loop, to: OriginalDestination): number | undefined =>
+  queryListener(loop, to)
+    ? (loop.arena.words[(RESPONSE_AT + UID_AT) >> 2] as number) >>> 0
+    : undefined;
+
+/** Also finds a listener with SO_BINDTODEVICE, as a local connect(2) does. */
+function queryListener(loop: Loop, to: OriginalDestination): boolean {
+  const device = deviceOf(loop, to.address);
+  writeRequest(loop, IPPROTO_TCP, to, { address: to.address, port: 0 });
+  loop.arena.words[(REQUEST_AT + DEVICE_AT) >> 2] = device;
+  return send(loop);
+}
 
 function foundOwner(loop: Loop): SocketOwner | undefined {
   const { words } = loop.arena;
@@ -124,10 +140,6 @@ export function acceptQueueAt(loop: Loop, to: OriginalDestination): "free" | "fu
   return (loop.arena.words[at] as number) > (loop.arena.words[at + 1] as number) ? "full" : "free";
 }
 
-/** The uid that created that listener. */
-export const listenerUidAt = (loop: Loop, to: OriginalDestination): number | undefined =>
-  acceptQueueAt(loop, to) && (loop.arena.words[(RESPONSE_AT + UID_AT) >> 2] as number) >>> 0;
-
 /** Whether connections wait in that accept queue. */
 export const hasUnaccepted = (loop: Loop, to: OriginalDestination): boolean =>
   acceptQueueAt(loop, to) !== undefined && loop.arena.words[(RESPONSE_AT + QUEUES_AT) >> 2] !== 0;
@@ -153,8 +165,12 @@ function query(
   from: OriginalDestination,
   to: OriginalDestination,
 ): boolean {
-  const { libc, arena } = loop;
   writeRequest(loop, protocol, from, to);
+  return send(loop);
+}
+
+function send(loop: Loop): boolean {
+  const { libc, arena } = loop;
   const count = requestOnce(libc, NETLINK_SOCK_DIAG, {
     request: loop.at(REQUEST_AT),
     requestBytes: REQUEST_BYTES,

@@ -173,6 +173,12 @@ spec: { hosts: [a, b], serviceAccount: app, process: { network: 172.17.0.0/16 } 
       }
     });
 
+    test("a listener that is bound to a device is covered too", async () => {
+      await listen(APP, 20_013, "TCP6-LISTEN:PORT,fork,so-bindtodevice=eth0");
+      expect(await reaches("a", APP, 20_013)).toBe(true);
+      expect(await reaches("c", UID.outside, 20_013)).toBe(false);
+    });
+
     test("a connection outlasts its listener, a new version and a conntrack flush", async () => {
       await listen(APP, 20_011, "TCP4-LISTEN:PORT");
       const wire = await capture();
