@@ -131,6 +131,8 @@ const BY_WRITER: [...Edit, loss: string][] = [
   ["api", "process", "numTrustedProxies: 1, process", DENY],
   ["wiki", "HTTP", "TCP", "RateLimit istio-system/wiki"],
   ["wiki", ", protocol: HTTP", "", "RateLimit istio-system/wiki"],
+  ["wiki", "HTTP", "HTTP, whileAgentIsDown: OPEN", "STRICT mTLS"],
+  ["api", "HTTP", "HTTP, whileAgentIsDown: OPEN", DENY],
   ["mode", "UNSET", "PERMISSIVE", "STRICT mTLS"],
   ["sidecar", "REGISTRY_ONLY", "ALLOW_ANY", "REGISTRY_ONLY"],
 ];

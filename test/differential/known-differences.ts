@@ -263,7 +263,8 @@ export const PREDICATES: { readonly [title: string]: Predicate } = {
         (/:\d+$/.test(sent(one, "host")) || /"server:(\*|\d+)"/.test(one.yaml))),
   ),
   "Booleans and numbers in claims": (difference, one) =>
-    inSections("Request principal and claim patterns")(difference, one) && ["/level", "/vip"].includes(pathOf(one)),
+    inSections("Request principal and claim patterns")(difference, one) &&
+    ["/level", "/vip"].includes(pathOf(one)),
   "Spellings of a header's name": denies(inSections("Spellings of a header's name")),
   "`STRICT` path normalization": denies(
     inSections("TestNormalization: STRICT", "STRICT allows one spelling of each path"),

@@ -82,7 +82,7 @@ test("conditions select claims by name, including nested claims", () => {
       apiVersion: "security.istio.io/v1",
       kind: "AuthorizationPolicy",
       metadata: { name: "users" },
-      spec: { rules: [{ when: [{ key, values: ["a"] }] }] },
+      spec: { rules: [{ when: [{ key, values: ["a/b"] }] }] },
     }).problems.map(({ reason }) => reason);
   for (const name of ["principal", "audiences", "presenter", "claims[sub]", "claims[a.b][c]"])
     expect(of(`request.auth.${name}`)).toEqual([]);

@@ -14,6 +14,7 @@ test.each([
   [to({ notMethods: ["GET,POST"] }), "one method"],
   [to({ paths: ["admin*"] }), "begins with"],
   [to({ paths: ["/a?debug=1"] }), "without its query"],
+  [to({ paths: ["/a/../b"] }), "segments"],
   [to({ paths: ["/a b"] }), "%20"],
   [to({ paths: ["/api/*/admin"] }), "{*}"],
   [to({ paths: ["*admin*"] }), "no wildcard"],

@@ -64,6 +64,7 @@ const unmatchablePath: Check = (pattern) => {
   if (hasBraces(pattern)) return undefined; // the schema checks templates
   if (!/^[/*]/.test(pattern)) return never("a path begins with `/`");
   if (/[?#]/.test(pattern)) return never("policies see a path without its query and fragment");
+  if (/\/\.\.?\//.test(pattern)) return never("policies see a path without `.` and `..` segments");
   if (/\s/.test(pattern)) return never("write a space as %20");
   return wildcard(pattern) === undefined
     ? undefined

@@ -116,6 +116,6 @@ spec: { rules: [{ when: [{ key: connection.sni, values: [${name}] }] }] }
 `;
   expect(await responseFor(tls, {}, { rules: rules(NAME) })).toBe("https none");
   expect(await responseFor(tls, {}, { rules: rules("other.example.com") })).toContain(
-    "default/shop",
+    "RBAC: access denied",
   );
 });

@@ -193,13 +193,14 @@ export class KnownNames {
     const { rootNamespace } = this.#candidate.mesh;
     if (namespace === rootNamespace) return undefined;
     this.#declared ??= new DeclaredMesh(this.#documents);
-    const ports = this.#declared
+    const selected = this.#declared
       .workloadsIn(namespace)
-      .filter((workload) => policyScopeOf({ namespace, spec } as Policy, workload, rootNamespace))
-      .flatMap(({ backs, serves }) => [
-        ...backs.flatMap(({ ports }) => ports),
-        ...serves.map(({ port }) => port),
-      ]);
+      .filter((workload) => policyScopeOf({ namespace, spec } as Policy, workload, rootNamespace));
+    if (selected.some((workload) => workload.spec.dynamicPorts !== undefined)) return undefined;
+    const ports = selected.flatMap(({ backs, serves }) => [
+      ...backs.flatMap(({ ports }) => ports),
+      ...serves.map(({ port }) => port),
+    ]);
     return ports.length === 0 ? undefined : ports.map(String);
   }
 

@@ -137,7 +137,10 @@ export class RouteHost {
   #startMs = 0;
 
   constructor(resources: readonly ResourceDocument[]) {
-    this.#mesh.swapClient(compileRules(resources, { address: APP_ADDRESS, portOf: appPort }));
+    this.#mesh.swapClient({
+      pathNormalization: undefined,
+      ...compileRules(resources, { address: APP_ADDRESS, portOf: appPort }),
+    });
     for (const [i, { name }] of APPS.entries())
       for (const { port, protocol } of PORTS)
         this.#listen({ app: name, port }, appPort(i, port), protocol);

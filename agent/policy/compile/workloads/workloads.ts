@@ -360,7 +360,11 @@ const isExported = ({ services = [] }: WorkloadSpec, appPort: number): boolean =
     .some((port) => (port.targetPort ?? port.port) === appPort && !isUdpPort(port));
 
 /** All services that share the app's port must set OPEN. */
-function isOpenWhileDown({ services = [] }: WorkloadSpec, appPort: number, protocol: Protocol) {
+export function isOpenWhileDown(
+  { services = [] }: WorkloadSpec,
+  appPort: number,
+  protocol: Protocol,
+) {
   const ports = services
     .flatMap((service) => service.ports)
     .filter((port) => (port.targetPort ?? port.port) === appPort && !isUdpPort(port));

@@ -10,7 +10,7 @@ import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
 import { serverOf } from "#agent/policy/compile/routes/listener-tls.ts";
 import { listenersOf, servedGateways, serves } from "#agent/policy/compile/routes/listeners.ts";
 import type { PolicyTarget } from "#agent/policy/compile/workloads/policy-targets.ts";
-import { declaredPorts } from "#agent/policy/compile/workloads/workloads.ts";
+import { declaredPorts, isOpenWhileDown } from "#agent/policy/compile/workloads/workloads.ts";
 import type { Protocol } from "#agent/policy/local-workload.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { DeclaredWorkload } from "#registry/changes/review/declared-mesh.ts";
@@ -19,6 +19,10 @@ import type { DeclaredWorkload } from "#registry/changes/review/declared-mesh.ts
 export const DYNAMIC = 0;
 
 export const rangesOf = ({ workload }: EntryPoint) => dynamicRangesOf(workload.spec.dynamicPorts);
+
+/** Whether the port bypasses mTLS and all policies while its agent is down. */
+export const failsOpen = ({ workload, port, protocol, server }: EntryPoint): boolean =>
+  server === undefined && isOpenWhileDown(workload.spec, port, protocol);
 
 export interface EntryPoint {
   readonly workload: DeclaredWorkload;

@@ -6,11 +6,12 @@ import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import { timeSlices } from "#registry/changes/check-documents.ts";
-import { DYNAMIC, type EntryPoint } from "./entry-points.ts";
+import { DYNAMIC, type EntryPoint, failsOpen } from "./entry-points.ts";
 import type { MeshCoverage, Protection } from "./mesh-coverage.ts";
 import { MATCH_WORK, overlaps } from "./request-sets.ts";
 
 const LISTED_MAX = 5;
+const WHILE_DOWN = "clients while the agent is down";
 
 /** `documents` are those of `mesh`. Yields to the event loop. Throws WorkExceeded. */
 export async function unusedProtections(
@@ -98,24 +99,32 @@ export async function openPorts(mesh: MeshCoverage): Promise<MeshNotice[]> {
   const yieldIfDue = timeSlices();
   for (const workload of mesh.workloads.filter(({ spec }) => !spec.process.agent)) {
     await yieldIfDue();
-    const byClients = new Map<string, string[]>();
-    for (const entry of mesh.entryPointsOf(workload).filter((entry) => isOpen(mesh, entry))) {
-      const isStrict = mesh.mtlsAt(entry) === "strict";
-      const clients = isStrict ? "members of the mesh" : "clients, also in plaintext";
-      addTo(byClients, clients, portText(entry));
-    }
-    for (const [clients, all] of byClients) {
+    for (const [clients, all] of openPortsByClients(mesh, mesh.entryPointsOf(workload))) {
       const ports = formatList([...new Set(all)], LISTED_MAX);
       const subject = new Set(all).size === 1 ? `port ${ports} is` : `ports ${ports} are`;
       found.push({
         code: "port_open",
         place: `workload ${workload.namespace}/${workload.name}`,
         message: `${subject} open to all ${clients}`,
-        hint: "see `meshctl policy suggest`",
+        hint:
+          clients === WHILE_DOWN
+            ? "remove `whileAgentIsDown: OPEN`"
+            : "see `meshctl policy suggest`",
       });
     }
   }
   return found;
+}
+
+function openPortsByClients(mesh: MeshCoverage, entries: readonly EntryPoint[]) {
+  const byClients = new Map<string, string[]>();
+  for (const entry of entries.filter((entry) => isOpen(mesh, entry))) {
+    const isStrict = mesh.mtlsAt(entry) === "strict";
+    const clients = isStrict ? "members of the mesh" : "clients, also in plaintext";
+    addTo(byClients, clients, portText(entry));
+  }
+  for (const entry of entries.filter(failsOpen)) addTo(byClients, WHILE_DOWN, portText(entry));
+  return byClients;
 }
 
 /** A rule that lists what it denies leaves all other clients and requests open. */

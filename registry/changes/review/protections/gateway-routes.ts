@@ -136,7 +136,7 @@ export class GatewayRoutes {
     const { rules = [] } = spec as SpecOfKind["HTTPRoute"];
     return rules.flatMap(({ matches, filters = [], backendRefs = [] }) => {
       const allFilters = [...filters, ...backendRefs.flatMap((ref) => ref.filters ?? [])];
-      const mirrors = allFilters.flatMap(({ requestMirror }) => requestMirror?.backendRef ?? []);
+      const mirrors = filters.flatMap(({ requestMirror }) => requestMirror?.backendRef ?? []);
       const rewrite = allFilters.find(({ urlRewrite }) => urlRewrite?.path)?.urlRewrite?.path;
       const paths = (matches?.length ? matches : [{}]).flatMap(({ path: match }) => {
         const { type = "PathPrefix", value = "/" } = match ?? {};

@@ -12,7 +12,7 @@ import {
   type Loss,
   lossesBetween,
 } from "./comparison.ts";
-import { DYNAMIC, type EntryPoint, keyOf, rangesOf } from "./entry-points.ts";
+import { DYNAMIC, type EntryPoint, failsOpen, keyOf, rangesOf } from "./entry-points.ts";
 import { allAt, type MeshCoverage } from "./mesh-coverage.ts";
 
 /** Yields to the event loop. Throws WorkExceeded. */
@@ -40,6 +40,7 @@ export async function portLosses(how: Comparison) {
       for (const { protection, example } of losses)
         weakened.push({ subject: place + example, protection });
     }
+    weakened.push(...lossesWhileDown(old, now, how));
   }
   return { opened, weakened };
 }
@@ -56,6 +57,7 @@ const stateOf = ({ labels, spec }: DeclaredWorkload, entries: readonly EntryPoin
     spec.dynamicPorts && [spec.dynamicPorts, spec.process, spec.hosts],
     spec.address,
     entries.map(keyOf),
+    entries.map(failsOpen),
   ]);
 
 const portKeyOf = ({ port, server, protocol }: EntryPoint): string =>
@@ -90,6 +92,23 @@ function* lossesByPort(
           .map((loss) => ({ ...loss, example: example + loss.example })),
       ];
     }
+}
+
+function lossesWhileDown(
+  old: readonly EntryPoint[],
+  now: readonly EntryPoint[],
+  how: Comparison,
+): LostProtection[] {
+  const earlier = new Map(old.map((entry) => [entry.port, entry]));
+  return now.filter(failsOpen).flatMap(({ workload, port }) => {
+    const entry = earlier.get(port) ?? earlier.get(DYNAMIC);
+    if (entry === undefined || failsOpen(entry)) return [];
+    const subject = `${placeOf(workload, port)} while its agent is down`;
+    return lossesBetween({ ...allAt(entry), entry }, undefined, how).map(({ protection }) => ({
+      subject,
+      protection,
+    }));
+  });
 }
 
 /** With a narrower range, another user or fewer hosts, some dynamic ports leave the mesh. */
