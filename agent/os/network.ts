@@ -113,7 +113,10 @@ export class OsNetwork implements Network {
     const mark = target.isNeighbour ? NEIGHBOUR_MARK : isPublished ? PUBLISHED_MARK : APP_MARK;
     const source = this.#apps.from(from, fromPort, address, mark);
     if (source === undefined) return err("EADDRNOTAVAIL");
-    const seen = target.isDynamic ? { mark: DYNAMIC_APP_MARK, ...source } : source;
+    const seen = this.#apps.forListener(
+      target.isDynamic ? { mark: DYNAMIC_APP_MARK, ...source } : source,
+      target,
+    );
     // The reserved address stands for all clients, so it carries no privilege of one.
     const keepsPrivilege = isPrivileged === true && seen.address === from;
     return connectFrom(this.#loop, target, keepsPrivilege ? { ...seen, isPrivileged } : seen);

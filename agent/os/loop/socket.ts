@@ -140,6 +140,8 @@ export function listenTcp(loop: Loop, address: string, port: number): Result<num
 
 /** The source of a dialled socket. */
 export interface DialFrom {
+  /** The listener has SO_BINDTODEVICE, so it would refuse a socket that is bound to lo. */
+  readonly isToDevice?: boolean;
   readonly address: string;
   /** 0 and undefined: any. */
   readonly port?: number;
@@ -252,7 +254,7 @@ function bindLate(
   loop: Loop,
   fd: number,
   isIpv6: boolean,
-  { isNonLocal, mark, isPublished, port = 0 }: DialFrom,
+  { isNonLocal, mark, isPublished, isToDevice, port = 0 }: DialFrom,
 ): void {
   if (port > 0) setOption(loop, fd, SOL_SOCKET, SO_REUSEADDR, 1);
   else setOption(loop, fd, SOL_IP, IP_BIND_ADDRESS_NO_PORT, 1);
@@ -260,7 +262,7 @@ function bindLate(
   if (isNonLocal !== true) return;
   setTransparent(loop, fd, isIpv6);
   // Without the mark's routing table, IPv6 has no route from loopback to a host address.
-  if (isPublished !== true && (mark === APP_MARK || !isIpv6))
+  if (isPublished !== true && isToDevice !== true && (mark === APP_MARK || !isIpv6))
     setOption(loop, fd, SOL_SOCKET, SO_BINDTODEVICE, LOOPBACK_NAME);
 }
 

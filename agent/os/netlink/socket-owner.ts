@@ -68,6 +68,10 @@ export const listenerUidAt = (loop: Loop, to: OriginalDestination): number | und
     ? (loop.arena.words[(RESPONSE_AT + UID_AT) >> 2] as number) >>> 0
     : undefined;
 
+/** Whether that listener has SO_BINDTODEVICE. Undefined if there is none. */
+export const isBoundToDevice = (loop: Loop, to: OriginalDestination): boolean | undefined =>
+  queryListener(loop, to) ? loop.arena.words[(RESPONSE_AT + BOUND_AT + 32) >> 2] !== 0 : undefined;
+
 /** Also finds a listener with SO_BINDTODEVICE, as a local connect(2) does. */
 function queryListener(loop: Loop, to: OriginalDestination): boolean {
   const device = deviceOf(loop, to.address);

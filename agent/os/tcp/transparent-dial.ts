@@ -3,11 +3,13 @@
 
 import { networkInterfaces } from "node:os";
 import { isIpv6Text, isLinkLocal, isLoopback } from "#agent/base/net/ip-text.ts";
+import type { OriginalDestination } from "#agent/base/net/net.ts";
 import { readText } from "#agent/io/host-files.ts";
 import { CALLER_SYSCTLS, pathOf } from "#agent/os/host/fwmark-accept.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import type { DialFrom } from "#agent/os/loop/socket.ts";
 import { isLocalAddress } from "#agent/os/netlink/route.ts";
+import { isBoundToDevice } from "#agent/os/netlink/socket-owner.ts";
 import { APP_MARK, type Family, RESERVED_CALLER } from "#agent/os/sys/marks.ts";
 
 /** Cache lifetime of the host's settings. They are read again at the next dial. */
@@ -38,6 +40,7 @@ export class AppDials {
   /** The mode when all routes are installed. */
   #bestMode: SourceMode = "caller";
   readonly #own = new Map<string, boolean>();
+  readonly #deviceListeners = new Map<string, boolean>();
 
   /** `isRedirected`: this host has a redirect, or will have it in a moment. */
   constructor(loop: Loop, isRedirected: boolean) {
@@ -52,6 +55,16 @@ export class AppDials {
     const staysLocal =
       from?.mark === APP_MARK || isLoopback(app) || isLocalAddress(this.#loop, app);
     return staysLocal ? from : undefined;
+  }
+
+  /** Adapts `from` to a listener that is bound to a device. */
+  forListener(from: DialFrom, app: OriginalDestination): DialFrom {
+    if (from.mark !== APP_MARK || isLoopback(app.address)) return from;
+    const key = `${app.address} ${app.port}`;
+    const isToDevice = this.#deviceListeners.get(key) ?? isBoundToDevice(this.#loop, app);
+    if (isToDevice !== undefined) this.#deviceListeners.set(key, isToDevice);
+    // With the client's port, the socket would also match the client's own packets.
+    return isToDevice ? { ...from, isToDevice, port: 0 } : from;
   }
 
   #source(caller: string, port: number, app: string, mark: number): DialFrom | undefined {
@@ -80,6 +93,7 @@ export class AppDials {
   #refresh(nowMs: number): void {
     this.#refreshedMs = nowMs;
     this.#own.clear();
+    this.#deviceListeners.clear();
     const isAllowed = CALLER_SYSCTLS.every(isOn);
     this.#bestMode = isAllowed ? "caller" : "reserved";
     this.#mode = { ip: this.#modeOf("ip", isAllowed), ip6: this.#modeOf("ip6", isAllowed) };

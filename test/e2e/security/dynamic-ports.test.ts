@@ -177,6 +177,18 @@ spec: { hosts: [a, b], serviceAccount: app, process: { network: 172.17.0.0/16 } 
       await listen(APP, 20_013, "TCP6-LISTEN:PORT,fork,so-bindtodevice=eth0");
       expect(await reaches("a", APP, 20_013)).toBe(true);
       expect(await reaches("c", UID.outside, 20_013)).toBe(false);
+      await listen(APP + 2, 19_002, "TCP4-LISTEN:PORT,fork,so-bindtodevice=eth0");
+      await mesh.apply(`
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: bound }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { uid: ${APP + 2} }
+  services: [{ name: bound, ports: [{ port: 19002, protocol: TCP }] }]`);
+      expect(await reaches("a", UID.client, 19_002)).toBe(true);
+      expect(await reaches("c", UID.outside, 19_002)).toBe(true);
     });
 
     test("a connection outlasts its listener, a new version and a conntrack flush", async () => {
