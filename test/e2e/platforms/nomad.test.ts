@@ -257,7 +257,8 @@ suite("Nomad allocations", () => {
     await mesh.apply(nomadRule("batch") + onlyCallers("api", "front", "batch"));
     await untilAcked(mesh);
     const results = files.write("results", "");
-    const args = ["-c", `curl -s -w '\\n' http://api/ >>${results}`];
+    // One write per line, because the runs overlap.
+    const args = ["-c", `echo "$(curl -s http://api/)" >>${results}`];
     await submit("batch", {
       job: { Type: "batch", ParameterizedJob: {} },
       group: { Services: [] },
