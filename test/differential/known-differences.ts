@@ -262,6 +262,7 @@ export const PREDICATES: { readonly [title: string]: Predicate } = {
         one.ours.response.start === "403" &&
         (/:\d+$/.test(sent(one, "host")) || /"server:(\*|\d+)"/.test(one.yaml))),
   ),
+  "HEAD requests": denies(inSections("HEAD requests")),
   "Booleans and numbers in claims": (difference, one) =>
     inSections("Request principal and claim patterns")(difference, one) &&
     ["/level", "/vip"].includes(pathOf(one)),

@@ -79,7 +79,7 @@ export class ListenerWarnings implements Subsystem {
       return {
         code: "undeclared_listeners",
         message: `workload ${workload} is STRICT, but no mTLS or policy protects its undeclared listeners: ${[...ports].slice(0, NAMED_MAX).join(", ")}${more}`,
-        hint: "add them to the Workload's `services` or `dynamicPorts`, or bind them to 127.0.0.1",
+        hint: "add them to the Workload's `services` or `dynamicPorts` (only TCP), or bind them to 127.0.0.1",
       };
     });
   }

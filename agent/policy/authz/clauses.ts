@@ -136,12 +136,22 @@ export function operationMatches(
   if (ports !== undefined && !ports.includes(destination.port)) return false;
   if (notPorts?.includes(destination.port)) return false;
   if (request === undefined) return true;
-  const { paths, notPaths } = operation;
+  const { methods, notMethods, paths, notPaths } = operation;
   return (
-    isListed(operation.methods, operation.notMethods, request, readMethod) &&
+    (methods === undefined || isAnyMethod(methods, request, action === "deny")) &&
+    (notMethods === undefined || !isAnyMethod(notMethods, request, action === "allow")) &&
     (paths === undefined || isAnyPath(paths, request, input, action === "deny")) &&
     (notPaths === undefined || !isAnyPath(notPaths, request, input, action === "allow")) &&
     hostMatches(operation.hosts, operation.notHosts, request, input, action)
+  );
+}
+
+/** Apps serve HEAD with their handler for GET (RFC 9110 9.3.2). */
+function isAnyMethod(patterns: Patterns, request: RequestView, restricts: boolean): boolean {
+  const method = readMethod(request);
+  return (
+    valueMatches(patterns, undefined, method) ||
+    (restricts && method === "HEAD" && valueMatches(patterns, undefined, "GET"))
   );
 }
 

@@ -107,6 +107,8 @@ const SOURCE_FIELDS = [
   ["requestPrincipals", attributeOf({ is: "request.auth.principal" })],
 ] as const;
 const PORT = attributeOf({ is: "destination.port" });
-const METHOD = httpAttribute("method", readMethod);
+const METHOD = httpAttribute("method", (request) =>
+  request.method === "HEAD" ? ["HEAD", "GET"] : readMethod(request),
+);
 const HOST = httpAttribute("host", readHosts);
 const PATH = httpAttribute("path", (request, input) => foldedForms(readPath(request, input)));
