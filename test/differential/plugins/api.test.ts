@@ -154,9 +154,7 @@ const REPEATED = `accept accept-encoding accept-language access-control-allow-cr
   access-control-request-method access-control-request-private-network age authentication
   cache-control cdn-loop content-encoding content-type cookie etag expires grpc-accept-encoding
   grpc-message if-match if-modified-since if-none-match if-range if-unmodified-since last-modified
-  location origin pragma referer set-cookie user-agent vary via x-forwarded-host x-other`.split(
-  /\s+/,
-);
+  location origin pragma referer set-cookie user-agent vary via x-other`.split(/\s+/);
 
 /** Only Istio's build of Envoy has the others. policies.test.ts of the plug-in filter reads them. */
 const PROPERTIES = [
