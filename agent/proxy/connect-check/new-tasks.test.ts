@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import type { TaskCgroup } from "#agent/base/net/pending-connect.ts";
 import type { AppliedTasks } from "#agent/policy/lookup/applied-selectors.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { HELD_MAX, NewTasks, type NewTasksDeps, TASK_WAIT_MS } from "./new-tasks.ts";
@@ -8,7 +9,9 @@ const ID = "73728949-7714-181a-9f7c-6558b33c0798";
 const [TASK, OTHER, CLOSED] = [1, 2, 3];
 const NOTHING: AppliedTasks = { ids: [], ports: [], cgroupIds: [], classIds: [] };
 
-function host(cgroup = { path: `nomad.slice/${ID}.app.scope`, cgroupIds: [TASK] }) {
+function host(
+  cgroup: Omit<TaskCgroup, "ageMs"> = { path: `nomad.slice/${ID}.app.scope`, cgroupIds: [TASK] },
+) {
   const clock = new VirtualClock();
   const startMs = clock.nowMs();
   const state = {
@@ -27,7 +30,8 @@ function host(cgroup = { path: `nomad.slice/${ID}.app.scope`, cgroupIds: [TASK] 
     containers: () => ({ containers: [], cgroups: state.cgroups, isLive: true }),
     youngCgroups: () => [{ ...cgroup, ageMs: clock.nowMs() - startMs }],
     clientOf: ({ from }) => ({ uid: 0, cgroupId: from.port }),
-    listenerAt: ({ port }) => (port === CLOSED ? undefined : { uid: 0, cgroupId: port }),
+    listenerAt: ({ port }) =>
+      port === CLOSED ? undefined : { uid: 0, cgroupId: port, classId: cgroup.classId },
     kindOf: ({ to }) => to.address as Kind,
   });
   /** The result lets some time pass, and returns the SYN's state. */
@@ -67,6 +71,12 @@ test("other programs do not wait for a new task, nor does its call to its platfo
   const { connect } = host();
   expect(connect(OTHER, "mesh")(0)).toBe("passed");
   expect(connect(TASK, "undeclared_port", OTHER)(0)).toBe("passed");
+});
+
+test("a call to the Mesos agent does not wait, although its listener has the task's class id", () => {
+  const { connect } = host({ path: `mesos/${ID}`, cgroupIds: [], classId: 7 });
+  expect(connect(TASK, "undeclared_port", 5051)(0)).toBe("passed");
+  expect(connect(OTHER, "undeclared_port", 31_000)()).toBe("held");
 });
 
 test("an unselected container waits only until the runtime and the server have reported it", () => {

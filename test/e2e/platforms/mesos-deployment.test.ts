@@ -125,5 +125,5 @@ suite("a rolling deployment on Mesos", () => {
     expect(failures).toEqual([]);
     expect([...new Set(linesOf("outsider"))]).toEqual(["closed"]);
     await untilUnprotected(mesh, 0);
-  }, 360_000);
+  });
 });
