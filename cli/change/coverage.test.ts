@@ -79,7 +79,7 @@ const MESH = {
   ownDeny: security(
     "AuthorizationPolicy",
     "team/own",
-    `${select("shop")}, action: DENY, rules: [{to: [{operation: {ports: ["80"], methods: [PUT]}}]}]`,
+    `${select("shop")}, action: DENY, rules: [{to: [{operation: {ports: ["80"], methods: [GET]}}]}]`,
   ),
   limit: own(
     "RateLimit",
@@ -151,6 +151,7 @@ test.each<[...Edit, loss: string]>([
   ["deny", "PUT, ", "", `${DENY} port 81 of workload edge/edge (methods: PUT, paths: /admin*)`],
   ["office", "/16", "/8", DENY],
   ["ownDeny", '"80"', '"81"', DENY],
+  ["ownDeny", "[GET]", "[GET], notMethods: [HEAD]", DENY],
 ])("a lost protection needs a confirmation: %s, %p to %p", async (name, old, now, loss) => {
   const { out, err } = await repo.admin("diff -f - -o json", edited(name, old, now));
   expect(err).toContain(`removes ${loss}`);
@@ -182,6 +183,27 @@ test.each<[...Edit, loss: string]>([...BY_WRITER, ["tokens", "app: shop", "app: 
     expect((await repo.stored()).version).toBe(version);
   },
 );
+
+test.each<Edit>([
+  ["site", "host: wiki}", "host: crm}"],
+  ["site", "{route", "{match: [{uri: {prefix: /a}}], route"],
+  ["site", "{route: [{destination: {host: wiki}}]", "{directResponse: {status: 404}"],
+])("a writer cannot drop a login in two changes: %s, %p to %p", async (name, old, now) => {
+  // The DENY of the team's other listener then applies to all its hosts.
+  await repo.admin("apply -f - --yes", edited("deny", STAFF, select("edge")));
+  const apply = (...edit: Edit) => repo.writer("apply -f - --yes", edited(...edit));
+  expect((await apply(name, old, now)).exitCode).toBe(0);
+  const second = await apply(
+    "site",
+    "wiki.test], gateways: [edge/public], http: [{",
+    "w.test], gateways: [edge/public], http: [{match: [{uri: {prefix: /b}}], ",
+  );
+  expect(second.err).toMatch(
+    /OIDCAuthentication .*first route needs the protections of \*.test:80/,
+  );
+  expect((await apply("site", "", "")).exitCode).toBe(0);
+  await repo.admin("apply -f - --yes", { stdin: MESH.deny });
+});
 
 test("a route to the same app under another service's name loses the login", async () => {
   const alias = edited(
@@ -230,6 +252,8 @@ test("status lists open ports and protections that select nothing, and stays hea
     expect.stringMatching(/^AuthorizationPolicy team\/own: names ports .*: 81$/),
     ...["crm", "shop", "wiki"].map(open),
   ]);
+  await repo.admin("apply -f - --yes", edited("api", "HTTP", "HTTP, whileAgentIsDown: OPEN"));
+  expect(await notices()).toContainEqual(expect.stringMatching(/team\/api: port 80 .* down/));
 });
 
 test("a writer cannot relabel a TCP port that a login closes", async () => {

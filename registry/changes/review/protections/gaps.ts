@@ -90,7 +90,7 @@ const portsAt = ({ port }: EntryPoint): string[] => [port === DYNAMIC ? "*" : `$
 /** An app may serve any host. */
 const hostsAt = (mesh: MeshCoverage, entry: EntryPoint): string[] =>
   entry.workload.spec.process.agent
-    ? [...new Set(mesh.routesAt(entry).map(({ host }) => host))]
+    ? [...new Set(mesh.routes.at(entry).map(({ host }) => host))]
     : ["*"];
 
 /** Omits gateways, which are public on purpose. Yields to the event loop. Throws WorkExceeded. */

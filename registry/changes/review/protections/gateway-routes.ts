@@ -2,11 +2,20 @@
 // other conditions and the order of routes, so it may list a route that gets no request.
 
 import type { SpecOfKind } from "#agent/api/resource.ts";
-import { namesOf, type Server } from "#agent/policy/compile/gateways/gateway-servers.ts";
+import {
+  namesOf,
+  readServerHost,
+  type Server,
+} from "#agent/policy/compile/gateways/gateway-servers.ts";
+import {
+  type NamespaceLabels,
+  namespaceLabels,
+} from "#agent/policy/compile/inputs/namespace-selector.ts";
 import { ProblemList, type Rule } from "#agent/policy/compile/inputs/rule.ts";
 import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
 import type { WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
 import { AttachedRoutes, commonHosts } from "#agent/policy/compile/routes/attached-routes.ts";
+import { acceptsNamespace } from "#agent/policy/compile/routes/listeners.ts";
 import { qualifiedGateway } from "#agent/policy/compile/routes/routes.ts";
 import { HostResolver, meshHost } from "#agent/policy/match/hosts.ts";
 import type { EntryPoint } from "./entry-points.ts";
@@ -28,6 +37,7 @@ export interface GatewayRoute extends Forwarding {
   readonly entry: EntryPoint;
   /** The route's resource. */
   readonly title: string;
+  readonly namespace: string;
   readonly host: string;
 }
 
@@ -43,10 +53,12 @@ export class GatewayRoutes {
   readonly #hosts: HostResolver;
   readonly #attached: readonly AttachedRoutes<AttachedSpec>[];
   readonly #byGateway: ReadonlyMap<string, readonly { readonly rule: VirtualService }[]>;
+  readonly #labelsOf: NamespaceLabels;
   readonly #work: WorkMeter;
 
   constructor(sources: Sources, work: WorkMeter) {
     this.#work = work;
+    this.#labelsOf = namespaceLabels(sources.Namespace);
     this.#hosts = new HostResolver(
       sources.Workload.flatMap(({ namespace, spec: { services = [] } }) =>
         services.map(({ name }) => ({ name, namespace, host: meshHost(name, namespace) })),
@@ -72,11 +84,31 @@ export class GatewayRoutes {
   /** Empty at an app's port, and at a listener that only redirects to HTTPS. */
   at(entry: EntryPoint): GatewayRoute[] {
     const { server } = entry;
-    if (server === undefined) return [];
-    if (server.spec.tls?.httpsRedirect && server.spec.tls.mode === undefined) return [];
-    return this.#resourcesAt(entry, server).flatMap(({ title, hosts, forwardings }) =>
-      hosts.flatMap((host) => forwardings().map((route) => ({ ...route, entry, title, host }))),
+    if (server === undefined || onlyRedirects(server)) return [];
+    return this.#resourcesAt(entry, server).flatMap(({ title, namespace, hosts, forwardings }) =>
+      hosts.flatMap((host) =>
+        forwardings().map((route) => ({ ...route, entry, title, namespace, host })),
+      ),
     );
+  }
+
+  /** Whether the Gateway assigns this host of a listener to the namespace, whose writers can then route it. */
+  isGranted({ server, host }: EntryPoint, namespace: string): boolean {
+    if (server === undefined || onlyRedirects(server)) return false;
+    const { listener, gateway, spec } = server;
+    this.#work.spend(spec.hosts.length * MATCH_WORK);
+    if (listener !== undefined)
+      return (
+        listener.spec.allowedRoutes?.namespaces?.from !== "All" &&
+        acceptsNamespace(listener, namespace, this.#labelsOf)
+      );
+    return spec.hosts
+      .map(readServerHost)
+      .some(
+        (own) =>
+          own.host === host &&
+          (own.namespace === "." ? gateway.namespace : own.namespace) === namespace,
+      );
   }
 
   #resourcesAt(entry: EntryPoint, server: Server) {
@@ -86,6 +118,7 @@ export class GatewayRoutes {
         .flatMap((routes) => routes.at(listener))
         .map((route) => ({
           title: route.title,
+          namespace: route.namespace,
           hosts: commonHosts(route, listener),
           forwardings: () => this.#ofAttached(route),
         }));
@@ -95,6 +128,7 @@ export class GatewayRoutes {
       this.#work.spend(rule.spec.hosts.length * hosts.length * MATCH_WORK);
       return {
         title: rule.title,
+        namespace: rule.namespace,
         hosts: namesOf(rule, own, this.#hosts).filter((host) => contains(entry.host, host)),
         forwardings: () => this.#ofVirtualService(rule, entry),
       };
@@ -164,6 +198,9 @@ export class GatewayRoutes {
 }
 
 const ROUTE_WORK = 0.2;
+
+const onlyRedirects = ({ spec: { tls } }: Server): boolean =>
+  tls?.httpsRedirect === true && tls.mode === undefined;
 
 /** A prefix of the Gateway API matches whole segments. */
 function below(prefix: string): string[] {

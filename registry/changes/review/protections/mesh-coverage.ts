@@ -22,7 +22,7 @@ import {
   type DeclaredWorkload,
 } from "#registry/changes/review/declared-mesh.ts";
 import { DYNAMIC, type EntryPoint, entryPointsOf, rangesOf } from "./entry-points.ts";
-import { ANY_PATH, type GatewayRoute, GatewayRoutes } from "./gateway-routes.ts";
+import { ANY_PATH, GatewayRoutes } from "./gateway-routes.ts";
 import { type Clause, MATCH_WORK, type RequestSet, requestSetsOf, within } from "./request-sets.ts";
 
 /** Kinds that have no effect on traffic that the agent does not parse as HTTP. */
@@ -90,9 +90,9 @@ export class MeshCoverage {
     return entryPointsOf(workload, this.#sources);
   }
 
-  routesAt(entry: EntryPoint): GatewayRoute[] {
+  get routes(): GatewayRoutes {
     this.#routes ??= new GatewayRoutes(this.#sources, this.work);
-    return this.#routes.at(entry);
+    return this.#routes;
   }
 
   /** The protections whose selector or targets include a workload, or an entry point's `target`. */

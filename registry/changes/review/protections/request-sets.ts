@@ -67,7 +67,10 @@ const clausesOf = (fields: Readonly<Record<string, readonly string[] | undefined
   });
 
 function clauseOf(attribute: string, given: readonly string[] | undefined, isNegated: boolean) {
-  const patterns = attribute === "hosts" ? given?.map(canonicalHost) : given;
+  let patterns = attribute === "hosts" ? given?.map(canonicalHost) : given;
+  // A restriction of GET applies to HEAD too.
+  if (attribute === "methods" && !isNegated && given?.includes("GET"))
+    patterns = [...new Set([...given, "HEAD"])];
   return patterns === undefined ? [] : [{ attribute, patterns, isNegated }];
 }
 

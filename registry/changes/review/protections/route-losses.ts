@@ -1,11 +1,12 @@
 // Finds the gateway routes that a change adds or moves, and that lack a protection which every
-// earlier route to the same paths of the same app had.
+// earlier route to the same paths of the same app had. A writer's first route is compared with the
+// hosts on which it could have had an earlier one.
 
 import type { LostProtection } from "#agent/api/operator/operator-api.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import { timeSlices } from "#registry/changes/check-documents.ts";
 import { type Comparison, type Loss, lossesBetween, type Traffic } from "./comparison.ts";
-import { DYNAMIC, keyOf } from "./entry-points.ts";
+import { DYNAMIC, type EntryPoint, keyOf } from "./entry-points.ts";
 import type { GatewayRoute } from "./gateway-routes.ts";
 import type { MeshCoverage } from "./mesh-coverage.ts";
 import { contains, MATCH_WORK } from "./request-sets.ts";
@@ -20,19 +21,39 @@ export async function routeLosses(how: Comparison): Promise<LostProtection[]> {
     [...new Set([service, ...(aliases.get(service) ?? []).flat()])].flatMap(
       (name) => byService.get(name) ?? [],
     );
+  const listeners = how.writableNamespaces ? listenersIn(how.before) : [];
   const found: LostProtection[] = [];
   const yieldIfDue = timeSlices();
   for (const [key, route] of now) {
     // port-losses.ts compares the policies of a route that stays.
     if (old.has(key) || route.service === "") continue;
-    const { title, host, entry, service } = route;
-    const place = `the route of ${title} from ${host}:${entry.port} to ${service}`;
-    for (const losses of lossesOf(route, routesTo(service), how)) {
+    const earlier = routesToSamePort(route, routesTo(route.service), how);
+    for (const losses of lossesOf(route, earlier, how)) {
       await yieldIfDue();
-      for (const { protection } of losses) found.push({ subject: place, protection });
+      found.push(...losses.map(({ protection }) => ({ subject: placeOf(route), protection })));
+    }
+    const isFirst = !earlier.some(({ appPath }) => contains(appPath, route.appPath));
+    for (const listener of isFirst ? listeners : []) {
+      await yieldIfDue();
+      found.push(...firstRouteLosses(route, listener, how));
     }
   }
   return found;
+}
+
+const placeOf = ({ title, host, entry, service }: GatewayRoute): string =>
+  `the route of ${title} from ${host}:${entry.port} to ${service}`;
+
+/** Without this, a writer could delete a protected route, and later add an unprotected one. */
+function firstRouteLosses(route: GatewayRoute, entry: EntryPoint, how: Comparison) {
+  if (!how.before.routes.isGranted(entry, route.namespace)) return [];
+  how.after.work.spend(1);
+  const subject = `${placeOf(route)} (a first route needs the protections of ${entry.host}:${entry.port})`;
+  return lossesBetween(
+    { entry, host: entry.host, path: route.appPath },
+    { ...trafficOf(route, route.appPath), hasOtherRewrite: rewriteOf(route) !== "" },
+    how,
+  ).map(({ protection }) => ({ subject, protection }));
 }
 
 /** For each service, the groups of services that lead to one of its app ports. */
@@ -47,14 +68,18 @@ function servicesBySharedPort(mesh: MeshCoverage): Map<string, (readonly string[
   return groups;
 }
 
+const listenersIn = (mesh: MeshCoverage): EntryPoint[] =>
+  mesh.workloads
+    .filter(({ spec }) => spec.process.agent)
+    .flatMap((workload) => mesh.entryPointsOf(workload));
+
 async function routesIn(mesh: MeshCoverage): Promise<Map<string, GatewayRoute>> {
   const routes = new Map<string, GatewayRoute>();
   const yieldIfDue = timeSlices();
-  const gateways = mesh.workloads.filter(({ spec }) => spec.process.agent);
-  for (const entry of gateways.flatMap((workload) => mesh.entryPointsOf(workload))) {
+  for (const entry of listenersIn(mesh)) {
     await yieldIfDue();
     const listener = `${entry.workload.title} ${keyOf(entry)}`;
-    for (const route of mesh.routesAt(entry)) {
+    for (const route of mesh.routes.at(entry)) {
       const { host, path, appPath, regex, service, servicePort } = route;
       routes.set([listener, host, path, appPath, regex, service, servicePort].join(" "), route);
     }
@@ -62,17 +87,20 @@ async function routesIn(mesh: MeshCoverage): Promise<Map<string, GatewayRoute>> 
   return routes;
 }
 
-/** Yields the losses for each part of the app's paths that an earlier route forwarded too. */
-function* lossesOf(route: GatewayRoute, all: readonly GatewayRoute[], how: Comparison) {
-  const { work } = how.after;
-  work.spend(all.length * MATCH_WORK);
-  const earlier = all.filter(
+function routesToSamePort(route: GatewayRoute, all: readonly GatewayRoute[], how: Comparison) {
+  how.after.work.spend(all.length * MATCH_WORK);
+  return all.filter(
     ({ service, servicePort }) =>
       service !== route.service ||
       !servicePort ||
       !route.servicePort ||
       servicePort === route.servicePort,
   );
+}
+
+/** Yields the losses for each part of the app's paths that an earlier route forwarded too. */
+function* lossesOf(route: GatewayRoute, earlier: readonly GatewayRoute[], how: Comparison) {
+  const { work } = how.after;
   const parts = earlier
     .map(({ appPath }) => appPath)
     .filter((path) => contains(route.appPath, path));
