@@ -7,7 +7,15 @@ export interface TaskHost {
   readonly cgroupRoots: readonly string[];
   /** The ids of the host's tasks that no TaskWorkload selects. Their connections need not wait. */
   readonly unselected: readonly string[];
+  /**
+   * The ports of the host's Mesos agents. Such a listener can have a task's class id: the kernel sets it
+   * on all sockets of a process that enters the cgroup, and a forked child still shares its parent's.
+   */
+  readonly agentPorts: readonly number[];
 }
+
+/** The default of a Mesos agent. */
+export const MESOS_AGENT_PORT = 5051;
 
 /**
  * Returns the id of the Nomad allocation or Mesos container in the name of a cgroup, container or

@@ -1,7 +1,7 @@
 // Finds the hosts on which a new task may get an identity. Their agents hold its connections until
 // they know.
 import { readTaskWorkload } from "#agent/api/resource.ts";
-import { type TaskHost, taskIdOf } from "#agent/base/task-host.ts";
+import { MESOS_AGENT_PORT, type TaskHost, taskIdOf } from "#agent/base/task-host.ts";
 import { grantedRules, selectsTask } from "#registry/catalog/task-selection.ts";
 import type { MeshState } from "#registry/store/store.ts";
 
@@ -22,13 +22,15 @@ export function taskHosts(state: MeshState, roots: CgroupRoots): ReadonlyMap<str
   for (const host of state.hosts) {
     const cgroupRoots = grantedRules(rules, host).flatMap(({ source }) => roots.get(source) ?? []);
     if (cgroupRoots.length === 0) continue;
-    const unselected = host.addresses
-      .flatMap((address) => tasksAt.get(address) ?? [])
+    const tasks = host.addresses.flatMap((address) => tasksAt.get(address) ?? []);
+    const agentPorts = tasks.flatMap(({ agentPort }) => agentPort ?? []);
+    const unselected = tasks
       .filter((task) => !rules.some((rule) => selectsTask(readTaskWorkload(rule), task)))
       .flatMap(({ container, cgroups, id }) => taskIdOf(container ?? cgroups[0] ?? id) ?? []);
     found.set(host.name, {
       cgroupRoots: [...new Set(cgroupRoots)],
       unselected: unselected.slice(0, UNSELECTED_MAX),
+      agentPorts: [...new Set([MESOS_AGENT_PORT, ...agentPorts])],
     });
   }
   return found;

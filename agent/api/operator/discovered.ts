@@ -100,6 +100,8 @@ export interface DiscoveredTask {
   readonly node: string;
   /** Address of the machine, which identifies the mesh's host. */
   readonly address: string;
+  /** The port of the Mesos agent on that machine. */
+  readonly agentPort?: number;
   /**
    * The attributes that a TaskWorkload selects by, keyed by its field names: `principal`, `job` and
    * so on.

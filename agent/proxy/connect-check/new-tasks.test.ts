@@ -24,7 +24,7 @@ function host(
   const tasks = new NewTasks({
     timers: clock,
     nowMs: () => clock.nowMs(),
-    host: () => ({ cgroupRoots: [], unselected: state.unselected }),
+    host: () => ({ cgroupRoots: [], unselected: state.unselected, agentPorts: [5151] }),
     declared: () => state.declared,
     applied: () => state.applied,
     containers: () => ({ containers: [], cgroups: state.cgroups, isLive: true }),
@@ -75,7 +75,7 @@ test("other programs do not wait for a new task, nor does its call to its platfo
 
 test("a call to the Mesos agent does not wait, although its listener has the task's class id", () => {
   const { connect } = host({ path: `mesos/${ID}`, cgroupIds: [], classId: 7 });
-  expect(connect(TASK, "undeclared_port", 5051)(0)).toBe("passed");
+  expect(connect(TASK, "undeclared_port", 5151)(0)).toBe("passed");
   expect(connect(OTHER, "undeclared_port", 31_000)()).toBe("held");
 });
 

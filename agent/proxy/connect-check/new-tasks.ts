@@ -19,11 +19,6 @@ const POLL_MS = 50;
 const SCAN_MS = 20;
 /** Further SYNs are dropped, and their clients retransmit them. */
 export const HELD_MAX = 1_024;
-/**
- * The ports of a Mesos master and agent. Their listener can have a task's class id: the kernel sets it
- * on all sockets of a process that enters the cgroup, and a forked child still shares its parent's.
- */
-const MESOS_PORTS: readonly number[] = [5050, 5051];
 const CONTAINER_CGROUP = /[0-9a-f]{64}(?:\.scope)?$/;
 
 export interface NewTasksDeps {
@@ -109,7 +104,7 @@ export class NewTasks {
     const forPort: Held["isWaiting"] = (tasks) => {
       // A task may listen in a moment, or in a network of its own.
       const listener = this.#deps.listenerAt(call.to);
-      if (listener?.classId && MESOS_PORTS.includes(call.to.port)) return false;
+      if (listener?.classId && this.#deps.host()?.agentPorts.includes(call.to.port)) return false;
       return tasks.some((task) =>
         listener === undefined
           ? task.lacks === "workload"

@@ -74,6 +74,7 @@ test("tasks of one app are endpoints of one service at port 80, each at its own 
     id: "marathon-id/shop_api.2",
     node: ONE,
     address: ONE,
+    agentPort: 5051,
     isReady: true,
     facts: { frameworkId: "marathon-id", principal: "marathon", name: "api.shop" },
     labels: { version: "v2", PASSWORD: "secret" },

@@ -1,6 +1,7 @@
 // Tracks a Mesos cluster's state from one subscription: the SUBSCRIBED snapshot and the events
 // after it. Pure.
 
+import { MESOS_AGENT_PORT } from "#agent/base/task-host.ts";
 import { advertisableAddress } from "#registry/catalog/addresses.ts";
 import type { ServiceApps } from "#registry/sources/service-owner.ts";
 import type { Part } from "#registry/sources/source.ts";
@@ -35,8 +36,8 @@ export class MesosCluster {
   readonly #tasks = new Map<string, TrackedTask>();
   /** Tasks that were added since the last list of executors. No event describes an executor. */
   readonly #awaitingExecutor = new Set<TrackedTask>();
-  /** Addresses by agent id. */
-  readonly #agents = new Map<string, string>();
+  /** By agent id. */
+  readonly #agents = new Map<string, { address: string; agentPort: number }>();
   /** Principals by framework id. */
   readonly #frameworks = new Map<string, string | undefined>();
   /**
@@ -115,12 +116,12 @@ export class MesosCluster {
     const early = new Set(this.awaitingExecutor.map(({ groupId }) => groupId));
     for (const [id, group] of groups) {
       const { agent_id: agent, framework_id: framework } = (group[0] as TrackedTask).info;
-      const address = this.#agents.get(agent.value);
+      const endpoint = this.#agents.get(agent.value);
       const principal = this.#frameworks.get(framework.value);
-      if (address === undefined || !this.#frameworks.has(framework.value)) early.add(id);
+      if (endpoint === undefined || !this.#frameworks.has(framework.value)) early.add(id);
       else if (!early.has(id) && principals?.includes(principal ?? "") !== false)
         found.push(
-          foundTask(group, { address, principal, namespace, cgroupRoot, builtInContainers }),
+          foundTask(group, { ...endpoint, principal, namespace, cgroupRoot, builtInContainers }),
         );
     }
     const retained = storedTasks(
@@ -145,8 +146,10 @@ export class MesosCluster {
 
   /** The pid is `slave(1)@ADDRESS:PORT`. The host name may be one that only the cluster resolves. */
   #addAgent({ agent_info: { id, hostname }, pid = "" }: MesosAgent): void {
-    const written = /@\[?([^\]]+?)\]?:\d+$/.exec(pid)?.[1] ?? hostname;
-    this.#agents.set(id.value, advertisableAddress(written) ?? written.slice(0, 253));
+    const [, written = hostname, port = MESOS_AGENT_PORT] =
+      /@\[?([^\]]+?)\]?:(\d{1,5})$/.exec(pid) ?? [];
+    const address = advertisableAddress(written) ?? written.slice(0, 253);
+    this.#agents.set(id.value, { address, agentPort: Number(port) });
     this.#recovered.delete(id.value);
   }
 

@@ -23,6 +23,7 @@ const INSTANCE_SUFFIX = new RegExp(`^\\.(?:instance-|marathon-)?${UUID}(?:\\.|$)
 export interface TaskContext {
   /** The address of the task's Mesos agent. */
   readonly address: string;
+  readonly agentPort: number;
   readonly principal: string | undefined;
   readonly namespace: string;
   readonly cgroupRoot: string;
@@ -32,7 +33,7 @@ export interface TaskContext {
 
 /** `group` has one task, or the tasks of one pod in any order. It is never empty. */
 export function foundTask(group: readonly TrackedTask[], context: TaskContext): FoundTask {
-  const { address, principal, namespace } = context;
+  const { address, agentPort, principal, namespace } = context;
   // A snapshot lists tasks in no fixed order.
   const members = group.toSorted((a, b) => (a.info.name < b.info.name ? -1 : 1));
   const { info, executor, groupId } = members[0] as TrackedTask;
@@ -48,6 +49,7 @@ export function foundTask(group: readonly TrackedTask[], context: TaskContext): 
     id: groupId,
     node: info.agent_id.value,
     address,
+    agentPort,
     facts: { frameworkId, ...namesOf(info), ...(principal === undefined ? {} : { principal }) },
     labels: validLabels(labels),
     isReady: unfinished.every(isReady),
