@@ -381,6 +381,7 @@ async function checkWithoutNft(lab: Lab, backend: Backend): Promise<void> {
         owner: { is: "uid", uid: REVIEWS_UID },
         appPorts: [APP_PORT, SHARED_PORT],
         udpPorts: [UDP_PORT],
+        strictUdpPorts: [UDP_PORT],
       },
     ],
     portConflicts: [
@@ -391,6 +392,7 @@ async function checkWithoutNft(lab: Lab, backend: Backend): Promise<void> {
   await unmanaged.send({ act: "listenPlain", address: HOST.ip, port: SHARED_PORT });
   const applied = await applyGuarded(plan, undefined, lab.guard, small);
   expect(applied.ok && applied.value.weakness).toContain("install nftables");
+  expect(applied.ok && applied.value.weakness).toContain(`STRICT UDP ports (${UDP_PORT})`);
   expect(await useAgain(agent, unmanaged)).toBe("silence");
   const datagram = (actor: Actor, address: string, port: number): Promise<string> =>
     actor.send<string>({ act: "datagram", address, port, text: "heard" });

@@ -98,8 +98,9 @@ async function reconcileAll(
     return plain.ok ? ok({ hasChanged: plain.value, weakness }) : plain;
   };
   const { code } = await probeOwners(runner);
-  if (code === 127) return ok({ hasChanged: false, weakness: NO_NFT });
-  if (isByIptables(plan)) return ok({ hasChanged: false, weakness: OLD_NFT });
+  if (code === 127) return ok({ hasChanged: false, weakness: NO_NFT + plaintextReplies(plan) });
+  if (isByIptables(plan))
+    return ok({ hasChanged: false, weakness: OLD_NFT + plaintextReplies(plan) });
   if (code !== 0) return await applyPlain(OWNERS_NEED);
   // The copy comes first, so that it protects while the owned table is recreated.
   const copy = await reconcileForm("copy");
@@ -177,6 +178,12 @@ const NO_NFT =
 
 const OLD_NFT =
   "nft cannot load the guard on this kernel, so the guard is made of iptables rules, which `iptables -F` removes, and leaves out new connections of containers";
+
+/** The iptables guard lacks the rules of udp-replies.ts. */
+const plaintextReplies = ({ guard: { strictUdpPorts } }: RedirectPlan): string =>
+  strictUdpPorts.length === 0
+    ? ""
+    : `; STRICT UDP ports (${strictUdpPorts.join(", ")}) send replies from or to another port in plaintext, as in SIP and TFTP`;
 
 /** Reduces `input` to the features that this host supports, and describes the omitted parts. */
 export async function restrictToSupported(

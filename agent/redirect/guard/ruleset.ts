@@ -43,10 +43,13 @@ import { GUARD_PRIORITY, origDstChains, TO_ORIG_DST, TO_REDIRECTED_DST } from ".
 import { discardChains } from "./udp-discard.ts";
 import {
   CHECK_OTHER_PORTS,
+  CHECK_PUBLISHED,
   fromMemberHosts,
   MEMBER_SETS,
   memberHostSets,
   otherPortsChain,
+  publishedRepliesChain,
+  publishedSets,
 } from "./udp-replies.ts";
 import { sessionChains } from "./udp-sessions.ts";
 
@@ -360,7 +363,11 @@ function containerChains(plan: RedirectPlan, rule: MakeRule): GuardChain[] {
       rules: [
         rule(`${OPENS} ct label ${LABEL} goto refuse`, "containers"),
         ...(guard.hasUdp
-          ? [rule(LABELLED_DATAGRAM, "containers"), rule(DROP_QUOTING_ICMP, "quotes a reply")]
+          ? [
+              rule(LABELLED_DATAGRAM, "containers"),
+              rule(DROP_QUOTING_ICMP, "quotes a reply"),
+              rule(CHECK_PUBLISHED.forward, ""),
+            ]
           : []),
         ...refuseForwardedVirtualIps(plan, rule),
         checkContainers(rule),
@@ -443,6 +450,7 @@ function replyRules(plan: RedirectPlan, rule: MakeRule): string[] {
     ...plan.families.map((ip) =>
       rule(`${byAgent} update @clients_${ip} { ${ip} saddr . th sport }`, "clients"),
     ),
+    rule(CHECK_PUBLISHED.output, ""),
     ...unmarkedReplies(plan).map((match) => rule(`${match} drop`, "replies to clients")),
   ];
 }
@@ -479,7 +487,11 @@ const copyEgressChains = (plan: RedirectPlan, rule: MakeRule): GuardChain[] => [
   {
     name: "egress_forward",
     hook: FORWARD_HOOK,
-    rules: [...refuseForwardedVirtualIps(plan, rule), checkContainers(rule)],
+    rules: [
+      ...(plan.guard.hasUdp ? [rule(CHECK_PUBLISHED.forward, "")] : []),
+      ...refuseForwardedVirtualIps(plan, rule),
+      checkContainers(rule),
+    ],
   },
 ];
 
@@ -529,6 +541,7 @@ function udpRules(
   ];
   return {
     chains: [
+      publishedRepliesChain(plan, rule),
       { name: "udp_out", hook: "", rules: sent },
       { name: "udp_in", hook: "", rules: arrived },
       ...(form === "copy"
@@ -581,6 +594,7 @@ function skeleton(plan: RedirectPlan, form: GuardForm, exists: boolean): string[
     ),
     ...admittedSets(),
     ...memberHostSets(),
+    ...publishedSets(),
     ...connectionSets(),
     ...dynamicSets(plan),
     ...chains.filter((chain) => !isEntered(chain)).map(textOf),

@@ -5,9 +5,9 @@
 // Only flows that this host starts afterwards are therefore affected, and never replies to that program.
 //
 // To another port (SIP): a STRICT port sends no plaintext to the host of one of its clients.
-import { APP_MARK, UDP_MARK, UDP_MASK } from "#agent/os/sys/marks.ts";
+import { APP_MARK, PUBLISHED_MARK, UDP_MARK, UDP_MASK } from "#agent/os/sys/marks.ts";
 import type { GuardPlan, RedirectPlan } from "#agent/redirect/plan/plan.ts";
-import { CALLERS_MAX, hex } from "#agent/redirect/plan/rules.ts";
+import { CALLERS_MAX, CALLERS_SECONDS, hex } from "#agent/redirect/plan/rules.ts";
 import type { GuardChain, MakeRule } from "./chain.ts";
 
 /** Members' addresses, with the ports that the agent chose for them. */
@@ -78,4 +78,38 @@ export function otherPortsChain(
     `ct label ${OTHER_PORT_LABEL} ${divert(APP_MARK)}`,
   ];
   return { name: "other_ports", hook: "", rules: rules.map((text) => rule(text, "")) };
+}
+
+/** A member's address and a container's, with the container's port or the member's. */
+export const publishedSets = (): string[] =>
+  Object.entries({ ip: "ipv4_addr", ip6: "ipv6_addr" }).flatMap(([ip, type]) =>
+    Object.entries({ hosts: "1d", ports: `${CALLERS_SECONDS}s` }).map(
+      ([name, timeout]) =>
+        `set published_${name}_${ip} { type ${type} . ${type} . inet_service; size ${CALLERS_MAX}; flags dynamic,timeout; timeout ${timeout}; }`,
+    ),
+  );
+
+/** Both must run after NAT, which reveals the container. */
+export const CHECK_PUBLISHED = {
+  output: `meta mark ${hex(PUBLISHED_MARK)} jump published_replies`,
+  forward: "meta l4proto udp ct direction original jump published_replies",
+} as const;
+
+/** Drops both kinds of replies from the container behind a STRICT published port. */
+export function publishedRepliesChain({ families }: RedirectPlan, rule: MakeRule): GuardChain {
+  const dialled = "meta l4proto udp ct status dnat ct original proto-dst";
+  const toStrict = `meta mark ${hex(PUBLISHED_MARK)} ${dialled} @strict_udp_ports`;
+  const rules = families.flatMap((ip) => {
+    const [hosts, ports] = [`@published_hosts_${ip}`, `@published_ports_${ip}`];
+    const [request, reply] = [`${ip} saddr . ${ip} daddr`, `${ip} daddr . ${ip} saddr`];
+    return [
+      `${toStrict} update ${hosts} { ${request} . th dport } update ${ports} { ${request} . th sport } return`,
+      // The port is no longer STRICT. Linux before 5.4 cannot delete an entry here, so it expires.
+      // The limit keeps a busy client from renewing it.
+      `${dialled} != @strict_udp_ports ${request} . th dport ${hosts} limit rate 20/second update ${hosts} { ${request} . th dport timeout 10ms }`,
+      `${reply} . th sport ${hosts} counter drop`,
+      `${reply} . th dport ${ports} counter drop`,
+    ];
+  });
+  return { name: "published_replies", hook: "", rules: rules.map((text) => rule(text, "")) };
 }

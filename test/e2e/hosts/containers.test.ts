@@ -62,6 +62,21 @@ spec:
   process: { network: 172.18.0.0/16 }
   services: [{ name: published-datagrams, ports: [{ port: ${PUBLISHED_DATAGRAMS}, protocol: UDP }] }]`;
 
+const phones = (port: number, mode: string): string => `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: phones, labels: { app: phones } }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { network: 172.19.0.0/16 }
+  services: [{ name: phones, ports: [{ port: ${port}, protocol: UDP }] }]
+---
+apiVersion: security.istio.io/v1
+kind: PeerAuthentication
+metadata: { name: phones }
+spec: { selector: { matchLabels: { app: phones } }, mtls: { mode: ${mode} } }`;
+
 const jobs = (address: string): string => `
 apiVersion: ironmesh.dev/v1
 kind: Workload
@@ -268,6 +283,34 @@ print(list(ThreadPoolExecutor(32).map(connect, range(5000))).count(errno.ECONNRE
       );
       await mesh.apply(publishedDatagrams);
       expect(await request()).toEqual(before);
+      await server.remove();
+    });
+
+    test("a published UDP port sends no plaintext from or to another port while it is STRICT", async () => {
+      const port = PUBLISHED_DATAGRAMS + 1;
+      const server = await addContainer(mesh.hosts, "b", 2);
+      await server.publishDatagrams(port);
+      const onA = (...command: readonly string[]) => mesh.hosts.run("a", command, { uid: 0 });
+      const counters = [80, 81, 82].map((from) => `udp sport ${from} counter;`).join(" ");
+      await onA(
+        "nft",
+        `table inet wire { chain in { type filter hook prerouting priority -300; ${counters} }; }`,
+      );
+      const arrived = async (): Promise<string> => {
+        const script = `exec 3<>/dev/udp/${ADDRESS.b}/${port}; echo via 5060 >&3; timeout 2 head -c 9 <&3`;
+        await eventually(
+          "the usual reply arrives",
+          async () => (await onA("bash", "-c", script)).stdout === ADDRESS.a,
+        );
+        const unrelated = `import socket; s = socket.socket(type=socket.SOCK_DGRAM); s.bind(("", 82)); s.sendto(b"log", ("${ADDRESS.a}", 5060))`;
+        await server.exec("python3", "-c", unrelated);
+        const { stdout } = await onA("nft", "list", "table", "inet", "wire");
+        return [...stdout.matchAll(/(\d+) counter packets [1-9]/g)].map(([, from]) => from).join();
+      };
+      await mesh.apply(phones(port, "STRICT"));
+      expect(await arrived()).toBe("82");
+      await mesh.apply(phones(port, "PERMISSIVE"));
+      await eventually("all replies arrive", async () => (await arrived()) === "80,81,82");
       await server.remove();
     });
 

@@ -11,7 +11,10 @@ export interface Container {
    * Publishes it at the host's `port` with Docker's DNAT rules.
    */
   publish(port: number): Promise<void>;
-  /** The same for UDP: the server replies to each datagram with its sender's address. */
+  /**
+   * The same for UDP: the server replies to each datagram with its sender's address.
+   * For `via PORT`, it first sends `sip` to that port, and `tftp` from another port.
+   */
   publishDatagrams(port: number): Promise<void>;
   /** Starts a root process in the container. */
   remote(): Promise<Remote>;
@@ -86,7 +89,16 @@ const serveUdpAddressEcho = (
   port: number,
 ): Promise<void> => {
   const socket = kit.createSocket("udp4");
-  socket.on("message", (_, from) => socket.send(from.address, from.port, from.address));
+  const other = kit.createSocket("udp4");
+  other.bind(port + 1);
+  socket.on("message", (message, from) => {
+    const [word, via] = `${message}`.split(" ");
+    if (word === "via") {
+      socket.send("sip", Number(via), from.address);
+      other.send("tftp", from.port, from.address);
+    }
+    socket.send(from.address, from.port, from.address);
+  });
   return new Promise((resolve) => socket.bind(port, () => resolve()));
 };
 
