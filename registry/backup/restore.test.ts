@@ -30,7 +30,7 @@ const trustDomain = "mesh.local";
 const policy = (name: string, action = "DENY") =>
   `{ apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: { name: ${name}, namespace: default }, spec: { action: ${action}, rules: [{}] } }`;
 const cluster = (name: string, namespaces: string) =>
-  `{ apiVersion: ironmesh.dev/v1, kind: KubernetesCluster, metadata: { name: ${name}, namespace: istio-system }, spec: { trustedNamespaces: [${namespaces}], discovery: { namespaces: [shop] } } }`;
+  `{ apiVersion: ironmesh.dev/v1, kind: KubernetesCluster, metadata: { name: ${name}, namespace: istio-system }, spec: { trustedNamespaces: [${namespaces}], discovery: { cidrs: [10.244.0.0/16], namespaces: [shop] } } }`;
 const WORKLOAD = `{ apiVersion: ironmesh.dev/v1, kind: Workload, metadata: { name: app }, spec: { hosts: [old], serviceAccount: app, process: { user: app }, services: [{ name: app, ports: [{ port: 80, name: http }] }] } }`;
 
 let root: string;

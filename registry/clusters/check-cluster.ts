@@ -45,7 +45,7 @@ export async function checkCluster(
       findings.push(...(await checkIstio(request, istioNamespaceOf(spec), deps.issuer)));
     if (depth === "full" && spec.discovery !== undefined) {
       const hosts = (await deps.state()).hosts.map(({ name }) => name);
-      findings.push(await checkRoute(request, spec.discovery.namespaces, hosts, deps));
+      findings.push(await checkRoute(request, spec.discovery, hosts, deps));
     }
   } catch (cause) {
     if (!(cause instanceof SourceFailure)) throw cause;

@@ -3,7 +3,7 @@ import { isIP } from "node:net";
 import * as z from "zod";
 import type { ClusterFinding } from "#agent/api/operator/clusters.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
-
+import { addressBlocks } from "#agent/policy/match/address-block.ts";
 import { type HostQueryDeps, queryHosts } from "#registry/push/host-queries.ts";
 import { type ClusterRequest, findingsOf } from "./findings.ts";
 
@@ -25,7 +25,7 @@ const podList = z.object({ items: z.array(pod) });
 
 export async function checkRoute(
   request: ClusterRequest,
-  namespaces: readonly string[],
+  { namespaces, cidrs }: Readonly<Record<"namespaces" | "cidrs", readonly string[]>>,
   hosts: readonly string[],
   deps: HostQueryDeps,
 ): Promise<ClusterFinding> {
@@ -34,6 +34,13 @@ export async function checkRoute(
   const body = await findTargets(request, namespaces);
   if (body.length === 0)
     return warning("the route is not checked: no ready pod declares a TCP port", later);
+  const blocks = addressBlocks(cidrs);
+  const outside = body.find(({ address }) => !blocks.has(address));
+  if (outside !== undefined)
+    return error(
+      `the pod address ${outside.address} is outside the cluster's CIDRs`,
+      "if it is the cluster's, add its range with `meshctl cluster connect --cidr`",
+    );
   const stride = Math.ceil(hosts.length / HOSTS_MAX);
   const requests = hosts.filter((_, i) => i % stride === 0).map((host) => ({ host, body }));
   const { replies } = await queryHosts(deps, "route", requests);

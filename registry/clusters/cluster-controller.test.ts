@@ -19,11 +19,12 @@ test("a deletion that fails blocks no other cluster, and its undo starts the sou
     runningSources: {
       add: ({ name }: { name: string }) => running.add(name),
       remove: (name: string) => running.delete(name),
+      rewrite() {},
       forget: () => Promise.reject(new Error("the mesh rejects that")),
     },
   } as never);
   const runningWith = async (...names: string[]) => {
-    const spec = { discovery: { namespaces: ["shop"] } };
+    const spec = { discovery: { namespaces: ["shop"], cidrs: ["10.0.0.0/8"] } };
     state = {
       resources: names.map((name) => ({
         document: documentOf("ironmesh.dev/v1/KubernetesCluster", `istio-system/${name}`, spec),

@@ -3,6 +3,7 @@
 
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
+import { cidrFilter } from "#registry/sources/kubernetes/cidrs.ts";
 import type { Sources } from "#registry/sources/sources.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import type { ClusterMonitor } from "./cluster-monitor.ts";
@@ -67,6 +68,8 @@ export class ClusterController {
     await runningSources.remove(name);
     const discovery = cluster?.spec?.discovery;
     if (cluster === undefined || discovery === undefined) return runningSources.forget(name);
+    // An API server must not retain a removed range by staying silent.
+    await runningSources.rewrite(name, cidrFilter(discovery.cidrs));
     if (!isConnected(cluster)) return;
     const { kubernetesSource } = await import("#registry/sources/kubernetes/kubernetes.ts");
     const source = {

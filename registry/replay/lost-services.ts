@@ -1,8 +1,12 @@
 // Predicts the calls to a cluster's Services that a change stops discovering. The new configuration
 // still has them, because the source removes them only after the commit.
 import type { KubernetesClusterSpec } from "#agent/api/ironmesh/kubernetes-cluster.ts";
+import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
 import { clustersIn } from "#agent/api/security/trusted-namespaces.ts";
+import { isSameJson } from "#agent/base/same-json.ts";
+import { addressBlocks } from "#agent/policy/match/address-block.ts";
 import type { Candidate } from "#registry/changes/compile-hosts.ts";
+import { withinBlocks } from "#registry/sources/kubernetes/cidrs.ts";
 import { certain, type Outcome } from "./outcome.ts";
 
 /** The reason for each service, by its canonical host. */
@@ -13,9 +17,10 @@ export function findLostServices(before: Candidate, after: Candidate): LostServi
   const lost = new Map<string, string>();
   const [old, now] = [discoveriesIn(before), discoveriesIn(after)];
   if (old.size === 0) return lost;
-  for (const { source = "", name, namespace = "default", owner = "" } of after.state.discovered) {
+  for (const row of after.state.discovered) {
+    const { source = "", name, namespace = "default" } = row;
     const discovery = old.get(source);
-    const reason = discovery && whyLost(owner, discovery, now.get(source));
+    const reason = discovery && whyLost(row, discovery, now.get(source));
     if (reason !== undefined) lost.set(`${name}.${namespace}.mesh`, reason);
   }
   for (const { services } of after.publication.facts.workloads)
@@ -26,16 +31,22 @@ export function findLostServices(before: Candidate, after: Candidate): LostServi
 const discoveriesIn = ({ publication }: Candidate) =>
   new Map(clustersIn(publication.facts.resources).map(({ name, spec }) => [name, spec.discovery]));
 
-/** `namespace` is the Service's in the cluster. The store does not have its labels. */
+/** The store does not have the Service's labels. */
 function whyLost(
-  namespace: string,
+  row: DiscoveredService,
   old: Discovery,
   now: Discovery | undefined,
 ): string | undefined {
+  const { owner: namespace = "" } = row;
   if (!now?.namespaces.includes(namespace))
     return `the namespace ${namespace} is no longer discovered`;
   if ((now.meshNamespace ?? namespace) !== (old.meshNamespace ?? namespace))
     return "the service moves to another mesh namespace";
+  if (!isSameJson(now.cidrs, old.cidrs)) {
+    const { outside } = withinBlocks(row, addressBlocks(now.cidrs));
+    if (outside !== undefined)
+      return `if it needs ${outside}, which is outside the cluster's CIDRs`;
+  }
   return now.labelSelector && now.labelSelector !== old.labelSelector
     ? `unless the Service matches ${now.labelSelector}`
     : undefined;

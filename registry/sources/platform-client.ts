@@ -28,6 +28,8 @@ export interface ClientConfig {
   readonly caFile?: string | undefined;
   readonly certFile?: string | undefined;
   readonly keyFile?: string | undefined;
+  /** Limit on a response of json(). Default: RESPONSE_BYTES_MAX. */
+  readonly responseBytesMax?: number;
   /** Returns the authentication headers. */
   headers(): Record<string, string>;
   /** The hint for the operator after a 401 or 403. */
@@ -76,8 +78,11 @@ export class PlatformClient {
   /** Reads the whole response and validates it against `schema`. */
   async json<T>(url: URL, call: Call, schema: z.ZodType<T>) {
     const { headers, chunks } = await this.open(url, call);
-    const body = await readBody(chunks, RESPONSE_BYTES_MAX).catch((cause: unknown) => {
-      throw cause instanceof HttpError ? unexpected(url, "it is larger than 256 MiB") : cause;
+    const { responseBytesMax = RESPONSE_BYTES_MAX } = this.#config;
+    const body = await readBody(chunks, responseBytesMax).catch((cause: unknown) => {
+      throw cause instanceof HttpError
+        ? unexpected(url, `it is larger than ${responseBytesMax >> 20} MiB`)
+        : cause;
     });
     return { headers, value: parseResponse(url, body, schema) };
   }

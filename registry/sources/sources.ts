@@ -7,7 +7,7 @@ import type { ConsulAccess } from "#agent/io/consul/access.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import { changeOfPart, storedPart } from "./part-change.ts";
 import { SourceRunner, type SourceRunnerDeps } from "./runner.ts";
-import type { Source } from "./source.ts";
+import type { Part, Source } from "./source.ts";
 import type { SourcesFile } from "./sources-file.ts";
 
 export class Sources {
@@ -53,12 +53,16 @@ export class Sources {
   }
 
   /** Deletes a source's stored part. Rejects if the store is unavailable, or the mesh rejects that. */
-  async forget(name: string): Promise<void> {
+  forget(name: string): Promise<void> {
+    return this.rewrite(name, () => ({ services: [], tasks: [], notes: [] }));
+  }
+
+  /** Changes the stored part of a stopped source. Rejects like forget(). */
+  async rewrite(name: string, edit: (stored: Part) => Part): Promise<void> {
     const { clock, discover } = this.#deps;
-    const nothing = { services: [], tasks: [], notes: [] };
     const done = await discover(
       name,
-      (state) => changeOfPart(name, nothing, state, clock.wallMs()).change,
+      (state) => changeOfPart(name, edit(storedPart(name, state)), state, clock.wallMs()).change,
     );
     if (!done.ok) throw new Error(done.error.problems[0]?.reason ?? done.error.code);
   }

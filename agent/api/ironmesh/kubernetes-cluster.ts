@@ -2,7 +2,14 @@
 // it, because every host and every reader receives the resource (ADR 189).
 
 import * as z from "zod";
-import { dnsLabel, fields, list, nonEmpty, nonEmptyList } from "#agent/api/schema/schema-parts.ts";
+import {
+  cidr,
+  dnsLabel,
+  fields,
+  list,
+  nonEmpty,
+  nonEmptyList,
+} from "#agent/api/schema/schema-parts.ts";
 import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
 
 const namespace = dnsLabel.refine(
@@ -14,6 +21,11 @@ const discovery = fields({
   namespaces: nonEmptyList(dnsLabel)
     .max(64)
     .describe("The namespaces whose Services the servers read."),
+  cidrs: nonEmptyList(cidr)
+    .max(64)
+    .describe(
+      "The address ranges of the cluster's pods and Services. The servers leave out all other addresses that the cluster lists.",
+    ),
   labelSelector: nonEmpty
     .optional()
     .describe("Reads only Services with these labels, in kubectl's syntax. Default: all."),

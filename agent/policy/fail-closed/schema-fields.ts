@@ -702,6 +702,7 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
   },
   "KubernetesCluster.discovery": {
     namespaces: "texts",
+    cidrs: "blocks",
     labelSelector: "text",
     meshNamespace: "text",
   },

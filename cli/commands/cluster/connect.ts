@@ -40,6 +40,11 @@ const defineConnect = (cluster: Command) =>
       collectNames,
     )
     .option(
+      "--cidr <cidrs>",
+      "address ranges of the cluster's pods and Services, separated by commas; required with --namespace",
+      collectNames,
+    )
+    .option(
       "--client-namespace <names>",
       "trust the pods of these namespaces too, without discovery",
       collectNames,
@@ -80,8 +85,8 @@ export const addConnect: AddCommand = (cluster, cli) => {
   const command = defineConnect(cluster).action((name, options) => connect(cli, name, options));
   examples(
     command,
-    "meshctl cluster connect prod -n shop --print-rbac | kubectl apply -f -",
-    "meshctl cluster connect prod -n shop --kubeconfig ~/.kube/config",
+    "meshctl cluster connect prod -n shop --cidr 10.244.0.0/16,10.96.0.0/12 --print-rbac | kubectl apply -f -",
+    "meshctl cluster connect prod -n shop --cidr 10.244.0.0/16,10.96.0.0/12 --kubeconfig ~/.kube/config",
     "meshctl cluster connect prod --token-file new-token",
   );
 };
@@ -148,8 +153,8 @@ function chosenSpec(options: ConnectOptions): KubernetesClusterSpec | undefined 
     meshNamespace,
     istioNamespace,
   } = options;
-  if (namespaces === undefined && (selector ?? meshNamespace ?? !options.istio))
-    throw usage("--selector, --mesh-namespace and --no-istio need --namespace");
+  if (namespaces === undefined && (options.cidr ?? selector ?? meshNamespace ?? !options.istio))
+    throw usage("--cidr, --selector, --mesh-namespace and --no-istio need --namespace");
   const trustedNamespaces = [...new Set([...(namespaces ?? []), ...clientNamespace])];
   if (trustedNamespaces.length === 0) {
     if ((options.export ?? istioNamespace) === undefined) return undefined;
@@ -164,12 +169,21 @@ function chosenSpec(options: ConnectOptions): KubernetesClusterSpec | undefined 
     ...(namespaces && {
       discovery: {
         namespaces,
+        cidrs: requireCidrs(options),
         ...(selector && { labelSelector: selector }),
         ...(meshNamespace && { meshNamespace }),
       },
     }),
     ...(options.export && { export: { namespaces: options.export } }),
   };
+}
+
+function requireCidrs({ cidr }: ConnectOptions): string[] {
+  if (cidr !== undefined) return cidr;
+  throw usage(
+    "--namespace needs --cidr, which limits the addresses that the cluster can claim",
+    "add the ranges of its pods and Services, such as --cidr 10.244.0.0/16,10.96.0.0/12",
+  );
 }
 
 /** Retains the export's fields that have no option, because pods use its addresses. */

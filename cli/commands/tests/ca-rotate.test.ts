@@ -312,7 +312,7 @@ test("a step that cuts off a cluster is rejected, and one that can needs a confi
   writeFileSync(
     file,
     `{ apiVersion: ironmesh.dev/v1, kind: KubernetesCluster, metadata: { name: prod, namespace: istio-system },
-      spec: { trustedNamespaces: [shop], discovery: { namespaces: [shop] } } }`,
+      spec: { trustedNamespaces: [shop], discovery: { cidrs: [10.244.0.0/16], namespaces: [shop] } } }`,
   );
   await mesh.run("apply", "-f", file);
   expect((await rotate("--yes")).err).toMatch(/nothing was changed: cluster prod.*add --pause/s);

@@ -5,6 +5,7 @@ import type { ClusterCredentials } from "#agent/api/operator/clusters.ts";
 import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
 import type { Timers } from "#agent/base/clock.ts";
 import { kubernetesClient } from "#registry/sources/kubernetes/client.ts";
+import { ClusterBudget } from "#registry/sources/kubernetes/cluster-budget.ts";
 import { Collection } from "#registry/sources/kubernetes/collection.ts";
 import type { Call } from "#registry/sources/platform-client.ts";
 import { SourceFailure } from "#registry/sources/source.ts";
@@ -47,7 +48,11 @@ export function clusterApi(
   return {
     async listEntries(namespace: string): Promise<readonly StoredEntry[]> {
       const url = new URL(entriesIn(namespace), credentials().address);
-      const entries = new Collection({ url, schema: storedEntry }, { ...deps, client: client() });
+      const budget = new ClusterBudget();
+      const entries = new Collection(
+        { url, schema: storedEntry },
+        { ...deps, client: client(), budget },
+      );
       await entries.list();
       return entries.objects;
     },

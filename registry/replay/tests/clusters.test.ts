@@ -14,13 +14,13 @@ const cluster = (fields: object = {}) => ({
   metadata: { name: "prod", namespace: "istio-system" },
   spec: {
     trustedNamespaces: ["store"],
-    discovery: { namespaces: ["store"] },
+    discovery: { namespaces: ["store"], cidrs: ["10.0.0.0/8"] },
     export: { namespaces: ["default"] },
     ...fields,
   },
 });
 const discovering = (fields: object) =>
-  cluster({ discovery: { namespaces: ["store"], ...fields } });
+  cluster({ discovery: { namespaces: ["store"], cidrs: ["10.0.0.0/8"], ...fields } });
 const service = (name: string, port: object = {}) => ({
   name,
   export: true,
@@ -110,6 +110,8 @@ test.each([
   [/fails 100 %.*no longer discovered/, discovering({ namespaces: ["other"] })],
   [/fails 100 %.*another mesh namespace/, discovering({ meshNamespace: "pods" })],
   [/fails 100 %.*unless the Service matches a=b/, discovering({ labelSelector: "a=b" })],
+  [/fails 100 %.*10.9.0.1, which is outside/, discovering({ cidrs: ["10.8.0.0/16"] })],
+  [/no recorded call changes/, discovering({ cidrs: ["10.9.0.0/16"] })],
   [/no recorded call changes/, discovering({ namespaces: ["store", "other"] })],
 ])("a change of discovery predicts %p, also behind a route", async (expected, document) => {
   const http = [{ route: [{ destination: { host: "cart.store.mesh" } }] }];

@@ -9,6 +9,7 @@ import {
 } from "#registry/sources/platform-client.ts";
 import { readLines } from "#registry/sources/records.ts";
 import { pause, type SourceDeps, SourceFailure } from "#registry/sources/source.ts";
+import type { ClusterBudget } from "./cluster-budget.ts";
 
 const PAGE_SIZE = 500;
 /** An object counts once for each KiB of its parsed form, or by `weightOf` if that is more. */
@@ -24,17 +25,26 @@ const GONE = 410;
 /** How soon a CRD that is installed later is noticed. */
 const CRD_POLL_MS = 10_000;
 
+const resourceVersion = z.string().max(253);
 const named = z.looseObject({
-  metadata: z.looseObject({ name: z.string().default(""), resourceVersion: z.string().optional() }),
+  metadata: z.looseObject({
+    name: z.string().max(253).default(""),
+    resourceVersion: resourceVersion.optional(),
+  }),
 });
 const page = z.object({
-  metadata: z.object({ resourceVersion: z.string(), continue: z.string().optional() }),
-  items: z.array(named).nullable(),
+  metadata: z.object({ resourceVersion, continue: z.string().max(8_192).optional() }),
+  // Counted first, because the validation of a tiny item costs many times its size.
+  items: z
+    .custom((items) => Array.isArray(items) && items.length <= OBJECTS_MAX)
+    .pipe(z.array(named))
+    .nullable(),
 });
 const event = z.object({ type: z.string(), object: named.extend({ code: z.number().optional() }) });
 
 interface CollectionDeps extends Pick<SourceDeps, "timers"> {
   readonly client: PlatformClient;
+  readonly budget: ClusterBudget;
   readonly signal: AbortSignal;
 }
 
@@ -75,7 +85,11 @@ export class Collection<T> {
   }
 
   /** Replaces all objects once the last page has arrived. */
-  async list(): Promise<void> {
+  list(): Promise<void> {
+    return this.#deps.budget.queueList(() => this.#list());
+  }
+
+  async #list(): Promise<void> {
     const listed = await this.#readPages().catch(async (cause: unknown) => {
       if (!(await this.#isNotInstalled(cause))) throw cause;
     });
@@ -99,26 +113,34 @@ export class Collection<T> {
 
   /** Null: the object could not be parsed. Returns false if nothing has changed. */
   #set(name: string, parsed: T | null | undefined): boolean {
-    const wasInvalid = this.#invalid.delete(name);
+    const before = this.#invalid.delete(name) ? null : this.#objects.get(name);
     if (parsed === null) this.#invalid.add(name);
     const object = parsed ?? undefined;
-    if (isSameJson(this.#objects.get(name), object)) return wasInvalid !== (parsed === null);
-    this.#weight += this.#weigh(object) - this.#weigh(this.#objects.get(name));
+    if (isSameJson(before, parsed)) return false;
+    const added = this.#weigh(parsed) - this.#weigh(before);
+    this.#weight += added;
+    this.#deps.budget.weightLeft -= added;
     if (object === undefined) this.#objects.delete(name);
     else this.#objects.set(name, object);
     this.#config.onObject?.(name, object);
     return true;
   }
 
-  #weigh(object: T | undefined): number {
+  get #weightMax(): number {
+    return Math.min(OBJECTS_MAX, this.#weight + this.#deps.budget.weightLeft);
+  }
+
+  #weigh(object: T | null | undefined): number {
     if (object === undefined) return 0;
+    if (object === null) return 1;
     const kibibytes = Math.ceil(JSON.stringify(object).length / 1_024);
     return Math.max(kibibytes, this.#config.weightOf?.(object) ?? 0);
   }
 
   #tooMany(): SourceFailure {
+    const place = this.#weightMax < OBJECTS_MAX ? "the cluster" : this.#url.pathname;
     return new SourceFailure(
-      `${this.#url.pathname} has too many or too large objects`,
+      `${place} has too many or too large objects`,
       "delete some, and limit them with a ResourceQuota",
     );
   }
@@ -136,8 +158,8 @@ export class Collection<T> {
       const { metadata, items } = (await client.json(url, { signal }, page)).value;
       for (const item of items ?? []) {
         const object = this.#parse(item);
-        weight += this.#weigh(object ?? undefined);
-        if (weight > OBJECTS_MAX) throw this.#tooMany();
+        weight += this.#weigh(object);
+        if (weight > this.#weightMax) throw this.#tooMany();
         objects.set(item.metadata.name, object);
       }
       next = metadata.continue ?? "";
@@ -187,7 +209,7 @@ export class Collection<T> {
       this.#version = resourceVersion;
       if (type === "BOOKMARK") continue;
       const hasChanged = this.#set(name, type === "DELETED" ? undefined : this.#parse(object));
-      if (this.#weight + this.#invalid.size > OBJECTS_MAX) throw this.#tooMany();
+      if (this.#weight > this.#weightMax) throw this.#tooMany();
       if (hasChanged) onChange();
     }
   }

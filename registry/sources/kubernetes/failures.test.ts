@@ -81,7 +81,7 @@ async function world() {
     });
   const startServer = async (state = "synced") => {
     const source = kubernetesSource(
-      { name: "k8s", address, token: "token", namespaces: NAMESPACES },
+      { name: "k8s", address, token: "token", namespaces: NAMESPACES, cidrs: ["10.0.0.0/8"] },
       { ...deps, clock: systemClock(), timers: systemTimers() },
     );
     const runner = new SourceRunner(source, {
@@ -219,6 +219,41 @@ test("an API server cannot add a service to a namespace that is not discovered",
   const runner = await startServer();
   expect((await store.state()).discovered.map(({ namespace }) => namespace)).toEqual(NAMESPACES);
   expect(runner.status.notes.join()).toContain("shop/services/login could not be parsed");
+});
+
+const EXTERNAL = "203.0.113.7";
+test.each<[string, (cluster: ListedObjects) => unknown]>([
+  ["a cluster IP", (cluster) => cluster.service("shop/api", {}, { clusterIP: EXTERNAL })],
+  [
+    "a second, IPv4-mapped cluster IP",
+    (cluster) =>
+      cluster.service("shop/api", {}, { clusterIPs: ["10.96.0.1", `::ffff:${EXTERNAL}`] }),
+  ],
+  ["a pod", (cluster) => cluster.movePod("shop", EXTERNAL)],
+  [
+    "an endpoint without a pod",
+    (cluster) => cluster.slice("shop/api", [{ addresses: [EXTERNAL] }]),
+  ],
+  [
+    "a Service's waypoint",
+    (cluster) => cluster.waypoint("shop", [EXTERNAL]).service("shop/api", USES_WAYPOINT),
+  ],
+  [
+    "a pod's waypoint",
+    (cluster) =>
+      cluster
+        .waypoint("shop", [EXTERNAL], "workload")
+        .pod("shop/10.1.0.1", { ...AMBIENT, ...USES_WAYPOINT }),
+  ],
+])("an API server cannot claim an address outside its CIDRs as %s", async (_, claim) => {
+  const { cluster, startServer, store, stored } = await world();
+  claim(cluster);
+  const runner = await startServer();
+  expect(JSON.stringify((await store.state()).discovered)).not.toContain(EXTERNAL);
+  expect(runner.status.notes.join()).toContain(
+    `shop/api: addresses outside the cluster's CIDRs are left out, such as ${EXTERNAL}`,
+  );
+  expect(await stored()).toContain("10.2.0.1");
 });
 
 const LONG = "a".repeat(100_000);

@@ -41,7 +41,7 @@ test("a watch resumes from its bookmark, and an expired watch lists all pages ag
   await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
   const address = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
   const source = kubernetesSource(
-    { name: "k8s", address, token: "token", namespaces: ["shop"] },
+    { name: "k8s", address, token: "token", namespaces: ["shop"], cidrs: ["10.0.0.0/8"] },
     { clock: systemClock(), timers: systemTimers(), random: new SeededRandom(1), log: SILENT_LOG },
   );
   const nothing: Part = { services: [], tasks: [], notes: [] };

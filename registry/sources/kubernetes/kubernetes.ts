@@ -4,7 +4,9 @@ import type { KubernetesClusterSpec } from "#agent/api/ironmesh/kubernetes-clust
 import type { ClusterCredentials } from "#agent/api/operator/clusters.ts";
 import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import type { Part, Source, SourceDeps } from "#registry/sources/source.ts";
+import { cidrFilter } from "./cidrs.ts";
 import { kubernetesClient } from "./client.ts";
+import { ClusterBudget } from "./cluster-budget.ts";
 import { ClusterIndex } from "./cluster-index.ts";
 import { Collection } from "./collection.ts";
 import { KINDS, type Kind, type ObjectOf, weightOf } from "./objects.ts";
@@ -36,6 +38,7 @@ export function kubernetesSource(config: Config, deps: SourceDeps): Source {
     async run(sink, signal) {
       const { namespaces, labelSelector, istioNamespace = ROOT_NAMESPACE } = config;
       const index = new ClusterIndex(istioNamespace);
+      const budget = new ClusterBudget();
       const follow = (kind: Kind, namespace?: string) => {
         const { api } = KINDS[kind];
         const schema: z.ZodType<ObjectOf<Kind>> = KINDS[kind].schema;
@@ -57,7 +60,7 @@ export function kubernetesSource(config: Config, deps: SourceDeps): Source {
             weightOf: (object) => weightOf(kind, object),
             onObject: (name, object) => index.set(kind, prefix + name, object),
           },
-          { client, signal, timers: deps.timers },
+          { client, budget, signal, timers: deps.timers },
         );
       };
       const shared = [
@@ -78,12 +81,15 @@ export function kubernetesSource(config: Config, deps: SourceDeps): Source {
       );
       const all = [...shared, ...ofTenants];
       const services = new ClusterServices(config.meshNamespace, index);
+      const withinCidrs = cidrFilter(config.cidrs);
       const exists = (namespace: string) => index.objects.namespaces.has(namespace);
       const read = (stored: Part): Part => {
         const failed = ofTenants.filter(({ failure }) => failure !== undefined);
-        const part = services.read(
-          failed.map(({ namespace }) => namespace),
-          stored.services,
+        const part = withinCidrs(
+          services.read(
+            failed.map(({ namespace }) => namespace),
+            stored.services,
+          ),
         );
         const absent = namespaces.flatMap((name) =>
           exists(name) ? [] : `namespace ${name} does not exist`,

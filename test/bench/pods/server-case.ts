@@ -81,6 +81,7 @@ const config = {
   address,
   token: "token",
   namespaces: ["shop"],
+  cidrs: ["10.0.0.0/8"],
 };
 const source = kubernetesSource(config, { ...deps, clock: systemClock(), timers: systemTimers() });
 let event = Promise.withResolvers<void>();

@@ -9,7 +9,8 @@ import { fillTokenSecrets } from "#test/support/istio/token-secrets.ts";
 
 setDefaultTimeout(240_000);
 const suite = await describeInFull("meshctl cluster connect");
-const CONNECT = ["cluster", "connect", "prod", "--namespace", "shop"];
+const CIDRS = "--cidr=10.244.0.0/16,10.96.0.0/16";
+const CONNECT = ["cluster", "connect", "prod", "--namespace", "shop", CIDRS];
 const ACCOUNT = { name: "ironmesh-prod", namespace: "ironmesh-system" };
 const CART = "http://cart.shop.svc.cluster.local/";
 const revision = (trustDomain: string) => ({
@@ -111,6 +112,14 @@ suite("meshctl cluster", () => {
     } finally {
       await route("del");
     }
+  });
+
+  test("a pod outside the CIDRs fails the check, and so do missing CIDRs", async () => {
+    const command = [...CONNECT.slice(0, -1), "--kubeconfig", cluster.api.kubeconfig];
+    expect((await mesh.operate(...command)).stderr).toContain("--namespace needs --cidr");
+    expect((await mesh.operate(...command, "--cidr=10.96.0.0/16")).stderr).toMatch(
+      /is outside the cluster's CIDRs.*nothing was changed/s,
+    );
   });
 
   test("a VM calls the pod after one command, and a second run changes nothing", async () => {

@@ -121,7 +121,16 @@ export class IstioLab {
   /** Connects the cluster with exactly the rights that the command prints. Returns the command's output. */
   async connect(): Promise<string> {
     const { api } = this.cluster;
-    const command = ["cluster", "connect", "lab", "--namespace", "shop", "--export", "vms"];
+    const command = [
+      "cluster",
+      "connect",
+      "lab",
+      "--namespace",
+      "shop",
+      "--export",
+      "vms",
+      "--cidr=10.244.0.0/16,10.96.0.0/16",
+    ];
     const rbac = await this.mesh.meshctl(...command, "--print-rbac");
     await api.apply(rbac);
     const objects = Bun.YAML.parse(rbac) as { kind: string; metadata: Record<string, string> }[];

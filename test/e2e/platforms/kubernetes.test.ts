@@ -19,7 +19,15 @@ import { onHost } from "#test/support/istio/machine.ts";
 setDefaultTimeout(240_000);
 const suite = await describeInFull("Kubernetes");
 const URL = `https://${ADDRESS.c}:6443`;
-const CONNECT = ["cluster", "connect", "k8s", "--namespace", "orders", "--no-istio"];
+const CONNECT = [
+  "cluster",
+  "connect",
+  "k8s",
+  "--namespace",
+  "orders",
+  "--no-istio",
+  `--cidr=${ADDRESS.c}/32`,
+];
 const SLICES = "/apis/discovery.k8s.io/v1/namespaces/orders/endpointslices";
 const SERVICES = "/api/v1/namespaces/orders/services";
 const API = "http://api.orders.svc.cluster.local:8000/";
@@ -104,6 +112,16 @@ suite("Kubernetes services", () => {
     await untilText("200 8081", () => asClient(mesh, API));
   });
 
+  test("get no endpoint outside the CIDRs, and the status names it", async () => {
+    const endpoints = [{ addresses: ["203.0.113.7"] }];
+    await apiServer.request("POST", SLICES, { ...sliceOf(443), endpoints });
+    await untilText("left out, such as 203.0.113.7", async () => {
+      const { stdout, stderr } = await mesh.operate("status");
+      return stdout + stderr;
+    });
+    expect(await sourceOf(mesh)).toMatchObject({ state: "synced", endpoints: 1 });
+  });
+
   test("stay while the API server is down, also across a restart of the config server", async () => {
     await apiServer.kill();
     await untilText("UNREACHABLE", () => mesh.meshctl("status"));
@@ -114,5 +132,16 @@ suite("Kubernetes services", () => {
       "{ apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: { name: new-version }, spec: {} }",
     );
     expect(await asClient(mesh, API)).toStartWith("200 8081");
+  });
+
+  test("lose the addresses of a removed CIDR while the API server is down", async () => {
+    const file = files.write(
+      "cluster.yaml",
+      `{ apiVersion: ironmesh.dev/v1, kind: KubernetesCluster, metadata: { name: k8s, namespace: istio-system },
+        spec: { discovery: { namespaces: [orders], cidrs: [10.244.0.0/16] } } }`,
+    );
+    await mesh.meshctl("apply", "-f", file, "--confirm", "broken-calls");
+    await untilText("503", () => asClient(mesh, API));
+    expect(await sourceOf(mesh)).toMatchObject({ services: 1, endpoints: 0 });
   });
 });

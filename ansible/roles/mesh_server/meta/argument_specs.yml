@@ -126,7 +126,7 @@ argument_specs:
             type: list
             elements: str
             required: true
-            description: Further arguments of `meshctl cluster connect`, such as --namespace=shop.
+            description: Further arguments of `meshctl cluster connect`, such as --namespace=shop and --cidr=10.244.0.0/16.
       mesh_server_kubernetes_tokens:
         type: dict
         default: {}
