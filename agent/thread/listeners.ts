@@ -28,7 +28,7 @@ export function openListeners(path: DataPath) {
     ...path,
     store,
     rekeyElsewhere: (rekey) => send({ type: "udp_rekey", rekey }),
-    sendElsewhere: (reply) => send({ type: "udp_reply", reply }),
+    routeReply: (reply) => send({ type: "udp_reply", reply }),
   });
   const acceptors = makeAcceptors(path, datagrams);
   const sets = new ListenerSets({

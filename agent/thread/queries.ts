@@ -33,6 +33,8 @@ export function queryHandler(deps: QueryDeps): (query: Query<ThreadQueryName>) =
     remaining: (reply) => reply(countRemainingTraffic(deps.plane)),
     listening: (reply) => findListeningPorts(deps.plane, reply),
     redirected: (reply) => reply(calls.redirected.list()),
+    reply_candidates: (reply, ends) =>
+      reply(ends.map((one) => datagrams.proxy.value?.candidatesFor(one) ?? [])),
     gateways: (reply, settings) =>
       reply({
         credentials: settings.map((terms) => sets.gateways?.inspect(terms)),

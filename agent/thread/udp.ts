@@ -24,8 +24,8 @@ interface UdpDeps {
   readonly log: Log;
   /** Passes keys to UdpPlane.rekey() of the other threads. */
   rekeyElsewhere(rekey: SessionRekey): void;
-  /** The same for UdpPlane.sendAddressed(). */
-  sendElsewhere(reply: CapturedDatagram): void;
+  /** Passes an addressed reply to the main thread. */
+  routeReply(reply: CapturedDatagram): void;
   fail(error: unknown): void;
 }
 
@@ -59,10 +59,10 @@ export class ThreadUdp {
     const { UdpPlane } = await import("#agent/proxy/udp/udp-plane.ts");
     const { OsDatagrams } = await import("#agent/os/udp/datagram-network.ts");
     const { UdpGateways } = await import("./gateway/udp-gateways.ts");
-    const { loop, plane, rekeyElsewhere, sendElsewhere } = this.#deps;
+    const { loop, plane, rekeyElsewhere, routeReply } = this.#deps;
     const { meshPort, isRedirected, listensIpv6 } = this.#config;
     const network = new OsDatagrams(loop, new AppDials(loop, isRedirected));
-    const udp = new UdpPlane({ meshPort, rekeyElsewhere, sendElsewhere }, plane, network);
+    const udp = new UdpPlane({ meshPort, rekeyElsewhere, routeReply }, plane, network);
     this.#gateways = new UdpGateways({
       ...this.#deps,
       listensIpv6,

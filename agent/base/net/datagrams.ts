@@ -91,6 +91,16 @@ export interface CapturedDatagram {
   readonly ipFields: IpFields;
 }
 
+export type ReplyEnds = Pick<CapturedDatagram, "from" | "to">;
+
+/** An authorized client at the address to which an app has sent a reply. */
+export interface ReplyCandidate {
+  /** Identifies the client's identity and host. */
+  readonly peer: string;
+  /** False if the client has asked for replies only at other ports. */
+  readonly mayUsePort: boolean;
+}
+
 /** A datagram that an external client sent directly to one of the agent's ports. */
 export interface DirectDatagram extends CapturedDatagram {
   /**

@@ -43,6 +43,7 @@ import type {
 } from "./thread-messages.ts";
 import { queryThreads } from "./thread-queries.ts";
 import { ThreadRecords } from "./thread-records.ts";
+import { UdpReplies } from "./udp-replies.ts";
 
 /** Index of the thread that resolves host names and sends heartbeats. */
 const FIRST = 0;
@@ -75,6 +76,18 @@ export class DataThreads {
   #heartbeats: HeartbeatPlan | undefined;
   readonly #retired = new RetiredTables();
   readonly #deaths = new CrashLoopDetector();
+  readonly #udpReplies = new UdpReplies({
+    query: (ends) =>
+      queryThreads(
+        this.#accepting.filter(({ isDrained }) => !isDrained),
+        "reply_candidates",
+        ends,
+      ),
+    send: (reply, peer) => {
+      for (const { handle } of this.#accepting) handle.send({ type: "udp_reply", reply, peer });
+    },
+    drop: (reason) => this.#threads[0]?.handle.send({ type: "udp_reply_dropped", reason }),
+  });
   #whenDrained: (() => void) | undefined;
   readonly #polls: PeriodicTask;
   #autoscaler: ThreadAutoscaler | undefined;
@@ -272,8 +285,10 @@ export class DataThreads {
         return;
       case "shed":
       case "udp_rekey":
-      case "udp_reply":
         for (const other of this.#threads) if (other !== thread) other.handle.send(message);
+        return;
+      case "udp_reply":
+        this.#udpReplies.route(message.reply).catch((error) => this.#deps.onFatal(error));
         return;
       case "unknown_flow":
       case "classify_call":

@@ -145,7 +145,7 @@ interface UdpRekey {
   readonly rekey: SessionRekey;
 }
 
-/** The main thread forwards it to the other threads, which may have sessions from its destination. */
+/** The main thread selects its peer (udp-replies.ts), and returns it to all threads. */
 interface UdpReply {
   readonly type: "udp_reply";
   readonly reply: CapturedDatagram;
@@ -208,7 +208,8 @@ export type ToThread =
    */
   | { readonly type: "shed" }
   | UdpRekey
-  | UdpReply
+  | (UdpReply & { readonly peer: string })
+  | { readonly type: "udp_reply_dropped"; readonly reason: "ambiguous_reply" | "no_flow" }
   /**
    * First thread only: endpoint host names to start resolving periodically, and names to stop
    * resolving.

@@ -4,6 +4,7 @@ import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import type { RemainingTraffic } from "#agent/api/messages/drain-reports.ts";
 import type { RecordingQuery } from "#agent/api/session/recordings.ts";
 import type { Tap } from "#agent/api/session/taps.ts";
+import type { ReplyCandidate, ReplyEnds } from "#agent/base/net/datagrams.ts";
 import type { PortProbe } from "#agent/base/net/pending-connect.ts";
 import type { CredentialState, TlsSettings } from "#agent/base/net/tls-settings.ts";
 import type { PendingQueries } from "#agent/base/pending-queries.ts";
@@ -37,6 +38,7 @@ export interface ThreadQueries {
   /** The listening sockets, for a successor. */
   sockets(): readonly NamedDescriptor[];
   redirected(): readonly RedirectedCall[];
+  reply_candidates(ends: readonly ReplyEnds[]): readonly (readonly ReplyCandidate[])[];
   /** The process is about to exit: leave new requests for the next one. */
   end(): undefined;
 }
@@ -54,6 +56,7 @@ const TIMEOUTS_MS: Readonly<Record<ThreadQueryName, number>> = {
   /** A successor needs all of them, so the upgrade's own timeout applies. */
   sockets: Number.POSITIVE_INFINITY,
   redirected: 1_000,
+  reply_candidates: 1_000,
   end: 500,
 };
 const CONCURRENT_MAX = 64;

@@ -17,10 +17,11 @@ import {
   trafficKey,
 } from "#agent/proxy/context/arrival.ts";
 import { type Refusal, refusalOf } from "#agent/proxy/inbound/tcp.ts";
-import { isSameOwner, isSipMessage, SIP_IDLE_MS } from "./addressed-replies.ts";
+import { isSameOwner, SIP_IDLE_MS } from "./addressed-replies.ts";
 import { FlowLimit } from "./flow-limit.ts";
 import { datagramRecord, type FlowCounters } from "./flow-record.ts";
 import type { Flow } from "./flow-table.ts";
+import { isSipMessage, SipPorts } from "./sip-ports.ts";
 import { isTftpRequest, type Sender, TftpSocket } from "./tftp-socket.ts";
 import { releaseFlow, type UdpContext } from "./udp-context.ts";
 
@@ -51,7 +52,7 @@ export class InboundFlow implements Flow {
   #app: AppSocket | undefined;
   /** Set until the first datagram, which shows the protocol. */
   #detectProtocol: ((bytes: Uint8Array, start: number, end: number) => void) | undefined;
-  extraIdleMs = 0;
+  sipPorts: SipPorts | undefined;
   #isUnreachable = false;
   isOver = false;
 
@@ -78,6 +79,10 @@ export class InboundFlow implements Flow {
   }
   get caller(): Caller {
     return this.#ends.caller;
+  }
+
+  get extraIdleMs(): number {
+    return this.sipPorts === undefined ? 0 : SIP_IDLE_MS;
   }
 
   get isAllowed(): boolean {
@@ -114,7 +119,7 @@ export class InboundFlow implements Flow {
         if (isTftpRequest(bytes, start, end))
           this.#app = new TftpSocket(opened, events, (sender) => this.#senderAt(sender, call));
         else if (this.#inbound.at.port.mtls === "strict" && isSipMessage(bytes, start, end))
-          this.extraIdleMs = SIP_IDLE_MS;
+          this.sipPorts ??= new SipPorts();
       };
     }
   }
@@ -140,6 +145,7 @@ export class InboundFlow implements Flow {
     if (this.#refusal !== undefined) this.#udp.drops.add("denied");
     else if (this.#limit.refuses(this.lastMs)) this.#udp.drops.add("rate_limited");
     else if (this.#app?.send(bytes, start, end, ipFields) === true) {
+      this.sipPorts?.read(bytes, start, end);
       this.#counters.received++;
       this.#counters.receivedBytes += end - start;
       this.#family.received(end - start);

@@ -7,11 +7,14 @@ import {
   type CapturedDatagram,
   type DatagramSocket,
   type IpFields,
+  type ReplyCandidate,
+  type ReplyEnds,
   type SessionRekey,
   TAG_BYTES,
 } from "#agent/base/net/datagrams.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { PeerExpiry } from "#agent/base/net/peer-expiry.ts";
+import { MEMBERSHIP_ID_CHARS } from "#agent/base/net/revoked-serials.ts";
 import type { Deadline } from "#agent/base/timer-wheel.ts";
 import { PAYLOAD_AT, SEALED_PAYLOAD_MAX } from "#agent/protocol/mesh/datagram-cipher.ts";
 import { callerOfPeer } from "#agent/proxy/connection/callers.ts";
@@ -189,12 +192,29 @@ export class InboundSession extends ErrorBoundary {
     return flow;
   }
 
-  /** Sends the datagram if it comes from this session's port, and the policies allow the peer. */
-  sendAddressed({ from, to, bytes, start, end, ipFields }: CapturedDatagram): void {
+  /** The identity and the host that the peer's certificate proves. A renewal changes neither. */
+  get peer(): string {
+    const { mesh, peerSerial = "" } = this.#stream;
+    return `${mesh?.identity} ${peerSerial.slice(0, MEMBERSHIP_ID_CHARS).toLowerCase()}`;
+  }
+
+  /** The flows that the policies allow, if the reply comes from this session's port. */
+  #flowsFor({ from }: ReplyEnds): readonly InboundFlow[] {
     const { view, at } = this.#inbound;
     const sender = view.tables.udpInboundAt(from.address, from.port);
-    if (sender?.workload !== at.workload || from.port !== at.port.appPort) return;
-    const flow = this.flows.all().findLast(({ isAllowed }) => isAllowed);
+    if (sender?.workload !== at.workload || from.port !== at.port.appPort) return [];
+    return this.flows.all().filter(({ isAllowed }) => isAllowed);
+  }
+
+  candidateFor(reply: ReplyEnds): ReplyCandidate | undefined {
+    const flows = this.#flowsFor(reply);
+    const mayUsePort = flows.some(({ sipPorts }) => sipPorts?.mayHave(reply.to.port) ?? true);
+    return flows.length === 0 ? undefined : { peer: this.peer, mayUsePort };
+  }
+
+  sendAddressed(reply: CapturedDatagram): void {
+    const { to, bytes, start, end, ipFields } = reply;
+    const flow = this.#flowsFor(reply).at(-1);
     if (flow === undefined) return;
     flow.lastMs = this.context.nowMs();
     const payload = new Uint8Array(PORT_BYTES + end - start);

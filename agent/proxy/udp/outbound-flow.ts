@@ -20,7 +20,7 @@ import type { ClientView } from "#agent/proxy/context/mesh-view.ts";
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts";
 import { FAILOVERS_MAX } from "#agent/resilience/retry.ts";
-import { isSipMessage, SIP_IDLE_MS } from "./addressed-replies.ts";
+import { SIP_IDLE_MS } from "./addressed-replies.ts";
 import { type UdpPlan, udpPlanFor } from "./destination.ts";
 import { EarlyDatagrams } from "./early-datagrams.ts";
 import { datagramRecord, type FlowCounters } from "./flow-record.ts";
@@ -28,6 +28,7 @@ import type { Flow } from "./flow-table.ts";
 import type { OutboundSession, SessionUser } from "./outbound-session.ts";
 import { NORMAL_CLOSE_CODES } from "./session-messages.ts";
 import type { SessionPool } from "./session-pool.ts";
+import { isSipMessage, SipPorts } from "./sip-ports.ts";
 import { type DropReason, releaseFlow, type UdpContext } from "./udp-context.ts";
 
 /** An empty datagram needs memory too. */
@@ -79,6 +80,7 @@ export class OutboundFlow implements Flow, SessionUser {
   #dial: { readonly of: MeshTarget; readonly as: MeshTarget } | undefined;
   /** Undefined before the first datagram. */
   #isSip: boolean | undefined;
+  sipPorts: SipPorts | undefined;
   isOver = false;
 
   /** The caller has already counted the flow against the agent's and the cluster's limits. */
@@ -118,6 +120,10 @@ export class OutboundFlow implements Flow, SessionUser {
   take(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
     this.lastMs = this.#udp.proxy.context.nowMs();
     this.#isSip ??= isSipMessage(bytes, start, end);
+    if (this.#isSip && this.program !== undefined) {
+      this.sipPorts ??= new SipPorts();
+      this.sipPorts.read(bytes, start, end);
+    }
     if (this.#session?.isSilent === true && this.#hasOtherEndpoint) this.#fail();
     this.#target ??= this.#choose();
     if (this.#target === undefined) this.#miss(bytes, start, end, ipFields);

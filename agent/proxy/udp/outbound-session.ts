@@ -280,7 +280,7 @@ export class OutboundSession extends ErrorBoundary {
     else user.onReply(bytes, start + PAYLOAD_AT, end - TAG_BYTES, ipFields);
   }
 
-  /** Every session of this host gets a copy, so a missing flow is no loss. */
+  /** Each thread's session of this identity gets a copy, so a missing flow is no loss. */
   #onAddressed(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
     if (end - start < PORT_BYTES) return;
     const port = new DataView(bytes.buffer, bytes.byteOffset).getUint16(start);

@@ -86,6 +86,8 @@ export type DropReason =
   | "not_sent"
   | "forged"
   | "replayed"
+  /** A reply to another port may be meant for several identities or hosts at one address. */
+  | "ambiguous_reply"
   /** A reply for a flow that no longer exists. */
   | "no_flow";
 

@@ -7,6 +7,8 @@ import {
   copyOf,
   type DatagramNetwork,
   type DirectDatagram,
+  type ReplyCandidate,
+  type ReplyEnds,
   type SessionRekey,
 } from "#agent/base/net/datagrams.ts";
 import { isVirtual } from "#agent/base/net/ip-text.ts";
@@ -46,7 +48,7 @@ const SWEEPS = 4;
 const HAND_OVER_LINGERS = 2;
 /** Used instead of a listener port for containers that have their host's identity. */
 const NO_WORKLOAD = 0;
-/** Bounds the addressed replies that queue for other threads. Each counts as at least 1 KiB. */
+/** Bounds the addressed replies that queue for the main thread. Each counts as at least 1 KiB. */
 const RELAYED_BYTES_PER_SECOND = 8 << 20;
 
 export interface UdpPlaneConfig {
@@ -54,8 +56,8 @@ export interface UdpPlaneConfig {
   readonly bounds?: UdpBounds;
   /** Passes keys to rekey() of the other threads. Absent: there are none. */
   readonly rekeyElsewhere?: (rekey: SessionRekey) => void;
-  /** The same for sendAddressed(). */
-  readonly sendElsewhere?: (reply: CapturedDatagram) => void;
+  /** Passes an addressed reply to the main thread, which selects its peer. */
+  readonly routeReply?: (reply: CapturedDatagram) => void;
 }
 
 export class UdpPlane {
@@ -192,17 +194,26 @@ export class UdpPlane {
   }
 
   #takeAddressed(reply: CapturedDatagram): void {
-    this.sendAddressed(reply);
     const second = Math.floor(this.#proxy.context.nowMs() / 1_000);
     if (second !== this.#relayed.second) this.#relayed = { second, bytes: 0 };
     this.#relayed.bytes += Math.max(1_024, reply.bytes.length);
     if (this.#relayed.bytes > RELAYED_BYTES_PER_SECOND) this.#udp.drops.add("queue_full");
-    else this.#config.sendElsewhere?.(reply);
+    else this.#config.routeReply?.(reply);
   }
 
-  /** Sends an app's reply on this thread's sessions from its destination (addressed-replies.ts). */
-  sendAddressed(reply: CapturedDatagram): void {
-    for (const session of [...this.#accepted.of(reply.to.address)]) session.sendAddressed(reply);
+  /** The peers of this thread that an addressed reply may be meant for (addressed-replies.ts). */
+  candidatesFor(reply: ReplyEnds): ReplyCandidate[] {
+    return [...this.#accepted.of(reply.to.address)].flatMap((one) => one.candidateFor(reply) ?? []);
+  }
+
+  /** Sends the reply on this thread's sessions with the selected candidate. */
+  sendAddressed(reply: CapturedDatagram, peer: string): void {
+    for (const session of [...this.#accepted.of(reply.to.address)])
+      if (session.peer === peer) session.sendAddressed(reply);
+  }
+
+  countDrop(reason: DropReason): void {
+    this.#udp.drops.add(reason);
   }
 
   /** Handles an external client's datagram to a gateway port. */

@@ -25,6 +25,11 @@ spec:
         - { port: 69, name: udp-tftpd }
         - { port: 70, name: udp-silent }
 ${onlyCallers("phones", "client")}`;
+const EVERYONE = `
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: everyone }
+spec: { selector: { matchLabels: { app: phones } }, rules: [{}] }`;
 const KAMAILIO = `children=1
 disable_tcp=yes
 auto_aliases=no
@@ -122,6 +127,30 @@ for (const [backend, variant, address, denoHost] of can ? CASES : [])
         expect((await options("5070", "listen")).stdout).toStartWith("SIP/2.0 200 OK");
         expect(await on.stranger.run((kit) => kit.counts.size)).toBe(0);
       }));
+
+    test("a reply to a client of the virtual IP reaches a wildcard socket, but none on loopback", async () => {
+      const [any, loopback] = address === ADDRESS ? ["0.0.0.0", "127.0.0.1"] : ["::", "::1"];
+      const script = OPTIONS.replace("bind((own,", "bind((listens[0],");
+      const run = (text: string, ...args: readonly string[]) =>
+        asClient(["/usr/bin/python3", "-c", text, address.a, targets[0] ?? "", ...args]);
+      expect((await run(script, "5073", any)).stdout).toStartWith("SIP/2.0 200 OK");
+      expect((await run(script.replace("20 if", "2 if"), "5074", loopback)).stderr).toContain(
+        "timed out",
+      );
+    });
+
+    test("two identities at one address get their replies, unless both name the same port", async () => {
+      await on.mesh.apply(EVERYONE);
+      await untilAcked(on.mesh);
+      const asStranger = (...args: readonly string[]) =>
+        on.mesh.hosts.run("a", ["/usr/bin/python3", "-c", OPTIONS, address.a, address.b, ...args], {
+          uid: UID.unmanaged,
+        });
+      expect((await asStranger("5075", "listen")).stdout).toStartWith("SIP/2.0 200 OK");
+      expect((await options("5076", "listen")).stdout).toStartWith("SIP/2.0 200 OK");
+      await asStranger("5076");
+      await untilText("1", async () => `${await on.dropped("b", "ambiguous_reply")}`);
+    });
 
     for (const [name, command, canWrite] of [
       [

@@ -43,6 +43,9 @@ export class UdpMesh extends MeshFixture {
   relay: (rekey: SessionRekey) => void = (rekey) =>
     void this.clock.after(10, () => this.called.rekey(structuredClone(rekey)));
 
+  /** Overrides what the next sessions' certificates prove. */
+  nextPeer: { readonly identity: string; readonly peerSerial: string } | undefined;
+
   readonly #bounds: UdpBounds;
 
   constructor(
@@ -58,6 +61,10 @@ export class UdpMesh extends MeshFixture {
       accept: (stream) => {
         expect(stream.mesh?.alpn).toBe(ALPN_DATAGRAMS);
         this.sessions++;
+        if (this.nextPeer !== undefined) {
+          const { identity, peerSerial } = this.nextPeer;
+          Object.assign(stream, { peerSerial, mesh: { ...stream.mesh, identity } });
+        }
         (this.otherThreads.at(-1) ?? this.called).acceptMesh(stream);
       },
       identityOf: (name) =>
