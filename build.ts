@@ -6,7 +6,7 @@
 //     Builds dist/meshctl-deno, one executable script that runs the same sources under Deno.
 //   bun build.ts --runtime deno --compile
 //     Builds dist/meshctl-denort with `deno compile`, which needs Deno's base binary. Uses
-//     IRONMESH_DENO, or the Deno that .ci/deno fetches.
+//     IRONMESH_DENO, or the Deno that test/peers/deno fetches.
 //   bun build.ts --packages [--target linux-x64]
 //     Builds .deb and .rpm in dist/packages, for x86-64 and arm64 or only for the target.
 //   bun build.ts --repository DIR --key KEY [--from DIR]
@@ -179,7 +179,7 @@ function buildForDeno(outfile: string): void {
 
 /** Throws and leaves no file, unless the result runs as meshctl. */
 function compileWithDeno(directory: string, outfile: string): void {
-  const deno = Bun.spawnSync(["bash", ".ci/deno"], { stderr: "inherit" }).stdout.toString().trim();
+  const deno = Bun.spawnSync(["bash", "test/peers/deno"], { stderr: "inherit" }).stdout.toString().trim();
   const workers = WORKERS.map((entry) => `--include=${directory}/${entry}.js`);
   const compiled = Bun.spawnSync(
     [deno, "compile", ...DENO_FLAGS, ...workers, `--output=${outfile}`, `${directory}/${MAIN}.js`],

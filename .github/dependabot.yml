@@ -1,7 +1,7 @@
 version: 2
 updates:
   - package-ecosystem: npm
-    directories: [/, /.ci/runtimes/deno]
+    directory: /
     schedule:
       interval: weekly
     # Most compromised releases are withdrawn within days.

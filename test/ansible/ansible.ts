@@ -4,7 +4,7 @@ import { join } from "node:path";
 import type { ExecResult } from "#agent/io/program.ts";
 import { run, runOrThrow } from "#cli/demo/lab/shell.ts";
 
-/** `debian` is the distribution's package. `newest` is the release that .ci/ansible installs. */
+/** `debian` is the distribution's package. `newest` is the release that test/peers/ansible installs. */
 export const ANSIBLE_VERSIONS = ["debian", "newest"] as const;
 export type AnsibleVersion = (typeof ANSIBLE_VERSIONS)[number];
 
@@ -50,7 +50,7 @@ export class Ansible {
     const bin =
       version === "debian"
         ? "/usr/bin"
-        : (await runOrThrow(["bash", ".ci/ansible"], { timeoutMs: COMMAND_MAX_MS })).trim();
+        : (await runOrThrow(["bash", "test/peers/ansible"], { timeoutMs: COMMAND_MAX_MS })).trim();
     const home = join(directory, version);
     const ansible = new Ansible(bin, home, namespace);
     const output = join(home, "archive");

@@ -1,4 +1,4 @@
-// Tests docs/examples/login.yaml with real agents, oauth2-proxy (.ci/authority), oidc-provider and
+// Tests docs/examples/login.yaml with real agents, oauth2-proxy (test/peers/authority), oidc-provider and
 // Chromium. Host a is the gateway, b runs the app and oauth2-proxy, and c the issuer and the browser.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync, writeFileSync } from "node:fs";

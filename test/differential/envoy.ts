@@ -17,7 +17,7 @@ const RUNTIME = {
 
 let program: string | undefined;
 function envoyProgram(): string {
-  program ??= Bun.spawnSync(["bash", join(import.meta.dirname, "../../.ci/envoy")], {
+  program ??= Bun.spawnSync(["bash", join(import.meta.dirname, "../../test/peers/envoy")], {
     stderr: "inherit",
   })
     .stdout.toString()

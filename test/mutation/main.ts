@@ -87,7 +87,7 @@ function expand(globs: readonly string[]): string[] {
 }
 
 function instrument(files: Iterable<string>): StrykerMutant[] {
-  const script = join(ROOT, ".ci/runtimes/stryker/instrument.mjs");
+  const script = join(ROOT, "test/mutation/stryker/instrument.mjs");
   return JSON.parse(execFileSync("node", [script, ...files], { cwd: copy, encoding: "utf8" }));
 }
 

@@ -14,7 +14,7 @@ export const ON_CONSUL = ["--registry", "consul", "--consul-address", CONSUL_ADD
 const READY_WITHIN_MS = 20_000;
 
 const HOW_TO_GET_ONE =
-  "run `bash .ci/consul` in the Ironmesh checkout to fetch one, or install Consul; then set IRONMESH_CONSUL to its path, or put it on the PATH";
+  "run `bash test/peers/consul` in the Ironmesh checkout to fetch one, or install Consul; then set IRONMESH_CONSUL to its path, or put it on the PATH";
 export const NO_CONSUL = `Cannot find the Consul executable: ${HOW_TO_GET_ONE}.`;
 
 /** Path of the Consul executable on this machine, if any. */

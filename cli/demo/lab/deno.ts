@@ -23,7 +23,7 @@ export const SCRIPT_IN_HOST = `${RUN_DIRECTORY}/bin/meshctl-deno`;
 export function findDeno(mode: "deno" | "mixed"): DenoMesh | string {
   const runtime = process.env["IRONMESH_DENO"];
   if (runtime === undefined || !existsSync(runtime) || !existsSync(SCRIPT))
-    return `A mesh under Deno needs IRONMESH_DENO and ${SCRIPT}: run \`export IRONMESH_DENO=$(bash .ci/deno)\` and \`npm run build -- --runtime deno\` in the Ironmesh checkout, then start the demo there.`;
+    return `A mesh under Deno needs IRONMESH_DENO and ${SCRIPT}: run \`export IRONMESH_DENO=$(bash test/peers/deno)\` and \`npm run build -- --runtime deno\` in the Ironmesh checkout, then start the demo there.`;
   return { runtime, hosts: mode === "deno" ? HOSTS.map(({ name }) => name) : MIXED_HOSTS };
 }
 

@@ -1,4 +1,4 @@
-// Checks the output of `meshctl auth audit prove` with Go's sumdb/note and sumdb/tlog. `.ci/tlog` builds it.
+// Checks the output of `meshctl auth audit prove` with Go's sumdb/note and sumdb/tlog. `test/peers/tlog` builds it.
 // It reads JSON values, and prints "ok" or an error for each. A consistency proof also needs the note "old".
 package main
 

@@ -1,5 +1,5 @@
 // Measures an ingress gateway: HTTPS from clients, and mTLS to the app's host. HAProxy does the
-// same work, and so does Envoy if IRONMESH_ENVOY (from `.ci/envoy`) is set. Only the gateway's CPU
+// same work, and so does Envoy if IRONMESH_ENVOY (from `test/peers/envoy`) is set. Only the gateway's CPU
 // counts. The peers forward to the accepting end of the HAProxy pair.
 import { chownSync, copyFileSync, mkdirSync } from "node:fs";
 import { startEnvoy } from "#test/bench/envoy.ts";

@@ -39,7 +39,7 @@ spec:
 const originOf = ({ port }: Pick<Contender, "port">): string => `https://${addressOf("a")}:${port}`;
 
 async function startPeer(secretFile: string): Promise<Contender> {
-  const program = execFileSync("bash", [".ci/authority", "oauth2-proxy"]).toString().trim();
+  const program = execFileSync("bash", ["test/peers/authority", "oauth2-proxy"]).toString().trim();
   const options = `--provider=oidc --oidc-issuer-url=${ISSUER} --client-id=wiki --client-secret=${readFileSync(secretFile, "utf8")}
     --cookie-secret=${"s".repeat(32)} --cookie-refresh=5m --email-domain=* --code-challenge-method=S256 --set-xauthrequest
     --redirect-url=${originOf({ port: NGINX_PORT })}/oauth2/callback --request-logging=false --auth-logging=false`;

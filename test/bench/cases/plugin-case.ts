@@ -48,7 +48,7 @@ export async function pluginCase(mesh: Mesh, pace: Pace): Promise<Row[]> {
   if (program === undefined) return [];
   const file = `${PLUGIN_DIRECTORY}/headers.wasm`;
   copyFileSync(
-    `${execFileSync("bash", [".ci/wasm-plugins"]).toString().trim()}/headers.wasm`,
+    `${execFileSync("bash", ["test/peers/wasm-plugins"]).toString().trim()}/headers.wasm`,
     file,
   );
   const wasm = { url: `file://${file}`, sha256: Bun.SHA256.hash(readFileSync(file), "hex") };

@@ -38,7 +38,7 @@ export async function startNomad(mesh: Mesh): Promise<void> {
      consul { auto_advertise = false server_auto_join = false client_auto_join = false }
      plugin "raw_exec" { config { enabled = true } }`,
   );
-  const platforms = execFileSync("bash", [".ci/platforms"], { encoding: "utf8" }).trim();
+  const platforms = execFileSync("bash", ["test/peers/platforms"], { encoding: "utf8" }).trim();
   const script = `mount -t tmpfs none /run; exec ${platforms}/bin/nomad agent -config ${mesh.directory}/nomad.hcl >&2`;
   const daemon = mesh.spawn(TASK_HOST, "nomad", { uid: 0 }, `sh -ec '${script}'`);
   process.on("exit", () => {

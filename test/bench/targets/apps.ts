@@ -72,7 +72,7 @@ export const grpcProgram = (lab: Lab): Promise<readonly string[]> =>
     return ["node", `${DIRECTORY}/${naming}`];
   });
 
-/** Unpacks these packages of `.ci/peers`. Returns the command prefix that runs their programs. */
+/** Unpacks these packages of `test/peers/debian`. Returns the command prefix that runs their programs. */
 export const unpacked = (lab: Lab, name: "redis" | "postgresql"): Promise<readonly string[]> =>
   lab.once(name, async () => {
     const directory = `${DIRECTORY}/${name}`;

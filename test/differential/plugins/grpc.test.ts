@@ -60,7 +60,7 @@ const CASES: readonly (readonly [call: string, result: string, target?: string])
 ];
 
 test("a module's gRPC calls and streams get the same callbacks as in Envoy", async () => {
-  const folder = execFileSync("bash", [".ci/wasm-plugins"], { encoding: "utf8" }).trim();
+  const folder = execFileSync("bash", ["test/peers/wasm-plugins"], { encoding: "utf8" }).trim();
   using gateways = await startGateways(readFileSync(`${folder}/grpc.wasm`), "", serve);
   const results: string[][] = [];
   for (const [call, result, target = GRPC_SERVICE] of CASES) {

@@ -59,7 +59,7 @@ function scenario(name: string, specs: readonly object[], cells: readonly string
 
 let folder: string | undefined;
 function wasm(name: string, pluginConfig?: object): object {
-  const script = join(import.meta.dirname, "../../../.ci/wasm-plugins");
+  const script = join(import.meta.dirname, "../../../test/peers/wasm-plugins");
   folder ??= Bun.spawnSync(["bash", script], { stderr: "inherit" }).stdout.toString().trim();
   const file = join(folder, `${name}.wasm`);
   return {

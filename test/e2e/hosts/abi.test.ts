@@ -88,7 +88,7 @@ const COMBINED =
 
 describe.skipIf(skips)("the agent's FFI", () => {
   test("binds only functions that glibc 2.17 has", () => {
-    const directory = `${output("bash", [".ci/glibc"]).trim()}/2.17`;
+    const directory = `${output("bash", ["test/peers/glibc"]).trim()}/2.17`;
     const [libc = "", librt = "", libdl = ""] = ["libc.so.6", "librt.so.1", "libdl.so.2"].map(
       (name) => output("nm", ["-D", "--defined-only", `${directory}/${name}`]),
     );

@@ -30,7 +30,7 @@ for (const version of ["2.17", "2.28"])
     `a mesh carries traffic and upgrades in place on glibc ${version}`,
     async () => {
       const source = join(
-        execFileSync("bash", [".ci/glibc"], { encoding: "utf8" }).trim(),
+        execFileSync("bash", ["test/peers/glibc"], { encoding: "utf8" }).trim(),
         version,
       );
       // This becomes /lib64, which Red Hat's loader searches if it has no cache. Debian's never does.

@@ -17,7 +17,7 @@ import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 const test = fullTierTest();
 
 function acceptedByGo(claims: readonly object[]): boolean[] {
-  const checker = execFileSync("bash", [".ci/tlog"], { encoding: "utf8" }).trim();
+  const checker = execFileSync("bash", ["test/peers/tlog"], { encoding: "utf8" }).trim();
   const input = claims.map((one) => JSON.stringify(one)).join("\n");
   const verdicts = execFileSync(checker, { input, encoding: "utf8" }).trimEnd().split("\n");
   return verdicts.map((verdict) => verdict === "ok");

@@ -45,7 +45,7 @@ if $app-name == "ironmesh" and $msgid == "audit" then action(type="omfile" file=
 exporters: { otlp_http: { endpoint: "http://127.0.0.1:4319", encoding: json, compression: none, sending_queue: { enabled: false } } }
 service: { pipelines: { logs: { receivers: [otlp], exporters: [otlp_http] } } }`,
   );
-  const otelcol = execFileSync("bash", [".ci/collector"], { encoding: "utf8" }).trim();
+  const otelcol = execFileSync("bash", ["test/peers/collector"], { encoding: "utf8" }).trim();
   collectors = [
     ["/usr/sbin/rsyslogd", "-n", "-f", `${directory}/rsyslog.conf`, "-iNONE"],
     [otelcol, "--config", `${directory}/otelcol.yaml`],

@@ -124,7 +124,7 @@ function envoyConfig(filters: readonly string[]): string {
 }
 
 function envoyCommand(filters: readonly string[], ...more: string[]): string[] {
-  const program = Bun.spawnSync(["bash", ".ci/envoy"]).stdout.toString().trim();
+  const program = Bun.spawnSync(["bash", "test/peers/envoy"]).stdout.toString().trim();
   const options = ["--disable-hot-restart", "--concurrency", "1", "-l", "error"];
   writeFileSync(`${files}/envoy.json`, envoyConfig(filters));
   return [program, "-c", `${files}/envoy.json`, ...options, ...more];

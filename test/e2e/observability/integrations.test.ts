@@ -46,7 +46,7 @@ beforeAll(async () => {
   );
   const commands = {
     opa: [
-      installed(".ci/authority", "opa"),
+      installed("test/peers/authority", "opa"),
       "run",
       "--server",
       "--skip-version-check",
@@ -55,7 +55,7 @@ beforeAll(async () => {
     ],
     rsyslog: ["/usr/sbin/rsyslogd", "-n", "-iNONE", "-f", fileOf("rsyslog")],
     prometheus: [
-      `${installed(".ci/prometheus")}/prometheus`,
+      `${installed("test/peers/prometheus")}/prometheus`,
       `--config.file=${fileOf("yml")}`,
       `--storage.tsdb.path=${directory}/data`,
     ],

@@ -63,7 +63,7 @@ async function watch(args: string, ...urls: readonly string[]) {
  */
 async function startCollector(): Promise<void> {
   const { hosts } = mesh;
-  const built = execFileSync("bash", [".ci/collector"], { encoding: "utf8" }).trim();
+  const built = execFileSync("bash", ["test/peers/collector"], { encoding: "utf8" }).trim();
   writeFileSync(
     `${logDir}/otelcol.yaml`,
     `receivers: { otlp: { protocols: { grpc: { endpoint: "0.0.0.0:4317" } } } }

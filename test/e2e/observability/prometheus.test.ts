@@ -1,4 +1,4 @@
-// Tests metrics, dashboards and alerts with Debian's Prometheus (.ci/prometheus), which runs on
+// Tests metrics, dashboards and alerts with Debian's Prometheus (test/peers/prometheus), which runs on
 // host c with the configuration of docs/monitoring/. It discovers the agents by http_sd, and
 // scrapes a over mTLS and b in plaintext.
 import { afterAll, beforeAll, expect, test } from "bun:test";
@@ -455,7 +455,7 @@ async function startCollector(): Promise<void> {
 exporters: { otlp_http: { endpoint: "http://127.0.0.1:4400", encoding: json, compression: none } }
 service: { pipelines: { metrics: { receivers: [otlp], exporters: [otlp_http] } } }`,
   );
-  const built = await runOrThrow(["bash", ".ci/collector"]);
+  const built = await runOrThrow(["bash", "test/peers/collector"]);
   const program = mesh.hosts.publicDir.copy(built.trim(), "otelcol");
   mesh.hosts.spawn("c", [program, "--config", `${files}/otelcol.yaml`], {
     uid: UID.outside,

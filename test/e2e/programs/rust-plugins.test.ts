@@ -7,7 +7,7 @@ import { bytesOf } from "#agent/base/bytes.ts";
 import { MIB, PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
 import { Exchange, Harness } from "#test/support/plugins/harness.ts";
 
-const folder = execFileSync("bash", [".ci/wasm-plugins"], { encoding: "utf8" }).trim();
+const folder = execFileSync("bash", ["test/peers/wasm-plugins"], { encoding: "utf8" }).trim();
 
 async function load(name: string, configuration = "") {
   const harness = new Harness({ ...PLUGIN_LIMITS, callbackCpuMs: 500, memoryBytes: 64 * MIB });

@@ -1,4 +1,4 @@
-// Tests CUSTOM policies with the ext_authz server from Istio's own tests (.ci/authority). It allows
+// Tests CUSTOM policies with the ext_authz server from Istio's own tests (test/peers/authority). It allows
 // requests with `x-ext-authz: allow`. Over gRPC it also allows the service account that it was
 // started with.
 import { afterAll, beforeAll, expect, test } from "bun:test";

@@ -114,7 +114,7 @@ beforeAll(async () => {
       },
     },
   };
-  const program = `${execFileSync("bash", [".ci/oci-registry"]).toString().trim()}/docker-registry`;
+  const program = `${execFileSync("bash", ["test/peers/oci-registry"]).toString().trim()}/docker-registry`;
   registry = spawn(program, ["serve", file("config.yml", JSON.stringify(config))], {
     stdio: "ignore",
   });

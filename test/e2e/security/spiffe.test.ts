@@ -55,7 +55,7 @@ beforeAll(async () => {
   socket = `${directory}/api.sock`;
   mesh = await Mesh.up(["--workload-api-socket", socket]);
   program = mesh.hosts.publicDir.copy(
-    execFileSync("bash", [".ci/spiffe"], { encoding: "utf8" }).trim(),
+    execFileSync("bash", ["test/peers/spiffe"], { encoding: "utf8" }).trim(),
     "spiffe",
   );
   expect(await call("x509")).toContain("no such file");
@@ -111,7 +111,7 @@ describe.skipIf(!can)("other SPIFFE libraries", () => {
     ["java", ["java", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-cp", ".:*", "Client"]],
     ["python", ["/usr/bin/python3", "-S", "client.py"]],
   ])("the one for %s passes all five calls", async (language, words) => {
-    const clients = execFileSync("bash", [".ci/spiffe-clients"], { encoding: "utf8" }).trim();
+    const clients = execFileSync("bash", ["test/peers/spiffe-clients"], { encoding: "utf8" }).trim();
     const directory = `${dirname(program)}/${language}`;
     cpSync(`${clients}/${language}`, directory, { recursive: true, preserveTimestamps: true });
     const env = ["env", "-C", directory, `SPIFFE_ENDPOINT_SOCKET=unix://${socket}`];

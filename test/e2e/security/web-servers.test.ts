@@ -63,7 +63,7 @@ function nginx(port: number): string[] {
 test.skipIf(isSkipped("web servers", needsProgram("nginx", "java", "mvn", "python3")))(
   "Python, Node, Java and nginx serve no protected file to any spelling",
   async () => {
-    const peers = execFileSync("bash", [".ci/web-servers"], { encoding: "utf8" }).trim();
+    const peers = execFileSync("bash", ["test/peers/web-servers"], { encoding: "utf8" }).trim();
     chmodSync(root, 0o755);
     for (const file of APP_FILES) {
       mkdirSync(dirname(root + file), { recursive: true });

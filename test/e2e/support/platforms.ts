@@ -10,9 +10,9 @@ import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import type { Mesh } from "./mesh.ts";
 import { UID } from "./ports.ts";
 
-/** The directory of `.ci/platforms`. Undefined outside the full tier. */
+/** The directory of `test/peers/platforms`. Undefined outside the full tier. */
 export const PLATFORMS = process.env["IRONMESH_PLATFORMS"];
-/** Where `.ci/containers` unpacks Docker and the CNI plugins. */
+/** Where `test/peers/containers` unpacks Docker and the CNI plugins. */
 export const CONTAINERS = resolve(".cache/containers");
 
 /** `describe` in the full tier. The fast tier registers nothing, because CI counts skipped tests as failed. */

@@ -61,7 +61,7 @@ if (can)
     beforeAll(async () => {
       mesh = await Mesh.up();
       const { root } = await PeerPrograms.unpack(mesh.hosts, "zookeeper");
-      // .ci/peers skips the packages that the machine has.
+      // test/peers/debian skips the packages that the machine has.
       const jars = JARS.flatMap((jar) => [root, ""].map((at) => `${at}/usr/share/java/${jar}.jar`));
       java = [
         "java",

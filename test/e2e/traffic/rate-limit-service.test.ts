@@ -109,7 +109,7 @@ beforeAll(async () => {
   mesh = await Mesh.up();
   const { hosts } = mesh;
   const domains = ["ours", "envoy"].map((domain) => ({ domain, descriptors: LIMITS }));
-  const envoy = execFileSync("bash", [".ci/envoy"], { encoding: "utf8" }).trim();
+  const envoy = execFileSync("bash", ["test/peers/envoy"], { encoding: "utf8" }).trim();
   [, service] = [
     ...rlsCommands(`${hosts.directory}/rls`, domains, ["LIMIT_RESPONSE_HEADERS_ENABLED=true"]),
     [envoy, "--config-yaml", envoyConfig(), "--concurrency", "1", "--disable-hot-restart"],

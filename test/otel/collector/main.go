@@ -1,4 +1,4 @@
-// The OpenTelemetry Collector with only the components that the tests need. `.ci/collector` builds it.
+// The OpenTelemetry Collector with only the components that the tests need. `test/peers/collector` builds it.
 // It receives OTLP by gRPC and HTTP, and exports by OTLP/HTTP, so that a test can read what it understood.
 package main
 

@@ -1,4 +1,4 @@
-// Coraza's proxy-wasm filter, with the OWASP core rules that it embeds. .ci/coraza builds it.
+// Coraza's proxy-wasm filter, with the OWASP core rules that it embeds. test/peers/coraza builds it.
 package main
 
 import (

@@ -1,11 +1,11 @@
-// Third-party servers and clients from Debian's packages (.ci/peers). They are unpacked into the
+// Third-party servers and clients from Debian's packages (test/peers/debian). They are unpacked into the
 // lab's directory and run from there, so nothing is installed and the lab removes them. Their users
 // exist by name only inside the lab's hosts.
 import { existsSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { runOrThrow } from "#cli/demo/lab/shell.ts";
 import { HOST_NAMES, type Hosts } from "./hosts.ts";
 
-/** Where `.ci/peers` put the packages. */
+/** Where `test/peers/debian` put the packages. */
 const PACKAGES = process.env["IRONMESH_PEERS"] ?? ".cache/peers";
 const POSTGRES_BIN = "usr/lib/postgresql/15/bin";
 
@@ -31,7 +31,7 @@ export class PeerPrograms {
     };
   }
 
-  /** `set` is the argument of `.ci/peers`. `only` selects packages by their file names. */
+  /** `set` is the argument of `test/peers/debian`. `only` selects packages by their file names. */
   static async unpack(
     hosts: Pick<Hosts, "directory">,
     set?: "zookeeper" | "udp",
@@ -41,7 +41,7 @@ export class PeerPrograms {
     const found = existsSync(from) ? readdirSync(from) : [];
     const packages = found.filter((name) => name.endsWith(".deb") && only.test(name));
     if (packages.length === 0)
-      throw new Error(`no packages of peers in ${from}: run \`bash .ci/peers ${set ?? ""}\``);
+      throw new Error(`no packages of peers in ${from}: run \`bash test/peers/debian ${set ?? ""}\``);
     const root = `${hosts.directory}/peers`;
     mkdirSync(root);
     for (const name of packages) await runOrThrow(["dpkg", "-x", `${from}/${name}`, root]);

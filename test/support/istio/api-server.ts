@@ -1,4 +1,4 @@
-// A real etcd and kube-apiserver with RBAC (.ci/platforms), and an administrator's client.
+// A real etcd and kube-apiserver with RBAC (test/peers/platforms), and an administrator's client.
 // No kubelet or controller runs, so tests write statuses and EndpointSlices. Namespaces cannot be deleted.
 import type { ChildProcess } from "node:child_process";
 import { generateKeyPairSync, randomUUID } from "node:crypto";

@@ -57,7 +57,7 @@ export class Cluster {
   static async up(hosts: Hosts, cacerts: string, hasAmbient: boolean): Promise<Cluster> {
     await createPodNetwork(hosts);
     await hosts.nodeProgram(`${import.meta.dir}/echo-server.ts`);
-    hosts.publicDir.copy((await runOrThrow(["bash", ".ci/envoy"])).trim(), "envoy");
+    hosts.publicDir.copy((await runOrThrow(["bash", "test/peers/envoy"])).trim(), "envoy");
     hosts.publicDir.copy(`${ISTIO}/pilot-agent`, "pilot-agent");
     writeFileSync(`${hosts.directory}/envoy_bootstrap.json`, readBootstrapTemplate());
     const api = await ApiServer.up(onHost(hosts, "c"), 6443);

@@ -1,4 +1,4 @@
-// The real istiod (.ci/istio) beside an API server, set up so that the stock Envoy accepts its configuration.
+// The real istiod (test/peers/istio) beside an API server, set up so that the stock Envoy accepts its configuration.
 import { mkdtempSync, readFileSync } from "node:fs";
 import { stringify } from "yaml";
 import { freePort } from "#test/support/base/free-port.ts";
@@ -6,7 +6,7 @@ import { eventually } from "#test/support/hosts/hosts.ts";
 import type { ApiServer, KubeObject } from "./api-server.ts";
 import { type Environment, stopProcess, untilStarted } from "./machine.ts";
 
-/** The directory of `.ci/istio`. Undefined outside the full tier. */
+/** The directory of `test/peers/istio`. Undefined outside the full tier. */
 export const ISTIO = process.env["IRONMESH_ISTIO"];
 
 export interface IstiodOptions {
@@ -111,7 +111,7 @@ export function setMeshConfig(api: ApiServer, meshConfig: object): Promise<void>
   });
 }
 
-/** Installs the CRDs in a file of `.ci/istio`: those of `kinds`, or all. */
+/** Installs the CRDs in a file of `test/peers/istio`: those of `kinds`, or all. */
 export async function installCrds(api: ApiServer, file: string, kinds?: readonly string[]) {
   const crds = (Bun.YAML.parse(readFileSync(`${ISTIO}/${file}`, "utf8")) as Crd[])
     .filter((document) => document?.kind === "CustomResourceDefinition")

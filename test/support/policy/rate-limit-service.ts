@@ -10,7 +10,7 @@ export const RLS_HEALTH_URL = "http://127.0.0.1:8580/healthcheck";
 const TYPES = "type.googleapis.com/envoy.extensions";
 
 const installed = (name: string): string =>
-  execFileSync("bash", [`.ci/${name}`], { encoding: "utf8" }).trim();
+  execFileSync("bash", [`test/peers/${name}`], { encoding: "utf8" }).trim();
 
 /**
  * Prepares `directory`, and returns the commands of Redis and of the service. Run both as root in
@@ -24,7 +24,7 @@ export function rlsCommands(
   mkdirSync(`${directory}/limits/config`, { recursive: true });
   for (const [i, domain] of domains.entries())
     writeFileSync(`${directory}/limits/config/${i}.yaml`, JSON.stringify(domain));
-  const packages = installed("peers");
+  const packages = installed("debian");
   for (const name of readdirSync(packages).filter((one) =>
     /^(?:redis|lib(?:jemalloc|lzf|atomic))/.test(one),
   ))

@@ -42,7 +42,7 @@ export async function newIssuer(vault: TestVault, ttl: string, age = "20m"): Pro
 /** Runs the page's `vault` commands in `cwd`, and returns the credentials that they print. */
 export function runPage(vault: TestVault, cwd: string, prefix: readonly string[] = []) {
   writeFileSync(`${cwd}/ironmesh.hcl`, POLICY);
-  const executable = execFileSync("bash", [".ci/vault"], { encoding: "utf8" }).trim();
+  const executable = execFileSync("bash", ["test/peers/vault"], { encoding: "utf8" }).trim();
   const env = { ...process.env, VAULT_ADDR: vault.url, VAULT_TOKEN: vault.rootToken };
   const [token = "", roleId = "", secretId = ""] = (PAGE.match(/^vault .*/gm) ?? []).flatMap(
     (line) => {

@@ -53,7 +53,7 @@ export class TestVault {
 
   /** Starts Vault on its existing data, and unseals it. */
   async resume(): Promise<void> {
-    const script = join(import.meta.dir, "../../../.ci/vault");
+    const script = join(import.meta.dir, "../../../test/peers/vault");
     const executable = execFileSync("bash", [script], { encoding: "utf8" }).trim();
     const args = ["server", "-log-level=error", `-config=${join(this.#directory, "vault.json")}`];
     const [file = "", ...words] = [...this.#prefix, executable, ...args];

@@ -24,7 +24,7 @@ export const startStoreConsul = (): Promise<StoreConsul> =>
   process.env["IRONMESH_CONSUL_CLUSTER"] === "1" ? startConsulCluster() : TestConsul.start();
 
 export const newerConsulExecutable = (): string =>
-  execFileSync("bash", [".ci/consul-newer"], { encoding: "utf8" }).trim();
+  execFileSync("bash", ["test/peers/consul-newer"], { encoding: "utf8" }).trim();
 
 export async function startConsulCluster() {
   const directory = mkdtempSync(join(tmpdir(), "ironmesh-consul-cluster-"));

@@ -17,9 +17,9 @@ const CACHED = join(import.meta.dirname, "../../../.cache/consul/consul");
 const EXECUTABLE = [process.env["IRONMESH_CONSUL"], pathOf("consul"), CACHED].find(
   (path) => path && existsSync(path),
 );
-const NEEDS_CONSUL = "needs consul (bash .ci/consul)";
+const NEEDS_CONSUL = "needs consul (bash test/peers/consul)";
 
-/** The path of Consul, in the order in which `.ci/consul` looks. Throws if it is missing. */
+/** The path of Consul, in the order in which `test/peers/consul` looks. Throws if it is missing. */
 export function consulExecutable(): string {
   if (!EXECUTABLE) throw new Error(`this test ${NEEDS_CONSUL}`);
   return EXECUTABLE;

@@ -1,4 +1,4 @@
-// Validates JSON against Mesos' own protobuf files, which `.ci/platforms` extracts from Mesos' jar.
+// Validates JSON against Mesos' own protobuf files, which `test/peers/platforms` extracts from Mesos' jar.
 // The check is stricter than Mesos' parser: an unknown field is an error too, because the stub must
 // send only messages that a master can send.
 import { readFileSync } from "node:fs";
@@ -23,7 +23,7 @@ export class MesosProtobuf {
   readonly #messages = new Map<string, readonly Field[]>();
   readonly #enums = new Map<string, readonly string[]>();
 
-  /** `platforms`: the directory that `.ci/platforms` prints. */
+  /** `platforms`: the directory that `test/peers/platforms` prints. */
   constructor(platforms: string) {
     const { FileDescriptorSet: set } = descriptor;
     const decoded = set.decode(readFileSync(`${platforms}/mesos.descriptors`));

@@ -1,4 +1,4 @@
-"""Runs a Mesos master and agent from the library in argv[1] (.ci/mesos). Their flags are MESOS_* variables.
+"""Runs a Mesos master and agent from the library in argv[1] (test/peers/mesos). Their flags are MESOS_* variables.
 
 A scheduler driver whose master is `local` starts both in its own process (src/local/local.cpp).
 """

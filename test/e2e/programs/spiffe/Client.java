@@ -1,4 +1,4 @@
-// Makes all five calls of the Workload API with java-spiffe. `.ci/spiffe-clients` compiles it.
+// Makes all five calls of the Workload API with java-spiffe. `test/peers/spiffe-clients` compiles it.
 import io.spiffe.svid.jwtsvid.JwtSvid;
 import io.spiffe.svid.x509svid.X509SvidValidator;
 import io.spiffe.workloadapi.DefaultWorkloadApiClient;

@@ -1,4 +1,4 @@
-// Calls the Workload API and the bundle endpoint with go-spiffe. `.ci/spiffe` builds it.
+// Calls the Workload API and the bundle endpoint with go-spiffe. `test/peers/spiffe` builds it.
 package main
 
 import (
